@@ -1,5 +1,6 @@
 /**
- * The structural interface of an SQS client, the requests of the transport, and the adapter for the SDK.
+ * Defines the SQS requests that the transport sends, and adapts the AWS SDK's client to send them.
+ * `fetch/client.ts` implements the same adapter interface, `ClientInUse`, without the SDK.
  *
  * @module
  */
@@ -16,13 +17,13 @@ import { statusOf, unreachable, UnsentError } from "./errors.ts";
 import { FetchHandler } from "./connecting/fetch_handler.ts";
 
 /**
- * The part of an `SQSClient` of `@aws-sdk/client-sqs` that the transport uses. It is structural, so
- * that every version 3 and a wrapped client fit.
+ * The part of an `SQSClient` of `@aws-sdk/client-sqs` that the transport uses. The type is
+ * structural, so that any 3.x client or a wrapper around one fits.
  */
 export interface SqsClient {
   /** Sends a command of `@aws-sdk/client-sqs`. */
   send(command: object, options?: { readonly abortSignal?: AbortSignal }): Promise<unknown>;
-  /** Closes idle connections. The transport destroys only its own client. */
+  /** Closes idle connections. The transport calls this only on a client that it created. */
   destroy?(): void;
 }
 
@@ -52,7 +53,7 @@ export interface OutgoingMessage {
   readonly MessageDeduplicationId?: string;
 }
 
-/** A refused entry of a batch request. */
+/** An entry of a batch request that SQS refused. */
 export interface FailedEntry {
   readonly Id?: string;
   readonly Code?: string;
@@ -60,15 +61,15 @@ export interface FailedEntry {
   readonly SenderFault?: boolean;
 }
 
-/** The answer to a batch request. */
+/** The response to a batch request. */
 export interface BatchAnswer {
   readonly Successful?: readonly { readonly Id?: string }[];
   readonly Failed?: readonly FailedEntry[];
 }
 
-type OfQueue<Input> = Input & { readonly QueueUrl: string };
+type WithQueueUrl<Input> = Input & { readonly QueueUrl: string };
 
-/** The fields of one entry, for each batch request. */
+/** The fields of one entry, for each kind of batch request. */
 export interface BatchFields {
   readonly SendMessageBatch: OutgoingMessage;
   readonly DeleteMessageBatch: { readonly ReceiptHandle: string };
@@ -81,9 +82,12 @@ export interface BatchFields {
 /** The name of a batch request. */
 export type BatchAction = keyof BatchFields;
 
-type BatchCall = [OfQueue<{ readonly Entries: readonly { readonly Id: string }[] }>, BatchAnswer];
+type BatchCall = [
+  WithQueueUrl<{ readonly Entries: readonly { readonly Id: string }[] }>,
+  BatchAnswer,
+];
 
-/** The input and the output of each request. */
+/** Maps the name of each request to its `[input, output]` types. */
 export interface Calls extends Record<BatchAction, BatchCall> {
   readonly ListQueues: [
     { readonly MaxResults: number; readonly NextToken?: string },
@@ -94,7 +98,7 @@ export interface Calls extends Record<BatchAction, BatchCall> {
     { readonly QueueUrl: string },
   ];
   readonly GetQueueAttributes: [
-    OfQueue<{ readonly AttributeNames: readonly string[] }>,
+    WithQueueUrl<{ readonly AttributeNames: readonly string[] }>,
     { readonly Attributes?: Readonly<Record<string, string>> },
   ];
   readonly CreateQueue: [
@@ -102,7 +106,7 @@ export interface Calls extends Record<BatchAction, BatchCall> {
     { readonly QueueUrl?: string },
   ];
   readonly ReceiveMessage: [
-    OfQueue<{
+    WithQueueUrl<{
       readonly MaxNumberOfMessages: number;
       readonly WaitTimeSeconds: number;
       readonly VisibilityTimeout: number;
@@ -114,15 +118,18 @@ export interface Calls extends Record<BatchAction, BatchCall> {
   ];
 }
 
-/** Follows a request until it leaves. A client that cannot tell calls neither function. */
+/**
+ * Callbacks that tell a caller whether its request may have reached SQS. A client that cannot tell
+ * calls neither.
+ */
 export interface Progress {
-  /** The request waits for credentials and its signature. */
+  /** Called before the request gets its credentials and signature. Nothing is sent yet. */
   preparing(): void;
-  /** The request leaves now, unless this throws. */
+  /** Called just before the request is sent. Throwing cancels the request. */
   leaving(): void;
 }
 
-/** Sends a request. It signs again, once, when a refusal shows that the local clock is off. */
+/** Sends a request. If SQS refuses it because of clock skew, it is signed and sent once more. */
 export type Call = <Name extends keyof Calls>(
   name: Name,
   input: Calls[Name][0],
@@ -130,20 +137,20 @@ export type Call = <Name extends keyof Calls>(
   progress?: Progress,
 ) => Promise<Calls[Name][1]>;
 
-/** The adapter for a client. */
+/** The interface through which the transport uses a client, with or without the SDK. */
 export interface ClientInUse {
   readonly call: Call;
-  /** False for fixed credentials: an expired token stays expired. */
+  /** True if an expired session token can be replaced. False for fixed credentials. */
   readonly renews: boolean;
-  /** Returns how far the clock of SQS is ahead, in milliseconds, as far as the client knows. */
+  /** Returns the client's estimate of how far SQS's clock is ahead of the local one. */
   skewMs(): number;
-  /** Returns the address to which the last `GetQueueUrl` went, without a final slash. */
+  /** Returns the address that the last `GetQueueUrl` was sent to, without a trailing slash. */
   endpoint?(): string | undefined;
   /** Destroys the client, unless it is the user's. */
   destroy(): void;
 }
 
-/** The user's client, or the options of a new one. */
+/** The user's client, or the options for creating one. */
 export interface ClientSetup {
   readonly client: SqsClient | undefined;
   readonly clientOptions: object;
@@ -155,7 +162,7 @@ export interface ClientSetup {
 type Handler = (request: unknown) => Promise<unknown>;
 
 /** The target of an HTTP request of the SDK. */
-interface Target {
+interface RequestTarget {
   readonly protocol: string;
   readonly hostname: string;
   readonly port?: number;
@@ -169,66 +176,72 @@ interface Command {
   };
 }
 
-type Commands = Readonly<Record<string, new (input: object) => Command>>;
+type CommandClasses = Readonly<Record<string, new (input: object) => Command>>;
 
-/** Adapts the user's client, or creates one. */
+/** Loads the SDK, and returns an adapter for the user's client or for a new one. */
 export async function useClient(options: ClientSetup): Promise<ClientInUse> {
-  const module = await importClient(
+  const sdk = await importClient(
     "@aws-sdk/client-sqs",
     () => import("@aws-sdk/client-sqs").catch(rethrow),
     "3",
   );
-  const commands = module as unknown as Commands;
-  const { client: given, region, endpoint, credentials, clientOptions } = options;
-  const destroyed = new AbortController();
-  const client: SqsClient = given ?? new module.SQSClient({
+  const commands = sdk as unknown as CommandClasses;
+  const { client: userClient, region, endpoint, credentials, clientOptions } = options;
+  const lifetime = new AbortController();
+  const client: SqsClient = userClient ?? new sdk.SQSClient({
     ...(region === undefined ? {} : { region }),
     ...(endpoint === undefined ? {} : { endpoint }),
     ...(credentials === undefined ? {} : {
-      // Without an expiration the SDK would keep the first result and miss a rotation.
+      // The SDK would cache credentials forever and miss a rotation, so by default they are
+      // marked as already expired.
       credentials: async () =>
         ({
           expiration: new Date(0),
-          ...await currentCredentials(credentials, destroyed.signal),
+          ...await currentCredentials(credentials, lifetime.signal),
         }) as never,
     }),
-    // The transport retries, within the timeout of a publish or within a lease.
+    // The transport does its own retries, within a publish's timeout or a message's lease.
     maxAttempts: 1,
     requestHandler: new FetchHandler(),
-    // The default reads the version of the operating system, which needs a permission on Deno.
+    // The default provider reads the operating system's version, which needs a permission on Deno.
     defaultUserAgentProvider: () => Promise.resolve([["bq-sqs"]]),
     ...clientOptions,
   });
   let hadCredentials = false;
-  let lookedUpAt: Target | undefined;
+  let lastLookupTarget: RequestTarget | undefined;
   const send = async (
-    mayRepeat: boolean,
+    mayRetrySkew: boolean,
     ...[name, input, signal, progress]: Parameters<Call>
   ): Promise<unknown> => {
     const command = new commands[`${name}Command`]!(input);
-    // The user's client may send several times, or ignore the middleware; then `tries` stays unknown.
-    let tries: number | undefined;
-    before("initialize", command, () => {
-      tries ??= 0;
-      if (tries === 0) progress?.preparing();
+    // The number of HTTP requests sent for this command. The user's client may send several. It may
+    // also ignore the middleware, and then the count stays undefined.
+    let sendCount: number | undefined;
+    addStepHook("initialize", command, () => {
+      sendCount ??= 0;
+      if (sendCount === 0) progress?.preparing();
     });
-    before("deserialize", command, (target) => {
+    addStepHook("deserialize", command, (target) => {
       hadCredentials = true;
-      if (name === "GetQueueUrl") lookedUpAt = target;
-      if (tries === 0) progress?.leaving();
-      tries!++;
+      if (name === "GetQueueUrl") lastLookupTarget = target;
+      if (sendCount === 0) progress?.leaving();
+      sendCount!++;
     });
     try {
       return await client.send(command, { abortSignal: signal });
     } catch (cause) {
       if (cause instanceof ConnectionError || signal.aborted) throw cause;
-      if (tries === 0 && hadCredentials) {
+      // The request was never sent, although credentials have worked before. Assume that refreshing
+      // them failed, and report that as temporary.
+      if (sendCount === 0 && hadCredentials) {
         throw new UnsentError(`Cannot refresh the credentials: ${messageOf(cause)}`, { cause });
       }
-      if (tries !== 1) throw cause;
+      // The cases below assume exactly one try. With more, an earlier one may have reached SQS.
+      if (sendCount !== 1) throw cause;
       if (neverConnected(cause)) throw unreachable(cause);
-      const corrected = Object(cause).$metadata?.clockSkewCorrected && statusOf(cause) < 500;
-      if (corrected && mayRepeat) return await send(false, name, input, signal, progress);
+      // The SDK has just corrected its clock from the refusal, so a new signature may be accepted.
+      const wasSkewCorrected = Object(cause).$metadata?.clockSkewCorrected && statusOf(cause) < 500;
+      if (wasSkewCorrected && mayRetrySkew) return await send(false, name, input, signal, progress);
       throw cause;
     }
   };
@@ -236,26 +249,29 @@ export async function useClient(options: ClientSetup): Promise<ClientInUse> {
     call: (...request) => send(true, ...request) as never,
     renews: typeof credentials !== "object",
     skewMs: () => Number(Object(client).config?.systemClockOffset) || 0,
-    endpoint: () => lookedUpAt && addressOf(lookedUpAt),
+    endpoint: () => lastLookupTarget && formatAddress(lastLookupTarget),
     destroy: () => {
-      destroyed.abort();
-      if (given === undefined) client.destroy?.();
+      lifetime.abort();
+      if (userClient === undefined) client.destroy?.();
     },
   };
 }
 
-function addressOf({ protocol, hostname, port, path }: Target): string {
+function formatAddress({ protocol, hostname, port, path }: RequestTarget): string {
   return `${protocol}//${hostname}${port ? `:${port}` : ""}${path.replace(/\/$/, "")}`;
 }
 
-/** Runs a function when a command reaches a step of the SDK. `deserialize` begins after the signature. */
-function before(
+/**
+ * Calls `hook` when a command reaches a step of the SDK's middleware. `initialize` is the first
+ * step, and `deserialize` begins after the request is signed and before it is sent.
+ */
+function addStepHook(
   step: "initialize" | "deserialize",
   command: Command,
-  run: (target: Target | undefined) => void,
+  hook: (target: RequestTarget | undefined) => void,
 ): void {
   command.middlewareStack.add((next) => async (request) => {
-    run(Object(request).request);
+    hook(Object(request).request);
     return await next(request);
   }, { step });
 }

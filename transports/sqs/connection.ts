@@ -1,5 +1,11 @@
 /**
- * Sends requests to SQS, caches queue URLs, and supervises the connection of the full transport.
+ * Sends the transport's requests to SQS, in two layers:
+ *
+ * - `Requests` adds timeouts and resolves queue names to URLs. It is all that the publish-only
+ *   `fetch` transport needs.
+ * - `BrokerConnection` adds a connection state for the full transport. HTTP has no lasting
+ *   connection, so it counts as _lost_ when a request gets no response, and as _up_ again when a
+ *   _probe_ (a small `ListQueues` request) succeeds.
  *
  * @module
  */
@@ -24,41 +30,42 @@ import {
   UnsentError,
 } from "./errors.ts";
 
-/** Timeout of a request, in addition to the wait of a long poll. */
+/** The timeout of a request, on top of the wait time of a long poll. */
 const ANSWER_TIMEOUT_MS = 15_000;
 const DIAL_TIMEOUT_MS = 10_000;
-/** The most probes of one attempt to connect. */
+/** Maximum number of concurrent probes in one attempt to connect. */
 const MAX_PROBES = 100;
 
 /** A request has timed out. */
 class NoAnswerError extends ConnectionError {}
 /**
- * Time after which the refusal of a request that worked before is fatal. An operator can create a deleted
- * queue again after 60 s, and a new key or policy needs time to reach every server.
+ * How long SQS may refuse a request that used to work before that is fatal. A deleted queue can be
+ * recreated after 60 s, and a new key or policy takes time to reach every server.
  */
 export const REFUSAL_TIMEOUT_MS = 120_000;
-/** The date of an answer has whole seconds, so a smaller difference of the clocks proves nothing. */
+/** A response's `Date` header has only whole seconds, so a smaller clock skew is ignored. */
 const MIN_SKEW_MS = 5_000;
 
 /** Options of one request. */
 interface CallOptions {
-  /** The wait of a long poll, in milliseconds. */
+  /** The wait time of a long poll, which extends the timeout. */
   readonly pollMs?: number;
   readonly progress?: Progress;
 }
 
-/** The requests of one transport. The edge producer needs no more than this. */
+/** Sends the requests of one transport, and caches its queue URLs. */
 export class Requests {
   readonly context: TransportContext;
   /** Aborted when the transport closes. */
   readonly closing: AbortSignal;
   readonly #client: ClientInUse;
   readonly #prefix: string | undefined;
-  readonly #urls: Map<string, Promise<string>> = new Map();
-  /** The start of the URLs in the account of the credentials, once a lookup has shown it. */
+  /** Pending and finished URL lookups, by `<account>/<queue>`. No account means our own. */
+  readonly #urlCache: Map<string, Promise<string>> = new Map();
+  /** The URL prefix of the credentials' own account, once a lookup has revealed it. */
   #ownPrefix: string | undefined;
 
-  /** @param prefix The start of every queue URL, where it is known. */
+  /** @param prefix The part of every queue URL before the queue's name, if it is configured. */
   constructor(
     client: ClientInUse,
     context: TransportContext,
@@ -71,11 +78,7 @@ export class Requests {
     this.#prefix = prefix;
   }
 
-  /**
-   * Sends one request.
-   *
-   * @param signal Aborts the request.
-   */
+  /** Sends one request. Rejects if it times out or `signal` aborts. */
   call<Name extends keyof Calls>(
     name: Name,
     input: Calls[Name][0],
@@ -83,32 +86,33 @@ export class Requests {
     { pollMs = 0, progress }: CallOptions = {},
   ): Promise<Calls[Name][1]> {
     const timeoutMs = pollMs + ANSWER_TIMEOUT_MS;
-    const late = (): Error =>
+    const noAnswerError = (): Error =>
       signal.aborted
         ? new ConnectionError("closed before the answer")
         : new NoAnswerError(`no answer within ${timeoutMs} ms`);
-    const call = (over: AbortSignal): Promise<Calls[Name][1]> =>
-      this.#client.call(name, input, over, progress).catch((cause) => {
+    const send = (deadline: AbortSignal): Promise<Calls[Name][1]> =>
+      this.#client.call(name, input, deadline, progress).catch((cause) => {
         if (isExpiredToken(cause) && this.#client.renews) {
           throw new StaleTokenError(reasonOf(name, cause), { cause });
         }
-        throw over.aborted ? late() : cause;
+        throw deadline.aborted ? noAnswerError() : cause;
       });
-    // A function for credentials may ignore the signal, so the wait ends here.
-    return withTimeout(timeoutMs, this.context.clock, signal, call, late);
+    // A credentials function may ignore the signal, so `withTimeout` stops waiting by itself.
+    return withTimeout(timeoutMs, this.context.clock, signal, send, noAnswerError);
   }
 
-  /** Returns the time on the clock of SQS, in Unix milliseconds. */
+  /** Estimates SQS's time in Unix milliseconds. A second is added to a skew, to round it up. */
   serverNowMs(): number {
     const skewMs = this.#client.skewMs();
     return this.context.clock.now() + (Math.abs(skewMs) < MIN_SKEW_MS ? 0 : skewMs + 1_000);
   }
 
   /**
-   * Returns the URL of a queue. Without a prefix it asks SQS once for each name. Contract: S5.
+   * Returns a queue's URL, from the prefix or else from one lookup per name. Contract: S5.
    *
-   * @param account The owner of the queue, where an ARN names it. It replaces the account of the prefix.
-   * @throws {UnsentError} fatal when the URL cannot be found, or the queue is given by its URL or ARN.
+   * @param account The queue's owner, if known from an ARN. It replaces the account in the prefix.
+   * @throws {UnsentError} if the URL cannot be found. The error is fatal unless the failure is
+   *   temporary. It is also fatal if `queue` is a URL or an ARN instead of a name.
    */
   async urlOf(queue: string, account?: string): Promise<string> {
     if (/^(https?:\/\/|arn:)/i.test(queue)) {
@@ -123,55 +127,61 @@ export class Requests {
     if (this.#prefix !== undefined) {
       return `${account ? this.#prefix.replace(/\d{12}$/, account) : this.#prefix}/${queue}`;
     }
-    return await this.#lookUp(queue, account).catch((error: UnsentError) => {
-      const url = this.#derive(queue, account, error);
-      this.#urls.set(`${account ?? ""}/${queue}`, Promise.resolve(url));
+    return await this.#lookUpUrl(queue, account).catch((error: UnsentError) => {
+      const url = this.#deriveUrl(queue, account, error);
+      this.#urlCache.set(`${account ?? ""}/${queue}`, Promise.resolve(url));
       return url;
     });
   }
 
   /**
-   * Returns the URL of the dead-letter queue for a queue of an account: the one in that account, else the one of the
-   * credentials. If neither can be looked up, it is the first. A prefix names the account itself.
+   * Returns the URL of the dead-letter queue for a source queue that belongs to `account`. It tries
+   * that account first and then the credentials' own. If both lookups are refused, it assumes
+   * `account`. A configured prefix overrides all this, because it includes an account.
    */
   async urlPreferringAccount(queue: string, account: string): Promise<string> {
     if (this.#prefix !== undefined) return await this.urlOf(queue);
-    return await this.#lookUp(queue, account).catch((error: UnsentError) => {
+    return await this.#lookUpUrl(queue, account).catch((error: UnsentError) => {
       if (!error.fatal) throw error;
-      // The derived URL is not kept, because the queue may yet be created in either account.
-      return this.#lookUp(queue).catch((error) => this.#derive(queue, account, error));
+      // A derived URL is not cached here, because the queue may yet be created in either account.
+      return this.#lookUpUrl(queue).catch((error) => this.#deriveUrl(queue, account, error));
     });
   }
 
-  #lookUp(queue: string, account?: string): Promise<string> {
-    const name = `${account ?? ""}/${queue}`;
+  /** Calls `GetQueueUrl`, or returns its cached result. Failures are not cached. */
+  #lookUpUrl(queue: string, account?: string): Promise<string> {
+    const cacheKey = `${account ?? ""}/${queue}`;
     const input = { QueueName: queue, ...(account && { QueueOwnerAWSAccountId: account }) };
-    const url = this.#urls.get(name) ?? this.call("GetQueueUrl", input).then(
+    const url = this.#urlCache.get(cacheKey) ?? this.call("GetQueueUrl", input).then(
       ({ QueueUrl }) => {
-        if (!account && QueueUrl?.endsWith(name)) this.#ownPrefix = QueueUrl.slice(0, -name.length);
+        if (!account && QueueUrl?.endsWith(cacheKey)) {
+          this.#ownPrefix = QueueUrl.slice(0, -cacheKey.length);
+        }
         return QueueUrl;
       },
       (cause) => {
-        this.#urls.delete(name);
+        this.#urlCache.delete(cacheKey);
         const { message, fatal } = connectionError(`find queue '${queue}'`, cause);
-        const refused = errorKindOf(cause) === "refused" && !(cause instanceof StaleTokenError);
-        const cure = isMissingQueue(cause)
+        const isRefused = errorKindOf(cause) === "refused" && !(cause instanceof StaleTokenError);
+        const hint = isMissingQueue(cause)
           ? "; if it exists, allow sqs:GetQueueUrl or set 'prefix'"
           : "";
-        throw new UnsentError(message + cure, { cause, fatal: fatal || refused });
+        throw new UnsentError(message + hint, { cause, fatal: fatal || isRefused });
       },
     );
-    this.#urls.set(name, url);
+    this.#urlCache.set(cacheKey, url);
     return url;
   }
 
   /**
-   * SQS tells a role without `sqs:GetQueueUrl` that the queue does not exist, although the role may use it. Where
-   * the account is known, so is the URL, and the request itself shows whether the queue is there.
+   * Builds a queue's URL after a refused lookup. SQS tells a role without `sqs:GetQueueUrl` that
+   * the queue does not exist, even if the role may use it. But the URL follows from the account,
+   * and the actual request will show whether the queue exists.
    *
-   * @throws {UnsentError} the error of the lookup, when it is no refusal or the account is unknown.
+   * @throws {UnsentError} `error`, if the lookup failed for another reason or the account's prefix
+   *   is unknown.
    */
-  #derive(queue: string, account: string | undefined, error: UnsentError): string {
+  #deriveUrl(queue: string, account: string | undefined, error: UnsentError): string {
     const endpoint = this.#client.endpoint?.();
     const prefix = account ? endpoint && `${endpoint}/${account}` : this.#ownPrefix;
     if (!prefix || !(isMissingQueue(error.cause) || isDenied(error.cause))) throw error;
@@ -179,31 +189,29 @@ export class Requests {
   }
 }
 
-/**
- * Adds supervision. HTTP has no lasting connection: it counts as lost when a request gets no answer, and
- * as up when the probe gets one.
- */
+/** Tracks whether SQS is reachable. While it is not, requests fail fast and probes are repeated. */
 export class BrokerConnection extends Requests {
   readonly #client: ClientInUse;
   readonly #supervised: SupervisedConnection<ClientInUse>;
+  /** Why the connection is down. Requests report this in the meantime. */
   #lastError: Error = new Error("the transport is closed");
-  /** The open requests, and the most that there have been. The pool of sockets is no larger than that. */
-  #open = 0;
-  #mostOpen = 0;
-  /** The probes of the next attempt to connect. */
-  #probes = 1;
+  #inFlightCount = 0;
+  /** The most requests ever in flight together, and so an upper bound on the socket pool's size. */
+  #peakInFlightCount = 0;
+  /** How many probes the next attempt to connect will send. */
+  #nextProbeCount = 1;
 
-  constructor(...parts: ConstructorParameters<typeof Requests>) {
-    super(...parts);
-    const [client, context] = parts;
+  constructor(...args: ConstructorParameters<typeof Requests>) {
+    super(...args);
+    const [client, context] = args;
     this.#client = client;
     const refusals = new Refusals(context.clock, REFUSAL_TIMEOUT_MS);
     this.#supervised = new SupervisedConnection<ClientInUse>({
       clock: context.clock,
       random: () => context.random(),
       dialTimeoutMs: DIAL_TIMEOUT_MS,
-      dial: (signal) => this.#probe(signal).then(() => client),
-      // The next dial uses the same client.
+      dial: (signal) => this.#sendProbes(signal).then(() => client),
+      // There is nothing to destroy, because the next attempt to connect uses the same client.
       destroy: () => {},
       emit: (event) => {
         if (event.code === "up") {
@@ -211,14 +219,15 @@ export class BrokerConnection extends Requests {
           return context.emit({ type: "connected" });
         }
         const { message, fatal, cause } = connectionError("connect to SQS", event.error);
-        const passing = fatal && !refusals.record("connect");
-        this.#lastError = passing ? new ConnectionError(message, { cause }) : event.error;
+        // `record` notes the refusal, and returns true once it has lasted `REFUSAL_TIMEOUT_MS`.
+        const mayBeTemporary = fatal && !refusals.record("connect");
+        this.#lastError = mayBeTemporary ? new ConnectionError(message, { cause }) : event.error;
         if (event.code === "lost") context.emit({ type: "disconnected", error: event.error });
       },
     });
   }
 
-  /** Proves that SQS answers and knows the credentials. */
+  /** Checks that SQS is reachable and recognizes the credentials. */
   async open(): Promise<void> {
     await this.#supervised.open();
   }
@@ -234,15 +243,15 @@ export class BrokerConnection extends Requests {
       const { message, fatal, cause } = connectionError("reach SQS", this.#lastError);
       throw new UnsentError(message, { fatal, cause });
     }
-    this.#mostOpen = Math.max(this.#mostOpen, ++this.#open);
+    this.#peakInFlightCount = Math.max(this.#peakInFlightCount, ++this.#inFlightCount);
     try {
       return await super.call(name, input, signal, options);
     } catch (error) {
-      if (error instanceof NoAnswerError) this.#suspectPool();
+      if (error instanceof NoAnswerError) this.#raiseProbeCount();
       if (!signal.aborted && errorKindOf(error) === "lost") this.#supervised.drop(asError(error));
       throw error;
     } finally {
-      this.#open--;
+      this.#inFlightCount--;
     }
   }
 
@@ -253,33 +262,34 @@ export class BrokerConnection extends Requests {
   }
 
   /**
-   * A NAT that drops connections silently leaves the pool full of dead sockets, and each request would wait on the
-   * next one. So after a timeout, more probes go out at once than the pool has sockets.
+   * A NAT that silently drops connections leaves the pool full of dead sockets, and each request
+   * would time out on another one. So after a timeout, the next attempt to connect sends more
+   * concurrent probes than the pool has sockets, so that at least one gets a new socket.
    */
-  #suspectPool(): void {
-    this.#probes = Math.min(this.#mostOpen + 1, MAX_PROBES);
+  #raiseProbeCount(): void {
+    this.#nextProbeCount = Math.min(this.#peakInFlightCount + 1, MAX_PROBES);
   }
 
-  /** The first answer aborts the other probes, which closes their sockets. */
-  async #probe(signal: AbortSignal): Promise<void> {
-    const over = new AbortController();
-    const giveUp = (): void => {
-      this.#suspectPool();
-      over.abort(signal.reason);
+  /** Sends the probes. The first to finish aborts the others, which closes their sockets. */
+  async #sendProbes(signal: AbortSignal): Promise<void> {
+    const cancelProbes = new AbortController();
+    const onAbort = (): void => {
+      this.#raiseProbeCount();
+      cancelProbes.abort(signal.reason);
     };
     const probe = (): Promise<unknown> =>
-      this.#client.call("ListQueues", { MaxResults: 1 }, over.signal).catch((error) => {
-        // Many roles may not list queues. The refusal proves that SQS knows the credentials.
+      this.#client.call("ListQueues", { MaxResults: 1 }, cancelProbes.signal).catch((error) => {
+        // Many roles may not list queues, but a denial proves that SQS recognizes the credentials.
         if (!isDenied(error)) throw connectionError("connect to SQS", error);
       });
-    const length = this.#probes;
-    this.#probes = 1;
-    signal.addEventListener("abort", giveUp, { once: true });
+    const length = this.#nextProbeCount;
+    this.#nextProbeCount = 1;
+    signal.addEventListener("abort", onAbort, { once: true });
     try {
       await Promise.race(Array.from({ length }, probe));
     } finally {
-      signal.removeEventListener("abort", giveUp);
-      over.abort();
+      signal.removeEventListener("abort", onAbort);
+      cancelProbes.abort();
     }
   }
 }

@@ -1,5 +1,6 @@
 /**
- * Classifies the errors of SQS and of its client, and explains them.
+ * Classifies errors from SQS and its client, so that the transport can decide whether to retry, and
+ * adds a hint on how to fix them to their messages.
  *
  * @module
  */
@@ -7,22 +8,27 @@
 import { ConnectionError, messageOf, permissionError } from "@bq/core/transport";
 
 /**
- * The kind of an error. `lost`: no answer. `busy`: try again after a backoff. `expired`: the receipt
- * handle is no longer valid. `fatal`: no request can succeed. `refused`: only this request is wrong.
+ * What an error means for the caller.
+ *
+ * - `lost`: there was no usable response.
+ * - `busy`: try again after a backoff.
+ * - `expired`: the receipt handle is no longer valid.
+ * - `fatal`: no request can succeed.
+ * - `refused`: only this request is wrong.
  */
 export type ErrorKind = "lost" | "busy" | "expired" | "fatal" | "refused";
 
-/** A request that was not sent. */
+/** The request was never sent, so SQS cannot have acted on it. */
 export class UnsentError extends ConnectionError {}
 
-/** A request that was withdrawn before it left. It says nothing about SQS. */
+/** The caller cancelled the request before it was sent. This does not mean that SQS is down. */
 export class WithdrawnError extends UnsentError {}
 
-/** SQS refused a token that has expired, and the source of the credentials can give a new one. */
+/** SQS refused an expired session token, but the credentials provider can supply a new one. */
 export class StaleTokenError extends ConnectionError {}
 
-/** The IAM action that an operation needs, by the first word of its description. */
-const ACTIONS: Readonly<Record<string, string>> = {
+/** The IAM action that an operation needs, by the first word of the operation's description. */
+const IAM_ACTIONS: Readonly<Record<string, string>> = {
   find: "GetQueueUrl",
   publish: "SendMessage",
   receive: "ReceiveMessage",
@@ -38,10 +44,11 @@ const EXPIRED_TOKEN = /ExpiredToken|TokenRefresh/;
 const MISSING_QUEUE = /QueueDoesNotExist|NonExistentQueue/;
 const DENIED = /AccessDenied|UnauthorizedOperation|InvalidSecurity/;
 
+/** Classifies the errors that match `pattern`. A `*` in the hint is replaced by the IAM action. */
 type Rule = readonly [pattern: RegExp, kind: ErrorKind, hint?: string];
 
-/** Rules for the name of an error; the first match counts. Some servers add a prefix to the name. */
-const NAMES: readonly Rule[] = [
+/** The first match wins. Patterns are unanchored, because some servers add a prefix to the name. */
+const NAME_RULES: readonly Rule[] = [
   [
     /Throttl|TooManyRequests|RequestLimitExceeded|SlowDown|OverLimit|RequestTime|RequestInTheFuture/,
     "busy",
@@ -68,94 +75,92 @@ const NAMES: readonly Rule[] = [
   [/ReceiptHandleIsInvalid|MessageNotInflight/, "expired"],
 ];
 
-/** Rules for errors that only their text identifies. */
-const TEXTS: readonly Rule[] = [
+/** Rules for errors that can be recognized only by their message. */
+const MESSAGE_RULES: readonly Rule[] = [
   [/Region is missing/, "fatal", "write it into the URL, sqs://eu-central-1, or set AWS_REGION"],
   [/receipt handle (has )?expired|not available for visibility/i, "expired"],
 ];
 
 function nameOf(error: unknown): string {
   const { name, Code, code } = Object(error);
-  return [name, Code, code].find((one) => typeof one === "string" && one !== "Error") ?? "";
+  return [name, Code, code].find((value) => typeof value === "string" && value !== "Error") ?? "";
 }
 
-function ruleOf(error: unknown): Rule | undefined {
-  return NAMES.find(([pattern]) => pattern.test(nameOf(error))) ??
-    TEXTS.find(([pattern]) => pattern.test(messageOf(error)));
+function findRule(error: unknown): Rule | undefined {
+  return NAME_RULES.find(([pattern]) => pattern.test(nameOf(error))) ??
+    MESSAGE_RULES.find(([pattern]) => pattern.test(messageOf(error)));
 }
 
-/** Returns the HTTP status of an error; 0 without an answer. */
+/** Returns the HTTP status of an error, or 0 if there was no response. */
 export function statusOf(error: unknown): number {
   return Object(error).$metadata?.httpStatusCode ?? 0;
 }
 
-/** Makes an error in the form of the SDK's errors. */
+/** Creates an error with the same shape as the SDK's errors. */
 export function serviceError(name: string, message: string, httpStatusCode: number): Error {
   return Object.assign(new Error(message), { name, $metadata: { httpStatusCode } });
 }
 
-/** Returns true when SQS knows the credentials and denies the action. */
+/** Returns true if SQS recognizes the credentials but denies the action. */
 export function isDenied(error: unknown): boolean {
   return DENIED.test(nameOf(error));
 }
 
-/** Returns true when SQS does not know the queue. */
+/** Returns true if SQS reports that the queue does not exist. */
 export function isMissingQueue(error: unknown): boolean {
   return MISSING_QUEUE.test(nameOf(error));
 }
 
-/** Returns true when SQS itself, and not KMS, refuses the rate of requests. */
+/** Returns true if SQS itself, and not KMS, is throttling requests. */
 export function isThrottled(error: unknown): boolean {
   return /Throttl/.test(nameOf(error)) && !/Kms/i.test(nameOf(error));
 }
 
-/** Returns true when SQS refuses the session token because of its age. */
+/** Returns true if SQS refused an expired session token. */
 export function isExpiredToken(error: unknown): boolean {
   return EXPIRED_TOKEN.test(nameOf(error));
 }
 
-/** Returns true when SQS refuses a message or a request because of its size. */
+/** Returns true if SQS refused a message or a request as too large. */
 export function isSizeRefusal(error: unknown): boolean {
   return statusOf(error) === 413 || /TooLong|TooLarge/.test(nameOf(error)) ||
     /must be shorter than|cannot be longer than/i.test(messageOf(error));
 }
 
-/** Classifies an error. */
 export function errorKindOf(error: unknown): ErrorKind {
   if (error instanceof WithdrawnError) return "busy";
   if (error instanceof StaleTokenError) return "refused";
   if (error instanceof ConnectionError) return error.fatal ? "fatal" : "lost";
   const status = statusOf(error);
-  // An error with a status of success means that the answer was unreadable.
-  if (status < 300) return ruleOf(error)?.[1] ?? "lost";
-  return ruleOf(error)?.[1] ?? (status >= 500 || status === 429 ? "busy" : "refused");
+  // Either there was no response (0), or it had a success status but could not be read.
+  if (status < 300) return findRule(error)?.[1] ?? "lost";
+  return findRule(error)?.[1] ?? (status >= 500 || status === 429 ? "busy" : "refused");
 }
 
 /**
- * Makes the error of a failed request.
+ * Wraps the error of a failed request, unless it is already wrapped for the same operation.
  *
- * @param doing The operation, for instance `receive from 'orders'`.
- * @param cause The error of the client or of SQS.
+ * @param operation What failed, for instance `receive from 'orders'`.
  */
-export function connectionError(doing: string, cause: unknown): ConnectionError {
-  const start = `Cannot ${doing}: `;
-  if (cause instanceof ConnectionError && cause.message.startsWith(start)) return cause;
+export function connectionError(operation: string, cause: unknown): ConnectionError {
+  const prefix = `Cannot ${operation}: `;
+  if (cause instanceof ConnectionError && cause.message.startsWith(prefix)) return cause;
   const fatal = errorKindOf(cause) === "fatal";
-  return permissionError(doing, cause) ??
-    new ConnectionError(start + reasonOf(doing, cause), { cause, fatal });
+  return permissionError(operation, cause) ??
+    new ConnectionError(prefix + reasonOf(operation, cause), { cause, fatal });
 }
 
-/** Makes the error of a request that got no connection. */
+/** Creates the error for a request that could not connect, and so was never sent. */
 export function unreachable(cause: unknown): UnsentError {
   return new UnsentError(messageOf(cause), { cause });
 }
 
-/** Describes an error, with a hint where there is one. */
-export function reasonOf(doing: string, error: unknown): string {
+/** Describes an error for use after "Cannot <operation>: ", with a hint if its rule has one. */
+export function reasonOf(operation: string, error: unknown): string {
   const text = messageOf(error).replace(/\.$/, "");
   if (error instanceof ConnectionError) return text.replace(/^Cannot /, "cannot ");
   const name = nameOf(error);
-  const named = name === "TypeError" || text.includes(name) ? text : `${name}: ${text}`;
-  const hint = ruleOf(error)?.[2]?.replace("*", ACTIONS[doing.split(" ")[0]!] ?? "*");
-  return hint === undefined ? named : `${named}; ${hint}`;
+  const description = name === "TypeError" || text.includes(name) ? text : `${name}: ${text}`;
+  const hint = findRule(error)?.[2]?.replace("*", IAM_ACTIONS[operation.split(" ")[0]!] ?? "*");
+  return hint === undefined ? description : `${description}; ${hint}`;
 }

@@ -1,5 +1,9 @@
 /**
- * Converts between the contract's messages and SQS messages, with pure functions.
+ * Pure functions that convert between this library's messages and SQS messages.
+ *
+ * The JSON envelope is the SQS body. The BabelQueue wire contract repeats some of its fields (the
+ * _projection_) as _contract attributes_, and the remaining attributes carry the user's headers.
+ * A _verbatim_ message is an unchanged copy of a received one.
  *
  * @module
  */
@@ -24,29 +28,29 @@ import {
 } from "@bq/core/transport";
 import type { Attribute, ReceivedMessage } from "./client.ts";
 
-/** A message to publish, with the facts that only this transport knows. */
+/** A message to publish, with its SQS-specific details. */
 export interface SqsOutgoing {
   readonly outgoing: Outgoing;
-  /** The native message of `outgoing.from`. */
+  /** The SQS message behind `outgoing.from`, the delivery that this message derives from. */
   readonly native?: ReceivedMessage | undefined;
-  /** The account of the queue on which Lambda has received `outgoing.from`. */
+  /** The account that owns the source queue, if `outgoing.from` was received through Lambda. */
   readonly account?: string | undefined;
-  /** The X-Ray trace header of the message. SQS prefers it to the header that the SDK puts on the request. */
+  /** The X-Ray trace header. SQS prefers it to the one that the SDK puts on the request. */
   readonly traceHeader?: string;
 }
 
-/** Maximum number of attributes. Contract: S9. */
+/** SQS allows this many attributes on a message. Contract: S9. */
 export const MAX_ATTRIBUTES = 10;
 const SCHEMA_VERSION = "bq-schema-version";
-/** The system attribute in which SQS names the queue that its RedrivePolicy has moved a message from. */
+/** The system attribute that names the source queue of a message that a RedrivePolicy moved. */
 export const SOURCE_ARN = "DeadLetterQueueSourceArn";
-/** A copy has no system attribute, so it names that queue here. */
+/** A copy loses the `SOURCE_ARN` system attribute, so it names its source queue in this one. */
 export const SOURCE = "bq-dead-letter-source";
-/** Above this size, in bytes, the further attribute could take a copy past the usual limit of 256 KiB. */
-const MAX_MARKED_BYTES = 262_000;
+/** Above this size, adding the `SOURCE` attribute could exceed the usual limit of 256 KiB. */
+const MAX_BYTES_TO_ADD_SOURCE = 262_000;
 
-/** The contract's attributes. They are never foreign headers. Contract: S1, S2. */
-const CONTRACT: ReadonlySet<string> = new Set([
+/** The contract attributes and other names that are never user headers. Contract: S1, S2. */
+const RESERVED_NAMES: ReadonlySet<string> = new Set([
   "bq-job",
   "bq-trace-id",
   "bq-message-id",
@@ -57,23 +61,22 @@ const CONTRACT: ReadonlySet<string> = new Set([
   SOURCE,
 ]);
 
-/** A valid attribute name. */
-const NAME = /^(?!__proto__$|AWS\.|Amazon\.)[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*$/i;
-const MAX_NAME = 256;
+const VALID_NAME = /^(?!__proto__$|AWS\.|Amazon\.)[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*$/i;
+const MAX_NAME_LENGTH = 256;
 
 /** Characters that XML 1.0 and SQS forbid. */
 // deno-lint-ignore no-control-regex
-const ILLEGAL = /[\u0000-\u0008\u000b\u000c\u000e-\u001f\ufffe\uffff]|\p{Surrogate}/u;
+const ILLEGAL_CHARACTER = /[\u0000-\u0008\u000b\u000c\u000e-\u001f\ufffe\uffff]|\p{Surrogate}/u;
 
 const utf8 = new TextEncoder();
-const strict = new TextDecoder("utf-8", { ignoreBOM: true, fatal: true });
+const strictDecoder = new TextDecoder("utf-8", { ignoreBOM: true, fatal: true });
 
 /**
  * Decodes a body into text that SQS accepts.
  *
- * @param queue The target queue, for the error.
- * @param body The body.
- * @throws {BabelQueueError} `publish_failed`, for an empty body, invalid UTF-8 or a forbidden character.
+ * @param queue The target queue, for the error message.
+ * @throws {BabelQueueError} `publish_failed` for an empty body, invalid UTF-8 or a forbidden
+ *   character.
  */
 export function textOf(queue: string, body: Uint8Array): string {
   const refuse = (why: string): never => {
@@ -82,11 +85,11 @@ export function textOf(queue: string, body: Uint8Array): string {
   if (body.length === 0) refuse("the body is empty");
   let text = "";
   try {
-    text = strict.decode(body);
+    text = strictDecoder.decode(body);
   } catch {
     refuse("the body is not UTF-8, and SQS takes only text");
   }
-  const illegal = ILLEGAL.exec(text);
+  const illegal = ILLEGAL_CHARACTER.exec(text);
   if (illegal !== null) {
     const code = illegal[0].codePointAt(0)!.toString(16).toUpperCase().padStart(4, "0");
     refuse(
@@ -97,8 +100,8 @@ export function textOf(queue: string, body: Uint8Array): string {
 }
 
 /**
- * Escapes U+FFFE and U+FFFF in a record. JSON allows them in a string, such as the text of an error, and
- * SQS does not. JSON itself escapes the other characters that SQS forbids.
+ * Escapes U+FFFE and U+FFFF in the body of a dead letter. JSON allows them in a string, such as an
+ * error message, but SQS does not. JSON already escapes the other characters that SQS forbids.
  */
 export function escapedRecord(record: Uint8Array): Uint8Array {
   const text = new TextDecoder("utf-8", { ignoreBOM: true }).decode(record);
@@ -106,98 +109,102 @@ export function escapedRecord(record: Uint8Array): Uint8Array {
   return escaped === text ? record : utf8.encode(escaped);
 }
 
-/** The attributes of a message, and the dropped headers. */
+/** The result of {@linkcode attributesOf}. */
 export interface MadeAttributes {
   readonly attributes: Readonly<Record<string, Attribute>>;
-  /** The names of the headers that do not fit. */
+  /** The names of the headers that did not fit, or are not valid as attributes. */
   readonly droppedHeaders: readonly string[];
 }
 
 /**
- * Makes the attributes: the contract's first, then foreign ones in sorted order, up to ten in all. A
- * verbatim message keeps its own as they came. Contract: S1, S9, G25.
+ * Builds a message's attributes: first the contract attributes, then the user's headers in sorted
+ * order, up to ten in all. A verbatim message keeps the attributes that it was received with.
+ * Contract: S1, S9, G25.
  *
- * @param outgoing The message.
- * @param projection The fields of its body.
- * @param native The native message of `outgoing.from`.
+ * @param native The SQS message behind `outgoing.from`, if any.
  */
 export function attributesOf(
   outgoing: Outgoing,
   projection: Projection | null,
   native: ReceivedMessage | undefined,
 ): MadeAttributes {
-  const whole = outgoing.verbatim && (outgoing.native ?? outgoing.from?.original?.native());
-  if (whole) return { attributes: whole as MadeAttributes["attributes"], droppedHeaders: [] };
-  const came = native?.MessageAttributes ?? {};
+  // A message that a tool has read or exported comes with its complete attributes.
+  const originalAttributes = outgoing.verbatim &&
+    (outgoing.native ?? outgoing.from?.original?.native());
+  if (originalAttributes) {
+    return { attributes: originalAttributes as MadeAttributes["attributes"], droppedHeaders: [] };
+  }
+  const received = native?.MessageAttributes ?? {};
   const headers = outgoingHeaders(outgoing) ?? NO_HEADERS;
   const attributes: Record<string, Attribute> = {};
   if (outgoing.verbatim && native !== undefined) {
-    for (const name of Object.keys(came)) {
-      if (CONTRACT.has(name)) put(attributes, name, came[name]!);
+    for (const name of Object.keys(received)) {
+      if (RESERVED_NAMES.has(name)) setAttribute(attributes, name, received[name]!);
     }
   } else if (projection !== null) {
-    contractAttributes(projection, attributes);
+    addContractAttributes(projection, attributes);
   }
-  const foreign = new Map<string, Attribute>();
+  const userAttributes = new Map<string, Attribute>();
   for (const name of Object.keys(headers)) {
     const value = headers[name]!;
-    if (CONTRACT.has(name)) continue;
-    // An unchanged attribute keeps its type.
-    const own = Object.hasOwn(came, name) ? came[name]! : undefined;
-    foreign.set(name, own?.StringValue === value ? own : string(value));
+    if (RESERVED_NAMES.has(name)) continue;
+    // If the header is unchanged, reuse the received attribute so that it keeps its data type.
+    const previous = Object.hasOwn(received, name) ? received[name]! : undefined;
+    userAttributes.set(name, previous?.StringValue === value ? previous : stringAttribute(value));
   }
-  // Binary attributes are no headers, but a copy keeps them.
-  for (const [name, attribute] of Object.entries(came)) {
-    if (!CONTRACT.has(name) && attribute.BinaryValue !== undefined) foreign.set(name, attribute);
+  // Binary attributes are not exposed as headers, but a copy keeps them.
+  for (const [name, attribute] of Object.entries(received)) {
+    if (!RESERVED_NAMES.has(name) && attribute.BinaryValue !== undefined) {
+      userAttributes.set(name, attribute);
+    }
   }
   const droppedHeaders: string[] = [];
-  // The marker comes first: a replay without it would run its effects again.
-  const rank = (name: string): string => name === HEADER_REPLAY_BYPASS ? "" : name;
-  for (const name of [...foreign.keys()].sort((a, b) => rank(a) < rank(b) ? -1 : 1)) {
-    const attribute = foreign.get(name)!;
-    const room = Object.keys(attributes).length < MAX_ATTRIBUTES;
-    if (room && isAttribute(name, attribute)) put(attributes, name, attribute);
+  // The replay marker sorts first. If it were dropped, a replay would repeat its side effects.
+  const sortKey = (name: string): string => name === HEADER_REPLAY_BYPASS ? "" : name;
+  for (const name of [...userAttributes.keys()].sort((a, b) => sortKey(a) < sortKey(b) ? -1 : 1)) {
+    const attribute = userAttributes.get(name)!;
+    const hasRoom = Object.keys(attributes).length < MAX_ATTRIBUTES;
+    if (hasRoom && isValidAttribute(name, attribute)) setAttribute(attributes, name, attribute);
     else droppedHeaders.push(name);
   }
   return { attributes, droppedHeaders };
 }
 
-function contractAttributes(projection: Projection, into: Record<string, Attribute>): void {
+function addContractAttributes(projection: Projection, into: Record<string, Attribute>): void {
   const { urn, traceId, messageId, schemaVersion, lang, createdAtMs } = projection;
-  const slots: readonly (readonly [string, Attribute | null])[] = [
-    ["bq-job", string(urn)],
-    ["bq-trace-id", traceId === null ? null : string(traceId)],
-    ["bq-message-id", string(messageId)],
-    // A body of another version is poison, and not gated.
-    [SCHEMA_VERSION, schemaVersion === 1 ? number(schemaVersion) : null],
-    ["bq-source-lang", string(lang)],
-    ["bq-created-at", createdAtMs === null ? null : number(createdAtMs)],
+  const candidates: readonly (readonly [string, Attribute | null])[] = [
+    ["bq-job", stringAttribute(urn)],
+    ["bq-trace-id", traceId === null ? null : stringAttribute(traceId)],
+    ["bq-message-id", stringAttribute(messageId)],
+    // Any other version is left out, so that a worker treats the body as poison (invalid) instead
+    // of rejecting it by this attribute as an unsupported version.
+    [SCHEMA_VERSION, schemaVersion === 1 ? numberAttribute(schemaVersion) : null],
+    ["bq-source-lang", stringAttribute(lang)],
+    ["bq-created-at", createdAtMs === null ? null : numberAttribute(createdAtMs)],
   ];
-  for (const [name, attribute] of slots) {
-    if (attribute !== null && isAttribute(name, attribute)) into[name] = attribute;
+  for (const [name, attribute] of candidates) {
+    if (attribute !== null && isValidAttribute(name, attribute)) into[name] = attribute;
   }
 }
 
-function put(into: Record<string, Attribute>, name: string, attribute: Attribute): void {
+function setAttribute(into: Record<string, Attribute>, name: string, attribute: Attribute): void {
   const { DataType = "String", StringValue, BinaryValue } = attribute;
   into[name] = StringValue === undefined ? { DataType, BinaryValue } : { DataType, StringValue };
 }
 
-function isAttribute(name: string, { StringValue, BinaryValue }: Attribute): boolean {
-  if (name.length > MAX_NAME || !NAME.test(name)) return false;
+function isValidAttribute(name: string, { StringValue, BinaryValue }: Attribute): boolean {
+  if (name.length > MAX_NAME_LENGTH || !VALID_NAME.test(name)) return false;
   if (StringValue === undefined) return BinaryValue !== undefined && BinaryValue.length > 0;
-  return StringValue !== "" && !ILLEGAL.test(StringValue);
+  return StringValue !== "" && !ILLEGAL_CHARACTER.test(StringValue);
 }
 
-const string = (value: string): Attribute => ({ DataType: "String", StringValue: value });
-const number = (value: number): Attribute => ({ DataType: "Number", StringValue: String(value) });
+const stringAttribute = (value: string): Attribute => ({ DataType: "String", StringValue: value });
+const numberAttribute = (value: number): Attribute => ({
+  DataType: "Number",
+  StringValue: String(value),
+});
 
-/**
- * Returns the size of a message as SQS counts it: body, and name, type and value of every attribute.
- *
- * @param body The body.
- * @param attributes The attributes.
- */
+/** Returns the size as SQS counts it: the body plus each attribute's name, type and value. */
 export function sizeOfMessage(
   body: Uint8Array,
   attributes: Readonly<Record<string, Attribute>>,
@@ -210,7 +217,7 @@ export function sizeOfMessage(
   return size;
 }
 
-/** Returns the outcome of a message of this size, which is above the limit. */
+/** Returns the publish outcome for a message that exceeds the size limit. */
 export function oversizedOutcome(queue: string, bytes: number, limit: number): PublishOutcome {
   return tooLargeOutcome(
     `publish to '${queue}'`,
@@ -224,12 +231,11 @@ function utf8Length(text: string): number {
 }
 
 /**
- * Converts a received message. Contract: S11, S27.
+ * Converts a received message to a delivery. Its receive count gives the number of attempts, and
+ * `bq-schema-version` is read only if it is text. Contract: S11, S27.
  *
- * @param queue The queue it came from.
- * @param message The message.
- * @param leaseUntilMs The end of its visibility timeout, in Unix milliseconds.
- * @param maxReceiveCount The limit of the RedrivePolicy, where it is known.
+ * @param leaseUntilMs When the visibility timeout expires, as a Unix time.
+ * @param maxReceiveCount The limit in the queue's RedrivePolicy, if known.
  */
 export function toDelivery(
   queue: string,
@@ -246,18 +252,22 @@ export function toDelivery(
   return {
     queue,
     body: utf8.encode(Body),
-    headers: foreignHeaders(MessageAttributes),
+    headers: readUserHeaders(MessageAttributes),
     ...(key === undefined ? {} : { key }),
     ...(version === undefined ? {} : { schemaVersion: version }),
     counting,
     ...readMark(MessageAttributes[SUSPECT_MARK]?.StringValue),
+    // `counting.floor` is the number of earlier receives, and the 1 is this receive.
     ...(maxReceiveCount !== undefined &&
       { deliveriesLeft: Math.max(0, maxReceiveCount - 1 - (counting.floor ?? 0)) }),
     leaseUntilMs,
   };
 }
 
-/** Returns what SQS stores beside the body of a message. */
+/**
+ * Returns a message's native metadata, for tools such as a redrive: its source queue if SQS has
+ * dead-lettered it, and the attributes for a verbatim copy.
+ */
 export function originalOf(message: ReceivedMessage, body: Uint8Array): Original {
   const { Attributes = {}, MessageAttributes = {} } = message;
   const queue = Attributes[SOURCE_ARN]?.split(":").at(-1) || MessageAttributes[SOURCE]?.StringValue;
@@ -266,20 +276,22 @@ export function originalOf(message: ReceivedMessage, body: Uint8Array): Original
     cause: queue ? { reason: "maxReceiveCount", error, queue } : undefined,
     native() {
       const attributes: Record<string, Attribute> = {};
-      for (const [name, one] of Object.entries(MessageAttributes)) put(attributes, name, one);
+      for (const [name, attribute] of Object.entries(MessageAttributes)) {
+        setAttribute(attributes, name, attribute);
+      }
       const hasRoom = SOURCE in attributes || (Object.keys(attributes).length < MAX_ATTRIBUTES &&
-        sizeOfMessage(body, attributes) <= MAX_MARKED_BYTES);
-      if (queue && hasRoom) attributes[SOURCE] = string(queue);
+        sizeOfMessage(body, attributes) <= MAX_BYTES_TO_ADD_SOURCE);
+      if (queue && hasRoom) attributes[SOURCE] = stringAttribute(queue);
       return attributes;
     },
   };
 }
 
-function foreignHeaders(attributes: Readonly<Record<string, Attribute>>): HeaderCarrier {
+function readUserHeaders(attributes: Readonly<Record<string, Attribute>>): HeaderCarrier {
   let headers: Record<string, string> | undefined;
   for (const name of Object.keys(attributes)) {
     const { StringValue: value } = attributes[name]!;
-    if (value === undefined || value === "" || CONTRACT.has(name) || name === SUSPECT_MARK) {
+    if (value === undefined || value === "" || RESERVED_NAMES.has(name) || name === SUSPECT_MARK) {
       continue;
     }
     (headers ??= Object.create(null) as Record<string, string>)[name] = value;
@@ -288,10 +300,8 @@ function foreignHeaders(attributes: Readonly<Record<string, Attribute>>): Header
 }
 
 /**
- * Reads an SQS `ApproximateReceiveCount`, which counts this delivery too. Contract: S11, S13.
- *
- * @param receiveCount The attribute as it came.
- * @returns The count of earlier deliveries as a floor; nothing when it is not a decimal integer.
+ * Converts `ApproximateReceiveCount`, which includes this delivery, to the number of earlier ones
+ * (`floor`). That is absent if it is 0 or the count is not a decimal integer. Contract: S11, S13.
  */
 export function sqsCounting(receiveCount: unknown): Counting {
   return nativeCounting(receiveCount, 1);

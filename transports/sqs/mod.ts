@@ -1,5 +1,6 @@
 /**
- * Amazon SQS as the broker of BabelQueue: standard and FIFO queues, beside the Python SDK.
+ * The Amazon SQS transport for BabelQueue. It supports standard and FIFO queues, and can share them
+ * with the Python SDK.
  *
  * @example A worker
  * ```ts ignore

@@ -1,5 +1,5 @@
 /**
- * Options of the SQS transport, and its URL.
+ * Defines and validates the options of the SQS transport, including those in its `sqs://` URL.
  *
  * @module
  */
@@ -22,30 +22,31 @@ import { type AwsCredentialsOption, checkAwsCredentials } from "./connecting/cre
 import { MAX_VISIBILITY_MS } from "./policy.ts";
 
 /**
- * Options of `SQSClient`, passed on unchanged. The common ones are declared here, because the types
- * of the SDK need `@types/node`. For other options pass a value of the SDK's `SQSClientConfig` type.
+ * Options for `SQSClient`, passed on unchanged. The common ones are declared here because the SDK's
+ * types need `@types/node`. For other options, pass a value of the SDK's `SQSClientConfig` type.
  */
 export interface SqsClientOptions {
-  /** Profile in the AWS configuration files. */
+  /** The profile to use from the AWS configuration files. */
   readonly profile?: string;
-  /** Sends the HTTP requests, instead of the transport's handler that uses `fetch`. */
+  /** Replaces the transport's HTTP handler, which uses `fetch`. */
   readonly requestHandler?: object;
-  /** How often the SDK tries a request. The transport sets 1, because it retries by itself. */
+  /** How many times the SDK tries a request. The transport sets 1, and does its own retries. */
   readonly maxAttempts?: number | (() => Promise<number>);
-  /** True uses the FIPS endpoint of the region. */
+  /** Whether to use the region's FIPS endpoint. */
   readonly useFipsEndpoint?: boolean | (() => Promise<boolean>);
-  /** True uses the endpoint that has IPv4 and IPv6. */
+  /** Whether to use the endpoint that supports both IPv4 and IPv6. */
   readonly useDualstackEndpoint?: boolean | (() => Promise<boolean>);
-  /** Receives the log of the SDK, for instance `console`. */
+  /** A logger for the SDK, for instance `console`. */
   readonly logger?: object;
 }
 
-/** Options of {@linkcode sqs}. Give a `url`, or a `client` of your own. */
+/** Options of {@linkcode sqs}. Pass a `url`, or your own `client`. */
 export interface SqsOptions {
   /**
-   * Region and options: `sqs://region?endpoint=&prefix=&fifo=1&group_id=&content_dedup=1&wait_time=&visibility_timeout=`,
-   * the last two in seconds. An explicit option overrides the URL. Without a region the AWS SDK looks for one, as
-   * it does for credentials.
+   * The region and options, in this form:
+   * `sqs://region?endpoint=&prefix=&fifo=1&group_id=&content_dedup=1&wait_time=&visibility_timeout=`.
+   * The last two values are in seconds. An explicit option overrides the URL. If the region is
+   * omitted, the AWS SDK finds one, as it does for credentials.
    *
    * @default {"sqs://"}
    */
@@ -53,13 +54,13 @@ export interface SqsOptions {
   readonly url?: string;
   /**
    * An existing `SQSClient` of `@aws-sdk/client-sqs`. You own it: the transport does not destroy
-   * it. On Deno give it a request handler that is built on `fetch`.
+   * it. On Deno, give it a request handler that is built on `fetch`.
    *
    * @default {undefined}
    */
   readonly client?: SqsClient;
   /**
-   * More options for the client that the transport makes.
+   * More options for the client that the transport creates.
    *
    * @default {{}}
    */
@@ -78,53 +79,53 @@ export interface SqsOptions {
   readonly endpoint?: string;
   /**
    * The prefix of every queue URL, for instance
-   * `https://sqs.eu-central-1.amazonaws.com/123456789012`. Without it each name is looked up once,
-   * which needs the permission `sqs:GetQueueUrl`.
+   * `https://sqs.eu-central-1.amazonaws.com/123456789012`. Without it, each queue's URL is looked
+   * up once, which needs the permission `sqs:GetQueueUrl`.
    *
    * @default {undefined}
    */
   // Contract: S5.
   readonly prefix?: string;
   /**
-   * Treats every queue as a FIFO queue, also one whose name does not end with `.fifo`.
+   * Treats every queue as a FIFO queue, even if its name does not end with `.fifo`.
    *
    * @default {false}
    */
   readonly fifo?: boolean;
   /**
-   * The message group of messages without a `key`, on FIFO queues.
+   * The message group for messages without a `key`, on FIFO queues.
    *
    * @default {the name of the queue}
    */
   // Contract: S3.
   readonly groupId?: string;
   /**
-   * For FIFO queues with content-based deduplication: a new message gets no deduplication id, so
-   * SQS compares bodies. Each publish has its own trace id and time, so SQS then no longer drops a
-   * repeated publish with the same `messageId`.
+   * Set this for FIFO queues with content-based deduplication. A new message is then sent without a
+   * deduplication id, so SQS compares bodies. Each publish has its own trace id and timestamp in
+   * the body, so SQS no longer drops a repeated publish with the same `messageId`.
    *
    * @default {false}
    */
   // Contract: S3.
   readonly contentBasedDeduplication?: boolean;
   /**
-   * Long-polling time of one receive, in milliseconds, rounded down to whole seconds; at most
-   * 20,000.
+   * The long-polling time of one receive, in milliseconds. It is rounded down to whole seconds, and
+   * can be at most 20,000.
    *
    * @default {20000}
    */
   // Contract: S10.
   readonly waitTimeMs?: number;
   /**
-   * Time that a received message is hidden from other workers, in milliseconds, rounded up to
-   * whole seconds, from 1 second to 12 hours. A worker extends it while its handler runs.
+   * How long a received message is hidden from other workers, in milliseconds: from 1 second to 12
+   * hours, rounded up to whole seconds. A worker extends it while the message's handler runs.
    *
    * @default {the queue's, else 30000}
    */
   readonly visibilityTimeoutMs?: number;
   /**
-   * Maximum bytes of a message with its attributes, and of one batch. Set 262,144 for brokers and
-   * queues that still have the limit from before August 2025.
+   * The maximum size in bytes of a message with its attributes, and of one batch. Set it to 262,144
+   * for brokers and queues that still have the limit from before August 2025.
    *
    * @default {1048576}
    */
@@ -133,14 +134,14 @@ export interface SqsOptions {
 
 /** Options with every default filled in. */
 export interface ResolvedOptions extends ClientSetup {
-  /** Without a slash at its end. */
+  /** Has no trailing slash. */
   readonly prefix: string | undefined;
   readonly fifo: boolean;
   readonly groupId: string | undefined;
   readonly contentBasedDeduplication: boolean;
-  /** Whole seconds. */
+  /** In whole seconds. */
   readonly waitTime: number;
-  /** Whole seconds; undefined = the queue's own. */
+  /** In whole seconds, or undefined to use the queue's own setting. */
   readonly visibilityTimeout: number | undefined;
   readonly maxMessageBytes: number;
 }
@@ -153,7 +154,7 @@ export function isFifoId(id: string): boolean {
   return /^[!-~]{1,128}$/.test(id);
 }
 
-const between = (min: number, max: number): OptionCheck => (name, value) => {
+const millisecondsBetween = (min: number, max: number): OptionCheck => (name, value) => {
   if (typeof value !== "number" || !(value >= min && value <= max)) {
     refuseOption(name, value, `a number of milliseconds from ${min} to ${max}`);
   }
@@ -167,7 +168,7 @@ const httpUrl: OptionCheck = (name, value) => {
   }
 };
 
-/** The check of each option, except those of the SDK's client. */
+/** The validator for each option, except the two that concern the SDK's client. */
 export const OPTION_CHECKS: {
   readonly [K in Exclude<keyof SqsOptions, "client" | "clientOptions">]: OptionCheck;
 } = {
@@ -183,36 +184,34 @@ export const OPTION_CHECKS: {
     }
   },
   contentBasedDeduplication: flag,
-  waitTimeMs: between(0, MAX_WAIT_MS),
-  visibilityTimeoutMs: between(1_000, MAX_VISIBILITY_MS),
+  waitTimeMs: millisecondsBetween(0, MAX_WAIT_MS),
+  visibilityTimeoutMs: millisecondsBetween(1_000, MAX_VISIBILITY_MS),
   maxMessageBytes: integer(1_024),
 };
 
 type QueryOption = readonly [option: keyof SqsOptions, read: (value: string) => unknown];
 
-const seconds = (value: string): number => Number(value) * 1_000;
-/** Any other text stays text, which the check of the option refuses. */
-const truth = (value: string): boolean | string => readSwitch(value) ?? value;
+const parseSecondsToMs = (value: string): number => Number(value) * 1_000;
+/** Returns any other text unchanged, so that the option's validator rejects it. */
+const parseBoolean = (value: string): boolean | string => readSwitch(value) ?? value;
 
-/** The option for each name in the query of a URL. */
-const QUERY: Readonly<Record<string, QueryOption>> = {
+/** Maps each query parameter of the URL to its option and its parser. */
+const QUERY_OPTIONS: Readonly<Record<string, QueryOption>> = {
   endpoint: ["endpoint", String],
   prefix: ["prefix", String],
-  fifo: ["fifo", truth],
+  fifo: ["fifo", parseBoolean],
   group_id: ["groupId", String],
-  content_dedup: ["contentBasedDeduplication", truth],
-  wait_time: ["waitTimeMs", seconds],
-  visibility_timeout: ["visibilityTimeoutMs", seconds],
+  content_dedup: ["contentBasedDeduplication", parseBoolean],
+  wait_time: ["waitTimeMs", parseSecondsToMs],
+  visibility_timeout: ["visibilityTimeoutMs", parseSecondsToMs],
 };
 
 /**
- * Checks the options, adds those of the URL, and fills in the defaults.
+ * Validates the user's options, merges in those from the URL, and fills in the defaults.
  *
- * @param given The user's options.
- * @returns Every option, set.
- * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
+ * @throws {BabelQueueError} `invalid_option`, naming the option, its value and what is allowed.
  */
-export function resolveOptions(given: SqsOptions): ResolvedOptions {
+export function resolveOptions(options: SqsOptions): ResolvedOptions {
   const checks: Record<keyof SqsOptions, OptionCheck> = {
     ...OPTION_CHECKS,
     client: (name, value) => {
@@ -224,38 +223,43 @@ export function resolveOptions(given: SqsOptions): ResolvedOptions {
       if (typeof value !== "object" || value === null) refuseOption(name, value, "an object");
     },
   };
-  const resolved = resolveChecked(checkOptions(given, checks));
+  const resolved = resolveChecked(checkOptions(options, checks));
   const { region, endpoint } = resolved;
-  if (given.client !== undefined) refuseBeside(region, { ...given, ...(endpoint && { endpoint }) });
+  if (options.client !== undefined) {
+    assertNoConnectionOptions(region, { ...options, ...(endpoint && { endpoint }) });
+  }
   return resolved;
 }
 
-/** The same for options that are checked. It has nothing of the SDK's client, which `sqsFetch` lacks. */
+/**
+ * Like {@linkcode resolveOptions}, for options that are already validated. It omits the checks for
+ * the SDK's client, so that `sqsFetch`, which has no such client, can share it.
+ */
 export function resolveChecked(options: SqsOptions): ResolvedOptions {
-  const { region, inUrl } = readUrl(options.url ?? "sqs://");
-  const all: SqsOptions = { ...checkOptions(inUrl, OPTION_CHECKS, "url."), ...options };
-  const { visibilityTimeoutMs } = all;
+  const { region, inUrl } = parseUrl(options.url ?? "sqs://");
+  const merged: SqsOptions = { ...checkOptions(inUrl, OPTION_CHECKS, "url."), ...options };
+  const { visibilityTimeoutMs } = merged;
   return {
-    client: all.client,
-    clientOptions: all.clientOptions ?? {},
-    credentials: all.credentials,
+    client: merged.client,
+    clientOptions: merged.clientOptions ?? {},
+    credentials: merged.credentials,
     region,
-    endpoint: all.endpoint && cleanUrl("endpoint", all.endpoint),
-    prefix: all.prefix && cleanUrl("prefix", all.prefix).replace(/\/+$/, ""),
-    fifo: all.fifo ?? false,
-    groupId: all.groupId,
-    contentBasedDeduplication: all.contentBasedDeduplication ?? false,
-    waitTime: Math.floor((all.waitTimeMs ?? MAX_WAIT_MS) / 1_000),
+    endpoint: merged.endpoint && cleanUrl("endpoint", merged.endpoint),
+    prefix: merged.prefix && cleanUrl("prefix", merged.prefix).replace(/\/+$/, ""),
+    fifo: merged.fifo ?? false,
+    groupId: merged.groupId,
+    contentBasedDeduplication: merged.contentBasedDeduplication ?? false,
+    waitTime: Math.floor((merged.waitTimeMs ?? MAX_WAIT_MS) / 1_000),
     visibilityTimeout: visibilityTimeoutMs === undefined
       ? undefined
       : Math.ceil(visibilityTimeoutMs / 1_000),
-    maxMessageBytes: all.maxMessageBytes ?? DEFAULT_MAX_BYTES,
+    maxMessageBytes: merged.maxMessageBytes ?? DEFAULT_MAX_BYTES,
   };
 }
 
-function readUrl(url: string): { region: string | undefined; inUrl: SqsOptions } {
-  const form = { option: "url", form: "sqs://region?options", schemes: ["sqs"] };
-  const { username, hosts: [{ host, port }], path = "", query } = readBrokerUrl(url, form);
+function parseUrl(url: string): { region: string | undefined; inUrl: SqsOptions } {
+  const urlFormat = { option: "url", form: "sqs://region?options", schemes: ["sqs"] };
+  const { username, hosts: [{ host, port }], path = "", query } = readBrokerUrl(url, urlFormat);
   const refuse = (why: string): never => {
     throw new BabelQueueError("invalid_option", `Cannot use option 'url': ${why}`);
   };
@@ -264,25 +268,27 @@ function readUrl(url: string): { region: string | undefined; inUrl: SqsOptions }
   if (path !== "") refuse("it must end with the region; the queue is an option of BabelQueue");
   const inUrl: Record<string, unknown> = {};
   for (const [name, value] of query) {
-    if (!Object.hasOwn(QUERY, name)) {
-      refuse(`it has no option '${name}'; the options here are ${Object.keys(QUERY).join(", ")}`);
+    if (!Object.hasOwn(QUERY_OPTIONS, name)) {
+      refuse(
+        `it has no option '${name}'; the options here are ${Object.keys(QUERY_OPTIONS).join(", ")}`,
+      );
     }
-    const [option, read] = QUERY[name]!;
-    if (value !== "") inUrl[option] = read(value);
+    const [option, parse] = QUERY_OPTIONS[name]!;
+    if (value !== "") inUrl[option] = parse(value);
   }
   return { region: host || undefined, inUrl };
 }
 
-/** Refuses connection options beside a ready client, which would ignore them. */
-function refuseBeside(region: string | undefined, options: SqsOptions): void {
-  const beside = region !== undefined
+/** Throws if a connection option is set along with the user's own client, which would ignore it. */
+function assertNoConnectionOptions(region: string | undefined, options: SqsOptions): void {
+  const conflicting = region !== undefined
     ? "url"
     : (["endpoint", "credentials", "clientOptions"] as const).find((name) =>
       options[name] !== undefined
     );
-  if (beside === undefined) return;
+  if (conflicting === undefined) return;
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot set option '${beside}' together with 'client': that client is already configured`,
+    `Cannot set option '${conflicting}' together with 'client': that client is already configured`,
   );
 }

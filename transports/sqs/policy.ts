@@ -1,5 +1,6 @@
 /**
- * The capabilities and the settlement policy of Amazon SQS.
+ * Describes SQS to the broker-independent parts of the library: what it can do (its capabilities),
+ * and how a worker must retry, requeue and dead-letter on it (its settlement policy).
  *
  * @module
  */
@@ -14,29 +15,32 @@ import {
 } from "@bq/core/transport";
 import { attributesOf, oversizedOutcome, sizeOfMessage } from "./message.ts";
 
-/** 12 hours, the longest visibility timeout. Contract: S21. */
+/** The longest visibility timeout that SQS allows: 12 hours. Contract: S21. */
 export const MAX_VISIBILITY_MS = 43_200_000;
 
-/** 11 hours. The handler of a message that has waited so long has the last hour of its visibility timeout. */
+/** A message may wait in a worker for 11 hours, which leaves its handler the last of the 12. */
 const MAX_HOLD_MS = MAX_VISIBILITY_MS - 3_600_000;
 
-/** The messages of one receive. */
+/** A worker prefetches no more than one receive can return. */
 const MAX_PREFETCH = 10;
 
-/** 15 minutes. Contract: S4. */
+/** The longest publish delay that SQS allows: 15 minutes. Contract: S4. */
 export const MAX_DELAY_MS = 900_000;
 
-/** Ending that the name of every FIFO queue must have. */
-const FIFO = ".fifo";
+/** SQS requires the name of every FIFO queue to end with this. */
+const FIFO_SUFFIX = ".fifo";
 
-/** A FIFO queue needs a FIFO dead-letter queue, so the suffix goes before the ending. Contract: G34. */
+/** A FIFO queue needs a FIFO dead-letter queue, so `suffix` goes before `.fifo`. Contract: G34. */
 function sqsDeadLetterQueue(queue: string, suffix: string = "-dlq"): string {
-  return queue.endsWith(FIFO) ? queue.slice(0, -FIFO.length) + suffix + FIFO : queue + suffix;
+  return queue.endsWith(FIFO_SUFFIX)
+    ? queue.slice(0, -FIFO_SUFFIX.length) + suffix + FIFO_SUFFIX
+    : queue + suffix;
 }
 
 /**
- * Returns the policy of SQS. A retry changes the visibility and sends nothing. Without
- * dead-lettering, the worker leaves a poison message to the RedrivePolicy of the queue.
+ * Returns the settlement policy of SQS. A retry changes the message's visibility timeout instead of
+ * sending a copy. If dead-lettering is off, the worker leaves a poison message (one with an invalid
+ * body) to the queue's RedrivePolicy.
  *
  * @returns The frozen policy.
  * @internal Exported for the packages of this library.
@@ -46,7 +50,8 @@ export function sqsPolicy(): SettlementPolicy {
   return Object.freeze({
     broker: "sqs",
     deadLetterQueue: sqsDeadLetterQueue,
-    // After an SNS fan-out, `meta.queue` may be the queue of another service. Contract: C109.
+    // A dead letter names the queue that it was received from, because after an SNS fan-out
+    // `meta.queue` may be another service's queue. Contract: C109.
     originalQueue: "received",
     retry: "possible",
     retryDelay: Object.freeze({ kind: "native", maxMs: MAX_VISIBILITY_MS }),
@@ -56,23 +61,19 @@ export function sqsPolicy(): SettlementPolicy {
     exhaustedOff: "drop",
     writeFailed: Object.freeze({ kind: "leave", localDelayMs: 0 }),
     maxHoldMs: MAX_HOLD_MS,
+    // A requeue raises the receive count, and a pending poll cannot be cancelled.
     returnCounts: true,
     pollsOutlast: true,
     maxLookAhead: MAX_PREFETCH,
     shutdown: "return",
-    // A return and a release raise the receive count too, so the count does not prove that a handler ran.
-    // The RedrivePolicy moves a message that kills its workers.
+    // Since requeues count too, a high receive count does not prove that a handler ran. A message
+    // that keeps crashing workers is left to the RedrivePolicy.
     brokerCount: "none",
     missingAttempts: "dispatch",
   });
 }
 
-/**
- * Returns the capabilities of SQS.
- *
- * @param options `fifo`: every queue is a FIFO queue.
- * @returns The frozen capabilities.
- */
+/** Returns the capabilities of SQS. `fifo` is true if every queue is a FIFO queue. */
 export function sqsCapabilities({ fifo }: { readonly fifo: boolean }): Capabilities {
   return Object.freeze({
     headers: true,
@@ -88,7 +89,7 @@ export function sqsCapabilities({ fifo }: { readonly fifo: boolean }): Capabilit
   });
 }
 
-/** Returns the delay that a queue can apply, and the alternatives beyond it. Contract: S4. */
+/** Returns the publish delay that a queue supports, and what to use beyond it. Contract: S4. */
 export function publishDelayOf(fifo: boolean): PublishDelay {
   const why = "a FIFO queue cannot delay a single message; set DelaySeconds of the queue";
   const hint =
@@ -96,15 +97,19 @@ export function publishDelayOf(fifo: boolean): PublishDelay {
   return fifo ? { kind: "none", why } : { kind: "native", maxMs: MAX_DELAY_MS, hint };
 }
 
-/** Returns what a companion must know: a FIFO queue delays no message, and takes no copy of one. */
+/**
+ * Describes SQS to a companion, the store that holds delayed messages and jobs for the broker. A
+ * FIFO queue cannot delay a single message, and a copy of a message would lose its position there.
+ */
 export function companionSupport(
   { fifo, maxMessageBytes }: { readonly fifo: boolean; readonly maxMessageBytes: number },
 ): CompanionSupport {
-  const isFifo = (queue: string): boolean => fifo || queue.endsWith(FIFO);
+  const isFifo = (queue: string): boolean => fifo || queue.endsWith(FIFO_SUFFIX);
   return {
     delayStepMs: 1_000,
     publishDelayOf: (queue) => publishDelayOf(isFifo(queue)),
     staysInPlace: isFifo,
+    // Also checks the size, so that an oversized message fails before the companion stores it.
     checkName(queue, message): void {
       assertQueueName(queue);
       if (message === undefined) return;

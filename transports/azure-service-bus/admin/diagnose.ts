@@ -1,5 +1,6 @@
 /**
- * Checks Service Bus entities for what loses or stalls messages. It takes no lock.
+ * Health checks for Service Bus. They search _entities_ (queues, topics and subscriptions) for
+ * problems that would lose or stall messages, and never lock a message.
  *
  * @module
  */
@@ -19,29 +20,30 @@ import type { BrokerConnection } from "../connection.ts";
 import { entityFaults } from "./entity_faults.ts";
 import { kindOf } from "../errors.ts";
 
-const LISTEN = "create the entity, or give the login the Listen right on it";
-const MANAGE = "run the check with the Manage right, and let HTTPS reach the namespace";
+const LISTEN_HINT = "create the entity, or give the login the Listen right on it";
+const MANAGE_HINT = "run the check with the Manage right, and let HTTPS reach the namespace";
 
-/** Checks the clock, and each queue with its dead-letter queue. */
+/** Checks the local clock against the service's, then each queue and its dead-letter queue. */
 export async function diagnose(
-  open: { connection: BrokerConnection; context: TransportContext },
+  bus: { connection: BrokerConnection; context: TransportContext },
   { queues, maxAttempts, signal }: DiagnoseOptions,
 ): Promise<Finding[]> {
-  const { connection, context } = open;
-  const readable = (entity: string): Promise<[]> =>
-    Array.fromAsync(browse(open, entity, 1)).then(() => []);
+  const { connection, context } = bus;
+  const assertReadable = (entity: string): Promise<[]> =>
+    Array.fromAsync(browse(bus, entity, 1)).then(() => []);
   const ok = "the clocks of Service Bus and of this machine agree";
-  const findings = await runCheck({ check: "clock", ok, needs: MANAGE }, async () => {
-    const askedMs = context.clock.now();
+  const findings = await runCheck({ check: "clock", ok, needs: MANAGE_HINT }, async () => {
+    const sentAtMs = context.clock.now();
+    // Any small request will do, because only the `Date` header of the response is used.
     const { dateMs } = await describe(
       await connection.open(),
       context,
       "$Resources/queues",
       "&$top=1",
     );
-    return skewFaults(dateMs, askedMs, context.clock.now());
+    return skewFaults(dateMs, sentAtMs, context.clock.now());
   });
-  for (const { queue, deadLetterQueue: dead } of queues) {
+  for (const { queue, deadLetterQueue: dlq } of queues) {
     signal?.throwIfAborted();
     findings.push(
       ...await runCheck(
@@ -49,17 +51,17 @@ export async function diagnose(
           check: "permissions",
           queue,
           ok: `'${queue}' can be read`,
-          needs: LISTEN,
+          needs: LISTEN_HINT,
           failure: "error",
         },
-        () => readable(queue),
+        () => assertReadable(queue),
       ),
       ...await runCheck(
-        { check: "deadLetterQueue", queue, ok: `'${dead}' exists`, needs: LISTEN },
+        { check: "deadLetterQueue", queue, ok: `'${dlq}' exists`, needs: LISTEN_HINT },
         () =>
-          readable(dead).catch((error) => {
+          assertReadable(dlq).catch((error) => {
             if (kindOf(error.cause) !== "notFound") throw error;
-            return [missingDeadLetterQueue(dead)];
+            return [missingDeadLetterQueue(dlq)];
           }),
       ),
       ...await runCheck(
@@ -67,7 +69,7 @@ export async function diagnose(
           check: "maxDeliveryCount",
           queue,
           ok: `'${queue}' allows all ${maxAttempts} attempts`,
-          needs: MANAGE,
+          needs: MANAGE_HINT,
         },
         async () => {
           const { text } = await describe(await connection.open(), context, queue);
@@ -81,36 +83,36 @@ export async function diagnose(
         {
           check: "expiry",
           queue,
-          ok: `no time to live and no idle time deletes '${queue}', '${dead}' or their messages`,
-          needs: MANAGE,
+          ok: `no time to live and no idle time deletes '${queue}', '${dlq}' or their messages`,
+          needs: MANAGE_HINT,
         },
-        () => expiryFaults(open, queue, dead),
+        () => checkEntitySettings(bus, queue, dlq),
       ),
     );
   }
   return findings;
 }
 
-/** Checks the entities that hold the messages of a queue: itself, its dead-letter queue, and the topic of a subscription. */
-async function expiryFaults(
+/** Checks the settings of a queue, its dead-letter queue and, for a subscription, its topic. */
+async function checkEntitySettings(
   { connection, context }: { connection: BrokerConnection; context: TransportContext },
   queue: string,
-  dead: string,
+  deadLetterQueue: string,
 ): Promise<Fault[]> {
   const topic = /^(.+)\/subscriptions\//i.exec(queue)?.[1];
   const faults: Fault[] = [];
-  for (const entity of new Set([queue, dead, topic ?? queue])) {
-    // The service's own dead-letter queue has no settings, and nothing expires there.
+  for (const entity of new Set([queue, deadLetterQueue, topic ?? queue])) {
+    // The built-in dead-letter sub-queue has no settings, and its messages never expire.
     if (/\/\$deadletterqueue$/i.test(entity)) continue;
     faults.push(
       ...await describe(await connection.open(), context, entity).then(
         ({ text }) => entityFaults(entity, text),
-        (error) => [notChecked(`the settings of '${entity}'; ${messageOf(error)}`, MANAGE)],
+        (error) => [notChecked(`the settings of '${entity}'; ${messageOf(error)}`, MANAGE_HINT)],
       ),
     );
   }
   if (topic === undefined) return faults;
-  const what =
+  const subject =
     `the rules of '${queue}'; Service Bus drops a message that matches no rule of a subscription`;
-  return [...faults, notChecked(what, "check the filters of the subscription in the portal")];
+  return [...faults, notChecked(subject, "check the filters of the subscription in the portal")];
 }

@@ -1,56 +1,69 @@
 /**
- * Finds the settings with which Service Bus deletes an entity or its messages, in the entity's description.
+ * Finds settings that make Service Bus delete, divert or block messages, for `diagnose.ts`.
  *
  * @module
  */
 
 import { type Fault, notChecked } from "@bq/core/transport";
 
-/** Returns the faults of a queue, a topic or a subscription. */
+/**
+ * Returns the problems in the settings of a queue, topic or subscription.
+ *
+ * @param description The entity's XML description, from the management API.
+ */
 export function entityFaults(entity: string, description: string): Fault[] {
-  const valueOf = (name: string): string | undefined =>
+  const readSetting = (name: string): string | undefined =>
     new RegExp(`<${name}>([^<]+)<`).exec(description)?.[1];
   const faults: Fault[] = [];
-  const add = (level: Fault["level"], message: string, cure: string): void =>
+  const addFault = (level: Fault["level"], message: string, cure: string): void =>
     void faults.push({ level, message, cure });
-  const [ttl, idle] = [valueOf("DefaultMessageTimeToLive"), valueOf("AutoDeleteOnIdle")];
+  const [ttl, idleTimeout] = [
+    readSetting("DefaultMessageTimeToLive"),
+    readSetting("AutoDeleteOnIdle"),
+  ];
   if (isLimited(ttl)) {
-    const does = valueOf("DeadLetteringOnMessageExpiration") === "true"
+    const expiryAction = readSetting("DeadLetteringOnMessageExpiration") === "true"
       ? `moves messages to '${entity}/$deadletterqueue'`
       : `deletes messages of '${entity}'`;
-    add(
+    addFault(
       "warning",
-      `Service Bus ${does} after its DefaultMessageTimeToLive of ${ttl}`,
+      `Service Bus ${expiryAction} after its DefaultMessageTimeToLive of ${ttl}`,
       "set the longest time that the tier allows, and DeadLetteringOnMessageExpiration",
     );
   }
-  if (isLimited(idle)) {
-    const message = `Service Bus deletes '${entity}' with its messages when it is idle for ${idle}`;
-    add("error", message, "turn off AutoDeleteOnIdle");
+  if (isLimited(idleTimeout)) {
+    const message =
+      `Service Bus deletes '${entity}' with its messages when it is idle for ${idleTimeout}`;
+    addFault("error", message, "turn off AutoDeleteOnIdle");
   }
-  if (valueOf("EnableExpress") === "true") {
+  if (readSetting("EnableExpress") === "true") {
     const message = `'${entity}' confirms messages that it has only in memory`;
-    add("warning", message, "turn off EnableExpress");
+    addFault("warning", message, "turn off EnableExpress");
   }
-  const target = valueOf("ForwardTo");
-  if (target !== undefined) {
-    add(
+  const forwardTarget = readSetting("ForwardTo");
+  if (forwardTarget !== undefined) {
+    addFault(
       "error",
-      `'${entity}' forwards its messages to '${target}'`,
+      `'${entity}' forwards its messages to '${forwardTarget}'`,
       "remove ForwardTo, or use that entity",
     );
   }
-  const status = valueOf("Status");
+  const status = readSetting("Status");
   if (status?.endsWith("Disabled")) {
-    add("error", `'${entity}' has the status ${status}`, "set its Status to Active");
+    addFault("error", `'${entity}' has the status ${status}`, "set its Status to Active");
   }
-  const untold = ["DefaultMessageTimeToLive", "AutoDeleteOnIdle"].filter((name) => !valueOf(name));
-  if (untold.length === 0) return faults;
-  const what = `${untold.join(" and ")} of '${entity}', which the service does not report`;
-  return [...faults, notChecked(what, "check the properties of the entity in the portal")];
+  const unreported = ["DefaultMessageTimeToLive", "AutoDeleteOnIdle"].filter((name) =>
+    !readSetting(name)
+  );
+  if (unreported.length === 0) return faults;
+  const subject = `${unreported.join(" and ")} of '${entity}', which the service does not report`;
+  return [...faults, notChecked(subject, "check the properties of the entity in the portal")];
 }
 
-/** "Never" is about the longest duration of .NET, in several spellings. So a century or more is no limit. */
+/**
+ * Returns true if an ISO 8601 duration is a real limit. The service reports "never" as roughly the
+ * longest .NET duration, in several spellings, so a century or more counts as no limit.
+ */
 function isLimited(duration: string | undefined): boolean {
   return duration !== undefined && Number(/^P(\d+)D/.exec(duration)?.[1] ?? 0) < 36_500;
 }

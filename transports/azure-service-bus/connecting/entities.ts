@@ -1,45 +1,47 @@
 /**
- * Names of entities: a queue, a topic, `<topic>/Subscriptions/<name>`, and `<entity>/$deadletterqueue`.
+ * Parses and validates the names of Service Bus _entities_. An entity is a queue, a topic, a
+ * subscription (`<topic>/Subscriptions/<name>`) or a built-in dead-letter _sub-queue_
+ * (`<entity>/$deadletterqueue`).
  *
  * @module
  */
 
 import { assertQueueName, BabelQueueError, type CompanionSupport } from "@bq/core/transport";
 
-const SUBSCRIPTION = /\/subscriptions\//i;
-const SUB_QUEUE = /\/\$deadletterqueue$/i;
-const NAME = /^[a-z0-9][\w.~-]*(\/[\w~-][\w.~-]*)*$/i;
+const SUBSCRIPTION_SEPARATOR = /\/subscriptions\//i;
+const SUB_QUEUE_SUFFIX = /\/\$deadletterqueue$/i;
+const VALID_NAME = /^[a-z0-9][\w.~-]*(\/[\w~-][\w.~-]*)*$/i;
 
 /** Returns true for the dead-letter sub-queue of a queue or of a subscription. */
 export function isSubQueue(entity: string): boolean {
-  return SUB_QUEUE.test(entity);
+  return SUB_QUEUE_SUFFIX.test(entity);
 }
 
-/** Returns true for a queue or a topic: the service accepts a publish only there. */
+/** Returns true for a queue or a topic, the only entities that can be published to. */
 export function acceptsPublishes(entity: string): boolean {
-  return !isSubQueue(entity) && !SUBSCRIPTION.test(entity);
+  return !isSubQueue(entity) && !SUBSCRIPTION_SEPARATOR.test(entity);
 }
 
 /** Returns the topic of a subscription, and undefined for any other entity. */
 function topicOf(entity: string): string | undefined {
-  return SUBSCRIPTION.test(entity) && !isSubQueue(entity)
-    ? entity.split(SUBSCRIPTION)[0]
+  return SUBSCRIPTION_SEPARATOR.test(entity) && !isSubQueue(entity)
+    ? entity.split(SUBSCRIPTION_SEPARATOR)[0]
     : undefined;
 }
 
-/** Returns a valid queue name for any entity: `events/Subscriptions/billing` gives `events.billing`. */
+/** Converts an entity to a queue name: `events/Subscriptions/billing` becomes `events.billing`. */
 export function asQueueName(entity: string): string {
-  return entity.replace(SUB_QUEUE, "").replace(SUBSCRIPTION, ".");
+  return entity.replace(SUB_QUEUE_SUFFIX, "").replace(SUBSCRIPTION_SEPARATOR, ".");
 }
 
 /**
- * Refuses a name that no entity can have. The name becomes part of a URL and of a token.
+ * Throws if a name is not a valid entity name. The name becomes part of a URL and of a token.
  *
  * @throws {BabelQueueError} `invalid_option`.
  */
 export function assertEntity(entity: string): void {
   assertQueueName(entity);
-  if (NAME.test(entity.replace(SUB_QUEUE, ""))) return;
+  if (VALID_NAME.test(entity.replace(SUB_QUEUE_SUFFIX, ""))) return;
   throw new BabelQueueError(
     "invalid_option",
     `Cannot use '${entity}' on Service Bus: a name has only ASCII letters, digits, '.', '-', '_' ` +
@@ -48,21 +50,25 @@ export function assertEntity(entity: string): void {
 }
 
 /**
- * Refuses an entity that accepts no publish.
+ * Throws if an entity cannot be published to.
  *
- * @throws {BabelQueueError} `invalid_option` for a wrong name, `unsupported` for a subscription or a sub-queue.
+ * @throws {BabelQueueError} `invalid_option` for an invalid name, `unsupported` for a subscription
+ *   or a sub-queue.
  */
 export function assertPublishTarget(entity: string): void {
   assertEntity(entity);
   if (acceptsPublishes(entity)) return;
-  const parent = entity.replace(SUB_QUEUE, "").split(SUBSCRIPTION)[0];
+  const parent = entity.replace(SUB_QUEUE_SUFFIX, "").split(SUBSCRIPTION_SEPARATOR)[0];
   throw new BabelQueueError(
     "unsupported",
     `Cannot publish to '${entity}': only a queue or a topic accepts messages; publish to '${parent}'`,
   );
 }
 
-/** The names of entities, as a companion needs them. The service ignores their case. */
+/**
+ * The naming rules for a companion, the store that holds delayed messages and jobs for the broker.
+ * Full names are lower case, because the service ignores case.
+ */
 export const COMPANION_NAMES: CompanionSupport = {
   checkName: assertPublishTarget,
   fullNameOf(entity) {

@@ -1,6 +1,7 @@
 /**
- * Service Bus tokens for AMQP and HTTP: a shared access signature by WebCrypto, or a token of Microsoft Entra ID.
- * Contract: A19.
+ * Provides the tokens that authenticate AMQP and HTTP requests to Service Bus. A token is a shared
+ * access signature (SAS), which this file can sign with WebCrypto, or comes from Microsoft Entra
+ * ID. The user logs in with a connection string or a token credential. Contract: A19.
  *
  * @module
  */
@@ -23,18 +24,19 @@ export interface AccessToken {
   readonly expiresOnTimestamp: number;
 }
 
-/** A source of Microsoft Entra ID tokens. Every credential class of `@azure/identity` has this shape. */
+/** A source of Microsoft Entra ID tokens, such as any credential class of `@azure/identity`. */
 export interface TokenCredential {
   /** Returns a token for a scope. */
   getToken(scope: string): Promise<AccessToken | null>;
 }
 
-/** A source of tokens in the shape that the SDK uses. The scope of a signature is the URL of an entity. */
+/** A source of tokens in the shape that the Azure SDK expects. */
 export interface TokenProvider extends TokenCredential {
+  /** True if the tokens are signatures. The scope is then the URL of a queue or other entity. */
   readonly isSasTokenProvider?: boolean;
 }
 
-/** A login: a key, a ready signature, or Entra ID. */
+/** The ways to log in: a shared access key, a ready-made signature, or Entra ID. */
 export type Login =
   | { readonly key: CredentialsOption }
   | { readonly signature: string }
@@ -42,10 +44,10 @@ export type Login =
 
 const ENTRA_SCOPE = "https://servicebus.azure.net//.default";
 const DEFAULT_KEY_NAME = "RootManageSharedAccessKey";
-/** The SDK renews a signature after 45 minutes. */
+/** One hour. The SDK renews a signature after 45 minutes. */
 const SIGNATURE_LIFETIME_MS = 3_600_000;
 
-/** Makes the token source of a login. It calls a `credentials` function for every token. */
+/** Creates the provider for a login. A `credentials` function is called again for every token. */
 export function tokenProvider(login: Login, clock: Clock, signal: AbortSignal): TokenProvider {
   if ("entra" in login) return login.entra;
   return {
@@ -57,8 +59,8 @@ export function tokenProvider(login: Login, clock: Clock, signal: AbortSignal): 
       const resource = encodeURIComponent(url);
       const expiry = Math.floor(expiresOnTimestamp / 1_000);
       const utf8 = new TextEncoder();
-      const signed = utf8.encode(`${resource}\n${expiry}`);
-      const signature = toBase64Text(await signHmac(utf8.encode(unwrap(password)), signed));
+      const stringToSign = utf8.encode(`${resource}\n${expiry}`);
+      const signature = toBase64Text(await signHmac(utf8.encode(unwrap(password)), stringToSign));
       const token = `SharedAccessSignature sr=${resource}&sig=${encodeURIComponent(signature)}` +
         `&se=${expiry}&skn=${encodeURIComponent(unwrap(username))}`;
       return { token, expiresOnTimestamp };
@@ -69,7 +71,8 @@ export function tokenProvider(login: Login, clock: Clock, signal: AbortSignal): 
 /**
  * Returns the value of the `Authorization` header for the URL of an entity.
  *
- * @throws {ConnectionError} when the credential has no token; it may have one later.
+ * @throws {ConnectionError} if the credential returns no token. This is not fatal, because it may
+ *   return one later.
  */
 export async function authorization(tokens: TokenProvider, url: string): Promise<string> {
   const { token } = await tokens.getToken(tokens.isSasTokenProvider ? url : ENTRA_SCOPE) ?? {};

@@ -1,5 +1,5 @@
 /**
- * The options that a URL can name.
+ * Reads `sessions`, the only transport option that a Service Bus URL or connection string can set.
  *
  * @module
  */
@@ -7,16 +7,20 @@
 import { cleanUrl, readSwitch, withUrlKeys } from "@bq/core/transport";
 import type { NamespaceOptions } from "../options.ts";
 
-function sessions(value: string): Pick<NamespaceOptions, "sessions"> {
+/** Parses a boolean such as `true` or `off`, or else a comma-separated list of names. */
+function parseSessions(value: string): Pick<NamespaceOptions, "sessions"> {
   return { sessions: readSwitch(value) ?? value.split(",").map((name) => name.trim()) };
 }
 
-/** Returns the options, with those that their URL names. */
-export function withOptionsOfUrl<Options extends NamespaceOptions>(given: Options): Options {
-  const { url } = Object(given) as NamespaceOptions;
+/** Merges the setting from `options.url` into the options. An explicit `sessions` option wins. */
+export function withOptionsOfUrl<Options extends NamespaceOptions>(options: Options): Options {
+  const { url } = Object(options) as NamespaceOptions;
+  // Only a connection string has an `Endpoint=` field. A plain URL has the setting in its query.
   if (typeof url !== "string" || !/(^|;|["'])\s*endpoint=/i.test(url)) {
-    return withUrlKeys<NamespaceOptions>(given, { sessions }, []) as Options;
+    return withUrlKeys<NamespaceOptions>(options, { sessions: parseSessions }, []) as Options;
   }
   const value = /(?:^|;)\s*sessions=([^;]*)/i.exec(cleanUrl("url", url))?.[1]?.trim();
-  return !value || given.sessions !== undefined ? given : { ...given, ...sessions(value) };
+  return !value || options.sessions !== undefined
+    ? options
+    : { ...options, ...parseSessions(value) };
 }

@@ -1,9 +1,10 @@
 /**
- * Keeps the messages that have arrived and wait for a receive.
+ * Buffers the Service Bus messages that have arrived but that the worker has not taken yet.
  *
- * A receive ends with its first messages, and leaves the rest of its credit open, because a drain would cost a round
- * trip. So more can arrive, and wait here for as long as the worker is busy or held back. The worker cannot renew a
- * lock that it has not seen, so the inbox does.
+ * A receive gives the service _credit_ for several messages, but returns as soon as the first ones
+ * arrive. Cancelling the unused credit would cost a round trip, so more messages can arrive, and
+ * they stay here for as long as the worker is busy or held back. The worker cannot renew the lock
+ * of a message that it has not seen, so the inbox does that.
  *
  * @module
  */
@@ -13,25 +14,30 @@ import type { ReceivedMessage } from "../client.ts";
 import { kindOf } from "../errors.ts";
 import type { LockedMessage } from "./message_feed.ts";
 
-/** Interval of the search for locks to renew. One timer serves all messages, most of which leave at once. */
-const CHECK_INTERVAL_MS = 250;
+/** How often to check for due renewals. One timer serves all messages, as most leave promptly. */
+const RENEWAL_CHECK_INTERVAL_MS = 250;
 
-/** A message that waits. Times are those of `Clock.elapsed`. */
-interface Waiting {
+/** A buffered message. Its times are readings of `Clock.elapsed`. */
+interface Entry {
   readonly locked: LockedMessage;
+  /** When the lock expires. */
   untilMs: number;
+  /** When to renew the lock, or `Infinity` while a renewal is in flight and after a lost lock. */
   renewAtMs: number;
 }
 
-/** The messages of one subscription that the worker has not taken yet, oldest first. */
+/** The buffered messages of one subscription, oldest first. */
 export class Inbox {
-  #waiting: Waiting[] = [];
+  #entries: Entry[] = [];
   readonly #clock: Clock;
   readonly #ended: AbortSignal;
   readonly #leaseMs: (lockedUntil: Date | undefined) => number;
-  #isRenewing = false;
+  #isRenewalLoopRunning = false;
 
-  /** @param leaseMs Returns the length of a lock that has just been granted. */
+  /**
+   * @param ended Stops the renewals.
+   * @param leaseMs Returns the duration of a lock that has just been granted.
+   */
   constructor(
     clock: Clock,
     ended: AbortSignal,
@@ -43,63 +49,67 @@ export class Inbox {
   }
 
   get isEmpty(): boolean {
-    return this.#waiting.length === 0;
+    return this.#entries.length === 0;
   }
 
   get messages(): LockedMessage[] {
-    return this.#waiting.map(({ locked }) => locked);
+    return this.#entries.map(({ locked }) => locked);
   }
 
   some(matches: (message: ReceivedMessage) => boolean): boolean {
-    return this.#waiting.some(({ locked }) => matches(locked.message));
+    return this.#entries.some(({ locked }) => matches(locked.message));
   }
 
   add(locked: LockedMessage): void {
-    const waiting = { locked, untilMs: 0, renewAtMs: 0 };
-    this.#granted(waiting, locked.lockedUntil);
-    this.#waiting.push(waiting);
-    if (!this.#isRenewing) void this.#keepLocks();
+    const entry = { locked, untilMs: 0, renewAtMs: 0 };
+    this.#recordLock(entry, locked.lockedUntil);
+    this.#entries.push(entry);
+    if (!this.#isRenewalLoopRunning) void this.#runRenewalLoop();
   }
 
-  /** Removes the oldest messages. The lease of a lost lock ends in the past, so that no handler starts. */
+  /**
+   * Removes and returns the oldest messages, each with its lock's expiry in Unix milliseconds. The
+   * expiry of a lost lock is in the past, so that the worker starts no handler for the message.
+   */
   take(max: number): { locked: LockedMessage; leaseUntilMs: number }[] {
-    const offsetMs = this.#clock.now() - this.#clock.elapsed();
-    return this.#waiting.splice(0, max).map(({ locked, untilMs }) => ({
+    const unixOffsetMs = this.#clock.now() - this.#clock.elapsed();
+    return this.#entries.splice(0, max).map(({ locked, untilMs }) => ({
       locked,
-      leaseUntilMs: Math.floor(untilMs + offsetMs),
+      leaseUntilMs: Math.floor(untilMs + unixOffsetMs),
     }));
   }
 
   remove(matches: (locked: LockedMessage) => boolean): void {
-    this.#waiting = this.#waiting.filter(({ locked }) => !matches(locked));
+    this.#entries = this.#entries.filter(({ locked }) => !matches(locked));
   }
 
-  async #keepLocks(): Promise<void> {
-    this.#isRenewing = true;
+  async #runRenewalLoop(): Promise<void> {
+    this.#isRenewalLoopRunning = true;
     while (!this.isEmpty && !this.#ended.aborted) {
       const nowMs = this.#clock.elapsed();
-      for (const waiting of this.#waiting) {
-        if (waiting.renewAtMs <= nowMs && nowMs < waiting.untilMs) void this.#renew(waiting);
+      for (const entry of this.#entries) {
+        if (entry.renewAtMs <= nowMs && nowMs < entry.untilMs) void this.#renew(entry);
       }
-      await this.#clock.sleep(CHECK_INTERVAL_MS, this.#ended);
+      await this.#clock.sleep(RENEWAL_CHECK_INTERVAL_MS, this.#ended);
     }
-    this.#isRenewing = false;
+    this.#isRenewalLoopRunning = false;
   }
 
-  async #renew(waiting: Waiting): Promise<void> {
-    const { renewAtMs } = waiting;
-    waiting.renewAtMs = Infinity;
+  async #renew(entry: Entry): Promise<void> {
+    const { renewAtMs } = entry;
+    entry.renewAtMs = Infinity;
     try {
-      this.#granted(waiting, await waiting.locked.renew());
+      this.#recordLock(entry, await entry.locked.renew());
     } catch (error) {
-      if (kindOf(error) === "lockLost") waiting.untilMs = renewAtMs;
-      else waiting.renewAtMs = (this.#clock.elapsed() + waiting.untilMs) / 2;
+      // Backdate the expiry of a lost lock. After any other error, retry halfway to the expiry.
+      if (kindOf(error) === "lockLost") entry.untilMs = renewAtMs;
+      else entry.renewAtMs = (this.#clock.elapsed() + entry.untilMs) / 2;
     }
   }
 
-  #granted(waiting: Waiting, lockedUntil: Date | undefined): void {
+  #recordLock(entry: Entry, lockedUntil: Date | undefined): void {
     const [nowMs, leaseMs] = [this.#clock.elapsed(), this.#leaseMs(lockedUntil)];
-    waiting.untilMs = nowMs + leaseMs;
-    waiting.renewAtMs = nowMs + leaseMs / 2;
+    entry.untilMs = nowMs + leaseMs;
+    entry.renewAtMs = nowMs + leaseMs / 2;
   }
 }

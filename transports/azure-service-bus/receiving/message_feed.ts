@@ -1,5 +1,7 @@
 /**
- * The interface between a subscription and its two sources of messages: plain links, and sessions.
+ * Defines the _feed_, through which `subscription.ts` receives locked messages from a Service Bus
+ * _entity_ (a queue or a topic's subscription). `links.ts` implements it for entities without
+ * sessions and `sessions.ts` for entities with them. Both settle through `sendDisposition`.
  *
  * @module
  */
@@ -13,37 +15,38 @@ import { byLockToken } from "../internals.ts";
 /** The service asks for a wait of two seconds when it throttles. */
 const MAX_BACK_OFF_MS = 2_000;
 
-/** A settlement in the terms of the service. An object has the options of a native dead-letter call. */
+/** How to settle a message. An object means dead-letter, and holds the options of that SDK call. */
 export type Disposition = "complete" | "abandon" | object;
 
 /** A message and its lock. */
 export interface LockedMessage {
   readonly message: ReceivedMessage;
-  /** End of the first lock period, on the clock of the service. */
+  /** When the initial lock expires, by the service's clock. */
   readonly lockedUntil: Date | undefined;
-  /** Renews the lock and returns its new end. */
+  /** Renews the lock and returns its new expiry. */
   renew(): Promise<Date>;
   settle(disposition: Disposition): Promise<void>;
-  /** Requeues a message that no handler has seen, if possible without raising its delivery count. */
+  /** Requeues a message that no handler has seen, if possible without counting the delivery. */
   release(): Promise<void>;
-  /** Gives the message up without a settlement. */
+  /** Stops tracking the message without settling it. */
   forget(): void;
 }
 
-/** The inputs of a source. */
+/** The dependencies and callbacks of a feed. */
 export interface FeedSetup {
   readonly queue: string;
   readonly connection: Connection;
   readonly clock: Clock;
   random(): number;
-  /** Returns the time of the service, as far as it is known, in Unix milliseconds. */
+  /** Returns an estimate of the service's time, in Unix milliseconds. */
   serverNowMs(): number;
-  /** Ends the source. The source aborts it when its link fails. */
+  /** Stops the feed. The feed aborts this itself if its AMQP link fails. */
   readonly feedAbort: AbortController;
-  /** Aborted when the connection or the subscription ends. Until then, a lock can outlive its link. */
+  /** Aborted when the connection or the subscription closes. A lock can outlive its link. */
   readonly allLocksLost: AbortSignal;
   /** Reports that the service has accepted the entity and the login. */
   accessGranted(): void;
+  /** Hands a received message to the subscription. */
   arrived(locked: LockedMessage): void;
   /** Reports a failure that leaves the existing locks valid. */
   failed(cause: unknown): void;
@@ -51,42 +54,49 @@ export interface FeedSetup {
 
 /** The messages of one entity on one connection. */
 export interface MessageFeed {
-  /** Shortest wait after which an entity counts as empty, in milliseconds. */
+  /** How long a receive must wait before the entity counts as empty. */
   readonly minWaitMs: number;
-  /** Resolves when messages can flow. */
+  /** Resolves when the feed can receive. */
   readonly ready: Promise<void>;
-  /** Asks for messages until `count` are outstanding. */
+  /** Asks for more messages, so that `count` are outstanding in total. */
   request(count: number): void;
-  /** Withdraws the outstanding requests. Resolves when the messages on their way have arrived. */
+  /** Cancels the outstanding requests. Resolves when the messages in flight have arrived. */
   drain(): Promise<void>;
 }
 
-/** Sends a disposition and waits for the answer. It repeats the disposition while the service throttles. */
+/**
+ * Settles a message and waits for the confirmation, retrying for a limited time if throttled.
+ *
+ * @param route Whether the first try uses the message's link or its lock token. Retries always use
+ *   the token, because a link accepts only one disposition per delivery, even if that was refused.
+ */
 export async function sendDisposition(
   { clock, random, allLocksLost: signal }: FeedSetup,
   receiver: Receiver,
   message: ReceivedMessage,
   disposition: Disposition,
-  by: "link" | "token" = "link",
+  route: "link" | "token" = "link",
 ): Promise<void> {
   signal.throwIfAborted();
-  const endMs = clock.elapsed() + ANSWER_TIMEOUT_MS;
+  const deadlineMs = clock.elapsed() + ANSWER_TIMEOUT_MS;
   for (let failures = 0;;) {
     try {
-      if (failures === 0 && by === "link") return await send(receiver, message, disposition);
+      if (failures === 0 && route === "link") {
+        return await settleWithSdk(receiver, message, disposition);
+      }
       return await firstOf(
-        send(receiver, byLockToken(receiver, message), disposition),
+        settleWithSdk(receiver, byLockToken(receiver, message), disposition),
         signal,
       );
     } catch (error) {
-      if (kindOf(error) !== "throttled" || clock.elapsed() >= endMs) throw error;
+      if (kindOf(error) !== "throttled" || clock.elapsed() >= deadlineMs) throw error;
     }
     await clock.sleep(backOffMs(++failures, random(), MAX_BACK_OFF_MS), signal);
     signal.throwIfAborted();
   }
 }
 
-function send(
+function settleWithSdk(
   receiver: Receiver,
   message: ReceivedMessage,
   disposition: Disposition,

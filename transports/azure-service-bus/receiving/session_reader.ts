@@ -1,6 +1,9 @@
 /**
- * Reads the messages of one locked session, one at a time. The SDK's own receive closes the link, and so
- * releases the session, when the answer to a drain takes more than 200 ms.
+ * Reads the messages of one locked Service Bus session, one at a time, for `sessions.ts`.
+ *
+ * Each read gives the session's AMQP link one _credit_, which lets the service send one message. If
+ * none arrives, a _drain_ cancels the credit. The SDK's own receive is not used, because it closes
+ * the link, and so releases the session, if a drain takes more than 200 ms.
  *
  * @module
  */
@@ -10,52 +13,55 @@ import type { ReceivedMessage, SessionReceiver } from "../client.ts";
 import { ANSWER_TIMEOUT_MS } from "../connection.ts";
 import { type CreditLink, sessionLink } from "../internals.ts";
 
-/** Gives the link of a session one credit for each message. */
+/** Reads from one session. Only one call of `next` may be pending at a time. */
 export class SessionReader {
   readonly #receiver: SessionReceiver;
   readonly #link: CreditLink;
   readonly #clock: Clock;
-  #answer: ((message?: ReceivedMessage) => void) | undefined;
-  #ended = false;
+  /** Resolves the pending read, if there is one. No argument means that there is no message. */
+  #resolveRead: ((message?: ReceivedMessage) => void) | undefined;
+  #isEnded = false;
 
   constructor(receiver: SessionReceiver, clock: Clock) {
     this.#receiver = receiver;
     this.#clock = clock;
-    this.#link = sessionLink(receiver, (message) => this.#answer?.(message));
+    this.#link = sessionLink(receiver, (message) => this.#resolveRead?.(message));
     this.#link.on("receiver_drained", () => {
-      if (this.#link.drain) this.#answer?.();
-      // This answers the drain that the last message crossed. rhea has just forgotten the new credit.
-      else if (this.#answer !== undefined) this.#link.addCredit(1);
+      if (this.#link.drain) this.#resolveRead?.();
+      // A late response: the previous read got its message while it was draining. rhea, the SDK's
+      // AMQP library, has just reset its credit count, so add the current read's credit again.
+      else if (this.#resolveRead !== undefined) this.#link.addCredit(1);
     });
   }
 
-  /** True when the session is released or its link is closed. */
+  /** True after `end`, or once the session's link has closed. */
   get ended(): boolean {
-    return this.#ended || this.#receiver.isClosed;
+    return this.#isEnded || this.#receiver.isClosed;
   }
 
   /**
-   * Returns the next message, or undefined when the session has none. After `waitMs` it drains the link,
-   * and a message that is on its way still counts, however long the round trip is.
+   * Returns the next message, or undefined if the session has none. After `waitMs` it drains the
+   * link and waits for the response, so that a message already in flight is still returned.
    */
   async next(waitMs: number): Promise<ReceivedMessage | undefined> {
     if (this.ended) return undefined;
     const { promise, resolve } = Promise.withResolvers<ReceivedMessage | undefined>();
-    this.#answer = resolve;
+    this.#resolveRead = resolve;
     this.#link.addCredit(1);
     if (!await sleep(this.#clock, waitMs, promise) && !this.ended) {
       this.#link.drainCredit();
       await sleep(this.#clock, ANSWER_TIMEOUT_MS, promise);
       this.#link.drain = false;
     }
-    this.#answer = undefined;
+    this.#resolveRead = undefined;
+    // This has no effect if the read is already resolved.
     resolve(undefined);
     return await promise;
   }
 
-  /** Ends a wait for a message. */
+  /** Stops reading. A pending `next` returns undefined. */
   end(): void {
-    this.#ended = true;
-    this.#answer?.();
+    this.#isEnded = true;
+    this.#resolveRead?.();
   }
 }

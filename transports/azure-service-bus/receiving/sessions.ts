@@ -1,6 +1,12 @@
 /**
- * Receives from an entity with sessions. Several sessions run side by side. Each has at most one unsettled
- * message, and the session lock is the lease of that message.
+ * Receives from a Service Bus queue or subscription that has _sessions_: ordered groups of
+ * messages, each of which one receiver locks as a whole.
+ *
+ * 1. The feed _accepts_ (locks) one session for each message that the worker asks for.
+ * 2. It reads one message from the session, and reads the next only when that one is settled. The
+ *    session's lock serves as the message's lease.
+ * 3. It _releases_ (unlocks) the session when the session is empty or has been held long enough, or
+ *    when the worker wants no more messages.
  *
  * @module
  */
@@ -12,155 +18,163 @@ import { closeReceiver, onSessionDetached } from "../internals.ts";
 import { SessionReader } from "./session_reader.ts";
 import { type FeedSetup, type MessageFeed, sendDisposition } from "./message_feed.ts";
 
-/** Most open requests for the next free session. */
-const MAX_ACCEPTS = 8;
+/** Maximum number of concurrent requests for the next free session. */
+const MAX_PENDING_ACCEPTS = 8;
 /** A session is released after this many messages, so that a busy key does not block the others. */
-const MAX_MESSAGES = 100;
-/** Longest wait for the service to confirm that a session is closed. */
+const MAX_MESSAGES_PER_SESSION = 100;
+/** How long to wait for the service to confirm that a session is closed. */
 const CLOSE_TIMEOUT_MS = 2_000;
-/** Waits for the first message of a session, which exists, and for a further one, which may not. */
-const INITIAL_TIMEOUT_MS = 5_000;
+/** How long to wait for a session's first message, which is known to exist. */
+const FIRST_MESSAGE_TIMEOUT_MS = 5_000;
+/** How long to wait for a further message, which may not exist. Also the pause between accepts. */
 const IDLE_TIMEOUT_MS = 25;
-/** The shortest lock period of the service. It applies when a clock that is ahead hides the real one. */
+/** The service's shortest lock. Assumed if a fast local clock makes a new lock look expired. */
 const MIN_LOCK_MS = 5_000;
 
 /** A locked session. */
 interface Session {
   readonly receiver: SessionReceiver;
   readonly reader: SessionReader;
-  /** Half of its first lock period, in milliseconds of `Clock.elapsed`. It gets no message after that. */
+  /** Halfway through the first lock period, by `Clock.elapsed`. Then no further message is read. */
   readonly releaseAtMs: number;
+  /** The number of messages read so far. */
   messages: number;
-  /** Set at its release. Resolves when its link has closed. */
+  /** Set when the session is released. Resolves when its link has closed. */
   closed?: Promise<void>;
 }
 
-/** The sessions of one subscription. */
+/** Receives from several sessions concurrently, for one subscription. */
 export class SessionFeed implements MessageFeed {
   readonly minWaitMs: number = 1_000;
   readonly ready: Promise<void> = Promise.resolve();
   readonly #setup: FeedSetup;
   readonly #sessions: Set<Session> = new Set();
-  readonly #receives: Set<Promise<void>> = new Set();
-  #wanted = 0;
-  #accepts = 0;
-  #settling = 0;
+  readonly #pendingReads: Set<Promise<void>> = new Set();
+  /** The number of messages that were requested and have not arrived. */
+  #wantedCount = 0;
+  #pendingAccepts = 0;
+  #pendingSettlements = 0;
 
   constructor(setup: FeedSetup) {
     this.#setup = setup;
     setup.feedAbort.signal.addEventListener("abort", () => {
-      this.#wanted = 0;
-      for (const session of this.#sessions) this.#release(session);
+      this.#wantedCount = 0;
+      for (const session of this.#sessions) this.#releaseSession(session);
     });
   }
 
   request(count: number): void {
-    this.#wanted = count;
+    this.#wantedCount = count;
     this.#acceptMore();
   }
 
   async drain(): Promise<void> {
-    this.#wanted = 0;
-    await Promise.all(this.#receives);
+    this.#wantedCount = 0;
+    await Promise.all(this.#pendingReads);
   }
 
-  /** A session that waits for the answer to a settlement fills its slot again by itself. */
+  /**
+   * Accepts sessions for the wanted messages that no pending read covers. A pending settlement
+   * counts as a read, because its session reads again as soon as the settlement is confirmed.
+   */
   #acceptMore(): void {
-    const missing = this.#wanted - this.#receives.size - this.#settling;
-    while (this.#accepts < Math.min(missing, MAX_ACCEPTS)) void this.#accept();
+    const shortfall = this.#wantedCount - this.#pendingReads.size - this.#pendingSettlements;
+    while (this.#pendingAccepts < Math.min(shortfall, MAX_PENDING_ACCEPTS)) void this.#accept();
   }
 
   async #accept(): Promise<void> {
     const { connection, queue, clock } = this.#setup;
-    this.#accepts++;
+    this.#pendingAccepts++;
     try {
       const receiver = await connection.client.acceptNextSession(queue, receiverOptions());
-      const leftMs = receiver.sessionLockedUntilUtc.getTime() - this.#setup.serverNowMs();
-      const releaseAtMs = clock.elapsed() + (leftMs > 0 ? leftMs : MIN_LOCK_MS) / 2;
+      const remainingMs = receiver.sessionLockedUntilUtc.getTime() - this.#setup.serverNowMs();
+      const releaseAtMs = clock.elapsed() + (remainingMs > 0 ? remainingMs : MIN_LOCK_MS) / 2;
       const reader = new SessionReader(receiver, clock);
       const session = { receiver, reader, releaseAtMs, messages: 0 };
       this.#setup.accessGranted();
       this.#sessions.add(session);
-      onSessionDetached(receiver, () => this.#release(session));
-      this.#continue(session);
+      onSessionDetached(receiver, () => this.#releaseSession(session));
+      this.#readOrRelease(session);
     } catch (error) {
-      // The service answers with a timeout when no session has a message.
+      // The service responds with a timeout if no session has a message, which is not a failure.
       if (kindOf(error) === "timeout") {
         this.#setup.accessGranted();
         await clock.sleep(IDLE_TIMEOUT_MS, connection.ended);
       } else this.#fail(error);
     }
-    this.#accepts--;
+    this.#pendingAccepts--;
     this.#acceptMore();
   }
 
-  /** Receives the next message of a session, or releases the session when no slot is free for it. */
-  #continue(session: Session): void {
+  /** Reads a session's next message, unless its time or quota is used up or no more are wanted. */
+  #readOrRelease(session: Session): void {
     const { messages, releaseAtMs } = session;
-    const over = messages >= MAX_MESSAGES ||
+    const isHeldTooLong = messages >= MAX_MESSAGES_PER_SESSION ||
       (messages > 0 && this.#setup.clock.elapsed() > releaseAtMs);
-    if (over || this.#receives.size >= this.#wanted) return this.#release(session);
-    const waitMs = messages === 0 ? INITIAL_TIMEOUT_MS : IDLE_TIMEOUT_MS;
-    const receive = session.reader.next(waitMs).then((message) => {
-      this.#receives.delete(receive);
-      if (message === undefined || session.reader.ended) this.#release(session);
-      else this.#arrived(session, message);
+    if (isHeldTooLong || this.#pendingReads.size >= this.#wantedCount) {
+      return this.#releaseSession(session);
+    }
+    const waitMs = messages === 0 ? FIRST_MESSAGE_TIMEOUT_MS : IDLE_TIMEOUT_MS;
+    const read = session.reader.next(waitMs).then((message) => {
+      this.#pendingReads.delete(read);
+      if (message === undefined || session.reader.ended) this.#releaseSession(session);
+      else this.#deliver(session, message);
       this.#acceptMore();
     });
-    this.#receives.add(receive);
+    this.#pendingReads.add(read);
   }
 
-  #arrived(session: Session, message: ReceivedMessage): void {
+  #deliver(session: Session, message: ReceivedMessage): void {
     const { receiver } = session;
     session.messages++;
-    this.#wanted--;
+    this.#wantedCount--;
     this.#setup.arrived({
       message,
       lockedUntil: receiver.sessionLockedUntilUtc,
-      renew: async () => await locked(receiver).renewSessionLock(),
+      renew: async () => await requireLock(receiver).renewSessionLock(),
       settle: async (disposition) => {
-        this.#settling++;
+        this.#pendingSettlements++;
         try {
-          await sendDisposition(this.#setup, locked(receiver), message, disposition);
-          this.#continue(session);
+          await sendDisposition(this.#setup, requireLock(receiver), message, disposition);
+          this.#readOrRelease(session);
         } catch (error) {
-          this.#release(session);
+          this.#releaseSession(session);
           throw error;
         } finally {
-          this.#settling--;
+          this.#pendingSettlements--;
           this.#acceptMore();
         }
       },
-      // A session that closes frees its message without counting the delivery.
+      // Closing the session requeues its message without counting the delivery.
       release: async () => {
         const isLost = session.reader.ended;
-        this.#release(session);
-        if (isLost) throw lockLost();
+        this.#releaseSession(session);
+        if (isLost) throw lockLostError();
         const { clock, allLocksLost } = this.#setup;
         await sleep(clock, CLOSE_TIMEOUT_MS, firstOf(session.closed!, allLocksLost));
       },
-      forget: () => this.#release(session),
+      forget: () => this.#releaseSession(session),
     });
   }
 
-  #release(session: Session): void {
+  #releaseSession(session: Session): void {
     if (!this.#sessions.delete(session)) return;
     session.reader.end();
-    session.closed = closeReceiver(session.receiver, lockLost());
+    session.closed = closeReceiver(session.receiver, lockLostError());
   }
 
   #fail(cause: unknown): void {
-    this.#wanted = 0;
+    this.#wantedCount = 0;
     if (!this.#setup.feedAbort.signal.aborted) this.#setup.failed(cause);
   }
 }
 
-/** Returns a receiver that still has its lock. The service detaches the link when the lock ends. */
-function locked(receiver: SessionReceiver): SessionReceiver {
-  if (receiver.isClosed) throw lockLost();
+/** Returns the receiver, or throws if its lock is lost, which the service signals by detaching. */
+function requireLock(receiver: SessionReceiver): SessionReceiver {
+  if (receiver.isClosed) throw lockLostError();
   return receiver;
 }
 
-function lockLost(): Error {
+function lockLostError(): Error {
   return Object.assign(new Error("the session lock is lost"), { code: "SessionLockLost" });
 }

@@ -1,5 +1,10 @@
 /**
- * Limits a subscription to the messages that its entity had at the start.
+ * Limits a subscription to the messages that its Service Bus queue had when it started, for tools
+ * such as a redrive.
+ *
+ * A snapshot first peeks at the whole queue, and records the highest sequence number of each
+ * partition. A message with a higher number is not delivered but _kept_: it stays locked until the
+ * subscription closes, because the service would redeliver it immediately if it were requeued.
  *
  * @module
  */
@@ -9,19 +14,18 @@ import type { ReceivedMessage } from "../client.ts";
 import { isReady, partitionOf, sequenceOf } from "../message.ts";
 import type { LockedMessage } from "./message_feed.ts";
 
-/** Time for the peek at all messages. A redrive gives up when a subscribe takes twice as long. */
+/** Time limit for peeking at all messages. A redrive gives up if subscribing takes twice that. */
 const PEEK_TIMEOUT_MS = 45_000;
 
-/** The messages that an entity had at one moment. */
+/** Decides which arriving messages belong to the snapshot, and holds the others. */
 export class Snapshot {
-  /** The highest sequence number of each partition. */
-  readonly #last: Map<bigint, bigint> = new Map();
-  readonly #kept: Map<bigint, LockedMessage> = new Map();
+  readonly #maxSequenceByPartition: Map<bigint, bigint> = new Map();
+  readonly #keptBySequence: Map<bigint, LockedMessage> = new Map();
   #remaining = 0;
-  /** Number of arrivals of kept messages whose lock had expired. */
+  /** How often a kept message has arrived again because its lock expired. */
   keptRedeliveries: number = 0;
 
-  /** Makes the snapshot of the peeked messages. */
+  /** Creates a snapshot of the peeked `messages`, ignoring those that cannot be received now. */
   static async of(
     queue: string,
     messages: AsyncIterable<ReceivedMessage>,
@@ -29,9 +33,9 @@ export class Snapshot {
   ): Promise<Snapshot> {
     const snapshot = new Snapshot();
     const { clock } = context;
-    const endMs = clock.elapsed() + PEEK_TIMEOUT_MS;
+    const deadlineMs = clock.elapsed() + PEEK_TIMEOUT_MS;
     for await (const message of messages) {
-      if (clock.elapsed() > endMs) {
+      if (clock.elapsed() > deadlineMs) {
         context.emit({
           type: "warning",
           code: "transport",
@@ -43,37 +47,39 @@ export class Snapshot {
       }
       if (!isReady(message, clock.now())) continue;
       const sequence = sequenceOf(message);
-      snapshot.#last.set(partitionOf(sequence), sequence);
+      snapshot.#maxSequenceByPartition.set(partitionOf(sequence), sequence);
       snapshot.#remaining++;
     }
     return snapshot;
   }
 
-  /** Number of messages that have not arrived yet. */
+  /** The number of the snapshot's messages that have not arrived yet. */
   get remaining(): number {
     return this.#remaining;
   }
 
-  /** Returns true for a message to deliver. It keeps a newer message, and a kept one that arrives again. */
+  /** Records an arrival. Returns true if the message should be delivered, and else keeps it. */
   admit(locked: LockedMessage): boolean {
     const sequence = sequenceOf(locked.message);
-    const last = this.#last.get(partitionOf(sequence)) ?? -1n;
-    const admitted = this.#remaining > 0 && sequence <= last && !this.#kept.has(sequence);
-    if (this.#kept.has(sequence)) this.keptRedeliveries++;
-    if (admitted) this.#remaining--;
+    // -1 admits nothing from a partition in which the peek found no message.
+    const maxSequence = this.#maxSequenceByPartition.get(partitionOf(sequence)) ?? -1n;
+    const isAdmitted = this.#remaining > 0 && sequence <= maxSequence &&
+      !this.#keptBySequence.has(sequence);
+    if (this.#keptBySequence.has(sequence)) this.keptRedeliveries++;
+    if (isAdmitted) this.#remaining--;
     else this.keep(locked);
-    return admitted;
+    return isAdmitted;
   }
 
-  /** Keeps a message locked until the end. An abandoned message would be the next one again. */
+  /** Holds a message until the subscription closes, in place of any earlier delivery of it. */
   keep(locked: LockedMessage): void {
     const sequence = sequenceOf(locked.message);
-    this.#kept.get(sequence)?.forget();
-    this.#kept.set(sequence, locked);
+    this.#keptBySequence.get(sequence)?.forget();
+    this.#keptBySequence.set(sequence, locked);
   }
 
-  /** The messages to requeue at the end. */
+  /** The messages to requeue when the subscription closes. */
   get kept(): Iterable<LockedMessage> {
-    return this.#kept.values();
+    return this.#keptBySequence.values();
   }
 }

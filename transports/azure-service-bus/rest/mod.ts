@@ -1,5 +1,5 @@
 /**
- * Publishes to Azure Service Bus with `fetch` and WebCrypto alone, for platforms without TCP.
+ * Publishes to Azure Service Bus using only `fetch` and WebCrypto, for platforms without TCP.
  *
  * @module
  */

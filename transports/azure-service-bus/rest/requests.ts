@@ -1,6 +1,10 @@
 /**
- * Converts messages to the two requests of the REST interface: Send Message and Send Message Batch.
- * All functions are pure. Contract: A1, A3, A5.
+ * Builds the HTTP requests for the two ways to publish through the Service Bus REST API:
+ *
+ * - Send Message carries one body of any bytes, but only properties that fit into HTTP headers.
+ * - Send Message Batch is JSON. It carries any properties, but only UTF-8 bodies.
+ *
+ * All functions are pure. Both requests carry the contract's native fields. Contract: A1, A3, A5.
  *
  * @module
  */
@@ -8,38 +12,41 @@
 import { unicodeEscape } from "@bq/core/transport";
 import type { NativeMessage } from "../client.ts";
 
-/** The limit of the standard tier. The REST interface does not announce a larger one. */
+/** The limit of the standard tier. The REST API does not report whether more is allowed. */
 const MAX_BATCH_BYTES = 262_144;
 const MAX_BATCH_MESSAGES = 100;
-/** Properties that survive as HTTP headers: `fetch` changes the case of a name, and HTTP owns many names. */
-const HEADER_NAME = /^(bq-[a-z-]+|traceparent|tracestate)$/;
+/** Property names that are safe as headers: `fetch` changes case, and HTTP reserves many names. */
+const SAFE_HEADER_NAME = /^(bq-[a-z-]+|traceparent|tracestate)$/;
 /** Printable ASCII without a quote or a backslash. */
-const HEADER_VALUE = /^[ !#-[\]-~]*$/;
+const SAFE_HEADER_VALUE = /^[ !#-[\]-~]*$/;
 
 /** One HTTP request. */
 export interface SendRequest {
-  /** Number of messages in it. */
+  /** The number of messages in the request. */
   readonly count: number;
   readonly headers: Readonly<Record<string, string>>;
   readonly body: Uint8Array<ArrayBuffer> | string;
 }
 
 /**
- * Makes the request for the message at `start`, and for following messages with the same key that fit.
+ * Builds the request for `messages[start]`, and for as many of the next messages as have the same
+ * partition key and fit. A lone message uses Send Message if it can, or else a batch of one.
  *
- * @param batches False after the entity refused a batch.
- * @throws {Error} the error at `start`, or when neither request can carry the message.
+ * @param messages The messages, with an `Error` in place of any that could not be converted.
+ * @param mayBatch False once the service has refused a batch.
+ * @throws {Error} if `messages[start]` is an error, or if neither kind of request can carry it.
  */
 export function nextRequest(
   messages: readonly (NativeMessage | Error)[],
   start: number,
-  batches: boolean,
+  mayBatch: boolean,
 ): SendRequest {
   const first = messages[start]!;
   if (first instanceof Error) throw first;
   const entries: string[] = [];
+  // The size of the JSON array: its opening bracket, and each entry with a comma or bracket.
   let bytes = 1;
-  for (const message of messages.slice(start, start + (batches ? MAX_BATCH_MESSAGES : 1))) {
+  for (const message of messages.slice(start, start + (mayBatch ? MAX_BATCH_MESSAGES : 1))) {
     if (message instanceof Error || message.partitionKey !== first.partitionKey) break;
     const entry = batchEntry(message);
     bytes += new TextEncoder().encode(entry).length + 1;
@@ -55,7 +62,7 @@ export function nextRequest(
   return { count: entries.length, headers, body: `[${entries.join(",")}]` };
 }
 
-/** Each custom property is an HTTP header. A string has quotes; an integer has none. */
+/** Builds a Send Message request, or returns undefined if a property cannot be an HTTP header. */
 function singleRequest(message: NativeMessage): SendRequest | undefined {
   const headers: Record<string, string> = {
     "content-type": "application/json",
@@ -63,13 +70,14 @@ function singleRequest(message: NativeMessage): SendRequest | undefined {
       .replace(/[^ -~]/g, unicodeEscape),
   };
   for (const [name, value] of Object.entries(message.applicationProperties ?? {})) {
-    if (!HEADER_NAME.test(name) || !HEADER_VALUE.test(String(value))) return undefined;
+    if (!SAFE_HEADER_NAME.test(name) || !SAFE_HEADER_VALUE.test(String(value))) return undefined;
+    // The API expects quotes around a string, and none around an integer.
     headers[name] = JSON.stringify(value);
   }
   return { count: 1, headers, body: message.body as Uint8Array<ArrayBuffer> };
 }
 
-/** The body of an entry is a JSON string, so it must be UTF-8. */
+/** Serializes one entry of a batch. Returns undefined if that fails, as for a non-UTF-8 body. */
 function batchEntry(message: NativeMessage): string | undefined {
   try {
     return JSON.stringify({
@@ -83,14 +91,14 @@ function batchEntry(message: NativeMessage): string | undefined {
 }
 
 function brokerProperties(message: NativeMessage): object {
-  const due = message.scheduledEnqueueTimeUtc;
+  const dueDate = message.scheduledEnqueueTimeUtc;
   return {
     Label: message.subject,
     CorrelationId: message.correlationId,
     MessageId: message.messageId,
     SessionId: message.sessionId,
     PartitionKey: message.partitionKey,
-    // An HTTP date has whole seconds. It is rounded up, so that no message is early.
-    ScheduledEnqueueTimeUtc: due && new Date(due.getTime() + 999).toUTCString(),
+    // An HTTP date has whole seconds. Round up, so that no message is delivered early.
+    ScheduledEnqueueTimeUtc: dueDate && new Date(dueDate.getTime() + 999).toUTCString(),
   };
 }

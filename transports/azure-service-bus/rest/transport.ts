@@ -1,5 +1,6 @@
 /**
- * The transport that only publishes, over the REST interface of Service Bus.
+ * A publish-only transport that uses the Service Bus REST API. Each message gets an outcome:
+ * confirmed, failed, or _uncertain_ if the service may have stored it.
  *
  * @module
  */
@@ -51,8 +52,8 @@ export interface ServiceBusRestOptions extends NamespaceOptions {
 }
 
 /**
- * Makes a transport on Azure Service Bus that only publishes. It makes no request when it opens, so
- * the first publish reports a wrong key or a missing queue.
+ * Creates a publish-only transport for Azure Service Bus. Opening it sends no request, so a wrong
+ * key or a missing queue is reported by the first publish.
  *
  * @param options A connection string, or {@linkcode ServiceBusRestOptions}.
  * @param more More options, when `options` is a connection string or a URL.
@@ -74,8 +75,8 @@ export function serviceBusRest(
   options: string | ServiceBusRestOptions,
   more?: Omit<ServiceBusRestOptions, "url"> | number,
 ): Transport {
-  const given = withOptionsOfUrl(urlAndOptions<ServiceBusRestOptions>(options, more));
-  const checked = checkOptions(given, { ...NAMESPACE_CHECKS, client: callable });
+  const merged = withOptionsOfUrl(urlAndOptions<ServiceBusRestOptions>(options, more));
+  const checked = checkOptions(merged, { ...NAMESPACE_CHECKS, client: callable });
   const namespace = namespaceOf(checked);
   return publishOnlyTransport({
     name: "azure-service-bus",
@@ -86,16 +87,17 @@ export function serviceBusRest(
   }, (context, closing) => {
     warnOfTwoLogins(checked.credentials, namespace.inUrl, context);
     return (queue, messages, deadline) => {
-      const { signal, end } = firstOf([deadline, closing]);
+      // `signal` aborts when either input does, and `removeListeners` detaches it from both.
+      const { signal, end: removeListeners } = firstOf([deadline, closing]);
       return publish({ queue, options: checked, namespace, context, signal }, messages).finally(
-        end,
+        removeListeners,
       );
     };
   });
 }
 
 /** The inputs of one publish. */
-interface Call {
+interface PublishCall {
   readonly queue: string;
   readonly options: ServiceBusRestOptions;
   readonly namespace: Namespace;
@@ -103,42 +105,49 @@ interface Call {
   readonly signal: AbortSignal;
 }
 
-/** Sends the requests one after the other, which keeps the order. */
-async function publish(call: Call, messages: readonly Outgoing[]): Promise<PublishOutcome[]> {
+/** Sends one request at a time to preserve order. After a refused batch, messages go singly. */
+async function publish(
+  call: PublishCall,
+  messages: readonly Outgoing[],
+): Promise<PublishOutcome[]> {
   const { queue, options, context } = call;
-  const doing = `publish to '${queue}'`;
+  const operation = `publish to '${queue}'`;
   assertPublishTarget(queue);
-  const write = { queue, context, sessions: hasSessions(options, queue) };
-  const natives = messages.map((outgoing) => toNative(outgoing, write));
+  const target = { queue, context, sessions: hasSessions(options, queue) };
+  const nativeMessages = messages.map((outgoing) => toNative(outgoing, target));
   const outcomes: PublishOutcome[] = [];
-  for (let batches = true; outcomes.length < natives.length;) {
+  for (let mayBatch = true; outcomes.length < nativeMessages.length;) {
+    // If `nextRequest` throws, only the first remaining message fails.
     let count = 1;
     let outcome: PublishOutcome | "split";
     try {
-      const request = nextRequest(natives, outcomes.length, batches);
+      const request = nextRequest(nativeMessages, outcomes.length, mayBatch);
       count = request.count;
-      outcome = await send(call, request);
+      outcome = await sendWithRetries(call, request);
     } catch (error) {
       outcome = error instanceof BabelQueueError
         ? { status: "failed", error }
-        : failedOutcome(doing, error);
+        : failedOutcome(operation, error);
     }
-    if (outcome === "split") batches = false;
+    if (outcome === "split") mayBatch = false;
     else outcomes.push(...Array<PublishOutcome>(count).fill(outcome));
   }
   return outcomes;
 }
 
 /**
- * Sends one request, and again while the service throttles, cannot be reached, or no token comes. It throws
- * when nothing was stored.
+ * Sends one request. It retries until `signal` aborts if the service throttles or is unreachable,
+ * or if no token is available. It throws only if the service has stored nothing.
+ *
+ * @returns The outcome of every message in the request, or `"split"` if a batch was refused and its
+ *   messages should be sent one by one.
  */
-async function send(
-  { queue, options, namespace, context: { clock, random }, signal }: Call,
+async function sendWithRetries(
+  { queue, options, namespace, context: { clock, random }, signal }: PublishCall,
   { count, headers, body }: SendRequest,
 ): Promise<PublishOutcome | "split"> {
   const { client = fetch } = options;
-  const doing = `publish to '${queue}'`;
+  const operation = `publish to '${queue}'`;
   const url = httpUrl(namespace, queue);
   const tokens = tokenProvider(namespace.login, clock, signal);
   for (let failures = 0;; failures++) {
@@ -147,11 +156,11 @@ async function send(
       if (signal.aborted) throw error;
     };
     let response: Response;
-    let sent = false;
+    let mayBeSent = false;
     try {
       const token = await firstOf(authorization(tokens, url), signal);
       signal.throwIfAborted();
-      sent = true;
+      mayBeSent = true;
       response = await client(`${url}/messages`, {
         method: "POST",
         headers: { ...headers, authorization: token },
@@ -160,10 +169,10 @@ async function send(
         signal,
       });
     } catch (cause) {
-      const error = permissionError(doing, cause);
+      const error = permissionError(operation, cause);
       if (error) return { status: "failed", error };
-      if (sent && !neverConnected(cause)) return uncertainOutcome(doing, cause);
-      await backOff(new ConnectionError(`Cannot ${doing}: ${messageOf(cause)}`, { cause }));
+      if (mayBeSent && !neverConnected(cause)) return uncertainOutcome(operation, cause);
+      await backOff(new ConnectionError(`Cannot ${operation}: ${messageOf(cause)}`, { cause }));
       continue;
     }
     const { status } = response;
@@ -171,16 +180,16 @@ async function send(
     if (status === 201) return { status: "confirmed" };
     const error = new Error(`HTTP status ${status}${detail ? `, ${detail}` : ""}`);
     if ([401, 404, 410].includes(status)) {
-      // A credential can have a new token for the next publish.
-      const renewable = "entra" in namespace.login && /expired/i.test(detail);
-      throw new ConnectionError(`Cannot ${doing}: ${error.message}`, { fatal: !renewable });
+      // An expired Entra ID token is not fatal, because the next publish may get a new one.
+      const isRenewable = "entra" in namespace.login && /expired/i.test(detail);
+      throw new ConnectionError(`Cannot ${operation}: ${error.message}`, { fatal: !isRenewable });
     }
     if (status === 429 || status === 503) await backOff(error);
-    else if (status >= 500 || status === 408) return uncertainOutcome(doing, error);
+    else if (status >= 500 || status === 408) return uncertainOutcome(operation, error);
     else if (count > 1) return "split";
-    // Status 403 also means that the entity is full.
+    // Status 403 can also mean that the queue or topic is full, so the text decides.
     else if (status === 413 || (status === 403 && /exceeds? the limit|too large/i.test(detail))) {
-      return tooLargeOutcome(doing, error.message, error);
+      return tooLargeOutcome(operation, error.message, error);
     } else throw error;
   }
 }

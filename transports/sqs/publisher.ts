@@ -1,13 +1,13 @@
 /**
- * Publishes to SQS queues, and gives each message its outcome: confirmed, failed, or _uncertain_ if
- * SQS may have it.
+ * Publishes to SQS queues, and reports each message's outcome: confirmed, failed, or _uncertain_ if
+ * SQS may have stored it. Both `sqs()` and `sqsFetch()` use it.
  *
- * `publish` turns each message into an _entry_ of a `SendMessageBatch` request. The `Batches` of
- * its queue groups the entries of all callers into requests, and keeps the `status` of each
- * current. So the outcomes can be read at any time, even when the caller aborts.
+ * `publish` turns each message into an _entry_ of a `SendMessageBatch` request. Each queue has a
+ * `Batches` object, which combines the entries of all callers into requests and keeps each entry's
+ * `status` up to date. So the outcomes can be read at any time, even when the caller aborts.
  *
- * The key of a message becomes its `MessageGroupId`. On a FIFO queue, a group is ordered. On a
- * standard queue it only names a _tenant_, and SQS shares deliveries fairly among tenants.
+ * A message's key becomes its `MessageGroupId`. A FIFO queue delivers each group in order. On a
+ * standard queue, the group only names a _tenant_, and SQS shares deliveries fairly among tenants.
  *
  * `Contract:` cites rules of the BabelQueue wire contract.
  *
@@ -51,8 +51,8 @@ export class Publisher {
   readonly #connection: Requests;
   readonly #batches: Map<string, Batches<"SendMessageBatch">> = new Map();
   readonly #warned: Once = new Once();
-  /** True once the server has refused a group on a standard queue, as emulators without fair queues do. */
-  #refusesTenants = false;
+  /** True once the server has refused a tenant, as emulators without fair queues do. */
+  #serverRefusesTenants = false;
 
   constructor(options: ResolvedOptions, connection: Requests) {
     this.#options = options;
@@ -74,16 +74,18 @@ export class Publisher {
     const fifo = isFifo(queue, this.#options);
     refuseDelays(queue, messages.map(({ outgoing }) => outgoing), publishDelayOf(fifo));
     signal?.throwIfAborted();
-    const batches = this.#batchesOf(queue, fifo, messages[0]?.account);
+    const batches = this.#getOrCreateBatches(queue, fifo, messages[0]?.account);
     const operation = `publish to '${queue}'`;
     const { maxMessageBytes } = this.#options;
-    /** The error of each FIFO group with a message that was not confirmed. No later one may overtake it. */
-    const failedGroups = new Map<string | undefined, unknown>();
+    // Once a FIFO message fails or is uncertain, later messages of its group are withheld so that
+    // they cannot overtake it. This map has the error that stopped each such group.
+    const errorByFailedGroup = new Map<string | undefined, unknown>();
+    // A message that cannot be sent at all gets its final outcome here, instead of an entry.
     const entries = messages.map((message): SendEntry | PublishOutcome => {
       try {
         const { fields, bytes } = this.#toRequestEntry(queue, fifo, message);
         const shouldSend = (): boolean =>
-          !signal?.aborted && !failedGroups.has(fields.MessageGroupId);
+          !signal?.aborted && !errorByFailedGroup.has(fields.MessageGroupId);
         // An entry starts as "failed", which is its true outcome until it is sent.
         if (bytes <= maxMessageBytes) return { fields, bytes, shouldSend, status: "failed" };
         return oversizedOutcome(queue, bytes, maxMessageBytes);
@@ -95,40 +97,45 @@ export class Publisher {
       "fields" in entry && batches.add(entry).then(() => {
         if (!fifo || entry.status === "confirmed" || isSizeRefusal(entry.error)) return;
         const group = entry.fields.MessageGroupId;
-        // An entry that was held back reports the error that stopped its group.
-        entry.error ??= failedGroups.get(group);
-        failedGroups.set(group, entry.error);
+        // A withheld entry reports the error that stopped its group.
+        entry.error ??= errorByFailedGroup.get(group);
+        errorByFailedGroup.set(group, entry.error);
       })
     );
+    // An abort only ends the wait. Each outcome then reflects its entry's current status.
     await firstOf(Promise.all(sending), signal, () => {});
     const outcomes = entries.map((entry) =>
-      "fields" in entry ? outcomeOf(operation, entry) : entry
+      "fields" in entry ? toOutcome(operation, entry) : entry
     );
-    const refused = [...entries.keys()].filter((index) => isTenantRefusal(entries[index]!));
-    if (fifo || refused.length === 0 || signal?.aborted) return outcomes;
-    // This server accepts no tenants. Send the refused messages again, now without one.
-    this.#refusesTenants = true;
-    const resent = await this.publish(queue, refused.map((index) => messages[index]!), signal);
-    refused.forEach((index, at) => outcomes[index] = resent[at]!);
+    const refusedIndexes = [...entries.keys()].filter((index) => isTenantRefusal(entries[index]!));
+    if (fifo || refusedIndexes.length === 0 || signal?.aborted) return outcomes;
+    // This server does not support tenants, so resend the refused messages without a group.
+    this.#serverRefusesTenants = true;
+    const resent = await this.publish(
+      queue,
+      refusedIndexes.map((index) => messages[index]!),
+      signal,
+    );
+    refusedIndexes.forEach((index, position) => outcomes[index] = resent[position]!);
     return outcomes;
   }
 
-  #batchesOf(queue: string, fifo: boolean, account?: string): Batches<"SendMessageBatch"> {
-    const name = `${account ?? ""}/${queue}`;
-    const batches = this.#batches.get(name) ?? new Batches({
+  #getOrCreateBatches(queue: string, fifo: boolean, account?: string): Batches<"SendMessageBatch"> {
+    const cacheKey = `${account ?? ""}/${queue}`;
+    const batches = this.#batches.get(cacheKey) ?? new Batches({
       connection: this.#connection,
       queue,
-      // `account` is set for a dead letter, and owns the queue on which the message failed.
+      // On Lambda, a dead letter or copy names the account that owns its original's queue.
       ...(account !== undefined &&
         { url: () => this.#connection.urlPreferringAccount(queue, account) }),
       action: "SendMessageBatch",
       signal: this.#connection.closing,
-      // A FIFO queue removes the second copy by its deduplication id.
+      // A FIFO queue drops a resent message, because it has the same deduplication id.
       idempotent: fifo,
       ordered: fifo,
       maxBytes: this.#options.maxMessageBytes,
     });
-    this.#batches.set(name, batches);
+    this.#batches.set(cacheKey, batches);
     return batches;
   }
 
@@ -139,17 +146,17 @@ export class Publisher {
   ): Required<Pick<SendEntry, "fields" | "bytes">> {
     const { outgoing, native, traceHeader } = message;
     const { canonical, recordOf, verbatim, delayMs = 0 } = outgoing;
-    // A dead letter's error text may have characters that SQS forbids. A `verbatim` copy of a
-    // message must keep its bytes.
+    // `recordOf` marks a dead letter, whose error text may have characters that SQS forbids. A
+    // `verbatim` copy must keep its bytes, though.
     const needsEscaping = recordOf !== undefined && !verbatim;
     const body = needsEscaping ? escapedRecord(outgoing.body) : outgoing.body;
     const MessageBody = textOf(queue, body);
-    // The projection is those fields of the body that are repeated as attributes, such as the trace
-    // id. `canonical` says that this library encoded the body, so that their places are known.
+    // The projection has the body's fields that are repeated as attributes, such as the trace id.
+    // `canonical` means that this library encoded the body, so the fields' positions are known.
     const projection = projectionOf(body, canonical);
     const { attributes, droppedHeaders } = attributesOf(outgoing, projection, native);
     const bytes = sizeOfMessage(body, attributes);
-    if (droppedHeaders.length > 0) this.#warnOfHeaders(queue, droppedHeaders);
+    if (droppedHeaders.length > 0) this.#warnOfDroppedHeaders(queue, droppedHeaders);
     const randomId = (): string => this.#connection.context.bytes(16).join("-");
     const fields = {
       MessageBody,
@@ -168,30 +175,30 @@ export class Publisher {
   }
 
   /**
-   * Returns the group for a standard queue. If the key is no valid group id (`null`), or the server
-   * refuses groups, the message is sent without one: that costs only fairness, not order.
+   * Returns the group field for a standard queue. If the key is not a valid group id (`null`), or
+   * the server refuses groups, the field is omitted. That only affects fairness, not order.
    */
   #tenantFieldOf(queue: string, message: SqsOutgoing): { MessageGroupId?: string } {
     const MessageGroupId = tenantOf(message);
     if (MessageGroupId === undefined) return {};
-    if (MessageGroupId !== null && !this.#refusesTenants) return { MessageGroupId };
+    if (MessageGroupId !== null && !this.#serverRefusesTenants) return { MessageGroupId };
     if (!this.#warned.first("key")) return {};
-    const why = MessageGroupId === null
+    const reason = MessageGroupId === null
       ? "a message group is 1 to 128 letters, digits and punctuation of ASCII"
       : "this server accepts no message group on a standard queue";
     this.#connection.context.emit({
       type: "warning",
       code: "keyDropped",
-      message: `the key of a message to '${queue}' was dropped: ${why}`,
+      message: `the key of a message to '${queue}' was dropped: ${reason}`,
     });
     return {};
   }
 
   /**
-   * SQS allows ten attributes and the contract uses six, which leaves four for headers. This warns
-   * only once, because the same headers usually come with every message. Contract: S9.
+   * SQS allows ten attributes and the wire contract uses six, which leaves four for headers. Warns
+   * only once, because every message usually has the same headers. Contract: S9.
    */
-  #warnOfHeaders(queue: string, names: readonly string[]): void {
+  #warnOfDroppedHeaders(queue: string, names: readonly string[]): void {
     if (!this.#warned.first("headers")) return;
     this.#connection.context.emit({
       type: "warning",
@@ -203,12 +210,13 @@ export class Publisher {
   }
 }
 
+/** Returns true if the server refused an entry with an error that mentions its `MessageGroupId`. */
 function isTenantRefusal(entry: SendEntry | PublishOutcome): boolean {
   return "fields" in entry && entry.fields.MessageGroupId !== undefined &&
     entry.status === "failed" && /MessageGroupId/i.test(messageOf(entry.error ?? ""));
 }
 
-function outcomeOf(operation: string, entry: SendEntry): PublishOutcome {
+function toOutcome(operation: string, entry: SendEntry): PublishOutcome {
   if (entry.status === "confirmed") return { status: "confirmed" };
   const { error = new Error("no answer came in time") } = entry;
   if (entry.status === "uncertain") {

@@ -1,16 +1,17 @@
 /**
- * Receives and settles the messages of one SQS queue.
+ * Receives and settles the messages of one SQS queue. `SqsSource` is the SQS-specific part of a
+ * subscription, and the shared code behind `defineTransport` calls it for a worker or a tool.
  *
- * A poll hides each message for its visibility timeout, the _lease_. The worker can extend that up
- * to the _cap_, 12 hours after the receive. An acknowledgement deletes the message, and a retry or
- * requeue sets the lease to the wanted delay.
+ * A poll hides each message for its visibility timeout, the _lease_. The worker can extend the
+ * lease up to the _cap_, 12 hours after the receive. An acknowledgement deletes the message, and a
+ * retry or requeue sets the visibility timeout to the desired delay.
  *
- * SQS counts every receive, and beyond the queue's `maxReceiveCount` moves the message to its
+ * SQS counts every receive. Beyond the queue's `maxReceiveCount`, it moves the message to the
  * dead-letter queue, even if no handler has failed. So near that limit, a message that is requeued
- * without a failure is replaced with a _copy_, whose count starts afresh.
+ * without a failure is replaced with a newly published _copy_, whose count starts from scratch.
  *
- * A _snapshot_ is a subscription, for tools such as a redrive, to only the messages that the queue
- * had at its start. It _skips_ newer ones, by hiding them until it closes.
+ * Tools such as a redrive use a _snapshot_: a subscription that delivers only the messages that
+ * were in the queue when it began. It _skips_ newer messages by hiding them until it closes.
  *
  * `Contract:` cites rules of the BabelQueue wire contract.
  *
@@ -44,21 +45,21 @@ import type { Publisher } from "./publisher.ts";
 import { type Receipt, Receipts } from "./receiving/receipts.ts";
 
 const MAX_CONCURRENT_RECEIVES = 32;
-/** Interval of short polls; they serve the last part of a wait, where it is less than a second. */
+/** The pause between short polls, which are used when less than a second of a wait remains. */
 const POLL_INTERVAL_MS = 250;
-/** A snapshot ends when it has skipped this many messages more than it contains. */
+/** A snapshot gives up once its skipped messages outnumber its size by more than this. */
 const MAX_EXTRA_SKIPS = 100;
 const SKIPPED_VISIBILITY_SECONDS = 900;
 const FIFO_THROTTLED_HINT =
   "each message of a FIFO queue takes one receive, and SQS allows 300 a " +
   "second unless the queue has high throughput: set its DeduplicationScope to messageGroup and " +
   "its FifoThroughputLimit to perMessageGroupId";
-/** Even a long poll can miss messages, so a snapshot gives up only after this many in a row. */
-const EMPTY_POLLS_OF_SNAPSHOT = 2;
+/** Even a long poll can miss messages, so a snapshot ends after this many empty polls in a row. */
+const MAX_EMPTY_SNAPSHOT_POLLS = 2;
 const RECEIVE_COUNT = "ApproximateReceiveCount";
 const SYSTEM_ATTRIBUTES = [RECEIVE_COUNT, "MessageGroupId", "SentTimestamp"];
 
-/** The parts that all sources of an open transport share. */
+/** The state of an open transport, which all of its subscriptions share. */
 export interface TransportParts {
   readonly connection: BrokerConnection;
   readonly publisher: Publisher;
@@ -72,58 +73,60 @@ export interface TransportParts {
   readonly validatedSettings: Set<string>;
 }
 
-/** The parts that a source needs. */
+/** The transport's shared state, plus the settings of one subscription. */
 export interface SourceSetup extends TransportParts {
   readonly fifo: boolean;
-  /** The limit of the RedrivePolicy, where it is known. */
+  /** The limit in the queue's RedrivePolicy. Undefined if it is unknown, and for a snapshot. */
   readonly maxReceiveCount: number | undefined;
   /** Maximum wait of one poll, in seconds. */
   readonly waitTime: number;
-  /** The lease, in seconds. */
+  /** The duration of a lease, in seconds. */
   readonly visibilityTimeout: number;
-  /** Maximum number of deliveries: the size of a snapshot, else infinite. */
+  /** The size of a snapshot, or `Infinity` for any other subscription. */
   readonly maxDeliveries: number;
 }
 
-/** The id of a FIFO receive. SQS answers a repeat with the same messages. */
+/** The `ReceiveRequestAttemptId` of a FIFO poll. Reusing it makes SQS return the same messages. */
 interface ReceiveAttempt {
   readonly id: string;
-  /** The end of its use, in milliseconds of `Clock.elapsed`. Later, other workers may have the messages. */
+  /** The id is not reused after this `Clock.elapsed` time: other workers may have the messages. */
   readonly untilMs: number;
 }
 
-/** The source of one subscription. */
+/** Polls one queue on behalf of one subscription, and settles the messages that it receives. */
 export class SqsSource implements Source<Receipt> {
   /**
-   * One while the queue is idle, because SQS charges for each poll. It doubles after a full batch,
-   * and halves when the worker had room for less than a batch.
+   * Stays at 1 while the queue is idle, because SQS charges for each poll. It doubles after a poll
+   * returns a full batch, and halves when the worker had room for less than a batch.
    */
   maxConcurrentReceives = 1;
   /**
-   * The worker fills one poll to this size before it opens the next. Without that, the benchmark
-   * "worker, 100 handlers" needs almost twice the polls. It is 1 on a FIFO queue, so that a message
-   * group has at most one unsettled delivery.
+   * The worker requests this many messages in one poll before it starts another. Otherwise the
+   * benchmark "worker, 100 handlers" needs almost twice as many polls. The size is 1 on a FIFO
+   * queue, so that a message group has at most one unsettled delivery.
    */
   readonly receiveBatchSize: number;
   readonly ordered: boolean;
   readonly maxDeliveries: number;
   /**
-   * The ledger of unsettled deliveries. Its signal `stopped` aborts when receiving stops, and
-   * `ended` when the subscription may no longer wait for SQS. `track` makes a close wait for work.
+   * The registry of unsettled deliveries. Its `stopped` signal aborts when receiving stops, and
+   * `ended` aborts when requests must be cancelled. `track` makes closing wait for a promise.
    */
   readonly #book: Book<Receipt>;
   readonly #setup: SourceSetup;
   readonly #context: TransportContext;
   readonly #receipts: Receipts;
-  /** Messages that are newer than the snapshot, by id. `close` returns them. */
+  /** Messages that are newer than the snapshot, by id. `close` makes them visible again. */
   readonly #skipped: Map<string, Receipt> = new Map();
-  /** FIFO receives that failed, oldest first. SQS may have answered them. */
+  /** FIFO polls that failed, oldest first. SQS may have executed them nevertheless. */
   #failedAttempts: ReceiveAttempt[] = [];
-  /** The latest end of each open poll, by `Clock.elapsed`. */
-  readonly #openPolls: Set<{ readonly endMs: number }> = new Set();
+  /** The polls in flight, each with the `Clock.elapsed` time at which its wait expires. */
+  readonly #pollsInFlight: Set<{ readonly endMs: number }> = new Set();
+  /** In Unix milliseconds on the clock of SQS, for comparison with a message's `SentTimestamp`. */
   readonly #subscribedAtMs: number;
-  readonly #warned: Once = new Once();
-  #hasReceived = false;
+  readonly #noReceiveCountWarning: Once = new Once();
+  #hasPolledSuccessfully = false;
+  /** When SQS began to refuse polls, by `Clock.elapsed`. A successful poll resets it. */
   #refusedSinceMs: number | undefined;
 
   constructor(book: Book<Receipt>, setup: SourceSetup) {
@@ -138,30 +141,32 @@ export class SqsSource implements Source<Receipt> {
     this.#receipts = new Receipts(connection, book.queue, book.ended);
   }
 
-  /** Polls until messages arrive, `waitMs` is over, or receiving stops. Contract: S10. */
+  /** Polls until messages arrive, `waitMs` has passed, or receiving stops. Contract: S10. */
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     const { stopped, options: { snapshot } } = this.#book;
     const { clock } = this.#context;
-    const wanted = Math.min(max, this.receiveBatchSize);
+    const requested = Math.min(max, this.receiveBatchSize);
     const endMs = clock.elapsed() + waitMs;
     const { waitTime } = this.#setup;
-    // A short poll (0 seconds) asks only some servers, and may miss messages. So the first poll is
-    // long, unless the user chose short ones (`waitTime` 0) and `waitMs` leaves time to repeat
-    // them.
+    // A short poll (0 seconds) queries only some SQS servers, and may miss messages. So the first
+    // poll waits at least a second, unless the user chose short polling (`waitTime` is 0) and
+    // `waitMs` leaves time to poll again.
     let minSeconds = waitTime > 0 || waitMs <= 0 ? 1 : 0;
     let emptyPolls = 0;
     for (let remainingMs = waitMs;;) {
       if (stopped.aborted || this.#skipped.size > this.maxDeliveries + MAX_EXTRA_SKIPS) return [];
       const wholeSeconds = Math.min(Math.floor(remainingMs / 1_000), waitTime);
       const seconds = snapshot ? 1 : Math.max(minSeconds, wholeSeconds);
-      // SQS can give a message to an aborted poll, so a poll continues when receiving stops.
-      const poll = this.#book.track(this.#poll(wanted, seconds));
+      // SQS can hand a message to an aborted poll, which would leave the message hidden. So when
+      // receiving stops, the poll continues in the background and requeues whatever it gets.
+      const poll = this.#book.track(this.#poll(requested, seconds));
       const deliveries = await firstOf(poll, stopped, () => null);
-      this.#adaptConcurrency(deliveries?.length ?? 0, wanted);
+      this.#adaptConcurrency(deliveries?.length ?? 0, requested);
       if (deliveries !== null && deliveries.length > 0) return deliveries;
-      // An empty list means that all messages were skipped, so the queue may have more.
+      // Null means an empty queue or a stop. `[]` means that all messages were skipped, so the
+      // queue may have more.
       emptyPolls = deliveries === null ? emptyPolls + 1 : 0;
-      if (emptyPolls < (snapshot ? EMPTY_POLLS_OF_SNAPSHOT : 1)) continue;
+      if (emptyPolls < (snapshot ? MAX_EMPTY_SNAPSHOT_POLLS : 1)) continue;
       minSeconds = 0;
       remainingMs = endMs - clock.elapsed();
       if (snapshot || remainingMs <= 0) return [];
@@ -170,7 +175,7 @@ export class SqsSource implements Source<Receipt> {
   }
 
   /**
-   * Deletes a message, or sets when it becomes visible again.
+   * Deletes a message, sets when it becomes visible again, or replaces it with a dead letter.
    * Contract: S6, S20, S21, S23, S24, S25, S28.
    */
   async settle(entry: BookEntry<Receipt>, settlement: SourceSettlement): Promise<SettleResult> {
@@ -181,53 +186,54 @@ export class SqsSource implements Source<Receipt> {
       case "retry":
         return await this.#receipts.changeVisibility(
           receipt,
-          this.#visibilitySecondsOf(receipt, settlement.delayMs),
+          this.#toVisibilitySeconds(receipt, settlement.delayMs),
         );
       case "release":
-        // A requeue with a delay, as when a handler defers its message. A second receive of a copy
-        // is read as a sign that it crashed a worker, so a copy is requeued as a fresh copy.
+        // A requeue with a delay, as when a handler defers its message. If the message is a copy,
+        // a second receive would suggest that it had crashed a worker, so it is copied again.
         return await (delivery.isCopy
           ? this.#requeueOrCopy(receipt, settlement.delayMs)
           : this.#receipts.changeVisibility(
             receipt,
-            this.#visibilitySecondsOf(receipt, settlement.delayMs),
+            this.#toVisibilitySeconds(receipt, settlement.delayMs),
           ));
       case "return":
-        // A requeue at once, as at a shutdown. `unstarted`: it was waiting for a handler.
+        // An immediate requeue, as at shutdown. `unstarted` means that no handler has started.
         return await (settlement.unstarted
           ? this.#requeueOrCopy(receipt)
-          : this.#receipts.changeVisibility(receipt, this.#visibilitySecondsOf(receipt, 0)));
+          : this.#receipts.changeVisibility(receipt, this.#toVisibilitySeconds(receipt, 0)));
       case "deadLetter": {
         const { publisher } = this.#setup;
-        const record = [{ outgoing: outgoingRecord(delivery, settlement), native: receipt.native }];
+        const deadLetters = [{
+          outgoing: outgoingRecord(delivery, settlement),
+          native: receipt.native,
+        }];
         await this.#book.write(
           entry,
           settlement.queue,
-          (deadline) => publisher.publish(settlement.queue, record, deadline),
+          (deadline) => publisher.publish(settlement.queue, deadLetters, deadline),
         );
         return await this.#receipts.delete(receipt);
       }
     }
   }
 
-  /**
-   * Extends a lease. Returns its end in Unix milliseconds, or null if it is lost. Contract: S31.
-   */
+  /** Extends a lease, and returns its end in Unix milliseconds, or null if lost. Contract: S31. */
   async extend(receipt: Receipt): Promise<number | null> {
     const seconds = Math.min(this.#setup.visibilityTimeout, this.#secondsToCap(receipt));
-    // At the cap the lease keeps its end, and the worker emits `leaseLost` then.
+    // A lease that has reached the cap cannot grow. The worker emits `leaseLost` when it expires.
     const extendsLease = this.#context.clock.elapsed() + seconds * 1_000 > receipt.hiddenUntilMs;
     if (extendsLease && await this.#receipts.changeVisibility(receipt, seconds) === "expired") {
       return null;
     }
-    return this.#leaseEnd(receipt);
+    return this.#leaseEndMs(receipt);
   }
 
   isExpired({ handle }: BookEntry<Receipt>): boolean {
     return this.#context.clock.elapsed() >= handle.hiddenUntilMs;
   }
 
-  /** Makes a message visible that no worker will settle. */
+  /** Requeues a message that no worker will settle. A failure only causes a warning. */
   giveBack(receipt: Receipt): Promise<unknown> {
     return this.#requeueOrCopy(receipt).catch((error) => {
       const message = `${messageOf(error)}; SQS redelivers it after its visibility timeout`;
@@ -240,40 +246,41 @@ export class SqsSource implements Source<Receipt> {
   }
 
   /**
-   * Requeues a message that has not failed. If it is near `maxReceiveCount` or is itself a copy, a
-   * copy may take its place, except on a FIFO queue, where that would break the order.
+   * Requeues a message that has not failed. If it is near `maxReceiveCount` or is itself a copy, it
+   * may be replaced with a copy, except on a FIFO queue, where a copy would break the order.
    *
-   * @param deferMs The wait of a message that was deferred.
+   * @param deferMs The requested delay, if the message was deferred.
    */
   async #requeueOrCopy(receipt: Receipt, deferMs?: number): Promise<SettleResult> {
     const { copies, fifo } = this.#setup;
-    const from = this.#deliveryOf(receipt);
+    const delivery = this.#toDelivery(receipt);
     const origin = { native: receipt.native };
     const { ended, options: { maxAttempts } } = this.#book;
-    if (fifo) copies.warnOfLastReceive(from);
-    else if (await copies.replace(from, origin, ended, deferMs, maxAttempts)) {
+    if (fifo) copies.warnOfLastReceive(delivery);
+    else if (await copies.replace(delivery, origin, ended, deferMs, maxAttempts)) {
       return await this.#receipts.delete(receipt);
     }
     return await this.#receipts.changeVisibility(
       receipt,
-      this.#visibilitySecondsOf(receipt, deferMs ?? 0),
+      this.#toVisibilitySeconds(receipt, deferMs ?? 0),
     );
   }
 
   /**
-   * Returns how long a message that is requeued after a stop must stay hidden. Each poll that is
-   * still open would take it and requeue it. One poll costs it only one receive, but several could
-   * use up `maxReceiveCount`. The result is then at least 1 ms, since a poll can end late.
+   * Returns how long a requeued message must stay hidden after receiving has stopped. Each poll
+   * that is still in flight could receive the message and requeue it again. A single poll adds only
+   * one receive, which is tolerated, but several could use up `maxReceiveCount`. In that case the
+   * message stays hidden until the last poll ends, and for at least 1 ms, as a poll can end late.
    */
-  #untilPollsEndMs(): number {
-    if (!this.#book.stopped.aborted || this.#openPolls.size < 2) return 0;
-    const lastEndMs = Math.max(...[...this.#openPolls].map(({ endMs }) => endMs));
+  #minHiddenMs(): number {
+    if (!this.#book.stopped.aborted || this.#pollsInFlight.size < 2) return 0;
+    const lastEndMs = Math.max(...[...this.#pollsInFlight].map(({ endMs }) => endMs));
     return Math.max(1, lastEndMs - this.#context.clock.elapsed());
   }
 
-  #deliveryOf(receipt: Receipt): Delivery {
+  #toDelivery(receipt: Receipt): Delivery {
     const { maxReceiveCount } = this.#setup;
-    return toDelivery(this.#book.queue, receipt.native, this.#leaseEnd(receipt), maxReceiveCount);
+    return toDelivery(this.#book.queue, receipt.native, this.#leaseEndMs(receipt), maxReceiveCount);
   }
 
   /** Polls once. Returns null when SQS has no message, and an empty list when all were skipped. */
@@ -281,11 +288,13 @@ export class SqsSource implements Source<Receipt> {
     const { visibilityTimeout } = this.#setup;
     const { stopped, options: { snapshot } } = this.#book;
     const { clock } = this.#context;
-    // Counted from the request, because SQS refuses a change that ends after its own cap.
+    // SQS refuses a visibility timeout beyond its cap, so to be safe, count from before the poll.
     const capMs = clock.elapsed() + MAX_VISIBILITY_MS;
-    const open = { endMs: clock.elapsed() + seconds * 1_000 };
-    this.#openPolls.add(open);
-    const messages = await this.#request(max, seconds).finally(() => this.#openPolls.delete(open));
+    const poll = { endMs: clock.elapsed() + seconds * 1_000 };
+    this.#pollsInFlight.add(poll);
+    const messages = await this.#requestMessages(max, seconds).finally(() =>
+      this.#pollsInFlight.delete(poll)
+    );
     const nowMs = clock.elapsed();
     const deliveries: Delivery[] = [];
     for (const native of messages) {
@@ -298,7 +307,7 @@ export class SqsSource implements Source<Receipt> {
     return messages.length === 0 ? null : deliveries;
   }
 
-  async #request(max: number, seconds: number): Promise<readonly ReceivedMessage[]> {
+  async #requestMessages(max: number, seconds: number): Promise<readonly ReceivedMessage[]> {
     const { connection, visibilityTimeout, fifo } = this.#setup;
     const { queue, ended, options: { snapshot } } = this.#book;
     const attempt = fifo ? this.#nextAttempt(seconds) : undefined;
@@ -314,12 +323,12 @@ export class SqsSource implements Source<Receipt> {
           : SYSTEM_ATTRIBUTES,
         ...(attempt && { ReceiveRequestAttemptId: attempt.id }),
       };
-      const answer = await connection.call("ReceiveMessage", input, ended, {
+      const response = await connection.call("ReceiveMessage", input, ended, {
         pollMs: seconds * 1_000,
       });
-      this.#hasReceived = true;
+      this.#hasPolledSuccessfully = true;
       this.#refusedSinceMs = undefined;
-      return answer.Messages ?? [];
+      return response.Messages ?? [];
     } catch (cause) {
       if (attempt) this.#failedAttempts.push(attempt);
       this.maxConcurrentReceives = 1;
@@ -327,10 +336,10 @@ export class SqsSource implements Source<Receipt> {
       if (fifo && isThrottled(cause)) {
         throw new ConnectionError(`${error.message}; ${FIFO_THROTTLED_HINT}`, { cause });
       }
-      // If receiving has worked before, a refusal may pass, as while a new key spreads through AWS.
-      // So it becomes fatal only after `REFUSAL_TIMEOUT_MS`. For a request that was never sent, the
-      // connection has already decided that.
-      if (!error.fatal || !this.#hasReceived || cause instanceof UnsentError) throw error;
+      // If polling has worked before, a refusal may be temporary, as while a new access key
+      // propagates through AWS. So the error becomes fatal only after `REFUSAL_TIMEOUT_MS`. For a
+      // request that was never sent, the connection has already decided whether it is fatal.
+      if (!error.fatal || !this.#hasPolledSuccessfully || cause instanceof UnsentError) throw error;
       const nowMs = this.#context.clock.elapsed();
       this.#refusedSinceMs ??= nowMs;
       const fatal = nowMs - this.#refusedSinceMs >= REFUSAL_TIMEOUT_MS;
@@ -339,8 +348,8 @@ export class SqsSource implements Source<Receipt> {
   }
 
   /**
-   * A failed FIFO receive may have hidden a message, which blocks its whole group. So its id is
-   * used again first, to get that message. Contract: S10.
+   * Returns the attempt id for the next FIFO poll. A failed poll may have hidden a message, which
+   * blocks its whole group. So failed ids are reused first, to get that message. Contract: S10.
    */
   #nextAttempt(waitSeconds: number): ReceiveAttempt {
     const nowMs = this.#context.clock.elapsed();
@@ -351,16 +360,17 @@ export class SqsSource implements Source<Receipt> {
     };
   }
 
-  #adaptConcurrency(received: number, wanted: number): void {
-    const before = this.maxConcurrentReceives;
+  #adaptConcurrency(received: number, requested: number): void {
+    const previous = this.maxConcurrentReceives;
     if (received === 0) this.maxConcurrentReceives = 1;
-    else if (wanted < this.receiveBatchSize) this.maxConcurrentReceives = Math.ceil(before / 2);
-    else if (received === wanted) {
-      this.maxConcurrentReceives = Math.min(MAX_CONCURRENT_RECEIVES, 2 * before);
+    else if (requested < this.receiveBatchSize) {
+      this.maxConcurrentReceives = Math.ceil(previous / 2);
+    } else if (received === requested) {
+      this.maxConcurrentReceives = Math.min(MAX_CONCURRENT_RECEIVES, 2 * previous);
     }
   }
 
-  /** Hides a message from the following polls. After a failure a poll skips it again. */
+  /** Hides a message from later polls. If that fails, a later poll skips the message again. */
   #skip(receipt: Receipt): void {
     this.#skipped.set(receipt.native.MessageId, receipt);
     void this.#book.track(this.#receipts.changeVisibility(receipt, SKIPPED_VISIBILITY_SECONDS));
@@ -368,8 +378,11 @@ export class SqsSource implements Source<Receipt> {
 
   #deliver(receipt: Receipt): Delivery {
     const { queue } = this.#book;
-    const delivery = this.#deliveryOf(receipt);
-    if (receipt.native.Attributes?.[RECEIVE_COUNT] === undefined && this.#warned.first()) {
+    const delivery = this.#toDelivery(receipt);
+    if (
+      receipt.native.Attributes?.[RECEIVE_COUNT] === undefined &&
+      this.#noReceiveCountWarning.first()
+    ) {
       const message = `messages of '${queue}' have no ${RECEIVE_COUNT}: their attempts do not ` +
         "advance, so a failing message is retried without end";
       this.#context.emit({ type: "warning", code: "noReceiveCount", message });
@@ -381,15 +394,15 @@ export class SqsSource implements Source<Receipt> {
     return this.#book.enter(delivery, receipt);
   }
 
-  /** Rounds a delay up to seconds and cuts it at the cap. Contract: S21. */
-  #visibilitySecondsOf(receipt: Receipt, delayMs: number): number {
-    const seconds = Math.ceil(Math.max(delayMs, this.#untilPollsEndMs()) / 1_000);
-    const max = this.#secondsToCap(receipt);
-    if (seconds <= max) return seconds;
-    const message = `a message of '${this.#book.queue}' is delayed by ${max} s instead of ` +
+  /** Converts a delay to a visibility timeout, rounded up and limited to the cap. Contract: S21. */
+  #toVisibilitySeconds(receipt: Receipt, delayMs: number): number {
+    const seconds = Math.ceil(Math.max(delayMs, this.#minHiddenMs()) / 1_000);
+    const maxSeconds = this.#secondsToCap(receipt);
+    if (seconds <= maxSeconds) return seconds;
+    const message = `a message of '${this.#book.queue}' is delayed by ${maxSeconds} s instead of ` +
       `${seconds} s: SQS makes it visible 12 hours after the receive`;
     this.#context.emit({ type: "warning", code: "delayCut", message });
-    return max;
+    return maxSeconds;
   }
 
   #secondsToCap({ capMs }: Receipt): number {
@@ -397,7 +410,7 @@ export class SqsSource implements Source<Receipt> {
   }
 
   /** Returns the end of a lease in Unix milliseconds. */
-  #leaseEnd({ hiddenUntilMs }: Receipt): number {
+  #leaseEndMs({ hiddenUntilMs }: Receipt): number {
     const { clock } = this.#context;
     return clock.now() + hiddenUntilMs - clock.elapsed();
   }

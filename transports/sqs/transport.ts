@@ -1,5 +1,7 @@
 /**
- * The driver of Amazon SQS.
+ * Defines `sqs()`, the transport for Amazon SQS. `defineTransport` provides the life cycle that all
+ * brokers share, and this file plugs in the SQS code for publishing, receiving, administration and
+ * AWS Lambda.
  *
  * @module
  */
@@ -37,35 +39,36 @@ import type { Receipt } from "./receiving/receipts.ts";
 import { SqsSource, type TransportParts } from "./subscription.ts";
 import { toolSupport } from "./admin/tool_support.ts";
 
-/** What a look cannot keep. */
+/** Browsing a queue receives and republishes its messages. This tells users what that changes. */
 const REWRITE_CHANGES: string =
   "A copy keeps its attributes and its group, but has a new message id, sent time and receive " +
   "count, and no X-Ray header. The source queue of a dead letter goes into the attribute " +
   `'${SOURCE}' where there is room, so 'bq' can redrive it, and the AWS console only to a ` +
   "queue that you choose.";
 
-/** The visibility timeout when neither the options nor the queue set one, in seconds. */
-const DEFAULT_VISIBILITY = 30;
+/** The visibility timeout to use if neither the options nor the queue provide one. */
+const DEFAULT_VISIBILITY_SECONDS = 30;
 
-/** The transport made by {@linkcode sqs}: it can count its queues and create them. */
+/** The transport that {@linkcode sqs} returns. It can also count messages and create queues. */
 export interface SqsTransport extends Transport {
   /** Returns the approximate size of a queue. */
   size(queue: string, options?: SizeOptions | number): Promise<QueueSize>;
   /**
-   * Creates queues for development and tests, each with its dead-letter queue and a redrive policy.
-   * Call it on a transport that is open: after `connect()` of its client.
+   * Creates queues for development and tests, each with a dead-letter queue and a RedrivePolicy.
+   * The transport must be open, so call the client's `connect()` first.
    *
-   * @param queues Names; FIFO queues end with `.fifo`.
-   * @param options The RedrivePolicy and the visibility timeout.
-   * @throws {ConnectionError} when SQS refuses, for instance for an existing queue with other attributes.
+   * @param queues The queue names. The name of a FIFO queue ends with `.fifo`.
+   * @param options The RedrivePolicy's limit and the visibility timeout.
+   * @throws {ConnectionError} if SQS refuses, for example because a queue already exists with
+   *   different attributes.
    */
   createQueues(queues: readonly string[], options?: CreateQueuesOptions): Promise<void>;
   /**
-   * Sets the time after which received messages are delivered again. `sqsLambda` delays retries with it.
+   * Sets when received messages are delivered again. `sqsLambda` uses it to delay retries.
    *
-   * @param queue Their queue.
-   * @param messages The receipt handle of each, and its delay in milliseconds. SQS takes at most 12 hours.
-   * @throws {ConnectionError} when SQS has not confirmed one of them.
+   * @param queue The queue that the messages came from.
+   * @param messages The receipt handles and delays. SQS allows a delay of at most 12 hours.
+   * @throws {ConnectionError} if SQS does not confirm every change.
    * @internal Exported for the packages of this library.
    */
   redeliverAfter(
@@ -77,20 +80,20 @@ export interface SqsTransport extends Transport {
    * Publishes a copy of each message that is near the `maxReceiveCount` of its standard queue
    * without having failed. `sqsLambda` uses it to keep such messages out of the dead-letter queue.
    *
-   * @param messages Records of one queue, and their delays in milliseconds. SQS takes at most 15 minutes.
-   * @returns True for each message that was copied, and so must be deleted.
-   * @throws {ConnectionError} when the RedrivePolicy cannot be read.
+   * @param messages Records from one queue, with their delays. SQS allows at most 15 minutes.
+   * @returns For each message, true if it was copied. Its original must then be deleted.
+   * @throws {ConnectionError} if the RedrivePolicy cannot be read.
    * @internal Exported for the packages of this library.
    */
   copyWaiting(messages: readonly WaitingRecord[], options?: SignalOptions): Promise<boolean[]>;
 }
 
 /**
- * Makes a transport on Amazon SQS.
+ * Creates a transport for Amazon SQS.
  *
  * @param options A URL, or {@linkcode SqsOptions}.
- * @param more More options, when `options` is a URL. They override its query.
- * @returns The transport, for {@linkcode BabelQueue}.
+ * @param more Additional options, if `options` is a URL. They override the URL's query.
+ * @returns The transport, to pass to {@linkcode BabelQueue}.
  * @throws {BabelQueueError} `invalid_option` for an invalid option.
  *
  * @example A worker
@@ -114,24 +117,27 @@ export function sqs(
     capabilities: sqsCapabilities(resolved),
     policy: sqsPolicy(),
     forCompanion: companionSupport(resolved),
-    open: (context, life) => open(resolved, context, life),
+    open: (context, openOptions) => open(resolved, context, openOptions),
     publish({ publisher, nativeMessages }, queue, messages, signal) {
-      const withNatives = messages.map((outgoing) => ({
+      // A message that derives from a delivery (`from`) inherits attributes from the SQS message
+      // behind it. That is in `nativeMessages` for a worker, and comes from `originOf` on Lambda.
+      const sqsMessages = messages.map((outgoing) => ({
         outgoing,
         native: outgoing.from && nativeMessages.get(outgoing.from),
         ...originOf(outgoing.from),
       }));
-      return publisher.publish(queue, withNatives, signal);
+      return publisher.publish(queue, sqsMessages, signal);
     },
-    listen: (opened, book) => listen(resolved, opened, book),
+    listen: (parts, book) => listen(resolved, parts, book),
     admin: {
       size: ({ connection }, queue, gaps) => sizeOf(connection, queue, gaps),
       queues: ({ connection }, signal) => listQueues(connection, signal),
-      diagnose: ({ connection }, given) => diagnose(connection, given),
+      diagnose: ({ connection }, diagnoseOptions) => diagnose(connection, diagnoseOptions),
     },
     close: ({ connection }) => connection.close(),
   };
-  const waiting = new WaitingRecords(resolved);
+  const waitingRecords = new WaitingRecords(resolved);
+  // `use` returns the open transport's parts, or throws. It takes the action's name for the error.
   return defineTransport(driver, (use) => ({
     forLooks: {
       rewriteChanges: REWRITE_CHANGES,
@@ -142,21 +148,24 @@ export function sqs(
       messages: readonly WaitingRecord[],
       { signal }: SignalOptions = {},
     ): Promise<boolean[]> {
-      return await waiting.copy(use("copy waiting messages"), messages, signal);
+      return await waitingRecords.copy(use("copy waiting messages"), messages, signal);
     },
-    async createQueues(queues: readonly string[], given: CreateQueuesOptions = {}): Promise<void> {
-      await createQueues(use("create queues").connection, queues, given, resolved);
+    async createQueues(
+      queues: readonly string[],
+      queueOptions: CreateQueuesOptions = {},
+    ): Promise<void> {
+      await createQueues(use("create queues").connection, queues, queueOptions, resolved);
     },
     async redeliverAfter(
       queue: string,
       messages: readonly Redelivery[],
-      given: RedeliverOptions = {},
+      redeliverOptions: RedeliverOptions = {},
     ): Promise<void> {
       await redeliverAfter(
         use(`delay messages of '${queue}'`, queue).connection,
         queue,
         messages,
-        given,
+        redeliverOptions,
       );
     },
   })) as SqsTransport;
@@ -186,40 +195,51 @@ async function open(
   }
 }
 
+/**
+ * Reads a queue's settings, warns about any problems, and creates the source for a subscription. A
+ * `snapshot` subscription is for tools, and delivers only the messages that are already queued.
+ */
 async function listen(
   options: ResolvedOptions,
-  opened: TransportParts,
+  parts: TransportParts,
   book: Book<Receipt>,
 ): Promise<SqsSource> {
-  const { connection, validatedSettings } = opened;
+  const { connection, validatedSettings } = parts;
   const { queue, options: { snapshot, maxAttempts, deadLetterQueue } } = book;
-  const attempts = snapshot ? undefined : maxAttempts;
-  const settings = JSON.stringify([queue, attempts, deadLetterQueue]);
-  const isNew = !validatedSettings.has(settings);
-  const ofQueue = await inspectQueue(connection, queue, isNew ? attempts : undefined);
-  if (deadLetterQueue && isNew) {
-    await checkDeadLetterQueue(connection, deadLetterQueue, ofQueue?.redriveTarget);
+  const attemptsToCheck = snapshot ? undefined : maxAttempts;
+  const settingsKey = JSON.stringify([queue, attemptsToCheck, deadLetterQueue]);
+  // A worker subscribes again after each pause, which must not repeat the warnings.
+  const needsValidation = !validatedSettings.has(settingsKey);
+  const queueSettings = await inspectQueue(
+    connection,
+    queue,
+    needsValidation ? attemptsToCheck : undefined,
+  );
+  if (deadLetterQueue && needsValidation) {
+    await checkDeadLetterQueue(connection, deadLetterQueue, queueSettings?.redriveTarget);
   }
-  validatedSettings.add(settings);
+  validatedSettings.add(settingsKey);
   const fifo = isFifo(queue, options);
   for (
-    const [exception, message] of isNew ? limitedPromises(queue, fifo, ofQueue, book.options) : []
+    const [exception, message] of needsValidation
+      ? limitedPromises(queue, fifo, queueSettings, book.options)
+      : []
   ) {
     connection.context.emit({ type: "warning", code: "promiseLimited", exception, message });
   }
   return new SqsSource(book, {
-    ...opened,
+    ...parts,
     fifo,
-    maxReceiveCount: snapshot ? undefined : ofQueue?.maxReceiveCount,
+    maxReceiveCount: snapshot ? undefined : queueSettings?.maxReceiveCount,
     waitTime: options.waitTime,
-    visibilityTimeout: options.visibilityTimeout ?? ofQueue?.visibilityTimeout ??
-      DEFAULT_VISIBILITY,
+    visibilityTimeout: options.visibilityTimeout ?? queueSettings?.visibilityTimeout ??
+      DEFAULT_VISIBILITY_SECONDS,
     maxDeliveries: snapshot ? (await sizeOf(connection, queue)).ready : Infinity,
   });
 }
 
 /**
- * Makes a transport from a URL, for the `bq` command. It takes the same URL as {@linkcode sqs}.
+ * Creates a transport for the `bq` command. It accepts the same URLs as {@linkcode sqs}.
  *
  * @param url The URL.
  * @returns The transport, not yet connected.

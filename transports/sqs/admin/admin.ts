@@ -1,5 +1,6 @@
 /**
- * Counts, lists and creates SQS queues.
+ * Implements the transport's administrative calls: counting messages, and listing and creating
+ * queues.
  *
  * @module
  */
@@ -36,22 +37,24 @@ export interface CreateQueuesOptions {
   readonly visibilityTimeoutMs?: number;
 }
 
-const SIZES = ["", "Delayed", "NotVisible"].map((end) => `ApproximateNumberOfMessages${end}`);
+const SIZE_ATTRIBUTES = ["", "Delayed", "NotVisible"].map((suffix) =>
+  `ApproximateNumberOfMessages${suffix}`
+);
 
-/** Returns the approximate size of a queue. */
+/** Returns a queue's approximate size. `reportGaps` also lists the counts that are unknown. */
 export async function sizeOf(
   connection: BrokerConnection,
   queue: string,
-  gaps: boolean = false,
+  reportGaps: boolean = false,
 ): Promise<QueueSize> {
   const [ready, delayed, inFlight] = await readAttributes(
     connection,
     "count",
     queue,
-    SIZES,
+    SIZE_ATTRIBUTES,
   );
   if (!/^\d+$/.test(ready ?? "")) {
-    const message = `Cannot count '${queue}': the answer has no ${SIZES[0]}`;
+    const message = `Cannot count '${queue}': the answer has no ${SIZE_ATTRIBUTES[0]}`;
     throw new BabelQueueError("unsupported", message);
   }
   const size = {
@@ -59,13 +62,16 @@ export async function sizeOf(
     delayed: Number(delayed ?? 0),
     inFlight: Number(inFlight ?? 0),
   };
-  if (!gaps) return size;
-  // A server that imitates SQS may leave these out.
-  const told = { delayed, inFlight };
-  return { ...size, unknown: (["delayed", "inFlight"] as const).filter((count) => !told[count]) };
+  if (!reportGaps) return size;
+  // An SQS emulator may omit these two counts.
+  const reported = { delayed, inFlight };
+  return {
+    ...size,
+    unknown: (["delayed", "inFlight"] as const).filter((count) => !reported[count]),
+  };
 }
 
-/** Lists the queues of the account in the region. */
+/** Yields the names of the account's queues in the region. */
 export async function* listQueues(
   connection: BrokerConnection,
   signal: AbortSignal | undefined,
@@ -84,16 +90,19 @@ export async function* listQueues(
   } while (NextToken !== undefined);
 }
 
-/** Creates queues, each with a dead-letter queue and a RedrivePolicy. An equal queue may exist. */
+/**
+ * Creates queues, each with a dead-letter queue and a RedrivePolicy that points to it. It is not an
+ * error if a queue already exists with the same attributes.
+ */
 export async function createQueues(
   connection: BrokerConnection,
   queues: readonly string[],
-  given: CreateQueuesOptions,
-  options: ResolvedOptions,
+  queueOptions: CreateQueuesOptions,
+  transportOptions: ResolvedOptions,
 ): Promise<void> {
   if (!Array.isArray(queues)) refuseOption("queues", queues, "an array of names");
   for (const queue of queues) plainName("queues", queue);
-  const { maxReceiveCount = 10, visibilityTimeoutMs = 30_000 } = checkOptions(given, {
+  const { maxReceiveCount = 10, visibilityTimeoutMs = 30_000 } = checkOptions(queueOptions, {
     maxReceiveCount: (name, value) => {
       if (!Number.isInteger(value) || Number(value) < 1 || Number(value) > 1_000) {
         refuseOption(name, value, "an integer from 1 to 1000");
@@ -101,21 +110,24 @@ export async function createQueues(
     },
     visibilityTimeoutMs: OPTION_CHECKS.visibilityTimeoutMs,
   });
-  const create = async (queue: string, more: Readonly<Record<string, string>>): Promise<void> => {
-    const fifo = isFifo(queue, options);
+  const create = async (queue: string, extra: Readonly<Record<string, string>>): Promise<void> => {
+    const fifo = isFifo(queue, transportOptions);
     const Attributes = {
       ...(fifo && { FifoQueue: "true" }),
-      ...(fifo && options.contentBasedDeduplication && { ContentBasedDeduplication: "true" }),
-      ...more,
+      ...(fifo && transportOptions.contentBasedDeduplication &&
+        { ContentBasedDeduplication: "true" }),
+      ...extra,
     };
     await connection.call("CreateQueue", { QueueName: queue, Attributes }).catch((error) => {
       throw connectionError(`create queue '${queue}'`, error);
     });
   };
   for (const queue of queues) {
-    const dead = sqsPolicy().deadLetterQueue(queue);
-    await create(dead, {});
-    const [deadLetterTargetArn] = await readAttributes(connection, "inspect", dead, ["QueueArn"]);
+    const deadLetterQueue = sqsPolicy().deadLetterQueue(queue);
+    await create(deadLetterQueue, {});
+    const [deadLetterTargetArn] = await readAttributes(connection, "inspect", deadLetterQueue, [
+      "QueueArn",
+    ]);
     await create(queue, {
       VisibilityTimeout: String(Math.ceil(visibilityTimeoutMs / 1_000)),
       RedrivePolicy: JSON.stringify({ deadLetterTargetArn, maxReceiveCount }),

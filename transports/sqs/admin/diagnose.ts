@@ -1,5 +1,7 @@
 /**
- * Checks SQS queues for what loses or stalls messages. It only reads.
+ * Implements the transport's `diagnose`: read-only checks for SQS settings that can lose or stall
+ * messages. In each `runCheck` call, `ok` is the message if the check passes, and `needs` is the
+ * advice if the check itself throws.
  *
  * @module
  */
@@ -21,12 +23,12 @@ import {
 import type { BrokerConnection } from "../connection.ts";
 import { isMissingQueue } from "../errors.ts";
 
-/** The longest retention that SQS allows, in seconds. */
-const MAX_RETENTION = 1_209_600;
-/** The default retention, in seconds. A work queue with less has been shortened. */
-const DEFAULT_RETENTION = 345_600;
+/** The longest retention that SQS allows: 14 days. */
+const MAX_RETENTION_SECONDS = 1_209_600;
+/** The default of SQS: 4 days. If a work queue has less, someone has shortened it. */
+const DEFAULT_RETENTION_SECONDS = 345_600;
 
-/** Checks each queue and its dead-letter queue, and then the clock. */
+/** Checks each queue's RedrivePolicy, dead-letter queue and retention, and then the local clock. */
 export async function diagnose(
   connection: BrokerConnection,
   { queues, maxAttempts, signal }: DiagnoseOptions,
@@ -36,6 +38,7 @@ export async function diagnose(
   for (const { queue, deadLetterQueue } of queues) {
     signal?.throwIfAborted();
     const ok = `the RedrivePolicy of '${queue}' allows all ${maxAttempts} attempts`;
+    // The first check reads these for the later checks. They stay undefined if that read fails.
     let attributes: (string | undefined)[] | undefined;
     findings.push(
       ...await runCheck(
@@ -69,9 +72,10 @@ export async function diagnose(
           ok: `'${queue}' keeps a message for ${seconds} s, read or not`,
           needs,
         },
-        () => retentionFaults(queue, seconds, "messages", DEFAULT_RETENTION),
+        () => retentionFaults(queue, seconds, "messages", DEFAULT_RETENTION_SECONDS),
       ),
     );
+    // SQS may move messages to a different dead-letter queue than the worker uses. Check that too.
     const { queue: target, account } = redriveTargetOf(policy) ?? {};
     if (target === undefined || target === deadLetterQueue) continue;
     findings.push(
@@ -91,18 +95,18 @@ export async function diagnose(
   return findings.concat(
     await runCheck({ check: "clock", ok, needs }, () => {
       const { clock } = connection.context;
-      const askedMs = clock.now();
-      return skewFaults(connection.serverNowMs(), askedMs, clock.now());
+      const startMs = clock.now();
+      return skewFaults(connection.serverNowMs(), startMs, clock.now());
     }),
   );
 }
 
-/** @param least The retention below which it is a fault, in seconds. */
+/** Returns a fault if a queue's retention is unknown or is below `minSeconds`. */
 function retentionFaults(
   queue: string,
   seconds: string | undefined,
-  what: string,
-  least: number,
+  contents: string,
+  minSeconds: number,
 ): Fault[] {
   if (!/^\d+$/.test(seconds ?? "")) {
     return [notChecked(
@@ -110,14 +114,15 @@ function retentionFaults(
       "check the documentation of the server",
     )];
   }
-  if (Number(seconds) >= least) return [];
+  if (Number(seconds) >= minSeconds) return [];
   return [{
     level: "warning",
-    message: `'${queue}' deletes ${what} after ${seconds} s`,
-    cure: `set its MessageRetentionPeriod to ${MAX_RETENTION}, which is 14 days`,
+    message: `'${queue}' deletes ${contents} after ${seconds} s`,
+    cure: `set its MessageRetentionPeriod to ${MAX_RETENTION_SECONDS}, which is 14 days`,
   }];
 }
 
+/** Returns a fault if a dead-letter queue is missing or does not have the longest retention. */
 async function deadLetterFaults(
   connection: BrokerConnection,
   queue: string,
@@ -126,7 +131,7 @@ async function deadLetterFaults(
   try {
     const names = ["MessageRetentionPeriod"];
     const [seconds] = await readAttributes(connection, "inspect", queue, names, account);
-    return retentionFaults(queue, seconds, "dead letters", MAX_RETENTION);
+    return retentionFaults(queue, seconds, "dead letters", MAX_RETENTION_SECONDS);
   } catch (error) {
     if (isMissingQueue((error as Error).cause)) {
       return [missingDeadLetterQueue(queue, redriveTarget)];

@@ -1,5 +1,7 @@
 /**
- * What a tool must know of SQS: the host and the account. The SDK may take both from its environment.
+ * Tells tools such as the `bq` command which SQS host and AWS account a transport uses. The options
+ * may name neither, because the AWS SDK can take both from its environment. `locate` then derives
+ * them from a queue's URL.
  *
  * @module
  */
@@ -8,24 +10,24 @@ import type { ToolSupport } from "@bq/core/transport";
 import type { BrokerConnection } from "../connection.ts";
 import type { ResolvedOptions } from "../options.ts";
 
-/** Makes the answers for tools. `connection` returns that of the open transport. */
+/** Creates the transport's `forTools`. `getConnection` throws unless the transport is open. */
 export function toolSupport(
   { region, endpoint, prefix }: ResolvedOptions,
-  connection: () => BrokerConnection,
+  getConnection: () => BrokerConnection,
 ): ToolSupport {
-  /** The URL of the queues, up to the account. */
-  let base = prefix;
+  /** The start of every queue URL, up to and including the account. */
+  let urlPrefix = prefix;
   return {
     location() {
-      const url = endpoint ?? base ?? "";
-      const account = /\/(\d{12})$/.exec(base ?? "")?.[1];
+      const url = endpoint ?? urlPrefix ?? "";
+      const account = /\/(\d{12})$/.exec(urlPrefix ?? "")?.[1];
       return {
         host: URL.canParse(url) ? new URL(url).host : null,
         settings: { ...(region && { region }), ...(account && { account }) },
       };
     },
     async locate(queue) {
-      base ??= (await connection().urlOf(queue)).replace(/\/[^/]*$/, "");
+      urlPrefix ??= (await getConnection().urlOf(queue)).replace(/\/[^/]*$/, "");
     },
   };
 }

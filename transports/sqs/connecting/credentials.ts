@@ -1,5 +1,5 @@
 /**
- * AWS credentials: fixed, or returned by a function.
+ * Validates and resolves the `credentials` option, which is a fixed AWS access key or a function.
  *
  * @module
  */
@@ -13,14 +13,14 @@ import {
 } from "@bq/core/transport";
 import { UnsentError } from "../errors.ts";
 
-/** An access key of AWS. */
+/** An AWS access key. */
 export interface AwsCredentials {
-  /** The id of the access key. */
+  /** The access key's id. */
   readonly accessKeyId: string;
-  /** The secret of the access key. */
+  /** The access key's secret. */
   readonly secretAccessKey: string;
   /**
-   * The token of temporary credentials.
+   * The session token, for temporary credentials.
    *
    * @default {undefined}
    */
@@ -28,23 +28,23 @@ export interface AwsCredentials {
 }
 
 /**
- * Credentials, or a function that returns the current ones. The transport calls the function for every
- * request, so the function should cache. The signal aborts when the result is no longer needed.
+ * Credentials, or a function that returns the current credentials. The function is called for every
+ * request, so it should cache its result. Its signal aborts when the result is no longer needed.
  */
 export type AwsCredentialsOption =
   | AwsCredentials
   | ((signal: AbortSignal) => AwsCredentials | Promise<AwsCredentials>);
 
-/** Checks the option. The error contains none of its values. */
+/** Validates the `credentials` option. The error never reveals the values. */
 export const checkAwsCredentials: OptionCheck = (name, value) => {
-  const fault = typeof value === "function" ? undefined : faultOf(value);
-  if (fault) throw new BabelQueueError("invalid_option", `Cannot use '${name}': ${fault}`);
+  const problem = typeof value === "function" ? undefined : findProblem(value);
+  if (problem) throw new BabelQueueError("invalid_option", `Cannot use '${name}': ${problem}`);
 };
 
 /**
  * Returns the current credentials.
  *
- * @throws {ConnectionError} transient when the function throws, fatal when its result is unusable.
+ * @throws {ConnectionError} transient if the function throws, and fatal if its result is invalid.
  */
 export async function currentCredentials(
   option: AwsCredentialsOption,
@@ -57,19 +57,20 @@ export async function currentCredentials(
   } catch (cause) {
     throw new UnsentError(`Cannot get 'credentials': ${messageOf(cause)}`, { cause });
   }
-  const fault = faultOf(credentials);
-  if (fault) throw new ConnectionError(`Cannot use 'credentials': ${fault}`, { fatal: true });
+  const problem = findProblem(credentials);
+  if (problem) throw new ConnectionError(`Cannot use 'credentials': ${problem}`, { fatal: true });
   return credentials;
 }
 
-function faultOf(credentials: unknown): string | undefined {
+function findProblem(credentials: unknown): string | undefined {
+  // The token is optional, so its default is a placeholder that passes the checks.
   const { accessKeyId, secretAccessKey, sessionToken = "-" } = Object(credentials);
   for (const [name, value] of Object.entries({ accessKeyId, secretAccessKey, sessionToken })) {
     const rule = `'${name}' has to be a string that is not empty and has no line break`;
     if (typeof value !== "string" || !/^.+$/.test(value)) return rule;
-    // No key of AWS has a space or a quote.
-    const slip = slipOf(value);
-    if (slip !== undefined) return `'${name}' ${slip}`;
+    // Catch copy-and-paste mistakes, such as a surrounding space or quote, which no AWS key has.
+    const strayCharacter = slipOf(value);
+    if (strayCharacter !== undefined) return `'${name}' ${strayCharacter}`;
   }
   return undefined;
 }

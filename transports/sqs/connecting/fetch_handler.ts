@@ -1,13 +1,13 @@
 /**
- * Sends the client's requests by `fetch`, on every platform.
+ * Makes the AWS SDK send its requests with `fetch`, on every platform.
  *
- * The SDK's handler uses `node:http`. There, Deno repeats a request that was aborted on a reused
- * connection, and the repeated long poll takes a message that no worker sees.
+ * The SDK's default handler uses `node:http`. With that module, Deno resends a request that was
+ * aborted on a reused connection. A resent long poll then takes a message that no worker sees.
  *
  * @module
  */
 
-/** A signed request of the SDK. */
+/** A request that the SDK has signed. */
 interface SignedRequest {
   readonly protocol: string;
   readonly hostname: string;
@@ -19,39 +19,42 @@ interface SignedRequest {
   readonly body?: string | Uint8Array<ArrayBuffer>;
 }
 
-/** A response in the form of the SDK. */
-interface RawAnswer {
+/** A response in the form that the SDK expects. */
+interface SdkResponse {
   readonly statusCode: number;
   readonly reason: string;
   readonly headers: Record<string, string>;
   readonly body: Uint8Array;
 }
 
-/** `fetch` sets these headers itself, to the signed values. */
-const OF_FETCH: ReadonlySet<string> = new Set(["host", "content-length"]);
+/** `fetch` sets these headers itself, to the same values that the SDK signed. */
+const HEADERS_SET_BY_FETCH: ReadonlySet<string> = new Set(["host", "content-length"]);
 
-/** The request handler of a client that the transport makes. */
+/** The `requestHandler` of the `SQSClient` that the transport creates. */
 export class FetchHandler {
   /** The HTTP version, for the SDK. */
   readonly metadata: { readonly handlerProtocol: string } = { handlerProtocol: "http/1.1" };
 
-  /** Sends one request and reads the whole answer. */
+  /** Sends one request and reads the whole response. */
   async handle(
     request: SignedRequest,
     { abortSignal }: { readonly abortSignal?: unknown } = {},
-  ): Promise<{ response: RawAnswer }> {
+  ): Promise<{ response: SdkResponse }> {
     const { protocol, hostname, port, path, method, headers, body } = request;
+    // An IPv6 address needs brackets in a URL.
     const host = hostname.includes(":") && !hostname.startsWith("[") ? `[${hostname}]` : hostname;
     const query = new URLSearchParams();
     for (const [name, value] of Object.entries(request.query ?? {})) {
-      for (const one of Array.isArray(value) ? value : [value ?? ""]) query.append(name, one);
+      for (const item of Array.isArray(value) ? value : [value ?? ""]) query.append(name, item);
     }
     const url = `${protocol}//${host}${port === undefined ? "" : `:${port}`}${path}` +
       (query.size === 0 ? "" : `?${query}`);
-    const sent = Object.entries(headers).filter(([name]) => !OF_FETCH.has(name.toLowerCase()));
+    const toSend = Object.entries(headers).filter(([name]) =>
+      !HEADERS_SET_BY_FETCH.has(name.toLowerCase())
+    );
     const response = await fetch(url, {
       method,
-      headers: sent,
+      headers: toSend,
       ...(body === undefined || method === "GET" ? {} : { body }),
       ...(abortSignal === undefined ? {} : { signal: abortSignal as AbortSignal }),
     });
@@ -65,7 +68,7 @@ export class FetchHandler {
     };
   }
 
-  /** Does nothing: the platform owns the connections. */
+  /** Does nothing, because the platform owns the connections. */
   destroy(): void {}
 
   /** Ignores the SDK's settings. */

@@ -1,5 +1,6 @@
 /**
- * A client for the JSON protocol of SQS that needs only `fetch`.
+ * A minimal client for the JSON protocol of SQS, which `sqsFetch` uses instead of the AWS SDK. It
+ * signs each request and sends it with `fetch`.
  *
  * @module
  */
@@ -18,14 +19,15 @@ export interface FetchClientOptions {
   readonly clock: Clock;
 }
 
-/** SQS refuses a signature whose time is some minutes off. */
+/** If a refusal shows that the signing time was off by more than this, the request is resent. */
 const MAX_SKEW_MS = 60_000;
 const utf8: TextEncoder = /* @__PURE__ */ new TextEncoder();
 
-/** Makes a client. The platform owns its connections. */
+/** Creates a client. It has nothing to destroy, because the platform owns the connections. */
 export function fetchClient(options: FetchClientOptions): ClientInUse {
   const { region, clock } = options;
   const url = new URL(options.endpoint);
+  /** How far the clock of SQS is ahead of the local clock. It is 0 until a refusal corrects it. */
   let skewMs = 0;
   const send = async (...[name, input, signal, progress]: Parameters<Call>): Promise<Response> => {
     progress?.preparing();
@@ -52,17 +54,22 @@ export function fetchClient(options: FetchClientOptions): ClientInUse {
   };
   return {
     call: async (...request) => {
-      const usedMs = skewMs;
+      const usedSkewMs = skewMs;
       let response = await send(...request);
-      const seenMs = Date.parse(response.headers.get("date") ?? "") - clock.now();
-      if ([400, 401, 403].includes(response.status) && Math.abs(seenMs - usedMs) > MAX_SKEW_MS) {
-        skewMs = seenMs;
+      // SQS refuses a signature whose time is several minutes off. If the `Date` header suggests
+      // that cause, adopt the server's time and try once more. No header gives NaN, and no retry.
+      const observedSkewMs = Date.parse(response.headers.get("date") ?? "") - clock.now();
+      if (
+        [400, 401, 403].includes(response.status) &&
+        Math.abs(observedSkewMs - usedSkewMs) > MAX_SKEW_MS
+      ) {
+        skewMs = observedSkewMs;
         await response.body?.cancel();
         response = await send(...request);
       }
       const text = await response.text();
       if (response.ok) return JSON.parse(text === "" ? "{}" : text) as never;
-      throw refusal(response, text);
+      throw toServiceError(response, text);
     },
     renews: typeof options.credentials === "function",
     skewMs: () => skewMs,
@@ -70,7 +77,8 @@ export function fetchClient(options: FetchClientOptions): ClientInUse {
   };
 }
 
-function refusal({ status }: Response, text: string): Error {
+/** Converts an error response to an SDK-style error. `__type` has the form `namespace#Code`. */
+function toServiceError({ status }: Response, text: string): Error {
   const fallback = `HTTP status ${status}`;
   try {
     const { __type = "", message, Message } = JSON.parse(text);

@@ -1,6 +1,6 @@
 /**
- * Publishing to Amazon SQS with `fetch` and WebCrypto alone: for Cloudflare Workers, Deno Deploy and
- * other platforms without TCP, or without room for the AWS SDK.
+ * Publishes to Amazon SQS using only `fetch` and WebCrypto. Use it on Cloudflare Workers, Deno
+ * Deploy and other platforms that have no TCP sockets, or no room for the AWS SDK.
  *
  * @example Publish from the edge
  * ```ts ignore

@@ -1,5 +1,5 @@
 /**
- * Options of the SQS transport that only publishes.
+ * Defines and validates the options of `sqsFetch`, the publish-only SQS transport.
  *
  * @module
  */
@@ -20,13 +20,15 @@ export interface SqsFetchOptions extends
     "endpoint" | "prefix" | "fifo" | "groupId" | "contentBasedDeduplication" | "maxMessageBytes"
   > {
   /**
-   * Region and options, as for a worker: `sqs://region?endpoint=&prefix=&fifo=1&group_id=&content_dedup=1`.
-   * The options for receiving have no effect here.
+   * The region and options, in the same form as for a worker:
+   * `sqs://region?endpoint=&prefix=&fifo=1&group_id=&content_dedup=1`. Options for receiving have
+   * no effect here.
    */
   // Contract: S30.
   readonly url: string;
   /**
-   * The access key, or a function that returns the current one. This transport reads no environment.
+   * The access key, or a function that returns the current key. This transport does not read
+   * credentials from the environment.
    */
   readonly credentials: AwsCredentialsOption;
 }
@@ -38,29 +40,28 @@ export interface ResolvedFetchOptions extends ResolvedOptions {
   readonly credentials: AwsCredentialsOption;
 }
 
-const { waitTimeMs: _1, visibilityTimeoutMs: _2, ...CHECKS } = OPTION_CHECKS;
+// This transport does not receive, so the two options for receiving are left out of its checks.
+const { waitTimeMs: _1, visibilityTimeoutMs: _2, ...FETCH_OPTION_CHECKS } = OPTION_CHECKS;
 
 /**
- * Checks the options, adds those of the URL, and fills in the defaults.
+ * Validates the options, merges in the URL's options, and fills in the defaults.
  *
- * @param given The user's options.
- * @returns Every option, set.
- * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
+ * @throws {BabelQueueError} `invalid_option`, which names the option, its value and the limit.
  */
-export function resolveFetchOptions(given: SqsFetchOptions): ResolvedFetchOptions {
-  const resolved = resolveChecked(checkOptions(given, CHECKS));
+export function resolveFetchOptions(options: SqsFetchOptions): ResolvedFetchOptions {
+  const resolved = resolveChecked(checkOptions(options, FETCH_OPTION_CHECKS));
   const { region, credentials } = resolved;
-  const refuse = (option: string, why: string): never => {
-    throw new BabelQueueError("invalid_option", `Cannot leave out option '${option}': ${why}`);
+  const throwMissing = (option: string, reason: string): never => {
+    throw new BabelQueueError("invalid_option", `Cannot leave out option '${option}': ${reason}`);
   };
   if (region === undefined) {
-    return refuse(
+    return throwMissing(
       "url",
       "it sets the region, for instance sqs://eu-central-1",
     );
   }
   if (credentials === undefined) {
-    return refuse("credentials", "this transport reads no environment");
+    return throwMissing("credentials", "this transport reads no environment");
   }
   const domain = region.startsWith("cn-") ? "amazonaws.com.cn" : "amazonaws.com";
   return {

@@ -1,5 +1,5 @@
 /**
- * Signs a request with Signature Version 4 of AWS, on WebCrypto.
+ * Signs requests with AWS Signature Version 4, using WebCrypto, for the client in `client.ts`.
  *
  * @module
  */
@@ -10,7 +10,7 @@ import type { AwsCredentials } from "../connecting/credentials.ts";
 /** A request without its signature. */
 export interface UnsignedRequest {
   readonly method: string;
-  /** Without a query: the calls of SQS have none. */
+  /** The URL must not have a query, which is not signed. SQS calls never have one. */
   readonly url: URL;
   /** All headers except `host`. */
   readonly headers: Readonly<Record<string, string>>;
@@ -21,54 +21,51 @@ export interface UnsignedRequest {
 export interface SigningScope {
   readonly region: string;
   readonly service: string;
-  /** Now, in Unix milliseconds. */
+  /** The current time, in Unix milliseconds. */
   readonly nowMs: number;
 }
 
 const ALGORITHM = "AWS4-HMAC-SHA256";
 const utf8: TextEncoder = /* @__PURE__ */ new TextEncoder();
 
-/**
- * Signs a request.
- *
- * @param request The request.
- * @param credentials The access key.
- * @param scope Region, service and time.
- * @returns The headers to send: those of the request, the date, the session token and the signature.
- */
+/** Returns the headers to send: the request's own, plus the date, session token and signature. */
 export async function signed(
   { method, url, headers, body }: UnsignedRequest,
   { accessKeyId, secretAccessKey, sessionToken }: AwsCredentials,
   { region, service, nowMs }: SigningScope,
 ): Promise<Record<string, string>> {
-  const time = new Date(nowMs).toISOString().replace(/[-:]|\.\d{3}/g, "");
-  const date = time.slice(0, 8);
-  const sent: Record<string, string> = {
+  // The format is `YYYYMMDDTHHMMSSZ`.
+  const timestamp = new Date(nowMs).toISOString().replace(/[-:]|\.\d{3}/g, "");
+  const date = timestamp.slice(0, 8);
+  const headersToSend: Record<string, string> = {
     ...headers,
-    "x-amz-date": time,
+    "x-amz-date": timestamp,
     ...(sessionToken === undefined ? {} : { "x-amz-security-token": sessionToken }),
   };
-  const lines = Object.entries({ ...sent, host: url.host })
+  // Step 1: build the canonical request. Its first empty line is the query.
+  const canonicalHeaders = Object.entries({ ...headersToSend, host: url.host })
     .map(([name, value]) => [name.toLowerCase(), value.trim().replace(/ +/g, " ")] as const)
-    .sort(([one], [other]) => (one < other ? -1 : 1));
-  const names = lines.map(([name]) => name).join(";");
-  const canonical = [
+    .sort(([a], [b]) => (a < b ? -1 : 1));
+  const signedNames = canonicalHeaders.map(([name]) => name).join(";");
+  const canonicalRequest = [
     method,
-    // Every service except S3 expects a second encoding.
+    // Every service except S3 expects the path, which is already encoded, to be encoded again.
     url.pathname.split("/").map(encodeURIComponent).join("/"),
     "",
-    ...lines.map(([name, value]) => `${name}:${value}`),
+    ...canonicalHeaders.map(([name, value]) => `${name}:${value}`),
     "",
-    names,
+    signedNames,
     toHex(await crypto.subtle.digest("SHA-256", body)),
   ].join("\n");
-  const place = `${date}/${region}/${service}/aws4_request`;
-  const digest = toHex(await crypto.subtle.digest("SHA-256", utf8.encode(canonical)));
+  const scope = `${date}/${region}/${service}/aws4_request`;
+  const digest = toHex(await crypto.subtle.digest("SHA-256", utf8.encode(canonicalRequest)));
+  // Step 2: derive the signing key from the secret, with one HMAC for each part of the scope.
   let key = utf8.encode(`AWS4${secretAccessKey}`);
-  for (const part of place.split("/")) key = await signHmac(key, utf8.encode(part));
-  const toSign = utf8.encode([ALGORITHM, time, place, digest].join("\n"));
+  for (const part of scope.split("/")) key = await signHmac(key, utf8.encode(part));
+  // Step 3: sign the canonical request's digest, together with the time and the scope.
+  const toSign = utf8.encode([ALGORITHM, timestamp, scope, digest].join("\n"));
   const signature = toHex(await signHmac(key, toSign));
   const authorization =
-    `${ALGORITHM} Credential=${accessKeyId}/${place}, SignedHeaders=${names}, Signature=${signature}`;
-  return { ...sent, authorization };
+    `${ALGORITHM} Credential=${accessKeyId}/${scope}, SignedHeaders=${signedNames}, Signature=${signature}`;
+  return { ...headersToSend, authorization };
 }

@@ -1,5 +1,5 @@
 /**
- * The transport on Amazon SQS that only publishes, on `fetch` and WebCrypto alone.
+ * Defines `sqsFetch()`, a publish-only SQS transport that needs only `fetch` and WebCrypto.
  *
  * @module
  */
@@ -12,12 +12,13 @@ import { fetchClient } from "./client.ts";
 import { resolveFetchOptions, type SqsFetchOptions } from "./options.ts";
 
 /**
- * Makes a transport on Amazon SQS that only publishes, for platforms without TCP or without room for the
- * AWS SDK. Opening it makes no call: the first publish reports wrong credentials and missing queues.
+ * Creates a publish-only transport for Amazon SQS, for platforms that have no TCP sockets or no
+ * room for the AWS SDK. Opening the transport sends no request, so wrong credentials and missing
+ * queues are only reported by the first publish.
  *
- * @param options A URL, or the options: region, credentials, and what differs from the defaults.
- * @param more More options, when `options` is a URL.
- * @returns The transport, for {@linkcode BabelQueue}.
+ * @param options A URL, or the options. The region and the credentials are required.
+ * @param more Additional options, if `options` is a URL.
+ * @returns The transport, to pass to {@linkcode BabelQueue}.
  * @throws {BabelQueueError} `invalid_option` for an invalid option.
  *
  * @example Publish from the edge
@@ -37,14 +38,14 @@ export function sqsFetch(
 ): Transport {
   const resolved = resolveFetchOptions(urlAndOptions<SqsFetchOptions>(options, more));
   const capabilities = sqsCapabilities(resolved);
-  const facts = {
+  const description = {
     name: "sqs",
     subpath: "@bq/sqs/fetch",
     capabilities,
     policy: sqsPolicy(),
     forCompanion: companionSupport(resolved),
   };
-  return publishOnlyTransport(facts, (context, closing) => {
+  return publishOnlyTransport(description, (context, closing) => {
     const client = fetchClient({ ...resolved, clock: context.clock });
     const publisher = new Publisher(
       resolved,

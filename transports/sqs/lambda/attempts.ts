@@ -1,9 +1,14 @@
 /**
- * Runs the messages of one queue of an event, and restores the attempts that a FIFO message lost by waiting.
+ * Runs the handlers for the messages of one queue in a Lambda event, for `sqsLambda`.
  *
- * SQS counts a receive also for a message that is reported behind a failed one of its group. A message that is not the
- * first of its group in the event has had no turn yet, so it begins with attempt 1. If it fails, it is retried in this
- * invocation until its attempts reach its receive count. From then on that count is right again.
+ * A message's attempt number is normally its SQS receive count. But when a FIFO message fails, the
+ * later messages of its group, its _followers_, go back to the queue too. SQS counts a receive for
+ * each of them, although they never ran. To give them back those attempts:
+ *
+ * 1. A follower starts at attempt 1, whatever its receive count.
+ * 2. If it fails, it is retried within this invocation, as far as time allows.
+ * 3. Once its attempts have caught up with its receive count, that count is accurate again, and
+ *    further retries are left to SQS.
  *
  * @module
  */
@@ -18,12 +23,12 @@ import {
 /** The result of a message in one invocation. */
 export interface Outcome {
   readonly result: PushResult;
-  /** True when the message stays on the queue although it has not failed. */
+  /** True if the message stays on the queue without having failed: it waited or was deferred. */
   readonly hasWaited: boolean;
 }
 
-/** A message, its next attempt, and its latest outcome. */
-interface Entry extends Outcome {
+/** A message, with the attempt number for its next run and its latest outcome. */
+interface MessageState extends Outcome {
   readonly message: PushedMessage;
   attempt: number;
   result: PushResult;
@@ -31,9 +36,9 @@ interface Entry extends Outcome {
 }
 
 /**
- * Passes messages through the pipeline of a client.
+ * Passes messages through a client's plugins and handlers.
  *
- * @param endMs The end of the time for handlers, by `Clock.elapsed`.
+ * @param endMs The deadline for handlers, by `Clock.elapsed`. `Infinity` means no deadline.
  * @returns One outcome for each message, in the same order.
  */
 export async function runMessages(
@@ -43,46 +48,50 @@ export async function runMessages(
   endMs: number,
 ): Promise<readonly Outcome[]> {
   const { clock, maxAttempts } = bq.internals;
-  const entries = messages.map((message): Entry => ({
+  const states = messages.map((message): MessageState => ({
     message,
     attempt: message.attempt ?? 1,
     result: { status: "retry", delayMs: 0 },
     hasWaited: false,
   }));
-  const ordered = entries.filter(({ message }) => options.ordered && message.key !== undefined);
-  const groups = [...Map.groupBy(ordered, ({ message }) => message.key).values()];
+  const orderedStates = states.filter(({ message }) =>
+    options.ordered && message.key !== undefined
+  );
+  const groups = [...Map.groupBy(orderedStates, ({ message }) => message.key).values()];
   for (const follower of groups.flatMap((group) => group.slice(1))) follower.attempt = 1;
 
-  for (let due = entries; due.length > 0;) {
-    const waited = new Set<number>();
+  // The first round runs every message. Later rounds rerun groups that have attempts to make up.
+  for (let due = states; due.length > 0;) {
+    const waitedIndexes = new Set<number>();
     const pushed = due.map(({ message, attempt }) => ({ ...message, attempt }));
     const results = await receiveMessages(bq, pushed, {
       ...options,
-      onWaited: (index) => waited.add(index),
+      onWaited: (index) => waitedIndexes.add(index),
       ...(endMs < Infinity && { timeoutMs: Math.max(1, Math.floor(endMs - clock.elapsed())) }),
     });
-    for (const [index, entry] of due.entries()) {
-      entry.result = results[index]!;
-      entry.hasWaited = waited.has(index);
+    for (const [index, state] of due.entries()) {
+      state.result = results[index]!;
+      state.hasWaited = waitedIndexes.has(index);
     }
     due = [];
     let delayMs = 0;
     for (const group of groups) {
-      const [first, ...behind] = group.filter(({ result }) => isReported(result));
+      const [first, ...followers] = group.filter(({ result }) => staysOnQueue(result));
       if (first?.result.status !== "retry" || first.hasWaited) continue;
+      // `first.message.attempt` is the receive count, and `first.attempt` is the corrected number.
       const hasCaughtUp = first.attempt >= Math.min(first.message.attempt ?? 1, maxAttempts);
-      // A retry never comes before its delay. If that is too long for this invocation, SQS makes the wait.
+      // A retry must never run early. If its delay would pass the deadline, leave the retry to SQS.
       if (hasCaughtUp || clock.elapsed() + first.result.delayMs >= endMs) continue;
       first.attempt++;
       delayMs = Math.max(delayMs, first.result.delayMs);
-      due.push(first, ...behind);
+      due.push(first, ...followers);
     }
     if (delayMs > 0) await clock.sleep(delayMs);
   }
-  return entries;
+  return states;
 }
 
-/** Returns true when a message stays on the queue. */
-export function isReported({ status }: PushResult): boolean {
+/** Returns true if a message is neither handled nor dead-lettered, so Lambda must not delete it. */
+export function staysOnQueue({ status }: PushResult): boolean {
   return status !== "done" && status !== "deadLettered";
 }

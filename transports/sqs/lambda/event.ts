@@ -1,5 +1,6 @@
 /**
- * The SQS event of AWS Lambda, and its messages. The types are structural, so those of `@types/aws-lambda` fit.
+ * Describes the event that Lambda passes to an SQS-triggered function, and converts its _records_
+ * (messages). The types are structural, so they are compatible with `@types/aws-lambda`.
  *
  * @module
  */
@@ -11,11 +12,11 @@ import { type SqsOutgoing, toDelivery } from "../message.ts";
 
 /** One message of an {@linkcode SqsEvent}. */
 export interface SqsRecord {
-  /** The id that SQS gave it. */
+  /** The id that SQS assigned to the message. */
   readonly messageId: string;
   /** The receipt handle of this delivery. */
   readonly receiptHandle: string;
-  /** The body. */
+  /** The message body. */
   readonly body: string;
   /** The system attributes that SQS sets. */
   readonly attributes?: {
@@ -32,19 +33,19 @@ export interface SqsRecord {
       readonly dataType?: string | undefined;
     }>
   >;
-  /** The ARN of its queue. */
+  /** The ARN of the message's queue. */
   readonly eventSourceARN: string;
 }
 
 /** The event in which Lambda passes the messages of a queue to a function. */
 export interface SqsEvent {
-  /** The messages, in the order of the queue. */
+  /** The messages, in queue order. */
   readonly Records: readonly SqsRecord[];
 }
 
 /** The part of Lambda's context that `sqsLambda` uses. */
 export interface LambdaContext {
-  /** Returns the time until Lambda ends the function, in milliseconds. */
+  /** Returns the time left until the function times out, in milliseconds. */
   getRemainingTimeInMillis(): number;
 }
 
@@ -55,15 +56,15 @@ export interface SqsBatchResponse {
 }
 
 /**
- * Returns the records of an event.
+ * Validates an event and returns its records.
  *
- * @throws {BabelQueueError} `invalid_option` for another event, so that Lambda deletes nothing.
+ * @throws {BabelQueueError} `invalid_option` if it is not an SQS event, so Lambda deletes nothing.
  */
-export function recordsOf(event: SqsEvent): readonly SqsRecord[] {
-  const refuse = (why: string): never => {
+export function readRecords(event: SqsEvent): readonly SqsRecord[] {
+  const refuse = (reason: string): never => {
     throw new BabelQueueError(
       "invalid_option",
-      `Cannot handle the event, which is not an SQS event: ${why}`,
+      `Cannot handle the event, which is not an SQS event: ${reason}`,
     );
   };
   const { Records: records } = Object(event) as Partial<SqsEvent>;
@@ -76,41 +77,43 @@ export function recordsOf(event: SqsEvent): readonly SqsRecord[] {
   return records!;
 }
 
-/** Returns the queue of an ARN, and the account that owns it. */
+/** Parses a queue's ARN into the queue's name and the account that owns it. */
 export function queueOf(arn: string): { queue: string; account: string | undefined } {
   const parts = arn.split(":");
   return { queue: parts.at(-1)!, account: /^\d{12}$/.exec(parts.at(-2) ?? "")?.[0] };
 }
 
-/** What the transport needs of a record when it writes the dead letter. */
+/** A record's SQS message and account, which the transport needs to publish its dead letter. */
 type Origin = Pick<SqsOutgoing, "native" | "account">;
 
-/** Returns the origin of a delivery that {@linkcode pushedOf} has made. */
+/** Returns the origin that {@linkcode toPushedMessage} attached to a delivery, if there is one. */
 export function originOf(delivery: Delivery | undefined): Origin | undefined {
   return (delivery as { readonly lambda?: Origin } | undefined)?.lambda;
 }
 
-/** Returns the message of a record, as a receive gives it. */
-export function nativeOf(record: SqsRecord): ReceivedMessage {
+/** Converts a record to the form in which `ReceiveMessage` returns a message. */
+export function toNativeMessage(record: SqsRecord): ReceivedMessage {
   return {
     MessageId: record.messageId,
     ReceiptHandle: record.receiptHandle,
     Body: record.body,
     Attributes: (record.attributes ?? {}) as Record<string, string>,
-    MessageAttributes: attributesOfRecord(record),
+    MessageAttributes: toAttributes(record),
   };
 }
 
-/** Reads a record as the worker reads a received message. */
-export function pushedOf(record: SqsRecord): PushedMessage {
+/** Converts a record for `receiveMessages`, reading it just as a worker reads a polled message. */
+export function toPushedMessage(record: SqsRecord): PushedMessage {
   const { queue, account } = queueOf(record.eventSourceARN);
-  const native = nativeOf(record);
+  const native = toNativeMessage(record);
   const lambda: Origin = { native, account };
+  // `Infinity` is the end of the lease, which is not tracked on Lambda.
   const from = { ...toDelivery(queue, native, Infinity), lambda };
   const { body, headers, key, schemaVersion, counting } = from;
   return {
     body,
     headers,
+    // `floor` is the number of earlier receives.
     attempt: (counting.floor ?? 0) + 1,
     ...(typeof key === "string" && key !== "" && { key }),
     ...(typeof schemaVersion === "string" && schemaVersion !== "" && { schemaVersion }),
@@ -118,21 +121,21 @@ export function pushedOf(record: SqsRecord): PushedMessage {
   };
 }
 
-function attributesOfRecord({ messageAttributes }: SqsRecord): Record<string, Attribute> {
+function toAttributes({ messageAttributes }: SqsRecord): Record<string, Attribute> {
   return Object.fromEntries(
     Object.entries(messageAttributes ?? {}).map(([name, attribute]) => {
-      // Lambda writes null for the value that an attribute does not have.
+      // Lambda sets whichever of the two values is unused to null.
       const { stringValue, binaryValue, dataType } = attribute ?? {};
       const value: Attribute = typeof binaryValue === "string" && typeof stringValue !== "string"
-        ? { DataType: dataType ?? "Binary", BinaryValue: bytesOf(binaryValue) }
+        ? { DataType: dataType ?? "Binary", BinaryValue: decodeBase64(binaryValue) }
         : { DataType: dataType ?? "String", StringValue: stringValue ?? undefined };
       return [name, value];
     }),
   );
 }
 
-/** Text that is no base64 gives no bytes, and the record then warns of that attribute. */
-function bytesOf(base64: string): Uint8Array {
+/** Invalid base64 gives no bytes. A dead letter then drops the attribute, with a warning. */
+function decodeBase64(base64: string): Uint8Array {
   try {
     return Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
   } catch {

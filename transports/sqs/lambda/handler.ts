@@ -1,5 +1,13 @@
 /**
- * The handler of an AWS Lambda function that SQS triggers.
+ * Defines `sqsLambda`, which runs a client's handlers in a Lambda function that SQS triggers.
+ *
+ * Lambda polls the queue itself, and deletes every message of an event unless the response
+ * _reports_ it as a failure. For each queue in the event, the function:
+ *
+ * 1. Runs the handlers, and stops them in time to respond before Lambda's timeout.
+ * 2. Copies the messages that must go back without having failed, if they are near the queue's
+ *    `maxReceiveCount`. A copy has a new receive count, so SQS does not dead-letter it.
+ * 3. Reports the other messages that must stay on the queue, and applies their retry delays.
  *
  * @module
  */
@@ -16,20 +24,20 @@ import {
 } from "@bq/core/transport";
 import type { receiveMessages } from "@bq/core/webhook";
 import type { SqsTransport } from "../transport.ts";
-import { isReported, runMessages } from "./attempts.ts";
+import { runMessages, staysOnQueue } from "./attempts.ts";
 import {
   type LambdaContext,
-  pushedOf,
   queueOf,
-  recordsOf,
+  readRecords,
   type SqsBatchResponse,
   type SqsEvent,
   type SqsRecord,
+  toPushedMessage,
 } from "./event.ts";
 import type { Redelivery } from "./redelivery.ts";
 import type { WaitingRecord } from "./waiting.ts";
 
-/** The time that is kept for the answer: this share of the function's time, and at most these milliseconds. */
+/** Handlers get the function's time minus a reserve for responding: this share, up to a maximum. */
 const RESERVED_SHARE = 0.2;
 const MAX_RESERVED_MS = 2_000;
 
@@ -49,20 +57,21 @@ export interface SqsLambdaOptions {
   readonly concurrency?: number;
 }
 
-/** A Lambda handler. Called without a context, it has no time limit. */
+/** A Lambda handler. If it is called without a context, it has no time limit. */
 export type SqsLambdaHandler = (
   event: SqsEvent,
   context?: LambdaContext,
 ) => Promise<SqsBatchResponse>;
 
 /**
- * Makes the handler of a Lambda function. It passes the messages of an SQS event through the client's pipeline, and
- * reports those that failed or did not finish in time. **The trigger needs `ReportBatchItemFailures`**: without it
- * Lambda ignores the report, and deletes them too.
+ * Creates the handler of a Lambda function. It runs the client's handlers on the messages of an SQS
+ * event, and reports the messages that failed or did not finish in time. **Enable
+ * `ReportBatchItemFailures` on the trigger**, or Lambda ignores the report and deletes them too.
  *
- * @param bq The client with the handlers. It connects only to write a dead letter or a copy, or to delay a retry.
- * @param options Queue and concurrency.
- * @returns The handler.
+ * @param bq The client with the handlers. It connects only to publish a dead letter or a copy, or
+ *   to delay a retry.
+ * @param options The queue name and the concurrency.
+ * @returns The Lambda handler.
  * @throws {BabelQueueError} `invalid_option` for an invalid option.
  *
  * @example A function
@@ -80,20 +89,23 @@ export function sqsLambda(
   options: SqsLambdaOptions = {},
 ): SqsLambdaHandler {
   if (typeof bq?.internals?.consumeFrom !== "function") refuseOption("bq", bq, "a BabelQueue");
-  const given = checkOptions(options, { queue: plainName, concurrency: integer(1) });
+  const checkedOptions = checkOptions(options, { queue: plainName, concurrency: integer(1) });
   bq.internals.assertPushable?.();
   const { clock, emit, maxAttempts } = bq.internals;
   const warned = new Once();
   const warnOnce = (
     code: "delayCut" | "promiseLimited" | "returnRefused",
     message: string,
-    more?: { exception: "lambdaCrash" },
+    details?: { exception: "lambdaCrash" },
   ): void => {
-    if (warned.first(code)) emit({ level: "warn", type: "warning", code, message, ...more });
+    if (warned.first(code)) emit({ level: "warn", type: "warning", code, message, ...details });
   };
 
-  /** Returns the records whose copies are written. */
-  const copy = async (waiting: WaitingRecord[], signal: AbortSignal): Promise<SqsRecord[]> => {
+  /** Publishes copies where needed, and returns the records that were copied. */
+  const copyRecords = async (
+    waiting: WaitingRecord[],
+    signal: AbortSignal,
+  ): Promise<SqsRecord[]> => {
     const transport: Partial<SqsTransport> = bq.transport;
     if (transport.copyWaiting === undefined) throw new Error("that needs the transport sqs()");
     await bq.connect({ signal });
@@ -101,8 +113,8 @@ export function sqsLambda(
     return waiting.filter((_, index) => copied[index]).map(({ record }) => record);
   };
 
-  /** Without this a retry waits for the visibility timeout of the queue. So a failure costs no message. */
-  const delay = async (
+  /** Applies retry delays. A failure loses nothing: the retries wait for the visibility timeout. */
+  const delayRetries = async (
     arn: string,
     retries: Redelivery[],
     signal: AbortSignal,
@@ -115,14 +127,17 @@ export function sqsLambda(
   };
 
   return async (event, context) => {
-    const allMs = context?.getRemainingTimeInMillis() ?? Infinity;
-    const reservedMs = Math.min(allMs * RESERVED_SHARE, MAX_RESERVED_MS);
-    const endMs = clock.elapsed() + allMs - reservedMs;
+    const totalMs = context?.getRemainingTimeInMillis() ?? Infinity;
+    const reservedMs = Math.min(totalMs * RESERVED_SHARE, MAX_RESERVED_MS);
+    const endMs = clock.elapsed() + totalMs - reservedMs;
     const batchItemFailures: SqsBatchResponse["batchItemFailures"] = [];
-    for (const [arn, records] of Map.groupBy(recordsOf(event), (one) => one.eventSourceARN)) {
+    for (
+      const [arn, records] of Map.groupBy(readRecords(event), (record) => record.eventSourceARN)
+    ) {
       const { queue } = queueOf(arn);
-      // No retry leads beyond `maxAttempts`. The warning comes first, because the function may end again.
-      if (records.filter((record) => receivesOf(record) > maxAttempts).length > 1) {
+      // Retries alone never take a message beyond `maxAttempts`, so the function may be crashing.
+      // Warn before any handler runs, because it may crash again.
+      if (records.filter((record) => receiveCountOf(record) > maxAttempts).length > 1) {
         warnOnce(
           "promiseLimited",
           `several messages of one event of '${queue}' were received more than ${maxAttempts} ` +
@@ -131,25 +146,32 @@ export function sqsLambda(
           { exception: "lambdaCrash" },
         );
       }
-      // On a standard queue a group is a tenant of fair queues, and has no order.
-      const how = { queue, ...given, ordered: queue.endsWith(".fifo"), keepReplay: true };
-      const outcomes = await runMessages(bq, records.map(pushedOf), how, endMs);
-      const inTime = <T>(work: (signal: AbortSignal) => Promise<T>): Promise<T> => {
-        const leftMs = Math.min(endMs + reservedMs / 2 - clock.elapsed(), 10_000);
-        return withTimeout(leftMs, clock, undefined, work, () => new Error("no answer in time"));
+      // On a standard queue, a message group is only a tenant for fair queuing, and has no order.
+      // `keepReplay` trusts the replay markers of redriven messages, as this is the user's queue.
+      const runOptions = {
+        queue,
+        ...checkedOptions,
+        ordered: queue.endsWith(".fifo"),
+        keepReplay: true,
       };
-      const reported = outcomes.flatMap(({ result, hasWaited }, index) =>
-        !isReported(result) ? [] : [{
+      const outcomes = await runMessages(bq, records.map(toPushedMessage), runOptions, endMs);
+      // The calls to SQS below may use the first half of the reserve, and at most 10 seconds each.
+      const withDeadline = <T>(work: (signal: AbortSignal) => Promise<T>): Promise<T> => {
+        const timeoutMs = Math.min(endMs + reservedMs / 2 - clock.elapsed(), 10_000);
+        return withTimeout(timeoutMs, clock, undefined, work, () => new Error("no answer in time"));
+      };
+      const unfinished = outcomes.flatMap(({ result, hasWaited }, index) =>
+        !staysOnQueue(result) ? [] : [{
           record: records[index]!,
           delayMs: "delayMs" in result ? result.delayMs : 0,
-          mayBeCopied: hasWaited && !isFresh(records[index]!),
+          mayBeCopied: hasWaited && !isFreshOriginal(records[index]!),
         }]
       );
-      const waiting = reported.filter(({ mayBeCopied }) => mayBeCopied);
+      const waiting = unfinished.filter(({ mayBeCopied }) => mayBeCopied);
       const copied = new Set(
         waiting.length === 0
           ? []
-          : await inTime((signal) => copy(waiting, signal)).catch((error) => {
+          : await withDeadline((signal) => copyRecords(waiting, signal)).catch((error) => {
             warnOnce(
               "returnRefused",
               `messages of '${queue}' that are requeued without having failed cannot be copied, ` +
@@ -159,13 +181,14 @@ export function sqsLambda(
           }),
       );
       const retries: Redelivery[] = [];
-      for (const { record, delayMs } of reported) {
+      for (const { record, delayMs } of unfinished) {
+        // A copied record is not reported, so that Lambda deletes the original.
         if (copied.has(record)) continue;
         batchItemFailures.push({ itemIdentifier: record.messageId });
         if (delayMs > 0) retries.push({ receiptHandle: record.receiptHandle, delayMs });
       }
       if (retries.length === 0) continue;
-      await inTime((signal) => delay(arn, retries, signal)).catch((error) => {
+      await withDeadline((signal) => delayRetries(arn, retries, signal)).catch((error) => {
         warnOnce(
           "delayCut",
           `retries of '${queue}' wait for its visibility timeout, not for their ` +
@@ -177,11 +200,14 @@ export function sqsLambda(
   };
 }
 
-function receivesOf({ attributes }: SqsRecord): number {
+function receiveCountOf({ attributes }: SqsRecord): number {
   return Number(attributes?.ApproximateReceiveCount) || 1;
 }
 
-/** At its first receive a message is far from the limit, and the function need not connect. A copy is not. */
-function isFresh(record: SqsRecord): boolean {
-  return receivesOf(record) <= 1 && record.messageAttributes?.[SUSPECT_MARK] === undefined;
+/**
+ * Returns true on the first receive of a message that is not a copy (`SUSPECT_MARK` marks copies).
+ * Such a message is far from `maxReceiveCount`, so the function need not connect to copy it.
+ */
+function isFreshOriginal(record: SqsRecord): boolean {
+  return receiveCountOf(record) <= 1 && record.messageAttributes?.[SUSPECT_MARK] === undefined;
 }

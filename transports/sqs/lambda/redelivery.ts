@@ -1,5 +1,5 @@
 /**
- * Delays the next delivery of messages that someone else has received.
+ * Applies retry delays to messages that Lambda has received, by changing their visibility timeout.
  *
  * @module
  */
@@ -10,7 +10,10 @@ import type { Requests } from "../connection.ts";
 import { connectionError } from "../errors.ts";
 import { MAX_VISIBILITY_MS } from "../policy.ts";
 
-/** The 12 hours of SQS count from the receive, and a function runs for up to 15 minutes after it. */
+/**
+ * SQS hides a message for at most 12 hours from its receive, and a function may have run for up to
+ * 15 minutes since then. So delays are limited to 12 hours minus 20 minutes.
+ */
 const MAX_DELAY_MS = MAX_VISIBILITY_MS - 1_200_000;
 
 /**
@@ -19,9 +22,9 @@ const MAX_DELAY_MS = MAX_VISIBILITY_MS - 1_200_000;
  * @internal Exported for the packages of this library.
  */
 export interface Redelivery {
-  /** The receipt handle of its delivery. */
+  /** The receipt handle of the message's current delivery. */
   readonly receiptHandle: string;
-  /** The wait, in milliseconds. */
+  /** The delay, in milliseconds. */
   readonly delayMs: number;
 }
 
@@ -40,9 +43,9 @@ export interface RedeliverOptions extends SignalOptions {
 }
 
 /**
- * Changes the visibility of messages.
+ * Makes each message visible again after its delay.
  *
- * @throws {ConnectionError} when SQS has not confirmed one of them.
+ * @throws {ConnectionError} if SQS does not confirm every change.
  */
 export async function redeliverAfter(
   connection: Requests,

@@ -1,5 +1,8 @@
 /**
- * Keeps the messages that a function has not run out of the dead-letter queue.
+ * Keeps _waiting_ messages of a Lambda event out of the dead-letter queue. These go back to the
+ * queue without having failed, as under a rate limit, but SQS still counts each receive. So near
+ * the queue's `maxReceiveCount`, such a message is replaced with a copy that has a new count. A
+ * FIFO queue only gets a warning, because a copy would break the order.
  *
  * @module
  */
@@ -10,10 +13,10 @@ import { isFifo } from "../publishing/fifo.ts";
 import { toDelivery } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";
 import type { TransportParts } from "../subscription.ts";
-import { nativeOf, queueOf, type SqsRecord } from "./event.ts";
+import { queueOf, type SqsRecord, toNativeMessage } from "./event.ts";
 
-/** The time for which the limit of a queue is remembered, in milliseconds. */
-const REMEMBERED_MS = 300_000;
+/** How long a queue's `maxReceiveCount` is cached. */
+const LIMIT_CACHE_MS = 300_000;
 
 /**
  * A message of a Lambda event that is requeued without having failed, and the delay before its next
@@ -24,21 +27,21 @@ const REMEMBERED_MS = 300_000;
 export interface WaitingRecord {
   /** The message. */
   readonly record: SqsRecord;
-  /** The wait, in milliseconds. */
+  /** The delay, in milliseconds. */
   readonly delayMs: number;
 }
 
-/** Copies the waiting messages of Lambda events that are near their limit. */
+/** Implements the transport's `copyWaiting`. */
 export class WaitingRecords {
   readonly #options: ResolvedOptions;
-  /** The `maxReceiveCount` of each ARN, and the time of its reading by `Clock.elapsed`. */
-  readonly #limits: Map<string, { count: number | undefined; atMs: number }> = new Map();
+  /** Each queue's `maxReceiveCount`, if it has one, and the `Clock.elapsed` time it was read. */
+  readonly #limitByArn: Map<string, { count: number | undefined; atMs: number }> = new Map();
 
   constructor(options: ResolvedOptions) {
     this.#options = options;
   }
 
-  /** Answers true for each message of one queue whose copy is confirmed. */
+  /** Copies those messages of one queue that need it. Returns true for each confirmed copy. */
   async copy(
     { connection, copies }: TransportParts,
     messages: readonly WaitingRecord[],
@@ -49,8 +52,8 @@ export class WaitingRecords {
     const { queue, account } = queueOf(arn);
     const fifo = isFifo(queue, this.#options);
     const nowMs = connection.context.clock.elapsed();
-    const known = this.#limits.get(arn);
-    if (known === undefined || nowMs - known.atMs > REMEMBERED_MS) {
+    const cached = this.#limitByArn.get(arn);
+    if (cached === undefined || nowMs - cached.atMs > LIMIT_CACHE_MS) {
       const [policy] = await readAttributes(
         connection,
         "inspect",
@@ -59,8 +62,8 @@ export class WaitingRecords {
         account,
       );
       const count = maxReceiveCountOf(policy);
-      this.#limits.set(arn, { count, atMs: nowMs });
-      if (fifo && count !== undefined && known === undefined) {
+      this.#limitByArn.set(arn, { count, atMs: nowMs });
+      if (fifo && count !== undefined && cached === undefined) {
         const message =
           `messages of '${queue}' are reported to Lambda as failures although no handler ran, ` +
           `and SQS moves them to the dead-letter queue after ${count} receives; keep the ` +
@@ -73,12 +76,13 @@ export class WaitingRecords {
         });
       }
     }
-    const { count } = this.#limits.get(arn)!;
+    const { count } = this.#limitByArn.get(arn)!;
     return await Promise.all(messages.map(async ({ record, delayMs }) => {
-      const native = nativeOf(record);
+      const native = toNativeMessage(record);
+      // `Infinity` is the end of the lease, which is not tracked on Lambda.
       const delivery = toDelivery(queue, native, Infinity, count);
-      // Lambda's loop detection counts invocations in the trace header. A copy is not a new call, so it gets
-      // the header of its original, and not the header of this invocation, whose count is one higher.
+      // Lambda detects loops by counting invocations in the trace header. A copy is not a new call,
+      // so it keeps the original's header. This invocation's header would have a count one higher.
       const traceHeader = record.attributes?.AWSTraceHeader || newTraceHeader(connection.context);
       const origin = { native, account, traceHeader };
       return !fifo && await copies.replace(delivery, origin, signal, delayMs);
@@ -86,7 +90,7 @@ export class WaitingRecords {
   }
 }
 
-/** Returns the X-Ray header of a new trace: the time in seconds and 96 random bits, both in hexadecimal. */
+/** Returns an X-Ray header for a new trace: the Unix time in seconds and 96 random bits, in hex. */
 function newTraceHeader(context: TransportContext): string {
   const time = Math.floor(context.clock.now() / 1_000).toString(16).padStart(8, "0");
   const id = toHex(context.bytes(12));

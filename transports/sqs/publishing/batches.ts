@@ -1,6 +1,6 @@
 /**
- * Joins the sends, deletes or visibility changes of one queue into SQS batch requests, and repeats the
- * entries that fail with a transient error.
+ * Combines the sends, deletes or visibility changes of one queue into SQS batch requests, and
+ * retries those that fail with a transient error. Each such operation is an _entry_ of a request.
  *
  * @module
  */
@@ -20,21 +20,21 @@ import {
 
 /** Maximum number of entries in a batch request, and of messages in a receive. */
 export const MAX_ENTRIES = 10;
-const MAX_REQUESTS = 16;
-const MAX_BACK_OFF_MS = 2_000;
-/** After this time a request no longer delays a small batch, which may extend a lease. */
+const MAX_CONCURRENT_REQUESTS = 16;
+const MAX_BACKOFF_MS = 2_000;
+/** A partial batch stops waiting for a request this old, as it may have a lease to extend. */
 const SLOW_REQUEST_MS = 1_000;
 
-/** One entry. {@linkcode Batches} keeps its state current, so the caller may stop waiting at any time. */
+/** {@linkcode Batches} updates an entry in place, so the caller may stop waiting at any time. */
 export interface Entry<Action extends BatchAction> {
   readonly fields: BatchFields[Action];
-  /** Its share of `maxBytes`. */
+  /** The entry's size, which counts towards `maxBytes`. */
   readonly bytes?: number;
-  /** Returns false when the entry must not be sent any more. */
+  /** Checked before each attempt. Returns false if the entry must no longer be sent. */
   shouldSend(): boolean;
-  /** `uncertain`: SQS may have accepted the entry. `failed`: it has not, so far. */
+  /** `uncertain` means that SQS may have accepted the entry, and `failed` that it has not yet. */
   status: "confirmed" | "uncertain" | "failed";
-  /** The error of the last try. */
+  /** The error of the latest failed attempt. */
   error?: unknown;
 }
 
@@ -42,12 +42,12 @@ export interface Entry<Action extends BatchAction> {
 export interface BatchOptions<Action extends BatchAction> {
   readonly connection: Requests;
   readonly queue: string;
-  /** Finds the URL of a queue that may belong to another account. */
+  /** Replaces the default URL lookup, for a queue that may belong to another account. */
   url?(): Promise<string>;
   readonly action: Action;
-  /** Aborts the requests and ends the retries. */
+  /** Aborts the requests and stops the retries. */
   readonly signal: AbortSignal;
-  /** True when a request without an answer may be repeated. */
+  /** True if it is safe to resend a request that got no response. */
   readonly idempotent: boolean;
   /** True to send one request at a time. */
   readonly ordered?: boolean;
@@ -56,26 +56,26 @@ export interface BatchOptions<Action extends BatchAction> {
 }
 
 /**
- * Collects the entries of one tick. A full batch goes out at once. A smaller one waits while another
- * request is open and fills up meanwhile, because SQS charges for each request.
+ * Batches the entries that are added in the same tick. A full batch is sent immediately. A partial
+ * batch keeps filling while another request is in flight, because SQS charges for each request.
  */
 export class Batches<Action extends BatchAction> {
   readonly #options: BatchOptions<Action>;
   readonly #waiting: { readonly entry: Entry<Action>; readonly resolve: () => void }[] = [];
-  #requests = 0;
-  /** Open requests that are not slow yet. */
-  #recent = 0;
+  #requestsInFlight = 0;
+  /** How many of the requests in flight are younger than `SLOW_REQUEST_MS`, retries included. */
+  #recentRequests = 0;
 
   constructor(options: BatchOptions<Action>) {
     this.#options = options;
   }
 
-  /** Sends an entry. Resolves when its state is final; never rejects. */
+  /** Queues an entry for sending. Resolves when its status is final, and never rejects. */
   add(entry: Entry<Action>): Promise<void> {
     return new Promise((resolve) => {
       this.#waiting.push({ entry, resolve });
-      // "worker, 10 handlers" of bench/sqs/sqs.bench.ts deletes 1,000 messages in about 100 requests with this
-      // wait, and in about 210 without it.
+      // Let more entries arrive first. "worker, 10 handlers" in bench/sqs/sqs.bench.ts deletes
+      // 1,000 messages in about 100 requests with this deferral, and in about 210 without it.
       queueMicrotask(() => this.#flush());
     });
   }
@@ -83,96 +83,107 @@ export class Batches<Action extends BatchAction> {
   #flush(): void {
     const { connection, ordered, maxBytes = Infinity } = this.#options;
     const waiting = this.#waiting;
-    while (waiting.length > 0 && this.#requests < (ordered ? 1 : MAX_REQUESTS)) {
+    while (waiting.length > 0 && this.#requestsInFlight < (ordered ? 1 : MAX_CONCURRENT_REQUESTS)) {
+      // Count the leading entries that fit in one request. The first is taken even if too large.
       let bytes = 0;
       const count = waiting.slice(0, MAX_ENTRIES)
         .filter(({ entry }, index) => (bytes += entry.bytes ?? 0) <= maxBytes || index === 0)
         .length;
-      const full = count === MAX_ENTRIES || count < waiting.length;
-      if (!full && this.#recent > 0) return;
+      const isFull = count === MAX_ENTRIES || count < waiting.length;
+      if (!isFull && this.#recentRequests > 0) return;
       const batch = waiting.splice(0, count);
-      this.#requests++;
-      this.#recent++;
-      const sending = this.#send(batch.map(({ entry }) => entry));
+      this.#requestsInFlight++;
+      this.#recentRequests++;
+      const sending = this.#sendWithRetries(batch.map(({ entry }) => entry));
       void sleep(connection.context.clock, SLOW_REQUEST_MS, sending).then(
-        async (inTime) => {
-          this.#recent--;
-          if (!inTime) {
+        async (hasFinished) => {
+          this.#recentRequests--;
+          if (!hasFinished) {
+            // The request is slow, so partial batches no longer wait for it.
             this.#flush();
             await sending;
           }
           for (const { resolve } of batch) resolve();
-          this.#requests--;
+          this.#requestsInFlight--;
           this.#flush();
         },
       );
     }
   }
 
-  async #send(entries: Entry<Action>[]): Promise<void> {
+  async #sendWithRetries(entries: Entry<Action>[]): Promise<void> {
     const { connection, queue, signal, idempotent } = this.#options;
     const { context } = connection;
     const shouldSend = (entry: Entry<Action>): boolean => !signal.aborted && entry.shouldSend();
-    const transient = ({ status, error }: Entry<Action>): boolean => {
+    const isRetryable = ({ status, error }: Entry<Action>): boolean => {
       const kind = status === "confirmed" ? undefined : errorKindOf(error);
+      // `refused`: SQS rejected this request. `busy`: try again later. `lost`: no response.
       if (kind === "refused") return idempotent && error instanceof StaleTokenError;
-      const unsent = status === "failed" || error instanceof UnsentError;
-      return kind === "busy" || (kind === "lost" && (idempotent || unsent));
+      const isUnapplied = status === "failed" || error instanceof UnsentError;
+      return kind === "busy" || (kind === "lost" && (idempotent || isUnapplied));
     };
     for (let failures = 1;; failures++) {
       try {
         const url = await (this.#options.url?.() ?? connection.urlOf(queue));
         entries = entries.filter(shouldSend);
-        if (entries.length > 0) await this.#request(url, entries);
+        if (entries.length > 0) await this.#sendOnce(url, entries);
       } catch (error) {
         if (entries.length > 1 && isSizeRefusal(error)) {
-          // Single requests show which entry is too large.
-          for (const entry of entries) await this.#send([entry]);
+          // Send the entries one by one, to find out which of them is too large.
+          for (const entry of entries) await this.#sendWithRetries([entry]);
           return;
         }
         for (const entry of entries) entry.error = error;
       }
-      entries = entries.filter(transient).filter(shouldSend);
+      entries = entries.filter(isRetryable).filter(shouldSend);
       if (entries.length === 0) return;
-      const waitMs = backOffMs(failures, context.random(), MAX_BACK_OFF_MS);
+      const waitMs = backOffMs(failures, context.random(), MAX_BACKOFF_MS);
       await context.clock.sleep(waitMs, signal).catch(() => {});
     }
   }
 
-  async #request(QueueUrl: string, entries: readonly Entry<Action>[]): Promise<void> {
+  /**
+   * Sends one request. Its entries are `uncertain` whenever SQS may have received it. If the
+   * request is refused or was never sent, they return to their previous status. That is not always
+   * `failed`, because an earlier attempt without a response may have succeeded.
+   */
+  async #sendOnce(QueueUrl: string, entries: readonly Entry<Action>[]): Promise<void> {
     const { connection, action, signal } = this.#options;
-    // A refusal restores the status: it says nothing about an earlier try without an answer.
-    const before = entries.map(({ status }) => status);
-    const restore = (): void => entries.forEach((entry, index) => entry.status = before[index]!);
-    const leave = (): void => entries.forEach((entry) => entry.status = "uncertain");
-    let over = false;
+    const previousStatuses = entries.map(({ status }) => status);
+    const restoreStatuses = (): void =>
+      entries.forEach((entry, index) => entry.status = previousStatuses[index]!);
+    const markUncertain = (): void => entries.forEach((entry) => entry.status = "uncertain");
+    let hasCallSettled = false;
+    // The client calls `preparing` before it gets credentials, and `leaving` just before it sends.
     const progress: Progress = {
-      preparing: () => over || restore(),
+      preparing: () => hasCallSettled || restoreStatuses(),
       leaving: () => {
-        // A caller that stopped waiting for the credentials has reported its entry as failed.
-        if (over || !entries.every((entry) => entry.shouldSend())) {
+        // If a caller gave up while credentials were being fetched, it has reported its entry as
+        // failed. Sending the request now would make that report false.
+        if (hasCallSettled || !entries.every((entry) => entry.shouldSend())) {
           throw new WithdrawnError("the request was not sent in time");
         }
-        leave();
+        markUncertain();
       },
     };
     const Entries = entries.map(({ fields }, index) => ({ Id: String(index), ...fields }));
-    leave();
-    const answer = await connection
+    // Some clients do not report progress, so assume that the request is sent immediately.
+    markUncertain();
+    const response = await connection
       .call<BatchAction>(action, { QueueUrl, Entries }, signal, { progress })
       .catch((error) => {
-        const refused = errorKindOf(error) !== "lost" && statusOf(error) < 500;
-        if (refused || error instanceof UnsentError) restore();
+        const isRefused = errorKindOf(error) !== "lost" && statusOf(error) < 500;
+        if (isRefused || error instanceof UnsentError) restoreStatuses();
         throw error;
-      }).finally(() => over = true);
+      }).finally(() => hasCallSettled = true);
     entries.forEach((entry, index) => {
-      const own = ({ Id }: { readonly Id?: string }): boolean => Id === String(index);
-      const refusal = answer.Failed?.find(own);
+      const isThisEntry = ({ Id }: { readonly Id?: string }): boolean => Id === String(index);
+      const refusal = response.Failed?.find(isThisEntry);
       if (refusal !== undefined) {
         const { Code = "", Message = "refused", SenderFault } = refusal;
-        entry.status = before[index]!;
+        entry.status = previousStatuses[index]!;
         entry.error = serviceError(Code, Message, SenderFault === false ? 500 : 400);
-      } else if (answer.Successful?.some(own)) entry.status = "confirmed";
+      } else if (response.Successful?.some(isThisEntry)) entry.status = "confirmed";
       else entry.error = new Error("the answer does not list the message");
     });
   }

@@ -1,6 +1,8 @@
 /**
- * Message groups, and the deduplication ids of FIFO queues. Within five minutes SQS drops a message with a known
- * deduplication id, so each later write of a message gets another id.
+ * Chooses the message group and the deduplication id of an outgoing message, for `Publisher`.
+ *
+ * A FIFO queue drops a message whose deduplication id it has seen in the last five minutes. So when
+ * a message is published again, for example as a dead letter or in a redrive, it needs a new id.
  *
  * @module
  */
@@ -9,36 +11,34 @@ import { BabelQueueError, type Projection, writeIdOf } from "@bq/core/transport"
 import type { SqsOutgoing } from "../message.ts";
 import { isFifoId, type ResolvedOptions } from "../options.ts";
 
-/** Ending of the name of every FIFO queue. */
-const ENDING = ".fifo";
+/** SQS requires the name of every FIFO queue to end with this. */
+const FIFO_SUFFIX = ".fifo";
 
-/** Returns true for a FIFO queue. */
+/** Returns true if the queue's name, or the transport's `fifo` option, makes it a FIFO queue. */
 export function isFifo(queue: string, options: Pick<ResolvedOptions, "fifo">): boolean {
-  return options.fifo || queue.endsWith(ENDING);
+  return options.fifo || queue.endsWith(FIFO_SUFFIX);
 }
 
-/** The fields that a FIFO queue needs. */
+/** The fields that a message needs on a FIFO queue. */
 export interface FifoIds {
   readonly MessageGroupId: string;
   readonly MessageDeduplicationId?: string;
 }
 
-/** A message for a FIFO queue. */
+/** A message for a FIFO queue, with the inputs for choosing its ids. */
 export interface FifoSubject extends SqsOutgoing {
   /** The target queue. */
   readonly queue: string;
+  /** The envelope's fields, such as `meta.id`, or null if they cannot be read from the body. */
   readonly projection: Projection | null;
-  /** Returns a random id. */
   randomId(): string;
 }
 
 /**
- * Returns the group and the deduplication id. The key is the group. A record and a redrive keep the group
- * of their message. A record without one has `meta.queue`, else the queue that its message came from.
- * Contract: S3, S25.
+ * Returns a message's group and deduplication id. The message's key is its group. A dead letter or
+ * a redriven message keeps the original's group. If a dead letter has none, it uses `meta.queue`,
+ * or else the queue on which the message failed. Contract: S3, S25.
  *
- * @param subject The message.
- * @param options Group and deduplication of the transport.
  * @throws {BabelQueueError} `invalid_option` for a key that is not a valid group id.
  */
 export function fifoIds(
@@ -46,43 +46,44 @@ export function fifoIds(
   options: Pick<ResolvedOptions, "groupId" | "contentBasedDeduplication">,
 ): FifoIds {
   const { outgoing, projection, randomId } = subject;
-  const MessageGroupId = groupOf(subject, options.groupId);
-  // Content-based deduplication would drop a later write with the same body.
-  const first = outgoing.from === undefined && outgoing.recordOf === undefined &&
+  const MessageGroupId = chooseGroup(subject, options.groupId);
+  // Content-based deduplication would drop a republished message, which may have the same body. So
+  // a copy or redrive (`from`), a dead letter (`recordOf`) or a `writeId` needs an explicit id.
+  const isFirstPublish = outgoing.from === undefined && outgoing.recordOf === undefined &&
     outgoing.timer?.writeId === undefined;
-  if (options.contentBasedDeduplication && first) return { MessageGroupId };
+  if (options.contentBasedDeduplication && isFirstPublish) return { MessageGroupId };
   const id = writeIdOf(outgoing, projection?.messageId ?? "") ?? "";
   return { MessageGroupId, MessageDeduplicationId: isFifoId(id) ? id : randomId() };
 }
 
 /**
- * Returns the group of a message for a standard queue. There it is the tenant of a fair queue, and has no order.
- * Null stands for a key that can be no group.
+ * Returns a message's group on a standard queue, where the group is a tenant for fair queuing and
+ * implies no order. Returns undefined if there is none, and null if the key is not a valid id.
  */
 export function tenantOf({ outgoing: { key }, native }: SqsOutgoing): string | null | undefined {
   if (key === undefined || key === null) return native?.Attributes?.["MessageGroupId"];
-  const id = textOfKey(key);
+  const id = keyToText(key);
   return isFifoId(id) ? id : null;
 }
 
-function textOfKey(key: string | Uint8Array): string {
+function keyToText(key: string | Uint8Array): string {
   return typeof key === "string" ? key : new TextDecoder().decode(key);
 }
 
-function groupOf(subject: FifoSubject, configured: string | undefined): string {
+function chooseGroup(subject: FifoSubject, defaultGroup: string | undefined): string {
   const { queue, outgoing: { key, recordOf }, projection, native } = subject;
-  const own = native?.Attributes?.["MessageGroupId"];
+  const originalGroup = native?.Attributes?.["MessageGroupId"];
   if (recordOf !== undefined) {
-    // A key that can be no group must not make the record unsendable.
-    return [key, own, projection?.queue, recordOf, queue]
+    // An invalid key must not prevent a dead letter from being sent, so use the first valid id.
+    return [key, originalGroup, projection?.queue, recordOf, queue]
       .find((id): id is string => typeof id === "string" && isFifoId(id)) ?? "bq";
   }
-  if (key !== undefined && key !== null) return groupOfKey(queue, key);
-  return own ?? configured ?? (isFifoId(queue) ? queue : "bq");
+  if (key !== undefined && key !== null) return keyToGroup(queue, key);
+  return originalGroup ?? defaultGroup ?? (isFifoId(queue) ? queue : "bq");
 }
 
-function groupOfKey(queue: string, key: string | Uint8Array): string {
-  const id = textOfKey(key);
+function keyToGroup(queue: string, key: string | Uint8Array): string {
+  const id = keyToText(key);
   if (isFifoId(id)) return id;
   throw new BabelQueueError(
     "invalid_option",

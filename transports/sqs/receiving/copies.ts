@@ -1,5 +1,11 @@
 /**
- * Puts a message that has only waited back as a copy, before the RedrivePolicy of SQS would move it.
+ * Keeps messages that have not failed out of the dead-letter queue. SQS counts every receive, even
+ * if the message is only requeued, and moves the message once the count exceeds the queue's
+ * `maxReceiveCount`. So near that limit, `SqsSource` and the Lambda handler publish a _copy_, whose
+ * count starts from scratch, and then have the original deleted.
+ *
+ * A new count could hide a message that keeps crashing its worker. So the copy carries a crash
+ * count in the attribute `SUSPECT_MARK`.
  *
  * @module
  */
@@ -17,7 +23,7 @@ import { MAX_ATTRIBUTES, type SqsOutgoing } from "../message.ts";
 import { MAX_DELAY_MS } from "../policy.ts";
 import type { Publisher } from "../publisher.ts";
 
-/** Writes the copies of one transport. A copy has a new receive count and loses its place, so a FIFO queue gets none. */
+/** Publishes copies. A copy loses the original's position, so callers skip FIFO queues. */
 export class Copies {
   readonly #connection: BrokerConnection;
   readonly #publisher: Publisher;
@@ -29,10 +35,11 @@ export class Copies {
   }
 
   /**
-   * Writes a copy of a message that is near its limit, or is a copy itself. It never rejects. Contract: S26.
+   * Publishes a copy of a message that is near its `maxReceiveCount` or is itself a copy, if
+   * `markOfCopy` calls for one. Never rejects. Contract: S26.
    *
-   * @param deferMs The wait of a message that was deferred; SQS takes at most 15 minutes.
-   * @returns True when the copy is confirmed, so that the original must be deleted.
+   * @param deferMs The requested delay, if the message was deferred. SQS allows at most 15 minutes.
+   * @returns True if the copy is confirmed. The caller must then delete the original.
    */
   async replace(
     from: Delivery,
@@ -41,11 +48,12 @@ export class Copies {
     deferMs?: number,
     maxAttempts?: number,
   ): Promise<boolean> {
-    const mark = markOfCopy(from, deferMs !== undefined, maxAttempts);
-    if (mark === undefined) return false;
-    const names = Object.keys(origin.native?.MessageAttributes ?? {});
-    const hasRoom = names.length < MAX_ATTRIBUTES || names.includes(SUSPECT_MARK);
-    if (!hasRoom) {
+    const crashCount = markOfCopy(from, deferMs !== undefined, maxAttempts);
+    if (crashCount === undefined) return false;
+    const attributeNames = Object.keys(origin.native?.MessageAttributes ?? {});
+    const hasRoomForMark = attributeNames.length < MAX_ATTRIBUTES ||
+      attributeNames.includes(SUSPECT_MARK);
+    if (!hasRoomForMark) {
       this.#warnOnce(
         "promiseLimited",
         `a message of '${from.queue}' has ${MAX_ATTRIBUTES} attributes, so its copy cannot count ` +
@@ -57,8 +65,10 @@ export class Copies {
     }
     const outgoing = {
       body: from.body,
-      // A verbatim message takes its headers from the delivery alone.
-      from: hasRoom ? { ...from, headers: { ...from.headers, [SUSPECT_MARK]: `${mark}` } } : from,
+      // A `verbatim` message takes its headers only from `from`, so the mark has to be added there.
+      from: hasRoomForMark
+        ? { ...from, headers: { ...from.headers, [SUSPECT_MARK]: `${crashCount}` } }
+        : from,
       verbatim: true,
       delayMs: Math.min(deferMs ?? 0, MAX_DELAY_MS),
     } as const;
@@ -81,7 +91,7 @@ export class Copies {
     }
   }
 
-  /** Warns when a message of a FIFO queue, which takes no copy, goes back for its last receive. */
+  /** Warns if a FIFO message, which cannot be copied, is requeued with only one receive left. */
   warnOfLastReceive({ queue, deliveriesLeft }: Delivery): void {
     if (deliveriesLeft !== 1) return;
     this.#warnOnce(

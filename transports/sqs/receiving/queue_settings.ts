@@ -1,5 +1,10 @@
 /**
- * Reads the settings of an SQS queue that a worker depends on.
+ * Reads the SQS queue settings that a worker depends on, and finds problems with them. The checks
+ * run when a worker subscribes, and in `diagnose`.
+ *
+ * The main setting is the _RedrivePolicy_, with which SQS itself moves a message to a dead-letter
+ * queue after `maxReceiveCount` receives. The worker publishes its own dead letters after
+ * `maxAttempts`, so `maxReceiveCount` should be the higher of the two.
  *
  * @module
  */
@@ -8,7 +13,7 @@ import type { Fault, PromiseException, SubscribeOptions } from "@bq/core/transpo
 import type { BrokerConnection } from "../connection.ts";
 import { connectionError, isDenied, isMissingQueue } from "../errors.ts";
 
-/** Returns the values of queue attributes, in the order of their names. */
+/** Returns the values of the named queue attributes, in order. `verb` is for the error message. */
 export async function readAttributes(
   connection: BrokerConnection,
   verb: "count" | "inspect",
@@ -23,22 +28,22 @@ export async function readAttributes(
   return AttributeNames.map((name) => Attributes?.[name]);
 }
 
-/** What a worker needs to know of its queue. */
+/** The settings of a queue that affect its workers. */
 export interface QueueSettings {
-  /** The visibility timeout in seconds; undefined when it is 0. */
+  /** The visibility timeout in seconds, or undefined if it is 0. */
   readonly visibilityTimeout: number | undefined;
-  /** The limit of the RedrivePolicy; undefined without one. */
+  /** The RedrivePolicy's limit, or undefined if there is no policy. */
   readonly maxReceiveCount: number | undefined;
-  /** The queue to which the RedrivePolicy moves messages; undefined without one. */
+  /** The queue to which the RedrivePolicy moves messages, or undefined if there is no policy. */
   readonly redriveTarget: string | undefined;
 }
 
 /**
- * Inspects the queue of a worker, and warns of a missing or too strict RedrivePolicy. The worker also
- * starts without the permission to inspect. Contract: S26, S28.
+ * Reads a queue's settings, and warns if its RedrivePolicy is missing or too strict.
+ * Contract: S26, S28.
  *
- * @param maxAttempts The worker's limit; undefined skips the warning.
- * @returns Undefined without that permission.
+ * @param maxAttempts The worker's limit. Pass undefined to skip the warning.
+ * @returns Undefined if the credentials may not read the settings. The worker can run without them.
  */
 export async function inspectQueue(
   connection: BrokerConnection,
@@ -64,16 +69,19 @@ export async function inspectQueue(
   };
 }
 
-/** Returns the exceptions to the promises that a queue forces on a worker. */
+/**
+ * Returns the delivery guarantees ("promises") that a worker cannot keep on this queue, each with
+ * the text of its warning. `mayWait` means that a rate limit, say, can hold messages in the worker.
+ */
 export function limitedPromises(
   queue: string,
   fifo: boolean,
   settings: QueueSettings | undefined,
   { mayWait, ordersKeys }: SubscribeOptions,
 ): Map<PromiseException, string> {
-  const limits = new Map<PromiseException, string>();
+  const warnings = new Map<PromiseException, string>();
   if (ordersKeys && !fifo) {
-    limits.set(
+    warnings.set(
       "sqsStandardOrder",
       `'${queue}' is a standard queue, which keeps no order: messages with the same key run one ` +
         "at a time, in the order in which they arrive; use a FIFO queue",
@@ -83,38 +91,38 @@ export function limitedPromises(
     "each pause or restart raises the receive count of the messages that a worker has prefetched " +
     `from '${queue}'`;
   if (mayWait && settings === undefined) {
-    limits.set(
+    warnings.set(
       "sqsPermissions",
       `${risk}, and its maxReceiveCount cannot be read; allow sqs:GetQueueAttributes`,
     );
   } else if (mayWait && fifo && settings?.maxReceiveCount !== undefined) {
-    limits.set(
+    warnings.set(
       "sqsFifoReceives",
       `${risk}, and SQS moves them to the dead-letter queue after ${settings.maxReceiveCount}; ` +
         "keep the maxReceiveCount of a FIFO queue high",
     );
   }
-  return limits;
+  return warnings;
 }
 
-/** Finds a RedrivePolicy that is missing, or moves a message before the worker does. */
+/** Returns a fault if the RedrivePolicy is missing or may move a message before the worker does. */
 export function redriveFaults(
   queue: string,
   policy: string | undefined,
   maxAttempts: number,
 ): Fault[] {
-  const count = maxReceiveCountOf(policy);
-  if (count !== undefined && count > maxAttempts) return [];
-  const message = count === undefined
+  const limit = maxReceiveCountOf(policy);
+  if (limit !== undefined && limit > maxAttempts) return [];
+  const message = limit === undefined
     ? `'${queue}' has no RedrivePolicy: SQS redelivers a message that no worker can settle until ` +
       "its retention ends"
-    : `the RedrivePolicy of '${queue}' moves a message after ${count} receives, and a worker ` +
+    : `the RedrivePolicy of '${queue}' moves a message after ${limit} receives, and a worker ` +
       `needs ${maxAttempts} to dead-letter it`;
-  const cure = `set ${count === undefined ? "one with " : ""}maxReceiveCount above ${maxAttempts}`;
+  const cure = `set ${limit === undefined ? "one with " : ""}maxReceiveCount above ${maxAttempts}`;
   return [{ level: "warning", message, cure }];
 }
 
-/** Warns when the dead-letter queue of a worker does not exist. Any other failure of the check is ignored. */
+/** Warns if a worker's dead-letter queue does not exist. Ignores any other failure of the check. */
 export async function checkDeadLetterQueue(
   connection: BrokerConnection,
   queue: string,
@@ -132,10 +140,10 @@ export async function checkDeadLetterQueue(
 }
 
 /**
- * The fault of a dead-letter queue that SQS does not know.
+ * Returns the fault to report for a dead-letter queue that SQS cannot find.
  *
- * @param redriveTarget The target of the work queue's RedrivePolicy. Tools such as CDK give it a
- *   name of their own, and it is probably the queue that the user wants.
+ * @param redriveTarget The target of the work queue's RedrivePolicy. Tools such as CDK choose their
+ *   own name for that queue, and it is probably the dead-letter queue that the user wants.
  */
 export function missingDeadLetterQueue(queue: string, redriveTarget?: string): Fault {
   const message = `the dead-letter queue '${queue}' does not exist, or these credentials may not ` +
@@ -156,7 +164,7 @@ export function redriveTargetOf(
   return queue === undefined ? undefined : { queue, account };
 }
 
-/** Reads `maxReceiveCount`, which is a number or a text, from the JSON of a RedrivePolicy. */
+/** Reads `maxReceiveCount`, which may be a number or a string, from the JSON of a RedrivePolicy. */
 export function maxReceiveCountOf(redrivePolicy: string = ""): number | undefined {
   try {
     return Number(JSON.parse(redrivePolicy).maxReceiveCount) || undefined;

@@ -1,5 +1,6 @@
 /**
- * Deletes received messages and changes their SQS visibility timeout, by their receipt handles.
+ * Deletes received messages and changes their visibility timeout, in batches, for `SqsSource`. A
+ * message's _lease_ is the time for which its visibility timeout hides it from other workers.
  *
  * @module
  */
@@ -10,31 +11,32 @@ import type { BatchAction, BatchFields, ReceivedMessage } from "../client.ts";
 import type { BrokerConnection } from "../connection.ts";
 import { connectionError, errorKindOf } from "../errors.ts";
 
-/** A received message and its lease. Times are milliseconds of `Clock.elapsed`. */
+/** A received message and its lease. Times are by `Clock.elapsed`. */
 export interface Receipt {
+  /** The message as SQS returned it, including its receipt handle. */
   readonly native: ReceivedMessage;
-  /** The end of the visibility timeout. */
+  /** When the lease ends. Each confirmed visibility change updates it. */
   hiddenUntilMs: number;
-  /** The latest possible end: 12 hours after the receive. */
+  /** The latest end of the lease that SQS allows: 12 hours after the receive. */
   readonly capMs: number;
-  /** The last visibility change. The next one waits for it, so that SQS applies them in order. */
+  /** The latest visibility change. The next change waits for it, so SQS applies them in order. */
   changing?: Promise<unknown>;
 }
 
-/** Settles the messages of one queue. It retries a transient failure until the lease ends. */
+/** Settles the messages of one queue. Transient failures are retried until the lease expires. */
 export class Receipts {
   readonly #queue: string;
   readonly #clock: Clock;
   readonly #deletes: Batches<"DeleteMessageBatch">;
-  readonly #changes: Batches<"ChangeMessageVisibilityBatch">;
+  readonly #visibilityChanges: Batches<"ChangeMessageVisibilityBatch">;
 
-  /** @param signal Aborts the requests and ends the retries. */
+  /** @param signal Aborts the requests and stops the retries. */
   constructor(connection: BrokerConnection, queue: string, signal: AbortSignal) {
     this.#queue = queue;
     this.#clock = connection.context.clock;
     const options = { connection, queue, signal, idempotent: true };
     this.#deletes = new Batches({ ...options, action: "DeleteMessageBatch" });
-    this.#changes = new Batches({ ...options, action: "ChangeMessageVisibilityBatch" });
+    this.#visibilityChanges = new Batches({ ...options, action: "ChangeMessageVisibilityBatch" });
   }
 
   /** Deletes a message. Contract: S20. */
@@ -48,7 +50,12 @@ export class Receipts {
     const fields = { ReceiptHandle: receipt.native.ReceiptHandle, VisibilityTimeout: seconds };
     const change = async (): Promise<SettleResult> => {
       const hiddenUntilMs = this.#clock.elapsed() + seconds * 1_000;
-      const result = await this.#send(this.#changes, fields, receipt, "change the visibility of");
+      const result = await this.#send(
+        this.#visibilityChanges,
+        fields,
+        receipt,
+        "change the visibility of",
+      );
       if (result === "settled") receipt.hiddenUntilMs = hiddenUntilMs;
       return result;
     };
@@ -61,12 +68,13 @@ export class Receipts {
     receipt: Receipt,
     verb: string,
   ): Promise<SettleResult> {
-    const leased = (): boolean => this.#clock.elapsed() < receipt.hiddenUntilMs;
-    const entry: Entry<Action> = { fields, shouldSend: leased, status: "failed" };
+    const isLeased = (): boolean => this.#clock.elapsed() < receipt.hiddenUntilMs;
+    const entry: Entry<Action> = { fields, shouldSend: isLeased, status: "failed" };
     await batches.add(entry);
     if (entry.status === "confirmed") return "settled";
+    // An entry that was never sent has no error. Either its lease expired or the signal aborted.
     const { error = new Error("the subscription is closed") } = entry;
-    if (!leased() || errorKindOf(error) === "expired") return "expired";
+    if (!isLeased() || errorKindOf(error) === "expired") return "expired";
     throw connectionError(`${verb} a message of '${this.#queue}'`, error);
   }
 }

@@ -1,26 +1,26 @@
 /**
- * The public parts of `@azure/service-bus` that the transport uses. The types are structural, so that the
- * types of this package need neither those of the SDK nor those of Node.
+ * Declares the public parts of `@azure/service-bus` (the SDK) that the transport uses. The types
+ * are structural, so that this package's types depend on neither the SDK's types nor Node's.
  *
  * @module
  */
 
 /** A `ServiceBusClient` of `@azure/service-bus`. */
 export interface ServiceBusClient {
-  /** Makes a sender for a queue or a topic. */
+  /** Creates a sender for a queue or a topic. */
   createSender(entity: string): unknown;
   /** Closes all links and the connection. */
   close(): Promise<void>;
 }
 
-/** The client, with the calls that the transport makes. */
+/** Internal view of the client. An `entity` is a queue, topic, subscription or sub-queue. */
 export interface SdkClient extends ServiceBusClient {
   createSender(entity: string): Sender;
   createReceiver(entity: string, options: object): Receiver;
   acceptNextSession(entity: string, options: object): Promise<SessionReceiver>;
 }
 
-/** The metadata of a message that a publisher sets. */
+/** The message properties that a publisher can set. */
 export interface Metadata {
   readonly messageId?: unknown;
   readonly subject?: string | undefined;
@@ -43,9 +43,9 @@ export interface NativeMessage extends Metadata {
 /** A received or peeked message. */
 export interface ReceivedMessage extends Metadata {
   readonly body: unknown;
-  /** The AMQP header field: 0 on the first delivery. */
+  /** The number of earlier deliveries, as in the AMQP header: 0 on the first delivery. */
   readonly deliveryCount?: number;
-  /** In a dead-letter sub-queue: why it is there, and the entity that has forwarded it. */
+  /** Set if the service dead-lettered the message: why, and which entity forwarded it. */
   readonly deadLetterReason?: string | undefined;
   readonly deadLetterErrorDescription?: string | undefined;
   readonly deadLetterSource?: string | undefined;
@@ -59,20 +59,20 @@ interface Abortable {
   readonly abortSignal: AbortSignal;
 }
 
-/** Messages that the service stores together or not at all. */
+/** A group of messages that the service stores atomically. */
 export interface Batch {
   readonly maxSizeInBytes: number | undefined;
   tryAddMessage(message: NativeMessage): boolean;
 }
 
-/** A link to a queue or a topic. */
+/** An AMQP link that sends to a queue or a topic. */
 export interface Sender {
   createMessageBatch(options: Abortable & { readonly maxSizeInBytes?: number }): Promise<Batch>;
   sendMessages(messages: NativeMessage | Batch, options: Abortable): Promise<void>;
   close(): Promise<void>;
 }
 
-/** A link from a queue, a subscription or a sub-queue. */
+/** An AMQP link that receives from a queue, a subscription or a dead-letter sub-queue. */
 export interface Receiver {
   subscribe(handlers: object, options: object): unknown;
   peekMessages(max: number, options: object): Promise<ReceivedMessage[]>;
@@ -83,14 +83,17 @@ export interface Receiver {
   close(): Promise<void>;
 }
 
-/** A link that has the lock of one session. */
+/** A receiver that holds the lock on one session. */
 export interface SessionReceiver extends Receiver {
   readonly isClosed: boolean;
   readonly sessionLockedUntilUtc: Date;
   renewSessionLock(): Promise<Date>;
 }
 
-/** Options of every receiver: PeekLock, raw bytes, no lock renewal by the SDK. Contract: A2, A10, A18. */
+/**
+ * Returns the options for every receiver: a message stays locked until it is settled, its body
+ * stays raw bytes, and the SDK renews no locks. Contract: A2, A10, A18.
+ */
 export function receiverOptions(): object {
   return {
     receiveMode: "peekLock",

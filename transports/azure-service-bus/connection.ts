@@ -1,5 +1,9 @@
 /**
- * The dial, the probe and the end of a Service Bus connection, on the kit's supervised connection.
+ * Opens, monitors and destroys the AMQP connection to a Service Bus namespace. The transport's
+ * publishers and subscriptions all share it, and `SupervisedConnection` reconnects it.
+ *
+ * The transport normally creates a new SDK client for each connection. A client that the user
+ * passed in is reused instead: its login is not checked, and it is never pinged or destroyed.
  *
  * @module
  */
@@ -30,17 +34,17 @@ import {
 } from "./internals.ts";
 import { authorization, tokenProvider } from "./connecting/tokens.ts";
 
-/** Longest wait for an answer of the service, in milliseconds. */
+/** How long to wait for the service to answer a request. */
 export const ANSWER_TIMEOUT_MS = 20_000;
 
-/** Silence after which the transport asks the service for a sign of life, in milliseconds. */
+/** The transport pings the service after receiving nothing for this long. */
 const PING_AFTER_MS = 15_000;
 
-/** Longest wait for the login probe, in milliseconds. Without an answer, the first link shows a wrong key. */
-const PROBE_TIMEOUT_MS = 3_000;
+/** If the login check takes longer, connect anyway. A wrong key then fails the first link. */
+const LOGIN_CHECK_TIMEOUT_MS = 3_000;
 
-/** The condition with which the service closes a connection that is idle, or whose node it upgrades. */
-const FORCED = "amqp:connection:forced";
+/** The AMQP error sent when the service closes an idle connection or upgrades its node. */
+const FORCED_CLOSE_CONDITION = "amqp:connection:forced";
 
 /** One AMQP connection. */
 export interface Connection {
@@ -48,18 +52,19 @@ export interface Connection {
   /** Aborted when the connection is lost or closed. */
   readonly ended: AbortSignal;
   /**
-   * Reports an answer that is overdue. The transport reconnects only when that ends no lock. Otherwise it
-   * waits until the connection is silent.
+   * Reports that a request timed out, so the connection may be dead. Reconnecting loses all message
+   * locks, so it happens only if none is held. Otherwise the transport waits for the connection to
+   * go silent.
    */
   suspect(cause: Error): void;
   destroy(): void;
 }
 
-/** The connection that reconnects. */
+/** Provides the current connection, and reconnects when it is lost. */
 export type BrokerConnection = SupervisedConnection<Connection>;
 
 /**
- * Makes the supervised connection. It does not dial yet.
+ * Creates the supervised connection, without connecting yet.
  *
  * @param hasLocks Returns true while a delivery is unsettled.
  * @param hasSubscriptions Returns true while a subscription is open.
@@ -71,71 +76,77 @@ export async function brokerConnection(
   hasSubscriptions: () => boolean,
 ): Promise<BrokerConnection> {
   const refusalTracker = new RefusalTracker(context.clock);
-  const makeClient = await clientFactory(options, context);
+  const createClient = await loadClientFactory(options, context);
   const namespace = "namespace" in options ? options.namespace : undefined;
-  let isQuiet = false;
+  // True from the suppressed loss of an idle connection until the next connection event.
+  let isLossSuppressed = false;
   return new SupervisedConnection<Connection>({
     clock: context.clock,
     random: () => context.random(),
     dialTimeoutMs: ANSWER_TIMEOUT_MS,
-    async dial(signal, lost) {
-      const ending = childAbortController();
-      const client = makeClient(ending.signal);
+    async dial(signal, onLost) {
+      const lifetime = childAbortController();
+      const client = createClient(lifetime.signal);
       const destroy = (): void => {
-        if (ending.signal.aborted) return;
+        if (lifetime.signal.aborted) return;
         const cause = new ConnectionError("Cannot reach Service Bus: the connection ended");
-        ending.abort(cause);
+        lifetime.abort(cause);
         if (namespace !== undefined) destroyClient(client, cause);
       };
       signal.addEventListener("abort", destroy);
       try {
+        // `namespace` is undefined if the user owns the client.
         const pulse = namespace && pulseOf(client);
-        await connect(client, ending.signal, lost);
-        if (namespace !== undefined) await probeLogin(client, namespace, context);
-        if (pulse) void watchPulse(pulse, ending.signal, lost);
+        await connect(client, lifetime.signal, onLost);
+        if (namespace !== undefined) await checkLogin(client, namespace, context);
+        if (pulse) void watchForSilence(pulse, lifetime.signal, onLost);
       } catch (error) {
         destroy();
         throw refusalTracker.error("connect to Service Bus", error);
       }
       refusalTracker.recordSuccess();
-      const suspect = (cause: Error): void => void (hasLocks() || lost(cause));
-      return { client, ended: ending.signal, suspect, destroy };
+      const suspect = (cause: Error): void => void (hasLocks() || onLost(cause));
+      return { client, ended: lifetime.signal, suspect, destroy };
     },
     destroy: (connection) => connection.destroy(),
     emit(event) {
-      const wasQuiet = isQuiet;
-      // Service Bus closes the connection of an idle publisher. That is reported only if the next dial fails.
-      isQuiet = event.code === "lost" && Object(event.error).condition === FORCED &&
+      const wasLossSuppressed = isLossSuppressed;
+      // Service Bus routinely closes an idle publisher's connection. Report neither that loss nor
+      // the reconnect. Only if the next dial fails, emit `disconnected` for that failure.
+      isLossSuppressed = event.code === "lost" &&
+        Object(event.error).condition === FORCED_CLOSE_CONDITION &&
         !hasSubscriptions();
       if (event.code === "up") {
-        if (!wasQuiet) context.emit({ type: "connected" });
-      } else if (event.code === "lost" ? !isQuiet : wasQuiet) {
+        if (!wasLossSuppressed) context.emit({ type: "connected" });
+      } else if (event.code === "lost" ? !isLossSuppressed : wasLossSuppressed) {
         context.emit({ type: "disconnected", error: event.error });
       }
     },
   });
 }
 
-/** Reports a connection that stays silent after a ping. The idle timeout of the SDK takes two minutes. */
-async function watchPulse(
+/**
+ * Pings a silent connection, and calls `onLost` if it stays silent. The SDK's own idle timeout
+ * would take two minutes to notice.
+ */
+async function watchForSilence(
   { received, ping }: Pulse,
   ended: AbortSignal,
-  lost: (cause: Error) => void,
+  onLost: (cause: Error) => void,
 ): Promise<void> {
-  const limitMs = PING_AFTER_MS + ANSWER_TIMEOUT_MS;
+  const maxSilenceMs = PING_AFTER_MS + ANSWER_TIMEOUT_MS;
   const pingWhenSilent = async (): Promise<void> => {
     while (await untilSilent(systemClock, PING_AFTER_MS, received, ended)) ping();
   };
-  pingWhenSilent().catch(lost);
-  if (await untilSilent(systemClock, limitMs, received, ended)) {
-    lost(new Error(`the service was silent for ${limitMs} ms`));
+  pingWhenSilent().catch(onLost);
+  if (await untilSilent(systemClock, maxSilenceMs, received, ended)) {
+    onLost(new Error(`the service was silent for ${maxSilenceMs} ms`));
   }
 }
 
 /**
- * Makes a controller that ends a connection or a link. Every open call listens to its signal.
- *
- * @param parent Aborts it too.
+ * Creates the controller for the lifetime of a connection or a link, which also aborts when
+ * `parent` does. Every pending call listens to its signal, so Node's listener limit is lifted.
  */
 export function childAbortController(parent?: AbortSignal): AbortController {
   const controller = new AbortController();
@@ -147,7 +158,7 @@ export function childAbortController(parent?: AbortSignal): AbortController {
   return controller;
 }
 
-async function clientFactory(
+async function loadClientFactory(
   options: ResolvedOptions,
   { clock }: TransportContext,
 ): Promise<(ended: AbortSignal) => SdkClient> {
@@ -158,14 +169,14 @@ async function clientFactory(
     "7",
   );
   const { namespace: { host, emulator, login }, clientOptions = {} } = options;
-  // The SDK demands a key here. The token provider below replaces it.
-  const address = `Endpoint=sb://${host};SharedAccessKeyName=none;SharedAccessKey=none;` +
+  // The SDK requires a key in the connection string. `useTokens` below replaces this placeholder.
+  const connectionString = `Endpoint=sb://${host};SharedAccessKeyName=none;SharedAccessKey=none;` +
     `UseDevelopmentEmulator=${emulator}`;
   return (ended) => {
-    // A retry by the SDK would send an unconfirmed message twice, without a report.
+    // If the SDK retried an unconfirmed send, it could duplicate the message without reporting it.
     const defaults = { maxRetries: 0, timeoutInMs: ANSWER_TIMEOUT_MS };
     const retryOptions = { ...defaults, ...clientOptions.retryOptions };
-    const client = new sdk.ServiceBusClient(address, {
+    const client = new sdk.ServiceBusClient(connectionString, {
       ...clientOptions as object,
       retryOptions,
     }) as unknown as SdkClient;
@@ -175,8 +186,11 @@ async function clientFactory(
   };
 }
 
-/** Gets a token, and presents it if it is from a key. The entities of other logins are not known here. */
-async function probeLogin(
+/**
+ * Detects a bad login while connecting. Every login must produce a token, but only a key's token is
+ * presented to the service: for other logins, we do not know here which entities they cover.
+ */
+async function checkLogin(
   client: SdkClient,
   { entityPath, login }: Namespace,
   { clock }: TransportContext,
@@ -187,7 +201,7 @@ async function probeLogin(
   if (!("key" in login)) return;
   let refusal: unknown;
   const answered = presentSignature(client, audience, token).catch((error) => refusal = error);
-  await sleep(clock, PROBE_TIMEOUT_MS, answered);
+  await sleep(clock, LOGIN_CHECK_TIMEOUT_MS, answered);
   if (refusal !== undefined && kindOf(refusal) !== "notFound") {
     throw connectionError(`log in to ${audience}`, refusal);
   }

@@ -1,5 +1,6 @@
 /**
- * Classifies Service Bus errors and SDK errors.
+ * Classifies the errors of Service Bus and its SDK, and decides which are fatal, meaning that
+ * retrying cannot help. An _entity_ is a queue, a topic or a topic's subscription.
  *
  * @module
  */
@@ -14,7 +15,7 @@ import {
   tlsFailure,
 } from "@bq/core/transport";
 
-/** The kind of an error. After `timeout` and `unknown`, the service may have done the operation. */
+/** An error's category. After `timeout` or `unknown`, the operation may still have taken effect. */
 export type ErrorKind =
   | "unauthorized"
   | "notFound"
@@ -25,11 +26,11 @@ export type ErrorKind =
   | "timeout"
   | "unknown";
 
-/** Time in which a rotated key or a new role can arrive, or a deleted entity be created again. */
+/** How long to wait for a rotated key or a new role to apply, or an entity to be recreated. */
 const REFUSAL_TIMEOUT_MS = 120_000;
 
-/** Codes of the SDK and AMQP conditions. */
-const KINDS: readonly (readonly [RegExp, ErrorKind])[] = [
+/** Maps SDK error codes and AMQP error conditions to kinds. The first match wins. */
+const KIND_PATTERNS: readonly (readonly [RegExp, ErrorKind])[] = [
   [/^(Unauthorized|amqp:unauthorized-access)/, "unauthorized"],
   [/^(MessagingEntityNotFound|amqp:not-found)/, "notFound"],
   [/^(InvalidOperation|amqp:not-allowed)/, "notAllowed"],
@@ -40,53 +41,58 @@ const KINDS: readonly (readonly [RegExp, ErrorKind])[] = [
   [/^(ServiceTimeout|SessionCannotBeLocked)/, "timeout"],
 ];
 
-/** Returns the kind of an error. */
 export function kindOf(error: unknown): ErrorKind {
-  return KINDS.find(([pattern]) => pattern.test(nameOf(error)))?.[1] ?? "unknown";
+  return KIND_PATTERNS.find(([pattern]) => pattern.test(errorCodeOf(error)))?.[1] ?? "unknown";
 }
 
-/** Returns true when the service refuses a transfer because of its size. */
+/** Returns true if the service rejected a message or a batch as too large. */
 export function isSizeRefusal(error: unknown): boolean {
-  return /^MessageSizeExceeded|:message-size-exceeded$/.test(nameOf(error));
+  return /^MessageSizeExceeded|:message-size-exceeded$/.test(errorCodeOf(error));
 }
 
-function nameOf(thrown: unknown): string {
-  const error = lastOf(thrown);
+function errorCodeOf(thrown: unknown): string {
+  const error = lastAttemptError(thrown);
   const { code } = (error ?? {}) as { readonly code?: unknown };
-  // The message of a general error begins with the code of the AMQP layer.
+  // For a `GeneralError`, the specific AMQP code is at the start of the message.
   return code === "GeneralError" ? messageOf(error) : String(code);
 }
 
-/** Returns the text of an error, with the option that helps. */
+/** Returns an error's message, plus a hint if the `sessions` option may be the cause. */
 export function explain(error: unknown): string {
-  const text = messageOf(lastOf(error));
-  const sessions = kindOf(error) === "notAllowed" && /session/i.test(text);
-  return sessions ? `${text} (option 'sessions' must match the entity)` : text;
+  const text = messageOf(lastAttemptError(error));
+  const isSessionMismatch = kindOf(error) === "notAllowed" && /session/i.test(text);
+  return isSessionMismatch ? `${text} (option 'sessions' must match the entity)` : text;
 }
 
 /**
- * Wraps an error. It is fatal when a login, an entity or an option must change first.
+ * Wraps an error in a `ConnectionError`, which is fatal if the operation cannot succeed until the
+ * login, the entity or an option is changed.
  *
- * @param doing The operation, for instance `receive from 'orders'`.
+ * @param operation Completes the message "Cannot …", for example `receive from 'orders'`.
  */
-export function connectionError(doing: string, cause: unknown): ConnectionError {
+export function connectionError(operation: string, cause: unknown): ConnectionError {
   if (cause instanceof ConnectionError) return cause;
   const fatal = ["unauthorized", "notFound", "notAllowed"].includes(kindOf(cause)) ||
     tlsFailure(asError(cause)) !== undefined;
-  return permissionError(doing, cause) ??
-    new ConnectionError(`Cannot ${doing}: ${explain(cause)}`, { fatal, cause });
+  return permissionError(operation, cause) ??
+    new ConnectionError(`Cannot ${operation}: ${explain(cause)}`, { fatal, cause });
 }
 
-/** A refusal that has had its time. The operations on a refused connection do not wait once more. */
+/**
+ * A refusal that has outlasted `REFUSAL_TIMEOUT_MS`. When a refused connection makes a receive
+ * fail, the receive's own tracker recognizes this class and does not start a second wait.
+ */
 class LastingRefusal extends ConnectionError {}
 
 /**
- * Decides when the refusal of an operation is fatal: at once if the operation has never worked, else when
- * the refusal lasts.
+ * Decides when a _refusal_ (an error that `connectionError` considers fatal) is reported as fatal.
+ * If the operation has never succeeded, that is immediately. Otherwise the cause may be temporary,
+ * so the refusals must continue for `REFUSAL_TIMEOUT_MS`.
  */
 export class RefusalTracker {
+  /** Tracks a single operation, under the name `""`. */
   readonly #refusals: Refusals;
-  #worked = false;
+  #hasEverSucceeded = false;
 
   constructor(clock: Clock) {
     this.#refusals = new Refusals(clock, REFUSAL_TIMEOUT_MS);
@@ -94,21 +100,21 @@ export class RefusalTracker {
 
   /** Records that the service has accepted the operation. */
   recordSuccess(): void {
-    this.#worked = true;
+    this.#hasEverSucceeded = true;
     this.#refusals.forget("");
   }
 
-  /** As {@linkcode connectionError}, but not fatal while the refusal may still pass. */
-  error(doing: string, cause: unknown): ConnectionError {
-    const error = connectionError(doing, cause);
-    if (!error.fatal || !this.#worked || error instanceof LastingRefusal) return error;
+  /** Records a failure, and wraps it. The result is not fatal while a refusal may be temporary. */
+  error(operation: string, cause: unknown): ConnectionError {
+    const error = connectionError(operation, cause);
+    if (!error.fatal || !this.#hasEverSucceeded || error instanceof LastingRefusal) return error;
     return this.#refusals.record("")
       ? new LastingRefusal(error.message, { cause: error.cause, fatal: true })
       : new ConnectionError(error.message, { cause: error.cause });
   }
 }
 
-/** A client with retries reports the errors of all tries together. */
-function lastOf(error: unknown): unknown {
+/** An SDK client with retries aggregates the errors of all attempts. Returns the last error. */
+function lastAttemptError(error: unknown): unknown {
   return error instanceof AggregateError ? error.errors.at(-1) : error;
 }

@@ -1,10 +1,16 @@
 /**
- * The undocumented members of `@azure/service-bus`, and of `@azure/core-amqp` and rhea inside it. Tested with
- * `@azure/service-bus` 7.9 and 7.10. None has a fallback, so a version that lacks one is refused.
+ * Confines all use of undocumented members of `@azure/service-bus` (the SDK), and of its
+ * dependencies `@azure/core-amqp` and rhea (the AMQP library). Tested with SDK 7.9 and 7.10. There
+ * are no fallbacks, so a version that is missing one of these members is rejected.
  *
- * The public API cannot connect without an entity, report a lost connection, destroy a socket
- * or give exact credit. Its `receiveMessages` waits one more second for a batch that is not full, and closes
- * the link, with all its locks, when a drain takes more than 200 ms.
+ * The public API cannot connect without naming an _entity_ (a queue, topic or subscription), report
+ * a lost connection or destroy a socket. Nor can it grant exact _credit_: the number of messages
+ * that the service may send on a link. Its `receiveMessages` waits an extra second to fill a batch.
+ * That call also closes the link, losing all its locks, if a _drain_ (which cancels unused credit)
+ * takes more than 200 ms.
+ *
+ * An "AMQP session" is the protocol's channel for links. A plain "session" is a Service Bus
+ * session: an ordered group of messages that one receiver locks.
  *
  * @module
  */
@@ -20,10 +26,9 @@ import type {
 } from "./client.ts";
 import type { TokenProvider } from "./connecting/tokens.ts";
 
-/** The newest version of `@azure/service-bus` that is tested. */
+/** The newest version of `@azure/service-bus` that has been tested. */
 export const TESTED_VERSION = "7.10";
 
-/** An AMQP error. */
 interface AmqpError {
   readonly condition?: string;
   readonly description?: string;
@@ -36,11 +41,11 @@ interface Socket {
 
 type Listener = (event: { readonly error?: unknown }) => void;
 
-/** A connection of rhea, the AMQP library of the SDK. */
+/** rhea's connection object. */
 interface AmqpConnection {
   readonly socket?: Socket;
   readonly local: { readonly open: { idle_time_out: number } };
-  /** Takes the bytes of the socket. */
+  /** Called with each chunk of bytes that the socket receives. */
   input(bytes: Uint8Array): void;
   create_session(): {
     begin(): void;
@@ -53,7 +58,7 @@ interface AmqpConnection {
   off(event: string, listener: Listener): void;
 }
 
-/** A receiving link of rhea. */
+/** rhea's receiving link. */
 export interface CreditLink {
   readonly source?: { readonly address?: string };
   readonly credit: number;
@@ -63,6 +68,7 @@ export interface CreditLink {
   on(event: "receiver_drained", listener: () => void): void;
 }
 
+/** A request/response link. `_responsesMap` has the requests that await a response. */
 interface RequestLink {
   readonly _responsesMap: Map<
     string,
@@ -70,6 +76,7 @@ interface RequestLink {
   >;
 }
 
+/** The SDK's receiving link. `_deliveryDispositionMap` has the unconfirmed settlements. */
 interface SettlingLink {
   readonly link?: { readonly _link: { is_remote_open(): boolean; close(): void } };
   close(): Promise<void>;
@@ -79,12 +86,13 @@ interface SettlingLink {
   >;
 }
 
-/** A sender that the service has detached, with its link of rhea. */
+/** A sender whose link the service has detached (closed). `_link` is rhea's link. */
 interface DetachedSender {
   readonly error?: AmqpError;
   readonly _link: { close(): void; readonly session: { close(): void } };
 }
 
+/** A session receiver has `_messageSession`. Others have `_streamingReceiver` after `subscribe`. */
 interface ReceiverInternals {
   readonly _messageSession?: SettlingLink & {
     readonly link: CreditLink & { on(event: "message", listener: (event: object) => void): void };
@@ -99,7 +107,7 @@ interface ReceiverInternals {
   };
 }
 
-/** Sends the requests about one entity, such as a renewal or a settlement by lock token. */
+/** Sends an entity's management requests, such as lock renewals and settlements by lock token. */
 interface ManagementClient {
   /** Opens the link if necessary, and returns the options for the request. */
   initWithUniqueReplyTo(options?: object): Promise<object>;
@@ -110,6 +118,7 @@ interface ConnectionContext {
   readonly config: { readonly endpoint: string; readonly useDevelopmentEmulator?: boolean };
   readonly connection: { readonly _connection: AmqpConnection };
   readonly managementClients: Readonly<Record<string, { readonly link?: RequestLink }>>;
+  /** Claims-based security (CBS): the link on which the client presents its tokens. */
   readonly cbsSession: {
     readonly _cbsSenderReceiverLink?: RequestLink;
     init(): Promise<void>;
@@ -122,19 +131,19 @@ interface ConnectionContext {
 }
 
 /**
- * Checks that members exist.
+ * Checks that the SDK has the undocumented members that the caller is about to use.
  *
- * @throws {ConnectionError} `fatal` for a version of the SDK that has another shape.
+ * @throws {ConnectionError} `fatal` if any is undefined, which means an unsupported SDK version.
  */
-function need(...members: readonly unknown[]): void {
+function requireMembers(...members: readonly unknown[]): void {
   if (!members.includes(undefined)) return;
-  const why = `it must be of @azure/service-bus ${TESTED_VERSION}`;
-  throw new ConnectionError(`Cannot use the client: ${why}`, { fatal: true });
+  const reason = `it must be of @azure/service-bus ${TESTED_VERSION}`;
+  throw new ConnectionError(`Cannot use the client: ${reason}`, { fatal: true });
 }
 
 function contextOf(client: SdkClient): ConnectionContext {
   const context = (client as { _connectionContext?: ConnectionContext })._connectionContext;
-  need(
+  requireMembers(
     context?.connection?._connection?.abort_socket,
     context?.cbsSession?.negotiateClaim,
     context?.config?.endpoint,
@@ -145,7 +154,7 @@ function contextOf(client: SdkClient): ConnectionContext {
   return context!;
 }
 
-/** Returns the namespace of a client, and the source of its tokens. */
+/** Returns the endpoint of a client's namespace, and the client's token provider. */
 export function namespaceOfClient(
   client: SdkClient,
 ): { readonly endpoint: string; readonly emulator: boolean; readonly tokens: TokenProvider } {
@@ -153,14 +162,14 @@ export function namespaceOfClient(
   return { endpoint, emulator: useDevelopmentEmulator === true, tokens: tokenCredential };
 }
 
-/** Replaces the source of a client's tokens. */
+/** Replaces a client's token provider. */
 export function useTokens(client: SdkClient, tokens: TokenProvider): void {
   contextOf(client).tokenCredential = tokens;
 }
 
 /**
- * Gives a signal and a timeout to the management requests that have none. The SDK would wait a minute for their
- * link, with timers that keep the process alive after the connection has ended.
+ * Gives management requests a default abort signal and timeout. Otherwise the SDK waits up to a
+ * minute for their link to open, with timers that keep the process alive after a disconnect.
  */
 export function limitRequests(
   client: SdkClient,
@@ -168,10 +177,11 @@ export function limitRequests(
   timeoutInMs: number,
 ): void {
   const context = contextOf(client);
-  need(context.getManagementClient);
-  const managementOf = context.getManagementClient.bind(context);
+  requireMembers(context.getManagementClient);
+  const getManagementClient = context.getManagementClient.bind(context);
   context.getManagementClient = (entity) => {
-    const management = managementOf(entity);
+    const management = getManagementClient(entity);
+    // Take the method from the prototype, because this instance may already have been patched.
     const { initWithUniqueReplyTo: init }: ManagementClient = Object.getPrototypeOf(management);
     management.initWithUniqueReplyTo = (options) =>
       init.call(management, { abortSignal, timeoutInMs, ...options });
@@ -179,7 +189,7 @@ export function limitRequests(
   };
 }
 
-/** Presents a shared access signature to the service, without a link. */
+/** Has the service validate a shared access signature, without opening a link to an entity. */
 export async function presentSignature(
   client: SdkClient,
   audience: string,
@@ -189,11 +199,11 @@ export async function presentSignature(
   await cbsSession.negotiateClaim(audience, token, "servicebus.windows.net:sastoken");
 }
 
-/** Connects, and reports the loss of this connection until the signal is aborted. */
+/** Opens the client's connection. Until `signal` aborts, calls `onLost` if the connection drops. */
 export async function connect(
   client: SdkClient,
   signal: AbortSignal,
-  lost: (cause: Error) => void,
+  onLost: (cause: Error) => void,
 ): Promise<void> {
   const context = contextOf(client);
   await context.readyToOpenLink();
@@ -201,59 +211,60 @@ export async function connect(
   const amqp = context.connection._connection;
   await context.cbsSession.init();
   signal.throwIfAborted();
-  // A settlement and the next credit are two small writes. The second must not wait for a TCP acknowledgement.
+  // A settlement and the next credit are two small writes. Disable Nagle's algorithm, so that the
+  // second does not wait for the TCP acknowledgement of the first.
   amqp.socket?.setNoDelay?.(true);
-  // Each session that is accepted or released adds a listener for a moment.
+  // Accepting or releasing a session briefly adds a listener, so lift Node's listener limit.
   amqp.setMaxListeners(0);
-  const listener: Listener = ({ error }) => lost(asError(error ?? "the connection was closed"));
+  const listener: Listener = ({ error }) => onLost(asError(error ?? "the connection was closed"));
   for (const event of ["disconnected", "connection_close"]) {
     amqp.on(event, listener);
     signal.addEventListener("abort", () => amqp.off(event, listener));
   }
 }
 
-/** The signs of life of a connection. */
+/** Lets the caller check whether a connection is alive. */
 export interface Pulse {
-  /** Returns the number of chunks that have arrived. */
+  /** Returns the number of chunks that the socket has received so far. */
   received(): number;
-  /** Makes the service send a frame. It begins and ends an AMQP session, which needs no right. */
+  /** Provokes a reply by opening and closing an AMQP session, which requires no permission. */
   ping(): void;
 }
 
-/** Returns the pulse of a client that has not connected yet. */
+/** Starts counting the traffic that a client receives. Call it before the client connects. */
 export function pulseOf(client: SdkClient): Pulse {
   const amqp = contextOf(client).connection._connection;
-  need(amqp.input, amqp.create_session);
-  const input = amqp.input.bind(amqp);
-  let chunks = 0;
+  requireMembers(amqp.input, amqp.create_session);
+  const originalInput = amqp.input.bind(amqp);
+  let chunkCount = 0;
   amqp.input = (bytes) => {
-    chunks++;
-    input(bytes);
+    chunkCount++;
+    originalInput(bytes);
   };
   const ping = (): void => {
     const session = amqp.create_session();
     session.on("session_open", () => session.close());
-    // Without a listener, rhea would report the end of this session as one of the connection.
+    // Without a listener, rhea would report this event as the end of the whole connection.
     session.on("session_close", () => {});
     session.begin();
   };
-  return { received: () => chunks, ping };
+  return { received: () => chunkCount, ping };
 }
 
-/** Destroys the socket and the timers of a client, whatever the service does. */
+/** Destroys a client's socket and timers, without waiting for the service to respond. */
 export function destroyClient(client: SdkClient, cause: Error): void {
   const context = contextOf(client);
-  // A call that still waits must not open a new connection.
+  // Prevent pending SDK calls from opening a new connection.
   context.isConnectionClosing = () => true;
-  const links = Object.values(context.managementClients).map(({ link }) => link);
-  for (const link of [context.cbsSession._cbsSenderReceiverLink, ...links]) {
+  const managementLinks = Object.values(context.managementClients).map(({ link }) => link);
+  for (const link of [context.cbsSession._cbsSenderReceiverLink, ...managementLinks]) {
     for (const request of link?._responsesMap.values() ?? []) {
       request.cleanupBeforeResolveOrReject();
       request.reject(cause);
     }
   }
   const amqp = context.connection._connection;
-  // After a close frame of the service, rhea would start its idle timer again.
+  // Otherwise a close frame from the service would make rhea restart its idle timer.
   amqp.local.open.idle_time_out = 0;
   if (amqp.socket !== undefined) {
     amqp.abort_socket(amqp.socket);
@@ -262,67 +273,76 @@ export function destroyClient(client: SdkClient, cause: Error): void {
   client.close().catch(() => {});
 }
 
-/** Reports that the service detached a sender. The SDK only logs this, and lets each send time out. */
-export function onSenderDetached(sender: Sender, detached: (cause: Error) => void): void {
+/**
+ * Calls `onDetached` when the service detaches a sender's link. The SDK only logs the detach, and
+ * lets each pending send time out.
+ */
+export function onSenderDetached(sender: Sender, onDetached: (cause: Error) => void): void {
   const { _sender } = sender as unknown as {
     _sender: { link?: object; _onAmqpError(event: { sender?: DetachedSender }): void };
   };
-  need(_sender?._onAmqpError);
+  requireMembers(_sender?._onAmqpError);
   _sender._onAmqpError = (event) => {
-    // The answer to the detach must precede the end of its AMQP session, as in `closeReceiver`.
+    // Answer the detach before the link's AMQP session ends. `closeReceiver` explains why.
     event.sender?._link.close();
-    // The SDK never gets hold of a link that was refused, so it would leave its AMQP session open.
+    // The SDK never stores a link that the service refused, so it would leak the AMQP session.
     if (_sender.link === undefined) event.sender?._link.session.close();
-    detached(detachError(event.sender?.error));
+    onDetached(detachError(event.sender?.error));
   };
 }
 
 /**
- * Returns the size limit of one message on an attached sender. The SDK shows only the limit of a
- * batch, which is lower on the premium tier.
+ * Returns the maximum size of one message on an attached sender. The SDK exposes only the maximum
+ * size of a batch, which is lower on the premium tier.
  */
 export function maxMessageBytesOf(sender: Sender): number | undefined {
   const { _sender } = sender as unknown as { _sender: { link?: { maxMessageSize?: number } } };
   return _sender.link?.maxMessageSize;
 }
 
-/** Reports that the service detached a session. The SDK lets an open settlement wait for a minute. */
-export function onSessionDetached(receiver: Receiver, detached: () => void): void {
+/**
+ * Calls `onDetached` when the service detaches a session's link. The SDK would let a pending
+ * settlement wait for a minute.
+ */
+export function onSessionDetached(receiver: Receiver, onDetached: () => void): void {
   const session = (receiver as ReceiverInternals)._messageSession;
-  // `_onError` is not set yet. `_notifyError` calls it.
-  need(session?._notifyError, session?._deliveryDispositionMap);
-  session!._onError = detached;
+  // `_onError` is not set yet, so check for `_notifyError`, which calls it.
+  requireMembers(session?._notifyError, session?._deliveryDispositionMap);
+  session!._onError = onDetached;
 }
 
-/** Returns the link of a session and reports its messages. The caller gives the credit. */
+/** Passes a session's messages to `onMessage`, and returns the link for the caller to credit. */
 export function sessionLink(
   receiver: Receiver,
-  arrived: (message: ReceivedMessage) => void,
+  onMessage: (message: ReceivedMessage) => void,
 ): CreditLink {
   const session = (receiver as ReceiverInternals)._messageSession;
-  need(session?._batchingReceiverLite?._createServiceBusMessage);
+  requireMembers(session?._batchingReceiverLite?._createServiceBusMessage);
   const { link, _batchingReceiverLite: reader } = session!;
-  link.on("message", (event) => arrived(reader._createServiceBusMessage(event)));
+  link.on("message", (event) => onMessage(reader._createServiceBusMessage(event)));
   return link;
 }
 
-/** Returns the bytes of a message on the wire. The size of a batch would also count its own envelope. */
-export function encodedSize(empty: Batch, message: NativeMessage): number {
-  const { constructor: Scale, _context } = empty as unknown as {
+/**
+ * Returns a message's size on the wire, in bytes. The SDK encodes the message when it is added to a
+ * scratch batch with no size limit. The batch's own size would also include the batch envelope.
+ */
+export function encodedSize(emptyBatch: Batch, message: NativeMessage): number {
+  const { constructor: BatchClass, _context } = emptyBatch as unknown as {
     constructor: new (
       context: unknown,
       maxBytes: number,
     ) => Batch & { _encodedMessages: Uint8Array[] };
     _context: unknown;
   };
-  const scale = new Scale(_context, Infinity);
-  scale.tryAddMessage(message);
-  return scale._encodedMessages[0]!.length;
+  const scratchBatch = new BatchClass(_context, Infinity);
+  scratchBatch.tryAddMessage(message);
+  return scratchBatch._encodedMessages[0]!.length;
 }
 
 /**
- * Returns a message that the SDK settles by its lock token, on the management link. A link takes only one
- * disposition of a delivery, even when the service has refused it.
+ * Returns a view of a message that the SDK settles by lock token, on the management link. The
+ * receiving link accepts only one settlement per delivery, even if the service refused the first.
  */
 export function byLockToken(receiver: Receiver, message: ReceivedMessage): ReceivedMessage {
   const inSession = (receiver as ReceiverInternals)._messageSession !== undefined;
@@ -332,7 +352,10 @@ export function byLockToken(receiver: Receiver, message: ReceivedMessage): Recei
   });
 }
 
-/** Sends the outcome `released`, for which the SDK has no call. It waits for the answer until the receiver closes. */
+/**
+ * Requeues a message with the AMQP outcome `released`, for which the SDK has no method. There is no
+ * timeout: the promise stays pending until the service answers or the receiver closes.
+ */
 export function releaseMessage(receiver: Receiver, message: ReceivedMessage): Promise<void> {
   const { delivery } = message as unknown as { delivery: { id: number; release(): void } };
   return new Promise((resolve, reject) => {
@@ -342,14 +365,17 @@ export function releaseMessage(receiver: Receiver, message: ReceivedMessage): Pr
   });
 }
 
-/** The events of a link whose credit the caller gives. */
+/** Receives the events of a link opened by {@linkcode attachWithoutCredit}. */
 export interface LinkListener {
   attached(link: CreditLink): void;
   message(message: ReceivedMessage): void;
   failed(cause: Error): void;
 }
 
-/** Attaches a receiver. The SDK gives it no credit, does not drain it, and does not attach it again. */
+/**
+ * Opens a receiver's link, and leaves flow control to the caller: the SDK is patched so that it
+ * does not grant credit, drain the link or reattach it.
+ */
 export function attachWithoutCredit(
   receiver: Receiver,
   abortSignal: AbortSignal,
@@ -359,19 +385,24 @@ export function attachWithoutCredit(
     processMessage: listener.message,
     processError: ({ error }: { error: Error }) => listener.failed(error),
     postInitialize: () => {
-      // The service refuses a link by an attach without a source. A detach with the error follows.
+      // The service refuses a link by attaching without a source, then detaching with the error.
       if (streaming.link?.source?.address) listener.attached(streaming.link);
       return Promise.resolve();
     },
   }, { autoCompleteMessages: false, abortSignal });
   const streaming = (receiver as ReceiverInternals)._streamingReceiver!;
   const helper = streaming?._receiverHelper;
-  need(helper?.addCredit, helper?.drain, streaming?.onDetached, streaming?._deliveryDispositionMap);
+  requireMembers(
+    helper?.addCredit,
+    helper?.drain,
+    streaming?.onDetached,
+    streaming?._deliveryDispositionMap,
+  );
   helper.addCredit = helper.drain = () => {};
   streaming.onDetached = (error) => Promise.resolve(listener.failed(detachError(error)));
 }
 
-/** Closes a receiver and rejects its open settlements, whose timers would keep the process alive. */
+/** Closes a receiver and rejects its pending settlements, whose timers keep the process alive. */
 export async function closeReceiver(receiver: Receiver, cause: Error): Promise<void> {
   const { _messageSession, _streamingReceiver } = receiver as ReceiverInternals;
   const link = (_messageSession ?? _streamingReceiver)!;
@@ -379,15 +410,16 @@ export async function closeReceiver(receiver: Receiver, cause: Error): Promise<v
     clearTimeout(timer);
     reject(cause);
   }
-  // rhea answers a detach in a later tick, when the SDK may have ended the AMQP session. That protocol error
-  // would end the connection and all its locks, so answer now.
+  // If the service has detached the link, rhea answers in a later tick, when the SDK may have ended
+  // the AMQP session. That protocol error would close the connection and lose all its locks, so
+  // answer now.
   const amqpLink = link.link?._link;
   if (amqpLink?.is_remote_open() === false) amqpLink.close();
-  // `receiver.close()` leaves the token timer of the link when the connection is down.
+  // Close the link directly. If the connection is down, `receiver.close()` leaks its token timer.
   await link.close().catch(() => {});
 }
 
-/** Returns a sequence number in the shape of the package `long`, as far as a peek reads it. */
+/** Wraps a sequence number in just enough of a `Long` (npm package `long`) for the SDK's peek. */
 export function asLong(value: bigint): object {
   const bytes = new Uint8Array(8);
   new DataView(bytes.buffer).setBigInt64(0, value);

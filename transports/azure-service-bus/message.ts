@@ -1,5 +1,9 @@
 /**
- * Converts between the messages of the contract and those of Service Bus. All functions are pure.
+ * Converts between BabelQueue's messages and _native_ Service Bus messages. All functions are pure.
+ *
+ * The body is the JSON envelope. Some envelope fields (its _projection_) are also copied into
+ * native properties, and the user's headers become application properties. An _entity_ is a queue,
+ * topic or subscription, and a _sub-queue_ is an entity's built-in dead-letter queue.
  *
  * @module
  */
@@ -27,94 +31,110 @@ import {
 import type { Metadata, NativeMessage, ReceivedMessage } from "./client.ts";
 import { acceptsPublishes, isSubQueue } from "./connecting/entities.ts";
 
-const SCHEMA_VERSION = "bq-schema-version";
-/** Application properties of the contract. They are never foreign headers. */
-const SLOTS: readonly string[] = [SCHEMA_VERSION, "bq-source-lang", "bq-created-at"];
-/** Properties that the service adds in the dead-letter sub-queue. A redriven message loses them. */
+const SCHEMA_VERSION_PROPERTY = "bq-schema-version";
+/** The application properties that carry envelope fields. They are never treated as headers. */
+const RESERVED_PROPERTIES: readonly string[] = [
+  SCHEMA_VERSION_PROPERTY,
+  "bq-source-lang",
+  "bq-created-at",
+];
+/** Properties that the service adds in the sub-queue. They are dropped from a redriven message. */
 const DEAD_LETTER_PROPERTIES: readonly string[] = [
   "DeadLetterReason",
   "DeadLetterErrorDescription",
 ];
-/** Limit of a message id, a session id and a partition key, in characters. */
+/** Maximum length of a message id, a session id or a partition key, in characters. */
 const MAX_ID_LENGTH = 128;
 const MAX_REASON_LENGTH = 4_096;
-/** The last time that the service can store: the end of the year 9999. */
+/** The latest time that the service can store: the end of the year 9999. */
 const MAX_TIME_MS = 253_402_300_799_000;
 
-/** The target and the origin of an outgoing message. */
+/** Describes where an outgoing message goes, and which received message it is derived from. */
 export interface Write {
   readonly queue: string;
-  /** True when the queue has sessions. */
+  /** True if the queue uses sessions. */
   readonly sessions: boolean;
   readonly context: Pick<TransportContext, "clock" | "bytes">;
-  /** The message of `Outgoing.from`, as it was received. */
+  /** The native message behind the delivery `Outgoing.from`, as in a redrive or a dead letter. */
   readonly original?: Metadata | undefined;
 }
 
 /**
- * Makes the native message. Its body is a copy. Contract: A1, A2, A3, A5.
+ * Builds the native message. Its body is a copy of the envelope's bytes, envelope fields fill the
+ * native properties, and a delay becomes the scheduled enqueue time. Contract: A1, A2, A3, A5.
  *
- * @returns The message, or the error for a key or a delay that the service cannot store.
+ * @returns The message, or an error if the service cannot store its key or its delay.
  */
 export function toNative(outgoing: Outgoing, write: Write): NativeMessage | Error {
   try {
-    return project(outgoing, write);
+    return buildNativeMessage(outgoing, write);
   } catch (error) {
     return asError(error);
   }
 }
 
-function project(outgoing: Outgoing, given: Write): NativeMessage {
-  const exported = outgoing.native as Metadata | undefined;
-  const write = exported === undefined ? given : { ...given, original: exported };
+function buildNativeMessage(outgoing: Outgoing, baseWrite: Write): NativeMessage {
+  // A message that is imported from an export brings the native metadata that was saved with it.
+  const exportedMetadata = outgoing.native as Metadata | undefined;
+  const write = exportedMetadata === undefined
+    ? baseWrite
+    : { ...baseWrite, original: exportedMetadata };
   const { original } = write;
-  const kept = outgoing.verbatim ? original : undefined;
-  const projection = kept ? null : projectionOf(outgoing.body, outgoing.canonical);
-  const key = keyOf(outgoing, write);
-  // A key is always the session too: the sender cannot know whether a topic has a subscription with
-  // sessions, and an entity without sessions ignores it.
-  const inSession = write.sessions || original?.sessionId !== undefined ||
-    (outgoing.key != null && exported === undefined);
+  // A verbatim copy reuses the original's metadata instead of deriving it from the envelope.
+  const reused = outgoing.verbatim ? original : undefined;
+  const projection = reused ? null : projectionOf(outgoing.body, outgoing.canonical);
+  const key = chooseKey(outgoing, write);
+  // A key always doubles as the session id. The sender cannot know whether a topic has a
+  // subscription with sessions, and an entity without sessions ignores the id.
+  const needsSessionId = write.sessions || original?.sessionId !== undefined ||
+    (outgoing.key != null && exportedMetadata === undefined);
   return {
     body: new Uint8Array(outgoing.body),
-    messageId: messageIdOf(outgoing, projection, write),
-    subject: kept ? kept.subject : projection?.urn,
-    correlationId: kept ? kept.correlationId : projection?.traceId ?? undefined,
-    contentType: kept ? kept.contentType : "application/json",
-    sessionId: inSession ? key : undefined,
+    messageId: chooseMessageId(outgoing, projection, write),
+    subject: reused ? reused.subject : projection?.urn,
+    correlationId: reused ? reused.correlationId : projection?.traceId ?? undefined,
+    contentType: reused ? reused.contentType : "application/json",
+    sessionId: needsSessionId ? key : undefined,
     partitionKey: key,
     to: original?.to,
     replyTo: original?.replyTo,
     replyToSessionId: original?.replyToSessionId,
-    scheduledEnqueueTimeUtc: dueTimeOf(outgoing, write),
-    applicationProperties: kept
-      ? kept.applicationProperties ?? {}
-      : propertiesOf(outgoing, projection, original),
+    scheduledEnqueueTimeUtc: scheduledTimeOf(outgoing, write),
+    applicationProperties: reused
+      ? reused.applicationProperties ?? {}
+      : buildApplicationProperties(outgoing, projection, original),
   };
 }
 
-/** Duplicate detection drops a known id, so only the first publish uses `meta.id`. Contract: A4. */
-function messageIdOf(outgoing: Outgoing, projection: Projection | null, write: Write): string {
+/**
+ * Duplicate detection drops a message whose id it has seen, so only the first publish uses
+ * `meta.id`. If `writeIdOf` has no id, or it is too long, the id is random. Contract: A4.
+ */
+function chooseMessageId(outgoing: Outgoing, projection: Projection | null, write: Write): string {
   const id = writeIdOf(outgoing, projection?.messageId ?? "") ?? "";
   return id !== "" && id.length <= MAX_ID_LENGTH ? id : toBase64Text(write.context.bytes(18));
 }
 
-function keyOf({ key, recordOf }: Outgoing, write: Write): string | undefined {
+/**
+ * Returns the session id or partition key. A message without a key inherits the original's key.
+ * Failing that, it uses the queue's name if the queue requires a session id.
+ */
+function chooseKey({ key, recordOf }: Outgoing, write: Write): string | undefined {
   const { queue, sessions, original } = write;
-  const inherited = original?.sessionId ?? original?.partitionKey ??
+  const fallbackKey = original?.sessionId ?? original?.partitionKey ??
     (sessions ? queue.slice(0, MAX_ID_LENGTH) : undefined);
-  if (key === undefined || key === null) return inherited;
+  if (key === undefined || key === null) return fallbackKey;
   const text = typeof key === "string" ? key : new TextDecoder().decode(key);
   if (text !== "" && text.length <= MAX_ID_LENGTH) return text;
-  // The key of a pushed message must not make its record unsendable.
-  if (recordOf !== undefined) return inherited;
+  // A dead letter must be sent even if its key is invalid here, as that of a pushed message may be.
+  if (recordOf !== undefined) return fallbackKey;
   throw new BabelQueueError(
     "invalid_option",
     `Cannot publish to '${queue}': the key has ${text.length} characters, limit 1 to ${MAX_ID_LENGTH}`,
   );
 }
 
-function dueTimeOf({ delayMs = 0 }: Outgoing, { queue, context }: Write): Date | undefined {
+function scheduledTimeOf({ delayMs = 0 }: Outgoing, { queue, context }: Write): Date | undefined {
   if (delayMs <= 0) return undefined;
   const dueMs = Math.ceil(context.clock.now() + delayMs);
   if (dueMs <= MAX_TIME_MS) return new Date(dueMs);
@@ -124,39 +144,44 @@ function dueTimeOf({ delayMs = 0 }: Outgoing, { queue, context }: Write): Date |
   );
 }
 
-function propertiesOf(
+function buildApplicationProperties(
   outgoing: Outgoing,
   projection: Projection | null,
   original: Metadata | undefined,
 ): Record<string, unknown> {
   const properties: Record<string, unknown> = Object.create(null);
-  const received = original?.applicationProperties ?? {};
-  // Binary properties are no headers, but stay with the message.
-  for (const [name, value] of Object.entries(received)) {
-    if (isBytes(value) && !SLOTS.includes(name)) properties[name] = value;
+  const originalProperties = original?.applicationProperties ?? {};
+  // Binary properties are not exposed as headers, so carry them over from the original.
+  for (const [name, value] of Object.entries(originalProperties)) {
+    if (isBytes(value) && !RESERVED_PROPERTIES.includes(name)) properties[name] = value;
   }
   for (const [name, value] of Object.entries(outgoingHeaders(outgoing) ?? NO_HEADERS)) {
-    if (SLOTS.includes(name) || DEAD_LETTER_PROPERTIES.includes(name)) continue;
-    // A number stays a number: the filter of a subscription compares types.
-    properties[name] = headerText(received[name]) === value ? received[name] : value;
+    if (RESERVED_PROPERTIES.includes(name) || DEAD_LETTER_PROPERTIES.includes(name)) continue;
+    // Headers are strings, but subscription filters compare types. So if a header is unchanged,
+    // keep the original value, which may be a number.
+    properties[name] = headerText(originalProperties[name]) === value
+      ? originalProperties[name]
+      : value;
   }
   if (projection === null) return properties;
   const { schemaVersion, lang, createdAtMs } = projection;
-  if (schemaVersion === 1) properties[SCHEMA_VERSION] = 1;
+  if (schemaVersion === 1) properties[SCHEMA_VERSION_PROPERTY] = 1;
   if (lang !== "") properties["bq-source-lang"] = lang;
   if (Number.isSafeInteger(createdAtMs)) properties["bq-created-at"] = createdAtMs;
   return properties;
 }
 
-/** Reads the `DeliveryCount` of the contract, which is 1 on the first delivery. Contract: A11. */
+/** Converts the service's `DeliveryCount`, which is 1 on the first delivery. Contract: A11. */
 export function serviceBusCounting(deliveryCount: unknown): Counting {
   return nativeCounting(deliveryCount, 1);
 }
 
 /**
- * Reads a received message. Contract: A11, A12.
+ * Converts a received message to a delivery, with its delivery count and the schema version from
+ * its properties. Contract: A11, A12.
  *
- * @param maxDeliveryCount The limit of its entity. A message beyond it shows that the limit is another.
+ * @param maxDeliveryCount The entity's `MaxDeliveryCount`, or 0 if none applies. If the message is
+ *   already past it, the value must be wrong, and `deliveriesLeft` is omitted.
  */
 export function toDelivery(
   queue: string,
@@ -171,32 +196,34 @@ export function toDelivery(
     body: bodyOf(message),
     headers: headersOf(message),
     ...(typeof key === "string" && { key }),
-    schemaVersion: message.applicationProperties?.[SCHEMA_VERSION],
+    schemaVersion: message.applicationProperties?.[SCHEMA_VERSION_PROPERTY],
     // The JavaScript SDK returns the AMQP header field, which is `DeliveryCount` - 1.
     counting: serviceBusCounting((message.deliveryCount ?? 0) + 1),
+    // Sets `isCopy` and `crashes` if the transport republished this message in order to requeue it.
     ...readMark(message.applicationProperties?.[SUSPECT_MARK]),
     ...(deliveriesLeft >= 0 && { deliveriesLeft }),
     leaseUntilMs,
   };
 }
 
-/** Returns what Service Bus stores beside body and key. */
+/** Returns a message's native metadata and, if the service dead-lettered the message, the cause. */
 export function originalOf(queue: string, message: ReceivedMessage): Original {
   const { deadLetterReason, deadLetterErrorDescription, deadLetterSource } = message;
   const { subject, correlationId, contentType, sessionId, partitionKey } = message;
   const { to, replyTo, replyToSessionId, applicationProperties = {} } = message;
-  const source = isSubQueue(queue)
+  // The entity in which the message failed: the sub-queue's parent, or the one that forwarded it.
+  const sourceEntity = isSubQueue(queue)
     ? queue.slice(0, queue.lastIndexOf("/"))
     : deadLetterSource ?? "";
   const reason = deadLetterReason ?? "";
   const cause = {
     reason,
     error: deadLetterErrorDescription || `Service Bus dead-lettered it${reason && `: ${reason}`}`,
-    // A subscription takes no publish, so the message's own queue decides.
-    queue: acceptsPublishes(source) ? source : "",
+    // A redrive cannot publish to a subscription. With "", it uses the queue in the envelope.
+    queue: acceptsPublishes(sourceEntity) ? sourceEntity : "",
   };
   return {
-    cause: reason !== "" || source !== "" ? cause : undefined,
+    cause: reason !== "" || sourceEntity !== "" ? cause : undefined,
     native: (): Metadata => ({
       ...{ subject, correlationId, contentType, sessionId, partitionKey },
       ...{ to, replyTo, replyToSessionId, applicationProperties },
@@ -204,7 +231,7 @@ export function originalOf(queue: string, message: ReceivedMessage): Original {
   };
 }
 
-/** Returns the bytes of one or more data sections, or of an AMQP string. Other AMQP values become JSON. */
+/** Returns the bytes of the AMQP data sections or string. Any other AMQP value becomes JSON. */
 function bodyOf({ body }: ReceivedMessage): Uint8Array {
   if (isBytes(body)) return new Uint8Array(body.buffer, body.byteOffset, body.length);
   if (Array.isArray(body) && body.every(isBytes)) {
@@ -214,11 +241,11 @@ function bodyOf({ body }: ReceivedMessage): Uint8Array {
   return new TextEncoder().encode(typeof body === "string" ? body : JSON.stringify(body));
 }
 
-/** Returns the application properties that are foreign headers. */
+/** Returns the application properties as headers, except those that this library sets itself. */
 function headersOf({ applicationProperties = {} }: ReceivedMessage): HeaderCarrier {
   let headers: Record<string, string> | undefined;
   for (const name of Object.keys(applicationProperties)) {
-    const value = SLOTS.includes(name) || name === SUSPECT_MARK
+    const value = RESERVED_PROPERTIES.includes(name) || name === SUSPECT_MARK
       ? ""
       : headerText(applicationProperties[name]);
     if (name !== "" && value !== "") (headers ??= Object.create(null))[name] = value;
@@ -226,29 +253,33 @@ function headersOf({ applicationProperties = {} }: ReceivedMessage): HeaderCarri
   return headers === undefined ? NO_HEADERS : Object.freeze(headers);
 }
 
+/** Formats a property as a header value. Returns "" if it has no text form, as for binary data. */
 function headerText(value: unknown): string {
   if (value instanceof Date) return value.toJSON() ?? "";
   return ["string", "number", "boolean"].includes(typeof value) ? String(value) : "";
 }
 
-/** Returns true when a receiver can get a peeked message. The state `scheduled` can outlast the delay. */
+/**
+ * Returns true if a peeked message is due for delivery. A message can still have the state
+ * `scheduled` after its delay has elapsed, so the time decides.
+ */
 export function isReady(message: ReceivedMessage, nowMs: number): boolean {
   const { state, scheduledEnqueueTimeUtc } = message;
   return state === "scheduled" ? Number(scheduledEnqueueTimeUtc) <= nowMs : state === "active";
 }
 
-/** Returns the sequence number. It has 64 bits; the upper 16 name the partition. */
+/** Returns the 64-bit sequence number. Its upper 16 bits identify the partition. */
 export function sequenceOf(message: ReceivedMessage): bigint {
   return BigInt(message.sequenceNumber.toString());
 }
 
-/** Returns the partition that a sequence number names; 0 on an entity without partitions. */
+/** Returns the partition of a sequence number, or 0 if the entity is not partitioned. */
 export function partitionOf(sequence: bigint): bigint {
   return sequence >> 48n;
 }
 
-/** Returns the options of a native dead-letter call, within the limits of the service. Contract: A15. */
+/** Returns the SDK's dead-letter options, truncated to the service's limit. Contract: A15. */
 export function deadLetterOptions(reason: string, description: string = ""): object {
-  const cut = (text: string): string => text.slice(0, MAX_REASON_LENGTH).toWellFormed();
-  return { deadLetterReason: cut(reason), deadLetterErrorDescription: cut(description) };
+  const truncate = (text: string): string => text.slice(0, MAX_REASON_LENGTH).toWellFormed();
+  return { deadLetterReason: truncate(reason), deadLetterErrorDescription: truncate(description) };
 }

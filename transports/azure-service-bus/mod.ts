@@ -1,5 +1,5 @@
 /**
- * Azure Service Bus as the broker of BabelQueue: queues, topics and sessions.
+ * The Azure Service Bus transport for BabelQueue. It supports queues, topics and sessions.
  *
  * @example A worker
  * ```ts ignore

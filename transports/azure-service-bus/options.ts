@@ -1,5 +1,6 @@
 /**
- * Options of the Service Bus transports, and the parts of a connection string. Contract: A19.
+ * Declares and validates the options of the AMQP and REST transports for Service Bus. The login is
+ * either a connection string, which is parsed here, or a namespace plus credentials. Contract: A19.
  *
  * @module
  */
@@ -21,7 +22,7 @@ import type { ServiceBusClient } from "./client.ts";
 import { isSubQueue } from "./connecting/entities.ts";
 import type { Login, TokenCredential } from "./connecting/tokens.ts";
 
-/** The namespace, the login, and the queues that have sessions. */
+/** Options for the namespace to connect to, the login, and which queues use sessions. */
 export interface NamespaceOptions {
   /**
    * A connection string (`Endpoint=sb://…;SharedAccessKeyName=…;SharedAccessKey=…`), or
@@ -31,16 +32,16 @@ export interface NamespaceOptions {
    */
   readonly url?: string;
   /**
-   * A credential of `@azure/identity`, or a shared access key as
-   * `{ username: <policy>, password: <key> }`, or a function that returns the current key. It
-   * overrides the key of the connection string, with the warning `setting`.
+   * A credential from `@azure/identity`, a shared access key in the form
+   * `{ username: <policy>, password: <key> }`, or a function that returns the current key. If the
+   * connection string also has a key, this option overrides it and a `setting` warning is emitted.
    *
    * @default {the key of the connection string}
    */
   readonly credentials?: TokenCredential | CredentialsOption;
   /**
-   * The queues, topics and subscriptions that have sessions; `true` means all. On these, `key` is
-   * the session id. To publish to a subscription with sessions, list its topic too.
+   * The queues, topics and subscriptions that use sessions; `true` means all. On these, a message's
+   * `key` is its session id. To publish to a subscription with sessions, list its topic too.
    *
    * @default {false}
    */
@@ -52,13 +53,13 @@ export interface NamespaceOptions {
  * used here because it needs `@types/node`.
  */
 export interface ServiceBusClientOptions {
-  /** Name of the client in the logs of the service. */
+  /** The name that identifies this client in the service's logs. */
   readonly identifier?: string;
-  /** Address to connect to instead of the namespace, for instance that of a gateway. */
+  /** An address to connect to instead of the namespace, such as a gateway. */
   readonly customEndpointAddress?: string;
   /**
-   * Retries and timeouts of the SDK, in milliseconds. The transport sets `maxRetries: 0`, because
-   * a retry can send a message twice. `mode` is a `RetryMode` of the SDK.
+   * The SDK's retries and timeouts, in milliseconds. `maxRetries` defaults to 0 here, because a
+   * retry can send a message twice. `mode` takes the SDK's `RetryMode`.
    */
   readonly retryOptions?: {
     readonly maxRetries?: number;
@@ -67,7 +68,7 @@ export interface ServiceBusClientOptions {
     readonly timeoutInMs?: number;
     readonly mode?: 0 | 1;
   };
-  /** Sends AMQP over a WebSocket: the class of the socket, and options for its constructor. */
+  /** Tunnels AMQP over a WebSocket. Takes the WebSocket class and options for its constructor. */
   readonly webSocketOptions?: {
     readonly webSocket?: new (url: string, ...rest: never[]) => unknown;
     readonly webSocketConstructorOptions?: unknown;
@@ -76,7 +77,7 @@ export interface ServiceBusClientOptions {
   readonly userAgentOptions?: { readonly userAgentPrefix?: string };
 }
 
-/** Options of {@linkcode serviceBus}. Give a `url`, or a `client` of your own. */
+/** Options for {@linkcode serviceBus}. Pass either a `url` or your own `client`. */
 export interface ServiceBusOptions extends NamespaceOptions {
   /**
    * An existing `ServiceBusClient` of `@azure/service-bus` 7.9. The transport does not close it.
@@ -85,53 +86,53 @@ export interface ServiceBusOptions extends NamespaceOptions {
    */
   readonly client?: ServiceBusClient;
   /**
-   * Options for the `ServiceBusClient` that the transport makes, for instance `webSocketOptions`.
+   * Options for the `ServiceBusClient` that the transport creates, such as `webSocketOptions`.
    *
    * @default {{}}
    */
   readonly clientOptions?: ServiceBusClientOptions;
 }
 
-/** A namespace and its login. */
+/** The address of a Service Bus namespace, and how to log in to it. */
 export interface Namespace {
-  /** Host, with the port where the URL has one. */
+  /** The host name, followed by `:port` if the URL has a port. */
   readonly host: string;
   /** True for the emulator, which has no TLS. */
   readonly emulator: boolean;
-  /** The only entity that the key is valid for; empty for a key of the namespace. */
+  /** The one queue or topic that the key is restricted to; empty for a namespace-wide key. */
   readonly entityPath: string;
   readonly login: Login;
-  /** The key or the signature of the connection string, which `credentials` replaces. */
+  /** The key or signature in the URL, kept in order to warn if `credentials` overrides it. */
   readonly inUrl: { readonly password: string | undefined };
 }
 
-/** Checked options. */
+/** Validated options, with either the user's client or a namespace to create a client for. */
 export type ResolvedOptions =
   & Pick<ServiceBusOptions, "sessions" | "clientOptions" | "credentials">
   & ({ readonly client: ServiceBusClient } | { readonly namespace: Namespace });
 
-/** The checks of the options that both transports have. */
+/** Validators for the options that the AMQP and REST transports share. */
 export const NAMESPACE_CHECKS: Readonly<Record<keyof NamespaceOptions, OptionCheck>> = {
   url: text,
   credentials: (_, value) => {
     if (!isTokenCredential(value)) checkCredentials(value as CredentialsOption);
   },
   sessions: (name, value) => {
-    const names = Array.isArray(value) && value.every((entity) => typeof entity === "string");
-    if (typeof value !== "boolean" && !names) {
+    const isNameList = Array.isArray(value) && value.every((entity) => typeof entity === "string");
+    if (typeof value !== "boolean" && !isNameList) {
       refuseOption(name, value, "true, false or queue names");
     }
-    if (names) { for (const entity of value) plainName(name, entity); }
+    if (isNameList) { for (const entity of value) plainName(name, entity); }
   },
 };
 
 /**
- * Checks the options of {@linkcode serviceBus}.
+ * Validates the options of {@linkcode serviceBus}, and parses the URL.
  *
  * @throws {BabelQueueError} `invalid_option`.
  */
-export function resolveOptions(given: ServiceBusOptions): ResolvedOptions {
-  const { client, ...options } = checkOptions(given, {
+export function resolveOptions(userOptions: ServiceBusOptions): ResolvedOptions {
+  const { client, ...options } = checkOptions(userOptions, {
     ...NAMESPACE_CHECKS,
     client: (name, value) => {
       if (typeof (value as Partial<ServiceBusClient> | null)?.createSender === "function") return;
@@ -142,59 +143,66 @@ export function resolveOptions(given: ServiceBusOptions): ResolvedOptions {
     },
   });
   if (client === undefined) return { ...options, namespace: namespaceOf(options) };
-  const beside = Object.keys(options).find((name) => name !== "sessions");
-  if (beside === undefined) return { ...options, client };
+  const conflictingOption = Object.keys(options).find((name) => name !== "sessions");
+  if (conflictingOption === undefined) return { ...options, client };
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot set option '${beside}' with 'client': it is already configured`,
+    `Cannot set option '${conflictingOption}' with 'client': it is already configured`,
   );
 }
 
 /**
- * Reads the namespace and its login. No error contains the URL, because the URL contains a key.
+ * Parses a connection string or an `sb://` URL. Errors never quote it, because it may have a key.
  *
  * @throws {BabelQueueError} `invalid_option`.
  */
-export function namespaceOf({ url: typed = "", credentials }: NamespaceOptions): Namespace {
-  const url = cleanUrl("url", typed);
+export function namespaceOf({ url: rawUrl = "", credentials }: NamespaceOptions): Namespace {
+  const url = cleanUrl("url", rawUrl);
+  // A connection string has the form `Name=value;Name=value`. A plain URL yields no fields.
   const fields = new Map(
     [...url.matchAll(/(?:^|;)\s*(\w+)=([^;]*)/g)]
       .map(([, name, value]) => [name!.toLowerCase(), unwrap(value!)]),
   );
-  const parts = readBrokerUrl(fields.get("endpoint") ?? url, {
+  const endpoint = readBrokerUrl(fields.get("endpoint") ?? url, {
     form: "sb://<namespace>.servicebus.windows.net, or a connection string",
     schemes: ["sb", "servicebus", "azureservicebus"],
   });
-  const [{ host, port }] = parts.hosts;
+  const [{ host, port }] = endpoint.hosts;
   if (host === "") refuseUrl("it has no namespace");
-  if (parts.path || parts.query.size > 0) {
+  if (endpoint.path || endpoint.query.size > 0) {
     refuseUrl("it must end with the namespace; the queue is an option of BabelQueue");
   }
-  const username = fields.get("sharedaccesskeyname") ?? parts.username;
-  const password = fields.get("sharedaccesskey") ?? parts.password;
-  const given = credentials ?? (username && password ? { username, password } : undefined);
+  const username = fields.get("sharedaccesskeyname") ?? endpoint.username;
+  const password = fields.get("sharedaccesskey") ?? endpoint.password;
+  const effectiveCredentials = credentials ??
+    (username && password ? { username, password } : undefined);
   return {
     host: port === undefined ? host : `${host}:${port}`,
     emulator: fields.get("usedevelopmentemulator")?.toLowerCase() === "true",
     entityPath: fields.get("entitypath") ?? "",
     inUrl: { password: password ?? fields.get("sharedaccesssignature") },
-    login: loginOf(given, fields.get("sharedaccesssignature")),
+    login: chooseLogin(effectiveCredentials, fields.get("sharedaccesssignature")),
   };
 }
 
-/** Returns the HTTP address of an entity. */
+/** Returns the HTTP URL of an _entity_: a queue, topic, subscription or dead-letter sub-queue. */
 export function httpUrl(namespace: Pick<Namespace, "host" | "emulator">, entity: string): string {
   return `${namespace.emulator ? "http" : "https"}://${namespace.host}/${entity}`;
 }
 
-/** Returns true when an entity has sessions. A dead-letter sub-queue never has them. */
+/** Returns true if the options say that an entity uses sessions. A sub-queue never does. */
 export function hasSessions({ sessions = false }: NamespaceOptions, entity: string): boolean {
   if (isSubQueue(entity)) return false;
   return typeof sessions === "boolean" ? sessions : sessions.includes(entity);
 }
 
-function loginOf(given: NamespaceOptions["credentials"], signature: string | undefined): Login {
-  if (given !== undefined) return isTokenCredential(given) ? { entra: given } : { key: given };
+function chooseLogin(
+  credentials: NamespaceOptions["credentials"],
+  signature: string | undefined,
+): Login {
+  if (credentials !== undefined) {
+    return isTokenCredential(credentials) ? { entra: credentials } : { key: credentials };
+  }
   if (signature) return { signature };
   return refuseUrl(
     "it has no SharedAccessKeyName and SharedAccessKey, and 'credentials' is not set",
@@ -205,6 +213,6 @@ function isTokenCredential(value: unknown): value is TokenCredential {
   return typeof (value as Partial<TokenCredential> | null)?.getToken === "function";
 }
 
-function refuseUrl(why: string): never {
-  throw new BabelQueueError("invalid_option", `Cannot use option 'url': ${why}`);
+function refuseUrl(reason: string): never {
+  throw new BabelQueueError("invalid_option", `Cannot use option 'url': ${reason}`);
 }

@@ -1,5 +1,6 @@
 /**
- * The settlement policy and the capabilities of Azure Service Bus.
+ * Describes Azure Service Bus to the worker: how to retry, requeue and dead-letter its messages
+ * (the settlement policy), and which features it supports (the capabilities).
  *
  * @module
  */
@@ -7,20 +8,20 @@
 import type { Capabilities, SettlementPolicy } from "@bq/core/transport";
 import { acceptsPublishes, asQueueName } from "./connecting/entities.ts";
 
-/** The most messages that a worker takes ahead of its handlers. They come with one grant of credit. */
+/** Maximum number of messages that a worker prefetches. One request to the service covers them. */
 const MAX_PREFETCH = 10;
 
 /**
- * Returns the settlement policy of Service Bus. A retry abandons the lock and sends no copy,
- * because duplicate detection would drop the copy. With dead-lettering off, a message moves to the
- * dead-letter sub-queue.
+ * Returns the settlement policy of Service Bus. A retry abandons the message instead of publishing
+ * a copy, because duplicate detection would drop the copy. With dead-lettering off, a failed
+ * message moves to the service's own dead-letter sub-queue.
  *
- * @param options `sessions`: some entity has sessions. A worker then does not prefetch, because
- *   that would lock more sessions.
+ * @param options Set `sessions` if any queue, topic or subscription uses sessions. The worker then
+ *   does not prefetch, because that would lock additional sessions.
  * @returns The frozen policy.
  * @internal Exported for the packages of this library.
  */
-// Contract: A4, A13–A17, A20.
+// The rules for retries, dead letters and unknown URNs. Contract: A4, A13–A17, A20.
 export function serviceBusPolicy(
   { sessions = false }: { readonly sessions?: boolean } = {},
 ): SettlementPolicy {
@@ -29,8 +30,9 @@ export function serviceBusPolicy(
     deadLetterQueue: (queue: string, suffix: string = ".dlq"): string =>
       asQueueName(queue) + suffix,
     originalQueue: "meta",
-    // After forwarding, `meta.queue` may be a topic or the queue of another service. But a
-    // subscription accepts no publish, so a redrive could not return to it. Contract: C109.
+    // If a message was forwarded, `meta.queue` may be a topic or another service's queue, so a dead
+    // letter records the queue that it was received from. A subscription keeps `meta.queue`,
+    // because a redrive cannot publish to a subscription. Contract: C109.
     originalQueueOf: (queue: string) => acceptsPublishes(queue) ? "received" : undefined,
     retry: "possible",
     retryDelay: Object.freeze({ kind: "local" }),
@@ -42,16 +44,16 @@ export function serviceBusPolicy(
     returnCounts: true,
     ...(!sessions && { maxLookAhead: MAX_PREFETCH }),
     shutdown: "return",
-    // A return can raise the delivery count too, so the count does not prove that a handler ran.
+    // A requeue can raise the delivery count too, so the count does not prove that a handler ran.
     brokerCount: "none",
     missingAttempts: "dispatch",
   });
 }
 
 /**
- * The capabilities of the transport.
+ * Returns the transport's capabilities.
  *
- * @param ordered True when every queue has sessions.
+ * @param ordered True if every queue uses sessions, so that messages are ordered by key.
  */
 export function serviceBusCapabilities(ordered: boolean): Capabilities {
   return Object.freeze({

@@ -1,8 +1,8 @@
 /**
  * Publishes to one Service Bus queue or topic (an _entity_), in order for each partition key.
  *
- * The transport's `PublishWindow` watches the callers' deadlines, and hands the waiting messages to
- * `send`, which works in _rounds_. A round groups the messages by key, sends each group as one
+ * The transport's `PublishWindow` enforces the callers' deadlines, and passes the waiting messages
+ * to `send`, which works in _rounds_. A round groups the messages by key, sends each group as one
  * _transfer_ (a batch or a single message), and waits for all answers. Messages that did not fit or
  * were throttled go into the next round.
  *
@@ -34,25 +34,23 @@ import {
 import { connectionError, type ErrorKind, explain, isSizeRefusal, kindOf } from "./errors.ts";
 import { encodedSize, maxMessageBytesOf, onSenderDetached } from "./internals.ts";
 
-/** The premium tier accepts a larger message, but no larger batch. */
+/** The premium tier accepts single messages above this size, but not batches. */
 const MAX_BATCH_BYTES = 1_048_576;
-/** The limit of the service for the messages of one transaction, which a batch is. */
+/** A batch is a transaction, and the service allows this many messages per transaction. */
 const MAX_BATCH_MESSAGES = 100;
-/** Most transfers that wait for their confirmation. */
-const MAX_TRANSFERS = 64;
+/** Maximum number of unconfirmed transfers, and therefore of groups in one round. */
+const MAX_TRANSFERS_PER_ROUND = 64;
 const CONFIRMED: PublishOutcome = { status: "confirmed" };
 
-/**
- * The `PublishWindow` makes one call of `send` at a time, with at most a full round of messages.
- */
+/** Limits `PublishWindow` to one `send` call at a time, with at most one round of messages. */
 export const ROUND_LIMITS: BatchLimits = {
-  maxItems: MAX_TRANSFERS * MAX_BATCH_MESSAGES,
+  maxItems: MAX_TRANSFERS_PER_ROUND * MAX_BATCH_MESSAGES,
   maxOpen: 1,
 };
 
 type Pending = PendingPublish<NativeMessage>;
 
-/** Returns a message whose body is the `Buffer` that the SDK needs. */
+/** Wraps a message's body in the `Buffer` that the SDK requires. An error is passed through. */
 export function withBuffer(message: NativeMessage | Error): NativeMessage | Error {
   if (message instanceof Error) return message;
   const { buffer, byteOffset, length } = message.body;
@@ -60,34 +58,35 @@ export function withBuffer(message: NativeMessage | Error): NativeMessage | Erro
 }
 
 /**
- * A link that was idle for this many milliseconds is attached again before it sends. The process may have been
- * frozen, and a message that is written to a dead connection would be uncertain.
+ * A link that has been idle for this long is reattached before it is used. The process may have
+ * been frozen meanwhile, and a message written to a dead connection would end as uncertain.
  */
 const MAX_IDLE_MS = 120_000;
 
-/** An attached sender. */
+/** A sender whose AMQP link is attached (open). */
 interface SenderLink {
   readonly connection: Connection;
   readonly sender: Sender;
+  /** Aborted when the link is detached or the connection ends. Aborting it closes the sender. */
   readonly lifetime: AbortController;
-  /** The size limit that the service announced on the link, in bytes. */
+  /** The maximum message size that the service announced for this link. */
   readonly maxBytes: number;
-  /** Kept for its size limit and for {@linkcode encodedSize}. */
+  /** Never sent. It provides the batch size limit, and {@linkcode encodedSize} needs it. */
   readonly emptyBatch: Batch;
 }
 
 /** Publishes to one queue or topic. */
 export class Publisher {
-  /** The reason why messages wait for another try. */
+  /** The error that is making messages wait for a retry, or undefined if there is none. */
   obstacle: unknown;
   readonly #queue: string;
   readonly #operation: string;
   readonly #connection: BrokerConnection;
   readonly #context: TransportContext;
-  /** Messages whose batch the service refused. */
+  /** Messages whose batch failed. Each is retried in its own transfer, to find the one at fault. */
   readonly #mustSendAlone: WeakSet<Pending> = new WeakSet();
   #link: SenderLink | undefined;
-  #usedAtMs = 0;
+  #lastUsedAtMs = 0;
   #attaching: Promise<SenderLink> | undefined;
 
   constructor(queue: string, connection: BrokerConnection, context: TransportContext) {
@@ -97,19 +96,24 @@ export class Publisher {
     this.#context = context;
   }
 
-  /** Attaches the link without sending a message. Returns the kind of error if that fails. */
+  /** Attaches the link without sending. Returns the kind of error, or undefined on success. */
   probe(): Promise<ErrorKind | undefined> {
     return this.#attach().then(() => undefined, kindOf);
   }
 
-  /** Sends round after round. It repeats only what the service certainly did not store. */
+  /**
+   * Sends rounds until every message has ended, with backoff after a failed attach or throttling. A
+   * message is resent only if the service certainly did not store it.
+   */
   async send(waiting: readonly Pending[], closed: AbortSignal): Promise<void> {
     const { clock, random } = this.#context;
     for (let failures = 0; waiting.length > 0; waiting = waiting.filter(({ ended }) => !ended)) {
       try {
         const link = await this.#attach();
         this.obstacle = undefined;
-        await Promise.all(this.#nextRound(waiting).map((group) => this.#sendGroup(link, group)));
+        await Promise.all(
+          this.#groupNextRound(waiting).map((group) => this.#sendGroup(link, group)),
+        );
       } catch (cause) {
         const error = this.obstacle = connectionError(this.#operation, cause);
         if (error.fatal || kindOf(cause) === "refused") {
@@ -121,8 +125,11 @@ export class Publisher {
     }
   }
 
-  /** Groups the first messages. A partitioned entity accepts a batch only when it has one key. */
-  #nextRound(waiting: readonly Pending[]): Pending[][] {
+  /**
+   * Groups the oldest waiting messages by key, because a partitioned entity accepts a batch only if
+   * all its messages have the same key.
+   */
+  #groupNextRound(waiting: readonly Pending[]): Pending[][] {
     const groups: Pending[][] = [];
     const groupByKey = new Map<string | undefined, Pending[]>();
     for (const pending of waiting) {
@@ -133,19 +140,19 @@ export class Publisher {
         group.push(pending);
         continue;
       }
-      // A key has one transfer a round. A second one could overtake a throttled first one.
-      if (groups.length === MAX_TRANSFERS || (group && key !== undefined)) break;
+      // A key gets one transfer per round, because a second could overtake a throttled first one.
+      if (groups.length === MAX_TRANSFERS_PER_ROUND || (group && key !== undefined)) break;
       groups.push([pending]);
       groupByKey.set(key, groups.at(-1)!);
     }
     return groups;
   }
 
-  /** Sends as many messages of a group as fit into one transfer. The others wait for the next round. */
+  /** Sends as much of a group as fits into one transfer. The rest waits for the next round. */
   async #sendGroup(link: SenderLink, group: readonly Pending[]): Promise<void> {
     const { sender, emptyBatch, lifetime: { signal: abortSignal } } = link;
     const first = group[0]!;
-    const sent: Pending[] = [];
+    const inTransfer: Pending[] = [];
     try {
       let batch: Batch | undefined;
       if (group.length > 1) {
@@ -156,31 +163,32 @@ export class Publisher {
         batch = await sender.createMessageBatch({ abortSignal, maxSizeInBytes });
       }
       // A message may have timed out during that wait, and must not be sent. The rest of its group
-      // stays pending, and the next round groups it anew.
+      // stays pending, and is regrouped in the next round.
       if (group.some(({ ended }) => ended)) return;
       for (const pending of group) {
         if (!batch?.tryAddMessage(pending.message)) break;
-        sent.push(pending);
+        inTransfer.push(pending);
       }
-      if (sent.length === 0) {
+      // The first message is alone or too large for a batch, so send it as a single message.
+      if (inTransfer.length === 0) {
         const refusal = this.#checkSize(link, first.message);
-        const failsAlone = true; // The messages behind it are still sent.
+        const failsAlone = true; // Later messages with the same key are still sent.
         if (refusal !== undefined) return first.end(refusal, failsAlone);
-        sent.push(first);
+        inTransfer.push(first);
       }
-      for (const pending of sent) pending.sent = true;
-      await sender.sendMessages(sent.length > 1 ? batch! : first.message, { abortSignal });
-      for (const { end } of sent) end(CONFIRMED);
+      for (const pending of inTransfer) pending.sent = true;
+      await sender.sendMessages(inTransfer.length > 1 ? batch! : first.message, { abortSignal });
+      for (const { end } of inTransfer) end(CONFIRMED);
     } catch (error) {
-      if (first.sent) this.#onTransferFailed(link, sent, abortSignal.reason ?? error);
-      // The batch could not be made. Single transfers show which message is the reason.
+      if (first.sent) this.#onTransferFailed(link, inTransfer, abortSignal.reason ?? error);
+      // Building the batch failed. Sending each message alone reveals which one caused that.
       else for (const pending of group) this.#mustSendAlone.add(pending);
     }
   }
 
   /**
-   * Returns the outcome of a message that is too large or cannot be encoded. The service would
-   * close the link at an oversize transfer, which leaves all open transfers uncertain.
+   * Returns a failed outcome if a message is too large or cannot be encoded. The service would
+   * respond to an oversized transfer by closing the link, leaving all pending transfers uncertain.
    */
   #checkSize(
     { emptyBatch, maxBytes }: SenderLink,
@@ -189,8 +197,8 @@ export class Publisher {
     try {
       const bytes = encodedSize(emptyBatch, message);
       if (bytes <= maxBytes) return undefined;
-      const why = `the message has ${bytes} bytes with its properties, limit ${maxBytes}`;
-      return tooLargeOutcome(this.#operation, why);
+      const reason = `the message has ${bytes} bytes with its properties, limit ${maxBytes}`;
+      return tooLargeOutcome(this.#operation, reason);
     } catch (error) {
       return failedOutcome(this.#operation, error);
     }
@@ -198,35 +206,35 @@ export class Publisher {
 
   #onTransferFailed(link: SenderLink, sent: readonly Pending[], cause: unknown): void {
     const kind = kindOf(cause);
-    // A detach says nothing about the transfers that were open.
-    const uncertain = link.lifetime.signal.aborted || kind === "timeout" || kind === "unknown";
-    // One message can fail a whole batch, as an invalid operation (`notAllowed`), or by its size,
-    // an argument or a quota (`refused`). Single transfers show which one it was.
-    const retriesSingly = sent.length > 1 && (kind === "notAllowed" || kind === "refused");
+    // When a link is detached, the service may or may not have stored its pending transfers.
+    const isUncertain = link.lifetime.signal.aborted || kind === "timeout" || kind === "unknown";
+    // One message can fail a whole batch: as an invalid operation (`notAllowed`), or because of its
+    // size, an argument or a quota (`refused`). Sending each message alone reveals which one.
+    const shouldRetryAlone = sent.length > 1 && (kind === "notAllowed" || kind === "refused");
     for (const pending of sent) {
-      if (uncertain) pending.end(uncertainOutcome(this.#operation, cause, explain(cause)));
-      else if (kind === "throttled" || retriesSingly) {
+      if (isUncertain) pending.end(uncertainOutcome(this.#operation, cause, explain(cause)));
+      else if (kind === "throttled" || shouldRetryAlone) {
         pending.sent = false;
-        if (retriesSingly) this.#mustSendAlone.add(pending);
+        if (shouldRetryAlone) this.#mustSendAlone.add(pending);
       } else if (isSizeRefusal(cause)) {
         pending.end(tooLargeOutcome(this.#operation, explain(cause), cause));
       } else pending.end(failedOutcome(this.#operation, cause, explain(cause)));
     }
     if (kind === "throttled") this.obstacle = cause;
     if (kind === "unauthorized") link.lifetime.abort(cause);
-    // The connection may be dead. `suspect` reconnects, unless that would cost a receiver its
-    // locks.
+    // The connection may be dead. `suspect` reconnects, unless a receiver would lose its locks.
     if (kind === "timeout") link.connection.suspect(connectionError(this.#operation, cause));
   }
 
+  /** Returns a usable link, and attaches one if necessary. Concurrent calls share one attempt. */
   #attach(): Promise<SenderLink> {
-    return this.#attaching ??= this.#attachOnce().finally(() => this.#attaching = undefined);
+    return this.#attaching ??= this.#reuseOrOpenLink().finally(() => this.#attaching = undefined);
   }
 
-  async #attachOnce(): Promise<SenderLink> {
+  async #reuseOrOpenLink(): Promise<SenderLink> {
     const nowMs = this.#context.clock.now();
-    if (nowMs - this.#usedAtMs >= MAX_IDLE_MS) this.#link?.lifetime.abort();
-    this.#usedAtMs = nowMs;
+    if (nowMs - this.#lastUsedAtMs >= MAX_IDLE_MS) this.#link?.lifetime.abort();
+    this.#lastUsedAtMs = nowMs;
     if (this.#link?.lifetime.signal.aborted === false) return this.#link;
     const connection = await this.#connection.open();
     connection.ended.throwIfAborted();
@@ -236,6 +244,7 @@ export class Publisher {
     abortSignal.addEventListener("abort", () => void sender.close().catch(() => {}));
     onSenderDetached(sender, (cause) => lifetime.abort(cause));
     try {
+      // Creating a batch makes the SDK attach the link.
       const emptyBatch = await firstOf(sender.createMessageBatch({ abortSignal }), abortSignal);
       const maxBytes = maxMessageBytesOf(sender);
       if (maxBytes) return this.#link = { connection, sender, lifetime, maxBytes, emptyBatch };

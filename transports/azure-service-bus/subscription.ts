@@ -1,25 +1,25 @@
 /**
  * Receives and settles the messages of one Service Bus _entity_: a queue or a topic's subscription.
  *
- * A receive gives the service _credit_ for some messages, on plain links or on sessions,
- * and they arrive in the `Inbox`. A _drain_ cancels unused credit, and waits for
- * messages on their way. Each message has a lock (its _lease_), which the worker renews until it is
- * settled:
+ * A receive grants the service _credit_: permission to send some number of messages. A _feed_
+ * manages that credit, on plain AMQP links or on sessions, and arriving messages are buffered in
+ * the `Inbox`. A _drain_ cancels unused credit, and waits for the messages already in transit. Each
+ * message has a lock (its _lease_), which the worker renews until it settles the message:
  *
  * - `complete` removes the message.
  * - `abandon` requeues it, and raises its delivery count.
  * - `release` requeues it, if possible without raising the count.
  *
  * At the entity's `MaxDeliveryCount` (the _limit_), the service dead-letters a message even if no
- * handler has failed. So near the limit, one that is requeued without a failure is replaced with a
- * _copy_, whose count starts afresh. A _suspect_ is a message whose count suggests that it crashes
- * workers. The worker runs it alone.
+ * handler has failed. So near the limit, a message that has not failed is requeued by publishing a
+ * _copy_, whose count starts from zero. A _suspect_ is a message whose count suggests that it
+ * crashes workers. The worker runs a suspect alone.
  *
- * A _snapshot_ is a subscription, for tools such as a redrive, to only the messages that the entity
- * had at its start. It _keeps_ newer ones locked until it closes, or they would arrive again at
- * once.
+ * Tools such as a redrive subscribe to a _snapshot_, which delivers only the messages that the
+ * entity had at the start. It _keeps_ newer messages locked until it closes, because they would
+ * arrive again immediately if they were requeued.
  *
- * Codes cite rules of the BabelQueue wire contract. Contract: A10, A13–A18.
+ * The wire contract's rules for locks and settlements apply here. Contract: A10, A13–A18.
  *
  * @module
  */
@@ -54,38 +54,35 @@ import { SessionFeed } from "./receiving/sessions.ts";
 import type { Disposition, LockedMessage, MessageFeed } from "./receiving/message_feed.ts";
 import type { Snapshot } from "./receiving/snapshot.ts";
 
-/** A new lock lasts at least this long, even when the local clock is ahead of the service. */
+/** A new lock is assumed to last at least this long, even if the local clock is ahead. */
 const MIN_LEASE_MS = 2_000;
-/** A snapshot ends after this time without a message: another receiver has the rest. */
+/** If no message arrives for this long, a snapshot assumes that another receiver has the rest. */
 const SNAPSHOT_TIMEOUT_MS = 5_000;
 /**
- * The end of a lock is only estimated here, so a delivery counts as expired this long after it.
- * Until then a settlement is still sent, and the service decides.
+ * A lock's expiry time is only an estimate, so a delivery counts as expired this much later. Until
+ * then its settlement is still sent, and the service decides whether the lock is valid.
  */
 const LOCK_EXPIRY_GRACE_MS = 60_000;
 
-/**
- * How long the first redelivery waits for the limit to be read, which is needed to tell a suspect.
- */
+/** How long the first redelivery waits for the limit, which is needed to recognize a suspect. */
 const LIMIT_LOOKUP_TIMEOUT_MS = 2_000;
 
-/** After a detach, a lock counts as lost unless the service renews it within this time. */
+/** After a link is detached (closed), a lock is lost unless it is renewed within this time. */
 const RENEW_TIMEOUT_MS = 2_000;
 
-/** The inputs of a source. */
+/** The dependencies that the transport provides to a {@linkcode ServiceBusSource}. */
 export interface SourceSetup {
   readonly sessions: boolean;
   readonly connection: BrokerConnection;
   readonly context: TransportContext;
   readonly snapshot: Snapshot | undefined;
-  /**
-   * Filled with the SDK's message of each delivery, so that a republish can keep its properties.
-   */
+  /** The source stores each delivery's SDK message here, so that a republish keeps its metadata. */
   readonly nativeMessages: WeakMap<Delivery, ReceivedMessage>;
+  /** False if a copy would break ordering, or cannot be published to this entity. */
   readonly mayReplaceWithCopy: boolean;
-  /** Returns the limit of the entity, where it has one. */
+  /** Returns the entity's limit, or undefined for a snapshot or a dead-letter sub-queue. */
   maxDeliveryCount(): number | undefined;
-  /** Returns the lookup of that limit, which may still be under way. */
+  /** Returns the request that reads the limit, if one was started. It may still be pending. */
   limitLookup(): Promise<void> | undefined;
   warnOnce(code: TransportWarningCode, message: string): void;
   /** Publishes a dead letter or a copy. */
@@ -97,14 +94,14 @@ export interface SourceSetup {
   ): Promise<readonly PublishOutcome[]>;
 }
 
-/** A delivery that is not settled yet. */
+/** The state of an unsettled delivery. */
 export interface Unsettled {
   readonly locked: LockedMessage;
   leaseUntilMs: number;
   /**
-   * A redrive puts a message back by publishing a copy and acknowledging the original. A
-   * dead-letter sub-queue accepts no publish, so the transport sets this instead, and the original
-   * stays.
+   * A redrive restores a message by publishing a copy and acknowledging the original. A dead-letter
+   * sub-queue accepts no publish, so the transport sets this flag instead. The acknowledgement then
+   * leaves the original in the sub-queue.
    */
   staysInSubQueue: boolean;
 }
@@ -113,31 +110,39 @@ export interface Unsettled {
 export class ServiceBusSource implements Source<Unsettled> {
   readonly ordered: boolean;
   /**
-   * The ledger of unsettled deliveries. Its signal `stopped` aborts when receiving stops, and
-   * `ended` when the subscription may no longer wait for the service.
+   * Tracks the unsettled deliveries. Its `stopped` signal aborts when receiving stops, and `ended`
+   * aborts when the subscription must stop waiting for the service.
    */
   readonly #book: Book<Unsettled>;
   readonly #setup: SourceSetup;
   readonly #inbox: Inbox;
-  /** Decides when a refusal is fatal: at once if receiving has never worked, else when it lasts. */
+  /** An access error is fatal immediately if receiving never worked, otherwise if it persists. */
   readonly #refusalTracker: RefusalTracker;
+  /** Undefined while detached. `#receiveError` has the cause, and the next receive reattaches. */
   #feed: MessageFeed | undefined;
-  /** The present connection, and the signal that the locks taken on it are lost. */
-  #locks: { readonly connection: Connection; readonly allLost: AbortSignal } | undefined;
-  /** The check of the locks after the last detach. */
-  #checkingLocks: Promise<void> | undefined;
+  /** The latest connection, and a signal that aborts when all locks acquired on it are lost. */
+  #lockScope: { readonly connection: Connection; readonly allLost: AbortSignal } | undefined;
+  /** The renewal of all locks after the latest detach. Reattaching waits for it. */
+  #lockCheck: Promise<void> | undefined;
   #receiveError: unknown;
   #hasAwaitedLimit = false;
   #stopping: Promise<void> | undefined;
   #wakeReceive: (() => void) | undefined;
-  /** The local clock is at least this far behind the service: no message arrives before it was enqueued. */
+  /**
+   * A lower bound on how far the local clock is behind the service's. A message cannot arrive
+   * before it was enqueued, so an enqueue time in the future reveals the lag.
+   */
   #clockLagMs = 0;
 
   constructor(book: Book<Unsettled>, setup: SourceSetup) {
     this.#book = book;
     this.#setup = setup;
     this.ordered = setup.sessions;
-    this.#inbox = new Inbox(setup.context.clock, book.ended, (until) => this.#leaseMs(until));
+    this.#inbox = new Inbox(
+      setup.context.clock,
+      book.ended,
+      (until) => this.#leaseDurationMs(until),
+    );
     this.#refusalTracker = new RefusalTracker(setup.context.clock);
   }
 
@@ -146,8 +151,8 @@ export class ServiceBusSource implements Source<Unsettled> {
     const { context, context: { clock }, sessions, snapshot } = this.#setup;
     const { queue } = this.#book;
     const connection = await this.#setup.connection.open();
-    const allLocksLost = this.#allLocksLostSignalOf(connection);
-    // The feed also aborts this itself when its link fails. The next receive then attaches anew.
+    const allLocksLost = this.#watchForLockLoss(connection);
+    // The feed also aborts this controller when its link fails. The next receive then reattaches.
     const feedAbort = childAbortController(allLocksLost);
     feedAbort.signal.throwIfAborted();
     feedAbort.signal.addEventListener(
@@ -166,6 +171,7 @@ export class ServiceBusSource implements Source<Unsettled> {
       arrived: (locked) => {
         const enqueuedMs = locked.message.enqueuedTimeUtc?.getTime() || 0;
         this.#clockLagMs = Math.max(this.#clockLagMs, enqueuedMs - clock.now());
+        // If a snapshot does not admit a message, it keeps the message locked.
         if (snapshot?.admit(locked) ?? true) this.#inbox.add(locked);
         this.#wakeReceive?.();
       },
@@ -176,9 +182,12 @@ export class ServiceBusSource implements Source<Unsettled> {
     this.#feed = feed;
   }
 
-  /** Locks can outlive their link, but all are lost when the connection or subscription ends. */
-  #allLocksLostSignalOf(connection: Connection): AbortSignal {
-    if (this.#locks?.connection === connection) return this.#locks.allLost;
+  /**
+   * Returns a signal that aborts when the connection or the subscription ends. Locks can outlive
+   * their link, but not those two events, so the abort reports every lock as lost.
+   */
+  #watchForLockLoss(connection: Connection): AbortSignal {
+    if (this.#lockScope?.connection === connection) return this.#lockScope.allLost;
     connection.ended.throwIfAborted();
     this.#book.ended.throwIfAborted();
     const eitherEnded = firstOf([connection.ended, this.#book.ended]);
@@ -187,7 +196,7 @@ export class ServiceBusSource implements Source<Unsettled> {
       eitherEnded.end(); // Removes its listeners.
       this.#reportLostLocks(allLost.reason, () => true);
     });
-    this.#locks = { connection, allLost };
+    this.#lockScope = { connection, allLost };
     return allLost;
   }
 
@@ -196,7 +205,7 @@ export class ServiceBusSource implements Source<Unsettled> {
     const { queue, stopped } = this.#book;
     try {
       if (this.#feed === undefined) {
-        if (this.#checkingLocks) await firstOf(this.#checkingLocks, stopped);
+        if (this.#lockCheck) await firstOf(this.#lockCheck, stopped);
         this.#receiveError = undefined;
         await firstOf(this.attach(), stopped);
       }
@@ -223,9 +232,9 @@ export class ServiceBusSource implements Source<Unsettled> {
   }
 
   /**
-   * When a message is in its last two deliveries, waits for the messages still on their way. The
-   * same crashes have often brought them as near to the limit. Once the worker has them, it can run
-   * them alone or replace them with copies, before another crash uses their last delivery.
+   * If a buffered message is on one of its last two deliveries, waits for the messages in transit.
+   * The same crashes have often brought them equally near the limit. Once the worker has them, it
+   * can run them alone or replace them with copies, before another crash uses their last delivery.
    */
   async #drainIfNearLimit(): Promise<void> {
     const limitLookup = this.#hasAwaitedLimit ? undefined : this.#setup.limitLookup();
@@ -238,48 +247,54 @@ export class ServiceBusSource implements Source<Unsettled> {
     }
   }
 
-  /** Waits until the inbox has a message. At the timeout it takes the credit back. */
+  /** Waits until the inbox has a message. On timeout, it drains the unused credit. */
   async #awaitMessages(max: number, waitMs: number): Promise<void> {
     const { context: { clock }, snapshot } = this.#setup;
     const { stopped } = this.#book;
     const feed = this.#feed;
-    let endMs = clock.elapsed() + Math.max(waitMs, feed?.minWaitMs ?? 0);
+    let deadlineMs = clock.elapsed() + Math.max(waitMs, feed?.minWaitMs ?? 0);
     while (this.#inbox.isEmpty && !stopped.aborted && snapshot?.remaining !== 0) {
       if (feed === undefined || this.#receiveError !== undefined) throw this.#receiveError;
-      const leftMs = endMs - clock.elapsed();
-      if (leftMs <= 0) {
+      const remainingMs = deadlineMs - clock.elapsed();
+      if (remainingMs <= 0) {
         await firstOf(feed.drain(), stopped);
         if (feed !== this.#feed) throw this.#receiveError;
         return;
       }
-      const woken = new AbortController();
-      // With a reason, an abort makes no exception object.
-      this.#wakeReceive = () => woken.abort(null);
+      const wakeUp = new AbortController();
+      // Passing a reason avoids the cost of creating an `AbortError`.
+      this.#wakeReceive = () => wakeUp.abort(null);
       feed.request(Math.min(max, snapshot?.remaining ?? max));
       const redeliveriesBefore = snapshot?.keptRedeliveries;
-      await clock.sleep(leftMs, woken.signal);
-      // When the lock of a message that the snapshot keeps expires, it arrives again,
-      // ahead of the wanted ones. The entity is not empty then, so start the wait anew.
-      if (snapshot?.keptRedeliveries !== redeliveriesBefore) endMs = clock.elapsed() + waitMs;
+      await clock.sleep(remainingMs, wakeUp.signal);
+      // When the lock on a message that the snapshot keeps expires, that message arrives again,
+      // ahead of the wanted messages. The entity is then not empty, so restart the timeout.
+      if (snapshot?.keptRedeliveries !== redeliveriesBefore) deadlineMs = clock.elapsed() + waitMs;
     }
   }
 
   /**
-   * Translates the worker's settlement into the service's. The worker's `return` is a requeue at
-   * once, as at a shutdown. Its `release` is a requeue with a delay, which only a copy can apply;
-   * otherwise it is an `abandon`, like a retry. Contract: A13, A14, A16, G25, G36.
+   * Translates the worker's settlement into a Service Bus settlement:
+   *
+   * - `return` is an immediate requeue, as at shutdown. It becomes the service's `release` if no
+   *   handler has run, and otherwise an `abandon`. A waiting message may be copied instead.
+   * - The worker's `release` is a delayed requeue, and only a copy can apply the delay. Without a
+   *   copy it becomes an `abandon`, as a retry does.
+   * - `deadLetter` completes the original only after the dead letter is confirmed.
+   *
+   * Contract: A13, A14, A16, G25, G36.
    */
   async settle(entry: BookEntry<Unsettled>, settlement: SourceSettlement): Promise<SettleResult> {
     const { delivery, handle } = entry;
-    // `unstarted` only says that no handler is running now. If one ran earlier and the message was
-    // waiting for a rerun (`hasRun`), this delivery must count.
+    // `unstarted` only means that no handler is running now. If a handler ran earlier and the
+    // message was waiting to run again (`hasRun`), this delivery must count.
     if (settlement.kind === "return" && settlement.unstarted) {
       if (await this.#tryCopy(handle.locked)) {
         return await this.#sendDisposition(handle, "complete");
       }
       return await this.#sendDisposition(handle, settlement.hasRun ? "abandon" : "release");
     }
-    // A redelivery of a copy would be taken for a crash, so a copy is requeued as a fresh copy.
+    // Redelivering a copy would be mistaken for a crash, so a copy is requeued as a fresh copy.
     if (
       settlement.kind === "release" && delivery.isCopy &&
       await this.#tryCopy(handle.locked, settlement.delayMs)
@@ -292,10 +307,10 @@ export class ServiceBusSource implements Source<Unsettled> {
         settlement.kind === "ack" ? "complete" : "abandon",
       );
     }
-    const record = outgoingRecord(delivery, settlement);
-    const write = (signal: AbortSignal): Promise<readonly PublishOutcome[]> =>
-      this.#setup.write(settlement.queue, record, handle.locked.message, signal);
-    if (!await this.#book.write(entry, settlement.queue, write)) return "expired";
+    const deadLetter = outgoingRecord(delivery, settlement);
+    const publishDeadLetter = (signal: AbortSignal): Promise<readonly PublishOutcome[]> =>
+      this.#setup.write(settlement.queue, deadLetter, handle.locked.message, signal);
+    if (!await this.#book.write(entry, settlement.queue, publishDeadLetter)) return "expired";
     return await this.#sendDisposition(handle, "complete");
   }
 
@@ -324,7 +339,7 @@ export class ServiceBusSource implements Source<Unsettled> {
 
   async extend(unsettled: Unsettled): Promise<number | null> {
     try {
-      const leaseMs = this.#leaseMs(await unsettled.locked.renew());
+      const leaseMs = this.#leaseDurationMs(await unsettled.locked.renew());
       return unsettled.leaseUntilMs = this.#setup.context.clock.now() + leaseMs;
     } catch (error) {
       if (kindOf(error) === "lockLost") return null;
@@ -340,15 +355,15 @@ export class ServiceBusSource implements Source<Unsettled> {
     locked.forget();
   }
 
-  /** Requeues a delivery that no worker will settle. A handler may have seen it, so it counts. */
+  /** Requeues a delivery that is unsettled at close. A handler may have run, so it counts. */
   async giveBack({ locked }: Unsettled): Promise<void> {
     const isCopied = await this.#tryCopy(locked);
     await locked.settle(isCopied ? "complete" : "abandon");
   }
 
   /**
-   * Called before a suspect runs, when the worker has stopped receiving. Waits until the inbox is
-   * requeued, because a crash would raise the counts of its messages too.
+   * Called before a suspect runs, after the worker has stopped receiving. Waits until the buffered
+   * messages are requeued, because a crash would raise their delivery counts too.
    */
   async runsAlone(): Promise<void> {
     await this.#stopping;
@@ -356,11 +371,11 @@ export class ServiceBusSource implements Source<Unsettled> {
 
   stop(): Promise<void> {
     this.#wakeReceive?.();
-    return this.#stopping = this.#emptyInbox();
+    return this.#stopping = this.#requeueInbox();
   }
 
-  /** The drain comes first. With open credit, a requeued message would arrive here again. */
-  async #emptyInbox(): Promise<void> {
+  /** Requeues the buffered messages. Drains first, or unused credit would bring them right back. */
+  async #requeueInbox(): Promise<void> {
     await this.#feed?.drain();
     await this.#requeueUnseen(this.#inbox.take(Infinity).map(({ locked }) => locked));
   }
@@ -369,7 +384,7 @@ export class ServiceBusSource implements Source<Unsettled> {
     return this.#requeueUnseen([...this.#setup.snapshot?.kept ?? []]);
   }
 
-  /** Requeues messages that no handler has seen. When that fails, the service does so at the end of their locks. */
+  /** Requeues messages that no handler has seen. If that fails, lock expiry requeues them. */
   async #requeueUnseen(messages: readonly LockedMessage[]): Promise<void> {
     await Promise.allSettled(
       messages.map(async (locked) =>
@@ -382,8 +397,8 @@ export class ServiceBusSource implements Source<Unsettled> {
    * Publishes a copy of a message that has not failed, if it is near the limit or is itself a copy.
    * It never rejects.
    *
-   * @param deferMs The wait of a message that was deferred.
-   * @returns True when the copy is confirmed, so that the original must be completed.
+   * @param deferMs The copy's delay, if the message was deferred (postponed without a failure).
+   * @returns True if the copy is confirmed. The caller must then complete the original.
    */
   async #tryCopy(locked: LockedMessage, deferMs?: number): Promise<boolean> {
     const { message } = locked;
@@ -391,7 +406,7 @@ export class ServiceBusSource implements Source<Unsettled> {
     const { queue, ended } = this.#book;
     if (!mayReplaceWithCopy) return false;
     const from = toDelivery(queue, message, 0, maxDeliveryCount());
-    // Undefined means that no copy is due.
+    // The number of crashes to record on the copy, or undefined if no copy should be published.
     const carriedCrashes = markOfCopy(from, deferMs !== undefined, this.#book.options.maxAttempts);
     if (carriedCrashes === undefined) return false;
     // Without its lock the original cannot be completed, so its copy would be a duplicate.
@@ -426,13 +441,14 @@ export class ServiceBusSource implements Source<Unsettled> {
     this.#feed = undefined;
     this.#failReceive(cause);
     if (wasAttached && !allLocksLost.aborted) {
-      this.#checkingLocks = this.#checkLocks(cause, allLocksLost);
+      this.#lockCheck = this.#checkLocks(cause, allLocksLost);
     }
   }
 
   /**
-   * Renews all locks after a detach. They can outlive their link, but an update of the service or of the entity
-   * ends them, and the next regular renewal may be minutes away. Contract: A18.
+   * Renews all locks after a detach, to find out which survived. Locks can outlive their link, but
+   * an update of the service or the entity drops them, and the next regular renewal may be minutes
+   * away. Contract: A18.
    */
   async #checkLocks(cause: unknown, allLocksLost: AbortSignal): Promise<void> {
     const delivered = this.#book.handles().map(({ locked }) => locked);
@@ -456,9 +472,9 @@ export class ServiceBusSource implements Source<Unsettled> {
     this.#wakeReceive?.();
   }
 
-  /** Returns the length of a lock that has just been granted. */
-  #leaseMs(lockedUntil: Date | undefined): number {
-    const endMs = (lockedUntil?.getTime() ?? 0) - this.#clockLagMs;
-    return Math.max(endMs - this.#setup.context.clock.now(), MIN_LEASE_MS);
+  /** Returns the duration of a lock that was just granted, corrected for the local clock's lag. */
+  #leaseDurationMs(lockedUntil: Date | undefined): number {
+    const localExpiryMs = (lockedUntil?.getTime() ?? 0) - this.#clockLagMs;
+    return Math.max(localExpiryMs - this.#setup.context.clock.now(), MIN_LEASE_MS);
   }
 }

@@ -1,5 +1,11 @@
 /**
- * The driver of Azure Service Bus.
+ * Assembles the Azure Service Bus transport. `serviceBus` passes a driver to `defineTransport`,
+ * which manages the lifecycle. While the transport is open, an `OpenBus` owns the connection. It
+ * creates a `Publisher` for each target and a `ServiceBusSource` for each subscriber.
+ *
+ * An _entity_ is a queue, a topic, a topic's subscription or a _sub-queue_ (the built-in
+ * dead-letter queue of a queue or subscription). Only queues and topics accept publishes. A _book_
+ * tracks one subscriber's unsettled deliveries.
  *
  * @module
  */
@@ -68,33 +74,34 @@ import { Snapshot } from "./receiving/snapshot.ts";
 import { ServiceBusSource, type Unsettled } from "./subscription.ts";
 import { withOptionsOfUrl } from "./connecting/url_keys.ts";
 
-const NAME = "Service Bus";
+const BROKER_TITLE = "Service Bus";
 
-/** The `MaxDeliveryCount` of a new entity. It stands in for one that cannot be read. */
+/** The service's default `MaxDeliveryCount`, assumed when an entity's own cannot be read. */
 const DEFAULT_MAX_DELIVERY_COUNT = 10;
 
-/** The transport that {@linkcode serviceBus} makes. */
+/** The transport that {@linkcode serviceBus} returns. */
 export interface ServiceBusTransport extends Transport {
   /** Browses the first messages of an entity without locking them. */
   peek(queue: string, options?: PeekOptions): AsyncIterable<Peeked>;
   /**
-   * Counts the messages of an entity by peeking at all of them. A peek shows no locks, so
-   * `inFlight` counts only the deliveries of this transport. The deliveries of other workers count
-   * as `ready`. With `cheap`, it asks the management interface, or else counts a backlog every two
-   * minutes, up to 1,001 ready messages.
+   * Counts an entity's messages by peeking at all of them. A peek does not show locks, so
+   * `inFlight` counts only this transport's deliveries, and those of other workers count as
+   * `ready`. With `cheap`, the counts come from the management API. If that is unavailable, a large
+   * backlog is recounted every two minutes, up to 1,001 ready messages.
    */
   size(queue: string, options?: SizeOptions | number): Promise<QueueSize>;
 }
 
 /**
- * Makes a transport on Azure Service Bus. It connects on first use.
+ * Creates a transport for Azure Service Bus. It connects on first use.
  *
- * The URL is a connection string, or `sb://<policy>:<key>@<host>`. `Sessions=` in the first and
- * `?sessions=` in the second take `true`, or queue names separated by commas.
+ * The URL is a connection string, or `sb://<policy>:<key>@<host>`. To use sessions, add `Sessions=`
+ * to a connection string or `?sessions=` to an `sb://` URL, with `true` or a comma-separated list
+ * of queue names.
  *
  * @param options A connection string, or {@linkcode ServiceBusOptions}.
- * @param more More options, when `options` is a URL. They override its query.
- * @returns The transport, for the constructor of `BabelQueue`.
+ * @param more Additional options, if `options` is a URL. They override the URL's query parameters.
+ * @returns The transport, to pass to the `BabelQueue` constructor.
  * @throws {BabelQueueError} `invalid_option`, with the option and the reason.
  *
  * @example Log in with a key that is rotated
@@ -118,7 +125,7 @@ export function serviceBus(
   const resolved = resolveOptions(withOptionsOfUrl(urlAndOptions(options, more)));
   const driver: Driver<OpenBus, Unsettled> = {
     name: "azure-service-bus",
-    title: NAME,
+    title: BROKER_TITLE,
     capabilities: serviceBusCapabilities(resolved.sessions === true),
     policy: serviceBusPolicy({
       sessions: resolved.sessions === true || [...resolved.sessions || []].length > 0,
@@ -128,26 +135,31 @@ export function serviceBus(
       staysInPlace: (entity) => hasSessions(resolved, entity) || !acceptsPublishes(entity),
     },
     checkName: assertEntity,
-    async open(context, life) {
+    async open(context, lifecycle) {
       if ("namespace" in resolved) {
         warnOfTwoLogins(resolved.credentials, resolved.namespace.inUrl, context);
       }
-      const hasLocks = (): boolean => [...life.books].some(({ busy }) => busy);
+      const hasLocks = (): boolean => [...lifecycle.books].some(({ busy }) => busy);
       let connection: BrokerConnection | undefined;
       try {
-        connection = await brokerConnection(resolved, context, hasLocks, () => life.books.size > 0);
-        life.signal.throwIfAborted();
-        await firstOf(connection.open(), life.signal);
-        return new OpenBus(resolved, context, connection, life);
+        connection = await brokerConnection(
+          resolved,
+          context,
+          hasLocks,
+          () => lifecycle.books.size > 0,
+        );
+        lifecycle.signal.throwIfAborted();
+        await firstOf(connection.open(), lifecycle.signal);
+        return new OpenBus(resolved, context, connection, lifecycle);
       } catch (error) {
         connection?.close();
-        throw connectionError(`connect to ${NAME}`, error);
+        throw connectionError(`connect to ${BROKER_TITLE}`, error);
       }
     },
     publish: (bus, queue, messages, signal) => bus.publish(queue, messages, signal),
     listen: (bus, book) => bus.listen(book),
     admin: {
-      peek: (bus, queue, given) => bus.peek(queue, given),
+      peek: (bus, queue, peekOptions) => bus.peek(queue, peekOptions),
       size: ({ counts }, queue, gaps, cheap) =>
         cheap ? counts.cheap(queue) : counts.peeked(queue, gaps),
       async *queues({ connection, context }, signal) {
@@ -161,6 +173,7 @@ export function serviceBus(
     ? resolved.namespace.host
     : (resolved.client as { fullyQualifiedNamespace?: string }).fullyQualifiedNamespace ?? null;
   const forTools = { location: () => ({ host, settings: {} }) };
+  // Operator tools show these two texts as warnings. "Looks" are their browse operations.
   const rewriteChanges =
     "A copy keeps its properties and its session, but has a new message id and enqueued time, " +
     "and its delivery count and time to live are reset.";
@@ -180,13 +193,17 @@ class OpenBus {
   readonly counts: Counts = new Counts(this);
   readonly #options: ResolvedOptions;
   readonly #books: ReadonlySet<Book<Unsettled>>;
-  readonly #window: PublishWindow<NativeMessage>;
+  readonly #publishWindow: PublishWindow<NativeMessage>;
   readonly #publishers: Map<string, Publisher> = new Map();
+  /** The SDK's message for each delivery, so that a republish can keep its native metadata. */
   readonly #nativeMessages: WeakMap<Delivery, ReceivedMessage> = new WeakMap();
-  /** The checks at the start of a worker, once for each queue and for each dead-letter queue. */
-  readonly #checks: Map<string, Promise<void>> = new Map();
+  /**
+   * The background checks started by `listen`, each run once. The key is the queue's name for the
+   * `MaxDeliveryCount` lookup, and `records to <name>` for the check of a dead-letter queue.
+   */
+  readonly #startupChecks: Map<string, Promise<void>> = new Map();
   readonly #maxDeliveryCounts: Map<string, number> = new Map();
-  /** The warnings that were given. A worker subscribes again after each pause. */
+  /** Warnings already emitted. A worker resubscribes after each pause, and would repeat them. */
   readonly #warned: Once = new Once();
 
   constructor(
@@ -199,11 +216,12 @@ class OpenBus {
     this.connection = connection;
     this.#options = options;
     this.#books = books;
-    this.#window = new PublishWindow({
+    this.#publishWindow = new PublishWindow({
       closed,
       limits: ROUND_LIMITS,
+      // If a message fails, later unsent messages of its call and session fail too, to keep order.
       unitOf: ({ sessionId }) => sessionId,
-      send: (queue, batch) => this.#publisherOf(queue).send(batch, closed),
+      send: (queue, batch) => this.#getOrCreatePublisher(queue).send(batch, closed),
       obstacleOf: (queue) => this.#publishers.get(queue)?.obstacle,
     });
   }
@@ -213,14 +231,21 @@ class OpenBus {
     messages: readonly Outgoing[],
     signal: AbortSignal | undefined,
   ): Promise<readonly PublishOutcome[]> {
-    if (!acceptsPublishes(queue) && messages.every((one) => this.#restoreInPlace(queue, one))) {
+    if (
+      !acceptsPublishes(queue) &&
+      messages.every((message) => this.#tryRestoreInPlace(queue, message))
+    ) {
       return messages.map(() => ({ status: "confirmed" }));
     }
-    return await this.#write(queue, messages, signal);
+    return await this.#publishNative(queue, messages, signal);
   }
 
-  /** A redrive restores a message by a verbatim copy. A sub-queue accepts no copy, so the original stays. */
-  #restoreInPlace(queue: string, { from, verbatim }: Outgoing): boolean {
+  /**
+   * A redrive puts back a message that it does not move by publishing a verbatim copy to the same
+   * entity. If the entity accepts no publishes, this flags the original to stay there instead.
+   * Returns true if `from` is a snapshot's unsettled delivery and is now flagged.
+   */
+  #tryRestoreInPlace(queue: string, { from, verbatim }: Outgoing): boolean {
     if (!verbatim || from?.queue !== queue) return false;
     for (const book of this.#books) {
       const unsettled = book.options.snapshot ? book.handleOf(from) : undefined;
@@ -229,24 +254,25 @@ class OpenBus {
     return false;
   }
 
-  #write(
+  /** @param override Replaces the native message that would be looked up for `Outgoing.from`. */
+  #publishNative(
     queue: string,
     messages: readonly Outgoing[],
     signal: AbortSignal | undefined,
-    origin?: Pick<Write, "original">,
+    override?: Pick<Write, "original">,
   ): Promise<readonly PublishOutcome[]> {
     const { context } = this;
-    // It refuses an entity that accepts no publish.
-    this.#publisherOf(queue);
+    // Called only to throw if the entity accepts no publishes.
+    this.#getOrCreatePublisher(queue);
     const sessions = hasSessions(this.#options, queue);
     const natives = messages.map((outgoing) => {
       const original = outgoing.from && this.#nativeMessages.get(outgoing.from);
-      return withBuffer(toNative(outgoing, { queue, sessions, context, original, ...origin }));
+      return withBuffer(toNative(outgoing, { queue, sessions, context, original, ...override }));
     });
-    return this.#window.publish(queue, natives, signal);
+    return this.#publishWindow.publish(queue, natives, signal);
   }
 
-  #publisherOf(queue: string): Publisher {
+  #getOrCreatePublisher(queue: string): Publisher {
     const { connection, context } = this;
     let publisher = this.#publishers.get(queue);
     if (publisher === undefined) {
@@ -260,8 +286,10 @@ class OpenBus {
     const { connection, context } = this;
     const { queue, options } = book;
     const sessions = hasSessions(this.#options, queue);
-    const hasLimit = !options.snapshot && !isSubQueue(queue);
-    // A copy would lose its place, and one for a topic would reach its other subscriptions.
+    const hasDeliveryLimit = !options.snapshot && !isSubQueue(queue);
+    // Near `MaxDeliveryCount`, the source requeues a message by publishing a copy. It must not if
+    // order matters, because the copy would lose the message's position. Nor may it on a topic's
+    // subscription, because the copy would reach the topic's other subscriptions.
     const mayReplaceWithCopy = !sessions && !options.ordersKeys && acceptsPublishes(queue);
     const source = new ServiceBusSource(book, {
       connection,
@@ -269,32 +297,42 @@ class OpenBus {
       sessions,
       mayReplaceWithCopy,
       maxDeliveryCount: () =>
-        hasLimit ? this.#maxDeliveryCounts.get(queue) ?? DEFAULT_MAX_DELIVERY_COUNT : undefined,
-      limitLookup: () => this.#checks.get(queue),
+        hasDeliveryLimit
+          ? this.#maxDeliveryCounts.get(queue) ?? DEFAULT_MAX_DELIVERY_COUNT
+          : undefined,
+      limitLookup: () => this.#startupChecks.get(queue),
       warnOnce: (code, message) => this.#warnOnce(queue, code, message),
       snapshot: options.snapshot
         ? await Snapshot.of(queue, this.#browse(queue), context)
         : undefined,
       nativeMessages: this.#nativeMessages,
-      write: (to, outgoing, original, signal) => this.#write(to, [outgoing], signal, { original }),
+      write: (to, outgoing, original, signal) =>
+        this.#publishNative(to, [outgoing], signal, { original }),
     });
     await source.attach().catch((error) => {
       throw connectionError(`subscribe to '${queue}'`, error);
     });
-    const { maxAttempts, deadLetterQueue: dead } = options;
-    if (dead !== undefined && !this.#checks.has(`records to ${dead}`)) {
-      this.#checks.set(`records to ${dead}`, this.#checkDeadLetterQueue(dead).catch(() => {}));
+    const { maxAttempts, deadLetterQueue } = options;
+    if (
+      deadLetterQueue !== undefined && !this.#startupChecks.has(`records to ${deadLetterQueue}`)
+    ) {
+      this.#startupChecks.set(
+        `records to ${deadLetterQueue}`,
+        this.#checkDeadLetterQueue(deadLetterQueue).catch(() => {}),
+      );
     }
-    if (maxAttempts && connection.current && !isSubQueue(queue) && !this.#checks.has(queue)) {
-      // The worker does not wait for it: a firewall may let only AMQP through.
-      this.#checks.set(
+    if (
+      maxAttempts && connection.current && !isSubQueue(queue) && !this.#startupChecks.has(queue)
+    ) {
+      // Do not wait for this HTTPS request, because a firewall may allow only AMQP.
+      this.#startupChecks.set(
         queue,
         checkMaxDeliveryCount(connection.current, context, queue, maxAttempts).then((count) => {
           if (count !== undefined) this.#maxDeliveryCounts.set(queue, count);
         }),
       );
     }
-    if (!hasLimit) return source;
+    if (!hasDeliveryLimit) return source;
     if (options.mayWait && !mayReplaceWithCopy) {
       this.#warnOnce(
         queue,
@@ -305,7 +343,7 @@ class OpenBus {
         "serviceBusDeliveries",
       );
     }
-    if (sessions && dead !== undefined) {
+    if (sessions && deadLetterQueue !== undefined) {
       this.#warnOnce(
         queue,
         "promiseLimited",
@@ -328,9 +366,12 @@ class OpenBus {
     this.context.emit({ type: "warning", code, message, ...(exception && { exception }) });
   }
 
-  /** Attaches the sender of the records early, which needs no more than the Send right. */
+  /**
+   * Warns if the dead-letter queue is missing or forbidden. It finds out by attaching the sender
+   * early, which needs only the Send right.
+   */
   async #checkDeadLetterQueue(queue: string): Promise<void> {
-    const refusal = await this.#publisherOf(queue).probe();
+    const refusal = await this.#getOrCreatePublisher(queue).probe();
     if (refusal !== "notFound" && refusal !== "unauthorized") return;
     const fault = refusal === "notFound"
       ? missingDeadLetterQueue(queue)
@@ -339,30 +380,31 @@ class OpenBus {
     this.context.emit({ type: "warning", code: "noDeadLetterQueue", message });
   }
 
-  /** Peeks, and warns of partitions: the service does not show them in the order of their numbers. */
+  /** Peeks, and warns if it may miss messages: partitions are not returned in sequence order. */
   async *#browse(queue: string, max?: number, from?: bigint): AsyncGenerator<ReceivedMessage> {
-    const warn = (why: string): void =>
+    const warn = (reason: string): void =>
       this.#warnOnce(
         queue,
         "transport",
-        `${why}, so counting, browsing or redriving can miss messages; repeat a redrive until it finds none`,
+        `${reason}, so counting, browsing or redriving can miss messages; repeat a redrive until it finds none`,
       );
-    const repeated = (): void => warn(`the service repeats a page of '${queue}'`);
-    for await (const message of browse(this, queue, max, from, repeated)) {
+    const onRepeatedPage = (): void => warn(`the service repeats a page of '${queue}'`);
+    for await (const message of browse(this, queue, max, from, onRepeatedPage)) {
       if (partitionOf(sequenceOf(message)) > 0n) warn(`'${queue}' is partitioned`);
       yield message;
     }
   }
 
   async *peek(queue: string, { max = 100, after }: PeekOptions): AsyncIterable<Peeked> {
-    const own = [...this.#books].filter((book) => book.queue === queue);
-    const locked = new Set(
-      own.flatMap((book) => book.handles()).map(({ locked }) => sequenceOf(locked.message)),
+    const queueBooks = [...this.#books].filter((book) => book.queue === queue);
+    const lockedSequences = new Set(
+      queueBooks.flatMap((book) => book.handles()).map(({ locked }) => sequenceOf(locked.message)),
     );
-    const [last = -1] = after === undefined ? [] : readCursor(queue, after, /^(\d{1,19})$/);
-    for await (const message of this.#browse(queue, max, BigInt(last) + 1n)) {
-      const waiting = isReady(message, this.context.clock.now()) ? "ready" : "delayed";
-      const state = locked.has(sequenceOf(message)) ? "inFlight" : waiting;
+    // A cursor is the sequence number of the last message seen. Without one, start at 0.
+    const [lastSequence = -1] = after === undefined ? [] : readCursor(queue, after, /^(\d{1,19})$/);
+    for await (const message of this.#browse(queue, max, BigInt(lastSequence) + 1n)) {
+      const stateIfUnlocked = isReady(message, this.context.clock.now()) ? "ready" : "delayed";
+      const state = lockedSequences.has(sequenceOf(message)) ? "inFlight" : stateIfUnlocked;
       const { body, headers, schemaVersion, key } = toDelivery(queue, message, 0);
       const id = String(sequenceOf(message));
       const enqueuedAtMs = Number(message.enqueuedTimeUtc);
@@ -381,12 +423,12 @@ class OpenBus {
 
   async close(): Promise<void> {
     this.connection.close();
-    await Promise.all(this.#checks.values());
+    await Promise.all(this.#startupChecks.values());
   }
 }
 
 /**
- * Makes a transport from a URL, for the `bq` command. It takes the same URL as
+ * Creates a transport from a URL, for the `bq` command. It takes the same URL as
  * {@linkcode serviceBus}.
  *
  * @param url The URL.

@@ -1,5 +1,8 @@
 /**
- * Inspects entities without a lock: their names, their messages, and their `MaxDeliveryCount`.
+ * Inspects Service Bus _entities_ (queues, topics and subscriptions) without locking any message.
+ *
+ * Peeking uses the AMQP connection. Listing queues and reading an entity's XML _description_ use
+ * the management API, which needs the Manage right and HTTPS access.
  *
  * @module
  */
@@ -22,58 +25,60 @@ import { asLong, namespaceOfClient } from "../internals.ts";
 import { authorization } from "../connecting/tokens.ts";
 
 const MAX_PAGE_MESSAGES = 250;
-/** The most queues that the service lists in one answer. */
-const QUEUES_PAGE = 100;
+/** Maximum number of queues that the service lists per response. */
+const MAX_PAGE_QUEUES = 100;
 const DESCRIPTION_TIMEOUT_MS = 10_000;
-/** The wait that the service asks for when it throttles, and the number of such waits for one page. */
+/** How long the service asks a throttled client to wait. */
 const THROTTLE_INTERVAL_MS = 2_000;
-const MAX_THROTTLES = 10;
+const MAX_THROTTLES_PER_PAGE = 10;
 
 /**
- * Peeks at the messages of an entity, in the order of their sequence numbers.
+ * Peeks at up to `max` of an entity's messages in sequence order, starting at `fromSequence`.
  *
- * @param repeated Called when the peek ends because the service has answered with an earlier page.
- * @throws {ConnectionError} `fatal` when the entity is missing or the login may not read it.
+ * @param onRepeatedPage Called if browsing stops early because the service repeated a page.
+ * @throws {ConnectionError} `fatal` if the entity does not exist or the login may not read it.
  */
 export async function* browse(
   { connection, context }: { connection: BrokerConnection; context: TransportContext },
   entity: string,
   max: number = Infinity,
-  from: bigint = 0n,
-  repeated?: () => void,
+  fromSequence: bigint = 0n,
+  onRepeatedPage?: () => void,
 ): AsyncGenerator<ReceivedMessage> {
   assertEntity(entity);
-  const asked = new Set([from]);
-  for (let next = from, left = max, throttles = 0; left > 0;) {
+  const requestedSequences = new Set([fromSequence]);
+  for (let nextSequence = fromSequence, remaining = max, throttleCount = 0; remaining > 0;) {
     let page: ReceivedMessage[];
     try {
       const { client, ended } = await connection.open();
-      // A receiver that only peeks has no link of its own to close.
+      // A receiver that only peeks opens no link of its own, so it need not be closed.
       const peeking = client.createReceiver(entity, receiverOptions())
-        .peekMessages(Math.min(left, MAX_PAGE_MESSAGES), { fromSequenceNumber: asLong(next) });
+        .peekMessages(Math.min(remaining, MAX_PAGE_MESSAGES), {
+          fromSequenceNumber: asLong(nextSequence),
+        });
       page = await firstOf(peeking, ended);
     } catch (error) {
-      if (kindOf(error) !== "throttled" || ++throttles > MAX_THROTTLES) {
+      if (kindOf(error) !== "throttled" || ++throttleCount > MAX_THROTTLES_PER_PAGE) {
         throw connectionError(`peek at '${entity}'`, error);
       }
       await context.clock.sleep(THROTTLE_INTERVAL_MS, connection.current?.ended);
       continue;
     }
     if (page.length === 0) return;
-    next = sequenceOf(page.at(-1)!) + 1n;
-    if (asked.has(next)) return repeated?.();
-    asked.add(next);
+    nextSequence = sequenceOf(page.at(-1)!) + 1n;
+    if (requestedSequences.has(nextSequence)) return onRepeatedPage?.();
+    requestedSequences.add(nextSequence);
     yield* page;
-    left -= page.length;
-    throttles = 0;
+    remaining -= page.length;
+    throttleCount = 0;
   }
 }
 
 /**
- * Warns when the service can move a message before the worker has used its attempts. The check needs
- * the Manage right and HTTPS, and does nothing without them. Contract: A14.
+ * Warns if `MaxDeliveryCount` is so low that the service can dead-letter a message before the
+ * worker has used all its attempts. Does nothing without the management API. Contract: A14.
  *
- * @returns `MaxDeliveryCount`, where it can be read.
+ * @returns The entity's `MaxDeliveryCount`, or undefined if it cannot be read.
  */
 export async function checkMaxDeliveryCount(
   connection: Connection,
@@ -92,7 +97,7 @@ function maxDeliveryCountOf(description: string): number | undefined {
   return Number(/<MaxDeliveryCount>(\d+)</.exec(description)?.[1]) || undefined;
 }
 
-/** Finds a `MaxDeliveryCount` that is too low, in the description of an entity. */
+/** Returns a fault if the description has a `MaxDeliveryCount` that is not above `maxAttempts`. */
 export function deliveryCountFaults(
   entity: string,
   description: string,
@@ -106,7 +111,7 @@ export function deliveryCountFaults(
   return [{ level: "warning", message, cure: `set MaxDeliveryCount above ${maxAttempts}` }];
 }
 
-/** The fault of a dead-letter queue that does not exist. */
+/** Returns the fault to report when the dead-letter queue does not exist. */
 export function missingDeadLetterQueue(queue: string): Fault {
   const message =
     `the dead-letter queue '${queue}' does not exist: no dead letter can be written, and Service ` +
@@ -114,7 +119,7 @@ export function missingDeadLetterQueue(queue: string): Fault {
   return { level: "error", message, cure: "create the queue" };
 }
 
-/** The fault of a dead-letter queue to which the login may not send. */
+/** Returns the fault to report when the login may not send to the dead-letter queue. */
 export function forbiddenDeadLetterQueue(queue: string): Fault {
   const message =
     `this login may not send to the dead-letter queue '${queue}': no dead letter can be written, ` +
@@ -124,7 +129,7 @@ export function forbiddenDeadLetterQueue(queue: string): Fault {
 }
 
 /**
- * Lists the queues of the namespace, without topics and their subscriptions.
+ * Lists the namespace's queues. Topics and their subscriptions are not included.
  *
  * @throws {BabelQueueError} `unsupported` without the Manage right or without HTTPS.
  */
@@ -133,33 +138,36 @@ export async function* listQueues(
   context: TransportContext,
   signal: AbortSignal | undefined,
 ): AsyncGenerator<string> {
-  for (let skip = 0;; skip += QUEUES_PAGE) {
+  for (let skip = 0;; skip += MAX_PAGE_QUEUES) {
     signal?.throwIfAborted();
     const { text } = await describe(
       connection,
       context,
       "$Resources/queues",
-      `&$skip=${skip}&$top=${QUEUES_PAGE}`,
+      `&$skip=${skip}&$top=${MAX_PAGE_QUEUES}`,
     )
       .catch((cause) => {
-        const why = `that needs the Manage right and HTTPS; ${messageOf(cause)}`;
-        throw new BabelQueueError("unsupported", `Cannot list the queues: ${why}`, { cause });
+        const reason = `that needs the Manage right and HTTPS; ${messageOf(cause)}`;
+        throw new BabelQueueError("unsupported", `Cannot list the queues: ${reason}`, { cause });
       });
-    // The name of a queue has no character that XML escapes.
+    // Queue names contain no characters that XML escapes, so they need no decoding.
     const entries = [...text.matchAll(/<entry\b.*?<title\b[^>]*>([^<]+)</gs)];
     for (const [, name] of entries) yield name!;
-    if (entries.length < QUEUES_PAGE) return;
+    if (entries.length < MAX_PAGE_QUEUES) return;
   }
 }
 
-/** Microsoft's emulator serves AMQP on the standard port, and its management API on port 5300. */
+/**
+ * Returns an entity's URL in the management API. Microsoft's emulator serves AMQP on the standard
+ * port (5672), but its management API on port 5300.
+ */
 export function managementUrl(endpoint: string, emulator: boolean, entity: string): string {
   const url = new URL(endpoint);
   if (emulator && ["", "5672"].includes(url.port)) url.port = "5300";
   return httpUrl({ host: url.host, emulator }, entity);
 }
 
-/** Returns the Atom description of an entity, and the time of the service in Unix milliseconds. */
+/** Fetches an entity's Atom XML description, and the service's time in Unix milliseconds. */
 export function describe(
   { client, ended }: Connection,
   { clock }: TransportContext,

@@ -26,7 +26,10 @@ interface Dispatcher {
   dispatch(request: unknown, callbacks: Callbacks): boolean;
 }
 
-/** Returns "Deno", "Bun" or "Node", whose `WebSocket` accepts options such as headers. */
+/**
+ * Returns "Deno", "Bun" or "Node", whose `WebSocket` accepts options such as headers. Returns
+ * undefined on any other platform.
+ */
 export function serverPlatform(): string | undefined {
   const { navigator } = globalThis as { navigator?: { userAgent?: string } };
   return /^(Deno|Bun|Node)\b/.exec(navigator?.userAgent ?? "")?.[1];
@@ -74,7 +77,10 @@ function createOnNode(url: string, options: Options): PlatformSocket {
   return platformSocket;
 }
 
-/** Passes a callback's arguments to `listener` too. `names` has its name in each Node version. */
+/**
+ * Wraps a callback so that `listener` also gets its arguments. The callback's name depends on the
+ * Node version, so `names` lists the alternatives.
+ */
 function spyOnCallback(
   callbacks: Callbacks,
   names: readonly string[],

@@ -89,19 +89,17 @@ export async function* readBacklog(setup: ReadSetup): AsyncIterable<Peeked> {
   }
   if (stats.numberOfEntries === 0 || lastEntry === undefined) return;
   if (startAfter !== undefined && !isBefore(startAfter, lastEntry)) return;
-  const ackedRangeBounds = positionsIn(progress?.individuallyDeletedMessages);
+  const ackedBounds = positionsIn(progress?.individuallyDeletedMessages);
   for await (const frame of readFramesAfter(startAfter, setup)) {
     const { position, batch } = readId(bytesOf(frame["messageId"]));
     const isLastInEntry = batch === undefined || batch.index + 1 === batch.size;
     // The bounds alternate between a range's exclusive start and its inclusive end. So the message
     // is inside a range if the first bound at or after its position has an odd index.
-    const isAcknowledged = ackedRangeBounds.findIndex((bound) =>
-          !isBefore(bound, position)
-        ) % 2 === 1;
+    const isAcked = ackedBounds.findIndex((bound) => !isBefore(bound, position)) % 2 === 1;
     const index = batch?.index ?? 0;
     const isAfterCursor = after === undefined || isBefore(after.position, position) ||
       (!isBefore(position, after.position) && index > after.index);
-    if (isAfterCursor && !isAcknowledged) {
+    if (isAfterCursor && !isAcked) {
       const enqueuedAtMs = Date.parse(String(frame["publishTime"]));
       const id = [part, ...position, index].join("_");
       const received = receivedOf(frame);

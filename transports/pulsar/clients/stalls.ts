@@ -21,7 +21,7 @@ import type { Topic } from "../connecting/topics.ts";
 
 /** A message in transit can look like a stall, so the statistics are reread after this delay. */
 const RECHECK_DELAY_MS = 250;
-/** The delay if the consumer is missing. It is longer, since a moving topic briefly lists none. */
+/** A moving topic has no consumers for a moment, so a missing consumer is rechecked later. */
 const MISSING_RECHECK_DELAY_MS = 1_000;
 /** After this many consecutive failed checks, the statistics count as unreadable. */
 const MAX_FAILURES = 3;
@@ -60,7 +60,10 @@ export class StallWatch {
   readonly #setup: StallSetup;
   /** The ids of the null-value messages that were passed to the worker. */
   readonly #deliveredNullValueIds: Set<unknown> = new Set();
-  /** How many messages the broker counts as sent, but that are known never to arrive. */
+  /**
+   * The _gap_ is the number of messages that the broker counts as sent, but that have not arrived.
+   * This is the part of the gap that is known never to arrive, and so indicates no new stall.
+   */
   #explainedGap = 0;
   #chunkedAtLastCheck = 0;
   /** The broker's count of sent messages at the last resume, or -1 before the first resume. */
@@ -74,7 +77,7 @@ export class StallWatch {
     this.#setup = setup;
   }
 
-  /** Checks after each interval in which no requested message arrived. Runs until the close. */
+  /** Until the consumer closes, checks after each interval in which no requested message came. */
   async run(intervalMs: number): Promise<void> {
     const { consumer, context: { clock } } = this.#setup;
     while (!consumer.closed.aborted) {

@@ -39,7 +39,7 @@ import { serverPlatform } from "./platform.ts";
 import { Socket } from "./socket.ts";
 import { StallWatch } from "./stalls.ts";
 
-/** How often an idle consumer checks for a stall in each `keepAliveMs`. */
+/** How many times an idle consumer checks for a stall per `keepAliveMs`. */
 const STALL_CHECKS_PER_KEEP_ALIVE = 3;
 /** The service collects acknowledgements, and flushes them to the broker at this interval. */
 const ACKNOWLEDGE_INTERVAL_MS = 100;
@@ -183,7 +183,8 @@ class WebSocketConsumer implements Consumer {
   readonly #pendingPings: (() => void)[] = [];
   readonly #nagle: NagleGuard | undefined;
   #socket!: Socket;
-  #hasFrameSinceKeepAlive = true;
+  /** False from each keep-alive ping until the next frame arrives. */
+  #isResponsive = true;
   #acknowledgedAtMs = -Infinity;
 
   constructor(name: string, setup: ConsumerSetup, clock: Clock) {
@@ -221,12 +222,12 @@ class WebSocketConsumer implements Consumer {
       await this.#clock.sleep(intervalMs, this.closed);
       // After the event loop was blocked, timers fire before the frames that arrived meanwhile are
       // read. Allow a little more time for those frames.
-      if (!this.#hasFrameSinceKeepAlive) await this.#clock.sleep(intervalMs / 10, this.closed);
+      if (!this.#isResponsive) await this.#clock.sleep(intervalMs / 10, this.closed);
       if (this.closed.aborted) return;
-      if (!this.#hasFrameSinceKeepAlive) {
+      if (!this.#isResponsive) {
         return lost(new Error(`the broker was silent for ${intervalMs} ms`));
       }
-      this.#hasFrameSinceKeepAlive = false;
+      this.#isResponsive = false;
       void this.roundTrip();
     }
   }
@@ -298,7 +299,7 @@ class WebSocketConsumer implements Consumer {
   }
 
   #onFrame(frame: Frame): void {
-    this.#hasFrameSinceKeepAlive = true;
+    this.#isResponsive = true;
     // A frame without a message id is the answer to a ping.
     if (typeof frame["messageId"] !== "string") return this.#pendingPings.shift()?.();
     const stored = readId(bytesOf(frame["messageId"]));

@@ -69,6 +69,7 @@ export class BatchFinisher {
       }
     };
     return this.#finishing = this.#finishing.then(async () => {
+      // Nothing to do if no message of a partly acknowledged batch is missing or unacknowledged.
       if (batches.awaited === 0 && batches.rest.length === 0) return;
       await withTimeout(FINISH_TIMEOUT_MS, this.#clock, this.#ended, receiveAndCopy);
     });

@@ -32,7 +32,10 @@ export class ConsumerSize {
   readonly receiverQueueSize: number;
   readonly #subscriber: Book<unknown>["options"];
   readonly #flow: Flow;
-  /** True if the receiver queue was sized for a wide window. Undefined if it ignores the window. */
+  /**
+   * True if the receiver queue was sized for a wide window. Undefined if its size does not depend
+   * on the window.
+   */
   readonly #hasLargeReceiverQueue: boolean | undefined;
   #windowSize: number;
 

@@ -16,8 +16,9 @@
  * through a _sync_, which reads the properties, works out what they should be, and writes them. If
  * other workers are connected, the sync then reads the properties again to verify its write.
  *
- * A transport's id has the form `bq-<hex>`. Each time it subscribes, it takes a new worker name,
- * `<transport id>-<n>-`, which in turn is the prefix of that worker's consumer names.
+ * For each queue, a transport picks a random _transport id_ of the form `bq-<hex>`. Each time it
+ * subscribes to that queue, it takes a new worker name, `<transport id>-<n>-`, which in turn is the
+ * prefix of that worker's consumer names.
  *
  * @module
  */
@@ -67,7 +68,8 @@ const MAX_IDS = 2_000;
 const SUSPECTS_TTL_MS = 86_400_000;
 /**
  * Another worker may have read the properties before our write, and then undo it with its own. So a
- * write is verified after this delay plus the time that it took, times a random factor of 1 to 2.
+ * write is verified after a pause: this delay plus the duration of our read and write, with the sum
+ * multiplied by a random factor of 1 to 2. It is also the base of the backoff after an overlap.
  */
 const VERIFY_DELAY_MS = 30;
 /** Maximum number of writes in one sync, if other workers keep undoing them. */
@@ -110,6 +112,7 @@ export class CrashNotes {
   /** The suspects and their crash counts as of the last sync, by message id. */
   #suspects: Set<string> = new Set();
   #crashCounts: ReadonlyMap<string, number> = new Map();
+  /** The message id of the suspect in the current solo run, if any. */
   #soloRunId: string | undefined;
   /** Unwritten `bq-crashes` values, by message id. Undefined clears the suspect and its count. */
   readonly #pendingCounts: Map<string, string | undefined> = new Map();
@@ -217,7 +220,8 @@ export class CrashNotes {
   /**
    * Lists a message as inherited if a worker has just died. The broker does not reveal whose
    * messages it redelivers, so this takes the next N messages, where N is the dead worker's
-   * concurrency. Each may crash this worker too, so it must wait for the returned promise.
+   * concurrency. Such a message may crash this worker too, so it must not be delivered until the
+   * returned promise resolves.
    *
    * With a slow admin API, a clean stop may fail to remove the list, and the listed messages that
    * are unfinished would become suspects. So in that case, if each key runs one message at a time,
@@ -459,6 +463,7 @@ export class CrashNotes {
       );
       // Keep the list while its transport has a live worker. If all its workers are dead, the list
       // becomes suspects. If no name is registered at all, as after a clean stop, just drop it.
+      // That also drops this transport's own list, which `#reviseProperties` then rebuilds.
       if (ownerKeys.some((workerKey) => !this.#deadWorkerKeys.has(workerKey))) continue;
       if (ownerKeys.length > 0) ids.split(" ").forEach((id) => suspects.add(id));
       properties.delete(key);

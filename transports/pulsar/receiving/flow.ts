@@ -11,8 +11,9 @@
 /** The largest receiver queue that Pulsar's WebSocket service allows. */
 export const MAX_RECEIVER_QUEUE = 1_000;
 /**
- * The size of a native client's receiver queue while the worker prefetches many messages. It is
- * still modest, because only closing the consumer returns the queued messages to the broker.
+ * The size of a native client's receiver queue while the worker wants many more messages than its
+ * `prefetch` option (see `consumer_size.ts`). It is still modest, because only closing the consumer
+ * returns the queued messages to the broker.
  */
 export const LARGE_RECEIVER_QUEUE = 64;
 /** Limits on the _look-ahead_: the messages that wait for a busy key while others are received. */

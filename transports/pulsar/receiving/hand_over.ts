@@ -6,7 +6,8 @@
  * so in two cases:
  *
  * - The consumer has stopped receiving, and another consumer is idle. The topic must have no other
- *   subscription and no ready messages, so that the copy is next in line and nobody else gets it.
+ *   subscription and no ready messages, so that the copy is next in line, and no other subscription
+ *   receives it.
  * - A _fair_ worker, which lets tenants take turns, has a _surplus_: more buffered messages than
  *   `maxKept`, brought in by its remaining permits. A fair queue has its topic to itself, and if
  *   the backlog is short, the workers soon reach the copies.
@@ -35,7 +36,7 @@ export interface HandOverSetup {
   /** How many buffered messages are tolerated. `Infinity` unless the worker is fair. */
   readonly maxKept: number;
   mayCopy(received: PulsarReceived): boolean;
-  /** True if another consumer is idle, and no other subscription would get a copy. */
+  /** True if another consumer is idle, no message is ready, and no other subscription exists. */
   hasIdleConsumer(signal: AbortSignal): Promise<boolean>;
   countReady(): Promise<number>;
   copy(messages: readonly PulsarReceived[]): Promise<readonly PublishOutcome[]>;
@@ -105,7 +106,8 @@ export class HandOver {
     const isSurplusStuck = (): boolean =>
       buffer.messages.filter((message) => bufferedBefore.has(message)).length > maxKept;
     if (!isSurplusStuck()) return this.#isStopped && await hasIdleConsumer(signal);
-    // If counting fails, hand over anyway: moving back in line beats waiting for the longest job.
+    // If counting fails, hand over anyway. It is better for the messages to move to the end of the
+    // topic than to wait here for the slowest handler.
     const ready = await firstOf(countReady(), signal).catch(() => 0);
     return ready <= SHORT_BACKLOG && isSurplusStuck();
   }

@@ -1,6 +1,7 @@
 /**
  * Makes a worker resubscribe when its partitioned topic is deleted, or its partition count changes.
- * The client would otherwise keep reading the old partitions, to which new producers do not write.
+ * After a deletion, the client would otherwise keep reading the old partitions, to which new
+ * producers do not write.
  *
  * The watch polls the partition count once per `keepAliveMs`. It also checks when a message comes
  * from a new _ledger_ (a storage segment), which may mean that the partition was recreated. The
@@ -21,7 +22,7 @@ import type { CrashNotes } from "./crash_notes.ts";
 interface WatchSetup {
   readonly connections: Connections;
   readonly notes: CrashNotes;
-  /** The queues that need no polling: they have no partitions, or the count cannot be read. */
+  /** The queues not to poll: they are unpartitioned, or the admin API is unset or denies access. */
   readonly unpartitioned: Set<string>;
 }
 
@@ -37,7 +38,7 @@ export class PartitionWatch {
   /** Set once the topic is found to be deleted. Resolves when the new topic is prepared. */
   #preparation: Promise<void> | undefined;
 
-  /** @param createSubscription Subscribes to the new topic, starting at its first message. */
+  /** @param createSubscription Creates the new topic's subscription, at its first message. */
   constructor(
     book: Book<Arrival>,
     topic: Topic,

@@ -45,7 +45,7 @@ export class QueueWarnings {
     );
   }
 
-  /** Only a worker can report this, because a publisher does not know the subscription's type. */
+  /** A publisher that does not know the subscription's type cannot refuse the delay up front. */
   delayIgnored(type: PulsarSubscriptionType): void {
     if (!this.#warned.first(`delay ${this.#queue}`)) return;
     const message = `a message of '${this.#queue}' has a delay, which the broker ignores on a ` +

@@ -28,7 +28,7 @@ export class Repeats {
   arrived(received: PulsarReceived): boolean {
     const messageId = idOf(received);
     if (messageId === undefined) return false;
-    // A negative acknowledgement raises the redelivery count, so that redelivery is no duplicate.
+    // A redelivery after a negative acknowledgement has a higher count, so it gets a different id.
     const id = received.redeliveryCount === 0
       ? messageId
       : `${messageId} ${received.redeliveryCount}`;

@@ -17,7 +17,10 @@ import type { Connection, Connections } from "../connection.ts";
 import type { Arrival, PulsarReceived } from "../message.ts";
 import type { ReceiveBuffer } from "./receive_buffer.ts";
 
-/** The requeues of one subscription. Call {@linkcode Requeues.flush} after each settle call. */
+/**
+ * The requeues of one subscription. The subscriber may settle several deliveries in one _settle
+ * call_. {@linkcode Requeues.flush} must be called at the end of each such call.
+ */
 export class Requeues {
   readonly #book: Book<Arrival>;
   readonly #buffer: ReceiveBuffer;

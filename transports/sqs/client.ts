@@ -140,7 +140,7 @@ export type Call = <Name extends keyof Calls>(
 /** The interface through which the transport uses a client, with or without the SDK. */
 export interface ClientInUse {
   readonly call: Call;
-  /** True if an expired session token can be replaced. False for fixed credentials. */
+  /** False for fixed credentials, whose session token cannot be replaced when it expires. */
   readonly renews: boolean;
   /** Returns the client's estimate of how far SQS's clock is ahead of the local one. */
   skewMs(): number;
@@ -192,8 +192,8 @@ export async function useClient(options: ClientSetup): Promise<ClientInUse> {
     ...(region === undefined ? {} : { region }),
     ...(endpoint === undefined ? {} : { endpoint }),
     ...(credentials === undefined ? {} : {
-      // The SDK would cache credentials forever and miss a rotation, so by default they are
-      // marked as already expired.
+      // The SDK would cache credentials that have no `expiration` forever, and miss a rotation. So
+      // such credentials are marked as already expired.
       credentials: async () =>
         ({
           expiration: new Date(0),

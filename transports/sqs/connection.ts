@@ -5,7 +5,7 @@
  *   `fetch` transport needs.
  * - `BrokerConnection` adds a connection state for the full transport. HTTP has no lasting
  *   connection, so it counts as _lost_ when a request gets no response, and as _up_ again when a
- *   _probe_ (a small `ListQueues` request) succeeds.
+ *   _probe_ (a small `ListQueues` request) shows that SQS recognizes the credentials.
  *
  * @module
  */
@@ -60,7 +60,7 @@ export class Requests {
   readonly closing: AbortSignal;
   readonly #client: ClientInUse;
   readonly #prefix: string | undefined;
-  /** Pending and finished URL lookups, by `<account>/<queue>`. No account means our own. */
+  /** URL lookups by `<account>/<queue>`. An empty account stands for the credentials' own. */
   readonly #urlCache: Map<string, Promise<string>> = new Map();
   /** The URL prefix of the credentials' own account, once a lookup has revealed it. */
   #ownPrefix: string | undefined;
@@ -101,7 +101,10 @@ export class Requests {
     return withTimeout(timeoutMs, this.context.clock, signal, send, noAnswerError);
   }
 
-  /** Estimates SQS's time in Unix milliseconds. A second is added to a skew, to round it up. */
+  /**
+   * Estimates SQS's time in Unix milliseconds. The skew comes from a `Date` header, which drops the
+   * fraction of a second, so one second is added whenever the skew is applied.
+   */
   serverNowMs(): number {
     const skewMs = this.#client.skewMs();
     return this.context.clock.now() + (Math.abs(skewMs) < MIN_SKEW_MS ? 0 : skewMs + 1_000);
@@ -154,6 +157,7 @@ export class Requests {
     const input = { QueueName: queue, ...(account && { QueueOwnerAWSAccountId: account }) };
     const url = this.#urlCache.get(cacheKey) ?? this.call("GetQueueUrl", input).then(
       ({ QueueUrl }) => {
+        // Without an account, the key is `/<queue>`, which is also how the URL should end.
         if (!account && QueueUrl?.endsWith(cacheKey)) {
           this.#ownPrefix = QueueUrl.slice(0, -cacheKey.length);
         }
@@ -220,8 +224,10 @@ export class BrokerConnection extends Requests {
         }
         const { message, fatal, cause } = connectionError("connect to SQS", event.error);
         // `record` notes the refusal, and returns true once it has lasted `REFUSAL_TIMEOUT_MS`.
-        const mayBeTemporary = fatal && !refusals.record("connect");
-        this.#lastError = mayBeTemporary ? new ConnectionError(message, { cause }) : event.error;
+        const isToleratedRefusal = fatal && !refusals.record("connect");
+        this.#lastError = isToleratedRefusal
+          ? new ConnectionError(message, { cause })
+          : event.error;
         if (event.code === "lost") context.emit({ type: "disconnected", error: event.error });
       },
     });
@@ -264,7 +270,8 @@ export class BrokerConnection extends Requests {
   /**
    * A NAT that silently drops connections leaves the pool full of dead sockets, and each request
    * would time out on another one. So after a timeout, the next attempt to connect sends more
-   * concurrent probes than the pool has sockets, so that at least one gets a new socket.
+   * concurrent probes than the pool has sockets (up to `MAX_PROBES`), so that one of them gets a
+   * new socket.
    */
   #raiseProbeCount(): void {
     this.#nextProbeCount = Math.min(this.#peakInFlightCount + 1, MAX_PROBES);

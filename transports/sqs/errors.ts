@@ -1,6 +1,6 @@
 /**
- * Classifies errors from SQS and its client, so that the transport can decide whether to retry, and
- * adds a hint on how to fix them to their messages.
+ * Classifies errors from SQS and its client, so that the transport can decide whether to retry. For
+ * some errors, it also adds a suggested fix to the message.
  *
  * @module
  */

@@ -3,7 +3,7 @@
  *
  * The JSON envelope is the SQS body. The BabelQueue wire contract repeats some of its fields (the
  * _projection_) as _contract attributes_, and the remaining attributes carry the user's headers.
- * A _verbatim_ message is an unchanged copy of a received one.
+ * A _verbatim_ message is a copy that reuses its original's attributes instead of deriving them.
  *
  * @module
  */
@@ -128,7 +128,7 @@ export function attributesOf(
   projection: Projection | null,
   native: ReceivedMessage | undefined,
 ): MadeAttributes {
-  // A message that a tool has read or exported comes with its complete attributes.
+  // If a tool has read or exported the original, its complete attributes are available.
   const originalAttributes = outgoing.verbatim &&
     (outgoing.native ?? outgoing.from?.original?.native());
   if (originalAttributes) {
@@ -231,8 +231,8 @@ function utf8Length(text: string): number {
 }
 
 /**
- * Converts a received message to a delivery. Its receive count gives the number of attempts, and
- * `bq-schema-version` is read only if it is text. Contract: S11, S27.
+ * Converts a received message to a delivery. Its receive count gives a lower bound on the number of
+ * earlier attempts, and `bq-schema-version` is read only if it is text. Contract: S11, S27.
  *
  * @param leaseUntilMs When the visibility timeout expires, as a Unix time.
  * @param maxReceiveCount The limit in the queue's RedrivePolicy, if known.
@@ -300,8 +300,9 @@ function readUserHeaders(attributes: Readonly<Record<string, Attribute>>): Heade
 }
 
 /**
- * Converts `ApproximateReceiveCount`, which includes this delivery, to the number of earlier ones
- * (`floor`). That is absent if it is 0 or the count is not a decimal integer. Contract: S11, S13.
+ * Converts `ApproximateReceiveCount`, which includes this delivery, to `floor`: the number of
+ * earlier deliveries. `floor` is absent if there were none, or if the count is not a decimal
+ * integer. Contract: S11, S13.
  */
 export function sqsCounting(receiveCount: unknown): Counting {
   return nativeCounting(receiveCount, 1);

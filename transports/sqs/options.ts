@@ -192,7 +192,7 @@ export const OPTION_CHECKS: {
 type QueryOption = readonly [option: keyof SqsOptions, read: (value: string) => unknown];
 
 const parseSecondsToMs = (value: string): number => Number(value) * 1_000;
-/** Returns any other text unchanged, so that the option's validator rejects it. */
+/** Returns text that is not a boolean unchanged, so that the option's validator rejects it. */
 const parseBoolean = (value: string): boolean | string => readSwitch(value) ?? value;
 
 /** Maps each query parameter of the URL to its option and its parser. */

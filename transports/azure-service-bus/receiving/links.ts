@@ -30,8 +30,9 @@ import {
 } from "./message_feed.ts";
 
 /**
- * The SDK stalls a link once 2,048 messages have arrived since its oldest unsettled one. A new link
- * takes over at this distance, so that one slow handler or lost lock cannot block other messages.
+ * A link's _distance_ is the number of messages that have arrived since its oldest unsettled one.
+ * The SDK stalls a link at a distance of 2,048. A new link takes over at this lower limit, so that
+ * one slow handler or lost lock cannot block other messages.
  */
 const MAX_DISTANCE = 1_024;
 const MAX_CREDIT = 512;
@@ -106,7 +107,10 @@ class ReceiverLink {
   #oldestForgotten = Infinity;
   #isRetired = false;
   #pendingDrain: PromiseWithResolvers<void> | undefined;
-  /** The last tick that `#waitForTick` scheduled (`turn`), and whether it has only completes. */
+  /**
+   * The last tick that `#waitForTick` scheduled. `turn` resolves in that tick, and `completes` is
+   * true if the tick is for "complete" dispositions, which may share it.
+   */
   #lastTick = { completes: true, turn: Promise.resolve() };
 
   constructor(setup: FeedSetup) {

@@ -42,7 +42,10 @@ export interface FeedSetup {
   serverNowMs(): number;
   /** Stops the feed. The feed aborts this itself if its AMQP link fails. */
   readonly feedAbort: AbortController;
-  /** Aborted when the connection or the subscription closes. A lock can outlive its link. */
+  /**
+   * Aborted when the connection is lost or closed, or the subscription closes. Until then, a lock
+   * can outlive its link.
+   */
   readonly allLocksLost: AbortSignal;
   /** Reports that the service has accepted the entity and the login. */
   accessGranted(): void;

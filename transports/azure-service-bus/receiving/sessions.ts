@@ -26,7 +26,10 @@ const MAX_MESSAGES_PER_SESSION = 100;
 const CLOSE_TIMEOUT_MS = 2_000;
 /** How long to wait for a session's first message, which is known to exist. */
 const FIRST_MESSAGE_TIMEOUT_MS = 5_000;
-/** How long to wait for a further message, which may not exist. Also the pause between accepts. */
+/**
+ * How long to wait for a further message, which may not exist. Also the pause after an accept that
+ * found no session.
+ */
 const IDLE_TIMEOUT_MS = 25;
 /** The service's shortest lock. Assumed if a fast local clock makes a new lock look expired. */
 const MIN_LOCK_MS = 5_000;
@@ -75,7 +78,7 @@ export class SessionFeed implements MessageFeed {
 
   /**
    * Accepts sessions for the wanted messages that no pending read covers. A pending settlement
-   * counts as a read, because its session reads again as soon as the settlement is confirmed.
+   * counts as a read, because its session normally reads again once the settlement is confirmed.
    */
   #acceptMore(): void {
     const shortfall = this.#wantedCount - this.#pendingReads.size - this.#pendingSettlements;

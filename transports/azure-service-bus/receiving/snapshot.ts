@@ -2,9 +2,10 @@
  * Limits a subscription to the messages that its Service Bus queue had when it started, for tools
  * such as a redrive.
  *
- * A snapshot first peeks at the whole queue, and records the highest sequence number of each
- * partition. A message with a higher number is not delivered but _kept_: it stays locked until the
- * subscription closes, because the service would redeliver it immediately if it were requeued.
+ * A snapshot first peeks at the queue's messages, and records the highest sequence number of each
+ * partition. A message with a higher number is not delivered but _kept_: it stays unsettled until
+ * the subscription closes, because the service would redeliver it immediately if it were requeued.
+ * Its lock is not renewed, so a kept message may arrive again.
  *
  * @module
  */
@@ -25,7 +26,7 @@ export class Snapshot {
   /** How often a kept message has arrived again because its lock expired. */
   keptRedeliveries: number = 0;
 
-  /** Creates a snapshot of the peeked `messages`, ignoring those that cannot be received now. */
+  /** Creates a snapshot of the peeked `messages`, ignoring those that are not due for delivery. */
   static async of(
     queue: string,
     messages: AsyncIterable<ReceivedMessage>,
@@ -58,7 +59,7 @@ export class Snapshot {
     return this.#remaining;
   }
 
-  /** Records an arrival. Returns true if the message should be delivered, and else keeps it. */
+  /** Records an arrival. Returns true if the message should be delivered; otherwise keeps it. */
   admit(locked: LockedMessage): boolean {
     const sequence = sequenceOf(locked.message);
     // -1 admits nothing from a partition in which the peek found no message.

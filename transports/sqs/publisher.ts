@@ -77,8 +77,9 @@ export class Publisher {
     const batches = this.#getOrCreateBatches(queue, fifo, messages[0]?.account);
     const operation = `publish to '${queue}'`;
     const { maxMessageBytes } = this.#options;
-    // Once a FIFO message fails or is uncertain, later messages of its group are withheld so that
-    // they cannot overtake it. This map has the error that stopped each such group.
+    // Once a FIFO entry fails or is uncertain, this call's unsent entries of the same group are
+    // withheld so that they cannot overtake it. An oversized message does not stop its group. This
+    // map has the error that stopped each group.
     const errorByFailedGroup = new Map<string | undefined, unknown>();
     // A message that cannot be sent at all gets its final outcome here, instead of an entry.
     const entries = messages.map((message): SendEntry | PublishOutcome => {

@@ -76,7 +76,7 @@ export interface TransportParts {
 /** The transport's shared state, plus the settings of one subscription. */
 export interface SourceSetup extends TransportParts {
   readonly fifo: boolean;
-  /** The limit in the queue's RedrivePolicy. Undefined if it is unknown, and for a snapshot. */
+  /** The RedrivePolicy's limit. Undefined if it is absent or unreadable, and for a snapshot. */
   readonly maxReceiveCount: number | undefined;
   /** Maximum wait of one poll, in seconds. */
   readonly waitTime: number;
@@ -163,8 +163,8 @@ export class SqsSource implements Source<Receipt> {
       const deliveries = await firstOf(poll, stopped, () => null);
       this.#adaptConcurrency(deliveries?.length ?? 0, requested);
       if (deliveries !== null && deliveries.length > 0) return deliveries;
-      // Null means an empty queue or a stop. `[]` means that all messages were skipped, so the
-      // queue may have more.
+      // Null means that the poll returned nothing, or that receiving has stopped. `[]` means that
+      // all messages were skipped, so the queue may have more.
       emptyPolls = deliveries === null ? emptyPolls + 1 : 0;
       if (emptyPolls < (snapshot ? MAX_EMPTY_SNAPSHOT_POLLS : 1)) continue;
       minSeconds = 0;
@@ -198,7 +198,8 @@ export class SqsSource implements Source<Receipt> {
             this.#toVisibilitySeconds(receipt, settlement.delayMs),
           ));
       case "return":
-        // An immediate requeue, as at shutdown. `unstarted` means that no handler has started.
+        // An immediate requeue, as at shutdown. `unstarted` allows a copy. It marks a message that
+        // was only waiting in the worker, or that its handler deferred near `maxReceiveCount`.
         return await (settlement.unstarted
           ? this.#requeueOrCopy(receipt)
           : this.#receipts.changeVisibility(receipt, this.#toVisibilitySeconds(receipt, 0)));
@@ -394,7 +395,10 @@ export class SqsSource implements Source<Receipt> {
     return this.#book.enter(delivery, receipt);
   }
 
-  /** Converts a delay to a visibility timeout, rounded up and limited to the cap. Contract: S21. */
+  /**
+   * Converts a delay to a visibility timeout. The result covers at least `#minHiddenMs()`, is
+   * rounded up to seconds, and is limited to the cap. Contract: S21.
+   */
   #toVisibilitySeconds(receipt: Receipt, delayMs: number): number {
     const seconds = Math.ceil(Math.max(delayMs, this.#minHiddenMs()) / 1_000);
     const maxSeconds = this.#secondsToCap(receipt);

@@ -1,7 +1,7 @@
 /**
- * Tells tools such as the `bq` command which SQS host and AWS account a transport uses. The options
- * may name neither, because the AWS SDK can take both from its environment. `locate` then derives
- * them from a queue's URL.
+ * Reports which SQS host and AWS account a transport uses, for tools such as the `bq` command. Both
+ * may be missing from the options, because the AWS SDK can take them from its environment. `locate`
+ * then derives them from a queue's URL.
  *
  * @module
  */

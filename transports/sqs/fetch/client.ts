@@ -57,7 +57,8 @@ export function fetchClient(options: FetchClientOptions): ClientInUse {
       const usedSkewMs = skewMs;
       let response = await send(...request);
       // SQS refuses a signature whose time is several minutes off. If the `Date` header suggests
-      // that cause, adopt the server's time and try once more. No header gives NaN, and no retry.
+      // that cause, adopt the server's time and try once more. Without the header, the skew is NaN
+      // and the request is not resent.
       const observedSkewMs = Date.parse(response.headers.get("date") ?? "") - clock.now();
       if (
         [400, 401, 403].includes(response.status) &&

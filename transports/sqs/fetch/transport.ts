@@ -14,7 +14,7 @@ import { resolveFetchOptions, type SqsFetchOptions } from "./options.ts";
 /**
  * Creates a publish-only transport for Amazon SQS, for platforms that have no TCP sockets or no
  * room for the AWS SDK. Opening the transport sends no request, so wrong credentials and missing
- * queues are only reported by the first publish.
+ * queues are not reported until the first publish.
  *
  * @param options A URL, or the options. The region and the credentials are required.
  * @param more Additional options, if `options` is a URL.

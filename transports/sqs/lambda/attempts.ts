@@ -2,10 +2,11 @@
  * Runs the handlers for the messages of one queue in a Lambda event, for `sqsLambda`.
  *
  * A message's attempt number is normally its SQS receive count. But when a FIFO message fails, the
- * later messages of its group, its _followers_, go back to the queue too. SQS counts a receive for
- * each of them, although they never ran. To give them back those attempts:
+ * later messages of its group go back to the queue too. SQS counts a receive for each of them,
+ * although they never ran. To give them back those attempts:
  *
- * 1. A follower starts at attempt 1, whatever its receive count.
+ * 1. A message that is not the first of its group in the event is a _follower_. It is assumed not
+ *    to have run yet, so it starts at attempt 1, whatever its receive count.
  * 2. If it fails, it is retried within this invocation, as far as time allows.
  * 3. Once its attempts have caught up with its receive count, that count is accurate again, and
  *    further retries are left to SQS.

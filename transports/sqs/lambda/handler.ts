@@ -5,8 +5,8 @@
  * _reports_ it as a failure. For each queue in the event, the function:
  *
  * 1. Runs the handlers, and stops them in time to respond before Lambda's timeout.
- * 2. Copies the messages that must go back without having failed, if they are near the queue's
- *    `maxReceiveCount`. A copy has a new receive count, so SQS does not dead-letter it.
+ * 2. On a standard queue, copies the messages that must go back without having failed, if they are
+ *    near `maxReceiveCount`. A copy has a new receive count, so SQS does not dead-letter it.
  * 3. Reports the other messages that must stay on the queue, and applies their retry delays.
  *
  * @module
@@ -37,7 +37,7 @@ import {
 import type { Redelivery } from "./redelivery.ts";
 import type { WaitingRecord } from "./waiting.ts";
 
-/** Handlers get the function's time minus a reserve for responding: this share, up to a maximum. */
+/** The share of the function's time that is reserved for responding, up to `MAX_RESERVED_MS`. */
 const RESERVED_SHARE = 0.2;
 const MAX_RESERVED_MS = 2_000;
 
@@ -113,7 +113,7 @@ export function sqsLambda(
     return waiting.filter((_, index) => copied[index]).map(({ record }) => record);
   };
 
-  /** Applies retry delays. A failure loses nothing: the retries wait for the visibility timeout. */
+  /** Applies retry delays. If this fails, no message is lost: the visibility timeout applies. */
   const delayRetries = async (
     arn: string,
     retries: Redelivery[],
@@ -135,8 +135,8 @@ export function sqsLambda(
       const [arn, records] of Map.groupBy(readRecords(event), (record) => record.eventSourceARN)
     ) {
       const { queue } = queueOf(arn);
-      // Retries alone never take a message beyond `maxAttempts`, so the function may be crashing.
-      // Warn before any handler runs, because it may crash again.
+      // Retries alone never take a message beyond `maxAttempts`, so higher receive counts suggest
+      // that the function is crashing. Warn before any handler runs, because it may crash again.
       if (records.filter((record) => receiveCountOf(record) > maxAttempts).length > 1) {
         warnOnce(
           "promiseLimited",

@@ -22,10 +22,13 @@ import {
 export const MAX_ENTRIES = 10;
 const MAX_CONCURRENT_REQUESTS = 16;
 const MAX_BACKOFF_MS = 2_000;
-/** A partial batch stops waiting for a request this old, as it may have a lease to extend. */
+/** A partial batch may have leases to extend, so it does not wait for a request older than this. */
 const SLOW_REQUEST_MS = 1_000;
 
-/** {@linkcode Batches} updates an entry in place, so the caller may stop waiting at any time. */
+/**
+ * One operation in a batch request. {@linkcode Batches} keeps its `status` and `error` up to date,
+ * so the caller may stop waiting at any time.
+ */
 export interface Entry<Action extends BatchAction> {
   readonly fields: BatchFields[Action];
   /** The entry's size, which counts towards `maxBytes`. */
@@ -63,7 +66,7 @@ export class Batches<Action extends BatchAction> {
   readonly #options: BatchOptions<Action>;
   readonly #waiting: { readonly entry: Entry<Action>; readonly resolve: () => void }[] = [];
   #requestsInFlight = 0;
-  /** How many of the requests in flight are younger than `SLOW_REQUEST_MS`, retries included. */
+  /** How many of the requests in flight began their first attempt under `SLOW_REQUEST_MS` ago. */
   #recentRequests = 0;
 
   constructor(options: BatchOptions<Action>) {
@@ -119,8 +122,8 @@ export class Batches<Action extends BatchAction> {
       const kind = status === "confirmed" ? undefined : errorKindOf(error);
       // `refused`: SQS rejected this request. `busy`: try again later. `lost`: no response.
       if (kind === "refused") return idempotent && error instanceof StaleTokenError;
-      const isUnapplied = status === "failed" || error instanceof UnsentError;
-      return kind === "busy" || (kind === "lost" && (idempotent || isUnapplied));
+      const attemptHadNoEffect = status === "failed" || error instanceof UnsentError;
+      return kind === "busy" || (kind === "lost" && (idempotent || attemptHadNoEffect));
     };
     for (let failures = 1;; failures++) {
       try {

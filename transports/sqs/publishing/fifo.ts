@@ -48,7 +48,8 @@ export function fifoIds(
   const { outgoing, projection, randomId } = subject;
   const MessageGroupId = chooseGroup(subject, options.groupId);
   // Content-based deduplication would drop a republished message, which may have the same body. So
-  // a copy or redrive (`from`), a dead letter (`recordOf`) or a `writeId` needs an explicit id.
+  // an explicit id is needed for a copy or redrive (`from`), for a dead letter (`recordOf`), and
+  // for a message that brings its own deduplication id (`writeId`).
   const isFirstPublish = outgoing.from === undefined && outgoing.recordOf === undefined &&
     outgoing.timer?.writeId === undefined;
   if (options.contentBasedDeduplication && isFirstPublish) return { MessageGroupId };

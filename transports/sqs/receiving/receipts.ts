@@ -72,7 +72,7 @@ export class Receipts {
     const entry: Entry<Action> = { fields, shouldSend: isLeased, status: "failed" };
     await batches.add(entry);
     if (entry.status === "confirmed") return "settled";
-    // An entry that was never sent has no error. Either its lease expired or the signal aborted.
+    // If the entry has no error, it was never sent: either its lease expired or the signal aborted.
     const { error = new Error("the subscription is closed") } = entry;
     if (!isLeased() || errorKindOf(error) === "expired") return "expired";
     throw connectionError(`${verb} a message of '${this.#queue}'`, error);

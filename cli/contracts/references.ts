@@ -1,5 +1,6 @@
 /**
- * Follows the references of a JSON Schema.
+ * Resolves the `$ref`s of a JSON Schema, either to embed the schema in an AsyncAPI document or to
+ * compare it with another version.
  *
  * @module
  */
@@ -7,15 +8,20 @@
 import type { JsonSchema } from "@bq/core/schema";
 import { isSchema, mapInner, mapSchemas } from "./schema_tree.ts";
 
-/** Copies a schema for a place in a document. Its references start at that document's root, and it has no `$id` or anchor. */
-export function movedTo(place: string, root: JsonSchema): unknown {
-  const pointers = new Map<string, string>();
-  const resources: string[] = [""];
+/**
+ * Copies a schema so that it can be embedded in a document at `location`, a pointer such as
+ * `#/components/schemas/order`. References within the schema become pointers from the document's
+ * root, and `$id`, `$anchor` and `$schema` are removed. Other references stay as they are.
+ */
+export function movedTo(location: string, root: JsonSchema): unknown {
+  const pointersByName = new Map<string, string>();
+  // A `$ref` that is only a fragment is relative to the nearest enclosing schema with an `$id`.
+  const resourceRoots: string[] = [""];
   mapSchemas(root, (schema, pointer) => {
     const { $id: id, $anchor: anchor } = schema;
-    if (typeof id === "string") pointers.set(id.replace(/#$/, ""), pointer);
-    if (typeof id === "string" && !id.startsWith("#")) resources.push(pointer);
-    if (typeof anchor === "string") pointers.set(`#${anchor}`, pointer);
+    if (typeof id === "string") pointersByName.set(id.replace(/#$/, ""), pointer);
+    if (typeof id === "string" && !id.startsWith("#")) resourceRoots.push(pointer);
+    if (typeof anchor === "string") pointersByName.set(`#${anchor}`, pointer);
     return schema;
   });
   return mapSchemas(
@@ -24,78 +30,90 @@ export function movedTo(place: string, root: JsonSchema): unknown {
       const { $ref: reference } = schema;
       if (typeof reference !== "string") return schema;
       const [, address = "", fragment = ""] = /^([^#]*)#?(.*)$/s.exec(reference)!;
-      if (/^[^/]/.test(fragment) && pointers.has(`#${fragment}`)) {
-        return { ...schema, $ref: place + pointers.get(`#${fragment}`) };
+      // A fragment that does not start with a slash names an anchor.
+      if (/^[^/]/.test(fragment) && pointersByName.has(`#${fragment}`)) {
+        return { ...schema, $ref: location + pointersByName.get(`#${fragment}`) };
       }
-      const start = address === ""
-        ? resources.findLast((one) => `${pointer}/`.startsWith(`${one}/`))
-        : pointers.get(address);
-      return start === undefined ? schema : { ...schema, $ref: place + start + fragment };
+      const basePointer = address === ""
+        ? resourceRoots.findLast((resource) => `${pointer}/`.startsWith(`${resource}/`))
+        : pointersByName.get(address);
+      return basePointer === undefined
+        ? schema
+        : { ...schema, $ref: location + basePointer + fragment };
     },
   );
 }
 
 /**
- * Puts the target of each reference in its place. A schema that refers to itself becomes a graph with a circle.
+ * Replaces each reference with its target. A recursive schema becomes a cyclic graph.
  *
- * @param keeps Says which keywords stay.
- * @returns The graph, and the references whose target is not in the schema. Those stay as they are.
+ * @param shouldKeep Chooses the keywords to copy.
+ * @returns The graph, and the references that could not be resolved and remain in it as `$ref`.
  */
 export function withoutReferences(
   schema: JsonSchema,
-  keeps: (keyword: string) => boolean,
+  shouldKeep: (keyword: string) => boolean,
 ): { readonly graph: unknown; readonly unresolved: readonly string[] } {
   const root = movedTo("#", schema);
-  const made = new Map<object, Record<string, unknown>>();
+  const copies = new Map<object, Record<string, unknown>>();
   const unresolved = new Set<string>();
   const copy = (value: unknown): unknown => {
     if (Array.isArray(value)) return value.map(copy);
-    if (!isSchema(value) || made.has(value)) return made.get(value as object) ?? value;
+    if (!isSchema(value) || copies.has(value)) return copies.get(value as object) ?? value;
     const node: Record<string, unknown> = {};
-    made.set(value, node);
-    const [own = {}, ...targets] = chainOf(value, root, unresolved).map((part) =>
-      Object.fromEntries(Object.entries(part).filter(([keyword]) => keeps(keyword)))
+    // Register the copy before filling it, so that a cycle leads back to it.
+    copies.set(value, node);
+    const [referrer = {}, ...targets] = followReferences(value, root, unresolved).map((part) =>
+      Object.fromEntries(Object.entries(part).filter(([keyword]) => shouldKeep(keyword)))
     );
-    return Object.assign(node, mapInner(targets.reduce(joined, own), copy));
+    return Object.assign(node, mapInner(targets.reduce(mergeSchemas, referrer), copy));
   };
   return { graph: copy(root), unresolved: [...unresolved] };
 }
 
-/** Returns a schema without its `$ref`, then the target of that, and so on. */
-function chainOf(start: JsonSchema, root: unknown, unresolved: Set<string>): JsonSchema[] {
+/**
+ * Follows a chain of `$ref`s, and returns each schema on the way without its `$ref`. A reference
+ * that has no target or closes a loop is kept, and added to `unresolved`.
+ */
+function followReferences(start: JsonSchema, root: unknown, unresolved: Set<string>): JsonSchema[] {
   const chain: JsonSchema[] = [];
   const seen = new Set<unknown>([start]);
-  for (let at = start;;) {
-    const { $ref: reference, ...rest } = at;
-    const target = typeof reference === "string" ? targetOf(reference, root) : undefined;
+  for (let current = start;;) {
+    const { $ref: reference, ...rest } = current;
+    const target = typeof reference === "string" ? resolvePointer(reference, root) : undefined;
     if (target === undefined || seen.has(target)) {
       if (typeof reference === "string") unresolved.add(reference);
-      return [...chain, at];
+      return [...chain, current];
     }
     chain.push(rest);
     seen.add(target);
-    at = isSchema(target) ? target : target === false ? { enum: [] } : {};
+    // A target may be a boolean schema: `false` allows no value, and `true` allows any.
+    current = isSchema(target) ? target : target === false ? { enum: [] } : {};
   }
 }
 
-function targetOf(reference: string, root: unknown): unknown {
+/** Resolves a reference such as `#/a/b`. Returns undefined for other forms or a missing path. */
+function resolvePointer(reference: string, root: unknown): unknown {
   if (!/^#(\/|$)/.test(reference)) return undefined;
-  const decoded = (token: string): string =>
+  // Unlike `decodeURIComponent`, this does not throw on a malformed escape.
+  const percentDecode = (token: string): string =>
     token.replace(/(%[\da-f]{2})+/gi, (run) => new URLSearchParams(`a=${run}`).get("a")!);
-  return reference.split("/").slice(1).reduce((at, token) => {
-    const name = decoded(token).replaceAll("~1", "/").replaceAll("~0", "~");
-    return Object.hasOwn(Object(at), name) ? (at as JsonSchema)[name] : undefined;
+  return reference.split("/").slice(1).reduce((parent, token) => {
+    const name = percentDecode(token).replaceAll("~1", "/").replaceAll("~0", "~");
+    return Object.hasOwn(Object(parent), name) ? (parent as JsonSchema)[name] : undefined;
   }, root);
 }
 
-/** Keywords that read each other, so that those of two schemas cannot stand side by side. */
-const MEMBERS = /^(properties|patternProperties|additionalProperties)$/;
+/** These keywords affect each other, so merging them from two schemas would change the meaning. */
+const MEMBER_KEYWORDS = /^(properties|patternProperties|additionalProperties)$/;
 
-/** Returns one schema that demands what both do. */
-function joined(own: JsonSchema, target: JsonSchema): JsonSchema {
+/** Combines two schemas into one that requires both, using `allOf` if their keywords conflict. */
+function mergeSchemas(referrer: JsonSchema, target: JsonSchema): JsonSchema {
   const hasMembers = (schema: JsonSchema): boolean =>
-    Object.keys(schema).some((name) => MEMBERS.test(name));
-  const clash = Object.keys(target).some((name) => name in own) ||
-    (hasMembers(own) && hasMembers(target));
-  return clash ? { ...own, allOf: [target, own["allOf"] ?? []].flat() } : { ...target, ...own };
+    Object.keys(schema).some((name) => MEMBER_KEYWORDS.test(name));
+  const hasConflict = Object.keys(target).some((name) => name in referrer) ||
+    (hasMembers(referrer) && hasMembers(target));
+  return hasConflict
+    ? { ...referrer, allOf: [target, referrer["allOf"] ?? []].flat() }
+    : { ...target, ...referrer };
 }

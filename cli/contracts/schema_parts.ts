@@ -1,5 +1,6 @@
 /**
- * Reads what a JSON Schema says of types, values, members and alternatives.
+ * Reads the parts of a JSON Schema that `compare.ts` checks for breaking changes: the allowed types
+ * and values, the members of an object, and the alternatives of a union.
  *
  * @module
  */
@@ -7,8 +8,8 @@
 import type { JsonSchema } from "@bq/core/schema";
 import { isSchema } from "./schema_tree.ts";
 
-const ANY: JsonSchema = {};
-const NONE: JsonSchema = { enum: [] };
+const ANY_VALUE: JsonSchema = {};
+const NO_VALUE: JsonSchema = { enum: [] };
 
 /** Keywords that apply further schemas to the same value. */
 const APPLICATORS = [
@@ -22,30 +23,33 @@ const APPLICATORS = [
   "$dynamicRef",
 ];
 
-/** `false` allows no value, and `true` or nothing every value. */
+/** Converts a schema to object form. `false` allows no value; `true` or undefined allows any. */
 export function asSchema(value: unknown): JsonSchema {
-  return isSchema(value) ? value : value === false ? NONE : ANY;
+  return isSchema(value) ? value : value === false ? NO_VALUE : ANY_VALUE;
 }
 
-/** The types that a schema allows; `number` stands for the numbers that are no integers. */
+/** Lists the allowed types without overlap: in the result, `number` means only non-integers. */
 export function typesOf(
   { type = ["object", "array", "string", "number", "boolean", "null"] }: JsonSchema,
 ): unknown[] {
   return [type].flat().flatMap((name) => name === "number" ? ["number", "integer"] : name);
 }
 
-/** The values that a schema is limited to. */
+/** Returns the values that `const` or `enum` allows, or undefined if the schema has neither. */
 export function valuesOf(schema: JsonSchema): readonly unknown[] | undefined {
   return "const" in schema ? [schema["const"]] : [schema["enum"]].find(Array.isArray);
 }
 
-/** Returns true when `unevaluatedProperties` or `unevaluatedItems` depends on other schemas than this one. */
+/**
+ * Returns true if `unevaluatedProperties` or `unevaluatedItems` appears next to an applicator such
+ * as `allOf`. Its meaning then depends on other schemas, so this one cannot be judged alone.
+ */
 export function looksAround(schema: JsonSchema): boolean {
   const hasUnevaluated = "unevaluatedProperties" in schema || "unevaluatedItems" in schema;
   return hasUnevaluated && APPLICATORS.some((keyword) => keyword in schema);
 }
 
-/** The alternatives of a schema that is nothing but an `anyOf`, or a `oneOf` of different types. */
+/** Returns the branches of a schema that is only an `anyOf`, or a `oneOf` of disjoint types. */
 export function alternativesOf(schema: JsonSchema): readonly JsonSchema[] | undefined {
   const [keyword = "", ...others] = Object.keys(schema);
   const list = schema[keyword];
@@ -54,18 +58,20 @@ export function alternativesOf(schema: JsonSchema): readonly JsonSchema[] | unde
   return keyword === "anyOf" || haveOwnTypes(alternatives) ? alternatives : undefined;
 }
 
-/** Returns true when no two schemas share a type. */
+/** Returns true if no two of the schemas allow the same type. */
 export function haveOwnTypes(schemas: readonly JsonSchema[]): boolean {
   const types = schemas.flatMap(typesOf);
   return new Set(types).size === types.length;
 }
 
-/** What a schema says of the members of an object. */
+/** A schema's constraints on the members (properties) of an object. */
 export class Members {
+  /** The schemas in `properties`, by member name. */
   readonly declared: ReadonlyMap<string, unknown>;
+  /** The schemas in `patternProperties`, by pattern. */
   readonly patterns: ReadonlyMap<string, unknown>;
   readonly required: readonly string[];
-  /** The schema of the members that have neither a name nor a pattern here. */
+  /** The schema for additional members: those that match no declared name and no pattern. */
   readonly further: unknown;
 
   constructor(schema: JsonSchema) {
@@ -77,14 +83,14 @@ export class Members {
     this.further = additionalProperties ?? unevaluatedProperties;
   }
 
-  /** The schemas that would apply to a member if it were not declared. */
+  /** Returns the schemas that would apply to a member if it were not in `properties`. */
   undeclared(name: string): unknown[] {
     const matching = [...this.patterns].filter(([pattern]) => matches(pattern, name));
     return matching.length > 0 ? matching.map(([, schema]) => schema) : [this.further];
   }
 }
 
-/** A pattern of another dialect may match any name. */
+/** Tests a name against a pattern. A pattern in another regex dialect is assumed to match. */
 export function matches(pattern: string, name: string): boolean {
   try {
     return new RegExp(pattern, "u").test(name);

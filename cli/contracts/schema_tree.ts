@@ -1,13 +1,13 @@
 /**
- * Rewrites a JSON Schema and the schemas inside it.
+ * Walks a JSON Schema and its subschemas, to produce a transformed copy.
  *
  * @module
  */
 
 import type { JsonSchema } from "@bq/core/schema";
 
-/** Keywords whose value has a schema under each name. */
-const NAMED = [
+/** Keywords whose value maps names to subschemas. */
+const SCHEMA_MAP_KEYWORDS = [
   "properties",
   "patternProperties",
   "definitions",
@@ -15,52 +15,55 @@ const NAMED = [
   "dependencies",
   "dependentSchemas",
 ];
-/** Keywords whose value is data, which may look like a schema. */
-const DATA = ["const", "enum", "default", "examples", "dependentRequired"];
+/** Keywords whose value is plain data, which must not be walked even if it looks like a schema. */
+const DATA_KEYWORDS = ["const", "enum", "default", "examples", "dependentRequired"];
 
-/** Returns true for an object that is no list. */
+/** Returns true for any object other than an array. Boolean schemas do not count. */
 export function isSchema(value: unknown): value is JsonSchema {
   return typeof value === "object" && value !== null && !Array.isArray(value);
 }
 
 /**
- * Copies a schema, from the outside in.
+ * Copies a schema, transforming it and every subschema, parents before children.
  *
- * @param change Gets each schema with its JSON pointer, and returns what stands in its place.
+ * @param transform Receives each schema and its JSON pointer, and returns the replacement.
  */
 export function mapSchemas(
   value: unknown,
-  change: (schema: JsonSchema, pointer: string) => JsonSchema,
+  transform: (schema: JsonSchema, pointer: string) => JsonSchema,
   pointer: string = "",
 ): unknown {
   if (Array.isArray(value)) {
-    return value.map((item, at) => mapSchemas(item, change, `${pointer}/${at}`));
+    return value.map((item, index) => mapSchemas(item, transform, `${pointer}/${index}`));
   }
   if (!isSchema(value)) return value;
   return mapInner(
-    change(value, pointer),
-    (inner, path) => mapSchemas(inner, change, pointer + path),
+    transform(value, pointer),
+    (inner, path) => mapSchemas(inner, transform, pointer + path),
   );
 }
 
 /**
- * Copies one schema.
+ * Copies one level of a schema. Data keywords and `x-` extensions are left unchanged.
  *
- * @param change Gets each value that can be a schema or a list of them, with its pointer from this schema.
+ * @param transform Receives each value that may be a subschema or an array of subschemas, and its
+ *   JSON pointer relative to `schema`.
  */
 export function mapInner(
   schema: JsonSchema,
-  change: (inner: unknown, pointer: string) => unknown,
+  transform: (inner: unknown, pointer: string) => unknown,
 ): JsonSchema {
-  const below = (at: string) => ([name, inner]: [string, unknown]): [string, unknown] => [
+  const mapEntry = (base: string) => ([name, inner]: [string, unknown]): [string, unknown] => [
     name,
-    change(inner, `${at}/${name.replaceAll("~", "~0").replaceAll("/", "~1")}`),
+    transform(inner, `${base}/${name.replaceAll("~", "~0").replaceAll("/", "~1")}`),
   ];
   return Object.fromEntries(
     Object.entries(schema).map(([keyword, inner]) => {
-      if (DATA.includes(keyword) || keyword.startsWith("x-")) return [keyword, inner];
-      if (!NAMED.includes(keyword) || !isSchema(inner)) return below("")([keyword, inner]);
-      return [keyword, Object.fromEntries(Object.entries(inner).map(below(`/${keyword}`)))];
+      if (DATA_KEYWORDS.includes(keyword) || keyword.startsWith("x-")) return [keyword, inner];
+      if (!SCHEMA_MAP_KEYWORDS.includes(keyword) || !isSchema(inner)) {
+        return mapEntry("")([keyword, inner]);
+      }
+      return [keyword, Object.fromEntries(Object.entries(inner).map(mapEntry(`/${keyword}`)))];
     }),
   );
 }

@@ -1,5 +1,6 @@
 /**
- * Finds the schemas that a command is about: in a file, a registry, or the config.
+ * Loads the schemas that a contract command works on: from a schema file, from a _registry_ (a
+ * `registry.json` that lists a schema file for each URN), or from the config.
  *
  * @module
  */
@@ -19,25 +20,26 @@ import type { Io } from "../terminal/io.ts";
 import type { Session } from "../setup/session.ts";
 import { isSchema } from "./schema_tree.ts";
 
-/** Schemas by URN, in the order of the URNs. A file with one schema has it under the empty URN. */
+/** Schemas by URN, sorted by URN. The schema of a single schema file has the key `""`. */
 export type Schemas = ReadonlyMap<string, JsonSchema>;
 
-/** Reads a schema, a `registry.json`, or a folder that has one. */
-export async function schemasAt(io: Io, given: string): Promise<Schemas> {
-  const isFolder = statSync(resolve(io.cwd, given), { throwIfNoEntry: false })?.isDirectory();
-  const path = isFolder ? join(given, "registry.json") : given;
+/** Reads a schema file, a registry, or a folder with a `registry.json`. `-` is standard input. */
+export async function schemasAt(io: Io, source: string): Promise<Schemas> {
+  const isFolder = statSync(resolve(io.cwd, source), { throwIfNoEntry: false })?.isDirectory();
+  const path = isFolder ? join(source, "registry.json") : source;
   const value = await readJson(io, path);
   if (!isSchema(value)) return refusal(path)("it is not a JSON object");
   if (!("schemas" in value)) {
-    // Standard input and a pipe can be read only once, and have no files beside them.
+    // `schemaFile` reads the path again, and embeds the files that the schema refers to. Standard
+    // input and pipes can be read only once, and have no neighbouring files.
     const isFile = path !== "-" && statSync(resolve(io.cwd, path)).isFile();
     return new Map([["", isFile ? schemaFile(resolve(io.cwd, path)) : value]]);
   }
   if (path === "-") refusal(path)("a registry refers to files beside it, so give its path");
-  return await schemasOf([directoryProvider(resolve(io.cwd, path))]);
+  return await collectSchemas([directoryProvider(resolve(io.cwd, path))]);
 }
 
-/** Reads the registry that is named, or else the config's definitions and schemas. */
+/** Reads the registry at `path`. Without a path, uses the config's `definitions` and `schemas`. */
 export async function messageSchemas(session: Session, path: string | undefined): Promise<Schemas> {
   if (path !== undefined) {
     const schemas = await schemasAt(session.io, path);
@@ -51,18 +53,19 @@ export async function messageSchemas(session: Session, path: string | undefined)
       "Cannot list the config's 'schemas': the provider has no 'urns'; name a registry",
     );
   }
-  // Where both have a URN, `schemas` counts: its marks say what is encrypted.
-  const found = await schemasOf([definitionProvider(definitions), schemas ?? []].flat());
-  if (found.size > 0) return found;
+  // If both have a URN, `schemas` wins, because its annotations decide which fields are encrypted.
+  const configured = await collectSchemas([definitionProvider(definitions), schemas ?? []].flat());
+  if (configured.size > 0) return configured;
   throw new UsageError(
     "Cannot find a schema: name a registry, or give bq.config.ts 'definitions' or 'schemas'",
   );
 }
 
-async function schemasOf(providers: readonly SchemaProvider[]): Promise<Schemas> {
-  const found = new Map<string, JsonSchema>();
+/** If several providers have the same URN, the last one wins. */
+async function collectSchemas(providers: readonly SchemaProvider[]): Promise<Schemas> {
+  const byUrn = new Map<string, JsonSchema>();
   for (const provider of providers) {
-    for (const urn of provider.urns ?? []) found.set(urn, await provider.schemaFor(urn) ?? {});
+    for (const urn of provider.urns ?? []) byUrn.set(urn, await provider.schemaFor(urn) ?? {});
   }
-  return new Map([...found].sort(([a], [b]) => a < b ? -1 : 1));
+  return new Map([...byUrn].sort(([a], [b]) => a < b ? -1 : 1));
 }

@@ -1,5 +1,6 @@
 /**
- * Reads data and changes of data from the command line.
+ * Parses message data from the command line: the payload of `bq publish`, and the `--patch`,
+ * `--set` and `--unset` options of `bq dlq edit`.
  *
  * @module
  */
@@ -17,43 +18,45 @@ import { isWindows, shellWord } from "../text/shell.ts";
 /** Parses JSON, with a `bigint` for each integer that a number would round. */
 function parseExactly(text: string): unknown {
   return JSON.parse(text, (_, value, context?: { readonly source?: string }) => {
-    const long = typeof value === "number" && !Number.isSafeInteger(value);
-    return long && /^-?\d+$/.test(context?.source ?? "") ? BigInt(context!.source!) : value;
+    const isUnsafe = typeof value === "number" && !Number.isSafeInteger(value);
+    return isUnsafe && /^-?\d+$/.test(context?.source ?? "") ? BigInt(context!.source!) : value;
   });
 }
 
-/** A JSON object: the text itself, `@file`, or `-` for standard input. */
+/** Reads a JSON object from an argument: literal JSON, `@file`, or `-` for standard input. */
 export async function objectOf(
   io: Io,
-  given: string,
-  what: string,
+  input: string,
+  description: string,
   { maxBytes = 2 ** 26, ...limits }: BabelQueueOptions["limits"] = {},
 ): Promise<JsonObject> {
-  const path = given === "-" ? given : given.startsWith("@") ? given.slice(1) : undefined;
+  const path = input === "-" ? input : input.startsWith("@") ? input.slice(1) : undefined;
   const refuse = path !== undefined ? refusal(path) : (why: string): never => {
-    throw new UsageError(`Cannot read ${what}: ${why}; to read a file, write @file`);
+    throw new UsageError(`Cannot read ${description}: ${why}; to read a file, write @file`);
   };
-  const text = path === undefined ? given : await readText(io, path, maxBytes);
+  const text = path === undefined ? input : await readText(io, path, maxBytes);
   if (hasTooManyValues(new TextEncoder().encode(text), limits)) {
     refuse("it has more JSON values than a worker reads, which is limits.maxValues");
   }
   const value = readJsonFile(text, refuse);
   if (!isContainer(value) || Array.isArray(value)) refuse("it must be a JSON object");
-  // A reviver takes many times the memory.
+  // Parsing with a reviver takes many times the memory, so do it only if the text may contain an
+  // unsafe integer, which has at least 16 digits.
   return (/\d{16}/.test(text) ? parseExactly(text) : value) as JsonObject;
 }
 
-/** Splits `name=value`. */
+/** Splits `name=value` at the first `=`. `option` names the option in the error message. */
 export function pairOf(text: string, option: string): readonly [name: string, value: string] {
-  const at = text.indexOf("=");
-  if (at < 1) throw new UsageError(`Cannot use ${option}: it must have the form name=value`);
-  return [text.slice(0, at), text.slice(at + 1)];
+  const index = text.indexOf("=");
+  if (index < 1) throw new UsageError(`Cannot use ${option}: it must have the form name=value`);
+  return [text.slice(0, index), text.slice(index + 1)];
 }
 
-/** What `edit` does to the data of each message. */
+/** The change that `bq dlq edit` makes to the data of each message. */
 export interface Change {
-  /** Its steps in words. */
+  /** A description of each step, to show to the user. */
   readonly steps: readonly string[];
+  /** Returns a changed copy of the data. */
   apply(data: JsonObject): JsonObject;
 }
 
@@ -72,49 +75,54 @@ export async function changeOf(
   const patch = lastPatch === undefined ? {} : await objectOf(io, lastPatch, "--patch");
   const sets = (options.set ?? []).map((text) => {
     const [path, value] = pairOf(text, "--set");
-    return [keysOf(path), valueOf(value), value] as const;
+    return [parsePath(path), parseValue(value), value] as const;
   });
-  const unsets = (options.unset ?? []).map(keysOf);
+  const unsets = (options.unset ?? []).map(parsePath);
   const steps = [
     ...(options.patch === undefined ? [] : [`patch ${Object.keys(patch).join(", ")}`]),
     ...sets.map(([keys, value]) => `set data.${keys.join(".")} to ${jsonText(value)}`),
     ...unsets.map((keys) => `remove data.${keys.join(".")}`),
   ];
   if (steps.length === 0) throw new UsageError("Cannot edit: pass --set, --unset or --patch");
-  const warned = new Set<readonly string[]>();
+  const warnedPaths = new Set<readonly string[]>();
   return {
     steps,
     apply(data) {
       const changed = structuredClone(mergePatch(data, patch));
-      for (const [keys, value, typed] of sets) {
-        if (!warned.has(keys) && turnsIntoNumber(keys.reduce(memberOf, data), value, typed)) {
-          warned.add(keys);
+      for (const [keys, value, rawText] of sets) {
+        if (
+          !warnedPaths.has(keys) && turnsIntoNumber(keys.reduce(memberOf, data), value, rawText)
+        ) {
+          warnedPaths.add(keys);
           const path = keys.join(".");
-          // No way to quote a double quote suits both shells of Windows.
-          const cure = isWindows()
+          // No way of escaping a double quote works in both cmd.exe and PowerShell.
+          const remedy = isWindows()
             ? "put it in a file for --patch"
-            : `write --set ${shellWord(`${path}="${typed}"`)}`;
+            : `write --set ${shellWord(`${path}="${rawText}"`)}`;
           warn(
             `--set makes data.${path} the number ${value}. ` +
-              `For a text, ${cure}`,
+              `For a text, ${remedy}`,
           );
         }
-        set(changed, keys, structuredClone(value));
+        setAtPath(changed, keys, structuredClone(value));
       }
-      for (const keys of unsets) unset(changed, keys);
+      for (const keys of unsets) removeAtPath(changed, keys);
       return changed;
     },
   };
 }
 
-/** Returns true if a number replaces a text, or if a new field loses the spelling that was typed, such as 1.10. */
-function turnsIntoNumber(before: unknown, value: unknown, typed: string): boolean {
+/**
+ * Returns true if `--set` produces a number where the user may have meant a string: the field was a
+ * string, or it was not a number and the spelling would be lost, as when `1.10` becomes `1.1`.
+ */
+function turnsIntoNumber(before: unknown, value: unknown, rawText: string): boolean {
   if (typeof value !== "number" && typeof value !== "bigint") return false;
-  return typeof before === "string" || (typeof before !== "number" && String(value) !== typed);
+  return typeof before === "string" || (typeof before !== "number" && String(value) !== rawText);
 }
 
-/** A path is written as in a filter; `data.` may be left out. */
-function keysOf(path: string): string[] {
+/** Splits a dotted path, written as in a filter, into keys. The prefix `data.` is optional. */
+function parsePath(path: string): string[] {
   const keys = path.replace(/^data\./, "").split(".");
   if (keys.some((key) => key === "" || key === "__proto__" || /[[\]]/.test(key))) {
     throw new UsageError(`Cannot use the path '${path}': write it as in items.0.price`);
@@ -122,8 +130,11 @@ function keysOf(path: string): string[] {
   return keys;
 }
 
-/** What is no JSON is a text, unless it begins as an object, a list or a quoted text does. */
-function valueOf(text: string): unknown {
+/**
+ * Parses the value of `--set` as JSON, or else takes it as a string. Invalid JSON that starts like
+ * an object, an array or a quoted string is an error.
+ */
+function parseValue(text: string): unknown {
   if (/^\s*["[{]/.test(text)) {
     readJsonFile(text, (why) => {
       throw new UsageError(`Cannot read the value of --set: ${why}`);
@@ -146,34 +157,40 @@ function memberOf(value: unknown, key: string): unknown {
   return isContainer(value) && Object.hasOwn(value, key) ? value[key] : undefined;
 }
 
-function set(data: unknown, keys: readonly string[], value: unknown): void {
-  keys.reduce((place, key, at) => {
-    const fits = !Array.isArray(place) || (/^\d+$/.test(key) && Number(key) <= place.length);
-    if (!isContainer(place) || !fits) {
-      const parent = ["data", ...keys.slice(0, at)].join(".");
+/** Sets a value in place, creating missing objects. An array may grow by one item at its end. */
+function setAtPath(data: unknown, keys: readonly string[], value: unknown): void {
+  keys.reduce((node, key, depth) => {
+    const isValidKey = !Array.isArray(node) || (/^\d+$/.test(key) && Number(key) <= node.length);
+    if (!isContainer(node) || !isValidKey) {
+      const parent = ["data", ...keys.slice(0, depth)].join(".");
       throw new Error(`Cannot set data.${keys.join(".")}: ${parent} has no place for '${key}'`);
     }
-    return place[key] = at === keys.length - 1 ? value : memberOf(place, key) ?? {};
+    return node[key] = depth === keys.length - 1 ? value : memberOf(node, key) ?? {};
   }, data);
 }
 
-function unset(data: unknown, keys: readonly string[]): void {
+function removeAtPath(data: unknown, keys: readonly string[]): void {
   const [parent, key] = [keys.slice(0, -1).reduce(memberOf, data), keys.at(-1)!];
   if (!Array.isArray(parent)) {
     if (isContainer(parent)) delete parent[key];
   } else if (/^\d+$/.test(key)) parent.splice(Number(key), 1);
 }
 
-/** Without keys, a change must not put a clear value where a ciphertext was. */
+/**
+ * Throws if an edit replaces a value that looks encrypted with one that does not. Used when the
+ * config has no cipher, because the new value would then be stored as plaintext.
+ */
 export function refuseClearValues(before: JsonObject, after: JsonObject): void {
-  const visit = (was: unknown, is: unknown, path: string): void => {
-    if (was === MASK && is !== undefined && is !== MASK) {
+  const visit = (oldValue: unknown, newValue: unknown, path: string): void => {
+    if (oldValue === MASK && newValue !== undefined && newValue !== MASK) {
       throw new Error(
         `Cannot change ${path}: it is encrypted, and the config has no 'cipher'. If it only looks encrypted, pass --not-encrypted`,
       );
     }
-    if (!isContainer(was)) return;
-    for (const [key, one] of Object.entries(was)) visit(one, memberOf(is, key), `${path}.${key}`);
+    if (!isContainer(oldValue)) return;
+    for (const [key, child] of Object.entries(oldValue)) {
+      visit(child, memberOf(newValue, key), `${path}.${key}`);
+    }
   };
   visit(maskEncrypted(before), maskEncrypted(after), "data");
 }

@@ -1,5 +1,6 @@
 /**
- * A file that gets the lines of an export.
+ * Writes messages durably to a file, one JSON line each, for `bq export --out` and for `--keep`,
+ * which saves messages before they are dropped. Several runs may append to the same file.
  *
  * @module
  */
@@ -12,21 +13,21 @@ import { reasonOf } from "./files.ts";
 import type { Io } from "../terminal/io.ts";
 import { printable } from "../text/printable.ts";
 
-/** Messages hold personal data, so only its owner may read a new file. */
-const MODE = 0o600;
+/** Messages contain personal data, so a new file is accessible only to its owner. */
+const FILE_MODE = 0o600;
 const NEWLINE = 0x0a;
 const CHUNK_BYTES = 65_536;
 
 /** The start of every line of an export. */
 export const LINE_START = '{"queue":"';
 
-/** An export on disk. It never overwrites: an earlier one may be the only copy of its messages. */
+/** An export on disk. It is never overwritten, because it may be the only copy of its messages. */
 export class ExportFile {
-  /** The name as it was typed. */
+  /** The file's name as the user typed it. */
   readonly name: string;
   readonly #path: string;
   #file: FileHandle | undefined;
-  #added = 0;
+  #addedLines = 0;
 
   constructor(io: Io, name: string) {
     if (name === "-") throw new UsageError("Cannot write to '-': name a file");
@@ -36,72 +37,73 @@ export class ExportFile {
 
   /** The number of lines that this run has added, or is adding. */
   get added(): number {
-    return this.#added;
+    return this.#addedLines;
   }
 
-  /** Opens a new file, or one that may exist. */
-  open(how: "new" | "append"): Promise<void> {
-    return this.#writing(async () => {
-      const file = this.#file = await open(this.#path, how === "new" ? "wx+" : "a+", MODE);
+  /** Opens the file. `"new"` fails if the file exists; `"append"` creates it if necessary. */
+  open(mode: "new" | "append"): Promise<void> {
+    return this.#withWriteError(async () => {
+      const file = this.#file = await open(this.#path, mode === "new" ? "wx+" : "a+", FILE_MODE);
       const { size } = await file.stat();
       if (size === 0) return await syncFolder(this.#path);
-      const rest = await this.#lastLine(size);
-      if (rest.length === 0) return;
-      // A run that was killed may have left half a line. It has not removed that message.
-      if (isCut(rest.toString())) await this.#truncate(size - rest.length);
+      const tail = await this.#readUnterminatedLine(size);
+      if (tail.length === 0) return;
+      // A run that was killed may have left half a line. That is safe to discard, because a message
+      // is removed from its queue only after its line has been written.
+      if (isPartialLine(tail.toString())) await this.#truncate(size - tail.length);
       else await file.appendFile("\n");
     });
   }
 
-  /** Adds lines, and resolves when they are on the disk. When it rejects, it has taken them back. */
+  /** Appends lines, and resolves once they are on disk. A failed write is rolled back. */
   async add(lines: readonly string[]): Promise<void> {
-    this.#added += lines.length;
-    await this.#writing(async () => {
+    this.#addedLines += lines.length;
+    await this.#withWriteError(async () => {
       const file = this.#file!;
       const bytes = Buffer.from(lines.map((line) => `${printable(line)}\n`).join(""));
       const { size } = await file.stat();
       try {
-        // One write, where the system takes it, keeps the lines of two runs apart.
-        for (let at = 0; at < bytes.length;) {
-          at += (await file.write(bytes, at, bytes.length - at, null)).bytesWritten;
+        // Write the batch in one call if the system allows, so that two runs do not interleave.
+        for (let offset = 0; offset < bytes.length;) {
+          offset += (await file.write(bytes, offset, bytes.length - offset, null)).bytesWritten;
         }
         await file.datasync();
       } catch (error) {
-        // If this fails too, the next run or the import passes over the half line.
-        await this.#takeBack(size, bytes).catch(() => {});
-        this.#added -= lines.length;
+        // If the rollback fails too, the next run or the import skips the partial line.
+        await this.#rollBack(size, bytes).catch(() => {});
+        this.#addedLines -= lines.length;
         throw error;
       }
     });
   }
 
-  /** Closes it, if it was opened. */
+  /** Closes the file, if it was opened. */
   async close(): Promise<void> {
     await this.#file?.close();
   }
 
-  /** Cuts the file at `start`, unless another run has written behind it. */
-  async #takeBack(start: number, bytes: Buffer): Promise<void> {
+  /** Undoes a failed write of `bytes` at `start`, unless another run has also appended since. */
+  async #rollBack(start: number, bytes: Buffer): Promise<void> {
     const length = (await this.#file!.stat()).size - start;
     if (length <= 0 || length > bytes.length) return;
     const written = await this.#read(start, length);
     if (written.equals(bytes.subarray(0, length))) await this.#truncate(start);
   }
 
-  /** Shortens the file through a second handle, because Windows refuses that on one that appends. */
+  /** Truncates through a second handle, because Windows cannot truncate one in append mode. */
   async #truncate(size: number): Promise<void> {
-    const second = await open(this.#path, "r+");
+    const handle = await open(this.#path, "r+");
     try {
-      const isSameFile = (await second.stat()).ino === (await this.#file!.stat()).ino;
+      const isSameFile = (await handle.stat()).ino === (await this.#file!.stat()).ino;
       if (!isSameFile) throw new Error("another file has taken its name");
-      await second.truncate(size);
+      await handle.truncate(size);
     } finally {
-      await second.close();
+      await handle.close();
     }
   }
 
-  /** The bytes behind the last line break. */
-  async #lastLine(size: number): Promise<Buffer> {
+  /** Returns the bytes after the last line break, by reading backwards from the end. */
+  async #readUnterminatedLine(size: number): Promise<Buffer> {
     const pieces: Buffer[] = [];
     for (let end = size; end > 0; end -= CHUNK_BYTES) {
       const chunk = await this.#read(Math.max(0, end - CHUNK_BYTES), Math.min(end, CHUNK_BYTES));
@@ -117,7 +119,7 @@ export class ExportFile {
     return buffer.subarray(0, bytesRead);
   }
 
-  async #writing(work: () => Promise<void>): Promise<void> {
+  async #withWriteError(work: () => Promise<void>): Promise<void> {
     try {
       await work();
     } catch (cause) {
@@ -126,7 +128,8 @@ export class ExportFile {
   }
 }
 
-function isCut(line: string): boolean {
+/** Returns true if the text is the beginning of an export line, but not a complete one. */
+function isPartialLine(line: string): boolean {
   if (!line.startsWith(LINE_START)) return LINE_START.startsWith(line);
   try {
     JSON.parse(line);
@@ -136,7 +139,7 @@ function isCut(line: string): boolean {
   }
 }
 
-/** Makes the name of a new file outlast a power cut. Not every system can open a folder for that. */
+/** Syncs a new file's folder, so that the file survives a power cut. Not every system can do so. */
 async function syncFolder(path: string): Promise<void> {
   const folder = await open(dirname(path)).catch(() => undefined);
   await folder?.sync().catch(() => {});

@@ -1,5 +1,6 @@
 /**
- * Reads the files that a command is given, as people save them. `-` is standard input.
+ * Reads the input files of commands, in the encodings that people save them in, and reports
+ * failures in plain words. The path `-` means standard input.
  *
  * @module
  */
@@ -14,29 +15,29 @@ import type { Io } from "../terminal/io.ts";
 
 const CHUNK_BYTES = 65_536;
 
-const REASONS: Readonly<Record<string, string>> = {
+const REASONS_BY_CODE: Readonly<Record<string, string>> = {
   ENOENT: "there is no such file or folder",
   EISDIR: "it is a folder",
   EACCES: "permission is denied",
   EEXIST: "it already exists",
 };
 
-/** Why a file cannot be used, in plain words. */
+/** Describes a file system error in plain words. */
 export function reasonOf(error: unknown): string {
-  return REASONS[String(codeOf(error))] ?? messageOf(error);
+  return REASONS_BY_CODE[String(codeOf(error))] ?? messageOf(error);
 }
 
-/** The function that throws the error of a file. */
+/** Returns a function that throws "Cannot read" for this path, with a given reason. */
 export function refusal(path: string): (why: string) => never {
   return (why) => {
     throw new Error(`Cannot read ${path === "-" ? "standard input" : `'${path}'`}: ${why}`);
   };
 }
 
-/** The bytes of a file, piece by piece. */
+/** Reads a file in chunks. Throws if Ctrl-C has cut standard input short. */
 export async function* chunksOf(io: Io, path: string): AsyncGenerator<Uint8Array> {
   try {
-    if (path !== "-") return yield* fileChunks(resolve(io.cwd, path));
+    if (path !== "-") return yield* readFileChunks(resolve(io.cwd, path));
     const input = io.stdin[Symbol.asyncIterator]();
     for (let chunk; (chunk = await nextChunk(input, io.signal)) !== undefined;) yield chunk;
   } catch (error) {
@@ -45,8 +46,8 @@ export async function* chunksOf(io: Io, path: string): AsyncGenerator<Uint8Array
   io.signal.throwIfAborted();
 }
 
-/** A read stream would read ahead, and so still be at work when its reader has stopped. */
-async function* fileChunks(path: string): AsyncGenerator<Uint8Array> {
+/** Avoids a read stream, which reads ahead and so may still be busy after its consumer stops. */
+async function* readFileChunks(path: string): AsyncGenerator<Uint8Array> {
   const file = await open(path);
   try {
     while (true) {
@@ -64,7 +65,7 @@ async function* fileChunks(path: string): AsyncGenerator<Uint8Array> {
   }
 }
 
-/** The next bytes of an input that may stay silent forever; undefined at its end and after Ctrl-C. */
+/** Waits for the next chunk, which may never come. Returns undefined at the end or on Ctrl-C. */
 export function nextChunk(
   input: AsyncIterator<Uint8Array>,
   signal: AbortSignal,
@@ -78,13 +79,14 @@ export function nextChunk(
   });
 }
 
-/** A path that can be read twice: that of a file, or of a temporary copy of a pipe. */
+/** Returns a path that can be read twice, copying standard input or a pipe to a temporary file. */
 export async function rereadable(
   io: Io,
   path: string,
 ): Promise<{ readonly path: string; remove(): Promise<void> }> {
+  // If `stat` fails, keep the path, so that reading it reports the error.
   const isFile = path !== "-" &&
-    await stat(resolve(io.cwd, path)).then((found) => found.isFile(), () => true);
+    await stat(resolve(io.cwd, path)).then((stats) => stats.isFile(), () => true);
   if (isFile) return { path, remove: () => Promise.resolve() };
   const folder = await mkdtemp(join(io.env["TMPDIR"] || tmpdir(), "bq-"));
   const remove = (): Promise<void> => rm(folder, { recursive: true, force: true });
@@ -97,7 +99,7 @@ export async function rereadable(
   return { path: join(folder, "input"), remove };
 }
 
-/** The bytes of a file. It stops reading one that is too large for a message. */
+/** Reads a whole file. Throws as soon as it exceeds `maxBytes`, the size limit of a message. */
 export async function readBytes(
   io: Io,
   path: string,
@@ -114,12 +116,12 @@ export async function readBytes(
   return Buffer.concat(chunks);
 }
 
-/** The text of a file in UTF-8 or UTF-16, without its byte order mark. */
+/** Reads a UTF-8 or UTF-16 text file, and drops its byte order mark. */
 export async function readText(io: Io, path: string, maxBytes?: number): Promise<string> {
   return readTextFile(await readBytes(io, path, maxBytes), refusal(path));
 }
 
-/** The value of a JSON file. An error names line and column. */
+/** Reads a JSON file. A syntax error is reported with its line and column. */
 export async function readJson(io: Io, path: string): Promise<unknown> {
   return readJsonFile(await readBytes(io, path), refusal(path));
 }

@@ -1,27 +1,29 @@
 /**
- * Tells whether a message fits the heap, because a process that runs out of it ends without an error to catch.
+ * Estimates whether a message fits in the heap before `bq import` processes it. Running out of heap
+ * kills the process, with no error to catch.
  *
  * @module
  */
 
 import { getHeapStatistics } from "node:v8";
 
-/** Checking a message keeps so many copies of its text at once. */
-const COPIES = 4;
-/** The part of the heap that the program itself and its young objects take. */
+/** How many copies of a message's text are in memory at the same time while it is validated. */
+const TEXT_COPIES = 4;
+/** The part of the heap taken by the program itself and by V8's young generation. */
 const RESERVED_BYTES = 112 * 2 ** 20;
-/** A shorter text fits any heap on which the command starts. */
-const MAX_UNCHECKED = 2 ** 22;
+/** A text up to this length fits in any heap that is large enough to start the command. */
+const MAX_UNCHECKED_CHARS = 2 ** 22;
 
-/** Returns why the text of a message is too large for this process; undefined when it fits. */
+/** Explains why a message's text is too large for this process. Returns undefined if it fits. */
 export function heapProblem(text: string): string | undefined {
-  // Bun has no fixed limit, and reports an estimate.
-  if (text.length <= MAX_UNCHECKED || "Bun" in globalThis) return undefined;
-  // One character beyond Latin-1, also as an escape, makes all of a text take two bytes each.
-  const width = /[\u0100-\uffff]|\\u(?!00)/.test(text) ? 2 : 1;
-  const needed = RESERVED_BYTES + COPIES * width * text.length;
-  if (needed <= getHeapStatistics().heap_size_limit) return undefined;
-  const flag = `--max-old-space-size=${Math.ceil(needed / 2 ** 27) * 128}`;
+  // Bun has no fixed heap limit, and reports only an estimate.
+  if (text.length <= MAX_UNCHECKED_CHARS || "Bun" in globalThis) return undefined;
+  // A single character beyond Latin-1, even as a JSON escape, doubles the size of the whole string.
+  const bytesPerChar = /[\u0100-\uffff]|\\u(?!00)/.test(text) ? 2 : 1;
+  const neededBytes = RESERVED_BYTES + TEXT_COPIES * bytesPerChar * text.length;
+  if (neededBytes <= getHeapStatistics().heap_size_limit) return undefined;
+  // The flag is in MiB. Round up to a multiple of 128.
+  const flag = `--max-old-space-size=${Math.ceil(neededBytes / 2 ** 27) * 128}`;
   const setting = "Deno" in globalThis ? "DENO_V8_FLAGS" : "NODE_OPTIONS";
   return `its ${
     Math.round(text.length / 1e6)

@@ -1,5 +1,6 @@
 /**
- * Finds the JSON values of a file of any size: one a line, indented over several, or in an array.
+ * Splits a file of any size into its JSON values, without parsing them or loading the whole file.
+ * The values may be one per line, pretty-printed over several lines, or the items of an array.
  *
  * @module
  */
@@ -9,50 +10,55 @@ import { LINE_START } from "./export_file.ts";
 import { chunksOf, refusal } from "./files.ts";
 import type { Io } from "../terminal/io.ts";
 
-/** A shorter value is left to its reader, which knows whether the limits apply to it. */
-const MAX_UNCHECKED = 2 ** 20;
-const MAX_UNCHECKED_LINE = 2 ** 26;
+/**
+ * The message limits are enforced here only above these sizes. Smaller values are left to the
+ * caller, which knows whether the limits apply to them.
+ */
+const MAX_UNCHECKED_VALUE_CHARS = 2 ** 20;
+const MAX_UNCHECKED_LINE_BYTES = 2 ** 26;
 
-/** The text of one value. It need not be valid: a broken line does not take its neighbours with it. */
+/** The text of one value. It may be invalid JSON: a broken line does not affect its neighbours. */
 export interface FileValue {
-  /** The line on which it begins, from 1. */
+  /** The number of the line on which the value begins, counted from 1. */
   readonly line: number;
   readonly text: string;
 }
 
-/** The limits of a message. */
-interface Limits {
+interface MessageLimits {
   readonly maxValues: number;
   readonly maxBytes: number;
 }
 
-/** The values of a file in UTF-8 or UTF-16. `name` is the file's name in errors. */
+/** Yields the values in a UTF-8 or UTF-16 file. Error messages call the file `name`. */
 export async function* valuesOf(
   io: Io,
   path: string,
   name: string = path,
-  { maxValues, maxBytes }: Limits = { maxValues: Infinity, maxBytes: Infinity },
+  { maxValues, maxBytes }: MessageLimits = { maxValues: Infinity, maxBytes: Infinity },
 ): AsyncGenerator<FileValue> {
   const refuse = refusal(name);
   const splitter = new Splitter();
   const decoder = new TextDecoder("utf-8", { fatal: true });
   let line = 0;
-  for await (const bytes of linesOf(asUtf8(chunksOf(io, path), refuse))) {
+  for await (const bytes of splitLines(asUtf8(chunksOf(io, path), refuse))) {
     io.signal.throwIfAborted();
     line++;
-    if (bytes.length > Math.max(maxBytes, MAX_UNCHECKED_LINE) && !mayExceedLimits(bytes)) {
+    if (bytes.length > Math.max(maxBytes, MAX_UNCHECKED_LINE_BYTES) && !mayExceedLimits(bytes)) {
       refuse(`line ${line} exceeds limits.maxBytes (${maxBytes})`);
     }
     let text: string;
     try {
       text = decoder.decode(bytes);
     } catch {
-      text = cutText(bytes) ?? refuse(`line ${line} is not UTF-8; save the file as UTF-8`);
+      text = decodeTruncatedLine(bytes) ??
+        refuse(`line ${line} is not UTF-8; save the file as UTF-8`);
     }
     for (const value of splitter.read(text, line)) yield value;
-    // The lines of one value are kept until it ends.
+    // The splitter buffers a multi-line value until it is complete, so limit its growth.
     const { openLine, openValues, openLength } = splitter;
-    if (openLength > MAX_UNCHECKED && (openValues > maxValues || openLength > maxBytes)) {
+    if (
+      openLength > MAX_UNCHECKED_VALUE_CHARS && (openValues > maxValues || openLength > maxBytes)
+    ) {
       refuse(
         `the value that begins in line ${openLine} exceeds limits.maxValues (${maxValues}) or limits.maxBytes (${maxBytes})`,
       );
@@ -64,14 +70,17 @@ export async function* valuesOf(
   }
 }
 
-/** An array holds many messages, and an export may hold one that was too large for its worker. */
+/**
+ * Returns true if a line may be larger than a message: an array contains many messages, and an
+ * export may contain a message that was too large for its worker.
+ */
 function mayExceedLimits(line: Uint8Array): boolean {
   const start = new TextDecoder().decode(line.subarray(0, 100)).trimStart();
   return start.startsWith("[") || start.startsWith(LINE_START);
 }
 
-/** The text of an export line that ends in the middle of a character. */
-function cutText(bytes: Uint8Array): string | undefined {
+/** Decodes an export line that was cut off in the middle of a character; otherwise undefined. */
+function decodeTruncatedLine(bytes: Uint8Array): string | undefined {
   try {
     const text = new TextDecoder("utf-8", { fatal: true }).decode(bytes, { stream: true });
     return text.startsWith(LINE_START) ? text : undefined;
@@ -80,16 +89,20 @@ function cutText(bytes: Uint8Array): string | undefined {
   }
 }
 
-/** Without a byte order mark, UTF-16 shows by the zero beside its first character. */
+/**
+ * Converts UTF-16 input to UTF-8, and passes other input through. UTF-16 is detected by its byte
+ * order mark, or else by the zero byte in its first character.
+ */
 async function* asUtf8(
   chunks: AsyncIterable<Uint8Array>,
   refuse: (why: string) => never,
 ): AsyncGenerator<Uint8Array> {
+  // Collects the first two bytes. Undefined once the encoding is known.
   let head: Uint8Array | undefined = new Uint8Array();
-  let utf16: TextDecoder | undefined;
-  const transcoded = (chunk?: Uint8Array): Uint8Array => {
+  let utf16Decoder: TextDecoder | undefined;
+  const transcode = (chunk?: Uint8Array): Uint8Array => {
     try {
-      return Buffer.from(utf16!.decode(chunk, { stream: chunk !== undefined }));
+      return Buffer.from(utf16Decoder!.decode(chunk, { stream: chunk !== undefined }));
     } catch {
       return refuse("it is neither UTF-8 nor UTF-16; save it as UTF-8");
     }
@@ -101,18 +114,18 @@ async function* asUtf8(
       head = undefined;
       const [first, second] = chunk;
       if ((first === 0xff && second === 0xfe) || second === 0) {
-        utf16 = new TextDecoder("utf-16le", { fatal: true });
+        utf16Decoder = new TextDecoder("utf-16le", { fatal: true });
       } else if ((first === 0xfe && second === 0xff) || first === 0) {
-        utf16 = new TextDecoder("utf-16be", { fatal: true });
+        utf16Decoder = new TextDecoder("utf-16be", { fatal: true });
       }
     }
-    yield utf16 ? transcoded(chunk) : chunk;
+    yield utf16Decoder ? transcode(chunk) : chunk;
   }
   if (head !== undefined) yield head;
-  if (utf16) yield transcoded();
+  if (utf16Decoder) yield transcode();
 }
 
-async function* linesOf(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
+async function* splitLines(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
   let pieces: Uint8Array[] = [];
   for await (const chunk of chunks) {
     let start = 0;
@@ -126,59 +139,74 @@ async function* linesOf(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8
   yield Buffer.concat(pieces);
 }
 
-/** Follows brackets and strings, and leaves the rest of the syntax to whoever parses a value. */
+/**
+ * Finds where top-level objects begin and end. It tracks only brackets and strings, and leaves the
+ * rest of the syntax to the parser. The _open_ value is an object that has begun but not yet ended.
+ */
 class Splitter {
-  /** The line of the open array around the values; 0 without one. */
+  /** The line on which the enclosing array begins, or 0 outside an array. */
   arrayLine = 0;
+  /** The nesting depth inside the open value, or 0 if no value is open. */
   #depth = 0;
-  /** The first line of the open value, and its commas and characters so far. */
+  /** The line on which the open value begins. */
   openLine = 0;
   #commas = 0;
+  /** The number of characters buffered for the open value. */
   openLength = 0;
-  #pieces: string[] = [];
+  #bufferedLines: string[] = [];
 
-  /** The open value holds at least so many. */
+  /** A lower bound on the number of JSON values inside the open value. */
   get openValues(): number {
     return this.#commas + this.#depth;
   }
 
+  /** Consumes one line, and yields the values that end in it. */
   *read(text: string, line: number): Generator<FileValue> {
-    // An object at the margin, where the open one expects none, follows a line that was cut.
-    if (text.startsWith("{") && !/[[,:]\s*$/.test(this.#pieces.at(-1) ?? "")) yield* this.end();
-    if (text.startsWith(LINE_START) && this.#pieces[0]?.startsWith('{"queue":')) yield* this.end();
+    // If an unindented object starts where the open value cannot take one, the previous line was
+    // cut off. The same is true if an export line starts while another export line is open.
+    if (text.startsWith("{") && !/[[,:]\s*$/.test(this.#bufferedLines.at(-1) ?? "")) {
+      yield* this.end();
+    }
+    if (text.startsWith(LINE_START) && this.#bufferedLines[0]?.startsWith('{"queue":')) {
+      yield* this.end();
+    }
     let [start, inString] = [0, false];
-    for (let at = 0; at < text.length; at++) {
-      const char = text[at]!;
+    for (let index = 0; index < text.length; index++) {
+      const char = text[index]!;
       if (inString) {
-        if (char === "\\") at++;
+        if (char === "\\") index++;
         else if (char === '"') inString = false;
       } else if (this.#depth > 0) {
         if (char === '"') inString = true;
         else if (char === ",") this.#commas++;
         else if (char === "{" || char === "[") this.#depth++;
         else if ((char === "}" || char === "]") && --this.#depth === 0) {
-          this.#pieces.push(text.slice(start, at + 1));
+          this.#bufferedLines.push(text.slice(start, index + 1));
           yield* this.end();
         }
-      } else if (char === "{") [start, this.#depth, this.openLine] = [at, 1, line];
+      } else if (char === "{") [start, this.#depth, this.openLine] = [index, 1, line];
       else if (char === "[" && this.arrayLine === 0) this.arrayLine = line;
       else if (char === "]" && this.arrayLine > 0) this.arrayLine = 0;
       else if (!/[\s,]/.test(char)) {
-        const rest = text.slice(at).trimEnd();
+        // This is not an object, so pass the rest of the line on as one value.
+        const rest = text.slice(index).trimEnd();
         if (rest.includes("]")) this.arrayLine = 0;
         return yield { line, text: rest };
       }
     }
     if (this.#depth > 0) {
-      this.#pieces.push(text.slice(start));
+      this.#bufferedLines.push(text.slice(start));
       this.openLength += text.length - start;
     }
-    // No string of JSON goes on in the next line.
+    // A JSON string cannot span lines, so the value is broken and ends here.
     if (inString) yield* this.end();
   }
 
+  /** Yields the open value, if any, even if it is incomplete, and resets for the next value. */
   *end(): Generator<FileValue> {
-    if (this.#pieces.length > 0) yield { line: this.openLine, text: this.#pieces.join("\n") };
-    [this.#pieces, this.#depth, this.#commas, this.openLength] = [[], 0, 0, 0];
+    if (this.#bufferedLines.length > 0) {
+      yield { line: this.openLine, text: this.#bufferedLines.join("\n") };
+    }
+    [this.#bufferedLines, this.#depth, this.#commas, this.openLength] = [[], 0, 0, 0];
   }
 }

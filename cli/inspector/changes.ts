@@ -1,5 +1,9 @@
 /**
- * Turns what was typed into the editor into a change of `data`.
+ * Turns the text from the inspector's editor into a function that changes a dead letter's `data`.
+ *
+ * The editor shows each encrypted field as a _mask_, the text `[encrypted]`. So an edit involves
+ * three versions of the data: `stored` has the ciphertexts, `shown` has the masks, and `edited` is
+ * `shown` with the user's changes. The result is `edited` with the ciphertexts put back.
  *
  * @module
  */
@@ -25,44 +29,49 @@ function memberOf(value: Member, name: string): Member {
   return (value as JsonObject)[name];
 }
 
-/** Keeps every digit of an integer beyond 2^53. */
-function exactly(_: string, value: unknown, { source = "" }: { source?: string } = {}): unknown {
+/** A `JSON.parse` reviver that turns an integer beyond 2^53 into a `bigint`, to keep its digits. */
+function reviveBigInt(
+  _: string,
+  value: unknown,
+  { source = "" }: { source?: string } = {},
+): unknown {
   return /^-?\d+$/.test(source) && !Number.isSafeInteger(value) ? BigInt(source) : value;
 }
 
 /**
- * Reads the text of the editor.
+ * Parses the editor's text, and returns the function that applies the edit.
  *
  * @param text A JSON object.
- * @param whole True if it is the whole data of one message, as shown; else it is a merge patch.
- * @throws {BabelQueueError} `invalid_data` when it is no JSON object.
+ * @param isWhole True if the text replaces one message's data; false if it is a merge patch.
+ * @throws {BabelQueueError} `invalid_data` if the text is not a JSON object.
  */
-export function changeOf(text: string, whole: boolean): (data: JsonObject) => JsonObject {
-  let typed: unknown;
+export function changeOf(text: string, isWhole: boolean): (data: JsonObject) => JsonObject {
+  let input: unknown;
   try {
-    typed = JSON.parse(text, exactly);
+    input = JSON.parse(text, reviveBigInt);
   } catch (error) {
     refuse(`it is not valid JSON (${messageOf(error)})`);
   }
-  if (!isObject(typed)) refuse("it must be a JSON object");
+  if (!isObject(input)) refuse("it must be a JSON object");
   return (data) => {
     const shown = maskEncrypted(data);
-    return restore(data, shown, whole ? typed : mergePatch(shown, typed), "data") as JsonObject;
+    return unmask(data, shown, isWhole ? input : mergePatch(shown, input), "data") as JsonObject;
   };
 }
 
-/** True when a list has another length, or a changed item that stood at another place. */
-function haveMoved(shown: readonly JsonValue[], edited: readonly JsonValue[]): boolean {
+/** Returns true if an array's length has changed, or an item now appears at a different index. */
+function haveItemsMoved(shown: readonly JsonValue[], edited: readonly JsonValue[]): boolean {
   if (edited.length !== shown.length) return true;
   const before = shown.map((item) => jsonText(item));
-  const known = new Set(before);
-  return edited.map((item) => jsonText(item)).some((text, at) =>
-    text !== before[at] && known.has(text)
+  const originals = new Set(before);
+  return edited.map((item) => jsonText(item)).some((text, index) =>
+    text !== before[index] && originals.has(text)
   );
 }
 
-/** Gives `edited`, with the stored ciphertext in the place of each mask. */
-function restore(stored: Member, shown: Member, edited: JsonValue, path: string): JsonValue {
+/** Returns `edited` with each mask replaced by its ciphertext. Throws if a mask was edited. */
+function unmask(stored: Member, shown: Member, edited: JsonValue, path: string): JsonValue {
+  // A stored string differs from the shown one only if it was masked.
   if (typeof stored === "string" && stored !== shown) {
     if (edited === shown) return stored;
     refuse(
@@ -70,14 +79,15 @@ function restore(stored: Member, shown: Member, edited: JsonValue, path: string)
     );
   }
   if (typeof edited === "object" && edited !== null) {
-    // Masks go by place. Where items have moved, one could get its neighbour's value.
-    if (Array.isArray(edited) && Array.isArray(shown) && haveMoved(shown, edited)) {
+    // Masks are matched to ciphertexts by index, so a moved item could get its neighbour's value.
+    // Forget the originals instead, so that any mask in this array is refused below.
+    if (Array.isArray(edited) && Array.isArray(shown) && haveItemsMoved(shown, edited)) {
       stored = shown = undefined;
     }
     const members = Object.entries(edited).map(([name, value]) =>
       [
         name,
-        restore(memberOf(stored, name), memberOf(shown, name), value, `${path}.${name}`),
+        unmask(memberOf(stored, name), memberOf(shown, name), value, `${path}.${name}`),
       ] as const
     );
     return Array.isArray(edited) ? members.map(([, value]) => value) : Object.fromEntries(members);

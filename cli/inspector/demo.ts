@@ -1,5 +1,9 @@
 /**
- * A shop in memory, with six hours of history and steady traffic. Its dead letters can be mended.
+ * The sample data for `bq demo`: an in-memory shop with six hours of history and steady traffic.
+ * Its dead letters can be fixed from the inspector.
+ *
+ * The history is real work done on a clock that is set back. The clock advances one minute per
+ * order until it reaches the present, and then live traffic starts.
  *
  * @module
  */
@@ -17,30 +21,30 @@ const ARTICLES = ["MUG-BLUE", "TEA-GREEN", "KETTLE-1L", "LAMP-DESK", "TOWEL-GREY
 const PAST_ORDERS = 360;
 const MINUTE_MS = 60_000;
 
-const PERSONAL = {
+const SCHEMA_WITH_EMAIL = {
   type: "object",
   properties: { email: { type: "string", "x-gdpr-sensitive": "contact" } },
 };
 
-/** The shop while it runs. */
+/** A running demo shop. */
 export interface Demo {
   readonly bq: BabelQueue;
-  /** Ends the traffic and closes the client. */
+  /** Stops the traffic and closes the client. */
   stop(): Promise<void>;
 }
 
-/** How long ago the shop's clock stands. It is 0 once the history is written. */
-interface Time {
+/** How far the shop's clock is behind real time. It is 0 once the history has been written. */
+interface ClockOffset {
   agoMs: number;
 }
 
-/** Fills memory with the shop's history, and starts its customers and workers. */
+/** Writes the shop's history, then starts its customers and workers. */
 export async function startDemo(): Promise<Demo> {
-  const time: Time = { agoMs: PAST_ORDERS * MINUTE_MS };
+  const offset: ClockOffset = { agoMs: PAST_ORDERS * MINUTE_MS };
   const clock: Clock = {
     ...systemClock,
-    now: () => systemClock.now() - time.agoMs,
-    elapsed: () => systemClock.elapsed() + PAST_ORDERS * MINUTE_MS - time.agoMs,
+    now: () => systemClock.now() - offset.agoMs,
+    elapsed: () => systemClock.elapsed() + PAST_ORDERS * MINUTE_MS - offset.agoMs,
   };
   const bq = new BabelQueue(memory(), {
     queue: "orders",
@@ -49,38 +53,41 @@ export async function startDemo(): Promise<Demo> {
     onUnknownUrn: "dead_letter",
     clock,
     companion: memoryCompanion({ name: "shop-1" }),
-    // Its failures are meant, and belong on the page and not in the terminal.
+    // The failures are deliberate. They belong on the page, so do not log them to the terminal.
     onEvent() {},
   });
   bq.use(gdpr({
-    schemas: mapProvider({ "urn:shop:orders:placed": PERSONAL, "urn:shop:emails:send": PERSONAL }),
+    schemas: mapProvider({
+      "urn:shop:orders:placed": SCHEMA_WITH_EMAIL,
+      "urn:shop:emails:send": SCHEMA_WITH_EMAIL,
+    }),
     cipher: new AesGcmCipher(crypto.getRandomValues(new Uint8Array(32))),
   }));
-  addHandlers(bq, time);
-  await writeHistory(bq, time);
+  addHandlers(bq, offset);
+  await writeHistory(bq, offset);
 
-  const ended = new AbortController();
-  const { signal } = ended;
+  const controller = new AbortController();
+  const { signal } = controller;
   const jobs = await addJobs(bq, signal);
   const running = Promise.all([
     ...QUEUES.map((queue) => bq.run({ queues: [queue], concurrency: 1, signal })),
-    customers(bq, signal),
+    simulateCustomers(bq, signal),
     runJobs(bq, jobs, signal),
   ]);
   return {
     bq,
     async stop(): Promise<void> {
-      ended.abort();
+      controller.abort();
       await running.finally(() => bq.close());
     },
   };
 }
 
-function pick<Item>(items: readonly Item[], number: number): Item {
-  return items[number % items.length]!;
+function pick<Item>(items: readonly Item[], index: number): Item {
+  return items[index % items.length]!;
 }
 
-/** A few orders have wrong data, which only an edit mends. */
+/** A few orders get an invalid currency or carrier, which only an edit can fix. */
 function placeOrder(bq: BabelQueue, number: number): Promise<string> {
   const shop = 1 + number * 5 % 8;
   return bq.publish("urn:shop:orders:placed", {
@@ -94,21 +101,22 @@ function placeOrder(bq: BabelQueue, number: number): Promise<string> {
   }, { key: `shop-${shop}`, headers: { channel: pick(["web", "app", "web"], number) } });
 }
 
-/** The outages lie in the past, so a redrive mends what they left. */
-function addHandlers(bq: BabelQueue, time: Time): void {
-  const during = (from: number, to: number): boolean =>
-    time.agoMs <= from * MINUTE_MS && time.agoMs > to * MINUTE_MS;
-  const work = async (ms: number): Promise<void> => {
-    if (time.agoMs === 0) await systemClock.sleep(ms * (0.5 + Math.random()));
+/** The simulated outages are in the past, so redriving their dead letters succeeds. */
+function addHandlers(bq: BabelQueue, offset: ClockOffset): void {
+  // True while the shop's clock is between `from` and `to` minutes in the past.
+  const isMinutesAgo = (from: number, to: number): boolean =>
+    offset.agoMs <= from * MINUTE_MS && offset.agoMs > to * MINUTE_MS;
+  const simulateWork = async (ms: number): Promise<void> => {
+    if (offset.agoMs === 0) await systemClock.sleep(ms * (0.5 + Math.random()));
   };
 
   bq.handle("urn:shop:orders:placed", async (order, ctx) => {
-    await work(190);
+    await simulateWork(190);
     const { order_id, shop, email, total_cents, currency, carrier, items } = order;
     if (!CURRENCIES.includes(`${currency}`)) {
       throw new NonRetriableError(`Unknown currency '${currency}': use EUR, USD or GBP`);
     }
-    if (shop === 7 && during(300, 20)) {
+    if (shop === 7 && isMinutesAgo(300, 20)) {
       throw new Error(`Query timeout after 5000 ms on the database of shop 7 (order ${order_id})`);
     }
     const charge = { order_id, shop, total_cents, currency, carrier };
@@ -118,53 +126,54 @@ function addHandlers(bq: BabelQueue, time: Time): void {
     await ctx.publish("urn:shop:emails:send", mail, { queue: "emails" });
     await ctx.publish("urn:shop:emails:send", { ...mail, template: "review" }, {
       queue: "emails",
-      delayMs: (time.agoMs === 0 ? 1 : 420) * MINUTE_MS,
+      // Seven hours is longer than the history, so those emails are still timers when it ends.
+      delayMs: (offset.agoMs === 0 ? 1 : 420) * MINUTE_MS,
       cancelable: true,
     });
   });
 
   bq.handle("urn:shop:payments:charge", async ({ order_id, shop, carrier }, ctx) => {
-    await work(235);
-    if (during(95, 35)) {
+    await simulateWork(235);
+    if (isMinutesAgo(95, 35)) {
       throw new Error(`Payment gateway answered 503 (request ${crypto.randomUUID()})`);
     }
     await ctx.publish("urn:shop:shipping:book", { order_id, shop, carrier }, { queue: "shipping" });
   });
 
-  bq.handle("urn:shop:inventory:reserve", () => work(225));
+  bq.handle("urn:shop:inventory:reserve", () => simulateWork(225));
 
   bq.handle("urn:shop:shipping:book", async ({ carrier }) => {
-    await work(245);
+    await simulateWork(245);
     if (!CARRIERS.includes(`${carrier}`)) {
       throw new NonRetriableError(`Unknown carrier '${carrier}': use post, express or freight`);
     }
   });
 
-  bq.handle("urn:shop:emails:send", () => work(120));
+  bq.handle("urn:shop:emails:send", () => simulateWork(120));
 }
 
-async function writeHistory(bq: BabelQueue, time: Time): Promise<void> {
-  const work = async (): Promise<void> => {
+async function writeHistory(bq: BabelQueue, offset: ClockOffset): Promise<void> {
+  const drainQueues = async (): Promise<void> => {
     for (const queue of QUEUES) await bq.consume({ queue, waitMs: 0 });
   };
   for (let number = 0; number < PAST_ORDERS; number++) {
     await placeOrder(bq, number);
-    // Nobody handles this one: its producer was deployed before its worker.
+    // This URN has no handler, as if its producer had been deployed before its worker.
     if (number % 90 === 70) {
       await bq.publish("urn:shop:orders:gift-wrapped", { order_id: 48_000 + number });
     }
-    // Poison: another program wrote its own format to the queue.
+    // A poison message, as if another program had written its own format to the queue.
     if (number === 200) {
       const body = new TextEncoder().encode("order_id=48200&shop=3&total=59.90");
       await bq.transport.publish("orders", [{ body }]);
     }
-    if (number % 5 === 4) await work();
-    time.agoMs -= MINUTE_MS;
+    if (number % 5 === 4) await drainQueues();
+    offset.agoMs -= MINUTE_MS;
   }
 }
 
-/** Orders come in waves that the workers only catch up with afterwards. */
-async function customers(bq: BabelQueue, signal: AbortSignal): Promise<void> {
+/** Places orders in waves, so that a backlog builds up and the workers then catch up. */
+async function simulateCustomers(bq: BabelQueue, signal: AbortSignal): Promise<void> {
   let number = PAST_ORDERS;
   for (let second = 0; !signal.aborted; second++) {
     const orders = second % 40 === 0 ? 30 : Math.round(3 + 3 * Math.sin(second / 3));

@@ -1,5 +1,5 @@
 /**
- * The jobs of the demo's shop: exports in every state.
+ * Adds tracked jobs to the shop of `bq demo`, so that the inspector has one in every state to show.
  *
  * @module
  */
@@ -13,7 +13,7 @@ const DAY_MS = 86_400_000;
 const ROWS = 12_000;
 const queue = "exports";
 
-/** Adds the handlers, and leaves a job in each state but `running`. */
+/** Registers the handlers, and leaves a job in each state except `running`. */
 export async function addJobs(bq: BabelQueue, stop: AbortSignal): Promise<Jobs> {
   const jobs = new Jobs(bq, { keepMs: DAY_MS });
   jobs.handle(EXPORT, async ({ format, rows }, ctx) => {
@@ -51,7 +51,7 @@ async function publishExports(jobs: Jobs, signal: AbortSignal): Promise<void> {
   for (let number = 1; !signal.aborted; number++) {
     const messageId = `export-all-${number}`;
     await jobs.publish(EXPORT, { format: "csv", rows: ROWS }, { queue, messageId });
-    // A visitor may cancel it, and then the next one starts.
+    // `result` rejects if a visitor cancels the job. The next export starts either way.
     await jobs.result(messageId, { signal }).catch(() => {});
   }
 }

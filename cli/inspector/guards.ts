@@ -1,10 +1,11 @@
 /**
- * What a request must show before the inspector answers it, and the headers of each answer.
+ * Protects the inspector against attacks through a browser: it checks requests for DNS rebinding
+ * and cross-site request forgery, and adds security headers to responses.
  *
  * @module
  */
 
-const HEADERS: Readonly<Record<string, string>> = {
+const SECURITY_HEADERS: Readonly<Record<string, string>> = {
   "content-security-policy": [
     "default-src 'none'",
     "script-src 'self'",
@@ -17,22 +18,26 @@ const HEADERS: Readonly<Record<string, string>> = {
   ].join("; "),
   "cross-origin-opener-policy": "same-origin",
   "cross-origin-resource-policy": "same-origin",
-  // With `no-referrer`, browsers send `Origin: null` with a form.
+  // Not `no-referrer`, which would make browsers send `Origin: null` when they submit a form.
   "referrer-policy": "same-origin",
   "x-content-type-options": "nosniff",
   "x-frame-options": "DENY",
 };
 
-/** Adds the headers that keep a page to itself and out of caches. */
+/** Adds the security headers, and forbids caching unless the response has its own policy. */
 export function secured(response: Response): Response {
-  for (const [name, value] of Object.entries(HEADERS)) response.headers.set(name, value);
+  for (const [name, value] of Object.entries(SECURITY_HEADERS)) response.headers.set(name, value);
   if (!response.headers.has("cache-control")) response.headers.set("cache-control", "no-store");
   return response;
 }
 
-/** An answer in plain text, for a request that does not get a page. */
-export function refusal(status: number, text: string, more: Record<string, string> = {}): Response {
-  const headers = { "content-type": "text/plain; charset=utf-8", ...more };
+/** Creates a plain-text error response, for a request that is refused before it reaches a page. */
+export function refusal(
+  status: number,
+  text: string,
+  extraHeaders: Record<string, string> = {},
+): Response {
+  const headers = { "content-type": "text/plain; charset=utf-8", ...extraHeaders };
   return secured(new Response(`${text}\n`, { status, headers }));
 }
 
@@ -40,23 +45,23 @@ function hostOf(request: Request): string {
   return (request.headers.get("host") ?? new URL(request.url).host).toLowerCase();
 }
 
-/** Checks `Host`. Rebinding needs a name in the DNS, so an address is safe. */
+/** Checks `Host` against `hosts`. IP addresses pass, because DNS rebinding needs a domain name. */
 export function isKnownHost(request: Request, hosts: readonly string[]): boolean {
   const name = hostOf(request).replace(/:\d+$/, "");
   return /^(localhost|\d{1,3}(\.\d{1,3}){3}|\[[\da-f:.]+\])$/.test(name) || hosts.includes(name);
 }
 
 /**
- * Checks that a page of the inspector sent the request, whatever its content type. At least one of
- * `Sec-Fetch-Site` and `Origin` must say so, and neither may disagree.
+ * Returns true if one of the inspector's own pages sent the request, whatever its content type. At
+ * least one of `Sec-Fetch-Site` and `Origin` must confirm this, and neither may contradict it.
  */
 export function isSameOrigin(request: Request, hosts: readonly string[]): boolean {
-  const site = request.headers.get("sec-fetch-site");
+  const fetchSite = request.headers.get("sec-fetch-site");
   const origin = request.headers.get("origin");
-  if (site !== null && site !== "same-origin") return false;
-  if (origin === null || origin === "null") return site !== null;
+  if (fetchSite !== null && fetchSite !== "same-origin") return false;
+  if (origin === null || origin === "null") return fetchSite !== null;
   if (!URL.canParse(origin)) return false;
   const { host, hostname } = new URL(origin);
-  // A proxy may have replaced `Host`; then the browser's own word counts, for a listed name.
-  return host === hostOf(request) || (site !== null && hosts.includes(hostname));
+  // A proxy may have rewritten `Host`. Then trust `Sec-Fetch-Site`, if the origin is in `hosts`.
+  return host === hostOf(request) || (fetchSite !== null && hosts.includes(hostname));
 }

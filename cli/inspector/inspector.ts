@@ -1,5 +1,6 @@
 /**
- * The fetch handler: guards first, then the pages.
+ * Builds the inspector's fetch handler. A request must pass the host check, the same-origin check
+ * (except for GET and HEAD) and the application's `authorize` before it is routed to a page.
  *
  * @module
  */
@@ -20,12 +21,12 @@ import { addTracing } from "./tracing.ts";
 import { addWorking } from "./working.ts";
 import { addWriting } from "./writing.ts";
 
-/** The largest form. It holds the largest data that the editor offers, percent-encoded. */
+/** Maximum size of a form. It fits the largest data that the editor offers, percent-encoded. */
 const MAX_FORM_BYTES = 2 ** 20;
 
 /**
- * Creates the inspector of a client, as a fetch handler that mounts in any server. Beside its
- * pages it answers `/metrics`, with the status of each queue for Prometheus.
+ * Creates a web inspector for a client, as a fetch handler that you can mount in any server.
+ * Besides its pages, it serves the status of each queue to Prometheus at `/metrics`.
  *
  * @example Behind your own check
  * ```ts
@@ -43,7 +44,7 @@ const MAX_FORM_BYTES = 2 ** 20;
  * @param bq The client whose broker is shown. The inspector does not close it.
  * @param options Access control and permissions.
  * @returns The handler. It rejects only when `authorize` throws.
- * @throws {BabelQueueError} `invalid_option` without `authorize`, or for a wrong option.
+ * @throws {BabelQueueError} `invalid_option` if `authorize` is missing or an option is invalid.
  */
 export function inspector(
   bq: BabelQueue,
@@ -52,9 +53,9 @@ export function inspector(
   return handlerOf(new Site(bq, checkedOptions(options)));
 }
 
-/** Makes the handler of a site. */
+/** Creates the fetch handler for a `Site`, the state that an inspector's pages share. */
 export function handlerOf(site: Site): (request: Request) => Promise<Response> {
-  const app = pagesOf(site);
+  const app = createApp(site);
   const hosts = (site.options.hosts ?? []).map((name) => name.toLowerCase());
   return async (request) => {
     if (!isKnownHost(request, hosts)) {
@@ -76,7 +77,7 @@ export function handlerOf(site: Site): (request: Request) => Promise<Response> {
   };
 }
 
-function pagesOf(site: Site): Hono {
+function createApp(site: Site): Hono {
   const app = new Hono({ getPath: (request: Request): string => site.pathOf(request) });
   app.use(bodyLimit({
     maxSize: MAX_FORM_BYTES,
@@ -104,7 +105,7 @@ function pagesOf(site: Site): Hono {
   return app;
 }
 
-/** Some servers replace the global `Response`, so `instanceof` would miss one. */
+/** Avoids `instanceof`, which is unreliable because some servers replace the global `Response`. */
 function isResponse(value: unknown): value is Response {
   return typeof (value as Partial<Response> | null | undefined)?.arrayBuffer === "function";
 }

@@ -1,5 +1,6 @@
 /**
- * The routes of jobs: their list, the page of one, retries and cancels.
+ * The inspector's routes that list, show, retry and cancel jobs. A _job_ is a message whose state
+ * is recorded in the _companion_, a database alongside the broker.
  *
  * @module
  */
@@ -25,21 +26,23 @@ import { cancelPage, jobStatusPage } from "./views/job_status.ts";
 import { PAGE_SIZE } from "./views/pager.ts";
 import { planningOf, writableOn } from "./writing.ts";
 
-/** Adds the pages. Without `write`, those of a retry and a cancel are refused. */
+/** Adds the job routes. Retry and cancel are refused unless the `write` option is set. */
 export function addJobRoutes(app: Hono, site: Site): void {
   const { bq, options: { queues } } = site;
 
   app.get("/jobs", async (c) => {
     if (!hasCompanion(bq)) return c.html(jobsWithoutCompanion(site));
-    if (c.req.query("id") !== undefined) return c.html(jobStatusPage(site, await jobOf(c, site)));
-    const [named, urn, after] = ["state", "urn", "after"].map((name) =>
+    if (c.req.query("id") !== undefined) {
+      return c.html(jobStatusPage(site, await requireJob(c, site)));
+    }
+    const [stateName, urn, after] = ["state", "urn", "after"].map((name) =>
       c.req.query(name)?.trim() || undefined
     );
     const options = { queues, urn, signal: c.req.raw.signal };
-    if (named === undefined && after === undefined) {
+    if (stateName === undefined && after === undefined) {
       return c.html(jobsPage(site, await listJobs(bq, options), urn, c.req.query("page")));
     }
-    const state = JOB_STATES.find((one) => one === named);
+    const state = JOB_STATES.find((candidate) => candidate === stateName);
     if (state === undefined) {
       const message = `Cannot list jobs: the state must be one of ${JOB_STATES.join(", ")}.`;
       throw new HTTPException(400, { message });
@@ -48,26 +51,29 @@ export function addJobRoutes(app: Hono, site: Site): void {
     return c.html(jobSearchPage(site, found, { state, urn, after }));
   });
 
+  // Planning a retry browses dead letters. If that has side effects on this broker, ask first.
   app.get("/retry", writableOn(site), async (c) => {
-    const scope = await retryScopeOf(c, site);
+    const scope = await readRetryScope(c, site);
     if (site.receiveWarning !== undefined) {
       return c.html(retryConsentPage(site, scope, site.receiveWarning));
     }
     return c.redirect(retryOrigin(site, scope).href, 303);
   });
 
+  // Only creates the plan (a preview). `writing.ts` shows it at `/job` and applies it at `/apply`.
   app.post("/retry", writableOn(site), async (c) => {
-    const scope = await retryScopeOf(c, site);
+    const scope = await readRetryScope(c, site);
     const form = new URLSearchParams(await c.req.text());
     const isTrial = scope.id === undefined && form.get("trial") === "true";
     const max = isTrial ? TRIAL_SIZE : undefined;
     const selection = scope.id === undefined ? { ...scope, urn: scope.urn ?? "*", max } : scope;
     await site.connect();
+    // Until `end` is called, the signal aborts if the request does.
     const { signal, end } = planningOf(c);
     const plan = await planRetryJobs(bq, { ...selection, queues, receive: true, signal }).finally(
       end,
     );
-    const kept = site.plans.add({
+    const tracked = site.plans.add({
       plan,
       retryOf: scope,
       queue: scope.queue ?? Object.keys(plan.targets)[0] ?? bq.internals.queue,
@@ -77,25 +83,26 @@ export function addJobRoutes(app: Hono, site: Site): void {
       picked: 0,
       isTrial,
     });
-    return c.redirect(site.link("job", { id: kept.id }), 303);
+    return c.redirect(site.link("job", { id: tracked.id }), 303);
   });
 
   app.get("/cancel", writableOn(site), async (c) => {
-    const job = await jobOf(c, site);
+    const job = await requireJob(c, site);
+    // The dry run throws if an unfinished part of the job is in a queue outside `queues`.
     await cancelJob(bq, job.id, { queues, dryRun: true });
     if (isUnfinished(job)) return c.html(cancelPage(site, job));
     return c.redirect(site.link("jobs", { id: job.id }), 303);
   });
 
   app.post("/cancel", writableOn(site), async (c) => {
-    const { id } = await jobOf(c, site);
+    const { id } = await requireJob(c, site);
     await cancelJob(bq, id, { queues });
     return c.redirect(site.link("jobs", { id }), 303);
   });
 }
 
-/** A request with an id means only that job, whatever else it says, because `authorize` may have checked only the id. */
-async function retryScopeOf(c: Context, site: Site): Promise<RetryScope> {
+/** An id overrides all other parameters, because `authorize` may have checked only the id. */
+async function readRetryScope(c: Context, site: Site): Promise<RetryScope> {
   if (c.req.query("id") === undefined && c.req.query("all") === "true") {
     const { urn, queue, where } = c.req.query();
     return {
@@ -104,12 +111,12 @@ async function retryScopeOf(c: Context, site: Site): Promise<RetryScope> {
       where: where?.trim() || undefined,
     };
   }
-  const { id } = await jobOf(c, site);
+  const { id } = await requireJob(c, site);
   return { id };
 }
 
-/** The job that a request means, among those of the queues that this inspector may open. */
-async function jobOf(c: Context, site: Site): Promise<JobDetails> {
+/** Loads the job that the request's `id` names. Only this inspector's queues are considered. */
+async function requireJob(c: Context, site: Site): Promise<JobDetails> {
   const { bq, options: { queues } } = site;
   const id = c.req.query("id");
   if (!id) throw new HTTPException(400, { message: "Cannot find a job: no id is given." });

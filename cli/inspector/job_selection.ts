@@ -1,5 +1,6 @@
 /**
- * Finds out whether a redrive selects only jobs, so that its page can recommend a retry instead.
+ * Finds out whether a redrive selects only jobs (messages with a status record in `@bq/core/jobs`),
+ * so that the plan's page can recommend retrying the jobs instead.
  *
  * @module
  */
@@ -13,6 +14,7 @@ const MAX_LOOKUPS = 100;
 interface Selection {
   /** The work queue. */
   readonly queue: string;
+  /** The filter that selected the dead letters. */
   readonly where: string;
   readonly signal: AbortSignal;
 }
@@ -33,7 +35,7 @@ export async function selectsOnlyJobs(
   const isJob = async ({ id }: FoundMessage): Promise<boolean> =>
     id !== "" && (await findJob(site.bq, id, { signal }))?.queue === queue;
   try {
-    const letters = await firstLetters(site, plan, selection);
+    const letters = await firstDeadLetters(site, plan, selection);
     return letters.length > 0 && (await Promise.all(letters.map(isJob))).every(Boolean);
   } catch {
     // The result only chooses the main button, so a failed lookup must not fail the plan.
@@ -41,8 +43,8 @@ export async function selectsOnlyJobs(
   }
 }
 
-/** Where browsing receives messages, a second read has side effects, so the sample must do. */
-async function firstLetters(
+/** If browsing receives messages, a second read has side effects, so only the sample is used. */
+async function firstDeadLetters(
   site: Site,
   { queue, count, sample }: Plan,
   { where, signal }: Selection,

@@ -1,6 +1,6 @@
 /**
- * The statuses of the queues in the text format of Prometheus. Each name begins with `bq_inspector_`, so that no query
- * on the metrics of `monitor` counts a queue twice.
+ * Formats the queues' statuses in the Prometheus text format. Metric names start with
+ * `bq_inspector_`, so that a query over the metrics of `monitor` does not count a queue twice.
  *
  * @module
  */
@@ -9,17 +9,17 @@ import type { QueueWithStatus } from "@bq/core/operations";
 import { isProblem } from "../text/problems.ts";
 import { isKnown } from "./views/overview.ts";
 
-/** What the inspector has found out at one moment. */
+/** A snapshot of the queues and of the _companion_, the database alongside the broker. */
 export interface Reading {
   readonly rows: readonly QueueWithStatus[];
-  /** Undefined without a companion. */
+  /** Undefined if there is no companion. */
   readonly isCompanionUp: boolean | undefined;
 }
 
 type Labels = Readonly<Record<string, string>>;
 type Sample = readonly [labels: Labels, value: number];
 
-/** Returns the text of a scrape. Without a reading, it only says that there is none. */
+/** Returns the body of a scrape. Without a reading, the only sample is `bq_inspector_up 0`. */
 export function metricsText(reading: Reading | undefined): string {
   const { rows = [], isCompanionUp } = reading ?? {};
   return [
@@ -34,16 +34,19 @@ export function metricsText(reading: Reading | undefined): string {
       "1 for the state of each queue.",
       rows.map(({ queue, status: { state } }) => [{ queue, state }, 1]),
     ),
-    gauge("problem", "1 for each problem that needs an operator.", rows.flatMap(problemsOf)),
-    gauge("depth", "Messages, by state.", rows.flatMap(depthsOf)),
-    gauge("age_seconds", "Age of the first ready message.", rows.flatMap(ageOf)),
+    gauge("problem", "1 for each problem that needs an operator.", rows.flatMap(problemSamples)),
+    gauge("depth", "Messages, by state.", rows.flatMap(depthSamples)),
+    gauge("age_seconds", "Age of the first ready message.", rows.flatMap(ageSamples)),
   ].join("");
 }
 
-/** Reasons and errors name workers, hosts and data, so only the fixed words of a status become labels. */
-function problemsOf(row: QueueWithStatus): Sample[] {
+/**
+ * Only the fixed words of a status become labels, because its reasons and errors name workers,
+ * hosts and data. `further` lists the queue's problems other than its main status.
+ */
+function problemSamples(row: QueueWithStatus): Sample[] {
   const { queue, deadLetterQueue, error, status, further } = row;
-  // A broker that has nothing but a shared dead-letter queue lists it as a work queue.
+  // If a shared dead-letter queue is all that a broker has, it is listed as a work queue. Skip it.
   const problems = queue === deadLetterQueue ? [] : [status, ...further].filter(isProblem);
   return [
     ...error ? [{ condition: "uncounted", label: "cannot be counted" }] : [],
@@ -51,8 +54,8 @@ function problemsOf(row: QueueWithStatus): Sample[] {
   ].map((problem) => [{ queue, ...problem }, 1]);
 }
 
-/** A count that is unknown has no sample, so that it never reads as empty. */
-function depthsOf(row: QueueWithStatus): Sample[] {
+/** An unknown count produces no sample, so that it cannot be mistaken for an empty queue. */
+function depthSamples(row: QueueWithStatus): Sample[] {
   const { queue, deadLetters, missing } = row;
   const samples = (["ready", "delayed", "inFlight"] as const)
     .filter((state) => !missing && isKnown(row, state))
@@ -61,7 +64,7 @@ function depthsOf(row: QueueWithStatus): Sample[] {
   return samples;
 }
 
-function ageOf(row: QueueWithStatus): Sample[] {
+function ageSamples(row: QueueWithStatus): Sample[] {
   const { queue, ready, oldestAgeMs, missing } = row;
   if (oldestAgeMs !== null) return [[{ queue }, oldestAgeMs / 1_000]];
   return ready === 0 && !missing && isKnown(row, "ready") ? [[{ queue }, 0]] : [];
@@ -69,11 +72,11 @@ function ageOf(row: QueueWithStatus): Sample[] {
 
 function gauge(suffix: string, help: string, samples: readonly Sample[]): string {
   const name = `bq_inspector_${suffix}`;
-  const lines = samples.map(([labels, value]) => `${name}${labelsText(labels)} ${value}\n`);
+  const lines = samples.map(([labels, value]) => `${name}${formatLabels(labels)} ${value}\n`);
   return `# HELP ${name} ${help}\n# TYPE ${name} gauge\n${lines.join("")}`;
 }
 
-function labelsText(labels: Labels): string {
+function formatLabels(labels: Labels): string {
   const pairs = Object.entries(labels).map(([name, text]) =>
     `${name}="${text.replace(/["\\]/g, "\\$&").replaceAll("\n", "\\n")}"`
   );

@@ -1,5 +1,6 @@
 /**
- * One page of a queue by time, the newest first. No broker reads backwards, so it looks at every message.
+ * Lists one page of a queue, newest first. No broker can read backwards, so each page scans all
+ * messages and keeps the newest ones that are older than the previous page.
  *
  * @module
  */
@@ -7,23 +8,26 @@
 import type { FoundMessage } from "@bq/core/operations";
 import { HTTPException } from "hono/http-exception";
 
-/** A row, with the cursor that continues behind it. */
+/** A row, with the cursor at which the list continues after it. */
 export interface Listed<Row> {
   readonly cursor: string;
   readonly row: Row;
 }
 
-/** The time of a message, and its place in the queue. */
+/** A message's sort key: its failure or creation time, with its scan position to break ties. */
 type Rank = readonly [atMs: number, index: number];
 
-/** A larger message becomes its row at once, so that a page of them is never held together. */
-const MAX_HELD_BYTES = 65_536;
+/**
+ * Rendering is normally deferred until the scan ends. A message larger than this is rendered
+ * immediately, so that a whole page of large bodies is never in memory.
+ */
+const MAX_DEFERRED_BYTES = 65_536;
 
-function isNewer([atMs, index]: Rank, [otherMs, other]: Rank): boolean {
-  return atMs === otherMs ? index > other : atMs > otherMs;
+function isNewer([atMs, index]: Rank, [otherMs, otherIndex]: Rank): boolean {
+  return atMs === otherMs ? index > otherIndex : atMs > otherMs;
 }
 
-function rankOf(cursor: string): Rank {
+function parseCursor(cursor: string): Rank {
   const [, atMs, index] = /^(-?\d+)_(\d+)$/.exec(cursor) ?? [];
   if (index !== undefined) return [Number(atMs), Number(index)];
   throw new HTTPException(400, {
@@ -31,27 +35,30 @@ function rankOf(cursor: string): Rank {
   });
 }
 
-/** Returns the rows of the `max` newest messages behind a cursor. */
+/** Returns the rows of the `max` newest messages that follow the cursor `after`, newest first. */
 export async function newestOf<Row>(
   messages: AsyncIterable<FoundMessage>,
   max: number,
   after: string | undefined,
-  rowOf: (message: FoundMessage) => Row,
+  renderRow: (message: FoundMessage) => Row,
 ): Promise<Listed<Row>[]> {
-  const start: Rank = after ? rankOf(after) : [Infinity, 0];
-  const kept: { readonly rank: Rank; row(): Row }[] = [];
-  const held = (message: FoundMessage) => () => rowOf(message);
-  const made = (row: Row) => () => row;
+  // The first page has no cursor, so its bound is newer than any message.
+  const upperBound: Rank = after ? parseCursor(after) : [Infinity, 0];
+  const newest: { readonly rank: Rank; row(): Row }[] = [];
+  const deferred = (message: FoundMessage) => () => renderRow(message);
+  const rendered = (row: Row) => () => row;
   let index = 0;
   for await (const message of messages) {
     const atMs = message.deadLetter?.failedAtMs ?? message.createdAtMs ?? 0;
     const rank: Rank = [Math.trunc(atMs), index++];
-    if (!isNewer(start, rank)) continue;
-    const at = kept.findLastIndex((one) => isNewer(one.rank, rank)) + 1;
-    if (at === max) continue;
-    const row = message.body.length > MAX_HELD_BYTES ? made(rowOf(message)) : held(message);
-    kept.splice(at, 0, { rank, row });
-    if (kept.length > max) kept.pop();
+    if (!isNewer(upperBound, rank)) continue;
+    const insertAt = newest.findLastIndex((entry) => isNewer(entry.rank, rank)) + 1;
+    if (insertAt === max) continue;
+    const row = message.body.length > MAX_DEFERRED_BYTES
+      ? rendered(renderRow(message))
+      : deferred(message);
+    newest.splice(insertAt, 0, { rank, row });
+    if (newest.length > max) newest.pop();
   }
-  return kept.map(({ rank, row }) => ({ cursor: rank.join("_"), row: row() }));
+  return newest.map(({ rank, row }) => ({ cursor: rank.join("_"), row: row() }));
 }

@@ -1,5 +1,5 @@
 /**
- * The options of the inspector, and their checks.
+ * Defines and validates the inspector's options.
  *
  * @module
  */
@@ -18,8 +18,8 @@ import { labelForm } from "../text/label.ts";
 /** Access control and permissions of the inspector. */
 export interface InspectorOptions {
   /**
-   * Authorizes each request. Only `true` allows it. A response is sent as it is, for example a
-   * redirect to your login.
+   * Authorizes each request. Only `true` allows it. A returned response is sent unchanged, for
+   * example a redirect to your login page.
    */
   authorize(request: Request): boolean | Response | Promise<boolean | Response>;
   /**
@@ -29,26 +29,26 @@ export interface InspectorOptions {
    */
   readonly basePath?: string;
   /**
-   * Allows redrive, drop, edit, pause, resume, and the cancel of a job.
+   * Allows changes: redrive, drop, edit, pause, resume, and retrying or cancelling jobs.
    *
    * @default {false}
    */
   readonly write?: boolean;
   /**
-   * The only queues that can be opened, each with its dead letters. By default, all queues of the
-   * broker.
+   * Restricts the inspector to these queues and their dead letters. By default, all of the broker's
+   * queues can be opened.
    */
   readonly queues?: readonly string[];
   /**
-   * The names under which your server is reached, without a port. `localhost` and IP addresses
-   * always pass. Other names are refused, to prevent DNS rebinding.
+   * Your server's host names, without a port. `localhost` and IP addresses are always allowed.
+   * Other names are refused, to prevent DNS rebinding.
    *
    * @default {[]}
    */
   readonly hosts?: readonly string[];
-  /** A name for this broker on each page, with a colour: `staging`, or `production:red`. */
+  /** Names this broker on every page, optionally with a colour: `staging` or `production:red`. */
   readonly label?: string | undefined;
-  /** Checks edited data before it is sent again, and throws to refuse it. */
+  /** Validates edited data before it is republished. Throw to reject the edit. */
   check?(urn: string, data: JsonObject): unknown;
 }
 
@@ -59,9 +59,9 @@ function listOf(check: OptionCheck): OptionCheck {
   };
 }
 
-function matching(form: RegExp, bound: string): OptionCheck {
+function matching(pattern: RegExp, expected: string): OptionCheck {
   return (name, value) => {
-    if (typeof value !== "string" || !form.test(value)) refuseOption(name, value, bound);
+    if (typeof value !== "string" || !pattern.test(value)) refuseOption(name, value, expected);
   };
 }
 
@@ -76,9 +76,9 @@ const CHECKS: Readonly<Record<string, OptionCheck>> = {
 };
 
 /**
- * Returns the options when they are right.
+ * Validates the options and returns them.
  *
- * @throws {BabelQueueError} `invalid_option` otherwise.
+ * @throws {BabelQueueError} `invalid_option` if `authorize` is missing or an option is invalid.
  */
 export function checkedOptions(options: InspectorOptions): InspectorOptions {
   if (options?.authorize === undefined) {

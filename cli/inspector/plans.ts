@@ -1,5 +1,7 @@
 /**
- * Plans between their page and their report. Each is applied at most once.
+ * Tracks plans across HTTP requests. A _plan_ is a preview of an operation such as a redrive. One
+ * request creates it, the user reviews it, another request starts it, and its page then shows the
+ * progress and the final report. Each plan is applied at most once.
  *
  * @module
  */
@@ -10,13 +12,13 @@ import { asError } from "@bq/core/transport";
 import { HTTPException } from "hono/http-exception";
 import { Shelf } from "./shelf.ts";
 
-const MAX_KEPT = 20;
-const MAX_RUNNING = 4;
+const MAX_CACHED_PLANS = 20;
+const MAX_RUNNING_PLANS = 4;
 
-/** The number of messages in a trial. */
+/** The number of messages in a _trial_, which tries an operation on the first few matches. */
 export const TRIAL_SIZE = 5;
 
-/** The failed jobs of `@bq/core/jobs` that a retry takes: one by its id, or else all that match the other fields. */
+/** The failed `@bq/core/jobs` jobs to retry: one by `id`, or all that match the other fields. */
 export interface RetryScope {
   readonly id?: string | undefined;
   readonly urn?: string | undefined;
@@ -24,58 +26,60 @@ export interface RetryScope {
   readonly where?: string | undefined;
 }
 
-/** A plan, and what has become of it. */
+/** A plan and its state. It has started once `progress` is set, and finished once `report` is. */
 export interface TrackedPlan {
   readonly id: string;
   readonly plan: Plan;
-  /** Set only for a retry. */
+  /** The jobs to retry. Set only if the plan is a retry of jobs. */
   readonly retryOf?: RetryScope | undefined;
-  /** The work queue whose dead letters or timers it touches. */
+  /** The work queue whose dead letters or timers (delayed messages) the plan affects. */
   readonly queue: string;
+  /** The filter that selected the messages. */
   readonly where: string;
-  /** What an edit does, as text. */
+  /** For an edit, the text from the editor. Otherwise empty. */
   readonly change: string;
-  /** The address and the form that have made it, from which a variant is planned. */
+  /** The request that created the plan, so that its page can resubmit it, such as for a trial. */
   readonly request: {
     readonly query: Readonly<Record<string, string | undefined>>;
     readonly form: readonly (readonly [string, string])[];
   };
-  /** The number of rows that were checked; 0 when a filter chose. */
+  /** The number of rows whose checkbox was ticked, or 0 if the plan was made another way. */
   readonly picked: number;
-  /** True when it takes only the first few of what was asked for. */
+  /** True if the plan is limited to `TRIAL_SIZE` messages. */
   readonly isTrial: boolean;
   /** True for a redrive whose dead letters are all jobs, as far as they were looked up. */
   readonly hasOnlyJobs?: boolean;
+  /** Abort this to stop the run. */
   readonly stop: AbortController;
-  /** Set from the start of the run on. */
   progress?: Progress;
   report?: Report;
 }
 
-/** The name of what a plan does. The plan itself calls a retry a redrive. */
+/** Names a plan's action. A retry of jobs needs its own name, because `Plan` calls it a redrive. */
 export function actionOf(
   { plan, retryOf }: Pick<TrackedPlan, "plan" | "retryOf">,
 ): Plan["action"] | "retry" {
   return retryOf === undefined ? plan.action : "retry";
 }
 
-/** The plans of one inspector. A running one is never forgotten. */
+/** The plans of one inspector. Cached plans expire, but a plan is always found while it runs. */
 export class Plans {
-  readonly #kept: Shelf<TrackedPlan>;
+  readonly #cache: Shelf<TrackedPlan>;
   readonly #running: Map<TrackedPlan, Promise<void>> = new Map();
 
   constructor(clock: Clock) {
-    this.#kept = new Shelf(clock, MAX_KEPT);
+    this.#cache = new Shelf(clock, MAX_CACHED_PLANS);
   }
 
   add(planned: Omit<TrackedPlan, "id" | "stop">): TrackedPlan {
     const tracked = { ...planned, id: crypto.randomUUID(), stop: new AbortController() };
-    this.#kept.set(tracked.id, tracked);
+    this.#cache.set(tracked.id, tracked);
     return tracked;
   }
 
+  /** Returns a plan, or throws HTTP 410 if it is unknown or has expired. */
   get(id: string): TrackedPlan {
-    const tracked = this.running().find((one) => one.id === id) ?? this.#kept.get(id);
+    const tracked = this.running().find((running) => running.id === id) ?? this.#cache.get(id);
     if (tracked !== undefined) return tracked;
     throw new HTTPException(410, {
       message: "Cannot find this plan: only the latest are kept, for 15 minutes. Make a new one.",
@@ -86,11 +90,12 @@ export class Plans {
     return [...this.#running.keys()];
   }
 
-  /** Applies the plan, unless that was done before. */
+  /** Applies the plan in the background. Does nothing if it has already been started. */
   start(tracked: TrackedPlan, rate: number | undefined): void {
     if (tracked.progress !== undefined) return;
-    if (this.#running.size >= MAX_RUNNING) {
-      const message = `Cannot start this plan: ${MAX_RUNNING} others are running. Wait for one.`;
+    if (this.#running.size >= MAX_RUNNING_PLANS) {
+      const message =
+        `Cannot start this plan: ${MAX_RUNNING_PLANS} others are running. Wait for one.`;
       throw new HTTPException(429, { message });
     }
     let progress = tracked.progress = { done: 0, total: tracked.plan.count, failed: 0 };
@@ -103,12 +108,13 @@ export class Plans {
       .then((report) => {
         tracked.report = report;
         this.#running.delete(tracked);
-        this.#kept.set(tracked.id, tracked);
+        // The cache may have dropped the plan during the run, and the report must stay available.
+        this.#cache.set(tracked.id, tracked);
       });
     this.#running.set(tracked, run);
   }
 
-  /** Stops every run, and waits until each has settled what it holds. */
+  /** Stops all running plans, and waits until each has settled the messages that it holds. */
   async stop(): Promise<void> {
     for (const tracked of this.running()) tracked.stop.abort();
     await Promise.all(this.#running.values());

@@ -2,7 +2,7 @@
  * The inspector's web pages that show queues and messages, and their downloads.
  *
  * Most requests name a `Place`: the messages of a queue, its dead letters, or its _timers_. Timers
- * are delayed messages that wait in the _companion_, a database beside the broker. The parameter
+ * are delayed messages that wait in the _companion_, a database alongside the broker. The parameter
  * `where` is a filter, and `ref` identifies one message. `Site` has the client and the caches that
  * all pages share.
  *
@@ -57,16 +57,16 @@ import { traceList } from "./views/trace.ts";
 
 const PAGE_SIZE = 50;
 
-/** How long the page of a message looks for the rest of its trace. */
+/** How long a message's page searches for the other messages of its trace. */
 const TRACE_TIMEOUT_MS = 2_000;
 
-/** Adds the pages that read. */
+/** Adds the read-only routes. */
 export function addReading(app: Hono, site: Site): void {
   const getAndPost = ["GET", "POST"];
 
   app.get("/", async (c) => {
-    const all = await site.allStats();
-    const isEmpty = all.rows.every((row) =>
+    const overview = await site.allStats();
+    const isEmpty = overview.rows.every((row) =>
       !row.ready && !row.delayed && !row.inFlight && !row.deadLetters
     );
     // An open page polls with the parameter `live`. A poll needs only the counts, so skip the
@@ -75,12 +75,12 @@ export function addReading(app: Hono, site: Site): void {
     const emptyReasons = shouldExplain ? await whyEmpty(site.bq, site.options.queues ?? []) : [];
     // A timer count of null means that the companion has not answered. It also stores the
     // schedules, so do not wait for it a second time.
-    const isCompanionDown = all.rows.some(({ timers }) => timers === null);
+    const isCompanionDown = overview.rows.some(({ timers }) => timers === null);
     const schedules = isCompanionDown ? [] : await site.schedules().catch(() => []);
     return c.html(
       overviewPage(
         site,
-        { ...all, page: c.req.query("page") },
+        { ...overview, page: c.req.query("page") },
         emptyReasons,
         scheduleList(site, schedules),
       ),
@@ -118,6 +118,7 @@ export function addReading(app: Hono, site: Site): void {
       parseFilter(where);
     } catch (error) {
       if (!(error instanceof FilterError)) throw error;
+      // `true` marks the filter field as invalid.
       return c.html(queuePage(site, view, filterProblem(error), true), 400);
     }
     return await browseWithConsent(
@@ -135,8 +136,8 @@ export function addReading(app: Hono, site: Site): void {
             browseOptions,
           )}`;
         }
-        const found = await groups(site.bq, site.nameOf(place), { ...browseOptions, where });
-        return await explainIfEmpty(site, place, found.matched, causeList(site, view, found));
+        const causes = await groups(site.bq, site.nameOf(place), { ...browseOptions, where });
+        return await explainIfEmpty(site, place, causes.matched, causeList(site, view, causes));
       },
     );
   });
@@ -177,7 +178,7 @@ export function addReading(app: Hono, site: Site): void {
     await site.connect();
     const read = place.timers ? exportTimers : exportMessages;
     const lines = read(site.bq, queue, { where })[Symbol.asyncIterator]();
-    // The first line is read here, so that a refusal becomes a page and not a broken file.
+    // Read the first line before responding, so that an error becomes a page, not a broken file.
     let next = await lines.next();
     if (c.req.method === "HEAD") await lines.return?.();
     const body = new ReadableStream<Uint8Array>({
@@ -229,8 +230,8 @@ export async function findWithoutReceiving(
 /**
  * Responds with a page whose content needs browsing, and asks first if that has side effects.
  *
- * @param receiveWarning The text to confirm. Without one, the content is rendered at once.
- * @param page Wraps the content, or the question, in the page's layout.
+ * @param receiveWarning The text to confirm. Without one, the content is rendered immediately.
+ * @param page Wraps the content, or the confirmation prompt, in the page's layout.
  * @param render Browses with the given options, and returns the content.
  */
 async function browseWithConsent(
@@ -255,20 +256,21 @@ async function browseWithConsent(
   };
   if (receiveWarning === undefined) return c.html(page(await renderWithWarnings(false)));
   const { look: cacheId = "", ...query } = c.req.query();
-  const name = c.req.path.slice(1);
-  const pageUrl = site.link(name, query);
+  const route = c.req.path.slice(1);
+  const pageUrl = site.link(route, query);
   if (c.req.method === "POST") {
     const content = `${await renderWithWarnings(true)}`;
     const newCacheId = crypto.randomUUID();
     site.cachedPages.set(newCacheId, { of: pageUrl, atMs: site.now(), content });
-    return c.redirect(site.link(name, { ...query, look: newCacheId }), 303);
+    return c.redirect(site.link(route, { ...query, look: newCacheId }), 303);
   }
   const cached = site.cachedPages.get(cacheId);
+  // `of` is the URL that the HTML was rendered for. `askToLook` renders the warning and the button.
   if (cached?.of !== pageUrl) return c.html(page(askToLook(pageUrl, receiveWarning)));
   return c.html(page(lookedAt(site, pageUrl, receiveWarning, cached.atMs, raw(cached.content))));
 }
 
-/** Renders one page of messages, starting behind the cursor `after`. */
+/** Renders one page of messages, starting after the cursor `after`. */
 async function renderList(
   site: Site,
   { place, where, newest = false }: QueueView,
@@ -277,20 +279,20 @@ async function renderList(
 ): Promise<Html> {
   // One extra message shows whether there is a next page.
   const max = PAGE_SIZE + 1;
-  const rowOf = (message: FoundMessage): Html => {
+  const renderRow = (message: FoundMessage): Html => {
     site.remember(message);
     return messageRow(site, place, message, canPick(site, place));
   };
-  // Each message becomes its row at once, so that fifty large ones are never held together.
-  const found = newest
-    ? await newestOf(messagesAt(site, place, { ...browseOptions, where }), max, after, rowOf)
+  // Render messages as they arrive, so that fifty large bodies are never in memory together.
+  const entries = newest
+    ? await newestOf(messagesAt(site, place, { ...browseOptions, where }), max, after, renderRow)
     : await Array.fromAsync(
       messagesAt(site, place, { ...browseOptions, where, max, ...(after ? { after } : {}) }),
-      (message) => ({ cursor: message.cursor, row: rowOf(message) }),
+      (message) => ({ cursor: message.cursor, row: renderRow(message) }),
     );
-  const page = found.slice(0, PAGE_SIZE);
+  const page = entries.slice(0, PAGE_SIZE);
   const rows = page.map(({ row }) => row);
-  const range = { first: !after, more: found.length === max, cursor: page.at(-1)?.cursor };
+  const range = { first: !after, more: entries.length === max, cursor: page.at(-1)?.cursor };
   return await explainIfEmpty(
     site,
     place,
@@ -359,8 +361,8 @@ async function renderInlineTrace(
 function downloadHeaders(site: Site, subject: string, extension: string): Record<string, string> {
   const { label } = site.options;
   const time = new Date(site.now()).toISOString().replace(/[-:]|\.\d+/g, "");
-  const start = label === undefined ? subject : `${labelOf(label).text}-${subject}`;
-  const name = `${start.replace(/^\.|[^\w.-]/g, "_").slice(0, 180)}-${time}.${extension}`;
+  const prefix = label === undefined ? subject : `${labelOf(label).text}-${subject}`;
+  const name = `${prefix.replace(/^\.|[^\w.-]/g, "_").slice(0, 180)}-${time}.${extension}`;
   return {
     "content-type": "application/octet-stream",
     "content-disposition": `attachment; filename="${name}"`,

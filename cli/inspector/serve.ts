@@ -1,5 +1,8 @@
 /**
- * The inspector on a server of its own, behind a random token.
+ * Runs the inspector on its own HTTP server, for `bq serve` and `bq demo`.
+ *
+ * Access requires a random token, which is part of the URL that the command prints. The first
+ * request exchanges the token for a cookie. `/metrics` has a separate bearer token.
  *
  * @module
  */
@@ -22,51 +25,52 @@ import { Site } from "./site.ts";
 export interface ServeOptions
   extends Pick<InspectorOptions, "write" | "queues" | "check" | "hosts" | "label"> {
   /**
-   * The port; 0 takes a free one.
+   * The port to listen on. 0 picks a free port.
    *
    * @default {0}
    */
   readonly port?: number;
   /**
-   * The address. On another one than loopback, the token crosses the network in clear.
+   * The address to listen on. Unless it is loopback, the token crosses the network unencrypted.
    *
    * @default {"127.0.0.1"}
    */
   readonly host?: string;
   /**
-   * The address under which a proxy offers the inspector, such as `https://ops.example.com/queues`.
+   * The inspector's URL behind a reverse proxy, such as `https://ops.example.com/queues`.
    *
    * @default {the address that it listens on}
    */
   readonly publicUrl?: string;
   /**
-   * The bearer token that opens `/metrics`, and nothing else.
+   * The bearer token that grants access to `/metrics`, and to nothing else.
    *
    * @default {none, so that the route is closed}
    */
   readonly metricsToken?: string | undefined;
   /**
-   * True if no companion was named, and the client uses the default one on the broker's server.
+   * True if no companion (the database alongside the broker) was configured, so the client uses the
+   * default one on the broker's server.
    *
    * @default {false}
    */
   readonly guessesCompanion?: boolean;
 }
 
-/** An inspector that listens. */
+/** A running inspector server. */
 export interface InspectorServer {
-  /** The address to open, with the token. */
+  /** The URL to open, including the token. */
   readonly url: string;
   /** The port that it listens on. */
   readonly port: number;
-  /** Stops running plans cleanly, and then the server. The client stays open. */
+  /** Stops the server, and stops running operations cleanly. The client stays open. */
   close(): Promise<void>;
 }
 
 /**
  * Serves the inspector, on Deno, Bun and Node.
  *
- * @throws {BabelQueueError} `invalid_option` for a wrong option, or when the port cannot be taken.
+ * @throws {BabelQueueError} `invalid_option` if an option is invalid or the port cannot be bound.
  */
 export async function serveInspector(
   bq: BabelQueue,
@@ -80,25 +84,27 @@ export async function serveInspector(
     guessesCompanion = false,
     ...rest
   } = options;
-  // An empty host would mean every address of the machine.
+  // Reject an empty host, which would listen on all of the machine's addresses.
   plainName("host", host);
   if (!Number.isInteger(port) || port < 0 || port > 65_535) {
     refuseOption("port", port, "an integer from 0 to 65535");
   }
   const token = randomBytes(32).toString("base64url");
-  const front = publicUrl === undefined ? undefined : frontOf(publicUrl);
-  const authorize = tokenCheck(token, front);
-  const { hosts: named = [] } = checkedOptions({ ...rest, authorize });
-  const own = [host, front?.hostname ?? "::"].filter((name) =>
+  const proxyUrl = publicUrl === undefined ? undefined : parsePublicUrl(publicUrl);
+  const authorize = createAuthorizer(token, proxyUrl);
+  const { hosts: configuredHosts = [] } = checkedOptions({ ...rest, authorize });
+  // Also allow the server's and the proxy's host names. IP addresses are always allowed, so they
+  // are filtered out, as is the placeholder "::".
+  const impliedHosts = [host, proxyUrl?.hostname ?? "::"].filter((name) =>
     isIP(name.replace(/[[\]]/g, "")) === 0
   );
-  const basePath = front?.pathname ?? "/";
+  const basePath = proxyUrl?.pathname ?? "/";
   const site = new Site(
     bq,
-    checkedOptions({ ...rest, hosts: [...named, ...own], basePath, authorize }),
+    checkedOptions({ ...rest, hosts: [...configuredHosts, ...impliedHosts], basePath, authorize }),
     { guessesCompanion },
   );
-  const [pages, metrics] = [handlerOf(site), metricsOf(site, metricsToken)];
+  const [pages, metrics] = [handlerOf(site), createMetricsHandler(site, metricsToken)];
   const listener = getRequestListener(
     (request) => site.pathOf(request) === "/metrics" ? metrics(request) : pages(request),
     { overrideGlobalObjects: false },
@@ -107,17 +113,17 @@ export async function serveInspector(
   try {
     await once(server.listen(port, host), "listening");
   } catch (cause) {
-    const taken = (cause as { code?: string }).code === "EADDRINUSE";
-    const why = taken ? "the port is in use; choose another" : messageOf(cause);
+    const isPortInUse = (cause as { code?: string }).code === "EADDRINUSE";
+    const why = isPortInUse ? "the port is in use; choose another" : messageOf(cause);
     throw new BabelQueueError("invalid_option", `Cannot listen on ${host}:${port}: ${why}`, {
       cause,
     });
   }
-  const name = isIP(host) === 6 ? `[${host}]` : host;
-  const { port: taken } = server.address() as AddressInfo;
+  const urlHost = isIP(host) === 6 ? `[${host}]` : host;
+  const { port: boundPort } = server.address() as AddressInfo;
   return {
-    url: `${front?.href ?? `http://${name}:${taken}/`}?token=${token}`,
-    port: taken,
+    url: `${proxyUrl?.href ?? `http://${urlHost}:${boundPort}/`}?token=${token}`,
+    port: boundPort,
     async close(): Promise<void> {
       const closed = new Promise((resolve) => server.close(resolve));
       server.closeAllConnections();
@@ -126,8 +132,8 @@ export async function serveInspector(
   };
 }
 
-/** Reads the address of a proxy. Its path ends with a slash. */
-function frontOf(publicUrl: string): URL {
+/** Validates `publicUrl`, and returns it with a trailing slash. */
+function parsePublicUrl(publicUrl: string): URL {
   const url = URL.canParse(publicUrl) ? new URL(publicUrl) : undefined;
   if (!url || !/^https?:$/.test(url.protocol) || url.href !== url.origin + url.pathname) {
     refuseOption(
@@ -139,27 +145,31 @@ function frontOf(publicUrl: string): URL {
   return new URL(url.href.replace(/\/?$/, "/"));
 }
 
-/** Returns the address of a request as the browser has it. A proxy may have taken the start of its path away. */
-function behind(front: URL, { pathname, search }: URL): string {
-  const isWhole = `${pathname}/`.startsWith(front.pathname);
-  return front.origin + (isWhole ? pathname : front.pathname + pathname.slice(1)) + search;
+/** Returns a request's URL as the browser sees it. The proxy may have stripped the base path. */
+function toPublicUrl(proxyUrl: URL, { pathname, search }: URL): string {
+  const hasBasePath = `${pathname}/`.startsWith(proxyUrl.pathname);
+  return proxyUrl.origin + (hasBasePath ? pathname : proxyUrl.pathname + pathname.slice(1)) +
+    search;
 }
 
-/** Compares in a time that tells nothing about the secret. */
-function isSame(offered: string, secret: string): boolean {
+/** Compares in constant time. Hashing first gives `timingSafeEqual` inputs of equal length. */
+function matchesSecret(offered: string, secret: string): boolean {
   const digest = (text: string): Uint8Array => createHash("sha256").update(text).digest();
   return timingSafeEqual(digest(offered), digest(secret));
 }
 
 /**
- * Answers `/metrics` under any host name, because Prometheus uses that of a service. A page that
- * rebinds its name gains nothing: a browser never adds a bearer token by itself.
+ * Creates the `/metrics` handler. It skips the host check, because Prometheus connects by a service
+ * name. DNS rebinding is no threat here, because a browser never adds a bearer token by itself.
  */
-function metricsOf(site: Site, token: string | undefined): (request: Request) => Promise<Response> {
+function createMetricsHandler(
+  site: Site,
+  token: string | undefined,
+): (request: Request) => Promise<Response> {
   const scrapes = new Scrapes(site);
   return async ({ method, headers }) => {
     const offered = /^Bearer +(\S+)$/i.exec(headers.get("authorization") ?? "")?.[1];
-    if (!token || !isSame(offered ?? "", token)) {
+    if (!token || !matchesSecret(offered ?? "", token)) {
       return refusal(
         401,
         "Cannot give the metrics: start 'bq serve' with BQ_METRICS_TOKEN, and send that as a bearer token",
@@ -171,18 +181,24 @@ function metricsOf(site: Site, token: string | undefined): (request: Request) =>
   };
 }
 
-/** Trades the token of the first address for a cookie, so that it leaves the address bar. */
-function tokenCheck(
+/**
+ * Creates the inspector's `authorize` function. A request with the token in its URL gets a cookie
+ * and a redirect, which removes the token from the address bar. Later requests need the cookie.
+ */
+function createAuthorizer(
   token: string,
-  front: URL | undefined,
+  proxyUrl: URL | undefined,
 ): (request: Request) => boolean | Response {
-  const isToken = (text: string | null | undefined): boolean => isSame(text ?? "", token);
+  const isToken = (text: string | null | undefined): boolean => matchesSecret(text ?? "", token);
   return (request) => {
     const url = new URL(request.url);
-    // A browser shares cookies between the ports of a host.
-    const name = `bq_${url.port}`;
+    // Browsers share cookies across a host's ports, so each port needs its own cookie name.
+    const cookieName = `bq_${url.port}`;
     const offered = url.searchParams.get("token");
-    if (offered === null && isToken(parse(request.headers.get("cookie") ?? "", name)[name])) {
+    if (
+      offered === null &&
+      isToken(parse(request.headers.get("cookie") ?? "", cookieName)[cookieName])
+    ) {
       return true;
     }
     if (!isToken(offered) || !["GET", "HEAD"].includes(request.method)) {
@@ -192,13 +208,16 @@ function tokenCheck(
       );
     }
     url.searchParams.delete("token");
-    const cookie = serialize(name, token, {
+    const cookie = serialize(cookieName, token, {
       httpOnly: true,
       sameSite: "Lax",
-      path: front?.pathname.replace(/(.)\/$/, "$1") ?? "/",
-      secure: front?.protocol === "https:",
+      path: proxyUrl?.pathname.replace(/(.)\/$/, "$1") ?? "/",
+      secure: proxyUrl?.protocol === "https:",
     });
-    const headers = { location: front ? behind(front, url) : url.href, "set-cookie": cookie };
+    const headers = {
+      location: proxyUrl ? toPublicUrl(proxyUrl, url) : url.href,
+      "set-cookie": cookie,
+    };
     return secured(new Response(null, { status: 303, headers }));
   };
 }

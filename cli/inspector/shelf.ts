@@ -1,12 +1,12 @@
 /**
- * A small store in memory that forgets by age, count and weight.
+ * A small in-memory cache for state that the inspector keeps between requests.
  *
  * @module
  */
 
 import type { Clock } from "@bq/core";
 
-/** How long a shelf keeps a value, in milliseconds. */
+/** How long an entry lives after it was last set. */
 export const KEPT_MS: number = 15 * 60_000;
 
 interface Entry<Value> {
@@ -15,13 +15,18 @@ interface Entry<Value> {
   readonly atMs: number;
 }
 
-/** Keeps the newest values. */
+/**
+ * A cache limited by age, count and total _weight_, a size that the caller gives for each value.
+ * The oldest entries are evicted first, and reading an entry does not renew it. The newest entry is
+ * kept even if it alone exceeds `maxWeight`.
+ */
 export class Shelf<Value> {
+  /** Ordered oldest first, because `set` deletes a key before it inserts it. */
   readonly #entries: Map<string, Entry<Value>> = new Map();
   readonly #clock: Clock;
   readonly #maxCount: number;
   readonly #maxWeight: number;
-  #weight: number = 0;
+  #totalWeight: number = 0;
 
   constructor(clock: Clock, maxCount: number, maxWeight: number = Infinity) {
     this.#clock = clock;
@@ -30,27 +35,28 @@ export class Shelf<Value> {
   }
 
   get(key: string): Value | undefined {
-    this.#sweep();
+    this.#evict();
     return this.#entries.get(key)?.value;
   }
 
   set(key: string, value: Value, weight: number = 0): void {
     this.delete(key);
     this.#entries.set(key, { value, weight, atMs: this.#clock.elapsed() });
-    this.#weight += weight;
-    this.#sweep();
+    this.#totalWeight += weight;
+    this.#evict();
   }
 
   delete(key: string): void {
-    this.#weight -= this.#entries.get(key)?.weight ?? 0;
+    this.#totalWeight -= this.#entries.get(key)?.weight ?? 0;
     this.#entries.delete(key);
   }
 
-  #sweep(): void {
+  #evict(): void {
     for (const [key, { atMs }] of this.#entries) {
       const { size } = this.#entries;
-      const full = size > this.#maxCount || (size > 1 && this.#weight > this.#maxWeight);
-      if (!full && this.#clock.elapsed() - atMs < KEPT_MS) return;
+      const isOverLimit = size > this.#maxCount ||
+        (size > 1 && this.#totalWeight > this.#maxWeight);
+      if (!isOverLimit && this.#clock.elapsed() - atMs < KEPT_MS) return;
       this.delete(key);
     }
   }

@@ -1,5 +1,9 @@
 /**
- * What the pages of one inspector share: its client, its addresses and its short memory.
+ * The state that all pages of one inspector share: the client, URL building, and short-lived caches
+ * (each a `Shelf`).
+ *
+ * The _companion_ is an optional database alongside the broker. It stores _timers_ (delayed
+ * messages), schedules, pauses and the list of workers.
  *
  * @module
  */
@@ -25,46 +29,49 @@ import { Shelf } from "./shelf.ts";
 /** How long a page waits for a connection. */
 const CONNECT_TIMEOUT_MS = 3_000;
 
-/** How long a page waits for the numbers of the broker. */
+/** How long a page waits for the broker to count the queues. */
 const STATS_TIMEOUT_MS = 15_000;
 
-/** The time that a chart shows at most. */
-const CHART_MS = 120_000;
+/** The maximum time span of a queue's depth chart. */
+const CHART_SPAN_MS = 120_000;
 
-/** A work queue, its dead letters, or its timers. */
+/** A work queue's messages, its dead letters (if `dead` is true), or its timers. */
 export interface Place {
   readonly queue: string;
   readonly dead: boolean;
   readonly timers?: boolean;
 }
 
-/** One point of a chart. */
+/** One point of a depth chart: the number of ready messages at one time. */
 export interface Depth {
   readonly atMs: number;
   readonly depth: number;
 }
 
-/** The parameters of an address. An empty one is left out. */
+/** The query parameters of a link. Empty, false and undefined values are omitted. */
 export type Query = Readonly<Record<string, string | boolean | undefined>>;
 
-/** One inspector. */
+/** The shared state of one inspector. */
 export class Site {
   readonly bq: BabelQueue;
   readonly options: InspectorOptions;
   /** True if `bq serve` was given no companion, so an empty list may come from the wrong one. */
   readonly guessesCompanion: boolean;
-  /** The base path, without a slash at its end. */
+  /** The base path, without a trailing slash. */
   readonly base: string;
   readonly plans: Plans;
-  /** The pages for which messages were received, so that a refresh does not receive again. */
+  /** Pages that needed a receive, so that a refresh does not receive again. `of` is their URL. */
   readonly cachedPages: Shelf<
     { readonly of: string; readonly atMs: number; readonly content: string }
   >;
-  /** The messages on those pages, so that opening one does not receive either. */
-  readonly #seen: Shelf<FoundMessage>;
-  /** A queue stays here when its last worker has stopped, because that is when it needs an alert. */
-  readonly #unlisted: Set<string> = new Set();
-  readonly #depths: Shelf<readonly Depth[]>;
+  /** The messages on those pages, up to 32 MiB, so that opening one needs no receive either. */
+  readonly #cachedMessages: Shelf<FoundMessage>;
+  /**
+   * The queues seen in the companion, for a broker that cannot list its queues. None is ever
+   * removed, because a queue needs an alert precisely when its last worker has stopped.
+   */
+  readonly #discoveredQueues: Set<string> = new Set();
+  readonly #depthHistory: Shelf<readonly Depth[]>;
 
   constructor(
     bq: BabelQueue,
@@ -78,18 +85,16 @@ export class Site {
     this.base = new URL(options.basePath ?? "/", "http://localhost").pathname.replace(/\/$/, "");
     this.plans = new Plans(clock);
     this.cachedPages = new Shelf(clock, 20);
-    this.#seen = new Shelf(clock, 1_000, 32 * 2 ** 20);
-    this.#depths = new Shelf(clock, 2_000);
+    this.#cachedMessages = new Shelf(clock, 1_000, 32 * 2 ** 20);
+    this.#depthHistory = new Shelf(clock, 2_000);
   }
 
-  /**
-   * The side effects of browsing, on a broker that must receive for it. Undefined if it can peek.
-   */
+  /** Describes the side effects of browsing, if the broker must receive messages to show them. */
   get receiveWarning(): string | undefined {
     return lookCost(this.bq);
   }
 
-  /** The same for one place. Timers are read from the companion, which has no side effects. */
+  /** Like `receiveWarning`, but undefined for timers, since reading them has no side effects. */
   receiveWarningFor({ timers }: Place): string | undefined {
     return timers ? undefined : this.receiveWarning;
   }
@@ -98,22 +103,22 @@ export class Site {
     return this.bq.internals.clock.now();
   }
 
-  /** The route of a request. Some servers take the base path away before they call a mounted handler, and some do not. */
+  /** Returns a request's path without the base path, which some servers have already stripped. */
   pathOf(request: Request): string {
     const { pathname } = new URL(request.url);
-    const inside = `${pathname}/`.startsWith(`${this.base}/`);
-    return (inside ? pathname.slice(this.base.length) : pathname) || "/";
+    const hasBasePath = `${pathname}/`.startsWith(`${this.base}/`);
+    return (hasBasePath ? pathname.slice(this.base.length) : pathname) || "/";
   }
 
-  /** The address of a page. Names go into the query, where any text is safe. */
+  /** Builds a page's URL. Names go in the query and not in the path, so any text is safe. */
   link(page: string, query: Query = {}): string {
-    const given = Object.entries(query).filter(([, value]) => value);
-    const pairs = given.map(([name, value]): [string, string] => [name, `${value}`]);
+    const nonEmpty = Object.entries(query).filter(([, value]) => value);
+    const pairs = nonEmpty.map(([name, value]): [string, string] => [name, `${value}`]);
     const text = new URLSearchParams(pairs).toString();
     return `${this.base}/${page}${text === "" ? "" : "?"}${text}`;
   }
 
-  /** Returns the name if this inspector may open the queue. */
+  /** Returns the name. Throws if it is empty, or if this inspector may not open that queue. */
   allowed(queue: string | undefined): string {
     if (!queue) throw new HTTPException(400, { message: "Cannot open a queue: no name is given." });
     if (this.options.queues?.includes(queue) ?? true) return queue;
@@ -121,25 +126,26 @@ export class Site {
     throw new HTTPException(404, { message });
   }
 
-  /** The name of a place on the broker. */
+  /** Returns the broker's name for a place: the work queue or its dead-letter queue. */
   nameOf({ queue, dead }: Place): string {
     return dead ? this.bq.internals.deadLetterQueueOf(queue) : queue;
   }
 
+  /** Caches a message for `recall` if the broker cannot peek. Skips timers (`dueAtMs`). */
   remember(message: FoundMessage): void {
     if (this.receiveWarning === undefined || "dueAtMs" in message) return;
-    this.#seen.set(`${message.ref} ${message.queue}`, message, message.body.length);
+    this.#cachedMessages.set(`${message.ref} ${message.queue}`, message, message.body.length);
   }
 
   recall(place: Place, ref: string): FoundMessage | undefined {
-    return place.timers ? undefined : this.#seen.get(`${ref} ${this.nameOf(place)}`);
+    return place.timers ? undefined : this.#cachedMessages.get(`${ref} ${this.nameOf(place)}`);
   }
 
   forget(message: FoundMessage): void {
-    this.#seen.delete(`${message.ref} ${message.queue}`);
+    this.#cachedMessages.delete(`${message.ref} ${message.queue}`);
   }
 
-  /** A warning without its nearest name, where that may be a queue that this inspector must not show. */
+  /** Removes a warning's "nearest name" hint if it names a queue that this inspector must hide. */
   discreet(warning: string): string {
     const { queues } = this.options;
     return warning.replace(
@@ -149,28 +155,36 @@ export class Site {
   }
 
   depthsOf(queue: string): readonly Depth[] {
-    return this.#depths.get(queue) ?? [];
+    return this.#depthHistory.get(queue) ?? [];
   }
 
-  /** The numbers of every queue. Where the broker cannot list them, those of the client's own and of its companion. */
+  /**
+   * Counts all queues. `listed` is false if the broker cannot list its queues, in which case only
+   * the client's queue and the queues seen in the companion are counted.
+   */
   async allStats(): Promise<{ rows: readonly QueueWithStatus[]; listed: boolean }> {
     try {
       return { rows: await this.stats(this.options.queues), listed: true };
     } catch (error) {
       if (!(error instanceof BabelQueueError && error.code === "unsupported")) throw error;
-      return { rows: await this.stats(this.options.queues ?? await this.#known()), listed: false };
+      return {
+        rows: await this.stats(this.options.queues ?? await this.#discoverQueues()),
+        listed: false,
+      };
     }
   }
 
-  /** The client's queue, and those that have had a worker, a timer or a pause while this inspector ran. */
-  async #known(): Promise<string[]> {
-    // The status of each row shows a companion that is down.
-    const found = hasCompanion(this.bq) ? await workers(this.bq).catch(() => undefined) : undefined;
-    for (const { queue } of found?.queues ?? []) this.#unlisted.add(queue);
-    return [...new Set([this.bq.internals.queue, ...this.#unlisted])];
+  /** Returns the client's queue, and every queue seen so far with a worker, a timer or a pause. */
+  async #discoverQueues(): Promise<string[]> {
+    // An error can be ignored here, because each row's status reports a companion that is down.
+    const activity = hasCompanion(this.bq)
+      ? await workers(this.bq).catch(() => undefined)
+      : undefined;
+    for (const { queue } of activity?.queues ?? []) this.#discoveredQueues.add(queue);
+    return [...new Set([this.bq.internals.queue, ...this.#discoveredQueues])];
   }
 
-  /** The schedules of some queues, or of all that this inspector may open. */
+  /** Returns the schedules of `queues`, by default of all queues that this inspector may open. */
   async schedules(
     queues: readonly string[] | undefined = this.options.queues,
   ): Promise<Schedule[]> {
@@ -180,7 +194,7 @@ export class Site {
     return all.filter(({ queue }) => queues?.includes(queue) ?? true);
   }
 
-  /** The last hour of a queue; undefined without a companion, and while it is down. */
+  /** Returns a queue's counts per minute, or undefined if there is no companion or it is down. */
   async lastHour(
     { queue, timersError }: QueueWithStatus,
   ): Promise<readonly MinuteCount[] | undefined> {
@@ -188,50 +202,52 @@ export class Site {
     return await (await companionAdmin(this.bq)).minutes(queue, 60).catch(() => undefined);
   }
 
-  /** The client waits for a broker that is down; a page gives up soon, with the cause. */
+  /** Connects with a timeout, because the client would keep waiting for a broker that is down. */
   async connect(): Promise<void> {
     if (this.bq.internals.connected()) return;
-    const ended = new AbortController();
-    const timer = this.bq.internals.clock.sleep(CONNECT_TIMEOUT_MS, ended.signal);
-    void timer.then(() => ended.abort());
+    const controller = new AbortController();
+    const timer = this.bq.internals.clock.sleep(CONNECT_TIMEOUT_MS, controller.signal);
+    void timer.then(() => controller.abort());
     try {
-      await this.bq.connect({ signal: ended.signal });
+      await this.bq.connect({ signal: controller.signal });
     } catch (cause) {
       throw new BabelQueueError("connection", messageOf(cause), { cause });
     } finally {
-      ended.abort();
+      controller.abort();
     }
   }
 
-  /** Asks the broker for numbers, and adds them to the charts. It never receives. */
+  /** Counts the queues, and adds the counts to the depth charts. Never receives messages. */
   async stats(queues: readonly string[] | undefined): Promise<readonly QueueWithStatus[]> {
     await this.connect();
-    const ended = new AbortController();
-    const { signal } = ended;
-    const late = this.bq.internals.clock.sleep(STATS_TIMEOUT_MS, signal).then(() => {
+    const controller = new AbortController();
+    const { signal } = controller;
+    const timeout = this.bq.internals.clock.sleep(STATS_TIMEOUT_MS, signal).then(() => {
       const why = `the broker did not answer within ${STATS_TIMEOUT_MS / 1000} s`;
       throw new BabelQueueError("connection", `Cannot count the queues: ${why}`);
     });
-    const asked = statuses(this.bq, { queues, cheap: true, signal });
-    const rows = await Promise.race([asked, late]).finally(() => ended.abort());
-    const down = rows.map(({ error }) => error).filter(isOutage);
-    if (down.length > 0 && down.length === rows.length) throw down[0];
-    for (const row of rows) this.#record(row);
-    const found = rows.find(({ error, missing }) => error === undefined && !missing);
-    if (found !== undefined) await locate(this.bq, found.queue);
+    const counting = statuses(this.bq, { queues, cheap: true, signal });
+    const rows = await Promise.race([counting, timeout]).finally(() => controller.abort());
+    const outages = rows.map(({ error }) => error).filter(isOutage);
+    if (outages.length > 0 && outages.length === rows.length) throw outages[0];
+    for (const row of rows) this.#recordDepth(row);
+    const existing = rows.find(({ error, missing }) => error === undefined && !missing);
+    // Lets the transport look up details of its location for the pages, such as the SQS account.
+    if (existing !== undefined) await locate(this.bq, existing.queue);
     return rows;
   }
 
-  #record({ queue, ready, error }: QueueStats): void {
+  /** Adds a point to the queue's depth chart, at most once per second. */
+  #recordDepth({ queue, ready, error }: QueueStats): void {
     if (error !== undefined) return;
     const atMs = this.now();
-    const depths = this.depthsOf(queue).filter((one) => atMs - one.atMs < CHART_MS);
+    const depths = this.depthsOf(queue).filter((point) => atMs - point.atMs < CHART_SPAN_MS);
     if (atMs - (depths.at(-1)?.atMs ?? 0) < 1_000) return;
-    this.#depths.set(queue, [...depths, { atMs, depth: ready }]);
+    this.#depthHistory.set(queue, [...depths, { atMs, depth: ready }]);
   }
 }
 
-/** Checks whether an error says that the broker cannot be reached. */
+/** Returns true if the error means that the broker is unreachable or the client is closed. */
 export function isOutage(error: unknown): boolean {
   return error instanceof BabelQueueError && ["connection", "closed"].includes(error.code);
 }

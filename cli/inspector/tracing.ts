@@ -1,5 +1,13 @@
 /**
- * The search for a message. A long one runs on while its page shows the progress.
+ * The inspector's `/trace` page, which searches the queues for the messages with an id.
+ *
+ * A search that finishes quickly is shown directly. A slow one continues in the background, and the
+ * browser is redirected to a URL whose `look` parameter identifies the search. That page polls for
+ * the progress and then shows the result.
+ *
+ * Some brokers can browse only by receiving messages, which has side effects. There a GET searches
+ * only the _companion_ (the database alongside the broker), and offers a button for more. The
+ * button's POST always redirects to a `look` URL, so that a refresh does not receive again.
  *
  * @module
  */
@@ -24,25 +32,26 @@ import { askToLook, lookedAt } from "./views/layout.ts";
 import { searchingPage, traceList, tracePage } from "./views/trace.ts";
 
 /** How long a request waits for a search before it shows the progress. */
-const WAIT_MS = 2_000;
+const RESULT_WAIT_MS = 2_000;
 
-/** A search ends when its page has not asked for so long. */
-const ABANDONED_MS = 60_000;
+/** A background search is aborted when its page has not polled for this long. */
+const ABANDON_AFTER_MS = 60_000;
 
-const MAX_KEPT = 20;
+const MAX_CACHED_SEARCHES = 20;
 
-/** A search that runs or has ended. */
-interface Run {
-  /** The address that has started it. */
+/** A running or finished search. */
+interface Search {
+  /** The URL of the page that started the search. */
   readonly of: string;
   readonly atMs: number;
   readonly content: Promise<Html>;
+  /** `askedAtMs` is the time at which the page last polled. */
   readonly progress: { examined: number; queue: string; askedAtMs: number };
 }
 
-/** Adds the page. Where looking means receiving, a GET searches only the companion. */
+/** Adds the `/trace` route. */
 export function addTracing(app: Hono, site: Site): void {
-  const runs = new Shelf<Run>(site.bq.internals.clock, MAX_KEPT);
+  const searches = new Shelf<Search>(site.bq.internals.clock, MAX_CACHED_SEARCHES);
 
   app.on(["GET", "POST"], "/trace", async (c) => {
     const id = c.req.query("id")?.trim() ?? "";
@@ -51,24 +60,26 @@ export function addTracing(app: Hono, site: Site): void {
     }
     const queue = c.req.query("queue") && site.allowed(c.req.query("queue"));
     const query = { id, queue, all: c.req.query("all") === "true" };
-    const here = site.link("trace", query);
+    const pageUrl = site.link("trace", query);
 
-    // A record is one read, and the search reads every timer. The job's page leads on to the search.
-    const isFirst = c.req.method !== "POST" && !c.req.query("look") && !c.req.query("messages");
-    const job = isFirst ? await jobWith(site, id) : undefined;
+    // If the id belongs to a job, show the job instead: its record takes one read, whereas a search
+    // reads every timer. The job's page links back here with `messages` set, to force the search.
+    const mayShowJob = c.req.method !== "POST" && !c.req.query("look") && !c.req.query("messages");
+    const job = mayShowJob ? await tryFindJob(site, id) : undefined;
     if (job !== undefined) return c.html(jobStatusPage(site, job));
 
-    const start = (receive: FindOptions["receive"]): Run => {
+    const startSearch = (receive: FindOptions["receive"]): Search => {
       const progress = { examined: 0, queue: "", askedAtMs: site.now() };
       const onProgress = (examined: number, queue: string): void => {
         Object.assign(progress, { examined, queue });
-        if (site.now() - progress.askedAtMs < ABANDONED_MS) return;
+        if (site.now() - progress.askedAtMs < ABANDON_AFTER_MS) return;
         const message = "Cannot finish the search: its page was closed. Search again.";
         throw new HTTPException(410, { message });
       };
       const content = findOn(site, id, queue, { receive, onProgress }).then((result) => {
-        const skipped = result.gaps.some(({ reason }) => reason === "needsReceive");
-        const more = receive
+        const hasSkippedQueues = result.gaps.some(({ reason }) => reason === "needsReceive");
+        // Offer the next wider search: first the dead letters, then the live queues as well.
+        const widenPrompt = receive
           ? askToLook(
             site.link("trace", { ...query, all: true }),
             site.receiveWarning!,
@@ -79,46 +90,59 @@ export function addTracing(app: Hono, site: Site): void {
             site.receiveWarning!,
             "Search the dead letters",
           );
-        return html`${traceList(site, result)}${skipped && more}`;
+        return html`${traceList(site, result)}${hasSkippedQueues && widenPrompt}`;
       });
-      // The request that shows the result reports a failure.
+      // Avoid an unhandled rejection. The request that awaits the result reports the failure.
       content.catch(() => {});
-      return { of: here, atMs: site.now(), content, progress };
+      return { of: pageUrl, atMs: site.now(), content, progress };
     };
 
-    const kept = c.req.method === "POST" ? undefined : runs.get(c.req.query("look") ?? "");
-    if (kept?.of === here) {
-      kept.progress.askedAtMs = site.now();
-      const content = await within(site, WAIT_MS / 4, kept.content);
-      if (content === undefined) return c.html(searchingPage(site, id, kept.progress));
+    const cached = c.req.method === "POST" ? undefined : searches.get(c.req.query("look") ?? "");
+    if (cached?.of === pageUrl) {
+      cached.progress.askedAtMs = site.now();
+      const content = await waitUpTo(site, RESULT_WAIT_MS / 4, cached.content);
+      if (content === undefined) return c.html(searchingPage(site, id, cached.progress));
       return c.html(
-        tracePage(site, id, lookedAt(site, here, site.receiveWarning ?? "", kept.atMs, content)),
+        tracePage(
+          site,
+          id,
+          lookedAt(site, pageUrl, site.receiveWarning ?? "", cached.atMs, content),
+        ),
       );
     }
-    const receives = c.req.method === "POST" && site.receiveWarning !== undefined;
-    const run = start(receives && (query.all || "deadLetters"));
-    const content = await within(site, WAIT_MS, run.content);
-    if (content !== undefined && !receives) return c.html(tracePage(site, id, content));
-    // A refresh of the new address does not search again.
+    const shouldReceive = c.req.method === "POST" && site.receiveWarning !== undefined;
+    const search = startSearch(shouldReceive && (query.all || "deadLetters"));
+    const content = await waitUpTo(site, RESULT_WAIT_MS, search.content);
+    if (content !== undefined && !shouldReceive) return c.html(tracePage(site, id, content));
     const look = crypto.randomUUID();
-    runs.set(look, run);
+    searches.set(look, search);
     return c.redirect(site.link("trace", { ...query, look }), 303);
   });
 }
 
-/** An id that was cancelled before it had a record has no queue, and only a search can say more. */
-async function jobWith(site: Site, id: string): Promise<JobDetails | undefined> {
+/**
+ * Looks up the job with this id. A job that was cancelled before it had a record has no queue, and
+ * is ignored, because only a search can tell more about it.
+ */
+async function tryFindJob(site: Site, id: string): Promise<JobDetails | undefined> {
   if (!hasCompanion(site.bq)) return undefined;
   const { queues } = site.options;
-  const job = await tryWithin(site, WAIT_MS, (signal) => findJob(site.bq, id, { queues, signal }));
+  const job = await tryWithin(
+    site,
+    RESULT_WAIT_MS,
+    (signal) => findJob(site.bq, id, { queues, signal }),
+  );
   return job?.queue === null ? undefined : job;
 }
 
-/** Searches the queues of this inspector; where the broker cannot list them, the client's own and `from`. */
+/**
+ * Searches this inspector's queues for an id. If none are configured and the broker cannot list its
+ * queues, searches `fallbackQueue` and the client's own queue.
+ */
 export async function findOn(
   site: Site,
   id: string,
-  from: string | undefined,
+  fallbackQueue: string | undefined,
   options: FindOptions,
 ): Promise<FindResult> {
   await site.connect();
@@ -127,25 +151,25 @@ export async function findOn(
   } catch (error) {
     const isUnsupported = error instanceof BabelQueueError && error.code === "unsupported";
     if (!isUnsupported || site.options.queues) throw error;
-    const queues = [from || [], site.bq.internals.queue].flat();
+    const queues = [fallbackQueue || [], site.bq.internals.queue].flat();
     return await findMessages(site.bq, id, { ...options, queues });
   }
 }
 
-/** Waits for a result; undefined when it takes longer. */
-async function within<T>(site: Site, ms: number, result: Promise<T>): Promise<T | undefined> {
-  const ended = new AbortController();
-  const late = site.bq.internals.clock.sleep(ms, ended.signal).then(() => undefined);
-  return await Promise.race([result, late]).finally(() => ended.abort());
+/** Waits up to `ms` for a result, and otherwise returns undefined. The work is not aborted. */
+async function waitUpTo<T>(site: Site, ms: number, result: Promise<T>): Promise<T | undefined> {
+  const timer = new AbortController();
+  const timeout = site.bq.internals.clock.sleep(ms, timer.signal).then(() => undefined);
+  return await Promise.race([result, timeout]).finally(() => timer.abort());
 }
 
-/** Runs a search that only adds to a page; undefined when it fails or takes too long. */
+/** Runs a search that a page can do without. Returns undefined if it fails or times out. */
 export async function tryWithin<T>(
   site: Site,
   ms: number,
   search: (signal: AbortSignal) => Promise<T>,
 ): Promise<T | undefined> {
-  const ended = new AbortController();
-  const result = search(ended.signal).catch(() => undefined);
-  return await within(site, ms, result).finally(() => ended.abort());
+  const controller = new AbortController();
+  const result = search(controller.signal).catch(() => undefined);
+  return await waitUpTo(site, ms, result).finally(() => controller.abort());
 }

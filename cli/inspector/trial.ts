@@ -1,5 +1,6 @@
 /**
- * Finds out what has become of the messages of a trial.
+ * Finds out what happened to the messages of a _trial_: a redrive or similar operation limited to
+ * a few messages, so that the user can check the outcome before sending the rest.
  *
  * @module
  */
@@ -9,18 +10,18 @@ import type { TrackedPlan } from "./plans.ts";
 import type { Site } from "./site.ts";
 import { tryWithin } from "./tracing.ts";
 
-/** How long the report of a trial searches. */
-const SEARCH_MS = 5_000;
+const SEARCH_TIMEOUT_MS = 5_000;
 
-/** What has become of one message. */
+/** What happened to one message of a trial. */
 export interface Fate {
   readonly message: FoundMessage;
+  /** A message that was not found is `gone` if the search was complete, and otherwise `unknown`. */
   readonly state: "notSent" | "waiting" | "running" | "dead" | "gone" | "unknown";
-  /** The new error of a dead letter. */
+  /** The new error, if the message was dead-lettered again. */
   readonly error?: string;
 }
 
-/** Searches the targets of a trial that has ended. It never receives. */
+/** Searches a finished trial's source and target queues for its messages, without receiving. */
 export async function fatesOf(site: Site, { plan, queue }: TrackedPlan): Promise<Fate[]> {
   const { sample } = plan;
   const targets = Object.keys(plan.targets);
@@ -28,19 +29,25 @@ export async function fatesOf(site: Site, { plan, queue }: TrackedPlan): Promise
   const ids = sample.map(({ id }) => id).filter((id) => id !== "");
   const result = await tryWithin(
     site,
-    SEARCH_MS,
+    SEARCH_TIMEOUT_MS,
     (signal) => findMessages(site.bq, ids, { queues, signal }),
   );
-  // Without a companion, a retry waits on the broker, and a running handler holds its message there.
-  const isComplete = targets.every((target) => queues.includes(target)) &&
+  // A gap is a place that was not fully searched. Having no companion store is a harmless gap,
+  // because retries and the messages of running handlers then stay on the broker.
+  const isSearchComplete = targets.every((target) => queues.includes(target)) &&
     result?.gaps.every(({ reason }) => reason === "noCompanion");
   return sample.map((message) => {
     if (result === undefined || message.id === "") return { message, state: "unknown" };
-    return { message, state: isComplete ? "gone" : "unknown", ...sighting(message, result) };
+    return {
+      message,
+      state: isSearchComplete ? "gone" : "unknown",
+      ...observedFate(message, result),
+    };
   });
 }
 
-function sighting(sent: FoundMessage, { messages, running }: FindResult): Partial<Fate> {
+/** Derives a message's state from the search result. Returns `{}` if the result does not tell. */
+function observedFate(sent: FoundMessage, { messages, running }: FindResult): Partial<Fate> {
   const copies = messages.filter(({ id }) => id === sent.id);
   const failedAtMs = ({ deadLetter }: FoundMessage): number => deadLetter?.failedAtMs ?? 0;
   const isTimer = (message: FoundMessage): boolean => "dueAtMs" in message;
@@ -50,6 +57,7 @@ function sighting(sent: FoundMessage, { messages, running }: FindResult): Partia
   if (copies.some(isUnmoved)) return { state: "notSent" };
   const live = copies.find(({ deadLetter }) => deadLetter === null);
   if (live) return { state: live.state === "inFlight" ? "running" : "waiting" };
+  // A dead letter with the same id that failed before the original is not from this trial.
   const dead = copies.find((copy) => failedAtMs(copy) >= failedAtMs(sent));
   return dead ? { state: "dead", error: dead.deadLetter!.error } : {};
 }

@@ -20,6 +20,7 @@ export type ErrorKind =
   | "unauthorized"
   | "notFound"
   | "notAllowed"
+  // An exceeded size limit or quota, an invalid argument, or a disabled entity.
   | "refused"
   | "throttled"
   | "lockLost"
@@ -87,7 +88,8 @@ class LastingRefusal extends ConnectionError {}
 /**
  * Decides when a _refusal_ (an error that `connectionError` considers fatal) is reported as fatal.
  * If the operation has never succeeded, that is immediately. Otherwise the cause may be temporary,
- * so the refusals must continue for `REFUSAL_TIMEOUT_MS`.
+ * so the refusals must continue for `REFUSAL_TIMEOUT_MS`. An error of the kind `refused` is not a
+ * refusal in this sense.
  */
 export class RefusalTracker {
   /** Tracks a single operation, under the name `""`. */

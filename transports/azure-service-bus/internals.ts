@@ -244,7 +244,7 @@ export function pulseOf(client: SdkClient): Pulse {
   const ping = (): void => {
     const session = amqp.create_session();
     session.on("session_open", () => session.close());
-    // Without a listener, rhea would report this event as the end of the whole connection.
+    // Without a listener, rhea would emit this event on the connection instead.
     session.on("session_close", () => {});
     session.begin();
   };

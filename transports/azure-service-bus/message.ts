@@ -84,8 +84,9 @@ function buildNativeMessage(outgoing: Outgoing, baseWrite: Write): NativeMessage
   const reused = outgoing.verbatim ? original : undefined;
   const projection = reused ? null : projectionOf(outgoing.body, outgoing.canonical);
   const key = chooseKey(outgoing, write);
-  // A key always doubles as the session id. The sender cannot know whether a topic has a
-  // subscription with sessions, and an entity without sessions ignores the id.
+  // A key doubles as the session id, because the sender cannot know whether a topic has a
+  // subscription with sessions, and an entity without sessions ignores the id. An imported message
+  // gets a session id only if it had one, or if the queue uses sessions.
   const needsSessionId = write.sessions || original?.sessionId !== undefined ||
     (outgoing.key != null && exportedMetadata === undefined);
   return {
@@ -126,7 +127,8 @@ function chooseKey({ key, recordOf }: Outgoing, write: Write): string | undefine
   if (key === undefined || key === null) return fallbackKey;
   const text = typeof key === "string" ? key : new TextDecoder().decode(key);
   if (text !== "" && text.length <= MAX_ID_LENGTH) return text;
-  // A dead letter must be sent even if its key is invalid here, as that of a pushed message may be.
+  // `recordOf` marks a dead letter. A message that was pushed to a webhook may have a key that
+  // Service Bus does not accept, and that must not prevent its dead letter from being sent.
   if (recordOf !== undefined) return fallbackKey;
   throw new BabelQueueError(
     "invalid_option",

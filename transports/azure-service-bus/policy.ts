@@ -8,7 +8,10 @@
 import type { Capabilities, SettlementPolicy } from "@bq/core/transport";
 import { acceptsPublishes, asQueueName } from "./connecting/entities.ts";
 
-/** Maximum number of messages that a worker prefetches. One request to the service covers them. */
+/**
+ * Maximum number of messages that a worker prefetches. They are requested together, with one grant
+ * of AMQP link credit.
+ */
 const MAX_PREFETCH = 10;
 
 /**

@@ -42,7 +42,7 @@ const MAX_BATCH_MESSAGES = 100;
 const MAX_TRANSFERS_PER_ROUND = 64;
 const CONFIRMED: PublishOutcome = { status: "confirmed" };
 
-/** Limits `PublishWindow` to one `send` call at a time, with at most one round of messages. */
+/** Allows one `send` call at a time per entity, with at most a full round of messages. */
 export const ROUND_LIMITS: BatchLimits = {
   maxItems: MAX_TRANSFERS_PER_ROUND * MAX_BATCH_MESSAGES,
   maxOpen: 1,

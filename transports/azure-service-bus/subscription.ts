@@ -67,7 +67,7 @@ const LOCK_EXPIRY_GRACE_MS = 60_000;
 /** How long the first redelivery waits for the limit, which is needed to recognize a suspect. */
 const LIMIT_LOOKUP_TIMEOUT_MS = 2_000;
 
-/** After a link is detached (closed), a lock is lost unless it is renewed within this time. */
+/** After a link is detached (closed), a lock counts as lost unless renewed within this time. */
 const RENEW_TIMEOUT_MS = 2_000;
 
 /** The dependencies that the transport provides to a {@linkcode ServiceBusSource}. */
@@ -80,7 +80,10 @@ export interface SourceSetup {
   readonly nativeMessages: WeakMap<Delivery, ReceivedMessage>;
   /** False if a copy would break ordering, or cannot be published to this entity. */
   readonly mayReplaceWithCopy: boolean;
-  /** Returns the entity's limit, or undefined for a snapshot or a dead-letter sub-queue. */
+  /**
+   * Returns the entity's limit, or the service's default if the limit has not been read. Returns
+   * undefined for a snapshot or a dead-letter sub-queue.
+   */
   maxDeliveryCount(): number | undefined;
   /** Returns the request that reads the limit, if one was started. It may still be pending. */
   limitLookup(): Promise<void> | undefined;
@@ -118,12 +121,13 @@ export class ServiceBusSource implements Source<Unsettled> {
   readonly #inbox: Inbox;
   /** An access error is fatal immediately if receiving never worked, otherwise if it persists. */
   readonly #refusalTracker: RefusalTracker;
-  /** Undefined while detached. `#receiveError` has the cause, and the next receive reattaches. */
+  /** Undefined while detached. A pending receive then fails, and the next one reattaches. */
   #feed: MessageFeed | undefined;
   /** The latest connection, and a signal that aborts when all locks acquired on it are lost. */
   #lockScope: { readonly connection: Connection; readonly allLost: AbortSignal } | undefined;
   /** The renewal of all locks after the latest detach. Reattaching waits for it. */
   #lockCheck: Promise<void> | undefined;
+  /** The feed's latest failure, which a waiting receive throws. */
   #receiveError: unknown;
   #hasAwaitedLimit = false;
   #stopping: Promise<void> | undefined;
@@ -210,6 +214,7 @@ export class ServiceBusSource implements Source<Unsettled> {
         await firstOf(this.attach(), stopped);
       }
       await this.#awaitMessages(max, snapshot ? SNAPSHOT_TIMEOUT_MS : waitMs);
+      // `remaining` is the number of the snapshot's messages that have not arrived yet.
       if (snapshot?.remaining && this.#inbox.isEmpty && !stopped.aborted) {
         const message =
           `this run misses ${snapshot.remaining} of the messages of '${queue}', because they did not ` +
@@ -241,6 +246,7 @@ export class ServiceBusSource implements Source<Unsettled> {
     this.#hasAwaitedLimit = true;
     if (limitLookup) await sleep(this.#setup.context.clock, LIMIT_LOOKUP_TIMEOUT_MS, limitLookup);
     const limit = this.#setup.maxDeliveryCount() ?? Infinity;
+    // `deliveryCount` counts earlier deliveries, so it is `limit - 1` on the last one.
     const isNearLimit = this.#inbox.some(({ deliveryCount = 0 }) => deliveryCount >= limit - 2);
     if (isNearLimit && this.#feed) {
       await firstOf(this.#feed.drain(), this.#book.stopped, () => {});
@@ -277,7 +283,8 @@ export class ServiceBusSource implements Source<Unsettled> {
    * Translates the worker's settlement into a Service Bus settlement:
    *
    * - `return` is an immediate requeue, as at shutdown. It becomes the service's `release` if no
-   *   handler has run, and otherwise an `abandon`. A waiting message may be copied instead.
+   *   handler has run, and otherwise an `abandon`. A message that was only waiting in the worker
+   *   may be replaced with a copy instead (see `#tryCopy`).
    * - The worker's `release` is a delayed requeue, and only a copy can apply the delay. Without a
    *   copy it becomes an `abandon`, as a retry does.
    * - `deadLetter` completes the original only after the dead letter is confirmed.
@@ -405,7 +412,7 @@ export class ServiceBusSource implements Source<Unsettled> {
     const { mayReplaceWithCopy, maxDeliveryCount, write, warnOnce } = this.#setup;
     const { queue, ended } = this.#book;
     if (!mayReplaceWithCopy) return false;
-    const from = toDelivery(queue, message, 0, maxDeliveryCount());
+    const from = toDelivery(queue, message, /* leaseUntilMs */ 0, maxDeliveryCount());
     // The number of crashes to record on the copy, or undefined if no copy should be published.
     const carriedCrashes = markOfCopy(from, deferMs !== undefined, this.#book.options.maxAttempts);
     if (carriedCrashes === undefined) return false;

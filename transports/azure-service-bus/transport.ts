@@ -139,6 +139,7 @@ export function serviceBus(
       if ("namespace" in resolved) {
         warnOfTwoLogins(resolved.credentials, resolved.namespace.inUrl, context);
       }
+      // A book is `busy` while it has an unsettled delivery or an unconfirmed settlement.
       const hasLocks = (): boolean => [...lifecycle.books].some(({ busy }) => busy);
       let connection: BrokerConnection | undefined;
       try {
@@ -286,7 +287,7 @@ class OpenBus {
     const { connection, context } = this;
     const { queue, options } = book;
     const sessions = hasSessions(this.#options, queue);
-    const hasDeliveryLimit = !options.snapshot && !isSubQueue(queue);
+    const tracksDeliveryLimit = !options.snapshot && !isSubQueue(queue);
     // Near `MaxDeliveryCount`, the source requeues a message by publishing a copy. It must not if
     // order matters, because the copy would lose the message's position. Nor may it on a topic's
     // subscription, because the copy would reach the topic's other subscriptions.
@@ -297,7 +298,7 @@ class OpenBus {
       sessions,
       mayReplaceWithCopy,
       maxDeliveryCount: () =>
-        hasDeliveryLimit
+        tracksDeliveryLimit
           ? this.#maxDeliveryCounts.get(queue) ?? DEFAULT_MAX_DELIVERY_COUNT
           : undefined,
       limitLookup: () => this.#startupChecks.get(queue),
@@ -332,7 +333,7 @@ class OpenBus {
         }),
       );
     }
-    if (!hasDeliveryLimit) return source;
+    if (!tracksDeliveryLimit) return source;
     if (options.mayWait && !mayReplaceWithCopy) {
       this.#warnOnce(
         queue,

@@ -9,6 +9,8 @@
  * 2. A short peek, if it reaches the end of the entity.
  * 3. A cached count of the _backlog_, made by a longer but bounded peek.
  *
+ * Once step 1 has worked for an entity, its count no longer falls back to steps 2 and 3.
+ *
  * @module
  */
 
@@ -42,7 +44,10 @@ interface Backlog {
   readonly startedAtMs: number;
 }
 
-/** Neither a peek nor a description shows locks, so other workers' messages count as ready. */
+/**
+ * Counts messages, and caches the backlog counts. Neither a peek nor a description shows locks, so
+ * messages that other workers have locked count as ready.
+ */
 export class Counts {
   readonly #bus: Bus;
   /** Per entity: `true` once a description has had counts, and until then the time to try again. */
@@ -87,7 +92,7 @@ export class Counts {
     const limitation =
       `it counts a backlog every ${BACKLOG_INTERVAL_MS / 1_000} s and up to ${MAX_BACKLOG_READY} ` +
       "messages, because Service Bus has not reported its own counts; that needs the Manage right and HTTPS";
-    const shortCount = await this.peeked(entity, true, SHORT_PEEK_MESSAGES);
+    const shortCount = await this.peeked(entity, /* gaps */ true, SHORT_PEEK_MESSAGES);
     const isComplete =
       shortCount.ready + shortCount.delayed + shortCount.inFlight < SHORT_PEEK_MESSAGES;
     if (isComplete) this.#backlogs.delete(entity);
@@ -99,7 +104,7 @@ export class Counts {
     const nowMs = this.#bus.context.clock.elapsed();
     const previous = this.#backlogs.get(entity);
     if (previous && nowMs - previous.startedAtMs < BACKLOG_INTERVAL_MS) return previous.size;
-    const counting = this.peeked(entity, true, MAX_BACKLOG_PEEK, MAX_BACKLOG_READY);
+    const counting = this.peeked(entity, /* gaps */ true, MAX_BACKLOG_PEEK, MAX_BACKLOG_READY);
     const isRecent = previous !== undefined && nowMs - previous.startedAtMs < MAX_BACKLOG_AGE_MS;
     const next: Backlog = { size: isRecent ? previous.size : counting, startedAtMs: nowMs };
     this.#backlogs.set(entity, next);

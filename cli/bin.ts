@@ -1,5 +1,6 @@
 /**
- * The program `bq`, also installed as `babelqueue`. Importing it runs the command line of this process.
+ * The `bq` executable, also installed as `babelqueue`. Importing this module runs the command in
+ * `process.argv`, and then exits the process.
  *
  * @module
  */
@@ -12,31 +13,36 @@ import { printable } from "./text/printable.ts";
 import { run } from "./run.ts";
 import { redact } from "./text/secrets.ts";
 
-/** A launcher such as npx passes on the signal that the terminal has already sent to both. */
-const ECHO_MS = 500;
+/**
+ * On Ctrl-C, the terminal signals both this process and its launcher, such as npx, and the launcher
+ * forwards its own signal too. Signals this soon after the first are therefore treated as one.
+ */
+const SAME_SIGNAL_MS = 500;
 
 const interrupt = new AbortController();
-let interruptedMs = Infinity;
+let firstSignalMs = Infinity; // Infinity until a signal arrives, so the first never forces an exit.
 for (const name of ["SIGINT", "SIGTERM"] as const) {
-  // The first signal lets a writer finish the messages that it holds. The second does not wait.
+  // The first signal lets the command finish the messages in progress. A second exits immediately.
   process.on(name, () => {
-    if (performance.now() - interruptedMs > ECHO_MS) process.exit(EXIT.interrupted);
-    interruptedMs = Math.min(interruptedMs, performance.now());
+    if (performance.now() - firstSignalMs > SAME_SIGNAL_MS) process.exit(EXIT.interrupted);
+    firstSignalMs = Math.min(firstSignalMs, performance.now());
     interrupt.abort();
   });
 }
-// The platform would print every member of a client's error, and one may be the password.
+// By default, the runtime prints every property of an uncaught error, and an error from a broker's
+// driver may include the password.
 process.on("uncaughtException", (error) => {
   process.stderr.write(`error: ${printable(redact(messageOf(error)))}\n`);
   process.exit(EXIT.failed);
 });
 
-// Node tells the name of the link that started it, and a compiled program knows its own.
-// Bun and pnpm tell the file behind the link, which is `babelqueue.js` after an install from a git URL.
-const paths = [process.argv[1] ?? "", process.argv0];
-const hasLongName = paths.some((path) => /^babelqueue(\.exe|\.js)?$/.test(basename(path)));
+// Detect the name that the user typed. Node reports the symlink in `argv[1]`, and a compiled binary
+// reports its name in `argv0`. Bun and pnpm report the symlink's target, which is `babelqueue.js`
+// after an install from a git URL.
+const launchPaths = [process.argv[1] ?? "", process.argv0];
+const hasLongName = launchPaths.some((path) => /^babelqueue(\.exe|\.js)?$/.test(basename(path)));
 
-const code = await run(process.argv.slice(2), {
+const exitCode = await run(process.argv.slice(2), {
   get stdin() {
     return process.stdin;
   },
@@ -47,5 +53,5 @@ const code = await run(process.argv.slice(2), {
   signal: interrupt.signal,
   name: hasLongName ? "babelqueue" : "bq",
 });
-// The config is the application's code, and may have opened what keeps a process alive.
-process.exit(code);
+// Exit explicitly: the config is application code, and may have left a connection or timer open.
+process.exit(exitCode);

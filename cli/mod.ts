@@ -1,8 +1,8 @@
 /**
- * The command `bq`: inspect queues and manage dead letters, on seven brokers. This entry point has
- * the type of `bq.config.ts`, and the command as a function.
+ * The `bq` command, which inspects queues and manages dead letters on seven brokers. This entry
+ * point exports `defineConfig` for the config file, and `run`, which runs a command from code.
  *
- * `bq.config.ts` exports this as its default:
+ * In `bq.config.ts`, make the result of `defineConfig` the default export:
  *
  * ```ts
  * import { defineConfig } from "@bq/cli";

@@ -1,6 +1,9 @@
 /**
  * Parses a command line, runs its command, and turns the outcome into an exit code.
  *
+ * Each `add…` function registers some commands with Commander, the argument parser. The commands
+ * share a `Session`, which holds the config, the client, the output and the exit code of this run.
+ *
  * @module
  */
 
@@ -35,39 +38,42 @@ const EXIT_CODES = `
 Exit codes:
   0 done, 1 failed, 2 usage, 3 partly done, 4 broker or companion unreachable, 130 interrupted`;
 
-/** `bq` where the help shows a command line. A line break may follow it. */
+/** Matches `bq` where help text uses it as the start of a command, even across a line break. */
 const COMMAND_IN_HELP = /\bbq(?=\s+[a-z])/g;
-/** The library's refusals of a delay and of an imported timer. They know nothing of the command's flags. */
+/**
+ * Matches the library's errors for a delay or an imported timer that needs a companion (the store
+ * that keeps delayed messages). Those errors do not mention the CLI's flags, so a hint is added.
+ */
 const NEEDS_COMPANION = /with the option 'companion'|name the companion of the workers/;
 
 /**
- * Runs one command of `bq`.
+ * Runs one `bq` command.
  *
- * @param args The command line, without the program's name.
- * @param io Streams, environment, folder and the signal of Ctrl-C.
- * @returns The exit code. It does not reject.
+ * @param args The command-line arguments, without the program's name.
+ * @param io The streams, environment and working directory, and a signal that Ctrl-C aborts.
+ * @returns The exit code. The promise never rejects.
  */
 export async function run(args: readonly string[], io: Io): Promise<number> {
   const session = new Session(io);
-  // A URL in the wrong place is quoted by the error that says so.
+  // A usage error may quote a misplaced URL, so register the secrets of all URLs for redaction.
   for (const secret of args.filter((arg) => arg.includes("://")).flatMap(secretsOf)) {
     session.out.secrets.add(secret);
   }
   try {
-    await programOf(session, args).parseAsync(args, { from: "user" });
+    await createProgram(session, args).parseAsync(args, { from: "user" });
     await session.out.flush();
     return session.exitCode;
   } catch (error) {
-    return await report(error, session);
+    return await reportError(error, session);
   } finally {
     await session.close();
   }
 }
 
-function programOf(session: Session, args: readonly string[]): CommandUnknownOpts {
+function createProgram(session: Session, args: readonly string[]): CommandUnknownOpts {
   const { out, io, name } = session;
-  const renamed = (help: string): string => help.replace(COMMAND_IN_HELP, name);
-  const notes = (text: string): void =>
+  const withProgramName = (help: string): string => help.replace(COMMAND_IN_HELP, name);
+  const printNotes = (text: string): void =>
     text.trimEnd().split("\n").forEach((line) => out.note(line));
   const program = new Command(name)
     .description("Inspect BabelQueue queues and manage dead letters, on seven brokers.")
@@ -82,11 +88,12 @@ function programOf(session: Session, args: readonly string[]): CommandUnknownOpt
     .showHelpAfterError("Add --help to see options and examples.")
     .configureHelp({ showGlobalOptions: true })
     .configureOutput({
-      writeOut: (text) => out.text(renamed(text).replace(/\n$/, "")),
-      writeErr: (text) => notes(renamed(text)),
-      // It quotes what it does not understand, which may be a URL of any form.
+      writeOut: (text) => out.text(withProgramName(text).replace(/\n$/, "")),
+      writeErr: (text) => printNotes(withProgramName(text)),
+      // Commander quotes any argument that it does not understand. That may be a URL in any format,
+      // so hide everything after the scheme.
       outputError: (text): void =>
-        notes(out.redact(withWholeName(text, program)).replace(/:\/\/[^\s']+/g, "://…")),
+        printNotes(out.redact(suggestSubcommand(text, program)).replace(/:\/\/[^\s']+/g, "://…")),
       getOutHelpWidth: () => io.stdout.columns || 100,
       getOutHasColors: () => false,
       getErrHasColors: () => false,
@@ -103,6 +110,8 @@ function programOf(session: Session, args: readonly string[]): CommandUnknownOpt
   program.hook("preAction", (_, command) => {
     checkShellSlips(session, command, args);
     session.options = program.opts();
+    // On Kafka and Pulsar, what a command sees of a queue depends on the consumer group or
+    // subscription. The commands listed here do not read queues, so they need no warning about it.
     session.readsAsGroup =
       !["timers", "schedules", "jobs"].includes(command.parent?.name() ?? "") &&
       !["publish", "workers", "pause", "resume"].includes(
@@ -131,19 +140,25 @@ function programOf(session: Session, args: readonly string[]): CommandUnknownOpt
   return program;
 }
 
-/** Commander suggests only the commands of one level, so it would answer `redrive` with `serve`. */
-function withWholeName(error: string, program: CommandUnknownOpts): string {
-  const [line, typed] = /^error: unknown command '(.*)'/.exec(error) ?? [];
-  // Inside a group, the commands of another group would act on something else.
-  if (typed !== program.args[0]) return error;
-  const names = program.commands
-    .filter(({ commands }) => commands.some((command) => command.name() === typed))
-    .map((group) => `${group.name()} ${typed}`);
-  return names.length === 0 ? error : `${line}\n(Did you mean ${names.join(" or ")}?)`;
+/**
+ * Improves Commander's "unknown command" error if the user left out a group such as `dlq`.
+ * Commander suggests only commands of the same level, so for `bq redrive` it would suggest `serve`.
+ */
+function suggestSubcommand(error: string, program: CommandUnknownOpts): string {
+  const [firstLine, typedName] = /^error: unknown command '(.*)'/.exec(error) ?? [];
+  // Only do this at the top level. Within a group, another group's command of the same name would
+  // act on something else.
+  if (typedName !== program.args[0]) return error;
+  const matches = program.commands
+    .filter(({ commands }) => commands.some((command) => command.name() === typedName))
+    .map((group) => `${group.name()} ${typedName}`);
+  return matches.length === 0 ? error : `${firstLine}\n(Did you mean ${matches.join(" or ")}?)`;
 }
 
-async function report(error: unknown, { out, io }: Session): Promise<number> {
+/** Prints the error that a command threw, and returns the exit code for it. */
+async function reportError(error: unknown, { out, io }: Session): Promise<number> {
   await out.flush().catch(() => {});
+  // Commander has already printed its message. It also throws after `--help` and `--version`.
   if (error instanceof CommanderError) return error.exitCode === 0 ? EXIT.done : EXIT.usage;
   if (io.signal.aborted && codeOf(error) !== "publish_uncertain") {
     out.note("Interrupted. Nothing was changed.");

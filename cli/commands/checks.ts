@@ -1,5 +1,6 @@
 /**
- * The commands that give a verdict: `check` on envelopes, and `doctor` on a broker.
+ * The diagnostic commands. `check` validates envelopes (messages in the JSON wire format) from
+ * files or standard input, and `doctor` looks for problems in a broker's setup and queues.
  *
  * @module
  */
@@ -15,13 +16,13 @@ import type { Part } from "../terminal/output.ts";
 import type { Session } from "../setup/session.ts";
 import { counted, number } from "../text/words.ts";
 
-const STYLES = { ok: "green", warning: "yellow", error: "red" } as const;
+const LEVEL_STYLES = { ok: "green", warning: "yellow", error: "red" } as const;
 
-function label(level: Finding["level"], width = 0): Part {
-  return { text: level.padEnd(width), style: STYLES[level] };
+function levelLabel(level: Finding["level"], width = 0): Part {
+  return { text: level.padEnd(width), style: LEVEL_STYLES[level] };
 }
 
-/** Adds the commands. */
+/** Registers `check` and `doctor`. */
 export function addChecks(program: CommandUnknownOpts, session: Session): void {
   program.command("check")
     .description("validate envelopes and show the rules that they break; needs no broker")
@@ -31,51 +32,54 @@ export function addChecks(program: CommandUnknownOpts, session: Session): void {
       if (files.length === 0 && session.io.stdin.isTTY) {
         throw new UsageError("Cannot check envelopes: name a file, or pipe them in");
       }
-      await check(session, files.length === 0 ? ["-"] : files);
+      await checkFiles(session, files.length === 0 ? ["-"] : files);
     });
 
   program.command("doctor")
     .description("find problems that can lose or stall messages, and show how to fix them")
     .argument("[queues...]", "default: those of the config, or all that the broker lists")
     .addHelpText("after", examples("bq doctor", "bq doctor orders mail --json"))
-    .action((named) => doctor(session, named));
+    .action((queues) => runDoctor(session, queues));
 }
 
-async function check(session: Session, files: readonly string[]): Promise<void> {
+async function checkFiles(session: Session, files: readonly string[]): Promise<void> {
   const { out, io } = session;
   let [total, invalid] = [0, 0];
   for (const file of files) {
-    const before = total;
+    const totalBeforeFile = total;
     for await (const { line, text } of valuesOf(io, file)) {
-      const problems = checkEnvelope(bodyOf(text));
-      const valid = problems.every(({ level }) => level !== "error");
+      const problems = checkEnvelope(extractBody(text));
+      const isValid = problems.every(({ level }) => level !== "error");
       total++;
-      if (!valid) invalid++;
-      if (out.json) out.value({ file, line, valid, problems });
+      if (!isValid) invalid++;
+      if (out.json) out.value({ file, line, valid: isValid, problems });
       else {
         for (const { rule, level, message } of problems) {
           out.line(
             `${file === "-" ? "stdin" : file}:${line}: `,
-            label(level),
+            levelLabel(level),
             ` ${rule}: ${message}`,
           );
         }
       }
-      // The exit code is the verdict, so it reads on when nobody reads its output.
+      // Keep checking even if the output pipe has closed, because the exit code covers all input.
       await out.ready();
     }
-    if (total === before) refusal(file)("it holds no envelope");
+    if (total === totalBeforeFile) refusal(file)("it holds no envelope");
   }
-  const verdict = `${counted(total, "envelope")}: ${number(total - invalid)} valid, ${
+  const summary = `${counted(total, "envelope")}: ${number(total - invalid)} valid, ${
     number(invalid)
   } invalid.`;
-  if (out.json) out.note(verdict);
-  else out.line(verdict);
+  if (out.json) out.note(summary);
+  else out.line(summary);
   if (invalid > 0) session.exitCode = EXIT.failed;
 }
 
-/** The body in a line of an export. Any other text is the envelope itself. */
-function bodyOf(text: string): string | Uint8Array {
+/**
+ * Returns the message body if `text` is a line written by `bq export`, and otherwise `text` itself.
+ * An export line has a `queue` and a body, but no `job` (the envelope's field for the URN).
+ */
+function extractBody(text: string): string | Uint8Array {
   if (!text.includes('"body')) return text;
   try {
     const { queue, job, body, bodyBase64 } = JSON.parse(text);
@@ -86,13 +90,13 @@ function bodyOf(text: string): string | Uint8Array {
   }
 }
 
-async function doctor(session: Session, named: readonly string[]): Promise<void> {
+async function runDoctor(session: Session, queues: readonly string[]): Promise<void> {
   const { out, io: { signal } } = session;
   session.guessCompanion();
-  const findings = await findingsOf(session, named);
+  const findings = await runChecks(session, queues);
   const errors = findings.filter(({ level }) => level === "error");
-  const down = errors.some(({ check }) => check === "connection" || check === "login");
-  if (errors.length > 0) session.exitCode = down ? EXIT.unreachable : EXIT.failed;
+  const isUnreachable = errors.some(({ check }) => check === "connection" || check === "login");
+  if (errors.length > 0) session.exitCode = isUnreachable ? EXIT.unreachable : EXIT.failed;
   signal.throwIfAborted();
   for (const finding of findings) {
     const { level, check, queue } = finding;
@@ -101,7 +105,7 @@ async function doctor(session: Session, named: readonly string[]): Promise<void>
     if (out.json) out.value({ ...finding, message, cure });
     else {
       out.line(
-        finding.unchecked ? { text: "unknown  ", style: "yellow" } : label(level, 9),
+        finding.unchecked ? { text: "unknown  ", style: "yellow" } : levelLabel(level, 9),
         { text: queue ? `${check} (${queue})` : check, style: "bold" },
         `: ${message}`,
       );
@@ -110,16 +114,20 @@ async function doctor(session: Session, named: readonly string[]): Promise<void>
   }
 }
 
-async function findingsOf(session: Session, named: readonly string[]): Promise<readonly Finding[]> {
+async function runChecks(
+  session: Session,
+  queues: readonly string[],
+): Promise<readonly Finding[]> {
   try {
     await session.client();
   } catch (error) {
     if (exitCodeOf(error) !== EXIT.unreachable) throw error;
-    // The operation would wait for a broker that is down once more. It knows a refused login at once.
+    // Report an unreachable broker here, because `diagnose` would wait for it again. Leave a
+    // fatal error, such as a refused login, to `diagnose`, which detects it immediately.
     const { fatal, message } = error as ConnectionError;
     const cure = "Check that the broker runs, and the host, port and TLS settings of the URL.";
     if (!fatal) return [{ level: "error", check: "connection", message, cure }];
   }
-  const options = { ...await session.queues(named), signal: session.io.signal };
+  const options = { ...await session.queues(queues), signal: session.io.signal };
   return await diagnose(await session.unconnectedClient(), options);
 }

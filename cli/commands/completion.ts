@@ -1,5 +1,6 @@
 /**
- * The command `completion`, and the hidden one that the shell calls.
+ * Shell completion. `completion` prints a script for the user's shell, and that script calls the
+ * hidden command `complete` to get suggestions.
  *
  * @module
  */
@@ -9,14 +10,15 @@ import { type Command, type CommandUnknownOpts, Option } from "@commander-js/ext
 import { examples } from "../terminal/arguments.ts";
 import type { Session } from "../setup/session.ts";
 
-/** Adds the commands. They know the commands that were added before. */
+/** Registers both commands. Call it last: only commands that already exist are suggested. */
 export function addCompletion(program: CommandUnknownOpts, { io, name }: Session): void {
+  // `tab` adds both commands itself. Their actions are replaced below, to write to `io.stdout`.
   const root = tab(program as unknown as Parameters<typeof tab>[0], {
     completionCommandName: "completion",
   });
-  const named = (name: string): unknown =>
+  const findCommand = (name: string): unknown =>
     program.commands.find((command) => command.name() === name);
-  (named("completion") as Command<[string]>)
+  (findCommand("completion") as Command<[string]>)
     .description("print a shell completion script")
     .addOption(
       new Option("--name <name>", "the name that you type to start this command")
@@ -30,15 +32,18 @@ export function addCompletion(program: CommandUnknownOpts, { io, name }: Session
         "source <(babelqueue completion zsh --name babelqueue)",
       ),
     )
-    .action((shell, { name: typed }) =>
-      void io.stdout.write(printedBy(() => root.setup(typed, typed, shell)))
+    .action((shell, { name: binName }) =>
+      void io.stdout.write(captureLog(() => root.setup(binName, binName, shell)))
     );
-  (named("complete") as Command<[string[]]>)
-    .action((words) => void io.stdout.write(printedBy(() => root.parse(words))));
+  (findCommand("complete") as Command<[string[]]>)
+    .action((words) => void io.stdout.write(captureLog(() => root.parse(words))));
 }
 
-/** The library can only print with `console.log`. Its calls are synchronous, so no other output is caught. */
-function printedBy(call: () => void): string {
+/**
+ * Returns what `call` prints with `console.log`, the only output that `tab` supports. The calls to
+ * `tab` are synchronous, so no unrelated output is captured.
+ */
+function captureLog(call: () => void): string {
   const { log } = console;
   let text = "";
   console.log = (...parts: unknown[]): void => void (text += `${parts.join(" ")}\n`);

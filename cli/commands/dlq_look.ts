@@ -1,5 +1,8 @@
 /**
- * The commands that look at dead letters: `dlq groups`, `dlq ls` and `dlq show`.
+ * The read-only commands for dead letters: `dlq groups`, `dlq ls` and `dlq show`.
+ *
+ * Some brokers can only browse by receiving and requeuing messages. On those, `mayLook` gets the
+ * user's consent first. It returns the options for browsing, or throws.
  *
  * @module
  */
@@ -25,7 +28,7 @@ import { explainEmpty } from "../steps/whereabouts.ts";
 import { shellFilter, shellWord } from "../text/shell.ts";
 import { age, counted, number } from "../text/words.ts";
 
-const GROUPS: readonly Column<Group>[] = [
+const GROUP_COLUMNS: readonly Column<Group>[] = [
   { title: "COUNT", cell: ({ count }) => number(count), right: true },
   { title: "URN", cell: ({ urn }) => urn || "-" },
   { title: "REASON", cell: ({ reason }) => reason || "-" },
@@ -34,9 +37,12 @@ const GROUPS: readonly Column<Group>[] = [
   { title: "ERROR", cell: ({ error }) => error || "-", redacted: true },
 ];
 
-/** The causes get lines of their own, because a terminal cuts the last column, and scripts count the table's rows. */
-function printCauses(out: Session["out"], found: readonly Group[]): void {
-  for (const { urn, error, causes } of found) {
+/**
+ * Prints each group's "Caused by" errors to standard error. They do not go in the table, because a
+ * terminal truncates the last column, and scripts count the table's rows.
+ */
+function printCauses(out: Session["out"], errorGroups: readonly Group[]): void {
+  for (const { urn, error, causes } of errorGroups) {
     if (causes === undefined) continue;
     out.note(`Causes of '${out.redact(error)}' in ${urn}:`);
     for (const cause of causes) {
@@ -45,16 +51,16 @@ function printCauses(out: Session["out"], found: readonly Group[]): void {
   }
 }
 
-/** The rows that a terminal gets unless `--max` says otherwise. A program gets all. */
+/** The default of `--max` for a table on a terminal. Piped and JSON output have no limit. */
 export const TERMINAL_ROWS = 50;
 
-/** Adds the commands to `dlq`. */
+/** Registers `groups`, `ls` and `show` under `dlq`. */
 export function addDlqLook(dlq: CommandUnknownOpts, session: Session): void {
   const { out, io, name } = session;
-  const screenful = (): number | undefined =>
+  const defaultMax = (): number | undefined =>
     io.stdout.isTTY && !out.json ? TERMINAL_ROWS : undefined;
-  const none = async (queue: string, filtered: unknown): Promise<void> => {
-    const matches = filtered ? " matches" : "";
+  const reportNoMessages = async (queue: string, filter: unknown): Promise<void> => {
+    const matches = filter ? " matches" : "";
     out.note(`No message in '${queue}'${matches}. '${name} stats' lists the dead-letter queues.`);
     await explainEmpty(session, await session.client(), [queue]);
   };
@@ -72,29 +78,30 @@ export function addDlqLook(dlq: CommandUnknownOpts, session: Session): void {
       "after",
       examples("bq dlq groups orders.dlq", "bq dlq groups orders.dlq -w 'age<1h'"),
     )
-    .action(async (queue, { where, max = screenful(), ...options }) => {
+    .action(async (queue, { where, max = defaultMax(), ...options }) => {
       const reveal = await revealOf(session, options.reveal);
       const bq = await session.client();
-      const look = { ...selectionOf({ where }), ...await mayLook(session, bq, options.receive) };
-      const found = await withProgress(
+      const browse = { ...selectionOf({ where }), ...await mayLook(session, bq, options.receive) };
+      const result = await withProgress(
         session,
-        (show) => groups(bq, queue, { ...look, onProgress: show }),
+        (show) => groups(bq, queue, { ...browse, onProgress: show }),
       );
-      const largest = found.groups.slice(0, max);
-      if (largest[0] === undefined) return await none(queue, where);
-      if (found.ungrouped > 0) {
-        out.note(`${counted(found.ungrouped)} with rarer causes are not grouped.`);
+      const largest = result.groups.slice(0, max);
+      if (largest[0] === undefined) return await reportNoMessages(queue, where);
+      if (result.ungrouped > 0) {
+        out.note(`${counted(result.ungrouped)} with rarer causes are not grouped.`);
       }
       if (out.json) {
-        for (const one of largest) out.value({ ...one, sample: await shownOf(one.sample, reveal) });
+        for (const row of largest) out.value({ ...row, sample: await shownOf(row.sample, reveal) });
         return;
       }
-      out.table(GROUPS, largest);
+      out.table(GROUP_COLUMNS, largest);
       printCauses(out, largest);
-      const shown = largest.length < found.groups.length ? `; ${number(largest.length)} shown` : "";
-      const summary = `${counted(found.matched)} in ${
-        counted(found.groups.length, "group")
-      }${shown}.`;
+      const cut = largest.length < result.groups.length ? `; ${number(largest.length)} shown` : "";
+      const summary = `${counted(result.matched)} in ${
+        counted(result.groups.length, "group")
+      }${cut}.`;
+      // Suggest a command that lists the largest group, unless its filter could expose a secret.
       const hasSecret = out.redact(largest[0].error) !== largest[0].error;
       if (hasSecret) return out.note(summary);
       out.note(`${summary} The largest:`);
@@ -116,13 +123,13 @@ export function addDlqLook(dlq: CommandUnknownOpts, session: Session): void {
       examples("bq dlq ls orders.dlq -w 'error~timeout'", "bq dlq ls orders.dlq --json | jq .data"),
     )
     .action(async (queue, options) => {
-      const { where, max = screenful() } = options;
+      const { where, max = defaultMax() } = options;
       const reveal = await revealOf(session, options.reveal);
       const bq = await session.client();
-      const look = await mayLook(session, bq, options.receive);
-      const found = search(bq, queue, { ...selectionOf({ where, max }), ...look });
-      const total = await printList(out, COLUMNS.dead, found, reveal);
-      if (total === 0) await none(queue, where);
+      const browse = await mayLook(session, bq, options.receive);
+      const messages = search(bq, queue, { ...selectionOf({ where, max }), ...browse });
+      const total = await printList(out, COLUMNS.dead, messages, reveal);
+      if (total === 0) await reportNoMessages(queue, where);
       if (total === max && !options.max) out.note(`The first ${counted(total)}; --max shows more.`);
     });
 
@@ -145,14 +152,14 @@ export function addDlqLook(dlq: CommandUnknownOpts, session: Session): void {
       const selection = selectionOf({ ...options, max: 1 }, id);
       const reveal = await revealOf(session, options.reveal);
       const bq = await session.client();
-      const look = await mayLook(session, bq, options.receive);
-      const [found] = await Array.fromAsync(search(bq, queue, { ...selection, ...look }));
-      if (found === undefined) {
+      const browse = await mayLook(session, bq, options.receive);
+      const [message] = await Array.fromAsync(search(bq, queue, { ...selection, ...browse }));
+      if (message === undefined) {
         await explainEmpty(session, bq, [queue]);
         throw new Error(
           `Cannot show a message: '${queue}' has none${selection.where && " that matches"}`,
         );
       }
-      await printMessage(out, found, reveal, options.full ?? !io.stdout.isTTY);
+      await printMessage(out, message, reveal, options.full ?? !io.stdout.isTTY);
     });
 }

@@ -1,5 +1,9 @@
 /**
- * The commands that mend dead letters: `dlq redrive`, `dlq drop` and `dlq edit`.
+ * The commands that change dead letters: `dlq redrive`, `dlq drop` and `dlq edit`.
+ *
+ * Each command only builds a _plan_, a preview of the change. `write` or `drop` then shows the
+ * plan, asks for confirmation, applies it and reports the result. If the broker can only browse by
+ * receiving, `mayPlan` gets the user's consent for that before the plan is built.
  *
  * @module
  */
@@ -22,9 +26,9 @@ import {
 import type { Session } from "../setup/session.ts";
 import { drop, dryRunOption, keepOption, rateOption, write, yesOption } from "../steps/writer.ts";
 
-/** Adds the commands to `dlq`. */
+/** Registers `redrive`, `drop` and `edit` under `dlq`. */
 export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
-  const writer = (name: string, description: string) =>
+  const addWriter = (name: string, description: string) =>
     dlq.command(name)
       .description(description)
       .argument("<queue>", "the dead-letter queue")
@@ -35,10 +39,12 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
       .addOption(dryRunOption())
       .addOption(yesOption())
       .addOption(receiveOption())
-      // The companion knows the pause of a target, and the timers that a drop leaves.
+      // The plan consults the companion (the store for pauses and delayed messages) to see whether
+      // the target queue is paused, and which timers a drop would leave behind. If no companion is
+      // configured, try the default one on the broker's server.
       .hook("preAction", () => session.guessCompanion());
 
-  writer("redrive", "send dead letters back to their queue")
+  addWriter("redrive", "send dead letters back to their queue")
     .option("--to <queue>", "the target queue (default: the one that each came from)")
     .option(
       "--every-group",
@@ -56,25 +62,25 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
       if (to === queue) {
         throw new UsageError(`Cannot redrive '${queue}' into itself: give --to another queue`);
       }
-      const { bypass: signed } = await session.config();
-      const replay = signed
+      const { bypass: signingOptions } = await session.config();
+      const replayNote = signingOptions
         ? "as a signed replay: handlers skip only what is in ctx.effect"
         : "as an unsigned replay: handlers skip ctx.effect (and nothing else), unless a replayGuard requires the config's 'bypass' keys";
       await write(session, options, {
         id,
-        details: bypass ? [replay] : [],
+        details: bypass ? [replayNote] : [],
         plan: async (bq) =>
           planRedrive(bq, queue, {
             ...selectionOf(options, id),
             ...await mayPlan(session, bq, options.receive ?? options.yes),
             toQueue: to,
             everyGroup: options.everyGroup,
-            bypass: bypass && (signed ?? true),
+            bypass: bypass && (signingOptions ?? true),
           }),
       });
     });
 
-  writer("drop", "remove dead letters")
+  addWriter("drop", "remove dead letters")
     .addOption(keepOption())
     .addHelpText(
       "after",
@@ -92,7 +98,7 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
       });
     });
 
-  writer("edit", "change the data of dead letters, check it, and send them again")
+  addWriter("edit", "change the data of dead letters, check it, and send them again")
     .option("--set <path=value>", "set a field; a value that is not JSON is a string", repeated)
     .option("--unset <path>", "remove a field", repeated)
     .option("--patch <json>", "a JSON merge patch, @file, or - for standard input", repeated)
@@ -113,9 +119,11 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
       const warn = (text: string): void => session.out.problem("warning", text);
       const { steps, apply } = await changeOf(session.io, options, warn);
       const application = await applicationOf(session);
+      // Decrypts, edits, validates and re-encrypts one payload. Without a cipher, the edit must not
+      // replace an encrypted value with plaintext.
       const change = (data: JsonObject, { urn }: FoundMessage): Promise<JsonObject> =>
-        application.withClear(urn, data, async (clear) => {
-          const changed = apply(clear);
+        application.withClear(urn, data, async (decrypted) => {
+          const changed = apply(decrypted);
           if (!application.encrypts && !options.notEncrypted) refuseClearValues(data, changed);
           await application.check(urn, changed);
           return await application.encrypt(urn, changed);

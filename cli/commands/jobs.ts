@@ -1,5 +1,8 @@
 /**
- * The commands for jobs: `jobs list`, `show` and `cancel`.
+ * The commands `jobs list`, `jobs show` and `jobs cancel`. `jobs retry` is in `jobs_retry.ts`.
+ *
+ * A _job_ is a message whose state, progress and result are recorded in the _companion_, a store
+ * alongside the broker. A job can wait for child jobs, which are called its _parts_.
  *
  * @module
  */
@@ -52,10 +55,11 @@ interface ListOptions {
   readonly queues?: readonly string[];
   readonly urn?: string;
   readonly max?: number;
+  /** The cursor that an earlier, incomplete listing printed. */
   readonly after?: string;
 }
 
-const NAMES: readonly Column<JobDetails>[] = [
+const ID_COLUMNS: readonly Column<JobDetails>[] = [
   { title: "QUEUE", cell: ({ queue }) => queue ?? "" },
   { title: "JOB", cell: ({ id }) => id, whole: true },
   { title: "URN", cell: ({ urn }) => urn ?? "-" },
@@ -69,8 +73,8 @@ const UPDATED: Column<JobDetails> = {
 
 const DUE: Column<JobDetails> = { title: "DUE", cell: ({ dueAtMs }) => due(dueAtMs), whole: true };
 
-const ACTIVE: readonly Column<JobDetails>[] = [
-  ...NAMES,
+const STATE_COLUMNS: readonly Column<JobDetails>[] = [
+  ...ID_COLUMNS,
   { title: "STATE", cell: ({ state }) => state, whole: true },
   { title: "FOR", cell: ({ sinceMs }) => age(sinceMs), right: true },
   UPDATED,
@@ -78,7 +82,7 @@ const ACTIVE: readonly Column<JobDetails>[] = [
 
 const PROGRESS: Column<JobDetails> = { title: "PROGRESS", cell: (job) => jobProgress(job) ?? "" };
 
-/** Adds the commands. */
+/** Registers `jobs` and its subcommands. */
 export function addJobs(program: CommandUnknownOpts, session: Session): void {
   const { out } = session;
   const jobs = program.command("jobs")
@@ -96,11 +100,11 @@ export function addJobs(program: CommandUnknownOpts, session: Session): void {
     )
     .option("--after <place>", "with --state: go on where the last answer has stopped")
     .addHelpText("after", examples("bq jobs list", "bq jobs list exports --state failed"))
-    .action(async (named, { state, ...given }) => {
-      const options = { ...given, ...await session.queues(named) };
-      const listed =
+    .action(async (namedQueues, { state, ...flags }) => {
+      const options = { ...flags, ...await session.queues(namedQueues) };
+      const listedJobs =
         await (state ? listByState(session, state, options) : listActive(session, options));
-      await noteUnknownQueues(session, named, listed);
+      await noteUnknownQueues(session, namedQueues, listedJobs);
     });
 
   jobs.command("show")
@@ -109,9 +113,9 @@ export function addJobs(program: CommandUnknownOpts, session: Session): void {
     .addHelpText("after", examples("bq jobs show export-4711"))
     .action(async (id) => {
       const bq = await session.companionClient("show a job");
-      const job = await jobOf(session, bq, id, "show");
+      const job = await requireJob(session, bq, id, "show");
       if (out.json) out.value(job);
-      else show(session, bq, job);
+      else printJob(session, bq, job);
     });
 
   addJobsRetry(jobs, session);
@@ -122,9 +126,10 @@ export function addJobs(program: CommandUnknownOpts, session: Session): void {
     .addOption(dryRunOption())
     .addOption(yesOption())
     .addHelpText("after", examples("bq jobs cancel export-4711"))
-    .action((id, options) => cancel(session, id, options));
+    .action((id, options) => runCancel(session, id, options));
 }
 
+/** Prints and returns the jobs that are running or waiting for their parts. */
 async function listActive(
   session: Session,
   { queues, urn, max, after }: ListOptions,
@@ -134,20 +139,21 @@ async function listActive(
     throw new UsageError("Cannot list jobs: --max and --after need --state");
   }
   const bq = await session.companionClient("list jobs");
-  const found = await listJobs(bq, { queues, urn, signal });
-  out.table(columnsOf(found.jobs), found.jobs);
-  if (!found.isComplete) {
+  const result = await listJobs(bq, { queues, urn, signal });
+  out.table(progressColumns(result.jobs), result.jobs);
+  if (!result.isComplete) {
     out.note({ text: SOME_JOBS, style: "yellow" });
     session.exitCode = EXIT.partly;
-  } else if (found.mayLackStuck) out.note(`${STUCK_JOBS} To find it, add --state running`);
-  else if (found.jobs.length === 0) {
+  } else if (result.mayLackStuck) out.note(`${STUCK_JOBS} To find it, add --state running`);
+  else if (result.jobs.length === 0) {
     out.note(
       `${withCompanionHint(session, noJobs(urn))} To see others, add --state, as in --state failed`,
     );
   }
-  return found.jobs;
+  return result.jobs;
 }
 
+/** Prints and returns one page of the jobs in `state`. */
 async function listByState(
   session: Session,
   state: JobDetails["state"],
@@ -166,14 +172,15 @@ async function listByState(
   });
   const hasErrors = state === "failed" || state === "retrying";
   out.table(
-    hasErrors ? [...NAMES, UPDATED, ...errorColumns(session, jobs)] : columnsOf(jobs),
+    hasErrors ? [...ID_COLUMNS, UPDATED, ...errorColumns(session, jobs)] : progressColumns(jobs),
     jobs,
   );
   if (jobs.length === 0) {
     out.note(withCompanionHint(session, noneFound(state, !next && !after, urn)));
   } else if (state === "failed") out.note(`To retry a job: ${session.name} jobs retry <id>`);
   if (state === "failed" && jobs.some(({ cause }) => cause)) {
-    // The filter's field `cause` is the masked message, so it does not match this column.
+    // Suggest `error~`. The filter field `cause` is the error message with its variable parts
+    // masked, so despite its name it does not match the CAUSE column.
     const filter = shellWord("error~<word>");
     out.note(`To retry those of one cause: ${session.name} jobs retry --where ${filter}`);
   }
@@ -181,6 +188,7 @@ async function listByState(
     out.note(`${FAILURES_EXPIRE}: ${session.name} dlq ls <dead-letter queue>`);
   }
   if (mayLackOld) out.note(OLD_JOBS);
+  // `isCut` means that the search reached its read limit before it found `max` jobs.
   if (isCut) {
     out.note({ text: skips ? `${SEARCH_CUT} ${SEARCH_SKIPS}` : SEARCH_CUT, style: "yellow" });
     session.exitCode = EXIT.partly;
@@ -189,40 +197,43 @@ async function listByState(
   return jobs;
 }
 
-/** An idle queue looks like a misspelt one, so this is only a hint, and leaves the exit code alone. */
+/**
+ * Notes each named queue for which no worker and no job can be found. An idle queue looks the same
+ * as a misspelled one, so this is only a hint, and does not change the exit code.
+ */
 async function noteUnknownQueues(
   session: Session,
-  named: readonly string[],
-  listed: readonly JobDetails[],
+  namedQueues: readonly string[],
+  listedJobs: readonly JobDetails[],
 ): Promise<void> {
-  const empty = named.filter((name) => !listed.some(({ queue }) => queue === name));
-  if (empty.length === 0) return;
+  const jobless = namedQueues.filter((name) => !listedJobs.some(({ queue }) => queue === name));
+  if (jobless.length === 0) return;
   const bq = await session.companionClient("list jobs");
   const options = { ...await session.queues(), signal: session.io.signal };
-  for (const hint of await jobQueueHints(bq, empty, options)) session.out.note(hint);
+  for (const hint of await jobQueueHints(bq, jobless, options)) session.out.note(hint);
 }
 
-function columnsOf(jobs: readonly JobDetails[]): readonly Column<JobDetails>[] {
+function progressColumns(jobs: readonly JobDetails[]): readonly Column<JobDetails>[] {
   const hasDelayed = jobs.some(({ dueAtMs }) => dueAtMs !== undefined);
-  return hasDelayed ? [...ACTIVE, DUE, PROGRESS] : [...ACTIVE, PROGRESS];
+  return hasDelayed ? [...STATE_COLUMNS, DUE, PROGRESS] : [...STATE_COLUMNS, PROGRESS];
 }
 
-function errorOf(out: Session["out"], { error }: JobDetails): string | undefined {
+function formatError(out: Session["out"], { error }: JobDetails): string | undefined {
   return error && out.redact(`${error.name}: ${error.message}`);
 }
 
-/** A terminal cuts the end of the column, so there the message comes before the class. */
+/** A terminal truncates long cells, so there the error's message comes before its class name. */
 function errorColumns({ out, io }: Session, jobs: readonly JobDetails[]): Column<JobDetails>[] {
   const cell = (job: JobDetails): string =>
     io.stdout.isTTY && job.error?.message
       ? `${out.redact(job.error.message)} (${out.redact(job.error.name)})`
-      : errorOf(out, job) ?? "";
-  const error = { title: "ERROR", cell };
-  if (!jobs.some(({ cause }) => cause)) return [error];
-  return [error, { title: "CAUSE", cell: ({ cause = "" }) => out.redact(cause) }];
+      : formatError(out, job) ?? "";
+  const errorColumn = { title: "ERROR", cell };
+  if (!jobs.some(({ cause }) => cause)) return [errorColumn];
+  return [errorColumn, { title: "CAUSE", cell: ({ cause = "" }) => out.redact(cause) }];
 }
 
-async function jobOf(
+async function requireJob(
   session: Session,
   bq: BabelQueue,
   id: string,
@@ -233,10 +244,10 @@ async function jobOf(
   throw new UsageError(withCompanionHint(session, `Cannot ${verb} job '${id}': ${NO_RECORD}`));
 }
 
-function show(session: Session, bq: BabelQueue, job: JobDetails): void {
+function printJob(session: Session, bq: BabelQueue, job: JobDetails): void {
   const { out, name: command } = session;
   const { state, sinceMs, dueAtMs, attempt, failedParts = [] } = job;
-  const facts = Object.entries({
+  const fields = Object.entries({
     Job: job.id,
     URN: job.urn,
     Queue: job.queue,
@@ -248,50 +259,52 @@ function show(session: Session, bq: BabelQueue, job: JobDetails): void {
     Progress: progressOf(job),
     Parts: partCounts(job),
     "Part of": job.parentId,
-    Error: errorOf(out, job),
+    Error: formatError(out, job),
     Cause: job.cause && out.redact(job.cause),
   });
-  for (const [name, value] of facts) {
+  for (const [name, value] of fields) {
     if (value) out.line({ text: name.padEnd(10), style: "bold" }, value);
   }
   if (failedParts.length > 0) {
     out.line();
-    const isCut = failedParts.length < (job.parts?.failed ?? 0);
-    const text = isCut ? `${number(failedParts.length)} of the failed parts` : "Failed parts";
+    const isTruncated = failedParts.length < (job.parts?.failed ?? 0);
+    const text = isTruncated ? `${number(failedParts.length)} of the failed parts` : "Failed parts";
     out.line({ text, style: "bold" });
-    out.table([...NAMES, ...errorColumns(session, failedParts)], failedParts);
+    out.table([...ID_COLUMNS, ...errorColumns(session, failedParts)], failedParts);
   }
   const failed = [job, ...failedParts].filter(({ state, queue }) => state === "failed" && queue);
   for (const queue of new Set(failed.map(({ queue }) => queue!))) {
-    const where = filterOf(failed.find((one) => one.queue === queue)!);
-    const source = shellWord(bq.internals.deadLetterQueueOf(queue));
-    out.note(`To see a dead letter: ${command} dlq show ${source} --where ${shellFilter(where)}`);
+    const where = filterOf(failed.find((job) => job.queue === queue)!);
+    const dlq = shellWord(bq.internals.deadLetterQueueOf(queue));
+    out.note(`To see a dead letter: ${command} dlq show ${dlq} --where ${shellFilter(where)}`);
   }
   if (state === "failed") out.note(`To retry it: ${retryLine(command, job)}`);
 }
 
-async function cancel(session: Session, id: string, options: WriterOptions): Promise<void> {
+async function runCancel(session: Session, id: string, options: WriterOptions): Promise<void> {
   const { out } = session;
   const { yes, dryRun = false } = options;
   checkCanAsk(session, options);
   const bq = await session.companionClient("cancel a job");
-  const job = await jobOf(session, bq, id, "cancel");
-  // A repeat completes a cancel that has failed on the way.
+  const job = await requireJob(session, bq, id, "cancel");
+  // Allow a job that is already cancelled: repeating a cancel completes one that failed partway.
   if (!isUnfinished(job) && job.state !== "cancelled") {
     throw new Error(`Cannot cancel job '${id}': it has ended as ${job.state}`);
   }
-  const allowed = await session.queues();
-  await cancelJob(bq, id, { ...allowed, dryRun: true });
+  const queueScope = await session.queues();
+  // This dry run throws if the job has unfinished parts outside the configured queues.
+  await cancelJob(bq, id, { ...queueScope, dryRun: true });
   const location = locationOf(bq);
+  // In a dry run the plan is the result, so it goes to standard output, unless that is for JSON.
   const print = dryRun && !out.json ? out.line.bind(out) : out.note.bind(out);
-  const home = job.queue === null ? "" : ` of '${job.queue}'`;
-  print({ text: `Plan: cancel the ${job.state} job '${id}'${home}`, style: "bold" });
+  const queueSuffix = job.queue === null ? "" : ` of '${job.queue}'`;
+  print({ text: `Plan: cancel the ${job.state} job '${id}'${queueSuffix}`, style: "bold" });
   print(...placeLine(session, location));
   if (session.companionPlace) print(`  in the companion ${out.redact(session.companionPlace)}`);
   print(`  ${cancelEffect(job)}`);
   if (!yes && !dryRun) await confirm(session, "Cancel the job?");
   session.io.signal.throwIfAborted();
-  const cancelled = !dryRun && await cancelJob(bq, id, allowed);
+  const cancelled = !dryRun && await cancelJob(bq, id, queueScope);
   if (out.json) out.value({ ...job, ...placeValue(session, location), dryRun, cancelled });
   else if (dryRun) out.note("Dry run: nothing was changed.");
   else out.line(cancelled ? `Cancelled '${id}'.` : `'${id}' had ended already.`);

@@ -1,5 +1,9 @@
 /**
- * The command `jobs retry`.
+ * The command `jobs retry`, which runs failed jobs again by redriving their dead letters.
+ *
+ * Job records are kept in the _companion_, a store alongside the broker. If the user has configured
+ * none, `bq` _guesses_ that it is on the broker's own server. `write` shows the plan, asks for
+ * confirmation and applies it.
  *
  * @module
  */
@@ -13,11 +17,11 @@ import { examples } from "../terminal/arguments.ts";
 import { EXIT, UsageError } from "../terminal/exit.ts";
 import { maxOption, receiveOption, whereOption } from "../terminal/selection.ts";
 
-const GUESSED =
+const GUESS_WARNING =
   "No companion was named, so bq has looked for records on the broker's own server. If the workers keep " +
   "them elsewhere, pass --companion: without it, a retry by id can repeat a job that is done.";
 
-/** Adds the command to `jobs`. */
+/** Registers `retry` under `jobs`. */
 export function addJobsRetry(jobs: CommandUnknownOpts, session: Session): void {
   jobs.command("retry")
     .description("run failed jobs again, with their failed parts")
@@ -45,40 +49,43 @@ export function addJobsRetry(jobs: CommandUnknownOpts, session: Session): void {
       if (id !== undefined && (where ?? max) !== undefined) {
         throw new UsageError("Cannot retry jobs: an id names one job, so omit --where and --max");
       }
+      // False if no queue was named or configured, and the broker cannot list its queues.
       let knowsQueues = true;
-      // Unlike the other commands for jobs, it reads the broker.
+      // Unlike the other job commands, this one reads queues, so the consumer group matters.
       session.readsAsGroup = true;
       await write(session, options, {
         action: "retry",
         async client() {
+          // The first call throws if there is no companion. The second connects to the broker.
           await session.companionClient("retry jobs");
           return await session.client();
         },
         async plan(bq) {
-          const allowed = await session.queues();
-          knowsQueues = (queue ?? allowed.queues ?? bq.transport.queues) !== undefined;
+          const queueScope = await session.queues();
+          knowsQueues = (queue ?? queueScope.queues ?? bq.transport.queues) !== undefined;
           const plan = await planRetryJobs(bq, {
             id,
             urn,
             queue,
             where,
             max,
-            ...allowed,
+            ...queueScope,
             ...await mayPlan(session, bq, options.receive ?? options.yes),
           });
           if (!session.guessesCompanion) return plan;
-          const lacksRecord = id === undefined
+          // A missing record may mean that the guess is wrong, and the record is in another store.
+          const hasNoRecord = id === undefined
             ? "noRecord" in plan.skipped
             : await findJob(bq, id, { signal: session.io.signal }) === undefined;
-          return lacksRecord ? { ...plan, warnings: [...plan.warnings, GUESSED] } : plan;
+          return hasNoRecord ? { ...plan, warnings: [...plan.warnings, GUESS_WARNING] } : plan;
         },
         onNoMatch(plan) {
-          // For an id, and where the broker lists no queues, the warnings of the plan have said why.
+          // With an id, or with no known queues, the plan's warnings have already given the reason.
           if (id !== undefined) session.exitCode = EXIT.failed;
           else if (knowsQueues) {
-            const list = `${session.name} jobs list --state failed`;
+            const listCommand = `${session.name} jobs list --state failed`;
             session.out.note(
-              `No dead letter matches in '${plan.queue}'. To see the failed jobs: ${list}`,
+              `No dead letter matches in '${plan.queue}'. To see the failed jobs: ${listCommand}`,
             );
           }
         },
@@ -86,7 +93,7 @@ export function addJobsRetry(jobs: CommandUnknownOpts, session: Session): void {
     });
 }
 
-/** An unset variable of a script must not select more jobs. */
+/** Rejects a missing or empty selector, so that an unset shell variable cannot select more jobs. */
 function checkSelection(selection: Readonly<Record<string, string | undefined>>): void {
   if (Object.values(selection).every((value) => value === undefined)) {
     throw new UsageError("Cannot retry jobs: give an id, --urn, --queue or --where");

@@ -1,5 +1,9 @@
 /**
- * The commands that look at work queues: `stats` and `peek`.
+ * The read-only commands for work queues: `stats` counts messages, and `peek` lists them.
+ *
+ * Both include _timers_: delayed messages that wait in the _companion_, a store alongside the
+ * broker. A timer is _parked_ if it was set aside because it cannot be published. If the user has
+ * configured no companion, `bq` _guesses_ that it is on the broker's own server.
  *
  * @module
  */
@@ -40,7 +44,10 @@ type Row = Omit<QueueWithStatus, "error" | "timersError">;
 const UNKNOWN = { text: "unknown", style: "yellow" } as const;
 const MISSING = { text: "no queue", style: "yellow" } as const;
 
-/** A count that the broker cannot tell is shown as the least that it can be, and never as 0. */
+/**
+ * Shows an incomplete count as a lower bound, or as "unknown" instead of a misleading 0. A count is
+ * incomplete if the broker cannot provide it, or if the companion is down (`timers` is null).
+ */
 function countCell(row: Row, key: "ready" | "delayed" | "inFlight"): Part {
   const isKnown = !row.unknown?.includes(key) && !(key !== "inFlight" && row.timers === null);
   if (isKnown) return number(row[key]);
@@ -68,14 +75,14 @@ const STATS: readonly Column<Row>[] = [
   { title: "DEAD-LETTER QUEUE", cell: ({ deadLetterQueue }) => deadLetterQueue },
 ];
 
-/** Added when handlers have ended in the last minutes. */
+/** Columns shown only if some handler has returned or thrown in the last few minutes. */
 const ATTEMPTS: readonly Column<Row>[] = (["handled", "failed"] as const).map((key) => ({
   title: `${key.toUpperCase()}/MIN`,
   cell: ({ perMinute }) => perMinute ? number(Math.ceil(perMinute[key])) : UNKNOWN,
   right: true,
 }));
 
-/** Added when a queue has timers, or may have. */
+/** Columns shown only if some queue has timers, or if the timers cannot be counted. */
 const TIMERS: readonly Column<Row>[] = [
   {
     title: "TIMERS",
@@ -97,10 +104,10 @@ const URNS: readonly Column<UrnWork>[] = [
   { title: "TYPICAL", cell: ({ typicalMs }) => runTime(typicalMs), right: true },
 ];
 
-const PEEK_MAX = 20;
+const DEFAULT_PEEK_MAX = 20;
 const WATCH_SECONDS = 2;
 
-/** Adds the commands. */
+/** Registers `stats` and `peek`. */
 export function addLook(program: CommandUnknownOpts, session: Session): void {
   const { out, io: { signal } } = session;
 
@@ -118,14 +125,15 @@ export function addLook(program: CommandUnknownOpts, session: Session): void {
       positive,
     )
     .addHelpText("after", examples("bq stats", "bq stats orders mail --json", "bq stats --watch"))
-    .action(async (named, { watch, every }) => {
+    .action(async (namedQueues, { watch, every }) => {
       if (every !== undefined && !watch) throw new UsageError("Cannot use --every without --watch");
       session.guessCompanion();
-      const round = (): Promise<StatsRound> => countQueues(session, named, watch ?? false);
-      if (watch) return await watchStats(session, (every ?? WATCH_SECONDS) * 1_000, round);
-      const { rows, errors, print } = await round();
+      const countOnce = (): Promise<StatsRound> =>
+        countQueues(session, namedQueues, watch ?? false);
+      if (watch) return await watchStats(session, (every ?? WATCH_SECONDS) * 1_000, countOnce);
+      const { rows, errors, print } = await countOnce();
       print(rows, []);
-      if (errors.length === 0) return await explainZeros(session, named, rows);
+      if (errors.length === 0) return await explainEmptyStats(session, namedQueues, rows);
       session.exitCode = errors.length < rows.length ? EXIT.partly : exitCodeOf(errors[0]);
     });
 
@@ -133,7 +141,7 @@ export function addLook(program: CommandUnknownOpts, session: Session): void {
     .description("list the messages and timers of a queue without consuming them")
     .argument("<queue>", "the queue to browse")
     .addOption(whereOption())
-    .addOption(maxOption(`the maximum number to list (default: ${PEEK_MAX})`))
+    .addOption(maxOption(`the maximum number to list (default: ${DEFAULT_PEEK_MAX})`))
     .addOption(revealOption())
     .addOption(receiveOption())
     .option("--timers", "only the timers, which wait in the companion")
@@ -142,39 +150,40 @@ export function addLook(program: CommandUnknownOpts, session: Session): void {
       const reveal = await revealOf(session, options.reveal);
       session.guessCompanion();
       const bq = await (options.timers ? session.companionClient("list timers") : session.client());
-      const { where, max = PEEK_MAX } = selectionOf(options);
+      const { where, max = DEFAULT_PEEK_MAX } = selectionOf(options);
+      // List the broker's messages first, then fill the rest of `max` with timers.
       let [total, noun] = [0, options.timers ? "timer" : "message"];
       if (!options.timers) {
-        const look = await mayLook(session, bq, options.receive);
-        const found = search(bq, queue, { where, max, ...look });
-        total = await printList(out, COLUMNS.peek, found, reveal);
+        const browseOptions = await mayLook(session, bq, options.receive);
+        const messages = search(bq, queue, { where, max, ...browseOptions });
+        total = await printList(out, COLUMNS.peek, messages, reveal);
       }
       const isFull = total === max;
       if (hasCompanion(bq) && await out.ready()) {
         try {
           if (isFull) await noteTimers(session, bq, queue);
           else {
-            const found = searchTimers(bq, queue, { where, max: max - total, signal });
-            total += await printList(out, COLUMNS.timers, found, reveal);
+            const timers = searchTimers(bq, queue, { where, max: max - total, signal });
+            total += await printList(out, COLUMNS.timers, timers, reveal);
           }
         } catch (error) {
           if (options.timers || codeOf(error) !== "connection") throw error;
-          timersAreUnknown(session, error);
+          warnOfUnreadableTimers(session, error);
           noun = "message of the broker";
         }
       }
       if (total === 0) {
-        const none = `No ${noun} in '${queue}'${options.where ? " matches" : ""}.`;
-        out.note(options.timers ? withCompanionHint(session, none) : none);
+        const emptyNote = `No ${noun} in '${queue}'${options.where ? " matches" : ""}.`;
+        out.note(options.timers ? withCompanionHint(session, emptyNote) : emptyNote);
         if (!options.timers) await explainEmpty(session, bq, [queue]);
       }
-      if (total === PEEK_MAX && !options.max) {
+      if (total === DEFAULT_PEEK_MAX && !options.max) {
         out.note(`The first ${counted(total)}; --max shows more.`);
       }
     });
 }
 
-/** Names the timers for which a list has no room. */
+/** Mentions the queue's timers when the broker's messages have already filled the list. */
 async function noteTimers({ out }: Session, bq: BabelQueue, queue: string): Promise<void> {
   const { count, nextDueAtMs } = await (await companionAdmin(bq)).countTimers(queue);
   if (count === 0) return;
@@ -184,29 +193,32 @@ async function noteTimers({ out }: Session, bq: BabelQueue, queue: string): Prom
   );
 }
 
-/** A companion that nobody has asked for does not change the exit code. */
-function timersAreUnknown(session: Session, error: unknown): void {
+/** Warns that the companion failed. If it was only guessed, the exit code does not change. */
+function warnOfUnreadableTimers(session: Session, error: unknown): void {
   session.out.problem("warning", `The timers cannot be read. ${messageOf(error)}`);
   if (!session.guessesCompanion) session.exitCode = EXIT.partly;
 }
 
-/** Looks for the causes of named queues without any message, or of an empty list. */
-async function explainZeros(
+/**
+ * Prints the likely reasons for an empty result: either a named or configured queue has no
+ * messages, or no queues were specified and the broker lists none.
+ */
+async function explainEmptyStats(
   session: Session,
-  named: readonly string[],
+  namedQueues: readonly string[],
   rows: readonly Row[],
 ): Promise<void> {
   const bq = await session.client();
-  const { queues } = await session.queues(named);
+  const { queues } = await session.queues(namedQueues);
   const empty = rows.filter((row) =>
     !row.ready && !row.delayed && !row.inFlight && !row.deadLetters
   );
   if (queues === undefined ? rows.length > 0 : empty.length === 0) return;
-  const namesOf = (some: readonly Row[]): string[] => some.map(({ queue }) => queue);
+  const namesOf = (subset: readonly Row[]): string[] => subset.map(({ queue }) => queue);
   await explainEmpty(session, bq, namesOf(empty), namesOf(empty.filter(({ missing }) => missing)));
 }
 
-/** An error gets lines of its own, because a table would cut it. */
+/** Prints a queue's counts per URN. Errors get their own lines, which are not truncated. */
 function printUrns(out: Output, { queue, urns }: Row): void {
   if (urns === undefined) return;
   out.line();
@@ -221,47 +233,51 @@ function printUrns(out: Output, { queue, urns }: Row): void {
   }
 }
 
-/** One count of the queues. */
+/** One snapshot of the queues' counts. */
 interface StatsRound extends Round<Row> {
+  /** One error for each queue that could not be counted. */
   readonly errors: readonly Error[];
 }
 
+/** Counts the queues once. `cheap` trades exactness for less load on the broker, for `--watch`. */
 async function countQueues(
   session: Session,
-  named: readonly string[],
+  namedQueues: readonly string[],
   cheap: boolean,
 ): Promise<StatsRound> {
   const { out, io: { signal } } = session;
   const bq = await session.client();
-  const all = await statuses(bq, { ...await session.queues(named), cheap, signal });
-  const rows = all.map((one) => ({
-    ...one,
-    ...(out.json && Object.fromEntries(one.unknown?.map((key) => [key, null]) ?? [])),
-    error: one.error && out.redact(one.error.message),
-    timersError: one.timersError && out.redact(one.timersError.message),
+  const results = await statuses(bq, { ...await session.queues(namedQueues), cheap, signal });
+  const rows = results.map((result) => ({
+    ...result,
+    // In JSON, a count that the broker cannot provide is null.
+    ...(out.json && Object.fromEntries(result.unknown?.map((key) => [key, null]) ?? [])),
+    error: result.error && out.redact(result.error.message),
+    timersError: result.timersError && out.redact(result.timersError.message),
   }));
-  const errors = all.flatMap(({ error }) => error ?? []);
-  const print: StatsRound["print"] = (shown, more) => {
-    const hasTimers = all.some(({ timers = 0 }) => timers !== 0);
-    const hasAttempts = all.some(({ perMinute }) => perMinute?.handled || perMinute?.failed);
+  const errors = results.flatMap(({ error }) => error ?? []);
+  const print: StatsRound["print"] = (shownRows, extra) => {
+    const hasTimers = results.some(({ timers = 0 }) => timers !== 0);
+    const hasAttempts = results.some(({ perMinute }) => perMinute?.handled || perMinute?.failed);
     out.table(
-      [...STATS, ...(hasTimers ? TIMERS : []), ...(hasAttempts ? ATTEMPTS : []), ...more],
-      shown,
+      [...STATS, ...(hasTimers ? TIMERS : []), ...(hasAttempts ? ATTEMPTS : []), ...extra],
+      shownRows,
     );
-    for (const { queue, status, further } of out.json ? [] : all) {
-      for (const one of status.cure ? [status, ...further] : []) {
-        out.line(`${queue}: `, ...statusParts(one));
-        if (one.cure) out.line({ text: "  cure   ", style: "cyan" }, one.cure);
+    // Explain each status that has a `cure` (a suggested fix), and the queue's `further` problems.
+    for (const { queue, status, further } of out.json ? [] : results) {
+      for (const problem of status.cure ? [status, ...further] : []) {
+        out.line(`${queue}: `, ...statusParts(problem));
+        if (problem.cure) out.line({ text: "  cure   ", style: "cyan" }, problem.cure);
       }
     }
-    if (named.length > 0 && !out.json) all.forEach((row) => printUrns(out, row));
-    for (const limitation of new Set(all.flatMap((one) => one.limitation ?? []))) {
+    if (namedQueues.length > 0 && !out.json) results.forEach((row) => printUrns(out, row));
+    for (const limitation of new Set(results.flatMap((result) => result.limitation ?? []))) {
       if (!out.json) out.note(`The counts of --watch are not exact: ${limitation}.`);
     }
-    const failure = bq.health().companion?.error ?? all[0]?.timersError;
-    if (failure) timersAreUnknown(session, failure);
-    if (all.length === 0) out.note("The broker lists no queue.");
-    for (const { queue } of all.filter(({ missing }) => missing)) {
+    const companionError = bq.health().companion?.error ?? results[0]?.timersError;
+    if (companionError) warnOfUnreadableTimers(session, companionError);
+    if (results.length === 0) out.note("The broker lists no queue.");
+    for (const { queue } of results.filter(({ missing }) => missing)) {
       out.problem("warning", `The queue '${queue}' does not exist. Check its name and the URL.`);
     }
     for (const { message } of errors) out.problem("error", message);

@@ -1,6 +1,10 @@
 /**
  * The commands `pause` and `resume`.
  *
+ * A pause is stored in the _companion_, a store alongside the broker that workers poll and report
+ * to. Each command shows the affected workers, asks for confirmation, stores the change, and then
+ * waits until the workers report that they have applied it.
+ *
  * @module
  */
 
@@ -22,18 +26,19 @@ import { counted, number } from "../text/words.ts";
 import { dryRunOption, type WriterOptions, yesOption } from "../steps/writer.ts";
 import { pauseText } from "./workers.ts";
 
+/** The wording of the prompt (`asks`) and of the two possible results. */
 const VERBS = {
   pause: { asks: "Pause", done: "Paused", unchanged: "Already paused:" },
   resume: { asks: "Resume", done: "Resumed", unchanged: "No pause was set for" },
 } as const;
 
-/** The pauses of a worker that no command can end. */
-const OTHER_PAUSES: Readonly<Record<string, string>> = {
+/** When each automatic pause of a worker ends. `bq resume` cannot end these. */
+const AUTOMATIC_PAUSE_ENDS: Readonly<Record<string, string>> = {
   retryAfter: "until the time that a handler's RateLimitError (429) asked for",
   circuitOpen: "until a probe closes its circuit breaker",
 };
 
-/** Adds the commands. */
+/** Registers `pause` and `resume`. */
 export function addPauses(program: CommandUnknownOpts, session: Session): void {
   const { env, signal } = session.io;
 
@@ -45,10 +50,10 @@ export function addPauses(program: CommandUnknownOpts, session: Session): void {
     .addOption(yesOption())
     .addOption(dryRunOption())
     .addHelpText("after", examples("bq pause orders --reason 'migration'", "bq pause --all --yes"))
-    .action((named, { all, reason, ...options }) => {
-      const queue = targetOf("pause", named, all);
+    .action((namedQueue, { all, reason, ...options }) => {
+      const queue = targetOf("pause", namedQueue, all);
       const by = env["USER"] || env["USERNAME"] || undefined;
-      return change(
+      return changePause(
         session,
         "pause",
         options,
@@ -63,32 +68,36 @@ export function addPauses(program: CommandUnknownOpts, session: Session): void {
     .addOption(yesOption())
     .addOption(dryRunOption())
     .addHelpText("after", examples("bq resume orders", "bq resume --all --yes"))
-    .action((named, { all, ...options }) => {
-      const queue = targetOf("resume", named, all);
-      return change(session, "resume", options, (bq) => planResume(bq, queue, { signal }));
+    .action((namedQueue, { all, ...options }) => {
+      const queue = targetOf("resume", namedQueue, all);
+      return changePause(session, "resume", options, (bq) => planResume(bq, queue, { signal }));
     });
 }
 
-/** An unset variable of a script must not mean all queues. */
+/**
+ * Returns the queue's name, or null for all queues. Exactly one of the name and `--all` is
+ * required, so that an unset shell variable cannot select all queues.
+ */
 function targetOf(action: string, queue: string | undefined, all: true | undefined): string | null {
   if ((queue === undefined) !== (all === undefined)) return queue ?? null;
   throw new UsageError(`Cannot ${action}: name one queue, or pass --all instead`);
 }
 
-async function change(
+async function changePause(
   session: Session,
   action: PausePlan["action"],
   { yes, dryRun }: WriterOptions,
-  planOf: (bq: BabelQueue) => Promise<PausePlan>,
+  createPlan: (bq: BabelQueue) => Promise<PausePlan>,
 ): Promise<void> {
   const { out, io: { signal } } = session;
   const bq = await session.companionClient(`${action} workers`);
   if (!yes && !dryRun && !canAsk(session)) {
     throw new UsageError("Cannot ask without a terminal: pass --yes, or --dry-run to see the plan");
   }
-  const plan = await planOf(bq);
+  const plan = await createPlan(bq);
   const { queue, pause, workers, silent, warnings } = plan;
   const what = queue === null ? "all queues" : `'${queue}'`;
+  // In a dry run the plan is the result, so it goes to standard output, unless that is for JSON.
   const print = dryRun && !out.json ? out.line.bind(out) : out.note.bind(out);
   print({ text: `Plan: ${action} ${what} in ${counted(workers.length, "worker")}`, style: "bold" });
   print(...placeLine(session, plan.location));
@@ -97,7 +106,7 @@ async function change(
   if (pause !== null) print(`  ${pauseText(pause)}`);
   for (const worker of workers) print(`  ${nameOf(worker)}`);
   for (const warning of warnings) out.problem("warning", warning);
-  const planned = {
+  const planJson = {
     action,
     queue,
     ...placeValue(session, plan.location),
@@ -108,39 +117,41 @@ async function change(
   };
   if (dryRun) {
     return out.json
-      ? out.value({ ...planned, changed: false })
+      ? out.value({ ...planJson, changed: false })
       : out.note("Dry run: nothing was changed.");
   }
   if (!yes) await confirm(session, `${VERBS[action].asks} ${what}?`);
   if (workers.length > 0) out.note("Waiting for the workers, which read pauses every 2 seconds.");
   const report = await plan.apply({ signal });
+  // `followed` lists the workers that have confirmed the change, and `pending` those that have not.
   const { changed, followed, pending, error } = report;
-  const why = error === undefined ? null : out.redact(error.message);
-  if (out.json) out.value({ ...planned, ...report, error: why });
+  const errorMessage = error === undefined ? null : out.redact(error.message);
+  if (out.json) out.value({ ...planJson, ...report, error: errorMessage });
   else {
     out.line(`${VERBS[action][changed ? "done" : "unchanged"]} ${what}.`);
     for (const worker of followed) {
-      const cause = worker.paused && OTHER_PAUSES[worker.paused];
-      if (cause) out.line({ text: `  still paused: ${nameOf(worker)}, ${cause}`, style: "yellow" });
-      else out.line(`  confirmed: ${nameOf(worker)}${stillRunning(worker)}`);
+      const until = worker.paused && AUTOMATIC_PAUSE_ENDS[worker.paused];
+      if (until) out.line({ text: `  still paused: ${nameOf(worker)}, ${until}`, style: "yellow" });
+      else out.line(`  confirmed: ${nameOf(worker)}${stillRunningSuffix(worker)}`);
     }
     for (const worker of pending) {
       out.line({ text: `  not confirmed: ${nameOf(worker)}`, style: "yellow" });
     }
   }
-  if (why !== null) out.problem("error", why);
+  if (errorMessage !== null) out.problem("error", errorMessage);
   if (pending.length > 0) {
-    const own = action === "resume"
+    const selfPauseNote = action === "resume"
       ? " A worker that was paused by its own code stays paused."
       : "";
     out.note(
-      `The change is stored; '${session.name} workers' shows which workers have applied it.${own}`,
+      `The change is stored; '${session.name} workers' shows which workers have applied it.${selfPauseNote}`,
     );
   }
   session.exitCode = exitCodeOfReport(queue, report);
-  // One broker can have two host names, and its workers then read the companion that was skipped.
-  const reachesNobody = workers.length === 0 && (action === "pause" || !changed);
-  if (session.skipsCompanion && reachesNobody && session.exitCode === EXIT.done) {
+  // The session ignores a configured companion that seems to belong to another broker. But a broker
+  // can have two host names, and then its workers do use that companion and never see this change.
+  const reachesNoWorker = workers.length === 0 && (action === "pause" || !changed);
+  if (session.skipsCompanion && reachesNoWorker && session.exitCode === EXIT.done) {
     out.problem(
       "error",
       `Cannot confirm the ${action}: no worker reports to the broker's own server. Pass --companion with the workers' companion.`,
@@ -153,13 +164,15 @@ function nameOf({ name, queue }: FoundWorker): string {
   return `${name} on '${queue}'`;
 }
 
-function stillRunning({ paused, runningCount }: FoundWorker): string {
+function stillRunningSuffix({ paused, runningCount }: FoundWorker): string {
   return paused && runningCount > 0 ? `, ${number(runningCount)} still running` : "";
 }
 
 function exitCodeOfReport(queue: string | null, report: PauseReport): number {
   const { changed, pending, remaining, stopped, error } = report;
   if (stopped) return EXIT.interrupted;
+  // `remaining` lists the pauses that still apply after a resume. Resuming one queue has failed if
+  // it changed nothing and `pause --all` still covers the queue.
   if (queue !== null && remaining.length > 0 && !changed) return EXIT.failed;
   return pending.length + remaining.length > 0 || error ? EXIT.partly : EXIT.done;
 }

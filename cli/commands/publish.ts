@@ -1,5 +1,6 @@
 /**
- * The command `publish`.
+ * The command `publish`. It applies the schemas, plugins and cipher in `bq.config.ts` (the
+ * `Application`), so the message is validated and encrypted as if the application had sent it.
  *
  * @module
  */
@@ -12,7 +13,7 @@ import { objectOf, pairOf } from "../files/data_changes.ts";
 import { UsageError } from "../terminal/exit.ts";
 import type { Session } from "../setup/session.ts";
 
-/** Adds the command. */
+/** Registers `publish`. */
 export function addPublish(program: CommandUnknownOpts, session: Session): void {
   const { out, io } = session;
   program.command("publish")
@@ -37,20 +38,21 @@ export function addPublish(program: CommandUnknownOpts, session: Session): void 
         "bq publish urn:babel:mail:send '@mail.json' --queue mail --delay 5m",
       ),
     )
-    .action(async (urn, given, { key, header, delay, at, traceId, dryRun, ...options }) => {
+    .action(async (urn, input, { key, header, delay, at, traceId, dryRun, ...options }) => {
       if (at && delay) throw new UsageError("Cannot use --at with --delay: keep one");
       if (at && at.getTime() < Date.now()) {
         out.problem("warning", "the time of --at has passed, so the message is due at once");
       }
-      const data = await objectOf(io, given, "the data", (await session.config()).options?.limits);
-      const headers = Object.fromEntries((header ?? []).map((one) => pairOf(one, "--header")));
+      const data = await objectOf(io, input, "the data", (await session.config()).options?.limits);
+      const headers = Object.fromEntries((header ?? []).map((pair) => pairOf(pair, "--header")));
       const application = await applicationOf(session);
       await application.check(urn, data);
       if (!application.encrypts) await warnOfMissingKey(session, urn, data);
       if (dryRun) {
+        // Encrypt and discard the result, so that a dry run also reports encryption errors.
         await application.encrypt(urn, data);
         if (out.json) return out.value({ urn, dryRun });
-        return out.line(`${await verdictOf(application, urn)} Nothing was sent.`);
+        return out.line(`${await describeValidation(application, urn)} Nothing was sent.`);
       }
       const bq = await session.client();
       for (const plugin of application.plugins) bq.use(plugin);
@@ -61,9 +63,10 @@ export function addPublish(program: CommandUnknownOpts, session: Session): void 
       if (key !== undefined && !bq.transport.capabilities.keys) {
         out.problem("warning", "this broker does not support keys, so the message has none");
       }
-      // `gdpr` needs the definition to warn that its schemas lack it.
+      // Pass the definition (the URN with its schema) if the config has one. The `gdpr` plugin
+      // needs it to warn if it marks fields for encryption but is not in the plugin's `schemas`.
       const message = application.definitionOf(urn) ?? urn;
-      // Ctrl-C does not end the wait for the confirmation: the outcome would be unknown.
+      // No abort signal: if Ctrl-C cut the wait for the broker short, the outcome would be unknown.
       const id = await bq.publish(message, data, {
         queue,
         headers,
@@ -78,7 +81,7 @@ export function addPublish(program: CommandUnknownOpts, session: Session): void 
     });
 }
 
-async function verdictOf(application: Application, urn: string): Promise<string> {
+async function describeValidation(application: Application, urn: string): Promise<string> {
   return await application.validates(urn)
     ? "The data is valid."
     : `The data was not validated: no schema is configured for '${urn}'.`;

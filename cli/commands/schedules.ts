@@ -1,6 +1,9 @@
 /**
  * The commands for recurring schedules: `schedules list`, `run` and `remove`.
  *
+ * Schedules are kept in the _companion_, a store alongside the broker. A _tick_ is the message that
+ * a schedule publishes each time it is due.
+ *
  * @module
  */
 
@@ -25,8 +28,8 @@ import {
   yesOption,
 } from "../steps/writer.ts";
 
-/** The columns of a schedule and its next tick. */
-export const SCHEDULES: readonly Column<Schedule>[] = [
+/** The columns for a schedule and its next tick. `timers list` uses them too. */
+export const SCHEDULE_COLUMNS: readonly Column<Schedule>[] = [
   { title: "QUEUE", cell: ({ queue }) => queue },
   { title: "SCHEDULE", cell: ({ name }) => name, whole: true },
   { title: "URN", cell: ({ urn }) => urn },
@@ -34,12 +37,12 @@ export const SCHEDULES: readonly Column<Schedule>[] = [
   { title: "AT", cell: ({ nextAtMs }) => utc(nextAtMs) },
 ];
 
-const DETAILS: readonly Column<Schedule>[] = [
+const DETAIL_COLUMNS: readonly Column<Schedule>[] = [
   { title: "LAST", cell: ({ lastAtMs }) => due(lastAtMs), right: true, whole: true },
   { title: "RULE", cell: ({ rule }) => rule ?? "-" },
 ];
 
-/** Adds the commands. */
+/** Registers `schedules` and its subcommands. */
 export function addSchedules(program: CommandUnknownOpts, session: Session): void {
   const schedules = program.command("schedules")
     .description("list, run and remove recurring schedules")
@@ -50,17 +53,17 @@ export function addSchedules(program: CommandUnknownOpts, session: Session): voi
     .description("list schedules, with their rule, last tick and next tick")
     .argument("[queues...]", "default: all")
     .addHelpText("after", examples("bq schedules list", "bq schedules list reports"))
-    .action(async (named) => {
+    .action(async (namedQueues) => {
       const admin = await companionAdmin(await session.companionClient("list schedules"));
-      const found = (await admin.schedules({ details: true }))
-        .filter(({ queue }) => named.length === 0 || named.includes(queue));
-      session.out.table([...SCHEDULES, ...DETAILS], found);
-      if (found.length === 0) {
+      const rows = (await admin.schedules({ details: true }))
+        .filter(({ queue }) => namedQueues.length === 0 || namedQueues.includes(queue));
+      session.out.table([...SCHEDULE_COLUMNS, ...DETAIL_COLUMNS], rows);
+      if (rows.length === 0) {
         session.out.note(withCompanionHint(session, "No schedule was found."));
       }
     });
 
-  const writer = (name: string, description: string) =>
+  const addWriter = (name: string, description: string) =>
     schedules.command(name)
       .description(description)
       .argument("<name>", "the schedule, as 'bq schedules list' shows it")
@@ -68,14 +71,15 @@ export function addSchedules(program: CommandUnknownOpts, session: Session): voi
       .addOption(yesOption())
       .addHelpText("after", examples(`bq schedules ${name} nightly-report`));
 
-  writer("run", "send an extra tick, and leave the next one in place").action((name, options) =>
+  addWriter("run", "send an extra tick, and leave the next one in place").action((name, options) =>
     write(session, options, {
+      // Require a companion, then connect to the broker as well.
       client: () => session.companionClient("run a schedule").then(() => session.client()),
       plan: (bq) => planRun(session, bq, name),
     })
   );
 
-  writer("remove", "end a schedule in all instances")
+  addWriter("remove", "end a schedule in all instances")
     .action((name, options) => remove(session, name, options));
 }
 
@@ -83,7 +87,8 @@ async function planRun(session: Session, bq: BabelQueue, name: string): Promise<
   try {
     return await planRunSchedule(bq, name, { signal: session.io.signal });
   } catch (cause) {
-    // `invalid_option` means that the companion does not have the schedule or its next tick.
+    // `invalid_option` means that the companion does not have the schedule or its next tick. If
+    // `bq` had to guess where the companion is, the guess may be wrong, so add a hint.
     if (!session.guessesCompanion || codeOf(cause) !== "invalid_option") throw cause;
     throw new UsageError(withCompanionHint(session, messageOf(cause)), { cause });
   }
@@ -94,22 +99,23 @@ async function remove(session: Session, name: string, options: WriterOptions): P
   const { yes, dryRun = false } = options;
   checkCanAsk(session, options);
   const bq = await session.companionClient("remove a schedule");
-  const found = (await (await companionAdmin(bq)).schedules()).find((one) => one.name === name);
-  if (!found) {
+  const schedule = (await (await companionAdmin(bq)).schedules()).find((row) => row.name === name);
+  if (!schedule) {
     throw new UsageError(
       withCompanionHint(session, `Cannot remove '${name}': there is no such schedule`),
     );
   }
   const location = locationOf(bq);
+  // In a dry run the plan is the result, so it goes to standard output, unless that is for JSON.
   const print = dryRun && !out.json ? out.line.bind(out) : out.note.bind(out);
-  print({ text: `Plan: remove the schedule '${name}' of '${found.queue}'`, style: "bold" });
+  print({ text: `Plan: remove the schedule '${name}' of '${schedule.queue}'`, style: "bold" });
   print(...placeLine(session, location));
   if (session.companionPlace) print(`  in the companion ${out.redact(session.companionPlace)}`);
   print(`  ${SCHEDULE_REMOVAL}`);
   if (!yes && !dryRun) await confirm(session, "Remove it?");
   session.io.signal.throwIfAborted();
   const removed = !dryRun && await bq.unschedule(name);
-  if (out.json) out.value({ ...found, ...placeValue(session, location), dryRun, removed });
+  if (out.json) out.value({ ...schedule, ...placeValue(session, location), dryRun, removed });
   else if (dryRun) out.note("Dry run: nothing was changed.");
   else out.line(removed ? `Removed '${name}'.` : `'${name}' had been removed meanwhile.`);
 }

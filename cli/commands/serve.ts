@@ -1,5 +1,6 @@
 /**
- * The commands that open the inspector: `serve` and `demo`.
+ * The commands that start the inspector, a web UI for queues and dead letters. `serve` connects it
+ * to a broker, and `demo` to sample data in memory.
  *
  * @module
  */
@@ -12,19 +13,20 @@ import { UsageError } from "../terminal/exit.ts";
 import type { serveInspector } from "../inspector/serve.ts";
 import type { Session } from "../setup/session.ts";
 
-function port(text: string): number {
+function parsePort(text: string): number {
   if (/^\d{1,5}$/.test(text) && Number(text) <= 65_535) return Number(text);
   throw new InvalidArgumentError("It must be from 0 to 65535; 0 takes a free port.");
 }
 
-const LOOPBACK = /^(localhost\.?|(::ffff:)?127(\.\d+){1,3}|[0:]*:0*1)$/i;
+/** Matches `localhost`, `127.x.x.x` (also abbreviated or mapped to IPv6), and `::1` in any form. */
+const LOOPBACK_HOST = /^(localhost\.?|(::ffff:)?127(\.\d+){1,3}|[0:]*:0*1)$/i;
 
-/** Adds the commands. */
+/** Registers `serve` and `demo`. */
 export function addServe(program: CommandUnknownOpts, session: Session): void {
   program.command("serve")
     .description("open the inspector page on this machine")
     .argument("[queues...]", "default: those of the config, or all that the broker lists")
-    .option("-p, --port <port>", "default: a free one", port)
+    .option("-p, --port <port>", "default: a free one", parsePort)
     .option("--host <host>", "the address to listen on (default: loopback)")
     .option(
       "--public-url <url>",
@@ -36,22 +38,22 @@ export function addServe(program: CommandUnknownOpts, session: Session): void {
       "\nSet BQ_METRICS_TOKEN to let Prometheus scrape /metrics with that token.",
     )
     .addHelpText("after", examples("bq serve", "bq serve orders mail --write --port 8080"))
-    .action(async (named, options) => {
-      if (options.host && !LOOPBACK.test(options.host)) {
+    .action(async (namedQueues, options) => {
+      if (options.host && !LOOPBACK_HOST.test(options.host)) {
         session.out.problem(
           "warning",
           `On ${options.host}, the token and the messages cross the network unencrypted. ` +
             "Listen on loopback, and reach it through 'ssh -L' or a TLS proxy on this machine.",
         );
       }
-      const metricsToken = metricsTokenOf(session);
+      const metricsToken = readMetricsToken(session);
       const application = await applicationOf(session);
       const check = (urn: string, data: unknown): Promise<void> =>
         application.checkStored(urn, data as JsonObject);
-      const queues = await session.queues(named);
+      const queueScope = await session.queues(namedQueues);
       session.guessCompanion();
       const bq = await session.client();
-      if (metricsToken && !queues.queues && !bq.transport.queues) {
+      if (metricsToken && !queueScope.queues && !bq.transport.queues) {
         session.out.problem(
           "warning",
           `This broker does not list its queues, so /metrics covers only '${bq.internals.queue}' ` +
@@ -59,9 +61,9 @@ export function addServe(program: CommandUnknownOpts, session: Session): void {
         );
       }
       const { label, guessesCompanion } = session;
-      await serve(session, bq, {
+      await runInspector(session, bq, {
         ...options,
-        ...queues,
+        ...queueScope,
         check,
         label,
         metricsToken,
@@ -71,22 +73,25 @@ export function addServe(program: CommandUnknownOpts, session: Session): void {
 
   program.command("demo")
     .description("open the inspector with sample data in memory; needs no broker")
-    .option("-p, --port <port>", "default: a free one", port)
+    .option("-p, --port <port>", "default: a free one", parsePort)
     .addHelpText("after", examples("bq demo"))
     .action(async (options) => {
       const { startDemo } = await import("../inspector/demo.ts");
       const demo = await startDemo();
-      await serve(session, demo.bq, { ...options, write: true }).finally(() => demo.stop());
+      await runInspector(session, demo.bq, { ...options, write: true }).finally(() => demo.stop());
     });
 }
 
-/** A secret mount or a `.env` file often adds a line break or quotes. No message shows the value. */
-function metricsTokenOf({ io, out }: Session): string | undefined {
+/**
+ * Reads `BQ_METRICS_TOKEN`, and strips the line break or quotes that a mounted secret or a `.env`
+ * file often adds. Warnings and errors never include the value.
+ */
+function readMetricsToken({ io, out }: Session): string | undefined {
   let token: string | undefined;
   try {
     token = io.env["BQ_METRICS_TOKEN"]?.trim().replace(/^(["'])(.*)\1$/, "$2");
   } catch {
-    // Deno may allow only a list of variables, and the pages need no token.
+    // Deno throws if `--allow-env` does not list the variable. The pages work without this token.
     return undefined;
   }
   if (token === "") out.problem("warning", "BQ_METRICS_TOKEN is empty, so /metrics stays closed.");
@@ -96,8 +101,8 @@ function metricsTokenOf({ io, out }: Session): string | undefined {
   );
 }
 
-/** Ctrl-C is the way to end a server, so its exit code is 0. */
-async function serve(
+/** Runs the inspector until Ctrl-C. That is the normal way to stop it, so the exit code stays 0. */
+async function runInspector(
   { out, io: { signal } }: Session,
   bq: BabelQueue,
   options: NonNullable<Parameters<typeof serveInspector>[1]>,
@@ -109,10 +114,10 @@ async function serve(
   } else out.line(url);
   if (options.publicUrl) out.note(`The proxy must pass its requests to port ${port}.`);
   if (options.metricsToken) out.note("Prometheus may scrape /metrics with BQ_METRICS_TOKEN.");
-  const rights = options.write
+  const permissionsNote = options.write
     ? "It may redrive, drop, edit and pause"
     : "It is read-only; --write allows changes";
-  out.note(`Open this address. ${rights}. Press Ctrl-C to stop.`);
-  if (!signal.aborted) await new Promise((end) => signal.addEventListener("abort", end));
+  out.note(`Open this address. ${permissionsNote}. Press Ctrl-C to stop.`);
+  if (!signal.aborted) await new Promise((resolve) => signal.addEventListener("abort", resolve));
   await server.close();
 }

@@ -1,5 +1,5 @@
 /**
- * `bq stats --watch`: counts again and again, and shows how fast the queues change.
+ * Implements `bq stats --watch`, which counts the queues repeatedly and shows how fast they change.
  *
  * @module
  */
@@ -10,61 +10,63 @@ import type { Column } from "../terminal/output.ts";
 import type { Session } from "../setup/session.ts";
 import { duration } from "../text/words.ts";
 
-/** The counts of a queue that its rates are made of. */
+/** The counts of a queue from which its rates are computed. Null means unknown. */
 interface Counts {
   readonly queue: string;
   readonly ready: number | null;
   readonly deadLetters: number | null;
-  /** The counts that hold no measured number. */
+  /** The names of the counts that the broker could not measure. Their values are placeholders. */
   readonly unknown?: readonly string[];
 }
 
-/** How a queue changes. Null until two counts are known. */
+/** How fast a queue is changing. A rate is null until two samples are known. */
 export interface Rates {
-  /** The change of `ready` in a second: what arrives, less what is taken. */
+  /** The net change of `ready` per second: arrivals minus the messages that workers take. */
   readonly readyPerSecond: number | null;
   readonly deadPerSecond: number | null;
-  /** The time until `ready` is 0 at that rate, in milliseconds; null also while it does not fall. */
+  /** The time until `ready` reaches 0 at this rate. Null unless `ready` is falling or already 0. */
   readonly emptyInMs: number | null;
 }
 
-/** A rate is the mean of this time, in milliseconds. */
-const SPAN_MS = 30_000;
+/** Rates are averaged over about this long. */
+const RATE_WINDOW_MS = 30_000;
 
-/** Remembers recent counts. */
+/** Computes each queue's rates from a sliding window of samples. */
 export class RateMeter {
+  /** The samples of each queue, first first. */
   readonly #samples: Map<string, (Counts & { readonly atMs: number })[]> = new Map();
 
-  /** Notes the counts of a queue at a time in milliseconds, and returns its rates. */
-  add(given: Counts, atMs: number): Rates {
-    const counts = given.unknown?.includes("ready") ? { ...given, ready: null } : given;
+  /** Records a queue's counts at the time `atMs`, and returns its now rates. */
+  add(reported: Counts, atMs: number): Rates {
+    const counts = reported.unknown?.includes("ready") ? { ...reported, ready: null } : reported;
     const samples = this.#samples.get(counts.queue) ?? [];
-    while (samples.length > 1 && samples[1]!.atMs <= atMs - SPAN_MS) samples.shift();
+    // Drop old samples, but keep the newest of them, so that the rate spans the whole window.
+    while (samples.length > 1 && samples[1]!.atMs <= atMs - RATE_WINDOW_MS) samples.shift();
     const rateOf = (name: "ready" | "deadLetters"): number | null => {
-      const first = samples.find((one) => one[name] !== null && one.atMs < atMs);
+      const first = samples.find((sample) => sample[name] !== null && sample.atMs < atMs);
       const now = counts[name];
       return first && now !== null ? (now - first[name]!) / (atMs - first.atMs) * 1_000 : null;
     };
     const [readyPerSecond, deadPerSecond] = [rateOf("ready"), rateOf("deadLetters")];
     this.#samples.set(counts.queue, [...samples, { ...counts, atMs }]);
-    const falls = readyPerSecond !== null && readyPerSecond < 0;
+    const isDraining = readyPerSecond !== null && readyPerSecond < 0;
     const emptyInMs = counts.ready === 0
       ? 0
-      : falls
+      : isDraining
       ? Math.ceil(counts.ready! / -readyPerSecond * 1_000)
       : null;
     return { readyPerSecond, deadPerSecond, emptyInMs };
   }
 }
 
-function signed(rate: number | null): string {
+function formatRate(rate: number | null): string {
   return rate?.toLocaleString("en-US", { maximumFractionDigits: 1, signDisplay: "exceptZero" }) ??
     "-";
 }
 
-const RATES: readonly Column<Rates>[] = [
-  { title: "READY/S", cell: ({ readyPerSecond }) => signed(readyPerSecond), right: true },
-  { title: "DEAD/S", cell: ({ deadPerSecond }) => signed(deadPerSecond), right: true },
+const RATE_COLUMNS: readonly Column<Rates>[] = [
+  { title: "READY/S", cell: ({ readyPerSecond }) => formatRate(readyPerSecond), right: true },
+  { title: "DEAD/S", cell: ({ deadPerSecond }) => formatRate(deadPerSecond), right: true },
   {
     title: "EMPTY IN",
     cell: ({ readyPerSecond, emptyInMs }) =>
@@ -77,36 +79,39 @@ const RATES: readonly Column<Rates>[] = [
   },
 ];
 
-/** Moves to the top of a terminal, and clears it. */
-const CLEAR = "\x1b[H\x1b[J";
+/** The ANSI codes that move the cursor to the top left and clear the screen. */
+const CLEAR_SCREEN = "\x1b[H\x1b[J";
 
-/** One count of the queues. */
+/** One snapshot of the queues' counts. */
 export interface Round<Row> {
   readonly rows: readonly Row[];
-  /** Shows rows with further columns, and the problems of this count. */
-  print<Shown extends Row>(rows: readonly Shown[], more: readonly Column<Shown>[]): void;
+  /** Prints `rows` with the standard and the extra columns, then this snapshot's problems. */
+  print<Shown extends Row>(rows: readonly Shown[], extraColumns: readonly Column<Shown>[]): void;
 }
 
-/** Prints rounds until Ctrl-C, or until nobody reads them. Only in the first round does an outage end it. */
+/**
+ * Prints a snapshot every `everyMs`, until Ctrl-C or until the output pipe closes. A connection
+ * error is thrown if it affects the first snapshot. Later ones only cause a warning.
+ */
 export async function watchStats<Row extends Counts>(
   { io, out }: Session,
   everyMs: number,
-  round: () => Promise<Round<Row>>,
+  countOnce: () => Promise<Round<Row>>,
 ): Promise<void> {
   const meter = new RateMeter();
-  const redraws = io.stdout.isTTY && !out.json && io.env["TERM"] !== "dumb";
+  const canRedraw = io.stdout.isTTY && !out.json && io.env["TERM"] !== "dumb";
   for (let isFirst = true; !io.signal.aborted && await out.ready(); isFirst = false) {
-    const counted = await round().catch((error): undefined => {
+    const snapshot = await countOnce().catch((error): undefined => {
       if (io.signal.aborted) return;
       if (isFirst || exitCodeOf(error) !== EXIT.unreachable) throw error;
       out.problem("warning", `The counts are out of date. ${messageOf(error)}`);
     });
     if (io.signal.aborted) return;
     const atMs = systemClock.elapsed();
-    if (redraws && counted) io.stdout.write(CLEAR);
-    counted?.print<Row & Rates>(
-      counted.rows.map((row) => ({ ...row, ...meter.add(row, atMs) })),
-      RATES,
+    if (canRedraw && snapshot) io.stdout.write(CLEAR_SCREEN);
+    snapshot?.print<Row & Rates>(
+      snapshot.rows.map((row) => ({ ...row, ...meter.add(row, atMs) })),
+      RATE_COLUMNS,
     );
     await sleep(systemClock, everyMs, io.signal);
   }

@@ -1,5 +1,8 @@
 /**
- * The commands for the timers of the companion: `timers list`, `drop`, `now`, `export` and `run`.
+ * The commands `timers list`, `drop`, `now`, `export` and `run`.
+ *
+ * A _timer_ is a delayed message or retry that waits in the _companion_, a store alongside the
+ * broker. _Releasing_ a timer sends it to the broker.
  *
  * @module
  */
@@ -23,12 +26,12 @@ import { withCompanionHint } from "../text/companion_hint.ts";
 import { counted } from "../text/words.ts";
 import { drop, dryRunOption, keepOption, rateOption, write, yesOption } from "../steps/writer.ts";
 import { TERMINAL_ROWS } from "./dlq_look.ts";
-import { SCHEDULES } from "./schedules.ts";
+import { SCHEDULE_COLUMNS } from "./schedules.ts";
 import { exportTo } from "./transfer.ts";
 
 const QUEUE: Column<{ readonly queue: string }> = { title: "QUEUE", cell: ({ queue }) => queue };
 
-/** Adds the commands. */
+/** Registers `timers` and its subcommands. */
 export function addTimers(program: CommandUnknownOpts, session: Session): void {
   const { out, io: { signal, stdout } } = session;
   const timers = program.command("timers")
@@ -50,32 +53,33 @@ export function addTimers(program: CommandUnknownOpts, session: Session): void {
       const reveal = await revealOf(session, options.reveal);
       const bq = await session.companionClient("list timers");
       const admin = await companionAdmin(bq);
-      async function* found(left: number): AsyncGenerator<FoundTimer> {
+      async function* matchingTimers(remaining: number): AsyncGenerator<FoundTimer> {
         for (const queue of named.length > 0 ? named : await admin.queues()) {
           for await (const timer of searchTimers(bq, queue, { where, signal })) {
             yield timer;
-            if (--left === 0) return;
+            if (--remaining === 0) return;
           }
         }
       }
       const columns = named.length === 1 ? COLUMNS.timers : [QUEUE, ...COLUMNS.timers];
-      const total = await printList(out, columns, found(max), reveal);
+      const total = await printList(out, columns, matchingTimers(max), reveal);
       if (total === 0) {
         out.note(withCompanionHint(session, `No timer ${where ? "matches" : "waits"}.`));
       }
       if (total === max && !options.max) {
         out.note(`The first ${counted(total, "timer")}; --max shows more.`);
       }
-      // A filter selects messages, and finds a schedule by the timer of its next tick.
+      // Filters apply to messages, so omit the table of schedules. A filter can still find a
+      // schedule through the timer that holds its next message.
       if (where !== undefined) return;
       const schedules = (await admin.schedules()).filter(({ queue }) =>
         named.length === 0 || named.includes(queue)
       );
       if (!out.json && total > 0 && schedules.length > 0) out.line();
-      out.table(SCHEDULES, schedules.map((one) => ({ schedule: true, ...one })));
+      out.table(SCHEDULE_COLUMNS, schedules.map((schedule) => ({ schedule: true, ...schedule })));
     });
 
-  const writer = (name: string, description: string) =>
+  const addWriter = (name: string, description: string) =>
     timers.command(name)
       .description(description)
       .argument("<queue>", "the queue of the timers")
@@ -86,7 +90,7 @@ export function addTimers(program: CommandUnknownOpts, session: Session): void {
       .addOption(dryRunOption())
       .addOption(yesOption());
 
-  writer("drop", "remove timers, including retries and parked timers")
+  addWriter("drop", "remove timers, including retries and parked timers")
     .addOption(keepOption())
     .addHelpText("after", examples("bq timers drop mail --where 'data.customer:4711'"))
     .action((queue, id, options) =>
@@ -98,11 +102,12 @@ export function addTimers(program: CommandUnknownOpts, session: Session): void {
       })
     );
 
-  writer("now", "send timers to the broker before they are due")
+  addWriter("now", "send timers to the broker before they are due")
     .addHelpText("after", examples("bq timers now mail --where 'attempts>0' --rate 50"))
     .action((queue, id, options) =>
       write(session, options, {
         id,
+        // Require a companion, then connect to the broker as well.
         client: () => session.companionClient("send timers").then(() => session.client()),
         plan: (bq) => planSendTimers(bq, queue, { ...selectionOf(options, id), signal }),
       })
@@ -133,11 +138,12 @@ export function addTimers(program: CommandUnknownOpts, session: Session): void {
     .action(async (named) => {
       const admin = await companionAdmin(await session.companionClient("release timers"));
       await session.client();
-      // A wrong address ends the command at once. A later outage is waited out.
+      // Query the companion once, so that a wrong address fails immediately. After that, an outage
+      // only causes warnings, and the command keeps running.
       await admin.queues();
       session.warnsOfCompanion = true;
-      const which = named.length > 0 ? named.map((queue) => `'${queue}'`).join(", ") : "all queues";
-      out.note(`Releasing the due timers of ${which}. Press Ctrl-C to stop.`);
+      const names = named.length > 0 ? named.map((queue) => `'${queue}'`).join(", ") : "all queues";
+      out.note(`Releasing the due timers of ${names}. Press Ctrl-C to stop.`);
       const released = await admin.runTimers({
         signal,
         ...(named.length > 0 && { queues: named }),

@@ -1,5 +1,7 @@
 /**
- * The command `trace`, which says where a message is.
+ * The command `trace`, which finds a message, or all messages of a trace. It searches queues and
+ * dead letters, and also the _companion_, the store that records delayed messages, running handlers
+ * and jobs. Any place that could not be searched is reported as a _gap_.
  *
  * @module
  */
@@ -28,7 +30,7 @@ import type { Session } from "../setup/session.ts";
 import { explainEmpty } from "../steps/whereabouts.ts";
 import { age, number } from "../text/words.ts";
 
-const RUNNING: readonly Column<FoundHandler>[] = [
+const RUNNING_COLUMNS: readonly Column<FoundHandler>[] = [
   { title: "QUEUE", cell: ({ queue }) => queue },
   { title: "ID", cell: ({ messageId }) => messageId, whole: true },
   { title: "URN", cell: ({ urn }) => urn },
@@ -37,7 +39,7 @@ const RUNNING: readonly Column<FoundHandler>[] = [
   { title: "ATTEMPT", cell: ({ attempt }) => number(attempt), right: true },
 ];
 
-const JOBS: readonly Column<FoundJob>[] = [
+const JOB_COLUMNS: readonly Column<FoundJob>[] = [
   { title: "QUEUE", cell: ({ queue }) => queue ?? "" },
   { title: "JOB", cell: ({ id }) => id, whole: true },
   { title: "STATE", cell: ({ state }) => state, whole: true },
@@ -47,7 +49,7 @@ const JOBS: readonly Column<FoundJob>[] = [
   { title: "ERROR", cell: ({ error }) => error?.message ?? "" },
 ];
 
-/** Adds the command. */
+/** Registers `trace`. */
 export function addTrace(program: CommandUnknownOpts, session: Session): void {
   const { out, io: { signal } } = session;
 
@@ -58,12 +60,12 @@ export function addTrace(program: CommandUnknownOpts, session: Session): void {
     .addOption(revealOption())
     .addOption(receiveOption())
     .addHelpText("after", examples("bq trace 7b3f9c2a-e41d-4f88-9b2a-1c0d5e6f7a8b orders mail"))
-    .action(async (id, named, options) => {
+    .action(async (id, namedQueues, options) => {
       const reveal = await revealOf(session, options.reveal);
       session.guessCompanion();
       const bq = await session.client();
-      const { queues } = await session.queues(named);
-      const receive = await mayReceive(session, bq, options.receive);
+      const { queues } = await session.queues(namedQueues);
+      const receive = await chooseReceiveScope(session, bq, options.receive);
       const result = await withProgress(session, (show) => {
         const onProgress = (examined: number): void => show(examined);
         const onWholeQueue = wholeQueueNotice(session);
@@ -71,11 +73,11 @@ export function addTrace(program: CommandUnknownOpts, session: Session): void {
       });
       await printList(out, COLUMNS.trace, result.messages, reveal);
       out.table(
-        RUNNING,
-        result.running.map((one) => ({ ...one, id: one.messageId, state: "running" })),
+        RUNNING_COLUMNS,
+        result.running.map((handler) => ({ ...handler, id: handler.messageId, state: "running" })),
       );
       const { jobs = [] } = result;
-      out.table(JOBS, jobs);
+      out.table(JOB_COLUMNS, jobs);
       const isEmpty = result.messages.length + result.running.length + jobs.length === 0;
       if (isEmpty) {
         out.note(NOT_FOUND);
@@ -86,16 +88,20 @@ export function addTrace(program: CommandUnknownOpts, session: Session): void {
     });
 }
 
-/** A live queue is received only with `--receive`. For the dead letters, a yes is enough. */
-async function mayReceive(
+/**
+ * Decides which queues may be searched on a broker that can only browse by receiving, which has
+ * side effects. `--receive` allows all queues. Without it, the user is asked, and a yes allows only
+ * the dead-letter queues. On other brokers, this returns false because no receiving is needed.
+ */
+async function chooseReceiveScope(
   session: Session,
   bq: BabelQueue,
-  agreed: boolean | undefined,
+  hasReceiveFlag: boolean | undefined,
 ): Promise<FindOptions["receive"]> {
-  const cost = lookCost(bq);
-  if (cost === undefined) return false;
-  session.out.note({ text: cost, style: "yellow" });
-  if (agreed) return true;
+  const sideEffects = lookCost(bq);
+  if (sideEffects === undefined) return false;
+  session.out.note({ text: sideEffects, style: "yellow" });
+  if (hasReceiveFlag) return true;
   return canAsk(session) && await agrees(session, "Browse the dead letters?") && "deadLetters";
 }
 
@@ -107,7 +113,8 @@ function reportGaps(session: Session, result: FindResult): void {
   const reasons = new Set(result.gaps.map(({ reason }) => reason));
   if (reasons.has("noCompanion")) out.note("If the workers have a companion, pass --companion.");
   if (reasons.has("needsReceive")) out.note("Pass --receive to search those queues too.");
-  // A companion that nobody has asked for does not change the exit code.
+  // An unreachable companion changes the exit code only if the user configured it. The gap "held"
+  // means that a worker or another operator holds some of the messages.
   const isDown = reasons.has("companionDown") && !session.guessesCompanion;
   if (isDown || reasons.has("needsReceive") || reasons.has("held")) session.exitCode = EXIT.partly;
 }

@@ -1,5 +1,6 @@
 /**
- * The commands that move messages to a file and back: `export` and `import`.
+ * The commands `export`, which copies a queue's messages to NDJSON, and `import`, which publishes
+ * the messages in such a file.
  *
  * @module
  */
@@ -24,10 +25,10 @@ import { isWindows } from "../text/shell.ts";
 import { counted } from "../text/words.ts";
 import { dryRunOption, rateOption, write, yesOption } from "../steps/writer.ts";
 
-/** The characters that are gathered for one write to the disk. */
-const BATCH_LENGTH = 4_000_000;
+/** An export to a file is written in batches of about this many characters. */
+const BATCH_CHARACTERS = 4_000_000;
 
-/** Adds the commands. */
+/** Registers `export` and `import`. */
 export function addTransfer(program: CommandUnknownOpts, session: Session): void {
   const { io } = session;
 
@@ -44,20 +45,22 @@ export function addTransfer(program: CommandUnknownOpts, session: Session): void
     )
     .action(async (queue, options) => {
       const bq = await session.client();
-      const look = await mayLook(session, bq, options.receive);
+      const browse = await mayLook(session, bq, options.receive);
+      // Called if the queue has workers, and the broker hides the messages that they hold. The
+      // export may then be incomplete.
       const onUnsure = (workers: number): void => {
-        look.onUnsure?.(workers);
+        browse.onUnsure?.(workers);
         session.exitCode = EXIT.partly;
       };
-      const lines = exportMessages(bq, queue, { ...selectionOf(options), ...look, onUnsure });
+      const lines = exportMessages(bq, queue, { ...selectionOf(options), ...browse, onUnsure });
       let isEmpty = true;
-      async function* watched(): AsyncGenerator<string> {
+      async function* linesNotingEmptiness(): AsyncGenerator<string> {
         for await (const line of lines) {
           isEmpty = false;
           yield line;
         }
       }
-      await exportTo(session, watched(), options.out);
+      await exportTo(session, linesNotingEmptiness(), options.out);
       if (isEmpty && !io.signal.aborted) await explainEmpty(session, bq, [queue]);
     });
 
@@ -79,24 +82,31 @@ export function addTransfer(program: CommandUnknownOpts, session: Session): void
       let file: Awaited<ReturnType<typeof rereadable>> | undefined;
       await write(session, options, {
         async plan(bq) {
+          // Planning and publishing each read the input, so a pipe is copied to a temporary file.
           const { path } = file = await rereadable(io, name);
-          return await planOf(session, bq, { path, name }, { queue, skip, max });
+          return await planFileImport(session, bq, { path, name }, { queue, skip, max });
         },
       }).finally(() => file?.remove());
     });
 }
 
-/** The operation counts values, so its error gets the place of the value in the file. */
-async function planOf(
+/**
+ * Plans an import of the file at `path`, which errors call `name`.
+ *
+ * `planImport` expects one JSON value per line, but in the file a value may span lines or share
+ * one. The line numbers in its errors can therefore be wrong, so this function tracks the position
+ * of the value that was read last, and rethrows with that position.
+ */
+async function planFileImport(
   { io }: Session,
   bq: BabelQueue,
   { path, name }: { readonly path: string; readonly name: string },
   options: ImportOptions,
 ): Promise<Plan> {
-  let [lastLine, inLine, lastText] = [0, 0, ""];
+  let [lastLine, nthInLine, lastText] = [0, 0, ""];
   async function* lines(): AsyncGenerator<string> {
     for await (const { line, text } of valuesOf(io, path, name, bq.internals.limits)) {
-      [lastLine, inLine, lastText] = [line, line === lastLine ? inLine + 1 : 1, text];
+      [lastLine, nthInLine, lastText] = [line, line === lastLine ? nthInLine + 1 : 1, text];
       const problem = heapProblem(text);
       if (problem) throw new Error(`Cannot import line ${line}: ${problem}. Nothing was sent.`);
       yield text.replace(/\r?\n/g, " ");
@@ -105,31 +115,36 @@ async function planOf(
   try {
     return await planImport(bq, lines, { ...options, signal: io.signal });
   } catch (cause) {
-    const why: string | undefined = Object(cause).lineProblem;
-    if (why === undefined) throw cause;
-    const place = `${inLine > 1 ? `value ${inLine} of ` : ""}line ${lastLine}`;
-    const isTable = !why.includes("failed_jobs") &&
+    // `planImport` sets `lineProblem` to the reason why it rejected a line.
+    const reason: string | undefined = Object(cause).lineProblem;
+    if (reason === undefined) throw cause;
+    const position = `${nthInLine > 1 ? `value ${nthInLine} of ` : ""}line ${lastLine}`;
+    // Add a hint if the file is a dump of Laravel's `failed_jobs` table, unless the reason says so.
+    const isFailedJobsDump = !reason.includes("failed_jobs") &&
       await holdsFailedJobs(valuesOf(io, path, name, bq.internals.limits)).catch(() => false);
-    const hint = isTable ? `; ${FAILED_JOBS_HINT}` : "";
-    const refuse = (why: string): never => {
-      throw new Error(`Cannot import ${place}: ${why}${hint}. Nothing was sent.`, { cause });
+    const hint = isFailedJobsDump ? `; ${FAILED_JOBS_HINT}` : "";
+    const refuse = (detail: string): never => {
+      throw new Error(`Cannot import ${position}: ${detail}${hint}. Nothing was sent.`, { cause });
     };
-    if (hasTooManyValues(new TextEncoder().encode(lastText))) refuse(why);
-    // The kit names the fault of a syntax error. It counts lines from the start of the value.
+    if (hasTooManyValues(new TextEncoder().encode(lastText))) refuse(reason);
+    // Parse the value again, unless it was too large, to locate a syntax error. `readJsonFile`
+    // counts lines from the start of the value, so convert its line number to the file's.
     readJsonFile(
       lastText,
-      (fault) =>
+      (syntaxError) =>
         refuse(
-          fault.replace(/line (\d+), column \d+$/, (_, at) => `line ${lastLine + Number(at) - 1}`),
+          syntaxError.replace(/line (\d+), column \d+$/, (_, offset) =>
+            `line ${lastLine + Number(offset) - 1}`),
         ),
     );
-    return refuse(why);
+    return refuse(reason);
   } finally {
+    // The plan keeps `lines` alive, and with it this text, which may be very large.
     lastText = "";
   }
 }
 
-/** Writes the lines of an export to a new file, or to standard output. */
+/** Writes an export's lines to the new file `name`, or to standard output if there is no name. */
 export async function exportTo(
   session: Session,
   lines: AsyncIterable<string>,
@@ -137,23 +152,24 @@ export async function exportTo(
 ): Promise<void> {
   const { out, io } = session;
   const file = name === undefined ? undefined : new ExportFile(io, name);
-  let [done, length, batch] = [0, 0, [] as string[]];
-  const copy = async (show: ShowProgress): Promise<void> => {
+  let [done, batchLength, batch] = [0, 0, [] as string[]];
+  const copy = async (showProgress: ShowProgress): Promise<void> => {
     for await (const line of lines) {
-      show(++done);
+      showProgress(++done);
       if (file === undefined) {
-        // Windows PowerShell decodes redirected output with the console's code page.
+        // Windows PowerShell decodes redirected output with the console's code page, so escape all
+        // non-ASCII characters.
         out.line(isWindows() ? line.replace(/[^ -~]/g, unicodeEscape) : line);
         if (!await out.ready()) return;
-      } else if (batch.push(line) > 0 && (length += line.length) > BATCH_LENGTH) {
+      } else if (batch.push(line) > 0 && (batchLength += line.length) > BATCH_CHARACTERS) {
         await file.add(batch);
-        [length, batch] = [0, []];
+        [batchLength, batch] = [0, []];
       }
     }
   };
   await file?.open("new");
   try {
-    // Lines and progress would overwrite each other on one terminal.
+    // Hide the progress if the lines go to the terminal, where the two would overwrite each other.
     await (!file && io.stdout.isTTY ? copy(() => {}) : withProgress(session, copy)).catch(
       (error) => {
         if (!io.signal.aborted) throw error;

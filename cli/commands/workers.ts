@@ -1,5 +1,8 @@
 /**
- * The command `workers`.
+ * The command `workers`, which lists each queue's workers and their running handlers.
+ *
+ * Workers report to the _companion_, a store alongside the broker. A worker is _silent_ if it has
+ * recently stopped reporting. The broker is needed only for message counts and queue statuses.
  *
  * @module
  */
@@ -24,19 +27,19 @@ import { withCompanionHint } from "../text/companion_hint.ts";
 import { age, number, statusReason, workerState } from "../text/words.ts";
 import { chartLines } from "../terminal/work_chart.ts";
 
-const WORKERS: readonly Column<FoundWorker & { readonly isSilent?: boolean }>[] = [
+const WORKER_COLUMNS: readonly Column<FoundWorker & { readonly isSilent?: boolean }>[] = [
   { title: "WORKER", cell: ({ name, group }) => group ? `${name} (${group})` : name },
   {
     title: "STATE",
-    cell: (one) => one.isSilent ? `silent for ${age(one.seenAtMs)}` : workerState(one),
+    cell: (worker) => worker.isSilent ? `silent for ${age(worker.seenAtMs)}` : workerState(worker),
   },
   { title: "UP", cell: ({ sinceMs }) => age(sinceMs), right: true },
-  { title: "RUNNING", cell: (one) => `${one.runningCount}/${one.concurrency}`, right: true },
+  { title: "RUNNING", cell: (row) => `${row.runningCount}/${row.concurrency}`, right: true },
   { title: "HANDLED", cell: ({ handled }) => number(handled), right: true },
   { title: "FAILED", cell: ({ failed }) => number(failed), right: true },
 ];
 
-const RUNNING: readonly Column<RunningMessage & { readonly name: string }>[] = [
+const RUNNING_COLUMNS: readonly Column<RunningMessage & { readonly name: string }>[] = [
   { title: "RUNNING ID", cell: ({ messageId }) => messageId || "-", whole: true },
   { title: "URN", cell: ({ urn }) => urn },
   { title: "ATTEMPT", cell: ({ attempt }) => number(attempt), right: true },
@@ -44,13 +47,13 @@ const RUNNING: readonly Column<RunningMessage & { readonly name: string }>[] = [
   { title: "WORKER", cell: ({ name }) => name },
 ];
 
-/** The running messages of a queue that a terminal gets: those that have run for the longest time. */
-const MAX_RUNNING = 10;
+/** On a terminal, each queue shows at most this many running messages, longest-running first. */
+const MAX_RUNNING_ROWS = 10;
 
-/** Maximum wait for a broker that may be down while the companion answers, in milliseconds. */
+/** Maximum wait for the broker, which may be down even though the companion is up. */
 const CONNECT_TIMEOUT_MS = 3_000;
 
-/** Adds the command. */
+/** Registers `workers`. */
 export function addWorkers(program: CommandUnknownOpts, session: Session): void {
   const { out, io: { signal } } = session;
 
@@ -60,23 +63,25 @@ export function addWorkers(program: CommandUnknownOpts, session: Session): void 
     )
     .argument("[queues...]", "default: those with a worker, a pause, a timer or messages")
     .addHelpText("after", examples("bq workers", "bq workers orders --json"))
-    .action(async (named) => {
+    .action(async (namedQueues) => {
       const bq = await session.companionClient("list workers");
-      const given = named.length > 0 ? named : undefined;
-      const known = (await workers(bq, { queues: given, lastMinutes: 0, signal })).queues
+      const requested = namedQueues.length > 0 ? namedQueues : undefined;
+      // By default, show the queues that the companion knows, plus those that have messages.
+      // This first query only gets names, so it requests no history (`lastMinutes: 0`).
+      const known = (await workers(bq, { queues: requested, lastMinutes: 0, signal })).queues
         .map(({ queue }) => queue);
-      const rows = await statusesOf(session, bq, named, known);
-      const active = rows.filter(({ ready, inFlight }) => ready + inFlight > 0);
-      const queues = given ?? [...known, ...active.map(({ queue }) => queue)].sort();
-      const found = await workers(bq, { queues, signal });
-      if (found.pauseOfAll) out.note(`All queues are ${pauseText(found.pauseOfAll)}.`);
-      found.queues.forEach((work, at) => {
-        const status = rows.find(({ queue }) => queue === work.queue)?.status;
+      const statusRows = await tryReadStatuses(session, bq, namedQueues, known);
+      const activeRows = statusRows.filter(({ ready, inFlight }) => ready + inFlight > 0);
+      const queues = requested ?? [...known, ...activeRows.map(({ queue }) => queue)].sort();
+      const report = await workers(bq, { queues, signal });
+      if (report.pauseOfAll) out.note(`All queues are ${pauseText(report.pauseOfAll)}.`);
+      report.queues.forEach((work, index) => {
+        const status = statusRows.find(({ queue }) => queue === work.queue)?.status;
         if (out.json) return out.value({ ...work, status });
-        if (at > 0) out.line();
-        printWork(out, work, status, session.io.stdout.isTTY ? MAX_RUNNING : Infinity);
+        if (index > 0) out.line();
+        printQueue(out, work, status, session.io.stdout.isTTY ? MAX_RUNNING_ROWS : Infinity);
       });
-      if (found.queues.some((work) => work.workers.length > 0)) return;
+      if (report.queues.some((work) => work.workers.length > 0)) return;
       out.note(
         withCompanionHint(
           session,
@@ -86,19 +91,19 @@ export function addWorkers(program: CommandUnknownOpts, session: Session): void 
     });
 }
 
-/** Without the broker there is no status, and the workers are listed all the same. */
-async function statusesOf(
+/** On failure, this warns and returns no statuses, so that the workers are still listed. */
+async function tryReadStatuses(
   session: Session,
   bq: BabelQueue,
-  named: readonly string[],
+  namedQueues: readonly string[],
   known: readonly string[],
 ): Promise<readonly QueueWithStatus[]> {
   const { signal } = session.io;
-  const { queues } = await session.queues(named);
-  const lists = queues === undefined && bq.transport.queues !== undefined;
+  const { queues } = await session.queues(namedQueues);
+  const usesBrokerList = queues === undefined && bq.transport.queues !== undefined;
   try {
     await withTimeout(CONNECT_TIMEOUT_MS, systemClock, signal, (signal) => bq.connect({ signal }));
-    const names = lists ? undefined : [...known, ...queues ?? []];
+    const names = usesBrokerList ? undefined : [...known, ...queues ?? []];
     return await statuses(bq, { queues: names, cheap: true, signal });
   } catch (error) {
     signal.throwIfAborted();
@@ -107,7 +112,7 @@ async function statusesOf(
   }
 }
 
-/** The label of a status, and its reason. */
+/** Formats a queue's status as two parts: its label, highlighted for a problem, and its reason. */
 export function statusParts(status: QueueStatus): [Part, Part] {
   const { label } = status;
   return [
@@ -116,25 +121,25 @@ export function statusParts(status: QueueStatus): [Part, Part] {
   ];
 }
 
-/** `paused for 3m: deploy`. */
+/** Describes a pause, such as `paused for 3m: deploy`. */
 export function pauseText({ sinceMs, reason }: Pause): string {
   return `paused for ${age(sinceMs)}${reason ? `: ${reason}` : ""}`;
 }
 
-function printWork(
+function printQueue(
   out: Output,
   work: QueueWork,
   status: QueueStatus | undefined,
-  max: number,
+  maxRunningRows: number,
 ): void {
   const { queue, pause, workers, silent = [], minutes } = work;
-  const unknown = pause ? pauseText(pause) : "unknown";
-  out.line({ text: queue, style: "bold" }, "  ", ...status ? statusParts(status) : [unknown]);
-  out.table(WORKERS, [...workers, ...silent.map((one) => ({ ...one, isSilent: true }))]);
-  const running = workers.flatMap(({ name, running }) => running.map((one) => ({ ...one, name })))
-    .sort((a, b) => a.sinceMs - b.sinceMs).slice(0, max);
-  out.table(RUNNING, running);
-  const more = workers.reduce((sum, one) => sum + one.runningCount, -running.length);
-  if (more > 0) out.line({ text: `and ${number(more)} that started later`, style: "dim" });
+  const fallback = pause ? pauseText(pause) : "unknown";
+  out.line({ text: queue, style: "bold" }, "  ", ...status ? statusParts(status) : [fallback]);
+  out.table(WORKER_COLUMNS, [...workers, ...silent.map((row) => ({ ...row, isSilent: true }))]);
+  const running = workers.flatMap(({ name, running }) => running.map((run) => ({ ...run, name })))
+    .sort((a, b) => a.sinceMs - b.sinceMs).slice(0, maxRunningRows);
+  out.table(RUNNING_COLUMNS, running);
+  const omitted = workers.reduce((sum, worker) => sum + worker.runningCount, -running.length);
+  if (omitted > 0) out.line({ text: `and ${number(omitted)} that started later`, style: "dim" });
   for (const parts of chartLines(minutes, Date.now())) out.line(...parts);
 }

@@ -1,5 +1,6 @@
 /**
- * Describes messages as an AsyncAPI 3 document. Contract: C295.
+ * Generates the document for `bq contracts asyncapi`: AsyncAPI 3.0.0, with one channel for each URN
+ * (message type). Contract: C295.
  *
  * @module
  */
@@ -7,23 +8,24 @@
 import type { JsonSchema } from "@bq/core/schema";
 import { movedTo } from "./references.ts";
 
-/** The `info` of the document. */
+/** The document's `info` object. */
 export interface DocumentInfo {
   readonly title: string;
   readonly version: string;
 }
 
-/** Makes the document: a channel and a message for each URN, whose payload is the schema of `data`. */
-export function asyncApiOf(schemas: ReadonlyMap<string, JsonSchema>, info: DocumentInfo): object {
-  const ids = new Set<string>();
+/** Builds a channel and a message for each URN. Its payload schema describes the `data` field. */
+export function toAsyncApi(schemas: ReadonlyMap<string, JsonSchema>, info: DocumentInfo): object {
+  const usedIds = new Set<string>();
   const entries = [...schemas].map(([urn, schema]) => {
+    // Different URNs can map to the same id, so append underscores until the id is unique.
     let id = urn.replace(/\W/g, "_");
-    while (ids.has(id)) id += "_";
-    ids.add(id);
+    while (usedIds.has(id)) id += "_";
+    usedIds.add(id);
     return { id, urn, schema };
   });
-  const byId = (value: (entry: typeof entries[number]) => unknown): object =>
-    Object.fromEntries(entries.map((entry) => [entry.id, value(entry)]));
+  const byId = (toValue: (entry: typeof entries[number]) => unknown): object =>
+    Object.fromEntries(entries.map((entry) => [entry.id, toValue(entry)]));
   return {
     asyncapi: "3.0.0",
     info: { ...info, description: "Each payload is the field `data` of a BabelQueue envelope." },
@@ -37,7 +39,8 @@ export function asyncApiOf(schemas: ReadonlyMap<string, JsonSchema>, info: Docum
         name: urn,
         payload: { $ref: `#/components/schemas/${id}` },
       })),
-      // AsyncAPI's tools know neither `$id` nor anchors.
+      // AsyncAPI tools support neither `$id` nor anchors. `movedTo` removes them, and rewrites each
+      // `$ref` as a pointer from the root of this document.
       schemas: byId(({ id, schema }) => movedTo(`#/components/schemas/${id}`, schema)),
     },
   };

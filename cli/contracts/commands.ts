@@ -1,5 +1,8 @@
 /**
- * `bq contracts`: the schemas of messages, without a broker.
+ * The `bq contracts` commands, which export, compare and document message schemas without a broker.
+ *
+ * A _registry_ is a `registry.json` that maps each URN (message type) to a JSON Schema file. A
+ * _definition_ is a URN with its schema, as declared in the application's code.
  *
  * @module
  */
@@ -13,15 +16,16 @@ import { EXIT, UsageError } from "../terminal/exit.ts";
 import { reasonOf } from "../files/files.ts";
 import type { Part } from "../terminal/output.ts";
 import type { Session } from "../setup/session.ts";
-import { asyncApiOf } from "./asyncapi.ts";
-import { type BreakingChange, breakingChanges, unresolvedIn } from "./compare.ts";
+import { toAsyncApi } from "./asyncapi.ts";
+import { type BreakingChange, breakingChanges, unresolvedRefs } from "./compare.ts";
 import { type PersonalField, personalFields } from "./personal_fields.ts";
 import { messageSchemas, type Schemas, schemasAt } from "./sources.ts";
 
-const REGISTRY = "a registry.json or its folder; without it, the schemas of the config";
-const PAYLOAD = "(payload)";
+const REGISTRY_HELP = "a registry.json or its folder; without it, the schemas of the config";
+/** Shown in the FIELD column for the empty path, which means the whole payload. */
+const WHOLE_PAYLOAD_LABEL = "(payload)";
 
-/** Adds `contracts` and its four commands. */
+/** Registers `contracts` and its four subcommands. */
 export function addContracts(program: CommandUnknownOpts, session: Session): void {
   const contracts = program.command("contracts").description(
     "export, compare and describe schemas",
@@ -41,9 +45,9 @@ function addExport(contracts: CommandUnknownOpts, session: Session): void {
           "Cannot export contracts: give bq.config.ts the 'definitions' of your messages",
         );
       }
-      // The registry comes last, so that it never names a file that is not there.
+      // Write `registry.json`, the first entry, last, so that it never refers to a missing file.
       for (const [name, text] of [...registryFiles(definitions)].reverse()) {
-        write(session, join(folder, name), text);
+        writeOutputFile(session, join(folder, name), text);
       }
     });
 }
@@ -67,16 +71,17 @@ function addCheck(contracts: CommandUnknownOpts, session: Session): void {
         "git show main:order.json | bq contracts check - order.json",
       ),
     )
-    .action(async (before, after, { only }) => {
+    .action(async (oldPath, newPath, { only }) => {
       const { io, out } = session;
-      const [old, now] = [await schemasAt(io, before), await schemasAt(io, after)];
-      if (old.has("") !== now.has("")) {
+      const [old, next] = [await schemasAt(io, oldPath), await schemasAt(io, newPath)];
+      // A single schema file, unlike a registry, is loaded under the empty URN.
+      if (old.has("") !== next.has("")) {
         throw new UsageError("Cannot compare a schema with a registry: give two of one kind");
       }
-      const changes = changesOf(old, now).filter(({ breaks }) => !only || breaks.includes(only));
+      const changes = diffByUrn(old, next).filter(({ breaks }) => !only || breaks.includes(only));
       out.table([
-        ...(old.has("") ? [] : [{ title: "URN", cell: ({ urn }: Change) => urn }]),
-        { title: "FIELD", cell: ({ path }) => path || PAYLOAD },
+        ...(old.has("") ? [] : [{ title: "URN", cell: ({ urn }: UrnChange) => urn }]),
+        { title: "FIELD", cell: ({ path }) => path || WHOLE_PAYLOAD_LABEL },
         { title: "CHANGE", cell: ({ change }) => change },
         {
           title: "BREAKS",
@@ -87,14 +92,14 @@ function addCheck(contracts: CommandUnknownOpts, session: Session): void {
           whole: true,
         },
       ], changes);
-      const unread = new Set([...old.values(), ...now.values()].flatMap(unresolvedIn));
-      for (const reference of unread) {
+      const unresolved = new Set([...old.values(), ...next.values()].flatMap(unresolvedRefs));
+      for (const reference of unresolved) {
         out.problem(
           "warning",
           `cannot check the reference '${reference}': its target is not in a file beside the schema`,
         );
       }
-      if (changes.length === 0 && unread.size > 0) return void (session.exitCode = EXIT.partly);
+      if (changes.length === 0 && unresolved.size > 0) return void (session.exitCode = EXIT.partly);
       if (changes.length === 0) {
         return out.note(`No change breaks ${only ?? "producers or consumers"}.`);
       }
@@ -103,11 +108,12 @@ function addCheck(contracts: CommandUnknownOpts, session: Session): void {
     });
 }
 
-type Change = BreakingChange & { readonly urn: string };
+type UrnChange = BreakingChange & { readonly urn: string };
 
-function changesOf(old: Schemas, now: Schemas): Change[] {
+/** Lists the breaking changes of every old URN. A URN that was only added breaks nothing. */
+function diffByUrn(old: Schemas, next: Schemas): UrnChange[] {
   return [...old].flatMap(([urn, before]) => {
-    const after = now.get(urn);
+    const after = next.get(urn);
     const removed = {
       path: "",
       change: "the message is removed",
@@ -123,23 +129,23 @@ function changesOf(old: Schemas, now: Schemas): Change[] {
 function addAsyncApi(contracts: CommandUnknownOpts, session: Session): void {
   contracts.command("asyncapi")
     .description("write an AsyncAPI 3 document")
-    .argument("[registry]", REGISTRY)
+    .argument("[registry]", REGISTRY_HELP)
     .option("-o, --out <file>", "write to a file instead of standard output")
     .option("--title <text>", "the title of the document", "BabelQueue Event Catalog")
     .option("--doc-version <text>", "the version of the document", "1.0.0")
     .addHelpText("after", examples("bq contracts asyncapi --out asyncapi.json"))
     .action(async (registry, { out: file, title, docVersion: version }) => {
-      const document = asyncApiOf(await messageSchemas(session, registry), { title, version });
+      const document = toAsyncApi(await messageSchemas(session, registry), { title, version });
       const text = JSON.stringify(document, null, 2);
       if (file === undefined) session.out.text(text);
-      else write(session, file, `${text}\n`);
+      else writeOutputFile(session, file, `${text}\n`);
     });
 }
 
 function addGdpr(contracts: CommandUnknownOpts, session: Session): void {
   contracts.command("gdpr")
     .description("list each personal field, and whether it is encrypted")
-    .argument("[registry]", REGISTRY)
+    .argument("[registry]", REGISTRY_HELP)
     .option("--require", "exit with 1 when a field is not encrypted")
     .addHelpText("after", examples("bq contracts gdpr", "bq contracts gdpr contracts --require"))
     .action(async (registry, { require }) => {
@@ -148,9 +154,9 @@ function addGdpr(contracts: CommandUnknownOpts, session: Session): void {
         .flatMap(([urn, schema]) => personalFields(urn, schema, config));
       session.out.table([
         { title: "URN", cell: ({ urn }) => urn },
-        { title: "FIELD", cell: ({ path }) => path || PAYLOAD, whole: true },
+        { title: "FIELD", cell: ({ path }) => path || WHOLE_PAYLOAD_LABEL, whole: true },
         { title: "CATEGORY", cell: ({ category }) => category },
-        { title: "ENCRYPTED", cell: verdictOf },
+        { title: "ENCRYPTED", cell: encryptionCell },
       ], fields);
       if (fields.length === 0) {
         session.out.note("No field is marked, and no field name suggests personal data.");
@@ -161,12 +167,12 @@ function addGdpr(contracts: CommandUnknownOpts, session: Session): void {
     });
 }
 
-function verdictOf({ encrypted, why }: PersonalField): Part {
+function encryptionCell({ encrypted, why }: PersonalField): Part {
   if (encrypted === null) return why;
   return encrypted ? { text: "yes", style: "green" } : { text: `no: ${why}`, style: "red" };
 }
 
-function write({ io, out }: Session, file: string, text: string): void {
+function writeOutputFile({ io, out }: Session, file: string, text: string): void {
   const path = resolve(io.cwd, file);
   try {
     mkdirSync(dirname(path), { recursive: true });

@@ -1,5 +1,12 @@
 /**
- * Finds the changes of a schema that break a program which still has the old one. Contract: C298.
+ * Finds the breaking changes between two versions of a JSON Schema, for `bq contracts check`.
+ *
+ * A change is breaking if it breaks a program that still uses the old schema. Contract: C298. In
+ * general, narrowing the allowed values breaks producers, and widening them breaks consumers.
+ *
+ * References are inlined first, so a recursive schema becomes a cyclic graph. The `compare…`
+ * generators then walk both graphs in step, and yield each breaking change. Their parameters `old`
+ * and `next` are the corresponding parts of the old and the new schema.
  *
  * @module
  */
@@ -20,16 +27,20 @@ import {
 } from "./schema_parts.ts";
 import { isSchema, mapSchemas } from "./schema_tree.ts";
 
-/** `producers`: the new schema refuses what they send. `consumers`: they refuse or miss what the new schema allows. */
+/**
+ * Which users of the old schema a change breaks: `producers` if the new schema rejects what they
+ * send, and `consumers` if it allows data that they reject, or in which they miss a field.
+ */
 export type Side = "producers" | "consumers";
 
-/** A change that breaks a side. */
+/** A change that breaks producers, consumers or both. */
 export interface BreakingChange {
-  /** The field: `items[].sku`; empty for the payload itself. */
+  /** The field's path, such as `items[].sku`. Empty for the payload itself. */
   readonly path: string;
+  /** What changed, in words. */
   readonly change: string;
   readonly breaks: readonly Side[];
-  /** True where the comparison cannot tell; `breaks` then names the sides that may break. */
+  /** True if the effect cannot be determined. `breaks` then lists the sides that may break. */
   readonly unknown?: true;
 }
 
@@ -37,97 +48,109 @@ const PRODUCERS: readonly Side[] = ["producers"];
 const CONSUMERS: readonly Side[] = ["consumers"];
 const BOTH: readonly Side[] = ["producers", "consumers"];
 
-const ANNOTATION =
+/** Keywords that do not constrain a value. They are removed before the comparison. */
+const ANNOTATION_KEYWORD =
   /^(x-.*|\$schema|\$id|\$comment|\$defs|definitions|title|description|examples|default|deprecated|readOnly|writeOnly)$/;
 const LOWER_BOUNDS = ["minimum", "exclusiveMinimum", "minLength", "minItems", "minProperties"];
 const UPPER_BOUNDS = ["maximum", "exclusiveMaximum", "maxLength", "maxItems", "maxProperties"];
-/** The keywords that have a rule of their own. */
-const KNOWN =
+/** Keywords with a dedicated comparison. All others go through `compareKeyword`. */
+const HAS_RULE =
   /^(type|enum|const|required|items|(additional|pattern|unevaluated)Properties|properties)$/;
-/** Keywords that change the meaning of their neighbours, so that one more of them can also allow more. */
-const TWO_WAY =
+/** Keywords that affect the meaning of their siblings, so adding one can also allow more values. */
+const INTERACTING_KEYWORD =
   /^(prefixItems|items|additionalItems|unevaluatedItems|contains|minContains|\$ref|\$dynamicRef)$/;
 
-/** The pairs of schemas that were compared. References lead to a pair again, also in a circle. */
-type Seen = (readonly [JsonSchema, JsonSchema])[];
+/** The pairs already visited, by identity. References can lead to a pair again, even in a cycle. */
+type SeenPairs = (readonly [JsonSchema, JsonSchema])[];
 
-/** Lists the breaking changes, by path. A change whose meaning it cannot judge is listed as `unknown`. */
+/** Lists the breaking changes, sorted by path. A change with an unclear effect is `unknown`. */
 export function breakingChanges(before: JsonSchema, after: JsonSchema): BreakingChange[] {
-  const [old, now] = [graphOf(before), graphOf(after)];
-  return [...ofSchema(old.graph, now.graph, "", []), ...ofMarks(before, after)]
+  const [old, next] = [inlineReferences(before), inlineReferences(after)];
+  return [...compareSchemas(old.graph, next.graph, "", []), ...compareMarks(before, after)]
     .sort((a, b) => a.path < b.path ? -1 : Number(a.path > b.path));
 }
 
-/** Lists the references of a schema whose targets it does not hold, so that they cannot be compared. */
-export function unresolvedIn(schema: JsonSchema): readonly string[] {
-  return graphOf(schema).unresolved;
+/** Lists the references whose targets are not in the schema, and so cannot be compared. */
+export function unresolvedRefs(schema: JsonSchema): readonly string[] {
+  return inlineReferences(schema).unresolved;
 }
 
-function graphOf(schema: JsonSchema): ReturnType<typeof withoutReferences> {
-  return withoutReferences(schema, (keyword) => !ANNOTATION.test(keyword));
+function inlineReferences(schema: JsonSchema): ReturnType<typeof withoutReferences> {
+  return withoutReferences(schema, (keyword) => !ANNOTATION_KEYWORD.test(keyword));
 }
 
-function unjudged(path: string, what: string, breaks: readonly Side[] = BOTH): BreakingChange {
-  return { path, change: `cannot judge: ${what}; check it by hand`, breaks, unknown: true };
+function undecided(path: string, reason: string, breaks: readonly Side[] = BOTH): BreakingChange {
+  return { path, change: `cannot judge: ${reason}; check it by hand`, breaks, unknown: true };
 }
 
-function* ofSchema(
-  before: unknown,
-  after: unknown,
+function* compareSchemas(
+  rawOld: unknown,
+  rawNext: unknown,
   path: string,
-  seen: Seen,
+  seen: SeenPairs,
 ): Generator<BreakingChange> {
-  const [old, now] = [asSchema(before), asSchema(after)];
-  if (seen.some(([a, b]) => a === old && b === now) || isDeepStrictEqual(old, now)) return;
-  seen.push([old, now]);
-  if (looksAround(old) || looksAround(now)) {
-    return yield unjudged(path, "it changes beside unevaluated fields or items");
+  const [old, next] = [asSchema(rawOld), asSchema(rawNext)];
+  if (seen.some(([a, b]) => a === old && b === next) || isDeepStrictEqual(old, next)) return;
+  seen.push([old, next]);
+  // `looksAround` is true if a schema combines `unevaluated…` with a keyword such as `allOf`. Which
+  // fields or items count as unevaluated then depends on other schemas.
+  if (looksAround(old) || looksAround(next)) {
+    return yield undecided(path, "it changes beside unevaluated fields or items");
   }
-  if (alternativesOf(old) || alternativesOf(now)) {
-    return yield* ofAlternatives(old, now, path, seen);
+  if (alternativesOf(old) || alternativesOf(next)) {
+    return yield* compareAlternatives(old, next, path, seen);
   }
-  const types = lostAndGained(typesOf(old), typesOf(now));
-  if (types.length > 0) {
+  const brokenByType = sidesBrokenBy(typesOf(old), typesOf(next));
+  if (brokenByType.length > 0) {
     yield {
       path,
-      change: `type changes from ${old["type"] ?? "any"} to ${now["type"] ?? "any"}`,
-      breaks: types,
+      change: `type changes from ${old["type"] ?? "any"} to ${next["type"] ?? "any"}`,
+      breaks: brokenByType,
     };
-    // The other keywords are about values of different types.
-    if (types.length === 2) return;
+    // The type change already breaks both sides, and the other keywords describe different types.
+    if (brokenByType.length === 2) return;
   }
-  yield* ofValues(valuesOf(old), valuesOf(now), path);
-  for (const keyword of new Set([...Object.keys(old), ...Object.keys(now)])) {
-    if (!KNOWN.test(keyword)) yield* ofKeyword(keyword, old[keyword], now[keyword], path);
+  yield* compareValues(valuesOf(old), valuesOf(next), path);
+  for (const keyword of new Set([...Object.keys(old), ...Object.keys(next)])) {
+    if (!HAS_RULE.test(keyword)) yield* compareKeyword(keyword, old[keyword], next[keyword], path);
   }
-  yield* ofMembers(new Members(old), new Members(now), path, seen);
-  if ([old, now].some((one) => Array.isArray(one["items"]) || "unevaluatedItems" in one)) {
-    yield* ofKeyword("items", old["items"], now["items"], path);
-  } else if ("items" in old || "items" in now) {
-    yield* ofSchema(old["items"], now["items"], `${path}[]`, seen);
+  yield* compareObjects(new Members(old), new Members(next), path, seen);
+  // With a tuple or `unevaluatedItems`, `items` is not simply the schema of every element.
+  if ([old, next].some((node) => Array.isArray(node["items"]) || "unevaluatedItems" in node)) {
+    yield* compareKeyword("items", old["items"], next["items"], path);
+  } else if ("items" in old || "items" in next) {
+    yield* compareSchemas(old["items"], next["items"], `${path}[]`, seen);
   }
 }
 
-/** A side is safe when each alternative that it may meet has a counterpart that does not break it. */
-function* ofAlternatives(
+/**
+ * Compares two schemas of which at least one is a union (`anyOf` or `oneOf`).
+ *
+ * If no two alternatives of the same schema share a type, old and new ones are paired by type.
+ * Otherwise every combination is tried. Producers are safe if each old alternative has a compatible
+ * new one, and consumers are safe if each new alternative has a compatible old one.
+ */
+function* compareAlternatives(
   old: JsonSchema,
-  now: JsonSchema,
+  next: JsonSchema,
   path: string,
-  seen: Seen,
+  seen: SeenPairs,
 ): Generator<BreakingChange> {
-  const [was, is] = [old, now].map((one) => alternativesOf(one) ?? byType(one)) as [
+  const [oldAlts, nextAlts] = [old, next].map((schema) =>
+    alternativesOf(schema) ?? splitByType(schema)
+  ) as [
     JsonSchema[],
     JsonSchema[],
   ];
-  if (haveOwnTypes(was) && haveOwnTypes(is)) {
-    const share = (a: JsonSchema, b: JsonSchema): boolean =>
+  if (haveOwnTypes(oldAlts) && haveOwnTypes(nextAlts)) {
+    const shareType = (a: JsonSchema, b: JsonSchema): boolean =>
       typesOf(a).some((type) => typesOf(b).includes(type));
     const [pairs, lost, gained] = [
-      was.flatMap((a) => is.flatMap((b) => share(a, b) ? [[a, b] as const] : [])),
-      was.filter((a) => !is.some((b) => share(a, b))),
-      is.filter((b) => !was.some((a) => share(a, b))),
+      oldAlts.flatMap((a) => nextAlts.flatMap((b) => shareType(a, b) ? [[a, b] as const] : [])),
+      oldAlts.filter((a) => !nextAlts.some((b) => shareType(a, b))),
+      nextAlts.filter((b) => !oldAlts.some((a) => shareType(a, b))),
     ];
-    for (const [a, b] of pairs) yield* ofSchema(a, b, path, seen);
+    for (const [a, b] of pairs) yield* compareSchemas(a, b, path, seen);
     for (const { type } of lost) {
       yield { path, change: `type ${type} is removed`, breaks: PRODUCERS };
     }
@@ -136,168 +159,197 @@ function* ofAlternatives(
     }
     return;
   }
-  const spares = (side: Side, a: JsonSchema, b: JsonSchema): boolean =>
-    [...ofSchema(a, b, path, [...seen])].every(({ breaks }) => !breaks.includes(side));
+  // A trial gets a copy of `seen`, so that it does not make later comparisons skip a pair.
+  const isSafeFor = (side: Side, a: JsonSchema, b: JsonSchema): boolean =>
+    [...compareSchemas(a, b, path, [...seen])].every(({ breaks }) => !breaks.includes(side));
   const sides = [
-    ...(was.every((a) => is.some((b) => spares("producers", a, b))) ? [] : PRODUCERS),
-    ...(is.every((b) => was.some((a) => spares("consumers", a, b))) ? [] : CONSUMERS),
+    ...(oldAlts.every((a) => nextAlts.some((b) => isSafeFor("producers", a, b))) ? [] : PRODUCERS),
+    ...(nextAlts.every((b) => oldAlts.some((a) => isSafeFor("consumers", a, b))) ? [] : CONSUMERS),
   ];
-  if (sides.length > 0) yield unjudged(path, "an alternative has no counterpart", sides);
+  if (sides.length > 0) yield undecided(path, "an alternative has no counterpart", sides);
 }
 
-/** The splits of schemas by type. They are kept, so that a circle is known when it comes again. */
-const SPLITS: WeakMap<JsonSchema, JsonSchema[]> = new WeakMap();
+/** Caches `splitByType`. Cycles are detected by identity, so repeat calls must share objects. */
+const SPLIT_CACHE: WeakMap<JsonSchema, JsonSchema[]> = new WeakMap();
 
-function byType(schema: JsonSchema): JsonSchema[] {
+/** Turns a schema with a list of types into one alternative per type. */
+function splitByType(schema: JsonSchema): JsonSchema[] {
   const { type: types } = schema;
   if (!Array.isArray(types)) return [schema];
-  if (!SPLITS.has(schema)) {
-    SPLITS.set(
+  if (!SPLIT_CACHE.has(schema)) {
+    SPLIT_CACHE.set(
       schema,
       types.map((type) => type === "null" ? { type } : { ...schema, type }),
     );
   }
-  return SPLITS.get(schema)!;
+  return SPLIT_CACHE.get(schema)!;
 }
 
-function missingIn(all: readonly unknown[], values: readonly unknown[]): unknown[] {
-  return values.filter((value) => !all.some((other) => isDeepStrictEqual(value, other)));
+function missingFrom(list: readonly unknown[], values: readonly unknown[]): unknown[] {
+  return values.filter((value) => !list.some((other) => isDeepStrictEqual(value, other)));
 }
 
-function lostAndGained(old: readonly unknown[], now: readonly unknown[]): Side[] {
+/** Losing an allowed entry breaks producers, and gaining one breaks consumers. */
+function sidesBrokenBy(old: readonly unknown[], next: readonly unknown[]): Side[] {
   return [
-    ...(missingIn(now, old).length > 0 ? PRODUCERS : []),
-    ...(missingIn(old, now).length > 0 ? CONSUMERS : []),
+    ...(missingFrom(next, old).length > 0 ? PRODUCERS : []),
+    ...(missingFrom(old, next).length > 0 ? CONSUMERS : []),
   ];
 }
 
-function* ofValues(
+/** Compares the values allowed by `enum` or `const`. Undefined means that there is no list. */
+function* compareValues(
   old: readonly unknown[] | undefined,
-  now: readonly unknown[] | undefined,
+  next: readonly unknown[] | undefined,
   path: string,
 ): Generator<BreakingChange> {
-  if (old === undefined || now === undefined) {
-    if (now) yield { path, change: `allows only ${JSON.stringify(now)} now`, breaks: PRODUCERS };
+  if (old === undefined || next === undefined) {
+    if (next) yield { path, change: `allows only ${JSON.stringify(next)} now`, breaks: PRODUCERS };
     if (old) {
       yield { path, change: `is no longer limited to ${JSON.stringify(old)}`, breaks: CONSUMERS };
     }
     return;
   }
-  for (const value of missingIn(now, old)) {
+  for (const value of missingFrom(next, old)) {
     yield { path, change: `value ${JSON.stringify(value)} is removed`, breaks: PRODUCERS };
   }
-  for (const value of missingIn(old, now)) {
+  for (const value of missingFrom(old, next)) {
     yield { path, change: `value ${JSON.stringify(value)} is added`, breaks: CONSUMERS };
   }
 }
 
-function* ofKeyword(
+function* compareKeyword(
   keyword: string,
   old: unknown,
-  now: unknown,
+  next: unknown,
   path: string,
 ): Generator<BreakingChange> {
-  if (isDeepStrictEqual(old, now)) return;
-  if (TWO_WAY.test(keyword)) return yield unjudged(path, `${keyword} changes`);
+  if (isDeepStrictEqual(old, next)) return;
+  if (INTERACTING_KEYWORD.test(keyword)) return yield undecided(path, `${keyword} changes`);
   if (old === undefined) return yield { path, change: `${keyword} is added`, breaks: PRODUCERS };
-  if (now === undefined) return yield { path, change: `${keyword} is removed`, breaks: CONSUMERS };
-  const isLower = LOWER_BOUNDS.includes(keyword);
+  if (next === undefined) return yield { path, change: `${keyword} is removed`, breaks: CONSUMERS };
+  const isLowerBound = LOWER_BOUNDS.includes(keyword);
   if (
-    typeof old !== "number" || typeof now !== "number" ||
-    !(isLower || UPPER_BOUNDS.includes(keyword))
+    typeof old !== "number" || typeof next !== "number" ||
+    !(isLowerBound || UPPER_BOUNDS.includes(keyword))
   ) {
-    return yield unjudged(path, `${keyword} changes`);
+    return yield undecided(path, `${keyword} changes`);
   }
-  const breaks = now > old === isLower ? PRODUCERS : CONSUMERS;
-  yield { path, change: `${keyword} changes from ${old} to ${now}`, breaks };
+  // Raising a lower bound, or lowering an upper bound, narrows the allowed values.
+  const breaks = next > old === isLowerBound ? PRODUCERS : CONSUMERS;
+  yield { path, change: `${keyword} changes from ${old} to ${next}`, breaks };
 }
 
-function* ofMembers(
-  was: Members,
-  is: Members,
+/**
+ * Compares the fields of two object schemas: first the additional fields (`further` is their
+ * schema, and `false` forbids them), then the pattern fields, then the named fields.
+ */
+function* compareObjects(
+  old: Members,
+  next: Members,
   path: string,
-  seen: Seen,
+  seen: SeenPairs,
 ): Generator<BreakingChange> {
-  const below = (name: string): string => path === "" ? name : `${path}.${name}`;
-  if ((was.further === false) !== (is.further === false)) {
-    const change = `${is.further === false ? "refuses" : "allows"} further fields now`;
-    yield { path, change, breaks: is.further === false ? PRODUCERS : CONSUMERS };
-  } else yield* ofSchema(was.further, is.further, below("*"), seen);
+  const childPath = (name: string): string => path === "" ? name : `${path}.${name}`;
+  if ((old.further === false) !== (next.further === false)) {
+    const change = `${next.further === false ? "refuses" : "allows"} further fields now`;
+    yield { path, change, breaks: next.further === false ? PRODUCERS : CONSUMERS };
+  } else yield* compareSchemas(old.further, next.further, childPath("*"), seen);
   const names = new Set(
-    [was, is].flatMap(({ declared, required }) => [...declared.keys(), ...required]),
+    [old, next].flatMap(({ declared, required }) => [...declared.keys(), ...required]),
   );
-  for (const pattern of new Set([...was.patterns.keys(), ...is.patterns.keys()])) {
-    const at = below(`/${pattern}/`);
-    // Without the pattern, its members are further ones, or have only the schema of their name or of another pattern.
-    const overlaps = [...names].some((name) => matches(pattern, name)) ||
-      was.patterns.size + is.patterns.size > 1;
-    const instead = ({ patterns, further }: Members): unknown[] =>
+  for (const pattern of new Set([...old.patterns.keys(), ...next.patterns.keys()])) {
+    const patternPath = childPath(`/${pattern}/`);
+    // In a version without this pattern, the fields that match it count as additional fields. But
+    // if a name or another pattern may cover such a field, `further` does not apply to the field,
+    // and only that other schema does. So in that case, also compare with `true` (any value).
+    const mayOverlap = [...names].some((name) => matches(pattern, name)) ||
+      old.patterns.size + next.patterns.size > 1;
+    const schemasForPattern = ({ patterns, further }: Members): unknown[] =>
       patterns.has(pattern)
         ? [patterns.get(pattern)]
-        : overlaps && further !== undefined
+        : mayOverlap && further !== undefined
         ? [further, true]
         : [further];
-    for (const old of instead(was)) {
-      for (const now of instead(is)) yield* ofMember(old, now, at, seen);
+    for (const oldField of schemasForPattern(old)) {
+      for (const nextField of schemasForPattern(next)) {
+        yield* compareField(oldField, nextField, patternPath, seen);
+      }
     }
   }
   for (const name of names) {
-    yield* ofDeclaration(name, was, is, below(name), seen);
-    if (was.required.includes(name) === is.required.includes(name)) continue;
-    yield is.required.includes(name)
-      ? { path: below(name), change: "is required now", breaks: PRODUCERS }
-      : { path: below(name), change: "is no longer required", breaks: CONSUMERS };
+    yield* compareDeclarations(name, old, next, childPath(name), seen);
+    if (old.required.includes(name) === next.required.includes(name)) continue;
+    yield next.required.includes(name)
+      ? { path: childPath(name), change: "is required now", breaks: PRODUCERS }
+      : { path: childPath(name), change: "is no longer required", breaks: CONSUMERS };
   }
 }
 
-function* ofDeclaration(
+/**
+ * Compares a field's entries in `properties`. If one version does not declare the field, the
+ * schemas that apply instead are used: its matching patterns, or else that of additional fields.
+ */
+function* compareDeclarations(
   name: string,
-  was: Members,
-  is: Members,
+  old: Members,
+  next: Members,
   path: string,
-  seen: Seen,
+  seen: SeenPairs,
 ): Generator<BreakingChange> {
-  const [old, now] = [was.declared.get(name), is.declared.get(name)];
-  if (old !== undefined && now !== undefined) return yield* ofSchema(old, now, path, seen);
-  if (old !== undefined) {
-    const changes = is.undeclared(name).flatMap((
-      other,
-    ) => [...ofMember(old, other, path, [...seen])]);
+  const [oldField, nextField] = [old.declared.get(name), next.declared.get(name)];
+  if (oldField !== undefined && nextField !== undefined) {
+    return yield* compareSchemas(oldField, nextField, path, seen);
+  }
+  if (oldField !== undefined) {
+    const changes = next.undeclared(name).flatMap((
+      fallback,
+    ) => [...compareField(oldField, fallback, path, [...seen])]);
     const isRefused = changes.some(({ breaks }) => breaks.includes("producers"));
     return yield { path, change: "is removed", breaks: isRefused ? BOTH : CONSUMERS };
   }
-  for (const other of now === undefined ? [] : was.undeclared(name)) {
-    // A new optional member of an open object is safe by the contract: old producers do not send it.
-    const wasUnknown = !isSchema(other) ? other !== false : Object.keys(other).length === 0;
-    if (!wasUnknown || was.required.includes(name)) yield* ofMember(other, now, path, seen);
+  for (const fallback of nextField === undefined ? [] : old.undeclared(name)) {
+    // A new optional field is defined as safe if the old schema allowed any value under that name,
+    // because old producers do not send it.
+    const allowedAny = !isSchema(fallback)
+      ? fallback !== false
+      : Object.keys(fallback).length === 0;
+    if (!allowedAny || old.required.includes(name)) {
+      yield* compareField(fallback, nextField, path, seen);
+    }
   }
 }
 
-/** Compares the schemas of a field. `false` says that an object may not have it. */
-function* ofMember(
+/** Compares two schemas of a field. The schema `false` means that the field is forbidden. */
+function* compareField(
   old: unknown,
-  now: unknown,
+  next: unknown,
   path: string,
-  seen: Seen,
+  seen: SeenPairs,
 ): Generator<BreakingChange> {
-  if (old === false && now !== false) {
+  if (old === false && next !== false) {
     yield { path, change: "is new, and the old schema refuses further fields", breaks: CONSUMERS };
-  } else if (now === false && old !== false) {
+  } else if (next === false && old !== false) {
     yield { path, change: "is refused now", breaks: PRODUCERS };
-  } else yield* ofSchema(old, now, path, seen);
+  } else yield* compareSchemas(old, next, path, seen);
 }
 
-/** One side would write ciphertext where the other expects clear text. A new member has no old readers. */
-function* ofMarks(before: JsonSchema, after: JsonSchema): Generator<BreakingChange> {
-  const marked = (schema: JsonSchema): string[] => sensitivePaths(schema).map(({ path }) => path);
-  const declared = (schema: JsonSchema): string[] =>
-    marked(mapSchemas(schema, (inner) => ({ ...inner, "x-gdpr-sensitive": true })) as JsonSchema);
-  const [old, now, wasDeclared] = [marked(before), marked(after), declared(before)];
-  for (const path of declared(after).filter((path) => wasDeclared.includes(path))) {
-    if (old.includes(path) === now.includes(path)) continue;
+/**
+ * Finds the fields that gained or lost the `x-gdpr-sensitive` mark, which turns on encryption. That
+ * breaks both sides, because one program would write ciphertext where another expects plaintext.
+ * Only fields in both versions count: a new field has no old readers.
+ */
+function* compareMarks(before: JsonSchema, after: JsonSchema): Generator<BreakingChange> {
+  const markedIn = (schema: JsonSchema): string[] => sensitivePaths(schema).map(({ path }) => path);
+  // Lists every field's path, by marking all subschemas of a copy.
+  const pathsIn = (schema: JsonSchema): string[] =>
+    markedIn(mapSchemas(schema, (inner) => ({ ...inner, "x-gdpr-sensitive": true })) as JsonSchema);
+  const [oldMarks, newMarks, oldPaths] = [markedIn(before), markedIn(after), pathsIn(before)];
+  for (const path of pathsIn(after).filter((path) => oldPaths.includes(path))) {
+    if (oldMarks.includes(path) === newMarks.includes(path)) continue;
     yield {
       path,
-      change: now.includes(path) ? "is encrypted now" : "is no longer encrypted",
+      change: newMarks.includes(path) ? "is encrypted now" : "is no longer encrypted",
       breaks: BOTH,
     };
   }

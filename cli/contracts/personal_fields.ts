@@ -1,5 +1,8 @@
 /**
- * Lists the personal fields of schemas, and says whether each is encrypted. Contract: C297.
+ * Lists a schema's personal fields, and whether each is encrypted, for `bq contracts gdpr`.
+ *
+ * A field is personal if it has a _mark_, the keyword `x-gdpr-sensitive` that requests encryption,
+ * or if its name suggests personal data. Both kinds are listed. Contract: C297.
  *
  * @module
  */
@@ -9,27 +12,27 @@ import type { JsonSchema } from "@bq/core/schema";
 import { messageOf } from "@bq/core/transport";
 import type { Config } from "../setup/config.ts";
 
-/** A field that is marked, or whose name sounds personal. */
+/** A field that is marked, or whose name suggests personal data. */
 export interface PersonalField {
   readonly urn: string;
   readonly path: string;
   readonly category: string;
-  /** Null for a marked field when there is no config to say whether the application encrypts. */
+  /** Null for a marked field if there is no config to show whether the application encrypts it. */
   readonly encrypted: boolean | null;
-  /** The reason where `encrypted` is not true. */
+  /** The explanation if `encrypted` is false or null. Otherwise empty. */
   readonly why: string;
 }
 
-/** Lists the fields of one schema, by path. */
+/** Lists the personal fields of one schema, sorted by path. */
 export function personalFields(urn: string, schema: JsonSchema, config: Config): PersonalField[] {
-  const ofMarks = faultOf(schema) ?? encryptionOf(config);
+  const markedVerdict = verdictFromSchema(schema) ?? verdictFromConfig(config);
   const marked = sensitivePaths(schema).map(({ path, category }): PersonalField => ({
     urn,
     path,
     category,
     ...(path === ""
       ? { encrypted: false, why: "a mark on the whole payload encrypts nothing" }
-      : ofMarks),
+      : markedVerdict),
   }));
   const why = "its name sounds personal, and it has no mark";
   const unmarked = audit(schema).map((path) => ({
@@ -44,8 +47,11 @@ export function personalFields(urn: string, schema: JsonSchema, config: Config):
 
 type Verdict = Pick<PersonalField, "encrypted" | "why">;
 
-/** `mask` refuses the schemas that the plugin refuses. */
-function faultOf(schema: JsonSchema): Verdict | undefined {
+/**
+ * Returns a negative verdict if the `gdpr` plugin would reject the schema's marks. `mask` rejects
+ * the same schemas, so it serves as the test.
+ */
+function verdictFromSchema(schema: JsonSchema): Verdict | undefined {
   try {
     return void mask({}, schema);
   } catch (error) {
@@ -53,11 +59,12 @@ function faultOf(schema: JsonSchema): Verdict | undefined {
   }
 }
 
-function encryptionOf(config: Config): Verdict {
+function verdictFromConfig(config: Config): Verdict {
   if (Object.keys(config).length === 0) {
     return { encrypted: null, why: "marked; there is no config that shows a cipher" };
   }
-  const plugin = config.plugins?.find((one) => typeof one === "object" && one.name === "gdpr");
+  const plugin = config.plugins?.find((item) => typeof item === "object" && item.name === "gdpr");
+  // A `gdpr` plugin with `encrypt: false` only decrypts, and so has no `publish` hook.
   if (plugin === undefined ? config.cipher !== undefined : "publish" in plugin) {
     return { encrypted: true, why: "" };
   }

@@ -90,7 +90,10 @@ export class Members {
   }
 }
 
-/** Tests a name against a pattern. A pattern in another regex dialect is assumed to match. */
+/**
+ * Tests a name against a pattern. A pattern that does not compile may be written in another regex
+ * dialect, so it is assumed to match.
+ */
 export function matches(pattern: string, name: string): boolean {
   try {
     return new RegExp(pattern, "u").test(name);

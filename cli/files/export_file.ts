@@ -90,7 +90,7 @@ export class ExportFile {
     if (written.equals(bytes.subarray(0, length))) await this.#truncate(start);
   }
 
-  /** Truncates through a second handle, because Windows cannot truncate one in append mode. */
+  /** Uses a second handle, because Windows cannot truncate through a handle in append mode. */
   async #truncate(size: number): Promise<void> {
     const handle = await open(this.#path, "r+");
     try {

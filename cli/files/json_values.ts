@@ -150,6 +150,7 @@ class Splitter {
   #depth = 0;
   /** The line on which the open value begins. */
   openLine = 0;
+  /** The number of commas so far in the open value, not counting those in strings. */
   #commas = 0;
   /** The number of characters buffered for the open value. */
   openLength = 0;

@@ -43,7 +43,10 @@ export async function selectsOnlyJobs(
   }
 }
 
-/** If browsing receives messages, a second read has side effects, so only the sample is used. */
+/**
+ * Returns the first dead letters that a plan selects. On a broker that cannot peek, reading them
+ * again would have side effects, so only the plan's sample is returned.
+ */
 async function firstDeadLetters(
   site: Site,
   { queue, count, sample }: Plan,

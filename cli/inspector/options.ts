@@ -29,7 +29,7 @@ export interface InspectorOptions {
    */
   readonly basePath?: string;
   /**
-   * Allows changes: redrive, drop, edit, pause, resume, and retrying or cancelling jobs.
+   * Allows changes, such as redrive, drop, edit, pause, resume, and retrying or cancelling jobs.
    *
    * @default {false}
    */

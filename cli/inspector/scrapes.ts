@@ -16,7 +16,7 @@ import type { Site } from "./site.ts";
 /** How long a snapshot is reused before a new one is taken. */
 const FRESH_MS = 5_000;
 
-/** How long a scrape waits for a new snapshot. Prometheus times out after ten seconds. */
+/** How long a scrape waits for a new snapshot. Prometheus's default timeout is ten seconds. */
 const MAX_WAIT_MS = 5_000;
 
 /** Maximum age of a snapshot that is served because the next one is late. */

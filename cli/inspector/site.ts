@@ -84,12 +84,16 @@ export class Site {
     this.guessesCompanion = guessesCompanion;
     this.base = new URL(options.basePath ?? "/", "http://localhost").pathname.replace(/\/$/, "");
     this.plans = new Plans(clock);
+    // The numbers limit each cache's entries and, for messages, the total size of their bodies.
     this.cachedPages = new Shelf(clock, 20);
     this.#cachedMessages = new Shelf(clock, 1_000, 32 * 2 ** 20);
     this.#depthHistory = new Shelf(clock, 2_000);
   }
 
-  /** Describes the side effects of browsing, if the broker must receive messages to show them. */
+  /**
+   * Describes the side effects of browsing, on a broker that must receive messages to show them.
+   * Undefined if the broker can peek.
+   */
   get receiveWarning(): string | undefined {
     return lookCost(this.bq);
   }
@@ -137,10 +141,12 @@ export class Site {
     this.#cachedMessages.set(`${message.ref} ${message.queue}`, message, message.body.length);
   }
 
+  /** Returns a message that `remember` cached, or undefined if it is not in the cache. */
   recall(place: Place, ref: string): FoundMessage | undefined {
     return place.timers ? undefined : this.#cachedMessages.get(`${ref} ${this.nameOf(place)}`);
   }
 
+  /** Removes a message from the cache that `recall` reads. */
   forget(message: FoundMessage): void {
     this.#cachedMessages.delete(`${message.ref} ${message.queue}`);
   }
@@ -154,13 +160,15 @@ export class Site {
     );
   }
 
+  /** Returns the points of a queue's depth chart, oldest first. */
   depthsOf(queue: string): readonly Depth[] {
     return this.#depthHistory.get(queue) ?? [];
   }
 
   /**
-   * Counts all queues. `listed` is false if the broker cannot list its queues, in which case only
-   * the client's queue and the queues seen in the companion are counted.
+   * Counts the queues in the `queues` option, or else all of the broker's queues. If the broker
+   * cannot list them, counts the client's queue and the queues seen in the companion, and returns
+   * `listed: false`.
    */
   async allStats(): Promise<{ rows: readonly QueueWithStatus[]; listed: boolean }> {
     try {

@@ -1,5 +1,5 @@
 /**
- * The inspector's `/trace` page, which searches the queues for the messages with an id.
+ * The inspector's `/trace` page, which searches the queues for messages by id or trace id.
  *
  * A search that finishes quickly is shown directly. A slow one continues in the background, and the
  * browser is redirected to a URL whose `look` parameter identifies the search. That page polls for
@@ -111,6 +111,7 @@ export function addTracing(app: Hono, site: Site): void {
       );
     }
     const shouldReceive = c.req.method === "POST" && site.receiveWarning !== undefined;
+    // `true` allows receiving from all queues, and "deadLetters" only from dead-letter queues.
     const search = startSearch(shouldReceive && (query.all || "deadLetters"));
     const content = await waitUpTo(site, RESULT_WAIT_MS, search.content);
     if (content !== undefined && !shouldReceive) return c.html(tracePage(site, id, content));

@@ -15,7 +15,10 @@ const SEARCH_TIMEOUT_MS = 5_000;
 /** What happened to one message of a trial. */
 export interface Fate {
   readonly message: FoundMessage;
-  /** A message that was not found is `gone` if the search was complete, and otherwise `unknown`. */
+  /**
+   * `notSent` means that the message is still where the plan found it. A message that was not found
+   * is `gone` if it has an id and the search was complete, and otherwise `unknown`.
+   */
   readonly state: "notSent" | "waiting" | "running" | "dead" | "gone" | "unknown";
   /** The new error, if the message was dead-lettered again. */
   readonly error?: string;
@@ -32,8 +35,9 @@ export async function fatesOf(site: Site, { plan, queue }: TrackedPlan): Promise
     SEARCH_TIMEOUT_MS,
     (signal) => findMessages(site.bq, ids, { queues, signal }),
   );
-  // A gap is a place that was not fully searched. Having no companion store is a harmless gap,
-  // because retries and the messages of running handlers then stay on the broker.
+  // A gap is a place that was not fully searched. The gap `noCompanion` is harmless: without a
+  // companion (the database alongside the broker), retries and the messages of running handlers
+  // stay on the broker.
   const isSearchComplete = targets.every((target) => queues.includes(target)) &&
     result?.gaps.every(({ reason }) => reason === "noCompanion");
   return sample.map((message) => {

@@ -111,7 +111,8 @@ function createProgram(session: Session, args: readonly string[]): CommandUnknow
     checkShellSlips(session, command, args);
     session.options = program.opts();
     // On Kafka and Pulsar, what a command sees of a queue depends on the consumer group or
-    // subscription. The commands listed here do not read queues, so they need no warning about it.
+    // subscription, so the session warns if the URL names none. The commands listed here browse no
+    // queue, and skip that warning. `jobs retry` is the exception, and turns it back on.
     session.readsAsGroup =
       !["timers", "schedules", "jobs"].includes(command.parent?.name() ?? "") &&
       !["publish", "workers", "pause", "resume"].includes(

@@ -97,10 +97,12 @@ export function addDlqLook(dlq: CommandUnknownOpts, session: Session): void {
       }
       out.table(GROUP_COLUMNS, largest);
       printCauses(out, largest);
-      const cut = largest.length < result.groups.length ? `; ${number(largest.length)} shown` : "";
+      const shownSuffix = largest.length < result.groups.length
+        ? `; ${number(largest.length)} shown`
+        : "";
       const summary = `${counted(result.matched)} in ${
         counted(result.groups.length, "group")
-      }${cut}.`;
+      }${shownSuffix}.`;
       // Suggest a command that lists the largest group, unless its filter could expose a secret.
       const hasSecret = out.redact(largest[0].error) !== largest[0].error;
       if (hasSecret) return out.note(summary);

@@ -41,7 +41,7 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
       .addOption(receiveOption())
       // The plan consults the companion (the store for pauses and delayed messages) to see whether
       // the target queue is paused, and which timers a drop would leave behind. If no companion is
-      // configured, try the default one on the broker's server.
+      // configured, try the broker's own server, provided that it can host one.
       .hook("preAction", () => session.guessCompanion());
 
   addWriter("redrive", "send dead letters back to their queue")
@@ -120,7 +120,7 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
       const { steps, apply } = await changeOf(session.io, options, warn);
       const application = await applicationOf(session);
       // Decrypts, edits, validates and re-encrypts one payload. Without a cipher, the edit must not
-      // replace an encrypted value with plaintext.
+      // replace an encrypted value with plaintext, unless the user passed `--not-encrypted`.
       const change = (data: JsonObject, { urn }: FoundMessage): Promise<JsonObject> =>
         application.withClear(urn, data, async (decrypted) => {
           const changed = apply(decrypted);

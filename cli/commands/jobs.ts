@@ -187,8 +187,10 @@ async function listByState(
   if (state === "failed") {
     out.note(`${FAILURES_EXPIRE}: ${session.name} dlq ls <dead-letter queue>`);
   }
+  // `mayLackOld` means that the search may have missed jobs that have not changed for six days.
   if (mayLackOld) out.note(OLD_JOBS);
-  // `isCut` means that the search reached its read limit before it found `max` jobs.
+  // `isCut` means that the search reached its read limit before it found `max` jobs. `skips` means
+  // that continuing from `next` will skip some records.
   if (isCut) {
     out.note({ text: skips ? `${SEARCH_CUT} ${SEARCH_SKIPS}` : SEARCH_CUT, style: "yellow" });
     session.exitCode = EXIT.partly;
@@ -222,7 +224,7 @@ function formatError(out: Session["out"], { error }: JobDetails): string | undef
   return error && out.redact(`${error.name}: ${error.message}`);
 }
 
-/** A terminal truncates long cells, so there the error's message comes before its class name. */
+/** On a terminal, the error's message precedes its class name, because long cells lose the end. */
 function errorColumns({ out, io }: Session, jobs: readonly JobDetails[]): Column<JobDetails>[] {
   const cell = (job: JobDetails): string =>
     io.stdout.isTTY && job.error?.message
@@ -295,7 +297,7 @@ async function runCancel(session: Session, id: string, options: WriterOptions): 
   // This dry run throws if the job has unfinished parts outside the configured queues.
   await cancelJob(bq, id, { ...queueScope, dryRun: true });
   const location = locationOf(bq);
-  // In a dry run the plan is the result, so it goes to standard output, unless that is for JSON.
+  // In a dry run the plan is the result, so it goes to stdout, unless `--json` reserves stdout.
   const print = dryRun && !out.json ? out.line.bind(out) : out.note.bind(out);
   const queueSuffix = job.queue === null ? "" : ` of '${job.queue}'`;
   print({ text: `Plan: cancel the ${job.state} job '${id}'${queueSuffix}`, style: "bold" });

@@ -2,8 +2,8 @@
  * The command `jobs retry`, which runs failed jobs again by redriving their dead letters.
  *
  * Job records are kept in the _companion_, a store alongside the broker. If the user has configured
- * none, `bq` _guesses_ that it is on the broker's own server. `write` shows the plan, asks for
- * confirmation and applies it.
+ * none and the broker's own server can host one, `bq` _guesses_ that it is there. `write` shows the
+ * plan, asks for confirmation and applies it.
  *
  * @module
  */

@@ -3,7 +3,7 @@
  *
  * Both include _timers_: delayed messages that wait in the _companion_, a store alongside the
  * broker. A timer is _parked_ if it was set aside because it cannot be published. If the user has
- * configured no companion, `bq` _guesses_ that it is on the broker's own server.
+ * configured no companion and the broker's own server can host one, `bq` _guesses_ it is there.
  *
  * @module
  */
@@ -46,7 +46,8 @@ const MISSING = { text: "no queue", style: "yellow" } as const;
 
 /**
  * Shows an incomplete count as a lower bound, or as "unknown" instead of a misleading 0. A count is
- * incomplete if the broker cannot provide it, or if the companion is down (`timers` is null).
+ * incomplete if the broker cannot provide it. `ready` and `delayed` are also incomplete while the
+ * companion is down (`timers` is null), because they include messages that are stored there.
  */
 function countCell(row: Row, key: "ready" | "delayed" | "inFlight"): Part {
   const isKnown = !row.unknown?.includes(key) && !(key !== "inFlight" && row.timers === null);
@@ -263,7 +264,7 @@ async function countQueues(
       [...STATS, ...(hasTimers ? TIMERS : []), ...(hasAttempts ? ATTEMPTS : []), ...extra],
       shownRows,
     );
-    // Explain each status that has a `cure` (a suggested fix), and the queue's `further` problems.
+    // If a queue's status has a `cure` (a suggested fix), print it with the `further` problems.
     for (const { queue, status, further } of out.json ? [] : results) {
       for (const problem of status.cure ? [status, ...further] : []) {
         out.line(`${queue}: `, ...statusParts(problem));

@@ -32,7 +32,7 @@ const VERBS = {
   resume: { asks: "Resume", done: "Resumed", unchanged: "No pause was set for" },
 } as const;
 
-/** When each automatic pause of a worker ends. `bq resume` cannot end these. */
+/** Describes how long each kind of automatic pause lasts. `bq resume` cannot end these pauses. */
 const AUTOMATIC_PAUSE_ENDS: Readonly<Record<string, string>> = {
   retryAfter: "until the time that a handler's RateLimitError (429) asked for",
   circuitOpen: "until a probe closes its circuit breaker",
@@ -97,7 +97,7 @@ async function changePause(
   const plan = await createPlan(bq);
   const { queue, pause, workers, silent, warnings } = plan;
   const what = queue === null ? "all queues" : `'${queue}'`;
-  // In a dry run the plan is the result, so it goes to standard output, unless that is for JSON.
+  // In a dry run the plan is the result, so it goes to stdout, unless `--json` reserves stdout.
   const print = dryRun && !out.json ? out.line.bind(out) : out.note.bind(out);
   print({ text: `Plan: ${action} ${what} in ${counted(workers.length, "worker")}`, style: "bold" });
   print(...placeLine(session, plan.location));

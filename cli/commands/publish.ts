@@ -63,8 +63,8 @@ export function addPublish(program: CommandUnknownOpts, session: Session): void 
       if (key !== undefined && !bq.transport.capabilities.keys) {
         out.problem("warning", "this broker does not support keys, so the message has none");
       }
-      // Pass the definition (the URN with its schema) if the config has one. The `gdpr` plugin
-      // needs it to warn if it marks fields for encryption but is not in the plugin's `schemas`.
+      // Pass the definition (the URN with its schema) if the config has one. The `gdpr` plugin can
+      // then warn if the definition marks fields for encryption but is missing from `schemas`.
       const message = application.definitionOf(urn) ?? urn;
       // No abort signal: if Ctrl-C cut the wait for the broker short, the outcome would be unknown.
       const id = await bq.publish(message, data, {

@@ -106,7 +106,7 @@ async function remove(session: Session, name: string, options: WriterOptions): P
     );
   }
   const location = locationOf(bq);
-  // In a dry run the plan is the result, so it goes to standard output, unless that is for JSON.
+  // In a dry run the plan is the result, so it goes to stdout, unless `--json` reserves stdout.
   const print = dryRun && !out.json ? out.line.bind(out) : out.note.bind(out);
   print({ text: `Plan: remove the schedule '${name}' of '${schedule.queue}'`, style: "bold" });
   print(...placeLine(session, location));

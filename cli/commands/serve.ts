@@ -18,7 +18,7 @@ function parsePort(text: string): number {
   throw new InvalidArgumentError("It must be from 0 to 65535; 0 takes a free port.");
 }
 
-/** Matches `localhost`, `127.x.x.x` (also abbreviated or mapped to IPv6), and `::1` in any form. */
+/** Matches `localhost`, `127.x.x.x` (also abbreviated or mapped to IPv6), and `::1`. */
 const LOOPBACK_HOST = /^(localhost\.?|(::ffff:)?127(\.\d+){1,3}|[0:]*:0*1)$/i;
 
 /** Registers `serve` and `demo`. */

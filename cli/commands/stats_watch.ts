@@ -33,10 +33,10 @@ const RATE_WINDOW_MS = 30_000;
 
 /** Computes each queue's rates from a sliding window of samples. */
 export class RateMeter {
-  /** The samples of each queue, first first. */
+  /** The samples of each queue, oldest first. */
   readonly #samples: Map<string, (Counts & { readonly atMs: number })[]> = new Map();
 
-  /** Records a queue's counts at the time `atMs`, and returns its now rates. */
+  /** Records a queue's counts at the time `atMs`, and returns its current rates. */
   add(reported: Counts, atMs: number): Rates {
     const counts = reported.unknown?.includes("ready") ? { ...reported, ready: null } : reported;
     const samples = this.#samples.get(counts.queue) ?? [];
@@ -90,8 +90,8 @@ export interface Round<Row> {
 }
 
 /**
- * Prints a snapshot every `everyMs`, until Ctrl-C or until the output pipe closes. A connection
- * error is thrown if it affects the first snapshot. Later ones only cause a warning.
+ * Prints a snapshot every `everyMs`, until Ctrl-C or until the output pipe closes. If the broker
+ * is unreachable for the first snapshot, this throws. A later outage only causes a warning.
  */
 export async function watchStats<Row extends Counts>(
   { io, out }: Session,

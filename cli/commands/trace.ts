@@ -90,8 +90,9 @@ export function addTrace(program: CommandUnknownOpts, session: Session): void {
 
 /**
  * Decides which queues may be searched on a broker that can only browse by receiving, which has
- * side effects. `--receive` allows all queues. Without it, the user is asked, and a yes allows only
- * the dead-letter queues. On other brokers, this returns false because no receiving is needed.
+ * side effects. `--receive` allows all queues. Without it, the user is asked if there is a
+ * terminal, and a yes allows only the dead-letter queues. Returns false if the user does not agree,
+ * and on other brokers, where no receiving is needed.
  */
 async function chooseReceiveScope(
   session: Session,

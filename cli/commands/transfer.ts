@@ -119,7 +119,8 @@ async function planFileImport(
     const reason: string | undefined = Object(cause).lineProblem;
     if (reason === undefined) throw cause;
     const position = `${nthInLine > 1 ? `value ${nthInLine} of ` : ""}line ${lastLine}`;
-    // Add a hint if the file is a dump of Laravel's `failed_jobs` table, unless the reason says so.
+    // Add a hint if the file is a dump of Laravel's `failed_jobs` table, unless `reason` already
+    // mentions that table.
     const isFailedJobsDump = !reason.includes("failed_jobs") &&
       await holdsFailedJobs(valuesOf(io, path, name, bq.internals.limits)).catch(() => false);
     const hint = isFailedJobsDump ? `; ${FAILED_JOBS_HINT}` : "";
@@ -133,8 +134,8 @@ async function planFileImport(
       lastText,
       (syntaxError) =>
         refuse(
-          syntaxError.replace(/line (\d+), column \d+$/, (_, offset) =>
-            `line ${lastLine + Number(offset) - 1}`),
+          syntaxError.replace(/line (\d+), column \d+$/, (_, lineInValue) =>
+            `line ${lastLine + Number(lineInValue) - 1}`),
         ),
     );
     return refuse(reason);

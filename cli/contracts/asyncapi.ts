@@ -14,7 +14,7 @@ export interface DocumentInfo {
   readonly version: string;
 }
 
-/** Builds a channel and a message for each URN. Its payload schema describes the `data` field. */
+/** Builds a channel and a message for each URN. A payload is the envelope's `data` field. */
 export function toAsyncApi(schemas: ReadonlyMap<string, JsonSchema>, info: DocumentInfo): object {
   const usedIds = new Set<string>();
   const entries = [...schemas].map(([urn, schema]) => {
@@ -40,7 +40,7 @@ export function toAsyncApi(schemas: ReadonlyMap<string, JsonSchema>, info: Docum
         payload: { $ref: `#/components/schemas/${id}` },
       })),
       // AsyncAPI tools support neither `$id` nor anchors. `movedTo` removes them, and rewrites each
-      // `$ref` as a pointer from the root of this document.
+      // `$ref` within the schema as a pointer from the root of this document.
       schemas: byId(({ id, schema }) => movedTo(`#/components/schemas/${id}`, schema)),
     },
   };

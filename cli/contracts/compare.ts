@@ -29,7 +29,7 @@ import { isSchema, mapSchemas } from "./schema_tree.ts";
 
 /**
  * Which users of the old schema a change breaks: `producers` if the new schema rejects what they
- * send, and `consumers` if it allows data that they reject, or in which they miss a field.
+ * send, and `consumers` if it allows data that they reject, or drops a field that they expect.
  */
 export type Side = "producers" | "consumers";
 
@@ -63,7 +63,7 @@ const INTERACTING_KEYWORD =
 /** The pairs already visited, by identity. References can lead to a pair again, even in a cycle. */
 type SeenPairs = (readonly [JsonSchema, JsonSchema])[];
 
-/** Lists the breaking changes, sorted by path. A change with an unclear effect is `unknown`. */
+/** Lists the breaking changes, sorted by path. If the effect is unclear, `unknown` is true. */
 export function breakingChanges(before: JsonSchema, after: JsonSchema): BreakingChange[] {
   const [old, next] = [inlineReferences(before), inlineReferences(after)];
   return [...compareSchemas(old.graph, next.graph, "", []), ...compareMarks(before, after)]
@@ -288,7 +288,8 @@ function* compareObjects(
 
 /**
  * Compares a field's entries in `properties`. If one version does not declare the field, the
- * schemas that apply instead are used: its matching patterns, or else that of additional fields.
+ * schemas that apply instead are used: those of its matching patterns, or else the schema for
+ * additional fields.
  */
 function* compareDeclarations(
   name: string,

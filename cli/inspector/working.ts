@@ -1,5 +1,6 @@
 /**
- * The routes of workers: their page, and the plan and the change of a pause.
+ * The inspector's routes that list workers, and pause or resume queues. Workers report to the
+ * _companion_, an optional database alongside the broker, which also stores the pauses.
  *
  * @module
  */
@@ -15,7 +16,7 @@ import { pausePage } from "./views/pause.ts";
 import { noCompanion, unknownWorkers, workersPage, workList } from "./views/workers.ts";
 import { writableOn } from "./writing.ts";
 
-/** Adds the pages. Without `write`, those of a pause are refused. */
+/** Adds the worker routes. Pause and resume are refused unless the `write` option is set. */
 export function addWorking(app: Hono, site: Site): void {
   app.get("/workers", async (c) => {
     const queue = c.req.query("queue") && site.allowed(c.req.query("queue"));
@@ -23,18 +24,20 @@ export function addWorking(app: Hono, site: Site): void {
     if (!hasCompanion(site.bq)) return c.html(workersPage(site, view, noCompanion()));
     const { signal } = c.req.raw;
     try {
-      const named = queue ? [queue] : site.options.queues;
-      const all = (await workers(site.bq, { queues: named, lastMinutes: 0, signal })).queues;
+      // First list all queues without their per-minute counts, then read counts for one page only.
+      const requestedQueues = queue ? [queue] : site.options.queues;
+      const allQueues =
+        (await workers(site.bq, { queues: requestedQueues, lastMinutes: 0, signal })).queues;
       const linkTo = (page: string): string => site.link("workers", { ...view, page });
-      const { items, pager } = paged(all, c.req.query("page"), linkTo);
+      const { items, pager } = paged(allQueues, c.req.query("page"), linkTo);
       const queues = items.map((work) => work.queue);
-      const found = await workers(site.bq, {
+      const activity = await workers(site.bq, {
         queues,
         lastMinutes: SPANS[view.span].minutes,
         signal,
       });
       return c.html(
-        workersPage(site, view, html`${workList(site, view, found, all.length)}${pager}`),
+        workersPage(site, view, html`${workList(site, view, activity, allQueues.length)}${pager}`),
       );
     } catch (error) {
       if (!isOutage(error)) throw error;
@@ -42,25 +45,26 @@ export function addWorking(app: Hono, site: Site): void {
     }
   });
 
-  for (const [action, planOf] of [["pause", planPause], ["resume", planResume]] as const) {
+  // The GET shows a plan (a preview) for confirmation. The POST plans again and applies the change.
+  for (const [action, createPlan] of [["pause", planPause], ["resume", planResume]] as const) {
     app.get(`/${action}`, writableOn(site), async (c) => {
-      return c.html(pausePage(site, await planOf(site.bq, targetOf(c, site))));
+      return c.html(pausePage(site, await createPlan(site.bq, readTargetQueue(c, site))));
     });
 
     app.post(`/${action}`, writableOn(site), async (c) => {
-      const queue = targetOf(c, site);
+      const queue = readTargetQueue(c, site);
       const reason = new URLSearchParams(await c.req.text()).get("reason")?.trim();
-      const notes = { by: "A user of the inspector", reason: reason || undefined };
-      const plan = await planOf(site.bq, queue, action === "pause" ? notes : {});
-      // The page of the workers shows them follow.
+      const pauseDetails = { by: "A user of the inspector", reason: reason || undefined };
+      const plan = await createPlan(site.bq, queue, action === "pause" ? pauseDetails : {});
+      // Do not wait for the workers to confirm: the workers page shows each one's state live.
       await plan.apply({ waitMs: 0 });
       return c.redirect(site.link("workers"), 303);
     });
   }
 }
 
-/** The queue that a request means; null for all. A missing name must not mean all. */
-function targetOf(c: Context, site: Site): string | null {
+/** Returns the requested queue, or null for `all=true`. A missing name throws instead. */
+function readTargetQueue(c: Context, site: Site): string | null {
   if (c.req.query("all") !== "true") return site.allowed(c.req.query("queue"));
   if (site.options.queues === undefined) return null;
   const message = "Cannot change all queues: this inspector is limited to some of them.";

@@ -1,5 +1,14 @@
 /**
- * The routes that lead to a change: editor, plan, progress and stop.
+ * The inspector's routes that change dead letters, timers and schedules. _Timers_ are delayed
+ * messages that wait in the _companion_, an optional database alongside the broker.
+ *
+ * Except for removing a schedule, each change goes through a _plan_, which previews its effect:
+ *
+ * 1. `GET /edit` shows the editor, if the user wants to change the data first.
+ * 2. `POST /plan` creates the plan and stores it in `site.plans`.
+ * 3. `GET /job` shows the plan, later its progress, and finally its report. Despite its name, this
+ *    route does not show a job of `@bq/core/jobs`.
+ * 4. `POST /apply` starts the plan in the background, and `POST /stop` aborts it.
  *
  * @module
  */
@@ -28,7 +37,7 @@ import { editableText, editPage } from "./views/edit.ts";
 import { planPage } from "./views/plan.ts";
 import { removalPage } from "./views/schedules.ts";
 
-/** The guard of every route that leads to a change. */
+/** Creates middleware that responds with 403 unless the `write` option is set. */
 export function writableOn(site: Site): MiddlewareHandler {
   return (_, next) => {
     if (site.options.write === true) return next();
@@ -38,55 +47,64 @@ export function writableOn(site: Site): MiddlewareHandler {
   };
 }
 
-/** A plan outlives its request, so it gets a signal that follows the request only until `end`. */
+/**
+ * Returns a signal for creating a plan, which aborts with the request until `end` is called. The
+ * request's own signal will not do, because the plan is applied after the request has finished.
+ */
 export function planningOf(c: Context): { readonly signal: AbortSignal; end(): void } {
-  const making = new AbortController();
-  const abort = (): void => making.abort();
+  const controller = new AbortController();
+  const abort = (): void => controller.abort();
   c.req.raw.signal.addEventListener("abort", abort);
-  return { signal: making.signal, end: () => c.req.raw.signal.removeEventListener("abort", abort) };
+  return {
+    signal: controller.signal,
+    end: () => c.req.raw.signal.removeEventListener("abort", abort),
+  };
 }
 
-/** Adds the pages that write. Without `write`, each of them is refused. */
+/** Adds the routes. All of them are refused unless the `write` option is set. */
 export function addWriting(app: Hono, site: Site): void {
   const writable = writableOn(site);
 
   app.get("/edit", writable, async (c) => {
-    const selection = selectionOf(c, site);
+    const selection = readSelection(c, site);
     const { queue, ref } = selection;
     const message = ref === ""
       ? null
       : await findWithoutReceiving(site, { queue, dead: true }, ref);
+    // One message's data is edited whole. Many messages, or data that is too large, take a patch.
     const text = editableText(message?.data ?? null);
     return c.html(editPage(site, { ...selection, whole: text !== null, text: text ?? "{\n  \n}" }));
   });
 
   app.post("/plan", writable, async (c) => {
-    const selection = selectionOf(c, site);
+    const selection = readSelection(c, site);
     const { queue, ref } = selection;
     const form = new URLSearchParams(await c.req.text());
+    // The ticked rows, or the one message that `ref` names. If empty, the filter alone selects.
     const refs = c.req.query("picked") === "true"
-      ? pickedIn(form, placeOf(c, site))
+      ? readTickedRefs(form, placeOf(c, site))
       : ref === ""
       ? []
       : [ref];
     const where = refs.length === 0 ? selection.where : `ref:${[...new Set(refs)].join(",")}`;
+    // A trial tries the operation on only the first few messages.
     const isTrial = form.get("trial") === "true";
     const max = Math.min(refs.length || Infinity, isTrial ? TRIAL_SIZE : Infinity);
     const to = form.get("to")?.trim();
     const toQueue = to ? site.allowed(to) : undefined;
     const action = form.get("action");
     const text = form.get("text") ?? "";
-    const whole = form.get("whole") === "true" && ref !== "";
+    const isWholeData = form.get("whole") === "true" && ref !== "";
     const source = site.nameOf({ queue, dead: true });
 
     await site.connect();
 
-    const making = planningOf(c);
-    const move = { toQueue, everyGroup: form.get("everyGroup") === "true" };
-    const look = {
+    const planning = planningOf(c);
+    const targetOptions = { toQueue, everyGroup: form.get("everyGroup") === "true" };
+    const scanOptions = {
       where,
       receive: true,
-      signal: making.signal,
+      signal: planning.signal,
       max,
       ...(refs.length > 0 && { refs }),
     };
@@ -94,27 +112,28 @@ export function addWriting(app: Hono, site: Site): void {
     let hasOnlyJobs = false;
     try {
       if (c.req.query("schedule") !== undefined) {
+        // The action "now" runs a schedule, or sends timers, ahead of time.
         if (action !== "now") {
           throw new HTTPException(400, { message: "Cannot plan: the action must be now." });
         }
-        const { name } = await scheduleOf(c, site);
-        plan = await planRunSchedule(site.bq, name, { signal: making.signal });
+        const { name } = await requireSchedule(c, site);
+        plan = await planRunSchedule(site.bq, name, { signal: planning.signal });
       } else if (placeOf(c, site).timers) {
         if (action !== "now" && action !== "drop") {
           throw new HTTPException(400, { message: "Cannot plan: the action must be now or drop." });
         }
-        const planOf = action === "now" ? planSendTimers : planDropTimers;
-        plan = await planOf(site.bq, queue, { where, max, signal: making.signal });
+        const createPlan = action === "now" ? planSendTimers : planDropTimers;
+        plan = await createPlan(site.bq, queue, { where, max, signal: planning.signal });
       } else if (action === "redrive") {
-        plan = await planRedrive(site.bq, source, { ...look, ...move });
-        hasOnlyJobs = await selectsOnlyJobs(site, plan, { queue, where, signal: making.signal });
-      } else if (action === "drop") plan = await planDrop(site.bq, source, look);
+        plan = await planRedrive(site.bq, source, { ...scanOptions, ...targetOptions });
+        hasOnlyJobs = await selectsOnlyJobs(site, plan, { queue, where, signal: planning.signal });
+      } else if (action === "drop") plan = await planDrop(site.bq, source, scanOptions);
       else if (action === "edit") {
         const check = (urn: string, data: JsonObject): unknown => site.options.check?.(urn, data);
         plan = await planEdit(site.bq, source, {
-          ...look,
-          ...move,
-          change: changeOf(text, whole),
+          ...scanOptions,
+          ...targetOptions,
+          change: changeOf(text, isWholeData),
           check,
         });
       } else {
@@ -122,10 +141,14 @@ export function addWriting(app: Hono, site: Site): void {
         throw new HTTPException(400, { message });
       }
     } catch (error) {
-      if (action !== "edit" || !isRefusedData(error)) throw error;
-      return c.html(editPage(site, { ...selection, whole, text, problem: error.message }), 400);
+      // If the edited data was rejected, show the editor again with the user's text and the reason.
+      if (action !== "edit" || !isInvalidDataError(error)) throw error;
+      return c.html(
+        editPage(site, { ...selection, whole: isWholeData, text, problem: error.message }),
+        400,
+      );
     } finally {
-      making.end();
+      planning.end();
     }
     const { id } = site.plans.add({
       plan,
@@ -142,29 +165,31 @@ export function addWriting(app: Hono, site: Site): void {
 
   app.get("/job", writable, async (c) => {
     const tracked = site.plans.get(c.req.query("id") ?? "");
-    const hasTried = tracked.isTrial && tracked.report !== undefined &&
+    // After a trial that sent messages, look up what has happened to each (its "fate").
+    const hasSentTrial = tracked.isTrial && tracked.report !== undefined &&
       tracked.plan.action !== "drop";
-    return c.html(planPage(site, tracked, hasTried ? await fatesOf(site, tracked) : []));
+    return c.html(planPage(site, tracked, hasSentTrial ? await fatesOf(site, tracked) : []));
   });
 
   app.post("/apply", writable, async (c) => {
     const tracked = site.plans.get(c.req.query("id") ?? "");
-    const typed = new URLSearchParams(await c.req.text()).get("rate")?.trim();
-    const rate = typed ? Number(typed) : undefined;
+    const rateText = new URLSearchParams(await c.req.text()).get("rate")?.trim();
+    const rate = rateText ? Number(rateText) : undefined;
     if (rate !== undefined && !(rate > 0 && Number.isFinite(rate))) {
       throw new HTTPException(400, { message: "Cannot start: the rate must be a number above 0." });
     }
     site.plans.start(tracked, rate);
+    // The plan is about to remove these messages, so their cached copies must not be shown again.
     for (const message of tracked.plan.sample) site.forget(message);
     return c.redirect(site.link("job", { id: tracked.id }), 303);
   });
 
   app.get("/unschedule", writable, async (c) => {
-    return c.html(removalPage(site, await scheduleOf(c, site), locationOf(site.bq)));
+    return c.html(removalPage(site, await requireSchedule(c, site), locationOf(site.bq)));
   });
 
   app.post("/unschedule", writable, async (c) => {
-    await site.bq.unschedule((await scheduleOf(c, site)).name);
+    await site.bq.unschedule((await requireSchedule(c, site)).name);
     return c.redirect(site.link(""), 303);
   });
 
@@ -175,24 +200,24 @@ export function addWriting(app: Hono, site: Site): void {
   });
 }
 
-/** The dead letters or timers that a request means: one by `ref`, or all that match `where`. */
-function selectionOf(c: Context, site: Site): { queue: string; where: string; ref: string } {
+/** Reads the selected messages: one by `ref`, or if `ref` is "", all matching `where`. */
+function readSelection(c: Context, site: Site): { queue: string; where: string; ref: string } {
   const { where = "", ref } = c.req.query();
-  // An empty `ref` must not widen one message to all.
+  // `refFilter` throws for an empty or malformed `ref`. An empty one would select all matches.
   if (ref !== undefined) refFilter(ref);
   return { queue: placeOf(c, site).queue, where, ref: ref ?? "" };
 }
 
-/** The schedule that a request means, among those of the queues that this inspector may open. */
-async function scheduleOf(c: Context, site: Site): Promise<Schedule> {
+/** Loads the schedule that the request names. Only this inspector's queues are considered. */
+async function requireSchedule(c: Context, site: Site): Promise<Schedule> {
   const name = c.req.query("schedule") ?? "";
-  const found = (await site.schedules()).find((one) => one.name === name);
-  if (found) return found;
+  const schedule = (await site.schedules()).find((candidate) => candidate.name === name);
+  if (schedule) return schedule;
   throw new HTTPException(404, { message: `Cannot find the schedule '${name}'.` });
 }
 
-/** The rows that were checked. None must not mean all. */
-function pickedIn(form: URLSearchParams, place: Place): string[] {
+/** Returns the refs of the ticked rows. Throws if there are none, which must not mean "all". */
+function readTickedRefs(form: URLSearchParams, place: Place): string[] {
   const refs = form.getAll("ref");
   refs.forEach(refFilter);
   if (refs.length > 0) return refs;
@@ -203,7 +228,7 @@ function pickedIn(form: URLSearchParams, place: Place): string[] {
   });
 }
 
-function isRefusedData(error: unknown): error is BabelQueueError {
+function isInvalidDataError(error: unknown): error is BabelQueueError {
   return error instanceof BabelQueueError &&
     ["invalid_data", "invalid_payload"].includes(error.code);
 }

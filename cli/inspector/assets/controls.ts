@@ -1,10 +1,10 @@
 /**
- * The styles of what can be pressed or typed into, and of chips, notices and cards.
+ * The inspector's CSS for buttons, form fields, tabs, chips, notices, cards and progress bars.
  *
  * @module
  */
 
-/** The text of these styles. */
+/** The second part of the stylesheet that `files.ts` assembles. */
 export const CONTROLS: string = `
 .icon {
   flex: none;

@@ -1,10 +1,10 @@
 /**
- * The styles of the frame: colours of both themes, type, the top bar and the page's grid.
+ * The inspector's base CSS: the light and dark colours, typography, top bar and page grid.
  *
  * @module
  */
 
-/** The text of these styles. */
+/** The first part of the stylesheet that `files.ts` assembles. */
 export const FRAME: string = `
 :root {
   color-scheme: light dark;

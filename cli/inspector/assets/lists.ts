@@ -1,10 +1,10 @@
 /**
- * The styles of what shows data: tiles, charts, tables, causes, traces and code.
+ * The inspector's CSS for displaying data: count tiles, charts, tables, causes, traces and code.
  *
  * @module
  */
 
-/** The text of these styles. */
+/** The last part of the stylesheet that `files.ts` assembles. */
 export const LISTS: string = `
 .tiles { display: flex; gap: 12px; margin-bottom: 20px; }
 .tile { flex: 1; min-width: 0; padding: 14px var(--pad); }

@@ -1,11 +1,20 @@
 /**
- * The script of the pages: live numbers, the theme, the loading bar and one key. Every page works
- * without it, and its timer sends nothing but GET.
+ * The script that the inspector's pages run in the browser. It provides live updates, the theme
+ * switch, the loading bar, and the `/` key that focuses the filter or search field. Every page also
+ * works without the script.
+ *
+ * For live updates, the script polls with GET requests only, and replaces the contents of each
+ * `data-live` element with those of the element with the same id in the response.
+ * `views/layout.ts` configures this through attributes of `<body>`:
+ *
+ * - `data-every`: the polling interval in milliseconds. If it is empty, the page does not poll.
+ * - `data-from`: the URL to poll, by default the page's own.
+ * - `data-whole`: reload the whole page once a response has a different `data-every`.
  *
  * @module
  */
 
-/** The text of the script. */
+/** The script's source code. */
 export const SCRIPT: string = `"use strict";
 const root = document.documentElement;
 const byId = (id) => document.getElementById(id);

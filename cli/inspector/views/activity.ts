@@ -1,5 +1,7 @@
 /**
- * What the workers of one queue do: its status, the last hour, and a row for each URN.
+ * Renders the worker activity on a queue's page: the queue's status, a chart of the last hour, and
+ * counts per URN (message type). The counts come from the _companion_, an optional database
+ * alongside the broker to which workers report.
  *
  * @module
  */
@@ -14,17 +16,18 @@ import { ago, count, type Html, shown } from "./format.ts";
 import { minuteChart } from "./minute_chart.ts";
 import { statusLine } from "./overview.ts";
 
-/** Each state of a queue, with the next step that `doctor` prints. */
+/** Renders each status of a queue, with the remedy (`cure`) that `bq doctor` also prints. */
 export function statusList({ status, further }: QueueWithStatus): Html {
-  const items = [status, ...further].map((one) =>
-    html`${statusLine(one)}${
-      one.cure && html`<p class="status"><strong>Next step:</strong> ${shown(one.cure, 500)}</p>`
+  const items = [status, ...further].map((entry) =>
+    html`${statusLine(entry)}${
+      entry.cure &&
+      html`<p class="status"><strong>Next step:</strong> ${shown(entry.cure, 500)}</p>`
     }`
   );
   return html`<div id="status" class="statuses" data-live>${items}</div>`;
 }
 
-/** The chart and the URNs. `minutes` is undefined while the companion is down. */
+/** Renders the chart and the URN table. `minutes` is undefined while the companion is down. */
 export function activity(
   site: Site,
   { queue, urns = [] }: QueueWithStatus,
@@ -43,15 +46,15 @@ export function activity(
           <th class="number">Typical</th>
         </tr>
       </thead>
-      <tbody>${urns.map((one) => urnRow(site, queue, one))}</tbody>
+      <tbody>${urns.map((work) => urnRow(site, queue, work))}</tbody>
     </table>
   `;
-  const none = html`<p class="none quiet">No worker reports a finished handler.</p>`;
+  const emptyNotice = html`<p class="none quiet">No worker reports a finished handler.</p>`;
   return html`
     <div class="card activity">
       <div id="hour" data-live>${chart}</div>
       <div id="urns" role="region" aria-label="Work by URN" tabindex="0" data-live>
-        ${urns.length > 0 ? table : none}
+        ${urns.length > 0 ? table : emptyNotice}
       </div>
     </div>
   `;
@@ -59,13 +62,13 @@ export function activity(
 
 function urnRow(site: Site, queue: string, work: UrnWork): Html {
   const { urn, handled, failed, typicalMs, lastError: last } = work;
-  const link = last?.messageId &&
+  const traceLink = last?.messageId &&
     html`<a href="${site.link("trace", { id: last.messageId, queue })}">${
       shown(last.messageId)
     }</a>`;
   const error = last && html`
     ${failure(last.message, last.cause ? [last.cause] : [])}
-    <p class="quiet">${ago(last.atMs, site.now())} <code>${link}</code></p>
+    <p class="quiet">${ago(last.atMs, site.now())} <code>${traceLink}</code></p>
   `;
   return html`
     <tr>

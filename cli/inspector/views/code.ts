@@ -1,5 +1,6 @@
 /**
- * The data and the bytes of a message as text: masked, cut and coloured.
+ * Formats a message's data and raw body for the inspector's pages. Encrypted values are masked,
+ * long text is truncated, and JSON can be syntax-highlighted.
  *
  * @module
  */
@@ -10,75 +11,84 @@ import { isExactNumber } from "../../text/exact_numbers.ts";
 import { maskEncrypted, maskEncryptedText } from "../../text/secrets.ts";
 import { type Html, shown } from "./format.ts";
 
-/** The most characters of a block of data or bytes. */
-export const MAX_CODE: number = 32_000;
+/** Maximum number of characters shown in a block of data or bytes. */
+export const MAX_CODE_CHARS: number = 32_000;
 
-/** How deep data is shown. */
+/** Data that is nested deeper than this is omitted. */
 const MAX_DEPTH = 40;
 
+/** Declares `JSON.rawJSON`, whose argument `JSON.stringify` writes verbatim. */
 interface RawJson {
   rawJSON(text: string): unknown;
 }
 
-const TOKEN = /("(?:[^"\\\n]|\\.)*"(?::|)|-?\b\d[\d.e+-]*|\btrue\b|\bfalse\b|\bnull\b)/;
+/** Captures a JSON string (with its colon, if it is a key), number, boolean or null. */
+const JSON_TOKEN = /("(?:[^"\\\n]|\\.)*"(?::|)|-?\b\d[\d.e+-]*|\btrue\b|\bfalse\b|\bnull\b)/;
 
 /**
- * Data as JSON with masks, in about `max` characters. It reads no more of the data than it shows,
- * so its cost does not grow with the message.
+ * Formats data as masked JSON of at most about `max` characters. `cut` is true if anything was
+ * omitted. Traversal stops at the limit, so that the cost does not grow with the message.
  */
 export function dataText(
   data: JsonObject,
   max: number,
   indent: number,
 ): { text: string; cut: boolean } {
-  let left = max;
+  let budget = max;
   let cut = false;
-  const start = (value: unknown, depth: number): unknown => {
+  // Copies the start of the value until the budget is spent. Sizes are only estimated here, so the
+  // final text is truncated again below. Strings stay whole, so that masking still recognizes them.
+  const copyWithinBudget = (value: unknown, depth: number): unknown => {
     if (typeof value !== "object" || value === null || isExactNumber(value)) {
-      left -= typeof value === "string" ? value.length : 1;
+      budget -= typeof value === "string" ? value.length : 1;
       return value;
     }
     const members: [string, unknown][] = [];
     for (const name of Array.isArray(value) ? value.keys() : Object.keys(value)) {
-      left -= `${name}`.length + 1;
-      if (left < 0 || depth > MAX_DEPTH) {
+      budget -= `${name}`.length + 1;
+      if (budget < 0 || depth > MAX_DEPTH) {
         cut = true;
         break;
       }
-      members.push([`${name}`, start((value as JsonObject)[name], depth + 1)]);
+      members.push([`${name}`, copyWithinBudget((value as JsonObject)[name], depth + 1)]);
     }
     return Array.isArray(value) ? members.map(([, member]) => member) : Object.fromEntries(members);
   };
-  const masked = maskEncrypted(start(data, 0) as JsonObject);
-  const short = (_: string, value: unknown): unknown => {
-    // An integer beyond 2^53 is shown with all its digits.
+  const masked = maskEncrypted(copyWithinBudget(data, 0) as JsonObject);
+  const replacer = (_: string, value: unknown): unknown => {
+    // `JSON.stringify` throws for a `bigint` (an integer beyond 2^53), so write its raw digits.
     if (typeof value === "bigint") return (JSON as unknown as RawJson).rawJSON(`${value}`);
     return typeof value === "string" ? value.slice(0, max + 1) : value;
   };
-  const text = JSON.stringify(masked, short, indent);
+  const text = JSON.stringify(masked, replacer, indent);
   return { text: shown(text, max), cut: cut || text.length > max };
 }
 
-/** The start of a body: its text with ciphertexts masked, or hexadecimal where it is no UTF-8. */
+/**
+ * Formats the start of a body as text with ciphertexts masked, or as hexadecimal if it is not valid
+ * UTF-8. `cut` is true if anything was omitted.
+ */
 export function bytesText(body: Uint8Array): { text: string; cut: boolean } {
   let text: string;
   try {
-    // Twice as much is read as is shown, so that a ciphertext at the cut is still known as one.
+    // Decode twice as much as is shown, so that a ciphertext that crosses the display limit is
+    // still recognized. `stream` tolerates a character that is split at the end of the slice.
     text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true })
-      .decode(body.subarray(0, 2 * MAX_CODE), { stream: body.length > 2 * MAX_CODE });
+      .decode(body.subarray(0, 2 * MAX_CODE_CHARS), { stream: body.length > 2 * MAX_CODE_CHARS });
   } catch {
-    const start = body.subarray(0, MAX_CODE / 8);
-    const hex = Array.from(start, (byte) => byte.toString(16).padStart(2, "0")).join(" ");
-    return { text: hex, cut: start.length < body.length };
+    const prefix = body.subarray(0, MAX_CODE_CHARS / 8);
+    const hex = Array.from(prefix, (byte) => byte.toString(16).padStart(2, "0")).join(" ");
+    return { text: hex, cut: prefix.length < body.length };
   }
   const masked = maskEncryptedText(text);
-  const cut = masked.length > MAX_CODE || body.length > 2 * MAX_CODE;
-  return { text: shown(masked, MAX_CODE), cut };
+  const cut = masked.length > MAX_CODE_CHARS || body.length > 2 * MAX_CODE_CHARS;
+  return { text: shown(masked, MAX_CODE_CHARS), cut };
 }
 
-/** JSON text with a colour for each kind of token. */
-export function coloured(text: string): Html {
-  const parts = text.split(TOKEN).map((part, index) => {
+/** Renders JSON text with syntax highlighting. */
+export function highlightJson(text: string): Html {
+  const parts = text.split(JSON_TOKEN).map((part, index) => {
+    // `split` puts the captured tokens at odd indexes, and the text between them at even ones.
     if (index % 2 === 0) return part;
     const kind = part.endsWith(":") ? "name" : part.startsWith('"') ? "string" : "literal";
     return html`<span class="${kind}">${part}</span>`;

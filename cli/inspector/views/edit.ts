@@ -1,5 +1,7 @@
 /**
- * The editor: the data of one dead letter, or a patch for many.
+ * Renders the dead-letter editor. The user either edits one message's whole data, or writes a JSON
+ * merge patch for the selected messages. Submitting the form creates a plan, which only previews
+ * the change.
  *
  * @module
  */
@@ -7,37 +9,41 @@
 import type { JsonObject } from "@bq/core";
 import { html } from "hono/html";
 import type { Site } from "../site.ts";
-import { dataText, MAX_CODE } from "./code.ts";
+import { dataText, MAX_CODE_CHARS } from "./code.ts";
 import { type Html, shown } from "./format.ts";
 import { layout } from "./layout.ts";
 
-/** What the editor shows. */
+/** The editor's selection and contents. */
 export interface EditView {
+  /** The work queue whose dead letters are edited. */
   readonly queue: string;
+  /** The filter that selects the dead letters, or "" for all. */
   readonly where: string;
+  /** Identifies a single dead letter. If it is "", `where` applies instead. */
   readonly ref: string;
   /** True if the text is the whole data, false if it is a merge patch. */
   readonly whole: boolean;
   readonly text: string;
+  /** Why the previous submission was rejected. */
   readonly problem?: string;
 }
 
-/** Data as the editor offers it; null where it is too large, and takes a patch. */
+/** Formats data for the editor. Returns null if there is none, or too much to edit whole. */
 export function editableText(data: JsonObject | null): string | null {
-  const json = data && dataText(data, MAX_CODE, 2);
+  const json = data && dataText(data, MAX_CODE_CHARS, 2);
   return json === null || json.cut ? null : json.text;
 }
 
-/** The page. */
+/** Renders the editor's page. */
 export function editPage(site: Site, { queue, where, ref, whole, text, problem }: EditView): Html {
   const place = { queue, dead: true };
   const name = site.nameOf(place);
-  const list = site.link("messages", { ...place, where });
-  const back = ref === "" ? list : site.link("message", { ...place, ref });
+  const listUrl = site.link("messages", { ...place, where });
+  const backUrl = ref === "" ? listUrl : site.link("message", { ...place, ref });
   const matching = where === "" ? "" : html`
     that match <code>${shown(where, 500)}</code>
   `;
-  const which = ref === "" ? "All dead letters" : "One dead letter";
+  const subject = ref === "" ? "All dead letters" : "One dead letter";
   const help = whole
     ? "Change what is wrong. Encrypted fields keep their value."
     : html`Enter the fields to set, such as <code>{"currency": "EUR"}</code>. <code>null</code> removes one; the others stay.`;
@@ -45,7 +51,7 @@ export function editPage(site: Site, { queue, where, ref, whole, text, problem }
     <div class="heading">
       <div>
         <h1>Edit and send again</h1>
-        <p class="quiet">${which} in ${shown(name)}${matching}</p>
+        <p class="quiet">${subject} in ${shown(name)}${matching}</p>
       </div>
     </div>
     ${problem && html`<p class="notice bad" role="alert">${shown(problem, 1_000)}</p>`}
@@ -57,8 +63,8 @@ export function editPage(site: Site, { queue, where, ref, whole, text, problem }
       <textarea id="text" name="text" rows="${whole ? 18 : 8}" aria-describedby="help"
         autocapitalize="off" spellcheck="false" required>${text}</textarea>
       ${site.receiveWarning && html`<p class="quiet">${site.receiveWarning}</p>`}
-      <div class="actions"><button class="button primary">Show the plan</button><a class="button" href="${back}">Cancel</a></div>
+      <div class="actions"><button class="button primary">Show the plan</button><a class="button" href="${backUrl}">Cancel</a></div>
     </form>
   `;
-  return layout(site, { title: "Edit", parents: [[name, list]] }, content);
+  return layout(site, { title: "Edit", parents: [[name, listUrl]] }, content);
 }

@@ -1,5 +1,6 @@
 /**
- * An error as lists and plans show it: without secrets and stack frames, and with its causes below it.
+ * Renders a message's error for the inspector's lists: without secrets or stack frames, and with
+ * its causes below it.
  *
  * @module
  */
@@ -8,10 +9,13 @@ import { html } from "hono/html";
 import { withoutFrames } from "../../text/frames.ts";
 import { errorText, type Html } from "./format.ts";
 
-const CAUSE = /\r?\n(?: {4})?Caused by: /;
+const CAUSE_SEPARATOR = /\r?\n(?: {4})?Caused by: /;
 const MAX_CAUSES = 10;
 
-/** The styles clamp each text to three lines, so that the browser can still find and copy the rest. */
+/**
+ * Renders an error and its causes. CSS clamps each to three lines, so that the browser can still
+ * find and copy the rest.
+ */
 export function failure(message: string, causes: readonly string[]): Html {
   const texts = [message, ...causes.slice(0, MAX_CAUSES).map((cause) => `Caused by: ${cause}`)];
   return html`${
@@ -19,8 +23,8 @@ export function failure(message: string, causes: readonly string[]): Html {
   }`;
 }
 
-/** Shows the error of a dead letter, which is one text with its frames and causes. */
+/** Renders a dead letter's error, which stores the message, stack and causes in one string. */
 export function storedFailure(error: string): Html {
-  const [message = "", ...causes] = withoutFrames(error.slice(0, 32_000)).split(CAUSE);
+  const [message = "", ...causes] = withoutFrames(error.slice(0, 32_000)).split(CAUSE_SEPARATOR);
   return failure(message, causes);
 }

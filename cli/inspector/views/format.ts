@@ -1,5 +1,6 @@
 /**
- * Text, numbers and times as the pages show them. The templates escape whatever these return.
+ * Formats text, numbers and times for the inspector's pages. The returned strings are not
+ * HTML-escaped, because the `html` templates escape whatever they interpolate.
  *
  * @module
  */
@@ -9,75 +10,77 @@ import { html } from "hono/html";
 import type { HtmlEscapedString } from "hono/utils/html";
 import { redact } from "../../text/secrets.ts";
 
-/** A piece of a page. */
+/** An HTML fragment that is already escaped. */
 export type Html = HtmlEscapedString | Promise<HtmlEscapedString>;
 
-/** Characters that would hide text or turn it around: controls but tab and line break, and bidi marks. */
-const HIDDEN = /(?![\t\n])[\p{Cc}\p{Bidi_Control}]/gu;
+/** Characters that can hide or reorder text: bidi marks, and controls except tab and newline. */
+const INVISIBLE_CHARACTERS = /(?![\t\n])[\p{Cc}\p{Bidi_Control}]/gu;
 
-const UNITS: readonly (readonly [string, number])[] = [
+const DURATION_UNITS: readonly (readonly [string, number])[] = [
   ["d", 86_400_000],
   ["h", 3_600_000],
   ["min", 60_000],
 ];
 
-const NUMBERS = new Intl.NumberFormat("en");
+const NUMBER_FORMAT = new Intl.NumberFormat("en");
 
-/** Foreign text, cut to a length, with hidden characters spelled out. */
+/** Prepares untrusted text for display: truncates it, and escapes invisible characters. */
 export function shown(text: string, max: number = 200): string {
-  const cut = text.length > max ? `${text.slice(0, max).toWellFormed()}…` : text;
-  return cut.replace(HIDDEN, unicodeEscape);
+  const truncated = text.length > max ? `${text.slice(0, max).toWellFormed()}…` : text;
+  return truncated.replace(INVISIBLE_CHARACTERS, unicodeEscape);
 }
 
-/** A count; a dash where the broker does not tell. */
+/** Formats a count, or a dash if it is unknown. */
 export function count(value: number | null | undefined): string {
-  return value === null || value === undefined ? "–" : NUMBERS.format(value);
+  return value === null || value === undefined ? "–" : NUMBER_FORMAT.format(value);
 }
 
-/** A count with its noun. */
+/** Formats a count with a noun, such as "1 timer" or "2 timers". */
 export function counted(value: number, noun: string): string {
   return `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
 }
 
-/** A length in bytes. */
+/** Formats a size in bytes, kB or MB. */
 export function size(bytes: number): string {
   if (bytes < 10_000) return counted(bytes, "byte");
   return bytes < 1e6 ? `${Math.round(bytes / 1e3)} kB` : `${(bytes / 1e6).toFixed(1)} MB`;
 }
 
-/** A duration in its largest unit. */
+/** Formats a duration, rounded down to its largest unit, such as "3 h". Null becomes a dash. */
 export function duration(ms: number | null): string {
   if (ms === null) return "–";
-  const [name, unit] = UNITS.find(([, length]) => ms >= length) ?? ["s", 1_000];
-  return `${count(Math.max(0, Math.floor(ms / unit)))} ${name}`;
+  const [name, unitMs] = DURATION_UNITS.find(([, lengthMs]) => ms >= lengthMs) ?? ["s", 1_000];
+  return `${count(Math.max(0, Math.floor(ms / unitMs)))} ${name}`;
 }
 
-/** A time in UTC; a dash for one that no date can hold. */
+/** Formats a time in UTC. Returns a dash if it is null or outside the range of `Date`. */
 export function date(atMs: number | null): string {
-  const at = new Date(atMs ?? NaN);
-  return Number.isNaN(at.getTime())
+  const time = new Date(atMs ?? NaN);
+  return Number.isNaN(time.getTime())
     ? "–"
-    : at.toISOString().replace("T", " ").replace(/\..*/, " UTC");
+    : time.toISOString().replace("T", " ").replace(/\..*/, " UTC");
 }
 
-/** How long ago something was, with its time as a tooltip. */
+/** Renders a relative time such as "3 min ago", with the exact time as a tooltip. */
 export function ago(atMs: number | null, nowMs: number): Html {
   if (atMs === null || date(atMs) === "–") return html`<span>–</span>`;
-  const pastMs = nowMs - atMs;
-  const near = pastMs < 5_000 ? "just now" : `${duration(pastMs)} ago`;
-  const text = pastMs < -60_000 ? `in ${duration(-pastMs)}` : near;
+  const elapsedMs = nowMs - atMs;
+  const pastText = elapsedMs < 5_000 ? "just now" : `${duration(elapsedMs)} ago`;
+  // A time up to a minute in the future also reads as "just now".
+  const text = elapsedMs < -60_000 ? `in ${duration(-elapsedMs)}` : pastText;
   const iso = new Date(atMs).toISOString();
   return html`<time datetime="${iso}" title="${date(atMs)}">${text}</time>`;
 }
 
-/** When a timer is due, with its time as a tooltip. */
+/** Renders a due time such as "in 3 min", with the exact time as a tooltip. */
 export function due(atMs: number, nowMs: number): Html {
   if (atMs < nowMs || date(atMs) === "–") return ago(atMs, nowMs);
   const iso = new Date(atMs).toISOString();
   return html`<time datetime="${iso}" title="${date(atMs)}">in ${duration(atMs - nowMs)}</time>`;
 }
 
-/** The text of an error of the client, without logins and keys. */
+/** Returns an error's message for display, truncated and with credentials redacted. */
 export function errorText(error: Pick<Error, "message">, max: number): string {
+  // Redact twice as much as is shown, so that a secret that crosses the limit is still recognized.
   return shown(redact(error.message.slice(0, 2 * max)), max);
 }

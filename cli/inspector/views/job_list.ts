@@ -1,5 +1,9 @@
 /**
- * The page "Jobs": those that run or wait for their parts, or those in one state.
+ * Renders the inspector's "Jobs" page. A _job_ is a message whose state is recorded in the
+ * _companion_, a database alongside the broker. A job may wait for child jobs, called its _parts_.
+ *
+ * The default tab lists the jobs that are running or waiting for parts. Each other tab searches for
+ * the jobs in one state.
  *
  * @module
  */
@@ -22,18 +26,22 @@ import {
 import type { Site } from "../site.ts";
 import { ago, count, due, duration, type Html, shown } from "./format.ts";
 import { causeLinks, retryAllButton } from "./job_retry.ts";
-import { errorOf, jobHeader } from "./job_status.ts";
+import { jobError, jobHeader } from "./job_status.ts";
 import { emptyState, type Frame, icon, layout, warningList } from "./layout.ts";
 import { paged } from "./pager.ts";
 
-/** What the address asks for. */
-interface Query {
+/** The page's query parameters. */
+interface JobQuery {
   readonly state?: JobDetails["state"];
   readonly urn: string | undefined;
+  /** The cursor at which a search continues. Absent on the first page. */
   readonly after?: string | undefined;
 }
 
-/** The page. A list that has reached its limit is costly, and is renewed less often. */
+/**
+ * Renders the default tab. If the listing hit its read limit (`isComplete` is false), it was
+ * expensive, so the page refreshes less often. `mayLackStuck` means that hung jobs may be missing.
+ */
 export function jobsPage(
   site: Site,
   { jobs, isComplete, mayLackStuck }: Awaited<ReturnType<typeof listJobs>>,
@@ -44,9 +52,9 @@ export function jobsPage(
   const [running, waiting] = [jobs.filter(isRunning), jobs.filter((job) => !isRunning(job))];
   const linkTo = (page: string): string => site.link("jobs", { urn, page });
   const { items, pager } = paged([...running, ...waiting], page, linkTo);
-  const allRunning = site.link("jobs", { state: "running", urn });
-  const allFailed = site.link("jobs", { state: "failed", urn });
-  const toFailed = html`<a class="button primary" href="${allFailed}">Show the failed jobs</a>`;
+  const runningUrl = site.link("jobs", { state: "running", urn });
+  const failedUrl = site.link("jobs", { state: "failed", urn });
+  const showFailed = html`<a class="button primary" href="${failedUrl}">Show the failed jobs</a>`;
   const content = html`
     ${warningList(site, isComplete ? [] : [SOME_JOBS])}
     ${jobs.length === 0 && isComplete && !mayLackStuck &&
@@ -54,60 +62,65 @@ export function jobsPage(
         "inbox",
         "No jobs at work",
         `${withCompanionHint(site, noJobs(urn))} To see others, choose a state.`,
-        toFailed,
+        showFailed,
       )}
-    ${table(site, `${count(running.length)} running`, items.filter(isRunning))}
-    ${table(
+    ${jobTable(site, `${count(running.length)} running`, items.filter(isRunning))}
+    ${jobTable(
       site,
       `${count(waiting.length)} waiting for parts`,
       items.filter((job) => !isRunning(job)),
     )}
     ${pager}
     ${mayLackStuck &&
-      html`<p class="quiet">${STUCK_JOBS} To find it, choose <a href="${allRunning}">Running</a>.</p>`}
+      html`<p class="quiet">${STUCK_JOBS} To find it, choose <a href="${runningUrl}">Running</a>.</p>`}
   `;
-  return frame(site, content, { urn }, { everyMs: isComplete ? 5_000 : 30_000 });
+  return jobsLayout(site, content, { urn }, { everyMs: isComplete ? 5_000 : 30_000 });
 }
 
-/** One answer of a search. It may have read many records, so it is never renewed. */
+/**
+ * Renders one page of a search by state. It never refreshes, because a search may read many
+ * records. `isCut`, `skips` and `mayLackOld` each report a way in which the result is incomplete.
+ */
 export function jobSearchPage(
   site: Site,
   { jobs, next, isCut, skips, mayLackOld }: JobSearch,
-  query: Query & Pick<JobDetails, "state">,
+  query: JobQuery & Pick<JobDetails, "state">,
 ): Html {
   const { state, urn, after } = query;
-  const isWhole = !next && !after;
-  const title = `${count(jobs.length)} ${state}${isWhole ? "" : " on this page"}`;
-  const none = withCompanionHint(site, noneFound(state, isWhole, urn));
-  const onward = site.link("jobs", { state, urn, after: next });
+  const isOnlyPage = !next && !after;
+  const title = `${count(jobs.length)} ${state}${isOnlyPage ? "" : " on this page"}`;
+  const emptyText = withCompanionHint(site, noneFound(state, isOnlyPage, urn));
+  const nextUrl = site.link("jobs", { state, urn, after: next });
   const pager = html`
     <nav class="heading" aria-label="Pages">
-      <a class="button" href="${onward}">${isCut || mayLackOld ? "Search further" : "Next"}</a>
+      <a class="button" href="${nextUrl}">${isCut || mayLackOld ? "Search further" : "Next"}</a>
     </nav>
   `;
   const content = html`
     ${warningList(site, isCut ? [SEARCH_CUT, ...(skips ? [SEARCH_SKIPS] : [])] : [])}
-    ${jobs.length === 0 && emptyState("inbox", "No match", none)}
+    ${jobs.length === 0 && emptyState("inbox", "No match", emptyText)}
     ${state === "failed" && causeLinks(site, jobs, urn)}
-    ${table(site, title, jobs, state === "failed" ? retryAllButton(site, urn) : undefined)}
+    ${jobTable(site, title, jobs, state === "failed" ? retryAllButton(site, urn) : undefined)}
     ${mayLackOld && html`<p class="quiet">${OLD_JOBS}</p>`}
     ${next && pager}
     ${state === "failed" && html`<p class="quiet">${FAILURES_EXPIRE} of each queue.</p>`}
   `;
-  return frame(site, content, query);
+  return jobsLayout(site, content, query);
 }
 
-/** The page of a client that cannot have jobs. */
+/** Renders the page for a client that has no companion, and therefore no jobs. */
 export function jobsWithoutCompanion(site: Site): Html {
   const text = "Jobs are kept in the companion of the workers. Give this client the same one.";
-  return frame(site, emptyState("inbox", "No companion", text));
+  return jobsLayout(site, emptyState("inbox", "No companion", text));
 }
 
-function choices(site: Site, { state, urn }: Query): Html {
-  const tabs = [undefined, ...JOB_STATES].map((one) => {
-    const name = one ? one[0]!.toUpperCase() + one.slice(1) : "At work";
-    const href = site.link("jobs", { state: one, urn });
-    return html`<a href="${href}" aria-current="${one === state ? "page" : "false"}">${name}</a>`;
+function tabsAndFilter(site: Site, { state, urn }: JobQuery): Html {
+  const tabs = [undefined, ...JOB_STATES].map((tabState) => {
+    const name = tabState ? tabState[0]!.toUpperCase() + tabState.slice(1) : "At work";
+    const href = site.link("jobs", { state: tabState, urn });
+    return html`<a href="${href}" aria-current="${
+      tabState === state ? "page" : "false"
+    }">${name}</a>`;
   });
   return html`
     <nav class="tabs" aria-label="States">${tabs}</nav>
@@ -122,23 +135,24 @@ function choices(site: Site, { state, urn }: Query): Html {
   `;
 }
 
-function frame(site: Site, content: Html, query?: Query, live?: Frame["live"]): Html {
+/** Wraps the content in the page's layout. Without `query`, the tabs and filter are omitted. */
+function jobsLayout(site: Site, content: Html, query?: JobQuery, live?: Frame["live"]): Html {
   const page = html`
     <div class="heading">
       <h1>Jobs</h1>
     </div>
-    ${query && choices(site, query)}
+    ${query && tabsAndFilter(site, query)}
     <div id="jobs" data-live>${content}</div>
   `;
   return layout(site, { title: "Jobs", parents: [], ...(live && { live }) }, page);
 }
 
-function ageOf({ sinceMs, dueAtMs }: JobDetails, nowMs: number): Html | string {
+function ageOrDueTime({ sinceMs, dueAtMs }: JobDetails, nowMs: number): Html | string {
   if (dueAtMs !== undefined) return html`<span>due ${due(dueAtMs, nowMs)}</span>`;
   return duration(sinceMs === undefined ? null : nowMs - sinceMs);
 }
 
-function table(
+function jobTable(
   site: Site,
   title: string,
   jobs: readonly JobDetails[],
@@ -146,16 +160,16 @@ function table(
 ): Html | undefined {
   if (jobs.length === 0) return undefined;
   const nowMs = site.now();
-  const hasErrors = jobs.every(({ state }) => state === "failed" || state === "retrying");
+  const showsErrors = jobs.every(({ state }) => state === "failed" || state === "retrying");
   const cellsOf = (job: JobDetails): Html =>
-    hasErrors
+    showsErrors
       ? html`
-        <td data-label="Error">${errorOf(job) ?? "–"}</td>
+        <td data-label="Error">${jobError(job) ?? "–"}</td>
         <td data-label="Attempt">${count(job.attempt)}</td>
       `
       : html`
         <td data-label="Progress">${shown(jobProgress(job) ?? "–", 80)}</td>
-        <td data-label="Age">${ageOf(job, nowMs)}</td>
+        <td data-label="Age">${ageOrDueTime(job, nowMs)}</td>
       `;
   const rows = jobs.map((job) =>
     html`
@@ -176,8 +190,8 @@ function table(
         <thead>
           <tr>
             <th>Job</th>
-            <th>${hasErrors ? "Error" : "Progress"}</th>
-            <th>${hasErrors ? "Attempt" : "Age"}</th>
+            <th>${showsErrors ? "Error" : "Progress"}</th>
+            <th>${showsErrors ? "Attempt" : "Age"}</th>
             <th>Updated</th>
           </tr>
         </thead>

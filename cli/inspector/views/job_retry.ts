@@ -1,5 +1,10 @@
 /**
- * The buttons that retry failed jobs, and the question before the plan where browsing receives.
+ * Renders the inspector's controls for retrying failed jobs (messages with a status record in
+ * `@bq/core/jobs`). Each button leads to a _plan_, a preview that the user must then confirm.
+ *
+ * A _redrive_ sends dead letters back to their queue regardless of any job's state. A _retry_ also
+ * works on dead letters, but skips jobs that have succeeded since. To plan one, the inspector must
+ * browse the dead letters, so it asks first on a broker that can only browse by receiving.
  *
  * @module
  */
@@ -12,17 +17,17 @@ import type { Site } from "../site.ts";
 import { type Html, shown } from "./format.ts";
 import { askToLook, layout } from "./layout.ts";
 
-/** The button that leads to the plan, if the job can be retried from here. */
+/** Renders a job's Retry button, if the job has failed and the inspector may write. */
 export function retryButton(site: Site, { id, state }: JobDetails): Html | undefined {
-  return state === "failed" ? button(site, { id }, "Retry") : undefined;
+  return state === "failed" ? planRetryButton(site, { id }, "Retry") : undefined;
 }
 
-/** The button that plans a retry of every page of the list of failed jobs. */
+/** Renders the button that plans a retry of all failed jobs in the list, on all of its pages. */
 export function retryAllButton(site: Site, urn: string | undefined): Html | undefined {
-  return button(site, { urn }, "Retry all");
+  return planRetryButton(site, { urn }, "Retry all");
 }
 
-/** Links to the causes on each queue of these jobs, where a filter chooses among them. */
+/** Links to the Causes tab of each of these jobs' queues, where a filter can select a subset. */
 export function causeLinks(
   site: Site,
   jobs: readonly JobDetails[],
@@ -47,7 +52,10 @@ export interface RetryOffer {
   readonly mainButton?: Html;
 }
 
-/** Offers a retry in place of a redrive, unless the user has chosen a target, which a retry would ignore. */
+/**
+ * Offers a retry on the page of a redrive's plan. Returns undefined if the user has chosen a
+ * target, which a retry would ignore, or if there is no companion (the database of job records).
+ */
 export function retryOffer(site: Site, tracked: TrackedPlan): RetryOffer | undefined {
   const { plan, queue, where, retryOf, request, isTrial, hasOnlyJobs } = tracked;
   const isRedrive = plan.action === "redrive" && retryOf === undefined;
@@ -55,12 +63,12 @@ export function retryOffer(site: Site, tracked: TrackedPlan): RetryOffer | undef
     ["to", "everyGroup"].includes(name) && value !== ""
   );
   if (!isRedrive || hasTarget || !hasCompanion(site.bq)) return undefined;
-  const href = retryLink(site, { queue, where });
+  const href = retryUrl(site, { queue, where });
   const style = hasOnlyJobs ? "button primary" : "button";
   const submit = html`
     <button class="${style}" name="trial" value="${`${isTrial}`}">Retry as jobs</button>
   `;
-  const advice = `${adviceOf(tracked)}: a redrive also repeats a job that has succeeded since.`;
+  const advice = `${retryAdvice(tracked)}: a redrive also repeats a job that has succeeded since.`;
   if (!hasOnlyJobs) {
     return {
       notice:
@@ -73,28 +81,30 @@ export function retryOffer(site: Site, tracked: TrackedPlan): RetryOffer | undef
   };
 }
 
-function adviceOf({ plan, hasOnlyJobs }: TrackedPlan): string {
+function retryAdvice({ plan, hasOnlyJobs }: TrackedPlan): string {
   if (hasOnlyJobs) {
     return plan.count === 1 ? "This is a job, so retry it" : "These are jobs, so retry them";
   }
+  // A plan has a note that advises a retry if it has found at least one job.
   return plan.notes.some(isRetryAdvice)
     ? "Some of these are jobs. Retry those"
     : "If these are jobs, retry them";
 }
 
-/** The page from which a retry was started. */
+/** Returns the name and URL of the page that a retry leads back to. */
 export function retryOrigin(site: Site, { id, urn }: RetryScope): { name: string; href: string } {
   if (id !== undefined) return { name: id, href: site.link("jobs", { id }) };
   return { name: "Failed jobs", href: site.link("jobs", { state: "failed", urn }) };
 }
 
-function retryLink(site: Site, { id, ...selection }: RetryScope): string {
+function retryUrl(site: Site, { id, ...selection }: RetryScope): string {
   return site.link("retry", id === undefined ? { all: true, ...selection } : { id });
 }
 
-function button(site: Site, scope: RetryScope, label: string): Html | undefined {
+function planRetryButton(site: Site, scope: RetryScope, label: string): Html | undefined {
   if (site.options.write !== true) return undefined;
-  const href = retryLink(site, scope);
+  const href = retryUrl(site, scope);
+  // If browsing has side effects, link to `retryConsentPage`. Otherwise post directly.
   if (site.receiveWarning !== undefined) {
     return html`<a class="button primary" href="${href}">${label}</a>`;
   }
@@ -103,14 +113,14 @@ function button(site: Site, scope: RetryScope, label: string): Html | undefined 
   `;
 }
 
-/** The cost of finding the dead letters, and the button that accepts it. */
+/** Renders the side effects of browsing the dead letters (`cost`), and a button to accept them. */
 export function retryConsentPage(site: Site, scope: RetryScope, cost: string): Html {
   const title = scope.id === undefined ? "Retry the failed jobs" : "Retry this job";
   const content = html`
     <div class="heading">
       <h1>${title}</h1>
     </div>
-    ${askToLook(retryLink(site, scope), cost, "Browse and plan the retry")}
+    ${askToLook(retryUrl(site, scope), cost, "Browse and plan the retry")}
   `;
   const { name, href } = retryOrigin(site, scope);
   const parents = [["Jobs", site.link("jobs")], [name, href]] as const;

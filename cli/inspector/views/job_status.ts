@@ -1,5 +1,6 @@
 /**
- * The page of one job of `@bq/core/jobs`, and the question before its cancel.
+ * Renders the inspector's page for one job of `@bq/core/jobs`, and the page that confirms
+ * cancelling it. A job may wait for child jobs, called its _parts_.
  *
  * @module
  */
@@ -20,7 +21,8 @@ import { ago, count, counted, date, due, duration, type Html, shown } from "./fo
 import { retryButton } from "./job_retry.ts";
 import { facts, layout, placeText } from "./layout.ts";
 
-const CHIPS: Readonly<Record<JobDetails["state"], string>> = {
+/** The CSS class that colours each state's chip (badge). The classes are named for messages. */
+const CHIP_CLASSES: Readonly<Record<JobDetails["state"], string>> = {
   waiting: "ready",
   running: "inFlight",
   retrying: "warn",
@@ -29,15 +31,15 @@ const CHIPS: Readonly<Record<JobDetails["state"], string>> = {
   cancelled: "",
 };
 
-/** Each renewal reads the parts, so the page of a job with more is renewed less often. */
-const FEW_PARTS = 500;
+/** Each refresh reads a job's parts, so a job with more parts than this refreshes less often. */
+const MAX_PARTS_FOR_FAST_REFRESH = 500;
 
-/** The state of a job. */
+/** Renders a job's state as a coloured badge. */
 export function jobChip({ state }: JobDetails): Html {
-  return html`<span class="chip ${CHIPS[state]}">${state}</span>`;
+  return html`<span class="chip ${CHIP_CLASSES[state]}">${state}</span>`;
 }
 
-/** The first cell of a job's row. */
+/** Renders the first cell of a job's table row: its id, URN and queue. */
 export function jobHeader(site: Site, { id, urn, queue }: JobDetails): Html {
   return html`
     <th scope="row">
@@ -49,7 +51,7 @@ export function jobHeader(site: Site, { id, urn, queue }: JobDetails): Html {
   `;
 }
 
-/** The page. */
+/** Renders a job's page, which refreshes itself if the job is unfinished. */
 export function jobStatusPage(site: Site, job: JobDetails): Html {
   const { id, urn, queue, sinceMs, dueAtMs, worker, attempt, parentId, parts } = job;
   const progress = progressOf(job);
@@ -66,12 +68,12 @@ export function jobStatusPage(site: Site, job: JobDetails): Html {
     ["Progress", progress && html`<code>${shown(progress, 1_000)}</code>`],
     ["Parts", partCounts(job)],
     ["Part of", parentId && link(parentId, site.link("jobs", { id: parentId }))],
-    ["Error", errorOf(job)],
-    ["To retry it", retryAdvice(site, job)],
+    ["Error", jobError(job)],
+    ["To retry it", retryCommand(site, job)],
   ]);
-  const cancel = site.options.write === true && isUnfinished(job) &&
+  const cancelButton = site.options.write === true && isUnfinished(job) &&
     html`<a class="button risky" href="${site.link("cancel", { id })}">Cancel job</a>`;
-  const search = site.link("trace", { id, queue: queue ?? undefined, messages: true });
+  const searchUrl = site.link("trace", { id, queue: queue ?? undefined, messages: true });
   const content = html`
     <div class="heading">
       <div>
@@ -81,16 +83,16 @@ export function jobStatusPage(site: Site, job: JobDetails): Html {
       <div class="actions" id="job-actions" data-live>
         ${retryButton(site, job)}
         ${deadLetterLink(site, job)}
-        <a class="button" href="${search}">Search for its messages</a>
-        ${cancel}
+        <a class="button" href="${searchUrl}">Search for its messages</a>
+        ${cancelButton}
       </div>
     </div>
     <div id="job" data-live>
       <section class="card">${rows}</section>
-      ${failedList(site, job)}
+      ${failedPartsTable(site, job)}
     </div>
   `;
-  const everyMs = (parts?.total ?? 0) > FEW_PARTS ? 15_000 : 2_000;
+  const everyMs = (parts?.total ?? 0) > MAX_PARTS_FOR_FAST_REFRESH ? 15_000 : 2_000;
   const parents = [["Jobs", site.link("jobs")] as const];
   return layout(site, {
     title: "Job",
@@ -99,10 +101,10 @@ export function jobStatusPage(site: Site, job: JobDetails): Html {
   }, content);
 }
 
-/** The question before a job is cancelled. */
+/** Renders the page that asks the user to confirm cancelling a job. */
 export function cancelPage(site: Site, job: JobDetails): Html {
   const { id, urn, state, queue } = job;
-  const back = site.link("jobs", { id });
+  const backUrl = site.link("jobs", { id });
   const content = html`
     <div class="heading">
       <h1>Cancel this job</h1>
@@ -115,21 +117,21 @@ export function cancelPage(site: Site, job: JobDetails): Html {
       <p>On ${placeText(site, locationOf(site.bq))}</p>
       <div class="actions">
         <button class="button danger">Cancel the job</button>
-        <a class="button" href="${back}">Keep it</a>
+        <a class="button" href="${backUrl}">Keep it</a>
       </div>
     </form>
   `;
-  const parents = [["Jobs", site.link("jobs")], [id, back]] as const;
+  const parents = [["Jobs", site.link("jobs")], [id, backUrl]] as const;
   return layout(site, { title: "Cancel this job", parents }, content);
 }
 
-/** The last error of a job, and its causes. */
-export function errorOf({ error, cause }: JobDetails): Html | undefined {
+/** Renders a job's last error and its causes, if it has an error. */
+export function jobError({ error, cause }: JobDetails): Html | undefined {
   return error && failure(`${error.name}: ${error.message}`, cause ? [cause] : []);
 }
 
-/** A read-only inspector has no button for a retry, so it names the command. */
-function retryAdvice({ options }: Site, job: JobDetails): Html | undefined {
+/** A read-only inspector has no Retry button, so it shows the equivalent CLI command. */
+function retryCommand({ options }: Site, job: JobDetails): Html | undefined {
   if (job.state !== "failed" || options.write === true) return undefined;
   return html`<code>${shown(retryLine("bq", job), 1_000)}</code>`;
 }
@@ -140,15 +142,16 @@ function deadLetterLink(site: Site, job: JobDetails): Html | undefined {
   return html`<a class="button" href="${href}">Find its dead letter</a>`;
 }
 
-function failedList(site: Site, { failedParts = [], parts }: JobDetails): Html | undefined {
+function failedPartsTable(site: Site, { failedParts = [], parts }: JobDetails): Html | undefined {
   if (failedParts.length === 0) return undefined;
+  // `failedParts` is limited in length, so it may list only some of the failed parts.
   const total = Math.max(failedParts.length, parts?.failed ?? 0);
-  const some = failedParts.length < total && `${count(failedParts.length)} of `;
+  const shownOf = failedParts.length < total && `${count(failedParts.length)} of `;
   const rows = failedParts.map((part) =>
     html`
       <tr>
         ${jobHeader(site, part)}
-        <td data-label="Error">${errorOf(part)}</td>
+        <td data-label="Error">${jobError(part)}</td>
         <td>${deadLetterLink(site, part)}</td>
       </tr>
     `
@@ -156,7 +159,7 @@ function failedList(site: Site, { failedParts = [], parts }: JobDetails): Html |
   return html`
     <section class="card">
       <div class="toolbar">
-        <h2>${some}${counted(total, "failed part")}</h2>
+        <h2>${shownOf}${counted(total, "failed part")}</h2>
       </div>
       <table class="rows jobs parts">
         <thead>

@@ -1,5 +1,8 @@
 /**
- * The frame of every page, and the pieces that several pages use.
+ * Renders the HTML document around every inspector page, and the components that pages share.
+ *
+ * A _plan_ is a preview of an operation such as a redrive, which runs in the background once the
+ * user confirms it. _Timers_ are delayed messages that wait in a database alongside the broker.
  *
  * @module
  */
@@ -12,7 +15,7 @@ import { actionOf } from "../plans.ts";
 import type { Site } from "../site.ts";
 import { ago, count, type Html, shown } from "./format.ts";
 
-/** The outlines of the icons, on a grid of 24. */
+/** The SVG path of each icon, on a 24 × 24 grid. */
 const ICONS = {
   logo: "M5 7h14M5 12h10M5 17h6",
   search: "M11 4a7 7 0 1 0 0 14 7 7 0 0 0 0-14zM16 16l4 4",
@@ -32,19 +35,20 @@ const ICONS = {
 /** The name of an icon. */
 export type Icon = keyof typeof ICONS;
 
-/** What a page puts into the frame. */
+/** A page's settings for `layout`. */
 export interface Frame {
   readonly title: string;
-  /** The pages above this one: name and address. */
+  /** The breadcrumbs after "Queues", as names and URLs. If absent, the page has no breadcrumbs. */
   readonly parents?: readonly (readonly [string, string])[];
   /**
-   * Keeps the parts with `data-live` current, from this address or the page's own. With `whole`, the
-   * page is replaced when an answer has another `live`; a browser without scripts then reloads.
+   * Turns on live updates: the browser polls `from` (by default the page's own URL) and replaces
+   * the elements marked `data-live`. With `whole`, it reloads the page once a response has a
+   * different `everyMs` or none, and a browser without JavaScript reloads every two seconds.
    */
   readonly live?: { readonly from?: string; readonly everyMs: number; readonly whole?: boolean };
 }
 
-/** An icon beside a text. */
+/** Renders a decorative icon, which screen readers skip. */
 export function icon(name: Icon): Html {
   return html`
     <svg class="icon" viewBox="0 0 24 24" aria-hidden="true">
@@ -53,13 +57,13 @@ export function icon(name: Icon): Html {
   `;
 }
 
-/** A whole page. */
+/** Renders a complete HTML document around a page's content. */
 export function layout(site: Site, { title, parents, live }: Frame, content: Html): Html {
-  const asset = ({ name, version }: { name: string; version: string }): string =>
+  const assetUrl = ({ name, version }: { name: string; version: string }): string =>
     site.link(name, { v: version });
   const { label } = site.options;
   const whole = live?.whole ? "true" : "";
-  const reload = html`<noscript><meta http-equiv="refresh" content="2"></noscript>`;
+  const fallback = html`<noscript><meta http-equiv="refresh" content="2"></noscript>`;
   const crumbs = [["Queues", site.link("")] as const, ...parents ?? []]
     .map(([name, href]) => html`<a href="${href}">${shown(name)}</a>`);
   return html`
@@ -70,17 +74,17 @@ export function layout(site: Site, { title, parents, live }: Frame, content: Htm
         <meta name="viewport" content="width=device-width, initial-scale=1">
         <meta name="color-scheme" content="light dark">
         <title>${label && `[${shown(labelOf(label).text)}] `}${shown(title)} · bq</title>
-        <link rel="icon" href="${asset(ASSETS.icon)}">
-        <link rel="stylesheet" href="${asset(ASSETS.styles)}">
-        <script src="${asset(ASSETS.script)}"></script>
-        ${live?.whole && reload}
+        <link rel="icon" href="${assetUrl(ASSETS.icon)}">
+        <link rel="stylesheet" href="${assetUrl(ASSETS.styles)}">
+        <script src="${assetUrl(ASSETS.script)}"></script>
+        ${live?.whole && fallback}
       </head>
       <body data-every="${live?.everyMs}" data-from="${live?.from}" data-whole="${whole}">
         <a class="skip" href="#main">Skip to the content</a>
         ${topBar(site)}
         <main id="main" tabindex="-1">
           <div id="outage" role="status"></div>
-          <div id="running" data-live>${live?.whole || running(site)}</div>
+          <div id="running" data-live>${live?.whole || runningPlans(site)}</div>
           ${parents && html`<nav class="crumbs" aria-label="Breadcrumb">${crumbs}</nav>`}
           ${content}
         </main>
@@ -109,13 +113,13 @@ function topBar(site: Site): Html {
           ${icon("theme")}
         </button>
       </div>
-      ${whereabouts(site)}
+      ${locationBar(site)}
     </header>
   `;
 }
 
-/** The label and the broker, under the top bar. */
-function whereabouts(site: Site): Html {
+/** Renders the strip under the top bar, with the `label` option and the broker's location. */
+function locationBar(site: Site): Html {
   const label = site.options.label === undefined ? undefined : labelOf(site.options.label);
   return html`
     <div class="whereabouts ${label?.colour}">
@@ -127,21 +131,21 @@ function whereabouts(site: Site): Html {
   `;
 }
 
-/** The label and the broker, as a part of a plan. */
+/** Formats the `label` option and the broker's location, to show where a change will apply. */
 export function placeText(site: Site, { text }: Location): string {
   const { label } = site.options;
   return shown(label === undefined ? text : `[${labelOf(label).text}] ${text}`, 500);
 }
 
-/** What looks wrong. */
+/** Renders warnings. `discreet` removes hints that name a queue that this inspector must hide. */
 export function warningList(site: Site, warnings: readonly string[]): Html[] {
   return warnings.map((text) =>
     html`<p class="notice warn">${shown(site.discreet(text), 1_000)}</p>`
   );
 }
 
-/** A way back to each plan that is running. */
-function running(site: Site): Html[] {
+/** Renders a notice for each running plan, with a link to its progress. */
+function runningPlans(site: Site): Html[] {
   return site.plans.running().map(({ id, plan, retryOf, progress }) =>
     html`
       <p class="notice">
@@ -155,19 +159,24 @@ function running(site: Site): Html[] {
   );
 }
 
-/** A card that stands in for a list. */
-export function emptyState(name: Icon, title: string, text: Html | string, more?: Html): Html {
+/** Renders a card with an icon and an explanation, for a page that has no list to show. */
+export function emptyState(
+  iconName: Icon,
+  title: string,
+  text: Html | string,
+  controls?: Html,
+): Html {
   return html`
     <section class="card empty">
-      <span class="disc ${name}">${icon(name)}</span>
+      <span class="disc ${iconName}">${icon(iconName)}</span>
       <h2>${title}</h2>
       <p>${text}</p>
-      ${more}
+      ${controls}
     </section>
   `;
 }
 
-/** A list of names and values. A row without a value is left out. */
+/** Renders a list of names and values. Rows whose value is undefined are omitted. */
 export function facts(rows: readonly (readonly [string, Html | string | undefined])[]): Html {
   const items = rows.filter(([, value]) => value !== undefined)
     .map(([name, value]) =>
@@ -181,7 +190,10 @@ export function facts(rows: readonly (readonly [string, Html | string | undefine
   return html`<dl class="facts">${items}</dl>`;
 }
 
-/** The cost of a look, and the button that accepts it. */
+/**
+ * Asks for consent on a broker that can only browse messages by receiving them. `cost` describes
+ * the side effects, and the button posts to the URL `action`.
+ */
 export function askToLook(action: string, cost: string, label = "Browse now"): Html {
   const form = html`
     <form method="post" action="${action}"><button class="button primary">${label}</button></form>
@@ -189,33 +201,38 @@ export function askToLook(action: string, cost: string, label = "Browse now"): H
   return emptyState("eye", "Browsing receives messages on this broker", cost, form);
 }
 
-/** What an earlier look found. */
+/** Renders the cached result of an `askToLook` browse, with its age and a button to repeat it. */
 export function lookedAt(
   site: Site,
   action: string,
   cost: string,
-  atMs: number,
-  found: Html,
+  browsedAtMs: number,
+  content: Html,
 ): Html {
   return html`
     <form class="notice" method="post" action="${action}">
-      <span>As seen ${ago(atMs, site.now())}. ${cost}</span>
+      <span>As seen ${ago(browsedAtMs, site.now())}. ${cost}</span>
       <button class="button">Browse again</button>
     </form>
-    ${found}
+    ${content}
   `;
 }
 
-/** How the buttons of a change appear. */
+/** Options for the appearance of `actionButtons`. */
 export interface ActionStyle {
+  /** Appended to each button's verb, such as " all". */
   readonly suffix?: string;
+  /** Whether Redrive is highlighted as the main button. True by default. */
   readonly primary?: boolean;
-  /** False for poison, which can only be dropped. */
+  /** False for a poison message (one without a valid envelope), which can only be dropped. */
   readonly mendable?: boolean;
 }
 
-/** The buttons that plan a change of dead letters or timers: one by `ref`, or all that match `where`. */
-export function actions(
+/**
+ * Renders the buttons that plan a change to dead letters or timers: to one by `ref`, or to all that
+ * match the filter `where`. Returns undefined if the inspector is read-only.
+ */
+export function actionButtons(
   site: Site,
   selection: {
     readonly queue: string;
@@ -226,17 +243,17 @@ export function actions(
   { suffix = "", primary = true, mendable = true }: ActionStyle,
 ): Html | undefined {
   if (site.options.write !== true) return undefined;
-  const send = html`<button class="button" name="action" value="now">${
+  const sendNow = html`<button class="button" name="action" value="now">${
     icon("play")
   }Send${suffix} now</button>`;
-  const mend = html`
+  const redriveAndEdit = html`
     <button class="button ${primary && "primary"}" name="action"
       value="redrive">${icon("redrive")}Redrive${suffix}</button>
     <a class="button" href="${site.link("edit", selection)}">${icon("edit")}Edit${suffix}</a>
   `;
   return html`
     <form class="actions" method="post" action="${site.link("plan", selection)}">
-      ${mendable && (selection.timers ? send : mend)}
+      ${mendable && (selection.timers ? sendNow : redriveAndEdit)}
       <button class="button risky" name="action" value="drop">${icon("drop")}Drop${suffix}</button>
     </form>
   `;

@@ -1,5 +1,7 @@
 /**
- * The page of one message.
+ * Renders the inspector's page for one message: its error, data, raw bytes, metadata, trace and
+ * headers. The message's `Place` says whether it is in a work queue, a dead letter, or a _timer_ (a
+ * delayed message that waits in a database alongside the broker).
  *
  * @module
  */
@@ -9,14 +11,14 @@ import type { FoundMessage, FoundTimer } from "@bq/core/operations";
 import { html } from "hono/html";
 import { withExactNumbers } from "../../text/exact_numbers.ts";
 import type { Place, Site } from "../site.ts";
-import { bytesText, coloured, dataText, MAX_CODE } from "./code.ts";
+import { bytesText, dataText, highlightJson, MAX_CODE_CHARS } from "./code.ts";
 import { count, date, type Html, shown, size } from "./format.ts";
-import { actions, facts, icon, layout } from "./layout.ts";
+import { actionButtons, facts, icon, layout } from "./layout.ts";
 import { isTimer, stateChip, titleOf } from "./queue.ts";
 
 const MAX_HEADERS = 100;
 
-/** The frame of a message. */
+/** Wraps `content`, such as `messageDetails` or a consent prompt, in the page's layout. */
 export function messagePage(site: Site, place: Place, content: Html): Html {
   const name = site.nameOf(place);
   const parents = [[name, site.link("messages", { ...place })]] as const;
@@ -31,16 +33,16 @@ function card(title: string, content: Html, aside?: Html): Html {
   `;
 }
 
-/** The foot of a list that is cut. */
-export function andMore(rest: number): Html | undefined {
-  return rest > 0 ? html`<p class="foot">And ${count(rest)} more.</p>` : undefined;
+/** Renders the footer of a truncated list, unless no items were omitted. */
+export function andMore(omitted: number): Html | undefined {
+  return omitted > 0 ? html`<p class="foot">And ${count(omitted)} more.</p>` : undefined;
 }
 
-function code(text: string | null | undefined): Html | undefined {
+function inlineCode(text: string | null | undefined): Html | undefined {
   return text ? html`<code>${shown(text, 500)}</code>` : undefined;
 }
 
-/** Everything about one message. Without `trace`, a link leads to it. */
+/** Renders a message's details. If `trace` is null, a link to the trace is shown instead. */
 export function messageDetails(
   site: Site,
   place: Place,
@@ -48,40 +50,42 @@ export function messageDetails(
   trace: Html | null,
 ): Html {
   const { ref, data, body, traceId } = message;
-  const cut = html`
+  const cutNote = html`
     <p class="foot">Only the start of ${size(body.length)} is shown. The download has all of it.</p>
   `;
-  const json = data && dataText(withExactNumbers(data, body), MAX_CODE, 2);
+  const json = data && dataText(withExactNumbers(data, body), MAX_CODE_CHARS, 2);
   const bytes = bytesText(body);
-  const exact = html`<pre class="code bytes quiet">${bytes.text}</pre>${bytes.cut && cut}`;
+  const rawBytes = html`<pre class="code bytes quiet">${bytes.text}</pre>${bytes.cut && cutNote}`;
+  // `problem` says why the body is not a valid envelope. Such a message can only be dropped.
   const mendable = message.problem === null;
   const href = site.link("bytes", { ...place, ref });
-  const save = html`<a class="button" href="${href}" download>${icon("download")}Download</a>`;
-  const toTrace = site.link("trace", { id: traceId.slice(0, 500), queue: place.queue });
-  const steps = trace ??
-    html`<p class="foot"><a href="${toTrace}">Find the rest of this trace</a></p>`;
+  const download = html`<a class="button" href="${href}" download>${icon("download")}Download</a>`;
+  const traceUrl = site.link("trace", { id: traceId.slice(0, 500), queue: place.queue });
+  const traceContent = trace ??
+    html`<p class="foot"><a href="${traceUrl}">Find the rest of this trace</a></p>`;
   return html`
     <div class="heading">
       <div class="meta"><h2>${titleOf(message)}</h2>${stateChip(place, message)}</div>
       ${(place.dead || place.timers) &&
-        actions(site, { queue: place.queue, timers: place.timers, ref }, { mendable })}
+        actionButtons(site, { queue: place.queue, timers: place.timers, ref }, { mendable })}
     </div>
-    ${failure(message)}
+    ${errorCard(message)}
     <div class="columns">
       <div>
-        ${json && card("Data", html`${coloured(json.text)}${json.cut && cut}`)}
-        ${card("Exact bytes", exact, save)}
+        ${json && card("Data", html`${highlightJson(json.text)}${json.cut && cutNote}`)}
+        ${card("Exact bytes", rawBytes, download)}
       </div>
       <div>
-        ${card("Details", details(message, toTrace))}
-        ${traceId && card("Trace", steps)}
-        ${card("Headers", headers(message))}
+        ${card("Details", metadata(message, traceUrl))}
+        ${traceId && card("Trace", traceContent)}
+        ${card("Headers", headerList(message))}
       </div>
     </div>
   `;
 }
 
-function failure({ deadLetter, problem, parked }: Partial<FoundTimer>): Html | undefined {
+/** Renders why the message was dead-lettered, is invalid, or is a parked (unsendable) timer. */
+function errorCard({ deadLetter, problem, parked }: Partial<FoundTimer>): Html | undefined {
   const error = deadLetter?.error || parked || problem;
   if (!error) return undefined;
   return html`
@@ -93,27 +97,27 @@ function failure({ deadLetter, problem, parked }: Partial<FoundTimer>): Html | u
   `;
 }
 
-function details(message: FoundMessage, toTrace: string): Html {
+function metadata(message: FoundMessage, traceUrl: string): Html {
   const { deadLetter, key, traceId } = message;
   return facts([
-    ["Id", code(message.id)],
-    ["Trace id", traceId ? html`<a href="${toTrace}">${code(traceId)}</a>` : undefined],
+    ["Id", inlineCode(message.id)],
+    ["Trace id", traceId ? html`<a href="${traceUrl}">${inlineCode(traceId)}</a>` : undefined],
     ["Queue", shown(message.queue)],
     ["Came from", deadLetter?.originalQueue ? shown(deadLetter.originalQueue) : undefined],
     ["Attempts", count(deadLetter?.attempts ?? message.attempts)],
     ["Created", date(message.createdAtMs)],
     ["Due", isTimer(message) && !message.parked ? date(message.dueAtMs) : undefined],
     ["Failed", deadLetter ? date(deadLetter.failedAtMs) : undefined],
-    ["Key", code(isBytes(key) ? bytesText(key).text : key)],
+    ["Key", inlineCode(isBytes(key) ? bytesText(key).text : key)],
     ["Size", size(message.body.length)],
   ]);
 }
 
-function headers(message: FoundMessage): Html {
-  const all = Object.entries(message.headers);
-  if (all.length === 0) return html`<p class="foot">This message has no headers.</p>`;
-  const rows = all.slice(0, MAX_HEADERS).map(([name, value]) =>
-    [shown(name), code(value) ?? ""] as const
+function headerList(message: FoundMessage): Html {
+  const entries = Object.entries(message.headers);
+  if (entries.length === 0) return html`<p class="foot">This message has no headers.</p>`;
+  const rows = entries.slice(0, MAX_HEADERS).map(([name, value]) =>
+    [shown(name), inlineCode(value) ?? ""] as const
   );
-  return html`${facts(rows)}${andMore(all.length - rows.length)}`;
+  return html`${facts(rows)}${andMore(entries.length - rows.length)}`;
 }

@@ -1,5 +1,6 @@
 /**
- * The first page: every queue with its status, depth, age and dead letters.
+ * Renders the inspector's home page: every queue with its status, counts, depth chart and oldest
+ * message. A single queue's page reuses the count tiles, the chart and the status line.
  *
  * @module
  */
@@ -11,38 +12,44 @@ import { statusReason } from "../../text/words.ts";
 import type { Depth, Site } from "../site.ts";
 import { count, counted, duration, errorText, type Html, shown } from "./format.ts";
 import { emptyState, layout, warningList } from "./layout.ts";
-import { roundedUp } from "./minute_chart.ts";
+import { axisMaximum } from "./minute_chart.ts";
 import { paged } from "./pager.ts";
 
-/** How often an open page asks for numbers, in milliseconds. */
+/** How often an open page polls for new counts. */
 export const NUMBERS_MS: number = 2_000;
 
-type Counted = "ready" | "inFlight" | "delayed" | "deadLetters";
+type CountKey = "ready" | "inFlight" | "delayed" | "deadLetters";
 
-/** A queue that could not be counted has no numbers, rather than zeros. */
-function numberOf(row: QueueStats, key: Counted): number | null {
+/** Returns null instead of a misleading 0 if the queue could not be counted. */
+function countOf(row: QueueStats, key: CountKey): number | null {
+  // Dead letters need no such check, because their count is already null if it is unknown.
   return row.error !== undefined && key !== "deadLetters" ? null : row[key];
 }
 
-/** The ready and delayed messages include those in the companion, which does not tell them while it is down. */
-export function isKnown(row: QueueStats, key: Counted): boolean {
+/**
+ * Returns true if a count is complete. The ready and delayed counts include messages in the
+ * companion, a database alongside the broker. They are incomplete while the companion is down,
+ * which `timers === null` indicates.
+ */
+export function isKnown(row: QueueStats, key: CountKey): boolean {
   if (key === "deadLetters") return row.deadLetters !== null;
   return !row.unknown?.includes(key) && !(key !== "inFlight" && row.timers === null);
 }
 
-/** The sum of some queues; where a part is unknown, the least that it can be. */
-function sumText(rows: readonly QueueStats[], key: Counted, sum: number | null): string {
+/** Formats a total. If any queue's count is incomplete, the total is only a lower bound. */
+function sumText(rows: readonly QueueStats[], key: CountKey, sum: number | null): string {
   if (rows.every((row) => isKnown(row, key))) return count(sum);
   return sum ? `≥ ${count(sum)}` : "unknown";
 }
 
-/** The depth of a queue over the time in which a page was open. */
-export function chart(depths: readonly Depth[]): Html {
+/** Renders a small line chart of a queue's ready count, sampled while a page was open. */
+export function depthChart(depths: readonly Depth[]): Html {
   const last = depths.at(-1);
   if (last === undefined) return html`<span class="quiet">–</span>`;
   const first = depths[0]!;
   const peak = Math.max(...depths.map(({ depth }) => depth));
-  const top = roundedUp(Math.max(peak, 4));
+  const top = axisMaximum(Math.max(peak, 4));
+  // The SVG is 120 × 32. A depth of 0 is drawn at y = 30, and a depth of `top` at y = 3.
   const y = (depth: number): string => (30 - 27 * depth / top).toFixed(1);
   const x = (atMs: number): string =>
     (120 * (atMs - first.atMs) / (last.atMs - first.atMs)).toFixed(1);
@@ -65,10 +72,10 @@ export function chart(depths: readonly Depth[]): Html {
   `;
 }
 
-/** The four sums of some queues. */
-export function tiles(rows: readonly QueueStats[], more?: Html): Html {
-  const tile = (name: string, key: Counted): Html => {
-    const known = rows.map((row) => numberOf(row, key)).filter((value) => value !== null);
+/** Renders the ready, in-flight, delayed and dead-letter totals of these queues as tiles. */
+export function tiles(rows: readonly QueueStats[], extraTile?: Html): Html {
+  const tile = (name: string, key: CountKey): Html => {
+    const known = rows.map((row) => countOf(row, key)).filter((value) => value !== null);
     const sum = known.length === 0 && rows.length > 0 ? null : known.reduce((a, b) => a + b, 0);
     return html`
       <div class="tile ${key} ${sum ? "some" : ""}">
@@ -81,7 +88,7 @@ export function tiles(rows: readonly QueueStats[], more?: Html): Html {
   return html`
     <dl class="tiles" id="tiles" data-live>
       ${tile("Ready", "ready")}${tile("In flight", "inFlight")}${tile("Delayed", "delayed")}
-      ${tile("Dead letters", "deadLetters")}${more}
+      ${tile("Dead letters", "deadLetters")}${extraTile}
     </dl>
     <div id="limits" data-live>${[...limitations].map((text) =>
       html`<p class="notice">The counts are not exact: ${shown(text)}.</p>`
@@ -89,23 +96,28 @@ export function tiles(rows: readonly QueueStats[], more?: Html): Html {
   `;
 }
 
-/** What the page shows. */
+/** The data of the home page. */
 interface Overview {
   readonly rows: readonly QueueWithStatus[];
-  /** False where the broker cannot list its queues. */
+  /** False if the broker cannot list its queues, so `rows` may be incomplete. */
   readonly listed: boolean;
+  /** The page number from the query string. */
   readonly page: string | undefined;
 }
 
-/** The page. The queues that need an operator come first. */
+/**
+ * Renders the home page. Queues with a problem come first, then those in an intentional state such
+ * as a pause (`planned`), then those with dead letters, and then the rest.
+ */
 export function overviewPage(
   site: Site,
   { rows, listed, page }: Overview,
-  causes: readonly string[],
+  emptyReasons: readonly string[],
   schedules: Html | undefined,
 ): Html {
-  const mending = rows.filter(({ deadLetters }) => deadLetters).length;
-  const summary = counted(rows.length, "queue") + (mending ? `, ${mending} with dead letters` : "");
+  const withDeadLetters = rows.filter(({ deadLetters }) => deadLetters).length;
+  const summary = counted(rows.length, "queue") +
+    (withDeadLetters ? `, ${withDeadLetters} with dead letters` : "");
   const rank = ({ status, further, error, deadLetters }: QueueWithStatus): number => {
     const isInTrouble = error || [status, ...further].some(isProblem);
     return isInTrouble ? 0 : status.planned ? 1 : deadLetters ? 2 : 3;
@@ -131,8 +143,12 @@ export function overviewPage(
     </div>
     ${pager}
   `;
-  const none = emptyState("inbox", "No queues yet", "A queue appears here with its first message.");
-  const byName = html`
+  const noQueues = emptyState(
+    "inbox",
+    "No queues yet",
+    "A queue appears here with its first message.",
+  );
+  const openByName = html`
     <form class="notice" action="${site.link("messages")}">
       <span>This broker does not list its queues here. Name them when you start the inspector, or open one:</span>
       <span
@@ -145,10 +161,10 @@ export function overviewPage(
       <div><h1>Queues</h1><p class="quiet" id="summary" data-live>${summary}</p></div>
       ${pause()}
     </div>
-    ${warningList(site, causes)}
+    ${warningList(site, emptyReasons)}
     ${tiles(rows)}
-    ${!listed && byName}
-    <div id="queues" data-live>${rows.length === 0 ? none : table}</div>
+    ${!listed && openByName}
+    <div id="queues" data-live>${rows.length === 0 ? noQueues : table}</div>
     <div id="schedules" data-live>${schedules}</div>
   `;
   return layout(site, {
@@ -157,14 +173,15 @@ export function overviewPage(
   }, content);
 }
 
-/** The switch of the live numbers. */
+/** Renders the "Live" toggle, which pauses the page's updates. It does not affect any queue. */
 export function pause(): Html {
   return html`<button id="live" class="button live" type="button" aria-pressed="true">Live</button>`;
 }
 
-/** A status with its reason. */
+/** Renders a queue's status as a coloured badge, followed by its reason. */
 export function statusLine(status: QueueStatus): Html {
   const { state, label, cure, planned } = status;
+  // `cure` is set if the status needs action. Each tone is a CSS class, chosen for its colour.
   const tone = planned ? "ready" : cure ? "warn" : state === "working" && "inFlight";
   return html`
     <p
@@ -186,10 +203,10 @@ function queueRow(site: Site, row: QueueWithStatus): Html {
   const { queue, deadLetters, error } = row;
   const cell = (label: string, text: string): Html =>
     html`<td class="number ${/^[0–]$/.test(text) && "quiet"}" data-label="${label}">${text}</td>`;
-  const letters = sumText([row], "deadLetters", deadLetters);
-  const dead = html`
+  const countText = sumText([row], "deadLetters", deadLetters);
+  const deadLetterLink = html`
     <a class="chip ${deadLetters ? "bad" : ""}" href="${site.link("causes", { queue })}"
-      aria-label="${letters} dead letters of ${shown(queue)}">${letters}</a>
+      aria-label="${countText} dead letters of ${shown(queue)}">${countText}</a>
   `;
   return html`
     <tr>
@@ -199,18 +216,18 @@ function queueRow(site: Site, row: QueueWithStatus): Html {
         ${row.perMinute && ratesLine(row.perMinute)}
         ${error && html`<p class="failure">${errorText(error, 300)}</p>`}
       </th>
-      <td class="depth">${chart(site.depthsOf(queue))}</td>
-      ${cell("Ready", sumText([row], "ready", numberOf(row, "ready")))}
+      <td class="depth">${depthChart(site.depthsOf(queue))}</td>
+      ${cell("Ready", sumText([row], "ready", countOf(row, "ready")))}
       ${cell(
         "In flight",
-        sumText([row], "inFlight", numberOf(row, "inFlight")),
+        sumText([row], "inFlight", countOf(row, "inFlight")),
       )}
-      ${cell("Delayed", sumText([row], "delayed", numberOf(row, "delayed")))}
+      ${cell("Delayed", sumText([row], "delayed", countOf(row, "delayed")))}
       ${cell(
         "Oldest",
         row.oldestAgeMs === null && row.ready > 0 ? "unknown" : duration(row.oldestAgeMs),
       )}
-      <td class="number dead" data-label="Dead letters">${dead}</td>
+      <td class="number dead" data-label="Dead letters">${deadLetterLink}</td>
     </tr>
   `;
 }

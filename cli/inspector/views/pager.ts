@@ -1,5 +1,5 @@
 /**
- * Splits a long list into pages.
+ * Splits the inspector's in-memory lists into numbered pages.
  *
  * @module
  */
@@ -7,24 +7,27 @@
 import { html } from "hono/html";
 import { count, type Html } from "./format.ts";
 
-/** The items on one page. */
+/** Maximum number of items on a page. */
 export const PAGE_SIZE = 50;
 
-/** Returns the items of a page, and the links to its neighbours. A page that does not exist gives the nearest one. */
+/**
+ * Returns one page's items, and the Previous and Next links if there are several pages. Pages count
+ * from 1. A number that is out of range selects the nearest page, and a non-number the first.
+ */
 export function paged<T>(
   all: readonly T[],
-  given: string | undefined,
+  requestedPage: string | undefined,
   linkTo: (page: string) => string,
 ): { readonly items: readonly T[]; readonly pager: Html | undefined } {
-  const last = Math.ceil(all.length / PAGE_SIZE);
-  if (last <= 1) return { items: all, pager: undefined };
-  const page = Math.min(last, Math.max(1, Math.floor(Number(given)) || 1));
-  const link = (name: string, to: number): Html =>
-    html`<a class="button" href="${linkTo(`${to}`)}">${name}</a>`;
+  const pageCount = Math.ceil(all.length / PAGE_SIZE);
+  if (pageCount <= 1) return { items: all, pager: undefined };
+  const page = Math.min(pageCount, Math.max(1, Math.floor(Number(requestedPage)) || 1));
+  const link = (name: string, targetPage: number): Html =>
+    html`<a class="button" href="${linkTo(`${targetPage}`)}">${name}</a>`;
   const pager = html`
     <nav class="heading" aria-label="Pages">
-      <span class="quiet">Page ${count(page)} of ${count(last)}</span>
-      <span class="actions">${page > 1 && link("Previous", page - 1)}${page < last &&
+      <span class="quiet">Page ${count(page)} of ${count(pageCount)}</span>
+      <span class="actions">${page > 1 && link("Previous", page - 1)}${page < pageCount &&
         link("Next", page + 1)}</span>
     </nav>
   `;

@@ -1,5 +1,5 @@
 /**
- * The plan of a pause or of its end, with the button that confirms it.
+ * Renders the inspector's confirmation page for pausing or resuming one queue or all queues.
  *
  * @module
  */
@@ -10,7 +10,7 @@ import type { Query, Site } from "../site.ts";
 import { counted, type Html, shown } from "./format.ts";
 import { layout, placeText, warningList } from "./layout.ts";
 
-const WORDS = {
+const VERB_AND_EFFECT = {
   pause: [
     "Pause",
     "Workers start no new handlers until you resume, even after a restart. Running handlers finish.",
@@ -18,21 +18,23 @@ const WORDS = {
   resume: ["Resume", "Workers start handlers again."],
 } as const;
 
-/** The parameters that name a queue, or with null all of them. */
+/** Returns the query parameters that select a queue, or all queues if `queue` is null. */
 export function targetQuery(queue: string | null): Query {
   return queue === null ? { all: true } : { queue };
 }
 
-/** The page. */
+/** Renders the effect of the pause or resume, the affected workers, and the confirm button. */
 export function pausePage(site: Site, plan: PausePlan): Html {
   const { action, queue, location, workers, warnings } = plan;
-  const [verb, effect] = WORDS[action];
+  const [verb, effect] = VERB_AND_EFFECT[action];
   const title = `${verb} ${queue === null ? "all queues" : shown(queue)}`;
-  const reason = html`
+  const reasonField = html`
     <label for="reason">Reason, for other operators (optional)</label>
     <input id="reason" name="reason" maxlength="200" autocomplete="off">
   `;
-  const names = workers.map((one) => html`<li>${shown(one.name)} on ${shown(one.queue)}</li>`);
+  const workerItems = workers.map((worker) =>
+    html`<li>${shown(worker.name)} on ${shown(worker.queue)}</li>`
+  );
   const content = html`
     <div class="heading">
       <h1>${title}</h1>
@@ -41,8 +43,8 @@ export function pausePage(site: Site, plan: PausePlan): Html {
     <form class="card editor" method="post" action="${site.link(action, targetQuery(queue))}">
       <p>${effect} This reaches ${counted(workers.length, "worker")} within a few seconds.</p>
       <p>On ${placeText(site, location)}</p>
-      <ul class="quiet">${names}</ul>
-      ${action === "pause" && reason}
+      <ul class="quiet">${workerItems}</ul>
+      ${action === "pause" && reasonField}
       <div class="actions">
         <button class="button primary">${verb} now</button>
         <a class="button" href="${site.link("workers")}">Cancel</a>

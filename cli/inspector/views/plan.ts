@@ -1,5 +1,13 @@
 /**
- * The page of a change in its three steps: plan, progress and report.
+ * Renders the inspector's page for a _plan_: an operation on dead letters or timers (delayed
+ * messages) that the user previews before it runs. The same URL shows three steps in turn:
+ *
+ * 1. Plan: what would change, with buttons to apply the plan or to create a variant of it.
+ * 2. Progress: a live progress bar and a Stop button.
+ * 3. Report: the outcome. After a _trial_, which is a plan limited to the first few messages, the
+ *    page also shows each message's _fate_, such as still waiting or dead-lettered again.
+ *
+ * If `retryOf` is set, the plan retries failed jobs of `@bq/core/jobs` from their dead letters.
  *
  * @module
  */
@@ -19,7 +27,7 @@ import { retryOffer, retryOrigin } from "./job_retry.ts";
 import { emptyState, facts, layout, placeText, warningList } from "./layout.ts";
 import { messageRow, messageTable } from "./queue.ts";
 
-const WORDS = {
+const ACTION_WORDS = {
   redrive: { verb: "Redrive", past: "redriven" },
   drop: { verb: "Drop", past: "dropped" },
   edit: { verb: "Edit and send", past: "edited and sent" },
@@ -28,7 +36,7 @@ const WORDS = {
   retry: { verb: "Retry", past: "retried" },
 } as const;
 
-const FATES: Readonly<Record<Fate["state"], string>> = {
+const FATE_LABELS: Readonly<Record<Fate["state"], string>> = {
   dead: "dead-lettered again",
   notSent: "not sent",
   waiting: "still waiting",
@@ -37,8 +45,11 @@ const FATES: Readonly<Record<Fate["state"], string>> = {
   unknown: "not seen",
 };
 
-/** The reasons for which a retry skips a dead letter that is not the last failure of a failed job. */
-const NO_FAILED_JOB: readonly string[] = ["noRecord", "older", ...JOB_STATES];
+/**
+ * The reasons for which a retry skips a dead letter that is not the latest failure of a failed job:
+ * there is no job record, the job has a newer dead letter, or the job is now in the named state.
+ */
+const NOTHING_TO_RETRY: readonly string[] = ["noRecord", "older", ...JOB_STATES];
 
 function nounOf({ timers }: Plan): string {
   return timers ? "timer" : "dead letter";
@@ -49,39 +60,44 @@ function backText({ plan, retryOf }: TrackedPlan): string {
   return retryOf.id === undefined ? "Back to the failed jobs" : "Back to the job";
 }
 
-/** The page of a plan as it stands. */
+/** Renders the plan's current step. `fates` is empty except after a trial. */
 export function planPage(site: Site, tracked: TrackedPlan, fates: readonly Fate[]): Html {
   const { plan, progress, report, queue, retryOf } = tracked;
   const origin = retryOf && retryOrigin(site, retryOf);
-  const back = origin !== undefined
+  const backUrl = origin !== undefined
     ? origin.href
     : plan.timers
     ? site.link("messages", { queue, timers: true })
     : site.link("causes", { queue });
   const noun = retryOf === undefined ? nounOf(plan) : "job";
-  const title = `${WORDS[actionOf(tracked)].verb} ${counted(plan.count, noun)}`;
+  const title = `${ACTION_WORDS[actionOf(tracked)].verb} ${counted(plan.count, noun)}`;
   const step = report ? 2 : progress ? 1 : 0;
   const steps = ["Plan", "Progress", "Report"].map((name, index) =>
     html`<li aria-current="${index === step ? "step" : "false"}">${name}</li>`
   );
   const body = report
-    ? html`${reported(site, tracked, report, back)}${
+    ? html`${reportStep(site, tracked, report, backUrl)}${
       fates.length > 0 && fateList(site, tracked, fates)
     }`
     : progress
-    ? running(site, tracked, progress)
-    : planned(site, tracked, title, back);
+    ? progressStep(site, tracked, progress)
+    : previewStep(site, tracked, title, backUrl);
   const content = html`
     <div class="heading">
       <h1>${title}</h1>
       <ol class="steps">${steps}</ol>
     </div>${body}
   `;
+  // While the plan runs, poll its progress. `whole` reloads the page once the report is ready.
   const live = step === 1 ? { live: { everyMs: 500, whole: true } } : {};
-  return layout(site, { title, parents: [[origin?.name ?? plan.queue, back]], ...live }, content);
+  return layout(
+    site,
+    { title, parents: [[origin?.name ?? plan.queue, backUrl]], ...live },
+    content,
+  );
 }
 
-function tally(counts: Readonly<Record<string, number>>): Html | undefined {
+function countList(counts: Readonly<Record<string, number>>): Html | undefined {
   const lines = Object.entries(counts).slice(0, 50)
     .map(([name, value]) =>
       html`<p>${shown(name, 500)} <span class="chip">${count(value)}</span></p>`
@@ -89,8 +105,16 @@ function tally(counts: Readonly<Record<string, number>>): Html | undefined {
   return lines.length === 0 ? undefined : html`${lines}`;
 }
 
-/** A form that plans the same again, with some more controls. `except` names the field that those replace. */
-function variant(site: Site, { request, retryOf }: TrackedPlan, controls: Html, except = ""): Html {
+/**
+ * Renders a form that resubmits the plan's original request, with `controls` adding to its fields.
+ * `except` names an original field to omit, because the controls replace it.
+ */
+function replanForm(
+  site: Site,
+  { request, retryOf }: TrackedPlan,
+  controls: Html,
+  except = "",
+): Html {
   const fields = request.form.filter(([name]) => name !== except)
     .map(([name, value]) => html`<input type="hidden" name="${name}" value="${value}">`);
   return html`<form class="actions" method="post" action="${
@@ -98,35 +122,39 @@ function variant(site: Site, { request, retryOf }: TrackedPlan, controls: Html, 
   }">${fields}${controls}</form>`;
 }
 
-/** The other plans that a move offers: a trial, and another target. */
-function variants(site: Site, tracked: TrackedPlan): Html | undefined {
+/**
+ * Renders the forms for the variants that apply to this plan: a trial, a different target queue, or
+ * (on Kafka and Pulsar) sending to every consumer group instead of only the one that failed.
+ */
+function variantForms(site: Site, tracked: TrackedPlan): Html | undefined {
   const { plan, isTrial } = tracked;
   if (plan.action === "drop" || (plan.timers && plan.count <= TRIAL_SIZE)) return undefined;
   const trial =
     html`<button class="button" name="trial" value="true">Try ${TRIAL_SIZE} first</button>`;
   if (tracked.retryOf !== undefined) {
     if (tracked.retryOf.id !== undefined || isTrial || plan.count <= TRIAL_SIZE) return undefined;
-    return html`<div class="foot actions">${variant(site, tracked, trial)}</div>`;
+    return html`<div class="foot actions">${replanForm(site, tracked, trial)}</div>`;
   }
-  const staysTrial = html`<input type="hidden" name="trial" value="${`${isTrial}`}">`;
+  const trialField = html`<input type="hidden" name="trial" value="${`${isTrial}`}">`;
   const everyGroup =
-    html`${staysTrial}<button class="button" name="everyGroup" value="true">Plan for every group</button>`;
+    html`${trialField}<button class="button" name="everyGroup" value="true">Plan for every group</button>`;
   const target = html`
-    ${staysTrial}
+    ${trialField}
     <input name="to" aria-label="Another target" placeholder="Name of another queue" required
       autocomplete="off" spellcheck="false">
     <button class="button">Plan with this target</button>
   `;
   return html`
     <div class="foot actions">
-      ${plan.count > TRIAL_SIZE && variant(site, tracked, trial)}
-      ${!plan.timers && variant(site, tracked, target, "to")}
-      ${!plan.timers && Object.keys(plan.groups).length > 0 && variant(site, tracked, everyGroup)}
+      ${plan.count > TRIAL_SIZE && replanForm(site, tracked, trial)}
+      ${!plan.timers && replanForm(site, tracked, target, "to")}
+      ${!plan.timers && Object.keys(plan.groups).length > 0 &&
+        replanForm(site, tracked, everyGroup)}
     </div>
   `;
 }
 
-function consumersOf({ consumers }: Plan): Html | undefined {
+function consumerCounts({ consumers }: Plan): Html | undefined {
   const lines = Object.entries(consumers).slice(0, 50).map(([name, value]) =>
     html`<p>${shown(name, 500)} <span class="chip">${
       value === null ? "unknown" : count(value)
@@ -135,18 +163,18 @@ function consumersOf({ consumers }: Plan): Html | undefined {
   return lines.length === 0 ? undefined : html`${lines}`;
 }
 
-function statusesOf(plan: Plan): Html | undefined {
+function targetStatuses(plan: Plan): Html | undefined {
   const lines = Object.keys(plan.consumers).slice(0, 50).map((name) =>
     html`<p>${shown(name, 500)}: ${shown(targetStatus(plan, name), 500)}</p>`
   );
   return lines.length === 0 ? undefined : html`${lines}`;
 }
 
-function skippedOf({ plan, retryOf }: TrackedPlan): Html | undefined {
-  if (retryOf === undefined) return tally(plan.skipped);
+function skippedCounts({ plan, retryOf }: TrackedPlan): Html | undefined {
+  if (retryOf === undefined) return countList(plan.skipped);
   const explained = Object.entries(plan.skipped)
-    .map(([reason, letters]) => [whySkipped(reason, "retry"), letters]);
-  return tally(Object.fromEntries(explained));
+    .map(([reason, skippedCount]) => [whySkipped(reason, "retry"), skippedCount]);
+  return countList(Object.fromEntries(explained));
 }
 
 function scopeFact({ id, urn, queue, where }: RetryScope): [string, Html | string] {
@@ -156,20 +184,24 @@ function scopeFact({ id, urn, queue, where }: RetryScope): [string, Html | strin
   return ["Jobs", `all that have failed${place}${where ? " and match the filter" : ""}`];
 }
 
-/** A retry reads several dead-letter queues, and the link to a message must name the right one. */
+/**
+ * Returns the work queue to use in a sample message's link. A retry reads several dead-letter
+ * queues, so this looks for the work queue whose dead-letter queue contains the message.
+ */
 function workQueueOf(
   site: Site,
   { plan, queue, retryOf }: TrackedPlan,
   message: FoundMessage,
 ): string {
   if (retryOf === undefined) return queue;
-  const holdsIt = (queue: string): boolean => site.nameOf({ queue, dead: true }) === message.queue;
-  return [message.deadLetter?.originalQueue || queue, ...Object.keys(plan.targets)].find(holdsIt) ??
+  const isOwner = (queue: string): boolean => site.nameOf({ queue, dead: true }) === message.queue;
+  return [message.deadLetter?.originalQueue || queue, ...Object.keys(plan.targets)].find(isOwner) ??
     queue;
 }
 
-function planned(site: Site, tracked: TrackedPlan, title: string, back: string): Html {
+function previewStep(site: Site, tracked: TrackedPlan, title: string, backUrl: string): Html {
   const { id, plan, queue, where, change, picked, retryOf } = tracked;
+  // A plan that runs a schedule is also a timer plan. Only its request has the schedule's name.
   const schedule = plan.timers && tracked.request.query["schedule"];
   const filter = where === ""
     ? `none: all ${nounOf(plan)}s`
@@ -189,42 +221,44 @@ function planned(site: Site, tracked: TrackedPlan, title: string, back: string):
     ["Filter", retryOf?.where && filter],
     ["Trial", tracked.isTrial ? `only the first ${TRIAL_SIZE}` : undefined],
     ["Examined", count(plan.examined)],
-    ["To", tally(plan.targets)],
-    ["Only for", tally(plan.groups)],
-    ["Status", statusesOf(plan)],
-    ["Consumers", consumersOf(plan)],
-    ["Skipped", skippedOf(tracked)],
+    ["To", countList(plan.targets)],
+    ["Only for", countList(plan.groups)],
+    ["Status", targetStatuses(plan)],
+    ["Consumers", consumerCounts(plan)],
+    ["Skipped", skippedCounts(tracked)],
     [
       "Change",
       change === "" ? undefined : html`<pre>${shown(change.replaceAll("\r\n", "\n"), 2_000)}</pre>`,
     ],
   ]);
   if (plan.count === 0) {
-    const link = html`<a class="button" href="${back}">${backText(tracked)}</a>`;
+    const link = html`<a class="button" href="${backUrl}">${backText(tracked)}</a>`;
+    // If messages were skipped for lack of a target queue, the variants let the user name one.
     const none = emptyState("inbox", "Nothing to do", "This plan affects no messages.", link);
     return html`${warnings}${none}<section class="card">${summary}${
-      plan.skipped["noTarget"] && variants(site, tracked)
+      plan.skipped["noTarget"] && variantForms(site, tracked)
     }</section>`;
   }
-  const drops = plan.action === "drop";
-  const file = site.link("export", { ...place, where });
-  const save = site.receiveWarningFor(place) === undefined &&
-    html`<a href="${file}" download>Export them first</a>`;
-  const warning = html`
-    <p class="notice bad"><span>Dropped messages cannot be restored.</span>${save}</p>
+  const isDrop = plan.action === "drop";
+  const exportUrl = site.link("export", { ...place, where });
+  // The export is a plain download, so it is offered only if browsing has no side effects.
+  const exportLink = site.receiveWarningFor(place) === undefined &&
+    html`<a href="${exportUrl}" download>Export them first</a>`;
+  const dropWarning = html`
+    <p class="notice bad"><span>Dropped messages cannot be restored.</span>${exportLink}</p>
   `;
-  const sample = plan.sample.length < plan.count ? "Sample" : "Affected messages";
-  const rate = html`
+  const sampleTitle = plan.sample.length < plan.count ? "Sample" : "Affected messages";
+  const rateField = html`
     <label
       class="rate">At most <input name="rate" type="number" min="1" placeholder="any"> per second</label>
   `;
   const retry = retryOffer(site, tracked);
-  // The offer replaces the plan's own advice, which is written for the command line.
+  // A retry offer replaces the plan's own advice to retry, which is written for the command line.
   const notes = retry ? plan.notes.filter((note) => !isRetryAdvice(note)) : plan.notes;
-  const applyStyle = drops ? "danger" : retry?.mainButton ? "" : "primary";
-  const cancel = html`<a class="button" href="${back}">Cancel</a>`;
+  const applyStyle = isDrop ? "danger" : retry?.mainButton ? "" : "primary";
+  const cancel = html`<a class="button" href="${backUrl}">Cancel</a>`;
   return html`
-    ${drops && warning}
+    ${isDrop && dropWarning}
     ${retry?.notice}
     ${warnings}
     ${notes.map((note) => html`<p class="notice">${shown(note, 1_000)}</p>`)}
@@ -235,12 +269,12 @@ function planned(site: Site, tracked: TrackedPlan, title: string, back: string):
       <form class="foot actions" method="post" action="${site.link("apply", { id })}">
         <button class="button ${applyStyle}">${title}</button>
         ${!retry?.mainButton && cancel}
-        ${plan.count > 1 && rate}
+        ${plan.count > 1 && rateField}
       </form>
-      ${variants(site, tracked)}
+      ${variantForms(site, tracked)}
     </section>
     <section class="card">
-      <div class="toolbar"><h2>${sample}</h2></div>
+      <div class="toolbar"><h2>${sampleTitle}</h2></div>
       ${messageTable(
         place,
         plan.sample.map((message) =>
@@ -251,9 +285,9 @@ function planned(site: Site, tracked: TrackedPlan, title: string, back: string):
   `;
 }
 
-function running(site: Site, tracked: TrackedPlan, { done, total, failed }: Progress): Html {
+function progressStep(site: Site, tracked: TrackedPlan, { done, total, failed }: Progress): Html {
   const { id, stop } = tracked;
-  const text = `${count(done)} of ${count(total)} ${WORDS[actionOf(tracked)].past}`;
+  const text = `${count(done)} of ${count(total)} ${ACTION_WORDS[actionOf(tracked)].past}`;
   return html`
     <section class="card empty">
       <div class="meter" id="meter" data-live>
@@ -268,19 +302,20 @@ function running(site: Site, tracked: TrackedPlan, { done, total, failed }: Prog
   `;
 }
 
-function reported(
+function reportStep(
   site: Site,
   tracked: TrackedPlan,
   { done, total, failed, stopped, error }: Report,
-  back: string,
+  backUrl: string,
 ): Html {
   const { plan, isTrial } = tracked;
-  const whole = done === total && failed === 0 && error === undefined;
-  const left = Object.values(plan.skipped).reduce((sum, some) => sum + some, 0);
+  const isFullyApplied = done === total && failed === 0 && error === undefined;
+  const skippedTotal = Object.values(plan.skipped).reduce((sum, skipped) => sum + skipped, 0);
+  // A dead letter that a retry skipped is unfinished work only if its job still needs a retry.
   const leavesWork = tracked.retryOf === undefined
-    ? left > 0
-    : Object.keys(plan.skipped).some((reason) => !NO_FAILED_JOB.includes(reason));
-  const title = whole && !leavesWork
+    ? skippedTotal > 0
+    : Object.keys(plan.skipped).some((reason) => !NOTHING_TO_RETRY.includes(reason));
+  const title = isFullyApplied && !leavesWork
     ? "Done"
     : error
     ? "Ended early"
@@ -288,40 +323,40 @@ function reported(
     ? "Stopped"
     : "Partly done";
   const text = [
-    `${count(done)} of ${count(total)} ${WORDS[actionOf(tracked)].past}.`,
+    `${count(done)} of ${count(total)} ${ACTION_WORDS[actionOf(tracked)].past}.`,
     failed > 0 ? `${count(failed)} failed.` : "",
-    left > 0 ? `The plan skipped ${count(left)} more.` : "",
+    skippedTotal > 0 ? `The plan skipped ${count(skippedTotal)} more.` : "",
     error ? errorText(error, 1_000) : "",
-    whole ? "" : "Make a new plan for the rest.",
+    isFullyApplied ? "" : "Make a new plan for the rest.",
   ].join(" ");
-  const link = html`<a class="button primary" href="${back}">${backText(tracked)}</a>`;
-  const rest = isTrial &&
-    variant(site, tracked, html`<button class="button">Plan the rest</button>`);
-  const mark = whole && !leavesWork ? "check" : stopped && !error ? "stop" : "alert";
-  return emptyState(mark, title, text, html`${link}${rest}`);
+  const link = html`<a class="button primary" href="${backUrl}">${backText(tracked)}</a>`;
+  const planTheRest = isTrial &&
+    replanForm(site, tracked, html`<button class="button">Plan the rest</button>`);
+  const iconName = isFullyApplied && !leavesWork ? "check" : stopped && !error ? "stop" : "alert";
+  return emptyState(iconName, title, text, html`${link}${planTheRest}`);
 }
 
-/** What has become of the messages of a trial. */
+/** Renders what has happened to each message of a trial. */
 function fateList(site: Site, { id, queue }: TrackedPlan, fates: readonly Fate[]): Html {
-  const sums = Object.entries(FATES).flatMap(([state, text]) => {
+  const totals = Object.entries(FATE_LABELS).flatMap(([state, text]) => {
     const { length } = fates.filter((fate) => fate.state === state);
     return length === 0 ? [] : `${length} ${text}`;
   });
   const rows = fates.map(({ message, state, error }) => {
     const href = site.link("trace", { id: message.id.slice(0, 500), queue });
     const name = message.id && html`<a href="${href}"><code>${shown(message.id)}</code></a>`;
-    return [FATES[state], html`${name} ${error && storedFailure(error)}`] as const;
+    return [FATE_LABELS[state], html`${name} ${error && storedFailure(error)}`] as const;
   });
-  const unknown = fates.some(({ state }) => state === "unknown") &&
+  const unknownNote = fates.some(({ state }) => state === "unknown") &&
     html`<p class="foot">Not every place could be searched from here. Open an id to search for it.</p>`;
   return html`
     <section class="card">
       <div class="toolbar">
-        <h2>Now: ${sums.join(", ")}</h2>
+        <h2>Now: ${totals.join(", ")}</h2>
         <a class="button" href="${site.link("job", { id })}">Check again</a>
       </div>
       ${facts(rows)}
-      ${unknown}
+      ${unknownNote}
     </section>
   `;
 }

@@ -1,5 +1,10 @@
 /**
- * The page of one queue: its numbers, the filter, and its messages or the causes of its dead letters.
+ * Renders the inspector's page for one queue: its counts, tabs and filter, above one of two lists.
+ *
+ * - `messageList` shows the messages of a `Place`: the queue itself, its dead letters, or its
+ *   _timers_. Timers are delayed messages in the _companion_, a database alongside the broker. A
+ *   timer is _parked_ if workers have given up trying to send it.
+ * - `causeList` shows the dead letters grouped by the cause of their failure.
  *
  * @module
  */
@@ -22,14 +27,14 @@ import { activity, statusList } from "./activity.ts";
 import { dataText } from "./code.ts";
 import { storedFailure } from "./failure.ts";
 import { ago, count, counted, due, duration, errorText, type Html, shown, size } from "./format.ts";
-import { actions, emptyState, icon, layout } from "./layout.ts";
-import { chart, NUMBERS_MS, pause, tiles } from "./overview.ts";
+import { actionButtons, emptyState, icon, layout } from "./layout.ts";
+import { depthChart, NUMBERS_MS, pause, tiles } from "./overview.ts";
 
 const MAX_CAUSES = 100;
 
-const STATES = { ready: "ready", delayed: "delayed", inFlight: "in flight" } as const;
+const STATE_LABELS = { ready: "ready", delayed: "delayed", inFlight: "in flight" } as const;
 
-const EXAMPLES: readonly (readonly [string, string])[] = [
+const FILTER_EXAMPLES: readonly (readonly [string, string])[] = [
   ["urn:orders:*", "by URN"],
   ["reason:failed", "by the reason of a dead letter"],
   ["data.shop:7", "by a field of the data"],
@@ -39,39 +44,47 @@ const EXAMPLES: readonly (readonly [string, string])[] = [
   ["-reason:failed", "the opposite"],
 ];
 
-/** What the page shows. */
+/** The data for the part of the page above the list. */
 export interface QueueView {
   readonly place: Place;
   readonly tab: "causes" | "list";
+  /** The filter, or "" for none. */
   readonly where: string;
+  /** True if the list is sorted newest first. */
   readonly newest?: boolean;
+  /** The queue's counts and status. */
   readonly row: QueueWithStatus;
-  /** The last hour; undefined where no companion tells it. */
+  /** The last hour's counts per minute. Undefined if there is no companion or it is down. */
   readonly minutes: readonly MinuteCount[] | undefined;
 }
 
-/** The frame around a list. `wrong` says that the content is the fault of the filter. */
-export function queuePage(site: Site, view: QueueView, content: Html, wrong = false): Html {
+/** Renders the page around `content`, which is a list or, for an invalid filter, the error. */
+export function queuePage(
+  site: Site,
+  view: QueueView,
+  content: Html,
+  isFilterInvalid = false,
+): Html {
   const { place: { queue, dead, timers = false }, tab, where, row } = view;
-  const link = (name: string, href: string, current: boolean): Html =>
-    html`<a href="${href}" aria-current="${current ? "page" : "false"}">${name}</a>`;
+  const link = (name: string, href: string, isCurrent: boolean): Html =>
+    html`<a href="${href}" aria-current="${isCurrent ? "page" : "false"}">${name}</a>`;
   const oldest = row.oldestAgeMs !== null && html`<span>oldest ${duration(row.oldestAgeMs)}</span>`;
-  const deadList = site.link("messages", { queue, dead: true, where });
-  const ofCompanion = hasCompanion(site.bq) && [
+  const deadLettersUrl = site.link("messages", { queue, dead: true, where });
+  const companionTabs = hasCompanion(site.bq) && [
     link("Timers", site.link("messages", { queue, timers: true, where }), timers),
     link("Workers", site.link("workers", { queue }), false),
   ];
-  const depth = html`
+  const depthTile = html`
     <div class="tile wide">
       <dt>Depth${oldest}</dt>
-      <dd>${chart(site.depthsOf(queue))}</dd>
+      <dd>${depthChart(site.depthsOf(queue))}</dd>
     </div>
   `;
   const page = html`
     <div class="heading"><h1>${shown(queue)}</h1>${pause()}</div>
     ${statusList(row)}
     ${row.error && html`<p class="notice bad">${errorText(row.error, 500)}</p>`}
-    <div class="compact">${tiles([row], depth)}</div>
+    <div class="compact">${tiles([row], depthTile)}</div>
     ${hasCompanion(site.bq) && activity(site, row, view.minutes)}
     <div id="timers" data-live>${timerNotice(site, row)}</div>
     <nav class="tabs" aria-label="Views of this queue">
@@ -79,12 +92,12 @@ export function queuePage(site: Site, view: QueueView, content: Html, wrong = fa
       ${link("Causes", site.link("causes", { queue, where }), tab === "causes")}
       ${link(
         "Dead letters",
-        deadList,
+        deadLettersUrl,
         dead && tab === "list",
       )}
-      ${ofCompanion}
+      ${companionTabs}
     </nav>
-    ${filterForm(site, view, wrong)}
+    ${filterForm(site, view, isFilterInvalid)}
     ${content}
   `;
   const live = { from: site.link("numbers", { queue }), everyMs: NUMBERS_MS };
@@ -110,9 +123,13 @@ function timerNotice(site: Site, row: TimedQueueStats): Html | undefined {
   `;
 }
 
-function filterForm(site: Site, { place, tab, where, newest }: QueueView, wrong: boolean): Html {
+function filterForm(
+  site: Site,
+  { place, tab, where, newest }: QueueView,
+  isInvalid: boolean,
+): Html {
   const action = site.link(tab === "causes" ? "causes" : "messages");
-  const examples = EXAMPLES.map(([text, meaning]) =>
+  const examples = FILTER_EXAMPLES.map(([text, meaning]) =>
     html`<li><code>${text}</code> ${meaning}</li>`
   );
   return html`
@@ -123,7 +140,7 @@ function filterForm(site: Site, { place, tab, where, newest }: QueueView, wrong:
       ${newest && html`<input type="hidden" name="newest" value="true">`}
       <span class="field">
         ${icon("search")}
-        <input id="where" name="where" value="${where}" aria-label="Filter" aria-invalid="${`${wrong}`}"
+        <input id="where" name="where" value="${where}" aria-label="Filter" aria-invalid="${`${isInvalid}`}"
           aria-keyshortcuts="/" placeholder="No filter is set. Type here to add one."
           autocomplete="off" autocapitalize="off" spellcheck="false">
       </span>
@@ -133,15 +150,15 @@ function filterForm(site: Site, { place, tab, where, newest }: QueueView, wrong:
   `;
 }
 
-function nothing(site: Site, place: Place, where: string): Html {
+function emptyList(site: Site, place: Place, where: string): Html {
   if (where !== "") {
     const href = site.link("messages", { ...place });
-    const all = html`<a class="button" href="${href}">Clear the filter</a>`;
+    const clearFilter = html`<a class="button" href="${href}">Clear the filter</a>`;
     return emptyState(
       "search",
       "Nothing matches",
       "No message matches every part of the filter. A filter cannot see the value of an encrypted field.",
-      all,
+      clearFilter,
     );
   }
   const name = shown(site.nameOf(place));
@@ -154,43 +171,45 @@ function nothing(site: Site, place: Place, where: string): Html {
     : emptyState("inbox", "No messages", `Nothing waits in ${name} right now.`);
 }
 
-/** The line above a list, with what can be done to all that match. */
-function toolbar(site: Site, place: Place, where: string, summary: string, order?: Html): Html {
+/** Renders the bar above a list: a summary, and the actions for all matching messages. */
+function toolbar(site: Site, place: Place, where: string, summary: string, sortLink?: Html): Html {
   const href = site.link("export", { ...place, where });
   const suffix = where === "" ? " all" : " matches";
-  const save = html`<a class="button" href="${href}" download>${icon("download")}Export</a>`;
+  const exportLink = html`<a class="button" href="${href}" download>${icon("download")}Export</a>`;
   return html`
     <div class="toolbar">
       <h2>${summary}</h2>
-      ${order}
-      ${site.receiveWarningFor(place) === undefined && save}
+      ${sortLink}
+      ${site.receiveWarningFor(place) === undefined && exportLink}
       ${canPick(site, place) &&
-        actions(site, { queue: place.queue, timers: place.timers, where }, { suffix })}
+        actionButtons(site, { queue: place.queue, timers: place.timers, where }, { suffix })}
     </div>
   `;
 }
 
-/** The folded error, with its placeholders set apart. */
-function causeOf({ error, reason }: Pick<Group, "error" | "reason">): Html {
-  const otherwise = reason === "unknown_urn" ? "No handler for this URN" : "No error is recorded";
-  const parts = shown(redact(error) || otherwise, 300).split(/(<[a-z]{1,8}>)/);
+/** Renders a group's error. Its placeholders for ids and numbers are wrapped in `<var>`. */
+function causeText({ error, reason }: Pick<Group, "error" | "reason">): Html {
+  const fallback = reason === "unknown_urn" ? "No handler for this URN" : "No error is recorded";
+  const parts = shown(redact(error) || fallback, 300).split(/(<[a-z]{1,8}>)/);
+  // `split` puts the captured placeholders at odd indexes.
   return html`${parts.map((part, index) => index % 2 === 0 ? part : html`<var>${part}</var>`)}`;
 }
 
-/** Dead letters by cause, the largest first. */
+/** Renders the dead letters grouped by cause, largest group first. */
 export function causeList(
   site: Site,
   { place, where }: QueueView,
   { groups, matched, ungrouped }: GroupsResult,
 ): Html {
-  if (groups.length === 0) return nothing(site, place, where);
+  if (groups.length === 0) return emptyList(site, place, where);
   const items = groups.slice(0, MAX_CAUSES).map((group) => {
     const { filter } = group;
     const href = site.link("messages", { ...place, where: filter });
+    // A `problem` means that the body is not a valid envelope, so only Drop is offered.
     const options = { primary: false, mendable: group.sample.problem === null };
-    const causes = group.causes?.map((cause) =>
+    const nestedCauses = group.causes?.map((cause) =>
       html`<p class="failure">${count(cause.count)} caused by ${
-        causeOf({ ...group, ...cause })
+        causeText({ ...group, ...cause })
       }</p>`
     );
     return html`
@@ -201,8 +220,8 @@ export function causeList(
             aria-label="Share of the dead letters"></progress>
         </div>
         <div class="what">
-          <a class="title" href="${href}">${causeOf(group)}</a>
-          ${causes}
+          <a class="title" href="${href}">${causeText(group)}</a>
+          ${nestedCauses}
           <p class="quiet meta">
             ${group.reason && html`<span class="chip bad">${shown(group.reason, 40)}</span>`}
             ${group.urn && html`<code>${shown(group.urn)}</code>`}
@@ -211,43 +230,49 @@ export function causeList(
             </span>
           </p>
         </div>
-        ${actions(site, { queue: place.queue, where: filter }, options)}
+        ${actionButtons(site, { queue: place.queue, where: filter }, options)}
       </li>
     `;
   });
-  const rest = html`<p class="foot">These are the largest causes. Filter to see the others.</p>`;
-  const causes = (ungrouped > 0 ? "over " : "") + counted(groups.length, "cause");
-  const summary = `${counted(matched, "dead letter")}, ${causes}`;
+  const truncationNote =
+    html`<p class="foot">These are the largest causes. Filter to see the others.</p>`;
+  const causeCount = (ungrouped > 0 ? "over " : "") + counted(groups.length, "cause");
+  const summary = `${counted(matched, "dead letter")}, ${causeCount}`;
   return html`
     <section class="card">
       ${toolbar(site, place, where, summary)}
       <ul class="causes">${items}</ul>
-      ${(groups.length > MAX_CAUSES || ungrouped > 0) && rest}
+      ${(groups.length > MAX_CAUSES || ungrouped > 0) && truncationNote}
     </section>
   `;
 }
 
-/** Checks whether a message waits in the companion. */
+/** Returns true if the message is a timer. */
 export function isTimer(message: FoundMessage): message is FoundTimer {
   return "dueAtMs" in message;
 }
 
-/** The state of a message, or the reason of a dead letter. */
+/** Renders a badge with a message's state, or with the reason why it was dead-lettered. */
 export function stateChip({ dead, timers }: Place, message: FoundMessage): Html {
   const { state, deadLetter } = message;
   if ("parked" in message) return html`<span class="chip bad">parked</span>`;
   return dead
     ? html`<span class="chip bad">${shown(deadLetter?.reason || "dead letter", 40)}</span>`
-    : html`<span class="chip ${state}">${timers ? "timer" : STATES[state]}</span>`;
+    : html`<span class="chip ${state}">${timers ? "timer" : STATE_LABELS[state]}</span>`;
 }
 
-/** What a message is called. */
+/** Returns a message's heading: its URN, if it has one. */
 export function titleOf({ urn }: FoundMessage): string {
   return shown(urn || "Not an envelope");
 }
 
-/** One line of a list. With `picks`, it has a checkbox. */
-export function messageRow(site: Site, place: Place, message: FoundMessage, picks = false): Html {
+/** Renders a message's table row, optionally with a checkbox for `selectionActions`. */
+export function messageRow(
+  site: Site,
+  place: Place,
+  message: FoundMessage,
+  isSelectable = false,
+): Html {
   const { data, deadLetter, ref } = message;
   const error = deadLetter?.error || (isTimer(message) && message.parked) || message.problem;
   const preview = data === null ? size(message.body.length) : dataText(data, 160, 0).text;
@@ -255,14 +280,14 @@ export function messageRow(site: Site, place: Place, message: FoundMessage, pick
   const time = isTimer(message)
     ? message.parked ? "never" : due(message.dueAtMs, site.now())
     : ago(deadLetter?.failedAtMs ?? message.createdAtMs, site.now());
-  const box =
+  const checkbox =
     html`<input type="checkbox" form="picked" name="ref" value="${ref}" aria-label="Select ${
       shown(message.id || ref, 60)
     }">`;
   return html`
     <tr>
       <th scope="row">
-        <div class="pick">${picks && box}<div>
+        <div class="pick">${isSelectable && checkbox}<div>
         <a class="title" href="${site.link("message", { ...place, ref })}">${titleOf(message)}</a>
         ${error && storedFailure(error)}
         <p class="quiet line"><code>${preview}</code></p>
@@ -270,16 +295,16 @@ export function messageRow(site: Site, place: Place, message: FoundMessage, pick
       </th>
       <td data-label="${place.dead ? "Reason" : "State"}">${stateChip(place, message)}</td>
       <td class="number" data-label="Attempts">${attempts}</td>
-      <td class="number" data-label="${timeTitle(place)}">${time}</td>
+      <td class="number" data-label="${timeHeading(place)}">${time}</td>
     </tr>
   `;
 }
 
-function timeTitle({ dead, timers }: Omit<Place, "queue">): string {
+function timeHeading({ dead, timers }: Omit<Place, "queue">): string {
   return timers ? "Due" : dead ? "Failed" : "Created";
 }
 
-/** The table of some rows. */
+/** Wraps the rows from `messageRow` in a table. */
 export function messageTable(place: Omit<Place, "queue">, rows: readonly Html[]): Html {
   return html`
     <table class="rows messages">
@@ -288,7 +313,7 @@ export function messageTable(place: Omit<Place, "queue">, rows: readonly Html[])
           <th>Message</th>
           <th>${place.dead ? "Reason" : "State"}</th>
           <th class="number">Attempts</th>
-          <th class="number">${timeTitle(place)}</th>
+          <th class="number">${timeHeading(place)}</th>
         </tr>
       </thead>
       <tbody>${rows}</tbody>
@@ -296,13 +321,13 @@ export function messageTable(place: Omit<Place, "queue">, rows: readonly Html[])
   `;
 }
 
-/** Checks whether the rows of a list have checkboxes. */
+/** Returns true if the list's messages can be changed, so that its rows get checkboxes. */
 export function canPick(site: Site, { dead, timers = false }: Place): boolean {
   return (dead || timers) && site.options.write === true;
 }
 
-/** The buttons for the rows that are checked. */
-function pickedActions(site: Site, { queue, timers }: Place): Html {
+/** Renders the buttons for the ticked rows. Each checkbox joins this form with `form="picked"`. */
+function selectionActions(site: Site, { queue, timers }: Place): Html {
   const [action, text] = timers ? ["now", "Send selected now"] : ["redrive", "Redrive selected"];
   return html`
     <form id="picked" class="toolbar" method="post" action="${site.link("plan", {
@@ -324,34 +349,36 @@ export interface ListView {
   readonly place: Place;
   readonly where: string;
   readonly rows: readonly Html[];
-  /** True when the rows go by time, the newest first. */
+  /** True if the rows are sorted newest first, and false if they are in queue order. */
   readonly newest: boolean;
+  /** True on the first page. */
   readonly first: boolean;
+  /** True if more messages follow this page. */
   readonly more: boolean;
-  /** Where the next page starts, on a broker that can tell. */
+  /** Where the next page starts. Undefined if the broker cannot continue from a position. */
   readonly cursor: string | undefined;
 }
 
-/** A page of messages, with the way to the next. */
+/** Renders a page of messages, with its toolbar and paging links. */
 export function messageList(
   site: Site,
   { place, where, rows, newest, first, more, cursor }: ListView,
 ): Html {
-  if (rows.length === 0 && first) return nothing(site, place, where);
-  const page = (name: string, after?: string, byTime = newest): Html => {
-    const href = site.link("messages", { ...place, where, newest: byTime, after });
+  if (rows.length === 0 && first) return emptyList(site, place, where);
+  const pageLink = (name: string, after?: string, isNewestFirst = newest): Html => {
+    const href = site.link("messages", { ...place, where, newest: isNewestFirst, after });
     return html`<a class="button" href="${href}">${name}</a>`;
   };
-  const order = place.timers
+  const sortLink = place.timers
     ? undefined
-    : page(newest ? "Show in queue order" : "Show newest first", undefined, !newest);
+    : pageLink(newest ? "Show in queue order" : "Show newest first", undefined, !newest);
   const next = cursor === undefined
     ? "There are more. Filter to see them."
-    : page("Next page", cursor);
-  const part = first ? more ? newest ? "Newest " : "First " : "" : "Next ";
-  const summary = part +
+    : pageLink("Next page", cursor);
+  const prefix = first ? more ? newest ? "Newest " : "First " : "" : "Next ";
+  const summary = prefix +
     counted(rows.length, place.timers ? "timer" : place.dead ? "dead letter" : "message");
-  const pages = html`<p class="foot">${!first && page("First page")} ${more && next}</p>`;
+  const pager = html`<p class="foot">${!first && pageLink("First page")} ${more && next}</p>`;
   return html`
     <section class="card">
       ${toolbar(
@@ -359,11 +386,11 @@ export function messageList(
         place,
         where,
         summary,
-        order,
+        sortLink,
       )}
-      ${canPick(site, place) && pickedActions(site, place)}
+      ${canPick(site, place) && selectionActions(site, place)}
       ${messageTable(place, rows)}
-      ${(more || !first) && pages}
+      ${(more || !first) && pager}
     </section>
   `;
 }

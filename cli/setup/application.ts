@@ -1,5 +1,9 @@
 /**
- * Checks, encrypts and decrypts data as the application of the config does.
+ * Validates, encrypts and decrypts message data as the user's application would, using the
+ * definitions, schemas, cipher and plugins in `bq.config.ts`.
+ *
+ * Encryption is done by the `gdpr` plugin, for the fields that a schema _marks_ as personal data.
+ * To use it without a broker, this module calls the plugin's hooks with a minimal context.
  *
  * @module
  */
@@ -25,9 +29,9 @@ interface ConfiguredSchemas {
   readonly plugin: Plugin;
 }
 
-/** The rules of the application for its data. */
+/** The application's validation and encryption rules. Create it with {@linkcode applicationOf}. */
 export class Application {
-  /** The plugins of a publish: the schemas first, encryption last. */
+  /** The plugins to publish with. Schema validation comes first, and encryption last. */
   readonly plugins: readonly (Plugin | Middleware)[];
   readonly #definitions: readonly MessageDefinition<unknown, unknown>[];
   readonly #encryption: Plugin | undefined;
@@ -42,20 +46,20 @@ export class Application {
     this.#schemas = schemas;
     this.plugins = plugins;
     this.#definitions = definitions;
-    this.#encryption = pluginNamed(plugins, "gdpr");
+    this.#encryption = findPlugin(plugins, "gdpr");
   }
 
-  /** True when the config has keys. */
+  /** True if the config has a `cipher` or its own `gdpr` plugin. */
   get encrypts(): boolean {
     return this.#encryption !== undefined;
   }
 
   /** Returns the config's definition of a URN. */
   definitionOf(urn: string): MessageDefinition<unknown, unknown> | undefined {
-    return this.#definitions.find((one) => one.urn === urn);
+    return this.#definitions.find((definition) => definition.urn === urn);
   }
 
-  /** Returns the queue that the definition of a URN names. */
+  /** Returns the queue in the URN's definition, if any. */
   queueOf(urn: string): string | undefined {
     return this.definitionOf(urn)?.queue;
   }
@@ -69,11 +73,11 @@ export class Application {
       plugin !== this.#schemas?.plugin && typeof plugin !== "function" && plugin.check !== undefined
     );
     if (hasOwnCheck || this.definitionOf(urn) !== undefined) return true;
-    const found = await this.#schemas?.provider.schemaFor(urn);
-    return found !== undefined && found !== null;
+    const urnSchema = await this.#schemas?.provider.schemaFor(urn);
+    return urnSchema !== undefined && urnSchema !== null;
   }
 
-  /** Throws unless the definition and every plugin accept the clear data. */
+  /** Throws unless the URN's definition and every plugin accept the unencrypted data. */
   async check(urn: string, data: unknown): Promise<void> {
     const definition = this.definitionOf(urn);
     const [issue] = (await definition?.schema["~standard"].validate(data))?.issues ?? [];
@@ -86,79 +90,89 @@ export class Application {
     }
   }
 
-  /** The data as a handler gets it. */
+  /** Returns the data decrypted, as a handler would receive it. */
   decrypt(urn: string, data: JsonObject): Promise<JsonObject> {
-    return this.withClear(urn, data, (clear) => Promise.resolve(clear));
+    return this.withClear(urn, data, (plaintext) => Promise.resolve(plaintext));
   }
 
-  /** Works on the decrypted data. A validator quotes values, so an error of `work` loses the decrypted ones. */
+  /**
+   * Calls `work` with the decrypted data. If `work` rejects, the decrypted values are removed from
+   * the error, because validators quote the values that they refuse.
+   */
   async withClear<T>(
     urn: string,
     data: JsonObject,
-    work: (clear: JsonObject) => Promise<T>,
+    work: (plaintext: JsonObject) => Promise<T>,
   ): Promise<T> {
-    let clear = data;
-    let clean = (error: unknown): unknown => error;
-    const ctx: unknown = { urn, data, cleanErrors: (cleaner: typeof clean) => clean = cleaner };
-    await this.#encryption?.handle?.(ctx as HandlerContext, (opened) => {
-      clear = opened as JsonObject | undefined ?? data;
+    let plaintext = data;
+    let redact = (error: unknown): unknown => error;
+    // The plugin passes a function to `cleanErrors` that removes decrypted values from an error.
+    const ctx: unknown = { urn, data, cleanErrors: (cleaner: typeof redact) => redact = cleaner };
+    await this.#encryption?.handle?.(ctx as HandlerContext, (decrypted) => {
+      plaintext = decrypted as JsonObject | undefined ?? data;
       return Promise.resolve();
     });
-    return await work(clear).catch((error) => Promise.reject(clean(error)));
+    return await work(plaintext).catch((error) => Promise.reject(redact(error)));
   }
 
-  /** Throws unless data may be stored as it is: valid, and with a ciphertext in each marked member. */
+  /** Throws unless the data can be stored as is: it is valid, and marked fields are encrypted. */
   checkStored(urn: string, data: JsonObject): Promise<void> {
-    return this.withClear(urn, data, async (clear) => {
-      await this.check(urn, clear);
-      const path = clearMember(data, clear, await this.encrypt(urn, clear), "data");
+    return this.withClear(urn, data, async (plaintext) => {
+      await this.check(urn, plaintext);
+      const path = findUnencrypted(data, plaintext, await this.encrypt(urn, plaintext), "data");
       if (path === undefined) return;
       throw new Error(`${path} would be stored unencrypted; 'bq dlq edit' encrypts it`);
     });
   }
 
-  /** The data as a publish writes it. */
+  /** Returns the data with its marked fields encrypted, as a publish would send it. */
   async encrypt(urn: string, data: JsonObject): Promise<JsonObject> {
-    let sealed = data;
+    let encrypted = data;
     await this.#encryption?.publish?.({ urn, data } as PublishContext, (changed) => {
-      sealed = changed?.data ?? data;
+      encrypted = changed?.data ?? data;
       return Promise.resolve("");
     });
-    return sealed;
+    return encrypted;
   }
 }
 
-/** The path of the first member that a publish encrypts, and that is stored in clear. */
-function clearMember(
+/**
+ * Returns the path of the first field that should be encrypted but is not. It compares the data as
+ * given (`stored`), after decryption (`plaintext`), and after encrypting that again (`encrypted`).
+ */
+function findUnencrypted(
   stored: unknown,
-  clear: unknown,
-  sealed: unknown,
+  plaintext: unknown,
+  encrypted: unknown,
   path: string,
 ): string | undefined {
-  if (sealed === clear || clear === null) return undefined;
-  if (typeof sealed === "string") {
-    return typeof stored === "string" && stored !== clear ? undefined : path;
+  if (encrypted === plaintext || plaintext === null) return undefined;
+  if (typeof encrypted === "string") {
+    // Encryption changed this field. It is stored as a ciphertext only if decryption did too.
+    return typeof stored === "string" && stored !== plaintext ? undefined : path;
   }
-  if (typeof sealed !== "object" || sealed === null) return undefined;
-  return Object.entries(sealed).map(([name, member]) =>
-    clearMember(Object(stored)[name], Object(clear)[name], member, `${path}.${name}`)
-  ).find((found) => found !== undefined);
+  if (typeof encrypted !== "object" || encrypted === null) return undefined;
+  return Object.entries(encrypted).map(([name, member]) =>
+    findUnencrypted(Object(stored)[name], Object(plaintext)[name], member, `${path}.${name}`)
+  ).find((fieldPath) => fieldPath !== undefined);
 }
 
-function pluginNamed(plugins: readonly (Plugin | Middleware)[], name: string): Plugin | undefined {
-  return plugins.find((one): one is Plugin => typeof one !== "function" && one.name === name);
+function findPlugin(plugins: readonly (Plugin | Middleware)[], name: string): Plugin | undefined {
+  return plugins.find((plugin): plugin is Plugin =>
+    typeof plugin !== "function" && plugin.name === name
+  );
 }
 
-/** Makes the application of the session's config. */
+/** Creates an {@linkcode Application} from the session's config. */
 export async function applicationOf(session: Session): Promise<Application> {
-  const { definitions = [], schemas, cipher, plugins: own = [] } = await session.config();
+  const { definitions = [], schemas, cipher, plugins: ownPlugins = [] } = await session.config();
   const onWarning = (message: string): void => session.out.problem("warning", message);
-  const configured = schemas && !pluginNamed(own, "schema")
+  const configuredSchemas = schemas && !findPlugin(ownPlugins, "schema")
     ? { provider: schemas, plugin: schema(schemas, { onWarning }) }
     : undefined;
-  const plugins = configured ? [configured.plugin, ...own] : [...own];
+  const plugins = configuredSchemas ? [configuredSchemas.plugin, ...ownPlugins] : [...ownPlugins];
   if (cipher !== undefined) {
-    if (pluginNamed(own, "gdpr")) {
+    if (findPlugin(ownPlugins, "gdpr")) {
       throw new UsageError("Cannot use the config: it has 'cipher' and the gdpr plugin; keep one");
     }
     if (schemas === undefined && definitions.length === 0) {
@@ -168,10 +182,13 @@ export async function applicationOf(session: Session): Promise<Application> {
     }
     plugins.push(gdpr({ schemas: schemas ?? definitionProvider(definitions), cipher, onWarning }));
   }
-  return new Application(plugins, definitions, configured);
+  return new Application(plugins, definitions, configuredSchemas);
 }
 
-/** Masks encrypted fields, or with `--reveal` decrypts them. What no key opens stays masked. */
+/**
+ * Returns the function that prepares data for display. It masks encrypted fields, or decrypts them
+ * with `--reveal`. Data that cannot be decrypted stays masked, and the command exits "partly done".
+ */
 export async function revealOf(session: Session, reveal: boolean | undefined): Promise<Reveal> {
   if (!reveal) return ({ data }) => Promise.resolve(maskEncrypted(data));
   const application = await applicationOf(session);
@@ -181,13 +198,13 @@ export async function revealOf(session: Session, reveal: boolean | undefined): P
       "the config has no 'cipher', so --reveal shows data as it is stored",
     );
   }
-  const warned = new Once();
+  const seenErrors = new Once();
   return async ({ urn, data }) => {
     try {
       return data && await application.decrypt(urn, data);
     } catch (error) {
       const { message } = error as Error;
-      if (warned.first(message)) session.out.problem("warning", message);
+      if (seenErrors.first(message)) session.out.problem("warning", message);
       session.exitCode = EXIT.partly;
       return maskEncrypted(data);
     }

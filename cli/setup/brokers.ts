@@ -1,5 +1,5 @@
 /**
- * Finds the package of a URL's broker, and loads only that one.
+ * Maps a broker URL to its transport package, and imports only that package.
  *
  * @module
  */
@@ -9,10 +9,10 @@ import { UsageError } from "../terminal/exit.ts";
 import { optionalPackage } from "./optional_package.ts";
 import { VERSION } from "./version.ts";
 
-/** Matches the start of a URL, and names and loads the package. */
+/** A pattern that recognises the broker's URLs, its package name after `@bq/`, and a loader. */
 type Broker = readonly [start: RegExp, name: string, load: () => Promise<unknown>];
 
-// `optional_package.ts` says what `as string` and `catch` are for.
+// `optional_package.ts` explains why these imports need `as string` and `catch`.
 const BROKERS: readonly Broker[] = [
   [/^redis[\w+-]*:\/\//i, "redis", () => import("@bq/redis" as string).catch(rethrow)],
   [/^amqps?:\/\//i, "rabbitmq", () => import("@bq/rabbitmq" as string).catch(rethrow)],
@@ -27,24 +27,25 @@ const BROKERS: readonly Broker[] = [
   ],
 ];
 
-/** Makes the transport of a URL. No error quotes the URL. */
-export async function transportOf(given: string): Promise<Transport> {
-  const url = cleanUrl("url", given);
-  const loaded = await packageOf(url);
-  return (loaded as { transportFromUrl(url: string): Transport }).transportFromUrl(url);
+/** Creates the transport for a URL. Errors never quote the URL, which may contain a password. */
+export async function transportOf(rawUrl: string): Promise<Transport> {
+  const url = cleanUrl("url", rawUrl);
+  const brokerPackage = await packageOf(url);
+  return (brokerPackage as { transportFromUrl(url: string): Transport }).transportFromUrl(url);
 }
 
-/** Loads the package of a URL's broker. */
+/** Imports the transport package for a URL. */
 export async function packageOf(url: string): Promise<unknown> {
-  const [, name, load] = BROKERS.find(([start]) => start.test(url)) ?? [];
+  const [, name, load] = BROKERS.find(([pattern]) => pattern.test(url)) ?? [];
   if (load === undefined) {
     throw new UsageError(
       "Cannot use the broker's URL: it must begin with redis://, rediss://, amqp://, amqps://, " +
         "kafka://, artemis://, pulsar://, ws://, sqs://, sb:// or Endpoint=sb://",
     );
   }
-  // After an install from a git URL, each broker is a subpath of the core.
-  const inCore = `@bq/core/${name}`;
-  const installed = () => load().catch((error) => import(inCore).catch(() => rethrow(error)));
-  return await optionalPackage(`@bq/${name}`, installed, `jsr:@bq/${name}@^${VERSION}`);
+  // If the library was installed from a git URL, each transport is a subpath of `@bq/core`.
+  const coreSubpath = `@bq/core/${name}`;
+  const importInstalled = () =>
+    load().catch((error) => import(coreSubpath).catch(() => rethrow(error)));
+  return await optionalPackage(`@bq/${name}`, importInstalled, `jsr:@bq/${name}@^${VERSION}`);
 }

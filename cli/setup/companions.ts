@@ -1,5 +1,6 @@
 /**
- * Makes the companion of a URL, and loads only the client of its store.
+ * Opens the companion that a URL names, and imports only the driver that it needs. A _companion_
+ * is the Redis or SQL store in which workers keep timers, jobs, pauses and their own status.
  *
  * @module
  */
@@ -13,7 +14,7 @@ import { packageOf } from "./brokers.ts";
 import { UsageError } from "../terminal/exit.ts";
 import { optionalPackage } from "./optional_package.ts";
 
-/** A companion, with the end of the database client that was made for it. */
+/** A companion and, for a SQL store, the function that closes its database connections. */
 export interface OpenCompanion {
   readonly companion: Companion;
   close?(): void | Promise<void>;
@@ -24,86 +25,88 @@ interface Database {
   close(): void | Promise<void>;
 }
 
-interface Ending {
+interface Endable {
   end(): Promise<void>;
 }
 
-interface Pg {
+interface PgModule {
   readonly Pool: new (
     options: object,
-  ) => PgPool<PgPooled> & Ending & { on(event: "error", listener: () => void): void };
+  ) => PgPool<PgPooled> & Endable & { on(event: "error", listener: () => void): void };
 }
 
-interface Mysql {
-  createPool(url: string): MysqlPool<MysqlPooled> & Ending;
+interface MysqlModule {
+  createPool(url: string): MysqlPool<MysqlPooled> & Endable;
 }
 
-/** Makes the companion of a URL. No error quotes a URL that may hold a password. */
-export async function companionOf(given: string, cwd: string): Promise<OpenCompanion> {
-  const url = cleanUrl("companion", given);
+/** Opens the companion at a URL. Errors never quote a URL that may contain a password. */
+export async function companionOf(rawUrl: string, cwd: string): Promise<OpenCompanion> {
+  const url = cleanUrl("companion", rawUrl);
   if (/^redis[\w+-]*:\/\//i.test(url)) {
-    const loaded = await packageOf(url) as { redisCompanion(url: string): Companion };
-    return { companion: loaded.redisCompanion(url) };
+    const redisPackage = await packageOf(url) as { redisCompanion(url: string): Companion };
+    return { companion: redisPackage.redisCompanion(url) };
   }
-  const { executor, close } = await databaseOf(url, cwd);
+  const { executor, close } = await openDatabase(url, cwd);
   const { sqlCompanion } = await import("@bq/core/companion");
-  // A database without the tables is the wrong one, and new tables would say that nobody works.
+  // Do not create tables. A database without them is the wrong one, and empty tables would falsely
+  // report that no worker is running.
   return { companion: sqlCompanion(executor, { migrate: false }), close };
 }
 
-function databaseOf(url: string, cwd: string): Promise<Database> {
-  if (/^postgres(ql)?:\/\//i.test(url)) return postgres(url);
-  if (/^(mysql|mariadb):\/\//i.test(url)) return mysql(url);
-  if (/^sqlite:/i.test(url)) return sqlite(resolve(cwd, url.replace(/^sqlite:(\/\/)?/i, "")));
+function openDatabase(url: string, cwd: string): Promise<Database> {
+  if (/^postgres(ql)?:\/\//i.test(url)) return openPostgres(url);
+  if (/^(mysql|mariadb):\/\//i.test(url)) return openMysql(url);
+  if (/^sqlite:/i.test(url)) return openSqlite(resolve(cwd, url.replace(/^sqlite:(\/\/)?/i, "")));
   throw new UsageError(
     "Cannot use the companion's URL: it must begin with redis://, rediss://, postgres://, mysql:// or sqlite:",
   );
 }
 
-function checked(url: string): string {
+function requireValidUrl(url: string): string {
   if (URL.canParse(url)) return url;
   throw new UsageError(
     "Cannot use the companion's URL: it is not a valid URL; percent-encode the special characters of a password",
   );
 }
 
-async function postgres(url: string): Promise<Database> {
-  const connectionString = checked(url);
-  const { default: { Pool } } = await optionalPackage<{ default: Pg }>(
+async function openPostgres(url: string): Promise<Database> {
+  const connectionString = requireValidUrl(url);
+  const { default: { Pool } } = await optionalPackage<{ default: PgModule }>(
     "pg",
     () => import("pg" as string).catch(rethrow),
     "npm:pg@^8.23.1",
   );
   const pool = new Pool({ connectionString });
-  // The loss of an idle connection would end the process. The next statement reports an outage.
+  // Without a listener, losing an idle connection would crash the process. If the database is
+  // down, the next statement reports that.
   pool.on("error", () => {});
   const { pgExecutor } = await import("@bq/core/sql");
   return { executor: pgExecutor(pool), close: () => pool.end() };
 }
 
-async function mysql(url: string): Promise<Database> {
-  const uri = checked(url);
-  const client = await optionalPackage<Mysql>(
+async function openMysql(url: string): Promise<Database> {
+  const uri = requireValidUrl(url);
+  const driver = await optionalPackage<MysqlModule>(
     "mysql2",
     () => import("mysql2/promise" as string).catch(rethrow),
     "npm:mysql2@^3.26.1/promise",
   );
-  const pool = client.createPool(uri);
+  const pool = driver.createPool(uri);
   const { mysqlExecutor } = await import("@bq/core/sql");
   return { executor: mysqlExecutor(pool), close: () => pool.end() };
 }
 
-async function sqlite(path: string): Promise<Database> {
-  // A slip in the path would make a new file, which knows no worker.
+async function openSqlite(path: string): Promise<Database> {
+  // SQLite creates missing files, so a mistyped path would open an empty database with no workers.
   if (!existsSync(path)) {
     throw new UsageError(`Cannot open the companion: there is no file ${path}`);
   }
   const { sqliteExecutor } = await import("@bq/core/sql");
-  const [entry, name] = "Bun" in globalThis
+  const [moduleName, className] = "Bun" in globalThis
     ? ["bun:sqlite", "Database"]
     : ["node:sqlite", "DatabaseSync"];
   try {
-    const database = new (await import(entry))[name](path);
+    const database = new (await import(moduleName))[className](path);
     database.exec("PRAGMA busy_timeout = 4000");
     return { executor: sqliteExecutor(database), close: () => database.close() };
   } catch (cause) {

@@ -1,5 +1,5 @@
 /**
- * `bq.config.ts`: what the command must know of the application.
+ * Defines, loads and validates `bq.config.ts`, which describes the user's application to the CLI.
  *
  * @module
  */
@@ -20,11 +20,14 @@ import { labelForm } from "../text/label.ts";
 export interface Config {
   /** The broker's URL. `--url` and `BQ_URL` take precedence. */
   readonly url?: string | undefined;
-  /** The broker, instead of `url`. A function is called only by a command that needs the broker. */
+  /**
+   * The transport, as an alternative to `url`. If it is a function, it is called only when a
+   * command needs the broker.
+   */
   readonly transport?: Transport | (() => Transport | Promise<Transport>);
   /**
-   * A name for this broker in each plan and on each page, with a colour: `staging`, or
-   * `production:red`.
+   * A name for this broker, with an optional colour, such as `staging` or `production:red`. It
+   * appears in the preview of every change and on every page of the inspector.
    */
   readonly label?: string | undefined;
   /** The options of the application's client, such as `deadLetter` and `maxAttempts`. */
@@ -35,20 +38,20 @@ export interface Config {
    * @default {those that the broker lists}
    */
   readonly queues?: readonly string[];
-  /** The messages of `defineMessage`. `publish` and `edit` check data against them. */
+  /** Messages created with `defineMessage`. `publish` and `edit` validate data against them. */
   readonly definitions?: readonly MessageDefinition<unknown, unknown>[];
-  /** JSON Schemas by URN. They check data, and their marks say what is encrypted. */
+  /** JSON Schemas by URN. They validate data, and mark the fields to encrypt. */
   readonly schemas?: SchemaProvider;
-  /** The keys of encrypted fields: an `AesGcmCipher`, a `keyRing`, or your own. */
+  /** The cipher for encrypted fields: an `AesGcmCipher`, a `keyRing`, or your own. */
   readonly cipher?: Cipher;
   /** The keys that sign the marker of `redrive --bypass`, for workers with a `replayGuard`. */
   readonly bypass?: SignedBypassOptions;
-  /** The plugins of the application, in its order. */
+  /** The application's plugins, in the order in which it uses them. */
   readonly plugins?: readonly (Plugin | Middleware)[];
 }
 
 /**
- * Gives a config its type.
+ * Returns the config unchanged, so that TypeScript checks it and editors can complete it.
  *
  * @param config The config.
  * @returns The same config.
@@ -64,55 +67,59 @@ export function defineConfig(config: Config): Config {
   return config;
 }
 
-const NAMES = ["ts", "mts", "js", "mjs"].map((ending) => `bq.config.${ending}`);
+const DEFAULT_FILE_NAMES = ["ts", "mts", "js", "mjs"].map((extension) => `bq.config.${extension}`);
 
-/** The kit's checks quote a wrong value, which here may be a key or a password. */
-function must(wanted: string, fits: (value: unknown) => boolean): OptionCheck {
+/**
+ * Creates a check whose error does not quote the invalid value. The library's standard checks do,
+ * but a value in the config may be a key or a password.
+ */
+function mustBe(expected: string, isValid: (value: unknown) => boolean): OptionCheck {
   return (name, value) => {
-    if (!fits(value)) throw new Error(`'${name}' must be ${wanted}`);
+    if (!isValid(value)) throw new Error(`'${name}' must be ${expected}`);
   };
 }
 const has = (member: string) => (value: unknown): boolean => member in Object(value);
-const listOf = (fits: (value: unknown) => boolean) => (value: unknown): boolean =>
-  Array.isArray(value) && value.every(fits);
-const isText = (value: unknown): boolean => typeof value === "string";
+const listOf = (isValid: (value: unknown) => boolean) => (value: unknown): boolean =>
+  Array.isArray(value) && value.every(isValid);
+const isString = (value: unknown): boolean => typeof value === "string";
 const isFunction = (value: unknown): boolean => typeof value === "function";
 
 const CHECKS: Record<keyof Config, OptionCheck> = {
-  url: must("a string", isText),
-  transport: must(
+  url: mustBe("a string", isString),
+  transport: mustBe(
     "a transport, or a function that creates one",
     (value) => isFunction(value) || has("subscribe")(value),
   ),
   label: labelForm,
-  options: must("an object", (value) => typeof value === "object"),
-  queues: must("a list of names", listOf(isText)),
-  definitions: must("a list of what defineMessage returns", listOf(has("urn"))),
-  schemas: must("a schema provider, such as mapProvider(…)", has("schemaFor")),
-  cipher: must("a cipher, such as new AesGcmCipher(key)", has("decrypt")),
-  bypass: must("an object with 'keys'", has("keys")),
-  plugins: must("a list of plugins", Array.isArray),
+  options: mustBe("an object", (value) => typeof value === "object"),
+  queues: mustBe("a list of names", listOf(isString)),
+  definitions: mustBe("a list of what defineMessage returns", listOf(has("urn"))),
+  schemas: mustBe("a schema provider, such as mapProvider(…)", has("schemaFor")),
+  cipher: mustBe("a cipher, such as new AesGcmCipher(key)", has("decrypt")),
+  bypass: mustBe("an object with 'keys'", has("keys")),
+  plugins: mustBe("a list of plugins", Array.isArray),
 };
 
-/** Loads the config that is named, or that of the working folder. Without one, it is empty. */
-export async function loadConfig(io: Io, named: string | undefined): Promise<Config> {
-  const name = named ?? NAMES.find((one) => existsSync(join(io.cwd, one)));
+/** Loads the given file, or else the working directory's config. Returns `{}` if there is none. */
+export async function loadConfig(io: Io, explicitFile: string | undefined): Promise<Config> {
+  const name = explicitFile ??
+    DEFAULT_FILE_NAMES.find((fileName) => existsSync(join(io.cwd, fileName)));
   if (name === undefined) return {};
   try {
     const path = resolve(io.cwd, name);
     if (!existsSync(path)) throw new Error("there is no such file");
-    const { default: given } = await import(pathToFileURL(path).href);
-    if (typeof given !== "object" || given === null) {
+    const { default: exported } = await import(pathToFileURL(path).href);
+    if (typeof exported !== "object" || exported === null) {
       throw new Error("it must have an object as its default export");
     }
-    const config = checkOptions(given as Config, CHECKS) as Config;
+    const config = checkOptions(exported as Config, CHECKS) as Config;
     if (config.url !== undefined && config.transport !== undefined) {
       throw new Error("it has 'url' and 'transport'; keep one");
     }
     return config;
   } catch (cause) {
-    // Later lines quote the source, which may hold a key.
-    const [why] = messageOf(cause).split("\n");
-    throw new UsageError(`Cannot use the config '${name}': ${why}`, { cause });
+    // Keep only the first line. Later lines quote the config's source, which may contain a key.
+    const [firstLine] = messageOf(cause).split("\n");
+    throw new UsageError(`Cannot use the config '${name}': ${firstLine}`, { cause });
   }
 }

@@ -1,5 +1,6 @@
 /**
- * Warns when a config marks personal data, but has no key to encrypt it.
+ * Warns when `bq publish` is about to send personal data unencrypted, because a schema marks a
+ * field for encryption but the config has no cipher.
  *
  * @module
  */
@@ -9,21 +10,21 @@ import { type Cipher, protect, sensitivePaths } from "@bq/core/gdpr";
 import { definitionProvider, type JsonSchema } from "@bq/core/schema";
 import type { Session } from "./session.ts";
 
-/** Warns if data that is published without a key has a marked field. */
+/** Warns if `data` has a marked field. Call it only if the config cannot encrypt. */
 export async function warnOfMissingKey(
   session: Session,
   urn: string,
   data: JsonObject,
 ): Promise<void> {
   const { definitions = [], schemas } = await session.config();
-  const ofUrn = definitions.filter((one) => one.urn === urn);
-  // A publish without a key needs no JSON Schema, so a failure to get one must not stop it.
+  const urnDefinitions = definitions.filter((definition) => definition.urn === urn);
+  // Without encryption, publishing needs no JSON Schema, so a failed lookup must not stop it.
   const lookups = await Promise.allSettled(
-    [() => schemas, () => definitionProvider(ofUrn)].map(async (provider) =>
-      await hasMarkedValue(data, await provider()?.schemaFor(urn) ?? {})
+    [() => schemas, () => definitionProvider(urnDefinitions)].map(async (getProvider) =>
+      await hasMarkedValue(data, await getProvider()?.schemaFor(urn) ?? {})
     ),
   );
-  if (!lookups.some((one) => one.status === "fulfilled" && one.value)) return;
+  if (!lookups.some((lookup) => lookup.status === "fulfilled" && lookup.value)) return;
   session.out.problem(
     "warning",
     `the marked fields of '${urn}' are not encrypted, because the config has no key. ` +
@@ -37,7 +38,8 @@ async function hasMarkedValue(data: JsonObject, schema: JsonSchema): Promise<boo
   const refuse = (): never => {
     throw new Error("there is no key");
   };
-  // `protect` calls the cipher only for a marked field that the data has.
+  // `protect` calls the cipher only for marked fields that are present in the data. With a cipher
+  // that always throws, a rejection therefore signals such a field.
   const cipher: Cipher = { encrypt: refuse, decrypt: refuse };
   return await protect(structuredClone(data), schema, cipher).then(() => false, () => true);
 }

@@ -1,32 +1,35 @@
 /**
- * Loads a package that only some users of the command need.
+ * Imports a package that only some users of the CLI need, such as a transport or a SQL driver.
  *
- * Its import is written `import("name" as string).catch(rethrow)`. Deno fetches the package of every literal import
- * before it starts, and takes this one for computed. A bundler drops the type and sees a literal: it takes the
- * package where it is installed, and because of `catch` accepts that it is not.
+ * Callers write the import as `import("name" as string).catch(rethrow)`, for two reasons:
+ *
+ * - Deno downloads every literal import at startup. The cast makes it treat this one as computed.
+ * - A bundler strips the cast and sees a literal, so it bundles the package if it is installed.
+ *   The `catch` makes the bundler accept that the package may be missing.
  *
  * @module
  */
 
 import { importClient } from "@bq/core/transport";
 
-/** True when Deno runs the command from a registry, where no installer has brought a package. */
-const FROM_REGISTRY: boolean = /^https?:/.test(import.meta.url);
+/** True if Deno runs the CLI straight from a registry, so no installer has added any package. */
+const IS_FROM_REGISTRY: boolean = /^https?:/.test(import.meta.url);
 
 /**
- * Loads the package that the project has, or else fetches it where the command itself was fetched.
+ * Imports the installed package. If that fails and the CLI runs from a registry, it downloads the
+ * package from a registry too.
  *
- * @param name The package.
- * @param installed Imports it by its name.
- * @param inRegistry Its specifier with `jsr:` or `npm:`.
+ * @param name The package's name, for error messages.
+ * @param importInstalled Imports the package by its bare name.
+ * @param specifier The package's `jsr:` or `npm:` specifier.
  */
 export function optionalPackage<Module>(
   name: string,
-  installed: () => Promise<Module>,
-  inRegistry: string,
+  importInstalled: () => Promise<Module>,
+  specifier: string,
 ): Promise<Module> {
   return importClient(
     name,
-    FROM_REGISTRY ? () => installed().catch(() => import(inRegistry)) : installed,
+    IS_FROM_REGISTRY ? () => importInstalled().catch(() => import(specifier)) : importInstalled,
   );
 }

@@ -1,16 +1,19 @@
 /**
- * Tells whether two transports lead to the same queues, without connecting.
+ * Determines whether two transports address the same queues, without connecting.
  *
  * @module
  */
 
 import type { Transport } from "@bq/core/transport";
 
-/** Logins, tuning and groups make no difference. A transport that does not know its host matches no other. */
-export function isSameBroker(one: Transport, other: Transport): boolean {
-  // Lists of hosts that overlap name one cluster.
-  return one.name === other.name && settingsOf(one) === settingsOf(other) &&
-    hostsOf(one).some((host) => hostsOf(other).includes(host));
+/**
+ * Compares the kind of broker, the hosts and the settings that select queues. Credentials, tuning
+ * options and consumer groups are ignored. A transport with an unknown host matches nothing.
+ */
+export function isSameBroker(a: Transport, b: Transport): boolean {
+  // Two host lists that overlap refer to the same cluster.
+  return a.name === b.name && settingsOf(a) === settingsOf(b) &&
+    hostsOf(a).some((host) => hostsOf(b).includes(host));
 }
 
 function hostsOf({ forTools }: Transport): string[] {
@@ -18,6 +21,7 @@ function hostsOf({ forTools }: Transport): string[] {
   return hosts.map((host) => host.replace(/^localhost(?=:|$)/, "127.0.0.1"));
 }
 
+/** Serialises the location's settings, except the consumer group, whose key is `groups.noun`. */
 function settingsOf({ forTools }: Transport): string {
   const settings = Object.entries(forTools?.location().settings ?? {});
   return JSON.stringify(settings.filter(([name]) => name !== forTools?.groups?.noun));

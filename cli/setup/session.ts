@@ -1,5 +1,11 @@
 /**
- * What the commands of one run share: the config, the client, the output and the exit code.
+ * Holds the state of one run of `bq`, and decides which broker and companion the run uses. The
+ * _companion_ is the store in which workers keep timers, jobs, pauses and their own status.
+ *
+ * The broker, the companion and the broker's display label each come from a flag, or else an
+ * environment variable, or else `bq.config.ts`. Mixing these sources could pair a staging broker
+ * with the production companion. So a companion or label from the environment or the config is
+ * skipped if the same source names a broker other than the one in use.
  *
  * @module
  */
@@ -24,43 +30,46 @@ export interface GlobalOptions {
   readonly companion?: string;
   readonly label?: string;
   readonly config?: string;
-  /** In seconds. */
+  /** The connection timeout, in seconds. */
   readonly timeout: number;
 }
 
-/** Closing has no handler to wait for, and a dead broker must not delay the exit. */
+/** Kept short, because the CLI has no handlers to wait for and must exit even during an outage. */
 const CLOSE_TIMEOUT_MS = 2_000;
 
-/** One run of `bq`. Config and client are made when a command first asks for them. */
+/** One run of `bq`. The config and the client are created on first use. */
 export class Session {
   readonly io: Io;
   readonly out: Output;
-  /** The name that starts this command, for help and hints. Under `babelqueue`, `bq` may be another program. */
+  /** The program's name, for help and hints. If it is `babelqueue`, `bq` may be another program. */
   readonly name: NonNullable<Io["name"]>;
   /** Set before a command runs. */
   options: GlobalOptions = { timeout: 8 };
   /** The exit code, unless the command throws. */
   exitCode: number = EXIT.done;
-  /** True for a command that runs on while the companion is down. The others report that in their result. */
+  /**
+   * Set by a command that keeps running while the companion is down, to print outages as warnings.
+   * Other commands report an outage in their result.
+   */
   warnsOfCompanion = false;
-  /** True when nobody has named a companion, and the broker's own server stands in. */
+  /** True if the default companion on the broker's server is a guess. See `guessCompanion`. */
   guessesCompanion = false;
-  /** True when the companion of the config or the environment seems to belong to another broker. */
+  /** True if a configured companion was skipped, because it seems to belong to another broker. */
   skipsCompanion = false;
-  /** True for a command whose answer depends on the group or the subscription. */
+  /** True if the command's result depends on the consumer group or subscription. */
   readsAsGroup = false;
-  /** The label of the broker, once there is a client. */
+  /** The broker's label, such as `production:red`. Set when the client is created. */
   label: string | undefined;
-  /** The address of a companion that a URL has named, without its login and its query. */
+  /** The companion's URL without credentials or query, if a flag or variable supplied one. */
   companionPlace: string | undefined;
-  #mayGuess = false;
-  #usesOwnServer = false;
-  #opened: OpenCompanion | undefined;
+  #mayGuessCompanion = false;
+  #isCompanionOnBroker = false;
+  #openCompanion: OpenCompanion | undefined;
   #config: Promise<Config> | undefined;
   #client: Promise<BabelQueue> | undefined;
-  #typed: AsyncIterator<Uint8Array> | undefined;
-  #unread = "";
-  /** Ends the wait for the first connection. */
+  #stdinChunks: AsyncIterator<Uint8Array> | undefined;
+  #bufferedInput = "";
+  /** Set only while `client` waits for the connection. Aborting it gives up the wait. */
   #connecting: AbortController | undefined;
 
   constructor(io: Io) {
@@ -69,102 +78,108 @@ export class Session {
     this.name = io.name ?? "bq";
   }
 
-  /** The content of `bq.config.ts`; empty without one. */
+  /** Loads `bq.config.ts` once. The result is empty if there is no such file. */
   config(): Promise<Config> {
     return this.#config ??= loadConfig(this.io, this.options.config);
   }
 
-  /** The client, connected. One refusal is enough to give up: a person waits. */
+  /** Returns the connected client. It gives up at the first failure, because a user is waiting. */
   async client(): Promise<BabelQueue> {
     const bq = await this.unconnectedClient();
     const connecting = this.#connecting = new AbortController();
     const timer = setTimeout(() => connecting.abort(), this.options.timeout * 1_000);
-    const { signal, end } = firstOf([connecting.signal, this.io.signal]);
+    const { signal, end: removeListeners } = firstOf([connecting.signal, this.io.signal]);
     try {
       await bq.connect({ signal });
     } finally {
       clearTimeout(timer);
-      end();
+      removeListeners();
       this.#connecting = undefined;
     }
     return bq;
   }
 
-  /** The client, for a command that also reports on a broker that refuses it. */
+  /** Returns the client without connecting, for a command that must work if the broker is down. */
   unconnectedClient(): Promise<BabelQueue> {
-    return this.#client ??= this.#makeClient();
+    return this.#client ??= this.#createClient();
   }
 
   /**
-   * Lets the broker's own server stand in for a companion that nobody has named. It is not for a command that
-   * publishes: the workers may have no companion, and would never release its timer.
+   * Allows the default companion on the broker's own server to be used if none is configured. Call
+   * it before the client is created. It is not meant for publishing, because the workers may
+   * have no companion, and would then never send a delayed message that was stored there.
    */
   guessCompanion(): void {
-    this.#mayGuess = true;
+    this.#mayGuessCompanion = true;
   }
 
-  /** The client, for a command that needs the companion. A companion elsewhere works while the broker is down. */
-  async companionClient(doing: string): Promise<BabelQueue> {
+  /**
+   * Returns a client that has a companion, or throws. It connects to the broker only if the
+   * companion is on the broker's server, so a separate companion works while the broker is down.
+   *
+   * @param action Completes "Cannot …" in the error, such as `list jobs`.
+   */
+  async companionClient(action: string): Promise<BabelQueue> {
     this.guessCompanion();
     const bq = await this.unconnectedClient();
-    if (hasCompanion(bq)) return this.#usesOwnServer ? await this.client() : bq;
+    if (hasCompanion(bq)) return this.#isCompanionOnBroker ? await this.client() : bq;
     throw new UsageError(
-      `Cannot ${doing} on '${bq.transport.name}' without the companion of the workers: pass --companion, ` +
+      `Cannot ${action} on '${bq.transport.name}' without the companion of the workers: pass --companion, ` +
         "set BQ_COMPANION, or give 'options.companion' in bq.config.ts",
     );
   }
 
-  /** The queues that were named, or those of the config, as an option of an operation. */
-  async queues(named: readonly string[] = []): Promise<{ readonly queues?: readonly string[] }> {
-    const queues = named.length > 0 ? named : (await this.config()).queues;
+  /** Returns an operation's `queues` option: the given queues, or else the config's, if any. */
+  async queues(names: readonly string[] = []): Promise<{ readonly queues?: readonly string[] }> {
+    const queues = names.length > 0 ? names : (await this.config()).queues;
     return queues === undefined ? {} : { queues };
   }
 
-  /** The next line that is typed, with its line break; nothing after Ctrl-C or Ctrl-D. */
+  /** Reads a line from standard input, with its line break. Returns `""` on Ctrl-C or Ctrl-D. */
   async answer(): Promise<string> {
-    const typed = this.#typed ??= this.io.stdin[Symbol.asyncIterator]();
-    while (!this.#unread.includes("\n")) {
-      const chunk = await nextChunk(typed, this.io.signal);
+    const chunks = this.#stdinChunks ??= this.io.stdin[Symbol.asyncIterator]();
+    while (!this.#bufferedInput.includes("\n")) {
+      const chunk = await nextChunk(chunks, this.io.signal);
       if (chunk === undefined) return "";
-      this.#unread += new TextDecoder().decode(chunk);
+      this.#bufferedInput += new TextDecoder().decode(chunk);
     }
-    const line = this.#unread.slice(0, this.#unread.indexOf("\n") + 1);
-    this.#unread = this.#unread.slice(line.length);
+    const line = this.#bufferedInput.slice(0, this.#bufferedInput.indexOf("\n") + 1);
+    this.#bufferedInput = this.#bufferedInput.slice(line.length);
     return line;
   }
 
-  /** Closes the client, if one was made. */
+  /** Closes the client and the companion's database, if they were opened. */
   async close(): Promise<void> {
     await this.#client?.then((bq) => bq.close()).catch(() => {});
-    if (this.#opened?.close === undefined) return;
-    // A pool waits for a connection that never comes about.
-    const closed = Promise.resolve().then(this.#opened.close).catch(() => {});
+    if (this.#openCompanion?.close === undefined) return;
+    // Closing a pool waits for its pending connections, which may never be established.
+    const closed = Promise.resolve().then(this.#openCompanion.close).catch(() => {});
     let timer: ReturnType<typeof setTimeout> | undefined;
-    await Promise.race([closed, new Promise((end) => timer = setTimeout(end, CLOSE_TIMEOUT_MS))]);
+    await Promise.race([closed, new Promise((done) => timer = setTimeout(done, CLOSE_TIMEOUT_MS))]);
     clearTimeout(timer);
   }
 
-  async #makeClient(): Promise<BabelQueue> {
+  async #createClient(): Promise<BabelQueue> {
     const config = await this.config();
-    this.label = this.#label(config);
-    const transport = await this.#transport(config);
-    await this.#warnOfVariables(config, transport);
-    const companion = await this.#companion(config, transport);
-    this.#usesOwnServer = companion === true;
+    this.label = this.#resolveLabel(config);
+    const transport = await this.#resolveTransport(config);
+    await this.#warnOfEnvOverrides(config, transport);
+    const companion = await this.#resolveCompanion(config, transport);
+    this.#isCompanionOnBroker = companion === true;
     const { companion: _, ...options } = config.options ?? {};
     return new BabelQueue(transport, {
       ...options,
       ...(companion !== undefined && { companion }),
       shutdownTimeoutMs: CLOSE_TIMEOUT_MS,
       onEvent: (event) => {
-        this.#report(event);
+        this.#handleEvent(event);
         config.options?.onEvent?.(event);
       },
     });
   }
 
-  async #transport({ url: configured, transport }: Config): Promise<Transport> {
-    const url = this.options.url ?? (this.io.env["BQ_URL"] || configured);
+  async #resolveTransport({ url: configUrl, transport }: Config): Promise<Transport> {
+    const url = this.options.url ?? (this.io.env["BQ_URL"] || configUrl);
     if (url !== undefined) {
       for (const secret of secretsOf(url)) this.out.secrets.add(secret);
       return this.#warnOfDefaultGroup(await transportOf(url));
@@ -173,98 +188,121 @@ export class Session {
     throw new UsageError("Cannot find the broker: pass --url, set BQ_URL, or write bq.config.ts");
   }
 
-  /** Returns true when a URL or a transport, as the environment or the config gives it, leads to the broker in use. */
-  async #isInUse(named: string | Config["transport"], used: Transport): Promise<boolean> {
+  /**
+   * Returns true if `candidate`, a broker from the environment or the config, is the broker in use.
+   * It also returns true if there is no candidate, or if no flag or variable overrides the config.
+   */
+  async #isBrokerInUse(
+    candidate: string | Config["transport"],
+    inUse: Transport,
+  ): Promise<boolean> {
     const url = this.options.url ?? this.io.env["BQ_URL"];
-    if (!named || !url || named === url) return true;
+    if (!candidate || !url || candidate === url) return true;
     try {
-      if (typeof named === "string") return isSameBroker(await transportOf(named), used);
-      return isSameBroker(typeof named === "function" ? await named() : named, used);
+      if (typeof candidate === "string") return isSameBroker(await transportOf(candidate), inUse);
+      return isSameBroker(typeof candidate === "function" ? await candidate() : candidate, inUse);
     } catch {
-      // A broker that this run does not use may lack its package or its settings.
+      // The candidate's package or settings may be missing, if this run does not use that broker.
       return false;
     }
   }
 
-  /** A variable that is still exported for production can redirect a command that names staging. */
-  async #warnOfVariables(config: Config, transport: Transport): Promise<void> {
+  /**
+   * Warns if an environment variable overrides the command line's apparent target. For example, a
+   * `BQ_URL` that is still exported for production redirects a command with a staging `--config`.
+   */
+  async #warnOfEnvOverrides(config: Config, transport: Transport): Promise<void> {
     const { BQ_URL, BQ_COMPANION } = this.io.env;
-    const { url, companion, config: file } = this.options;
+    const { url, companion, config: configFile } = this.options;
     const usesOtherBroker = async (): Promise<boolean> =>
-      !await this.#isInUse(config.url ?? config.transport, transport);
+      !await this.#isBrokerInUse(config.url ?? config.transport, transport);
     const warn = (text: string): void => this.out.problem("warning", text);
-    if (BQ_URL && file && !url && await usesOtherBroker()) {
-      warn(`BQ_URL overrules the broker of '${file}'. Unset BQ_URL to use the config's.`);
+    if (BQ_URL && configFile && !url && await usesOtherBroker()) {
+      warn(`BQ_URL overrules the broker of '${configFile}'. Unset BQ_URL to use the config's.`);
     }
-    // Without BQ_URL, nothing says which broker BQ_COMPANION belongs to.
+    // Only without BQ_URL is it unknown which broker BQ_COMPANION belongs to, so warn only then.
     if (BQ_URL || !BQ_COMPANION || companion || BQ_COMPANION === (url ?? config.url)) return;
-    const cure = "Unset it, or confirm it with --companion.";
+    const remedy = "Unset it, or confirm it with --companion.";
     if (await usesOtherBroker()) {
-      warn(`BQ_COMPANION is used, although --url names another broker than the config. ${cure}`);
-    } else if (file && config.options?.companion) {
-      warn(`BQ_COMPANION overrules the companion of '${file}'. ${cure}`);
+      warn(`BQ_COMPANION is used, although --url names another broker than the config. ${remedy}`);
+    } else if (configFile && config.options?.companion) {
+      warn(`BQ_COMPANION overrules the companion of '${configFile}'. ${remedy}`);
     }
   }
 
-  /** A label belongs to the URL beside it, so that another URL never runs with it. */
-  #label(config: Config): string | undefined {
-    const ofEnv = this.io.env["BQ_URL"];
-    const url = this.options.url ?? (ofEnv || config.url);
-    const hasOwnBroker = config.url !== undefined || config.transport !== undefined;
-    const fitsConfig = hasOwnBroker ? url === config.url : this.options.url === undefined;
-    const fitsEnv = !ofEnv || url === ofEnv;
-    const label = this.io.env["BQ_LABEL"];
-    const given = this.options.label ??
-      ((fitsEnv && label) || (fitsConfig ? config.label : undefined));
-    if (given !== undefined) labelForm("label", given);
-    return given;
+  /**
+   * Chooses the label. `BQ_LABEL` describes `BQ_URL`, and the config's label describes the config's
+   * broker, so neither is shown for a different URL.
+   */
+  #resolveLabel(config: Config): string | undefined {
+    const envUrl = this.io.env["BQ_URL"];
+    const url = this.options.url ?? (envUrl || config.url);
+    const configHasBroker = config.url !== undefined || config.transport !== undefined;
+    const matchesConfig = configHasBroker ? url === config.url : this.options.url === undefined;
+    const matchesEnv = !envUrl || url === envUrl;
+    const envLabel = this.io.env["BQ_LABEL"];
+    const label = this.options.label ??
+      ((matchesEnv && envLabel) || (matchesConfig ? config.label : undefined));
+    // `labelForm` throws if the label is malformed.
+    if (label !== undefined) labelForm("label", label);
+    return label;
   }
 
+  /** Warns if a Kafka or Pulsar URL names no group or subscription. Returns its argument. */
   #warnOfDefaultGroup(transport: Transport): Transport {
-    const { noun, own, isAssumed } = transport.forTools?.groups ?? {};
-    if (isAssumed && this.readsAsGroup) {
+    const { noun, own: group, isAssumed: isDefaultGroup } = transport.forTools?.groups ?? {};
+    if (isDefaultGroup && this.readsAsGroup) {
       this.out.problem(
         "warning",
-        `The URL has no ${noun}, so bq reads as '${own}'. Each ${noun} sees different messages: ` +
+        `The URL has no ${noun}, so bq reads as '${group}'. Each ${noun} sees different messages: ` +
           `add ${noun}=NAME with the one that your workers use.`,
       );
     }
     return transport;
   }
 
-  /** A companion belongs to the broker beside it. That of a config without a broker belongs to `BQ_URL`. */
-  async #companion(
+  /**
+   * Chooses the client's `companion` option, and records the choice in the session's fields.
+   * `BQ_COMPANION` belongs to `BQ_URL`. The config's companion belongs to the config's broker, or
+   * to `BQ_URL` if the config names no broker.
+   */
+  async #resolveCompanion(
     config: Config,
     transport: Transport,
   ): Promise<BabelQueueOptions["companion"]> {
-    const urlOfEnv = this.io.env["BQ_URL"];
-    const [ofEnv, configured] = [this.io.env["BQ_COMPANION"], config.options?.companion];
+    const envUrl = this.io.env["BQ_URL"];
+    const [envCompanion, configCompanion] = [
+      this.io.env["BQ_COMPANION"],
+      config.options?.companion,
+    ];
     const url = this.options.companion ??
-      (ofEnv && await this.#isInUse(urlOfEnv, transport) ? ofEnv : undefined);
+      (envCompanion && await this.#isBrokerInUse(envUrl, transport) ? envCompanion : undefined);
     if (url !== undefined) {
       for (const secret of secretsOf(url)) this.out.secrets.add(secret);
-      this.#opened = await companionOf(url, this.io.cwd);
+      this.#openCompanion = await companionOf(url, this.io.cwd);
       this.companionPlace = url.replace(/\/\/.*@/s, "//").replace(/\?.*/s, "");
-      return this.#opened.companion;
+      return this.#openCompanion.companion;
     }
-    const hasOwn = transport.forCompanion?.ownCompanion !== undefined;
-    // `true` names no store: it means the server of whichever broker is used.
-    if (configured === true && hasOwn) return true;
-    const ofConfig = config.url ?? config.transport ?? urlOfEnv;
-    if (configured !== undefined && await this.#isInUse(ofConfig, transport)) return configured;
-    if (ofEnv || configured) {
+    const canHostCompanion = transport.forCompanion?.ownCompanion !== undefined;
+    // `companion: true` means "on the broker's own server", so it fits whichever broker is in use.
+    if (configCompanion === true && canHostCompanion) return true;
+    const configBroker = config.url ?? config.transport ?? envUrl;
+    if (configCompanion !== undefined && await this.#isBrokerInUse(configBroker, transport)) {
+      return configCompanion;
+    }
+    if (envCompanion || configCompanion) {
       this.skipsCompanion = true;
-      const which = ofEnv ? "BQ_COMPANION" : "The config's companion";
+      const source = envCompanion ? "BQ_COMPANION" : "The config's companion";
       this.out.problem(
         "warning",
-        `${which} belongs to another URL, and is not used. Pass --companion to set one for this broker.`,
+        `${source} belongs to another URL, and is not used. Pass --companion to set one for this broker.`,
       );
     }
-    this.guessesCompanion = this.#mayGuess && hasOwn;
+    this.guessesCompanion = this.#mayGuessCompanion && canHostCompanion;
     return this.guessesCompanion || undefined;
   }
 
-  #report(event: BabelQueueEvent): void {
+  #handleEvent(event: BabelQueueEvent): void {
     const isCompanionDown = event.type === "warning" && event.code === "companionDown";
     if (isCompanionDown && !this.warnsOfCompanion) return;
     if (event.type === "disconnected" && this.#connecting) this.#connecting.abort();

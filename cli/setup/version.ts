@@ -1,5 +1,5 @@
 /**
- * The version of the command.
+ * The version of the CLI. The release tool updates this file.
  *
  * @module
  */

@@ -1,5 +1,6 @@
 /**
- * Asks before a command changes a queue, or looks at one where looking has a cost.
+ * Asks for the user's consent before a command changes a queue, or browses one on a broker where
+ * browsing has side effects, such as reordering messages.
  *
  * @module
  */
@@ -10,43 +11,47 @@ import { EXIT, UsageError } from "../terminal/exit.ts";
 import type { Session } from "../setup/session.ts";
 import { counted, unseenText, unsureText } from "../text/words.ts";
 
-/** The person said no. */
+/** Thrown when the user does not confirm. */
 export class Declined extends Error {
   override readonly name = "Declined";
 }
 
-/** True when a person can see a question and answer it. */
+/** Returns true if the user can see and answer a question on a terminal. */
 export function canAsk({ io }: Session): boolean {
   return Boolean(io.stdin.isTTY && io.stderr.isTTY);
 }
 
-/** Returns on a yes, and throws otherwise. */
+/** Asks a yes/no question, and throws {@linkcode Declined} unless the answer is yes. */
 export async function confirm(session: Session, question: string): Promise<void> {
   if (!await agrees(session, question)) throw new Declined("Nothing was changed.");
 }
 
-/** Returns true on a yes. Anything else, also the end of the input, is a no. */
+/** Asks a yes/no question. Anything but yes, including the end of input, counts as no. */
 export async function agrees(session: Session, question: string): Promise<boolean> {
   session.out.ask({ text: `${question} [y/N] `, style: "bold" });
   const answer = await session.answer();
+  // After Ctrl-C or Ctrl-D the cursor is still on the question's line, so start a new line.
   if (!answer.endsWith("\n")) session.out.note();
   session.io.signal.throwIfAborted();
   return /^y(es)?$/i.test(answer.trim());
 }
 
-/** The options with which an operation may look at a queue. Where that costs, it says so and asks. */
+/**
+ * Returns the options for an operation that browses a queue. If browsing has side effects on this
+ * broker, it first prints them and asks for consent, unless a flag has given it (`hasConsent`).
+ */
 export async function mayLook(
   session: Session,
   bq: BabelQueue,
-  agreed: boolean | undefined,
+  hasConsent: boolean | undefined,
 ): Promise<Omit<Look, "where">> {
-  const cost = lookCost(bq);
-  if (cost !== undefined) {
-    session.out.note({ text: cost, style: "yellow" });
-    if (!agreed && !canAsk(session)) {
+  const sideEffects = lookCost(bq);
+  if (sideEffects !== undefined) {
+    session.out.note({ text: sideEffects, style: "yellow" });
+    if (!hasConsent && !canAsk(session)) {
       throw new UsageError("Cannot ask without a terminal: pass --receive to browse anyway");
     }
-    if (!agreed) await confirm(session, "Browse the messages?");
+    if (!hasConsent) await confirm(session, "Browse the messages?");
   }
   const onUnseen = (count: number): void => {
     session.out.note({ text: unseenText(count), style: "yellow" });
@@ -57,10 +62,10 @@ export async function mayLook(
   };
   const onWholeQueue = wholeQueueNotice(session);
   const { signal } = session.io;
-  return { receive: cost !== undefined, signal, onUnseen, onUnsure, onWholeQueue };
+  return { receive: sideEffects !== undefined, signal, onUnseen, onUnsure, onWholeQueue };
 }
 
-/** Makes the function that announces a pass through a whole queue. */
+/** Returns a callback that announces that an operation will cycle through a whole queue. */
 export function wholeQueueNotice({ out }: Session): (count: number, queue: string) => void {
   return (count, queue) => {
     const text = `This goes through the whole of '${queue}', and republishes up to ${
@@ -70,11 +75,11 @@ export function wholeQueueNotice({ out }: Session): (count: number, queue: strin
   };
 }
 
-/** The same for a plan, whose own warnings say when it may not be complete. */
+/** Like `mayLook`, but for planning a change. A plan itself warns if it may be incomplete. */
 export async function mayPlan(
   session: Session,
   bq: BabelQueue,
-  agreed: boolean | undefined,
+  hasConsent: boolean | undefined,
 ): Promise<Omit<Look, "where">> {
-  return { ...await mayLook(session, bq, agreed), onUnsure: undefined };
+  return { ...await mayLook(session, bq, hasConsent), onUnsure: undefined };
 }

@@ -1,5 +1,6 @@
 /**
- * Reports what a command has changed, says how to finish the rest, and sets the exit code.
+ * The last step of a command that changes a queue (see `writer.ts`): prints what was changed,
+ * explains how to finish an incomplete run, and sets the exit code.
  *
  * @module
  */
@@ -17,12 +18,12 @@ export interface Range {
   readonly skip?: number | undefined;
 }
 
-/** Returns true if the plan leaves a message that the command has selected. */
+/** Returns true if the plan skips any message that the command selected. */
 export function skipsAny({ skipped }: Plan): boolean {
   return Object.values(skipped).some((count) => count > 0);
 }
 
-/** Reports a dry run, or a plan without a message. */
+/** Reports a dry run, or a plan that has no messages to change. */
 export function reportNoChange(session: Session, proposal: Proposal): void {
   const { out } = session;
   const { plan, dryRun } = proposal;
@@ -40,7 +41,7 @@ export function reportNoChange(session: Session, proposal: Proposal): void {
   if (skipsAny(plan) && !dryRun) session.exitCode = EXIT.failed;
 }
 
-/** Reports a plan that was applied. `keep` is the file of `--keep`. */
+/** Reports the result of applying a plan. `keep` is the backup file of `--keep`. */
 export function reportChange(
   session: Session,
   proposal: Proposal,
@@ -51,20 +52,29 @@ export function reportChange(
   const { out } = session;
   const { plan, action, noun } = proposal;
   const { done, failed, stopped, error, missing = 0 } = report;
-  const why = error === undefined ? null : out.redact(error.message);
+  const errorMessage = error === undefined ? null : out.redact(error.message);
   const result = `${VERBS[action].past} ${number(done)} of ${counted(plan.count, noun)}` +
     (failed > 0 ? `; ${number(failed)} failed.` : ".");
   if (out.json) {
-    out.value({ ...planValue(session, proposal), done, failed, missing, stopped, error: why });
+    out.value({
+      ...planValue(session, proposal),
+      done,
+      failed,
+      missing,
+      stopped,
+      error: errorMessage,
+    });
   } else out.line(result);
-  if (why !== null) out.problem("error", why);
+  if (errorMessage !== null) out.problem("error", errorMessage);
   if (stopped || error !== undefined || failed > 0) {
-    out.note(`${stopped ? "Interrupted. " : ""}Nothing is lost. ${restOf(report, range)}`);
+    out.note(`${stopped ? "Interrupted. " : ""}Nothing is lost. ${resumeHint(report, range)}`);
     if (error !== undefined && action !== "drop") out.note("The last batch may then arrive twice.");
   } else if (missing > 0) {
-    const fate = fateOfMissing(proposal);
+    const explanation = whyMissing(proposal);
     out.note(
-      `${counted(missing, noun)} of the plan ${fate}. Run the command again to see what is left.`,
+      `${
+        counted(missing, noun)
+      } of the plan ${explanation}. Run the command again to see what is left.`,
     );
   }
   if (keep !== undefined && keep.added > done) {
@@ -76,7 +86,8 @@ export function reportChange(
   session.exitCode = exitCodeOfReport(report, skipsAny(plan) || missing > 0);
 }
 
-function fateOfMissing({ plan, action }: Proposal): string {
+/** Explains why planned messages were no longer found when the plan was applied. */
+function whyMissing({ plan, action }: Proposal): string {
   if (plan.timers) return "had been released, cancelled or replaced meanwhile";
   if (action === "retry") {
     return "had changed meanwhile, or another operator holds their dead letters";
@@ -84,25 +95,30 @@ function fateOfMissing({ plan, action }: Proposal): string {
   return "had left the queue meanwhile, or a worker or another operator holds them";
 }
 
-/** Says how to finish a run that ended early. The same `--max` would touch more than was meant. */
-function restOf({ done, total, skip }: Report, { max, skip: skipped = 0 }: Range): string {
-  const rest = total - (skip === undefined ? done : skip - skipped);
-  if (rest === 0) return "No message of the plan is left to send.";
-  // Only a retry exceeds its `max`, by the parts of its jobs. Its report does not say how many parents are left.
-  if (max !== undefined && total > max && rest < total) {
+/**
+ * Explains how to finish a run that stopped early. Repeating the same `--max` would change more
+ * messages than the user intended, so the hint lowers it.
+ */
+function resumeHint({ done, total, skip }: Report, { max, skip: initialSkip = 0 }: Range): string {
+  // Only an import reports `skip`: the value of `--skip` that resumes it.
+  const remaining = total - (skip === undefined ? done : skip - initialSkip);
+  if (remaining === 0) return "No message of the plan is left to send.";
+  // Only a job retry can exceed `max`, because it adds each job's parts (child jobs). Its report
+  // does not say how many parent jobs remain, so no new `--max` can be suggested.
+  if (max !== undefined && total > max && remaining < total) {
     return "For the rest, run the command again and check its plan: --max starts counting again.";
   }
-  const changes = [skip && `--skip ${skip}`, max && rest < total && `--max ${rest}`].filter(
+  const flags = [skip && `--skip ${skip}`, max && remaining < total && `--max ${remaining}`].filter(
     Boolean,
   );
-  return changes.length === 0
+  return flags.length === 0
     ? "Run the command again for the rest."
-    : `For the rest, run the command with ${changes.join(" ")}.`;
+    : `For the rest, run the command with ${flags.join(" ")}.`;
 }
 
-function exitCodeOfReport({ done, failed, stopped, error }: Report, skipped: boolean): number {
+function exitCodeOfReport({ done, failed, stopped, error }: Report, isIncomplete: boolean): number {
   if (stopped) return EXIT.interrupted;
-  if (failed === 0 && error === undefined) return skipped ? EXIT.partly : EXIT.done;
+  if (failed === 0 && error === undefined) return isIncomplete ? EXIT.partly : EXIT.done;
   if (done > 0) return EXIT.partly;
   return exitCodeOf(error) === EXIT.unreachable ? EXIT.unreachable : EXIT.failed;
 }

@@ -1,5 +1,9 @@
 /**
- * Stops a command that changes something, if the shell seems to have changed its command line.
+ * Catches shell mistakes before a command changes data. `run.ts` calls it before every command.
+ *
+ * - An empty variable makes an option swallow the next flag: `--where $FILTER --dry-run`.
+ * - An unquoted `>` truncates a filter and redirects the output: `--where age>30d`.
+ * - cmd.exe passes single quotes on as part of the value.
  *
  * @module
  */
@@ -11,19 +15,24 @@ import { isWindows, shellFilter, shellWord } from "../text/shell.ts";
 import { UsageError } from "../terminal/exit.ts";
 import { SINGLE_QUOTES } from "../terminal/selection.ts";
 
-/** Checks the value of each option. It reads the raw words, because parsing loses their order. */
+/**
+ * Throws or warns if an option's value seems to have been mangled by the shell. It reads the raw
+ * arguments, because parsing loses their order.
+ */
 export function checkShellSlips(
   session: Session,
   command: CommandUnknownOpts,
   args: readonly string[],
 ): void {
+  // Check only commands that change data, which are recognised by their `--dry-run` option.
   if (!command.options.some(({ long }) => long === "--dry-run")) return;
   const help = command.createHelp();
   const options = [...help.visibleOptions(command), ...help.visibleGlobalOptions(command)];
-  for (let at = 0; at < args.length && args[at] !== "--"; at++) {
-    const { option, attached } = optionIn(args[at]!, options);
+  for (let index = 0; index < args.length && args[index] !== "--"; index++) {
+    const { option, attached } = parseOption(args[index]!, options);
+    // In Commander, `required` means that the option takes a value.
     if (!option?.required) continue;
-    const value = attached ?? args[++at] ?? "";
+    const value = attached ?? args[++index] ?? "";
     if (attached === undefined && isFlag(value, options)) {
       throw new UsageError(
         `Cannot use ${option.long}: ${value} follows instead of a value. Is a variable empty? ` +
@@ -31,12 +40,15 @@ export function checkShellSlips(
       );
     }
     if (option.long === "--where") checkWhere(session, value);
-    else if (isWindows() && value.startsWith("'")) checkQuotes(session, option);
+    else if (isWindows() && value.startsWith("'")) reportSingleQuotes(session, option);
   }
 }
 
-/** Reads `--max`, `--max=5`, `-n`, `-n5` and `-yn5`. */
-function optionIn(
+/**
+ * Finds the option in an argument such as `--max`, `--max=5`, `-n`, `-n5` or `-yn5`. `attached` is
+ * the value, if the same argument contains it.
+ */
+function parseOption(
   word: string,
   options: readonly Option[],
 ): { readonly option: Option | undefined; readonly attached: string | undefined } {
@@ -46,21 +58,22 @@ function optionIn(
   return { option, attached };
 }
 
-/** `-network` is a negated word of a filter, although it begins like `-n5`. */
+/** Returns true for a flag. `-network` is a negated filter word, although it starts like `-n5`. */
 function isFlag(word: string, options: readonly Option[]): boolean {
-  const { option, attached } = optionIn(word, options);
+  const { option, attached } = parseOption(word, options);
   if (option === undefined) return false;
   return attached === undefined || word.startsWith("--") || /^-y?n\d+$/.test(word);
 }
 
 function checkWhere({ io, out }: Session, filter: string): void {
+  // A bare field name with redirected output suggests that the shell took `>30d` as a redirect.
   if (/^[-!]?(age|attempts|due)$/i.test(filter) && !io.stdout.isTTY) {
     const example = shellWord(`${filter}>${/attempts/i.test(filter) ? "3" : "30d"}`);
-    const search = shellFilter(filter.replace(/\w+/, '"$&"'));
-    const why = `the shell may have cut it at '>'. Put it in quotes, as in ${example}. ` +
-      `To search for the word, write ${search}`;
-    if (/^\w/.test(filter)) throw new UsageError(`Cannot use the filter '${filter}': ${why}`);
-    out.problem("warning", `The filter is only '${filter}': ${why}`);
+    const wordSearch = shellFilter(filter.replace(/\w+/, '"$&"'));
+    const advice = `the shell may have cut it at '>'. Put it in quotes, as in ${example}. ` +
+      `To search for the word, write ${wordSearch}`;
+    if (/^\w/.test(filter)) throw new UsageError(`Cannot use the filter '${filter}': ${advice}`);
+    out.problem("warning", `The filter is only '${filter}': ${advice}`);
   }
   if (parseFilter(filter).terms.some(({ operator, values }) => operator === "~" && !values[0])) {
     throw new UsageError(
@@ -70,7 +83,7 @@ function checkWhere({ io, out }: Session, filter: string): void {
   }
 }
 
-function checkQuotes({ out }: Session, { long }: Option): void {
+function reportSingleQuotes({ out }: Session, { long }: Option): void {
   if (long === "--set" || long === "--header") {
     throw new UsageError(`Cannot use ${long}: ${SINGLE_QUOTES}`);
   }

@@ -1,5 +1,5 @@
 /**
- * Shows the plan of a command that changes a queue, as text and as JSON.
+ * Prints a _plan_, the preview of what a command would change, as text or as JSON.
  *
  * @module
  */
@@ -15,7 +15,7 @@ import { whySkipped } from "../text/skip_words.ts";
 import { counted, number, targetStatus } from "../text/words.ts";
 import { placeLine, placeValue } from "./whereabouts.ts";
 
-/** The verb of each action, for the question and for the report. */
+/** Each action's verb, as used in the confirmation question and in the final report. */
 export const VERBS = {
   redrive: { ask: "Redrive", past: "Redrove" },
   drop: { ask: "Drop", past: "Dropped" },
@@ -25,16 +25,16 @@ export const VERBS = {
   retry: { ask: "Retry", past: "Retried" },
 } as const;
 
-const MAX_SAMPLE = 3;
+const MAX_SAMPLE_MESSAGES = 3;
 
-/** A plan, and the words in which its command speaks of it. */
+/** A plan, with what is needed to describe it to the user. */
 export interface Proposal {
   readonly plan: Plan;
   readonly action: keyof typeof VERBS;
   readonly noun: "job" | "timer" | "message";
-  /** The filter, as the shell has passed it. */
+  /** The `--where` filter, exactly as the shell passed it. */
   readonly where: string | undefined;
-  /** More lines of the plan. */
+  /** Extra lines to print in the plan. */
   readonly details: readonly string[];
   readonly dryRun: boolean;
 }
@@ -43,13 +43,14 @@ export interface Proposal {
 export function showPlan(session: Session, bq: BabelQueue, proposal: Proposal): void {
   const { out } = session;
   const { plan, action, where, dryRun } = proposal;
-  // The plan is the result of a dry run. Otherwise it belongs to the question, which a pipe must not hide.
+  // In a dry run without `--json`, the plan is the result and goes to stdout. Otherwise it goes to
+  // stderr, so that the user still sees what they are confirming if stdout is piped.
   const isResult = dryRun && !out.json;
   const print = isResult ? out.line.bind(out) : out.note.bind(out);
   const { isTTY = false } = session.io[isResult ? "stdout" : "stderr"];
-  // `mayLook` has printed the cost of browsing before the plan was made.
-  const shown = { ...plan, notes: plan.notes.filter((note) => note !== lookCost(bq)) };
-  const [title, ...lines] = linesOf(out, { ...proposal, plan: shown }, isTTY);
+  // `mayLook` has already printed the side effects of browsing, so do not repeat that note.
+  const planToShow = { ...plan, notes: plan.notes.filter((note) => note !== lookCost(bq)) };
+  const [title, ...lines] = planLines(out, { ...proposal, plan: planToShow }, isTTY);
   print(title!);
   print(...placeLine(session, plan.location));
   if ((plan.timers || action === "retry") && session.companionPlace) {
@@ -60,7 +61,7 @@ export function showPlan(session: Session, bq: BabelQueue, proposal: Proposal): 
   for (const warning of plan.warnings) out.problem("warning", warning);
 }
 
-/** Returns the fields of the plan for `--json`. */
+/** Returns the plan's fields for `--json` output. */
 export function planValue(session: Session, { plan, action, dryRun }: Proposal): object {
   const { queue, count, examined, skipped, targets, notes } = plan;
   return {
@@ -80,14 +81,14 @@ export function planValue(session: Session, { plan, action, dryRun }: Proposal):
   };
 }
 
-function linesOf(
+function planLines(
   out: Output,
   { plan, action, noun, details }: Proposal,
   isTerminal: boolean,
 ): Part[] {
   const { queue, count, examined, skipped, targets, notes, sample } = plan;
   const source = action === "import" ? "" : ` of ${number(examined)} examined in '${queue}'`;
-  const short = (text: string): string =>
+  const shorten = (text: string): string =>
     isTerminal ? cut(printable(text.slice(0, 500)), 100) : text;
   const errorOf = ({ deadLetter }: FoundMessage): string =>
     out.redact(withoutFrames(deadLetter?.error ?? ""));
@@ -101,12 +102,12 @@ function linesOf(
       `  ${number(sent)} only for '${group}', where they failed`
     ),
     ...details.map((detail) => `  ${detail}`),
-    ...Object.entries(skipped).map(([reason, left]): Part => (
-      { text: `  ${number(left)} skipped: ${whySkipped(reason, action)}`, style: "yellow" }
+    ...Object.entries(skipped).map(([reason, skippedCount]): Part => (
+      { text: `  ${number(skippedCount)} skipped: ${whySkipped(reason, action)}`, style: "yellow" }
     )),
-    ...sample.slice(0, MAX_SAMPLE).map((one): Part => ({
-      text: short(
-        `  such as ${nameOf(one)}  ${one.urn}  ${errorOf(one)}`.trimEnd(),
+    ...sample.slice(0, MAX_SAMPLE_MESSAGES).map((message): Part => ({
+      text: shorten(
+        `  such as ${nameOf(message)}  ${message.urn}  ${errorOf(message)}`.trimEnd(),
       ),
       style: "dim",
     })),

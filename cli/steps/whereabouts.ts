@@ -1,5 +1,5 @@
 /**
- * Prints where a command acts, and why it may have found nothing there.
+ * Prints which broker a command acts on, and why the command may have found nothing there.
  *
  * @module
  */
@@ -10,14 +10,14 @@ import { labelOf } from "../text/label.ts";
 import type { Part } from "../terminal/output.ts";
 import type { Session } from "../setup/session.ts";
 
-/** The line of a plan that names its label and its broker. */
+/** Returns the line that names the broker, preceded by its coloured label if it has one. */
 export function placeLine({ label }: Session, { text }: Location): Part[] {
   if (label === undefined) return [`  on ${text}`];
   const { text: name, colour } = labelOf(label);
   return ["  on ", { text: `[${name}]`, style: colour }, ` ${text}`];
 }
 
-/** The members of a plan in JSON that say the same. */
+/** Returns the same information as {@linkcode placeLine}, as fields for `--json` output. */
 export function placeValue(
   { label }: Session,
   location: Location,
@@ -26,9 +26,9 @@ export function placeValue(
 }
 
 /**
- * Follows an empty answer with the place that was looked at, and with the likely causes.
+ * After an empty result, prints the broker that was searched and the likely causes.
  *
- * @param missing The queues whose absence the command has reported already.
+ * @param missing The queues that the command has already reported as missing.
  */
 export async function explainEmpty(
   session: Session,

@@ -1,5 +1,10 @@
 /**
- * The course of every command that changes a queue: plan, ask, apply, report.
+ * Runs the steps shared by the commands that change messages, such as redrive, drop and import:
+ *
+ * 1. Build a _plan_, a preview of the change. Each command supplies a `Writer` that does this.
+ * 2. Show the plan. Stop here if this is a dry run, or if the plan is empty.
+ * 3. Ask for confirmation, unless `--yes` was given.
+ * 4. Apply the plan, and report the result.
  *
  * @module
  */
@@ -18,7 +23,7 @@ import { withCompanionHint } from "../text/companion_hint.ts";
 import { type Proposal, showPlan, VERBS } from "./show_plan.ts";
 import { counted } from "../text/words.ts";
 
-/** The options of every writer. */
+/** The command-line options that {@linkcode write} uses. */
 export interface WriterOptions extends Range {
   readonly where?: string | undefined;
   readonly yes?: true | undefined;
@@ -26,46 +31,47 @@ export interface WriterOptions extends Range {
   readonly rate?: number | undefined;
 }
 
-/** `--yes`. */
+/** Creates the `--yes` option. */
 export function yesOption(): Option<"-y, --yes"> {
   return new Option("-y, --yes", "do not ask for confirmation");
 }
 
-/** `--dry-run`. */
+/** Creates the `--dry-run` option. */
 export function dryRunOption(): Option<"--dry-run"> {
   return new Option("--dry-run", "show the plan and change nothing");
 }
 
-/** `--rate`. */
+/** Creates the `--rate` option. */
 export function rateOption(): Option<"--rate <count>", undefined, undefined, number> {
   return new Option("--rate <count>", "the maximum number of messages per second").argParser(
     positive,
   );
 }
 
-/** `--keep`. */
+/** Creates the `--keep` option. */
 export function keepOption(): Option<"--keep <file>"> {
   return new Option("--keep <file>", "first append them to this file, for 'bq import'");
 }
 
-/** What differs between the writers. */
+/** The command-specific part of a change. */
 export interface Writer {
+  /** Builds the plan. `keep`, if given, saves messages before they are dropped. */
   plan(bq: BabelQueue, keep: DropOptions["keep"]): Promise<Plan>;
-  /** Gives the client, for a writer that needs the companion. */
+  /** Replaces `session.client()`, for a command that needs the companion (timer and job store). */
   client?(): Promise<BabelQueue>;
-  /** Replaces the action of the plan, which calls a retry of jobs a redrive. */
+  /** Overrides the plan's action. The plan of a job retry calls itself a redrive. */
   readonly action?: "retry";
-  /** Replaces the hint for a plan that neither takes nor skips a message. */
+  /** Replaces the default hint for a plan that neither changes nor skips any message. */
   onNoMatch?(plan: Plan): void;
-  /** The argument that names one message. */
+  /** The message id from the command line, if any. */
   readonly id?: string | undefined;
-  /** More lines of the plan. */
+  /** Extra lines to print in the plan. */
   readonly details?: readonly string[];
-  /** The file that gets the messages before they are removed. */
+  /** The file to which messages are saved before they are removed. */
   readonly keep?: ExportFile | undefined;
 }
 
-/** Runs a writer that removes messages, and has the option `--keep`. */
+/** Like {@linkcode write}, for a command that removes messages and so supports `--keep`. */
 export async function drop(
   session: Session,
   options: WriterOptions & { readonly keep?: string },
@@ -76,14 +82,14 @@ export async function drop(
   await write(session, options, { ...writer, details, keep }).finally(() => keep?.close());
 }
 
-/** Throws when a change needs a yes that nobody can give. */
+/** Throws if the change needs confirmation but there is no terminal to ask on. */
 export function checkCanAsk(session: Session, { yes, dryRun }: WriterOptions): void {
   if (!yes && !dryRun && !canAsk(session)) {
     throw new UsageError("Cannot ask without a terminal: pass --yes, or --dry-run to see the plan");
   }
 }
 
-/** Runs a writer, and sets the exit code. */
+/** Plans, confirms, applies and reports a change, and sets the exit code. */
 export async function write(
   session: Session,
   options: WriterOptions,
@@ -93,9 +99,11 @@ export async function write(
   const { where, dryRun = false } = options;
   const { keep, details = [] } = writer;
   const bq = await (writer.client?.() ?? session.client());
-  const made = await writer.plan(bq, keep && ((lines) => keep.add(lines)));
+  const rawPlan = await writer.plan(bq, keep && ((lines) => keep.add(lines)));
   session.io.signal.throwIfAborted();
-  const plan = session.guessesCompanion && !made.timers ? withoutAbsence(made) : made;
+  const plan = session.guessesCompanion && !rawPlan.timers
+    ? withoutNoWorkerClaims(rawPlan)
+    : rawPlan;
   const action = writer.action ?? plan.action;
   const noun = action === "retry" ? "job" : plan.timers ? "timer" : "message";
   const proposal: Proposal = { plan, action, noun, where, details, dryRun };
@@ -107,7 +115,7 @@ export async function write(
   reportChange(session, proposal, report, options, keep);
 }
 
-/** Gives a hint if the command has selected nothing at all. */
+/** Prints a hint if the command selected no messages at all. */
 function explainEmptyPlan(
   session: Session,
   { plan, action, noun }: Proposal,
@@ -120,8 +128,8 @@ function explainEmptyPlan(
     const hint = plan.timers
       ? `'${name} timers list' shows all`
       : `'${name} stats' lists the dead-letter queues`;
-    const none = `No ${noun} in '${plan.queue}'. ${hint}.`;
-    out.note(plan.timers ? withCompanionHint(session, none) : none);
+    const message = `No ${noun} in '${plan.queue}'. ${hint}.`;
+    out.note(plan.timers ? withCompanionHint(session, message) : message);
   } else if (writer.id) {
     out.note(`No ${noun} has the id '${writer.id}'. To filter, use --where.`);
   }
@@ -145,8 +153,12 @@ async function askAndApply(
   });
 }
 
-/** The workers may not use a companion that nobody has named, so their absence from it proves nothing. */
-function withoutAbsence(plan: Plan): Plan {
+/**
+ * Removes a plan's claims that a queue has no workers: counts of 0 become null (unknown), and the
+ * warnings are dropped. Workers register in a companion store, and if the CLI has only guessed
+ * which one, their absence from it proves nothing.
+ */
+function withoutNoWorkerClaims(plan: Plan): Plan {
   const consumers = Object.entries(plan.consumers).map(([name, count]) => [name, count || null]);
   return {
     ...plan,

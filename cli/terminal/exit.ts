@@ -1,10 +1,10 @@
 /**
- * The exit codes of `bq`, and the code of each error.
+ * Defines the exit codes of `bq`, and maps errors to them.
  *
  * @module
  */
 
-/** The exit codes. */
+/** The exit codes. `partly` means partly done; `unreachable` is a broker or companion outage. */
 export const EXIT = {
   done: 0,
   failed: 1,
@@ -14,21 +14,24 @@ export const EXIT = {
   interrupted: 130,
 } as const;
 
-/** The command line is wrong, or lacks something. Nothing was changed. */
+/** The command line is invalid or incomplete. Nothing was changed. */
 export class UsageError extends Error {
   override readonly name = "UsageError";
 }
 
-/** The `code` of an error. The config may bring a second copy of the core, so classes are not compared. */
+/**
+ * Returns an error's `code`. Use it instead of `instanceof`, because the config may import a second
+ * copy of `@bq/core`, which has its own error classes.
+ */
 export function codeOf(error: unknown): unknown {
   return (error as { readonly code?: unknown } | null | undefined)?.code;
 }
 
-/** The exit code of a command that ended with this error. */
+/** Returns the exit code for a command that failed with this error. */
 export function exitCodeOf(error: unknown): number {
   const code = codeOf(error);
   if (error instanceof UsageError || code === "invalid_option") return EXIT.usage;
-  // A missing package is reported as a failed connection, but the broker was never asked.
-  const unreachable = code === "connection" && !("missingPackage" in Object(error));
-  return unreachable ? EXIT.unreachable : EXIT.failed;
+  // A missing package also has the code `connection`, although the broker was never contacted.
+  const isUnreachable = code === "connection" && !("missingPackage" in Object(error));
+  return isUnreachable ? EXIT.unreachable : EXIT.failed;
 }

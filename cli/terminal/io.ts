@@ -1,16 +1,16 @@
 /**
- * The process as a command sees it. Tests pass their own.
+ * The parts of the process that a command uses, as interfaces so that tests can replace them.
  *
  * @module
  */
 
 /** The part of `process.stdout` and `process.stderr` that `bq` uses. */
 export interface OutputStream {
-  /** True on a terminal. */
+  /** True if the stream is a terminal. */
   readonly isTTY?: boolean;
-  /** The terminal's width. */
+  /** The terminal's width, in characters. */
   readonly columns?: number;
-  /** Writes text. If it returns false, wait for `done`. */
+  /** Writes text. A result of false means that the buffer is full, so wait for `done`. */
   write(text: string, done?: (error?: Error | null) => void): boolean;
   /** Listens for failed writes. */
   on(event: "error", listener: (error: Error) => void): unknown;
@@ -24,12 +24,12 @@ export interface Io {
   readonly stdout: OutputStream;
   /** Receives notes, questions, progress and errors. */
   readonly stderr: OutputStream;
-  /** The environment. */
+  /** The environment variables. */
   readonly env: Readonly<Record<string, string | undefined>>;
   /** The working directory. */
   readonly cwd: string;
   /** Aborted by Ctrl-C. */
   readonly signal: AbortSignal;
-  /** The name by which the command was started, for help, hints and shell completion. The default is `bq`. */
+  /** The program's name, as shown in help, hints and shell completion. The default is `bq`. */
   readonly name?: "bq" | "babelqueue";
 }

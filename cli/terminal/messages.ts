@@ -1,5 +1,5 @@
 /**
- * Prints messages: as rows of a table, as JSON, and one in full.
+ * Prints queue messages on the terminal: as table rows, as JSON, or one message in detail.
  *
  * @module
  */
@@ -14,40 +14,48 @@ import { jsonText } from "../text/printable.ts";
 import { maskEncryptedText, redact, type Reveal } from "../text/secrets.ts";
 import { age, due, moment, number, utc } from "../text/words.ts";
 
-/** A message as it is printed: without its bytes, which hold ciphertexts, and with data that may be shown. */
+/**
+ * A message prepared for printing. Its `data` is masked or decrypted, and its raw body is omitted
+ * because that contains the ciphertexts.
+ */
 export interface Shown extends Omit<FoundMessage, "body" | "key" | "cursor"> {
   readonly key: string | { readonly base64: string } | null;
+  /** The size of the body. */
   readonly bytes: number;
-  /** Only a timer has these. */
+  /** This field and the next two are set only for a timer (a delayed message in the companion). */
   readonly dueAtMs?: number;
   readonly cancelable?: boolean;
+  /** If workers have stopped trying to send the timer, the reason why. */
   readonly parked?: string;
 }
 
-/** Makes what is printed of a message. */
-export async function shownOf(found: FoundMessage | FoundTimer, reveal: Reveal): Promise<Shown> {
-  const { queue, state, ref, id, urn, traceId, attempts, createdAtMs } = found;
-  const { problem, deadLetter, headers, key = null, body } = found;
-  const revealed = await reveal(found);
+/** Prepares a message for printing. */
+export async function shownOf(message: FoundMessage | FoundTimer, reveal: Reveal): Promise<Shown> {
+  const { queue, state, ref, id, urn, traceId, attempts, createdAtMs } = message;
+  const { problem, deadLetter, headers, key = null, body } = message;
+  const revealed = await reveal(message);
   const data: JsonObject | null = revealed && withExactNumbers(revealed, body);
   return {
     ...{ queue, state, ref, id, urn, traceId, attempts, createdAtMs, data, problem, deadLetter },
     headers,
     key: isBytes(key) ? { base64: toBase64Text(key) } : key,
     bytes: body.length,
-    ...("dueAtMs" in found && { dueAtMs: found.dueAtMs, cancelable: found.cancelable }),
-    ...("parked" in found && { parked: found.parked }),
+    ...("dueAtMs" in message && { dueAtMs: message.dueAtMs, cancelable: message.cancelable }),
+    ...("parked" in message && { parked: message.parked }),
   };
 }
 
-/** The name by which the next command finds a message. */
+/**
+ * Returns the name by which the user can select a message in a later command: its id if that is
+ * short and simple, or else its `ref`, a hash of its content.
+ */
 export function nameOf({ id, ref }: Pick<FoundMessage, "id" | "ref">): string {
   return /^[\w.-]{1,40}$/.test(id) ? id : `ref:${ref}`;
 }
 
 const ID: Column<Shown> = { title: "ID", cell: nameOf, whole: true };
 const URN: Column<Shown> = { title: "URN", cell: ({ urn }) => urn || "-" };
-const AGE: Column<Shown> = { title: "AGE", cell: (one) => age(one.createdAtMs), right: true };
+const AGE: Column<Shown> = { title: "AGE", cell: (row) => age(row.createdAtMs), right: true };
 const DATA: Column<Shown> = {
   title: "DATA",
   cell: ({ data, problem }) => problem === null ? jsonText(data) : { text: problem, style: "red" },
@@ -66,7 +74,7 @@ const STATE: Column<Shown> = {
   },
 };
 
-/** The columns of each list. */
+/** The table columns for each kind of message list. */
 export const COLUMNS: Readonly<
   Record<"peek" | "timers" | "dead" | "trace", readonly Column<Shown>[]>
 > = {
@@ -76,14 +84,14 @@ export const COLUMNS: Readonly<
     URN,
     {
       title: "DUE",
-      cell: (one) => one.parked ? "parked" : due(one.dueAtMs),
+      cell: (row) => row.parked ? "parked" : due(row.dueAtMs),
       right: true,
       whole: true,
     },
     { title: "AT", cell: ({ dueAtMs, parked }) => parked ? "-" : utc(dueAtMs) },
     {
       ...DATA,
-      cell: (one) => one.parked ? { text: redact(one.parked), style: "red" } : DATA.cell(one),
+      cell: (row) => row.parked ? { text: redact(row.parked), style: "red" } : DATA.cell(row),
     },
   ],
   dead: [ID, URN, {
@@ -94,10 +102,10 @@ export const COLUMNS: Readonly<
   trace: [{ title: "QUEUE", cell: ({ queue }) => queue }, ID, URN, STATE, AGE, ERROR],
 };
 
-/** Rows that share the widths of their columns. More would have to wait in memory. */
+/** Number of rows buffered so that their columns can be aligned. It bounds the memory used. */
 const PAGE_ROWS = 1_000;
 
-/** Prints a list as it is read, and returns its length. */
+/** Prints messages as they are read, and returns how many were printed. */
 export async function printList(
   out: Output,
   columns: readonly Column<Shown>[],
@@ -105,54 +113,55 @@ export async function printList(
   reveal: Reveal,
 ): Promise<number> {
   let [rows, total] = [[] as Shown[], 0];
-  const print = (): void => {
+  const flushRows = (): void => {
+    // Only the first page gets column titles.
     out.table(columns, rows, total === rows.length);
     rows = [];
   };
   try {
-    for await (const found of messages) {
-      rows.push(await shownOf(found, reveal));
+    for await (const message of messages) {
+      rows.push(await shownOf(message, reveal));
       total++;
-      if (out.json || rows.length === PAGE_ROWS) print();
+      if (out.json || rows.length === PAGE_ROWS) flushRows();
       if (!await out.ready()) break;
     }
   } finally {
-    print();
+    flushRows();
   }
   return total;
 }
 
-/** The characters of the data, of a body that is not an envelope, and of each other field, that fill a few screens. */
-const MAX_DATA = 20_000;
-const MAX_BODY = 2_000;
-const MAX_FIELD = 8_000;
+/** Characters shown of the data, of an invalid body, and of any other field: a few screens each. */
+const MAX_DATA_LENGTH = 20_000;
+const MAX_BODY_LENGTH = 2_000;
+const MAX_FIELD_LENGTH = 8_000;
 
 /**
- * Prints everything of one message. With `--json` nothing is cut.
+ * Prints every field of one message. Long texts are truncated, except with `--json`.
  *
- * @param isFull True cuts no long text. Only a terminal gets less.
+ * @param isFull Disables truncation. By default, the caller truncates only on a terminal.
  */
 export async function printMessage(
   out: Output,
-  found: FoundMessage,
+  message: FoundMessage,
   reveal: Reveal,
   isFull: boolean,
 ): Promise<void> {
-  const shown = await shownOf(found, reveal);
+  const shown = await shownOf(message, reveal);
   if (out.json) return out.value(shown);
-  const { deadLetter: dead, key } = shown;
+  const { deadLetter, key } = shown;
   const fields: readonly (readonly [string, string | null | undefined])[] = [
     ["id", shown.id],
     ["ref", `ref:${shown.ref}`],
     ["urn", shown.urn],
     ["trace", shown.traceId],
     ["created", shown.createdAtMs === null ? null : moment(shown.createdAtMs)],
-    ["attempts", number(dead?.attempts ?? shown.attempts)],
-    ["failed", dead && moment(dead.failedAtMs)],
-    ["from", dead?.originalQueue],
-    ["reason", dead?.reason],
-    ["exception", dead?.exception],
-    ["error", dead?.error],
+    ["attempts", number(deadLetter?.attempts ?? shown.attempts)],
+    ["failed", deadLetter && moment(deadLetter.failedAtMs)],
+    ["from", deadLetter?.originalQueue],
+    ["reason", deadLetter?.reason],
+    ["exception", deadLetter?.exception],
+    ["error", deadLetter?.error],
     ["problem", shown.problem],
     ["key", key === null ? null : jsonText(key)],
     ...Object.entries(shown.headers ?? {}).map(([name, value]) =>
@@ -160,7 +169,7 @@ export async function printMessage(
     ),
     ["size", `${number(shown.bytes)} bytes`],
   ];
-  const print = (text: string, max: number, write: (start: string) => void): void => {
+  const printTruncated = (text: string, max: number, write: (visible: string) => void): void => {
     const isCut = !isFull && text.length > max;
     write(isCut ? `${text.slice(0, max).toWellFormed()}…` : text);
     if (isCut) {
@@ -169,23 +178,23 @@ export async function printMessage(
   };
   for (const [name, value] of fields) {
     if (!value) continue;
-    // A stack trace keeps its lines, indented so that none passes for a field.
-    print(
+    // Keep a stack trace's line breaks, but indent its lines so that none looks like a field.
+    printTruncated(
       value,
-      MAX_FIELD,
-      (start) =>
-        start.split(/\r?\n/).forEach((line, at) =>
-          out.line({ text: (at === 0 ? name : "").padEnd(11), style: "dim" }, line)
+      MAX_FIELD_LENGTH,
+      (visible) =>
+        visible.split(/\r?\n/).forEach((line, index) =>
+          out.line({ text: (index === 0 ? name : "").padEnd(11), style: "dim" }, line)
         ),
     );
   }
   out.line({ text: shown.data === null ? "body" : "data", style: "dim" });
   if (shown.data !== null) {
-    return print(jsonText(shown.data, 2), MAX_DATA, (start) => out.text(start));
+    return printTruncated(jsonText(shown.data, 2), MAX_DATA_LENGTH, (visible) => out.text(visible));
   }
-  print(
-    maskEncryptedText(new TextDecoder().decode(found.body)),
-    MAX_BODY,
-    (start) => out.line(start),
+  printTruncated(
+    maskEncryptedText(new TextDecoder().decode(message.body)),
+    MAX_BODY_LENGTH,
+    (visible) => out.line(visible),
   );
 }

@@ -1,5 +1,6 @@
 /**
- * Everything that `bq` prints passes through here, so no control character reaches the terminal.
+ * Prints lines, tables and errors for `bq`. All output passes through this module, which escapes
+ * control characters so that a message's content cannot manipulate the terminal.
  *
  * @module
  */
@@ -9,42 +10,45 @@ import type { Io, OutputStream } from "./io.ts";
 import { cut, jsonText, printable, widthOf } from "../text/printable.ts";
 import { redact } from "../text/secrets.ts";
 
-/** A colour or a weight. */
+/** A text colour or font weight. */
 export type Style = "bold" | "dim" | "red" | "green" | "yellow" | "cyan" | "blue";
 
-/** A piece of a line. */
+/** A piece of a line, either plain or styled. */
 export type Part = string | { readonly text: string; readonly style: Style };
 
 /** A column of a table. */
 export interface Column<Row> {
   readonly title: string;
   cell(row: Row): Part;
-  /** True for numbers. */
+  /** Aligns the column to the right, as for numbers. */
   readonly right?: boolean;
-  /** True for what is copied into the next command: it is cut only when nothing else helps. */
+  /** Truncates the column only as a last resort, because users copy it into other commands. */
   readonly whole?: boolean;
-  /** True for errors, which may quote a password. */
+  /** Removes secrets from the cells. Set it for error texts, which may quote a password. */
   readonly redacted?: boolean;
 }
 
 const GAP = "  ";
-const MIN_COLUMN = 6;
-const MAX_CELL = 1_000;
+const MIN_COLUMN_WIDTH = 6;
+const MAX_CELL_LENGTH = 1_000;
 
-/** Results go to standard output; notes, questions and errors to standard error. */
+/** Writes results to standard output, and notes, questions and errors to standard error. */
 export class Output {
   /** True with `--json`. */
   json = false;
-  /** Texts that no note and no error may contain. */
+  /** Known secrets, such as a URL's password, which `redact` and `problem` mask. */
   readonly secrets: Set<string> = new Set();
   readonly #io: Io;
-  #failure: (Error & { code?: string }) | undefined;
-  #written: Promise<void> = Promise.resolve();
-  #full = false;
+  /** The first error on standard output. Once it is set, results are discarded. */
+  #stdoutError: (Error & { code?: string }) | undefined;
+  /** Resolves when the latest write to standard output has finished or failed. */
+  #lastWrite: Promise<void> = Promise.resolve();
+  /** True if `ready` must wait for `#lastWrite`, because of backpressure or a `flush`. */
+  #needsDrain = false;
 
   constructor(io: Io) {
     this.#io = io;
-    io.stdout.on("error", (error) => this.#failure ??= error);
+    io.stdout.on("error", (error) => this.#stdoutError ??= error);
     io.stderr.on("error", () => {});
   }
 
@@ -53,7 +57,7 @@ export class Output {
     this.#write(`${this.#render(parts, this.#io.stdout)}\n`);
   }
 
-  /** Prints a text of several lines, such as a document. */
+  /** Prints multi-line text, such as a document, keeping its line breaks. */
   text(text: string): void {
     this.#write(`${text.split("\n").map(printable).join("\n")}\n`);
   }
@@ -63,11 +67,11 @@ export class Output {
     this.line(jsonText(value));
   }
 
-  /** Prints a table that fits the terminal; with `--json`, each row as a line of JSON. */
-  table<Row>(columns: readonly Column<Row>[], rows: readonly Row[], titles = true): void {
+  /** Prints a table that fits the terminal, or with `--json`, one line of JSON per row. */
+  table<Row>(columns: readonly Column<Row>[], rows: readonly Row[], showTitles = true): void {
     if (this.json) return rows.forEach((row) => this.value(row));
     if (rows.length === 0) return;
-    const { isTTY, columns: room } = this.#io.stdout;
+    const { isTTY, columns: terminalWidth } = this.#io.stdout;
     const cells = [
       columns.map(({ title }): Part => ({ text: title, style: "bold" })),
       ...rows.map((row) =>
@@ -75,32 +79,33 @@ export class Output {
       ),
     ];
     const texts = cells.map((row) =>
-      row.map((part) => printable(isTTY ? textOf(part).slice(0, MAX_CELL) : textOf(part)))
+      row.map((part) => printable(isTTY ? textOf(part).slice(0, MAX_CELL_LENGTH) : textOf(part)))
     );
-    const widths = columns.map((_, at) =>
-      texts.reduce((most, row) => Math.max(most, widthOf(row[at]!)), 0)
+    const widths = columns.map((_, col) =>
+      texts.reduce((widest, row) => Math.max(widest, widthOf(row[col]!)), 0)
     );
-    if (isTTY) narrow(widths, columns, room || 80);
-    texts.forEach((row, line) => {
-      if (line === 0 && !titles) return;
-      const parts = row.flatMap((whole, at): Part[] => {
-        const [part, text] = [cells[line]![at]!, cut(whole, widths[at]!)];
+    // Some terminals report no width, so assume 80.
+    if (isTTY) shrink(widths, columns, terminalWidth || 80);
+    texts.forEach((row, rowIndex) => {
+      if (rowIndex === 0 && !showTitles) return;
+      const parts = row.flatMap((fullText, col): Part[] => {
+        const [part, text] = [cells[rowIndex]![col]!, cut(fullText, widths[col]!)];
         const styled = typeof part === "string" ? text : { ...part, text };
-        const last = at === row.length - 1;
-        const pad = last && !columns[at]!.right ? "" : " ".repeat(widths[at]! - widthOf(text));
-        return [at === 0 ? "" : GAP, ...(columns[at]!.right ? [pad, styled] : [styled, pad])];
+        const isLast = col === row.length - 1;
+        const pad = isLast && !columns[col]!.right ? "" : " ".repeat(widths[col]! - widthOf(text));
+        return [col === 0 ? "" : GAP, ...(columns[col]!.right ? [pad, styled] : [styled, pad])];
       });
       this.line(...parts);
     });
   }
 
-  /** Prints one line for the person, on standard error. */
+  /** Prints one line for the user on standard error. */
   note(...parts: readonly Part[]): void {
     this.ask(...parts);
     this.#writeError("\n");
   }
 
-  /** As `note`, without the line break. */
+  /** Like `note`, but without the line break, as for a prompt. */
   ask(...parts: readonly Part[]): void {
     this.#writeError(this.#render(parts, this.#io.stderr));
   }
@@ -111,50 +116,50 @@ export class Output {
     this.note(label, this.redact(message));
   }
 
-  /** The text without secrets. */
+  /** Returns the text with credentials and known secrets masked. */
   redact(text: string): string {
     return redact(text, this.secrets);
   }
 
   /**
-   * Waits while the reader is behind. A loop that prints calls it after each item.
+   * Waits while standard output has backpressure. A loop that prints calls this after each item.
    *
-   * @returns False when the reader has gone, as `head` does.
-   * @throws {Error} when standard output fails otherwise, as on a full disk.
+   * @returns False if the reader has closed the pipe, as `head` does.
+   * @throws {Error} if standard output fails for another reason, such as a full disk.
    */
   async ready(): Promise<boolean> {
-    if (this.#full) await this.#written;
-    this.#full = false;
-    if (this.#failure === undefined) return true;
-    if (this.#failure.code === "EPIPE") return false;
-    throw new Error(`Cannot write the output: ${this.#failure.message}`);
+    if (this.#needsDrain) await this.#lastWrite;
+    this.#needsDrain = false;
+    if (this.#stdoutError === undefined) return true;
+    if (this.#stdoutError.code === "EPIPE") return false;
+    throw new Error(`Cannot write the output: ${this.#stdoutError.message}`);
   }
 
-  /** As `ready`, after everything is written. */
+  /** Like `ready`, but always waits until everything has been written. */
   flush(): Promise<boolean> {
-    this.#full = true;
+    this.#needsDrain = true;
     return this.ready();
   }
 
   #render(parts: readonly Part[], stream: OutputStream): string {
     const { NO_COLOR, TERM } = this.#io.env;
-    const colour = stream.isTTY && !NO_COLOR && TERM !== "dumb";
+    const usesColour = stream.isTTY && !NO_COLOR && TERM !== "dumb";
     return parts.map((part) => {
       const text = printable(textOf(part));
-      if (!colour || typeof part === "string") return text;
+      if (!usesColour || typeof part === "string") return text;
       return styleText(part.style, text, { validateStream: false });
     }).join("");
   }
 
   #write(text: string): void {
-    if (this.#failure !== undefined) return;
-    this.#written = new Promise((resolve) => {
+    if (this.#stdoutError !== undefined) return;
+    this.#lastWrite = new Promise((resolve) => {
       const done = (error?: unknown): void => {
-        if (error) this.#failure ??= error as Error;
+        if (error) this.#stdoutError ??= error as Error;
         resolve();
       };
       try {
-        if (!this.#io.stdout.write(text, done)) this.#full = true;
+        if (!this.#io.stdout.write(text, done)) this.#needsDrain = true;
       } catch (error) {
         done(error);
       }
@@ -165,7 +170,7 @@ export class Output {
     try {
       this.#io.stderr.write(text);
     } catch {
-      // There is no third stream to report it on.
+      // Standard error itself has failed, so there is nowhere to report this.
     }
   }
 }
@@ -174,16 +179,19 @@ function textOf(part: Part): string {
   return typeof part === "string" ? part : part.text;
 }
 
-/** Takes from the widest column until the table fits. */
-function narrow<Row>(widths: number[], columns: readonly Column<Row>[], room: number): void {
-  let excess = widths.reduce((sum, width) => sum + width + GAP.length, -GAP.length) - room;
-  const steps = [[false, MIN_COLUMN], [true, MIN_COLUMN], [true, 1]] as const;
-  for (const [all, least] of steps) {
+/** Reduces `widths` in place, always taking from the widest column, until the table fits. */
+function shrink<Row>(widths: number[], columns: readonly Column<Row>[], maxWidth: number): void {
+  let excess = widths.reduce((sum, width) => sum + width + GAP.length, -GAP.length) - maxWidth;
+  // First spare the `whole` columns, then include them, and finally go below the minimum width.
+  const passes = [[false, MIN_COLUMN_WIDTH], [true, MIN_COLUMN_WIDTH], [true, 1]] as const;
+  for (const [includesWhole, minWidth] of passes) {
     for (; excess > 0; excess--) {
-      const open = widths.map((width, at) => all || !columns[at]!.whole ? width : 0);
-      const widest = Math.max(...open);
-      if (widest <= least) break;
-      widths[open.indexOf(widest)]!--;
+      const candidates = widths.map((width, index) =>
+        includesWhole || !columns[index]!.whole ? width : 0
+      );
+      const widest = Math.max(...candidates);
+      if (widest <= minWidth) break;
+      widths[candidates.indexOf(widest)]!--;
     }
   }
 }

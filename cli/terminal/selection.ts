@@ -1,5 +1,5 @@
 /**
- * The options with which a command selects messages.
+ * Defines and validates the options and arguments with which commands select messages.
  *
  * @module
  */
@@ -11,10 +11,13 @@ import { UsageError } from "./exit.ts";
 import { printable, widthOf } from "../text/printable.ts";
 import { isWindows, shellWord } from "../text/shell.ts";
 
-/** The fault of a value that cmd.exe has passed on with its quotes. */
+/** The error text for a value that still has its single quotes, which cmd.exe does not strip. */
 export const SINGLE_QUOTES = "its value arrived in single quotes; on Windows, use double quotes";
 
-/** `--where`. Given twice, both hold: taking only the last would widen what a writer touches. */
+/**
+ * Creates the `--where` option. If it is repeated, all filters must match, because keeping only the
+ * last would make a command change more messages than intended.
+ */
 export function whereOption(): Option<"-w, --where <filter>", undefined, undefined, string> {
   return new Option(
     "-w, --where <filter>",
@@ -25,12 +28,12 @@ export function whereOption(): Option<"-w, --where <filter>", undefined, undefin
   });
 }
 
-/** `--max`. */
+/** Creates the `--max` option. */
 export function maxOption(help: string): Option<"-n, --max <count>", undefined, undefined, number> {
   return new Option("-n, --max <count>", help).argParser(count);
 }
 
-/** `--receive`. */
+/** Creates the `--receive` option. */
 export function receiveOption(): Option<"--receive"> {
   return new Option(
     "--receive",
@@ -38,31 +41,31 @@ export function receiveOption(): Option<"--receive"> {
   );
 }
 
-/** `--reveal`. */
+/** Creates the `--reveal` option. */
 export function revealOption(): Option<"--reveal"> {
   return new Option("--reveal", "decrypt encrypted fields with the config's cipher");
 }
 
-/** The argument that names one message. */
+/** Creates the optional argument that selects one message by id. */
 export function idArgument(): Argument<"[id]"> {
   return new Argument("[id]", "the id of one message, as 'bq dlq ls' shows it");
 }
 
-/** A wrong filter, with the place of the fault. */
+/** An invalid `--where` filter. */
 export class FilterUsageError extends UsageError {
-  /** The filter, and a line that points at the fault. */
+  /** Two lines to print: the filter, and carets under the invalid part. */
   readonly lines: readonly string[];
 
   constructor({ message, text, position, length }: FilterError) {
     super(message.split("\n")[0]);
-    const columns = (end: number): number => widthOf(printable(text.slice(0, end)));
-    const marks = "^".repeat(Math.max(1, columns(position + length) - columns(position)));
-    this.lines = [text, " ".repeat(columns(position)) + marks];
+    const widthUpTo = (end: number): number => widthOf(printable(text.slice(0, end)));
+    const carets = "^".repeat(Math.max(1, widthUpTo(position + length) - widthUpTo(position)));
+    this.lines = [text, " ".repeat(widthUpTo(position)) + carets];
   }
 }
 
 function checkFilter(text: string): void {
-  // An unset variable of a script must not select everything.
+  // An empty filter matches everything, and may come from an unset variable in a script.
   if (text.trim() === "") throw new UsageError("Cannot use --where: it is empty");
   if (isWindows() && isQuotedTerm(text)) {
     throw new UsageError(`Cannot use --where: ${SINGLE_QUOTES}`);
@@ -74,29 +77,32 @@ function checkFilter(text: string): void {
   }
 }
 
-/** The closing quote is missing if cmd.exe has split the filter at a space. */
+/**
+ * Returns true for a field term that is still in single quotes, such as `'urn:a'`. The closing
+ * quote is optional, because cmd.exe may have split the filter at a space.
+ */
 function isQuotedTerm(text: string): boolean {
-  const first = /^'([^'\s]+)(?:\s[^']*)?'?$/.exec(text)?.[1] ?? "";
+  const firstWord = /^'([^'\s]+)(?:\s[^']*)?'?$/.exec(text)?.[1] ?? "";
   try {
-    return parseFilter(first).terms.some(({ field }) => field !== "text");
+    return parseFilter(firstWord).terms.some(({ field }) => field !== "text");
   } catch {
-    // A phrase such as 'error: gone' is not a term.
+    // A quoted phrase such as 'error: gone' is a text search, and its first word does not parse.
     return false;
   }
 }
 
-/** The options `where` and `max` of an operation. */
+/** Converts `--where`, `--max` and the id argument into an operation's `where` and `max`. */
 export function selectionOf(
   { where = "", max }: { readonly where?: string | undefined; readonly max?: number | undefined },
   id?: string,
 ): { readonly where: string; readonly max?: number } {
   if (id?.trim() === "") throw new UsageError("Cannot find a message: its id is empty");
-  const named = id === undefined ? "" : termOf(id);
-  return { where: `${where} ${named}`.trim(), ...(max === undefined ? {} : { max }) };
+  const idTerm = id === undefined ? "" : exactTerm(id);
+  return { where: `${where} ${idTerm}`.trim(), ...(max === undefined ? {} : { max }) };
 }
 
-/** The term for the name of one message. With `=`, a star or a comma in it selects no others. */
-function termOf(id: string): string {
+/** Returns the filter term for an id or a `ref:…`. With `=`, any `*` or `,` in it is literal. */
+function exactTerm(id: string): string {
   const [field, value] = id.startsWith("ref:") ? ["ref", id.slice("ref:".length)] : ["id", id];
   return `${field}=${JSON.stringify(value)}`;
 }

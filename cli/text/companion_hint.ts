@@ -1,8 +1,9 @@
 /**
  * The hint for an empty answer from a guessed companion, shared by the commands and the inspector.
  *
- * If no companion is configured, `bq` reads the default one on the broker's own server. Workers
- * with another server or key prefix store nothing there, so an empty answer may be wrong.
+ * A _companion_ is the store for timers, jobs and worker status. If none is configured, `bq` reads
+ * the default one on the broker's own server. Workers with another server or key prefix store
+ * nothing there, so an empty answer may be wrong.
  *
  * @module
  */

@@ -1,13 +1,14 @@
 /**
- * Removes the frames of a stack trace from an error, for lists and plans.
- * The filter has the same rule in `features/operations/model/frames.ts`, which is not public.
+ * Removes stack frames from an error's text, for display in lists and previews. The message filter
+ * uses the same patterns in `features/operations/model/frames.ts`, but that module is not public.
  *
  * @module
  */
 
 /**
- * A line of a message can begin with "at" too. So the first frame of JavaScript, Java or .NET must
- * show a call or a position. The later ones need not, because the last may be cut.
+ * The first frame of a JavaScript, Java or .NET stack trace. A line of the message can also begin
+ * with "at", so this frame must show a call or a source position. Later frames need not, because
+ * the last one may be truncated.
  */
 const FIRST_FRAME =
   /[ \t]+at (?:(?:async |new |get |set )*[^\s(]+(?: \[as \S+\])? ?\(|<anonymous>|.*[^\s\d]\d*:\d+:\d+\)?$).*/;
@@ -19,7 +20,7 @@ const FRAMES: RegExp = new RegExp(
   "gm",
 );
 
-/** Returns the message and the causes. */
+/** Removes the stack frames, which leaves the message and the causes. */
 export function withoutFrames(error: string): string {
   return error.replace(FRAMES, "");
 }

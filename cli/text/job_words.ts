@@ -1,5 +1,6 @@
 /**
- * Describes jobs, in the same words for the terminal and the page.
+ * The wording about jobs that the commands and the inspector share. A _job_ is a message whose
+ * state is kept in a _record_. A job may wait for child jobs, called its _parts_.
  *
  * @module
  */
@@ -8,7 +9,7 @@ import type { FoundJob, JobDetails } from "@bq/core/operations";
 import { shellWord } from "./shell.ts";
 import { counted, number } from "./words.ts";
 
-/** The states by which jobs are listed. */
+/** The states by which a job list can be filtered. */
 export const JOB_STATES: readonly FoundJob["state"][] = [
   "waiting",
   "running",
@@ -18,86 +19,88 @@ export const JOB_STATES: readonly FoundJob["state"][] = [
   "cancelled",
 ];
 
-/** A search that has reached the limit of a request. */
+/** Shown when a search by state reaches the read limit of one request. */
 export const SEARCH_CUT = "Incomplete: there are more records than one request reads.";
 
-/** A search that cannot name the exact place to go on. */
+/** Shown when a search cannot continue exactly where it stopped, so its next page skips records. */
 export const SEARCH_SKIPS =
   "Other queues have too many records of one millisecond. The search skips the rest of it, and may miss a job there.";
 
-/** A list that has not read all older records. */
+/** Shown when the list of active jobs has not read all of the older records. */
 export const STUCK_JOBS = "A job that has hung for over five minutes may be missing.";
 
-/** A search for unfinished jobs that has stopped among the finished ones. */
+/** Shown when a search for unfinished jobs reaches its read limit among finished ones. */
 export const OLD_JOBS =
   "The search skipped the oldest records, which are mostly finished jobs. A job that has not changed for six days may be missing.";
 
-/** Why a list of failures is short. */
+/** Explains why old failures are missing from a list. The caller completes the sentence. */
 export const FAILURES_EXPIRE =
   "The record of a failed job expires after the workers' keepFailedMs, by default an hour. Older failures are in the dead letters";
 
-/** A search without a match. `isWhole` is false for one of several answers. */
+/** Reports that a search found nothing. `isOnlyPage` is false if there are other pages. */
 export function noneFound(
   state: FoundJob["state"],
-  isWhole: boolean,
+  isOnlyPage: boolean,
   urn: string | undefined,
 ): string {
-  const which = urn === undefined ? "" : " with this URN";
-  return `No ${state} job${which} was found${isWhole ? "" : " in this part of the records"}.`;
+  const withUrn = urn === undefined ? "" : " with this URN";
+  return `No ${state} job${withUrn} was found${isOnlyPage ? "" : " in this part of the records"}.`;
 }
 
-/** An empty list. */
+/** Reports that the list of active jobs is empty. */
 export function noJobs(urn: string | undefined): string {
   return `No job${urn === undefined ? "" : " with this URN"} runs, and none waits for its parts.`;
 }
 
-/** A list that has stopped reading. */
+/** Shown when the list of active jobs has reached its read limit. */
 export const SOME_JOBS =
   "Incomplete: there are too many records to read them all. The oldest runs of each worker are listed, and any job can be shown by its id.";
 
-/** The likely cause of an id without a record. */
+/** The likely reason why a job id was not found. */
 export const NO_RECORD =
   "it has no record in these queues; that of a finished job expires, by default after an hour (keepMs, keepFailedMs)";
 
-/** True for a job that a cancel would change. */
+/** Returns true if the job has not finished, and so can be cancelled. */
 export function isUnfinished({ state }: FoundJob): boolean {
   return state === "waiting" || state === "running" || state === "retrying";
 }
 
-/** The counts of a job's parts; undefined without parts. */
+/** Describes how many of a job's parts have ended or failed; undefined if it has no parts. */
 export function partCounts({ parts }: FoundJob): string | undefined {
   if (parts === undefined) return undefined;
   const failed = parts.failed ? `, ${number(parts.failed)} failed` : "";
   return `${number(parts.ended)} of ${number(parts.total)} parts ended${failed}`;
 }
 
-/** The counts of a job's parts, and what its handler has reported; undefined without either. */
+/** Combines `partCounts` and `progressOf`; undefined if the job has neither. */
 export function jobProgress(job: JobDetails): string | undefined {
   return [partCounts(job), progressOf(job)].filter(Boolean).join(", ") || undefined;
 }
 
-/** The last progress that any attempt has reported; undefined without one. */
+/** Formats the last progress that any attempt reported; undefined if none did. */
 export function progressOf({ progress, lastProgress }: JobDetails): string | undefined {
   if (progress !== undefined) return JSON.stringify(progress);
   if (lastProgress === undefined) return undefined;
   return `${JSON.stringify(lastProgress)} (in an earlier attempt)`;
 }
 
-/** What a cancel will do. */
+/** Describes what cancelling the job would do. */
 export function cancelEffect({ state, parts }: FoundJob): string {
-  const open = parts ? parts.total - parts.ended : 0;
-  const own = state === "running"
+  const unfinishedParts = parts ? parts.total - parts.ended : 0;
+  const jobEffect = state === "running"
     ? "Its handler's signal is aborted. What it has done so far is not undone."
     : "It will not run.";
-  return open > 0 ? `${own} This also cancels ${counted(open, "unfinished part")}.` : own;
+  return unfinishedParts > 0
+    ? `${jobEffect} This also cancels ${counted(unfinishedParts, "unfinished part")}.`
+    : jobEffect;
 }
 
-/** The command line that retries a job. `command` is the name of the program. */
+/** Returns the command line that retries a job. `command` is the program's name. */
 export function retryLine(command: string, { id }: FoundJob): string {
   return `${command} jobs retry ${id.startsWith("-") ? "-- " : ""}${shellWord(id)}`;
 }
 
-/** The filter that selects the dead letter of a job. */
+/** Returns the filter that selects a job's dead letter. */
 export function filterOf({ id }: FoundJob): string {
   return `id=${/^[\w.:-]+$/.test(id) ? id : `"${id.replace(/["\\]/g, "\\$&")}"`}`;
 }

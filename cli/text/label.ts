@@ -1,5 +1,6 @@
 /**
- * The label that tells one broker from another, such as `production:red`.
+ * Validates and parses a broker's label, such as `production:red`, which shows an operator which
+ * broker they are acting on.
  *
  * @module
  */
@@ -8,27 +9,27 @@ import { type OptionCheck, refuseOption } from "@bq/core/transport";
 
 const COLOURS = ["red", "yellow", "green", "blue"] as const;
 
-/** A label, read. */
+/** A parsed label. */
 export interface Label {
   readonly text: string;
   readonly colour: (typeof COLOURS)[number];
 }
 
-const FORM = new RegExp(`^([^:\\s][^:\\n]{0,39})(?::(${COLOURS.join("|")}))?$`);
+const LABEL_PATTERN = new RegExp(`^([^:\\s][^:\\n]{0,39})(?::(${COLOURS.join("|")}))?$`);
 
-/** Checks a label. */
+/** Throws unless the value has the form `name` or `name:colour`. */
 export const labelForm: OptionCheck = (name, value) => {
-  if (typeof value === "string" && FORM.test(value)) return;
-  const bound =
+  if (typeof value === "string" && LABEL_PATTERN.test(value)) return;
+  const expected =
     `a name of at most 40 characters, such as 'staging' or 'live:red'; the colours are ${
       COLOURS.join(", ")
     }`;
-  refuseOption(name, value, bound);
+  refuseOption(name, value, expected);
 };
 
-/** Reads a checked label. Without a colour, one that begins like "production" is red, and any other blue. */
-export function labelOf(given: string): Label {
-  const [, text = "", colour] = FORM.exec(given) ?? [];
+/** Parses a valid label. The colour defaults to red for `prod…` and `live…`, and otherwise blue. */
+export function labelOf(label: string): Label {
+  const [, text = "", colour] = LABEL_PATTERN.exec(label) ?? [];
   return {
     text,
     colour: colour as Label["colour"] ?? (/^(prod|live)/i.test(text) ? "red" : "blue"),

@@ -1,5 +1,5 @@
 /**
- * Makes text of other people safe for a terminal, and fits it into a width.
+ * Escapes untrusted text so that it is safe to print on a terminal, and truncates it to a width.
  *
  * @module
  */
@@ -7,39 +7,39 @@
 import { unicodeEscape } from "@bq/core/transport";
 import stringWidth from "string-width";
 
-/** C0, DEL, C1, the marks that turn the direction of text, and the line breaks of Unicode. */
+/** Control characters (C0, DEL, C1), text direction marks, and Unicode's line separators. */
 const CONTROLS = /[\p{Cc}\p{Bidi_Control}\u2028\u2029]/gu;
-const SHORT: Readonly<Record<string, string>> = { "\n": "\\n", "\r": "\\r", "\t": "\\t" };
+const SHORT_ESCAPES: Readonly<Record<string, string>> = { "\n": "\\n", "\r": "\\r", "\t": "\\t" };
 
-function escaped(control: string): string {
-  return SHORT[control] ?? unicodeEscape(control);
+function escapeControl(control: string): string {
+  return SHORT_ESCAPES[control] ?? unicodeEscape(control);
 }
 
-/** The text on one line, with each control character as its JSON escape. A line of JSON keeps its value. */
+/** Replaces control characters, even line breaks, with JSON escapes. A JSON line stays valid. */
 export function printable(text: string): string {
-  return text.replace(CONTROLS, escaped);
+  return text.replace(CONTROLS, escapeControl);
 }
 
-/** JSON text with exact long integers. It is not yet {@linkcode printable}. */
+/** Serialises a value, including any `bigint`, as JSON. The result still needs `printable`. */
 export function jsonText(value: unknown, indent?: number): string {
   const { rawJSON } = JSON as unknown as { rawJSON(text: string): unknown };
-  return JSON.stringify(value, (_, one) => {
-    if (typeof one === "bigint") return rawJSON(String(one));
-    return one instanceof Error ? one.message : one;
+  return JSON.stringify(value, (_, member) => {
+    if (typeof member === "bigint") return rawJSON(String(member));
+    return member instanceof Error ? member.message : member;
   }, indent);
 }
 
-/** The columns that a printable text takes. */
+/** Returns the number of terminal columns that a printable text occupies. */
 export function widthOf(text: string): number {
   return /^[ -~]*$/.test(text) ? text.length : stringWidth(text);
 }
 
-/** Cuts a printable text to a width, with an ellipsis. */
+/** Truncates a printable text to `width` columns, including the ellipsis. */
 export function cut(text: string, width: number): string {
   if (widthOf(text) <= width) return text;
-  let [kept, used] = ["", 0];
+  let [kept, usedWidth] = ["", 0];
   for (const { segment } of new Intl.Segmenter().segment(text)) {
-    if ((used += widthOf(segment)) >= width) break;
+    if ((usedWidth += widthOf(segment)) >= width) break;
     kept += segment;
   }
   return `${kept}…`;

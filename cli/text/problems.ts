@@ -1,12 +1,12 @@
 /**
- * What the pages, the commands and the metrics take for a problem.
+ * Defines which queue statuses count as a problem, for the inspector, the commands and the metrics.
  *
  * @module
  */
 
 import type { QueueStatus } from "@bq/core/operations";
 
-/** Returns true for a status that needs an operator, and that nobody has planned. */
+/** Returns true if the status needs an operator's action (it has a `cure`) and is not planned. */
 export function isProblem({ cure, planned }: QueueStatus): boolean {
   return cure !== undefined && !planned;
 }

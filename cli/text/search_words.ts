@@ -1,5 +1,5 @@
 /**
- * Says where a search has looked and where not, in the same words for the terminal and the page.
+ * Describes where a trace search did and did not look, for both the commands and the inspector.
  *
  * @module
  */
@@ -9,8 +9,8 @@ import { counted, number } from "./words.ts";
 
 type Place = Pick<SearchedPlace, "kind" | "queue">;
 
-/** The most queues that one line names. */
-const MAX_NAMED = 8;
+/** Maximum number of queues named on one line. */
+const MAX_NAMES = 8;
 
 const NOUNS: Readonly<Record<PlaceKind, string>> = {
   timers: "timers",
@@ -19,32 +19,32 @@ const NOUNS: Readonly<Record<PlaceKind, string>> = {
   deadLetters: "dead-letter queue",
 };
 
-/** The likely cause of an empty answer. */
+/** Shown when a search finds nothing, with the likely cause. */
 export const NOT_FOUND =
   "No message with this id or trace id is in the places searched. Handled messages are not stored.";
 
-/** One line for each kind of place that was read. */
+/** Returns a line for each kind of place that was searched, with the number of messages read. */
 export function searchedLines({ searched }: FindResult): string[] {
-  return grouped(searched, ({ kind }) => kind).map((places) => {
+  return groupBy(searched, ({ kind }) => kind).map((places) => {
     const examined = places.reduce((sum, place) => sum + place.examined, 0);
-    return `${nameOf(places)}: ${counted(examined)}`;
+    return `${describePlaces(places)}: ${counted(examined)}`;
   });
 }
 
-/** One line for each kind of place that was not read, with the cause. */
+/** Returns a line for each kind of place that was not fully searched, with the reason. */
 export function gapLines({ gaps }: FindResult): string[] {
-  return grouped(gaps, ({ kind, text }) => `${kind} ${text}`)
-    .map((places) => `${nameOf(places)}: ${places[0]!.text}`);
+  return groupBy(gaps, ({ kind, text }) => `${kind} ${text}`)
+    .map((places) => `${describePlaces(places)}: ${places[0]!.text}`);
 }
 
-function grouped<T>(all: readonly T[], keyOf: (one: T) => string): T[][] {
-  return [...new Set(all.map(keyOf))].map((key) => all.filter((one) => keyOf(one) === key));
+function groupBy<T>(items: readonly T[], keyOf: (item: T) => string): T[][] {
+  return [...new Set(items.map(keyOf))].map((key) => items.filter((item) => keyOf(item) === key));
 }
 
-function nameOf(places: readonly Place[]): string {
+function describePlaces(places: readonly Place[]): string {
   const { kind, queue } = places[0]!;
   if (queue === null) return `the ${NOUNS[kind]}`;
-  const names = places.slice(0, MAX_NAMED).map((place) => `'${place.queue}'`).join(", ");
-  const more = places.length > MAX_NAMED ? ` and ${number(places.length - MAX_NAMED)} more` : "";
+  const names = places.slice(0, MAX_NAMES).map((place) => `'${place.queue}'`).join(", ");
+  const more = places.length > MAX_NAMES ? ` and ${number(places.length - MAX_NAMES)} more` : "";
   return `the ${NOUNS[kind]}${places.length > 1 ? "s" : ""} ${names}${more}`;
 }

@@ -1,5 +1,8 @@
 /**
- * What must not be shown: encrypted fields of a message, and the secrets of a broker's URL.
+ * Hides two kinds of sensitive text from the CLI's and the inspector's output:
+ *
+ * - Encrypted fields in message data. They are recognised by their form, without a key or a schema.
+ * - Credentials in errors and warnings, such as the _login_ (`user:password@`) of a broker's URL.
  *
  * @module
  */
@@ -7,73 +10,83 @@
 import type { JsonObject, JsonValue } from "@bq/core";
 import { isExactNumber } from "./exact_numbers.ts";
 
-/** Gives the data of a message as it may be shown. */
+/** Returns a message's data for display, with encrypted fields either masked or decrypted. */
 export type Reveal = (
   message: { readonly urn: string; readonly data: JsonObject | null },
 ) => Promise<JsonObject | null>;
 
-/** Stands for an encrypted value. */
+/** The placeholder that is shown instead of an encrypted value. */
 export const MASK = "[encrypted]";
 
-/** Base64 of a nonce, a value and a tag, which are 29 bytes or more. */
+/**
+ * Guesses whether a string is a ciphertext: the Base64 of a nonce, a value and a tag. Together
+ * these are at least 29 bytes, which is 40 characters.
+ */
 function isCiphertext(text: string): boolean {
   if (text.length < 40 || text.length % 4 !== 0 || !/^[A-Za-z0-9+/]+={0,2}$/.test(text)) {
     return false;
   }
-  // Digests in hex and long names have one case.
+  // Require both upper and lower case, which rules out hex digests and single-case names.
   return /[a-z]/.test(text) && /[A-Z]/.test(text) && !readsAsWords(text);
 }
 
-/** The share of each kind of character in Base64 of random bytes: small letter, capital, digit, slash. */
-const IN_RANDOM = [26 / 64, 26 / 64, 10 / 64, 1 / 64] as const;
-/** In a path or a name, the chance of each kind after each kind. */
-const IN_WORDS = [
+/** The probability of each character class in random Base64: lowercase, uppercase, digit, slash. */
+const PROBABILITY_IN_RANDOM = [26 / 64, 26 / 64, 10 / 64, 1 / 64] as const;
+/** In a path or name, the probability that one class (row) is followed by another (column). */
+const PROBABILITY_IN_WORDS = [
   [0.8, 0.11, 0.03, 0.06],
   [0.7, 0.2, 0.06, 0.04],
   [0.07, 0.08, 0.7, 0.15],
   [0.4, 0.35, 0.25, 0.001],
 ] as const;
 
-/** True for a text that words explain a million times better than chance. So it errs for at most one ciphertext of a million. */
+/**
+ * Returns true if the text is over a million times more likely to be a path or name than random
+ * Base64. At that threshold, at most one ciphertext in a million is mistaken for words.
+ */
 function readsAsWords(text: string): boolean {
   if (/[+=]/.test(text)) return false;
-  const kinds = Array.from(
+  // Map each character to its class's index in the tables above.
+  const classes = Array.from(
     text.slice(0, 200),
     (char) => char >= "a" ? 0 : char >= "A" ? 1 : char >= "0" ? 2 : 3,
   );
-  const odds = kinds.slice(1).reduce<number>(
-    (all, kind, at) => all * IN_WORDS[kinds[at]!][kind] / IN_RANDOM[kind],
+  // Because of the `slice`, `classes[index]` is the class of the previous character.
+  const likelihoodRatio = classes.slice(1).reduce<number>(
+    (ratio, charClass, index) =>
+      ratio * PROBABILITY_IN_WORDS[classes[index]!][charClass] / PROBABILITY_IN_RANDOM[charClass],
     1,
   );
-  return odds > 1e6;
+  return likelihoodRatio > 1e6;
 }
 
-/** A copy of the data with {@linkcode MASK} for each text that has the form of a ciphertext. */
+/** Copies the data, replacing each string that looks like a ciphertext with {@linkcode MASK}. */
 export function maskEncrypted(data: JsonObject): JsonObject;
 export function maskEncrypted(data: JsonObject | null): JsonObject | null;
 export function maskEncrypted(data: JsonObject | null): JsonObject | null {
-  return masked(data) as JsonObject | null;
+  return maskValue(data) as JsonObject | null;
 }
 
-/** Masks the ciphertexts in the text of a body, also inside a quoted body and with PHP's `\/`. */
+/** Masks ciphertexts in a raw body, even in JSON nested in a string or with PHP's `\/` escapes. */
 export function maskEncryptedText(text: string): string {
   return text.replace(
     /(?<=")[A-Za-z0-9+/=\\]{39,}[A-Za-z0-9+/=](?=\\*")/g,
-    (run) => isCiphertext(run.replace(/\\+\//g, "/")) ? MASK : run,
+    (candidate) => isCiphertext(candidate.replace(/\\+\//g, "/")) ? MASK : candidate,
   );
 }
 
-function masked(value: JsonValue | undefined): unknown {
+function maskValue(value: JsonValue | undefined): unknown {
   if (typeof value === "string") return isCiphertext(value) ? MASK : value;
   if (typeof value !== "object" || value === null || isExactNumber(value)) return value;
-  if (Array.isArray(value)) return value.map(masked);
-  return Object.fromEntries(Object.entries(value).map(([name, one]) => [name, masked(one)]));
+  if (Array.isArray(value)) return value.map(maskValue);
+  return Object.fromEntries(Object.entries(value).map(([name, item]) => [name, maskValue(item)]));
 }
 
 /**
- * The login of a URL, up to its last `@`: a password may hold any character by mistake. Without a scheme it is
- * `user:password@`, which the `npm:name@version` of an install command is not. In the error of a group,
- * `<email>` can stand for the end of the password and the host.
+ * Matches a URL's login up to the last `@`, because a password may contain unescaped characters.
+ * Without a scheme, it matches `user:password@` but not an install command's `npm:name@version`.
+ * When dead letters are grouped by error, the end of the password and the host may already have
+ * been replaced with `<email>`, so that ends a login too.
  */
 const LOGIN = /:\/\/\S*(?:@|<email>)|(?<![^\s'"/@])(?!npm:)[^\s'"/@:]*:(?!\/\/)\S*@/g;
 /** The start of a login that is only punctuation, and stays visible: `://`, `:"` or `:`. */
@@ -87,7 +100,9 @@ const JSON_MEMBER = /(?=[,{]\\*"[^\s"]*":)/;
  */
 const URL_WITHOUT_LOGIN =
   /\b(file:\/\/\/(?:[a-z]:(?=\/))?|https?:\/\/[\w-]+(?:\.[\w-]+)+(?:\/|(?=:\d+\/)))/i;
-const NAMED = /((?:password|passwd|secret|token|signature|sig|AccessKey|api_?key)\w*=)[^\s&;'"]+/gi;
+/** A `name=value` pair whose name suggests a secret. The group captures `name=`. */
+const NAMED_SECRET =
+  /((?:password|passwd|secret|token|signature|sig|AccessKey|api_?key)\w*=)[^\s&;'"]+/gi;
 /** A key or a password in a URL's query, under a name that is too common to mask elsewhere. */
 const QUERY_SECRET = /([?&](?:key|pass)=)[^\s&;'"]+/gi;
 /**
@@ -98,19 +113,21 @@ const QUERY_SECRET = /([?&](?:key|pass)=)[^\s&;'"]+/gi;
 const JSON_SECRET =
   /((?:password|passwd|secret|token|api[-_]?key)(\\*)": ?\2")(?!\2")\S+?(?=(?<!\\)\2")/gi;
 
-/** A shorter password is also a part of ordinary words. */
+/** Shorter secrets are not masked by value, because they would also match inside ordinary words. */
 const MIN_SECRET_LENGTH = 6;
 
-/** The secrets in a URL or a connection string, as typed and decoded. */
+/** Extracts the secrets from a URL or connection string, both as typed and percent-decoded. */
 export function secretsOf(url: string): string[] {
   const login = /^(?:.*?:\/\/)?(.*)@/s.exec(url)?.[1] ?? "";
-  const named = [...url.matchAll(NAMED)].map(([whole, name]) => whole.slice(name!.length));
-  return [login.slice(login.indexOf(":") + 1), ...named]
-    .flatMap((secret) => [secret, decoded(secret)])
+  const namedSecrets = [...url.matchAll(NAMED_SECRET)].map(([pair, name]) =>
+    pair.slice(name!.length)
+  );
+  return [login.slice(login.indexOf(":") + 1), ...namedSecrets]
+    .flatMap((secret) => [secret, tryDecode(secret)])
     .filter((secret) => secret.length >= MIN_SECRET_LENGTH);
 }
 
-function decoded(text: string): string {
+function tryDecode(text: string): string {
   try {
     return decodeURIComponent(text);
   } catch {
@@ -118,11 +135,12 @@ function decoded(text: string): string {
   }
 }
 
-/** The text of an error or a warning without logins, keys and the secrets given. */
+/** Masks logins, keys and the given `secrets` in the text of an error or a warning. */
 export function redact(text: string, secrets: Iterable<string> = []): string {
   for (const secret of secrets) text = text.replaceAll(secret, "***");
+  // Look for logins in each JSON member separately, so that a match cannot span several members.
   return text.split(JSON_MEMBER).map(maskLogins).join("")
-    .replace(NAMED, "$1***")
+    .replace(NAMED_SECRET, "$1***")
     .replace(QUERY_SECRET, "$1***")
     .replace(JSON_SECRET, "$1***");
 }
@@ -135,7 +153,7 @@ function maskLogins(text: string): string {
 }
 
 function maskLogin(login: string): string {
-  // The hints of the transports show the form of a URL with these two words.
+  // The transports' hints use this placeholder to show the format of a URL.
   if (login === "://user:password@") return login;
   return `${LOGIN_PUNCTUATION.exec(login)?.[0] ?? ""}***@`;
 }

@@ -1,5 +1,5 @@
 /**
- * Quotes the words of a command that the operator will paste into a shell.
+ * Quotes the arguments of suggested commands, so that the user can paste them into a shell.
  *
  * @module
  */
@@ -8,31 +8,37 @@ import { type FilterTerm, parseFilter } from "@bq/core/operations";
 import { unicodeEscape } from "@bq/core/transport";
 import process from "node:process";
 
-/** Returns true where the shell may be cmd.exe or Windows PowerShell. */
+/** Returns true on Windows, where the shell may be cmd.exe or PowerShell. */
 export function isWindows(): boolean {
   return process.platform === "win32";
 }
 
-/** Returns a text as one word. If no form suits both shells of Windows, it uses PowerShell's. */
+/**
+ * Quotes text as one shell argument. On Windows it uses double quotes if they work in both cmd.exe
+ * and PowerShell, and otherwise PowerShell's single quotes.
+ */
 export function shellWord(text: string): string {
   if (/^(?!@)[\w./:@-]+$/.test(text)) return text;
   if (!isWindows()) return `'${text.replaceAll("'", "'\\''")}'`;
-  const isLiteral = !/["“”„$`]|%.*%|\\$/.test(text);
-  return isLiteral ? `"${text}"` : `'${text.replace(/['‘’‚‛]/g, "$&$&")}'`;
+  const isSafeInDoubleQuotes = !/["“”„$`]|%.*%|\\$/.test(text);
+  return isSafeInDoubleQuotes ? `"${text}"` : `'${text.replace(/['‘’‚‛]/g, "$&$&")}'`;
 }
 
-/** Returns a filter as one word. On Windows, the filter's own escapes hide what a shell would change. */
+/**
+ * Quotes a `--where` filter as one shell argument. On Windows, it first rewrites the characters
+ * that a shell would interpret as Unicode escapes, which the filter parser decodes again.
+ */
 export function shellFilter(filter: string): string {
   return shellWord(isWindows() ? parseFilter(filter).terms.map(windowsTerm).join(" ") : filter);
 }
 
 function windowsTerm({ negated, field, path, operator, values }: FilterTerm): string {
   const sign = negated ? "-" : "";
-  if (field === "text") return sign + quoted(values[0]!);
-  const name = [field, ...path.map(quoted)].join(".");
-  return sign + name + operator + values.map(quoted).join(",");
+  if (field === "text") return sign + quoteAndEscape(values[0]!);
+  const name = [field, ...path.map(quoteAndEscape)].join(".");
+  return sign + name + operator + values.map(quoteAndEscape).join(",");
 }
 
-function quoted(value: string): string {
+function quoteAndEscape(value: string): string {
   return `'${value.replace(/['"“”„$`%!^&|\\]/g, unicodeEscape)}'`;
 }

@@ -1,5 +1,5 @@
 /**
- * The reasons why a plan skips messages, as a person reads them.
+ * Explains to the user why a plan (the preview of a change) skips some messages.
  *
  * @module
  */
@@ -20,7 +20,7 @@ const REASONS: Reasons = {
     "the last line of the file is incomplete; a drop has not removed that message, but if the file is a copy, more may be missing",
 };
 
-/** A retry of jobs has more reasons, and no `--to`. */
+/** A job retry has additional reasons, and rewords some: it has no `--to` option, for example. */
 const RETRY_REASONS: Reasons = {
   ...REASONS,
   waiting: "the job is already waiting",
@@ -39,7 +39,7 @@ const RETRY_REASONS: Reasons = {
   noTarget: "its queue is unknown or cannot be published to, such as a Service Bus subscription",
 };
 
-/** A key of a plan's `skipped`, with its explanation. */
+/** Appends the explanation, if there is one, to a key of a plan's `skipped` counts. */
 export function whySkipped(reason: string, action: string): string {
   const reasons = action === "retry" ? RETRY_REASONS : REASONS;
   return reason in reasons ? `${reason} (${reasons[reason]})` : reason;

@@ -1,91 +1,91 @@
 /**
- * Numbers and times as a person reads them.
+ * Formats numbers, times and statuses for people to read.
  *
  * @module
  */
 
 import type { FoundWorker, Plan, QueueStatus } from "@bq/core/operations";
 
-/** `4,000`; a dash for what the broker does not tell. */
+/** Formats a number, such as `4,000`. A value that the broker does not report becomes a dash. */
 export function number(value: number | null | undefined): string {
   return value === null || value === undefined ? "-" : value.toLocaleString("en-US");
 }
 
-/** `1 message`, `4,000 messages`. */
+/** Formats a count with its noun, such as `1 message` or `4,000 messages`. */
 export function counted(value: number, noun = "message"): string {
   return `${number(value)} ${noun}${value === 1 ? "" : "s"}`;
 }
 
 const UNITS = [["d", 86_400_000], ["h", 3_600_000], ["m", 60_000], ["s", 1_000]] as const;
 
-/** `45s`, `12m`, `3h`: the largest unit of which there are two. */
+/** Formats a duration in the largest unit that fits at least twice, such as `90s` or `12m`. */
 export function duration(ms: number | null | undefined): string {
   if (ms === null || ms === undefined) return "-";
   const [unit, size] = UNITS.find(([, size]) => ms >= 2 * size) ?? UNITS[3];
   return `${Math.floor(Math.max(0, ms) / size)}${unit}`;
 }
 
-/** The time in a handler: `<1 ms`, `40 ms`, `2.5 s`, `12 min`. */
+/** Formats a handler's run time, such as `<1 ms`, `40 ms`, `2.5 s` or `12 min`. */
 export function runTime(ms: number | undefined): string {
   if (ms === undefined) return "-";
   if (ms < 1_000) return ms < 1 ? "<1 ms" : `${Math.round(ms)} ms`;
   return ms < 120_000 ? `${+(ms / 1_000).toFixed(1)} s` : `${number(Math.round(ms / 60_000))} min`;
 }
 
-/** The time since a moment. */
+/** Formats the time that has elapsed since `atMs`. */
 export function age(atMs: number | null | undefined): string {
   return duration(typeof atMs === "number" ? Date.now() - atMs : null);
 }
 
-/** A moment in UTC, with its age. A message may hold any number. */
+/** Formats a time in UTC, with its age. A message may hold an invalid time, which gives a dash. */
 export function moment(atMs: number | null | undefined): string {
   const text = new Date(atMs ?? NaN).toJSON() as string | null;
   return text === null ? "-" : `${text} (${age(atMs)} ago)`;
 }
 
-/** A moment in UTC, to the second. */
+/** Formats a time in UTC, to the second. */
 export function utc(atMs: number | null | undefined): string {
   return new Date(atMs ?? NaN).toJSON()?.replace(/\.\d+/, "") ?? "-";
 }
 
-/** The time until a moment: `in 3h`, or `5s ago` for one that has passed. */
+/** Formats the time until `atMs`, such as `in 3h`, or `5s ago` if it has passed. */
 export function due(atMs: number | null | undefined): string {
   if (typeof atMs !== "number") return "-";
-  const leftMs = atMs - Date.now();
-  return leftMs < 0 ? `${duration(-leftMs)} ago` : `in ${duration(leftMs)}`;
+  const remainingMs = atMs - Date.now();
+  return remainingMs < 0 ? `${duration(-remainingMs)} ago` : `in ${duration(remainingMs)}`;
 }
 
-/** The state of a worker, with the reason why it starts nothing: `paused (circuit open)`. */
+/** Formats a worker's state, with why it is paused or stalled: `paused (circuit open)`. */
 export function workerState({ state, paused, stalled }: FoundWorker): string {
-  const why = paused ?? stalled?.reason;
+  const reason = paused ?? stalled?.reason;
   const name = stalled && state === "working" ? "stalled" : state;
-  const text = why === undefined || why === "manual" ? name : `${name} (${why})`;
+  const text = reason === undefined || reason === "manual" ? name : `${name} (${reason})`;
   return text.replace(/[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`);
 }
 
-/** The reason of a status, with the end of a pause after a 429. */
+/** Returns the reason for a queue's status. For a pause after an HTTP 429, it adds the end time. */
 export function statusReason({ reason, pausedUntilMs }: QueueStatus): string {
   if (pausedUntilMs === undefined) return reason;
   return `${reason} The pause ends at ${utc(pausedUntilMs)} (${due(pausedUntilMs)}).`;
 }
 
-/** Says that a look has missed messages. */
+/** Reports that browsing missed about `count` messages. */
 export function unseenText(count: number): string {
   return `Incomplete: a worker or another operator holds about ${counted(count)} more.`;
 }
 
-/** Says that a look may have missed messages, which the broker cannot count. */
+/** Reports that browsing may have missed messages, on a broker that cannot count them. */
 export function unsureText(workers: number): string {
   const who = workers === 1 ? "its worker holds" : `its ${number(workers)} workers hold`;
   return `Possibly incomplete: the broker does not show the messages that ${who}.`;
 }
 
-/** The status of a target of a plan, with its reason. */
+/** Describes the status of a queue that a planned change would send messages to. */
 export function targetStatus({ statuses }: Plan, target: string): string {
   if (!Object.hasOwn(statuses, target)) return "unknown. It was not counted.";
   return `${statuses[target]!.label}. ${statuses[target]!.reason}`;
 }
 
-/** The effect of removing a schedule. */
+/** Describes the effect of removing a schedule. */
 export const SCHEDULE_REMOVAL =
   "This drops its next tick and ends it in all instances, until one declares it again, as at a restart.";

@@ -1,5 +1,6 @@
 /**
- * The recurring schedules, on the first page and above the timers of their queue.
+ * Renders the inspector's list of recurring schedules, and the page that confirms removing one. The
+ * list appears on the overview and above a queue's timers.
  *
  * @module
  */
@@ -12,7 +13,7 @@ import type { Site } from "../site.ts";
 import { counted, date, due, type Html, shown } from "./format.ts";
 import { layout, placeText } from "./layout.ts";
 
-/** A card with the rule and the ticks of each schedule; nothing without one. */
+/** Renders a table with each schedule's rule and its last and next run; undefined if empty. */
 export function scheduleList(site: Site, schedules: readonly Schedule[]): Html | undefined {
   if (schedules.length === 0) return undefined;
   const rows = schedules.map(({ name, queue, urn, nextAtMs, lastAtMs, rule }) =>
@@ -28,7 +29,7 @@ export function scheduleList(site: Site, schedules: readonly Schedule[]): Html |
         <td data-label="Last">${lastAtMs === undefined ? "-" : date(lastAtMs)}</td>
         <td data-label="Next">${nextAtMs === null ? "never" : due(nextAtMs, site.now())}</td>
         <td data-label="At">${date(nextAtMs)}</td>
-        ${site.options.write && html`<td>${actions(site, name, queue)}</td>`}
+        ${site.options.write && html`<td>${actionButtons(site, name, queue)}</td>`}
       </tr>
     `
   );
@@ -54,33 +55,33 @@ export function scheduleList(site: Site, schedules: readonly Schedule[]): Html |
   `;
 }
 
-function actions(site: Site, schedule: string, queue: string): Html {
-  const plan = site.link("plan", { queue, timers: true, schedule });
+function actionButtons(site: Site, schedule: string, queue: string): Html {
+  const planUrl = site.link("plan", { queue, timers: true, schedule });
   return html`
-    <form class="actions" method="post" action="${plan}">
+    <form class="actions" method="post" action="${planUrl}">
       <button class="button" name="action" value="now">Run</button>
       <a class="button risky" href="${site.link("unschedule", { schedule })}">Remove</a>
     </form>
   `;
 }
 
-/** The question before a schedule is removed. */
+/** Renders the page that asks for confirmation before a schedule is removed. */
 export function removalPage(site: Site, { name, queue, urn }: Schedule, location: Location): Html {
   const title = `Remove the schedule ${shown(name)}`;
-  const back = site.link("messages", { queue, timers: true });
-  const action = site.link("unschedule", { schedule: name });
+  const timersUrl = site.link("messages", { queue, timers: true });
+  const removeUrl = site.link("unschedule", { schedule: name });
   const content = html`
     <div class="heading">
       <h1>${title}</h1>
     </div>
-    <form class="card editor" method="post" action="${action}">
+    <form class="card editor" method="post" action="${removeUrl}">
       <p>It sends <code>${shown(urn)}</code> to ${shown(queue)}. ${SCHEDULE_REMOVAL}</p>
       <p>On ${placeText(site, location)}</p>
       <div class="actions">
         <button class="button danger">Remove now</button>
-        <a class="button" href="${back}">Cancel</a>
+        <a class="button" href="${timersUrl}">Cancel</a>
       </div>
     </form>
   `;
-  return layout(site, { title, parents: [[queue, back]] }, content);
+  return layout(site, { title, parents: [[queue, timersUrl]] }, content);
 }

@@ -1,5 +1,6 @@
 /**
- * The page of a search: its progress, its messages, and where it has looked.
+ * Renders the inspector's trace page, which searches for a message id or trace id. It shows the
+ * search's progress, and then a list of _steps_: one per job, running handler or message found.
  *
  * @module
  */
@@ -15,10 +16,10 @@ import { emptyState, facts, type Frame, layout } from "./layout.ts";
 import { andMore } from "./message.ts";
 import { isTimer, stateChip, titleOf } from "./queue.ts";
 
-/** The most messages of a trace that are shown. */
+/** Maximum number of messages shown, and separately of running handlers. */
 const MAX_STEPS = 200;
 
-/** The frame of a search. */
+/** Wraps `content` in the trace page for `id`. `live` makes the page refresh itself. */
 export function tracePage(site: Site, id: string, content: Html, live?: Frame["live"]): Html {
   const page = html`
     <div class="heading">
@@ -32,7 +33,7 @@ export function tracePage(site: Site, id: string, content: Html, live?: Frame["l
   return layout(site, { title: "Trace", parents: [], ...(live && { live }) }, page);
 }
 
-/** The page of a search that still runs. */
+/** Renders the self-refreshing page that is shown while the search is in progress. */
 export function searchingPage(
   site: Site,
   id: string,
@@ -50,47 +51,57 @@ export function searchingPage(
   return tracePage(site, id, content, { everyMs: 500, whole: true });
 }
 
-/** The messages of a search, the oldest first, and what it has not read. An empty one also says what it has read. */
+/**
+ * Renders a search's results, with messages oldest first, and the places that it skipped (`gaps`).
+ * If nothing was found, it also lists the places that were searched.
+ *
+ * @param current The message whose page embeds this list, if any.
+ */
 export function traceList(site: Site, result: FindResult, current?: FoundMessage): Html {
   const { messages, running, jobs = [] } = result;
   const total = messages.length + running.length + jobs.length;
-  const lines = (texts: readonly string[]): Html | undefined =>
+  const paragraphs = (texts: readonly string[]): Html | undefined =>
     texts.length === 0
       ? undefined
       : html`${texts.map((text) => html`<p>${errorText(new Error(text), 1_000)}</p>`)}`;
-  const gaps = ["Not searched", lines(gapLines(result))] as const;
+  const gapsFact = ["Not searched", paragraphs(gapLines(result))] as const;
   if (total === 0) {
-    const places = facts([["Searched", lines(searchedLines(result))], gaps]);
-    const none = emptyState("search", "Nothing found", NOT_FOUND);
-    return html`${none}<section class="card">${places}</section>`;
+    const places = facts([["Searched", paragraphs(searchedLines(result))], gapsFact]);
+    const nothingFound = emptyState("search", "Nothing found", NOT_FOUND);
+    return html`${nothingFound}<section class="card">${places}</section>`;
   }
   const steps = [
     ...jobs.map((job) => jobStep(site, job)),
     ...running.slice(0, MAX_STEPS).map((handler) => handlerStep(site, handler)),
     ...messages.slice(0, MAX_STEPS).map((message) => {
+      // On a broker that cannot peek, cache the message so that its link can show it.
       site.remember(message);
       const isCurrent = message.ref === current?.ref && message.queue === current.queue;
-      return messageStep(site, placeIn(site, result, message), message, isCurrent);
+      return messageStep(site, placeOfMessage(site, result, message), message, isCurrent);
     }),
   ];
-  const rest = result.gaps.length > 0 &&
-    (current ? facts([gaps]) : html`<section class="card">${facts([gaps])}</section>`);
-  return html`<ol class="trace">${steps}</ol>${andMore(total - steps.length)}${rest}`;
+  const gapsSection = result.gaps.length > 0 &&
+    (current ? facts([gapsFact]) : html`<section class="card">${facts([gapsFact])}</section>`);
+  return html`<ol class="trace">${steps}</ol>${andMore(total - steps.length)}${gapsSection}`;
 }
 
-function placeIn(site: Site, { searched, gaps }: FindResult, message: FoundMessage): Place {
+/**
+ * Returns the list that a link to the message must open. The inspector addresses a dead-letter
+ * queue by its work queue, so look for a work queue whose dead-letter queue holds the message.
+ */
+function placeOfMessage(site: Site, { searched, gaps }: FindResult, message: FoundMessage): Place {
   if (isTimer(message)) return { queue: message.queue, dead: false, timers: true };
-  const owner = [...searched, ...gaps].find(({ kind, queue }) =>
+  const workQueue = [...searched, ...gaps].find(({ kind, queue }) =>
     kind === "queue" && site.nameOf({ queue: queue!, dead: true }) === message.queue
   );
-  return { queue: owner?.queue ?? message.queue, dead: owner !== undefined };
+  return { queue: workQueue?.queue ?? message.queue, dead: workQueue !== undefined };
 }
 
-function messageStep(site: Site, place: Place, message: FoundMessage, current: boolean): Html {
+function messageStep(site: Site, place: Place, message: FoundMessage, isCurrent: boolean): Html {
   const href = site.link("message", { ...place, ref: message.ref });
   return html`
     <li class="${place.dead && "dead"}">
-      <a class="title" href="${href}" aria-current="${current ? "page" : "false"}">
+      <a class="title" href="${href}" aria-current="${isCurrent ? "page" : "false"}">
         ${titleOf(message)}
       </a>
       <p class="quiet meta">
@@ -98,7 +109,7 @@ function messageStep(site: Site, place: Place, message: FoundMessage, current: b
         ${ago(message.createdAtMs, site.now())}
         ${isTimer(message) && !message.parked &&
           html`<span>due ${due(message.dueAtMs, site.now())}</span>`}
-        ${current && html`<span>this message</span>`}
+        ${isCurrent && html`<span>this message</span>`}
       </p>
     </li>
   `;

@@ -1,5 +1,7 @@
 /**
- * The page of the workers: who consumes which queue, what runs, and the counts of each minute.
+ * Renders the inspector's workers page: each queue's workers, their running handlers, and a chart
+ * of handled and failed messages. The data comes from the _companion_, the store alongside the
+ * broker to which workers report.
  *
  * @module
  */
@@ -16,23 +18,24 @@ import { minuteChart, type Span } from "./minute_chart.ts";
 import { NUMBERS_MS, pause as liveSwitch } from "./overview.ts";
 import { targetQuery } from "./pause.ts";
 
-/** What the page shows. */
+/** The user's choice of what the page shows. */
 export interface WorkersView {
-  /** The only queue to show. */
+  /** The only queue to show; undefined for all queues. */
   readonly queue: string | undefined;
+  /** The period that the charts cover. */
   readonly span: Span;
 }
 
-/** The running messages of a worker that are named: those that have run for the longest time. */
-const MAX_RUNNING = 5;
+/** Maximum number of running messages listed per worker. The longest-running ones come first. */
+const MAX_RUNNING_LISTED = 5;
 
-/** The frame around the list. */
+/** Wraps `content` in the self-refreshing workers page. */
 export function workersPage(site: Site, { queue, span }: WorkersView, content: Html): Html {
   const title = queue ? `Workers of ${shown(queue)}` : "Workers";
-  const tab = (one: Span): Html =>
+  const tab = (tabSpan: Span): Html =>
     html`
-      <a href="${site.link("workers", { queue, span: one })}"
-        aria-current="${one === span ? "page" : "false"}">Last ${one}</a>
+      <a href="${site.link("workers", { queue, span: tabSpan })}"
+        aria-current="${tabSpan === span ? "page" : "false"}">Last ${tabSpan}</a>
     `;
   const page = html`
     <div class="heading"><h1>${title}</h1>${liveSwitch()}</div>
@@ -42,29 +45,29 @@ export function workersPage(site: Site, { queue, span }: WorkersView, content: H
   return layout(site, { title, parents: [], live: { everyMs: NUMBERS_MS } }, page);
 }
 
-/** Stands in for the list of a client that has no companion. */
+/** Renders the notice that replaces the list if the client has no companion. */
 export function noCompanion(): Html {
   const text = "Workers report to a companion, and this inspector has none. Start it with " +
     "--companion, or give its client the option 'companion'.";
   return emptyState("eye", "The workers are unknown", text);
 }
 
-/** Stands in for the list while the companion is down. */
+/** Renders the notice that replaces the list while the companion is down. */
 export function unknownWorkers(error: Error): Html {
   const cause = html`<span id="cause">${errorText(error, 2_000)}</span>`;
   return emptyState("alert", "The workers are unknown", cause);
 }
 
-/** A card for each queue of one page. `total` counts those of all pages. */
+/** Renders a card for each queue on this page. `total` is the number of queues on all pages. */
 export function workList(
   site: Site,
   view: WorkersView,
   { pauseOfAll, queues }: Workforce,
   total: number,
 ): Html {
-  const mayChangeAll = site.options.queues === undefined && !view.queue;
-  const forAll = mayChangeAll && pauseLink(site, null, pauseOfAll !== null);
-  const none = emptyState(
+  const mayPauseAll = site.options.queues === undefined && !view.queue;
+  const pauseAllLink = mayPauseAll && pauseLink(site, null, pauseOfAll !== null);
+  const noWorkers = emptyState(
     "inbox",
     "No worker reports to this companion",
     withCompanionHint(
@@ -72,19 +75,20 @@ export function workList(
       "A worker appears here when its client has the same option 'companion'.",
     ),
   );
-  const state = pauseOfAll === null
+  const summary = pauseOfAll === null
     ? html`<span class="quiet">${counted(total, "queue")}</span>`
-    : html`<span>All queues were paused ${since(site, pauseOfAll)}</span>`;
+    : html`<span>All queues were paused ${pauseAgeAndReason(site, pauseOfAll)}</span>`;
   return html`
-    <div class="${pauseOfAll === null ? "heading" : "notice"}">${state}${forAll}</div>
-    ${queues.length === 0 ? none : queues.map((work) => workCard(site, view, work))}
+    <div class="${pauseOfAll === null ? "heading" : "notice"}">${summary}${pauseAllLink}</div>
+    ${queues.length === 0 ? noWorkers : queues.map((work) => workCard(site, view, work))}
   `;
 }
 
-function since(site: Site, { sinceMs, reason }: Pause): Html {
+function pauseAgeAndReason(site: Site, { sinceMs, reason }: Pause): Html {
   return html`${ago(sinceMs, site.now())}${reason ? `: ${shown(reason)}` : "."}`;
 }
 
+/** Renders a Pause or Resume button, unless the inspector is read-only. `null` means all queues. */
 function pauseLink(site: Site, queue: string | null, isPaused: boolean): Html | undefined {
   if (site.options.write !== true) return undefined;
   const href = site.link(isPaused ? "resume" : "pause", targetQuery(queue));
@@ -96,7 +100,8 @@ function pauseLink(site: Site, queue: string | null, isPaused: boolean): Html | 
 
 function workCard(site: Site, { span }: WorkersView, work: QueueWork): Html {
   const { queue, pause, workers, silent = [], minutes } = work;
-  const own = pause?.queue === null ? null : pause;
+  // `pause` may be the pause of all queues, which this card's button does not resume.
+  const ownPause = pause?.queue === null ? null : pause;
   const table = html`
     <table class="rows workers">
       <thead>
@@ -120,9 +125,9 @@ function workCard(site: Site, { span }: WorkersView, work: QueueWork): Html {
         <div class="meta">
           <h2><a class="title" href="${site.link("messages", { queue })}">${shown(queue)}</a></h2>
           ${pause && html`<span class="chip ready">paused</span>`}
-          ${own && html`<span class="quiet">${since(site, own)}</span>`}
+          ${ownPause && html`<span class="quiet">${pauseAgeAndReason(site, ownPause)}</span>`}
         </div>
-        ${pauseLink(site, queue, own !== null)}
+        ${pauseLink(site, queue, ownPause !== null)}
       </div>
       ${minuteChart(minutes, span, site.now())}
       ${workers.length + silent.length > 0
@@ -132,22 +137,24 @@ function workCard(site: Site, { span }: WorkersView, work: QueueWork): Html {
   `;
 }
 
+/** `isPaused` refers to the queue. `isSilent` marks a worker that has stopped reporting. */
 function workerRow(site: Site, worker: FoundWorker, isPaused: boolean, isSilent = false): Html {
   const { name, group, sinceMs, state, paused, stalled, runningCount, concurrency } = worker;
   const idLink = (id: string): Html | string =>
     id && html`<a href="${site.link("trace", { id, queue: worker.queue })}">${shown(id)}</a>`;
-  const running = worker.running.slice(0, MAX_RUNNING).map((one) =>
+  const running = worker.running.slice(0, MAX_RUNNING_LISTED).map((handler) =>
     html`
       <li class="line">
-        ${duration(site.now() - one.sinceMs)}, attempt ${count(one.attempt)}:
-        <code>${shown(one.urn)} ${idLink(one.messageId)}</code>
+        ${duration(site.now() - handler.sinceMs)}, attempt ${count(handler.attempt)}:
+        <code>${shown(handler.urn)} ${idLink(handler.messageId)}</code>
       </li>
     `
   );
-  const more = runningCount - running.length;
-  const text = isSilent
+  const unlisted = runningCount - running.length;
+  const stateText = isSilent
     ? `silent for ${duration(site.now() - worker.seenAtMs)}`
     : workerState(worker);
+  // A tone is the CSS class that colours the state's chip.
   const liveTone = state === "working" && !stalled ? "inFlight" : "warn";
   const tone = isSilent ? "warn" : paused === "manual" ? "ready" : liveTone;
   return html`
@@ -158,10 +165,11 @@ function workerRow(site: Site, worker: FoundWorker, isPaused: boolean, isSilent 
           sinceMs,
           site.now(),
         )}</span>
-        <ul class="quiet">${running}${more > 0 && html`<li>and ${count(more)} more</li>`}</ul>
+        <ul class="quiet">${running}${unlisted > 0 &&
+          html`<li>and ${count(unlisted)} more</li>`}</ul>
       </th>
       <td data-label="State">
-        <span class="chip ${tone}">${shown(text)}</span>
+        <span class="chip ${tone}">${shown(stateText)}</span>
         ${isPaused && paused !== "manual" && html`<p class="quiet">pause not confirmed</p>`}
       </td>
       <td class="number" data-label="Running">${count(runningCount)} of ${count(concurrency)}</td>

@@ -63,7 +63,10 @@ export function addWorking(app: Hono, site: Site): void {
   }
 }
 
-/** Returns the requested queue, or null for `all=true`. A missing name throws instead. */
+/**
+ * Returns the requested queue, or null for `all=true`. Throws if the name is missing, which must
+ * not mean "all", or if the request reaches beyond this inspector's queues.
+ */
 function readTargetQueue(c: Context, site: Site): string | null {
   if (c.req.query("all") !== "true") return site.allowed(c.req.query("queue"));
   if (site.options.queues === undefined) return null;

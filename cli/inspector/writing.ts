@@ -87,7 +87,8 @@ export function addWriting(app: Hono, site: Site): void {
       ? []
       : [ref];
     const where = refs.length === 0 ? selection.where : `ref:${[...new Set(refs)].join(",")}`;
-    // A trial tries the operation on only the first few messages.
+    // A trial tries the operation on only the first few messages. Without a trial or refs, `max` is
+    // `Infinity`, which means no limit.
     const isTrial = form.get("trial") === "true";
     const max = Math.min(refs.length || Infinity, isTrial ? TRIAL_SIZE : Infinity);
     const to = form.get("to")?.trim();
@@ -165,10 +166,10 @@ export function addWriting(app: Hono, site: Site): void {
 
   app.get("/job", writable, async (c) => {
     const tracked = site.plans.get(c.req.query("id") ?? "");
-    // After a trial that sent messages, look up what has happened to each (its "fate").
-    const hasSentTrial = tracked.isTrial && tracked.report !== undefined &&
+    // After a trial of anything but a drop, look up what has happened to each message (its "fate").
+    const showsFates = tracked.isTrial && tracked.report !== undefined &&
       tracked.plan.action !== "drop";
-    return c.html(planPage(site, tracked, hasSentTrial ? await fatesOf(site, tracked) : []));
+    return c.html(planPage(site, tracked, showsFates ? await fatesOf(site, tracked) : []));
   });
 
   app.post("/apply", writable, async (c) => {
@@ -203,7 +204,8 @@ export function addWriting(app: Hono, site: Site): void {
 /** Reads the selected messages: one by `ref`, or if `ref` is "", all matching `where`. */
 function readSelection(c: Context, site: Site): { queue: string; where: string; ref: string } {
   const { where = "", ref } = c.req.query();
-  // `refFilter` throws for an empty or malformed `ref`. An empty one would select all matches.
+  // `refFilter` throws for an empty or malformed `ref`. Without this check, an empty `ref` would
+  // widen the selection from one message to all that match.
   if (ref !== undefined) refFilter(ref);
   return { queue: placeOf(c, site).queue, where, ref: ref ?? "" };
 }

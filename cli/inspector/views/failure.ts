@@ -1,6 +1,6 @@
 /**
- * Renders a message's error for the inspector's lists: without secrets or stack frames, and with
- * its causes below it.
+ * Renders a message's error for the inspector's lists, plans and job pages: without secrets or
+ * stack frames, and with its causes below it.
  *
  * @module
  */
@@ -13,8 +13,8 @@ const CAUSE_SEPARATOR = /\r?\n(?: {4})?Caused by: /;
 const MAX_CAUSES = 10;
 
 /**
- * Renders an error and its causes. CSS clamps each to three lines, so that the browser can still
- * find and copy the rest.
+ * Renders an error and its causes. In lists, each is shortened to three lines. CSS does this rather
+ * than the server, so that the browser can still find and copy the rest.
  */
 export function failure(message: string, causes: readonly string[]): Html {
   const texts = [message, ...causes.slice(0, MAX_CAUSES).map((cause) => `Caused by: ${cause}`)];

@@ -79,7 +79,11 @@ export function jobsPage(
 
 /**
  * Renders one page of a search by state. It never refreshes, because a search may read many
- * records. `isCut`, `skips` and `mayLackOld` each report a way in which the result is incomplete.
+ * records. Three flags report an incomplete result:
+ *
+ * - `isCut`: the search reached its read limit before it had filled the page.
+ * - `skips`: the next page skips some records.
+ * - `mayLackOld`: jobs that have not changed for six days may be missing.
  */
 export function jobSearchPage(
   site: Site,

@@ -3,8 +3,8 @@
  * `@bq/core/jobs`). Each button leads to a _plan_, a preview that the user must then confirm.
  *
  * A _redrive_ sends dead letters back to their queue regardless of any job's state. A _retry_ also
- * works on dead letters, but skips jobs that have succeeded since. To plan one, the inspector must
- * browse the dead letters, so it asks first on a broker that can only browse by receiving.
+ * works on dead letters, but skips jobs that are no longer failed. To plan a retry, the inspector
+ * must browse the dead letters, so it asks first on a broker that can only browse by receiving.
  *
  * @module
  */
@@ -48,7 +48,10 @@ export function causeLinks(
 export interface RetryOffer {
   /** Explains the difference. Contains the retry button, unless `mainButton` is set. */
   readonly notice: Html;
-  /** Set if all dead letters are jobs: the form whose button becomes the page's main button. */
+  /**
+   * The form whose button becomes the page's main button. Set if all the dead letters that were
+   * looked up are jobs.
+   */
   readonly mainButton?: Html;
 }
 

@@ -21,7 +21,7 @@ import { ago, count, counted, date, due, duration, type Html, shown } from "./fo
 import { retryButton } from "./job_retry.ts";
 import { facts, layout, placeText } from "./layout.ts";
 
-/** The CSS class that colours each state's chip (badge). The classes are named for messages. */
+/** The CSS class of each state's chip (badge). Message states' classes are reused for colour. */
 const CHIP_CLASSES: Readonly<Record<JobDetails["state"], string>> = {
   waiting: "ready",
   running: "inFlight",
@@ -146,7 +146,7 @@ function failedPartsTable(site: Site, { failedParts = [], parts }: JobDetails): 
   if (failedParts.length === 0) return undefined;
   // `failedParts` is limited in length, so it may list only some of the failed parts.
   const total = Math.max(failedParts.length, parts?.failed ?? 0);
-  const shownOf = failedParts.length < total && `${count(failedParts.length)} of `;
+  const countPrefix = failedParts.length < total && `${count(failedParts.length)} of `;
   const rows = failedParts.map((part) =>
     html`
       <tr>
@@ -159,7 +159,7 @@ function failedPartsTable(site: Site, { failedParts = [], parts }: JobDetails): 
   return html`
     <section class="card">
       <div class="toolbar">
-        <h2>${shownOf}${counted(total, "failed part")}</h2>
+        <h2>${countPrefix}${counted(total, "failed part")}</h2>
       </div>
       <table class="rows jobs parts">
         <thead>

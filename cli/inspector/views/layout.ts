@@ -224,7 +224,7 @@ export interface ActionStyle {
   readonly suffix?: string;
   /** Whether Redrive is highlighted as the main button. True by default. */
   readonly primary?: boolean;
-  /** False for a poison message (one without a valid envelope), which can only be dropped. */
+  /** False to offer only Drop, as for a poison message (one without a valid envelope). */
   readonly mendable?: boolean;
 }
 

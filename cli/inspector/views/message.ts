@@ -1,7 +1,7 @@
 /**
  * Renders the inspector's page for one message: its error, data, raw bytes, metadata, trace and
- * headers. The message's `Place` says whether it is in a work queue, a dead letter, or a _timer_ (a
- * delayed message that waits in a database alongside the broker).
+ * headers. The message's `Place` says whether it is a queued message, a dead letter, or a _timer_
+ * (a delayed message that waits in a database alongside the broker).
  *
  * @module
  */
@@ -56,7 +56,7 @@ export function messageDetails(
   const json = data && dataText(withExactNumbers(data, body), MAX_CODE_CHARS, 2);
   const bytes = bytesText(body);
   const rawBytes = html`<pre class="code bytes quiet">${bytes.text}</pre>${bytes.cut && cutNote}`;
-  // `problem` says why the body is not a valid envelope. Such a message can only be dropped.
+  // `problem` says why the body is not a valid envelope. For such a message, only Drop is offered.
   const mendable = message.problem === null;
   const href = site.link("bytes", { ...place, ref });
   const download = html`<a class="button" href="${href}" download>${icon("download")}Download</a>`;

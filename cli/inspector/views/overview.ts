@@ -27,9 +27,9 @@ function countOf(row: QueueStats, key: CountKey): number | null {
 }
 
 /**
- * Returns true if a count is complete. The ready and delayed counts include messages in the
- * companion, a database alongside the broker. They are incomplete while the companion is down,
- * which `timers === null` indicates.
+ * Returns true if a count is complete. `row.unknown` lists the counts that the broker cannot
+ * report. The ready and delayed counts are also incomplete while the companion (a database
+ * alongside the broker) is down, because they include its messages. `row.timers` is then null.
  */
 export function isKnown(row: QueueStats, key: CountKey): boolean {
   if (key === "deadLetters") return row.deadLetters !== null;

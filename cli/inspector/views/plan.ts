@@ -201,7 +201,7 @@ function workQueueOf(
 
 function previewStep(site: Site, tracked: TrackedPlan, title: string, backUrl: string): Html {
   const { id, plan, queue, where, change, picked, retryOf } = tracked;
-  // A plan that runs a schedule is also a timer plan. Only its request has the schedule's name.
+  // A plan that runs a schedule looks like any other timer plan, so read the name from the request.
   const schedule = plan.timers && tracked.request.query["schedule"];
   const filter = where === ""
     ? `none: all ${nounOf(plan)}s`
@@ -233,15 +233,16 @@ function previewStep(site: Site, tracked: TrackedPlan, title: string, backUrl: s
   ]);
   if (plan.count === 0) {
     const link = html`<a class="button" href="${backUrl}">${backText(tracked)}</a>`;
-    // If messages were skipped for lack of a target queue, the variants let the user name one.
-    const none = emptyState("inbox", "Nothing to do", "This plan affects no messages.", link);
-    return html`${warnings}${none}<section class="card">${summary}${
+    const emptyCard = emptyState("inbox", "Nothing to do", "This plan affects no messages.", link);
+    // If messages were skipped for having no target queue, the variants let the user name one.
+    return html`${warnings}${emptyCard}<section class="card">${summary}${
       plan.skipped["noTarget"] && variantForms(site, tracked)
     }</section>`;
   }
   const isDrop = plan.action === "drop";
   const exportUrl = site.link("export", { ...place, where });
-  // The export is a plain download, so it is offered only if browsing has no side effects.
+  // The export is a download link that cannot ask for consent, so it is offered only if browsing
+  // has no side effects.
   const exportLink = site.receiveWarningFor(place) === undefined &&
     html`<a href="${exportUrl}" download>Export them first</a>`;
   const dropWarning = html`
@@ -311,7 +312,7 @@ function reportStep(
   const { plan, isTrial } = tracked;
   const isFullyApplied = done === total && failed === 0 && error === undefined;
   const skippedTotal = Object.values(plan.skipped).reduce((sum, skipped) => sum + skipped, 0);
-  // A dead letter that a retry skipped is unfinished work only if its job still needs a retry.
+  // Any skipped message is unfinished work, unless a retry found nothing to retry for it.
   const leavesWork = tracked.retryOf === undefined
     ? skippedTotal > 0
     : Object.keys(plan.skipped).some((reason) => !NOTHING_TO_RETRY.includes(reason));

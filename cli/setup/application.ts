@@ -31,7 +31,10 @@ interface ConfiguredSchemas {
 
 /** The application's validation and encryption rules. Create it with {@linkcode applicationOf}. */
 export class Application {
-  /** The plugins to publish with. Schema validation comes first, and encryption last. */
+  /**
+   * The plugins to publish with, in order: the one that validates against the config's `schemas`,
+   * the config's own `plugins`, and the one that encrypts with its `cipher`.
+   */
   readonly plugins: readonly (Plugin | Middleware)[];
   readonly #definitions: readonly MessageDefinition<unknown, unknown>[];
   readonly #encryption: Plugin | undefined;
@@ -148,7 +151,8 @@ function findUnencrypted(
 ): string | undefined {
   if (encrypted === plaintext || plaintext === null) return undefined;
   if (typeof encrypted === "string") {
-    // Encryption changed this field. It is stored as a ciphertext only if decryption did too.
+    // Encryption changed this field, so it is a marked one. Its stored value is a ciphertext only
+    // if it differs from the decrypted value.
     return typeof stored === "string" && stored !== plaintext ? undefined : path;
   }
   if (typeof encrypted !== "object" || encrypted === null) return undefined;

@@ -27,7 +27,7 @@ export interface Config {
   readonly transport?: Transport | (() => Transport | Promise<Transport>);
   /**
    * A name for this broker, with an optional colour, such as `staging` or `production:red`. It
-   * appears in the preview of every change and on every page of the inspector.
+   * appears in each plan (the preview of a change) and on every page of the inspector.
    */
   readonly label?: string | undefined;
   /** The options of the application's client, such as `deadLetter` and `maxAttempts`. */

@@ -41,7 +41,10 @@ const CLOSE_TIMEOUT_MS = 2_000;
 export class Session {
   readonly io: Io;
   readonly out: Output;
-  /** The program's name, for help and hints. If it is `babelqueue`, `bq` may be another program. */
+  /**
+   * The name under which the CLI was started, for help and hints. A user who starts it as
+   * `babelqueue` may have an unrelated program named `bq`.
+   */
   readonly name: NonNullable<Io["name"]>;
   /** Set before a command runs. */
   options: GlobalOptions = { timeout: 8 };
@@ -52,7 +55,10 @@ export class Session {
    * Other commands report an outage in their result.
    */
   warnsOfCompanion = false;
-  /** True if the default companion on the broker's server is a guess. See `guessCompanion`. */
+  /**
+   * True if the run has fallen back to the default companion on the broker's server, which the
+   * workers may not use. See `guessCompanion`.
+   */
   guessesCompanion = false;
   /** True if a configured companion was skipped, because it seems to belong to another broker. */
   skipsCompanion = false;
@@ -63,7 +69,8 @@ export class Session {
   /** The companion's URL without credentials or query, if a flag or variable supplied one. */
   companionPlace: string | undefined;
   #mayGuessCompanion = false;
-  #isCompanionOnBroker = false;
+  /** True if the client has `companion: true`, the default companion on the broker's server. */
+  #usesDefaultCompanion = false;
   #openCompanion: OpenCompanion | undefined;
   #config: Promise<Config> | undefined;
   #client: Promise<BabelQueue> | undefined;
@@ -114,15 +121,15 @@ export class Session {
   }
 
   /**
-   * Returns a client that has a companion, or throws. It connects to the broker only if the
-   * companion is on the broker's server, so a separate companion works while the broker is down.
+   * Returns a client that has a companion, or throws. It connects to the broker only for the
+   * default companion on the broker's server, so any other works while the broker is down.
    *
    * @param action Completes "Cannot …" in the error, such as `list jobs`.
    */
   async companionClient(action: string): Promise<BabelQueue> {
     this.guessCompanion();
     const bq = await this.unconnectedClient();
-    if (hasCompanion(bq)) return this.#isCompanionOnBroker ? await this.client() : bq;
+    if (hasCompanion(bq)) return this.#usesDefaultCompanion ? await this.client() : bq;
     throw new UsageError(
       `Cannot ${action} on '${bq.transport.name}' without the companion of the workers: pass --companion, ` +
         "set BQ_COMPANION, or give 'options.companion' in bq.config.ts",
@@ -165,7 +172,7 @@ export class Session {
     const transport = await this.#resolveTransport(config);
     await this.#warnOfEnvOverrides(config, transport);
     const companion = await this.#resolveCompanion(config, transport);
-    this.#isCompanionOnBroker = companion === true;
+    this.#usesDefaultCompanion = companion === true;
     const { companion: _, ...options } = config.options ?? {};
     return new BabelQueue(transport, {
       ...options,
@@ -220,7 +227,8 @@ export class Session {
     if (BQ_URL && configFile && !url && await usesOtherBroker()) {
       warn(`BQ_URL overrules the broker of '${configFile}'. Unset BQ_URL to use the config's.`);
     }
-    // Only without BQ_URL is it unknown which broker BQ_COMPANION belongs to, so warn only then.
+    // If BQ_URL is set, BQ_COMPANION belongs to that broker, and `#resolveCompanion` checks this.
+    // Otherwise its broker is unknown, so warn if it conflicts with `--url` or `--config`.
     if (BQ_URL || !BQ_COMPANION || companion || BQ_COMPANION === (url ?? config.url)) return;
     const remedy = "Unset it, or confirm it with --companion.";
     if (await usesOtherBroker()) {
@@ -248,7 +256,10 @@ export class Session {
     return label;
   }
 
-  /** Warns if a Kafka or Pulsar URL names no group or subscription. Returns its argument. */
+  /**
+   * Warns if the command's result depends on the consumer group or subscription, but the Kafka or
+   * Pulsar URL names none. Returns its argument.
+   */
   #warnOfDefaultGroup(transport: Transport): Transport {
     const { noun, own: group, isAssumed: isDefaultGroup } = transport.forTools?.groups ?? {};
     if (isDefaultGroup && this.readsAsGroup) {

@@ -116,9 +116,12 @@ function resumeHint({ done, total, skip }: Report, { max, skip: initialSkip = 0 
     : `For the rest, run the command with ${flags.join(" ")}.`;
 }
 
-function exitCodeOfReport({ done, failed, stopped, error }: Report, isIncomplete: boolean): number {
+function exitCodeOfReport(
+  { done, failed, stopped, error }: Report,
+  hasSkippedOrMissing: boolean,
+): number {
   if (stopped) return EXIT.interrupted;
-  if (failed === 0 && error === undefined) return isIncomplete ? EXIT.partly : EXIT.done;
+  if (failed === 0 && error === undefined) return hasSkippedOrMissing ? EXIT.partly : EXIT.done;
   if (done > 0) return EXIT.partly;
   return exitCodeOf(error) === EXIT.unreachable ? EXIT.unreachable : EXIT.failed;
 }

@@ -131,7 +131,10 @@ export async function printList(
   return total;
 }
 
-/** Characters shown of the data, of an invalid body, and of any other field: a few screens each. */
+/**
+ * Maximum number of characters shown of the data, of a body that is not an envelope, and of any
+ * other field. Each limit fills a few screens.
+ */
 const MAX_DATA_LENGTH = 20_000;
 const MAX_BODY_LENGTH = 2_000;
 const MAX_FIELD_LENGTH = 8_000;
@@ -139,7 +142,7 @@ const MAX_FIELD_LENGTH = 8_000;
 /**
  * Prints every field of one message. Long texts are truncated, except with `--json`.
  *
- * @param isFull Disables truncation. By default, the caller truncates only on a terminal.
+ * @param isFull Disables truncation. Set it for `--full`, or if stdout is not a terminal.
  */
 export async function printMessage(
   out: Output,

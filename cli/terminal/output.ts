@@ -1,6 +1,6 @@
 /**
- * Prints lines, tables and errors for `bq`. All output passes through this module, which escapes
- * control characters so that a message's content cannot manipulate the terminal.
+ * Prints lines, tables and errors for `bq`. It escapes the control characters in everything that it
+ * prints, so that a message's content cannot manipulate the terminal.
  *
  * @module
  */

@@ -15,7 +15,10 @@ function escapeControl(control: string): string {
   return SHORT_ESCAPES[control] ?? unicodeEscape(control);
 }
 
-/** Replaces control characters, even line breaks, with JSON escapes. A JSON line stays valid. */
+/**
+ * Replaces control characters, including line breaks, with JSON escapes. A line of JSON still
+ * parses to the same value.
+ */
 export function printable(text: string): string {
   return text.replace(CONTROLS, escapeControl);
 }

@@ -8,7 +8,7 @@ import { type FilterTerm, parseFilter } from "@bq/core/operations";
 import { unicodeEscape } from "@bq/core/transport";
 import process from "node:process";
 
-/** Returns true on Windows, where the shell may be cmd.exe or PowerShell. */
+/** Returns true on Windows, where the shell may be cmd.exe or Windows PowerShell. */
 export function isWindows(): boolean {
   return process.platform === "win32";
 }
@@ -25,8 +25,8 @@ export function shellWord(text: string): string {
 }
 
 /**
- * Quotes a `--where` filter as one shell argument. On Windows, it first rewrites the characters
- * that a shell would interpret as Unicode escapes, which the filter parser decodes again.
+ * Quotes a `--where` filter as one shell argument. On Windows, it first replaces the shell's
+ * special characters in values with Unicode escapes, which the filter parser decodes again.
  */
 export function shellFilter(filter: string): string {
   return shellWord(isWindows() ? parseFilter(filter).terms.map(windowsTerm).join(" ") : filter);

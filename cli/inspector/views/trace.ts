@@ -16,7 +16,7 @@ import { emptyState, facts, type Frame, layout } from "./layout.ts";
 import { andMore } from "./message.ts";
 import { isTimer, stateChip, titleOf } from "./queue.ts";
 
-/** Maximum number of messages shown, and separately of running handlers. */
+/** Maximum number of messages shown. The same limit applies separately to running handlers. */
 const MAX_STEPS = 200;
 
 /** Wraps `content` in the trace page for `id`. `live` makes the page refresh itself. */
@@ -74,7 +74,7 @@ export function traceList(site: Site, result: FindResult, current?: FoundMessage
     ...jobs.map((job) => jobStep(site, job)),
     ...running.slice(0, MAX_STEPS).map((handler) => handlerStep(site, handler)),
     ...messages.slice(0, MAX_STEPS).map((message) => {
-      // On a broker that cannot peek, cache the message so that its link can show it.
+      // If browsing has side effects, cache the message so that its link can show it.
       site.remember(message);
       const isCurrent = message.ref === current?.ref && message.queue === current.queue;
       return messageStep(site, placeOfMessage(site, result, message), message, isCurrent);

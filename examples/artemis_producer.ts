@@ -1,7 +1,8 @@
 /**
- * Publishes to Artemis: one message, one that is due later, and many at once.
- * Run it with: deno run -A examples/artemis_producer.ts [artemis://user:password@localhost:5672] [queue]
- * or with: bun examples/artemis_producer.ts, node examples/artemis_producer.ts
+ * Publishes to Artemis: a single message, a delayed message and a batch.
+ *
+ * Run it with `deno run -A examples/artemis_producer.ts [url] [queue]`, or with `bun` or `node`.
+ * To log in, use a URL such as `artemis://user:password@localhost:5672`.
  *
  * @module
  */
@@ -16,7 +17,8 @@ const bq = new BabelQueue(artemis(url), { queue });
 const id = await bq.publish("urn:babel:orders:created", { order_id: 1042 });
 console.log(`published ${id}`);
 
-// The broker keeps it until then. A header travels beside the body; a JMS consumer finds it as a property.
+// The broker holds this message until it is due. Headers travel outside the body, and a JMS
+// consumer sees them as message properties.
 await bq.publish("urn:babel:orders:remind", { order_id: 1042 }, {
   delayMs: 1_000,
   headers: { tenant: "acme" },

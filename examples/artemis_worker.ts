@@ -1,7 +1,8 @@
 /**
- * Works on a queue in Artemis until it is stopped: SIGTERM, Ctrl-C, or after so many messages.
- * Run it with: deno run -A examples/artemis_worker.ts [artemis://user:password@localhost:5672] [queue] [messages]
- * or with: bun examples/artemis_worker.ts, node examples/artemis_worker.ts
+ * Consumes an Artemis queue until SIGTERM or Ctrl-C, or until it has handled `messages` messages.
+ *
+ * Run it with `deno run -A examples/artemis_worker.ts [url] [queue] [messages]`, or with `bun` or
+ * `node`. To log in, use a URL such as `artemis://user:password@localhost:5672`.
  *
  * @module
  */
@@ -15,17 +16,18 @@ const [url = "artemis://localhost:5672", queue = "orders", messages = "Infinity"
   .slice(2);
 const bq = new BabelQueue(artemis(url), {
   queue,
-  // Below the broker's own `max-delivery-attempts`, which is 10 unless it was set.
+  // Keep this below the broker's `max-delivery-attempts`, which is 10 by default.
   maxAttempts: 5,
   deadLetter: true,
   retry: { baseMs: 1_000, multiplier: 2, maxMs: 60_000 },
 });
 
-const done = new AbortController();
-let left = Number(messages);
+// This middleware counts successful handler runs, and stops the worker at the limit.
+const limitReached = new AbortController();
+let remaining = Number(messages);
 bq.use(async (_, next) => {
   await next();
-  if (--left <= 0) done.abort();
+  if (--remaining <= 0) limitReached.abort();
 });
 
 bq.handle("urn:babel:orders:created", (order, ctx) => {
@@ -36,7 +38,7 @@ bq.handle("urn:babel:orders:remind", (order, ctx) => {
 });
 
 const { stop, force, dispose } = shutdownSignal();
-const signal = AbortSignal.any([stop, done.signal]);
+const signal = AbortSignal.any([stop, limitReached.signal]);
 await bq.run({ concurrency: 50, signal, forceSignal: force });
 await bq.close();
 dispose();

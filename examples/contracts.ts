@@ -1,6 +1,8 @@
 /**
- * Typed and checked messages from the schemas of a registry: see examples/contracts/, `deno task contracts`.
- * Run it with: deno run examples/contracts.ts
+ * Publishes and handles typed, validated messages whose definitions come from a schema registry.
+ * `deno task contracts` generates the definitions from the registry in `examples/contracts/`.
+ *
+ * Run it with `deno run examples/contracts.ts`.
  *
  * @module
  */
@@ -13,7 +15,7 @@ import { OrdersCreated } from "./contracts/contracts.ts";
 const bq = new BabelQueue(memory(), { queue: "orders", deadLetter: true });
 
 bq.handle(OrdersCreated, (order) => {
-  // All typed: `items` may be missing, `quantity` too.
+  // The type of `order` comes from the schema, in which `items` and `quantity` are optional.
   const count = (order.items ?? []).reduce((sum, { quantity = 1 }) => sum + quantity, 0);
   console.log(`order ${order.order_id} in ${order.currency}: ${count} pieces`);
 });
@@ -25,6 +27,7 @@ await bq.publish(OrdersCreated, {
 });
 await bq.consume({ waitMs: 0 });
 
+// The schema requires an `order_id` of at least 1, so this publish is rejected.
 try {
   await bq.publish(OrdersCreated, { order_id: 0, currency: "EUR" });
 } catch (error) {
@@ -33,7 +36,7 @@ try {
 }
 await bq.close();
 
-// And back: a definition becomes the files of a registry for services in other languages.
+// The reverse direction: turn a definition into registry files for services in other languages.
 const UsersCreated = defineMessage(
   "urn:babel:users:created",
   z.object({

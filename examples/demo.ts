@@ -1,6 +1,8 @@
 /**
- * Messages published, handled, retried, dead-lettered and looked at, on the memory transport.
- * Run it with: deno task demo
+ * Publishes three messages on the in-memory transport. The first succeeds, the second succeeds on a
+ * retry, and the third keeps failing and is dead-lettered. The demo then prints the dead letter.
+ *
+ * Run it with `deno task demo`.
  *
  * @module
  */

@@ -1,6 +1,9 @@
 /**
- * Each message handled once: duplicates, a worker that died, and a failure.
- * Run it with: deno run examples/idempotency.ts
+ * Shows how the `idempotent` plugin handles each message once, despite a duplicate, a failed
+ * attempt or a crashed worker. A worker _claims_ a message's id in a store before the handler runs,
+ * and records the id as handled afterwards.
+ *
+ * Run it with `deno run examples/idempotency.ts`.
  *
  * @module
  */
@@ -27,16 +30,17 @@ bq.handle("urn:babel:orders:created", (order, ctx) => {
   if (ctx.attempt === 1 && order["order_id"] === 7) throw new Error("not yet");
 });
 
-// The same message twice, as after a crash before the acknowledgement.
+// 1. The same message arrives twice, as it would after a crash before the acknowledgement.
 await bq.publish("urn:babel:orders:created", { order_id: 1042 });
 for await (const { body } of bq.peek("orders")) await bq.publishRaw("orders", body);
 await bq.consume({ waitMs: 0 });
 
-// A failure releases the message for its next attempt.
+// 2. The first attempt fails. That releases the claim, so the retry can run.
 await bq.publish("urn:babel:orders:created", { order_id: 7 });
 await bq.consume({ waitMs: 100 });
 
-// Another worker claimed this one and died: its claim ends with its lease.
+// 3. Another worker claimed the message and crashed. The message is deferred until that claim's
+// 500 ms lease expires, so keep consuming until it has been handled.
 const id = await bq.publish("urn:babel:orders:created", { order_id: 1043 });
 store.claim(id, "a worker that died", 500);
 for (let handled = 0; handled === 0;) ({ handled } = await bq.consume({ waitMs: 300 }));

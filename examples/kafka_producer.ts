@@ -1,7 +1,8 @@
 /**
- * Makes the topics of a queue and publishes to it: one message, one with a key, one that waits.
- * Run it with: deno run -A examples/kafka_producer.ts [kafka://localhost:9092] [queue]
- * or with: bun examples/kafka_producer.ts, node examples/kafka_producer.ts
+ * Creates a queue's Kafka topics, then publishes a single message, a batch with a key and a delayed
+ * message. Kafka cannot delay a record, so the record waits on a _tier_, a fixed-delay topic.
+ *
+ * Run it with `deno run -A examples/kafka_producer.ts [url] [queue]`, or with `bun` or `node`.
  *
  * @module
  */
@@ -19,7 +20,7 @@ const bq = new BabelQueue(kafka(options), { queue });
 const id = await bq.publish("urn:babel:orders:created", { order_id: 1042 });
 console.log(`published ${id}`);
 
-// Messages of one key stay in order.
+// Messages with the same key stay in order.
 const ids = await bq.publishMany([1, 2, 3].map((n) => ({
   message: "urn:babel:orders:created",
   data: { order_id: n },
@@ -27,6 +28,6 @@ const ids = await bq.publishMany([1, 2, 3].map((n) => ({
 })));
 console.log(`published ${ids.length} more`);
 
-// Waits on the first tier; the worker re-injects it.
+// This message waits on the first tier. When it is due, the worker moves it to the queue's topic.
 await bq.publish("urn:babel:orders:remind", { order_id: 1042 }, { delayMs: 1_000 });
 await bq.close();

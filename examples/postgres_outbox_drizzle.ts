@@ -1,7 +1,8 @@
 /**
- * The outbox in a transaction of Drizzle.
+ * Writes an order and its outbox message in one Drizzle transaction. A relay then publishes the
+ * message. The example first drops the tables `orders` and `babelqueue_outbox`.
  *
- * deno run -A examples/postgres_outbox_drizzle.ts postgres://localhost/shop
+ * Run it with `deno run -A examples/postgres_outbox_drizzle.ts postgres://localhost/shop`.
  *
  * @module
  */
@@ -43,7 +44,7 @@ await db.transaction(async (tx) => {
   );
 });
 
-// A relay may run on Drizzle, too.
+// The relay can run its queries through Drizzle too.
 const { published } = await new OutboxRelay(bq, postgresStore(drizzleRunner(db, sql))).drain();
 console.log("published:", published);
 bq.handle("urn:babel:orders:created", (data) => console.log("handled: order", data.order_id));

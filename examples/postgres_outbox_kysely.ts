@@ -1,7 +1,8 @@
 /**
- * The outbox in a transaction of Kysely.
+ * Writes an order and its outbox message in one Kysely transaction. A relay then publishes the
+ * message. The example first drops the tables `orders` and `babelqueue_outbox`.
  *
- * deno run -A examples/postgres_outbox_kysely.ts postgres://localhost/shop
+ * Run it with `deno run -A examples/postgres_outbox_kysely.ts postgres://localhost/shop`.
  *
  * @module
  */
@@ -22,11 +23,12 @@ const db = new Kysely<Tables>({ dialect: new PostgresDialect({ pool }) });
 
 await pool.query("DROP TABLE IF EXISTS orders, babelqueue_outbox");
 await pool.query("CREATE TABLE orders (id SERIAL PRIMARY KEY, customer TEXT NOT NULL)");
-// These statements belong in a migration.
+// In a real service, run these statements in a migration.
 for (const statement of outboxSchema("postgres")) await pool.query(statement);
 
 const bq = new BabelQueue(memory(), { queue: "orders", deadLetter: true, onEvent: () => {} });
-// The relay has the pool, so that a commit wakes it up; with `kyselyRunner(db, sql)` it would look once a second.
+// Pass the pool itself, so that a commit can wake the relay through PostgreSQL's `NOTIFY`. With
+// `kyselyRunner(db, sql)`, the relay would only poll, once a second.
 const store = postgresStore(pool);
 const outbox = new Outbox(bq, store);
 

@@ -1,5 +1,6 @@
 /**
- * A worker at the edge that publishes the body of each POST request: `workerd`, or Cloudflare Workers.
+ * An edge function that publishes the body of each POST request to Pulsar. It runs on Cloudflare
+ * Workers or `workerd`.
  *
  * @module
  */
@@ -8,16 +9,16 @@ import { BabelQueue } from "@bq/core";
 import { pulsar } from "@bq/pulsar";
 
 interface Env {
-  /** The URL of the WebSocket service. */
+  /** The URL of Pulsar's WebSocket service. */
   readonly PULSAR_URL: string;
-  /** A token for it; it goes into the URL, since WebSockets have no headers here. */
+  /** The service's token. It is sent in the URL, because WebSockets cannot set headers here. */
   readonly PULSAR_TOKEN?: string;
 }
 
 const handler: { fetch(request: Request, env: Env): Promise<Response> } = {
   async fetch(request, { PULSAR_URL: url, PULSAR_TOKEN: token }) {
     if (request.method !== "POST") return new Response(null, { status: 405 });
-    // Each request has its own client, because requests may not share a socket.
+    // Each request gets its own client, because workerd does not let requests share a socket.
     const bq = new BabelQueue(
       pulsar(token === undefined ? { url } : { url, credentials: { password: token } }),
       {

@@ -1,6 +1,8 @@
 /**
  * Publishes to Pulsar: orders with a key, and a reminder that the broker delays.
- * Run `deno run --allow-net examples/pulsar_producer.ts [ws://localhost:8080] [queue]`, or use bun or node.
+ *
+ * Run it with `deno run --allow-net examples/pulsar_producer.ts [url] [queue]`, or with `bun` or
+ * `node`.
  *
  * @module
  */
@@ -13,7 +15,7 @@ const [url = "ws://localhost:8080", queue = "orders"] = process.argv.slice(2);
 const bq = new BabelQueue(pulsar(url), { queue });
 const message = "urn:babel:orders:created";
 
-// A KeyShared subscription gives all messages of one key to one worker.
+// A `KeyShared` subscription delivers all messages with the same key to the same worker.
 console.log(`published ${await bq.publish(message, { order_id: 1042 }, { key: "customer-7" })}`);
 await bq.publish("urn:babel:orders:remind", { order_id: 1042 }, { delayMs: 1_000 });
 

@@ -1,7 +1,9 @@
 /**
- * Handles a Pulsar queue, one message of each key at a time, until SIGTERM, Ctrl-C or a number of messages.
- * Run `deno run --allow-net examples/pulsar_worker.ts [ws://localhost:8080] [queue] [messages]`, or use bun
- * or node.
+ * Consumes a Pulsar queue until SIGTERM or Ctrl-C, or until it has handled `messages` messages.
+ * Messages with the same key run one at a time.
+ *
+ * Run it with `deno run --allow-net examples/pulsar_worker.ts [url] [queue] [messages]`, or with
+ * `bun` or `node`.
  *
  * @module
  */
@@ -16,7 +18,7 @@ let handled = 0;
 const bq = new BabelQueue(pulsar({ url, subscriptionType: "KeyShared" }), {
   queue,
   deadLetter: true,
-  // A retry is a copy that the broker delays, so it survives this process.
+  // A retry is published as a copy that the broker delays, so it survives if this process exits.
   retry: { baseMs: 500 },
   onEvent(event) {
     if (event.level === "warn" || event.level === "error") console.warn(event.type);

@@ -1,7 +1,7 @@
 /**
- * Publishes to RabbitMQ: one message, one that is due later, and many at once.
- * Run it with: deno run -A examples/rabbitmq_producer.ts [amqp://localhost] [queue]
- * or with: bun examples/rabbitmq_producer.ts, node examples/rabbitmq_producer.ts
+ * Publishes to RabbitMQ: a single message, a delayed message and a batch.
+ *
+ * Run it with `deno run -A examples/rabbitmq_producer.ts [url] [queue]`, or with `bun` or `node`.
  *
  * @module
  */
@@ -11,7 +11,8 @@ import { BabelQueue } from "@bq/core";
 import { rabbitmq } from "@bq/rabbitmq";
 
 const [url = "amqp://localhost", queue = "orders"] = process.argv.slice(2);
-// RabbitMQ has no delay of its own: this one waits in `orders.delay.001000` until it is due.
+// RabbitMQ has no built-in delay. With `delay: "queues"`, the reminder below waits in the queue
+// `orders.delay.001000` until it is due.
 const bq = new BabelQueue(rabbitmq({ url, delay: "queues" }), { queue });
 
 const id = await bq.publish("urn:babel:orders:created", { order_id: 1042 });

@@ -1,7 +1,8 @@
 /**
- * Works on a queue in RabbitMQ until it is stopped: SIGTERM, Ctrl-C, or after so many messages.
- * Run it with: deno run -A examples/rabbitmq_worker.ts [amqp://localhost] [queue] [messages]
- * or with: bun examples/rabbitmq_worker.ts, node examples/rabbitmq_worker.ts
+ * Consumes a RabbitMQ queue until SIGTERM or Ctrl-C, or until it has handled `messages` messages.
+ *
+ * Run it with `deno run -A examples/rabbitmq_worker.ts [url] [queue] [messages]`, or with `bun` or
+ * `node`.
  *
  * @module
  */
@@ -16,15 +17,17 @@ const bq = new BabelQueue(rabbitmq(url), {
   queue,
   maxAttempts: 5,
   deadLetter: true,
-  // Waits of 1, 2, 5, 10 … seconds, in delay queues: a worker that stops meanwhile loses none.
+  // Retries wait in delay queues on the broker, so none is lost if the worker stops. Those queues
+  // have fixed delays, so the backoff is rounded up to 1, 2, 5, 10 … seconds.
   retry: { baseMs: 1_000, multiplier: 2, maxMs: 60_000 },
 });
 
-const done = new AbortController();
-let left = Number(messages);
+// This middleware counts successful handler runs, and stops the worker at the limit.
+const limitReached = new AbortController();
+let remaining = Number(messages);
 bq.use(async (_, next) => {
   await next();
-  if (--left <= 0) done.abort();
+  if (--remaining <= 0) limitReached.abort();
 });
 
 let failures = 0;
@@ -37,7 +40,7 @@ bq.handle("urn:babel:orders:remind", (order) => {
 });
 
 const { stop, force, dispose } = shutdownSignal();
-const signal = AbortSignal.any([stop, done.signal]);
+const signal = AbortSignal.any([stop, limitReached.signal]);
 await bq.run({ concurrency: 100, signal, forceSignal: force });
 await bq.close();
 dispose();

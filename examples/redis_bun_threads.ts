@@ -1,6 +1,9 @@
 /**
- * One queue, a worker on every thread: each thread has its own connection and its own handlers. It runs on Deno and Node too.
- * Run it with: bun examples/redis_bun_threads.ts [redis://localhost:6379/0?laravel=1] [queue] [threads] [messages]
+ * Consumes one Redis queue on several threads. Each thread runs `redis_thread.ts`, with its own
+ * connection and handlers. All threads stop once they have handled `messages` messages in total.
+ *
+ * Run it with `bun examples/redis_bun_threads.ts [url] [queue] [threads] [messages]`. It also runs
+ * on Deno and Node.
  *
  * @module
  */
@@ -9,14 +12,15 @@ import process from "node:process";
 import { describeEvent } from "@bq/core";
 import { runThreads } from "@bq/core/process";
 
-const [count = "2", messages = "Infinity"] = process.argv.slice(4);
-let left = Number(messages);
+// Skip the URL and the queue, which each thread reads for itself.
+const [threadCount = "2", messages = "Infinity"] = process.argv.slice(4);
+let remaining = Number(messages);
 
 const threads = runThreads(new URL("./redis_thread.ts", import.meta.url), {
-  threads: Number(count),
+  threads: Number(threadCount),
   onEvent(event) {
     if (event.type === "threadDied") console.warn(describeEvent(event));
-    if (event.type === "handled" && --left === 0) void threads.stop();
+    if (event.type === "handled" && --remaining === 0) void threads.stop();
   },
 });
 await threads;

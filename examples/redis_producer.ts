@@ -1,7 +1,7 @@
 /**
- * Publishes to Redis: one message, one that is due later, and many at once.
- * Run it with: deno run -A examples/redis_producer.ts [redis://localhost:6379/0?laravel=1] [queue]
- * or with: bun examples/redis_producer.ts, node examples/redis_producer.ts
+ * Publishes to Redis: a single message, a delayed message and a batch.
+ *
+ * Run it with `deno run -A examples/redis_producer.ts [url] [queue]`, or with `bun` or `node`.
  *
  * @module
  */
@@ -16,7 +16,8 @@ const bq = new BabelQueue(redis(url), { queue });
 const id = await bq.publish("urn:babel:orders:created", { order_id: 1042 });
 console.log(`published ${id}`);
 
-// The layout of Laravel can delay; the other one refuses, before anything is sent.
+// `laravel=1` in the URL selects Laravel's key layout, which supports delays. On the default
+// layout, this publish would be rejected before anything is sent.
 await bq.publish("urn:babel:orders:remind", { order_id: 1042 }, { delayMs: 1_000 });
 
 const ids = await bq.publishMany([1, 2, 3].map((n) => ({

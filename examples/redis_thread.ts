@@ -1,5 +1,6 @@
 /**
- * The worker of redis_bun_threads.ts. It is an ordinary program, and also runs alone.
+ * The worker that `redis_bun_threads.ts` starts on each thread. It is an ordinary program, so you
+ * can also run it by itself.
  *
  * @module
  */
@@ -14,7 +15,7 @@ const [url = "redis://localhost:6379/0?laravel=1", queue = "orders"] = process.a
 const bq = new BabelQueue(redis(url), {
   queue,
   deadLetter: true,
-  // Laravel's own jobs have no handler here, and go back to the queue.
+  // Laravel's own jobs have no handler here, so put them back on the queue.
   onUnknownUrn: "release",
   unknownUrnReleaseDelayMs: 5_000,
 });

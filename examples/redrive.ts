@@ -1,7 +1,10 @@
 /**
- * A handler sends a mail and then fails. A redrive with a signed marker runs it again without a second mail.
+ * Redrives a dead letter (sends it back to its queue) without repeating a side effect.
  *
- * Run `deno run examples/redrive.ts`.
+ * The handler sends an email and then fails. The redrive adds a signed header that marks the
+ * message as a _replay_, so on the second run `ctx.effect` skips the email.
+ *
+ * Run it with `deno run examples/redrive.ts`.
  *
  * @module
  */
@@ -39,6 +42,7 @@ for (const { urn, to } of items) console.log(`dry run: ${urn} would go to '${to}
 
 await redrive(bq, "orders.dlq", {
   select: (_, record) => record.error === "the ledger is down",
+  // Mark the message as a replay, and sign the marker so that `replayGuard` accepts it.
   bypass: { keys },
 });
 await bq.consume({ waitMs: 0 });

@@ -1,6 +1,8 @@
 /**
- * Payloads are checked against the schema of their URN: on publish and before the handler.
- * Run it with: deno run examples/schemas.ts
+ * Validates each payload against the JSON Schema for its URN (its message type), both when it is
+ * published and before its handler runs.
+ *
+ * Run it with `deno run examples/schemas.ts`.
  *
  * @module
  */
@@ -8,7 +10,7 @@
 import { BabelQueue, InvalidPayloadError, memory } from "@bq/core";
 import { mapProvider, schema, validateSchema } from "@bq/core/schema";
 
-const ORDER = {
+const ORDER_SCHEMA = {
   type: "object",
   required: ["order_id"],
   properties: {
@@ -29,7 +31,7 @@ const bq = new BabelQueue(memory(), {
     if (event.type === "deadLettered") console.log(`dead-lettered to '${event.deadLetterQueue}'`);
   },
 });
-bq.use(schema(mapProvider({ [URN]: ORDER })));
+bq.use(schema(mapProvider({ [URN]: ORDER_SCHEMA })));
 bq.handle(URN, (order) => console.log(`handled: order ${order.order_id}`));
 
 await bq.publish(URN, { order_id: 1042, currency: "EUR" });
@@ -42,11 +44,11 @@ for (const data of [{}, { order_id: "1042" }, { order_id: 1, items: [{ sku: "A" 
   }
 }
 
-// A program without the schema has sent this one.
+// Simulate an invalid message from a producer that does not validate. The worker dead-letters it.
 const foreign = { job: URN, trace_id: "t", data: { order_id: 0 }, meta: {}, attempts: 0 };
-const bytes = JSON.stringify({ ...foreign, meta: { id: "m", schema_version: 1 } });
-await bq.publishRaw("orders", new TextEncoder().encode(bytes));
+const json = JSON.stringify({ ...foreign, meta: { id: "m", schema_version: 1 } });
+await bq.publishRaw("orders", new TextEncoder().encode(json));
 await bq.consume({ waitMs: 0 });
 await bq.close();
 
-console.log(`by hand: ${validateSchema(ORDER, { order_id: 1, currency: "GBP" })}`);
+console.log(`by hand: ${validateSchema(ORDER_SCHEMA, { order_id: 1, currency: "GBP" })}`);

@@ -1,6 +1,6 @@
 /**
- * A Cloudflare Worker that publishes a posted list of orders to Azure Service Bus over HTTPS.
- * It needs the secret `SERVICE_BUS`, a connection string with the Send right, and the variable `QUEUE`.
+ * A Cloudflare Worker that publishes a posted list of orders to Azure Service Bus over HTTPS. Set
+ * the variable `QUEUE`, and the secret `SERVICE_BUS`: a connection string with the Send right.
  *
  * @module
  */

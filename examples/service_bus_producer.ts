@@ -1,6 +1,8 @@
 /**
- * Publishes to Azure Service Bus: one message, a scheduled one, and a batch. The queue must exist.
- * Run it with: deno run -A examples/service_bus_producer.ts '<connection string>' [queue]
+ * Publishes to Azure Service Bus: a single message, a delayed message and a batch. The queue must
+ * already exist.
+ *
+ * Run it with `deno run -A examples/service_bus_producer.ts '<connection string>' [queue]`.
  *
  * @module
  */
@@ -15,7 +17,7 @@ const bq = new BabelQueue(serviceBus(connectionString), { queue });
 await bq.publish("urn:babel:orders:created", { order_id: 1042 });
 await bq.publish("urn:babel:orders:remind", { order_id: 1042 }, { delayMs: 1_000 });
 
-// The key is the partition key. With the option `sessions` it is also the session id.
+// `key` becomes the partition key. With the transport option `sessions`, it is also the session id.
 const orders = [{ order_id: 1 }, { order_id: 2 }, { order_id: 3 }];
 await bq.publishMany(
   orders.map((data) => ({ message: "urn:babel:orders:created", data, key: "customer-7" })),

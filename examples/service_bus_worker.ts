@@ -1,7 +1,8 @@
 /**
- * Works on an entity of Azure Service Bus until SIGTERM, Ctrl-C, or a number of messages.
- * Run it with: deno run -A examples/service_bus_worker.ts '<connection string>' [entity] [messages]
- * The entity is a queue, or <topic>/Subscriptions/<name>.
+ * Consumes an Azure Service Bus entity until SIGTERM or Ctrl-C, or until it has handled `messages`
+ * messages. The entity is a queue or `<topic>/Subscriptions/<name>`.
+ *
+ * Run `deno run -A examples/service_bus_worker.ts '<connection string>' [entity] [messages]`.
  *
  * @module
  */
@@ -12,17 +13,18 @@ import { BabelQueue } from "@bq/core";
 import { shutdownSignal } from "@bq/core/process";
 
 const [connectionString = "", queue = "orders", messages = "Infinity"] = process.argv.slice(2);
-let left = Number(messages);
+let remaining = Number(messages);
 
 const bq: BabelQueue = new BabelQueue(serviceBus(connectionString), {
   queue,
-  // Below the MaxDeliveryCount of the entity, which is 10 by default.
+  // Keep this below the entity's `MaxDeliveryCount`, which is 10 by default.
   maxAttempts: 5,
-  // A failed message moves to the native sub-queue, so no second queue is needed.
+  // After its last attempt, a message moves to the entity's built-in dead-letter sub-queue, so no
+  // second queue is needed.
   deadLetter: false,
   onEvent(event) {
     if (event.level === "warn" || event.level === "error") console.warn(event);
-    if (event.type === "handled" && --left === 0) void bq.stop();
+    if (event.type === "handled" && --remaining === 0) void bq.stop();
   },
 });
 

@@ -1,7 +1,9 @@
 /**
- * Handles the messages of `sqs_producer.ts` until SIGTERM, Ctrl-C, or a number of messages.
- * Run it with: deno run -A examples/sqs_worker.ts [http://localhost:9324] [queue] [messages]
- * or with: bun examples/sqs_worker.ts, node examples/sqs_worker.ts
+ * Consumes the queue that `sqs_producer.ts` creates, until SIGTERM or Ctrl-C, or until it has
+ * handled `messages` messages.
+ *
+ * Run it with `deno run -A examples/sqs_worker.ts [endpoint] [queue] [messages]`, or with `bun` or
+ * `node`.
  *
  * @module
  */
@@ -15,11 +17,11 @@ const [endpoint = "http://localhost:9324", queue = "orders", messages] = process
 const credentials = { accessKeyId: "local", secretAccessKey: "local" };
 let handled = 0;
 
-// On AWS, also set `pollTimeoutMs: 20_000`: SQS charges for each poll.
+// On AWS, also set `pollTimeoutMs: 20_000`, because SQS charges for each poll.
 const bq = new BabelQueue(sqs({ url: "sqs://us-east-1", endpoint, credentials }), {
   queue,
   deadLetter: true,
-  // A retry changes the visibility of the message, so the delay survives this process.
+  // A retry changes the message's visibility timeout, so the delay survives if this process exits.
   retry: { baseMs: 1_000, multiplier: 2 },
   onEvent(event) {
     if (event.level !== "info") console.warn(describeEvent(event));

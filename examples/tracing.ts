@@ -1,7 +1,9 @@
 /**
- * Spans and metrics of a message that is retried and handled, and of the one that its handler publishes.
- * Run it with: deno run -A examples/tracing.ts. Under OTEL_DENO=true leave out the providers: Deno
- * has its own.
+ * Shows the `otel` plugin, which records OpenTelemetry spans and metrics. A handler fails once, and
+ * on its retry publishes a second message. The example then prints the spans as a tree.
+ *
+ * Run it with `deno run -A examples/tracing.ts`. With `OTEL_DENO=true`, omit the provider setup
+ * below, because Deno registers its own providers.
  *
  * @module
  */
@@ -35,17 +37,25 @@ for (let round = 0; round < 3; round++) await bq.consume({ waitMs: 0 });
 await bq.close();
 
 const spans = exporter.getFinishedSpans();
-const idOf = (span: typeof spans[number]): string => span.spanContext().spanId;
-const ids = new Set(spans.map(idOf));
+const spanIdOf = (span: typeof spans[number]): string => span.spanContext().spanId;
+const ids = new Set(spans.map(spanIdOf));
 
-/** Prints the spans below one, indented. */
-function print(parent: string | undefined, indent: string): void {
+/**
+ * Prints the children of a span recursively. If `parentId` is undefined, it starts with the roots:
+ * the spans that have no parent among the recorded spans.
+ */
+function printSpans(parentId: string | undefined, indent: string): void {
   for (const span of spans) {
-    const above = span.parentSpanContext?.spanId;
-    if (parent === undefined ? above !== undefined && ids.has(above) : above !== parent) continue;
+    const spanParentId = span.parentSpanContext?.spanId;
+    if (
+      parentId === undefined
+        ? spanParentId !== undefined && ids.has(spanParentId)
+        : spanParentId !== parentId
+    ) continue;
     const { code, message } = span.status;
+    // Status code 2 is `SpanStatusCode.ERROR`.
     console.log(`${indent}${span.name}${code === 2 ? ` (error: ${message})` : ""}`);
-    print(idOf(span), `${indent}  `);
+    printSpans(spanIdOf(span), `${indent}  `);
   }
 }
-print(undefined, "");
+printSpans(undefined, "");

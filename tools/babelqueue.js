@@ -1,9 +1,9 @@
 #!/usr/bin/env bun
 /**
- * The program `babelqueue` of an install from a git URL.
+ * The `babelqueue` executable when the package is installed from a git URL.
  *
- * Bun installs the sources and runs this file as it is. For npm and pnpm, `git_form.js` rewrites it to start the
- * compiled command on Node.
+ * Bun installs the TypeScript sources and runs this file unchanged. For npm and pnpm,
+ * `install/git_form.js` overwrites it with a launcher that runs the compiled CLI on Node.
  *
  * @module
  */

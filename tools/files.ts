@@ -1,25 +1,25 @@
 /**
- * Looks for files in the repository.
+ * Lists files recursively, for the repository's tools and tests.
  *
  * @module
  */
 
 import { type Package, root } from "./shell.ts";
 
-/** Never looked into. */
-const IGNORED: readonly string[] = ["node_modules", ".git", ".out", "coverage"];
+/** Subfolders with these names are skipped at any depth. */
+const IGNORED_FOLDERS: readonly string[] = ["node_modules", ".git", ".out", "coverage"];
 
 /**
- * Files below a folder whose names end in `ending`, sorted, as paths from the repository's root.
- * A folder that does not exist has none; the empty name is the root itself.
+ * Returns the files under `folder` whose names end in `suffix`, sorted. `folder` and the results
+ * are relative to the repository's root, which is `""`. A missing folder has no files.
  */
-export function filesIn(folder: string, ending: string): string[] {
-  const start = folder === "" ? root.slice(0, -1) : root + folder;
-  return filesBelow(start, ending).map((path) => path.slice(root.length));
+export function filesIn(folder: string, suffix: string): string[] {
+  const absoluteFolder = folder === "" ? root.slice(0, -1) : root + folder;
+  return filesBelow(absoluteFolder, suffix).map((path) => path.slice(root.length));
 }
 
-/** The same for a folder anywhere, as absolute paths. */
-export function filesBelow(folder: string, ending: string): string[] {
+/** Like {@linkcode filesIn}, but takes and returns absolute paths, so any folder can be listed. */
+export function filesBelow(folder: string, suffix: string): string[] {
   let entries: Deno.DirEntry[];
   try {
     entries = [...Deno.readDirSync(folder)];
@@ -29,13 +29,16 @@ export function filesBelow(folder: string, ending: string): string[] {
   }
   return entries.flatMap((entry) => {
     const path = `${folder}/${entry.name}`;
-    if (entry.isDirectory) return IGNORED.includes(entry.name) ? [] : filesBelow(path, ending);
-    return entry.name.endsWith(ending) ? [path] : [];
+    if (entry.isDirectory) {
+      return IGNORED_FOLDERS.includes(entry.name) ? [] : filesBelow(path, suffix);
+    }
+    return entry.name.endsWith(suffix) ? [path] : [];
   }).sort();
 }
 
-/** The source files that a package publishes, as paths from the repository's root. */
+/** Returns the TypeScript files that a package publishes, relative to the repository's root. */
 export function publishedFiles({ config, folder }: Package): string[] {
+  // Without `publish.include`, the single entry `""` selects the package's whole folder.
   const included = (config.publish?.include ?? [""]).map((entry) => folder + entry);
   return included
     .flatMap((path) => path.endsWith("/") ? filesIn(path.slice(0, -1), ".ts") : [path])

@@ -1,51 +1,56 @@
 /**
- * Writes the Lua scripts of the Redis transport as TypeScript, each with its SHA-1. With `--check`
- * nothing is written, and a difference is an error.
+ * Generates the `scripts.ts` files, which hold the Redis transport's Lua scripts and their SHA-1
+ * digests. Run it with `deno task lua`. With `--check`, it writes nothing, and fails if a file is
+ * out of date.
  *
- * A line `--@include name.lua` stands for that file; the files in `parts/` are only included.
- * Comments and indentation stay behind, since a server compares and stores the bare text.
+ * A line `--@include name.lua` is replaced by that file. Files in `parts/` are used only as
+ * includes. Comment lines and indentation are stripped, because Redis compares and stores a
+ * script's exact text.
  *
  * @module
  */
 
 import { report, root } from "./shell.ts";
 
-/** Each folder has a file of its own, so that a program without a companion does not carry its scripts. */
+/**
+ * Each folder gets its own `scripts.ts`, so that a program that does not use the companion store
+ * does not bundle its scripts. `client` is the path from which that file imports the `Script` type.
+ */
 const FOLDERS = [
   { path: "transports/redis/lua/", client: "../client.ts" },
   { path: "transports/redis/companion/lua/", client: "../../client.ts" },
 ];
 
 const problems: string[] = [];
-let count = 0;
+let scriptCount = 0;
 for (const { path, client } of FOLDERS) {
   const folder = root + path;
   const names = [...Deno.readDirSync(folder)]
     .map((entry) => entry.name)
     .filter((name) => name.endsWith(".lua"))
     .sort();
-  count += names.length;
+  scriptCount += names.length;
   const target = `${folder}scripts.ts`;
-  const text = await generated(folder, names, client);
+  const text = await generateModule(folder, names, client);
   if (!Deno.args.includes("--check")) await Deno.writeTextFile(target, text);
   else if (await Deno.readTextFile(target) !== text) {
     problems.push(`${path}scripts.ts differs from lua/*.lua: run 'deno task lua'`);
   }
 }
-report(problems, `${count} scripts`);
+report(problems, `${scriptCount} scripts`);
 
-async function generated(
+async function generateModule(
   folder: string,
-  sources: readonly string[],
-  client: string,
+  fileNames: readonly string[],
+  clientPath: string,
 ): Promise<string> {
-  const scripts = await Promise.all(sources.map(async (name) => {
-    const source = bare(folder, name);
-    return `/** ${purpose(folder, name)} See ${name}. */
-export const ${constant(name)}: Script = {
+  const scripts = await Promise.all(fileNames.map(async (name) => {
+    const source = readStrippedScript(folder, name);
+    return `/** ${readSummary(folder, name)} See ${name}. */
+export const ${constantName(name)}: Script = {
   name: "${name.replace(/\.lua$/, "")}",
   sha: "${await sha1(source)}",
-${sourceMember(source)}
+${formatSourceProperty(source)}
 };
 `;
   }));
@@ -55,34 +60,34 @@ ${sourceMember(source)}
  * @module
  */
 
-import type { Script } from "${client}";
+import type { Script } from "${clientPath}";
 
 ${scripts.join("\n")}`;
 }
 
-/** The member `source`, wrapped as `deno fmt` does. */
-function sourceMember(source: string): string {
+/** Formats the `source` property, wrapped the way `deno fmt` would wrap it. */
+function formatSourceProperty(source: string): string {
   const line = `  source: ${JSON.stringify(source)},`;
   return line.length <= 100 ? line : line.replace("source: ", "source:\n    ");
 }
 
-/** A script without comments and indentation, its includes in place. */
-function bare(folder: string, name: string): string {
+/** Reads a script, expands its includes, and strips comment lines, blank lines and indentation. */
+function readStrippedScript(folder: string, name: string): string {
   return Deno.readTextFileSync(folder + name).split("\n").flatMap((line) => {
     const include = /^\s*--@include (\S+)$/.exec(line)?.[1];
-    if (include !== undefined) return [bare(folder, include)];
+    if (include !== undefined) return [readStrippedScript(folder, include)];
     const code = line.trim();
     return code === "" || code.startsWith("--") ? [] : [code];
   }).join("\n");
 }
 
-/** The first sentence of a script's header. */
-function purpose(folder: string, name: string): string {
+/** Returns the first sentence of a script's header comment, or the file's name if there is none. */
+function readSummary(folder: string, name: string): string {
   const header = Deno.readTextFileSync(folder + name).replaceAll(/\n-- /g, " ");
   return /^-- ([\s\S]*?\.)(?:\s|$)/.exec(header)?.[1] ?? name;
 }
 
-function constant(name: string): string {
+function constantName(name: string): string {
   return name.replace(/\.lua$/, "").toUpperCase();
 }
 

@@ -1,5 +1,6 @@
 /**
- * Writes contracts.ts from registry.json: `deno task contracts`. With --check it only says whether it is up to date.
+ * Generates `contracts.ts` from `registry.json`. Run it with `deno task contracts`. With `--check`,
+ * it writes nothing, and fails if `contracts.ts` is out of date.
  *
  * @module
  */
@@ -9,14 +10,14 @@ import process from "node:process";
 import { fileURLToPath } from "node:url";
 import { contractsModule, directoryProvider } from "@bq/core/schema";
 
-const here = (name: string): string => fileURLToPath(new URL(name, import.meta.url));
+const localPath = (name: string): string => fileURLToPath(new URL(name, import.meta.url));
 
-const registry = directoryProvider(here("registry.json"));
+const registry = directoryProvider(localPath("registry.json"));
 const schemas = Object.fromEntries(registry.urns.map((urn) => [urn, registry.schemaFor(urn)!]));
 const source = contractsModule(schemas);
 
-if (!process.argv.includes("--check")) writeFileSync(here("contracts.ts"), source);
-else if (readFileSync(here("contracts.ts"), "utf8") !== source) {
+if (!process.argv.includes("--check")) writeFileSync(localPath("contracts.ts"), source);
+else if (readFileSync(localPath("contracts.ts"), "utf8") !== source) {
   console.error("contracts.ts is not what the registry says: run 'deno task contracts'");
   process.exitCode = 1;
 }

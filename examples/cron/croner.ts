@@ -1,6 +1,8 @@
 /**
- * A schedule on several instances. It ticks every second, so that there is something to see.
- * Run it twice with: node examples/cron/croner.ts [redis://localhost:6379/0] [queue]
+ * Shares one cron schedule between several instances of a service. The schedule fires every second,
+ * so that you see output right away.
+ *
+ * Run `node examples/cron/croner.ts [url] [queue]` in two terminals.
  *
  * @module
  */
@@ -15,6 +17,7 @@ const REPORT = "urn:babel:reports:send";
 const [url = "redis://localhost:6379/0", queue = "reports"] = process.argv.slice(2);
 const { stop, force, dispose } = shutdownSignal();
 
+// The schedule lives in the _companion_, a store that `companion: true` puts on the same Redis.
 const bq = new BabelQueue(redis(url), { queue, deadLetter: true, companion: true });
 bq.handle(REPORT, (_, { messageId }) => console.log(`sent the report ${messageId}`));
 const everySecond = new Cron("* * * * * *", { timezone: "Europe/Berlin" });

@@ -1,8 +1,9 @@
 /**
- * A Hono application with a route that publishes and a route that receives webhooks. Set the variables of
- * `Env`, and add your authentication to `/orders` before you deploy it.
- * Run it with: deno serve --allow-net --allow-env examples/edge/hono.ts
- * or with: bun examples/edge/hono.ts, wrangler dev examples/edge/hono.ts
+ * A Hono application with one route that publishes and another that receives webhooks. Set the
+ * environment variables in `Env`, and add authentication to `/orders` before you deploy it.
+ *
+ * Run it with `deno serve --allow-net --allow-env examples/edge/hono.ts`, or with `bun` or
+ * `wrangler dev`.
  *
  * @module
  */
@@ -16,11 +17,13 @@ import { env } from "hono/adapter";
 
 type Env = { REDIS_URL: string; REDIS_TOKEN: string; WEBHOOK_SECRET: string };
 
-// This cache protects one process. Several processes need a shared store.
+// Protects against replayed webhooks, but only within one process. If you run several processes,
+// use a shared store.
 const replayCache = new InMemoryStore();
 const app: Hono<{ Variables: { bq: BabelQueue } }> = new Hono();
 
-// Each request gets its own client, because workerd ends timers and I/O with their request.
+// Each request gets its own client, because workerd cancels a request's timers and I/O when the
+// request finishes.
 app.use(async (c, next) => {
   const { REDIS_URL: url, REDIS_TOKEN: token } = env<Env>(c);
   const bq = new BabelQueue(redisHttp({ url, credentials: { token } }), {
@@ -35,6 +38,7 @@ app.use(async (c, next) => {
 });
 
 app.post("/orders", async (c) => {
+  // `Object(null)` is `{}`, so a body that is not JSON fails the check below instead of throwing.
   const { order_id } = Object(await c.req.json().catch(() => null));
   if (!Number.isInteger(order_id)) return c.json({ error: "order_id must be an integer" }, 400);
   return c.json({ id: await c.var.bq.publish("urn:babel:orders:created", { order_id }) }, 202);

@@ -1,7 +1,9 @@
 /**
- * A Cloudflare worker that publishes each order to SQS and to Redis, without TCP and without an SDK.
- * Run it with: wrangler dev examples/edge/worker.ts, and the variables of `Env` in `.dev.vars`.
- * Then: curl -d '{"order_id":1042}' localhost:8787. Add your authentication before you deploy it.
+ * A Cloudflare Worker that publishes each order to SQS and Redis over HTTP, with no TCP socket and
+ * no SDK. Add authentication before you deploy it.
+ *
+ * Put the variables from `Env` in `.dev.vars`, and run `wrangler dev examples/edge/worker.ts`. Then
+ * post an order with `curl -d '{"order_id":1042}' localhost:8787`.
  *
  * @module
  */
@@ -11,7 +13,7 @@ import { redisHttp } from "@bq/redis/http";
 import { sqsFetch } from "@bq/sqs/fetch";
 
 interface Env {
-  /** For instance `sqs://eu-central-1?prefix=https://sqs.eu-central-1.amazonaws.com/123456789012`. */
+  /** Such as `sqs://eu-central-1?prefix=https://sqs.eu-central-1.amazonaws.com/123456789012`. */
   readonly SQS_URL: string;
   readonly AWS_ACCESS_KEY_ID: string;
   readonly AWS_SECRET_ACCESS_KEY: string;

@@ -1,6 +1,8 @@
 /**
- * An export whose page shows its progress through server-sent events. It needs no broker.
- * Serve it with: deno serve --host 127.0.0.1 examples/jobs/export.ts, and open http://localhost:8000
+ * Runs an export as a job, and streams its progress to a web page as server-sent events. It needs
+ * no broker.
+ *
+ * Run `deno serve --host 127.0.0.1 examples/jobs/export.ts`, and open http://localhost:8000.
  *
  * @module
  */
@@ -29,13 +31,13 @@ const PAGE = `<!doctype html>
   };
 </script>`;
 
-// In a service, pass redis(url), and run the worker in a process of its own.
+// In a real service, use `redis(url)` instead of `memory()`, and run the worker in its own process.
 export const bq: BabelQueue = new BabelQueue(memory(), { companion: true, deadLetter: true });
 const jobs = new Jobs(bq);
 
 jobs.handle<{ user: number }>(EXPORT, async ({ user }, ctx) => {
   for (let percent = 10; percent <= 100; percent += 10) {
-    await new Promise((resolve) => setTimeout(resolve, 150)); // writes some rows
+    await new Promise((resolve) => setTimeout(resolve, 150)); // Simulates writing some rows.
     ctx.signal.throwIfAborted();
     ctx.progress({ percent });
   }
@@ -49,14 +51,15 @@ app.get("/", (c) => c.html(PAGE));
 
 app.post("/exports", async (c) => c.json({ id: await jobs.publish(EXPORT, { user: 7 }) }, 202));
 
-// Whoever knows an id sees its job, so check here that it belongs to the user.
+// Anyone who knows a job's id can see the job. In a real service, check here who owns it.
 app.get("/exports/:id{[0-9a-f-]{36}}", async (c) => {
   const id = c.req.param("id");
   if (await jobs.status(id) === undefined) return c.notFound();
   return streamSSE(c, async (stream) => {
+    // Stop watching the job once the browser has left.
     const left = new AbortController();
     stream.onAbort(() => left.abort());
-    // Bun closes a connection after ten quiet seconds, and proxies do so later.
+    // Bun closes a connection that is idle for ten seconds, and proxies do the same after longer.
     const keepAlive = setInterval(() => stream.write(": keep-alive\n\n"), 5_000);
     try {
       for await (const status of jobs.watch(id, { signal: left.signal })) {

@@ -1,7 +1,9 @@
 /**
- * A NestJS application. The client is a provider, handlers get their services by injection, and the hooks of Nest
- * start and drain the worker. Nest needs the decorators of this folder's `tsconfig.json`.
- * Run it in this folder with: bun main.ts, and end it with Ctrl-C.
+ * A NestJS application with a queue worker. The `BabelQueue` client is a provider, handlers get
+ * their services by injection, and Nest's lifecycle hooks start and drain the worker.
+ *
+ * Run `bun main.ts` in this folder, because Nest needs the decorator settings in its
+ * `tsconfig.json`. Stop it with Ctrl-C.
  *
  * @module
  */
@@ -21,7 +23,7 @@ import { z } from "zod";
 
 const OrderCreated = defineMessage("urn:babel:orders:created", z.object({ order_id: z.number() }));
 
-/** Starts the worker when all handlers are registered, and drains it before any provider closes. */
+/** Starts the worker once all handlers are registered, and drains it before the providers close. */
 @Injectable()
 class QueueWorker
   implements OnApplicationBootstrap, BeforeApplicationShutdown, OnApplicationShutdown {
@@ -32,14 +34,18 @@ class QueueWorker
   }
 
   onApplicationBootstrap(): void {
-    // `run` lasts until the stop, so the start does not wait for it. It rejects only for a fatal error.
+    // `run` resolves only when the worker stops, so awaiting it would block startup. It rejects
+    // only on a fatal error, and the signal then shuts the application down.
     this.#bq.run({ concurrency: 10 }).catch((error) => {
       console.error(error);
       process.kill(process.pid, "SIGTERM");
     });
   }
 
-  /** Close what handlers use in `onApplicationShutdown`: `onModuleDestroy` comes before this hook. */
+  /**
+   * Waits for the running handlers. Nest calls `onModuleDestroy` before this hook, so a provider
+   * that handlers use must close in `onApplicationShutdown` instead, as `Mailer` does.
+   */
   beforeApplicationShutdown(): Promise<void> {
     return this.#bq.stop();
   }
@@ -49,7 +55,10 @@ class QueueWorker
   }
 }
 
-/** Provides the client. In a service its transport is a broker, such as `redis(config.get("REDIS_URL"))`. */
+/**
+ * Provides the client. In a real service, replace `memory()` with a broker's transport, such as
+ * `redis(config.get("REDIS_URL"))`.
+ */
 @Module({
   providers: [
     {

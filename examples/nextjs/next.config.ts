@@ -1,5 +1,5 @@
 /**
- * The settings of Next.js.
+ * The Next.js configuration.
  *
  * @module
  */
@@ -7,7 +7,7 @@
 import type { NextConfig } from "next";
 
 const config: NextConfig = {
-  // Needed only after `bun add`, which installs the library as TypeScript.
+  // Needed only if you installed with `bun add`, which installs the library as TypeScript source.
   transpilePackages: ["@bq/core"],
 };
 

@@ -1,5 +1,6 @@
 /**
- * The client that the pages, the route and the worker import.
+ * Sets up the queue client for the server action, the status route and the worker. The `gdpr`
+ * plugin encrypts the payload fields that the schema marks as `x-gdpr-sensitive`.
  *
  * @module
  */
@@ -40,10 +41,11 @@ function createClient(): Client {
   return { bq, jobs: new Jobs(bq) };
 }
 
-// Next.js runs this module more than once in one process, also in production.
+// Next.js evaluates this module more than once per process, even in production. Keeping the client
+// on `globalThis` lets all of those copies share it.
 const shared = globalThis as { queueClient?: Client };
 
-/** Creates the client at its first use, so that the build needs no key. */
+/** Returns the client. It is created on first use, so that `next build` needs no `QUEUE_KEY`. */
 export function getClient(): Client {
   return shared.queueClient ??= createClient();
 }

@@ -1,5 +1,5 @@
 /**
- * The worker, a process of its own beside Next.js.
+ * The worker that builds the reports. It runs in its own process, alongside the Next.js server.
  *
  * @module
  */
@@ -12,10 +12,10 @@ const { bq, jobs } = getClient();
 
 jobs.handle<{ email: string; pages: number }>(REPORT, async ({ email, pages }, ctx) => {
   for (let page = 1; page <= pages; page++) {
-    await setTimeout(500, undefined, { signal: ctx.signal }); // stands for writing a page
+    await setTimeout(500, undefined, { signal: ctx.signal }); // Simulates writing a page.
     await ctx.progress(page / pages);
   }
-  console.log(`Mail to ${email}: your report is ready`); // stands for sending a mail
+  console.log(`Mail to ${email}: your report is ready`); // Simulates sending an email.
   return `Sent ${pages} pages`;
 });
 

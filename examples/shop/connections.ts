@@ -1,5 +1,6 @@
 /**
- * The database and the broker, by their URLs. In your copy, keep the ones that you use.
+ * Chooses the shop's database and broker from their URLs. If you copy this example, keep only the
+ * branches that you use.
  *
  * @module
  */
@@ -8,7 +9,7 @@ import { memory, type Transport } from "@bq/core";
 import { postgresStore, sqliteStore, type SqlOutboxStore } from "@bq/core/outbox";
 import { postgresExecutor, type SqlExecutor, sqliteExecutor } from "@bq/core/sql";
 
-/** An open database. */
+/** The shop's connections to its database. `ShopOptions` in `shop.ts` explains their roles. */
 export interface Database {
   readonly db: SqlExecutor;
   readonly companionDb: SqlExecutor;
@@ -16,7 +17,7 @@ export interface Database {
   readonly close: () => void | Promise<void>;
 }
 
-/** Opens PostgreSQL, or SQLite in memory when there is no URL. */
+/** Opens the PostgreSQL database at `url`, or an in-memory SQLite database if there is no URL. */
 export async function openDatabase(url?: string): Promise<Database> {
   if (!url) {
     const { DatabaseSync } = await import("node:sqlite");
@@ -30,7 +31,7 @@ export async function openDatabase(url?: string): Promise<Database> {
   return {
     db: postgresExecutor(sql),
     companionDb: postgresExecutor(companionSql),
-    // The store gets the client itself, so that a commit wakes the relay.
+    // Pass the client itself, not an executor, so that a commit can wake the relay with `NOTIFY`.
     outboxStore: postgresStore(sql),
     async close() {
       await Promise.all([sql.end(), companionSql.end()]);
@@ -38,8 +39,8 @@ export async function openDatabase(url?: string): Promise<Database> {
   };
 }
 
-/** Returns the transport of a URL, or memory when there is none. */
-export async function transportOf(url?: string): Promise<Transport> {
+/** Creates the transport for a broker's URL, or the in-memory transport if there is no URL. */
+export async function createTransport(url?: string): Promise<Transport> {
   if (!url) return memory();
   if (url.startsWith("redis")) return (await import("@bq/redis")).redis(url);
   if (url.startsWith("amqp")) return (await import("@bq/rabbitmq")).rabbitmq(url);

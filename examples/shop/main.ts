@@ -1,5 +1,6 @@
 /**
- * Starts the shop, and stops its parts in order. Run it with: deno task shop
+ * Starts the shop's API, outbox relay, worker and health probes, and shuts them down in order.
+ * Run it with `deno task shop`.
  *
  * @module
  */
@@ -11,7 +12,7 @@ import { logEvents, monitor } from "@bq/core";
 import { shutdownSignal } from "@bq/core/process";
 import { serve } from "@hono/node-server";
 import { z } from "zod";
-import { openDatabase, transportOf } from "./connections.ts";
+import { createTransport, openDatabase } from "./connections.ts";
 import { createShop } from "./shop.ts";
 
 const env = z.object({
@@ -30,10 +31,10 @@ if (env.SHOP_KEY === undefined) {
 const database = await openDatabase(env.DATABASE_URL);
 const { api, bq, relay } = await createShop({
   ...database,
-  transport: await transportOf(env.BQ_URL),
+  transport: await createTransport(env.BQ_URL),
   key: env.SHOP_KEY ?? new Uint8Array(32),
   remindAfterMs: Math.ceil(1_000 * env.REMIND_AFTER_SECONDS),
-  sendMail: (to, text) => console.log(`Mail to ${to}: ${text}`), // your mail service
+  sendMail: (to, text) => console.log(`Mail to ${to}: ${text}`), // Call your mail service here.
   client: { onEvent: logEvents(console) },
 });
 
@@ -45,21 +46,21 @@ const relaying = relay.run({ signal: relayStop.signal, forceSignal: force });
 const working = bq.run({ signal: stop, forceSignal: force });
 
 try {
-  // A signal ends the worker: /ready fails, and the running handlers finish.
-  // A fatal error of the worker or the relay leads to the same steps.
+  // On SIGINT or SIGTERM, `/ready` starts to fail, and the worker stops once its running handlers
+  // have finished. A fatal error in the worker or the relay also leads to the shutdown below.
   await Promise.race([working, relaying]);
 } finally {
-  await closeApi(); // open requests get their answers
-  relayStop.abort(); // rows that are left wait for the next start
+  await closeApi(); // Requests in flight still get their responses.
+  relayStop.abort(); // Unpublished outbox rows wait for the next start.
   await Promise.allSettled([relaying]);
-  await bq.close(); // the companion still needs the database here
+  await bq.close(); // The client's companion store uses the database, so close the client first.
   await database.close();
   await closeProbes();
   dispose();
   console.log("The shop has stopped");
 }
 
-/** Serves a fetch handler on Deno, Bun and Node. Returns the function that ends the server. */
+/** Serves a fetch handler on Deno, Bun or Node. Returns a function that closes the server. */
 async function listen(
   name: string,
   port: number,

@@ -1,5 +1,11 @@
 /**
- * The shop: its messages, the API that writes them, and the handlers that read them.
+ * The shop's messages, the HTTP API that publishes them, and the handlers that consume them.
+ *
+ * 1. The API stores an order and its `OrderPlaced` message in one transaction. The message goes to
+ *    the _outbox_ table, from which the _relay_ publishes it to the broker.
+ * 2. The `OrderPlaced` handler schedules a `PaymentDue` reminder, and emails a confirmation. The
+ *    reminder is a _timer_: a delayed message in the _companion_, a store in the same database.
+ * 3. A payment publishes `OrderPaid` through the outbox, and its handler cancels the timer.
  *
  * @module
  */
@@ -14,7 +20,7 @@ import type { SqlExecutor } from "@bq/core/sql";
 import { Hono } from "hono";
 import { z } from "zod";
 
-// A member with this mark is ciphertext in the outbox, on the broker and in a timer.
+// A field with this annotation is encrypted in the outbox, on the broker and in timers.
 const PERSONAL = { "x-gdpr-sensitive": true };
 
 const Order = z.object({
@@ -27,29 +33,30 @@ const OrderPlaced = defineMessage("urn:shop:orders:placed", Order);
 const OrderPaid = defineMessage("urn:shop:orders:paid", Order.pick({ id: true }));
 const PaymentDue = defineMessage("urn:shop:orders:due", Order.pick({ id: true, email: true }));
 
-/** What the shop needs from outside. */
+/** The shop's dependencies and settings. */
 export interface ShopOptions {
+  /** Runs the queries of the API and the handlers. */
   readonly db: SqlExecutor;
-  /** The companion's own pool, so that it never waits for a connection that a handler holds. */
+  /** A separate pool, so that the companion never waits for a connection that a handler holds. */
   readonly companionDb: SqlExecutor;
   readonly outboxStore: SqlOutboxStore;
   readonly transport: Transport;
-  /** The AES key of the personal data. */
+  /** The AES key that encrypts personal data. */
   readonly key: string | Uint8Array;
   readonly remindAfterMs: number;
   readonly sendMail: (to: string, text: string) => void | Promise<void>;
-  /** More options of the client, such as a logger or the clock of a test. */
+  /** Extra options for the `BabelQueue` client, such as a logger or a fake clock. */
   readonly client?: BabelQueueOptions;
 }
 
-/** The parts of the shop. None of them runs yet. */
+/** The shop's components. The caller must start them. */
 export interface Shop {
   readonly api: Hono;
   readonly bq: BabelQueue;
   readonly relay: OutboxRelay;
 }
 
-/** Makes the tables that are missing, and joins the parts. */
+/** Creates any missing tables, and wires the components together. */
 export async function createShop(options: ShopOptions): Promise<Shop> {
   const { db, outboxStore } = options;
   await outboxStore.migrate();
@@ -59,11 +66,11 @@ export async function createShop(options: ShopOptions): Promise<Shop> {
 
   const bq = new BabelQueue(options.transport, {
     queue: "orders",
-    concurrency: { max: 10, perKey: 1, key: ({ data }) => data.id }, // one at a time for an order
+    concurrency: { max: 10, perKey: 1, key: ({ data }) => data.id }, // One at a time per order.
     maxAttempts: 5,
     retry: { baseMs: 1_000, multiplier: 4 },
     deadLetter: true,
-    companion: sqlCompanion(options.companionDb), // keeps the reminders until they are due
+    companion: sqlCompanion(options.companionDb), // Stores the reminders until they are due.
     ...options.client,
   });
   const schemas = definitionProvider([OrderPlaced, OrderPaid, PaymentDue]);
@@ -74,7 +81,10 @@ export async function createShop(options: ShopOptions): Promise<Shop> {
   return { api, bq, relay: new OutboxRelay(bq, outboxStore) };
 }
 
-/** Each change and its message are one transaction, so the API works while the broker is down. */
+/**
+ * Creates the HTTP API. Each route commits its change and its outbox message in one transaction, so
+ * the API keeps working while the broker is down.
+ */
 function createApi(db: SqlExecutor, outbox: Outbox): Hono {
   const api = new Hono();
 
@@ -104,21 +114,22 @@ function createApi(db: SqlExecutor, outbox: Outbox): Hono {
 }
 
 function addHandlers(bq: BabelQueue, { db, remindAfterMs, sendMail }: ShopOptions): void {
-  // The id follows from the order. So a retry replaces the timer, and a payment finds it.
-  const reminderOf = (id: string): Promise<string> => uuidFor(`reminder of ${id}`);
+  // A reminder's message id is derived from the order's id. A retried `OrderPlaced` handler thus
+  // replaces its earlier timer, and the `OrderPaid` handler knows which timer to cancel.
+  const reminderId = (id: string): Promise<string> => uuidFor(`reminder of ${id}`);
 
   bq.handle(OrderPlaced, async ({ id, item, email, address }, ctx) => {
-    const timer = { messageId: await reminderOf(id), delayMs: remindAfterMs, cancelable: true };
+    const timer = { messageId: await reminderId(id), delayMs: remindAfterMs, cancelable: true };
     await ctx.publish(PaymentDue, { id, email }, timer);
     await sendMail(email, `Order ${id}: we will send your ${item} to ${address}.`);
   });
 
   bq.handle(OrderPaid, async ({ id }) => {
-    await bq.cancel(await reminderOf(id));
+    await bq.cancel(await reminderId(id));
   });
 
   bq.handle(PaymentDue, async ({ id, email }) => {
-    // A cancel can come too late, so the database has the last word.
+    // The cancellation may have come too late, so check in the database that the order is unpaid.
     const [order] = await db.query("SELECT status FROM shop_orders WHERE id = ?", [id]);
     if (order?.status === "open") await sendMail(email, `Order ${id}: please pay.`);
   });

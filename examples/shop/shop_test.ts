@@ -1,5 +1,5 @@
 /**
- * The shop on SQLite and memory, with a clock that the test moves.
+ * Tests the shop on SQLite and the in-memory transport, with a fake clock.
  *
  * @module
  */

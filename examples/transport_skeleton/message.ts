@@ -1,5 +1,8 @@
 /**
- * Envelope to native message and back: pure functions.
+ * Pure functions that convert between the library's messages and the broker's native format.
+ *
+ * The body is the JSON envelope. A few of its fields, called its _projection_, are also copied into
+ * native properties. The user's headers become the remaining properties.
  *
  * @module
  */
@@ -17,59 +20,68 @@ import {
 } from "@bq/core/transport";
 import type { SkeletonMessage, SkeletonReceived } from "./client.ts";
 
-const URN = "bq-job";
-const MESSAGE_ID = "bq-message-id";
-const ATTEMPTS = "bq-attempts";
-/** Properties that belong to the contract; a foreign header of that name does not travel. */
-const CONTRACT: ReadonlySet<string> = new Set([URN, MESSAGE_ID, ATTEMPTS]);
+const URN_PROPERTY = "bq-job";
+const MESSAGE_ID_PROPERTY = "bq-message-id";
+const ATTEMPTS_PROPERTY = "bq-attempts";
+/** The properties that hold the projection. A user's header with such a name is dropped. */
+const RESERVED: ReadonlySet<string> = new Set([
+  URN_PROPERTY,
+  MESSAGE_ID_PROPERTY,
+  ATTEMPTS_PROPERTY,
+]);
 
-function nativeMessage(
+/**
+ * @param attemptsOverride The attempt count to store. If undefined, the body's count is used.
+ * @param canonical True if this library encoded the body, which makes the projection cheap to read.
+ */
+function toNativeMessage(
   body: Uint8Array,
-  foreign: HeaderCarrier | undefined,
-  count: number | undefined,
+  headers: HeaderCarrier | undefined,
+  attemptsOverride: number | undefined,
   canonical: boolean = false,
 ): SkeletonMessage {
   const properties: Record<string, string> = Object.create(null);
-  for (const name of Object.keys(foreign ?? {})) {
-    if (!CONTRACT.has(name)) properties[name] = foreign![name]!;
+  for (const name of Object.keys(headers ?? {})) {
+    if (!RESERVED.has(name)) properties[name] = headers![name]!;
   }
   const projection = projectionOf(body, canonical);
   if (projection !== null) {
-    properties[URN] = projection.urn;
-    properties[MESSAGE_ID] = projection.messageId;
+    properties[URN_PROPERTY] = projection.urn;
+    properties[MESSAGE_ID_PROPERTY] = projection.messageId;
   }
-  const attempts = count ?? projection?.attempts;
-  if (attempts !== undefined) properties[ATTEMPTS] = String(attempts);
+  const attempts = attemptsOverride ?? projection?.attempts;
+  if (attempts !== undefined) properties[ATTEMPTS_PROPERTY] = String(attempts);
   return { body: new Uint8Array(body), properties };
 }
 
-/** The native form of a message that is published. */
+/** Converts a message that is being published to the native format. */
 export function published(message: Outgoing): SkeletonMessage {
   const { body, canonical, from, verbatim } = message;
-  const count = verbatim ? from?.counting.beside : undefined;
-  return nativeMessage(body, outgoingHeaders(message), count, canonical);
+  // A `verbatim` republish keeps the attempt count from the original delivery's property.
+  const attempts = verbatim ? from?.counting.beside : undefined;
+  return toNativeMessage(body, outgoingHeaders(message), attempts, canonical);
 }
 
-/** The native form of a copy that takes the place of a delivery. */
+/** Builds the copy that replaces a delivery when it is retried or released to other consumers. */
 export function copyOf(
   { body, headers, counting }: Delivery,
-  how: Extract<Settlement, { kind: "retry" | "release" }>,
+  settlement: Extract<Settlement, { kind: "retry" | "release" }>,
 ): SkeletonMessage {
-  return how.kind === "retry"
-    ? nativeMessage(how.body, headers, how.attempts)
-    : nativeMessage(body, headers, counting.beside);
+  return settlement.kind === "retry"
+    ? toNativeMessage(settlement.body, headers, settlement.attempts)
+    : toNativeMessage(body, headers, counting.beside);
 }
 
-/** The native form of a dead-letter record. */
+/** Builds a delivery's dead letter. `record` is the dead letter's body. */
 export function recordOf(delivery: Delivery, record: Uint8Array): SkeletonMessage {
-  return nativeMessage(record, recordHeaders(delivery.headers), undefined);
+  return toNativeMessage(record, recordHeaders(delivery.headers), undefined);
 }
 
-/** The delivery that a native message is. */
+/** Converts a received native message to a `Delivery`. */
 export function deliveryOf(queue: string, { body, properties }: SkeletonReceived): Delivery {
   let headers: Record<string, string> | undefined;
   for (const [name, value] of Object.entries(properties)) {
-    if (CONTRACT.has(name)) continue;
+    if (RESERVED.has(name)) continue;
     headers ??= Object.create(null) as Record<string, string>;
     headers[name] = value;
   }
@@ -77,11 +89,14 @@ export function deliveryOf(queue: string, { body, properties }: SkeletonReceived
     queue,
     body,
     headers: headers === undefined ? NO_HEADERS : Object.freeze(headers),
-    counting: countingOf(properties[ATTEMPTS]),
+    counting: countingOf(properties[ATTEMPTS_PROPERTY]),
   };
 }
 
-/** The count beside the body stands in for a body that cannot be read. */
+/**
+ * Parses the attempts property into `beside`, the count that the worker uses if the body has no
+ * readable count. A number of at most 15 digits is always a safe integer.
+ */
 function countingOf(attempts: string | undefined): Counting {
   return attempts !== undefined && /^[0-9]{1,15}$/.test(attempts)
     ? { beside: Number(attempts) }

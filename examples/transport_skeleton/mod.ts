@@ -1,5 +1,5 @@
 /**
- * The public names of the skeleton transport.
+ * A minimal but complete transport, to copy when you add a broker. This file lists its public API.
  *
  * @module
  */

@@ -1,13 +1,17 @@
 /**
- * The capabilities and the settlement policy of the skeleton, as data. Each member of the policy is one
- * column of the broker's decision table.
+ * Describes the skeleton's broker as data. The _capabilities_ list the features that it supports.
+ * The _settlement policy_ is its decision table: each field tells the worker how to treat one case,
+ * such as a retry, a failed write or a shutdown.
  *
  * @module
  */
 
 import type { Capabilities, SettlementPolicy } from "@bq/core/transport";
 
-/** What the broker can do. The shell refuses a delay, and the suite tests what is promised here. */
+/**
+ * The broker's features. `defineTransport` rejects delayed publishes because of `publishDelay`, and
+ * the transport test suite checks every feature that is claimed here.
+ */
 export const CAPABILITIES: Capabilities = Object.freeze({
   headers: true,
   publishDelay: Object.freeze({ kind: "none", why: "the broker cannot delay a message" }),
@@ -21,11 +25,12 @@ export const CAPABILITIES: Capabilities = Object.freeze({
 });
 
 /**
- * The rules: a retry is a confirmed copy to the tail of the queue. The broker cannot delay, so the
- * worker waits before it settles. Poison without a record is redelivered until the cap, counted
- * beside the body.
+ * Returns the frozen settlement policy.
  *
- * @returns The frozen policy.
+ * - A retry publishes a copy to the tail of the queue, and waits for the broker to confirm it.
+ * - The broker cannot delay a message, so the worker waits out the backoff before it settles.
+ * - A _poison_ message (not a valid envelope) that is not dead-lettered is retried until
+ *   `maxAttempts`. Its attempts are counted in a property, outside the body.
  */
 export function skeletonPolicy(): SettlementPolicy {
   return Object.freeze({

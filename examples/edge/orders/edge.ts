@@ -1,5 +1,7 @@
 /**
- * A Cloudflare Worker that takes an order, starts its job and reports the progress, over HTTP alone.
+ * A Cloudflare Worker that accepts an order, starts a job for it and reports the job's progress.
+ * `worker.ts` runs the job, and records its status in the _companion_, a store on the same Redis.
+ * This file reaches both the queue and the companion over HTTP only.
  *
  * @module
  */
@@ -14,7 +16,8 @@ type Env = { REDIS_URL: string; REDIS_TOKEN: string };
 
 export default {
   async fetch(request: Request, env: Env): Promise<Response> {
-    // Each request gets its own client, because workerd ends timers and I/O with their request.
+    // Each request gets its own client, because workerd cancels a request's timers and I/O when the
+    // request finishes.
     const server = { url: env.REDIS_URL, credentials: { token: env.REDIS_TOKEN } };
     const bq = new BabelQueue(redisHttp(server), {
       queue: QUEUE,
@@ -24,7 +27,7 @@ export default {
       return await route(request, new Jobs(bq));
     } catch (error) {
       console.error(error);
-      return refuse(503, "the queue is not available");
+      return errorResponse(503, "the queue is not available");
     } finally {
       await bq.close();
     }
@@ -36,20 +39,21 @@ async function route(request: Request, jobs: Jobs): Promise<Response> {
   if (target === "GET /") return new Response(PAGE, { headers: { "content-type": "text/html" } });
   if (target === "POST /orders") return await placeOrder(request, jobs);
 
-  // Anyone who knows an id sees its job, so check here that it belongs to the user.
+  // Anyone who knows a job's id can see the job. In a real service, check here who owns it.
   const id = /^GET \/orders\/([0-9a-f-]{36})$/.exec(target)?.[1];
   const status = id && await jobs.status(id);
-  return status ? Response.json(status) : refuse(404, "no such order");
+  return status ? Response.json(status) : errorResponse(404, "no such order");
 }
 
 async function placeOrder(request: Request, jobs: Jobs): Promise<Response> {
+  // `Object(null)` is `{}`, so a body that is not JSON fails the check below instead of throwing.
   const { quantity } = Object(await request.json().catch(() => null));
   if (!Number.isInteger(quantity) || quantity < 1 || quantity > MAX_QUANTITY) {
-    return refuse(400, `quantity must be an integer from 1 to ${MAX_QUANTITY}`);
+    return errorResponse(400, `quantity must be an integer from 1 to ${MAX_QUANTITY}`);
   }
   return Response.json({ id: await jobs.publish(PACK, { quantity }) }, { status: 202 });
 }
 
-function refuse(status: number, error: string): Response {
+function errorResponse(status: number, error: string): Response {
   return Response.json({ error }, { status });
 }

@@ -1,5 +1,5 @@
 /**
- * The names that the edge function and the worker share.
+ * The queue name, message type and payload type that `edge.ts` and `worker.ts` share.
  *
  * @module
  */

@@ -1,5 +1,6 @@
 /**
- * The order form. The browser polls for the progress, so each request of the edge function stays short.
+ * The order form that `edge.ts` serves. The browser polls for the job's progress, so that each
+ * request to the edge function stays short.
  *
  * @module
  */

@@ -1,6 +1,8 @@
 /**
- * An ordinary worker that packs the orders. It reaches the same Redis over TCP.
- * Run it alone with: bun examples/edge/orders/worker.ts redis://localhost:6379
+ * An ordinary worker that runs the packing jobs that `edge.ts` starts. It connects to the same
+ * Redis, but over TCP.
+ *
+ * To run it by itself, use `bun examples/edge/orders/worker.ts redis://localhost:6379`.
  *
  * @module
  */
@@ -21,7 +23,7 @@ const bq = new BabelQueue(redis(process.argv[2] ?? "redis://localhost:6379"), {
 
 new Jobs(bq).handle<Order>(PACK, async ({ quantity }, ctx) => {
   for (let packed = 1; packed <= quantity; packed++) {
-    await new Promise((resolve) => setTimeout(resolve, 300)); // packs one lamp
+    await new Promise((resolve) => setTimeout(resolve, 300)); // Simulates packing one lamp.
     ctx.signal.throwIfAborted();
     await ctx.progress({ percent: Math.round(100 * packed / quantity) });
   }

@@ -1,5 +1,5 @@
 /**
- * The frame of every page.
+ * The root layout, which wraps every page.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * The form, and the server action that starts a job.
+ * The home page: a form, and the server action that starts a report job when the form is submitted.
  *
  * @module
  */

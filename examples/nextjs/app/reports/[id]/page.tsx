@@ -1,5 +1,5 @@
 /**
- * Shows the progress of a job until it ends.
+ * Shows a report's progress by polling `status/route.ts`, until the job finishes or is not found.
  *
  * @module
  */

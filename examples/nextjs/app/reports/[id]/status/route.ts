@@ -1,5 +1,5 @@
 /**
- * Answers with the status of a job.
+ * Returns a job's status as JSON. The report page polls this route.
  *
  * @module
  */
@@ -10,7 +10,7 @@ export async function GET(
   _request: Request,
   { params }: { params: Promise<{ id: string }> },
 ): Promise<Response> {
-  // Whoever knows an id sees its job, so check here that it belongs to the user.
+  // Anyone who knows a job's id can see the job. In a real service, check here who owns it.
   const { id } = await params;
   const status = await getClient().jobs.status(id);
   return status === undefined ? new Response(null, { status: 404 }) : Response.json(status);

@@ -1,6 +1,8 @@
 /**
- * Follows the quick start of the README in a shell. Its blocks run as they stand, except that a Redis
- * on a free port takes the place of the container, and `--yes` that of the answer at a terminal.
+ * Checks the README's quick start by running its code blocks in a shell, as a new user would.
+ *
+ * The blocks run as written, except that a Redis on a free port replaces the Docker container, and
+ * `--yes` replaces the user's answer to the confirmation prompt.
  *
  * @module
  */
@@ -13,63 +15,65 @@ import { run } from "../shell.ts";
 
 const TIMEOUT_MS = 120_000;
 
-/** The folder and the variables of a shell. */
+/** The working directory and environment variables of a shell. */
 interface Terminal {
   readonly cwd: string;
   readonly env: Record<string, string>;
 }
 
-/** Begins in `folder`, and throws at the first step that does not do what the README says. */
+/** Runs the quick start from `folder`. Throws at the first step that does not work as described. */
 export async function checkQuickStart(
   readme: string,
   folder: string,
-  variables: Readonly<Record<string, string>>,
+  extraEnv: Readonly<Record<string, string>>,
 ): Promise<void> {
   const redis = await startRedis({ persistent: true });
   try {
-    const blocks = blocksOf(readme.replaceAll("redis://localhost:6379", redis.url));
+    const blocks = quickStartBlocks(readme.replaceAll("redis://localhost:6379", redis.url));
     const PATH = `${dirname(Deno.execPath())}:${Deno.env.get("PATH")}`;
-    await follow(blocks, { cwd: folder, env: { PATH, NO_COLOR: "1", ...variables } });
+    await runSteps(blocks, { cwd: folder, env: { PATH, NO_COLOR: "1", ...extraEnv } });
     console.log("ok  the quick start of the README");
   } finally {
     await redis.stop();
   }
 }
 
-function blocksOf(readme: string): string[] {
+function quickStartBlocks(readme: string): string[] {
   const [section] = /^## Quick start[^]*?^## /m.exec(readme)!;
   return [...section.matchAll(/^```\w.*\n([^]*?)^```/gm)].map(([, code]) => code!);
 }
 
-async function follow(blocks: readonly string[], first: Terminal): Promise<void> {
+async function runSteps(blocks: readonly string[], initialTerminal: Terminal): Promise<void> {
   const [install = "", program = "", start = "", failing = "", redrive = "", ...rest] = blocks;
   assert.deepEqual(rest, [], "the quick start has blocks that this check does not run");
 
-  const installed = await paste(`${install}pwd`, first);
-  const terminal = { ...first, cwd: installed.trim().split("\n").at(-1)! };
+  const installOutput = await runScript(`${install}pwd`, initialTerminal);
+  // The install block changes directory, so continue in the one that the appended `pwd` printed.
+  const terminal = { ...initialTerminal, cwd: installOutput.trim().split("\n").at(-1)! };
   const command = start.replace(/^docker run .*\n/, "");
-  const startWith = (lines: string, awaited: string): Promise<void> => {
-    const code = program.replace("await bq.run(", `${lines}await bq.run(`);
+  const runProgramWith = (extraLines: string, expected: string): Promise<void> => {
+    const code = program.replace("await bq.run(", `${extraLines}await bq.run(`);
     Deno.writeTextFileSync(`${terminal.cwd}/main.ts`, code);
-    return runUntil(command, awaited, terminal);
+    return runUntil(command, expected, terminal);
   };
 
-  await startWith("", "order 1042");
-  await startWith(failing, "orders.dlq");
-  assert.match(await paste(`${redrive.trimEnd()} --yes`, terminal), /the ledger is down/);
-  const mended = failing.replace(/^ *(throw|await bq\.publish).*\n/gm, "");
-  await startWith(mended, "payment 1042, attempt 1");
+  await runProgramWith("", "order 1042");
+  await runProgramWith(failing, "orders.dlq");
+  assert.match(await runScript(`${redrive.trimEnd()} --yes`, terminal), /the ledger is down/);
+  // As the README instructs, fix the handler and stop publishing. The redriven message then runs.
+  const fixedHandler = failing.replace(/^ *(throw|await bq\.publish).*\n/gm, "");
+  await runProgramWith(fixedHandler, "payment 1042, attempt 1");
 }
 
-/** Runs lines to their end, and returns what they printed. */
-async function paste(lines: string, terminal: Terminal): Promise<string> {
-  const finished = await run("bash", ["-ec", lines], { ...terminal, timeoutMs: TIMEOUT_MS });
+/** Runs a script and returns its standard output. Throws if a command fails. */
+async function runScript(script: string, terminal: Terminal): Promise<string> {
+  const finished = await run("bash", ["-ec", script], { ...terminal, timeoutMs: TIMEOUT_MS });
   must("follow the quick start", finished);
   return finished.stdout;
 }
 
-/** Runs a command until it has printed `awaited`. It must then end well on Ctrl-C. */
-async function runUntil(command: string, awaited: string, terminal: Terminal): Promise<void> {
+/** Runs a command until it prints `expected`, then sends Ctrl-C and requires a clean exit. */
+async function runUntil(command: string, expected: string, terminal: Terminal): Promise<void> {
   const child = new Deno.Command("bash", {
     ...terminal,
     args: ["-c", `exec 2>&1 ${command}`],
@@ -79,10 +83,10 @@ async function runUntil(command: string, awaited: string, terminal: Terminal): P
   }).spawn();
   let printed = "";
   for await (const text of child.stdout.pipeThrough(new TextDecoderStream())) {
-    const wasSeen = printed.includes(awaited);
+    const wasSeen = printed.includes(expected);
     printed += text;
-    if (!wasSeen && printed.includes(awaited)) child.kill("SIGINT");
+    if (!wasSeen && printed.includes(expected)) child.kill("SIGINT");
   }
   const { success } = await child.status;
-  assert.ok(success && printed.includes(awaited), `expected '${awaited}', and got:\n${printed}`);
+  assert.ok(success && printed.includes(expected), `expected '${expected}', and got:\n${printed}`);
 }

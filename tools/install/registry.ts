@@ -1,5 +1,6 @@
 /**
- * Publishes every package with `deno publish` to a registry on loopback, and uses them from there in an empty project.
+ * Rehearses a release to JSR (`deno task registry`). It publishes every package to a local registry
+ * with `deno publish`, then uses the CLI, the packages and the README's quick start from there.
  *
  * @module
  */
@@ -15,18 +16,18 @@ import { forRegistry } from "../release/publication.ts";
 import { readTexts } from "../release/texts.ts";
 import { deno, packages, report, root } from "../shell.ts";
 
-/** What the command may fetch to work on Redis. */
-const MAX_MEGABYTES = 40;
-const RUN = ["run", "--allow-net=127.0.0.1", "--allow-env", "--allow-read", "--allow-sys"];
+/** Limit on the size of Deno's cache after the CLI has run against Redis. */
+const MAX_CACHE_MEGABYTES = 40;
+const RUN_ARGS = ["run", "--allow-net=127.0.0.1", "--allow-env", "--allow-read", "--allow-sys"];
 
-const names = packages().map(({ config }) => config.name);
+const packageNames = packages().map(({ config }) => config.name);
 const problems: string[] = [];
 const scratch = await Deno.makeTempDir({ prefix: "bq-registry-" });
 const registry = startRegistry(scratch);
 const redis = await startRedis();
 try {
   const setup: Setup = { scratch, redisUrl: redis.url, problems };
-  await publish(registry);
+  await publishAll(registry);
   await checkCommand(setup, registry);
   await checkPackages(setup, registry);
   await checkReadme(registry);
@@ -34,11 +35,11 @@ try {
   await Promise.all([redis.stop(), registry.stop()]);
   await Deno.remove(scratch, { recursive: true });
 }
-report(problems, `${names.length} packages are published, added and used`);
-console.log(`${names.length} passed, 0 failed`);
+report(problems, `${packageNames.length} packages are published, added and used`);
+console.log(`${packageNames.length} passed, 0 failed`);
 
-/** In the root, `deno publish` takes the core alone, so it runs in each package. */
-async function publish({ url, published }: Registry): Promise<void> {
+/** Runs `deno publish` in each package's folder, because in the root it publishes only the core. */
+async function publishAll({ url, published }: Registry): Promise<void> {
   const args = ["publish", "--allow-dirty", "--no-provenance", `--token=${TOKEN}`];
   for (const { config: { name }, folder } of packages()) {
     must(`publish ${name}`, await deno(args, { cwd: root + folder, env: { JSR_URL: url } }));
@@ -47,41 +48,43 @@ async function publish({ url, published }: Registry): Promise<void> {
   }
 }
 
-/** An empty project with an empty cache. */
-function projectOf(setup: Setup, name: string, { url }: Registry): Project {
+/** Creates a Deno project that has no dependencies yet and an empty module cache. */
+function createProject(setup: Setup, name: string, { url }: Registry): Project {
   const environment = { JSR_URL: url, DENO_DIR: `${setup.scratch}/${name}/.cache` };
   const project = new Project(setup, name, "@bq/", environment);
   project.makeForDeno({});
   return project;
 }
 
-/** The command needs no install, and fetches only what its URLs name. */
+/** Checks that the CLI runs without an install, and fetches only the broker package it needs. */
 async function checkCommand(setup: Setup, registry: Registry): Promise<void> {
-  const project = projectOf(setup, "command", registry);
-  const command = [...RUN, "jsr:@bq/cli/bin"];
-  const url = ["--url", setup.redisUrl];
-  await project.expect("deno", [...command, "stats", "orders", ...url], ["orders.dlq"]);
-  const fetched = names.filter((name) => registry.requests.includes(`/${name}/meta.json`));
+  const project = createProject(setup, "command", registry);
+  const command = [...RUN_ARGS, "jsr:@bq/cli/bin"];
+  const urlArgs = ["--url", setup.redisUrl];
+  await project.expect("deno", [...command, "stats", "orders", ...urlArgs], ["orders.dlq"]);
+  const fetched = packageNames.filter((name) => registry.requests.includes(`/${name}/meta.json`));
+  // `project.say` records a problem, which fails the run at the end.
   if (fetched.join() !== "@bq/core,@bq/redis,@bq/cli") project.say(`fetched ${fetched.join(", ")}`);
   const megabytes = await project.megabytesOf(".cache");
-  if (megabytes < MAX_MEGABYTES) console.log(`ok  command: ${megabytes} MB in the cache`);
-  else project.say(`${megabytes} MB in the cache, limit ${MAX_MEGABYTES} MB`);
+  if (megabytes < MAX_CACHE_MEGABYTES) console.log(`ok  command: ${megabytes} MB in the cache`);
+  else project.say(`${megabytes} MB in the cache, limit ${MAX_CACHE_MEGABYTES} MB`);
   await checkSqlClients(project, Deno.execPath(), command);
 }
 
-/** Follows the README as the registry shows it. */
+/** Runs the README's quick start as it will read after publication. */
 async function checkReadme({ url }: Registry): Promise<void> {
   const readme = forRegistry(readTexts(), "https://example.com/owner/bq").get("README.md")!;
   await checkQuickStart(readme, scratch, { JSR_URL: url, DENO_DIR: `${scratch}/command/.cache` });
 }
 
 async function checkPackages(setup: Setup, registry: Registry): Promise<void> {
-  const project = projectOf(setup, "packages", registry);
+  const project = createProject(setup, "packages", registry);
   await project.expect("deno", ["add", "jsr:@bq/core"]);
   project.write("core.ts", `import { memory } from "@bq/core";\nconsole.log(memory().name);\n`);
   await project.expect("deno", ["run", "core.ts"], ["memory"]);
-  await project.expect("deno", ["add", ...names.slice(1).map((name) => `jsr:${name}`)]);
-  await project.expect("deno", [...RUN, "--check", "main.ts"], HANDLED);
-  const spoken = CLIENTS.map((client) => `${client}: speaks`);
-  await project.expect("deno", [...RUN, "clients.js"], spoken);
+  await project.expect("deno", ["add", ...packageNames.slice(1).map((name) => `jsr:${name}`)]);
+  await project.expect("deno", [...RUN_ARGS, "--check", "main.ts"], HANDLED);
+  // `clients.js` prints this line for each broker client that loads and sends bytes to a socket.
+  const expectedLines = CLIENTS.map((client) => `${client}: speaks`);
+  await project.expect("deno", [...RUN_ARGS, "clients.js"], expectedLines);
 }

@@ -1,5 +1,6 @@
 /**
- * A small registry on loopback. It speaks as much of JSR as `deno publish` and an import of `jsr:` need.
+ * A fake JSR registry on loopback, for the install checks. It implements only what `deno publish`
+ * and `jsr:` imports need.
  *
  * @module
  */
@@ -9,16 +10,16 @@ import { filesBelow } from "../files.ts";
 import { must } from "./npm_form.ts";
 import { run } from "../shell.ts";
 
-/** The token that a publish must bring. */
+/** The bearer token that an upload must send. */
 export const TOKEN = "dummy";
 
-/** `deno publish` asks whether someone has created the package. Here, every one exists. */
-const PACKAGE = /^\/api\/scopes\/[\w-]+\/packages\/[\w-]+$/;
-const UPLOAD = /^\/api\/scopes\/([\w-]+)\/packages\/([\w-]+)\/versions\/([\w.-]+)$/;
+/** `deno publish` first checks that the package exists. This registry reports that all do. */
+const PACKAGE_ROUTE = /^\/api\/scopes\/[\w-]+\/packages\/[\w-]+$/;
+const UPLOAD_ROUTE = /^\/api\/scopes\/([\w-]+)\/packages\/([\w-]+)\/versions\/([\w.-]+)$/;
 
 /** A running registry. */
 export interface Registry {
-  /** The value of `JSR_URL`. */
+  /** The value to set `JSR_URL` to. */
   readonly url: string;
   /** The names of the packages that were published. */
   readonly published: readonly string[];
@@ -29,6 +30,7 @@ export interface Registry {
 
 /** Starts an empty registry, which unpacks its uploads below `scratch`. */
 export function startRegistry(scratch: string): Registry {
+  // Response bodies by URL path: each package's files, and the metadata that JSR would serve.
   const files = new Map<string, string | Uint8Array<ArrayBuffer>>();
   const published: string[] = [];
   const requests: string[] = [];
@@ -44,35 +46,35 @@ export function startRegistry(scratch: string): Registry {
       manifest[path] = { size: bytes.length, checksum };
       files.set(`/${name}/${version}${path}`, bytes);
     }
-    const given = JSON.parse(await Deno.readTextFile(`${folder}/deno.json`)).exports;
-    const exports = typeof given === "string" ? { ".": given } : given;
+    const declared = JSON.parse(await Deno.readTextFile(`${folder}/deno.json`)).exports;
+    const exports = typeof declared === "string" ? { ".": declared } : declared;
     files.set(`/${name}/${version}_meta.json`, JSON.stringify({ manifest, exports }));
     const versions = { [version]: {} };
     files.set(`/${name}/meta.json`, JSON.stringify({ latest: version, versions }));
     published.push(name);
   };
 
-  const answer = async (request: Request): Promise<Response> => {
+  const handleRequest = async (request: Request): Promise<Response> => {
     const { pathname } = new URL(request.url);
     requests.push(pathname);
-    if (PACKAGE.test(pathname)) return Response.json({});
-    const [, scope, name, version] = UPLOAD.exec(pathname) ?? [];
+    if (PACKAGE_ROUTE.test(pathname)) return Response.json({});
+    const [, scope, name, version] = UPLOAD_ROUTE.exec(pathname) ?? [];
     if (request.method !== "POST" || version === undefined) {
       const file = files.get(pathname);
-      return file === undefined ? refusal(404, "notFound") : new Response(file);
+      return file === undefined ? errorResponse(404, "notFound") : new Response(file);
     }
     if (request.headers.get("authorization") !== `Bearer ${TOKEN}`) {
-      return refusal(401, "invalidBearerToken");
+      return errorResponse(401, "invalidBearerToken");
     }
     await publish(`@${scope}/${name}`, version, await request.bytes());
     return Response.json({ id: crypto.randomUUID(), status: "success", error: null });
   };
 
-  const server = Deno.serve({ hostname: "127.0.0.1", port: 0, onListen: () => {} }, answer);
+  const server = Deno.serve({ hostname: "127.0.0.1", port: 0, onListen: () => {} }, handleRequest);
   const url = `http://127.0.0.1:${server.addr.port}/`;
   return { url, published, requests, stop: () => server.shutdown() };
 }
 
-function refusal(status: number, code: string): Response {
+function errorResponse(status: number, code: string): Response {
   return Response.json({ code, message: code }, { status });
 }

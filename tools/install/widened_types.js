@@ -1,14 +1,18 @@
 // @ts-check
 /**
- * Adapts declaration files to older compilers, for the tarballs and for an install from a git URL.
+ * Adapts declaration files to older compilers, for the tarballs and for installs from a git URL.
  *
  * @module
  */
 
 /**
- * Types that hold from TypeScript 5.6 on, with the libraries ES2022 and DOM alone: before 5.7 `Uint8Array` is
- * not generic, `AsyncDisposable` is in a library of its own, and without the types of Node there is no
- * module `node:buffer`. With only the types of Node, `TextEncoder` and `CryptoKey` are not global types.
+ * Rewrites declarations to compile on TypeScript 5.6 or later with only the ES2022 and DOM libs.
+ *
+ * - Before 5.7, `Uint8Array` is not generic, so the type is taken from `TextEncoder.encode`.
+ * - With Node's types but no DOM lib, `TextEncoder` and `CryptoKey` are not global types, so they
+ *   are derived from global values.
+ * - Without Node's types, `node:buffer` does not exist, so `Buffer` falls back to `Uint8Array`.
+ * - `AsyncDisposable` is in a separate lib, so a file that uses it gets a reference to that lib.
  *
  * @param {string} types The text of a `.d.ts` file.
  * @returns {string}
@@ -21,6 +25,6 @@ export function widened(types) {
       /\bimport (?:type )?\{ *(?:type )?Buffer *\} from "node:buffer";/,
       "type Buffer = typeof globalThis extends { Buffer: { alloc(size: number): infer B } } ? B : Uint8Array;",
     );
-  const disposes = /\bAsyncDisposable\b|\basyncDispose\b/.test(text);
-  return disposes ? `/// <reference lib="esnext.disposable" />\n${text}` : text;
+  const usesDisposable = /\bAsyncDisposable\b|\basyncDispose\b/.test(text);
+  return usesDisposable ? `/// <reference lib="esnext.disposable" />\n${text}` : text;
 }

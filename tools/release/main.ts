@@ -1,5 +1,9 @@
 /**
- * Prepares the files of a release, as `CONTRIBUTING.md` describes. It neither commits nor publishes.
+ * Prepares the files of a release, as `CONTRIBUTING.md` describes. It never commits or publishes.
+ *
+ * - `deno task release X.Y.Z` sets the version and dates the changelog.
+ * - `--registry <repository URL>` rewrites the docs for the first publication to JSR.
+ * - `--check vX.Y.Z` fails unless both steps have been done for that tag.
  *
  * @module
  */
@@ -11,22 +15,22 @@ import { report, root } from "../shell.ts";
 
 const USAGE = "Usage: deno task release X.Y.Z | --registry <repository URL> | --check vX.Y.Z";
 
-const [first = "", value = ""] = Deno.args;
+const [firstArg = "", optionValue = ""] = Deno.args;
 const texts = readTexts();
 
-if (Deno.args.length === 2 && first === "--check") {
+if (Deno.args.length === 2 && firstArg === "--check") {
   const stale = unpublishedPages(texts).map((path) => `${path} is not rewritten for the registry`);
-  report([...faultsOfTag(texts, value), ...stale], `${value} can be published`);
-} else if (Deno.args.length === 2 && first === "--registry") {
-  write(forRegistry(texts, value));
-} else if (Deno.args.length === 1 && !first.startsWith("-")) {
-  write(withVersion(texts, first, new Date().toISOString().slice(0, 10)));
+  report([...faultsOfTag(texts, optionValue), ...stale], `${optionValue} can be published`);
+} else if (Deno.args.length === 2 && firstArg === "--registry") {
+  writeChangedFiles(forRegistry(texts, optionValue));
+} else if (Deno.args.length === 1 && !firstArg.startsWith("-")) {
+  writeChangedFiles(withVersion(texts, firstArg, new Date().toISOString().slice(0, 10)));
 } else {
   console.error(USAGE);
   Deno.exit(2);
 }
 
-function write(rewritten: Texts): void {
+function writeChangedFiles(rewritten: Texts): void {
   for (const [path, text] of rewritten) {
     if (text === texts.get(path)) continue;
     Deno.writeTextFileSync(root + path, text);

@@ -1,48 +1,51 @@
 /**
- * What the pages say about the install once the packages are on JSR.
+ * The install instructions that replace the current ones once the packages are on JSR.
+ * `publication.ts` applies them.
  *
  * @module
  */
 
-/** A passage of a page, and the paragraphs that take its place. */
+/** One replacement in a Markdown page. */
 export interface Passage {
   readonly path: string;
+  /** Matches the text to replace. The rewrite fails if there is no match. */
   readonly old: RegExp;
+  /** The new text, to be joined with blank lines. */
   readonly paragraphs: readonly string[];
 }
 
-const INSTALL = "docs/getting-started/install.md";
+const INSTALL_PAGE = "docs/getting-started/install.md";
 
-function shell(...lines: string[]): string {
+function shellBlock(...lines: string[]): string {
   return ["```sh", ...lines, "```"].join("\n");
 }
 
-/** Returns a block that adds the core and one more package, with a line for each platform. */
-function installOf(name: string): string {
-  return shell(
+/** Returns a code block that installs the core and package `name`, with one line per platform. */
+function installBlock(name: string): string {
+  return shellBlock(
     `deno add jsr:@bq/core jsr:${name}`,
     `bunx jsr add @bq/core ${name}`,
     `npx jsr add @bq/core ${name}`,
   );
 }
 
-/** Returns the passage in the README of a broker's package. */
+/** Returns the replacement for the README of a broker package. */
 export function passageOfPackage(path: string, name: string): Passage {
   return {
     path,
     old: /The packages are not published yet: .*/,
-    paragraphs: ["Install both with the line for your platform:", installOf(name)],
+    paragraphs: ["Install both with the line for your platform:", installBlock(name)],
   };
 }
 
-/** The passages of the README and the manual. */
+/** The replacements for the root README and the manual, applied in order. */
 export const PASSAGES: readonly Passage[] = [
   {
     path: "README.md",
     old: /The packages are not published yet[^]*?^```$/m,
     paragraphs: [
       "Make a project with the core and your broker's package:",
-      shell(
+      shellBlock(
         "mkdir orders",
         "cd orders",
         "deno add jsr:@bq/core jsr:@bq/redis",
@@ -51,7 +54,7 @@ export const PASSAGES: readonly Passage[] = [
   },
   { path: "README.md", old: /steps 1 and 4 have/, paragraphs: ["step 4 has"] },
   {
-    path: INSTALL,
+    path: INSTALL_PAGE,
     old: /step 1 of the \[quick start[^]*?^Step 4/m,
     paragraphs: ["step 4 of the [quick start](../../README.md#quick-start)"],
   },
@@ -60,7 +63,7 @@ export const PASSAGES: readonly Passage[] = [
     old: /The packages are not published yet[^]*?^npm install .*\n```$/m,
     paragraphs: [
       "[Install](install.md) the packages with the line for your platform:",
-      shell(
+      shellBlock(
         "deno add jsr:@bq/core jsr:@bq/redis npm:zod@4",
         "bun init -y && bunx jsr add @bq/core @bq/redis && bun add zod@4",
         "npm init -y && npx jsr add @bq/core @bq/redis && npm install zod@4",
@@ -69,41 +72,41 @@ export const PASSAGES: readonly Passage[] = [
     ],
   },
   {
-    path: INSTALL,
+    path: INSTALL_PAGE,
     old: /The packages are not published yet, .*?\./,
     paragraphs: ["The packages are on JSR."],
   },
   {
-    path: INSTALL,
+    path: INSTALL_PAGE,
     old: / After `bun add`, .*\n\n## Deno$/m,
     paragraphs: [
       "",
       "## From JSR",
       "Add the core and [your broker's package](../../README.md#transports) with the line for your platform:",
-      installOf("@bq/redis"),
+      installBlock("@bq/redis"),
       'The imports are the same on every platform. On Node, set `"type": "module"` in your `package.json`.',
       "## From the repository",
       "Install from the repository to try a change that is not released.",
       "### Deno",
     ],
   },
-  { path: INSTALL, old: /^## Bun and Node$/m, paragraphs: ["### Bun and Node"] },
+  { path: INSTALL_PAGE, old: /^## Bun and Node$/m, paragraphs: ["### Bun and Node"] },
   {
-    path: INSTALL,
+    path: INSTALL_PAGE,
     old: /^On Deno, it needs no install:[^]*?^deno install .*\n```$/m,
     paragraphs: ["In a clone, `deno task bq` runs it."],
   },
   {
-    path: INSTALL,
+    path: INSTALL_PAGE,
     old: /^On Bun and Node, the install from the git URL/m,
     paragraphs: [
       "On Deno, run it from JSR, or install it under either name:",
-      shell(
+      shellBlock(
         "deno run -A jsr:@bq/cli/bin --help",
         "deno install -g -A --name babelqueue jsr:@bq/cli/bin",
       ),
       'JSR installs no commands on Bun and Node. Add `@bq/cli` like the other packages, save `import "@bq/cli/bin";` as `bq.mjs`, and start that with `bun` or `node`:',
-      shell("node bq.mjs --help"),
+      shellBlock("node bq.mjs --help"),
       "### The command from the repository",
       "On Bun and Node, the install from the git URL",
     ],

@@ -1,5 +1,6 @@
 /**
- * Rewrites the pages for the first publication, from the repository's install and imports to those of JSR.
+ * Rewrites the docs for the first publication to JSR. Until then they explain how to install from
+ * the repository, which needs other commands and, on Bun and Node, other import paths.
  *
  * @module
  */
@@ -9,15 +10,15 @@ import { isHistory, mapTexts, type Texts } from "./texts.ts";
 
 const UNPUBLISHED = /packages are not published|<git URL>|Bun and Node: "@bq\//;
 const PACKAGE_README = /^transports\/([\w-]+)\/README\.md$/;
-/** The remark on an import, on its own line or after the import. */
+/** The comment that gives an import's path on Bun and Node, on its own line or after the import. */
 const IMPORT_NOTE = /^\/\/ Bun and Node: "@bq\/.*\n| \/\/ (on )?Bun and Node: "@bq\/.*/gm;
 
-/** True once the README installs from the registry. */
+/** Reports whether the README has already been rewritten to install from JSR. */
 export function isPublished(texts: Texts): boolean {
   return texts.get("README.md")!.includes("deno add jsr:@bq/core");
 }
 
-/** Returns the pages with words that hold only before the first publication. */
+/** Returns the paths of the pages that still have pre-publication wording. */
 export function unpublishedPages(texts: Texts): string[] {
   return [...texts].filter(([path, text]) => !isHistory(path) && UNPUBLISHED.test(text)).map((
     [path],
@@ -25,9 +26,9 @@ export function unpublishedPages(texts: Texts): string[] {
 }
 
 /**
- * Returns the files as they read once the packages are published.
+ * Returns the files as they should read once the packages are published.
  *
- * @param address The repository's page, such as `https://github.com/owner/name`.
+ * @param address The repository's web URL, such as `https://github.com/owner/name`.
  */
 export function forRegistry(texts: Texts, address: string): Texts {
   const repository = address.replace(/(\.git)?\/?$/, "");
@@ -36,28 +37,28 @@ export function forRegistry(texts: Texts, address: string): Texts {
   }
   return mapTexts(texts, (text, path) => {
     if (isHistory(path) || !path.endsWith(".md")) return text;
-    const passages = isPublished(texts) ? [] : passagesOf(path);
-    const page = passages.reduce(withPassage, text)
+    const passages = isPublished(texts) ? [] : passagesForPage(path);
+    const page = passages.reduce(applyPassage, text)
       .replace(IMPORT_NOTE, "")
       .replaceAll("<git URL>", `${repository}.git`);
-    return PACKAGE_README.test(path) ? withLinks(page, repository) : page;
+    return PACKAGE_README.test(path) ? linkDocPaths(page, repository) : page;
   });
 }
 
-function passagesOf(path: string): Passage[] {
+function passagesForPage(path: string): Passage[] {
   const broker = PACKAGE_README.exec(path)?.[1];
   if (broker) return [passageOfPackage(path, `@bq/${broker}`)];
   return PASSAGES.filter((passage) => passage.path === path);
 }
 
-function withPassage(page: string, { path, old, paragraphs }: Passage): string {
+function applyPassage(page: string, { path, old, paragraphs }: Passage): string {
   if (!old.test(page)) {
     throw new Error(`Cannot rewrite ${path}: nothing matches ${old} of tools/release/passages.ts`);
   }
   return page.replace(old, () => paragraphs.join("\n\n"));
 }
 
-/** A package does not include the manual, so the pages that its README names become links. */
-function withLinks(page: string, repository: string): string {
+/** A published package does not include the manual, so turns its README's doc paths into links. */
+function linkDocPaths(page: string, repository: string): string {
   return page.replace(/`(docs\/[\w/-]+\.md)`/g, `[$1](${repository}/blob/main/$1)`);
 }

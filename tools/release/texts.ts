@@ -1,5 +1,5 @@
 /**
- * The files that a release may rewrite.
+ * Loads the files that a release may rewrite, so that each step can transform them in memory.
  *
  * @module
  */
@@ -7,10 +7,10 @@
 import { filesIn } from "../files.ts";
 import { packages, root } from "../shell.ts";
 
-/** The text of files, by their paths from the repository's root. */
+/** File contents, keyed by path relative to the repository root. */
 export type Texts = ReadonlyMap<string, string>;
 
-/** Reads the manifests, the command's version and every page. */
+/** Reads the package manifests, the CLI's version file and every Markdown page. */
 export function readTexts(): Texts {
   const manifests = packages().flatMap((
     { folder },
@@ -19,12 +19,12 @@ export function readTexts(): Texts {
   return new Map(paths.map((path) => [path, Deno.readTextFileSync(root + path)]));
 }
 
-/** Returns the files with a change made to each. */
-export function mapTexts(texts: Texts, change: (text: string, path: string) => string): Texts {
-  return new Map([...texts].map(([path, text]) => [path, change(text, path)]));
+/** Returns a copy of `texts` with `transform` applied to each file. */
+export function mapTexts(texts: Texts, transform: (text: string, path: string) => string): Texts {
+  return new Map([...texts].map(([path, text]) => [path, transform(text, path)]));
 }
 
-/** True for the pages that tell of earlier releases, whose words stay as they are. */
+/** Reports whether a page describes earlier releases, and so must keep its old wording. */
 export function isHistory(path: string): boolean {
   return path === "CHANGELOG.md" || path === "docs/upgrading.md";
 }

@@ -1,44 +1,44 @@
 /**
- * Raises the version, and checks it against a tag.
+ * Sets the version in the manifests, the CLI and the docs, and checks it against a release tag.
  *
  * @module
  */
 
 import { isHistory, mapTexts, type Texts } from "./texts.ts";
 
-/** What stands before our version in each kind of file. */
-const BEFORE_VERSION: Readonly<Record<string, RegExp>> = {
+/** For each file extension, matches the text that directly precedes one of our version numbers. */
+const VERSION_PREFIXES: Readonly<Record<string, RegExp>> = {
   json: /^ {2}"version": "|"@bq\/[a-z-]+": "\^/,
   ts: /VERSION = "/,
   md: /\bbq-[a-z{},-]+-|@bq\/[a-z-]+@\^?/,
 };
-const UNRELEASED = /^## Unreleased$/m;
+const UNRELEASED_HEADING = /^## Unreleased$/m;
 
-/** Returns the files with a new version, whose section of the changelog has the date. */
+/** Returns the files with the new version, and the changelog's `Unreleased` section dated. */
 export function withVersion(texts: Texts, version: string, date: string): Texts {
   if (!/^\d+\.\d+\.\d+$/.test(version)) {
     throw new Error(`Cannot release '${version}': a version has the form X.Y.Z`);
   }
-  if (!UNRELEASED.test(texts.get("CHANGELOG.md")!)) {
+  if (!UNRELEASED_HEADING.test(texts.get("CHANGELOG.md")!)) {
     throw new Error(`Cannot release ${version}: CHANGELOG.md has no section 'Unreleased'`);
   }
   return mapTexts(
     texts,
     (text, path) =>
       path === "CHANGELOG.md"
-        ? text.replace(UNRELEASED, `## ${version}, ${date}`)
-        : raised(text, path, version),
+        ? text.replace(UNRELEASED_HEADING, `## ${version}, ${date}`)
+        : replaceVersion(text, path, version),
   );
 }
 
-/** Returns the files that name another version than this one. */
+/** Returns the paths of the files that mention a version other than `version`. */
 export function filesOfOtherVersion(texts: Texts, version: string): string[] {
-  return [...texts].filter(([path, text]) => raised(text, path, version) !== text).map(([path]) =>
-    path
-  );
+  return [...texts].filter(([path, text]) => replaceVersion(text, path, version) !== text).map((
+    [path],
+  ) => path);
 }
 
-/** Says where the files disagree with a tag such as `v1.2.3`. */
+/** Returns a message for each way in which the files disagree with a tag such as `v1.2.3`. */
 export function faultsOfTag(texts: Texts, tag: string): string[] {
   const version = tag.replace(/^v/, "");
   const faults = filesOfOtherVersion(texts, version).map((path) =>
@@ -49,8 +49,8 @@ export function faultsOfTag(texts: Texts, tag: string): string[] {
   return faults;
 }
 
-function raised(text: string, path: string, version: string): string {
+function replaceVersion(text: string, path: string, version: string): string {
   if (isHistory(path)) return text;
-  const before = BEFORE_VERSION[path.split(".").at(-1)!]!;
-  return text.replace(new RegExp(`(?<=${before.source})\\d+\\.\\d+\\.\\d+`, "gm"), version);
+  const prefix = VERSION_PREFIXES[path.split(".").at(-1)!]!;
+  return text.replace(new RegExp(`(?<=${prefix.source})\\d+\\.\\d+\\.\\d+`, "gm"), version);
 }

@@ -1,23 +1,23 @@
 /**
- * Reads how many tests passed out of what a runner printed.
+ * Parses the numbers of passed, failed and skipped tests from the output of a test process.
  *
  * @module
  */
 
-/** The result of a run. */
+/** Numbers of tests, by outcome. */
 export interface Counts {
   readonly passed: number;
   readonly failed: number;
   readonly skipped: number;
 }
 
-interface Form {
+interface SummaryFormat {
   readonly passed: RegExp;
   readonly failed: RegExp;
   readonly skipped?: RegExp;
 }
 
-const FORMS: readonly Form[] = [
+const SUMMARY_FORMATS: readonly SummaryFormat[] = [
   // deno test: "ok | 3 passed (2 steps) | 0 failed | 1 ignored (12ms)"
   {
     passed: /^(?:ok|FAILED) \| (\d+) passed/m,
@@ -28,42 +28,44 @@ const FORMS: readonly Form[] = [
   { passed: /^ *(\d+) pass$/m, failed: /^ *(\d+) fail$/m, skipped: /^ *(\d+) skip$/m },
   // node --test: "ℹ pass 3"
   { passed: /^[#ℹ] pass (\d+)$/m, failed: /^[#ℹ] fail (\d+)$/m, skipped: /^[#ℹ] skipped (\d+)$/m },
-  // a task: "3 passed, 0 failed"
+  // a `deno task`: "3 passed, 0 failed"
   { passed: /^(\d+) passed, \d+ failed$/m, failed: /^\d+ passed, (\d+) failed$/m },
 ];
 
-/** The line that a runner prints for each test; steps and subtests are indented and not counted. */
-const LINES: Readonly<Record<keyof Counts, RegExp>> = {
+/** Matches the result line of one test. Steps and subtests are indented, so they do not match. */
+const RESULT_LINES: Readonly<Record<keyof Counts, RegExp>> = {
   passed: /^(?:✔ .*|\(pass\) .*|\S.* \.\.\. ok \(.*\))$/gm,
   failed: /^(?:✖ .*|\(fail\) .*|\S.* \.\.\. FAILED \(.*\))$/gm,
   skipped: /^(?:﹣ .*|\(skip\) .*|\S.* \.\.\. ignored \(.*\))$/gm,
 };
 
 /**
- * Counts a run. A run that failed without saying which test, or that ran nothing, failed once; one
- * that was killed before its summary has its tests counted line by line, and failed once more.
+ * Counts the tests in the output of a process that exited with `code`.
+ *
+ * If the process failed without naming a test, or ran no tests, that counts as one failure. If it
+ * died before printing its summary, its result lines are counted instead, plus one failure.
  */
 export function count(output: string, code: number): Counts {
-  const form = FORMS.find(({ passed }) => passed.test(output));
-  if (form === undefined && code !== 0) {
-    const lines = (pattern: RegExp): number => output.match(pattern)?.length ?? 0;
-    const { passed, failed, skipped } = LINES;
-    return { passed: lines(passed), failed: lines(failed) + 1, skipped: lines(skipped) };
+  const format = SUMMARY_FORMATS.find(({ passed }) => passed.test(output));
+  if (format === undefined && code !== 0) {
+    const tally = (pattern: RegExp): number => output.match(pattern)?.length ?? 0;
+    const { passed, failed, skipped } = RESULT_LINES;
+    return { passed: tally(passed), failed: tally(failed) + 1, skipped: tally(skipped) };
   }
-  const read = (pattern?: RegExp): number => Number(pattern?.exec(output)?.[1] ?? 0);
-  const passed = read(form?.passed);
-  const cancelled = read(/^[#ℹ] cancelled (\d+)$/m);
-  const failed = read(form?.failed) + cancelled;
-  // A file may register no test at all when its data is absent.
-  const skipped = read(form?.skipped) || Number(output.includes("skipped, needs "));
+  const readCount = (pattern?: RegExp): number => Number(pattern?.exec(output)?.[1] ?? 0);
+  const passed = readCount(format?.passed);
+  const cancelled = readCount(/^[#ℹ] cancelled (\d+)$/m);
+  const failed = readCount(format?.failed) + cancelled;
+  // A file whose data is missing may register no tests and print only this notice. Count one skip.
+  const skipped = readCount(format?.skipped) || Number(output.includes("skipped, needs "));
   if (failed === 0 && (code !== 0 || passed + skipped === 0)) return { passed, failed: 1, skipped };
   return { passed, failed, skipped };
 }
 
-/** The lines that the runners print for a test that passed, and for a file that they begin. */
-const PASSED = /^( *(✔|\(pass\)|﹣) .*|.* \.\.\. (ok|ignored) \(.*\)|running \d+ tests? from .*)$/;
+/** Matches the line for a passed or skipped test, and the line that announces a file. */
+const NOISE = /^( *(✔|\(pass\)|﹣) .*|.* \.\.\. (ok|ignored) \(.*\)|running \d+ tests? from .*)$/;
 
-/** The output without the lines about tests that passed. */
+/** Removes the lines about passed and skipped tests, so that the failures stand out. */
 export function withoutPassed(output: string): string {
-  return output.split("\n").filter((line) => !PASSED.test(line)).join("\n");
+  return output.split("\n").filter((line) => !NOISE.test(line)).join("\n");
 }

@@ -1,32 +1,34 @@
 /**
- * Reads where a test file runs from the tags of its module comment.
+ * Parses the tags in a test file's module comment, which decide when and where the file runs.
  *
  * @module
  */
 
 /**
- * The lowest level that runs a file: `deno test`, `npm test`, `npm test -- --short` or `npm run test:all`.
- * A level includes those before it. `live` needs a cloud service, and runs only on request.
+ * The smallest run that includes a file: `unit` (`deno test`), `quick` (`npm test`), `short`
+ * (`npm test -- --short`) or `long` (`npm run test:all`). Each of these includes the ones before
+ * it. `live` needs a cloud service, and runs only on request.
  */
 export type Level = "unit" | "quick" | "short" | "long" | "live";
 
-/** What a test file says about itself. */
+/** The tags of one test file. */
 export interface Tags {
   /** `@level`. */
   readonly level: Level;
   /**
-   * `@portable`: the level from which Bun and Node run it too. With `smoke`, the short run takes a few cases of
-   * the transport suite there, and the long run all. The quick run treats its files as the short run does.
+   * `@portable`: the level from which the file also runs on Bun and Node. `smoke` marks a transport
+   * suite, of which they run a few cases in the short run and all cases in the long run. The quick
+   * run treats its own files as the short run does.
    */
   readonly portable: "short" | "smoke" | "long" | undefined;
-  /** `@browser`: it runs on Node alone, because on Deno Playwright needs every permission. */
+  /** `@browser`: the file runs only on Node, because on Deno Playwright needs every permission. */
   readonly browser: boolean;
-  /** `@slow`: it takes minutes, so it starts first. */
+  /** `@slow`: the file takes minutes, so it is started first. */
   readonly slow: boolean;
 }
 
-/** The values that each tag allows. */
-const VALUES: ReadonlyMap<string, readonly string[]> = new Map([
+/** The values that each tag allows. `""` means that the tag takes no value. */
+const ALLOWED_VALUES: ReadonlyMap<string, readonly string[]> = new Map([
   ["module", [""]],
   ["level", ["unit", "quick", "short", "long", "live"]],
   ["portable", ["short", "smoke", "long"]],
@@ -37,13 +39,13 @@ const VALUES: ReadonlyMap<string, readonly string[]> = new Map([
 /**
  * Reads the tags of a test file.
  *
- * @throws {Error} when it has no level, or a tag or a value is unknown.
+ * @throws {Error} If the file has no `@level`, or has an unknown tag or value.
  */
 export function readTags(file: string, source: string): Tags {
   const comment = source.slice(0, source.indexOf("*/"));
   const tags = new Map<string, string>();
   for (const [, name = "", value = ""] of comment.matchAll(/^ \* @(\w+) *(.*)$/gm)) {
-    if (!VALUES.get(name)?.includes(value)) {
+    if (!ALLOWED_VALUES.get(name)?.includes(value)) {
       throw new Error(`Cannot run '${file}': '${`@${name} ${value}`.trim()}' is not a known tag`);
     }
     tags.set(name, value);

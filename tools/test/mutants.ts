@@ -1,10 +1,14 @@
 /**
- * Puts known faults into copies of the runtime, one at a time, and checks that the tests find each:
- * `deno task mutants`. The simulation has to find those of `tests/simulation/mutants.ts`, and one unit test file each of
- * those of `tests/runtime/traits/mutants.ts`.
+ * Mutation testing (`deno task mutants`): checks that the tests notice known bugs.
  *
- * `--only` takes the faults whose name, symbol or test file contains a text. `--seeds` bounds the search of the
- * simulation, and `--jobs` is the number of processes. It prints a line for each fault, and fails when one survives.
+ * A _mutant_ is a small faulty edit, which is applied to a temporary copy of the source. It is
+ * _killed_ if a test fails as a result, and otherwise _survives_, which fails this task.
+ *
+ * - A mutant in `tests/simulation/mutants.ts` must make the simulation break one of its rules.
+ * - A mutant in `tests/runtime/traits/mutants.ts` must fail the unit test file in its `killedBy`.
+ *
+ * `--only` selects the mutants whose name, symbol or test file contains the given text. `--seeds`
+ * limits how many seeds the simulation tries, and `--jobs` sets the number of processes.
  *
  * @module
  */
@@ -22,14 +26,14 @@ import { deno, type Finished, root } from "../shell.ts";
 
 type AnyMutant = SimulationMutant | TraitMutant;
 
-/** The result of one fault, with the test or the rule that found it, or else the reason why none did. */
+/** The outcome for one mutant. `detail` names the test or rule that killed it, or why none did. */
 interface Verdict {
   readonly isKilled: boolean;
   readonly detail: string;
 }
 
 /** The files that the simulation and the unit tests need. */
-const COPIED = [
+const COPIED_PATHS = [
   "cli/deno.json",
   "core",
   "features",
@@ -49,47 +53,47 @@ const COPIED = [
   "types.ts",
 ];
 
-/** Seeds for one fault. */
-const SEEDS = 20_000;
-/** The machine of CI has two cores. */
-const JOBS = 2;
-/** The timeout of one search, in milliseconds. */
+/** How many seeds the simulation tries per mutant. */
+const DEFAULT_SEEDS = 20_000;
+/** The CI machine has two cores. */
+const DEFAULT_JOBS = 2;
+/** Timeout for one run of the simulation, over all of its seeds. */
 const SEARCH_TIMEOUT_MS = 600_000;
-/** The timeout of one test file, in milliseconds. It is shorter than that of a test, so a hang is no failed test. */
-const TEST_TIMEOUT_MS = 60_000;
+/** Shorter than a test's own timeout, so that a hang does not count as a failed test. */
+const TEST_FILE_TIMEOUT_MS = 60_000;
 
-const option = (name: string): string | undefined => {
-  const at = Deno.args.indexOf(name);
-  return at < 0 ? undefined : Deno.args[at + 1];
+const readOption = (name: string): string | undefined => {
+  const index = Deno.args.indexOf(name);
+  return index < 0 ? undefined : Deno.args[index + 1];
 };
 
-const seeds = Number(option("--seeds") ?? SEEDS);
-const jobs = Number(option("--jobs") ?? JOBS);
-const only = option("--only") ?? "";
-const chosen = [...MUTANTS, ...TRAIT_MUTANTS].filter((mutant: AnyMutant) =>
+const seeds = Number(readOption("--seeds") ?? DEFAULT_SEEDS);
+const jobs = Number(readOption("--jobs") ?? DEFAULT_JOBS);
+const filterText = readOption("--only") ?? "";
+const selected = [...MUTANTS, ...TRAIT_MUTANTS].filter((mutant: AnyMutant) =>
   [mutant.name, mutant.symbol, "killedBy" in mutant ? mutant.killedBy : "tests/simulation"]
-    .some((text) => text.includes(only))
+    .some((text) => text.includes(filterText))
 );
-if (![seeds, jobs, chosen.length].every((count) => Number.isSafeInteger(count) && count > 0)) {
-  console.error(`Cannot search: ${seeds} seeds for ${chosen.length} faults in ${jobs} processes`);
+if (![seeds, jobs, selected.length].every((count) => Number.isSafeInteger(count) && count > 0)) {
+  console.error(`Cannot search: ${seeds} seeds for ${selected.length} faults in ${jobs} processes`);
   Deno.exit(2);
 }
 
-/** The runs without a fault, by their arguments. What fails without a fault proves nothing with one. */
+/** The run of each test file without a mutant. A file that fails anyway proves nothing. */
 const baselines = new Map<string, Promise<Finished>>();
 const failures: string[] = [];
-const waiting = chosen.values();
-await Promise.all(Array.from({ length: Math.min(jobs, chosen.length) }, checkInCopy));
+const uncheckedMutants = selected.values();
+await Promise.all(Array.from({ length: Math.min(jobs, selected.length) }, checkInCopy));
 for (const failure of failures) console.log(`\n${failure}`);
-console.log(`\n${chosen.length - failures.length} passed, ${failures.length} failed`);
+console.log(`\n${selected.length - failures.length} passed, ${failures.length} failed`);
 Deno.exit(failures.length === 0 ? 0 : 1);
 
-/** Takes faults until none is left. */
+/** Copies the source, then checks mutants in the copy until the shared iterator is exhausted. */
 async function checkInCopy(): Promise<void> {
   const copy = await Deno.makeTempDir({ prefix: "bq-mutants-" });
   try {
-    for (const path of COPIED) await copyTree(`${root}${path}`, `${copy}/${path}`);
-    for (const mutant of waiting) {
+    for (const path of COPIED_PATHS) await copyTree(`${root}${path}`, `${copy}/${path}`);
+    for (const mutant of uncheckedMutants) {
       const { isKilled, detail } =
         await ("killedBy" in mutant ? runTests(copy, mutant) : simulate(copy, mutant))
           .catch((error: Error) => ({ isKilled: false, detail: error.message }));
@@ -102,33 +106,35 @@ async function checkInCopy(): Promise<void> {
   }
 }
 
-/** Only a test that fails kills a fault. A file that does not load or does not end shows nothing. */
+/** Only a failed test kills a mutant. If the file fails to load or hangs, this throws instead. */
 async function runTests(copy: string, mutant: TraitMutant): Promise<Verdict> {
   const { killedBy } = mutant;
   const args = ["test", "--no-check", "--fail-fast", killedBy];
-  const run = (): Promise<Finished> => deno(args, { cwd: copy, timeoutMs: TEST_TIMEOUT_MS });
+  const run = (): Promise<Finished> => deno(args, { cwd: copy, timeoutMs: TEST_FILE_TIMEOUT_MS });
   if (!baselines.has(killedBy)) baselines.set(killedBy, run());
   const baseline = await baselines.get(killedBy)!;
   if (baseline.code !== 0) throw new Error(`${killedBy} fails without it:\n${baseline.output}`);
   const { code, output } = await withMutant(copy, mutant, run);
   if (code === 0) return { isKilled: false, detail: `it survives ${killedBy}` };
-  const title = /^(.+) \.\.\. FAILED/m.exec(output)?.[1];
-  // A `ReferenceError` means that the fault uses a name which the runtime no longer has.
-  const hasRun = /^FAILED \| \d+ passed/m.test(output) && !output.includes("ReferenceError");
-  if (title === undefined || !hasRun) throw new Error(`cannot run ${killedBy}:\n${output}`);
-  return { isKilled: true, detail: title };
+  const failedTest = /^(.+) \.\.\. FAILED/m.exec(output)?.[1];
+  // A `ReferenceError` means that the mutant is stale: it uses a name that no longer exists.
+  const isValidRun = /^FAILED \| \d+ passed/m.test(output) && !output.includes("ReferenceError");
+  if (failedTest === undefined || !isValidRun) {
+    throw new Error(`cannot run ${killedBy}:\n${output}`);
+  }
+  return { isKilled: true, detail: failedTest };
 }
 
-/** Plays the seed that the fault remembers, and searches only if that breaks no rule. */
+/** Replays the seed that killed the mutant before, if any. If that passes, searches for another. */
 function simulate(copy: string, mutant: SimulationMutant): Promise<Verdict> {
-  const sim = ["run", "--no-check", "--allow-env=BQ_*", "tools/test/sim.ts"];
-  if (FLOW_MUTANTS.includes(mutant)) sim.push("--flow");
-  if (FEATURE_MUTANTS.includes(mutant)) sim.push("--features");
+  const simArgs = ["run", "--no-check", "--allow-env=BQ_*", "tools/test/sim.ts"];
+  if (FLOW_MUTANTS.includes(mutant)) simArgs.push("--flow");
+  if (FEATURE_MUTANTS.includes(mutant)) simArgs.push("--features");
   const play = (...args: string[]): Promise<Finished> =>
-    deno([...sim, ...args], { cwd: copy, timeoutMs: SEARCH_TIMEOUT_MS });
+    deno([...simArgs, ...args], { cwd: copy, timeoutMs: SEARCH_TIMEOUT_MS });
   return withMutant(copy, mutant, async () => {
-    const first = mutant.seed === undefined ? undefined : await play("--seed", `${mutant.seed}`);
-    const { code, output } = first?.code ? first : await play("--seeds", `${seeds}`);
+    const replay = mutant.seed === undefined ? undefined : await play("--seed", `${mutant.seed}`);
+    const { code, output } = replay?.code ? replay : await play("--seeds", `${seeds}`);
     if (code === 0) return { isKilled: false, detail: `it survives ${seeds} seeds` };
     const rule = /BROKEN +(.*?): /.exec(output)?.[1];
     const seed = /^seed (\d+) breaks/m.exec(output)?.[1];
@@ -140,7 +146,7 @@ function simulate(copy: string, mutant: SimulationMutant): Promise<Verdict> {
   });
 }
 
-/** Does some work while the fault is in the copy. */
+/** Applies the mutant to the copy, runs `work`, and restores the file. */
 async function withMutant<T>(copy: string, mutant: AnyMutant, work: () => Promise<T>): Promise<T> {
   const path = `${copy}/${mutant.file}`;
   const original = await Deno.readTextFile(path);

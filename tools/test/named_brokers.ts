@@ -1,10 +1,11 @@
 /**
- * Reads the URLs with which a user names running brokers, and checks that the tests can use them.
+ * Validates the URLs of _named_ brokers: brokers that the user already runs, and points the tests
+ * at with a variable such as `BQ_TEST_REDIS_URL`.
  *
  * @module
  */
 
-/** The brokers, by the folder of their tests below `tests/transports/`. */
+/** Every broker, by the name of its folder in `tests/transports/`. */
 export const BROKERS: readonly string[] = [
   "redis",
   "rabbitmq",
@@ -15,8 +16,8 @@ export const BROKERS: readonly string[] = [
   "azure-service-bus",
 ];
 
-/** The usual URL of each broker that a variable can name. Service Bus has only its test peer. */
-const EXAMPLES: Readonly<Record<string, string>> = {
+/** A typical URL for each broker that can be named. Service Bus only runs against a test peer. */
+const EXAMPLE_URLS: Readonly<Record<string, string>> = {
   redis: "redis://127.0.0.1:6379",
   rabbitmq: "amqp://guest:guest@127.0.0.1:5672",
   kafka: "kafka://127.0.0.1:9092",
@@ -27,16 +28,16 @@ const EXAMPLES: Readonly<Record<string, string>> = {
 
 /** Returns the brokers whose URL is set. */
 export function namedBrokers(): string[] {
-  return Object.keys(EXAMPLES).filter((broker) => Deno.env.get(variableOf(broker)));
+  return Object.keys(EXAMPLE_URLS).filter((broker) => Deno.env.get(urlVariable(broker)));
 }
 
 /**
- * Rewrites the variable of a broker to the form that the tests expect.
+ * Checks that a broker is reachable, and normalizes its environment variable with `testUrl`.
  *
- * @throws {Error} when the tests cannot use its URL, or nothing listens there.
+ * @throws {Error} If the tests cannot use the URL, or nothing is listening there.
  */
 export async function prepareUrl(broker: string): Promise<void> {
-  const variable = variableOf(broker);
+  const variable = urlVariable(broker);
   const url = testUrl(broker, Deno.env.get(variable)!);
   const port = Number(new URL(url).port);
   const connection = await Deno.connect({ hostname: "127.0.0.1", port }).catch(() => {
@@ -47,23 +48,24 @@ export async function prepareUrl(broker: string): Promise<void> {
 }
 
 /**
- * Returns a URL with the host 127.0.0.1 and a port, because the tests also reach a broker by its port alone.
+ * Normalizes a URL to the host 127.0.0.1 and an explicit port, because some tests connect to a
+ * broker knowing only its port.
  *
- * @throws {Error} when that port would lead to another server or database than the URL.
+ * @throws {Error} If the port alone would not lead to the same server and database as the URL.
  */
 export function testUrl(broker: string, text: string): string {
-  const example = new URL(EXAMPLES[broker]!);
-  const refusal = (why: string): Error =>
-    new Error(`Cannot use ${variableOf(broker)}: ${why}, as in ${EXAMPLES[broker]}`);
+  const example = new URL(EXAMPLE_URLS[broker]!);
+  const urlError = (why: string): Error =>
+    new Error(`Cannot use ${urlVariable(broker)}: ${why}, as in ${EXAMPLE_URLS[broker]}`);
   const url = URL.parse(text);
-  if (!url?.hostname) throw refusal("it must be a URL");
+  if (!url?.hostname) throw urlError("it must be a URL");
   if (!["127.0.0.1", "localhost"].includes(url.hostname)) {
-    throw refusal("the broker must be on this machine");
+    throw urlError("the broker must be on this machine");
   }
-  if (url.protocol !== example.protocol) throw refusal(`it must begin with ${example.protocol}//`);
+  if (url.protocol !== example.protocol) throw urlError(`it must begin with ${example.protocol}//`);
   if (broker === "redis") {
     if (url.password !== "" || !/^(\/0?)?$/.test(url.pathname)) {
-      throw refusal("the tests need database 0 without a password");
+      throw urlError("the tests need database 0 without a password");
     }
     url.pathname = "";
   }
@@ -72,6 +74,6 @@ export function testUrl(broker: string, text: string): string {
   return url.href.replace(/\/$/, "");
 }
 
-function variableOf(broker: string): string {
+function urlVariable(broker: string): string {
   return `BQ_TEST_${broker.toUpperCase()}_URL`;
 }

@@ -1,5 +1,6 @@
 /**
- * Makes lock files with older versions of the brokers' clients. `deno.lock` has the newest.
+ * Generates lock files that pin older versions of the broker clients, for the `oldest` and
+ * `ioredis5` runners. The repository's own `deno.lock` has the newest versions.
  *
  * @module
  */
@@ -7,52 +8,63 @@
 import { clientRanges } from "../install/client_ranges.ts";
 import { root } from "../shell.ts";
 
-/** The fields of the manifests and the lock file that are used here. */
-interface Files {
+/** The fields used here: `imports` is from `deno.json`, and the others are from `deno.lock`. */
+interface DenoFileFields {
   readonly imports: Record<string, string>;
   readonly specifiers: Record<string, string>;
   readonly workspace: unknown;
 }
 
-let oldest: string | undefined;
-let ioredis5: string | undefined;
+let oldestLockPath: string | undefined;
+let ioredis5LockPath: string | undefined;
 
-/** Returns the path of a lock file with the oldest client of each range. The first call asks the registry. */
+/**
+ * Returns the path of a lock file with the oldest supported version of each client. The first call
+ * writes the file, which queries the npm registry.
+ */
 export function oldestLock(): string {
-  return oldest ??= writeLock(".out/oldest", clientRanges());
+  return oldestLockPath ??= writeLock(".out/oldest", clientRanges());
 }
 
-/** The same for ioredis 5. `@bq/redis` brings version 6, but an install from a git URL takes the project's. */
+/**
+ * Like `oldestLock`, but for ioredis 5. `@bq/redis` depends on version 6, but an install from a git
+ * URL uses whichever version the user's project has.
+ */
 export function ioredis5Lock(): string {
-  return ioredis5 ??= writeLock(".out/ioredis5", { ioredis: "5.11.1" });
+  return ioredis5LockPath ??= writeLock(".out/ioredis5", { ioredis: "5.11.1" });
 }
 
-/** Locks exact versions in a project of its own, and then files them under our ranges. */
+/**
+ * Writes a lock file that resolves each client to the lowest version in its range.
+ *
+ * Deno first locks those exact versions in a scratch project in `folder`. The repository's own
+ * specifiers are then pointed at the results, so that the lock file works with our `deno.json`.
+ */
 function writeLock(folder: string, ranges: Readonly<Record<string, string>>): string {
-  const [{ imports }, ours] = [read("deno.json"), read("deno.lock")];
-  const exact = new Map<string, string>();
+  const [{ imports }, repoLock] = [readJson("deno.json"), readJson("deno.lock")];
+  const pinnedByRange = new Map<string, string>();
   for (const [name, range] of Object.entries(ranges)) {
-    const ranged = Object.keys(ours.specifiers).find((one) => one.startsWith(`npm:${name}@`));
-    if (ranged) exact.set(ranged, imports[name] = `npm:${name}@${/[\d.]+/.exec(range)}`);
+    const ranged = Object.keys(repoLock.specifiers).find((key) => key.startsWith(`npm:${name}@`));
+    if (ranged) pinnedByRange.set(ranged, imports[name] = `npm:${name}@${/[\d.]+/.exec(range)}`);
   }
   Deno.mkdirSync(root + folder, { recursive: true });
-  write(`${folder}/deno.json`, { imports, nodeModulesDir: "none" });
-  write(`${folder}/deno.lock`, ours);
+  writeJson(`${folder}/deno.json`, { imports, nodeModulesDir: "none" });
+  writeJson(`${folder}/deno.lock`, repoLock);
   const args = ["install", "--lockfile-only", `--config=${root + folder}/deno.json`];
   const { success, stderr } = new Deno.Command(Deno.execPath(), { args }).outputSync();
   if (!success) {
     throw new Error(`Cannot lock the oldest clients: ${new TextDecoder().decode(stderr)}`);
   }
-  const lock = read(`${folder}/deno.lock`);
-  for (const [ranged, pinned] of exact) lock.specifiers[ranged] = lock.specifiers[pinned]!;
-  write(`${folder}/deno.lock`, { ...lock, workspace: ours.workspace });
+  const lock = readJson(`${folder}/deno.lock`);
+  for (const [ranged, pinned] of pinnedByRange) lock.specifiers[ranged] = lock.specifiers[pinned]!;
+  writeJson(`${folder}/deno.lock`, { ...lock, workspace: repoLock.workspace });
   return `${folder}/deno.lock`;
 }
 
-function read(file: string): Files {
+function readJson(file: string): DenoFileFields {
   return JSON.parse(Deno.readTextFileSync(root + file));
 }
 
-function write(file: string, value: object): void {
+function writeJson(file: string, value: object): void {
   Deno.writeTextFileSync(root + file, JSON.stringify(value));
 }

@@ -1,59 +1,62 @@
 /**
- * Runs jobs side by side, as many as keep the cores busy. Most tests wait for a broker and some compute, so no
- * fixed number fits: a small one leaves the cores idle, and a large one starves the brokers.
+ * Runs test jobs concurrently, adapting their number to the CPU load.
+ *
+ * Most tests wait for a broker but some are CPU-bound, so no fixed number fits: a low one leaves
+ * cores idle, and a high one starves the brokers.
  *
  * @module
  */
 
 import { cpus } from "node:os";
 
-/** Some systems list no cores. They report no idle time either, so they keep `MIN_JOBS`. */
+/** Some systems list no cores. They report no idle time either, so they stay at `MIN_JOBS`. */
 const CORES = cpus().length || 1;
 const MIN_JOBS = 2 * CORES;
 const MAX_JOBS = 8 * CORES;
-const REVIEW_INTERVAL_MS = 1_000;
+const ADJUST_INTERVAL_MS = 1_000;
 
-/** One more job starts when the cores were idle for this share of the last interval. */
-const IDLE_SHARE = 0.08;
+/** Another job starts if the cores were idle for more than this fraction of the last interval. */
+const MIN_IDLE_FRACTION = 0.08;
 
 /**
- * Runs every job, in their order.
+ * Runs every job, starting them in order. Rejects as soon as one job rejects.
  *
- * @param fixed The number of jobs at a time, in place of the measured one.
- * @param isReady While it returns false for a job, later jobs go first.
+ * @param fixedLimit The number of concurrent jobs. If omitted, the number follows the load.
+ * @param isReady While this returns false for a job, later jobs may overtake it.
  */
 export async function runAll<Job>(
   jobs: readonly Job[],
   run: (job: Job) => Promise<void>,
-  fixed?: number,
+  fixedLimit?: number,
   isReady: (job: Job) => boolean = () => true,
 ): Promise<void> {
   const waiting = [...jobs];
   const { promise, resolve, reject } = Promise.withResolvers<void>();
   let running = 0;
-  let limit = fixed ?? MIN_JOBS;
-  const fill = (): void => {
+  let limit = fixedLimit ?? MIN_JOBS;
+  const startReadyJobs = (): void => {
     while (running < limit) {
-      const next = waiting.findIndex(isReady);
-      if (next === -1) break;
+      const nextIndex = waiting.findIndex(isReady);
+      if (nextIndex === -1) break;
       running++;
-      run(waiting.splice(next, 1)[0]!).then(() => {
+      run(waiting.splice(nextIndex, 1)[0]!).then(() => {
         running--;
-        fill();
+        startReadyJobs();
       }, reject);
     }
     if (running === 0 && waiting.length === 0) resolve();
   };
-  let before = cpuTimes();
+  let previous = cpuTimes();
   const timer = setInterval(() => {
-    const now = cpuTimes();
-    const hasRoom = now.idle - before.idle > IDLE_SHARE * (now.all - before.all);
-    before = now;
-    // On busy cores, the next job that ends is not replaced.
-    limit = fixed ?? Math.min(MAX_JOBS, Math.max(MIN_JOBS, running + (hasRoom ? 1 : -1)));
-    fill();
-  }, REVIEW_INTERVAL_MS);
-  fill();
+    const current = cpuTimes();
+    const hasIdleCpu =
+      current.idle - previous.idle > MIN_IDLE_FRACTION * (current.all - previous.all);
+    previous = current;
+    // When the cores are busy, the limit falls so that the next job to finish is not replaced.
+    limit = fixedLimit ?? Math.min(MAX_JOBS, Math.max(MIN_JOBS, running + (hasIdleCpu ? 1 : -1)));
+    startReadyJobs();
+  }, ADJUST_INTERVAL_MS);
+  startReadyJobs();
   await promise.finally(() => clearInterval(timer));
 }
 

@@ -1,5 +1,9 @@
 /**
- * Records which files of the long run have passed on which sources, so that an interrupted run can go on.
+ * Remembers which test files have passed, so that an interrupted long run can be resumed.
+ *
+ * Each pass is saved with a digest of the sources that the test may depend on, and holds while that
+ * digest is unchanged. For most tests, the digest covers the test file, the code outside `tests/`,
+ * and the helpers of each _area_ (a folder of `tests/`; see `areaOf`) that the test refers to.
  *
  * @module
  */
@@ -8,79 +12,95 @@ import { createHash } from "node:crypto";
 import { posix } from "node:path";
 import type { Counts } from "./count.ts";
 
-/** The contents of the repository's files, by their paths. */
+/** The contents of the repository's files, keyed by path. */
 export type Tree = ReadonlyMap<string, string>;
 
-/** A file that has passed. */
+/** The saved result of a test file that passed. */
 export interface Passed extends Counts {
-  /** The digest of the sources on which it has passed. */
+  /** The digest of the file's dependencies when it passed. */
   readonly sources: string;
 }
 
-/** A quoted path, from its own file or from the repository's root. */
-const PATH = /["'`]((?:\.\.?|tests)\/[\w./-]*)/g;
+/** Matches a quoted path that is relative to its own file, or that starts with `tests/`. */
+const QUOTED_PATH = /["'`]((?:\.\.?|tests)\/[\w./-]*)/g;
 
-/** The results of earlier runs that still hold for a tree. */
+/** The saved passes, checked against one snapshot of the working tree. */
 export class Progress {
   readonly #tree: Tree;
+  /** Keyed by runner name and file. */
   readonly #passed: Map<string, Passed>;
-  readonly #whole: string;
-  /** The digest of all but the pages, the benches and what lies in `tests/`. */
-  readonly #shared: string;
-  /** The helpers, programs and data of the tests, by their area. */
-  readonly #areas: ReadonlyMap<string, readonly string[]>;
+  readonly #wholeTreeDigest: string;
+  /** The digest of everything except Markdown files, `tests/`, `bench/` and `docs/`. */
+  readonly #sharedDigest: string;
+  /** The paths of the tests' helpers, programs and data, grouped by area. */
+  readonly #helpersByArea: ReadonlyMap<string, readonly string[]>;
 
-  /** @param saved The text that {@linkcode toString} gave in an earlier run. */
+  /** @param saved The result of {@linkcode toString} in an earlier run. */
   constructor(tree: Tree, saved: string = "{}") {
     this.#tree = tree;
     this.#passed = new Map(Object.entries(JSON.parse(saved)));
     const paths = [...tree.keys()].sort();
-    this.#whole = this.#digest(paths);
-    const read = paths.filter((path) => !path.endsWith(".md"));
-    this.#shared = this.#digest(read.filter((path) => !/^(tests|bench|docs)\//.test(path)));
-    this.#areas = Map.groupBy(
-      read.filter((path) => path.startsWith("tests/") && !path.endsWith("_test.ts")),
+    this.#wholeTreeDigest = this.#digest(paths);
+    const nonMarkdown = paths.filter((path) => !path.endsWith(".md"));
+    this.#sharedDigest = this.#digest(
+      nonMarkdown.filter((path) => !/^(tests|bench|docs)\//.test(path)),
+    );
+    this.#helpersByArea = Map.groupBy(
+      nonMarkdown.filter((path) => path.startsWith("tests/") && !path.endsWith("_test.ts")),
       areaOf,
     );
   }
 
-  /** Returns the result of a file that has passed on the same sources. */
+  /** Returns a file's saved counts, if it passed and its dependencies have not changed since. */
   find(runner: string, file: string): Counts | undefined {
     const passed = this.#passed.get(`${runner} ${file}`);
-    return passed?.sources === this.#sources(file) ? passed : undefined;
+    return passed?.sources === this.#dependencyDigest(file) ? passed : undefined;
   }
 
-  /** Records a result. A file that failed or skipped for lack of a broker runs again. */
+  /**
+   * Records a pass, or forgets the file so that it runs again.
+   *
+   * @param isComplete False if tests were skipped because a broker was missing.
+   */
   record(runner: string, file: string, counts: Counts, isComplete: boolean): void {
-    const name = `${runner} ${file}`;
-    if (counts.failed > 0 || !isComplete) this.#passed.delete(name);
-    else this.#passed.set(name, { ...counts, sources: this.#sources(file) });
+    const key = `${runner} ${file}`;
+    if (counts.failed > 0 || !isComplete) this.#passed.delete(key);
+    else this.#passed.set(key, { ...counts, sources: this.#dependencyDigest(file) });
   }
 
-  /** The text to save. */
+  /** Serializes the passes as JSON, for saving. */
   toString(): string {
     return JSON.stringify(Object.fromEntries(this.#passed), null, 2);
   }
 
-  /** The tests of the repository, those that name a page, and a job that is not one file may read anything. */
-  #sources(file: string): string {
+  /**
+   * Returns the digest of a test's dependencies. Some tests may read any file, and so depend on the
+   * whole tree: jobs that are not a single file, tests that mention `.md`, and `tests/repository/`.
+   */
+  #dependencyDigest(file: string): string {
     const source = this.#tree.get(file);
-    const readsAll = source === undefined || source.includes(".md") ||
+    const mayReadAnyFile = source === undefined || source.includes(".md") ||
       file.startsWith("tests/repository/");
-    return readsAll ? this.#whole : `${this.#shared} ${this.#digest(this.#reachedFrom(file))}`;
+    return mayReadAnyFile
+      ? this.#wholeTreeDigest
+      : `${this.#sharedDigest} ${this.#digest(this.#testDependencies(file))}`;
   }
 
-  /** A test may use its own area and each that a path leads to. It may use all of one, because names can be computed. */
-  #reachedFrom(file: string): string[] {
-    const filesOf = (area: string): readonly string[] => this.#areas.get(area) ?? [];
-    const named = new Set([file, ...filesOf(areaOf(file))]);
-    for (const path of named) {
-      for (const [, quoted = ""] of this.#tree.get(path)?.matchAll(PATH) ?? []) {
+  /**
+   * Lists the test file and the helpers that it may use: those of its own area, and of every area
+   * reached by following quoted paths. Whole areas are included because file names can be computed.
+   */
+  #testDependencies(file: string): string[] {
+    const helpersIn = (area: string): readonly string[] => this.#helpersByArea.get(area) ?? [];
+    const reached = new Set([file, ...helpersIn(areaOf(file))]);
+    // The loop also visits the paths that it adds to the set.
+    for (const path of reached) {
+      for (const [, quoted = ""] of this.#tree.get(path)?.matchAll(QUOTED_PATH) ?? []) {
         const target = quoted.startsWith(".") ? posix.join(posix.dirname(path), quoted) : quoted;
-        if (target.startsWith("tests/")) named.add(target);
+        if (target.startsWith("tests/")) reached.add(target);
       }
     }
-    return [file, ...[...new Set([...named].map(areaOf))].sort().flatMap(filesOf)];
+    return [file, ...[...new Set([...reached].map(areaOf))].sort().flatMap(helpersIn)];
   }
 
   #digest(paths: readonly string[]): string {
@@ -90,7 +110,7 @@ export class Progress {
   }
 }
 
-/** Returns the folder below `tests/`, or for a transport and a feature the one below that. */
+/** Returns a path's area, such as `tests/core`. Each transport and feature is a separate area. */
 function areaOf(path: string): string {
   return /^tests\/((transports|features)\/)?[^/]+/.exec(path)?.[0] ?? "";
 }

@@ -1,5 +1,8 @@
 /**
- * Every way the tests are run: on which platform, with which arguments, on which files.
+ * Defines the _runners_. Each is one way to run tests: a platform, its arguments and a set of jobs.
+ *
+ * A _job_ runs in its own process. It is usually the path of a test file, but can also be the name
+ * of a group of files or of a task. Throughout, `short` is true for every run but the long one.
  *
  * @module
  */
@@ -16,13 +19,13 @@ import { packages, root } from "../shell.ts";
 export interface Runner {
   readonly name: string;
   readonly platform: Platform;
-  /** Its files in the short run or the long one; each runs in a process of its own. */
+  /** Lists the runner's jobs. */
   files(short: boolean): readonly string[];
-  /** The arguments for one file, in the short run or the long one. */
+  /** Returns the arguments to the platform's executable for one job. May write files to `.out/`. */
   args(file: string, short: boolean): string[];
 }
 
-/** Permissions of tests on Deno: they start the other platforms and write to `.out/`. */
+/** The permissions of tests on Deno, which start the other platforms and write to `.out/`. */
 const PERMISSIONS: readonly string[] = [
   "--no-prompt",
   "--allow-read",
@@ -30,27 +33,31 @@ const PERMISSIONS: readonly string[] = [
   // A user's Kafka usually tells its clients to connect to `localhost`.
   `--allow-net=127.0.0.1${environment("BQ_TEST_KAFKA_URL") ? ",localhost" : ""}`,
   "--allow-run",
-  // The Azure SDK names the system in its user agent, pino the host in its lines, and the runner counts cores.
+  // The Azure SDK reads the OS release for its user agent, pino logs the host name, and the test
+  // runner counts cores.
   "--allow-sys=osRelease,hostname,cpus",
   "--allow-env=PATH,HOME,TMPDIR,DENO_*,XDG_CACHE_HOME,SSL_CERT_*,NODE_V8_COVERAGE,NODE_COMPILE_CACHE,BQ_*",
-  // ioredis looks at every variable; to it the others do not exist.
+  // ioredis reads every variable. With this flag, those not allowed above appear to be unset.
   "--ignore-env",
 ];
 
-/** Stands for the files of the level `unit`, which share a process. */
+/** The job name for the `@level unit` files, which share a process. */
 export const UNIT_TESTS = "unit-tests";
 
-/** The three processes of the unit tests on Deno, which take similar times. A file belongs to the first folder that holds it. */
-const UNIT_PARTS: readonly (readonly [job: string, folder: string])[] = [
+/**
+ * On Deno, the unit tests are split into three jobs of similar duration. A file belongs to the
+ * first job whose folder contains it.
+ */
+const DENO_UNIT_JOBS: readonly (readonly [job: string, folder: string])[] = [
   [`${UNIT_TESTS}-healthy-day`, "tests/runtime/healthy_day/"],
   [`${UNIT_TESTS}-runtime`, "tests/runtime/"],
   [`${UNIT_TESTS}-others`, "tests/"],
 ];
 
-/** Stands for the examples of all documentation: one process checks their types together. */
-const EVERY_EXAMPLE = "documentation";
+/** The job name for all examples in the documentation, which one process type-checks together. */
+const DOC_EXAMPLES_JOB = "documentation";
 
-/** The tags of every test file, by its path. */
+/** The tags of every test file, keyed by path. */
 export const TEST_FILES: ReadonlyMap<string, Tags> = new Map(
   filesIn("tests", "_test.ts").map((file) => [
     file,
@@ -58,29 +65,31 @@ export const TEST_FILES: ReadonlyMap<string, Tags> = new Map(
   ]),
 );
 
-/** The runners. `deno task check` checks the types of the tests once, so no run does it again. */
+/** Every runner. Test files run without type checks, because `deno task check` covers them. */
 export const RUNNERS: readonly Runner[] = [
+  // The unit tests, with no permissions.
   {
     name: "plain",
     platform: "deno",
-    files: () => UNIT_PARTS.map(([job]) => job),
+    files: () => DENO_UNIT_JOBS.map(([job]) => job),
     args: (
       file,
-    ) => ["test", "--no-check", file.startsWith(UNIT_TESTS) ? writeUnitTests(file) : file],
+    ) => ["test", "--no-check", file.startsWith(UNIT_TESTS) ? writeUnitTestModule(file) : file],
   },
   {
     name: "deno",
     platform: "deno",
     files: (short) =>
-      filesWith(({ level, browser }) =>
+      filesWhere(({ level, browser }) =>
         !browser && (level === "quick" || level === "short" || (level === "long" && !short))
       ),
     args: (file) => ["test", "--no-check", ...PERMISSIONS, file],
   },
+  // The transport suites (`@portable smoke`), with the oldest supported broker clients.
   {
     name: "oldest",
     platform: "deno",
-    files: (short) => short ? [] : filesWith(({ portable }) => portable === "smoke"),
+    files: (short) => short ? [] : filesWhere(({ portable }) => portable === "smoke"),
     args: (file) => ["test", "--no-check", ...PERMISSIONS, `--lock=${oldestLock()}`, file],
   },
   {
@@ -89,10 +98,11 @@ export const RUNNERS: readonly Runner[] = [
     files: (short) =>
       short
         ? []
-        : filesWith(({ level }) => level === "quick" || level === "short").filter((file) =>
+        : filesWhere(({ level }) => level === "quick" || level === "short").filter((file) =>
           file.startsWith("tests/transports/redis/")
         ),
-    // Its parser keeps a timer for a while after a large reply. The runner `deno` looks for leaks in the same files.
+    // The ioredis 5 parser keeps a timer running for a while after a large reply, so leak detection
+    // is off. The `deno` runner checks the same files for leaks.
     args: (file) => [
       "test",
       "--no-check",
@@ -106,13 +116,13 @@ export const RUNNERS: readonly Runner[] = [
   {
     name: "doc",
     platform: "deno",
-    files: () => [EVERY_EXAMPLE],
+    files: () => [DOC_EXAMPLES_JOB],
     args: (file) => [
       "test",
       "--doc",
       "--no-prompt",
-      ...(file === EVERY_EXAMPLE
-        ? [...documented(), "README.md", ...filesIn("docs", ".md"), writeSamples()]
+      ...(file === DOC_EXAMPLES_JOB
+        ? [...publishedSources(), "README.md", ...filesIn("docs", ".md"), writeSamples()]
         : [file]),
     ],
   },
@@ -120,7 +130,7 @@ export const RUNNERS: readonly Runner[] = [
     name: "bun",
     platform: "bun",
     files: portableJobs,
-    // Bun gives hooks five seconds whatever they say, and a broker takes longer to start.
+    // Bun ignores a hook's own timeout and allows five seconds, but a broker takes longer to start.
     args: (
       file,
       short,
@@ -128,7 +138,7 @@ export const RUNNERS: readonly Runner[] = [
       "test",
       "--timeout",
       "300000",
-      ...only(file, short),
+      ...smokeFilter(file, short),
       ...filesOfJob(file, short).map((path) => `./${path}`),
     ],
   },
@@ -137,16 +147,16 @@ export const RUNNERS: readonly Runner[] = [
     platform: "node22",
     files: (short) => [
       ...portableJobs(short),
-      ...filesWith(({ browser, level }) => browser && (level === "short" || !short)),
+      ...filesWhere(({ browser, level }) => browser && (level === "short" || !short)),
     ],
-    args: (file, short) => nodeArgs(filesOfJob(file, short), only(file, short)),
+    args: (file, short) => nodeArgs(filesOfJob(file, short), smokeFilter(file, short)),
   },
   {
     name: "node24",
     platform: "node24",
     files: (short) => short ? [] : portableJobs(short),
-    // Node 22 runs the whole transport suite on the same clients.
-    args: (file, short) => nodeArgs(filesOfJob(file, short), only(file, true)),
+    // `true` keeps only the smoke cases, since Node 22 runs the whole suite with the same clients.
+    args: (file, short) => nodeArgs(filesOfJob(file, short), smokeFilter(file, true)),
   },
   {
     name: "task",
@@ -156,14 +166,17 @@ export const RUNNERS: readonly Runner[] = [
   },
 ];
 
-/** Returns the files of one process of the unit tests on Deno. */
+/** Returns the files of one of Deno's unit test jobs. */
 export function unitFilesOf(job: string): string[] {
-  return filesWith(({ level }) => level === "unit")
-    .filter((file) => UNIT_PARTS.find(([, folder]) => file.startsWith(folder))?.[0] === job);
+  return filesWhere(({ level }) => level === "unit")
+    .filter((file) => DENO_UNIT_JOBS.find(([, folder]) => file.startsWith(folder))?.[0] === job);
 }
 
-/** Writes one module that imports these unit tests, because `deno test` loads the library again for each file. */
-function writeUnitTests(job: string): string {
+/**
+ * Writes a module that imports all of a job's unit tests, and returns its path. Given separate
+ * files, `deno test` would load the library again for each one.
+ */
+function writeUnitTestModule(job: string): string {
   const imports = unitFilesOf(job).map((file) => `import "../../${file}";\n`);
   const path = `.out/unit/${job}.ts`;
   Deno.mkdirSync(`${root}.out/unit`, { recursive: true });
@@ -171,22 +184,22 @@ function writeUnitTests(job: string): string {
   return path;
 }
 
-function filesWith(fits: (tags: Tags) => boolean): string[] {
-  return [...TEST_FILES].filter(([, tags]) => fits(tags)).map(([file]) => file);
+function filesWhere(matches: (tags: Tags) => boolean): string[] {
+  return [...TEST_FILES].filter(([, tags]) => matches(tags)).map(([file]) => file);
 }
 
 function isPortable({ portable }: Tags, short: boolean): boolean {
   return portable !== undefined && (portable !== "long" || !short);
 }
 
-/** The unit tests share a process, because a start of Node takes longer than most of them. */
+/** The jobs for Bun and Node. Unit tests share one, as most take less time than starting Node. */
 function portableJobs(short: boolean): string[] {
-  return [UNIT_TESTS, ...filesWith((tags) => tags.level !== "unit" && isPortable(tags, short))];
+  return [UNIT_TESTS, ...filesWhere((tags) => tags.level !== "unit" && isPortable(tags, short))];
 }
 
 function filesOfJob(file: string, short: boolean): string[] {
   if (file !== UNIT_TESTS) return [file];
-  return filesWith((tags) => tags.level === "unit" && isPortable(tags, short));
+  return filesWhere((tags) => tags.level === "unit" && isPortable(tags, short));
 }
 
 function nodeArgs(files: readonly string[], filter: readonly string[]): string[] {
@@ -199,13 +212,14 @@ function nodeArgs(files: readonly string[], filter: readonly string[]): string[]
   ];
 }
 
-function only(file: string, short: boolean): string[] {
+/** In the short run, returns the flag that limits a transport suite to a few smoke cases. */
+function smokeFilter(file: string, short: boolean): string[] {
   const isSmoke = short && TEST_FILES.get(file)?.portable === "smoke";
   return isSmoke ? [`--test-name-pattern=${SMOKE_SET}`] : [];
 }
 
-/** The published source: its examples run as tests. */
-function documented(): string[] {
+/** Lists the published source files and folders, whose doc comment examples run as tests. */
+function publishedSources(): string[] {
   return packages().flatMap(({ config, folder }) =>
     (config.publish?.include ?? [""])
       .filter((path) => path === "" || path.endsWith("/") || path.endsWith(".ts"))

@@ -1,5 +1,6 @@
 /**
- * Chooses the jobs of a test run from its command line, and puts them in order.
+ * Turns the command line of `deno task test` into a list of jobs, and orders them. `main.ts`
+ * describes the runs and the arguments.
  *
  * @module
  */
@@ -8,22 +9,22 @@ import { filesIn } from "../files.ts";
 import { type Runner, RUNNERS, TEST_FILES, UNIT_TESTS } from "./runners.ts";
 import { root } from "../shell.ts";
 
-/** One file on one runner. */
+/** One test process: a file on a runner. `file` may instead name a group of files, or a task. */
 export interface Job {
   readonly runner: Runner;
   readonly file: string;
 }
 
-/** A run. `quick` and `rest` are the two parts of `short`. */
+/** The size of a run. `quick` and `rest` together make up `short`. */
 export type RunName = "quick" | "rest" | "short" | "long";
 
-/** The run that a command line asks for. */
+/** The run and the jobs that a command line selects. */
 export interface Selection {
   readonly run: RunName;
   readonly jobs: readonly Job[];
 }
 
-const RUNS: ReadonlyMap<string, RunName> = new Map([
+const RUN_FLAGS: ReadonlyMap<string, RunName> = new Map([
   ["--quick", "quick"],
   ["--rest", "rest"],
   ["--short", "short"],
@@ -31,42 +32,47 @@ const RUNS: ReadonlyMap<string, RunName> = new Map([
 ]);
 
 /**
- * Reads a command line.
+ * Parses a command line of the form `[run flag] [runner names] [-- paths]`. With none of these, it
+ * selects the quick run. With runners or paths but no flag, it selects from the long run.
  *
- * @param brokers The brokers whose URL is set. Their suites move from the rest into the quick run.
- * @throws {Error} when an argument is unknown, or no test file fits.
+ * @param brokers The brokers whose URL is set. Their transport suites move from `rest` to `quick`.
+ * @throws {Error} If an argument is unknown, or no test file matches.
  */
 export function select(args: readonly string[], brokers: readonly string[] = []): Selection {
   const separator = args.includes("--") ? args.indexOf("--") : args.length;
   const words = args.slice(0, separator).filter((word) => word !== "--fresh");
   const paths = args.slice(separator + 1).map((path) => path.replace(/^\.\/|\/$/g, ""));
-  const names = words.filter((word) => !RUNS.has(word));
-  const flags = words.filter((word) => RUNS.has(word));
+  const runners = words.filter((word) => !RUN_FLAGS.has(word));
+  const flags = words.filter((word) => RUN_FLAGS.has(word));
 
   const known = RUNNERS.map(({ name }) => name);
-  const unknown = names.find((name) => !known.includes(name));
+  const unknown = runners.find((name) => !known.includes(name));
   if (unknown !== undefined) {
-    throw new Error(`Cannot run '${unknown}': choose of ${[...RUNS.keys(), ...known].join(", ")}`);
+    throw new Error(
+      `Cannot run '${unknown}': choose of ${[...RUN_FLAGS.keys(), ...known].join(", ")}`,
+    );
   }
   if (flags.length > 1) throw new Error(`Cannot run '${flags.join(" ")}': choose one of them`);
 
-  const run = RUNS.get(flags[0] ?? "") ?? (names.length + paths.length === 0 ? "quick" : "long");
-  const jobs = jobsOf(names, paths, run !== "long").filter((job) =>
-    run === "quick" ? isQuick(job, brokers) : run !== "rest" || !isQuick(job, brokers)
+  const run = RUN_FLAGS.get(flags[0] ?? "") ??
+    (runners.length + paths.length === 0 ? "quick" : "long");
+  const jobs = listJobs(runners, paths, run !== "long").filter((job) =>
+    run === "quick" ? isInQuickRun(job, brokers) : run !== "rest" || !isInQuickRun(job, brokers)
   );
   if (jobs.length === 0) throw new Error(`Cannot run '${args.join(" ")}': no test file fits`);
   return { run, jobs };
 }
 
-/** Returns the file with a broker's transport suite. */
+/** Returns the path of a broker's transport suite. */
 export function suiteOf(broker: string): string {
   return `tests/transports/${broker}/suite_test.ts`;
 }
 
-function isQuick({ runner, file }: Job, brokers: readonly string[]): boolean {
+function isInQuickRun({ runner, file }: Job, brokers: readonly string[]): boolean {
   const level = file.startsWith(UNIT_TESTS) ? "unit" : TEST_FILES.get(file)?.level;
   if (level === "unit") return true;
-  // A Redis whose URL is set is not installed, so a file that must start its own belongs to the rest.
+  // When Redis's URL is set, the quick run does not install Redis. A file that must start its own
+  // server therefore moves to `rest`.
   if (level === "quick") return !(brokers.includes("redis") && startsOwnRedis(file));
   return runner.name === "deno" && brokers.map(suiteOf).includes(file);
 }
@@ -75,19 +81,20 @@ function startsOwnRedis(file: string): boolean {
   return Deno.readTextFileSync(root + file).includes("absentRedis({ own: true })");
 }
 
-function jobsOf(names: readonly string[], paths: readonly string[], isShort: boolean): Job[] {
-  // Without a runner's name, each of the given files runs once: on Deno, or on Node if it drives a browser.
-  const runsOnce = names.length === 0 && paths.length > 0;
-  const chosen = runsOnce ? ["deno", "node22"] : names;
-  return RUNNERS.filter(({ name }) => chosen.length === 0 || chosen.includes(name))
-    .flatMap((runner) => filesOf(runner, paths, isShort).map((file) => ({ runner, file })))
+function listJobs(runners: readonly string[], paths: readonly string[], isShort: boolean): Job[] {
+  // Given paths but no runner, run each file once: on Deno, or on Node if it drives a browser.
+  const runsOnce = runners.length === 0 && paths.length > 0;
+  const selected = runsOnce ? ["deno", "node22"] : runners;
+  return RUNNERS.filter(({ name }) => selected.length === 0 || selected.includes(name))
+    .flatMap((runner) => listFiles(runner, paths, isShort).map((file) => ({ runner, file })))
     .filter(({ runner, file }) => {
       if (TEST_FILES.get(file)?.browser) return runner.platform.startsWith("node");
       return !runsOnce || runner.name === "deno";
     });
 }
 
-function filesOf(runner: Runner, paths: readonly string[], isShort: boolean): readonly string[] {
+/** Expands the command line's paths into a runner's jobs. With no paths, returns all its jobs. */
+function listFiles(runner: Runner, paths: readonly string[], isShort: boolean): readonly string[] {
   if (paths.length === 0) return runner.files(isShort);
   if (runner.name === "doc" || runner.name === "task") return paths;
   if (runner.name === "plain" && paths.join() === UNIT_TESTS) return runner.files(isShort);
@@ -100,21 +107,29 @@ function filesOf(runner: Runner, paths: readonly string[], isShort: boolean): re
   );
 }
 
-/** Spreads each folder over the whole run, so that files which compute run beside files which wait. */
-function mixed(jobs: readonly Job[]): Job[] {
+/**
+ * Spreads each folder's jobs evenly over the run, so that CPU-bound tests run alongside tests that
+ * mostly wait. A job's sort key is its relative position in its folder, from 0 to 1, plus an offset
+ * per folder of less than half a step.
+ */
+function interleaveFolders(jobs: readonly Job[]): Job[] {
   const folders = [...Map.groupBy(jobs, ({ file }) => folderOf(file)).values()];
   return folders
-    .flatMap((own, n) =>
-      own.map((job, at) => ({ job, place: (at + n / folders.length / 2) / own.length }))
+    .flatMap((group, folderIndex) =>
+      group.map((job, index) => ({
+        job,
+        place: (index + folderIndex / folders.length / 2) / group.length,
+      }))
     )
     .sort((left, right) => left.place - right.place)
     .map(({ job }) => job);
 }
 
-/** Slow files, and jobs of many files, come first, so that no core waits for one of them at the end. */
+/** Puts slow files and groups of files first, so that the run does not end waiting for one. */
 export function slowestFirst(jobs: readonly Job[]): Job[] {
+  // A job that is not a single test file has no tags, so it ranks as slow.
   const rank = ({ file }: Job): number => TEST_FILES.get(file)?.slow === false ? 1 : 0;
-  return mixed(jobs).sort((left, right) => rank(left) - rank(right));
+  return interleaveFolders(jobs).sort((left, right) => rank(left) - rank(right));
 }
 
 function folderOf(file: string): string {

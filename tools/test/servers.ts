@@ -1,5 +1,6 @@
 /**
- * Installs the servers that the files of a test run need, while the other files run.
+ * Works out which servers a test run needs, and installs the missing ones in the background. Test
+ * files whose servers are ready can run in the meantime.
  *
  * @module
  */
@@ -11,8 +12,11 @@ import { root } from "../shell.ts";
 
 const INSTALLER = "tests/fixtures/brokers/install.ts";
 
-/** The functions with which a test asks whether it must skip, and the installer's names of what they look for. */
-const SERVERS: Readonly<Record<string, readonly string[]>> = {
+/**
+ * A test calls a function such as `absentRedis` to learn whether it must skip. This maps each such
+ * function to the servers that it looks for, under the installer's names.
+ */
+const SERVERS_BY_FUNCTION: Readonly<Record<string, readonly string[]>> = {
   absentActivemq: ["activemq"],
   absentArtemis: ["artemis"],
   absentChromium: ["chromium"],
@@ -31,62 +35,68 @@ const SERVERS: Readonly<Record<string, readonly string[]>> = {
   clientsOfFile: ["postgres", "mariadb", "mysql"],
 };
 
-/** The launchers define those functions, and every test of a broker imports all of them. */
+/**
+ * Matches the fixtures that launch servers. They define the functions above, and every broker test
+ * imports all of them, so scanning them would make each such test need every server.
+ */
 const LAUNCHER = /^tests\/fixtures\/(brokers\/(?!.*_test\.ts$)|databases\.ts$)/;
 
-/** Returns the servers that a test file, or a helper that it imports, may ask for. */
+/** Returns the servers that a test file may need, by scanning it and the helpers it imports. */
 export function serversOf(file: string, short: boolean): string[] {
   const servers = new Set(brokersOf(file).map((name) => name === "sqs" ? "elasticmq" : name));
-  const files = new Set([file]);
-  for (const path of files) {
+  const filesToScan = new Set([file]);
+  for (const path of filesToScan) {
     if (!/^tests\/.*\.ts$/.test(path) || LAUNCHER.test(path) || !existsSync(root + path)) continue;
     const source = Deno.readTextFileSync(root + path);
     for (const [name] of source.matchAll(/\b(absent[A-Z]\w+|clientsOfFile)/g)) {
-      for (const server of SERVERS[name] ?? []) servers.add(server);
+      for (const server of SERVERS_BY_FUNCTION[name] ?? []) servers.add(server);
     }
     if (source.includes('"valkey"')) servers.add("valkey");
     for (const [, imported] of source.matchAll(/(?:from |import[ (])"(\.[^"]+)"/g)) {
-      files.add(join(dirname(path), imported!));
+      filesToScan.add(join(dirname(path), imported!));
     }
   }
+  // Only the long run tests RabbitMQ 3.
   if (short) servers.delete("rabbitmq3");
   return [...servers];
 }
 
-/** One run of the installer, whose progress goes to standard output. */
+/** One run of the installer, in the background. Its progress is copied to standard output. */
 export class Installation {
-  readonly #needs: ReadonlyMap<string, readonly string[]>;
+  readonly #serversByFile: ReadonlyMap<string, readonly string[]>;
+  /** The servers whose installation has neither succeeded nor failed yet. */
   readonly #pending: Set<string>;
 
-  /** Starts to install the missing servers. `needs` names those of each file. */
-  constructor(needs: ReadonlyMap<string, readonly string[]>) {
-    this.#needs = needs;
-    this.#pending = new Set([...this.#needs.values()].flat());
-    if (this.#pending.size > 0) void this.#run();
+  /** Starts installing the missing servers. `serversByFile` lists what each test file needs. */
+  constructor(serversByFile: ReadonlyMap<string, readonly string[]>) {
+    this.#serversByFile = serversByFile;
+    this.#pending = new Set([...this.#serversByFile.values()].flat());
+    if (this.#pending.size > 0) void this.#runInstaller();
   }
 
-  /** Checks whether each server of a file is installed, or cannot be. */
+  /** Reports whether the installer is done with all of a file's servers, successfully or not. */
   isReady(file: string): boolean {
-    return !this.#needs.get(file)?.some((name) => this.#pending.has(name));
+    return !this.#serversByFile.get(file)?.some((name) => this.#pending.has(name));
   }
 
-  async #run(): Promise<void> {
+  async #runInstaller(): Promise<void> {
     console.log("looking for the servers of the tests, and installing those that are missing");
-    // It is a process of its own, because package managers need variables that the runner may not read.
+    // A separate process, because package managers need variables that this one may not read.
     const { stdout } = new Deno.Command(Deno.execPath(), {
       args: ["run", "-A", INSTALLER, ...this.#pending],
       cwd: root,
-      // Without the variable, the installer takes its own start as a request for system packages.
+      // If this is unset, the installer assumes that a user ran it and installs system packages.
       env: { BQ_TEST_APT: Deno.env.get("BQ_TEST_APT") ?? "0" },
       stdin: "null",
       stdout: "piped",
     }).spawn();
-    let rest = "";
+    let partialLine = "";
     for await (const text of stdout.pipeThrough(new TextDecoderStream())) {
-      const lines = (rest + text).split("\n");
-      rest = lines.pop()!;
+      const lines = (partialLine + text).split("\n");
+      partialLine = lines.pop()!;
       for (const line of lines) {
         console.log(line);
+        // The installer prints a line such as `[3/20] redis: ok` when it is done with a server.
         this.#pending.delete(/^\[\d+\/\d+\] ([\w-]+): /.exec(line)?.[1] ?? "");
       }
     }

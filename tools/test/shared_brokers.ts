@@ -1,6 +1,7 @@
 /**
- * The brokers that the files of one test run share. A start costs up to half a minute of CPU, so
- * each starts once, for the first file that needs it. A file that controls its broker starts its own.
+ * Shares brokers between the files of a test run. Starting a broker costs up to half a minute of
+ * CPU, so each one starts once, when the first file needs it. A file that has to control its
+ * broker, for example to restart it, starts its own instead.
  *
  * @module
  */
@@ -17,10 +18,11 @@ import {
 } from "../../tests/fixtures/brokers/mod.ts";
 import { environment } from "../../tests/fixtures/harness.ts";
 
-/** The launchers, by the folder of their tests below `tests/transports/`. */
+/** Starts each broker that can be shared, keyed by its folder in `tests/transports/`. */
 const LAUNCHERS: ReadonlyMap<string, () => Promise<RunningBroker>> = new Map([
   ["artemis", () => startArtemis()],
-  // It is never killed, and its controller must not fence it when the machine stalls.
+  // The shared Kafka is never killed, so a long session timeout is safe. It keeps the controller
+  // from fencing the broker when the machine stalls. Passing `conf` would bypass the user's URL.
   [
     "kafka",
     () =>
@@ -33,7 +35,7 @@ const LAUNCHERS: ReadonlyMap<string, () => Promise<RunningBroker>> = new Map([
   ["sqs", () => startSqs()],
 ]);
 
-/** Returns the names of the brokers that a test file may use. */
+/** Returns the shareable brokers that a test file may use, judging by its path. */
 export function brokersOf(file: string): string[] {
   const names = [...LAUNCHERS.keys()];
   if (file.endsWith("/conformance/brokers_test.ts")) return names;
@@ -44,43 +46,44 @@ export function brokersOf(file: string): string[] {
 
 /** Starts each broker on demand, and stops it after the last file that may use it. */
 export class SharedBrokers {
-  readonly #started: Map<string, Promise<RunningBroker | undefined>> = new Map();
-  /** For each shared broker, the number of files that have not ended. */
-  readonly #users: Map<string, number> = new Map();
+  /** The brokers launched so far. A promise resolves to `undefined` if the launch failed. */
+  readonly #launches: Map<string, Promise<RunningBroker | undefined>> = new Map();
+  /** For each shared broker, how many of the files that may use it have not finished yet. */
+  readonly #remainingFiles: Map<string, number> = new Map();
 
   /** @param files Every file of the run. A broker that only one of them uses is not shared. */
   constructor(files: readonly string[]) {
-    for (const [name, own] of Map.groupBy(files.flatMap(brokersOf), (name) => name)) {
-      if (own.length > 1) this.#users.set(name, own.length);
+    for (const [name, uses] of Map.groupBy(files.flatMap(brokersOf), (name) => name)) {
+      if (uses.length > 1) this.#remainingFiles.set(name, uses.length);
     }
   }
 
-  /** Runs one file with the environment variables that name its brokers. */
+  /** Starts a file's shared brokers if needed, and calls `run` with their URLs as variables. */
   async serve<T>(file: string, run: (env: Record<string, string>) => Promise<T>): Promise<T> {
-    const names = brokersOf(file).filter((name) => this.#users.has(name));
+    const names = brokersOf(file).filter((name) => this.#remainingFiles.has(name));
     const env: Record<string, string> = {};
     for (const name of names) {
-      const broker: Partial<RunningPulsar> | undefined = await this.#start(name);
+      const broker: Partial<RunningPulsar> | undefined = await this.#getOrStart(name);
       const prefix = `BQ_TEST_${name.toUpperCase()}`;
       if (broker?.url !== undefined) env[`${prefix}_URL`] = broker.url;
       if (broker?.binaryUrl !== undefined) env[`${prefix}_BINARY_URL`] = broker.binaryUrl;
     }
     const result = await run(env);
     for (const name of names) {
-      const left = this.#users.get(name)! - 1;
-      this.#users.set(name, left);
-      if (left === 0) await (await this.#start(name))?.stop();
+      const remaining = this.#remainingFiles.get(name)! - 1;
+      this.#remainingFiles.set(name, remaining);
+      if (remaining === 0) await (await this.#getOrStart(name))?.stop();
     }
     return result;
   }
 
-  #start(name: string): Promise<RunningBroker | undefined> {
-    const broker = this.#started.get(name) ?? LAUNCHERS.get(name)!().catch((error: unknown) => {
-      // Each file then looks for the broker itself, and skips or fails with the reason.
+  #getOrStart(name: string): Promise<RunningBroker | undefined> {
+    const broker = this.#launches.get(name) ?? LAUNCHERS.get(name)!().catch((error: unknown) => {
+      // Without a shared broker, each file looks for one itself, and skips or fails with a reason.
       if (!(error instanceof BrokerAbsentError)) console.error(error);
       return undefined;
     });
-    this.#started.set(name, broker);
+    this.#launches.set(name, broker);
     return broker;
   }
 }

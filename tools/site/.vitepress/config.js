@@ -1,5 +1,5 @@
 /**
- * The settings of VitePress. The pages are the repository's Markdown files, where they are.
+ * The VitePress configuration. The site is built from the repository's Markdown files, in place.
  *
  * @module
  */
@@ -12,11 +12,11 @@ import { isForUsers, NAVIGATION, OTHER_FILES, ROOT, sidebars } from "./pages.js"
 import { faultsOfSearch } from "./phrases.js";
 import Search, { INDEX_OPTIONS } from "./search.js";
 
-/** The folder of the site on its host, such as `/bq/`. */
+/** The path under which the site is hosted, such as `/bq/`. */
 const base = process.env["BQ_SITE_BASE"] || "/";
 
 /**
- * Fails the build if its search index no longer answers a phrase of `phrases.js`.
+ * Fails the build if a search phrase in `phrases.js` no longer finds its page in the built index.
  *
  * @param {{ outDir: string }} site
  */
@@ -38,7 +38,7 @@ export default {
   outDir: `${ROOT}.out/site`,
   cacheDir: "./node_modules/.cache",
   rewrites: { "tools/site/home.md": "index.md" },
-  // `tools/docs/site.ts` checks the finished site, with its anchors and the API reference.
+  // `tools/docs/site.ts` checks the links later, including anchors and the API reference.
   ignoreDeadLinks: true,
   buildEnd: checkSearch,
   head: [["link", { rel: "icon", href: "data:," }]],
@@ -48,7 +48,8 @@ export default {
     anchor: { slugify: slugOf },
     config: asInRepository(base, process.env["BQ_SITE_SOURCE"]),
   },
-  // The pages lie outside of the folder that has Vue.
+  // The pages are outside `tools/site/`, where Vue is installed, so they need an alias to find it.
+  // The second alias makes the search box use our ranking.
   vite: {
     resolve: {
       alias: [{
@@ -68,6 +69,7 @@ export default {
       provider: "local",
       options: {
         detailedView: true,
+        // Pages for contributors and the wire contract are indexed as empty, so they never match.
         /** @type {(text: string, page: { relativePath: string }, markdown: { render: Function }) => string} */
         _render: (text, page, markdown) =>
           isForUsers(page.relativePath) ? markdown.render(text, page) : "",

@@ -1,6 +1,7 @@
 // @ts-check
 /**
- * Renders the pages as a git host does, so that one text serves the repository and the site.
+ * Renders Markdown as a git host does, so that the same file works in the repository and on the
+ * site. It also adds what only the site has: generated lists and platform tabs.
  *
  * @module
  */
@@ -10,17 +11,17 @@ import { posix, relative } from "node:path";
 import { isPage, ROOT } from "./pages.js";
 import { withTabs } from "./tabs.js";
 
-/** The site adds the lists of `tools/docs/api_reference.ts` and `tools/check/rules.ts` to these pages. */
-const GENERATED = new Map([
+/** Maps a page to the list appended to it, from `docs/api_reference.ts` or `check/rules.ts`. */
+const GENERATED_LISTS = new Map([
   ["docs/reference/api.md", ".out/api/index.md"],
   ["docs/contract/index.md", ".out/rules.md"],
 ]);
 
-/** After an install from the registry, every platform has the same imports. */
+/** Once the packages are installed from JSR, imports are the same on every platform. */
 const IS_PUBLISHED = readFileSync(`${ROOT}README.md`, "utf8").includes("deno add jsr:@bq/core");
 
 /**
- * @typedef {object} Token A piece of a page, as markdown-it has parsed it.
+ * @typedef {object} Token A markdown-it token.
  * @property {string} type
  * @property {string} tag
  * @property {Token[] | null} children
@@ -34,39 +35,40 @@ const IS_PUBLISHED = readFileSync(`${ROOT}README.md`, "utf8").includes("deno add
 
 /**
  * @param {string} heading
- * @returns {string} Its anchor.
+ * @returns {string} The heading's anchor, in the form that a git host generates.
  */
 export function slugOf(heading) {
   return heading.toLowerCase().replace(/[^\w -]/g, "").replaceAll(" ", "-");
 }
 
 /**
- * @param {string} base The folder of the site on its host.
- * @param {string | undefined} source The address of the repository's files. Without it, a link to code is plain text.
- * @returns {(markdown: { core: { ruler: Rules } }) => void} A plugin of markdown-it.
+ * @param {string} base The path under which the site is hosted.
+ * @param {string | undefined} sourceUrl The base URL of the repository's files. Without it, links
+ *   to code become plain text.
+ * @returns {(markdown: { core: { ruler: Rules } }) => void} A markdown-it plugin.
  */
-export function asInRepository(base, source) {
+export function asInRepository(base, sourceUrl) {
   return ({ core: { ruler } }) => {
     ruler.before("normalize", "generated", (state) => {
-      const list = GENERATED.get(fileOf(state));
-      if (list) state.src += readFileSync(ROOT + list, "utf8");
+      const listPath = GENERATED_LISTS.get(pagePath(state));
+      if (listPath) state.src += readFileSync(ROOT + listPath, "utf8");
     });
     ruler.before("normalize", "tabs", (state) => {
-      // The quick start is for Deno alone.
-      state.src = withTabs(state.src, !IS_PUBLISHED && fileOf(state) !== "README.md");
+      // The README's quick start is for Deno only, so its imports need no tabs.
+      state.src = withTabs(state.src, !IS_PUBLISHED && pagePath(state) !== "README.md");
     });
     ruler.push("links", (state) => {
       const tokens = state.tokens.flatMap(({ children }) => children ?? []);
-      for (const [at, token] of tokens.entries()) {
-        // Vue would evaluate `{{ }}`.
+      for (const [index, token] of tokens.entries()) {
+        // Without `v-pre`, Vue would evaluate `{{ }}` in inline code.
         if (token.type === "code_inline") token.attrSet("v-pre", "");
         if (token.type !== "link_open") continue;
         const href = token.attrGet("href") ?? "";
         if (href.startsWith("/api/")) {
-          // Without a target, the router of VitePress would look for a page of its own.
+          // The API reference is not built by VitePress. A `target` makes its router skip the link.
           token.attrs = [["href", base + href.slice(1)], ["target", "_self"]];
         } else if (!/^([a-z]+:|#)/.test(href)) {
-          relink(token, tokens.slice(at), fileOf(state), source);
+          rewriteLink(token, tokens.slice(index), pagePath(state), sourceUrl);
         }
       }
     });
@@ -74,26 +76,28 @@ export function asInRepository(base, source) {
 }
 
 /** @type {(state: State) => string} */
-const fileOf = ({ env }) => relative(ROOT, env.realPath ?? env.path ?? ROOT);
+const pagePath = ({ env }) => relative(ROOT, env.realPath ?? env.path ?? ROOT);
 
 /**
- * @param {Token} link
- * @param {Token[]} following
- * @param {string} file The page of the link.
- * @param {string | undefined} source
+ * Points a relative link at the site's page or, for any other file, at the repository.
+ *
+ * @param {Token} link The link's opening token, which is changed in place.
+ * @param {Token[]} following The tokens from `link` onward, which include its closing token.
+ * @param {string} file The page that contains the link.
+ * @param {string | undefined} sourceUrl
  */
-function relink(link, following, file, source) {
+function rewriteLink(link, following, file, sourceUrl) {
   const href = link.attrGet("href") ?? "";
   const [path = "", anchor] = href.split("#");
   const target = posix.join(posix.dirname(file), decodeURIComponent(path));
   if (!existsSync(ROOT + target)) throw new Error(`Cannot link '${href}' in ${file}: no such file`);
   const hash = anchor === undefined ? "" : `#${anchor}`;
   const page = [target, posix.join(target, "README.md")]
-    .find((one) => isPage(one) && existsSync(ROOT + one));
+    .find((candidate) => isPage(candidate) && existsSync(ROOT + candidate));
   if (page !== undefined) {
     return link.attrSet("href", `/${page}${hash}`);
   }
-  if (source) return link.attrSet("href", `${source}/${target}${hash}`);
+  if (sourceUrl) return link.attrSet("href", `${sourceUrl}/${target}${hash}`);
   link.attrs = [["title", `${target} in the repository`]];
   for (const token of [link, following.find(({ type }) => type === "link_close")]) {
     if (token) token.tag = "span";

@@ -1,6 +1,7 @@
 // @ts-check
 /**
- * The pages of the site, and their order. The lists in `docs/` give the order, so that it is written once.
+ * Decides which files are pages of the site, and builds its navigation. The sidebars follow the
+ * tables of contents in `docs/`, so that the order is maintained in one place.
  *
  * @module
  */
@@ -12,13 +13,13 @@ import { fileURLToPath } from "node:url";
 /** @typedef {{ text: string, link: string }} Link */
 /** @typedef {{ text: string, items: Link[], collapsed: boolean }} Section */
 
-/** The repository, with a slash at the end. */
+/** The absolute path of the repository, with a trailing slash. */
 export const ROOT = fileURLToPath(new URL("../../../", import.meta.url));
 
-/** The Markdown files that are no pages. */
+/** Markdown files that are left out of the site. `isPage` relies on each glob ending in `**`. */
 export const OTHER_FILES = ["tests/**", "transports/**"];
 
-const FOR_CONTRIBUTORS = ["CONTRIBUTING", "docs/architecture", "docs/contributing/"];
+const CONTRIBUTOR_PREFIXES = ["CONTRIBUTING", "docs/architecture", "docs/contributing/"];
 const CONTRACT = "docs/contract/";
 
 /** The links at the top of each page. */
@@ -30,7 +31,7 @@ export const NAVIGATION = [
 ];
 
 /**
- * @param {string} path From the repository's root.
+ * @param {string} path Relative to the repository root.
  * @returns {boolean}
  */
 export function isPage(path) {
@@ -38,32 +39,35 @@ export function isPage(path) {
 }
 
 /**
- * @param {string} path From the repository's root.
- * @returns {boolean} False for the pages of the contract and of contributors.
+ * @param {string} path Relative to the repository root.
+ * @returns {boolean} False for the wire contract and for contributor docs.
  */
 export function isForUsers(path) {
-  return ![CONTRACT, ...FOR_CONTRIBUTORS].some((start) => path.startsWith(start));
+  return ![CONTRACT, ...CONTRIBUTOR_PREFIXES].some((prefix) => path.startsWith(prefix));
 }
 
-/** @returns {Record<string, Section[]>} The sidebars, by the beginning of their pages' addresses. */
+/** @returns {Record<string, Section[]>} The sidebars, keyed by the URL prefix of their pages. */
 export function sidebars() {
   const sections = readFileSync(`${ROOT}docs/README.md`, "utf8").split(/^## /m).slice(1);
   const manual = sections
-    .map((text) => sectionOf(text.split("\n")[0] ?? "", linksOf(text, "docs").filter(isForUsers)))
+    .map((text) =>
+      buildSection(text.split("\n")[0] ?? "", linkedPages(text, "docs").filter(isForUsers))
+    )
     .filter(({ items }) => items.length > 0);
-  const inside = linksOf(sections.at(-1) ?? "", "docs").filter((path) =>
+  // The last section of `docs/README.md` is "For contributors".
+  const contributorPages = linkedPages(sections.at(-1) ?? "", "docs").filter((path) =>
     !path.startsWith(CONTRACT)
   );
   const contributing = [
-    sectionOf("For contributors", [...inside, ...pagesIn("docs/contributing/")]),
+    buildSection("For contributors", [...contributorPages, ...pagesIn("docs/contributing/")]),
   ];
-  const start = `${CONTRACT}README.md`;
-  const rules = linksOf(readFileSync(ROOT + start, "utf8"), CONTRACT)
+  const readme = `${CONTRACT}README.md`;
+  const linked = linkedPages(readFileSync(ROOT + readme, "utf8"), CONTRACT)
     .filter((path) => path.startsWith(CONTRACT));
   return {
     "/": manual,
-    [`/${CONTRACT}`]: [sectionOf("Wire contract", [start, ...rules, ...pagesIn(CONTRACT)])],
-    ...Object.fromEntries(FOR_CONTRIBUTORS.map((start) => [`/${start}`, contributing])),
+    [`/${CONTRACT}`]: [buildSection("Wire contract", [readme, ...linked, ...pagesIn(CONTRACT)])],
+    ...Object.fromEntries(CONTRIBUTOR_PREFIXES.map((prefix) => [`/${prefix}`, contributing])),
   };
 }
 
@@ -72,21 +76,21 @@ const pagesIn = (folder) => readdirSync(ROOT + folder).map((name) => folder + na
 
 /**
  * @param {string} text Markdown.
- * @param {string} folder The folder of its file.
- * @returns {string[]} The pages that it links, in order.
+ * @param {string} folder The folder against which its links are resolved.
+ * @returns {string[]} The pages that it links to, in order.
  */
-function linksOf(text, folder) {
+function linkedPages(text, folder) {
   return [...text.matchAll(/\]\(([^)#]+)/g)].map(([, path = ""]) => posix.join(folder, path))
     .filter(isPage);
 }
 
 /**
- * @param {string} text
+ * @param {string} title
  * @param {string[]} paths
  * @returns {Section}
  */
-function sectionOf(text, paths) {
-  return { text, collapsed: false, items: [...new Set(paths)].map(linkTo) };
+function buildSection(title, paths) {
+  return { text: title, collapsed: false, items: [...new Set(paths)].map(linkTo) };
 }
 
 /**

@@ -1,12 +1,13 @@
 // @ts-check
 /**
- * Phrases that the search must answer. The build of the site checks them, because only it has the index.
+ * Regression cases for the site's search: phrases, and the page that each must find. They are
+ * checked during the site build, because the search index exists only then.
  *
  * @module
  */
 
-/** A phrase is answered when its page is among this many first hits. */
-const FIRST_HITS = 3;
+/** A phrase passes if its page is among this many top hits. */
+const TOP_HIT_COUNT = 3;
 
 /** The phrases for each page below `docs/`. They are model-written and model-labelled. */
 const PHRASES = {
@@ -67,18 +68,18 @@ const PHRASES = {
 };
 
 /**
- * @param {(phrase: string) => { id: string }[]} search Returns the hits, best first. An id is an address.
+ * @param {(phrase: string) => { id: string }[]} search Returns hits, best first. An `id` is a URL.
  * @param {Record<string, string[]>} phrasesByPage
- * @returns {string[]} A line for each phrase that does not find its page.
+ * @returns {string[]} A message for each phrase that does not find its page.
  */
 export function faultsOfSearch(search, phrasesByPage = PHRASES) {
   const faults = [];
   for (const [page, phrases] of Object.entries(phrasesByPage)) {
     for (const phrase of phrases) {
-      const addresses = search(phrase).slice(0, FIRST_HITS).map(({ id }) => id);
-      if (addresses.some((address) => address.includes(`/docs/${page}.html`))) continue;
-      const found = addresses.join(", ") || "nothing";
-      faults.push(`The search for '${phrase}' misses docs/${page}.md, and finds ${found}`);
+      const urls = search(phrase).slice(0, TOP_HIT_COUNT).map(({ id }) => id);
+      if (urls.some((url) => url.includes(`/docs/${page}.html`))) continue;
+      const actualHits = urls.join(", ") || "nothing";
+      faults.push(`The search for '${phrase}' misses docs/${page}.md, and finds ${actualHits}`);
     }
   }
   return faults;

@@ -1,8 +1,9 @@
 /**
- * How the search reads words and ranks its hits.
+ * Tokenizing and ranking for the site's search, as a wrapper around MiniSearch.
  *
- * The search box of VitePress imports this module in place of MiniSearch. Its own options reach the browser as text,
- * so they could use no stemmer, and they cannot reorder the hits.
+ * `config.js` makes VitePress's search box import this module instead of MiniSearch. VitePress's
+ * own search options are not enough: they are sent to the browser as source text, so they cannot
+ * import a stemmer, and they cannot reorder the hits.
  *
  * @module
  */
@@ -10,77 +11,83 @@
 import MiniSearch from "../node_modules/minisearch/dist/es/index.js";
 import { stemmer } from "../node_modules/stemmer/index.js";
 
-/** @typedef {{ id: string, score: number, queryTerms: string[] }} Hit A section; its id is its address. */
+/**
+ * A matching section of a page. Its `id` is the section's URL.
+ *
+ * @typedef {{ id: string, score: number, queryTerms: string[] }} Hit
+ */
 
-/** The words of a question that say nothing of its subject. */
-const FILLER =
+/** Words that say nothing about the subject of a query. */
+const STOP_WORDS =
   /^(a|an|the|i|my|me|it|is|are|be|do|does|can|how|what|why|to|of|in|on|at|by|and|or|for|from|with)$/i;
 
-/** Each further section of a page counts this much less, so that the first hits show several pages. */
+/** Scales each further hit from the same page once more, so the top hits span several pages. */
 const SAME_PAGE_WEIGHT = 0.5;
 
-/** The options with which the index is built and read. */
+/** The options used both to build the index and to load it. */
 export const INDEX_OPTIONS = {
   /** @type {(text: string) => string[]} */
-  tokenize: (text) => [...wordsOf(text), ...joinedWordsOf(text), ...partsOfNames(text)],
+  tokenize: (text) => [...splitWords(text), ...joinedWords(text), ...camelCaseParts(text)],
   /** @type {(word: string) => string} */
   processTerm: (word) => stemmer(word),
 };
 
 /** @type {(text: string) => string[]} */
-const wordsOf = (text) => text.match(/[\p{L}\p{N}]+/gu) ?? [];
+const splitWords = (text) => text.match(/[\p{L}\p{N}]+/gu) ?? [];
 
 /**
- * The manual writes "re-injector" and "Next.js", and many people search for them without the punctuation.
+ * Indexes words such as "re-injector" and "Next.js" without their punctuation, as many type them.
  *
  * @type {(text: string) => string[]}
  */
-const joinedWordsOf = (text) =>
-  (text.match(/\p{L}+[-.]\p{L}+/gu) ?? []).map((pair) => wordsOf(pair).join(""));
+const joinedWords = (text) =>
+  (text.match(/\p{L}+[-.]\p{L}+/gu) ?? []).map((pair) => splitWords(pair).join(""));
 
 /**
- * An option such as `maxAttempts` is also found by its single words.
+ * Splits camelCase names, so that an option such as `maxAttempts` is also found by "attempts".
  *
  * @type {(text: string) => string[]}
  */
-const partsOfNames = (text) =>
+const camelCaseParts = (text) =>
   (text.match(/\b[a-z]+[A-Z]\w*/g) ?? []).flatMap((name) => name.split(/(?=[A-Z])/));
 
 /** @type {(query: string) => string[]} */
-function subjectOf(query) {
-  const subject = wordsOf(query).filter((word) => !FILLER.test(word));
-  return subject.length > 0 ? subject : wordsOf(query);
+function tokenizeQuery(query) {
+  const keywords = splitWords(query).filter((word) => !STOP_WORDS.test(word));
+  return keywords.length > 0 ? keywords : splitWords(query);
 }
 
 /**
- * The guides and the pages on operations come first. The history and the lists of contents come last.
+ * Boosts guides and operations pages, and demotes release history and tables of contents.
  *
  * @type {(address: string) => number}
  */
-function weightOf(address) {
-  if (/CHANGELOG|upgrading|deprecated|reference\/api|docs\/README/.test(address)) return 0.2;
-  return /\/docs\/(guides|operations)\//.test(address) ? 1.8 : 1;
+function pageWeight(url) {
+  if (/CHANGELOG|upgrading|deprecated|reference\/api|docs\/README/.test(url)) return 0.2;
+  return /\/docs\/(guides|operations)\//.test(url) ? 1.8 : 1;
 }
 
 /** @type {(hits: Hit[]) => Hit[]} */
 function spreadOverPages(hits) {
-  const counts = new Map();
+  const hitsPerPage = new Map();
   return hits.map((hit) => {
     const [page] = hit.id.split("#");
-    const before = counts.get(page) ?? 0;
-    counts.set(page, before + 1);
-    return { ...hit, score: hit.score * SAME_PAGE_WEIGHT ** before };
+    const earlierHits = hitsPerPage.get(page) ?? 0;
+    hitsPerPage.set(page, earlierHits + 1);
+    return { ...hit, score: hit.score * SAME_PAGE_WEIGHT ** earlierHits };
   }).sort((left, right) => right.score - left.score);
 }
 
-/** Any word makes a hit, and MiniSearch multiplies its score by the number of words that it has. */
+/** A section matches if it has any query word. MiniSearch multiplies its score by how many. */
 const QUERY_OPTIONS = {
   combineWith: "OR",
-  tokenize: subjectOf,
+  tokenize: tokenizeQuery,
   boost: { title: 3, titles: 2, text: 2 },
-  boostDocument: weightOf,
-  /** @type {(word: string, at: number, words: string[]) => boolean} */
-  prefix: (word, at, words) => word.length > 3 || at === words.length - 1,
+  boostDocument: pageWeight,
+  // Longer words also match as prefixes, as does the last word, which may still be incomplete.
+  /** @type {(word: string, index: number, words: string[]) => boolean} */
+  prefix: (word, index, words) => word.length > 3 || index === words.length - 1,
+  // Long words tolerate typos, up to an edit distance of 20% of their length.
   /** @type {(word: string) => number | false} */
   fuzzy: (word) => word.length > 5 && 0.2,
 };

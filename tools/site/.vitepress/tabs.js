@@ -1,22 +1,25 @@
 // @ts-check
 /**
- * Shows a sample in tabs where Deno, Bun and Node differ. The Markdown keeps one plain block, which reads well
- * in the repository.
+ * Turns a code block into tabs when Deno, Bun and Node need different code. The Markdown source
+ * keeps a single plain block, which reads well in the repository.
  *
  * @module
  */
 
 /** @typedef {[label: string, code: string]} Tab */
 
-/** The packages that are subpaths of the core after an install from the git URL. */
-const PACKAGE = /(?<=from "@bq\/)(?!core\b)/g;
-const NOTE = / \/\/ (on )?Bun and Node: .*/g;
+/**
+ * Matches where to insert `core/` in an import. After an install from a git URL, as on Bun and
+ * Node, the other packages are subpaths of the core: `@bq/redis` becomes `@bq/core/redis`.
+ */
+const SUBPATH_POSITION = /(?<=from "@bq\/)(?!core\b)/g;
+const IMPORT_NOTE = / \/\/ (on )?Bun and Node: .*/g;
 
-/** Every group has these tabs, so that the reader's choice holds for all of them. */
+/** Every tab group has exactly these tabs, so that the reader's choice applies to all groups. */
 const PLATFORMS = ["Deno", "Bun", "Node"];
 
 /** @type {Record<string, string>} */
-const LABELS = {
+const TAB_LABELS = {
   deno: "Deno",
   bun: "Bun",
   bunx: "Bun",
@@ -27,15 +30,15 @@ const LABELS = {
 
 /**
  * @param {string} page Markdown.
- * @param {boolean} importsDiffer False if the imports of the page are right for all its readers.
- * @returns {string} The page with code groups of VitePress.
+ * @param {boolean} importsDiffer False if the page's imports are right for all of its readers.
+ * @returns {string} The page, with VitePress code groups in place of the blocks that need tabs.
  */
 export function withTabs(page, importsDiffer = true) {
   return page.replace(
     /^```(ts|sh)\b.*\n([^]*?)\n```$/gm,
     (block, language, code) => {
       if (language === "ts" && !importsDiffer) return block;
-      const tabs = language === "ts" ? tabsOfProgram(code) : tabsOfCommands(code);
+      const tabs = language === "ts" ? programTabs(code) : commandTabs(code);
       if (tabs.length === 0) return block;
       const blocks = tabs.map(([label, text]) => `\`\`\`${language} [${label}]\n${text}\n\`\`\``);
       return ["::: code-group", ...blocks, ":::"].join("\n\n");
@@ -44,20 +47,21 @@ export function withTabs(page, importsDiffer = true) {
 }
 
 /** @type {(code: string) => Tab[]} */
-function tabsOfProgram(code) {
-  const onDeno = code.replace(NOTE, "");
-  const elsewhere = onDeno.replace(PACKAGE, "core/");
-  if (elsewhere === onDeno || /\b(Deno|Bun)\./.test(code)) return [];
-  return [["Deno", onDeno], ["Bun", elsewhere], ["Node", elsewhere]];
+function programTabs(code) {
+  const onDeno = code.replace(IMPORT_NOTE, "");
+  const onBunAndNode = onDeno.replace(SUBPATH_POSITION, "core/");
+  // No tabs if the imports are the same everywhere, or if the code uses one platform's own API.
+  if (onBunAndNode === onDeno || /\b(Deno|Bun)\./.test(code)) return [];
+  return [["Deno", onDeno], ["Bun", onBunAndNode], ["Node", onBunAndNode]];
 }
 
 /**
- * Lines are alternatives when there is one for each platform, in the order of the tabs.
+ * Returns a tab per line if the block has exactly one command per platform, in tab order.
  *
  * @type {(code: string) => Tab[]}
  */
-function tabsOfCommands(code) {
+function commandTabs(code) {
   /** @type {Tab[]} */
-  const tabs = code.split("\n").map((line) => [LABELS[line.split(" ")[0] ?? ""] ?? "", line]);
+  const tabs = code.split("\n").map((line) => [TAB_LABELS[line.split(" ")[0] ?? ""] ?? "", line]);
   return tabs.map(([label]) => label).join() === PLATFORMS.join() ? tabs : [];
 }

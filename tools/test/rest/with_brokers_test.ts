@@ -1,16 +1,19 @@
 /**
- * The last file of a plain `deno test`. With permissions it runs the rest of the quick run, and the suite of
- * each broker whose URL is set. Without them it names the flag.
+ * Makes `deno test -A` cover the same tests as `npm test`.
+ *
+ * A plain `deno test` runs the unit tests and then this file. Given permissions, it runs the rest
+ * of the quick run, plus the transport suite of each broker whose URL is set. Otherwise it is
+ * skipped, and its title tells the user which flag to add.
  *
  * @module
  */
 
-const NEEDED = ["read", "run", "env"] as const;
+const PERMISSIONS = ["read", "run", "env"] as const;
 
 Deno.test({
   name:
     "the tests with Redis, and with each broker whose URL is set, need permissions: `deno test -A`",
-  ignore: NEEDED.some((name) => Deno.permissions.querySync({ name }).state !== "granted"),
+  ignore: PERMISSIONS.some((name) => Deno.permissions.querySync({ name }).state !== "granted"),
   async fn(): Promise<void> {
     const { success } = await new Deno.Command(Deno.execPath(), {
       args: ["task", "test", "--quick", "deno", "bun", "node22"],

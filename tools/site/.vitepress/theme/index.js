@@ -1,5 +1,6 @@
 /**
- * The default theme, with room for samples. It remembers the reader's platform for all tabs.
+ * The default VitePress theme, with more room for code samples. When the reader picks a platform
+ * tab, every tab group switches to that platform, and the choice is saved for other pages.
  *
  * @module
  */
@@ -9,23 +10,23 @@ import theme from "vitepress/theme";
 import { onMounted } from "vue";
 import "./style.css";
 
-const KEY = "bq-platform";
-const LABEL = ".vp-code-group label";
+const STORAGE_KEY = "bq-platform";
+const TAB_LABEL_SELECTOR = ".vp-code-group label";
 
 /** @type {() => void} */
-function showPlatform() {
-  const platform = localStorage.getItem(KEY);
-  for (const label of document.querySelectorAll(LABEL)) {
+function showSavedPlatform() {
+  const platform = localStorage.getItem(STORAGE_KEY);
+  for (const label of document.querySelectorAll(TAB_LABEL_SELECTOR)) {
     if (label.textContent !== platform) continue;
-    // A click would also scroll to the tab.
+    // Switch the tab by hand, because `label.click()` would also scroll to it.
     const group = label.closest(".vp-code-group");
-    const chosen = [...group.querySelectorAll("label")].indexOf(label);
+    const selectedIndex = [...group.querySelectorAll("label")].indexOf(label);
     label.control.checked = true;
     for (
-      const [at, block] of [...group.querySelector(".blocks").children]
+      const [index, block] of [...group.querySelector(".blocks").children]
         .entries()
     ) {
-      block.classList.toggle("active", at === chosen);
+      block.classList.toggle("active", index === selectedIndex);
     }
   }
 }
@@ -33,15 +34,15 @@ function showPlatform() {
 /** @type {(event: Event) => void} */
 function rememberPlatform({ target }) {
   const label = target.labels?.[0];
-  if (!label?.matches(LABEL)) return;
-  localStorage.setItem(KEY, label.textContent);
-  showPlatform();
+  if (!label?.matches(TAB_LABEL_SELECTOR)) return;
+  localStorage.setItem(STORAGE_KEY, label.textContent);
+  showSavedPlatform();
 }
 
 export default {
   extends: theme,
   setup() {
-    onContentUpdated(showPlatform);
+    onContentUpdated(showSavedPlatform);
     onMounted(() => addEventListener("change", rememberPlatform));
   },
 };

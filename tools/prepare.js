@@ -1,9 +1,11 @@
 // @ts-check
 /**
- * npm's `prepare` script. It is JavaScript, because it runs on any Node, before Deno is installed.
+ * npm's `prepare` script. It is plain JavaScript, because it must run on any version of Node,
+ * before Deno is installed. It has two jobs:
  *
- * In the clone that npm or pnpm makes of a git URL it compiles the package. In a checkout it installs the
- * workspaces, which `.npmrc` leaves out of npm's own install.
+ * - To install from a git URL, npm and pnpm create a temporary clone. There, this script compiles
+ *   the package.
+ * - In a developer's checkout, it installs the workspaces, which `.npmrc` makes npm skip.
  *
  * @module
  */
@@ -11,31 +13,32 @@
 import { spawnSync } from "node:child_process";
 import process from "node:process";
 
-/** Set for the install that this script starts, which runs this script again. */
-const NESTED = "BQ_INSTALLS_WORKSPACES";
+/** The nested install below runs this script again. This variable stops the recursion. */
+const NESTED_INSTALL_VARIABLE = "BQ_INSTALLS_WORKSPACES";
 
 const { env } = process;
-const { npm_command: command, npm_execpath: npm } = env;
+const { npm_command: command, npm_execpath: npmPath } = env;
 
-// npm sets this variable only in its temporary clone, which may be rewritten.
-const inCloneOfNpm = env["_PACOTE_NO_PREPARE_"] !== undefined;
-// In its own clone pnpm starts npm, because of the lock file, and passes it this setting.
-const inCloneOfPnpm = env["npm_config_user_agent"]?.startsWith("pnpm/") &&
-  npm?.endsWith("npm-cli.js") && env["pnpm_config_strict_dep_builds"] === "false";
+// npm sets this variable only in its temporary clone, where it is safe to rewrite files.
+const isInNpmClone = env["_PACOTE_NO_PREPARE_"] !== undefined;
+// In pnpm's temporary clone, the lock file makes pnpm start npm, and pnpm passes this setting
+// along.
+const isInPnpmClone = env["npm_config_user_agent"]?.startsWith("pnpm/") &&
+  npmPath?.endsWith("npm-cli.js") && env["pnpm_config_strict_dep_builds"] === "false";
 
-if (inCloneOfNpm || inCloneOfPnpm) {
+if (isInNpmClone || isInPnpmClone) {
   const { compileInPlace } = await import("./install/git_form.js");
   compileInPlace();
 } else if (
-  npm !== undefined &&
+  npmPath !== undefined &&
   command !== undefined &&
   ["ci", "install", "install-ci-test", "install-test"].includes(command) &&
   env["npm_config_local_prefix"] === process.cwd() &&
-  env[NESTED] === undefined
+  env[NESTED_INSTALL_VARIABLE] === undefined
 ) {
-  const install = command.includes("ci") ? "ci" : "install";
-  const args = [npm, install, "--workspaces", "--include-workspace-root"];
-  const nested = { ...env, [NESTED]: "1" };
-  const { status } = spawnSync(process.execPath, args, { stdio: "inherit", env: nested });
+  const installCommand = command.includes("ci") ? "ci" : "install";
+  const args = [npmPath, installCommand, "--workspaces", "--include-workspace-root"];
+  const nestedEnv = { ...env, [NESTED_INSTALL_VARIABLE]: "1" };
+  const { status } = spawnSync(process.execPath, args, { stdio: "inherit", env: nestedEnv });
   process.exitCode = status ?? 1;
 }

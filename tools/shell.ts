@@ -1,5 +1,6 @@
 /**
- * Runs programs for the tools, and knows where each platform's program is.
+ * Helpers shared by the scripts in `tools/`: running child processes, reporting a script's result,
+ * and listing the packages of the workspace.
  *
  * @module
  */
@@ -7,39 +8,41 @@
 import { sep } from "node:path";
 import { fileURLToPath } from "node:url";
 
-/** The exit code and the output of a program. */
+/** The result of a child process that has exited. */
 export interface Finished {
   readonly code: number;
-  /** Standard output and standard error, in this order. */
+  /** All of standard output, followed by all of standard error. */
   readonly output: string;
   readonly stdout: string;
   readonly seconds: number;
 }
 
-/** The options of a program. */
+/** Options for {@linkcode run}. */
 export interface RunOptions {
+  /** Defaults to the repository root. */
   readonly cwd?: string;
   readonly env?: Record<string, string>;
-  /** The program is killed after this time, in milliseconds. */
+  /** How long the program may run before it is killed. Defaults to 10 minutes. */
   readonly timeoutMs?: number;
 }
 
-/** Absolute path of the repository. It has forward slashes on every system, and ends with one. */
+/** The repository's absolute path, with forward slashes on every system and a trailing slash. */
 export const root: string = fileURLToPath(new URL("..", import.meta.url)).replaceAll(sep, "/");
 
-// The tools read what their children print. `FORCE_COLOR` overrides `NO_COLOR`, and no value of it
-// means "off" to Deno, Bun and Node alike, so the children must not inherit it.
-const COLOUR = { name: "env", variable: "FORCE_COLOR" } as const;
-if (globalThis.Deno?.permissions.querySync(COLOUR).state === "granted") {
-  Deno.env.delete(COLOUR.variable);
+// The tools parse the output of child processes, so it must be free of color codes. `FORCE_COLOR`
+// overrides `NO_COLOR`, and has no value that Deno, Bun and Node all read as "off", so remove it.
+const FORCE_COLOR_ACCESS = { name: "env", variable: "FORCE_COLOR" } as const;
+if (globalThis.Deno?.permissions.querySync(FORCE_COLOR_ACCESS).state === "granted") {
+  Deno.env.delete(FORCE_COLOR_ACCESS.variable);
 }
 
-/** The time that a terminated program may still print, in milliseconds. */
-const LAST_WORDS_MS = 2_000;
+/** How long a program that has timed out may keep printing between SIGTERM and SIGKILL. */
+const KILL_GRACE_MS = 2_000;
 
 /**
- * Runs a program to its end without a shell. A program that does not exist has code 127. What was
- * printed until a timeout is kept, even when children of the program still hold its output open.
+ * Runs a program, without a shell, and waits for it to exit. If the program does not exist, the
+ * exit code is 127. After a timeout, the output so far is returned, even if the program's own
+ * children still hold its pipes open.
  */
 export async function run(
   program: string,
@@ -47,13 +50,13 @@ export async function run(
   options: RunOptions = {},
 ): Promise<Finished> {
   const { cwd = root, env = {}, timeoutMs = 600_000 } = options;
-  const started = performance.now();
-  const seconds = (): number => (performance.now() - started) / 1000;
-  const timeUp = new AbortController();
-  const cut = new AbortController();
+  const startedAtMs = performance.now();
+  const elapsedSeconds = (): number => (performance.now() - startedAtMs) / 1000;
+  const timeout = new AbortController();
+  const forceStop = new AbortController();
   const timers = [
-    setTimeout(() => timeUp.abort(), timeoutMs),
-    setTimeout(() => cut.abort(), timeoutMs + LAST_WORDS_MS),
+    setTimeout(() => timeout.abort(), timeoutMs),
+    setTimeout(() => forceStop.abort(), timeoutMs + KILL_GRACE_MS),
   ];
   try {
     const child = new Deno.Command(program, {
@@ -63,44 +66,48 @@ export async function run(
       stdin: "null",
       stdout: "piped",
       stderr: "piped",
-      signal: timeUp.signal,
+      signal: timeout.signal,
     }).spawn();
-    let ended = false;
-    const status = child.status.finally(() => ended = true);
-    cut.signal.addEventListener("abort", () => ended || child.kill("SIGKILL"));
+    let hasExited = false;
+    const status = child.status.finally(() => hasExited = true);
+    forceStop.signal.addEventListener("abort", () => hasExited || child.kill("SIGKILL"));
     const [out, err] = await Promise.all(
-      [child.stdout, child.stderr].map((stream) => read(stream, cut.signal)),
+      [child.stdout, child.stderr].map((stream) => readText(stream, forceStop.signal)),
     );
     const { code } = await status;
     const output = `${out}${err}` +
-      (timeUp.signal.aborted ? `\nkilled after ${timeoutMs} ms\n` : "");
-    return { code, output, stdout: out ?? "", seconds: seconds() };
+      (timeout.signal.aborted ? `\nkilled after ${timeoutMs} ms\n` : "");
+    return { code, output, stdout: out ?? "", seconds: elapsedSeconds() };
   } catch (error) {
     if (!(error instanceof Deno.errors.NotFound)) throw error;
-    return { code: 127, output: `${program}: not found\n`, stdout: "", seconds: seconds() };
+    return { code: 127, output: `${program}: not found\n`, stdout: "", seconds: elapsedSeconds() };
   } finally {
     timers.forEach(clearTimeout);
   }
 }
 
-async function read(stream: ReadableStream<Uint8Array>, cut: AbortSignal): Promise<string> {
+/** Reads a stream as text. If `stopSignal` aborts first, returns the text read so far. */
+async function readText(
+  stream: ReadableStream<Uint8Array>,
+  stopSignal: AbortSignal,
+): Promise<string> {
   const decoder = new TextDecoder();
   let text = "";
   const sink = new WritableStream<Uint8Array>({
     write: (chunk) => void (text += decoder.decode(chunk, { stream: true })),
   });
-  await stream.pipeTo(sink, { signal: cut }).catch((error) => {
-    if (!cut.aborted) throw error;
+  await stream.pipeTo(sink, { signal: stopSignal }).catch((error) => {
+    if (!stopSignal.aborted) throw error;
   });
   return text;
 }
 
-/** Runs this Deno. */
+/** Like {@linkcode run}, for the Deno executable that is running this script. */
 export function deno(args: readonly string[], options: RunOptions = {}): Promise<Finished> {
   return run(Deno.execPath(), args, options);
 }
 
-/** Ends the tool: prints what is wrong and exits with 1, or prints what is right. */
+/** Prints the problems and exits with code 1. If there are none, prints `success` and returns. */
 export function report(problems: readonly string[], success: string): void {
   for (const problem of problems) console.error(problem);
   if (problems.length > 0) Deno.exit(1);
@@ -121,23 +128,25 @@ export interface Config {
 /** A package of the repository: the root, or a member of the workspace. */
 export interface Package {
   readonly config: Config;
-  /** Its folder from the repository's root, with a slash at the end; empty for the root. */
+  /** The folder, relative to the repository root, with a trailing slash. Empty for the root. */
   readonly folder: string;
-  /** Name of each entry point, and its file from the repository's root. */
+  /** Each entry point: its key in `exports`, and its file relative to the repository root. */
   readonly entries: readonly (readonly [name: string, path: string])[];
 }
 
-/** Every package of the repository, the root first. */
+/** Returns every package of the repository, starting with the root package, `@bq/core`. */
 export function packages(): Package[] {
-  const main = readPackage("");
-  const members = (main.config.workspace ?? []).map((path) => path.replace(/^\.\/|\/$/g, ""));
-  return [main, ...members.map((path) => readPackage(`${path}/`))];
+  const rootPackage = readPackage("");
+  const members = (rootPackage.config.workspace ?? []).map((path) =>
+    path.replace(/^\.\/|\/$/g, "")
+  );
+  return [rootPackage, ...members.map((path) => readPackage(`${path}/`))];
 }
 
 function readPackage(folder: string): Package {
   const config: Config = JSON.parse(Deno.readTextFileSync(`${root}${folder}deno.json`));
-  const map = typeof config.exports === "string" ? { ".": config.exports } : config.exports;
-  const entries = Object.entries(map).map(([name, target]) =>
+  const exportsMap = typeof config.exports === "string" ? { ".": config.exports } : config.exports;
+  const entries = Object.entries(exportsMap).map(([name, target]) =>
     [name, folder + target.replace(/^\.\//, "")] as const
   );
   return { config, folder, entries };

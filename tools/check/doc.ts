@@ -1,5 +1,5 @@
 /**
- * Checks that every public name of every package is documented.
+ * `deno task doc`: checks that every public name of every package is documented.
  *
  * @module
  */

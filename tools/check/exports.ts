@@ -1,6 +1,9 @@
 /**
- * Checks each package's exports map against the tree: kebab-case names, files that exist, are published
- * and carry a module doc, and no published file that the map does not reach.
+ * `deno task exports`: checks each package's `exports` map against the files on disk.
+ *
+ * - Every entry point has a kebab-case name, and a file that begins with a module comment.
+ * - The published source files are exactly the files that the entry points reach through imports.
+ * - `package.json` and `deno.json` agree on the name, version and license.
  *
  * @module
  */
@@ -8,68 +11,69 @@
 import { publishedFiles } from "../files.ts";
 import { type Package, packages, report, root } from "../shell.ts";
 
-const NAME = /^\.(\/[a-z0-9]+(-[a-z0-9]+)*)*$/;
+const KEBAB_CASE_EXPORT = /^\.(\/[a-z0-9]+(-[a-z0-9]+)*)*$/;
 
-const all = packages();
+const allPackages = packages();
 const problems: string[] = [];
-let files = 0;
-for (const item of all) checkPackage(item);
-const count = all.reduce((sum, { entries }) => sum + entries.length, 0);
-report(problems, `${all.length} packages, ${count} exports, ${files} files`);
+let fileCount = 0;
+for (const pkg of allPackages) checkPackage(pkg);
+const exportCount = allPackages.reduce((sum, { entries }) => sum + entries.length, 0);
+report(problems, `${allPackages.length} packages, ${exportCount} exports, ${fileCount} files`);
 
-function checkPackage(item: Package): void {
-  const { config, folder, entries } = item;
-  const say = (problem: string): void => void problems.push(`${config.name}: ${problem}`);
+function checkPackage(pkg: Package): void {
+  const { config, folder, entries } = pkg;
+  const addProblem = (problem: string): void => void problems.push(`${config.name}: ${problem}`);
   const include = (config.publish?.include ?? [""]).map((entry) => folder + entry);
-  const published = (path: string): boolean =>
+  const isPublished = (path: string): boolean =>
     include.some((entry) =>
       entry === "" || entry.endsWith("/") ? path.startsWith(entry) : path === entry
     );
 
-  const npm = JSON.parse(read(`${folder}package.json`) ?? "{}");
+  const npmManifest = JSON.parse(readIfExists(`${folder}package.json`) ?? "{}");
   for (const field of ["name", "version", "license"] as const) {
-    const own = (config as unknown as Record<string, unknown>)[field];
-    if (JSON.stringify(npm[field]) !== JSON.stringify(own)) {
-      say(`package.json and deno.json have a different ${field}`);
+    const denoValue = (config as unknown as Record<string, unknown>)[field];
+    if (JSON.stringify(npmManifest[field]) !== JSON.stringify(denoValue)) {
+      addProblem(`package.json and deno.json have a different ${field}`);
     }
   }
 
   const reached = new Set<string>();
   for (const [name, path] of entries) {
-    if (!NAME.test(name)) say(`${name}: not kebab-case`);
-    const text = read(path);
+    if (!KEBAB_CASE_EXPORT.test(name)) addProblem(`${name}: not kebab-case`);
+    const text = readIfExists(path);
     if (text === null) {
-      say(`${name}: ${path} does not exist`);
+      addProblem(`${name}: ${path} does not exist`);
       continue;
     }
     if (!/^\/\*\*(?:(?!\*\/)[^])*@module\b/.test(text)) {
-      say(`${name}: ${path} does not begin with a module doc (@module)`);
+      addProblem(`${name}: ${path} does not begin with a module doc (@module)`);
     }
-    reach(path, reached, say);
+    traverse(path, reached, addProblem);
   }
-  files += reached.size;
+  fileCount += reached.size;
 
-  for (const path of publishedFiles(item)) {
-    if (!reached.has(path)) say(`${path}: published, but no export reaches it`);
+  for (const path of publishedFiles(pkg)) {
+    if (!reached.has(path)) addProblem(`${path}: published, but no export reaches it`);
   }
   for (const path of reached) {
-    if (!published(path)) say(`${path}: reached by an export, but not published`);
+    if (!isPublished(path)) addProblem(`${path}: reached by an export, but not published`);
   }
-  for (const entry of include) if (!exists(entry)) say(`publish.include: no ${entry}`);
+  for (const entry of include) if (!exists(entry)) addProblem(`publish.include: no ${entry}`);
 }
 
-function reach(path: string, reached: Set<string>, say: (problem: string) => void): void {
+/** Adds `path` to `reached`, along with every file that it reaches through relative imports. */
+function traverse(path: string, reached: Set<string>, addProblem: (problem: string) => void): void {
   if (reached.has(path)) return;
-  const text = read(path);
-  if (text === null) return say(`${path}: imported, but does not exist`);
+  const text = readIfExists(path);
+  if (text === null) return addProblem(`${path}: imported, but does not exist`);
   reached.add(path);
   const code = text.replace(/\/\*[^]*?\*\//g, "");
   for (const [, specifier = ""] of code.matchAll(/\b(?:from|import)\s*\(?\s*"(\.[^"]*)"/g)) {
-    reach(new URL(specifier, `file:///${path}`).pathname.slice(1), reached, say);
+    traverse(new URL(specifier, `file:///${path}`).pathname.slice(1), reached, addProblem);
   }
 }
 
-function read(path: string): string | null {
+function readIfExists(path: string): string | null {
   return exists(path) ? Deno.readTextFileSync(root + path) : null;
 }
 

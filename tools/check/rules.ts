@@ -1,7 +1,10 @@
 /**
- * Writes the table that the site adds to `docs/contract/index.md`: for each rule of the contract the
- * source files and the tests that cite it. A rule that is cited and that the book does not explain
- * is an error. With `--check` nothing is written.
+ * `deno task rules`: indexes the citations of the BabelQueue contract, whose numbered rules (such
+ * as C45) are written down in the rule book, `docs/contract/`.
+ *
+ * It writes `.out/rules.md`, a table of the source files and tests that cite each rule, which the
+ * site adds to `docs/contract/index.md`. It fails if a source file cites a rule that is not in the
+ * book. With `--check`, it writes nothing.
  *
  * @module
  */
@@ -9,8 +12,8 @@
 import { filesIn } from "../files.ts";
 import { report, root } from "../shell.ts";
 
-const BOOK = "docs/contract/";
-const SOURCES: readonly string[] = [
+const RULE_BOOK = "docs/contract/";
+const SOURCE_FOLDERS: readonly string[] = [
   "core",
   "runtime",
   "transports",
@@ -22,76 +25,87 @@ const SOURCES: readonly string[] = [
 ];
 
 const problems: string[] = [];
-const rules = definedRules();
-const sources = SOURCES.flatMap((
+const rules = readRuleBook();
+const sources = SOURCE_FOLDERS.flatMap((
   folder,
 ) => [...filesIn(folder, ".ts"), ...filesIn(folder, ".lua")]);
-const code = citations(sources, commentsOf);
-const tests = citations(filesIn("tests", ".ts"), (text) => text);
-for (const [rule, files] of code) {
+const citedByCode = findCitations(sources, extractComments);
+const citedByTests = findCitations(filesIn("tests", ".ts"), (text) => text);
+for (const [rule, files] of citedByCode) {
   if (!rules.has(rule)) {
-    problems.push(`${files[0]} cites ${rule}, which ${BOOK} does not explain`);
+    problems.push(`${files[0]} cites ${rule}, which ${RULE_BOOK} does not explain`);
   }
 }
 
 if (!Deno.args.includes("--check")) {
   Deno.mkdirSync(`${root}.out`, { recursive: true });
-  Deno.writeTextFileSync(`${root}.out/rules.md`, index());
+  Deno.writeTextFileSync(`${root}.out/rules.md`, renderTable());
 }
-report(problems, `${rules.size} rules, ${code.size} cited by code, ${tests.size} by tests`);
+report(
+  problems,
+  `${rules.size} rules, ${citedByCode.size} cited by code, ${citedByTests.size} by tests`,
+);
 
-/** The rules that the book explains, each with its file, in the book's order. */
-function definedRules(): Map<string, string> {
-  const found = new Map<string, string>();
+/**
+ * Maps each rule in the book to the file that defines it, in the book's order. Records a problem if
+ * a rule is defined twice or spans several lines.
+ */
+function readRuleBook(): Map<string, string> {
+  const chapterByRule = new Map<string, string>();
   for (const path of filesIn("docs/contract", ".md")) {
     for (const [, rule] of read(path).matchAll(/^- \*\*([A-Z]\d+[a-z]?)\*\*.*\n +\S/gm)) {
       problems.push(`${path}: write ${rule} on one line, so that a search prints all of it`);
     }
     for (const [, rule = ""] of read(path).matchAll(/^(?:- |\| )\*\*([A-Z]\d+[a-z]?)\*\*/gm)) {
-      const other = found.get(rule);
-      if (other !== undefined) problems.push(`${path}: ${rule} stands in ${other} already`);
-      found.set(rule, path.slice(BOOK.length));
+      const earlier = chapterByRule.get(rule);
+      if (earlier !== undefined) problems.push(`${path}: ${rule} stands in ${earlier} already`);
+      chapterByRule.set(rule, path.slice(RULE_BOOK.length));
     }
   }
-  return found;
+  return chapterByRule;
 }
 
-/** Which files cite each rule; `R10–R16` cites all of them. */
-function citations(
+/**
+ * Maps each cited rule to the files that cite it. A range such as `R10–R16` cites every rule in it.
+ * A rule that starts with T counts only directly after "Contract: ".
+ */
+function findCitations(
   paths: readonly string[],
-  part: (text: string) => string,
+  textToSearch: (text: string) => string,
 ): Map<string, string[]> {
-  const found = new Map<string, string[]>();
+  const filesByRule = new Map<string, string[]>();
   for (const path of paths) {
     const cited = new Set<string>();
     for (
-      const match of part(read(path)).matchAll(
+      const match of textToSearch(read(path)).matchAll(
         /\b([CGMRQKXSAP]|(?<=Contract: )T)(\d+)([a-z]?)(?:[–-]\1(\d+))?\b/g,
       )
     ) {
       const [, letter = "", first = "", suffix = "", last] = match;
       if (last === undefined) cited.add(letter + first + suffix);
-      else range(letter, Number(first), Number(last)).forEach((rule) => cited.add(rule));
+      else rulesInRange(letter, Number(first), Number(last)).forEach((rule) => cited.add(rule));
     }
-    for (const rule of cited) found.set(rule, [...found.get(rule) ?? [], path]);
+    for (const rule of cited) filesByRule.set(rule, [...filesByRule.get(rule) ?? [], path]);
   }
-  return found;
+  return filesByRule;
 }
 
-/** The rules of a range that exist; numbers have gaps. */
-function range(letter: string, first: number, last: number): string[] {
+/** Returns the rules in a range. The numbering has gaps, so only defined rules are included. */
+function rulesInRange(letter: string, first: number, last: number): string[] {
   const all = Array.from({ length: Math.max(0, last - first + 1) }, (_, n) => letter + (first + n));
   return all.filter((rule) => rules.has(rule));
 }
 
-/** The comments of a source file: there the rules are cited. */
-function commentsOf(source: string): string {
+/** Returns the comments of a TypeScript or Lua file, which is where source files cite rules. */
+function extractComments(source: string): string {
   return (source.match(/\/\*[^]*?\*\/|\/\/.*|^ *-- .*/gm) ?? []).join("\n");
 }
 
-function index(): string {
+function renderTable(): string {
   const rows = [...rules].map(([rule, chapter]) =>
-    `| [${rule}](${chapter}) | ${links(code.get(rule))} | ${links(tests.get(rule))} |`
+    `| [${rule}](${chapter}) | ${linkTo(citedByCode.get(rule))} | ${
+      linkTo(citedByTests.get(rule))
+    } |`
   );
   return `
 | Rule | Code | Tests |
@@ -100,7 +114,7 @@ ${rows.join("\n")}
 `;
 }
 
-function links(paths: readonly string[] = []): string {
+function linkTo(paths: readonly string[] = []): string {
   return paths.map((path) => `[${path}](../../${path})`).join(", ");
 }
 

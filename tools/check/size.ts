@@ -1,41 +1,43 @@
 /**
- * Measures the bundles that a browser or an edge function loads, minified and gzipped. Fails when one
- * exceeds its budget.
+ * `deno task size`: measures the bundles that a browser or an edge function loads, minified and
+ * gzipped. Fails if a bundle exceeds its budget, or if an edge bundle imports Node's modules or
+ * includes the companion (an optional store for timers and job records) without asking for it.
  *
  * @module
  */
 
 import { deno, report, root } from "../shell.ts";
 
-const ONCE = 'export { publishOnce } from "../features/edge/mod.ts";';
+const PUBLISH_ONCE = 'export { publishOnce } from "../features/edge/mod.ts";';
 const PUBLISHER = 'export { BabelPublisher, defineMessage } from "../features/edge/mod.ts";';
 const CLIENT = 'export { BabelQueue } from "../mod.ts";';
-const SQS = 'export * from "../transports/sqs/fetch/mod.ts";';
-const REDIS = 'export { redisHttp } from "../transports/redis/http/mod.ts";';
+const SQS_FETCH = 'export * from "../transports/sqs/fetch/mod.ts";';
+const REDIS_HTTP = 'export { redisHttp } from "../transports/redis/http/mod.ts";';
 const HTTP_COMPANION = 'export { redisHttpCompanion } from "../transports/redis/http/mod.ts";';
 const JOBS = 'export { Jobs } from "../features/jobs/mod.ts";';
-/** It carries the companion, because `companion: true` must work in one file too. */
+/** Includes the companion, because `companion: true` must also work in a single-file bundle. */
 const FULL_REDIS = 'export { redis } from "../transports/redis/mod.ts";';
 const SERVICE_BUS = 'export * from "../transports/azure-service-bus/rest/mod.ts";';
 
-/** A budget is 3 to 5 % above the size, so that a small change fits and a stray import does not. */
+/** Each budget is 3 to 5% above the size, so a small change fits but a stray import fails. */
 const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: number])[] = [
   ["codec", 'export * from "../core/mod.ts";', 13.5],
-  ["publishOnce + sqsFetch", ONCE + SQS, 23.5],
-  ["publishOnce + redisHttp", ONCE + REDIS, 15.5],
-  ["publishOnce + serviceBusRest", ONCE + SERVICE_BUS, 20.5],
-  ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 31],
-  ["BabelQueue + sqsFetch", CLIENT + SQS, 83.5],
-  ["BabelQueue + redisHttp", CLIENT + REDIS, 81],
-  ["BabelQueue + redisHttp + companion", CLIENT + REDIS + HTTP_COMPANION, 116.5],
-  ["BabelQueue + redisHttp + companion + Jobs", CLIENT + REDIS + HTTP_COMPANION + JOBS, 127],
+  ["publishOnce + sqsFetch", PUBLISH_ONCE + SQS_FETCH, 23.5],
+  ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 15.5],
+  ["publishOnce + serviceBusRest", PUBLISH_ONCE + SERVICE_BUS, 20.5],
+  ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 31],
+  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 83.5],
+  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 81],
+  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 116.5],
+  ["BabelQueue + redisHttp + companion + Jobs", CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS, 127],
   ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 155],
 ];
 
-const lines: string[] = [];
+const passed: string[] = [];
 const problems: string[] = [];
 
-async function gzippedBytes(source: string): Promise<number> {
+/** Bundles `source` and returns its gzipped size. Also records a problem for unwanted imports. */
+async function measureBundle(source: string): Promise<number> {
   const [entry, bundle] = [`${root}.out/size_entry.ts`, `${root}.out/size_bundle.js`];
   await Deno.writeTextFile(entry, source);
   const { code, output } = await deno([
@@ -54,7 +56,7 @@ async function gzippedBytes(source: string): Promise<number> {
   if (isForEdge && /(from|import)\s*"node:/.test(text)) {
     problems.push(`${source} needs Node's modules`);
   }
-  // A warning's code that only the companion emits.
+  // Only the companion emits the warning `companionDown`, so that string reveals its presence.
   if (isForEdge && !source.includes(HTTP_COMPANION) && text.includes("companionDown")) {
     problems.push(`${source} carries the companion`);
   }
@@ -64,7 +66,9 @@ async function gzippedBytes(source: string): Promise<number> {
 
 await Deno.mkdir(`${root}.out`, { recursive: true });
 for (const [name, source, budgetKiB] of BUNDLES) {
-  const [bytes, budget] = [await gzippedBytes(source), budgetKiB * 1_024];
-  (bytes > budget ? problems : lines).push(`${name}: ${bytes} bytes gzipped, budget ${budget}`);
+  const [bytes, budget] = [await measureBundle(source), budgetKiB * 1_024];
+  (bytes > budget ? problems : passed).push(
+    `${name}: ${bytes} bytes gzipped, budget ${budget}`,
+  );
 }
-report(problems, lines.join("\n"));
+report(problems, passed.join("\n"));

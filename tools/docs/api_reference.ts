@@ -1,8 +1,10 @@
 /**
- * Builds the API reference in `.out/api`, with `deno doc`.
+ * `deno task doc:html`: builds the API reference in `.out/api` with `deno doc`, then corrects it.
  *
- * That names each entry point by its file or its key in `exports`, also in the import that it shows. This tool puts the
- * specifiers of the packages there. It also writes `index.md`, the list of names that the site shows and searches.
+ * `deno doc` names an entry point by its file or by its key in `exports`, even in the sample
+ * imports that it shows. This script substitutes the specifiers that users write, such as
+ * `@bq/core/codec`. It also writes `index.md`, the list of names that the documentation site shows
+ * and searches.
  *
  * @module
  */
@@ -11,10 +13,10 @@ import { posix } from "node:path";
 import { filesBelow } from "../files.ts";
 import { deno, packages, report, root } from "../shell.ts";
 
-const FOLDER = `${root}.out/api`;
+const OUTPUT_FOLDER = `${root}.out/api`;
 
-/** Without these rules, the search box and a long line of code make the page wider than a phone. */
-const NARROW_STYLE = `
+/** Without this CSS, the search box and long lines of code make pages wider than a phone screen. */
+const NARROW_SCREEN_CSS = `
 .ddoc > div { min-width: 0; }
 @media (width < 768px) {
   #topnav { height: auto; position: static; }
@@ -28,14 +30,17 @@ const NARROW_STYLE = `
 }
 `;
 
-/** A name in the search index of `deno doc`. */
-interface Entry {
+/** A symbol in the search index that `deno doc` generates. */
+interface SearchEntry {
   readonly name: string;
   readonly file: string;
   readonly deprecated: boolean;
 }
 
-/** The specifier of each entry point, by its name in `deno doc`. */
+/**
+ * Maps the name that `deno doc` gives an entry point to its import specifier. That name is the key
+ * in `exports` for the core package, and the file's path for the other packages.
+ */
 const SPECIFIERS: ReadonlyMap<string, string> = new Map(
   packages().flatMap(({ config, folder, entries }) =>
     entries.map(([key, path]): [string, string] => [
@@ -45,24 +50,25 @@ const SPECIFIERS: ReadonlyMap<string, string> = new Map(
   ),
 );
 
-function corrected(page: string): string {
+/** Replaces the entry point names in a page's sample import, title and navigation links. */
+function withImportSpecifiers(page: string): string {
   const specifierOf = (name: string): string | undefined =>
     SPECIFIERS.get(name === "default" ? "." : name);
-  const swap = (whole: string, before: string, name: string): string =>
-    before + (specifierOf(name) ?? whole.slice(before.length));
+  const replaceName = (match: string, prefix: string, name: string): string =>
+    prefix + (specifierOf(name) ?? match.slice(prefix.length));
   return page.replaceAll("&#x2F;", "/")
     .replace(
       /<div class="usageContent">[^]*?<\/pre>/,
-      (usage) => usage.replace(/(from &quot;)([^&]+)(?=&quot;)/g, swap),
+      (usage) => usage.replace(/(from &quot;)([^&]+)(?=&quot;)/g, replaceName),
     )
-    .replace(/(<title>(?:[^<]*? - )??)([^ <]+)(?= - @bq documentation)/, swap)
+    .replace(/(<title>(?:[^<]*? - )??)([^ <]+)(?= - @bq documentation)/, replaceName)
     .replace(
       /(<a [^>]*?(?:index\.html"|class="contextLink")[^>]*>\s*)([^<\s]+)(?=\s*<\/a>)/g,
-      swap,
+      replaceName,
     );
 }
 
-/** An internal name has no page, but `deno doc` links it. */
+/** Removes links to missing pages. `deno doc` links internal names, although they have no page. */
 function withoutDeadLinks(page: string, path: string, pages: ReadonlySet<string>): string {
   return page.replace(
     /(?<=<a (?:[^>]*? )?)href="([^":#]+\.html)[^"]*"/g,
@@ -70,13 +76,15 @@ function withoutDeadLinks(page: string, path: string, pages: ReadonlySet<string>
   );
 }
 
-function listOfNames(): string {
-  const script = Deno.readTextFileSync(`${FOLDER}/search_index.js`);
+/** Returns Markdown that links each entry point's top-level names, except for deprecated ones. */
+function renderNameIndex(): string {
+  const script = Deno.readTextFileSync(`${OUTPUT_FOLDER}/search_index.js`);
+  // The index is a script with the JSON embedded in it.
   const json = script.slice(script.indexOf('{"'), script.lastIndexOf("]}") + 2);
-  const entries: readonly Entry[] = JSON.parse(json).nodes;
+  const entries: readonly SearchEntry[] = JSON.parse(json).nodes;
   return [...SPECIFIERS].map(([file, specifier]) => {
-    const names = entries.filter((one) =>
-      one.file === file && !one.deprecated && !one.name.includes(".")
+    const names = entries.filter((entry) =>
+      entry.file === file && !entry.deprecated && !entry.name.includes(".")
     );
     const folder = file === "." ? "/api" : `/api/${file}`;
     const links = [...new Set(names.map(({ name }) => name))].sort((a, b) =>
@@ -87,22 +95,22 @@ function listOfNames(): string {
   }).join("");
 }
 
-Deno.mkdirSync(FOLDER, { recursive: true });
+Deno.mkdirSync(OUTPUT_FOLDER, { recursive: true });
 const files = packages().flatMap(({ entries }) => entries.map(([, path]) => path));
 const { code, output } = await deno([
   "doc",
   "--html",
   "--name=@bq",
-  `--output=${FOLDER}`,
+  `--output=${OUTPUT_FOLDER}`,
   ...files,
 ]);
 if (code === 0) {
-  const pages = new Set(filesBelow(FOLDER, ".html"));
+  const pages = new Set(filesBelow(OUTPUT_FOLDER, ".html"));
   for (const path of pages) {
-    const page = corrected(Deno.readTextFileSync(path));
+    const page = withImportSpecifiers(Deno.readTextFileSync(path));
     Deno.writeTextFileSync(path, withoutDeadLinks(page, path, pages));
   }
-  Deno.writeTextFileSync(`${FOLDER}/page.css`, NARROW_STYLE, { append: true });
-  Deno.writeTextFileSync(`${FOLDER}/index.md`, listOfNames());
+  Deno.writeTextFileSync(`${OUTPUT_FOLDER}/page.css`, NARROW_SCREEN_CSS, { append: true });
+  Deno.writeTextFileSync(`${OUTPUT_FOLDER}/index.md`, renderNameIndex());
 }
 report(code === 0 ? [] : [output], "The API reference is in .out/api.");

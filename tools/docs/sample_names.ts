@@ -1,5 +1,6 @@
 /**
- * The names that samples of the documentation use without an import. `samples.ts` makes each one global.
+ * Declares the names that a `ts ignore` sample in the docs may use without importing or defining
+ * them. For the type check, `samples.ts` turns each export of this file into a global.
  *
  * @module
  */
@@ -19,7 +20,7 @@ import type * as sqsPackage from "@bq/sqs";
 import type { Cron as Croner } from "croner";
 import type { Redis } from "ioredis";
 
-// The library, where a short sample leaves out its imports.
+// Exports of this library, for short samples that omit their imports.
 export declare const BabelQueue: typeof core.BabelQueue;
 export declare const shutdownSignal: typeof ShutdownSignal;
 export declare const idempotent: typeof idempotency.idempotent;
@@ -33,7 +34,7 @@ export declare const createTopics: typeof kafkaPackage.createTopics;
 export declare const RetryReinjector: typeof kafkaPackage.RetryReinjector;
 export declare const DEFAULT_RETRY_TIERS_MS: typeof kafkaPackage.DEFAULT_RETRY_TIERS_MS;
 
-// The reader's program.
+// Values and functions that the reader's own program would define.
 export declare const bq: core.BabelQueue;
 export declare const ctx: JobContext;
 export declare const transport: Transport;
@@ -54,7 +55,7 @@ export declare const shop: (request: Request) => Response;
 export declare const isAdmin: (request: Request) => Promise<boolean>;
 export declare const readKey: () => Promise<string>;
 
-// Its settings.
+// The program's settings.
 export declare const url: string;
 export declare const connectionString: string;
 export declare const username: string;
@@ -66,7 +67,7 @@ export declare const apiSecret: string;
 export declare const objectId: string;
 export type Env = { KEY: string; SECRET: string };
 
-// Other packages. Those that are not installed have only the members that a sample uses.
+// Third-party packages. For packages that are not installed, only the members in use are declared.
 export declare const Cron: typeof Croner;
 export declare const Bun: { redis: redisPackage.BunRedisLike };
 export declare const Sentry: {
@@ -97,7 +98,7 @@ export declare const RedisConsumer: new (
   options: { maxTries: number },
 ) => { run(shouldContinue: () => boolean): Promise<void> };
 
-/** The part of a binding of Cloudflare D1 that samples use. */
+/** The members of a Cloudflare D1 binding that the samples use. */
 export type D1Database = {
   prepare(sql: string): { bind(...values: unknown[]): unknown };
   batch(statements: unknown[]): Promise<unknown>;

@@ -1,20 +1,24 @@
 /**
- * Joins a sample and the files above it on its page into one module, with a nested block for each. Real imports
- * would not do, because this repository requires explicit types on exports, and a reader's program does not.
+ * Lets a code sample in the docs use names that earlier samples on the same page define.
+ *
+ * The samples are joined into one module: their imports move to the top, and each sample becomes a
+ * block nested in the previous one. Separate modules that import each other would fail the type
+ * check, because this repository requires explicit types on exports and a reader's program does
+ * not.
  *
  * @module
  */
 
-const IMPORT = /^import ([^;"]+?) from "([^"]+)";.*$/gm;
+const IMPORT_STATEMENT = /^import ([^;"]+?) from "([^"]+)";.*$/gm;
 
-/** Returns a module in which `code` sees the names of `files`, which has the code of each file by its name. */
+/** Returns a module in which `code` sees the names defined in `files` (source by file name). */
 export function joinSamples(files: ReadonlyMap<string, string>, code: string): string {
   if (files.size === 0) return `${withoutExports(code)}export {};\n`;
   const imports = new Set<string>();
   const bodies = [...files.values(), code].map((text) =>
-    withoutExports(text).replace(IMPORT, (_, clause: string, from: string) => {
+    withoutExports(text).replace(IMPORT_STATEMENT, (_, clause: string, from: string) => {
       if (files.has(from.replace("./", ""))) return "";
-      for (const one of bindingsOf(clause)) imports.add(`import ${one} from "${from}";`);
+      for (const name of splitImportClause(clause)) imports.add(`import ${name} from "${from}";`);
       return "";
     })
   );
@@ -22,12 +26,12 @@ export function joinSamples(files: ReadonlyMap<string, string>, code: string): s
   return [...imports, blocks, "export {};\n"].join("\n");
 }
 
-/** Splits the clause of an import into one for each name, so that a name which two samples import stands once. */
-function bindingsOf(clause: string): string[] {
-  const [outside = "", inside = ""] = clause.replace(/\btype /g, "").split(/[{}]/);
+/** Splits an import clause into one clause per name, so that duplicate imports can be merged. */
+function splitImportClause(clause: string): string[] {
+  const [outsideBraces = "", insideBraces = ""] = clause.replace(/\btype /g, "").split(/[{}]/);
   const namesIn = (list: string): string[] =>
     list.split(",").map((name) => name.trim()).filter(Boolean);
-  return [...namesIn(outside), ...namesIn(inside).map((name) => `{ ${name} }`)];
+  return [...namesIn(outsideBraces), ...namesIn(insideBraces).map((name) => `{ ${name} }`)];
 }
 
 function withoutExports(code: string): string {

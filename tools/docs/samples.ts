@@ -1,5 +1,8 @@
 /**
- * Makes modules of the samples that cannot run, which are marked `ts ignore`, so that their types are checked too.
+ * Extracts the code samples from Markdown pages and doc comments, for the tests.
+ *
+ * Samples that cannot run, for example because they need a broker, are marked `ts ignore`, and Deno
+ * skips them. {@linkcode writeSamples} writes them out as modules, so they are still type-checked.
  *
  * @module
  */
@@ -9,20 +12,20 @@ import { filesIn } from "../files.ts";
 import { joinSamples } from "./sample_scopes.ts";
 import { root } from "../shell.ts";
 
-/** `test.exclude` in `deno.json` lets `deno test` see this folder. */
-const FOLDER = ".out/samples/";
-const NAMES = "tools/docs/sample_names.ts";
+/** `deno.json` excludes `.out/`, but its `test.exclude` makes an exception for this folder. */
+const OUTPUT_FOLDER = ".out/samples/";
+const NAMES_FILE = "tools/docs/sample_names.ts";
 
 const read = (path: string): string => readFileSync(root + path, "utf8");
 
-/** Returns the pages, and the source with its doc comments. */
+/** Returns the paths of all Markdown and TypeScript files outside `tests/` and `tools/`. */
 export function documents(): string[] {
   return [...filesIn("", ".md"), ...filesIn("", ".ts")].filter((path) =>
     !/^(tests|tools)\//.test(path)
   );
 }
 
-/** A block of TypeScript or JavaScript in a document. */
+/** A fenced block of TypeScript or JavaScript in a document. */
 export interface Sample {
   readonly path: string;
   readonly line: number;
@@ -31,7 +34,7 @@ export interface Sample {
   readonly code: string;
 }
 
-/** Returns the samples of a document. */
+/** Returns a document's samples. In a doc comment, each line's leading asterisk is removed. */
 export function samplesOf(path: string): Sample[] {
   const text = read(path);
   return [...text.matchAll(/```([tj]s\b.*)\n([^]*?)^[ *]*```/gm)].map((
@@ -44,48 +47,51 @@ export function samplesOf(path: string): Sample[] {
   }));
 }
 
-/** Returns the name of a sample that is a whole file: it begins with a comment such as `// client.ts`. */
+/** Returns the name of a whole-file sample, which starts with a comment like `// client.ts`. */
 export function fileNameOf(code: string): string | undefined {
   return /^\/\/ (\S+\.ts)\n/.exec(code)?.[1];
 }
 
 /**
- * Returns the `ts ignore` samples of a document as modules, each under a file name that says where it stands.
- * A sample sees the names of the whole files above it.
+ * Turns a document's `ts ignore` samples into modules, each named after its document and line. A
+ * sample can use the names defined by the whole-file samples above it.
  */
-function modulesOf(path: string): [name: string, code: string][] {
-  const files = new Map<string, string>();
+function buildModules(path: string): [name: string, code: string][] {
+  const earlierFiles = new Map<string, string>();
   return samplesOf(path).filter(({ mark }) => mark === "ts ignore").map(({ line, code }) => {
-    const own = code.replace(
+    // If no sample above defines `messages.ts` or `client.ts`, import `sample_names.ts` instead.
+    const rewritten = code.replace(
       /"\.\/((?:messages|client)\.ts)"/g,
-      (written, name) => files.has(name) ? written : `"../../${NAMES}"`,
+      (specifier, name) => earlierFiles.has(name) ? specifier : `"../../${NAMES_FILE}"`,
     );
-    const module = joinSamples(files, own);
+    const module = joinSamples(earlierFiles, rewritten);
     const file = fileNameOf(code);
-    if (file) files.set(file, own);
+    if (file) earlierFiles.set(file, rewritten);
     return [`${path.replace(/\W/g, "_")}_${line}.ts`, module];
   });
 }
 
-/** Returns a module that declares each export of `NAMES` as a global. */
-function globals(): string {
-  const lines = [...read(NAMES).matchAll(/^export (declare const|type) (\w+)/gm)].map((
+/** Returns a module that declares each export of `sample_names.ts` as a global. */
+function buildGlobalsModule(): string {
+  const lines = [...read(NAMES_FILE).matchAll(/^export (declare const|type) (\w+)/gm)].map((
     [, kind, name],
   ) => kind === "type" ? `type ${name} = names.${name};` : `const ${name}: typeof names.${name};`);
-  return `import type * as names from "../../${NAMES}";\ndeclare global {\n${lines.join("\n")}\n}`;
+  return `import type * as names from "../../${NAMES_FILE}";\ndeclare global {\n${
+    lines.join("\n")
+  }\n}`;
 }
 
-/** Writes the modules, and returns the path of one that has the types of all and runs none. */
+/** Writes the modules. Returns the path of a module that type-checks them all but runs none. */
 export function writeSamples(): string {
-  const samples = documents().flatMap(modulesOf);
+  const samples = documents().flatMap(buildModules);
   if (samples.length === 0) throw new Error("Cannot check the samples: none is marked 'ts ignore'");
-  const files = new Map([["globals.ts", globals()], ...samples]);
+  const files = new Map([["globals.ts", buildGlobalsModule()], ...samples]);
   files.set(
     "all.ts",
     [...files.keys()].map((name) => `import type {} from "./${name}";\n`).join(""),
   );
-  rmSync(root + FOLDER, { recursive: true, force: true });
-  mkdirSync(root + FOLDER, { recursive: true });
-  for (const [name, code] of files) writeFileSync(root + FOLDER + name, code);
-  return `${FOLDER}all.ts`;
+  rmSync(root + OUTPUT_FOLDER, { recursive: true, force: true });
+  mkdirSync(root + OUTPUT_FOLDER, { recursive: true });
+  for (const [name, code] of files) writeFileSync(root + OUTPUT_FOLDER + name, code);
+  return `${OUTPUT_FOLDER}all.ts`;
 }

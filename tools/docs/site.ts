@@ -1,8 +1,9 @@
 /**
- * Builds the manual's site in `.out/site`, with the API reference, and checks its links. `--serve` then shows it.
+ * `deno task site`: builds the documentation site in `.out/site`, including the API reference, and
+ * checks its links. With `--serve`, it then serves the site locally.
  *
- * `BQ_SITE_BASE` is the folder of the site on its host, such as `/bq/`. `BQ_SITE_SOURCE` is the address of the
- * repository's files, for the links to code.
+ * - `BQ_SITE_BASE` is the site's base path on its host, such as `/bq/`.
+ * - `BQ_SITE_SOURCE` is the URL under which the repository's files are hosted, for links to code.
  *
  * @module
  */
@@ -13,42 +14,46 @@ import { filesBelow } from "../files.ts";
 import { deno, type Finished, report, root, run } from "../shell.ts";
 import { faultsOfSite } from "./site_links.ts";
 
-const GENERATOR = `${root}tools/site`;
+const VITEPRESS_FOLDER = `${root}tools/site`;
 const SITE = `${root}.out/site`;
-const BASE = Deno.env.get("BQ_SITE_BASE") || "/";
-const SOURCE = Deno.env.get("BQ_SITE_SOURCE");
+const BASE_PATH = Deno.env.get("BQ_SITE_BASE") || "/";
+const SOURCE_URL = Deno.env.get("BQ_SITE_SOURCE");
 
-async function succeed(work: Promise<Finished>): Promise<void> {
-  const { code, output } = await work;
+async function exitOnFailure(command: Promise<Finished>): Promise<void> {
+  const { code, output } = await command;
   if (code !== 0) report([output], "");
 }
 
-/** `deno doc` links each name to its file on this machine, which a reader of the site cannot open. */
+/**
+ * `deno doc` links each name to its source file on this machine, which readers cannot open. Points
+ * those links at `BQ_SITE_SOURCE`, or removes them if it is unset or the file is not in the
+ * checkout.
+ */
 function withSourceLinks(page: string): string {
   const checkout = pathToFileURL(root).href;
   return page.replace(
     /<a\s+class="sourceButton"\s+href="([^"]*)"[^]*?<\/a>/g,
     (link, file: string) =>
-      SOURCE && file.startsWith(checkout) ? link.replace(checkout, `${SOURCE}/`) : "",
+      SOURCE_URL && file.startsWith(checkout) ? link.replace(checkout, `${SOURCE_URL}/`) : "",
   );
 }
 
 await Promise.all([
-  succeed(
+  exitOnFailure(
     run("npm", ["ci", "--include=dev", "--no-audit", "--no-fund", "--prefer-offline"], {
-      cwd: GENERATOR,
+      cwd: VITEPRESS_FOLDER,
     }),
   ),
-  succeed(deno(["task", "doc:html"])),
-  succeed(deno(["task", "rules"])),
+  exitOnFailure(deno(["task", "doc:html"])),
+  exitOnFailure(deno(["task", "rules"])),
 ]);
-await succeed(
-  run("node", ["node_modules/vitepress/bin/vitepress.js", "build"], { cwd: GENERATOR }),
+await exitOnFailure(
+  run("node", ["node_modules/vitepress/bin/vitepress.js", "build"], { cwd: VITEPRESS_FOLDER }),
 );
 cpSync(`${root}.out/api`, `${SITE}/api`, { recursive: true });
 for (const path of filesBelow(`${SITE}/api`, ".html")) {
-  const back = `<a href="${BASE}docs/reference/api.html" class="contextLink">Manual</a>`;
-  const page = Deno.readTextFileSync(path).replace('<button id="theme-toggle"', `${back}$&`);
+  const backLink = `<a href="${BASE_PATH}docs/reference/api.html" class="contextLink">Manual</a>`;
+  const page = Deno.readTextFileSync(path).replace('<button id="theme-toggle"', `${backLink}$&`);
   Deno.writeTextFileSync(path, withSourceLinks(page));
 }
 
@@ -58,10 +63,10 @@ const files = new Map(
     /\.(html|css)$/.test(path) ? Deno.readTextFileSync(path) : "",
   ]),
 );
-report(faultsOfSite(files, BASE), "The site is in .out/site.");
+report(faultsOfSite(files, BASE_PATH), "The site is in .out/site.");
 
 if (Deno.args.includes("--serve")) {
-  // Unlike that of VitePress, the preview of its bundler listens on loopback only.
-  const args = ["node_modules/vite/bin/vite.js", "preview", "--outDir", SITE, "--base", BASE];
-  await new Deno.Command("node", { args, cwd: GENERATOR }).spawn().status;
+  // Use Vite's preview server because, unlike VitePress's, it listens only on loopback.
+  const args = ["node_modules/vite/bin/vite.js", "preview", "--outDir", SITE, "--base", BASE_PATH];
+  await new Deno.Command("node", { args, cwd: VITEPRESS_FOLDER }).spawn().status;
 }

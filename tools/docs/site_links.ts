@@ -1,36 +1,39 @@
 /**
- * Checks a built site: each link leads to a file and an anchor, and nothing is loaded from another host.
+ * Checks the links of the site that `site.ts` builds: every internal link must lead to an existing
+ * file and anchor, and no resource may be loaded from another host.
  *
  * @module
  */
 
-/** The files of a site by their paths, such as `docs/README.html`. Only pages and styles need their text. */
+/** A site's files: text by path, such as `docs/README.html`. Only HTML and CSS need their text. */
 export type SiteFiles = ReadonlyMap<string, string>;
 
-const HOST = "https://site.invalid";
+/** A placeholder origin for resolving links. A URL with this origin is internal to the site. */
+const SITE_ORIGIN = "https://site.invalid";
 
 /**
- * Returns what is wrong, once for each target.
+ * Returns a description of each bad link. A target that is linked many times is reported once.
  *
- * @param base The folder of the site on its host, such as `/bq/`.
+ * @param base The site's base path on its host, such as `/bq/`.
  */
 export function faultsOfSite(files: SiteFiles, base: string = "/"): string[] {
   const faults = new Map<string, string>();
   for (const [path, text] of files) {
-    for (const { address, isLoaded } of addressesIn(path, text)) {
-      const url = URL.parse(address, HOST + base + path);
+    for (const { address, isLoaded } of findUrls(path, text)) {
+      const url = URL.parse(address, SITE_ORIGIN + base + path);
       const fault = url === null
         ? "is no address"
-        : url.origin === HOST
-        ? faultOfTarget(files, url, base)
-        : faultOfOutsider(url, isLoaded);
+        : url.origin === SITE_ORIGIN
+        ? findInternalFault(files, url, base)
+        : findExternalFault(url, isLoaded);
       if (fault) faults.set(url?.href ?? address, `${path}: '${address}' ${fault}`);
     }
   }
   return [...faults.values()];
 }
 
-function* addressesIn(
+/** Yields a file's URLs. `isLoaded` is true for a resource, such as an image, false for a link. */
+function* findUrls(
   path: string,
   text: string,
 ): Generator<{ address: string; isLoaded: boolean }> {
@@ -42,12 +45,12 @@ function* addressesIn(
   }
 }
 
-function faultOfOutsider({ protocol }: URL, isLoaded: boolean): string | undefined {
+function findExternalFault({ protocol }: URL, isLoaded: boolean): string | undefined {
   if (protocol === "file:") return "is a file of this machine";
   return isLoaded && protocol !== "data:" ? "is loaded from another host" : undefined;
 }
 
-function faultOfTarget(
+function findInternalFault(
   files: SiteFiles,
   { pathname, hash }: URL,
   base: string,

@@ -1,5 +1,6 @@
 /**
- * The folders of the repository, and where a file stands among them.
+ * Describes the repository's folders for the lint rules in `plugin.ts`: which are published, which
+ * must use only web standards, and which files a folder lets other folders import.
  *
  * @module
  */
@@ -7,19 +8,22 @@
 import { sep } from "node:path";
 import { fileURLToPath } from "node:url";
 
-/** A file of the repository, as the rules see it. */
+/** A file's location in the repository. */
 export interface Place {
-  /** Path from the repository's root. */
+  /** The path relative to the repository root. */
   readonly path: string;
-  /** The folder: the top folder or, for the {@linkcode GROUPS}, the one below it; `mod.ts` for a file at the root. */
+  /**
+   * The top-level folder, such as `core`, or a subfolder of one of the {@linkcode GROUPS}, such as
+   * `features/jobs`. All files at the repository root share the pseudo-folder `mod.ts`.
+   */
   readonly folder: string;
-  /** The file's own name. */
+  /** The file name, without any folder. */
   readonly name: string;
 }
 
 const root = fileURLToPath(new URL("../..", import.meta.url)).replaceAll(sep, "/");
 
-/** Folders that only group others. The rules apply to their subfolders. */
+/** Folders that only group other folders. The rules treat each subfolder as a separate unit. */
 const GROUPS: readonly string[] = ["features", "internal", "transports"];
 
 /** Folders whose files are published. */
@@ -36,7 +40,7 @@ export const SHIPPED: readonly string[] = [
   "mod.ts",
 ];
 
-/** Folders that run everywhere: web-standard globals only. */
+/** Folders that must run on every platform, and so may use only web-standard globals. */
 export const WEB_ONLY: readonly string[] = [
   "core",
   "features/companion",
@@ -61,8 +65,8 @@ export const WEB_ONLY: readonly string[] = [
 ];
 
 /**
- * Files of a folder that other folders of the same package may import beside its `mod.ts`. What is not
- * listed is private to its folder.
+ * The files of each folder, besides its `mod.ts`, that other folders of the same package may
+ * import. Unlisted files are private to their folder.
  */
 const OPEN: Readonly<Record<string, readonly string[]>> = {
   "internal/compat": [
@@ -203,7 +207,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
   ],
 };
 
-/** Places a file by its absolute path, or by its path from the repository's root. */
+/** Returns a file's location, given an absolute path or a path relative to the repository root. */
 export function place(filename: string): Place {
   const file = filename.replaceAll(sep, "/");
   const path = file.startsWith(root) ? file.slice(root.length) : file.replace(/^\.?\//, "");
@@ -214,14 +218,14 @@ export function place(filename: string): Place {
   return { path, folder: GROUPS.includes(top) ? `${top}/${parts[1]}` : top, name };
 }
 
-/** Checks whether the folder is one of the list; a group stands for all of its folders. */
+/** Returns true if `folders` lists `folder` or its group (`features` for `features/jobs`). */
 export function within(folder: string, folders: readonly string[]): boolean {
   return folders.includes(folder) || folders.includes(folder.split("/")[0]!);
 }
 
-/** Checks whether files of other folders may import it. */
+/** Returns true if other folders may import the file. */
 export function isOpen({ folder, name, path }: Place): boolean {
   if (name === "mod.ts" || folder === "mod.ts" || folder === "internal/util") return true;
-  const inside = path.slice(folder.length + 1);
-  return OPEN[folder]?.includes(inside) ?? false;
+  const pathInFolder = path.slice(folder.length + 1);
+  return OPEN[folder]?.includes(pathInFolder) ?? false;
 }

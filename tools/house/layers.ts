@@ -1,19 +1,26 @@
 /**
- * Imports go down only, `transports/* → transports/kit → core` and
- * `runtime → transports/kit → core`, between subfolders too, and from another folder only what it opens.
+ * The lint rule that keeps published code layered.
+ *
+ * Imports may only point to a lower layer, as in `transports/* → transports/kit → core` and
+ * `runtime → transports/kit → core`. `subfolders.ts` orders the subfolders of a folder in the same
+ * way. An import from another folder must also name a file that `folders.ts` lists as open.
  *
  * @module
  */
 
 import { isOpen, place, SHIPPED, WEB_ONLY, within } from "./folders.ts";
-import { orderProblemOf } from "./subfolders.ts";
+import { findOrderProblem } from "./subfolders.ts";
 
-/** What every folder of the core package builds on. */
+/** The lowest layers, on which the other folders of the core package build. */
 const BASE = ["core", "internal/util", "transports/kit"] as const;
+/** The base layers plus `runtime`, which implements the client. */
 const CLIENT = [...BASE, "runtime"] as const;
 
-/** The folders each folder may import from, beside itself. A folder that is not listed may import all. */
-const BELOW: Readonly<Record<string, readonly string[]>> = {
+/**
+ * The other folders that each folder may import by relative path. An unlisted folder may import
+ * any. The entry `transports` applies to every broker's package.
+ */
+const ALLOWED_IMPORTS: Readonly<Record<string, readonly string[]>> = {
   core: [],
   "internal/util": ["core"],
   "transports/kit": ["core", "internal/util"],
@@ -40,7 +47,10 @@ const BELOW: Readonly<Record<string, readonly string[]>> = {
   cli: [],
 };
 
-/** The places where a user's call or transport enters, which alone may import `internal/compat/`. */
+/**
+ * The files through which a user's call or transport enters the library. Only these may import
+ * `internal/compat/`, which translates deprecated spellings.
+ */
 const ENTRANCES: readonly string[] = [
   "runtime/babel_queue.ts",
   "runtime/api/health.ts",
@@ -53,15 +63,15 @@ const ENTRANCES: readonly string[] = [
   "features/testing/suite/test_transport.ts",
 ];
 
-/** Which folder may import which. */
+/** Reports imports that break the layering. */
 export const layers: Deno.lint.Rule = {
   create(context) {
     const from = place(context.filename);
     if (!within(from.folder, SHIPPED)) return {};
-    const below = BELOW[from.folder] ??
-      (from.folder.startsWith("transports/") ? BELOW["transports"] : undefined);
+    const allowedFolders = ALLOWED_IMPORTS[from.folder] ??
+      (from.folder.startsWith("transports/") ? ALLOWED_IMPORTS["transports"] : undefined);
 
-    const problemOf = (specifier: string): string | null => {
+    const findProblem = (specifier: string): string | null => {
       if (/^(npm|jsr|https?|file):/.test(specifier)) {
         return `import by a bare name or a relative path, not by '${specifier}'`;
       }
@@ -71,8 +81,8 @@ export const layers: Deno.lint.Rule = {
       if (!specifier.startsWith(".")) {
         if (specifier === "@bq/core" || specifier.startsWith("@bq/core/")) {
           if (within(from.folder, WEB_ONLY)) return "inside the package, import relatively";
-          const root = from.folder.startsWith("transports/") && specifier === "@bq/core";
-          return root ? "a transport imports from '@bq/core/transport' alone" : null;
+          const isForbidden = from.folder.startsWith("transports/") && specifier === "@bq/core";
+          return isForbidden ? "a transport imports from '@bq/core/transport' alone" : null;
         }
         return from.folder === "core" || from.folder === "runtime"
           ? `'${specifier}': ${from.folder}/ has no dependencies`
@@ -82,27 +92,28 @@ export const layers: Deno.lint.Rule = {
       const to = place(path);
       if (!path.endsWith(".ts")) return `'${specifier}' does not name a .ts file`;
       if (!within(to.folder, SHIPPED)) return `published code may not import ${to.folder}/`;
-      if (to.folder === from.folder) return orderProblemOf(from, to);
+      if (to.folder === from.folder) return findOrderProblem(from, to);
+      // The files at the repository root are entry points, and may import any published file.
       if (from.folder === "mod.ts") return null;
       if (!isOpen(to)) return `'${specifier}' is private to ${to.folder}/`;
       if (to.folder === "internal/compat" && ENTRANCES.includes(from.path)) return null;
-      if (below !== undefined && !below.includes(to.folder)) {
+      if (allowedFolders !== undefined && !allowedFolders.includes(to.folder)) {
         return `${from.folder}/ may not import ${to.folder === "mod.ts" ? path : `${to.folder}/`}`;
       }
       return null;
     };
 
-    const check = (node: Deno.lint.Node, source: unknown): void => {
+    const checkImport = (node: Deno.lint.Node, source: unknown): void => {
       const specifier = (source as { value?: unknown } | null | undefined)?.value;
       if (typeof specifier !== "string") return;
-      const problem = problemOf(specifier);
+      const problem = findProblem(specifier);
       if (problem !== null) context.report({ node, message: problem });
     };
     return {
-      ImportDeclaration: (node) => check(node, node.source),
-      ExportNamedDeclaration: (node) => check(node, node.source),
-      ExportAllDeclaration: (node) => check(node, node.source),
-      ImportExpression: (node) => check(node, node.source),
+      ImportDeclaration: (node) => checkImport(node, node.source),
+      ExportNamedDeclaration: (node) => checkImport(node, node.source),
+      ExportAllDeclaration: (node) => checkImport(node, node.source),
+      ImportExpression: (node) => checkImport(node, node.source),
     };
   },
 };

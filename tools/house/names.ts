@@ -1,11 +1,11 @@
 /**
- * Reads names from the syntax tree. The rules compare these themselves, because the linter's
- * attribute selectors are several times slower.
+ * Reads identifier names from the syntax tree. The lint rules compare names in code, because the
+ * linter's attribute selectors are several times slower.
  *
  * @module
  */
 
-/** The name of an identifier; empty for any other node. */
+/** Returns an identifier's name, or `""` for any other kind of node. */
 export function nameOf(node: Deno.lint.Node): string {
   return node.type === "Identifier" ? node.name : "";
 }

@@ -1,6 +1,6 @@
 /**
- * The project's `deno lint` plugin: imports between folders, access to the clock, and the form of a
- * file.
+ * The `deno lint` plugin with the project's house rules. They cover imports between folders, access
+ * to the clock, and the structure and portability of a file.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * The lint rules for the name and the syntax of a file.
+ * Lint rules for a file's name, structure and portability.
  *
  * @module
  */
@@ -8,36 +8,39 @@ import { place, SHIPPED, WEB_ONLY, within } from "./folders.ts";
 import { nameOf } from "./names.ts";
 
 const SNAKE_CASE = /^[a-z0-9]+(_[a-z0-9]+)*(\.bench|\.d)?\.[jt]s$/;
-const UNFINISHED = /\b(TODO|FIXME|XXX|HACK)\b/;
+const UNFINISHED_MARKER = /\b(TODO|FIXME|XXX|HACK)\b/;
 
-/** File names, unfinished work, default exports, and `mod.ts` that only re-exports. */
+/**
+ * Requires snake_case file names, and forbids comments that mark unfinished work. In published
+ * code, it also forbids default exports, and allows only imports and re-exports in a `mod.ts`.
+ */
 export const files: Deno.lint.Rule = {
   create(context) {
-    const here = place(context.filename);
-    const shipped = within(here.folder, SHIPPED);
+    const file = place(context.filename);
+    const isShipped = within(file.folder, SHIPPED);
     return {
       Program(node) {
-        const report = (message: string, at: Deno.lint.Node = node): void =>
-          context.report({ node: at, message });
-        if (!SNAKE_CASE.test(here.name)) report(`'${here.name}' is not snake_case`);
+        const report = (message: string, target: Deno.lint.Node = node): void =>
+          context.report({ node: target, message });
+        if (!SNAKE_CASE.test(file.name)) report(`'${file.name}' is not snake_case`);
         for (const statement of node.body) {
-          const exported = statement.type.startsWith("Export") ||
+          const isImportOrExport = statement.type.startsWith("Export") ||
             statement.type.startsWith("Import");
-          if (shipped && here.name === "mod.ts" && !exported) {
+          if (isShipped && file.name === "mod.ts" && !isImportOrExport) {
             report("mod.ts only re-exports", statement);
           }
           if (
-            shipped && here.name === "mod.ts" &&
+            isShipped && file.name === "mod.ts" &&
             statement.type === "ExportNamedDeclaration" && statement.declaration !== null
           ) {
             report("mod.ts only re-exports", statement);
           }
-          if (shipped && statement.type === "ExportDefaultDeclaration") {
+          if (isShipped && statement.type === "ExportDefaultDeclaration") {
             report("no default exports", statement);
           }
         }
         for (const comment of context.sourceCode.getAllComments()) {
-          if (UNFINISHED.test(comment.value)) {
+          if (UNFINISHED_MARKER.test(comment.value)) {
             context.report({ range: comment.range, message: "finish it, or file an issue" });
           }
         }
@@ -46,11 +49,11 @@ export const files: Deno.lint.Rule = {
   },
 };
 
-/** Importing a module does nothing: no statement with an effect, no state, at its top level. */
+/** Forbids side effects and mutable variables at the top level, so that an import does nothing. */
 export const purity: Deno.lint.Rule = {
   create(context) {
-    const here = place(context.filename);
-    if (!within(here.folder, WEB_ONLY) && !here.folder.startsWith("transports/")) return {};
+    const file = place(context.filename);
+    if (!within(file.folder, WEB_ONLY) && !file.folder.startsWith("transports/")) return {};
     return {
       Program(node) {
         for (const statement of node.body) {
@@ -69,15 +72,16 @@ export const purity: Deno.lint.Rule = {
   },
 };
 
-/** Syntax and built-ins that Node 22 lacks, and a check that fails under jsdom. */
+/** Forbids syntax and built-ins that are missing or leak on Node 22, or that fail under jsdom. */
 export const portable: Deno.lint.Rule = {
   create(context) {
-    const here = place(context.filename);
-    if (!within(here.folder, [...SHIPPED, "tests", "examples", "bench"])) return {};
+    const file = place(context.filename);
+    if (!within(file.folder, [...SHIPPED, "tests", "examples", "bench"])) return {};
     return {
       BinaryExpression(node) {
-        const isCheck = node.operator === "instanceof" && nameOf(node.right) === "Uint8Array";
-        if (isCheck && within(here.folder, SHIPPED)) {
+        const isUint8ArrayCheck = node.operator === "instanceof" &&
+          nameOf(node.right) === "Uint8Array";
+        if (isUint8ArrayCheck && within(file.folder, SHIPPED)) {
           context.report({ node, message: "jsdom has its own Uint8Array: isBytes" });
         }
       },
@@ -92,7 +96,8 @@ export const portable: Deno.lint.Rule = {
           context.report({ node, message: "Node 22 has no base64 and hex on Uint8Array" });
         }
         if (name !== "any" || nameOf(node.object) !== "AbortSignal") return;
-        if (!within(here.folder, SHIPPED)) return;
+        if (!within(file.folder, SHIPPED)) return;
+        // `AbortSignal.any` retains memory on a long-lived signal. The `firstOf` helper does not.
         const message = "on Node 22 it leaves something on a signal that lives on: firstOf";
         context.report({ node, message });
       },

@@ -1,12 +1,16 @@
 /**
- * The order of imports between the subfolders of the large folders.
+ * Defines the layering of the subfolders inside each large folder, for the rule in `layers.ts`.
  *
  * @module
  */
 
 import type { Place } from "./folders.ts";
 
-/** The rows of each folder. A subfolder imports only from earlier rows, and the folder's own files from all. */
+/**
+ * Each folder's subfolders, in rows from the lowest layer to the highest. A subfolder may import
+ * only from earlier rows. Files directly in the folder count as a final row, so they may import
+ * from all.
+ */
 const ROWS: Readonly<Record<string, readonly (readonly string[])[]>> = {
   runtime: [
     ["api"],
@@ -38,32 +42,35 @@ const ROWS: Readonly<Record<string, readonly (readonly string[])[]>> = {
   "transports/sqs": [["connecting", "publishing"], ["receiving"], ["fetch", "lambda", "admin"]],
 };
 
-/** The files at the top of a transport that may import its `admin/`. The others are the path of a message. */
-const JOINS_ADMIN = /\/(mod|transport|compat)\.ts$/;
+/**
+ * The top-level files of a transport that may import its `admin/` subfolder. The other top-level
+ * files publish and receive messages, and must not depend on it.
+ */
+const MAY_IMPORT_ADMIN = /\/(mod|transport|compat)\.ts$/;
 
-/** Returns what is wrong with an import between two files of one folder, or null. */
-export function orderProblemOf(from: Place, to: Place): string | null {
+/** Returns why an import within one folder is forbidden, or `null` if it is allowed. */
+export function findOrderProblem(from: Place, to: Place): string | null {
   const rows = ROWS[from.folder];
-  const [own, other] = [subfolderOf(from), subfolderOf(to)];
-  if (rows === undefined || own === other) return null;
+  const [fromSubfolder, toSubfolder] = [subfolderOf(from), subfolderOf(to)];
+  if (rows === undefined || fromSubfolder === toSubfolder) return null;
   if (from.folder.startsWith("transports/")) {
-    // The top of a transport has its options, errors and client, which all subfolders need.
-    if (other === "") return null;
-    if (own === "" && other === "admin" && !JOINS_ADMIN.test(from.path)) {
+    // A transport's top-level files hold its options, errors and client, which all subfolders need.
+    if (toSubfolder === "") return null;
+    if (fromSubfolder === "" && toSubfolder === "admin" && !MAY_IMPORT_ADMIN.test(from.path)) {
       return `${from.path} may not import ${to.path}: move what a worker needs out of admin/`;
     }
   }
   const rowOf = (name: string): number =>
     name === "" ? rows.length : rows.findIndex((row) => row.includes(name));
-  const unlisted = [own, other].find((name) => rowOf(name) === -1);
+  const unlisted = [fromSubfolder, toSubfolder].find((name) => rowOf(name) === -1);
   if (unlisted !== undefined) {
     return `${from.folder}/${unlisted}/ needs a row in tools/house/subfolders.ts`;
   }
-  if (rowOf(other) < rowOf(own)) return null;
+  if (rowOf(toSubfolder) < rowOf(fromSubfolder)) return null;
   return `${from.path} may not import ${to.path}, which is not in an earlier row of tools/house/subfolders.ts`;
 }
 
-/** Returns "" for one of the folder's own files. */
+/** Returns the subfolder that contains the file, or `""` if the file is directly in its folder. */
 function subfolderOf({ folder, path }: Place): string {
   const parts = path.slice(folder.length + 1).split("/");
   return parts.length > 1 ? parts[0]! : "";

@@ -1,5 +1,6 @@
 /**
- * Checks ESM bundles of esbuild, with and without splitting, with the settings of `docs/getting-started/install.md`.
+ * Checks that the installed packages work in an ESM bundle built by esbuild, with and without code
+ * splitting. It uses the settings that `docs/getting-started/install.md` recommends.
  *
  * @module
  */
@@ -9,13 +10,17 @@ import { root } from "../shell.ts";
 import { CLIENTS, HANDLED } from "./programs.ts";
 import type { Project } from "./project.ts";
 
-const REQUIRE =
+/** The broker clients are CommonJS, so an ESM bundle must define `require` for them. */
+const REQUIRE_BANNER =
   "import { createRequire as bqRequire } from 'node:module'; const require = bqRequire(import.meta.url);";
 
-/** The client that is left out of a bundle. */
-const EXTERNAL = "@platformatic/kafka";
+/** This client reads its own files at run time, so it cannot be bundled. */
+const EXTERNAL_CLIENT = "@platformatic/kafka";
 
-/** Bundles the programs of a project that has every package, and runs them away from its `node_modules`. */
+/**
+ * Bundles the test programs of a project in which every package is installed. The bundles run from
+ * a folder outside the project, so that they cannot fall back on its `node_modules`.
+ */
 export async function checkBundles(project: Project): Promise<void> {
   for (const splitting of [false, true]) {
     const name = splitting ? "split" : "whole";
@@ -23,17 +28,17 @@ export async function checkBundles(project: Project): Promise<void> {
     const bundled = await project.run(`${root}node_modules/esbuild/bin/esbuild`, [
       ...["message.ts", "clients.js", "--bundle", "--format=esm", "--platform=node"],
       `--splitting=${splitting}`,
-      `--banner:js=${REQUIRE}`,
-      `--external:${EXTERNAL}`,
+      `--banner:js=${REQUIRE_BANNER}`,
+      `--external:${EXTERNAL_CLIENT}`,
       `--outdir=${folder}`,
     ]);
     must("bundle", bundled);
     await Deno.writeTextFile(`${folder}/package.json`, `{ "type": "module" }\n`);
     await Deno.mkdir(`${folder}/node_modules/@platformatic`, { recursive: true });
-    const external = `node_modules/${EXTERNAL}`;
-    await Deno.symlink(`${project.folder}/${external}`, `${folder}/${external}`);
+    const externalPath = `node_modules/${EXTERNAL_CLIENT}`;
+    await Deno.symlink(`${project.folder}/${externalPath}`, `${folder}/${externalPath}`);
     await project.expect("node22", [`../${name}/message.js`], HANDLED);
-    const spoken = CLIENTS.map((client) => `${client}: speaks`);
-    await project.expect("node22", [`../${name}/clients.js`], spoken);
+    const expectedLines = CLIENTS.map((client) => `${client}: speaks`);
+    await project.expect("node22", [`../${name}/clients.js`], expectedLines);
   }
 }

@@ -1,12 +1,13 @@
 /**
- * Reads the supported versions of the brokers' clients. The root's manifest allows any, so that none blocks an install.
+ * Reads the supported versions of the broker client libraries from each transport's `package.json`.
+ * The root `package.json` accepts any version, so that a version conflict never blocks an install.
  *
  * @module
  */
 
 import { packages, root } from "../shell.ts";
 
-/** Returns the range of each client in its broker's manifest, by the client's name. */
+/** Returns each client's supported version range, by package name. */
 export function clientRanges(): Record<string, string> {
   const ranges: Record<string, string> = {};
   for (const { folder } of packages().filter(({ folder }) => folder.includes("transports/"))) {

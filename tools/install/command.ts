@@ -1,5 +1,6 @@
 /**
- * Checks the command, as `bq` and as `babelqueue`, after an install: on every platform, compiled by Bun, and beside a core from a git URL.
+ * Checks that the CLI works once installed from its tarball, under both of its names, `bq` and
+ * `babelqueue`: on Node, Bun and Deno, compiled by Bun, and alongside a core from a git URL.
  *
  * @module
  */
@@ -8,89 +9,98 @@ import { Project, type Setup } from "./project.ts";
 
 const BIN = "node_modules/.bin/bq";
 const LONG_BIN = "node_modules/.bin/babelqueue";
-const COMPLETES_LONG_NAME = "complete -F __babelqueue_complete babelqueue";
-/** Only a client that was loaded gets this far. */
+const BABELQUEUE_COMPLETION = "complete -F __babelqueue_complete babelqueue";
+/** A refused connection proves that the SQL client was loaded and tried to connect. */
 const REFUSED = "ECONNREFUSED";
-const HELD = '{"order_id":1042}';
+const ORDER_JSON = '{"order_id":1042}';
 
-/** Installs the core, the command, Redis and one client of SQL, as `docs/getting-started/install.md` says. */
+/**
+ * Installs the core, the CLI, the Redis transport and one SQL client, as described in
+ * `docs/getting-started/install.md`. Then publishes a message and peeks at it with each launcher.
+ */
 export async function checkCommand(setup: Setup, tarballs: readonly string[]): Promise<void> {
   const project = new Project(setup, "command", "@bq/");
   await project.add("npm", [
     ...tarballs.filter((path) => /bq-(core|cli|redis)-\d/.test(path)),
     "pg@8",
   ]);
-  project.write("bq.config.ts", configOf(setup));
+  project.write("bq.config.ts", configSource(setup));
   const publish = ["publish", "urn:babel:orders:created", '{"order_id":1042}', "-q", "installed"];
   await project.expectOf(`${project.folder}/${BIN}`, publish, ["Published"]);
   const peek = ["peek", "installed"];
-  await project.expect("node24", [BIN, ...peek], [HELD]);
-  await project.expect("bun", [BIN, ...peek], [HELD]);
+  await project.expect("node24", [BIN, ...peek], [ORDER_JSON]);
+  await project.expect("bun", [BIN, ...peek], [ORDER_JSON]);
   const permissions = ["--allow-net=127.0.0.1", "--allow-env", "--allow-read", "--allow-sys"];
-  await project.expect("deno", ["run", ...permissions, "npm:@bq/cli/bq", ...peek], [HELD]);
+  await project.expect("deno", ["run", ...permissions, "npm:@bq/cli/bq", ...peek], [ORDER_JSON]);
 
   const completion = ["completion", "bash"];
-  await project.expectOf(`${project.folder}/${LONG_BIN}`, peek, [HELD]);
-  await project.expectOf(`${project.folder}/${LONG_BIN}`, completion, [COMPLETES_LONG_NAME]);
+  await project.expectOf(`${project.folder}/${LONG_BIN}`, peek, [ORDER_JSON]);
+  await project.expectOf(`${project.folder}/${LONG_BIN}`, completion, [BABELQUEUE_COMPLETION]);
   await project.expectOf(`${project.folder}/${BIN}`, completion, ["complete -F __bq_complete bq"]);
   await project.expect("bun", [LONG_BIN, ...completion, "--name=babelqueue"], [
-    COMPLETES_LONG_NAME,
+    BABELQUEUE_COMPLETION,
   ]);
-  await project.expect("deno", ["run", ...permissions, "npm:@bq/cli/babelqueue", ...peek], [HELD]);
+  await project.expect("deno", ["run", ...permissions, "npm:@bq/cli/babelqueue", ...peek], [
+    ORDER_JSON,
+  ]);
 
-  const missing = await project.run(`${project.folder}/${BIN}`, [
+  // The RabbitMQ transport is not installed, so the CLI must say how to install it.
+  const stats = await project.run(`${project.folder}/${BIN}`, [
     "stats",
     "--url=amqp://127.0.0.1:1",
   ]);
-  if (missing.code !== 1 || !missing.output.includes("'npm install @bq/rabbitmq'")) {
-    project.say(`without @bq/rabbitmq: exit code ${missing.code}\n${missing.output}`);
+  if (stats.code !== 1 || !stats.output.includes("'npm install @bq/rabbitmq'")) {
+    project.say(`without @bq/rabbitmq: exit code ${stats.code}\n${stats.output}`);
   }
 
-  // Away from `node_modules`, the one file has only what is compiled into it.
-  const away = new Project(setup, "command-compiled", "@bq/");
-  const compiled = `${away.folder}/babelqueue`;
+  // Nothing is installed in this project, so the executable has only what was compiled into it.
+  const emptyProject = new Project(setup, "command-compiled", "@bq/");
+  const executable = `${emptyProject.folder}/babelqueue`;
   const compile = [
     "build",
     "--compile",
     "--compile-autoload-package-json",
     "node_modules/@bq/cli/bin.js",
   ];
-  await project.expect("bun", [...compile, "--outfile", compiled]);
-  await away.expectOf(compiled, [...peek, "--url", setup.redisUrl], [HELD]);
-  await project.expectOf(compiled, peek, [HELD]);
-  await away.expectOf(compiled, completion, [COMPLETES_LONG_NAME]);
-  await checkSqlClients(away, compiled, [], {
+  await project.expect("bun", [...compile, "--outfile", executable]);
+  await emptyProject.expectOf(executable, [...peek, "--url", setup.redisUrl], [ORDER_JSON]);
+  await project.expectOf(executable, peek, [ORDER_JSON]);
+  await emptyProject.expectOf(executable, completion, [BABELQUEUE_COMPLETION]);
+  await checkSqlClients(emptyProject, executable, [], {
     postgres: REFUSED,
     mysql: "'npm install mysql2'",
   });
 }
 
-/** Checks what the command says of a companion in SQL on a closed port, by the scheme of its URL. */
+/**
+ * Checks which SQL clients the CLI can load, by running `workers` against a companion database on a
+ * closed port. `expectedByScheme` maps the scheme of the database URL to the expected error text.
+ */
 export async function checkSqlClients(
   project: Project,
   program: string,
   args: readonly string[],
-  answers: Readonly<Record<string, string>> = { postgres: REFUSED, mysql: REFUSED },
+  expectedByScheme: Readonly<Record<string, string>> = { postgres: REFUSED, mysql: REFUSED },
 ): Promise<void> {
   const workers = [...args, "workers", "--url", project.setup.redisUrl];
-  for (const [scheme, answer] of Object.entries(answers)) {
+  for (const [scheme, expected] of Object.entries(expectedByScheme)) {
     const { output, seconds } = await project.run(program, [
       ...workers,
-      `--companion=${scheme}://127.0.0.1:${closedPort()}/bq`,
+      `--companion=${scheme}://127.0.0.1:${findClosedPort()}/bq`,
     ]);
-    if (output.includes(answer)) {
-      console.log(`ok  bq workers on ${scheme}: ${answer} (${seconds.toFixed(1)} s)`);
-    } else project.say(`${scheme}: missing ${answer}\n${output}`);
+    if (output.includes(expected)) {
+      console.log(`ok  bq workers on ${scheme}: ${expected} (${seconds.toFixed(1)} s)`);
+    } else project.say(`${scheme}: missing ${expected}\n${output}`);
   }
 }
 
-function closedPort(): number {
+function findClosedPort(): number {
   const listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
   listener.close();
   return listener.addr.port;
 }
 
-/** Adds the command's tarball to a project whose core came from a git URL, with the brokers in it. */
+/** Checks the CLI's tarball in a project that got the core and brokers from a git URL. */
 export async function checkCommandBesideGitUrl(
   project: Project,
   installer: "npm" | "bun",
@@ -104,7 +114,7 @@ export async function checkCommandBesideGitUrl(
   }
 }
 
-function configOf({ redisUrl }: Setup): string {
+function configSource({ redisUrl }: Setup): string {
   return `import { defineConfig } from "@bq/cli";
 const url: string = ${JSON.stringify(redisUrl)};
 export default defineConfig({ url });

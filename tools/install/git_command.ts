@@ -1,5 +1,5 @@
 /**
- * Checks the command that an install from a git URL brings.
+ * Checks the CLI that comes with an install from a git URL, and that the library works without it.
  *
  * @module
  */
@@ -10,12 +10,14 @@ import { root } from "../shell.ts";
 import { entriesProgram } from "./programs.ts";
 import type { Project } from "./project.ts";
 
-/** Starts the linked program as a shell does, so that its first line chooses the platform. */
+/** Runs the linked `babelqueue` as a shell would, so that its shebang picks the platform. */
 export async function checkGitCommand(project: Project): Promise<void> {
-  const links = `${project.folder}/node_modules/.bin`;
-  const program = `${links}/babelqueue`;
+  const binFolder = `${project.folder}/node_modules/.bin`;
+  const program = `${binFolder}/babelqueue`;
   if (!existsSync(program)) return project.say("the install links no babelqueue");
-  if (existsSync(`${links}/bq`)) project.say("the install links bq, which hides Google's program");
+  if (existsSync(`${binFolder}/bq`)) {
+    project.say("the install links bq, which hides Google's program");
+  }
 
   project.write(
     "git.config.ts",
@@ -23,15 +25,16 @@ export async function checkGitCommand(project: Project): Promise<void> {
 export default defineConfig({ url: ${JSON.stringify(project.setup.redisUrl)} });
 `,
   );
-  const queue = ["from-git", "--config=git.config.ts"];
+  const queueArgs = ["from-git", "--config=git.config.ts"];
   await project.expectOf(program, ["--help"], ["Usage: babelqueue"]);
-  await project.expectOf(program, ["stats", ...queue], ["from-git.dlq"]);
-  await expectPage(project, program, ["serve", ...queue], "from-git");
+  await project.expectOf(program, ["stats", ...queueArgs], ["from-git.dlq"]);
+  await expectPage(project, program, ["serve", ...queueArgs], "from-git");
   await expectPage(project, program, ["demo"], "orders");
 }
 
-/** Imports every entry point of the library while the command's dependencies are moved away. */
-export async function checkLibraryAlone(project: Project, platform: Platform): Promise<void> {
+/** Checks that every library entry point loads while the CLI's dependencies are moved away. */
+export async function checkLibraryWithoutCli(project: Project, platform: Platform): Promise<void> {
+  // All dependencies of the root package belong to the CLI.
   const { dependencies } = JSON.parse(Deno.readTextFileSync(`${root}package.json`));
   const folders = Object.keys(dependencies).map((name) => `${project.folder}/node_modules/${name}`);
   const lines = entriesProgram("@bq/core/").split("\n");
@@ -41,7 +44,7 @@ export async function checkLibraryAlone(project: Project, platform: Platform): P
   for (const folder of folders) Deno.renameSync(`${folder}.away`, folder);
 }
 
-/** Opens the address that a server prints, and looks for a text on its first page. */
+/** Starts a command that serves the web UI, opens the URL that it prints, and checks for `text`. */
 async function expectPage(
   project: Project,
   program: string,
@@ -57,6 +60,7 @@ async function expectPage(
   const address = URL.parse(printed.trim());
   if (address === null) return project.say(`${args[0]} printed no address\n${printed}`);
 
+  // The URL contains a token, which the first request exchanges for a cookie.
   const login = await fetch(address, { redirect: "manual" });
   await login.body?.cancel();
   const cookie = login.headers.get("set-cookie")?.split(";")[0] ?? "";

@@ -1,6 +1,7 @@
 // @ts-check
 /**
- * Compiles the package for an install from a git URL: Node does not run TypeScript in `node_modules`.
+ * Compiles the package when npm or pnpm installs it from a git URL, because Node does not run
+ * TypeScript inside `node_modules`. `tools/prepare.js` calls it in the installer's temporary clone.
  *
  * @module
  */
@@ -12,7 +13,7 @@ import { widened } from "./widened_types.js";
 
 const ts = createRequire(import.meta.url)("typescript-5.6");
 
-const COMMAND = "cli/bin.ts";
+const CLI_SOURCE = "cli/bin.ts";
 
 const compilerOptions = {
   target: ts.ScriptTarget.ES2022,
@@ -20,35 +21,35 @@ const compilerOptions = {
   verbatimModuleSyntax: true,
 };
 
-/** Writes `dist/` in the working directory, and points its `package.json` and its program there. */
+/** Compiles into `dist/` in the working directory, and points `package.json` and the CLI at it. */
 export function compileInPlace() {
   const manifest = JSON.parse(readFileSync("package.json", "utf8"));
-  // Without `scripts`, npm does not run `prepare` again when it packs the clone.
+  // Removing `scripts` keeps npm from running `prepare` again when it packs the clone.
   for (const field of ["scripts", "workspaces", "devDependencies"]) delete manifest[field];
-  const sources = new Set([COMMAND]);
+  const sources = new Set([CLI_SOURCE]);
   for (const [name, source] of Object.entries(manifest.exports)) {
     sources.add(posix.normalize(source));
-    manifest.exports[name] = { types: output(source, ".d.ts"), default: output(source, ".js") };
+    manifest.exports[name] = { types: inDist(source, ".d.ts"), default: inDist(source, ".js") };
   }
-  // The loop also visits what it adds.
+  // Iterating a `Set` also visits the items added on the way, so this follows imports transitively.
   for (const source of sources) for (const imported of compile(source)) sources.add(imported);
 
-  // npm links the path that it read before `prepare`, so the launcher must stay where it is.
+  // npm links the `bin` path that it read before `prepare` ran, so overwrite the launcher in place.
   const launcher = manifest.bin.babelqueue;
-  const command = output(COMMAND, ".js");
-  const specifier = posix.relative(posix.dirname(launcher), command);
+  const compiledCli = inDist(CLI_SOURCE, ".js");
+  const specifier = posix.relative(posix.dirname(launcher), compiledCli);
   writeFileSync(launcher, `#!/usr/bin/env node\nimport "${specifier}";\n`);
 
   const files = ["dist", posix.normalize(launcher), "CHANGELOG.md"];
-  const complete = { ...manifest, sideEffects: [launcher, command], files };
-  writeFileSync("package.json", JSON.stringify(complete, null, 2) + "\n");
+  const finalManifest = { ...manifest, sideEffects: [launcher, compiledCli], files };
+  writeFileSync("package.json", JSON.stringify(finalManifest, null, 2) + "\n");
 }
 
 /**
- * Writes the code and the types of one file.
+ * Writes the `.js` and `.d.ts` files for one source file.
  *
  * @param {string} fileName
- * @returns {string[]} The files that it imports.
+ * @returns {string[]} The source files that it imports by relative path.
  */
 function compile(fileName) {
   let text = readFileSync(fileName, "utf8");
@@ -62,17 +63,17 @@ function compile(fileName) {
   for (const { messageText } of [...code.diagnostics, ...types.diagnostics]) {
     throw new Error(`Cannot compile ${fileName}: ${ts.flattenDiagnosticMessageText(messageText)}`);
   }
-  mkdirSync(posix.dirname(output(fileName, ".js")), { recursive: true });
-  writeFileSync(output(fileName, ".js"), code.outputText);
-  writeFileSync(output(fileName, ".d.ts"), widened(types.outputText));
+  mkdirSync(posix.dirname(inDist(fileName, ".js")), { recursive: true });
+  writeFileSync(inDist(fileName, ".js"), code.outputText);
+  writeFileSync(inDist(fileName, ".d.ts"), widened(types.outputText));
   return imports.map((path) => posix.join(posix.dirname(fileName), path));
 }
 
 /**
  * @param {string} source
- * @param {string} ending
- * @returns {string} The path of what is made of a source file.
+ * @param {string} extension Replaces `.ts`.
+ * @returns {string} The path of the compiled file in `dist/`.
  */
-function output(source, ending) {
-  return `./${posix.join("dist", source.slice(0, -3))}${ending}`;
+function inDist(source, extension) {
+  return `./${posix.join("dist", source.slice(0, -3))}${extension}`;
 }

@@ -1,5 +1,6 @@
 /**
- * Checks an install from a git URL, by npm and by Bun: its size, the errors of missing clients, a message, and the command.
+ * Checks an install from a git URL, with npm and with Bun: its size on disk, the errors for broker
+ * clients that are not installed, handling a message, and the CLI.
  *
  * @module
  */
@@ -9,13 +10,13 @@ import { clientRanges } from "./client_ranges.ts";
 import { must } from "./npm_form.ts";
 import { root, run } from "../shell.ts";
 import { checkCommandBesideGitUrl } from "./command.ts";
-import { checkGitCommand, checkLibraryAlone } from "./git_command.ts";
+import { checkGitCommand, checkLibraryWithoutCli } from "./git_command.ts";
 import { CLIENTS, HANDLED } from "./programs.ts";
 import { Project, type Setup } from "./project.ts";
 
 const MAX_MEGABYTES = 30;
 
-/** Installs from the repository in a folder. */
+/** Runs the checks against the local git repository at the path `repository`. */
 export async function checkGitUrl(
   setup: Setup,
   repository: string,
@@ -29,21 +30,27 @@ export async function checkGitUrl(
     if (!(megabytes < MAX_MEGABYTES)) project.say(`${megabytes} MB, limit ${MAX_MEGABYTES} MB`);
     if (installer === "npm") await project.checkTypes("typescript", []);
 
-    const errors = CLIENTS.map(wanted).filter(Boolean).map((one) => `'npm install ${one}'`);
-    await project.expect(platform, ["clients.js"], errors);
-    await project.add(installer, [wanted("ioredis")!]);
+    // No client is installed yet, so each transport must fail with an install hint for its client.
+    const installHints = CLIENTS.map(clientSpecifier).filter(Boolean).map((specifier) =>
+      `'npm install ${specifier}'`
+    );
+    await project.expect(platform, ["clients.js"], installHints);
+    await project.add(installer, [clientSpecifier("ioredis")!]);
     await project.expect(platform, ["main.ts"], HANDLED);
-    await checkLibraryAlone(project, platform);
+    await checkLibraryWithoutCli(project, platform);
     await checkGitCommand(project);
     await checkCommandBesideGitUrl(project, installer, await tarballs);
     if (installer === "bun") {
-      await checkCompiled(project, errors);
+      await checkCompiled(project, installHints);
       await checkBunTypes(project);
     }
   }
 }
 
-/** Bun installs the sources, so the project's type check reads them, with the options of `bun init`. */
+/**
+ * Bun installs the TypeScript sources, so a user's type check reads them too. Checks that they pass
+ * with the compiler options that `bun init` generates.
+ */
 async function checkBunTypes(project: Project): Promise<void> {
   const compilerOptions = {
     lib: ["ESNext"],
@@ -61,7 +68,7 @@ async function checkBunTypes(project: Project): Promise<void> {
     noImplicitOverride: true,
   };
   project.write("tsconfig.json", JSON.stringify({ compilerOptions, files: ["main.ts"] }));
-  const clients = CLIENTS.flatMap((client) => wanted(client) ?? []);
+  const clients = CLIENTS.flatMap((client) => clientSpecifier(client) ?? []);
   await project.add("bun", ["@types/bun@1.4", "@platformatic/wasm-utils", ...clients]);
   await project.expect("bun", ["check"]);
   await project.expect("node22", [`${root}node_modules/typescript/bin/tsc`, "-p", "."]);
@@ -69,24 +76,27 @@ async function checkBunTypes(project: Project): Promise<void> {
   await project.expect("bun", ["check"]);
 }
 
-/** Bun compiles a program with the one client that is installed. Each other one fails when it is needed. */
-async function checkCompiled(project: Project, errors: readonly string[]): Promise<void> {
-  // Away from `node_modules`, the one file has only what is compiled into it.
-  const away = new Project(project.setup, "git-compiled", "@bq/core/");
-  const file = `${away.folder}/clients`;
-  await project.expect("bun", ["build", "--compile", "clients.js", "--outfile", file]);
-  const missing = errors.filter((error) => !error.includes("ioredis"));
-  await away.expectOf(file, [], ["ioredis: speaks", ...missing]);
+/** Compiles a program while only ioredis is installed. The other clients must fail on first use. */
+async function checkCompiled(project: Project, installHints: readonly string[]): Promise<void> {
+  // Nothing is installed in this project, so the executable has only what was compiled into it.
+  const emptyProject = new Project(project.setup, "git-compiled", "@bq/core/");
+  const executable = `${emptyProject.folder}/clients`;
+  await project.expect("bun", ["build", "--compile", "clients.js", "--outfile", executable]);
+  const remainingHints = installHints.filter((hint) => !hint.includes("ioredis"));
+  await emptyProject.expectOf(executable, [], ["ioredis: speaks", ...remainingHints]);
 }
 
-/** The package and version that an error must name for a client: its broker's range, in short. */
-function wanted(client: string): string | undefined {
+/**
+ * Returns a client's name and major version, such as `amqplib@2`, as a missing-client error must
+ * give them. Returns `undefined` for `WebSocket`, which is not a package.
+ */
+function clientSpecifier(client: string): string | undefined {
   const range = clientRanges()[client];
   return range && `${client}@${range.slice(1).split(".")[0]}`;
 }
 
-/** Makes a repository of the working tree, committed or not. Returns its folder. */
-export async function repositoryOfTree(folder: string): Promise<string> {
+/** Commits the working tree, with uncommitted changes, to a new repository. Returns its path. */
+export async function commitWorkingTree(folder: string): Promise<string> {
   const git = ["--git-dir", folder, "--work-tree", root];
   const author = ["-c", "user.name=pack", "-c", "user.email=pack@localhost"];
   must("make a repository", await run("git", ["init", "--quiet", "--bare", folder]));

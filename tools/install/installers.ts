@@ -1,7 +1,7 @@
 /**
- * Runs the commands of `docs/getting-started/install.md` with the newest npm, pnpm, Bun and Deno, each in an empty
- * project, and handles a message there. After an install from a git URL it also tries the command.
- * It is a step of the long run.
+ * `deno task installers`: runs the commands in `docs/getting-started/install.md` with the latest
+ * npm, pnpm, Bun and Deno, each in an empty project, and handles a message there. After an install
+ * from a git URL, it also checks the CLI. It is part of the long test run, `deno task test --all`.
  *
  * @module
  */
@@ -11,80 +11,84 @@ import { pathToFileURL } from "node:url";
 import { startRedis } from "../../tests/fixtures/brokers/mod.ts";
 import { platformPath } from "../../tests/fixtures/harness.ts";
 import { checkGitCommand } from "./git_command.ts";
-import { repositoryOfTree } from "./git_url.ts";
+import { commitWorkingTree } from "./git_url.ts";
 import { HANDLED } from "./programs.ts";
 import { Project, type Setup } from "./project.ts";
 import { report, root } from "../shell.ts";
 
 const INSTALLERS = ["npm", "pnpm", "bun", "deno"];
 
-const page = Deno.readTextFileSync(`${root}docs/getting-started/install.md`);
-/** A placeholder until the first publication. */
-const gitUrl = /^git clone (.+) \.\.\/bq$/m.exec(page)![1]!;
+const installPage = Deno.readTextFileSync(`${root}docs/getting-started/install.md`);
+/** The repository's URL on the page, which is a placeholder until the first publication. */
+const gitUrl = /^git clone (.+) \.\.\/bq$/m.exec(installPage)![1]!;
 const scratch = await Deno.makeTempDir({ prefix: "bq-installers-" });
 const redis = await startRedis();
 const setup: Setup = { scratch, redisUrl: redis.url, problems: [] };
-const bin = `${scratch}/newest/node_modules/.bin`;
+const binFolder = `${scratch}/newest/node_modules/.bin`;
 const environment = {
-  PATH: [bin, dirname(platformPath("node24")!), Deno.env.get("PATH")].join(delimiter),
+  PATH: [binFolder, dirname(platformPath("node24")!), Deno.env.get("PATH")].join(delimiter),
 };
 const checks = [checkNpm, checkPnpm, checkBun, checkDeno];
 try {
-  await Promise.all([installNewest(), repositoryOfTree(`${scratch}/repository.git`)]);
+  await Promise.all([installLatestInstallers(), commitWorkingTree(`${scratch}/repository.git`)]);
   await Promise.all(checks.map((check) => check()));
 } finally {
   await redis.stop();
   await Deno.remove(scratch, { recursive: true });
 }
 report(setup.problems, "the manual's commands work with the newest npm, pnpm, Bun and Deno");
+// The test runner parses this line.
 console.log(`${checks.length} passed, 0 failed`);
 
-async function installNewest(): Promise<void> {
+async function installLatestInstallers(): Promise<void> {
   const project = new Project(setup, "newest", "@bq/", environment);
   const allowScripts = { pnpm: true, bun: true, deno: true };
   project.write("package.json", JSON.stringify({ private: true, allowScripts }));
   await project.expectOf("npm", ["install", ...INSTALLERS.map((name) => `${name}@latest`)], []);
   for (const name of INSTALLERS) {
-    console.log((await project.expectOf(`${bin}/${name}`, ["--version"], [])).split("\n")[0]);
+    console.log((await project.expectOf(`${binFolder}/${name}`, ["--version"], [])).split("\n")[0]);
   }
 }
 
-/** Makes a project, and runs the page's first command of a program that has a git URL. */
-async function follow(program: string, prefix: string = "@bq/core/"): Promise<Project> {
-  const line = page.split("\n").find((one) =>
-    one.startsWith(`${program} `) && one.includes(gitUrl)
+/**
+ * Creates a project, and runs the page's first `program` command that contains the git URL, with
+ * the local repository in place of that URL.
+ */
+async function installFromPage(program: string, prefix: string = "@bq/core/"): Promise<Project> {
+  const command = installPage.split("\n").find((line) =>
+    line.startsWith(`${program} `) && line.includes(gitUrl)
   )!;
   const { href } = pathToFileURL(`${scratch}/repository.git`);
-  const args = line.replaceAll(gitUrl, href).split(" ").slice(1);
+  const args = command.replaceAll(gitUrl, href).split(" ").slice(1);
   const project = new Project(setup, program, prefix, environment);
   await project.expectOf(program, args, []);
   return project;
 }
 
 async function checkNpm(): Promise<void> {
-  const project = await follow("npm");
+  const project = await installFromPage("npm");
   await project.expect("node24", ["main.ts"], HANDLED);
-  project.write(".npmrc", /Put `(.*?)` into your project's `\.npmrc`/.exec(page)![1]!);
+  project.write(".npmrc", /Put `(.*?)` into your project's `\.npmrc`/.exec(installPage)![1]!);
   await project.expectOf("npm", ["ci"], []);
   await checkGitCommand(project);
   await project.expect("node24", ["main.ts"], HANDLED);
 }
 
 async function checkPnpm(): Promise<void> {
-  const project = await follow("pnpm");
+  const project = await installFromPage("pnpm");
   await checkGitCommand(project);
   await project.expect("node24", ["main.ts"], HANDLED);
 }
 
 async function checkBun(): Promise<void> {
-  const project = await follow("bun");
+  const project = await installFromPage("bun");
   await checkGitCommand(project);
   await project.expectOf("bun", ["main.ts"], HANDLED);
 }
 
 async function checkDeno(): Promise<void> {
-  const project = await follow("git", "@bq/");
-  project.makeForDeno(JSON.parse(/^```json\n([^]*?)^```/m.exec(page)![1]!));
+  const project = await installFromPage("git", "@bq/");
+  project.makeForDeno(JSON.parse(/^```json\n([^]*?)^```/m.exec(installPage)![1]!));
   await project.expectOf(
     "deno",
     ["run", "--allow-net=127.0.0.1", "--allow-env", "message.ts"],

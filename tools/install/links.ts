@@ -1,5 +1,6 @@
 /**
- * Checks the way of Deno: a project that links a clone, before and after a `deno add`.
+ * Checks the documented install for Deno, in which a project's `deno.json` links a local clone of
+ * the repository. The project must work both before and after a `deno add` of another package.
  *
  * @module
  */
@@ -13,32 +14,33 @@ import { Project, type Setup } from "./project.ts";
 import { checkQuickStart } from "./quick_start.ts";
 import { startRegistry } from "./registry_server.ts";
 
-/** The `deno.json` of `docs/getting-started/install.md`. */
-const CONFIG = {
+/** The `deno.json` shown in `docs/getting-started/install.md`. */
+const DENO_CONFIG = {
   links: ["../bq"],
   imports: { "@bq/core": "jsr:@bq/core", "@bq/redis": "jsr:@bq/redis" },
 };
 
-/** Clones the repository beside a project that has nothing but a `deno.json`. */
+/** Clones the repository next to a project that is configured only by `deno.json`, and runs it. */
 export async function checkLinks(setup: Setup, repository: string): Promise<void> {
   must("clone", await run("git", ["clone", "--quiet", repository, `${setup.scratch}/bq`]));
-  // It is empty, so every package must come from the clone.
+  // This stand-in for JSR is empty, so every `@bq` package must come from the clone.
   const registry = startRegistry(setup.scratch);
   try {
     const project = new Project(setup, "links", "@bq/", { JSR_URL: registry.url });
-    project.makeForDeno(CONFIG);
-    const start = ["run", "--allow-net=127.0.0.1", "--allow-env"];
-    const output = await project.expect("deno", [...start, "--check", "message.ts"], HANDLED);
+    project.makeForDeno(DENO_CONFIG);
+    const runArgs = ["run", "--allow-net=127.0.0.1", "--allow-env"];
+    const output = await project.expect("deno", [...runArgs, "--check", "message.ts"], HANDLED);
     if (/^Warning/m.test(output)) project.say(`the first run warns:\n${output}`);
 
     await project.expect("deno", ["add", "npm:zod"]);
     project.write("later.ts", `import "zod";\nimport "./message.ts";\n`);
-    await project.expect("deno", [...start, "later.ts"], HANDLED);
+    await project.expect("deno", [...runArgs, "later.ts"], HANDLED);
     const stats = ["jsr:@bq/cli/bin", "stats", "linked", "--url", setup.redisUrl];
-    await project.expect("deno", [...start, "--allow-read", "--allow-sys", ...stats], [
+    await project.expect("deno", [...runArgs, "--allow-read", "--allow-sys", ...stats], [
       "linked.dlq",
     ]);
 
+    // Until the packages are published, the README's quick start uses a linked clone too.
     const texts = readTexts();
     if (!isPublished(texts)) {
       await checkQuickStart(texts.get("README.md")!, `${setup.scratch}/bq`, {

@@ -1,5 +1,5 @@
 /**
- * Makes the npm form of one package.
+ * Builds the npm tarball of one package, for `pack.ts`.
  *
  * @module
  */
@@ -17,62 +17,65 @@ interface NpmFields {
   readonly peerDependenciesMeta?: Readonly<Record<string, unknown>>;
 }
 
-/** A finished tarball. */
+/** The result of packing a package. */
 export interface Packed {
+  /** The tarball's absolute path. */
   readonly tarball: string;
-  /** Its problems. */
+  /** One entry for each package that the tarball imports but does not declare as a dependency. */
   readonly problems: readonly string[];
 }
 
 /**
- * Packs into `.out/` what `deno pack` makes of a package, completed with what it leaves out: the
- * fields that npm readers expect, the core as a peer, and the license.
+ * Writes a package's tarball to `.out/`. It runs `deno pack`, unpacks the result in `scratch`, adds
+ * what is missing, and packs it again. The additions are the manifest fields that npm users expect,
+ * the core as a peer dependency, the license, and types adapted to older TypeScript versions.
  */
 export async function npmForm({ config, folder }: Package, scratch: string): Promise<Packed> {
   const { name, version } = config;
   const file = `${name.replace("@", "").replace("/", "-")}-${version}.tgz`;
   const tarball = `${root}.out/${file}`;
-  const inside = `${scratch}/${file}.d`;
-  const archive = `${inside}/${file}`;
-  await Deno.mkdir(inside, { recursive: true });
+  const workFolder = `${scratch}/${file}.d`;
+  const archive = `${workFolder}/${file}`;
+  await Deno.mkdir(workFolder, { recursive: true });
   const cwd = `${root}${folder}`;
   must(
     "pack",
     await deno(["pack", "--allow-dirty", "--no-source-maps", "--output", archive], { cwd }),
   );
-  // The names are relative, because GNU tar takes the `C:` of a Windows path for a host.
-  must("unpack", await run("tar", ["xzf", file], { cwd: inside }));
+  // Use relative paths, because GNU tar mistakes the `C:` of a Windows path for a host name.
+  must("unpack", await run("tar", ["xzf", file], { cwd: workFolder }));
 
-  const path = `${inside}/package/package.json`;
-  const packed = JSON.parse(await Deno.readTextFile(path));
-  const npm: NpmFields = JSON.parse(await Deno.readTextFile(`${cwd}package.json`));
-  const { description, engines } = npm;
-  // From a git URL the root also holds the brokers and the command. Its dependencies, peers and program are theirs.
-  const own: NpmFields = folder === "" ? {} : npm;
-  const { dependencies = {}, peerDependencies, peerDependenciesMeta } = own;
+  const manifestPath = `${workFolder}/package/package.json`;
+  const packedManifest = JSON.parse(await Deno.readTextFile(manifestPath));
+  const sourceManifest: NpmFields = JSON.parse(await Deno.readTextFile(`${cwd}package.json`));
+  const { description, engines } = sourceManifest;
+  // For installs from a git URL, the root manifest also lists the dependencies, peers and `bin` of
+  // the brokers and the CLI. The core's tarball must not inherit them.
+  const ownFields: NpmFields = folder === "" ? {} : sourceManifest;
+  const { dependencies = {}, peerDependencies, peerDependenciesMeta } = ownFields;
   const fields = { description, engines, sideEffects: false, dependencies, peerDependencies };
-  const programs = await programsOf(own, `${inside}/package`);
-  const complete = { ...packed, ...fields, peerDependenciesMeta, ...programs };
-  await Deno.writeTextFile(path, JSON.stringify(complete, null, 2) + "\n");
-  await Deno.copyFile(`${root}LICENSE`, `${inside}/package/LICENSE`);
-  for (const types of filesBelow(`${inside}/package`, ".d.ts")) {
-    await Deno.writeTextFile(types, widened(await Deno.readTextFile(types)));
+  const binFields = await prepareExecutables(ownFields, `${workFolder}/package`);
+  const finalManifest = { ...packedManifest, ...fields, peerDependenciesMeta, ...binFields };
+  await Deno.writeTextFile(manifestPath, JSON.stringify(finalManifest, null, 2) + "\n");
+  await Deno.copyFile(`${root}LICENSE`, `${workFolder}/package/LICENSE`);
+  for (const typesPath of filesBelow(`${workFolder}/package`, ".d.ts")) {
+    await Deno.writeTextFile(typesPath, widened(await Deno.readTextFile(typesPath)));
   }
-  must("pack again", await run("tar", ["czf", file, "package"], { cwd: inside }));
+  must("pack again", await run("tar", ["czf", file, "package"], { cwd: workFolder }));
   await Deno.copyFile(archive, tarball);
 
-  const known = new Set([...Object.keys({ ...dependencies, ...peerDependencies }), name]);
-  const problems = [...await importsOf(`${inside}/package`)]
-    .filter((imported) => !known.has(imported))
+  const declared = new Set([...Object.keys({ ...dependencies, ...peerDependencies }), name]);
+  const problems = [...await findImportedPackages(`${workFolder}/package`)]
+    .filter((imported) => !declared.has(imported))
     .map((imported) => `${name} imports ${imported}, which is none of its dependencies`);
   return { tarball, problems };
 }
 
-/** Makes the programs of a package executable, and returns the fields that name them. */
-async function programsOf({ bin }: NpmFields, folder: string): Promise<object> {
+/** Adds a shebang to a package's executables, and returns the manifest fields that declare them. */
+async function prepareExecutables({ bin }: NpmFields, folder: string): Promise<object> {
   if (bin === undefined) return {};
   const files = Object.entries(bin).map(([name, file]) => [name, file.replace(/\.ts$/, ".js")]);
-  // One program can have several names.
+  // Several `bin` names can share one file, which must get only one shebang.
   const programs = [...new Set(files.map(([, file]) => file))];
   for (const file of programs) {
     const path = `${folder}/${file}`;
@@ -82,20 +85,20 @@ async function programsOf({ bin }: NpmFields, folder: string): Promise<object> {
   return { bin: Object.fromEntries(files), sideEffects: programs };
 }
 
-/** Names of the packages that the code and the types of a folder import. */
-async function importsOf(folder: string): Promise<Set<string>> {
+/** Returns the names of the packages imported by a folder's `.js` and `.d.ts` files. */
+async function findImportedPackages(folder: string): Promise<Set<string>> {
   const names = new Set<string>();
   for (const path of [...filesBelow(folder, ".js"), ...filesBelow(folder, ".d.ts")]) {
     const code = (await Deno.readTextFile(path)).replace(/\/\*[^]*?\*\//g, "");
-    const found = code.matchAll(
+    const matches = code.matchAll(
       /\b(?:from|import)\s*\(?\s*["'](?!node:)((?:@[\w.-]+\/)?[\w-][\w.-]*)/g,
     );
-    for (const [, name] of found) if (name !== undefined) names.add(name);
+    for (const [, name] of matches) if (name !== undefined) names.add(name);
   }
   return names;
 }
 
-/** Ends the tool unless the program did its work. */
-export function must(what: string, { code, output }: Finished): void {
-  if (code !== 0) throw new Error(`Cannot ${what}: ${output}`);
+/** Throws "Cannot <action>", with the program's output, unless the program exited with code 0. */
+export function must(action: string, { code, output }: Finished): void {
+  if (code !== 0) throw new Error(`Cannot ${action}: ${output}`);
 }

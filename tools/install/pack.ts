@@ -1,6 +1,7 @@
 /**
- * Makes the npm form of every package in `.out/`, and proves each way to install in an empty project:
- * a linked clone, the tarballs, a git URL, and bundles. With `--no-check` it only makes the tarballs.
+ * `deno task pack`: builds every package's npm tarball in `.out/`. It then tests each installation
+ * method in an empty project: a linked clone, the tarballs, a git URL, and bundles. With
+ * `--no-check`, it only builds the tarballs.
  *
  * @module
  */
@@ -8,56 +9,62 @@
 import { startRedis } from "../../tests/fixtures/brokers/mod.ts";
 import { checkBundles } from "./bundles.ts";
 import { checkCommand } from "./command.ts";
-import { checkGitUrl, repositoryOfTree } from "./git_url.ts";
+import { checkGitUrl, commitWorkingTree } from "./git_url.ts";
 import { checkLinks } from "./links.ts";
 import type { Setup } from "./project.ts";
 import { checkTarballs, installTarballs } from "./tarballs.ts";
 import { npmForm } from "./npm_form.ts";
 import { packages, report, root } from "../shell.ts";
 
-const checks = !Deno.args.includes("--no-check");
-if (Deno.args.length > (checks ? 0 : 1)) report(["Usage: deno task pack [--no-check]"], "");
+const shouldCheck = !Deno.args.includes("--no-check");
+if (Deno.args.length > (shouldCheck ? 0 : 1)) report(["Usage: deno task pack [--no-check]"], "");
 
 const problems: string[] = [];
 const scratch = await Deno.makeTempDir({ prefix: "bq-pack-" });
 try {
-  await (checks ? check() : pack());
+  await (shouldCheck ? packAndCheck() : packAll());
 } finally {
   await Deno.remove(scratch, { recursive: true });
 }
-report(problems, `the tarballs are in .out/${checks ? ", and every way to install works" : ""}`);
+report(
+  problems,
+  `the tarballs are in .out/${shouldCheck ? ", and every way to install works" : ""}`,
+);
 
-async function pack(): Promise<string[]> {
+async function packAll(): Promise<string[]> {
   await Deno.mkdir(`${root}.out`, { recursive: true });
   const tarballs: string[] = [];
-  for (const item of packages()) {
-    const packed = await npmForm(item, scratch);
+  for (const pkg of packages()) {
+    const packed = await npmForm(pkg, scratch);
     tarballs.push(packed.tarball);
     problems.push(...packed.problems);
   }
   return tarballs;
 }
 
-async function check(): Promise<void> {
+async function packAndCheck(): Promise<void> {
   const redis = await startRedis();
   const setup: Setup = { scratch, redisUrl: redis.url, problems };
-  const packed = pack();
-  const repository = repositoryOfTree(`${scratch}/repository.git`);
-  await sideBySide(
+  const packed = packAll();
+  const repository = commitWorkingTree(`${scratch}/repository.git`);
+  await waitForChecks(
     repository.then((folder) => checkLinks(setup, folder)),
     repository.then((folder) => checkGitUrl(setup, folder, packed)),
     packed.then((tarballs) => checkCommand(setup, tarballs)),
     packed.then(async (tarballs) => {
       const project = await installTarballs(setup, tarballs);
-      await sideBySide(checkBundles(project), checkTarballs(project, tarballs));
+      await waitForChecks(checkBundles(project), checkTarballs(project, tarballs));
     }),
   );
   await redis.stop();
 }
 
-/** Waits for every check, also after one has failed, because the scratch folder is removed next. */
-async function sideBySide(...running: Promise<void>[]): Promise<void> {
-  for (const result of await Promise.allSettled(running)) {
+/**
+ * Records each failed check as a problem. Waits for all checks even if one fails, because the
+ * scratch folder that they use is removed next.
+ */
+async function waitForChecks(...checks: Promise<void>[]): Promise<void> {
+  for (const result of await Promise.allSettled(checks)) {
     if (result.status === "rejected") problems.push(String(result.reason));
   }
 }

@@ -1,18 +1,20 @@
 /**
- * The programs that run in a project after an install. `prefix` is what stands before the name of a
- * broker in an import: `@bq/` for the tarballs, `@bq/core/` for a git URL.
+ * Generates the source of the test programs that the install checks run in a fresh project.
+ *
+ * `prefix` is the part of an import specifier before a broker's name: `@bq/` after an install from
+ * tarballs, and `@bq/core/` after an install from a git URL.
  *
  * @module
  */
 
 import { packages } from "../shell.ts";
 
-/** What {@linkcode messageProgram} prints. */
+/** The lines that {@linkcode messageProgram} prints on success. */
 export const HANDLED: readonly string[] = ["memory", "redis"].map((name) =>
   `${name}: handled 1 [{"order_id":1042}]`
 );
 
-/** Publishes and handles a message on memory and on Redis, through the plugins. */
+/** Returns a program that publishes and handles a message, with plugins, in memory and on Redis. */
 export function messageProgram(prefix: string, redisUrl: string): string {
   return `
 import { BabelQueue, memory } from "@bq/core";
@@ -40,7 +42,7 @@ for (const transport of transports) {
 `;
 }
 
-/** Imports every entry point of every package, save the one that runs `bq`. */
+/** Returns a program that imports every package's entry points, except the one that runs `bq`. */
 export function entriesProgram(prefix: string): string {
   return packages().flatMap(({ config: { name }, folder, entries }) =>
     entries.map(([entry]) => (folder === "" ? name : name.replace("@bq/", prefix)) + entry.slice(1))
@@ -49,8 +51,11 @@ export function entriesProgram(prefix: string): string {
   ).join("");
 }
 
-/** The transport that uses each client, at `address`. Pulsar uses the WebSocket of the platform. */
-const TRANSPORTS: Readonly<Record<string, string>> = {
+/**
+ * For each client library, source code that creates a transport using that client and pointing at
+ * `address`. Pulsar needs no library, because it uses the platform's `WebSocket`.
+ */
+const TRANSPORT_BY_CLIENT: Readonly<Record<string, string>> = {
   "ioredis": `redis("redis://" + address)`,
   "amqplib": `rabbitmq("amqp://" + address)`,
   "kafkajs": `kafka("kafka://" + address)`,
@@ -66,12 +71,13 @@ const TRANSPORTS: Readonly<Record<string, string>> = {
   "WebSocket": `pulsar("ws://" + address)`,
 };
 
-/** The clients that {@linkcode clientsProgram} tries. */
-export const CLIENTS: readonly string[] = Object.keys(TRANSPORTS);
+/** The client libraries that {@linkcode clientsProgram} tests. */
+export const CLIENTS: readonly string[] = Object.keys(TRANSPORT_BY_CLIENT);
 
 /**
- * Publishes through each client to a silent server of its own. It prints `<client>: speaks` when the
- * server gets bytes, else the error.
+ * Returns a program that checks that each client library loads. It publishes through the client to
+ * a local server that never replies, and prints `<client>: speaks` as soon as that server receives
+ * bytes. If the publish fails first, it prints the error.
  */
 export function clientsProgram(prefix: string): string {
   return `
@@ -96,7 +102,10 @@ async function check(client, transportAt) {
   console.log(client + ": " + await Promise.race([spoken.then(() => "speaks"), failure]));
 }
 
-${CLIENTS.map((name) => `await check("${name}", (address) => ${TRANSPORTS[name]});`).join("\n")}
+${
+    CLIENTS.map((name) => `await check("${name}", (address) => ${TRANSPORT_BY_CLIENT[name]});`)
+      .join("\n")
+  }
 process.exit(0);
 `;
 }

@@ -1,5 +1,6 @@
 /**
- * An empty project outside the checkout, in which a way to install is tried.
+ * A temporary project outside the checkout, in which an install check installs the packages as a
+ * user would and then runs programs against them.
  *
  * @module
  */
@@ -12,16 +13,22 @@ import { clientsProgram, entriesProgram, messageProgram } from "./programs.ts";
 
 const TIMEOUT_MS = 300_000;
 
-/** What all projects share. */
+/** The state that all projects of one run share. */
 export interface Setup {
-  /** The folder in which they are made. */
+  /** The temporary folder in which the projects are created. */
   readonly scratch: string;
   readonly redisUrl: string;
-  /** Collects what went wrong. */
+  /** Collects the failures of all projects, to be reported at the end. */
   readonly problems: string[];
 }
 
-/** A project with the programs `message.ts`, `main.ts` (the same with every entry point) and `clients.js`. */
+/**
+ * A project folder that starts with three test programs from `programs.ts`:
+ *
+ * - `message.ts` publishes and handles a message.
+ * - `main.ts` does the same, and also imports every entry point.
+ * - `clients.js` tries each broker's client library.
+ */
 export class Project {
   readonly setup: Setup;
   readonly folder: string;
@@ -29,8 +36,8 @@ export class Project {
   readonly #environment: Readonly<Record<string, string>>;
 
   /**
-   * @param prefix What stands before the name of a broker in an import.
-   * @param environment Variables for every program that runs in it.
+   * @param prefix The part of an import specifier before a broker's name: `@bq/` or `@bq/core/`.
+   * @param environment Environment variables for every program that runs in the project.
    */
   constructor(
     setup: Setup,
@@ -38,7 +45,7 @@ export class Project {
     prefix: string,
     environment: Readonly<Record<string, string>> = {},
   ) {
-    const PATH = `${dirname(programOf("node22"))}:${Deno.env.get("PATH")}`;
+    const PATH = `${dirname(requirePlatformPath("node22"))}:${Deno.env.get("PATH")}`;
     this.#environment = { PATH, AWS_EC2_METADATA_DISABLED: "true", ...environment };
     this.setup = setup;
     this.folder = `${setup.scratch}/${name}`;
@@ -54,28 +61,28 @@ export class Project {
     Deno.writeTextFileSync(`${this.folder}/${file}`, text);
   }
 
-  /** Gives it a `deno.json` in the place of its `package.json`. */
+  /** Replaces the project's `package.json` with a `deno.json` that contains `config`. */
   makeForDeno(config: object): void {
     Deno.removeSync(`${this.folder}/package.json`);
     this.write("deno.json", JSON.stringify(config));
   }
 
-  /** The space that one of its folders takes on the disk. */
+  /** Returns the disk usage of a folder in the project. */
   async megabytesOf(folder: string): Promise<number> {
     return Number.parseInt((await this.run("du", ["-sm", folder])).stdout);
   }
 
-  /** Records a problem. */
+  /** Records a problem under the project's name. The check continues. */
   say(problem: string): void {
     this.setup.problems.push(`${this.name}: ${problem}`);
   }
 
-  /** Runs a program in the project. `node` is Node 22 there, for npm too. */
+  /** Runs a program in the project. By default, `node` resolves to Node 22, also for npm. */
   run(program: string, args: readonly string[]): Promise<Finished> {
     return run(program, args, { cwd: this.folder, env: this.#environment, timeoutMs: TIMEOUT_MS });
   }
 
-  /** Starts a program that runs until the caller ends it. */
+  /** Starts a long-running program. The caller must stop it, or it is killed after five minutes. */
   start(program: string, args: readonly string[]): Deno.ChildProcess {
     return new Deno.Command(program, {
       args: [...args],
@@ -87,34 +94,42 @@ export class Project {
     }).spawn();
   }
 
-  /** Installs packages, or ends the check. */
+  /** Installs packages, and throws if that fails. */
   async add(installer: "npm" | "bun", specifiers: readonly string[]): Promise<void> {
-    const install = (cached: boolean): Promise<Finished> =>
+    const install = (useCache: boolean): Promise<Finished> =>
       installer === "npm"
         ? this.run("npm", [
           "install",
-          cached ? "--prefer-offline" : "--prefer-online",
+          useCache ? "--prefer-offline" : "--prefer-online",
           "--no-audit",
           "--allow-git=root",
           ...specifiers,
         ])
-        : this.run(programOf("bun"), ["add", ...cached ? [] : ["--no-cache"], ...specifiers]);
-    // A new release can need a version of another package that the cached list of versions does not have yet.
+        : this.run(requirePlatformPath("bun"), [
+          "add",
+          ...useCache ? [] : ["--no-cache"],
+          ...specifiers,
+        ]);
+    // A new release may depend on a version that is missing from the installer's cached metadata,
+    // so retry without the cache.
     let installed = await install(true);
     if (installed.code !== 0) installed = await install(false);
     must(`install into '${this.name}'`, installed);
   }
 
-  /** Runs a platform, which must end well and print every text. Returns what it printed. */
+  /** Like {@linkcode Project.expectOf}, with the executable of Deno, Bun or Node as the program. */
   expect(
     platform: Platform,
     args: readonly string[],
     texts: readonly string[] = [],
   ): Promise<string> {
-    return this.expectOf(programOf(platform), args, texts, platform);
+    return this.expectOf(requirePlatformPath(platform), args, texts, platform);
   }
 
-  /** The same for any program. */
+  /**
+   * Runs a program and returns its output. Records a problem unless the program exits with code 0
+   * and prints every string in `texts`.
+   */
   async expectOf(
     program: string,
     args: readonly string[],
@@ -122,15 +137,20 @@ export class Project {
     name: string = basename(program),
   ): Promise<string> {
     const { code, output, seconds } = await this.run(program, args);
-    const what = `${name} ${args.join(" ").replace(root, "")}`;
+    const commandLine = `${name} ${args.join(" ").replace(root, "")}`;
     const missing = texts.filter((text) => !output.includes(text));
     if (code !== 0 || missing.length > 0) {
-      this.say(`${what}: exit code ${code}, missing ${JSON.stringify(missing)}\n${output}`);
-    } else console.log(`ok  ${this.name}: ${what} (${seconds.toFixed(1)} s)`);
+      this.say(`${commandLine}: exit code ${code}, missing ${JSON.stringify(missing)}\n${output}`);
+    } else console.log(`ok  ${this.name}: ${commandLine} (${seconds.toFixed(1)} s)`);
     return output;
   }
 
-  /** Checks the types of `main.ts` and of all that it imports: with the given types, or else with the DOM. */
+  /**
+   * Type-checks `main.ts` and everything that it imports.
+   *
+   * @param compiler The name of a TypeScript package in the repository's `node_modules`.
+   * @param types The `@types` packages to load. If empty, the DOM library is loaded instead.
+   */
   async checkTypes(compiler: string, types: readonly string[]): Promise<void> {
     const compilerOptions = {
       strict: true,
@@ -148,7 +168,7 @@ export class Project {
   }
 }
 
-function programOf(platform: Platform): string {
+function requirePlatformPath(platform: Platform): string {
   const program = platformPath(platform);
   if (program === null) {
     throw new Error(`Cannot run ${platform}: it is not installed; run 'npm ci'`);

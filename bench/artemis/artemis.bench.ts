@@ -1,45 +1,62 @@
 /**
- * Measures publishing and the worker on Artemis beside rhea with its own defaults: on loopback, and with the broker at a distance.
+ * Compares this library's publisher and worker on Artemis with plain rhea, the AMQP client that it
+ * builds on. Runs both on loopback and through a proxy that adds network latency.
  *
  * @module
  */
 
 import { startArtemis } from "../../tests/fixtures/brokers/mod.ts";
-import { barePublish, bareReceive, type Way } from "./bare.ts";
+import { barePublish, bareReceive, type Scenario } from "./bare.ts";
 import { publish, work } from "./ours.ts";
 import { atDistance, AWAY } from "../support/distance.ts";
 import { platform, ratioInTurn, report } from "../support/measure.ts";
 import { roundsAndJobs } from "../support/rounds.ts";
 
-const [ROUNDS, JOBS] = roundsAndJobs(3, 5_000);
+const [ROUNDS, COUNT] = roundsAndJobs(3, 5_000);
+/** Maximum number of unconfirmed publishes. */
 const WINDOW = 100;
 
 const broker = await startArtemis();
 const { port } = broker;
-const distant = await atDistance(port);
+const proxy = await atDistance(port);
 
-async function line(title: string, via: number, own: Way, bare: Way): Promise<void> {
-  const value = await ratioInTurn(ROUNDS, () => own(port, JOBS, via), () => bare(port, JOBS, via));
-  report(`${title} / rhea`, value);
+/** Prints one row of results. The measured client connects to `viaPort`. */
+async function row(title: string, viaPort: number, ours: Scenario, bare: Scenario): Promise<void> {
+  const ratio = await ratioInTurn(
+    ROUNDS,
+    () => ours(port, COUNT, viaPort),
+    () => bare(port, COUNT, viaPort),
+  );
+  report(`${title} / rhea`, ratio);
 }
 
-console.log(`Artemis on ${platform}, ${ROUNDS} rounds of ${JOBS} messages: times as fast`);
-for (const [via, where] of [[port, ""], [distant.port, `, ${AWAY}`]] as const) {
-  await line(`publish, ${WINDOW} unconfirmed${where}`, via, publish(WINDOW), barePublish(WINDOW));
+console.log(`Artemis on ${platform}, ${ROUNDS} rounds of ${COUNT} messages: times as fast`);
+for (const [viaPort, where] of [[port, ""], [proxy.port, `, ${AWAY}`]] as const) {
+  await row(
+    `publish, ${WINDOW} unconfirmed${where}`,
+    viaPort,
+    publish(WINDOW),
+    barePublish(WINDOW),
+  );
   for (const concurrency of [50, 10]) {
-    await line(`worker, ${concurrency} handlers${where}`, via, work({ concurrency }), bareReceive);
+    await row(
+      `worker, ${concurrency} handlers${where}`,
+      viaPort,
+      work({ concurrency }),
+      bareReceive,
+    );
   }
-  await line(`worker, 1 handler${where}`, via, work({}), bareReceive);
+  await row(`worker, 1 handler${where}`, viaPort, work({}), bareReceive);
 }
-await line("worker, 1 handler, prefetch 1,000", port, work({ prefetch: 1_000 }), bareReceive);
-const busy = work({ concurrency: 10 }, 5);
+await row("worker, 1 handler, prefetch 1,000", port, work({ prefetch: 1_000 }), bareReceive);
+const busyWorker = work({ concurrency: 10 }, 5);
 report(
   `10 handlers of 5 ms, ${AWAY} / at no distance`,
   await ratioInTurn(
     ROUNDS,
-    () => busy(port, JOBS / 2, distant.port),
-    () => busy(port, JOBS / 2, port),
+    () => busyWorker(port, COUNT / 2, proxy.port),
+    () => busyWorker(port, COUNT / 2, port),
   ),
 );
-await distant.stop();
+await proxy.stop();
 await broker.stop();

@@ -1,5 +1,5 @@
 /**
- * The baseline of the Artemis bench: rhea without this library.
+ * The baseline for `artemis.bench.ts`: publishes and receives with rhea alone.
  *
  * @module
  */
@@ -11,13 +11,13 @@ import { countdown, dataOf, perSecond, URN } from "../support/load.ts";
 
 const DATA: object = dataOf(0);
 
-/** One way of working on a queue of its own; gives messages a second. What is measured connects to `via`. */
-export type Way = (port: number, count: number, via: number) => Promise<number>;
-
 /**
- * Works on a queue of its own and removes it: a broker that keeps what every round left would have
- * nothing but that to do.
+ * Publishes or receives `count` messages on a temporary queue, and returns messages per second.
+ * The measured client connects to `viaPort`, which may be a proxy. Setup and cleanup use `port`.
  */
+export type Scenario = (port: number, count: number, viaPort: number) => Promise<number>;
+
+/** Calls `use` with a new queue name, then deletes the queue so that it cannot slow later runs. */
 export async function onQueue<T>(port: number, use: (queue: string) => Promise<T>): Promise<T> {
   const queue = `bench-${crypto.randomUUID()}`;
   try {
@@ -29,7 +29,7 @@ export async function onQueue<T>(port: number, use: (queue: string) => Promise<T
   }
 }
 
-async function connected<T>(
+async function withConnection<T>(
   port: number,
   use: (connection: rhea.Connection) => Promise<T>,
 ): Promise<T> {
@@ -41,8 +41,8 @@ async function connected<T>(
   }
 }
 
-/** A message of its own, with the same body and the same slots as ours. */
-function message(): object {
+/** Creates a message with a new id, and the body and AMQP properties that this library sends. */
+function createMessage(): object {
   const { traceId, createdAtMs, text } = bareMessage(URN, DATA);
   return {
     durable: true,
@@ -60,52 +60,52 @@ function message(): object {
   };
 }
 
-/** Opens a link and resolves when the broker takes messages on it. */
-async function senderTo(connection: rhea.Connection, queue: string): Promise<rhea.Sender> {
+/** Opens a sender link, and waits until the broker has granted it credit. */
+async function openSender(connection: rhea.Connection, queue: string): Promise<rhea.Sender> {
   const sender = connection.open_sender({ target: { address: queue, capabilities: ["queue"] } });
   await new Promise<void>((resolve) => sender.once("sendable", () => resolve()));
   return sender;
 }
 
-/** Sends with so many unconfirmed at a time. */
-async function send(sender: rhea.Sender, count: number, window: number): Promise<void> {
+/** Sends `count` messages, and resolves once the broker has accepted all of them. */
+async function sendAll(sender: rhea.Sender, count: number, maxUnconfirmed: number): Promise<void> {
   const { done, tick } = countdown(count);
-  let [sent, open] = [0, 0];
-  const fill = (): void => {
-    while (sent < count && open < window && sender.sendable()) {
-      sender.send(message() as never);
+  let [sent, unconfirmed] = [0, 0];
+  const sendMore = (): void => {
+    while (sent < count && unconfirmed < maxUnconfirmed && sender.sendable()) {
+      sender.send(createMessage() as never);
       sent++;
-      open++;
+      unconfirmed++;
     }
   };
-  sender.on("sendable", fill);
+  sender.on("sendable", sendMore);
   sender.on("accepted", () => {
-    open--;
+    unconfirmed--;
     tick();
-    fill();
+    sendMore();
   });
-  fill();
+  sendMore();
   await done;
 }
 
-/** Publishes with so many unconfirmed at a time. */
-export function barePublish(window: number): Way {
-  return (port, count, via) =>
+/** Measures publishing with rhea. */
+export function barePublish(maxUnconfirmed: number): Scenario {
+  return (port, count, viaPort) =>
     onQueue(port, (queue) =>
-      connected(via, async (connection) => {
-        const sender = await senderTo(connection, queue);
+      withConnection(viaPort, async (connection) => {
+        const sender = await openSender(connection, queue);
         const startedMs = performance.now();
-        await send(sender, count, window);
+        await sendAll(sender, count, maxUnconfirmed);
         return perSecond(count, performance.now() - startedMs);
       }));
 }
 
-/** Receives with the client's defaults: a credit of 1,000, and each message accepted when it arrives. */
-export const bareReceive: Way = (port, count, via) =>
+/** Measures receiving with rhea's defaults: a credit of 1,000, and messages accepted on arrival. */
+export const bareReceive: Scenario = (port, count, viaPort) =>
   onQueue(port, async (queue) => {
-    await connected(port, async (connection) =>
-      await send(await senderTo(connection, queue), count, 500));
-    return await connected(via, async (connection) => {
+    await withConnection(port, async (connection) =>
+      await sendAll(await openSender(connection, queue), count, 500));
+    return await withConnection(viaPort, async (connection) => {
       const { done, tick } = countdown(count);
       const startedMs = performance.now();
       const receiver = connection.open_receiver({

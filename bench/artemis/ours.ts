@@ -1,12 +1,12 @@
 /**
- * The publisher and the worker of this library in the Artemis bench.
+ * This library's side of `artemis.bench.ts`. The baseline is in `bare.ts`.
  *
  * @module
  */
 
 import { artemis } from "@bq/artemis";
 import { BabelQueue, type BabelQueueOptions } from "@bq/core";
-import { onQueue, type Way } from "./bare.ts";
+import { onQueue, type Scenario } from "./bare.ts";
 import { drain, items, publishes } from "../support/broker_ours.ts";
 import { perSecond, URN } from "../support/load.ts";
 
@@ -25,23 +25,23 @@ async function withClient<T>(
   }
 }
 
-/** Publishes with so many unconfirmed at a time. */
-export function publish(window: number): Way {
-  return (port, count, via) =>
-    onQueue(port, (queue) => withClient(via, { queue }, (bq) => publishes(bq, count, window)));
+/** Measures publishing, with at most `window` calls in flight. */
+export function publish(window: number): Scenario {
+  return (port, count, viaPort) =>
+    onQueue(port, (queue) => withClient(viaPort, { queue }, (bq) => publishes(bq, count, window)));
 }
 
-/** A worker with these options, and the defaults for the rest. Its handlers take `handlerMs` milliseconds. */
+/** Fills a queue, then measures a worker that drains it. Each handler waits for `handlerMs`. */
 export function work(
   options: Pick<BabelQueueOptions, "concurrency" | "prefetch">,
   handlerMs: number = 0,
-): Way {
-  return (port, count, via) =>
+): Scenario {
+  return (port, count, viaPort) =>
     onQueue(port, async (queue) => {
       await withClient(port, { queue }, async (bq) => {
         for (const batch of items(count, 500)) await bq.publishMany(batch);
       });
-      const tookMs = await withClient(via, { ...options, queue }, (bq) =>
+      const tookMs = await withClient(viaPort, { ...options, queue }, (bq) =>
         drain(bq, URN, count, {}, handlerMs));
       return perSecond(count, tookMs);
     });

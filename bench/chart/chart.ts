@@ -1,5 +1,6 @@
 /**
- * Draws the chart of the README from the figures in `docs/benchmarks.md`: `deno task chart`.
+ * Implements `deno task chart`, which updates the README's chart and its alt text from the figures
+ * in `docs/benchmarks.md`.
  *
  * @module
  */

@@ -1,6 +1,9 @@
 /**
- * Measures a serverless function from the start of its process to its first confirmed publish. Each function is
- * bundled into one file, as it is deployed.
+ * Measures the cold start of a serverless function: the time from process start to its first
+ * confirmed publish.
+ *
+ * Each of the other files in this directory is one function. It takes the broker's port as its
+ * argument, and prints a line once its publish is confirmed. It is bundled first, as if deployed.
  *
  * @module
  */
@@ -27,30 +30,34 @@ function bundle(name: string): string {
   return file;
 }
 
-async function startMs(file: string, port: number): Promise<number> {
-  const before = platform === "deno" ? ["run", "-A", "--no-config"] : [];
-  const start = performance.now();
-  const child = spawn(process.execPath, [...before, file, `${port}`], {
+/** Runs a bundle, and returns the milliseconds until its first output. */
+async function timeColdStart(file: string, port: number): Promise<number> {
+  const runtimeArgs = platform === "deno" ? ["run", "-A", "--no-config"] : [];
+  const startMs = performance.now();
+  const child = spawn(process.execPath, [...runtimeArgs, file, `${port}`], {
     stdio: ["ignore", "pipe", "inherit"],
   });
-  const ended = once(child, "close");
-  const [said] = await Promise.race([once(child.stdout, "data"), ended.then(() => [])]);
-  const ms = performance.now() - start;
-  await ended;
-  if (said === undefined) throw new Error(`Cannot measure ${file}: it has not published`);
-  return ms;
+  const closed = once(child, "close");
+  const [output] = await Promise.race([once(child.stdout, "data"), closed.then(() => [])]);
+  const elapsedMs = performance.now() - startMs;
+  await closed;
+  if (output === undefined) throw new Error(`Cannot measure ${file}: it has not published`);
+  return elapsedMs;
 }
 
-/** Starts the functions in turn, and prints the median of each. The first round fills the caches. */
+/**
+ * Runs the functions in turn, and prints each one's median time. `functions` maps titles to file
+ * names. The first round only warms the caches, and is not counted.
+ */
 async function compare(port: number, functions: Readonly<Record<string, string>>): Promise<void> {
-  const distant = await atDistance(port);
-  const sides = Object.entries(functions)
+  const proxy = await atDistance(port);
+  const contenders = Object.entries(functions)
     .map(([title, name]) => ({ title, file: bundle(name), times: [] as number[] }));
   for (let round = 0; round <= ROUNDS; round++) {
-    for (const { file, times } of sides) times.push(await startMs(file, distant.port));
+    for (const { file, times } of contenders) times.push(await timeColdStart(file, proxy.port));
   }
-  for (const { title, times } of sides) report(title, median(times.slice(1)));
-  await distant.stop();
+  for (const { title, times } of contenders) report(title, median(times.slice(1)));
+  await proxy.stop();
 }
 
 console.log(

@@ -1,5 +1,5 @@
 /**
- * A function that publishes one message with ioredis alone.
+ * A baseline for `cold_start.bench.ts`: publishes one message with ioredis alone.
  *
  * @module
  */

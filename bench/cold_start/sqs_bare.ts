@@ -1,5 +1,5 @@
 /**
- * A function that publishes one message with the SDK of AWS alone.
+ * A baseline for `cold_start.bench.ts`: publishes one message with the AWS SDK alone.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * A function that publishes one message to SQS.
+ * A serverless function for `cold_start.bench.ts`: publishes one message to SQS through the SDK.
  *
  * @module
  */

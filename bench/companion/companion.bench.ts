@@ -1,5 +1,11 @@
 /**
- * Measures timers on Redis while 100,000 and 1,000,000 others wait in the same queue, beside BullMQ's delayed jobs.
+ * Compares _timers_, the delayed messages that this library stores in Redis, with BullMQ's delayed
+ * jobs. Meanwhile 100,000, and then 1,000,000, other messages in the same queue are due tomorrow.
+ *
+ * Each round starts a new worker process (`program.ts`), and has two phases:
+ *
+ * 1. The worker handles a _burst_ of messages that are already due. This measures throughput.
+ * 2. _Singles_ are published one at a time to the idle worker. This measures how late they run.
  *
  * @module
  */
@@ -18,29 +24,33 @@ import { median, perSecond } from "../support/load.ts";
 import { platform, report } from "../support/measure.ts";
 import { roundsAndJobs } from "../support/rounds.ts";
 
-const [ROUNDS, BURST] = roundsAndJobs(3, 20_000);
+const [ROUNDS, BURST_SIZE] = roundsAndJobs(3, 20_000);
 const SIZES = [["10^5", 100_000], ["10^6", 1_000_000]] as const;
 const DAY_MS = 86_400_000;
-const PAGE = 1_000;
-/** The single messages of a round. Their delay is short, so an idle worker cannot know of them long before. */
+const BATCH_SIZE = 1_000;
+/** Singles per round. Their delay is short, so an idle worker gets little notice of them. */
 const SINGLES = 50;
 const SINGLE_DELAY_MS = 100;
 const SINGLE_GAP_MS = 30;
 const PROGRAM = fileURLToPath(new URL("./program.ts", import.meta.url));
 
-/** A library on a server of its own. */
+/** One of the compared libraries. Each has its own Redis server. */
 interface Side {
   readonly name: string;
   readonly producer: Producer;
   readonly server: RespClient;
 }
 
-/** The figures of one round. */
+/** The results of one round. */
 interface Round {
+  /** Messages per second during the burst. */
   readonly rate: number;
+  /** The worker's CPU time per message of the burst. `serverMicros` is the same for Redis. */
   readonly workerMicros: number;
   readonly serverMicros: number;
+  /** The worker's resident memory after the burst. */
   readonly megabytes: number;
+  /** For each single, the time from its due time to its handler. */
   readonly lateMs: readonly number[];
 }
 
@@ -56,28 +66,29 @@ const sides = await Promise.all(
   }),
 );
 
-let waiting = 0;
-for (const [size, count] of SIZES) {
+let waitingCount = 0;
+for (const [sizeLabel, count] of SIZES) {
   for (const side of sides) {
-    const before = await info(side, "used_memory");
-    await fill(side, count - waiting, DAY_MS);
-    const bytes = (await info(side, "used_memory") - before) / (count - waiting);
-    report(`bytes in Redis for each, ${size} waiting, ${side.name}`, bytes);
+    const bytesBefore = await readInfo(side, "used_memory");
+    await addDelayed(side, count - waitingCount, DAY_MS);
+    const bytesEach = (await readInfo(side, "used_memory") - bytesBefore) /
+      (count - waitingCount);
+    report(`bytes in Redis for each, ${sizeLabel} waiting, ${side.name}`, bytesEach);
   }
-  waiting = count;
-  for (const isAway of [false, true]) {
-    const end = isAway ? `, ${AWAY}` : "";
-    const own = sides[0]!;
-    const rate = await releaseRate(own, (isAway ? own.distant : own.broker).port);
-    report(`released a second, ${size} waiting, ours${end}`, rate);
+  waitingCount = count;
+  for (const isProxied of [false, true]) {
+    const suffix = isProxied ? `, ${AWAY}` : "";
+    const ours = sides[0]!;
+    const rate = await releaseRate(ours, (isProxied ? ours.distant : ours.broker).port);
+    report(`released a second, ${sizeLabel} waiting, ours${suffix}`, rate);
     const rounds: Round[][] = sides.map(() => []);
     for (let round = 0; round < ROUNDS; round++) {
-      for (const [at, side] of sides.entries()) {
-        rounds[at]!.push(await measure(side, (isAway ? side.distant : side.broker).port));
+      for (const [index, side] of sides.entries()) {
+        rounds[index]!.push(await runRound(side, (isProxied ? side.distant : side.broker).port));
       }
     }
-    for (const [at, { name }] of sides.entries()) {
-      reportRounds(`${size} waiting, ${name}${end}`, rounds[at]!);
+    for (const [index, { name }] of sides.entries()) {
+      reportRounds(`${sizeLabel} waiting, ${name}${suffix}`, rounds[index]!);
     }
   }
 }
@@ -89,61 +100,63 @@ for (const { producer, server, distant, broker } of sides) {
   await broker.stop();
 }
 
-async function fill({ producer }: Side, count: number, delayMs: number): Promise<void> {
-  for (let left = count; left > 0; left -= PAGE) await producer.add(Math.min(left, PAGE), delayMs);
+async function addDelayed({ producer }: Side, count: number, delayMs: number): Promise<void> {
+  for (let remaining = count; remaining > 0; remaining -= BATCH_SIZE) {
+    await producer.add(Math.min(remaining, BATCH_SIZE), delayMs);
+  }
 }
 
-async function info({ server }: Side, field: string): Promise<number> {
+async function readInfo({ server }: Side, field: string): Promise<number> {
   return Number(new RegExp(`^${field}:(.+)`, "m").exec(await server.text("INFO"))![1]);
 }
 
-async function serverSeconds(side: Side): Promise<number> {
-  return await info(side, "used_cpu_user") + await info(side, "used_cpu_sys");
+async function serverCpuSeconds(side: Side): Promise<number> {
+  return await readInfo(side, "used_cpu_user") + await readInfo(side, "used_cpu_sys");
 }
 
-/** Releases a burst into the queue, with no handler. */
+/** Returns how many due timers per second are moved into the queue, with no worker running. */
 async function releaseRate(side: Side, port: number): Promise<number> {
   const rates: number[] = [];
   const isDone = async (): Promise<boolean> =>
-    Number(await side.server.text("LLEN", QUEUE)) >= BURST;
+    Number(await side.server.text("LLEN", QUEUE)) >= BURST_SIZE;
   for (let round = 0; round < ROUNDS; round++) {
-    await fill(side, BURST, 1);
-    rates.push(perSecond(BURST, await release(port, isDone)));
+    await addDelayed(side, BURST_SIZE, 1);
+    rates.push(perSecond(BURST_SIZE, await release(port, isDone)));
     await side.server.text("DEL", QUEUE);
   }
   return median(rates);
 }
 
-/** Runs a new worker process. The burst is due when it starts, and still lies among the waiting messages. */
-async function measure(side: Side, port: number): Promise<Round> {
-  await fill(side, BURST, 1);
-  const before = await serverSeconds(side);
-  const args = [PROGRAM, side.name, `${port}`, `${BURST}`, `${SINGLES}`];
+/** Runs one round. The burst is due when the worker starts, but is still among the timers. */
+async function runRound(side: Side, port: number): Promise<Round> {
+  await addDelayed(side, BURST_SIZE, 1);
+  const cpuSecondsBefore = await serverCpuSeconds(side);
+  const args = [PROGRAM, side.name, `${port}`, `${BURST_SIZE}`, `${SINGLES}`];
   const worker = spawn(process.execPath, platform === "deno" ? ["run", "-A", ...args] : args, {
     stdio: ["ignore", "pipe", "inherit"],
   });
-  const ended = once(worker, "exit");
+  const exited = once(worker, "exit");
   const lines = createInterface({ input: worker.stdout })[Symbol.asyncIterator]();
   const { tookMs, cpuMicros, rss } = JSON.parse((await lines.next()).value!);
-  const serverMicros = (await serverSeconds(side) - before) * 1e6 / BURST;
+  const serverMicros = (await serverCpuSeconds(side) - cpuSecondsBefore) * 1e6 / BURST_SIZE;
   for (let single = 0; single < SINGLES; single++) {
     await systemClock.sleep(SINGLE_GAP_MS);
     await side.producer.add(1, SINGLE_DELAY_MS);
   }
   const lateMs = JSON.parse((await lines.next()).value!);
-  await ended;
-  const rate = perSecond(BURST, tookMs);
-  return { rate, workerMicros: cpuMicros / BURST, serverMicros, megabytes: rss / 1e6, lateMs };
+  await exited;
+  const rate = perSecond(BURST_SIZE, tookMs);
+  return { rate, workerMicros: cpuMicros / BURST_SIZE, serverMicros, megabytes: rss / 1e6, lateMs };
 }
 
 function reportRounds(title: string, rounds: readonly Round[]): void {
-  const middle = (figure: Exclude<keyof Round, "lateMs">): number =>
+  const medianOf = (figure: Exclude<keyof Round, "lateMs">): number =>
     median(rounds.map((round) => round[figure]));
   const lateMs = rounds.flatMap((round) => round.lateMs);
-  report(`released and handled a second, ${title}`, middle("rate"));
+  report(`released and handled a second, ${title}`, medianOf("rate"));
   report(`ms late, median, ${title}`, median(lateMs));
   report(`ms late, most, ${title}`, Math.max(...lateMs));
-  report(`worker MB, ${title}`, middle("megabytes"));
-  report(`worker µs of CPU for each, ${title}`, middle("workerMicros"));
-  report(`Redis µs of CPU for each, ${title}`, middle("serverMicros"));
+  report(`worker MB, ${title}`, medianOf("megabytes"));
+  report(`worker µs of CPU for each, ${title}`, medianOf("workerMicros"));
+  report(`Redis µs of CPU for each, ${title}`, medianOf("serverMicros"));
 }

@@ -1,8 +1,13 @@
 /**
- * Measures what a fleet of idle workers costs its companion: 100 instances with 50 queues each, on Redis and on
- * PostgreSQL. The broker is memory, so the store does nothing else. It reads the CPU time of PostgreSQL from Linux.
+ * Measures the CPU load that a fleet of idle workers puts on their _companion_, the store alongside
+ * the broker that holds _timers_ (delayed messages) and other shared state. It also measures what a
+ * monitoring client, the _tool_, costs that store.
  *
- * Arguments such as `redis` choose stores, and `BQ_BENCH_JOBS` sets the number of instances.
+ * The fleet is 100 instances in this process, with 50 queues each. Their broker is in memory, so
+ * the store, Redis or PostgreSQL, has no other load. PostgreSQL's CPU time is read from `/proc`,
+ * which requires Linux.
+ *
+ * The arguments `redis` and `postgresql` select stores. `BQ_BENCH_JOBS` sets the fleet's size.
  *
  * @module
  */
@@ -22,38 +27,42 @@ import { platform, report } from "../support/measure.ts";
 import { roundsAndJobs } from "../support/rounds.ts";
 
 const [ROUNDS, INSTANCES] = roundsAndJobs(3, 100);
-const QUEUES = Array.from({ length: 50 }, (_, at) => `queue${at}`);
-const OTHER_QUEUES = Array.from({ length: 10 }, (_, at) => `other${at}`);
+const QUEUES = Array.from({ length: 50 }, (_, index) => `queue${index}`);
+const UNSERVED_QUEUES = Array.from({ length: 10 }, (_, index) => `other${index}`);
 const TIMERS = 45_000;
 const WARM_UP_MS = 4_000;
 const ROUND_MS = 4_000;
-/** A scrape counts anew after five seconds. */
+/** Slightly longer than the five seconds for which `monitor` caches the counts of a scrape. */
 const SCRAPE_GAP_MS = 5_100;
 const DAY_MS = 86_400_000;
 const URN = "urn:babel:trials:ends";
-const FAIR = { max: 1, key: (): string => "tenant", fair: true };
+const FAIR_CONCURRENCY = { max: 1, key: (): string => "tenant", fair: true };
 
+/** A running database server. Its first companion is the tool's, and the rest are the fleet's. */
 interface Store {
-  /** Returns a companion with a connection of its own. */
+  /** Creates a companion with its own connection. */
   companion(): Companion;
-  /** The CPU time that the server has spent on the fleet, or with `ofTool` on the first companion, in milliseconds. */
-  cpuMs(ofTool?: boolean): Promise<number>;
-  /** Closes the connections of the fleet. */
+  /**
+   * Returns the server's CPU time so far. PostgreSQL counts only the fleet's connections, or with
+   * `forTool` only the tool's. Redis counts the whole server.
+   */
+  cpuMs(forTool?: boolean): Promise<number>;
+  /** Closes the fleet's connections. */
   disband(): Promise<void>;
-  /** Does the upkeep that a server does by itself after a while. */
+  /** Runs the maintenance that the server would eventually run by itself, such as a vacuum. */
   settle(): Promise<void>;
   stop(): Promise<void>;
 }
 
-const STORES = [["Redis", inRedis], ["PostgreSQL", inPostgres]] as const;
-const chosen = process.argv.slice(2);
+const STORES = [["Redis", startRedisStore], ["PostgreSQL", startPostgresStore]] as const;
+const selectedStores = process.argv.slice(2);
 const outages: string[] = [];
 
 console.log(`${INSTANCES} idle instances with ${QUEUES.length} queues each, on ${platform}`);
-for (const [name, start] of STORES) {
-  if (chosen.length > 0 && !chosen.includes(name.toLowerCase())) continue;
-  const store = await start();
-  const tool = clientOf(store);
+for (const [name, startStore] of STORES) {
+  if (selectedStores.length > 0 && !selectedStores.includes(name.toLowerCase())) continue;
+  const store = await startStore();
+  const tool = createClient(store);
   try {
     await tool.size();
     report(`cores for 100 instances, no timers, ${name}`, await idleCores(store, false));
@@ -67,18 +76,21 @@ for (const [name, start] of STORES) {
     const metrics = monitor(tool, { queues: QUEUES });
     const scrape = async (): Promise<unknown> =>
       await metrics(new Request("http://localhost/metrics"));
-    report(`ms of CPU for a first scrape, ${name}`, await cpuMsOf(store, scrape));
+    report(`ms of CPU for a first scrape, ${name}`, await toolCpuMs(store, scrape));
     await systemClock.sleep(SCRAPE_GAP_MS);
-    report(`ms of CPU for the next, ${name}`, await cpuMsOf(store, scrape));
-    const status = (): Promise<unknown> => statuses(tool, { queues: QUEUES, cheap: true });
-    report(`ms of CPU for all statuses, without workers, ${name}`, await cpuMsOf(store, status));
+    report(`ms of CPU for the next, ${name}`, await toolCpuMs(store, scrape));
+    const readStatuses = (): Promise<unknown> => statuses(tool, { queues: QUEUES, cheap: true });
+    report(
+      `ms of CPU for all statuses, without workers, ${name}`,
+      await toolCpuMs(store, readStatuses),
+    );
   } finally {
     await tool.close();
     await store.stop();
   }
 }
 
-async function inRedis(): Promise<Store> {
+async function startRedisStore(): Promise<Store> {
   const server = await startRedis({ own: true });
   const admin = await RespClient.connect(server.port);
   return {
@@ -96,33 +108,35 @@ async function inRedis(): Promise<Store> {
   };
 }
 
-async function inPostgres(): Promise<Store> {
+async function startPostgresStore(): Promise<Store> {
   const server = await startSql("postgres", { own: true });
+  // Each pool has one lasting connection. `pid` is the PostgreSQL process that serves it.
   const pools: { readonly pool: pg.Pool; pid?: number }[] = [];
-  const end = (from: number): Promise<unknown> =>
-    Promise.all(pools.splice(from).map(({ pool }) => pool.end()));
+  const closePoolsFrom = (firstIndex: number): Promise<unknown> =>
+    Promise.all(pools.splice(firstIndex).map(({ pool }) => pool.end()));
   return {
     companion(): Companion {
       const pool = new pg.Pool({ connectionString: server.url, max: 1, idleTimeoutMillis: 0 });
-      const one: typeof pools[number] = { pool };
-      pool.on("connect", (client) => one.pid = Reflect.get(client, "processID"));
+      const entry: typeof pools[number] = { pool };
+      pool.on("connect", (client) => entry.pid = Reflect.get(client, "processID"));
       // The server may stop before the last connection has closed.
       pool.on("error", () => {});
-      pools.push(one);
+      pools.push(entry);
       return sqlCompanion(pgExecutor(pool));
     },
-    cpuMs(ofTool): Promise<number> {
-      const times = (ofTool ? pools.slice(0, 1) : pools.slice(1))
+    cpuMs(forTool): Promise<number> {
+      // The first field of `schedstat` is the process's CPU time in nanoseconds.
+      const times = (forTool ? pools.slice(0, 1) : pools.slice(1))
         .map(({ pid }) => Number(readFileSync(`/proc/${pid}/schedstat`, "utf8").split(" ")[0]));
       return Promise.resolve(times.reduce((sum, ns) => sum + ns / 1e6, 0));
     },
-    disband: async () => void await end(1),
+    disband: async () => void await closePoolsFrom(1),
     settle: async () => void await pools[0]!.pool.query("VACUUM ANALYZE"),
-    stop: () => end(0).then(() => server.stop()),
+    stop: () => closePoolsFrom(0).then(() => server.stop()),
   };
 }
 
-function clientOf(store: Store): BabelQueue {
+function createClient(store: Store): BabelQueue {
   return new BabelQueue(memory(), {
     companion: store.companion(),
     deadLetter: true,
@@ -132,9 +146,12 @@ function clientOf(store: Store): BabelQueue {
   });
 }
 
-/** Those of the fleet's queues are due tomorrow. A sixth is due now, in queues that it does not serve. */
+/**
+ * Stores timers. Those in the fleet's queues are due tomorrow. The remaining sixth are due now, but
+ * in queues that the fleet does not serve.
+ */
 async function storeTimers(bq: BabelQueue): Promise<void> {
-  const queues = [...QUEUES, ...OTHER_QUEUES];
+  const queues = [...QUEUES, ...UNSERVED_QUEUES];
   for (const queue of queues) {
     const delayMs = QUEUES.includes(queue) ? DAY_MS : 1;
     const timer = { message: URN, data: {}, queue, delayMs, cancelable: true };
@@ -142,37 +159,40 @@ async function storeTimers(bq: BabelQueue): Promise<void> {
   }
 }
 
-async function cpuMsOf(store: Store, work: () => Promise<unknown>): Promise<number> {
-  const before = await store.cpuMs(true);
+async function toolCpuMs(store: Store, work: () => Promise<unknown>): Promise<number> {
+  const cpuMsBefore = await store.cpuMs(true);
   await work();
-  return await store.cpuMs(true) - before;
+  return await store.cpuMs(true) - cpuMsBefore;
 }
 
-/** An idle fair queue needs more CPU in its own process, so a fifth of the instances stand for all. */
+/**
+ * Starts an idle fleet, and returns how many server cores it uses, scaled to 100 instances. Idle
+ * fair queues need more CPU in this process, so with `isFair` only a fifth of the instances run.
+ */
 async function idleCores(store: Store, isFair: boolean): Promise<number> {
   const fleet: BabelQueue[] = [];
   try {
     while (fleet.length < (isFair ? INSTANCES / 5 : INSTANCES)) {
-      const bq = clientOf(store);
+      const bq = createClient(store);
       fleet.push(bq);
       bq.handle(URN, () => {});
-      void bq.run({ queues: QUEUES, ...(isFair && { concurrency: FAIR }) });
-      // Real instances do not poll in step.
+      void bq.run({ queues: QUEUES, ...(isFair && { concurrency: FAIR_CONCURRENCY }) });
+      // Stagger the starts, because real instances do not poll in lockstep.
       await systemClock.sleep(23);
     }
     await systemClock.sleep(WARM_UP_MS);
-    const rounds: number[] = [];
-    const [since, ownCpu] = [performance.now(), process.cpuUsage()];
-    while (rounds.length < ROUNDS) {
-      const [before, sinceMs] = [await store.cpuMs(), performance.now()];
+    const coresByRound: number[] = [];
+    const [startMs, processCpuBefore] = [performance.now(), process.cpuUsage()];
+    while (coresByRound.length < ROUNDS) {
+      const [cpuMsBefore, roundStartMs] = [await store.cpuMs(), performance.now()];
       await systemClock.sleep(ROUND_MS);
-      rounds.push((await store.cpuMs() - before) / (performance.now() - sinceMs));
+      coresByRound.push((await store.cpuMs() - cpuMsBefore) / (performance.now() - roundStartMs));
     }
     if (outages.length > 0) throw new Error(outages[0]);
-    // Near a whole core, the instances poll less often than those of a real fleet.
-    const { user, system } = process.cpuUsage(ownCpu);
-    report("  cores of this process", (user + system) / 1_000 / (performance.now() - since));
-    return median(rounds) * 100 / fleet.length;
+    // If this process uses nearly a whole core, its instances poll less often than real ones would.
+    const { user, system } = process.cpuUsage(processCpuBefore);
+    report("  cores of this process", (user + system) / 1_000 / (performance.now() - startMs));
+    return median(coresByRound) * 100 / fleet.length;
   } finally {
     await Promise.all(fleet.map((bq) => bq.close()));
     await store.disband();

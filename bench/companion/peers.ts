@@ -1,5 +1,6 @@
 /**
- * Delayed messages with this library and with BullMQ. Each has its default options, but for the number of handlers.
+ * Gives this library and BullMQ one interface for delayed messages, for `companion.bench.ts` and
+ * its worker process. Both workers use default options, except for their concurrency.
  *
  * @module
  */
@@ -10,26 +11,26 @@ import { companionAdmin } from "@bq/core/companion";
 import { redis } from "@bq/redis";
 import { dataOf, URN } from "../support/load.ts";
 
-/** The one queue, and the name of its list in this library. */
+/** The queue's name. For this library, it is also the key of the queue's Redis list. */
 export const QUEUE = "reminders";
 const CONCURRENCY = 50;
 const DATA: object = dataOf(0);
 
 /** Stores delayed messages. */
 export interface Producer {
-  /** Stores `count` messages at once. Each has its time in `dueAtMs`. */
+  /** Stores `count` messages concurrently. Each payload has its due time in `dueAtMs`. */
   add(count: number, delayMs: number): Promise<unknown>;
   close(): Promise<void>;
 }
 
-/** One library. */
+/** One of the compared libraries. */
 export interface DelayPeer {
   producer(port: number): Promise<Producer>;
-  /** Connects a worker. The result starts it. */
+  /** Connects a worker. Resolves to a function that starts it and returns a function to stop it. */
   worker(port: number, handle: (dueAtMs: number) => void): Promise<() => () => Promise<void>>;
 }
 
-function client(port: number): BabelQueue {
+function createClient(port: number): BabelQueue {
   const options = { queue: QUEUE, companion: true, deadLetter: true } as const;
   return new BabelQueue(redis(`redis://127.0.0.1:${port}`), options);
 }
@@ -40,7 +41,7 @@ function dataFor(delayMs: number): Record<string, unknown> {
 
 const ours: DelayPeer = {
   producer(port) {
-    const bq = client(port);
+    const bq = createClient(port);
     return Promise.resolve({
       add: (length, delayMs) =>
         Promise.all(Array.from({ length }, () => bq.publish(URN, dataFor(delayMs), { delayMs }))),
@@ -48,8 +49,9 @@ const ours: DelayPeer = {
     });
   },
   async worker(port, handle) {
-    const bq = client(port);
+    const bq = createClient(port);
     bq.handle(URN, ({ dueAtMs }) => handle(dueAtMs as number));
+    // Opens the connection before the timing starts.
     await bq.size(QUEUE);
     return () => {
       const running = bq.run({ concurrency: CONCURRENCY });
@@ -58,23 +60,26 @@ const ours: DelayPeer = {
   },
 };
 
-/** Releases due timers as `bq timers run` does, until the check is true. Returns the time, in milliseconds. */
+/**
+ * Moves due _timers_ (this library's delayed messages) into the queue, as `bq timers run` does,
+ * until `isDone` returns true. Returns the elapsed milliseconds.
+ */
 export async function release(port: number, isDone: () => Promise<boolean>): Promise<number> {
-  const bq = client(port);
+  const bq = createClient(port);
   const admin = await companionAdmin(bq);
   await bq.size(QUEUE);
-  const sinceMs = performance.now();
-  const over = new AbortController();
-  const running = admin.runTimers({ queues: [QUEUE], signal: over.signal });
+  const startMs = performance.now();
+  const stop = new AbortController();
+  const running = admin.runTimers({ queues: [QUEUE], signal: stop.signal });
   while (!await isDone()) await systemClock.sleep(10);
-  const tookMs = performance.now() - sinceMs;
-  over.abort();
+  const tookMs = performance.now() - startMs;
+  stop.abort();
   await running;
   await bq.close();
   return tookMs;
 }
 
-/** It is loaded at its use, so that it does not count in the memory of the other worker. */
+/** BullMQ is imported on first use, so that it does not add to the memory of our worker. */
 const bullmq: DelayPeer = {
   async producer(port) {
     const { Queue } = await import("bullmq");
@@ -102,5 +107,5 @@ const bullmq: DelayPeer = {
   },
 };
 
-/** The libraries, by their names in the titles. */
+/** The compared libraries, keyed by the names used in the report. */
 export const PEERS: Readonly<Record<string, DelayPeer>> = { ours, BullMQ: bullmq };

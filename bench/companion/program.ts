@@ -1,6 +1,7 @@
 /**
- * The worker of `companion.bench.ts`. It handles a burst of due messages, and then single ones. After each part it
- * prints a line of JSON.
+ * The worker process of `companion.bench.ts`. It handles a burst of messages that are already due,
+ * and prints the time and resources used. It then handles messages that arrive singly, and prints
+ * how late each one ran. Each result is one line of JSON.
  *
  * @module
  */
@@ -9,21 +10,21 @@ import process from "node:process";
 import { PEERS } from "./peers.ts";
 import { countdown } from "../support/load.ts";
 
-const [name, port, burstCount, singleCount] = process.argv.slice(2);
+const [library, port, burstCount, singleCount] = process.argv.slice(2);
 const [burst, singles] = [countdown(Number(burstCount)), countdown(Number(singleCount))];
 const lateMs: number[] = [];
 let handled = 0;
 
-const start = await PEERS[name!]!.worker(Number(port), (dueAtMs) => {
+const start = await PEERS[library!]!.worker(Number(port), (dueAtMs) => {
   if (handled++ < Number(burstCount)) return burst.tick();
   lateMs.push(Date.now() - dueAtMs);
   singles.tick();
 });
-const [sinceMs, cpu] = [performance.now(), process.cpuUsage()];
+const [startMs, cpuBefore] = [performance.now(), process.cpuUsage()];
 const stop = start();
 await burst.done;
-const [tookMs, after] = [performance.now() - sinceMs, process.cpuUsage()];
-const cpuMicros = after.user + after.system - cpu.user - cpu.system;
+const [tookMs, cpuAfter] = [performance.now() - startMs, process.cpuUsage()];
+const cpuMicros = cpuAfter.user + cpuAfter.system - cpuBefore.user - cpuBefore.system;
 console.log(JSON.stringify({ tookMs, cpuMicros, rss: process.memoryUsage().rss }));
 await singles.done;
 console.log(JSON.stringify(lateMs));

@@ -1,5 +1,8 @@
 /**
- * Measures many daily schedules of one client, with the companion in Redis and in PostgreSQL. The broker is Redis.
+ * Measures one client with many daily schedules: its load while they are idle, and the time that it
+ * needs when all their _ticks_ (the messages that schedules publish) are due at the same moment.
+ *
+ * The broker is Redis. The _companion_, the store that holds the schedules, is Redis or PostgreSQL.
  *
  * @module
  */
@@ -17,24 +20,26 @@ import { median } from "../support/load.ts";
 import { platform, report } from "../support/measure.ts";
 import { roundsAndJobs } from "../support/rounds.ts";
 
-const [ROUNDS, DUE] = roundsAndJobs(3, 10_000);
-const IDLE = 1_000;
+const [ROUNDS, DUE_SCHEDULES] = roundsAndJobs(3, 10_000);
+const IDLE_SCHEDULES = 1_000;
 const IDLE_MS = 60_000;
 const HALF_DAY_MS = 43_200_000;
-/** The time for declaring the schedules, and the longest wait for their ticks. */
+/** The time allowed for declaring the schedules before they are due. */
 const LEAD_MS = 40_000;
+/** The benchmark fails if a tick has not run this long after its due time. */
 const MAX_LATE_MS = 120_000;
 const CONCURRENCY = 20;
 const URN = "urn:babel:digests:send";
 
 interface Store {
+  /** The client's `companion` option. `true` uses the broker's own Redis server. */
   readonly companion: Companion | true;
-  /** The commands or statements so far. */
+  /** Returns the number of Redis commands or SQL statements executed so far. */
   calls(): Promise<number>;
   stop(): Promise<void>;
 }
 
-interface SetUp {
+interface Fixture {
   readonly bq: BabelQueue;
   readonly store: Store;
   readonly warnings: readonly string[];
@@ -51,19 +56,25 @@ type StartStore = (brokerPort: number) => Promise<Store>;
 const STORES = [["Redis", "commands", inRedis], ["PostgreSQL", "statements", inPostgres]] as const;
 
 console.log(`Schedules on ${platform}`);
-// These are counts, so the stores can run side by side.
+// This measurement counts calls instead of timing them, so both stores can run concurrently.
 await Promise.all(STORES.map(async ([name, unit, start]) => {
-  report(`${unit} a second, ${IDLE} idle schedules, ${name}`, await withClient(start, idleRate));
+  report(
+    `${unit} a second, ${IDLE_SCHEDULES} idle schedules, ${name}`,
+    await withClient(start, measureIdle),
+  );
 }));
 for (const [name, , start] of STORES) {
   const rounds: Round[] = [];
-  while (rounds.length < ROUNDS) rounds.push(await withClient(start, dueTogether));
+  while (rounds.length < ROUNDS) rounds.push(await withClient(start, measureBurst));
   report(
-    `s for ${DUE} ticks that are due together, ${name}`,
-    median(rounds.map((one) => one.seconds)),
+    `s for ${DUE_SCHEDULES} ticks that are due together, ${name}`,
+    median(rounds.map((round) => round.seconds)),
   );
-  report(`s of CPU in the client meanwhile, ${name}`, median(rounds.map((one) => one.cpuSeconds)));
-  report(`warnings meanwhile, ${name}`, Math.max(...rounds.map((one) => one.warnings)));
+  report(
+    `s of CPU in the client meanwhile, ${name}`,
+    median(rounds.map((round) => round.cpuSeconds)),
+  );
+  report(`warnings meanwhile, ${name}`, Math.max(...rounds.map((round) => round.warnings)));
 }
 
 async function inRedis(brokerPort: number): Promise<Store> {
@@ -96,7 +107,10 @@ async function inPostgres(): Promise<Store> {
   };
 }
 
-async function withClient<T>(start: StartStore, work: (setUp: SetUp) => Promise<T>): Promise<T> {
+async function withClient<T>(
+  start: StartStore,
+  work: (fixture: Fixture) => Promise<T>,
+): Promise<T> {
   const broker = await startRedis({ own: true });
   const store = await start(broker.port);
   const warnings: string[] = [];
@@ -115,23 +129,29 @@ async function withClient<T>(start: StartStore, work: (setUp: SetUp) => Promise<
   }
 }
 
-/** The rule has a time zone, which makes it slow to evaluate. */
-async function declareDaily(bq: BabelQueue, count: number, atMs: number): Promise<void> {
+/** Declares daily schedules, first due at `dueAtMs`. The time zone makes them slow to evaluate. */
+async function declareDaily(bq: BabelQueue, count: number, dueAtMs: number): Promise<void> {
   const timezone = "Asia/Tokyo";
-  const time = new Date(atMs).toLocaleTimeString("en-GB", { timeZone: timezone });
+  const time = new Date(dueAtMs).toLocaleTimeString("en-GB", { timeZone: timezone });
+  // "HH:MM:SS" reversed gives the first three cron fields: second, minute and hour.
   const daily = new Cron(`${time.split(":").map(Number).reverse().join(" ")} * * *`, { timezone });
-  let next = 0;
+  let declared = 0;
   await Promise.all(Array.from({ length: 250 }, async () => {
-    while (next < count) await bq.schedule(`digest-${++next}`, daily, URN, { customer: next });
+    while (declared < count) {
+      await bq.schedule(`digest-${++declared}`, daily, URN, { customer: declared });
+    }
   }));
-  if (Date.now() >= atMs) throw new Error(`Cannot declare ${count} schedules before they are due`);
+  if (Date.now() >= dueAtMs) {
+    throw new Error(`Cannot declare ${count} schedules before they are due`);
+  }
 }
 
-async function idleRate({ bq, store }: SetUp): Promise<number> {
-  await declareDaily(bq, IDLE, Date.now() + HALF_DAY_MS);
-  const [before, sinceMs] = [await store.calls(), performance.now()];
+/** Returns the store's calls per second while no schedule is due. */
+async function measureIdle({ bq, store }: Fixture): Promise<number> {
+  await declareDaily(bq, IDLE_SCHEDULES, Date.now() + HALF_DAY_MS);
+  const [callsBefore, startMs] = [await store.calls(), performance.now()];
   await systemClock.sleep(IDLE_MS);
-  return (await store.calls() - before) * 1_000 / (performance.now() - sinceMs);
+  return (await store.calls() - callsBefore) * 1_000 / (performance.now() - startMs);
 }
 
 function cpuSeconds(): number {
@@ -139,26 +159,27 @@ function cpuSeconds(): number {
   return (user + system) / 1e6;
 }
 
-async function dueTogether(
-  { bq, warnings }: SetUp,
+/** Measures from the moment when all schedules are due until every tick has been handled. */
+async function measureBurst(
+  { bq, warnings }: Fixture,
 ): Promise<Round> {
-  const served = new Set<unknown>();
-  bq.handle(URN, ({ customer }) => void served.add(customer));
+  const servedCustomers = new Set<unknown>();
+  bq.handle(URN, ({ customer }) => void servedCustomers.add(customer));
   void bq.run();
-  const atMs = Math.ceil(Date.now() / 1_000) * 1_000 + LEAD_MS;
-  await declareDaily(bq, DUE, atMs);
-  const before = warnings.length;
-  await systemClock.sleep(Math.max(0, atMs - Date.now()));
+  const dueAtMs = Math.ceil(Date.now() / 1_000) * 1_000 + LEAD_MS;
+  await declareDaily(bq, DUE_SCHEDULES, dueAtMs);
+  const warningsBefore = warnings.length;
+  await systemClock.sleep(Math.max(0, dueAtMs - Date.now()));
   const cpuBefore = cpuSeconds();
-  while (served.size < DUE) {
-    if (Date.now() > atMs + MAX_LATE_MS) {
-      throw new Error(`Only ${served.size} of ${DUE} ticks have run`);
+  while (servedCustomers.size < DUE_SCHEDULES) {
+    if (Date.now() > dueAtMs + MAX_LATE_MS) {
+      throw new Error(`Only ${servedCustomers.size} of ${DUE_SCHEDULES} ticks have run`);
     }
     await systemClock.sleep(20);
   }
   return {
-    seconds: (Date.now() - atMs) / 1_000,
+    seconds: (Date.now() - dueAtMs) / 1_000,
     cpuSeconds: cpuSeconds() - cpuBefore,
-    warnings: warnings.length - before,
+    warnings: warnings.length - warningsBefore,
   };
 }

@@ -1,6 +1,12 @@
 /**
- * Measures how long a small tenant waits in a fair queue, and what the option costs the big tenant.
- * Arguments choose the setups (`redis`, `rabbitmq`) and the distances (`near`, `away`). With `fleet`, it measures only three workers.
+ * Measures how long a small tenant waits behind a big tenant's backlog, with and without the `fair`
+ * option, and how much the option slows the big tenant.
+ *
+ * A fair worker _moves_ the backlog from the broker into the _companion_, a store alongside it, and
+ * from there serves the tenants in turn. A job behind the backlog therefore waits for that move.
+ *
+ * The arguments `redis` and `rabbitmq` select a broker. `near` selects loopback, and `away` added
+ * latency. `fleet` runs only the throughput comparison with three workers.
  *
  * @module
  */
@@ -18,67 +24,78 @@ import { countdown, median, URN } from "../support/load.ts";
 import { platform, report } from "../support/measure.ts";
 import { roundsAndJobs } from "../support/rounds.ts";
 
-const [ROUNDS, COUNT] = roundsAndJobs(1, 5_000);
-const SLOTS = 20;
-const PAGE = 500;
-/** The number of the small tenant's jobs that are timed behind a backlog that has moved. */
+const [ROUNDS, BACKLOG] = roundsAndJobs(1, 5_000);
+const CONCURRENCY = 20;
+const BATCH_SIZE = 500;
+/** How many of the small tenant's jobs are timed after the backlog has moved. */
 const SAMPLES = 9;
 
-/** A broker and a companion, by their URLs. */
+/** The addresses of a broker (`url`) and of its companion (`storeUrl`). */
 interface Servers {
   readonly transportOf: (url: string) => Transport;
   readonly url: string;
   readonly storeUrl: string;
 }
 
-/** A backlog of the big tenant, and the worker that has just begun with it. */
-interface Scene {
-  /** Resolves with the time from the worker's start to the end of the backlog, in milliseconds. */
+/** A worker that has just started on the big tenant's backlog. All times are in milliseconds. */
+interface Trial {
+  /** The time from the worker's start until it has finished the backlog. */
   readonly total: Promise<number>;
-  /** Resolves with the time from the worker's start to that of a job which was behind the backlog. */
+  /** The time from the worker's start until it starts the small tenant's job behind the backlog. */
   readonly firstWait: Promise<number>;
-  /** Publishes a job of the small tenant, and resolves with its wait. */
+  /** Publishes another job for the small tenant, and returns the time until that job starts. */
   wait(): Promise<number>;
-  /** Counts the ready messages on the broker alone. */
+  /** Counts the ready messages on the broker, excluding those that have moved to the companion. */
   onBroker(): Promise<number>;
   close(): Promise<void>;
 }
 
 console.log(`Fair queues on ${platform}`);
-if (isChosen("redis", "rabbitmq")) {
+if (isSelected("redis", "rabbitmq")) {
   const broker = await startRedis({ own: true });
-  await measure("Redis", { transportOf: redis, url: broker.url, storeUrl: broker.url });
+  await measureBroker("Redis", { transportOf: redis, url: broker.url, storeUrl: broker.url });
   await broker.stop();
 }
-if (isChosen("rabbitmq", "redis")) {
+if (isSelected("rabbitmq", "redis")) {
   const [broker, store] = [await startRabbitmq(), await startSql("postgres", { own: true })];
-  await measure("RabbitMQ", { transportOf: rabbitmq, url: broker.url, storeUrl: store.url });
+  await measureBroker("RabbitMQ", { transportOf: rabbitmq, url: broker.url, storeUrl: store.url });
   await Promise.all([broker.stop(), store.stop()]);
 }
 
-function isChosen(name: string, other: string): boolean {
+/** Of two alternatives, `name` runs unless the arguments select only `other`. */
+function isSelected(name: string, other: string): boolean {
   return process.argv.includes(name) || !process.argv.includes(other);
 }
 
-async function measure(name: string, near: Servers): Promise<void> {
-  const [plain, fair] = [await startsOfFleet(near, false), await startsOfFleet(near, true)];
+async function measureBroker(name: string, direct: Servers): Promise<void> {
+  const [plain, fair] = [
+    await countFleetStarts(direct, false),
+    await countFleetStarts(direct, true),
+  ];
   report(`starts of three workers with / without fair, ${name}`, fair / plain);
   if (process.argv.includes("fleet")) return;
-  if (isChosen("near", "away")) await measureAt(name, near, near);
-  if (!isChosen("away", "near")) return;
-  const [broker, store] = [await distantOf(near.url), await distantOf(near.storeUrl)];
-  await measureAt(`${name}, ${AWAY}`, near, { ...near, url: broker.url, storeUrl: store.url });
+  if (isSelected("near", "away")) await measureWaits(name, direct, direct);
+  if (!isSelected("away", "near")) return;
+  const [broker, store] = [await startProxy(direct.url), await startProxy(direct.storeUrl)];
+  await measureWaits(`${name}, ${AWAY}`, direct, {
+    ...direct,
+    url: broker.url,
+    storeUrl: store.url,
+  });
   await Promise.all([broker.stop(), store.stop()]);
 }
 
-/** Counts the starts of three workers in ten seconds, with a backlog and a steady tenant. */
-async function startsOfFleet(
+/**
+ * Counts the jobs that three workers start in ten seconds, while one tenant has a backlog and
+ * another publishes steadily.
+ */
+async function countFleetStarts(
   { transportOf, url, storeUrl }: Servers,
   fair: boolean,
 ): Promise<number> {
   const queue = `fleet-${crypto.randomUUID()}`;
   const publisher = new BabelQueue(transportOf(url), { queue, onEvent() {} });
-  await publishBacklog(publisher, COUNT);
+  await publishBacklog(publisher, BACKLOG);
   let starts = 0;
   const stores = Array.from({ length: 3 }, () => companionAt(storeUrl));
   const workers = stores.map(({ companion }) =>
@@ -86,74 +103,82 @@ async function startsOfFleet(
       queue,
       companion,
       deadLetter: true,
-      concurrency: fair ? { max: SLOTS, key: ({ data }) => data.tenant, fair } : SLOTS,
+      concurrency: fair ? { max: CONCURRENCY, key: ({ data }) => data.tenant, fair } : CONCURRENCY,
     }).handle(URN, async () => {
       starts++;
       await systemClock.sleep(250);
     })
   );
   const running = workers.map((worker) => worker.run());
-  const startsIn = async (ms: number): Promise<number> => {
-    const [before, untilMs] = [starts, performance.now() + ms];
+  const publishAndCountStarts = async (durationMs: number): Promise<number> => {
+    const [startsBefore, untilMs] = [starts, performance.now() + durationMs];
     while (performance.now() < untilMs) {
       await Promise.all([publisher.publish(URN, { tenant: "steady" }), systemClock.sleep(20)]);
     }
-    return starts - before;
+    return starts - startsBefore;
   };
-  // The backlog moves first.
-  await startsIn(5_000);
-  const counted = await startsIn(10_000);
-  await Promise.all([...[publisher, ...workers].map((one) => one.close()), ...running]);
+  // Give the backlog time to move before counting.
+  await publishAndCountStarts(5_000);
+  const counted = await publishAndCountStarts(10_000);
+  await Promise.all([...[publisher, ...workers].map((client) => client.close()), ...running]);
   await Promise.all(stores.map((store) => store.close?.()));
   return counted;
 }
 
-async function distantOf(url: string): Promise<{ url: string; stop(): Promise<void> }> {
+async function startProxy(url: string): Promise<{ url: string; stop(): Promise<void> }> {
   const { port } = new URL(url);
-  const distant = await atDistance(Number(port));
-  return { url: url.replace(`:${port}`, `:${distant.port}`), stop: distant.stop };
+  const proxy = await atDistance(Number(port));
+  return { url: url.replace(`:${port}`, `:${proxy.port}`), stop: proxy.stop };
 }
 
-async function measureAt(name: string, near: Servers, ofWorker: Servers): Promise<void> {
+/** Reports the waits for one setup. Only the worker uses `forWorker`, which may be proxies. */
+async function measureWaits(name: string, direct: Servers, forWorker: Servers): Promise<void> {
   for (const handlerMs of [50, 5]) {
     const rounds: Record<"plainWait" | "fairWait" | "ratio", number>[] = [];
-    const play = async (fair: boolean): Promise<{ wait: number; total: number }> => {
-      const scene = await begin(near, ofWorker, { count: COUNT, handlerMs, fair });
-      const figures = { wait: await scene.firstWait, total: await scene.total };
-      await scene.close();
+    const runTrial = async (fair: boolean): Promise<{ wait: number; total: number }> => {
+      const trial = await startTrial(direct, forWorker, { count: BACKLOG, handlerMs, fair });
+      const figures = { wait: await trial.firstWait, total: await trial.total };
+      await trial.close();
       return figures;
     };
     while (rounds.length < ROUNDS) {
-      const [plain, fair] = [await play(false), await play(true)];
+      const [plain, fair] = [await runTrial(false), await runTrial(true)];
       rounds.push({ plainWait: plain.wait, fairWait: fair.wait, ratio: fair.total / plain.total });
     }
-    const of = (figure: keyof typeof rounds[0]): number => median(rounds.map((one) => one[figure]));
-    const where = `jobs of ${handlerMs} ms, ${name}`;
-    report(`ms of wait without fair, ${where}`, of("plainWait"));
-    report(`ms of wait with fair, ${where}`, of("fairWait"));
-    report(`total time with / without fair, ${where}`, of("ratio"));
+    const medianOf = (figure: keyof typeof rounds[0]): number =>
+      median(rounds.map((round) => round[figure]));
+    const label = `jobs of ${handlerMs} ms, ${name}`;
+    report(`ms of wait without fair, ${label}`, medianOf("plainWait"));
+    report(`ms of wait with fair, ${label}`, medianOf("fairWait"));
+    report(`total time with / without fair, ${label}`, medianOf("ratio"));
   }
 
-  const scene = await begin(near, ofWorker, { count: 10 * COUNT, handlerMs: 50, fair: true });
-  report(`ms of wait while ${10 * COUNT} jobs move, ${name}`, await scene.firstWait);
-  while (await scene.onBroker() > PAGE) await systemClock.sleep(100);
+  // With a backlog ten times as large, measure the wait both during the move and after it.
+  const trial = await startTrial(direct, forWorker, {
+    count: 10 * BACKLOG,
+    handlerMs: 50,
+    fair: true,
+  });
+  report(`ms of wait while ${10 * BACKLOG} jobs move, ${name}`, await trial.firstWait);
+  while (await trial.onBroker() > BATCH_SIZE) await systemClock.sleep(100);
   const waits: number[] = [];
   while (waits.length < SAMPLES) {
     await systemClock.sleep(170);
-    waits.push(await scene.wait());
+    waits.push(await trial.wait());
   }
   report(`ms of wait once they have moved, median, ${name}`, median(waits));
   report(`ms of wait once they have moved, longest, ${name}`, Math.max(...waits));
-  await scene.close();
+  await trial.close();
 }
 
-async function begin(
-  near: Servers,
+/** Publishes the backlog and then one job for the small tenant, and starts a worker. */
+async function startTrial(
+  direct: Servers,
   { transportOf, url, storeUrl }: Servers,
   { count, handlerMs, fair }: { count: number; handlerMs: number; fair: boolean },
-): Promise<Scene> {
+): Promise<Trial> {
   const queue = `fair-${crypto.randomUUID()}`;
-  const publisher = new BabelQueue(transportOf(near.url), { queue, onEvent() {} });
+  const publisher = new BabelQueue(transportOf(direct.url), { queue, onEvent() {} });
   await publishBacklog(publisher, count);
   await publisher.publish(URN, { tenant: "small" });
 
@@ -162,31 +187,32 @@ async function begin(
     queue,
     companion: store.companion,
     deadLetter: true,
-    concurrency: fair ? { max: SLOTS, key: ({ data }) => data.tenant, fair } : SLOTS,
-    // The proxy gives one broker a second address, which looks like a second broker.
+    concurrency: fair ? { max: CONCURRENCY, key: ({ data }) => data.tenant, fair } : CONCURRENCY,
+    // Through the proxy the broker has a second address, so it looks as if two brokers shared the
+    // companion. Ignore the resulting warning.
     onEvent(event): void {
       const isWarning = event.type === "warning" && event.code !== "companionShared";
       if (event.level === "error" || isWarning) console.error(describeEvent(event));
     },
   });
-  const big = countdown(count);
-  let small = Promise.withResolvers<void>();
+  const backlog = countdown(count);
+  let smallJobStarted = Promise.withResolvers<void>();
   worker.handle(URN, async ({ tenant }) => {
-    if (tenant === "small") small.resolve();
+    if (tenant === "small") smallJobStarted.resolve();
     await new Promise((resolve) => setTimeout(resolve, handlerMs));
-    if (tenant === "big") big.tick();
+    if (tenant === "big") backlog.tick();
   });
   await worker.connect();
-  const timeOf = (end: Promise<unknown>, sinceMs = performance.now()): Promise<number> =>
-    end.then(() => performance.now() - sinceMs);
-  const [total, firstWait] = [timeOf(big.done), timeOf(small.promise)];
+  const timeUntil = (end: Promise<unknown>, startMs = performance.now()): Promise<number> =>
+    end.then(() => performance.now() - startMs);
+  const [total, firstWait] = [timeUntil(backlog.done), timeUntil(smallJobStarted.promise)];
   const running = worker.run();
   return {
     total,
     firstWait,
     async wait(): Promise<number> {
-      small = Promise.withResolvers();
-      const wait = timeOf(small.promise);
+      smallJobStarted = Promise.withResolvers();
+      const wait = timeUntil(smallJobStarted.promise);
       await publisher.publish(URN, { tenant: "small" });
       return await wait;
     },
@@ -199,8 +225,8 @@ async function begin(
 }
 
 async function publishBacklog(publisher: BabelQueue, count: number): Promise<void> {
-  for (let left = count; left > 0; left -= PAGE) {
-    const length = Math.min(PAGE, left);
+  for (let remaining = count; remaining > 0; remaining -= BATCH_SIZE) {
+    const length = Math.min(BATCH_SIZE, remaining);
     await publisher.publishMany(
       Array.from({ length }, () => ({ message: URN, data: { tenant: "big" } })),
     );

@@ -1,5 +1,5 @@
 /**
- * The client and the job of the benches of jobs.
+ * The client and the job handler that the benchmarks in this directory share.
  *
  * @module
  */
@@ -9,12 +9,13 @@ import { Jobs } from "@bq/core/jobs";
 import { redis } from "@bq/redis";
 import { companionAt } from "../../tests/promises/companion_at.ts";
 
+/** The URN of a parent job, which runs after all the jobs in its group have finished. */
 export const PARENT = "urn:babel:bench:report";
 export const CONCURRENCY = 50;
 const HANDLER_MS = 5;
 
-/** A queue on Redis. Without `storeUrl`, that Redis is also the companion. */
-export interface Place {
+/** A queue on Redis. Job state is stored at `storeUrl`, or by default in the same Redis. */
+export interface QueueLocation {
   readonly url: string;
   readonly queue: string;
   readonly storeUrl?: string | undefined;
@@ -26,14 +27,15 @@ export interface Client {
   close(): Promise<void>;
 }
 
-export function clientOf({ url, queue, storeUrl }: Place): Client {
+export function clientOf({ url, queue, storeUrl }: QueueLocation): Client {
   const store = storeUrl === undefined ? undefined : companionAt(storeUrl);
   const bq = new BabelQueue(redis(url), {
     queue,
     companion: store?.companion ?? true,
     concurrency: CONCURRENCY,
     deadLetter: true,
-    // The proxy gives one Redis a second address, which looks like a second broker.
+    // Through a proxy, Redis has a second address, so it looks as if two brokers shared the store.
+    // Ignore the resulting warning.
     onEvent(event): void {
       if (
         event.level === "error" || (event.type === "warning" && event.code !== "companionShared")
@@ -45,7 +47,7 @@ export function clientOf({ url, queue, storeUrl }: Place): Client {
   return { bq, jobs: new Jobs(bq), close: () => bq.close().then(store?.close) };
 }
 
-/** Waits as a call of another service would, and returns a small result. */
+/** The job handler. It simulates a call to another service, and returns a small result. */
 export async function work(): Promise<object> {
   await new Promise((resolve) => setTimeout(resolve, HANDLER_MS));
   return { url: "/exports/1042.zip" };

@@ -1,5 +1,10 @@
 /**
- * Measures followed jobs beside BullMQ, a group beside single jobs, and the calls that watchers make.
+ * Measures _jobs_, which are messages whose state and result are recorded in a store:
+ *
+ * - one worker's throughput, compared with BullMQ's;
+ * - the throughput of a _group_, in which a _parent_ job waits for many _parts_, compared with that
+ *   of independent jobs;
+ * - the store calls made by 1,000 watchers, each of which follows one job with `jobs.watch`.
  *
  * @module
  */
@@ -19,67 +24,67 @@ import { atDistance, AWAY } from "../support/distance.ts";
 import { countdown, dataOf, median, perSecond, URN } from "../support/load.ts";
 import { platform, ratioInTurn, report } from "../support/measure.ts";
 import { roundsAndJobs } from "../support/rounds.ts";
-import { clientOf, CONCURRENCY, PARENT, type Place, work } from "./client.ts";
+import { clientOf, CONCURRENCY, PARENT, type QueueLocation, work } from "./client.ts";
 
-const [ROUNDS, COUNT] = roundsAndJobs(3, 10_000);
+const [ROUNDS, JOB_COUNT] = roundsAndJobs(3, 10_000);
 const WORKERS = 4;
 const WATCHERS = 1_000;
-/** Watchers read more often at first, so their calls are counted after a while. In milliseconds. */
-const [SETTLE_MS, WATCH_MS] = [3_000, 3_000];
-const PAGE = 500;
+/** Watchers poll more often at first, so counting starts only after `WARM_UP_MS`. */
+const [WARM_UP_MS, WATCH_MS] = [3_000, 3_000];
+const BATCH_SIZE = 500;
 const PROGRAM = fileURLToPath(new URL("./program.ts", import.meta.url));
 const DATA = dataOf(0);
 
 console.log(`Jobs on ${platform}`);
 const broker = await startRedis({ own: true });
-const distant = await atDistance(broker.port);
-const distantUrl = broker.url.replace(`${broker.port}`, `${distant.port}`);
+const proxy = await atDistance(broker.port);
+const proxyUrl = broker.url.replace(`${broker.port}`, `${proxy.port}`);
 report(`jobs / BullMQ with results, ${AWAY}`, await ratioInTurn(ROUNDS, ourRate, bullRate));
-await distant.stop();
+await proxy.stop();
 
 const database = await startSql("postgres", { own: true });
 for (const [name, storeUrl] of [["Redis", undefined], ["PostgreSQL", database.url]] as const) {
-  const [singles, parts]: [number[], number[]] = [[], []];
+  const [singleRates, partRates]: [number[], number[]] = [[], []];
   for (let round = 0; round < ROUNDS; round++) {
-    singles.push(await fleetRate(newPlace(storeUrl), false));
-    parts.push(await fleetRate(newPlace(storeUrl), true));
+    singleRates.push(await fleetRate(newLocation(storeUrl), false));
+    partRates.push(await fleetRate(newLocation(storeUrl), true));
   }
-  report(`single jobs a second, ${name}`, median(singles));
-  report(`parts a second, ${name}`, median(parts));
-  report(`a group of 10,000 parts / single jobs, ${name}`, median(parts) / median(singles));
-  report(`calls a second of 1,000 watchers, ${name}`, await watchersCalls(newPlace(storeUrl)));
+  report(`single jobs a second, ${name}`, median(singleRates));
+  report(`parts a second, ${name}`, median(partRates));
+  report(`a group of 10,000 parts / single jobs, ${name}`, median(partRates) / median(singleRates));
+  report(`calls a second of 1,000 watchers, ${name}`, await watcherCallRate(newLocation(storeUrl)));
 }
 await database.stop();
 await broker.stop();
 
-function newPlace(storeUrl?: string): Place {
+function newLocation(storeUrl?: string): QueueLocation {
   return { url: broker.url, queue: `jobs-${crypto.randomUUID()}`, storeUrl };
 }
 
 async function publishSingles(jobs: Jobs, count: number): Promise<string[]> {
   const ids: string[] = [];
   while (ids.length < count) {
-    const length = Math.min(PAGE, count - ids.length);
+    const length = Math.min(BATCH_SIZE, count - ids.length);
     ids.push(...await Promise.all(Array.from({ length }, () => jobs.publish(URN, DATA))));
   }
   return ids;
 }
 
-/** Returns a handler, and its rate from its first start to its last end. */
-function metered(): { handler: () => Promise<object>; rate: Promise<number> } {
-  const { done, tick } = countdown(COUNT);
-  let sinceMs: number | undefined;
+/** Returns a handler, and its jobs per second from the first job's start to the last job's end. */
+function createMeteredHandler(): { handler: () => Promise<object>; rate: Promise<number> } {
+  const { done, tick } = countdown(JOB_COUNT);
+  let startMs: number | undefined;
   return {
-    handler: () => (sinceMs ??= performance.now(), work().finally(tick)),
-    rate: done.then(() => perSecond(COUNT, performance.now() - sinceMs!)),
+    handler: () => (startMs ??= performance.now(), work().finally(tick)),
+    rate: done.then(() => perSecond(JOB_COUNT, performance.now() - startMs!)),
   };
 }
 
 async function ourRate(): Promise<number> {
-  const place = newPlace();
-  const [publisher, worker] = [clientOf(place), clientOf({ ...place, url: distantUrl })];
-  await publishSingles(publisher.jobs, COUNT);
-  const { handler, rate } = metered();
+  const location = newLocation();
+  const [publisher, worker] = [clientOf(location), clientOf({ ...location, url: proxyUrl })];
+  await publishSingles(publisher.jobs, JOB_COUNT);
+  const { handler, rate } = createMeteredHandler();
   worker.jobs.handle(URN, handler);
   const running = worker.bq.run();
   await rate;
@@ -89,62 +94,69 @@ async function ourRate(): Promise<number> {
 
 async function bullRate(): Promise<number> {
   const connect = (url: string): Redis => new Redis(url, { maxRetriesPerRequest: null });
-  const [near, far] = [connect(broker.url), connect(distantUrl)];
-  const queue = new Queue(newPlace().queue, { connection: near });
-  await queue.addBulk(Array.from({ length: COUNT }, () => ({ name: "order", data: DATA })));
-  const { handler, rate } = metered();
-  const worker = new Worker(queue.name, handler, { connection: far, concurrency: CONCURRENCY });
+  const [direct, proxied] = [connect(broker.url), connect(proxyUrl)];
+  const queue = new Queue(newLocation().queue, { connection: direct });
+  await queue.addBulk(Array.from({ length: JOB_COUNT }, () => ({ name: "order", data: DATA })));
+  const { handler, rate } = createMeteredHandler();
+  const worker = new Worker(queue.name, handler, { connection: proxied, concurrency: CONCURRENCY });
   await rate;
   await Promise.all([worker.close(), queue.close()]);
-  for (const client of [near, far]) client.disconnect();
+  for (const client of [direct, proxied]) client.disconnect();
   return rate;
 }
 
-/** Returns the rate of several worker processes, until the last single job has ended or the parent has started. */
-async function fleetRate(place: Place, isGroup: boolean): Promise<number> {
-  const { jobs, close } = clientOf(place);
-  const after = Array.from({ length: COUNT }, () => ({ message: URN, data: DATA }));
-  await (isGroup ? jobs.publish(PARENT, {}, { after }) : publishSingles(jobs, COUNT));
+/**
+ * Returns the jobs per second of several worker processes (`program.ts`). The timing stops when the
+ * last independent job has finished or, for a group, when the parent starts.
+ */
+async function fleetRate(location: QueueLocation, isGroup: boolean): Promise<number> {
+  const { jobs, close } = clientOf(location);
+  const after = Array.from({ length: JOB_COUNT }, () => ({ message: URN, data: DATA }));
+  await (isGroup ? jobs.publish(PARENT, {}, { after }) : publishSingles(jobs, JOB_COUNT));
   await close();
 
-  const [ready, end] = [countdown(WORKERS), Promise.withResolvers<void>()];
-  let ended = 0;
-  const hear = (line: string): void => {
+  const [ready, allDone] = [countdown(WORKERS), Promise.withResolvers<void>()];
+  let finished = 0;
+  // Each worker prints "ready", "parent", or the number of jobs finished since its last count.
+  const onWorkerLine = (line: string): void => {
     if (line === "ready") ready.tick();
-    else if (line === "parent" || (!isGroup && (ended += Number(line)) >= COUNT)) end.resolve();
+    else if (line === "parent" || (!isGroup && (finished += Number(line)) >= JOB_COUNT)) {
+      allDone.resolve();
+    }
   };
-  const args = [...platform === "deno" ? ["run", "-A"] : [], PROGRAM, JSON.stringify(place)];
+  const args = [...platform === "deno" ? ["run", "-A"] : [], PROGRAM, JSON.stringify(location)];
   const workers = Array.from({ length: WORKERS }, () => {
     const child = spawn(process.execPath, args, { stdio: ["pipe", "pipe", "inherit"] });
-    createInterface({ input: child.stdout }).on("line", hear);
+    createInterface({ input: child.stdout }).on("line", onWorkerLine);
     return child;
   });
   await ready.done;
-  const sinceMs = performance.now();
+  const startMs = performance.now();
   for (const { stdin } of workers) stdin.write("go\n");
-  await end.promise;
-  const rate = perSecond(COUNT, performance.now() - sinceMs);
+  await allDone.promise;
+  const rate = perSecond(JOB_COUNT, performance.now() - startMs);
   await Promise.all(workers.map((child) => (child.stdin.end(), once(child, "exit"))));
   return rate;
 }
 
-/** Each watcher follows a job of its own, and they start one after another, as requests would. */
-async function watchersCalls(place: Place): Promise<number> {
-  const { bq, jobs, close } = clientOf(place);
-  const ending = new AbortController();
+/** Returns the watchers' store calls per second. Their starts are staggered, like real requests. */
+async function watcherCallRate(location: QueueLocation): Promise<number> {
+  const { bq, jobs, close } = clientOf(location);
+  const stop = new AbortController();
   const watchers: Promise<unknown>[] = [];
   for (const id of await publishSingles(jobs, WATCHERS)) {
-    watchers.push(Array.fromAsync(jobs.watch(id, { signal: ending.signal })));
+    watchers.push(Array.fromAsync(jobs.watch(id, { signal: stop.signal })));
     await systemClock.sleep(1);
   }
-  await systemClock.sleep(SETTLE_MS);
+  await systemClock.sleep(WARM_UP_MS);
+  // Count the store calls by wrapping the internal method that makes them.
   const { calls } = await bq.internals.companion as Link;
-  const call = calls.call.bind(calls);
+  const originalCall = calls.call.bind(calls);
   let count = 0;
-  calls.call = (...given) => (count++, call(...given));
+  calls.call = (...args) => (count++, originalCall(...args));
   await systemClock.sleep(WATCH_MS);
   const rate = perSecond(count, WATCH_MS);
-  ending.abort();
+  stop.abort();
   await Promise.all(watchers);
   await close();
   return rate;

@@ -1,6 +1,9 @@
 /**
- * A worker of `jobs.bench.ts`. It starts at its first line of input, and stops when the input ends. It prints `ready`,
- * then how many jobs it has ended since its last line, and `parent` when one has started.
+ * A worker process for `jobs.bench.ts`. Its argument is a `QueueLocation` as JSON.
+ *
+ * It prints `ready` once connected, starts at the first line on stdin, and stops when stdin closes.
+ * While running, it periodically prints how many jobs have finished since the previous count. It
+ * prints `parent` when a parent job starts.
  *
  * @module
  */
@@ -14,17 +17,17 @@ import { clientOf, PARENT, work } from "./client.ts";
 const REPORT_MS = 20;
 
 const { bq, jobs, close } = clientOf(JSON.parse(process.argv[2]!));
-let ended = 0;
-jobs.handle(URN, () => work().finally(() => ended++));
+let finished = 0;
+jobs.handle(URN, () => work().finally(() => finished++));
 jobs.handle(PARENT, () => console.log("parent"));
 await bq.connect();
 
 const input = createInterface({ input: process.stdin });
 console.log("ready");
 await once(input, "line");
-const reports = setInterval(() => (console.log(String(ended)), ended = 0), REPORT_MS);
+const reporter = setInterval(() => (console.log(String(finished)), finished = 0), REPORT_MS);
 const running = bq.run();
 await once(input, "close");
-clearInterval(reports);
+clearInterval(reporter);
 await close();
 await running;

@@ -1,6 +1,6 @@
 /**
- * Measures the time from the publish of a 5 ms job to its result, beside BullMQ's `waitUntilFinished`. The workers run
- * in another process, which is this file with the argument `worker`.
+ * Measures the time from publishing a 5 ms job to receiving its result, compared with BullMQ's
+ * `waitUntilFinished`. The workers run in a child process: this file, with the argument `worker`.
  *
  * @module
  */
@@ -18,22 +18,21 @@ import { platform, report } from "../support/measure.ts";
 import { clientOf, work } from "./client.ts";
 
 const REQUESTS = 41;
-/** The pause between two requests, in milliseconds. */
-const PAUSE_MS = 30;
+const REQUEST_GAP_MS = 30;
 
-if (process.argv[2] === "worker") await serve(Number(process.argv[3]));
+if (process.argv[2] === "worker") await runWorkers(Number(process.argv[3]));
 else {
   console.log(`The result of a job on ${platform}`);
-  for (const isAway of [false, true]) {
+  for (const isProxied of [false, true]) {
     const broker = await startRedis({ own: true });
-    const distant = isAway ? await atDistance(broker.port) : undefined;
-    await compare(distant?.port ?? broker.port, isAway ? AWAY : "loopback");
-    await distant?.stop();
+    const proxy = isProxied ? await atDistance(broker.port) : undefined;
+    await compare(proxy?.port ?? broker.port, isProxied ? AWAY : "loopback");
+    await proxy?.stop();
     await broker.stop();
   }
 }
 
-function placeAt(
+function connectionSettings(
   port: number,
 ): { url: string; queue: string; connection: { host: string; port: number } } {
   return {
@@ -43,44 +42,45 @@ function placeAt(
   };
 }
 
-async function serve(port: number): Promise<void> {
-  const { connection, ...place } = placeAt(port);
-  const { bq, jobs, close } = clientOf(place);
+/** Runs one worker of each library until stdin closes. */
+async function runWorkers(port: number): Promise<void> {
+  const { connection, ...location } = connectionSettings(port);
+  const { bq, jobs, close } = clientOf(location);
   jobs.handle(URN, work);
-  const [running, bull] = [bq.run(), new Worker(place.queue, work, { connection })];
+  const [running, bullWorker] = [bq.run(), new Worker(location.queue, work, { connection })];
   await once(process.stdin.resume(), "end");
-  await Promise.all([close(), bull.close(), running]);
+  await Promise.all([close(), bullWorker.close(), running]);
 }
 
-async function compare(port: number, where: string): Promise<void> {
+async function compare(port: number, label: string): Promise<void> {
   const args = [...platform === "deno" ? ["run", "-A"] : [], fileURLToPath(import.meta.url)];
   const child = spawn(process.execPath, [...args, "worker", `${port}`], {
     stdio: ["pipe", "inherit", "inherit"],
   });
-  const { connection, ...place } = placeAt(port);
-  const { jobs, close } = clientOf(place);
+  const { connection, ...location } = connectionSettings(port);
+  const { jobs, close } = clientOf(location);
   const [queue, events] = [
-    new Queue(place.queue, { connection }),
-    new QueueEvents(place.queue, { connection }),
+    new Queue(location.queue, { connection }),
+    new QueueEvents(location.queue, { connection }),
   ];
   await events.waitUntilReady();
-  const ways: Record<string, () => Promise<unknown>> = {
+  const contenders: Record<string, () => Promise<unknown>> = {
     "BullMQ": async () => await (await queue.add("quote", {})).waitUntilFinished(events),
     "ours": async () => await jobs.result(await jobs.publish(URN, {})),
     "ours with a messageId": async () =>
       await jobs.result(await jobs.publish(URN, {}, { messageId: crypto.randomUUID() })),
   };
-  const waitsMs = Object.keys(ways).map((): number[] => []);
+  const waitsMs = Object.keys(contenders).map((): number[] => []);
   for (let request = 0; request < REQUESTS; request++) {
-    for (const [at, ask] of Object.values(ways).entries()) {
-      await systemClock.sleep(PAUSE_MS);
-      const sinceMs = performance.now();
-      await ask();
-      waitsMs[at]!.push(performance.now() - sinceMs);
+    for (const [index, requestResult] of Object.values(contenders).entries()) {
+      await systemClock.sleep(REQUEST_GAP_MS);
+      const startMs = performance.now();
+      await requestResult();
+      waitsMs[index]!.push(performance.now() - startMs);
     }
   }
-  for (const [at, name] of Object.keys(ways).entries()) {
-    report(`milliseconds to a result, ${name}, ${where}`, median(waitsMs[at]!));
+  for (const [index, name] of Object.keys(contenders).entries()) {
+    report(`milliseconds to a result, ${name}, ${label}`, median(waitsMs[index]!));
   }
   child.stdin.end();
   await Promise.all([close(), queue.close(), events.close(), once(child, "exit")]);

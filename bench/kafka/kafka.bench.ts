@@ -1,5 +1,6 @@
 /**
- * Measures publishing and the worker on Kafka beside kafkajs, each side with its default options.
+ * Compares this library's publisher and worker on Kafka with plain kafkajs, each with its default
+ * options. Runs both on loopback and through a proxy that adds network latency.
  *
  * @module
  */
@@ -19,54 +20,58 @@ import {
 import { platform, ratioInTurn, report } from "../support/measure.ts";
 import { roundsAndJobs } from "../support/rounds.ts";
 
-const [ROUNDS, JOBS] = roundsAndJobs(3, 20_000);
+const [ROUNDS, MESSAGES] = roundsAndJobs(3, 20_000);
 
-const port = await freePort();
-const proxy = await atDistance(port);
-const broker = await startKafka({ proxied: { port, proxyPort: proxy.port } });
-const load: KafkaLoad = { port: broker.port, count: JOBS, batch: 100, partitions: 3 };
-const half: KafkaLoad = { ...load, count: JOBS / 2 };
-const empty: Backlog = { ...load, topic: await filledTopic(load), handlerMs: 0 };
-const slow: Backlog = { ...empty, count: JOBS / 10, handlerMs: 5 };
+// A Kafka client connects to the address that the broker advertises. The broker therefore gets a
+// second listener that advertises the proxy, so that a proxied client does not bypass it.
+const listenerPort = await freePort();
+const proxy = await atDistance(listenerPort);
+const broker = await startKafka({ proxied: { port: listenerPort, proxyPort: proxy.port } });
+const load: KafkaLoad = { port: broker.port, count: MESSAGES, batch: 100, partitions: 3 };
+const produceLoad: KafkaLoad = { ...load, count: MESSAGES / 2 };
+const emptyHandlers: Backlog = { ...load, topic: await filledTopic(load), handlerMs: 0 };
+const slowHandlers: Backlog = { ...emptyHandlers, count: MESSAGES / 10, handlerMs: 5 };
 
-console.log(`Kafka on ${platform}, ${ROUNDS} rounds of ${JOBS} messages: times as fast`);
+console.log(`Kafka on ${platform}, ${ROUNDS} rounds of ${MESSAGES} messages: times as fast`);
 report(
   "produce, 100 calls at a time / one kafkajs call of 100",
-  await ratioInTurn(ROUNDS, () => produceOurs(half), () => produceBare(half)),
+  await ratioInTurn(ROUNDS, () => produceOurs(produceLoad), () => produceBare(produceLoad)),
 );
 report(
   "worker, empty handlers / kafkajs eachMessage",
-  await ratioInTurn(ROUNDS, () => consumeOurs(empty), () => consumeBare(empty)),
+  await ratioInTurn(ROUNDS, () => consumeOurs(emptyHandlers), () => consumeBare(emptyHandlers)),
 );
 report(
   "worker, order by key, 50 handlers of 5 ms / kafkajs with 3",
   await ratioInTurn(
     ROUNDS,
-    () => consumeOurs(slow, { order: "key" }),
-    () => consumeBare({ ...slow, count: slow.count / 5 }),
+    () => consumeOurs(slowHandlers, { order: "key" }),
+    () => consumeBare({ ...slowHandlers, count: slowHandlers.count / 5 }),
   ),
 );
-const farHalf: KafkaLoad = { ...half, port: proxy.port };
+// The `far` loads connect through the proxy.
+const farProduce: KafkaLoad = { ...produceLoad, port: proxy.port };
 report(
   `produce, 100 calls at a time, ${AWAY} / one kafkajs call of 100`,
-  await ratioInTurn(ROUNDS, () => produceOurs(farHalf), () => produceBare(farHalf)),
+  await ratioInTurn(ROUNDS, () => produceOurs(farProduce), () => produceBare(farProduce)),
 );
-const far: Backlog = { ...empty, port: proxy.port };
+const farConsume: Backlog = { ...emptyHandlers, port: proxy.port };
 report(
   `worker, empty handlers / kafkajs eachMessage, ${AWAY}`,
-  await ratioInTurn(ROUNDS, () => consumeOurs(far), () => consumeBare(far)),
+  await ratioInTurn(ROUNDS, () => consumeOurs(farConsume), () => consumeBare(farConsume)),
 );
-const tenSlow: Backlog = {
-  ...slow,
-  topic: await filledTopic({ ...slow, partitions: 10 }),
-  count: slow.count * 3 / 4,
+// Compares our worker with and without latency. `consumeOurs` takes the concurrency last.
+const tenPartitions: Backlog = {
+  ...slowHandlers,
+  topic: await filledTopic({ ...slowHandlers, partitions: 10 }),
+  count: slowHandlers.count * 3 / 4,
 };
 report(
   `worker, 10 handlers of 5 ms, ${AWAY} / at no distance`,
   await ratioInTurn(
     ROUNDS,
-    () => consumeOurs({ ...tenSlow, port: far.port }, {}, 10),
-    () => consumeOurs(tenSlow, {}, 10),
+    () => consumeOurs({ ...tenPartitions, port: farConsume.port }, {}, 10),
+    () => consumeOurs(tenPartitions, {}, 10),
   ),
 );
 await proxy.stop();

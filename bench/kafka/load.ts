@@ -1,5 +1,6 @@
 /**
- * The loads of the Kafka bench, each with this library and with bare kafkajs.
+ * The producers and consumers that `kafka.bench.ts` compares: this library ("ours") and kafkajs
+ * alone ("bare"). Each returns its rate in messages per second.
  *
  * @module
  */
@@ -12,62 +13,62 @@ import { URN } from "../support/load.ts";
 import { createTopics, kafka, type KafkaOptions } from "@bq/kafka";
 import kafkajs from "kafkajs";
 
-/** The messages of one round. */
+/** The parameters of one benchmark round. */
 export interface KafkaLoad {
   readonly port: number;
-  /** Messages in all. */
+  /** The total number of messages. */
   readonly count: number;
-  /** Messages that are published at a time. */
+  /** The number of messages published at a time. */
   readonly batch: number;
   readonly partitions: number;
-  /** Gives each partition the same number of messages, whatever their keys. */
+  /** If true, kafkajs fills all partitions equally instead of partitioning by key. */
   readonly evenly?: boolean;
 }
 
-/** A filled topic, of which a round handles `count` messages. */
+/** A topic that is already filled. Each round reads it from the start, in a new consumer group. */
 export interface Backlog extends KafkaLoad {
   readonly topic: string;
-  /** Time that each handler waits, in milliseconds. */
+  /** How long each handler waits. */
   readonly handlerMs: number;
 }
 
 const DATA = { pad: "" };
 
-const KEYS = 1_000;
+const DISTINCT_KEYS = 1_000;
 
-function clientOf({ port }: KafkaLoad): kafkajs.Kafka {
+function createKafkajs({ port }: KafkaLoad): kafkajs.Kafka {
   return new kafkajs.Kafka({ brokers: [`127.0.0.1:${port}`], logLevel: 0 });
 }
 
-async function freshTopic(on: KafkaLoad): Promise<string> {
+async function createTopic(load: KafkaLoad): Promise<string> {
   const topic = `bench-${crypto.randomUUID()}`;
-  await createTopics(`kafka://127.0.0.1:${on.port}`, [topic], { partitions: on.partitions });
+  await createTopics(`kafka://127.0.0.1:${load.port}`, [topic], { partitions: load.partitions });
   return topic;
 }
 
-function babelQueueOf(on: KafkaLoad, queue: string, options: KafkaOptions = {}): BabelQueue {
-  const url = `kafka://127.0.0.1:${on.port}`;
+function createBabelQueue(load: KafkaLoad, queue: string, options: KafkaOptions = {}): BabelQueue {
+  const url = `kafka://127.0.0.1:${load.port}`;
   const transport = kafka({ url, groupId: crypto.randomUUID(), ...options });
   return new BabelQueue(transport, { queue, deadLetter: true, onEvent: () => {} });
 }
 
-/** Time of some work, as messages a second. */
-async function rateOf(count: number, work: () => Promise<void>): Promise<number> {
+/** Times `work`, which processes `count` messages, and returns messages per second. */
+async function measureRate(count: number, work: () => Promise<void>): Promise<number> {
   const startMs = performance.now();
   await work();
   return count / (performance.now() - startMs) * 1_000;
 }
 
-/** Our publisher, with as many calls at a time as a batch has messages. */
-export async function produceOurs(on: KafkaLoad): Promise<number> {
-  const bq = babelQueueOf(on, await freshTopic(on));
+/** Measures this library's publisher, with `batch` concurrent `publish` calls at a time. */
+export async function produceOurs(load: KafkaLoad): Promise<number> {
+  const bq = createBabelQueue(load, await createTopic(load));
   await bq.publish(URN, DATA, { key: "warm" });
-  const rate = await rateOf(on.count, async () => {
-    for (let sent = 0; sent < on.count; sent += on.batch) {
+  const rate = await measureRate(load.count, async () => {
+    for (let sent = 0; sent < load.count; sent += load.batch) {
       await Promise.all(
         Array.from(
-          { length: on.batch },
-          (_, n) => bq.publish(URN, DATA, { key: `${(sent + n) % KEYS}` }),
+          { length: load.batch },
+          (_, n) => bq.publish(URN, DATA, { key: `${(sent + n) % DISTINCT_KEYS}` }),
         ),
       );
     }
@@ -76,8 +77,8 @@ export async function produceOurs(on: KafkaLoad): Promise<number> {
   return rate;
 }
 
-/** A message as our publisher would make it, without one. */
-function messageOf(key: string): kafkajs.Message {
+/** Builds the record that this library would publish, without using the library. */
+function createRecord(key: string): kafkajs.Message {
   const { id, traceId, createdAtMs, text } = bareMessage(URN, DATA);
   const headers = {
     "bq-job": URN,
@@ -90,40 +91,42 @@ function messageOf(key: string): kafkajs.Message {
   return { key, value: Buffer.from(text), timestamp: `${createdAtMs}`, headers };
 }
 
-/** kafkajs alone, with one call for each batch. */
-export async function produceBare(on: KafkaLoad): Promise<number> {
-  return await fill(on, await freshTopic(on));
+/** Measures the kafkajs producer, with one `send` call per batch. */
+export async function produceBare(load: KafkaLoad): Promise<number> {
+  return await fill(load, await createTopic(load));
 }
 
-/** Makes a topic, and fills it. */
-export async function filledTopic(on: KafkaLoad): Promise<string> {
-  const topic = await freshTopic(on);
-  await fill(on, topic);
+/** Creates and fills a topic, and returns its name. */
+export async function filledTopic(load: KafkaLoad): Promise<string> {
+  const topic = await createTopic(load);
+  await fill(load, topic);
   return topic;
 }
 
-/** Returns how fast kafkajs has filled a topic after a first message. */
-async function fill(on: KafkaLoad, topic: string): Promise<number> {
-  const producer = clientOf(on).producer();
+/** Fills a topic with kafkajs, and returns the rate. An extra first message is not timed. */
+async function fill(load: KafkaLoad, topic: string): Promise<number> {
+  const producer = createKafkajs(load).producer();
   await producer.connect();
   const send = (first: number, length: number): Promise<unknown> =>
     producer.send({
       topic,
       messages: Array.from({ length }, (_, n) => ({
-        ...messageOf(`${(first + n) % KEYS}`),
-        ...(on.evenly && { partition: (first + n) % on.partitions }),
+        ...createRecord(`${(first + n) % DISTINCT_KEYS}`),
+        ...(load.evenly && { partition: (first + n) % load.partitions }),
       })),
     });
   await send(0, 1);
-  const rate = await rateOf(on.count, async () => {
-    for (let sent = 0; sent < on.count; sent += on.batch) await send(sent, on.batch);
+  const rate = await measureRate(load.count, async () => {
+    for (let sent = 0; sent < load.count; sent += load.batch) await send(sent, load.batch);
   });
   await producer.disconnect();
   return rate;
 }
 
-/** A handler, and its rate from its first message to its last. */
-function meter({ count, handlerMs }: Backlog): { handle(): Promise<void>; rate: Promise<number> } {
+/** Returns a handler, and its rate from its first call until `count` calls have finished. */
+function createMeteredHandler(
+  { count, handlerMs }: Backlog,
+): { handle(): Promise<void>; rate: Promise<number> } {
   const { promise: rate, resolve } = Promise.withResolvers<number>();
   let handled = 0;
   let startMs: number | undefined;
@@ -135,29 +138,33 @@ function meter({ count, handlerMs }: Backlog): { handle(): Promise<void>; rate: 
   return { handle, rate };
 }
 
-/** Our worker. */
+/** Measures this library's worker. */
 export async function consumeOurs(
-  on: Backlog,
+  backlog: Backlog,
   options: KafkaOptions = {},
   concurrency: number = 50,
 ): Promise<number> {
-  const bq = babelQueueOf(on, on.topic, options);
-  const { handle, rate } = meter(on);
+  const bq = createBabelQueue(backlog, backlog.topic, options);
+  const { handle, rate } = createMeteredHandler(backlog);
   bq.handle(URN, handle);
   await Promise.race([rate, bq.run({ concurrency })]);
   await bq.close();
   return await rate;
 }
 
-/** kafkajs alone: `eachMessage` on all partitions at a time, with its own commits. */
-export async function consumeBare(on: Backlog): Promise<number> {
-  // A disconnect waits for the fetch under way, by default for 5 s. A backlog is fetched without a wait.
-  const consumer = clientOf(on).consumer({ groupId: crypto.randomUUID(), maxWaitTimeInMs: 500 });
-  const { handle, rate } = meter(on);
+/** Measures kafkajs with `eachMessage` on all partitions concurrently, and automatic commits. */
+export async function consumeBare(backlog: Backlog): Promise<number> {
+  // `disconnect` waits for the fetch in flight, which by default can take 5 s. Shortening that wait
+  // does not affect the rate, because a fetch returns immediately while there is a backlog.
+  const consumer = createKafkajs(backlog).consumer({
+    groupId: crypto.randomUUID(),
+    maxWaitTimeInMs: 500,
+  });
+  const { handle, rate } = createMeteredHandler(backlog);
   await consumer.connect();
-  await consumer.subscribe({ topics: [on.topic], fromBeginning: true });
+  await consumer.subscribe({ topics: [backlog.topic], fromBeginning: true });
   await consumer.run({
-    partitionsConsumedConcurrently: on.partitions,
+    partitionsConsumedConcurrently: backlog.partitions,
     async eachMessage({ message }) {
       bareData(message.value!.toString());
       await handle();

@@ -1,5 +1,6 @@
 /**
- * Measures the pages of the inspector on Redis, with 1,000 queues, 500 workers and a million timers.
+ * Measures the response time and page size of the _inspector_, the web UI for operators, on a Redis
+ * with 1,000 queues, 500 workers and a million _timers_ (delayed messages).
  *
  * @module
  */
@@ -23,13 +24,18 @@ const DAY_MS = 1_440 * MINUTE_MS;
 
 const broker = await startRedis({ own: true });
 const bq = new BabelQueue(redis(broker.url), { companion: true, onEvent(): void {} });
+// The setup writes directly to the store that holds the timers and the workers' status records.
 const { calls, names } = await bq.internals.companion as Link;
 
-/** Writes the row of a worker of two queues, and their counts: a day for the first page, else an hour. The row outlasts the bench. */
-async function addWorker(n: number): Promise<void> {
+/**
+ * Stores the status record of a fake worker with two queues, valid for a day so that it outlasts
+ * the benchmark. Also stores per-minute message counts: a day's worth for the first 25 workers,
+ * whose 50 queues fill the first page of `/workers`, and an hour's worth for the others.
+ */
+async function addWorker(workerIndex: number): Promise<void> {
   const nowMs = Date.now();
   const running = [{ urn: URN, messageId: crypto.randomUUID(), attempt: 1, sinceMs: nowMs }];
-  const load = {
+  const queueStatus = {
     state: "working",
     concurrency: 4,
     runningCount: 1,
@@ -37,12 +43,12 @@ async function addWorker(n: number): Promise<void> {
     handled: 9,
     failed: 1,
   };
-  const queues = QUEUES.slice(2 * n, 2 * n + 2).map((queue) => ({
+  const queues = QUEUES.slice(2 * workerIndex, 2 * workerIndex + 2).map((queue) => ({
     queue,
     fullName: names.of(queue),
-    ...load,
+    ...queueStatus,
   }));
-  const [id, untilMs] = [`worker-${n}`, nowMs + DAY_MS];
+  const [id, untilMs] = [`worker-${workerIndex}`, nowMs + DAY_MS];
   const row = JSON.stringify({
     v: 1,
     id,
@@ -53,9 +59,9 @@ async function addWorker(n: number): Promise<void> {
     queues,
   });
   const counts = queues.flatMap(({ fullName }) =>
-    Array.from({ length: n < 25 ? 1_440 : 60 }, (_, ago) => {
-      const minuteMs = (Math.floor(nowMs / MINUTE_MS) - ago) * MINUTE_MS;
-      return { queue: fullName, minuteMs, handled: 100 + ago % 50, failed: ago % 3 };
+    Array.from({ length: workerIndex < 25 ? 1_440 : 60 }, (_, minutesAgo) => {
+      const minuteMs = (Math.floor(nowMs / MINUTE_MS) - minutesAgo) * MINUTE_MS;
+      return { queue: fullName, minuteMs, handled: 100 + minutesAgo % 50, failed: minutesAgo % 3 };
     })
   );
   await calls.call(
@@ -64,7 +70,7 @@ async function addWorker(n: number): Promise<void> {
   );
 }
 
-/** Stores timers in one call, which is much faster than to publish them. */
+/** Stores a queue's timers in one call, which is much faster than publishing them. */
 async function addTimers(queue: string): Promise<void> {
   const dueAtMs = Date.now() + DAY_MS;
   const body = new TextEncoder().encode(
@@ -103,6 +109,7 @@ for (const [name, path] of PAGES) {
     assert.equal(response.status, 200);
     times.push(performance.now() - startMs);
   }
+  // Index 2 is the median of the five rounds.
   report(`ms of ${name}`, times.sort((a, b) => a - b)[2]!);
   report(`kB of ${name}`, bytes / 1_000);
 }

@@ -1,5 +1,6 @@
 /**
- * Measures what an open inspector and a search cost Redis, at a usual size and at ten times that.
+ * Measures how much Redis server time two operator tools use: the _inspector_ (the web UI) and a
+ * message search. Runs with 100,000 keys or messages, a typical size, and with ten times as many.
  *
  * @module
  */
@@ -17,14 +18,18 @@ import { atDistance } from "../support/distance.ts";
 import { dataOf, URN } from "../support/load.ts";
 import { platform, report } from "../support/measure.ts";
 
-const READ = 20_000;
+const MAX_HITS = 20_000;
 const OPTIONS = { queue: "orders", deadLetter: true, onEvent(): void {} };
 
 const broker = await startRedis({ own: true });
+// The proxy adds 8 ms to each round trip.
 const proxy = await atDistance(broker.port, 8);
 const admin = new Redis(broker.url);
 
-/** Runs a command in Lua for each `n` up to `count`. */
+/**
+ * Flushes Redis, then runs a command `count` times. `command` is Lua source for the arguments of
+ * `redis.call`. It can use the counter `n`, and `value` as `ARGV[1]`.
+ */
 async function fill(count: number, command: string, value: string = ""): Promise<void> {
   await admin.flushall();
   for (let from = 0; from < count; from += 10_000) {
@@ -36,7 +41,7 @@ async function fill(count: number, command: string, value: string = ""): Promise
   }
 }
 
-/** Returns the milliseconds that Redis spends on the matching commands during some work. */
+/** Returns the milliseconds that Redis spends on the matching commands while `work` runs. */
 async function redisMs(commands: RegExp, work: () => Promise<unknown>): Promise<number> {
   await admin.config("RESETSTAT");
   await work();
@@ -47,19 +52,21 @@ async function redisMs(commands: RegExp, work: () => Promise<unknown>): Promise<
   ) / 1_000;
 }
 
+/** Measures the inspector when it has to find one queue among `keys` unrelated keys. */
 async function measurePages(keys: number): Promise<void> {
   await fill(keys, "'SET', 'mark:' .. n, 1");
-  const near = new BabelQueue(redis(broker.url), OPTIONS);
-  const far = new BabelQueue(redis(`redis://127.0.0.1:${proxy.port}`), OPTIONS);
-  await near.publish(URN, {});
-  const pages = inspector(near, { authorize: () => true });
-  const open = (): Promise<unknown> => pages(new Request("http://localhost/"));
-  const pass = (): Promise<unknown> => admin.scanStream({ count: 1_000, type: "list" }).toArray();
-  report(`${keys} keys: one bare pass of SCAN, ms of Redis`, await redisMs(/./, pass));
-  report(`${keys} keys: first page, ms of Redis`, await redisMs(/./, open));
-  report(`${keys} keys: refresh, ms of Redis`, await redisMs(/./, open));
+  const direct = new BabelQueue(redis(broker.url), OPTIONS);
+  const proxied = new BabelQueue(redis(`redis://127.0.0.1:${proxy.port}`), OPTIONS);
+  await direct.publish(URN, {});
+  const handleRequest = inspector(direct, { authorize: () => true });
+  const loadHomePage = (): Promise<unknown> => handleRequest(new Request("http://localhost/"));
+  const scanKeys = (): Promise<unknown> =>
+    admin.scanStream({ count: 1_000, type: "list" }).toArray();
+  report(`${keys} keys: one bare pass of SCAN, ms of Redis`, await redisMs(/./, scanKeys));
+  report(`${keys} keys: first page, ms of Redis`, await redisMs(/./, loadHomePage));
+  report(`${keys} keys: refresh, ms of Redis`, await redisMs(/./, loadHomePage));
   const startMs = performance.now();
-  const scrape = await inspector(far, { authorize: () => true })(
+  const scrape = await inspector(proxied, { authorize: () => true })(
     new Request("http://localhost/metrics"),
   );
   const hasMetrics = (await scrape.text()).includes('queue="orders"');
@@ -67,17 +74,22 @@ async function measurePages(keys: number): Promise<void> {
     `${keys} keys: first scrape 8 ms away, ms`,
     hasMetrics ? performance.now() - startMs : NaN,
   );
-  await Promise.all([near.close(), far.close()]);
+  await Promise.all([direct.close(), proxied.close()]);
 }
 
+/** Measures a search of a queue of `length` messages, first idle and then while it is consumed. */
 async function measureSearch(length: number): Promise<void> {
   const envelope = EnvelopeCodec.make(URN, dataOf(1));
+  // Lua's `string.format` fills in the placeholder, which gives each message an id of UUID length.
   const body = EnvelopeCodec.encode(envelope).replace(envelope.meta.id, "%036d");
   await fill(length, "'RPUSH', 'orders', string.format(ARGV[1], n)", body);
   const tool = new BabelQueue(redis(broker.url), OPTIONS);
-  const read = async (): Promise<void> =>
-    assert.equal((await Array.fromAsync(search(tool, "orders", { max: READ }))).length, READ);
-  report(`${length} messages: search at rest, ms of Redis`, await redisMs(/lrange|lpos/, read));
+  const find = async (): Promise<void> =>
+    assert.equal(
+      (await Array.fromAsync(search(tool, "orders", { max: MAX_HITS }))).length,
+      MAX_HITS,
+    );
+  report(`${length} messages: search at rest, ms of Redis`, await redisMs(/lrange|lpos/, find));
   const started = Promise.withResolvers<void>();
   const worker = new BabelQueue(redis(broker.url), OPTIONS).handle(
     URN,
@@ -87,7 +99,7 @@ async function measureSearch(length: number): Promise<void> {
   await started.promise;
   report(
     `${length} messages: search beside a worker, ms of Redis`,
-    await redisMs(/lrange|lpos/, read),
+    await redisMs(/lrange|lpos/, find),
   );
   await Promise.all([tool.close(), worker.close(), running]);
 }

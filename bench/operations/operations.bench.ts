@@ -1,6 +1,11 @@
 /**
- * Measures operations on Redis: `groups` beside a bare loop, and the peak memory of `groups` and of a writer.
- * An argument, `groups` or `writer`, runs one half. It reads the peak from `/proc`, so it needs Linux.
+ * Measures operations on a large dead-letter queue in Redis. An argument selects one of two parts:
+ *
+ * - `groups`: the speed of grouping dead letters by cause, compared with a loop that only reads and
+ *   parses them, and the peak memory of `bq dlq groups`.
+ * - `writer`: the peak memory of a redrive, and of grouping when every error is different.
+ *
+ * Peak memory is read from `/proc`, which requires Linux.
  *
  * @module
  */
@@ -22,17 +27,25 @@ import { bareLoop } from "./program.ts";
 
 const DLQ = "orders.dlq";
 const PROGRAM = fileURLToPath(new URL("./program.ts", import.meta.url));
-const BQ = fileURLToPath(new URL("../../cli/bin.ts", import.meta.url));
-/** Each record gets its own id and its own number in the error; with `words`, that number is spelt in letters. */
-const FILL = `for i = ARGV[1] + 1, ARGV[2] do
+const CLI = fileURLToPath(new URL("../../cli/bin.ts", import.meta.url));
+/**
+ * Pushes the records numbered `ARGV[1] + 1` to `ARGV[2]`. `ARGV[3]` to `ARGV[5]` are the text
+ * around the two places where the number is inserted: the message id and the end of the error. If
+ * `ARGV[6]` is `words`, the digits in the error are replaced with the letters g to p.
+ */
+const FILL_SCRIPT = `for i = ARGV[1] + 1, ARGV[2] do
   local n = ARGV[6] == 'words' and string.gsub(i, '%d', function(d) return string.char(103 + d) end) or i
   redis.call('RPUSH', KEYS[1], ARGV[3] .. i .. ARGV[4] .. n .. ARGV[5])
 end`;
 
 const broker = await startRedis({ own: true });
 const server = await RespClient.connect(broker.port);
-const half = process.argv[2];
+const selectedPart = process.argv[2];
 
+/**
+ * Flushes Redis, and stores `count` dead letters. `groups` masks the numbers in an error, so with
+ * `numbers` they all form one group, while with `words` each has a different cause.
+ */
 async function fill(count: number, errors: "numbers" | "words" = "numbers"): Promise<void> {
   const message = EnvelopeCodec.make(URN, dataOf(0), { queue: "orders" });
   const error = "Timeout after 3000 ms while charging order #";
@@ -42,15 +55,17 @@ async function fill(count: number, errors: "numbers" | "words" = "numbers"): Pro
   await server.text("FLUSHALL");
   for (let first = 0; first < count; first += 50_000) {
     const last = Math.min(count, first + 50_000);
-    await server.text("EVAL", FILL, "1", DLQ, `${first}`, `${last}`, ...parts, errors);
+    await server.text("EVAL", FILL_SCRIPT, "1", DLQ, `${first}`, `${last}`, ...parts, errors);
   }
 }
 
-/** Runs a program; gives its time in milliseconds, its peak resident memory in MB, and its output. */
-async function run(...args: string[]): Promise<{ ms: number; peak: number; output: string }> {
-  const before = platform === "deno" ? ["run", "-A"] : [];
+/** Runs a program, and returns its duration, its peak resident memory in MB, and its output. */
+async function runProgram(
+  ...args: string[]
+): Promise<{ ms: number; peak: number; output: string }> {
+  const runtimeArgs = platform === "deno" ? ["run", "-A"] : [];
   const startMs = performance.now();
-  const child = spawn(process.execPath, [...before, ...args], {
+  const child = spawn(process.execPath, [...runtimeArgs, ...args], {
     stdio: ["ignore", "pipe", "inherit"],
   });
   let output = "";
@@ -62,7 +77,7 @@ async function run(...args: string[]): Promise<{ ms: number; peak: number; outpu
       const status = readFileSync(`/proc/${child.pid}/status`, "utf8");
       peak = Math.max(peak, Number(/VmHWM:\s*(\d+)/.exec(status)?.[1] ?? 0) * 1_024 / 1e6);
     } catch {
-      // The process has just ended.
+      // The process has just exited.
     }
   }, 10);
   const code = await new Promise((resolve) => child.on("close", resolve));
@@ -71,44 +86,46 @@ async function run(...args: string[]): Promise<{ ms: number; peak: number; outpu
   return { ms: performance.now() - startMs, peak, output };
 }
 
-async function timed(work: () => Promise<number>): Promise<number> {
+/** Checks that `work` has counted every dead letter, and returns its speed as 1 / duration. */
+async function measureSpeed(work: () => Promise<number>): Promise<number> {
   const startMs = performance.now();
   assert.equal(await work(), 100_000);
   return 1 / (performance.now() - startMs);
 }
 
 console.log(`Operations on ${platform}`);
-if (half !== "writer") {
+if (selectedPart !== "writer") {
   await fill(100_000);
   const bq = new BabelQueue(redis(broker.url));
-  const own = () => timed(async () => (await groups(bq, DLQ)).groups[0]!.count);
-  const bare = () => timed(() => bareLoop(broker.url));
-  report("groups() / bare loop, 10^5 dead letters", await ratioInTurn(3, own, bare));
+  const ours = () => measureSpeed(async () => (await groups(bq, DLQ)).groups[0]!.count);
+  const bare = () => measureSpeed(() => bareLoop(broker.url));
+  report("groups() / bare loop, 10^5 dead letters", await ratioInTurn(3, ours, bare));
   await bq.close();
 
   const peaks: number[] = [];
-  const command = async (): Promise<number> => {
-    const result = await run(BQ, "dlq", "groups", DLQ, "--url", broker.url, "--json");
+  const runCli = async (): Promise<number> => {
+    const result = await runProgram(CLI, "dlq", "groups", DLQ, "--url", broker.url, "--json");
     assert.match(result.output, /"count":100000/);
     peaks.push(result.peak);
     return 1 / result.ms;
   };
-  const program = async (): Promise<number> => 1 / (await run(PROGRAM, "bare", broker.url)).ms;
-  report("bq dlq groups / bare program, 10^5 dead letters", await ratioInTurn(3, command, program));
+  const runBare = async (): Promise<number> =>
+    1 / (await runProgram(PROGRAM, "bare", broker.url)).ms;
+  report("bq dlq groups / bare program, 10^5 dead letters", await ratioInTurn(3, runCli, runBare));
   // The first run also compiles the sources.
   report("peak MB of bq dlq groups, 10^5 dead letters", Math.max(...peaks.slice(1)));
 }
-if (half !== "groups") {
+if (selectedPart !== "groups") {
   for (const power of [4, 5, 6]) {
     await fill(10 ** power);
-    const { peak } = await run(PROGRAM, "redrive", broker.url);
+    const { peak } = await runProgram(PROGRAM, "redrive", broker.url);
     assert.equal(Number(await server.text("LLEN", "orders")), 10 ** power);
     report(`peak MB of planRedrive and apply, 10^${power} dead letters`, peak);
   }
   await fill(1_000_000, "words");
   report(
     "peak MB of groups(), 10^6 different errors",
-    (await run(PROGRAM, "groups", broker.url)).peak,
+    (await runProgram(PROGRAM, "groups", broker.url)).peak,
   );
 }
 

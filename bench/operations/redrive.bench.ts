@@ -1,5 +1,6 @@
 /**
- * Measures the peak memory of a process that redrives 1,000,000 dead letters on Redis.
+ * Measures the peak memory of a process (`redrive_program.ts`) that sends 1,000,000 dead letters on
+ * Redis back to their queue.
  *
  * @module
  */
@@ -16,6 +17,7 @@ import { platform, report } from "../support/measure.ts";
 
 const RECORDS = 1_000_000;
 const PROGRAM = fileURLToPath(new URL("./redrive_program.ts", import.meta.url));
+/** Pushes `ARGV[1]` records. Each has the id `ARGV[4] + i`, between `ARGV[2]` and `ARGV[3]`. */
 const FILL =
   "for i = 1, ARGV[1] do redis.call('RPUSH', KEYS[1], ARGV[2] .. ARGV[4] + i .. ARGV[3]) end";
 
@@ -29,10 +31,12 @@ for (let first = 0; first < RECORDS; first += 50_000) {
   const parts = record.split(message.meta.id);
   await server.text("EVAL", FILL, "1", "orders.dlq", "50000", ...parts, String(first));
 }
-const before = platform === "deno" ? ["run", "-A"] : [];
-const peak = execFileSync(process.execPath, [...before, PROGRAM, broker.url], { encoding: "utf8" });
+const runtimeArgs = platform === "deno" ? ["run", "-A"] : [];
+const peakBytes = execFileSync(process.execPath, [...runtimeArgs, PROGRAM, broker.url], {
+  encoding: "utf8",
+});
 assert.equal(Number(await server.text("LLEN", "orders")), RECORDS);
-report("peak MB of redrive(), 10^6 dead letters", Number(peak) / 1e6);
+report("peak MB of redrive(), 10^6 dead letters", Number(peakBytes) / 1e6);
 
 await server.close();
 await broker.stop();

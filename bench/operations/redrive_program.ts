@@ -1,5 +1,6 @@
 /**
- * Redrives `orders.dlq` on the Redis of its argument, and prints its peak resident memory in bytes.
+ * The child process of `redrive.bench.ts`. It redrives `orders.dlq` at the Redis URL in its
+ * argument, and prints its peak resident memory in bytes.
  *
  * @module
  */
@@ -8,10 +9,10 @@ import process from "node:process";
 import { redrive } from "@bq/core/redrive";
 import { redis } from "@bq/redis";
 
-let peak = 0;
+let peakBytes = 0;
 await redrive(redis(process.argv[2]!), "orders.dlq", {
   onProgress({ redriven }) {
-    if (redriven % 1_000 === 0) peak = Math.max(peak, process.memoryUsage.rss());
+    if (redriven % 1_000 === 0) peakBytes = Math.max(peakBytes, process.memoryUsage.rss());
   },
 });
-console.log(String(peak));
+console.log(String(peakBytes));

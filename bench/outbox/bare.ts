@@ -1,5 +1,5 @@
 /**
- * The baseline of the outbox bench: a relay without this library.
+ * The baseline for `outbox.bench.ts`: an outbox relay written without this library.
  *
  * @module
  */
@@ -8,25 +8,29 @@ import { Redis } from "ioredis";
 import type postgres from "postgres";
 import { perSecond } from "../support/load.ts";
 
-/** The bare loop: rows are locked in a transaction, sent in one pipeline, and deleted; rows a second. */
+/**
+ * Relays the whole table, and returns rows per second. Each transaction locks a batch of rows,
+ * sends them to Redis in one pipeline, and deletes them.
+ */
 export async function bareRelay(
   sql: postgres.Sql,
   port: number,
   table: string,
   queue: string,
-  batch: number,
+  batchSize: number,
 ): Promise<number> {
   const redis = new Redis(port, "127.0.0.1");
   await redis.ping();
-  const start = performance.now();
+  const startMs = performance.now();
   let count = 0;
-  for (let rows = -1; rows !== 0;) {
+  // Stops after the first empty batch. The -1 only lets the loop begin.
+  for (let lastBatchSize = -1; lastBatchSize !== 0;) {
     await sql.begin(async (tx) => {
       const locked = await tx`SELECT id, body FROM ${tx(table)} WHERE status = 'pending'
-        ORDER BY id LIMIT ${batch} FOR UPDATE SKIP LOCKED`;
-      rows = locked.length;
-      if (rows === 0) return;
-      count += rows;
+        ORDER BY id LIMIT ${batchSize} FOR UPDATE SKIP LOCKED`;
+      lastBatchSize = locked.length;
+      if (lastBatchSize === 0) return;
+      count += lastBatchSize;
       const pipeline = redis.pipeline();
       for (const row of locked) pipeline.rpush(queue, row["body"] as string);
       await pipeline.exec();
@@ -35,7 +39,7 @@ export async function bareRelay(
       })`;
     });
   }
-  const rate = perSecond(count, performance.now() - start);
+  const rate = perSecond(count, performance.now() - startMs);
   redis.disconnect();
   return rate;
 }

@@ -1,5 +1,5 @@
 /**
- * The outbox under test.
+ * This library's side of `outbox.bench.ts`, and the setup that both sides share.
  *
  * @module
  */
@@ -12,7 +12,7 @@ import { dataOf, perSecond, URN } from "../support/load.ts";
 
 const DATA: object = dataOf(0);
 
-function client(port: number, queue: string): BabelQueue {
+function createClient(port: number, queue: string): BabelQueue {
   return new BabelQueue(redis(`redis://127.0.0.1:${port}/0`), {
     queue,
     onEvent: () => {},
@@ -20,7 +20,7 @@ function client(port: number, queue: string): BabelQueue {
   });
 }
 
-/** Makes a table full of rows with the same body. */
+/** Creates an outbox table with `count` pending rows, by publishing one row and copying it. */
 export async function fill(
   sql: postgres.Sql,
   table: string,
@@ -36,36 +36,36 @@ export async function fill(
   await sql`ANALYZE ${sql(table)}`;
 }
 
-/** Relays a full table; rows a second. */
-export async function relays(
+/** Relays the whole table to Redis, and returns rows per second. */
+export async function ourRelay(
   sql: postgres.Sql,
   port: number,
   table: string,
   queue: string,
   batchSize: number,
 ): Promise<number> {
-  const bq = client(port, queue);
+  const bq = createClient(port, queue);
   await bq.connect();
   const store = postgresStore(sql, { table });
   const { pending } = await store.backlog();
   const stop = new AbortController();
-  const start = performance.now();
-  let left = pending;
-  const { promise, resolve } = Promise.withResolvers<void>();
+  const startMs = performance.now();
+  let remaining = pending;
+  const { promise: allPublished, resolve } = Promise.withResolvers<void>();
   bq.use({
     name: "count",
     event: (event) => {
-      if (event.type === "outboxPublished" && (left -= event.count) === 0) resolve();
+      if (event.type === "outboxPublished" && (remaining -= event.count) === 0) resolve();
     },
   });
-  const run = new OutboxRelay(bq, store, { batchSize, backlogIntervalMs: 0 }).run({
+  const running = new OutboxRelay(bq, store, { batchSize, backlogIntervalMs: 0 }).run({
     signal: stop.signal,
   });
-  await promise;
-  // Until the last ones are marked.
+  await allPublished;
+  // The timing includes the shutdown, so that it covers marking the last rows as published.
   stop.abort();
-  await run;
-  const rate = perSecond(pending, performance.now() - start);
+  await running;
+  const rate = perSecond(pending, performance.now() - startMs);
   await bq.close();
   return rate;
 }

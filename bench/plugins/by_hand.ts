@@ -1,7 +1,9 @@
 /**
- * The work of the plugins as a user of BullMQ would write it: the same schema, a span with its
- * metrics, two encrypted fields, and a claim and a mark on Redis. No job of the bench fails, so
- * nothing here records an error or releases a claim.
+ * A baseline for `plugins.bench.ts`: the plugins' work as a BullMQ user would write it by hand. It
+ * validates with the same schema, records a span and metrics, and encrypts two fields. For
+ * idempotency, it _claims_ a job's id in Redis before the handler, and _marks_ it done afterwards.
+ *
+ * No job in the benchmark fails, so nothing here records an error or releases a claim.
  *
  * @module
  */
@@ -13,16 +15,16 @@ import { Buffer } from "node:buffer";
 import { URN } from "../support/load.ts";
 import { ORDER, orderSchema, TTL_MS } from "./setup.ts";
 
-/** The data of a job. */
+/** A job's data: the trace context, and an order whose `name` and `email` are encrypted. */
 export interface Sealed {
   readonly traceparent: string;
   readonly order: { readonly name: string; readonly email: string };
 }
 
 const IV_BYTES = 12;
-const CLAIM_MS = 30_000;
-const SEND = labels("send");
-const PROCESS = labels("process");
+const CLAIM_TTL_MS = 30_000;
+const SEND_LABELS = metricLabels("send");
+const PROCESS_LABELS = metricLabels("process");
 
 const key = await crypto.subtle.generateKey(
   { name: "AES-GCM", length: 256 },
@@ -37,7 +39,7 @@ const running = meter.createUpDownCounter("in_flight");
 const duration = meter.createHistogram("duration");
 const lag = meter.createHistogram("lag");
 
-function labels(operation: string): Attributes {
+function metricLabels(operation: string): Attributes {
   return {
     "messaging.system": "redis",
     "messaging.operation.name": operation,
@@ -45,8 +47,8 @@ function labels(operation: string): Attributes {
   };
 }
 
-/** Returns nine attributes; a span of `otel()` has nine to eleven. */
-function spanAttributes(operation: string, id: string, conversation: string): Attributes {
+/** Returns nine attributes, to match the nine to eleven on a span from the `otel()` plugin. */
+function spanAttributes(operation: string, id: string, conversationId: string): Attributes {
   return {
     "messaging.system": "redis",
     "messaging.operation.name": operation,
@@ -54,7 +56,7 @@ function spanAttributes(operation: string, id: string, conversation: string): At
     "messaging.operation": operation,
     "messaging.destination.name": "orders",
     "messaging.message.id": id,
-    "messaging.message.conversation_id": conversation,
+    "messaging.message.conversation_id": conversationId,
     "job.name": URN,
     "job.version": 1,
   };
@@ -62,8 +64,8 @@ function spanAttributes(operation: string, id: string, conversation: string): At
 
 async function encrypt(text: string): Promise<string> {
   const iv = crypto.getRandomValues(new Uint8Array(IV_BYTES));
-  const sealed = await crypto.subtle.encrypt({ name: "AES-GCM", iv }, key, Buffer.from(text));
-  return Buffer.concat([iv, new Uint8Array(sealed)]).toString("base64");
+  const ciphertext = await crypto.subtle.encrypt({ name: "AES-GCM", iv }, key, Buffer.from(text));
+  return Buffer.concat([iv, new Uint8Array(ciphertext)]).toString("base64");
 }
 
 async function decrypt(text: string): Promise<string> {
@@ -73,7 +75,7 @@ async function decrypt(text: string): Promise<string> {
   return Buffer.from(plain).toString();
 }
 
-/** Validates and encrypts an order, and gives it to `add` inside a span. */
+/** Validates and encrypts an order, and passes it to `add` inside a producer span. */
 export function publishByHand<T>(add: (data: Sealed) => T | Promise<T>): Promise<T> {
   const order = orderSchema.parse(ORDER);
   const id = crypto.randomUUID();
@@ -83,14 +85,14 @@ export function publishByHand<T>(add: (data: Sealed) => T | Promise<T>): Promise
     const { traceId, spanId } = span.spanContext();
     const traceparent = `00-${traceId}-${spanId}-01`;
     const added = await add({ traceparent, order: { ...order, name, email } });
-    sent.add(1, SEND);
+    sent.add(1, SEND_LABELS);
     span.end();
     return added;
   });
 }
 
-/** Runs `work` in a span below that of the publisher, and records the metrics of a delivery. */
-function traced(job: Job<Sealed>, work: () => Promise<void>): Promise<void> {
+/** Runs `work` in a child span of the publisher's span, and records the delivery's metrics. */
+function runTraced(job: Job<Sealed>, work: () => Promise<void>): Promise<void> {
   const [, traceId = "", spanId = "", flags] = job.data.traceparent.split("-");
   const remote = { traceId, spanId, traceFlags: Number(flags), isRemote: true };
   const parent = trace.setSpanContext(context.active(), remote);
@@ -98,28 +100,29 @@ function traced(job: Job<Sealed>, work: () => Promise<void>): Promise<void> {
   const options = { kind: SpanKind.CONSUMER, attributes };
   return tracer.startActiveSpan("process orders", options, parent, async (span) => {
     const startMs = performance.now();
-    consumed.add(1, PROCESS);
-    lag.record((Date.now() - job.timestamp) / 1_000, PROCESS);
-    running.add(1, PROCESS);
+    consumed.add(1, PROCESS_LABELS);
+    lag.record((Date.now() - job.timestamp) / 1_000, PROCESS_LABELS);
+    running.add(1, PROCESS_LABELS);
     await work();
-    running.add(-1, PROCESS);
-    duration.record((performance.now() - startMs) / 1_000, PROCESS);
+    running.add(-1, PROCESS_LABELS);
+    duration.record((performance.now() - startMs) / 1_000, PROCESS_LABELS);
     span.end();
   });
 }
 
-/** Returns a processor that traces, claims, decrypts, validates, handles and marks a job. */
+/** Returns a BullMQ processor that traces, claims, decrypts, validates, handles and marks a job. */
 export function processByHand(
   store: Redis,
   handler: (order: object) => Promise<void>,
 ): (job: Job<Sealed>) => Promise<void> {
   return (job) =>
-    traced(job, async () => {
-      const seen = `seen:${job.id}`;
-      if (await store.set(seen, "running", "PX", CLAIM_MS, "NX") === null) return;
+    runTraced(job, async () => {
+      const claimKey = `seen:${job.id}`;
+      // The claim returns null if this id is already running or done.
+      if (await store.set(claimKey, "running", "PX", CLAIM_TTL_MS, "NX") === null) return;
       const { order } = job.data;
       const [name, email] = await Promise.all([decrypt(order.name), decrypt(order.email)]);
       await handler(orderSchema.parse({ ...order, name, email }));
-      await store.set(seen, "done", "PX", TTL_MS);
+      await store.set(claimKey, "done", "PX", TTL_MS);
     });
 }

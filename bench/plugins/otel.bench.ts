@@ -1,6 +1,6 @@
 /**
- * Measures the time that `otel()` adds to a message that is published and handled on memory, with
- * providers of the SDK that record everything.
+ * Measures the time that the `otel()` plugin adds to publishing and handling one message. The
+ * transport is in memory, and the OpenTelemetry SDK's providers record everything.
  *
  * @module
  */
@@ -14,42 +14,39 @@ import { startTelemetry } from "./telemetry.ts";
 const URN = "urn:babel:orders:created";
 const MESSAGES = 5_000;
 const ROUNDS = 15;
-/** Rounds until the compilers have seen all of it. */
-const WARM_ROUNDS = 8;
+/** Uncounted rounds that let the JIT compiler optimize all the code involved. */
+const WARM_UP_ROUNDS = 8;
 
-/** A client, and how long it takes to publish and handle one message, in microseconds. */
-function client(plugged: boolean): { round(): Promise<number>; close(): Promise<void> } {
+/** Creates a client whose `round` returns the microseconds to publish and handle one message. */
+function createClient(usesOtel: boolean): { round(): Promise<number>; close(): Promise<void> } {
   const bq = new BabelQueue(memory(), { queue: "orders", deadLetter: true, concurrency: 10 });
-  if (plugged) bq.use(otel());
+  if (usesOtel) bq.use(otel());
   bq.handle(URN, () => {});
   return {
     async round() {
-      const start = performance.now();
+      const startMs = performance.now();
       for (let n = 0; n < MESSAGES; n++) await bq.publish(URN, { order_id: n });
       await bq.consume({ waitMs: 0 });
-      return (performance.now() - start) / MESSAGES * 1_000;
+      return (performance.now() - startMs) / MESSAGES * 1_000;
     },
     close: () => bq.close(),
   };
 }
 
-/**
- * Returns the time that the plugin adds to a message, in microseconds: the median of rounds in
- * turn.
- */
-async function added(): Promise<number> {
-  const [bare, plugged] = [client(false), client(true)];
+/** Alternates rounds with and without the plugin, and returns the median difference in µs. */
+async function measureOverhead(): Promise<number> {
+  const [plain, traced] = [createClient(false), createClient(true)];
   const differences: number[] = [];
-  for (let round = -WARM_ROUNDS; round < ROUNDS; round++) {
-    const base = await bare.round();
-    const difference = await plugged.round() - base;
+  for (let round = -WARM_UP_ROUNDS; round < ROUNDS; round++) {
+    const plainMicros = await plain.round();
+    const difference = await traced.round() - plainMicros;
     if (round >= 0) differences.push(difference);
   }
-  await bare.close();
-  await plugged.close();
+  await plain.close();
+  await traced.close();
   return median(differences);
 }
 
 console.log(`Tracing on ${platform}`);
 startTelemetry();
-report("µs that otel() adds, with providers of the SDK", await added());
+report("µs that otel() adds, with providers of the SDK", await measureOverhead());

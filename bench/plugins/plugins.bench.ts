@@ -1,6 +1,13 @@
 /**
- * Measures what the plugins cost a worker and a publisher, with Redis and PostgreSQL at a distance. The arguments
- * `worker`, `waiting`, `publish` and `outbox` choose tables; without any, all are measured.
+ * Measures the overhead of the plugins (tracing, field encryption and idempotency) and of typed
+ * messages. Redis and PostgreSQL are behind proxies that add network latency.
+ *
+ * Arguments select the tables to print. The default is all four:
+ *
+ * - `worker`: a worker with empty handlers.
+ * - `waiting`: a worker with ten handlers that each wait 5 ms.
+ * - `publish`: publishing to Redis.
+ * - `outbox`: writing messages to an outbox table, one per transaction.
  *
  * @module
  */
@@ -28,52 +35,56 @@ import { bullWorker, ourWorker } from "./workers.ts";
 
 const [ROUNDS, JOBS] = roundsAndJobs(3, 6_000);
 const TRANSACTIONS = Math.ceil(JOBS / 10);
-const ALL: Setup = { typed: true, traced: true, encrypted: true };
-const chosen = process.argv.slice(2);
+/** Everything except idempotency, which needs a store and applies only to workers. */
+const ALL_FEATURES: Setup = { typed: true, traced: true, encrypted: true };
+const selectedTables = process.argv.slice(2);
 
 const broker = await startRedis({ own: true });
 const database = await startSql("postgres", { own: true });
 const url = new URL(database.url);
-const [farBroker, farDatabase] = [
+const [brokerProxy, databaseProxy] = [
   await atDistance(broker.port),
   await atDistance(Number(url.port)),
 ];
-url.port = String(farDatabase.port);
+url.port = String(databaseProxy.port);
 const sql = postgres(url.href, { onnotice: () => {}, max: POOL });
-const client = new Redis(farBroker.port, "127.0.0.1");
-const ids = sqlStore(postgresExecutor(sql));
-await ids.migrate();
+const ioredis = new Redis(brokerProxy.port, "127.0.0.1");
+const idempotencyStore = sqlStore(postgresExecutor(sql));
+await idempotencyStore.migrate();
 await postgresStore(sql, { table: TABLE }).migrate();
 
-/** Runs the rows in turn, after a round to warm up. A ratio is to the first row of the same round. */
-async function table(name: string, rows: Record<string, () => Promise<Figure>>): Promise<void> {
-  if (chosen.length > 0 && !chosen.includes(name)) return;
+/**
+ * Measures the rows in turn, after one warm-up round, and prints each row's medians. A ratio
+ * compares a row with the first row of the same round.
+ */
+async function runTable(name: string, rows: Record<string, () => Promise<Figure>>): Promise<void> {
+  if (selectedTables.length > 0 && !selectedTables.includes(name)) return;
   const figures: (Figure & { title: string; ratio: number })[] = [];
   for (let round = 0; round <= ROUNDS; round++) {
-    let base: Figure | undefined;
+    let baseline: Figure | undefined;
     for (const [title, measure] of Object.entries(rows)) {
-      await client.flushall();
+      await ioredis.flushall();
       const figure = await measure();
-      base ??= figure;
-      if (round > 0) figures.push({ ...figure, title, ratio: figure.rate / base.rate });
+      baseline ??= figure;
+      if (round > 0) figures.push({ ...figure, title, ratio: figure.rate / baseline.rate });
     }
   }
   console.log(`${name} on ${platform}, ${AWAY}: times as fast, messages a second, µs of CPU`);
   for (const title of Object.keys(rows)) {
-    const own = figures.filter((figure) => figure.title === title);
+    const samples = figures.filter((figure) => figure.title === title);
     const cells = (["ratio", "rate", "cpuUs"] as const).map((field) =>
-      median(own.map((figure) => figure[field])).toFixed(field === "ratio" ? 2 : 0).padStart(8)
+      median(samples.map((figure) => figure[field])).toFixed(field === "ratio" ? 2 : 0).padStart(8)
     );
     console.log(title.padEnd(32) + cells.join(""));
   }
 }
 
-const { port } = farBroker;
+const { port } = brokerProxy;
 const load: Load = { port: broker.port, workerPort: port, count: JOBS, concurrency: WIDTH, pad: 0 };
-const onRedis = (): Setup => ({ idempotency: idempotent(redisStore(client), { ttlMs: TTL_MS }) });
-const onPostgres = (): Setup => ({ idempotency: idempotent(ids, { ttlMs: TTL_MS }) });
+const onRedis = (): Setup => ({ idempotency: idempotent(redisStore(ioredis), { ttlMs: TTL_MS }) });
+const onPostgres = (): Setup => ({ idempotency: idempotent(idempotencyStore, { ttlMs: TTL_MS }) });
 
-await table("worker", {
+await runTable("worker", {
   "BullMQ, without plugins": () => bullWorker(load),
   "bare": () => ourWorker(load, {}),
   "otel": () => ourWorker(load, { traced: true }),
@@ -81,29 +92,29 @@ await table("worker", {
   "idempotent on Redis": () => ourWorker(load, onRedis()),
   "idempotent on PostgreSQL": () =>
     ourWorker({ ...load, count: Math.ceil(JOBS / 3) }, onPostgres()),
-  "typed, and all three": () => ourWorker(load, { ...ALL, ...onRedis() }),
-  "BullMQ, the same by hand": () => bullWorker(load, client),
+  "typed, and all three": () => ourWorker(load, { ...ALL_FEATURES, ...onRedis() }),
+  "BullMQ, the same by hand": () => bullWorker(load, ioredis),
 });
 const waiting: Load = { ...load, count: Math.ceil(JOBS / 4), concurrency: 10, handlerMs: 5 };
-await table("waiting", {
+await runTable("waiting", {
   "BullMQ, without plugins": () => bullWorker(waiting),
-  "typed, and all three": () => ourWorker(waiting, { ...ALL, ...onRedis() }),
-  "BullMQ, the same by hand": () => bullWorker(waiting, client),
+  "typed, and all three": () => ourWorker(waiting, { ...ALL_FEATURES, ...onRedis() }),
+  "BullMQ, the same by hand": () => bullWorker(waiting, ioredis),
 });
-await table("publish", {
+await runTable("publish", {
   "BullMQ, without plugins": () => bullPublisher(port, JOBS),
   "bare": () => ourPublisher(port, JOBS, {}),
   "otel": () => ourPublisher(port, JOBS, { traced: true }),
   "gdpr, two fields": () => ourPublisher(port, JOBS, { encrypted: true }),
-  "typed, and both": () => ourPublisher(port, JOBS, ALL),
+  "typed, and both": () => ourPublisher(port, JOBS, ALL_FEATURES),
   "BullMQ, the same by hand": () => bullPublisher(port, JOBS, { byHand: true }),
 });
-await table("outbox", {
+await runTable("outbox", {
   "INSERT by hand": () => bareWriter(sql, TRANSACTIONS),
   "bare": () => outboxWriter(sql, port, TRANSACTIONS, {}),
-  "typed, otel and gdpr": () => outboxWriter(sql, port, TRANSACTIONS, ALL),
+  "typed, otel and gdpr": () => outboxWriter(sql, port, TRANSACTIONS, ALL_FEATURES),
 });
 
-client.disconnect();
+ioredis.disconnect();
 await sql.end();
-for (const started of [farBroker, farDatabase, database, broker]) await started.stop();
+for (const server of [brokerProxy, databaseProxy, database, broker]) await server.stop();

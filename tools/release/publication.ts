@@ -58,7 +58,7 @@ function applyPassage(page: string, { path, old, paragraphs }: Passage): string 
   return page.replace(old, () => paragraphs.join("\n\n"));
 }
 
-/** A published package does not include the manual, so turns its README's doc paths into links. */
+/** Turns the doc paths in a package's README into links, because the package omits the manual. */
 function linkDocPaths(page: string, repository: string): string {
   return page.replace(/`(docs\/[\w/-]+\.md)`/g, `[$1](${repository}/blob/main/$1)`);
 }

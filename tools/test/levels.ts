@@ -17,8 +17,8 @@ export interface Tags {
   readonly level: Level;
   /**
    * `@portable`: the level from which the file also runs on Bun and Node. `smoke` marks a transport
-   * suite, of which they run a few cases in the short run and all cases in the long run. The quick
-   * run treats its own files as the short run does.
+   * suite: Bun and Node 22 run a few of its cases in the short run, and all of them in the long
+   * run. The quick run treats its own files as the short run does.
    */
   readonly portable: "short" | "smoke" | "long" | undefined;
   /** `@browser`: the file runs only on Node, because on Deno Playwright needs every permission. */

@@ -3,7 +3,7 @@
  * process, and adds up the results. A job is one test file, or a group such as the unit tests, on
  * one _runner_ (a platform and its arguments; see `runners.ts`).
  *
- * - No arguments, or `--quick`: the quick run, which needs no server but Redis. It also runs the
+ * - No arguments, or `--quick`: the quick run, which needs no broker but Redis. It also runs the
  *   transport suite of each _named_ broker, that is, one whose `BQ_TEST_<BROKER>_URL` is set.
  * - `--short`: the short run, which covers every broker.
  * - `--rest`: the short run minus the quick run.
@@ -61,7 +61,7 @@ if (results.length > 0) {
 const skipNotices = new Set<string>();
 const files = jobsToRun.map(({ file }) => file);
 const installation = new Installation(new Map(files.map((file) => [file, serversToInstall(file)])));
-// Test processes inherit this, so that they do not retry an install that the installer failed.
+// Test processes inherit this, so that they do not retry an installation that has failed.
 Deno.env.set("BQ_TEST_INSTALL", "0");
 const sharedBrokers = new SharedBrokers(files);
 console.log(`running ${jobsToRun.length} jobs; their output stays in .out/tests/`);
@@ -202,7 +202,7 @@ function formatSummary(counts: readonly Counts[]): string {
 }
 
 /**
- * Installs Bun and Node on Linux x64 if they are missing, by running `npm ci`. The machine may have
+ * If Bun is missing on Linux x64, installs Bun and Node by running `npm ci`. The machine may have
  * only Deno, so npm itself runs under Deno.
  */
 async function installPlatforms(): Promise<void> {

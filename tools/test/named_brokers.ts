@@ -1,6 +1,6 @@
 /**
- * Validates the URLs of _named_ brokers: brokers that the user already runs, and points the tests
- * at with a variable such as `BQ_TEST_REDIS_URL`.
+ * Validates the URLs of _named_ brokers. A named broker is one that the user has already started,
+ * and whose URL is in a variable such as `BQ_TEST_REDIS_URL`.
  *
  * @module
  */

@@ -3,7 +3,8 @@
  *
  * Each pass is saved with a digest of the sources that the test may depend on, and holds while that
  * digest is unchanged. For most tests, the digest covers the test file, the code outside `tests/`,
- * and the helpers of each _area_ (a folder of `tests/`; see `areaOf`) that the test refers to.
+ * `bench/` and `docs/`, and the helpers of each _area_ (a folder of `tests/`; see `areaOf`) that
+ * the test is in or refers to.
  *
  * @module
  */
@@ -60,7 +61,8 @@ export class Progress {
   /**
    * Records a pass, or forgets the file so that it runs again.
    *
-   * @param isComplete False if tests were skipped because a broker was missing.
+   * @param isComplete False if tests were skipped because a prerequisite, such as a broker, was
+   *   missing.
    */
   record(runner: string, file: string, counts: Counts, isComplete: boolean): void {
     const key = `${runner} ${file}`;

@@ -155,7 +155,8 @@ export const RUNNERS: readonly Runner[] = [
     name: "node24",
     platform: "node24",
     files: (short) => short ? [] : portableJobs(short),
-    // `true` keeps only the smoke cases, since Node 22 runs the whole suite with the same clients.
+    // `true` limits transport suites to their smoke cases even in the long run, because Node 22
+    // runs the whole suites with the same clients.
     args: (file, short) => nodeArgs(filesOfJob(file, short), smokeFilter(file, true)),
   },
   {

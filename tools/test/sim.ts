@@ -53,7 +53,8 @@ for (const seed of seeds) {
   if (history.violations.length === 0) continue;
   failures++;
   if (!options.has("--trace")) {
-    // Tracing was off, so replay the seed to show the steps that led to the failure.
+    // Tracing was off, so replay the seed to get the steps that led to the failure. If `--failures`
+    // is above 1, only the violations are printed.
     const { trace } = await simulate(seed, true, kind);
     console.log(maxFailures > 1 ? history.violations.join("\n") : trace.join("\n"));
   }

@@ -11,7 +11,10 @@ import { posix, relative } from "node:path";
 import { isPage, ROOT } from "./pages.js";
 import { withTabs } from "./tabs.js";
 
-/** Maps a page to the list appended to it, from `docs/api_reference.ts` or `check/rules.ts`. */
+/**
+ * Maps a page to the list that the site appends to it. `tools/docs/api_reference.ts` and
+ * `tools/check/rules.ts` generate the lists.
+ */
 const GENERATED_LISTS = new Map([
   ["docs/reference/api.md", ".out/api/index.md"],
   ["docs/contract/index.md", ".out/rules.md"],

@@ -21,7 +21,10 @@ import { stemmer } from "../node_modules/stemmer/index.js";
 const STOP_WORDS =
   /^(a|an|the|i|my|me|it|is|are|be|do|does|can|how|what|why|to|of|in|on|at|by|and|or|for|from|with)$/i;
 
-/** Scales each further hit from the same page once more, so the top hits span several pages. */
+/**
+ * A hit's score is multiplied by this once for each better hit on the same page, so that the top
+ * hits span several pages.
+ */
 const SAME_PAGE_WEIGHT = 0.5;
 
 /** The options used both to build the index and to load it. */
@@ -36,7 +39,8 @@ export const INDEX_OPTIONS = {
 const splitWords = (text) => text.match(/[\p{L}\p{N}]+/gu) ?? [];
 
 /**
- * Indexes words such as "re-injector" and "Next.js" without their punctuation, as many type them.
+ * Removes the punctuation from words such as "re-injector" and "Next.js", because many people
+ * search for them without it.
  *
  * @type {(text: string) => string[]}
  */
@@ -60,7 +64,7 @@ function tokenizeQuery(query) {
 /**
  * Boosts guides and operations pages, and demotes release history and tables of contents.
  *
- * @type {(address: string) => number}
+ * @type {(url: string) => number}
  */
 function pageWeight(url) {
   if (/CHANGELOG|upgrading|deprecated|reference\/api|docs\/README/.test(url)) return 0.2;
@@ -78,7 +82,7 @@ function spreadOverPages(hits) {
   }).sort((left, right) => right.score - left.score);
 }
 
-/** A section matches if it has any query word. MiniSearch multiplies its score by how many. */
+/** Any query word is a match. MiniSearch multiplies the score by the number of matching words. */
 const QUERY_OPTIONS = {
   combineWith: "OR",
   tokenize: tokenizeQuery,

@@ -38,7 +38,7 @@ export function filesBelow(folder: string, suffix: string): string[] {
 
 /** Returns the TypeScript files that a package publishes, relative to the repository's root. */
 export function publishedFiles({ config, folder }: Package): string[] {
-  // Without `publish.include`, the single entry `""` selects the package's whole folder.
+  // If a workspace member has no `publish.include`, the entry `""` selects its whole folder.
   const included = (config.publish?.include ?? [""]).map((entry) => folder + entry);
   return included
     .flatMap((path) => path.endsWith("/") ? filesIn(path.slice(0, -1), ".ts") : [path])

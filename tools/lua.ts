@@ -4,8 +4,8 @@
  * out of date.
  *
  * A line `--@include name.lua` is replaced by that file. Files in `parts/` are used only as
- * includes. Comment lines and indentation are stripped, because Redis compares and stores a
- * script's exact text.
+ * includes. Comment lines and indentation are stripped, because Redis would otherwise store them
+ * and include them in the digest that identifies the script.
  *
  * @module
  */
@@ -13,8 +13,8 @@
 import { report, root } from "./shell.ts";
 
 /**
- * Each folder gets its own `scripts.ts`, so that a program that does not use the companion store
- * does not bundle its scripts. `client` is the path from which that file imports the `Script` type.
+ * Each folder gets its own `scripts.ts`, so that a program without a companion store does not
+ * bundle the companion's scripts. `client` is the path from which `scripts.ts` imports `Script`.
  */
 const FOLDERS = [
   { path: "transports/redis/lua/", client: "../client.ts" },

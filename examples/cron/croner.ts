@@ -17,7 +17,8 @@ const REPORT = "urn:babel:reports:send";
 const [url = "redis://localhost:6379/0", queue = "reports"] = process.argv.slice(2);
 const { stop, force, dispose } = shutdownSignal();
 
-// The schedule lives in the _companion_, a store that `companion: true` puts on the same Redis.
+// The schedule's next tick waits in the _companion_, a store that `companion: true` puts on the
+// same Redis. All instances share that store, so only one of them publishes each tick.
 const bq = new BabelQueue(redis(url), { queue, deadLetter: true, companion: true });
 bq.handle(REPORT, (_, { messageId }) => console.log(`sent the report ${messageId}`));
 const everySecond = new Cron("* * * * * *", { timezone: "Europe/Berlin" });

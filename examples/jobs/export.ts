@@ -59,7 +59,7 @@ app.get("/exports/:id{[0-9a-f-]{36}}", async (c) => {
     // Stop watching the job once the browser has left.
     const left = new AbortController();
     stream.onAbort(() => left.abort());
-    // Bun closes a connection that is idle for ten seconds, and proxies do the same after longer.
+    // Bun closes a connection after ten idle seconds, and proxies have longer idle timeouts.
     const keepAlive = setInterval(() => stream.write(": keep-alive\n\n"), 5_000);
     try {
       for await (const status of jobs.watch(id, { signal: left.signal })) {

@@ -35,7 +35,7 @@ class QueueWorker
 
   onApplicationBootstrap(): void {
     // `run` resolves only when the worker stops, so awaiting it would block startup. It rejects
-    // only on a fatal error, and the signal then shuts the application down.
+    // only on a fatal error, in which case we send SIGTERM to shut the application down.
     this.#bq.run({ concurrency: 10 }).catch((error) => {
       console.error(error);
       process.kill(process.pid, "SIGTERM");

@@ -31,6 +31,8 @@ const RESERVED: ReadonlySet<string> = new Set([
 ]);
 
 /**
+ * Builds a native message whose properties are the user's headers and the body's projection.
+ *
  * @param attemptsOverride The attempt count to store. If undefined, the body's count is used.
  * @param canonical True if this library encoded the body, which makes the projection cheap to read.
  */

@@ -82,7 +82,8 @@ async function open(
     closed,
     // The client has no batch call. Sending one message at a time preserves a queue's order.
     limits: { maxItems: 1, maxOpen: 1 },
-    // All messages share one ordering unit: if one fails, the rest of its `publish` call fails too.
+    // All messages share one ordering unit. If a message is not confirmed, the later messages of
+    // the same `publish` call fail, so that they cannot overtake it.
     unitOf: () => "the whole queue",
     async send(queue, [pending]) {
       const session = requireSession(connection, `publish to '${queue}'`);

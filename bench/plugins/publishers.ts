@@ -1,5 +1,6 @@
 /**
- * Publishers of single messages: to Redis, and into an outbox on PostgreSQL.
+ * The publishers that `plugins.bench.ts` compares. Each publishes one message per call, either to
+ * Redis or into an outbox table on PostgreSQL.
  *
  * @module
  */
@@ -10,17 +11,17 @@ import { Redis } from "ioredis";
 import type postgres from "postgres";
 import { inFlight, URN } from "../support/load.ts";
 import { publishByHand } from "./by_hand.ts";
-import { clientOf, type Figure, ORDER, Order, type Setup, timed, WIDTH } from "./setup.ts";
+import { createClient, type Figure, ORDER, Order, type Setup, timed, WIDTH } from "./setup.ts";
 
-/** The table of the outbox. */
+/** The name of the outbox table. */
 export const TABLE = "bench_outbox";
 
-/** Connections to the database, and so transactions at a time. */
+/** The size of the database connection pool, and so the number of concurrent transactions. */
 export const POOL = 10;
 
-/** Measures `publish`. */
+/** Measures this library's `publish`. */
 export async function ourPublisher(port: number, count: number, setup: Setup): Promise<Figure> {
-  const bq = clientOf(port, setup);
+  const bq = createClient(port, setup);
   await bq.connect();
   const message = setup.typed ? Order : URN;
   const figure = await timed(count, () => inFlight(count, WIDTH, () => bq.publish(message, ORDER)));
@@ -28,7 +29,7 @@ export async function ourPublisher(port: number, count: number, setup: Setup): P
   return figure;
 }
 
-/** Measures `add` of BullMQ, alone or with the work of the plugins written by hand. */
+/** Measures BullMQ's `add`. With `byHand`, each call also does the plugins' work (`by_hand.ts`). */
 export async function bullPublisher(
   port: number,
   count: number,
@@ -45,14 +46,14 @@ export async function bullPublisher(
   return figure;
 }
 
-/** Measures transactions that write one message into the outbox. */
+/** Measures transactions that each write one message into the outbox. */
 export async function outboxWriter(
   sql: postgres.Sql,
   port: number,
   count: number,
   setup: Setup,
 ): Promise<Figure> {
-  const bq = clientOf(port, setup);
+  const bq = createClient(port, setup);
   const outbox = new Outbox(bq, postgresStore(sql, { table: TABLE }));
   const message = setup.typed ? Order : URN;
   const write = (): Promise<unknown> => sql.begin((tx) => outbox.publish(tx, message, ORDER));
@@ -61,7 +62,7 @@ export async function outboxWriter(
   return figure;
 }
 
-/** Measures transactions that insert one order into the same table by hand. */
+/** The baseline for `outboxWriter`: each transaction runs a plain INSERT into the same table. */
 export function bareWriter(sql: postgres.Sql, count: number): Promise<Figure> {
   const write = (): Promise<unknown> =>
     sql.begin((tx) =>

@@ -1,5 +1,6 @@
 /**
- * The orders, the clients and the stopwatch that the rows of the plugin bench share.
+ * Shared parts of the plugin benchmark (`plugins.bench.ts`): the sample order, a client factory and
+ * the timing. Importing this module also registers the global OpenTelemetry providers.
  *
  * @module
  */
@@ -13,32 +14,35 @@ import { z } from "zod";
 import { dataOf, perSecond, URN } from "../support/load.ts";
 import { startTelemetry } from "./telemetry.ts";
 
-/** Handlers, or publishes, at a time. */
+/** The number of concurrent handlers, or of concurrent publishes. */
 export const WIDTH = 50;
 
-/** How long the id of a handled message is remembered. */
+/** How long an idempotency store remembers the id of a handled message. */
 export const TTL_MS = 60_000;
 
-/** What a client uses. */
+/** The features that a measurement turns on. */
 export interface Setup {
+  /** Uses the `Order` definition instead of a plain URN, so that the payload is validated. */
   readonly typed?: boolean;
+  /** Adds the `otel` plugin. */
   readonly traced?: boolean;
+  /** Adds the `gdpr` plugin, which encrypts the personal fields. */
   readonly encrypted?: boolean;
   readonly idempotency?: Plugin;
 }
 
 /** The result of one round. */
 export interface Figure {
-  /** Messages a second. */
+  /** Messages per second. */
   readonly rate: number;
-  /** CPU time of this process for a message, on all its threads, in microseconds. */
+  /** This process's CPU time per message, summed over all its threads, in microseconds. */
   readonly cpuUs: number;
 }
 
-/** An order of about 1 KB in its envelope, with two personal fields. */
+/** The sample payload. It has two personal fields, and takes about 1 KB with its envelope. */
 export const ORDER: object = { ...dataOf(630), name: "Ada Lovelace", email: "ada@example.com" };
 
-const personal = z.string().meta({ "x-gdpr-sensitive": true });
+const personalString = z.string().meta({ "x-gdpr-sensitive": true });
 
 /** The schema of {@linkcode ORDER}. */
 export const orderSchema: z.ZodType<{ name: string; email: string }> = z.object({
@@ -53,19 +57,19 @@ export const orderSchema: z.ZodType<{ name: string; email: string }> = z.object(
     price_cents: z.int(),
     active: z.boolean(),
   })),
-  name: personal,
-  email: personal,
+  name: personalString,
+  email: personalString,
 });
 
-/** The definition of {@linkcode ORDER}. */
+/** The message definition (URN and schema) for {@linkcode ORDER}. */
 export const Order = defineMessage(URN, orderSchema) as MessageDefinition<object, unknown>;
 
 const cipher = new AesGcmCipher(crypto.getRandomValues(new Uint8Array(32)));
 
 startTelemetry();
 
-/** Makes a client of Redis, with its plugins in the order of the manual. */
-export function clientOf(port: number, { traced, idempotency, encrypted }: Setup): BabelQueue {
+/** Creates a client on Redis, and adds its plugins in the order that the manual uses. */
+export function createClient(port: number, { traced, idempotency, encrypted }: Setup): BabelQueue {
   const bq = new BabelQueue(redis(`redis://127.0.0.1:${port}/0`), {
     queue: "orders",
     deadLetter: true,
@@ -77,10 +81,10 @@ export function clientOf(port: number, { traced, idempotency, encrypted }: Setup
   return bq;
 }
 
-/** Measures the work for `count` messages. */
+/** Times `work`, which must process `count` messages. */
 export async function timed(count: number, work: () => Promise<unknown>): Promise<Figure> {
-  const [startMs, before] = [performance.now(), process.cpuUsage()];
+  const [startMs, cpuAtStart] = [performance.now(), process.cpuUsage()];
   await work();
-  const { user, system } = process.cpuUsage(before);
+  const { user, system } = process.cpuUsage(cpuAtStart);
   return { rate: perSecond(count, performance.now() - startMs), cpuUs: (user + system) / count };
 }

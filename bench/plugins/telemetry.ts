@@ -1,5 +1,5 @@
 /**
- * The OpenTelemetry SDK as a service sets it up, without the exporters.
+ * Sets up the OpenTelemetry SDK as a production service would, but without exporters.
  *
  * @module
  */
@@ -9,7 +9,10 @@ import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-ho
 import { MeterProvider, MetricReader } from "@opentelemetry/sdk-metrics";
 import { BasicTracerProvider } from "@opentelemetry/sdk-trace-base";
 
-/** A provider without a reader drops every measurement, which makes metrics look free. */
+/**
+ * A metric reader that never exports. Without any reader, the provider would drop every
+ * measurement, and metrics would appear to cost nothing.
+ */
 class IdleReader extends MetricReader {
   protected override async onForceFlush(): Promise<void> {}
   protected override async onShutdown(): Promise<void> {}

@@ -1,5 +1,6 @@
 /**
- * Workers whose handlers are empty, or wait. Each drains a full queue, and is timed from its first handler to its last.
+ * The workers that `plugins.bench.ts` compares. Each drains a prefilled queue with handlers that do
+ * nothing or only sleep.
  *
  * @module
  */
@@ -8,32 +9,33 @@ import { Queue, Worker } from "bullmq";
 import { Redis } from "ioredis";
 import { countdown, type Load, pages, URN } from "../support/load.ts";
 import { processByHand, publishByHand } from "./by_hand.ts";
-import { clientOf, type Figure, ORDER, Order, type Setup, timed } from "./setup.ts";
+import { createClient, type Figure, ORDER, Order, type Setup, timed } from "./setup.ts";
 
-function timedHandler(
+/** Returns a handler, and its result, timed from the first call's start to the last call's end. */
+function createTimedHandler(
   { count, handlerMs }: Load,
 ): { handler: () => Promise<void>; figure: Promise<Figure> } {
-  const [first, all] = [countdown(1), countdown(count)];
+  const [firstStarted, allFinished] = [countdown(1), countdown(count)];
   return {
     async handler(): Promise<void> {
-      first.tick();
+      firstStarted.tick();
       if (handlerMs) await new Promise((resolve) => setTimeout(resolve, handlerMs));
-      all.tick();
+      allFinished.tick();
     },
-    figure: first.done.then(() => timed(count, () => all.done)),
+    figure: firstStarted.done.then(() => timed(count, () => allFinished.done)),
   };
 }
 
-/** Measures our worker. */
+/** Measures this library's worker. */
 export async function ourWorker(load: Load, setup: Setup): Promise<Figure> {
   const { port, workerPort = port, concurrency } = load;
-  const producer = clientOf(port, setup);
+  const producer = createClient(port, setup);
   for (const length of pages(load)) {
     await producer.publishMany(Array.from({ length }, () => ({ message: URN, data: ORDER })));
   }
   await producer.close();
-  const bq = clientOf(workerPort, setup);
-  const { handler, figure } = timedHandler(load);
+  const bq = createClient(workerPort, setup);
+  const { handler, figure } = createTimedHandler(load);
   if (setup.typed) bq.handle(Order, handler);
   else bq.handle(URN, handler);
   await Promise.all([bq.run({ concurrency }), figure.then(() => bq.close())]);
@@ -41,21 +43,21 @@ export async function ourWorker(load: Load, setup: Setup): Promise<Figure> {
 }
 
 /**
- * Measures a worker of BullMQ, which removes its completed jobs. With a `store` for the ids, it
- * also does the work of the plugins by hand.
+ * Measures a BullMQ worker that removes its completed jobs. If `idempotencyStore` is given, the
+ * worker also does the plugins' work (`by_hand.ts`), and records the handled ids there.
  */
-export async function bullWorker(load: Load, store?: Redis): Promise<Figure> {
+export async function bullWorker(load: Load, idempotencyStore?: Redis): Promise<Figure> {
   const { port, workerPort = port, concurrency } = load;
-  const near = new Redis(port, "127.0.0.1");
-  const queue = new Queue("orders", { connection: near });
-  const data = store ? await publishByHand((sealed) => sealed) : ORDER;
+  const directConnection = new Redis(port, "127.0.0.1");
+  const queue = new Queue("orders", { connection: directConnection });
+  const data = idempotencyStore ? await publishByHand((sealed) => sealed) : ORDER;
   const job = { name: URN, data, opts: { removeOnComplete: true } };
   for (const length of pages(load)) await queue.addBulk(Array.from({ length }, () => job));
   await queue.close();
-  near.disconnect();
+  directConnection.disconnect();
   const connection = new Redis(workerPort, "127.0.0.1", { maxRetriesPerRequest: null });
-  const { handler, figure } = timedHandler(load);
-  const processor = store ? processByHand(store, handler) : handler;
+  const { handler, figure } = createTimedHandler(load);
+  const processor = idempotencyStore ? processByHand(idempotencyStore, handler) : handler;
   const worker = new Worker("orders", processor, { connection, concurrency });
   await figure;
   await worker.close();

@@ -1,5 +1,6 @@
 /**
- * The baselines for Pulsar: a bare WebSocket loop, and Python's native client.
+ * The baselines for the Pulsar benchmark, which do not use this library: plain loops on Pulsar's
+ * WebSocket API, and Python's native client. Each measurement returns messages per second.
  *
  * @module
  */
@@ -12,7 +13,7 @@ import { countdown, dataOf, perSecond, URN } from "../support/load.ts";
 
 const DATA: object = dataOf(0);
 
-function opened(url: string): Promise<WebSocket> {
+function openSocket(url: string): Promise<WebSocket> {
   return new Promise((resolve, reject) => {
     const socket = new WebSocket(url);
     socket.onopen = (): void => resolve(socket);
@@ -20,7 +21,10 @@ function opened(url: string): Promise<WebSocket> {
   });
 }
 
-/** A frame with the same body and the same properties as ours. */
+/**
+ * Builds a producer frame with the same body and properties that this library sends. `context` is
+ * the request id that Pulsar echoes in its confirmation.
+ */
 export function bareFrame(context: number): string {
   const { id, traceId, text } = bareMessage(URN, DATA);
   return JSON.stringify({
@@ -37,58 +41,62 @@ export function bareFrame(context: number): string {
   });
 }
 
-/** Publishes with `window` unconfirmed messages; messages a second. */
+/** Measures publishing with up to `window` unconfirmed messages in flight. */
 export async function barePublish(
   url: string,
   topic: string,
   count: number,
   window: number,
 ): Promise<number> {
-  const socket = await opened(`${url}/ws/v2/producer/persistent/public/default/${topic}`);
+  const socket = await openSocket(`${url}/ws/v2/producer/persistent/public/default/${topic}`);
   const { done, tick } = countdown(count);
-  let [sent, open] = [0, 0];
-  const fill = (): void => {
-    while (sent < count && open < window) {
+  let [sent, unconfirmed] = [0, 0];
+  const fillWindow = (): void => {
+    while (sent < count && unconfirmed < window) {
       socket.send(bareFrame(sent++));
-      open++;
+      unconfirmed++;
     }
   };
   socket.onmessage = ({ data }): void => {
     if (JSON.parse(data).result !== "ok") throw new Error(data);
-    open--;
+    unconfirmed--;
     tick();
-    fill();
+    fillWindow();
   };
-  const start = performance.now();
-  fill();
+  const startMs = performance.now();
+  fillWindow();
   await done;
-  const took = performance.now() - start;
+  const elapsedMs = performance.now() - startMs;
   socket.close();
-  return perSecond(count, took);
+  return perSecond(count, elapsedMs);
 }
 
-/** Reads a backlog with the service's defaults and a new subscription, the subscribe included; messages a second. */
+/**
+ * Measures reading a backlog on a new subscription, with the WebSocket service's default settings.
+ * The time includes subscribing.
+ */
 export async function bareReceive(url: string, topic: string, count: number): Promise<number> {
   const path = `consumer/persistent/public/default/${topic}/${crypto.randomUUID()}`;
   const { done, tick } = countdown(count);
-  const start = performance.now();
+  const startMs = performance.now();
   const socket = new WebSocket(
     `${url}/ws/v2/${path}?subscriptionType=Shared&subscriptionInitialPosition=Earliest`,
   );
   socket.onmessage = ({ data }): void => {
     const { messageId, payload } = JSON.parse(data);
     JSON.parse(Buffer.from(payload, "base64").toString());
+    // A frame that holds only the id acknowledges the message.
     socket.send(JSON.stringify({ messageId }));
     tick();
   };
   await done;
-  const took = performance.now() - start;
+  const elapsedMs = performance.now() - startMs;
   socket.close();
-  return perSecond(count, took);
+  return perSecond(count, elapsedMs);
 }
 
-/** The clock starts before the subscribe, because the client prefetches 1,000 messages from then on. */
-const PYTHON = `
+/** The clock starts before `subscribe`, because the client then prefetches 1,000 messages. */
+const PYTHON_CONSUMER = `
 import json, sys, time, pulsar
 url, topic, subscription, count = sys.argv[1], sys.argv[2], sys.argv[3], int(sys.argv[4])
 client = pulsar.Client(url, logger=pulsar.ConsoleLogger(pulsar.LoggerLevel.Error))
@@ -104,7 +112,7 @@ print("RATE", count / (time.monotonic() - start))
 client.close()
 `;
 
-/** Reads a backlog with the defaults of Python's native client and a new subscription; messages a second. */
+/** Measures reading a backlog on a new subscription, with the Python client's default settings. */
 export async function pythonReceive(
   binaryUrl: string,
   topic: string,
@@ -112,7 +120,7 @@ export async function pythonReceive(
 ): Promise<number> {
   const { status, stdout, stderr } = spawnSync(
     "python3",
-    ["-c", PYTHON, binaryUrl, topic, crypto.randomUUID(), `${count}`],
+    ["-c", PYTHON_CONSUMER, binaryUrl, topic, crypto.randomUUID(), `${count}`],
     {
       encoding: "utf8",
       env: { PYTHONPATH: await python("pulsar"), PATH: process.env["PATH"] ?? "" },

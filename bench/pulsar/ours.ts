@@ -1,5 +1,6 @@
 /**
- * Publisher and worker of this library on Pulsar, with default options.
+ * This library's side of the Pulsar benchmark: its publisher and its worker, with default options.
+ * Each measurement returns messages per second.
  *
  * @module
  */
@@ -24,7 +25,7 @@ async function withClient<T>(
   }
 }
 
-/** Publishes with `window` unconfirmed messages at a time; messages a second. */
+/** Measures publishing with up to `window` unconfirmed messages in flight. */
 export function publish(
   url: string,
   topic: string,
@@ -34,27 +35,30 @@ export function publish(
   return withClient({ url }, topic, (bq) => publishes(bq, count, window));
 }
 
-/** Works a backlog off with a new subscription, the subscribe included; messages a second. */
-export function work(
-  address: PulsarOptions,
+/** Measures a worker that drains a backlog on a new subscription. The time includes subscribing. */
+export function ourWorker(
+  options: PulsarOptions,
   topic: string,
   count: number,
   concurrency: number,
 ): Promise<number> {
   return withClient(
-    { ...address, subscription: crypto.randomUUID() },
+    { ...options, subscription: crypto.randomUUID() },
     topic,
     async (bq) => perSecond(count, await drain(bq, URN, count, { concurrency })),
   );
 }
 
-/** The same with handlers that wait `handlerMs`, from the first message to the last. */
-export function workSteadily(
-  address: PulsarOptions,
+/**
+ * Like `ourWorker`, but each handler sleeps for `handlerMs`, and the clock starts only when the
+ * first message arrives.
+ */
+export function ourSteadyWorker(
+  options: PulsarOptions,
   topic: string,
   { count, concurrency, handlerMs }: { count: number; concurrency: number; handlerMs: number },
 ): Promise<number> {
-  return withClient({ ...address, subscription: crypto.randomUUID() }, topic, async (bq) => {
+  return withClient({ ...options, subscription: crypto.randomUUID() }, topic, async (bq) => {
     const { promise: rate, resolve } = Promise.withResolvers<number>();
     let handled = 0;
     let startMs: number | undefined;

@@ -1,6 +1,7 @@
 /**
- * Measures publishing and the worker on Pulsar, with default options, beside a bare WebSocket loop and Python's
- * native client. All consumers read the same backlog, each with a new subscription.
+ * Compares this library's publisher and worker on Pulsar, with default options, against a plain
+ * WebSocket loop and Python's native client: first on loopback, then through a proxy that adds
+ * latency. All consumers read the same backlog, each on a new subscription.
  *
  * @module
  */
@@ -15,18 +16,18 @@ import { atDistance, AWAY } from "../support/distance.ts";
 import { median } from "../support/load.ts";
 import { platform, ratioInTurn, report } from "../support/measure.ts";
 import { barePublish, bareReceive, pythonReceive } from "./bare.ts";
-import { publish, work, workSteadily } from "./ours.ts";
+import { ourSteadyWorker, ourWorker, publish } from "./ours.ts";
 import { roundsAndJobs } from "../support/rounds.ts";
 
 const [ROUNDS, JOBS] = roundsAndJobs(3, 6_000);
-const WINDOW = 100;
+const IN_FLIGHT = 100;
 const HANDLERS = 50;
 
 const broker = await startPulsar();
 const { url, binaryUrl } = broker;
-const topic = (): string => `bench-${crypto.randomUUID()}`;
+const newTopic = (): string => `bench-${crypto.randomUUID()}`;
 
-/** Makes a client of npm's `pulsar-client`, where its addon is built and loads. */
+/** Creates a client from npm's `pulsar-client`, if its native addon is built and loads. */
 async function nativeClient(): Promise<PulsarClient & { close(): Promise<void> } | undefined> {
   if (await absent("pulsar-client", pulsarAddon)) return undefined;
   const addon = await pulsarAddon();
@@ -40,66 +41,69 @@ async function nativeClient(): Promise<PulsarClient & { close(): Promise<void> }
 
 console.log(`Pulsar on ${platform}, ${ROUNDS} rounds of ${JOBS} messages: times as fast`);
 report(
-  `publish, ${WINDOW} unconfirmed / bare WebSocket`,
+  `publish, ${IN_FLIGHT} unconfirmed / bare WebSocket`,
   await ratioInTurn(
     ROUNDS,
-    () => publish(url, topic(), JOBS, WINDOW),
-    () => barePublish(url, topic(), JOBS, WINDOW),
+    () => publish(url, newTopic(), JOBS, IN_FLIGHT),
+    () => barePublish(url, newTopic(), JOBS, IN_FLIGHT),
   ),
 );
 
-const backlog = topic();
-// This subscription keeps the backlog.
+const backlog = newTopic();
+// This subscription is never consumed, so Pulsar retains the backlog for every later consumer.
 await admin(broker, "PUT", `${topicPath(backlog)}/subscription/keep`);
 await barePublish(url, backlog, JOBS, 500);
 const client = await nativeClient();
-const ways: Record<string, (() => Promise<number>) | undefined> = {
+/** Each consumer returns its rate. `undefined` means that its client is not available here. */
+const consumers: Record<string, (() => Promise<number>) | undefined> = {
   bare: () => bareReceive(url, backlog, JOBS),
-  webSocket: () => work({ url }, backlog, JOBS, HANDLERS),
+  webSocket: () => ourWorker({ url }, backlog, JOBS, HANDLERS),
   python: await absentPython("pulsar") ? undefined : () => pythonReceive(binaryUrl, backlog, JOBS),
-  native: client && (() => work({ client }, backlog, JOBS, HANDLERS)),
+  native: client && (() => ourWorker({ client }, backlog, JOBS, HANDLERS)),
 };
 const rounds: Record<string, number>[] = [];
 for (let round = 0; round <= ROUNDS; round++) {
   const rates: Record<string, number> = {};
-  for (const [name, way] of Object.entries(ways)) if (way) rates[name] = await way();
-  // The first round warms up.
+  for (const [name, consume] of Object.entries(consumers)) {
+    if (consume) rates[name] = await consume();
+  }
+  // Round 0 is only a warm-up.
   if (round > 0) rounds.push(rates);
 }
 for (
-  const [title, own, base] of [
+  const [title, ours, baseline] of [
     [`worker, ${HANDLERS} handlers / bare WebSocket`, "webSocket", "bare"],
     [`worker, ${HANDLERS} handlers / Python's native client`, "webSocket", "python"],
     ["the same over pulsar-client / Python's native client", "native", "python"],
   ] as const
 ) {
-  if (ways[own] && ways[base]) {
+  if (consumers[ours] && consumers[baseline]) {
     report(
       title,
-      median(rounds.map((rates) => rates[own]! / rates[base]!)),
+      median(rounds.map((rates) => rates[ours]! / rates[baseline]!)),
     );
   }
 }
 await client?.close();
 
 const proxy = await atDistance(broker.port);
-const farUrl = `ws://127.0.0.1:${proxy.port}`;
+const proxyUrl = `ws://127.0.0.1:${proxy.port}`;
 report(
-  `publish, ${WINDOW} unconfirmed, ${AWAY} / bare WebSocket`,
+  `publish, ${IN_FLIGHT} unconfirmed, ${AWAY} / bare WebSocket`,
   await ratioInTurn(
     ROUNDS,
-    () => publish(farUrl, topic(), JOBS, WINDOW),
-    () => barePublish(farUrl, topic(), JOBS, WINDOW),
+    () => publish(proxyUrl, newTopic(), JOBS, IN_FLIGHT),
+    () => barePublish(proxyUrl, newTopic(), JOBS, IN_FLIGHT),
   ),
 );
-for (const [via, where] of [[url, ""], [farUrl, `, ${AWAY}`]] as const) {
-  for (const concurrency of via === url ? [1, 10] : [1, 10, HANDLERS]) {
+for (const [serviceUrl, titleSuffix] of [[url, ""], [proxyUrl, `, ${AWAY}`]] as const) {
+  for (const concurrency of serviceUrl === url ? [1, 10] : [1, 10, HANDLERS]) {
     report(
-      `worker, ${concurrency} handler${concurrency > 1 ? "s" : ""}${where} / bare WebSocket`,
+      `worker, ${concurrency} handler${concurrency > 1 ? "s" : ""}${titleSuffix} / bare WebSocket`,
       await ratioInTurn(
         ROUNDS,
-        () => work({ url: via }, backlog, JOBS, concurrency),
-        () => bareReceive(via, backlog, JOBS),
+        () => ourWorker({ url: serviceUrl }, backlog, JOBS, concurrency),
+        () => bareReceive(serviceUrl, backlog, JOBS),
       ),
     );
   }
@@ -108,10 +112,11 @@ report(
   "worker, 1 handler, receiverQueueSize 250 / bare WebSocket",
   await ratioInTurn(
     ROUNDS,
-    () => work({ url, receiverQueueSize: 250 }, backlog, JOBS, 1),
+    () => ourWorker({ url, receiverQueueSize: 250 }, backlog, JOBS, 1),
     () => bareReceive(url, backlog, JOBS),
   ),
 );
+// The remaining rows compare the worker with itself, to show what the added latency costs.
 for (
   const [concurrency, handlerMs, count] of [[1, 0, JOBS / 3], [10, 0, JOBS], [50, 0, JOBS], [
     10,
@@ -125,8 +130,8 @@ for (
     `worker, ${handlers}${handlerMs > 0 ? ` of ${handlerMs} ms` : ""}, ${AWAY} / at no distance`,
     await ratioInTurn(
       ROUNDS,
-      () => workSteadily({ url: farUrl }, backlog, load),
-      () => workSteadily({ url }, backlog, load),
+      () => ourSteadyWorker({ url: proxyUrl }, backlog, load),
+      () => ourSteadyWorker({ url }, backlog, load),
     ),
   );
 }

@@ -1,7 +1,12 @@
 /**
- * A stand-in for the consumers of Pulsar's WebSocket service. It needs little CPU time, like a
- * broker on a machine of its own. A topic's name is the size of the backlog that each consumer gets.
- * It runs on Bun, prints its port, and ends with its standard input.
+ * A fake of the consumer side of Pulsar's WebSocket service, for `workloads/pulsar.ts`. It uses
+ * little CPU time, so clients run as if the broker had a machine of its own.
+ *
+ * A topic's name is a number: the size of the backlog that each consumer receives. In _pull mode_
+ * the consumer asks for messages with `permit` frames. Otherwise the server pushes
+ * `receiverQueueSize` messages at first, and one more for each acknowledgement.
+ *
+ * The program runs on Bun, prints its port, and exits when its standard input closes.
  *
  * @module
  */
@@ -9,6 +14,7 @@
 import process from "node:process";
 import { bareFrame } from "./bare.ts";
 
+/** A consumer's WebSocket, as Bun presents it. `data` is the state of that connection. */
 interface Consumer {
   readonly data: { readonly url: URL; readonly backlog: number; sent: number };
   send(frame: string): void;
@@ -21,11 +27,11 @@ interface Server {
 
 declare const Bun: { serve(options: object): Server };
 
-/** The frames by entry. The first round makes them, and that one only warms up. */
+/** Frames cached by position in the backlog. They are built in the first round, a warm-up. */
 const frames: string[] = [];
 
-function frameOf(entry: number): string {
-  // An id is a Protobuf message. This one has ledger 1, and the entry as a varint of three bytes.
+function buildFrame(entry: number): string {
+  // A message id is a Protobuf message: here ledger 1, then the entry as a three-byte varint.
   const id = [0x08, 1, 0x10, entry & 0x7f | 0x80, entry >> 7 & 0x7f | 0x80, entry >> 14];
   const messageId = btoa(String.fromCharCode(...id));
   return JSON.stringify({ ...JSON.parse(bareFrame(entry)), messageId, redeliveryCount: 0 });
@@ -35,12 +41,12 @@ function deliver(consumer: Consumer, count: number): void {
   const { data } = consumer;
   const end = Math.min(data.sent + count, data.backlog);
   for (; data.sent < end; data.sent++) {
-    frames[data.sent] ??= frameOf(data.sent);
+    frames[data.sent] ??= buildFrame(data.sent);
     consumer.send(frames[data.sent]!);
   }
 }
 
-function pulls({ data }: Consumer): boolean {
+function isPullMode({ data }: Consumer): boolean {
   return data.url.searchParams.has("pullMode");
 }
 
@@ -57,14 +63,14 @@ const server: Server = Bun.serve({
   },
   websocket: {
     open(consumer: Consumer): void {
-      if (pulls(consumer)) return;
+      if (isPullMode(consumer)) return;
       deliver(consumer, Number(consumer.data.url.searchParams.get("receiverQueueSize")));
     },
     message(consumer: Consumer, frame: string): void {
       const { type, permitMessages } = JSON.parse(frame);
       if (type === "permit") deliver(consumer, permitMessages);
       else if (type === "isEndOfTopic") consumer.send('{"endOfTopic":false}');
-      else if (!pulls(consumer)) deliver(consumer, 1);
+      else if (!isPullMode(consumer)) deliver(consumer, 1);
     },
   },
 });

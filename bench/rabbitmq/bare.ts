@@ -1,5 +1,5 @@
 /**
- * The baseline of the RabbitMQ bench: amqplib without this library.
+ * The baseline for the RabbitMQ benchmark: plain amqplib, without this library.
  *
  * @module
  */
@@ -12,8 +12,8 @@ import { countdown, dataOf, perSecond, URN } from "../support/load.ts";
 
 const DATA: object = dataOf(0);
 
-/** One way of working on a queue of its own; gives messages a second. */
-export type Way = (url: string, count: number) => Promise<number>;
+/** Publishes or consumes `count` messages on a temporary queue. Returns messages per second. */
+export type Bench = (url: string, count: number) => Promise<number>;
 
 async function withQueue<T>(
   url: string,
@@ -31,8 +31,8 @@ async function withQueue<T>(
   }
 }
 
-/** A message of its own, with the same body and the same properties as ours. */
-function message(): { readonly body: Buffer; readonly properties: object } {
+/** Builds a message with fresh ids, and the same body and properties that this library sends. */
+function newMessage(): { readonly body: Buffer; readonly properties: object } {
   const { id, traceId, text } = bareMessage(URN, DATA);
   const properties = {
     type: URN,
@@ -48,42 +48,45 @@ function message(): { readonly body: Buffer; readonly properties: object } {
   return { body: Buffer.from(text), properties };
 }
 
-/** Publishes with so many unconfirmed at a time. */
-export function barePublish(window: number): Way {
+/** Measures publishing with up to `window` unconfirmed messages in flight. */
+export function barePublish(window: number): Bench {
   return (url, count) =>
     withQueue(url, async (channel, queue) => {
       const { done, tick } = countdown(count);
       let sent = 0;
-      const next = (): void => {
+      const publishNext = (): void => {
         if (sent === count) return;
         sent++;
-        const { body, properties } = message();
+        const { body, properties } = newMessage();
         channel.publish("", queue, body, properties, () => {
           tick();
-          next();
+          publishNext();
         });
       };
       const startedMs = performance.now();
-      for (let n = 0; n < window; n++) next();
+      for (let n = 0; n < window; n++) publishNext();
       await done;
       return perSecond(count, performance.now() - startedMs);
     });
 }
 
-async function fill(channel: ConfirmChannel, queue: string, count: number): Promise<void> {
-  for (let left = count; left > 0; left -= 1_000) {
-    for (let n = Math.min(left, 1_000); n > 0; n--) {
-      const { body, properties } = message();
+async function fillQueue(channel: ConfirmChannel, queue: string, count: number): Promise<void> {
+  for (let remaining = count; remaining > 0; remaining -= 1_000) {
+    for (let n = Math.min(remaining, 1_000); n > 0; n--) {
+      const { body, properties } = newMessage();
       channel.publish("", queue, body, properties);
     }
     await channel.waitForConfirms();
   }
 }
 
-/** `basic.consume` with the client's default, which is no limit on the prefetch. It reads and acknowledges each message. */
-export const bareConsume: Way = (url, count) =>
+/**
+ * Measures `basic.consume` with amqplib's default, an unlimited prefetch. It parses and
+ * acknowledges each message.
+ */
+export const bareConsume: Bench = (url, count) =>
   withQueue(url, async (channel, queue) => {
-    await fill(channel, queue, count);
+    await fillQueue(channel, queue, count);
     const { done, tick } = countdown(count);
     const startedMs = performance.now();
     await channel.consume(queue, (message) => {

@@ -1,5 +1,5 @@
 /**
- * The publisher and the worker of this library in the RabbitMQ bench.
+ * This library's side of the RabbitMQ benchmark: its publisher and its worker.
  *
  * @module
  */
@@ -9,8 +9,9 @@ import { rabbitmq } from "@bq/rabbitmq";
 import amqp from "amqplib";
 import { publishes, works } from "../support/broker_ours.ts";
 import { worksBusily } from "../support/busy_work.ts";
-import type { Way } from "./bare.ts";
+import type { Bench } from "./bare.ts";
 
+/** Runs `use` with a connected client on a temporary queue, and then deletes the queue. */
 async function withClient<T>(
   url: string,
   options: BabelQueueOptions,
@@ -29,15 +30,16 @@ async function withClient<T>(
   }
 }
 
-/** Publishes with so many unconfirmed at a time. */
-export function publish(window: number): Way {
+/** Measures publishing with up to `window` unconfirmed messages in flight. */
+export function publish(window: number): Bench {
   return (url, count) => withClient(url, {}, (bq) => publishes(bq, count, window));
 }
 
-/** A worker with these options, and the defaults for the rest. */
-export function work(options: Pick<BabelQueueOptions, "concurrency" | "prefetch">): Way {
+/** Measures a worker with empty handlers. All other options keep their defaults. */
+export function ourWorker(options: Pick<BabelQueueOptions, "concurrency" | "prefetch">): Bench {
   return (url, count) => withClient(url, options, (bq) => works(bq, count));
 }
 
-/** A worker whose handlers take time. */
-export const busyWork: Way = (url, count) => withClient(url, {}, (bq) => worksBusily(bq, count));
+/** Measures a worker whose handlers sleep (see `busy_work.ts`). */
+export const ourBusyWorker: Bench = (url, count) =>
+  withClient(url, {}, (bq) => worksBusily(bq, count));

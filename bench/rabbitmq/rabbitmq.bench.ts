@@ -1,5 +1,6 @@
 /**
- * Measures publishing and the worker on RabbitMQ beside amqplib with its own defaults.
+ * Compares this library's publisher and worker on RabbitMQ against amqplib with its default
+ * settings: first on loopback, then through a proxy that adds latency.
  *
  * @module
  */
@@ -8,52 +9,56 @@ import { startRabbitmq } from "../../tests/fixtures/brokers/mod.ts";
 import { BUSY_TITLE } from "../support/busy_work.ts";
 import { atDistance, AWAY } from "../support/distance.ts";
 import { bareConsume, barePublish } from "./bare.ts";
-import { busyWork, publish, work } from "./ours.ts";
+import { ourBusyWorker, ourWorker, publish } from "./ours.ts";
 import { platform, ratioInTurn, report } from "../support/measure.ts";
 import { roundsAndJobs } from "../support/rounds.ts";
 
 const [ROUNDS, JOBS] = roundsAndJobs(3, 5_000);
-const WINDOW = 100;
+const IN_FLIGHT = 100;
 const HANDLERS = 50;
 
 const broker = await startRabbitmq();
 
 console.log(`RabbitMQ on ${platform}, ${ROUNDS} rounds of ${JOBS} messages: times as fast`);
 for (
-  const [title, own, bare] of [
-    [`publish, ${WINDOW} unconfirmed`, publish(WINDOW), barePublish(WINDOW)],
-    [`worker, ${HANDLERS} handlers`, work({ concurrency: HANDLERS }), bareConsume],
-    ["worker, 1 handler", work({}), bareConsume],
-    ["worker, 1 handler, prefetch 1,000", work({ prefetch: 1_000 }), bareConsume],
+  const [title, ours, bare] of [
+    [`publish, ${IN_FLIGHT} unconfirmed`, publish(IN_FLIGHT), barePublish(IN_FLIGHT)],
+    [`worker, ${HANDLERS} handlers`, ourWorker({ concurrency: HANDLERS }), bareConsume],
+    ["worker, 1 handler", ourWorker({}), bareConsume],
+    ["worker, 1 handler, prefetch 1,000", ourWorker({ prefetch: 1_000 }), bareConsume],
   ] as const
 ) {
   const { url } = broker;
   report(
     `${title} / amqplib`,
-    await ratioInTurn(ROUNDS, () => own(url, JOBS), () => bare(url, JOBS)),
+    await ratioInTurn(ROUNDS, () => ours(url, JOBS), () => bare(url, JOBS)),
   );
 }
 
 const proxy = await atDistance(broker.port);
-const distant = Object.assign(new URL(broker.url), { port: proxy.port }).href;
+const proxyUrl = Object.assign(new URL(broker.url), { port: proxy.port }).href;
 report(
-  `publish, ${WINDOW} unconfirmed, ${AWAY} / amqplib`,
+  `publish, ${IN_FLIGHT} unconfirmed, ${AWAY} / amqplib`,
   await ratioInTurn(
     ROUNDS,
-    () => publish(WINDOW)(distant, JOBS),
-    () => barePublish(WINDOW)(distant, JOBS),
+    () => publish(IN_FLIGHT)(proxyUrl, JOBS),
+    () => barePublish(IN_FLIGHT)(proxyUrl, JOBS),
   ),
 );
 for (const concurrency of [1, 10, HANDLERS]) {
-  const own = (): Promise<number> => work({ concurrency })(distant, JOBS);
+  const ours = (): Promise<number> => ourWorker({ concurrency })(proxyUrl, JOBS);
   report(
     `worker, ${concurrency} handler${concurrency > 1 ? "s" : ""}, ${AWAY} / amqplib`,
-    await ratioInTurn(ROUNDS, own, () => bareConsume(distant, JOBS)),
+    await ratioInTurn(ROUNDS, ours, () => bareConsume(proxyUrl, JOBS)),
   );
 }
 report(
   `${BUSY_TITLE}, ${AWAY} / at no distance`,
-  await ratioInTurn(ROUNDS, () => busyWork(distant, JOBS), () => busyWork(broker.url, JOBS)),
+  await ratioInTurn(
+    ROUNDS,
+    () => ourBusyWorker(proxyUrl, JOBS),
+    () => ourBusyWorker(broker.url, JOBS),
+  ),
 );
 await proxy.stop();
 await broker.stop();

@@ -1,5 +1,5 @@
 /**
- * The same work with bee-queue, with its default options.
+ * bee-queue's side of the Redis benchmark (`redis.bench.ts`), with its default options.
  *
  * @module
  */
@@ -9,7 +9,7 @@ import { countdown, dataOf, inFlight, pages, type Peer, pickUp } from "../suppor
 
 const DATA: object = dataOf(0);
 
-/** Runs the work on a fresh queue, and removes the queue. */
+/** Runs `work` on a temporary queue, and then deletes the queue. */
 async function withQueue(port: number, work: (queue: Queue) => Promise<number>): Promise<number> {
   const queue = new Queue(`bee-${crypto.randomUUID()}`, { redis: { host: "127.0.0.1", port } });
   await queue.ready();
@@ -19,7 +19,7 @@ async function withQueue(port: number, work: (queue: Queue) => Promise<number>):
   return result;
 }
 
-/** bee-queue; messages a second. */
+/** Fills a queue, and returns the messages per second at which a bee-queue worker drains it. */
 export const beeQueue: Peer = (load) =>
   withQueue(load.port, async (queue) => {
     const data = dataOf(load.pad);
@@ -27,10 +27,10 @@ export const beeQueue: Peer = (load) =>
       await queue.saveAll(Array.from({ length }, () => queue.createJob(data)));
     }
     const { done, tick } = countdown(load.count);
-    const start = performance.now();
+    const startMs = performance.now();
     queue.process(load.concurrency, () => Promise.resolve(tick()));
     await done;
-    return load.count / (performance.now() - start) * 1_000;
+    return load.count / (performance.now() - startMs) * 1_000;
   });
 
 /** Returns the messages per second with 50 calls of `save` in flight. */
@@ -41,13 +41,13 @@ export function publishBee(port: number, count: number): Promise<number> {
   );
 }
 
-/** From the call of `save` to the handler, on an idle worker; the median, in milliseconds. */
+/** Returns the median time in milliseconds from `save` until an idle worker calls the handler. */
 export function pickUpBee(port: number, times: number): Promise<number> {
   return withQueue(port, (queue) => {
-    let entered: () => void = () => {};
-    queue.process(() => Promise.resolve(entered()));
+    let onHandlerCalled: () => void = () => {};
+    queue.process(() => Promise.resolve(onHandlerCalled()));
     return pickUp(times, (handled) => {
-      entered = handled;
+      onHandlerCalled = handled;
       return queue.createJob(DATA).save();
     });
   });

@@ -1,5 +1,5 @@
 /**
- * The same work with BullMQ, with its default options.
+ * BullMQ's side of the Redis benchmark (`redis.bench.ts`), with its default options.
  *
  * @module
  */
@@ -17,9 +17,8 @@ import {
 
 const DATA: object = dataOf(0);
 
-/** Fills a queue. */
-async function fillBull(name: string, load: Load): Promise<void> {
-  const { queue } = bull(load.port, name);
+async function fillQueue(name: string, load: Load): Promise<void> {
+  const { queue } = openQueue(load.port, name);
   const data = dataOf(load.pad);
   for (const length of pages(load)) {
     await queue.addBulk(Array.from({ length }, () => ({ name: "order", data })));
@@ -27,10 +26,10 @@ async function fillBull(name: string, load: Load): Promise<void> {
   await queue.close();
 }
 
-/** Drains a queue and returns the time, in milliseconds. */
-async function drainBull(name: string, load: Load): Promise<number> {
+/** Drains the queue and then deletes it. Returns how long the draining took, in milliseconds. */
+async function drainQueue(name: string, load: Load): Promise<number> {
   const { port, workerPort = port, count, concurrency } = load;
-  const { queue, connection } = bull(port, name);
+  const { queue, connection } = openQueue(port, name);
   const { done, tick } = countdown(count);
   const worker = new Worker(name, () => Promise.resolve(tick()), {
     connection: { ...connection, port: workerPort, maxRetriesPerRequest: null },
@@ -38,52 +37,52 @@ async function drainBull(name: string, load: Load): Promise<number> {
     autorun: false,
   });
   await worker.waitUntilReady();
-  const start = performance.now();
+  const startMs = performance.now();
   void worker.run();
   await done;
-  const took = performance.now() - start;
+  const elapsedMs = performance.now() - startMs;
   await worker.close();
   await queue.obliterate({ force: true });
   await queue.close();
-  return took;
+  return elapsedMs;
 }
 
-/** BullMQ; messages a second. */
+/** Fills a queue, and returns the messages per second at which a BullMQ worker drains it. */
 export const bullmq: Peer = async (load) => {
   const name = `bull-${crypto.randomUUID()}`;
-  await fillBull(name, load);
-  return load.count / await drainBull(name, load) * 1_000;
+  await fillQueue(name, load);
+  return load.count / await drainQueue(name, load) * 1_000;
 };
 
 /** Returns the messages per second with 50 calls of `add` in flight. */
 export async function publishBull(port: number, count: number): Promise<number> {
-  const { queue } = bull(port);
+  const { queue } = openQueue(port);
   await queue.waitUntilReady();
-  const took = await inFlight(count, 50, () => queue.add("order", DATA));
+  const elapsedMs = await inFlight(count, 50, () => queue.add("order", DATA));
   await queue.obliterate({ force: true });
   await queue.close();
-  return count / took * 1_000;
+  return count / elapsedMs * 1_000;
 }
 
-/** From the call of `add` to the handler, on an idle worker; the median, in milliseconds. */
+/** Returns the median time in milliseconds from `add` until an idle worker calls the handler. */
 export async function pickUpBull(port: number, times: number): Promise<number> {
-  const { queue, connection } = bull(port);
-  let entered: () => void = () => {};
-  const worker = new Worker(queue.name, () => Promise.resolve(entered()), {
+  const { queue, connection } = openQueue(port);
+  let onHandlerCalled: () => void = () => {};
+  const worker = new Worker(queue.name, () => Promise.resolve(onHandlerCalled()), {
     connection: { ...connection, maxRetriesPerRequest: null },
   });
   await worker.waitUntilReady();
-  const median = await pickUp(times, (handled) => {
-    entered = handled;
+  const medianMs = await pickUp(times, (handled) => {
+    onHandlerCalled = handled;
     return queue.add("order", DATA);
   });
   await worker.close();
   await queue.obliterate({ force: true });
   await queue.close();
-  return median;
+  return medianMs;
 }
 
-function bull(
+function openQueue(
   port: number,
   name: string = `bull-${crypto.randomUUID()}`,
 ): { queue: Queue; connection: { host: string; port: number } } {

@@ -1,6 +1,7 @@
 /**
- * Measures how much CPU time the Redis server spends on a large message, in each layout and with
- * BullMQ. Every library has its default options, apart from the number of handlers.
+ * Measures how much CPU time the Redis server spends on a large message, with BullMQ and with each
+ * of the transport's two key layouts. Every library has its default options, apart from the number
+ * of handlers.
  *
  * @module
  */
@@ -38,17 +39,17 @@ const broker = await startRedis({ own: true });
 const observer = new Redis(broker.url);
 const connection = { host: "127.0.0.1", port: broker.port };
 
-function bqWith(options: RedisOptions): Library {
-  const open = (): BabelQueue =>
+function ourLibrary(options: RedisOptions): Library {
+  const createClient = (): BabelQueue =>
     new BabelQueue(redis({ url: broker.url, ...options }), { queue: QUEUE, onEvent() {} });
   return {
     async publish(data, count): Promise<void> {
-      const bq = open();
+      const bq = createClient();
       for (let sent = 0; sent < count; sent++) await bq.publish(URN, data);
       await bq.close();
     },
     async consume(count): Promise<void> {
-      const bq = open();
+      const bq = createClient();
       const { done, tick } = countdown(count);
       bq.handle(URN, () => tick());
       await Promise.all([bq.run({ concurrency: CONCURRENCY }), done.then(() => bq.close())]);
@@ -73,7 +74,7 @@ const bullMq: Library = {
   },
 };
 
-/** Fills a queue on an empty server, then drains it. */
+/** Empties the server, fills a queue and drains it. Returns the server's cost per message. */
 async function measure(library: Library, bodyBytes: number): Promise<Cost> {
   const count = Math.round(BYTES_PER_ROUND / bodyBytes);
   await observer.flushall("SYNC");
@@ -91,8 +92,8 @@ for (const bodyBytes of BODY_BYTES) {
   for (let round = 0; round <= ROUNDS; round++) {
     const costs = {
       base: await measure(bullMq, bodyBytes),
-      legacy: await measure(bqWith({}), bodyBytes),
-      zset: await measure(bqWith({ layout: "zset" }), bodyBytes),
+      legacy: await measure(ourLibrary({}), bodyBytes),
+      zset: await measure(ourLibrary({ layout: "zset" }), bodyBytes),
     };
     // The first round only warms up.
     if (round > 0) rounds.push(costs);

@@ -1,6 +1,6 @@
 /**
- * Measures the CPU time that a message costs the Redis server in each layout, with many messages in flight and with
- * large bodies.
+ * Measures the Redis server's CPU time per message under each of the transport's two key layouts,
+ * with many messages in flight and with large bodies.
  *
  * @module
  */
@@ -15,7 +15,10 @@ import { serverCpuUs } from "./server_cpu.ts";
 
 const ROUNDS = 3;
 
-/** Handlers wait between one and two times `waitMs`, so they end in another order than they began. */
+/**
+ * Each handler sleeps for one to two times `waitMs`, so handlers finish out of order. `pad` is the
+ * approximate number of extra bytes in each payload.
+ */
 const CASES = [
   { title: "100 handlers, 0.3 KB", concurrency: 100, count: 5_000, pad: 0, waitMs: 5 },
   { title: "1,000 handlers, 0.3 KB", concurrency: 1_000, count: 5_000, pad: 0, waitMs: 50 },
@@ -26,31 +29,31 @@ const CASES = [
 const broker = await startRedis({ own: true });
 const observer = new Redis(broker.url);
 
-/** Works a backlog off, and returns the server's microseconds for a message. */
-async function cost(
+/** Fills a queue and drains it. Returns the server's CPU time per message during the draining. */
+async function measureCpuUs(
   layout: "legacy" | "zset",
   { concurrency, count, pad, waitMs }: typeof CASES[number],
 ): Promise<number> {
   const queue = crypto.randomUUID();
   const bq = new BabelQueue(redis({ url: broker.url, layout }), { queue, onEvent() {} });
-  const page = Array(pad > 0 ? 10 : 500).fill({ message: URN, data: dataOf(pad) });
-  for (let sent = 0; sent < count; sent += page.length) await bq.publishMany(page);
+  const batch = Array(pad > 0 ? 10 : 500).fill({ message: URN, data: dataOf(pad) });
+  for (let sent = 0; sent < count; sent += batch.length) await bq.publishMany(batch);
   const { done, tick } = countdown(count);
   bq.handle(URN, async () => {
     await new Promise((resolve) => setTimeout(resolve, waitMs * (1 + Math.random())));
     tick();
   });
-  const before = await serverCpuUs(observer);
+  const cpuAtStartUs = await serverCpuUs(observer);
   await Promise.all([bq.run({ concurrency }), done.then(() => bq.close())]);
-  return (await serverCpuUs(observer) - before) / count;
+  return (await serverCpuUs(observer) - cpuAtStartUs) / count;
 }
 
 console.log(`Redis layouts on ${platform}, ${ROUNDS} rounds: µs of the server's CPU a message`);
-for (const one of CASES) {
+for (const scenario of CASES) {
   for (const layout of ["legacy", "zset"] as const) {
     const costs: number[] = [];
-    for (let round = 0; round < ROUNDS; round++) costs.push(await cost(layout, one));
-    report(`${layout}, ${one.title}`, median(costs));
+    for (let round = 0; round < ROUNDS; round++) costs.push(await measureCpuUs(layout, scenario));
+    report(`${layout}, ${scenario.title}`, median(costs));
   }
 }
 observer.disconnect();

@@ -1,5 +1,5 @@
 /**
- * The worker under test.
+ * This library's side of the Redis benchmark (`redis.bench.ts`): its worker and its publisher.
  *
  * @module
  */
@@ -16,18 +16,18 @@ function url(port: number): string {
   return `redis://127.0.0.1:${port}/0`;
 }
 
-/** Options of the transport. `connect` makes a client of the user for a URL. */
-export interface Setup extends RedisOptions {
+/** The transport's options, and optionally the Redis client to use. */
+export interface TransportSetup extends RedisOptions {
+  /** Creates the Redis client. Without it, the transport creates its own from the URL. */
   readonly connect?: (url: string) => RedisClientLike;
 }
 
-function transportOn(port: number, { connect, ...options }: Setup): RedisTransport {
+function createTransport(port: number, { connect, ...options }: TransportSetup): RedisTransport {
   return redis({ ...connect ? { client: connect(url(port)) } : { url: url(port) }, ...options });
 }
 
-/** Fills a queue. */
-async function fillOurs(queue: string, load: Load, options: Setup): Promise<void> {
-  const bq = new BabelQueue(transportOn(load.port, options), { queue });
+async function fillQueue(queue: string, load: Load, options: TransportSetup): Promise<void> {
+  const bq = new BabelQueue(createTransport(load.port, options), { queue });
   const data = dataOf(load.pad);
   for (const length of pages(load)) {
     await bq.publishMany(Array.from({ length }, () => ({ message: URN, data })));
@@ -35,22 +35,22 @@ async function fillOurs(queue: string, load: Load, options: Setup): Promise<void
   await bq.close();
 }
 
-/** Drains a queue with the whole worker and returns the time, in milliseconds. */
-async function drainOurs(queue: string, load: Load, options: Setup): Promise<number> {
+/** Drains the queue with a complete worker. Returns how long that took, in milliseconds. */
+async function drainQueue(queue: string, load: Load, options: TransportSetup): Promise<number> {
   const { port, workerPort = port, count, concurrency, handlerMs } = load;
-  const transport = transportOn(workerPort, options);
+  const transport = createTransport(workerPort, options);
   const bq = new BabelQueue(transport, { queue, onEvent: () => {} });
-  const took = await drain(bq, URN, count, { concurrency }, handlerMs);
+  const elapsedMs = await drain(bq, URN, count, { concurrency }, handlerMs);
   await bq.close();
-  return took;
+  return elapsedMs;
 }
 
-/** Messages a second. */
-export function ours(options: Setup): Peer {
+/** Returns a measurement that fills a queue, and then times a worker that drains it. */
+export function ourWorker(options: TransportSetup): Peer {
   return async (load) => {
     const queue = `b-${crypto.randomUUID()}`;
-    await fillOurs(queue, load, options);
-    return load.count / await drainOurs(queue, load, options) * 1_000;
+    await fillQueue(queue, load, options);
+    return load.count / await drainQueue(queue, load, options) * 1_000;
   };
 }
 
@@ -58,35 +58,35 @@ export function ours(options: Setup): Peer {
 export async function publishOurs(
   port: number,
   count: number,
-  options: Setup = {},
+  options: TransportSetup = {},
 ): Promise<number> {
-  const bq = new BabelQueue(transportOn(port, options), {
+  const bq = new BabelQueue(createTransport(port, options), {
     queue: `b-${crypto.randomUUID()}`,
   });
   await bq.connect();
-  const took = await inFlight(count, 50, () => bq.publish(URN, DATA));
+  const elapsedMs = await inFlight(count, 50, () => bq.publish(URN, DATA));
   await bq.close();
-  return count / took * 1_000;
+  return count / elapsedMs * 1_000;
 }
 
-/** From the call of publish to the handler, on an idle worker; the median, in milliseconds. */
+/** Returns the median time in milliseconds from `publish` to an idle worker's handler. */
 export async function pickUpOurs(
   port: number,
   times: number,
-  options: Setup,
+  options: TransportSetup,
 ): Promise<number> {
-  const transport = transportOn(port, options);
+  const transport = createTransport(port, options);
   const bq = new BabelQueue(transport, { queue: `b-${crypto.randomUUID()}`, onEvent: () => {} });
-  let entered: () => void = () => {};
-  bq.handle(URN, () => entered());
+  let onHandlerCalled: () => void = () => {};
+  bq.handle(URN, () => onHandlerCalled());
   const stop = new AbortController();
-  const run = bq.run({ signal: stop.signal });
-  const median = await pickUp(times, (handled) => {
-    entered = handled;
+  const running = bq.run({ signal: stop.signal });
+  const medianMs = await pickUp(times, (handled) => {
+    onHandlerCalled = handled;
     return bq.publish(URN, DATA);
   });
   stop.abort();
-  await run;
+  await running;
   await bq.close();
-  return median;
+  return medianMs;
 }

@@ -1,7 +1,12 @@
 /**
- * Measures the reserve script beside Laravel's way with cjson, and the whole worker beside BullMQ and
- * bee-queue, each with its default options: on loopback, and with the server at a distance.
- * On Bun it first compares `Bun.redis` with ioredis, and the argument `clients` ends it there.
+ * The main Redis benchmark. It compares, in this order:
+ *
+ * 1. On Bun only, `Bun.redis` with ioredis. With the argument `clients`, it exits after that.
+ * 2. Two ways for the Lua script to raise `attempts` when it reserves a message: `splice` edits the
+ *    digits, and `cjson` decodes and re-encodes the body, as Laravel does.
+ * 3. This library with BullMQ and bee-queue, all with default options, on loopback. `legacy` and
+ *    `zset` are the transport's two key layouts.
+ * 4. This library with BullMQ, through a proxy that adds latency.
  *
  * @module
  */
@@ -15,116 +20,126 @@ import { platform, ratioInTurn, report } from "../support/measure.ts";
 import { beeQueue, pickUpBee, publishBee } from "./bee.ts";
 import { bullmq, pickUpBull, publishBull } from "./bull.ts";
 import { compareClients } from "./bun_client.ts";
-import { ours, pickUpOurs, publishOurs } from "./ours.ts";
-import { serverTime } from "./script.ts";
+import { ourWorker, pickUpOurs, publishOurs } from "./ours.ts";
+import { measureScriptUs } from "./script.ts";
 import { roundsAndJobs } from "../support/rounds.ts";
 
 const [ROUNDS, JOBS] = roundsAndJobs(3, 4_000);
-const PICK_UPS = 21;
-const KB64 = 65_000;
+const LATENCY_SAMPLES = 21;
+const PAD_64_KB = 65_000;
 
 const broker = await startRedis();
 const { port } = broker;
-const load = (concurrency: number, pad = 0, count = JOBS): Load => ({
+/** `pad` is the extra bytes per payload. Larger payloads get fewer messages, but at least 100. */
+const loadOf = (concurrency: number, pad = 0, count = JOBS): Load => ({
   port,
   concurrency,
   pad,
   count: Math.max(100, Math.floor(count * 4_000 / (pad + 4_000))),
 });
 
-/** Ways of doing one work, by name. Each returns its speed. */
-type Ways = Readonly<Record<string, () => Promise<number>>>;
+/** Competing measurements of one task, by name. Each returns a speed, so higher is better. */
+type Entrants = Readonly<Record<string, () => Promise<number>>>;
 
-/** Runs all ways in turn, after a round to warm up, and reports each of ours beside each other one. */
-async function race(work: string, size: string, own: Ways, others: Ways): Promise<void> {
+/**
+ * Runs every entrant once per round, after a warm-up round. Reports the median speed ratio of
+ * each of `ours` to each of `others`. `task` and `size` only label the rows.
+ */
+async function compare(
+  task: string,
+  size: string,
+  ours: Entrants,
+  others: Entrants,
+): Promise<void> {
   const rounds: Record<string, number>[] = [];
   for (let round = 0; round <= ROUNDS; round++) {
     const speeds: Record<string, number> = {};
-    for (const [name, way] of Object.entries({ ...others, ...own })) speeds[name] = await way();
+    for (const [name, run] of Object.entries({ ...others, ...ours })) speeds[name] = await run();
     if (round > 0) rounds.push(speeds);
   }
-  for (const layout of Object.keys(own)) {
+  for (const layout of Object.keys(ours)) {
     for (const other of Object.keys(others)) {
       const ratios = rounds.map((speeds) => speeds[layout]! / speeds[other]!);
-      report(`${layout}, ${work} / ${other}, ${size}`, median(ratios));
+      report(`${layout}, ${task} / ${other}, ${size}`, median(ratios));
     }
   }
 }
 
-function layoutsOn(on: Load): Ways {
-  return { legacy: () => ours({})(on), zset: () => ours({ layout: "zset" })(on) };
+function ourLayouts(load: Load): Entrants {
+  return { legacy: () => ourWorker({})(load), zset: () => ourWorker({ layout: "zset" })(load) };
 }
 
-function raceWorkers(work: string, size: string, on: Load): Promise<void> {
-  return race(
-    work,
+function compareWorkers(task: string, size: string, load: Load): Promise<void> {
+  return compare(
+    task,
     size,
-    layoutsOn(on),
-    { BullMQ: () => bullmq(on), "bee-queue": () => beeQueue(on) },
+    ourLayouts(load),
+    { BullMQ: () => bullmq(load), "bee-queue": () => beeQueue(load) },
   );
 }
 
 console.log(`Redis on ${platform}, ${ROUNDS} rounds of ${JOBS} messages: times as fast`);
 if (IS_BUN) {
   await compareClients(ROUNDS, {
-    "50 handlers, 0.3 KB": load(50),
-    "1 handler, 0.3 KB": load(1, 0, JOBS / 4),
-    "50 handlers, 64 KB": load(50, KB64),
-  }, load(50));
+    "50 handlers, 0.3 KB": loadOf(50),
+    "1 handler, 0.3 KB": loadOf(1, 0, JOBS / 4),
+    "50 handlers, 64 KB": loadOf(50, PAD_64_KB),
+  }, loadOf(50));
   if (process.argv.includes("clients")) {
     await broker.stop();
     process.exit();
   }
 }
-for (const [size, pad] of [["0.3 KB", 0], ["64 KB", KB64]] as const) {
-  const time = (mode: "splice" | "cjson") => () =>
-    serverTime(port, { mode, batch: 50, pad }, load(1, pad).count);
-  // These are times, so the ratio is inverted.
-  const value = await ratioInTurn(ROUNDS, time("cjson"), time("splice"));
-  report(`splice / cjson in the script, 50 a call, ${size}`, value);
+for (const [size, pad] of [["0.3 KB", 0], ["64 KB", PAD_64_KB]] as const) {
+  const scriptTime = (mode: "splice" | "cjson") => () =>
+    measureScriptUs(port, { mode, batch: 50, pad }, loadOf(1, pad).count);
+  // These measure time rather than speed, so the order of the operands is the reverse of the title.
+  const ratio = await ratioInTurn(ROUNDS, scriptTime("cjson"), scriptTime("splice"));
+  report(`splice / cjson in the script, 50 a call, ${size}`, ratio);
 }
-await raceWorkers("50 handlers", "0.3 KB", load(50));
-await raceWorkers("1 handler", "0.3 KB", load(1, 0, JOBS / 4));
-await raceWorkers("50 handlers", "64 KB", load(50, KB64));
-await race("publish, 50 in flight", "0.3 KB", { legacy: () => publishOurs(port, JOBS) }, {
+await compareWorkers("50 handlers", "0.3 KB", loadOf(50));
+await compareWorkers("1 handler", "0.3 KB", loadOf(1, 0, JOBS / 4));
+await compareWorkers("50 handlers", "64 KB", loadOf(50, PAD_64_KB));
+await compare("publish, 50 in flight", "0.3 KB", { legacy: () => publishOurs(port, JOBS) }, {
   BullMQ: () => publishBull(port, JOBS),
   "bee-queue": () => publishBee(port, JOBS),
 });
-// These are times, too.
-await race("idle pick-up, median", "0.3 KB", {
-  legacy: async () => 1 / await pickUpOurs(port, PICK_UPS, {}),
-  zset: async () => 1 / await pickUpOurs(port, PICK_UPS, { layout: "zset" }),
+// Pick-up latency is the time from a publish to the handler. Its reciprocal serves as the speed.
+await compare("idle pick-up, median", "0.3 KB", {
+  legacy: async () => 1 / await pickUpOurs(port, LATENCY_SAMPLES, {}),
+  zset: async () => 1 / await pickUpOurs(port, LATENCY_SAMPLES, { layout: "zset" }),
 }, {
-  BullMQ: async () => 1 / await pickUpBull(port, PICK_UPS),
-  "bee-queue": async () => 1 / await pickUpBee(port, PICK_UPS),
+  BullMQ: async () => 1 / await pickUpBull(port, LATENCY_SAMPLES),
+  "bee-queue": async () => 1 / await pickUpBee(port, LATENCY_SAMPLES),
 });
 
-const distant = await atDistance(port);
-const away = (on: Load): Load => ({ ...on, workerPort: distant.port });
+const proxy = await atDistance(port);
+const viaProxy = (load: Load): Load => ({ ...load, workerPort: proxy.port });
 for (
-  const [concurrency, work] of [[1, "1 handler"], [10, "10 handlers"], [50, "50 handlers"]] as const
+  const [concurrency, task] of [[1, "1 handler"], [10, "10 handlers"], [50, "50 handlers"]] as const
 ) {
-  const on = away(load(concurrency));
-  // BullMQ waits for a round trip in each slot, so fewer messages give it as long a run.
-  const few = away(load(concurrency, 0, Math.min(JOBS, JOBS * concurrency / 16)));
-  await race(`${work}, ${AWAY}`, "0.3 KB", layoutsOn(on), { BullMQ: () => bullmq(few) });
+  const load = viaProxy(loadOf(concurrency));
+  // Each BullMQ handler waits for a round trip per message, so BullMQ needs fewer messages for a
+  // run of similar length.
+  const bullLoad = viaProxy(loadOf(concurrency, 0, Math.min(JOBS, JOBS * concurrency / 16)));
+  await compare(`${task}, ${AWAY}`, "0.3 KB", ourLayouts(load), { BullMQ: () => bullmq(bullLoad) });
 }
-const large = away(load(50, KB64));
-await race(`50 handlers, ${AWAY}`, "64 KB", layoutsOn(large), { BullMQ: () => bullmq(large) });
-await race(`publish, 50 in flight, ${AWAY}`, "0.3 KB", {
-  legacy: () => publishOurs(distant.port, JOBS),
+const large = viaProxy(loadOf(50, PAD_64_KB));
+await compare(`50 handlers, ${AWAY}`, "64 KB", ourLayouts(large), { BullMQ: () => bullmq(large) });
+await compare(`publish, 50 in flight, ${AWAY}`, "0.3 KB", {
+  legacy: () => publishOurs(proxy.port, JOBS),
 }, {
-  BullMQ: () => publishBull(distant.port, JOBS),
+  BullMQ: () => publishBull(proxy.port, JOBS),
 });
-await race(`idle pick-up, median, ${AWAY}`, "0.3 KB", {
-  legacy: async () => 1 / await pickUpOurs(distant.port, PICK_UPS, {}),
-  zset: async () => 1 / await pickUpOurs(distant.port, PICK_UPS, { layout: "zset" }),
-}, { BullMQ: async () => 1 / await pickUpBull(distant.port, PICK_UPS) });
-const busy = { ...load(10, 0, JOBS / 2), handlerMs: 5 };
+await compare(`idle pick-up, median, ${AWAY}`, "0.3 KB", {
+  legacy: async () => 1 / await pickUpOurs(proxy.port, LATENCY_SAMPLES, {}),
+  zset: async () => 1 / await pickUpOurs(proxy.port, LATENCY_SAMPLES, { layout: "zset" }),
+}, { BullMQ: async () => 1 / await pickUpBull(proxy.port, LATENCY_SAMPLES) });
+const busy = { ...loadOf(10, 0, JOBS / 2), handlerMs: 5 };
 for (const layout of ["legacy", "zset"] as const) {
-  const work = ours({ layout });
-  const value = await ratioInTurn(ROUNDS, () => work(away(busy)), () => work(busy));
-  report(`${layout}, 10 handlers of 5 ms, ${AWAY} / at no distance`, value);
+  const measure = ourWorker({ layout });
+  const ratio = await ratioInTurn(ROUNDS, () => measure(viaProxy(busy)), () => measure(busy));
+  report(`${layout}, 10 handlers of 5 ms, ${AWAY} / at no distance`, ratio);
 }
-await distant.stop();
+await proxy.stop();
 await broker.stop();

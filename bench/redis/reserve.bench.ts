@@ -1,14 +1,14 @@
 /**
- * Measures the throughput of the Lua reserve under `deno bench -A`. Without permissions or a Redis,
- * it says on stderr how to get these rows.
+ * Measures how fast the transport's Lua script reserves messages. Run it with `deno bench -A`. If
+ * permissions or a Redis server are missing, it measures nothing and prints the remedy to stderr.
  *
  * @module
  */
 
 import type { RespClient } from "../../tests/fixtures/brokers/resp.ts";
-import { MESSAGES, reserveBacklog } from "./reserve.ts";
+import { BACKLOG_SIZE, reserveBacklog } from "./reserve.ts";
 
-const BATCHES: readonly number[] = [1, 10, 50];
+const BATCH_SIZES: readonly number[] = [1, 10, 50];
 const PERMISSIONS: readonly Deno.PermissionDescriptor[] = [
   { name: "env" },
   { name: "read" },
@@ -17,7 +17,10 @@ const PERMISSIONS: readonly Deno.PermissionDescriptor[] = [
   { name: "net", host: "127.0.0.1" },
 ];
 
-/** Connects to the Redis of the tests. One that is started here ends with this process. */
+/**
+ * Connects to the Redis server that the tests use, or returns `undefined` if it cannot. A server
+ * that has to be started here stops with this process.
+ */
 async function connect(): Promise<RespClient | undefined> {
   if (PERMISSIONS.some((needed) => Deno.permissions.querySync(needed).state !== "granted")) {
     console.error("To measure the Lua reserve on Redis too, run: deno bench -A");
@@ -40,12 +43,12 @@ async function connect(): Promise<RespClient | undefined> {
 const client = await connect();
 if (client !== undefined) {
   for (const layout of ["legacy", "zset"] as const) {
-    for (const batch of BATCHES) {
+    for (const batch of BATCH_SIZES) {
       Deno.bench({
-        name: `reserve ${MESSAGES.toLocaleString("en")} messages, ${layout}, ${batch} a call`,
+        name: `reserve ${BACKLOG_SIZE.toLocaleString("en")} messages, ${layout}, ${batch} a call`,
         group: `Lua reserve, ${layout}: iter/s is thousands of messages a second`,
         baseline: batch === 1,
-        // Deno waits only for a function that is declared async.
+        // Deno awaits a benchmark function only if it is declared `async`.
         fn: async (timer) => await reserveBacklog(client, layout, batch, timer),
       });
     }

@@ -1,5 +1,6 @@
 /**
- * Reserves a backlog with the script calls that the Redis transport builds by default.
+ * One iteration of `reserve.bench.ts`. It reserves a backlog of messages without a worker, using
+ * the same Lua script calls that the Redis transport builds with its default options.
  *
  * @module
  */
@@ -15,45 +16,49 @@ import { dataOf } from "../support/load.ts";
 
 type LayoutName = "legacy" | "zset";
 
-/** The size of a backlog. */
-export const MESSAGES = 1_000;
+/** The number of messages that one iteration reserves. */
+export const BACKLOG_SIZE = 1_000;
 
 const QUEUE = `b-${crypto.randomUUID()}`;
-const BODIES: readonly string[] = Array.from({ length: MESSAGES }, newBody);
+const BODIES: readonly string[] = Array.from({ length: BACKLOG_SIZE }, newBody);
 
 function newBody(): string {
   const envelope = EnvelopeCodec.make("urn:babel:orders:created", dataOf(0), { queue: QUEUE });
   return EnvelopeCodec.encode(envelope);
 }
 
-function queueOf(layout: LayoutName): QueueLayout {
+function createQueueLayout(layout: LayoutName): QueueLayout {
   const options = resolveOptions({ layout });
   if (layout === "zset") return zsetLayout(options).queue(QUEUE);
   const bytes = (length: number): Uint8Array => crypto.getRandomValues(new Uint8Array(length));
   return legacyLayout({ ...options, bytes }).queue(QUEUE);
 }
 
-/** Fills a queue and reserves all of it, one call after another. Only the reserving is timed. */
+/** Fills a queue and reserves all of it in sequential calls. Only the reserving is timed. */
 export async function reserveBacklog(
   client: RespClient,
   layout: LayoutName,
   batch: number,
   timer: Deno.BenchContext,
 ): Promise<void> {
-  const queue = queueOf(layout);
+  const queue = createQueueLayout(layout);
   try {
+    // This call is built only to obtain the script's source.
     await client.call("SCRIPT", "LOAD", queue.settleAndReserve(0, [], Date.now()).script.source);
     await client.call("RPUSH", queue.places.ready, ...BODIES);
+    // The zset layout also keeps a list of wake-up tokens, one for each message.
     if (queue.wakeKey) await client.call("RPUSH", queue.wakeKey, ...BODIES.map(() => "1"));
     timer.start();
-    for (let left = MESSAGES; left > 0; left -= batch) await reserve(client, queue, batch);
+    for (let remaining = BACKLOG_SIZE; remaining > 0; remaining -= batch) {
+      await reserveBatch(client, queue, batch);
+    }
     timer.end();
   } finally {
     await client.call("DEL", ...queue.keys);
   }
 }
 
-async function reserve(client: RespClient, queue: QueueLayout, batch: number): Promise<void> {
+async function reserveBatch(client: RespClient, queue: QueueLayout, batch: number): Promise<void> {
   const { script, keys, args, reserved } = queue.settleAndReserve(batch, [], Date.now());
   const reply = await client.call("EVALSHA", script.sha, keys.length, ...keys, ...args);
   const { bodies, kinds, problem } = readWork(reply as RedisReply);

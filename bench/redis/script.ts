@@ -1,5 +1,6 @@
 /**
- * Measures the time that the server spends in the reserve script.
+ * Measures the time that the Redis server spends in `zset_work.lua`, the script that reserves
+ * messages (_jobs_) in the zset layout. `redis.bench.ts` uses this to compare the script's modes.
  *
  * @module
  */
@@ -10,75 +11,87 @@ import type { Script } from "../../transports/redis/client.ts";
 import { ZSET_WORK } from "../../transports/redis/lua/scripts.ts";
 import { dataOf } from "../support/load.ts";
 
-/** One way of reserving. */
-export interface Reserve {
+/** The parameters of one measurement. */
+export interface Options {
+  /** How the script raises `attempts`: by editing the digits, or by re-encoding the whole body. */
   readonly mode: "splice" | "cjson";
-  /** Jobs a call. */
+  /** Jobs reserved per call. */
   readonly batch: number;
-  /** Bytes of data beyond the smallest. */
+  /** The approximate number of extra bytes in each payload. */
   readonly pad: number;
 }
 
-/** As long as the name of the worker's queue, so that keys and bodies have the same sizes. */
+/** Has the length of the queue names in `ours.ts`, so that keys and bodies have the same sizes. */
 const QUEUE = `b-${crypto.randomUUID()}`;
-/** The keys of the measurements. */
-const KEYS: ZsetKeys = zsetKeys(QUEUE);
-/** The keys in the order of the script. */
-const NAMES: readonly string[] = [
-  ...[KEYS.ready, KEYS.reserved, KEYS.notify, KEYS.delayed],
-  `${KEYS.reserved}:scratch`,
-  `${KEYS.reserved}:crashes`,
+const QUEUE_KEYS: ZsetKeys = zsetKeys(QUEUE);
+/** The script's `KEYS`, in the order that it expects. */
+const SCRIPT_KEYS: readonly string[] = [
+  ...[QUEUE_KEYS.ready, QUEUE_KEYS.reserved, QUEUE_KEYS.notify, QUEUE_KEYS.delayed],
+  `${QUEUE_KEYS.reserved}:scratch`,
+  `${QUEUE_KEYS.reserved}:crashes`,
 ];
-const NOW = "1760000000";
+const NOW_S = "1760000000";
 
-/** Keys and arguments of a call that settles nothing. */
-function argumentsOf({ mode, batch }: Reserve): string[] {
-  return [...NAMES, String(batch), NOW, "1760000090", "-1", "1", "262144", mode, "", ""];
+/**
+ * Returns the keys and arguments of a call that only reserves, and settles nothing. The header of
+ * `zset_work.lua` explains each position.
+ */
+function keysAndArgs({ mode, batch }: Options): string[] {
+  return [...SCRIPT_KEYS, String(batch), NOW_S, "1760000090", "-1", "1", "262144", mode, "", ""];
 }
 
-/** Returns a unique body. */
-function bodyOf(data: string, at: number): string {
-  const id = String(at).padStart(12, "0");
+/** Builds an envelope whose ids contain `sequence`, so that every body is unique. */
+function buildBody(data: string, sequence: number): string {
+  const id = String(sequence).padStart(12, "0");
   return `{"job":"urn:babel:orders:created","trace_id":"7b3f9c2a-e41d-4f88-9b2a-${id}",` +
     `"data":${data},"meta":{"id":"f1e2d3c4-b5a6-4789-90ab-${id}",` +
     `"queue":"${QUEUE}","lang":"node","schema_version":1,"created_at":1749132727000},"attempts":0}`;
 }
 
-/** Fills the ready list. */
-async function fill(client: RespClient, count: number, pad: number): Promise<void> {
-  await client.call("DEL", ...NAMES);
+/** Resets the queue, and pushes `count` jobs, each with a wake-up token. */
+async function fillQueue(client: RespClient, count: number, pad: number): Promise<void> {
+  await client.call("DEL", ...SCRIPT_KEYS);
   const data = JSON.stringify(dataOf(pad));
-  const page = Math.max(1, Math.min(1_000, Math.floor(1_000_000 / (pad + 300))));
-  for (let at = 0; at < count; at += page) {
-    const length = Math.min(page, count - at);
-    const bodies = Array.from({ length }, (_, index) => bodyOf(data, at + index));
-    await client.call("RPUSH", KEYS.ready, ...bodies);
-    await client.call("RPUSH", KEYS.notify, ...bodies.map(() => "1"));
+  // Push at most 1,000 jobs, or about 1 MB, per command. The smallest job has about 300 bytes.
+  const pageSize = Math.max(1, Math.min(1_000, Math.floor(1_000_000 / (pad + 300))));
+  for (let pushed = 0; pushed < count; pushed += pageSize) {
+    const length = Math.min(pageSize, count - pushed);
+    const bodies = Array.from({ length }, (_, index) => buildBody(data, pushed + index));
+    await client.call("RPUSH", QUEUE_KEYS.ready, ...bodies);
+    await client.call("RPUSH", QUEUE_KEYS.notify, ...bodies.map(() => "1"));
   }
 }
 
-/** Time that the server spends on one job, in microseconds, by its own count. */
-export async function serverTime(port: number, reserve: Reserve, jobs: number): Promise<number> {
+/** Returns the server's time per reserved job in microseconds, according to `INFO commandstats`. */
+export async function measureScriptUs(
+  port: number,
+  options: Options,
+  jobs: number,
+): Promise<number> {
   const client = await RespClient.connect(port);
   try {
-    await fill(client, jobs, reserve.pad);
+    await fillQueue(client, jobs, options.pad);
     await client.call("SCRIPT", "LOAD", ZSET_WORK.source);
     await client.call("CONFIG", "RESETSTAT");
-    const calls = Math.ceil(jobs / reserve.batch);
-    for (let at = 0; at < calls; at += 16) {
+    const calls = Math.ceil(jobs / options.batch);
+    for (let sent = 0; sent < calls; sent += 16) {
       await Promise.all(
-        Array.from({ length: Math.min(16, calls - at) }, () => call(client, ZSET_WORK, reserve)),
+        Array.from(
+          { length: Math.min(16, calls - sent) },
+          () => runScript(client, ZSET_WORK, options),
+        ),
       );
     }
     const stats = await client.text("INFO", "commandstats");
-    const spent = Number(/cmdstat_evalsha:calls=\d+,usec=(\d+)/.exec(stats)?.[1]);
-    return spent / (jobs - Number(await client.call("LLEN", KEYS.ready)));
+    const spentUs = Number(/cmdstat_evalsha:calls=\d+,usec=(\d+)/.exec(stats)?.[1]);
+    // The script's byte limit can cut a batch short, so leave out the jobs that are still queued.
+    return spentUs / (jobs - Number(await client.call("LLEN", QUEUE_KEYS.ready)));
   } finally {
-    await client.call("DEL", ...NAMES);
+    await client.call("DEL", ...SCRIPT_KEYS);
     await client.close();
   }
 }
 
-async function call(client: RespClient, script: Script, reserve: Reserve): Promise<void> {
-  await client.call("EVALSHA", script.sha, NAMES.length, ...argumentsOf(reserve));
+async function runScript(client: RespClient, script: Script, options: Options): Promise<void> {
+  await client.call("EVALSHA", script.sha, SCRIPT_KEYS.length, ...keysAndArgs(options));
 }

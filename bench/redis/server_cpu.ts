@@ -1,5 +1,5 @@
 /**
- * Reads a Redis server's CPU time, for the benches that measure the load on the server.
+ * Reads a Redis server's CPU time, for the benchmarks that measure the load on the server.
  *
  * @module
  */

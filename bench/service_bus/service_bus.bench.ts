@@ -1,5 +1,6 @@
 /**
- * Measures publishing and the worker on the Service Bus test peer beside the Azure SDK with its own defaults.
+ * Compares this library's publisher and worker against the Azure SDK with its default settings.
+ * Both run on the _test peer_, the emulator of Service Bus that this project's tests use.
  *
  * @module
  */
@@ -22,13 +23,14 @@ import { platform, ratioInTurn, report } from "../support/measure.ts";
 import { roundsAndJobs } from "../support/rounds.ts";
 
 const [ROUNDS, JOBS] = roundsAndJobs(3, 2_000);
-const WINDOW = 100;
+const BATCH_SIZE = 100;
 const HANDLERS = 50;
 const CLOSE_TIMEOUT_MS = 500;
 
+/** A baseline that uses only the Azure SDK. It returns messages per second. */
 type BareLoop = (client: ServiceBusClient, queue: string) => Promise<number>;
 
-function message(): ServiceBusMessage {
+function newMessage(): ServiceBusMessage {
   const { id, traceId, createdAtMs, text } = bareMessage(URN, dataOf(0));
   return {
     body: Buffer.from(text),
@@ -44,17 +46,19 @@ function message(): ServiceBusMessage {
   };
 }
 
-const bareSends: BareLoop = async (client, queue) => {
+const barePublish: BareLoop = async (client, queue) => {
   const sender = client.createSender(queue);
+  // Creating a batch opens the sender's link before the clock starts.
   await sender.createMessageBatch();
-  const send = (): Promise<void> => sender.sendMessages(Array.from({ length: WINDOW }, message));
-  return perSecond(JOBS, await inFlight(JOBS / WINDOW, 1, send));
+  const send = (): Promise<void> =>
+    sender.sendMessages(Array.from({ length: BATCH_SIZE }, newMessage));
+  return perSecond(JOBS, await inFlight(JOBS / BATCH_SIZE, 1, send));
 };
 
-const bareWorks: BareLoop = async (client, queue) => {
-  await bareSends(client, queue);
+const bareConsume: BareLoop = async (client, queue) => {
+  await barePublish(client, queue);
   const { done, tick } = countdown(JOBS);
-  const start = performance.now();
+  const startMs = performance.now();
   client.createReceiver(queue, { skipParsingBodyAsJson: true })
     .subscribe({
       processMessage({ body }) {
@@ -64,15 +68,16 @@ const bareWorks: BareLoop = async (client, queue) => {
       processError: ({ error }) => Promise.reject(error),
     }, { maxConcurrentCalls: HANDLERS });
   await done;
-  return perSecond(JOBS, performance.now() - start);
+  return perSecond(JOBS, performance.now() - startMs);
 };
 
 const peer = await startPeer();
 
 const proxy = await atDistance(peer.port);
-const distant = peer.url.replace(`:${peer.port}`, `:${proxy.port}`);
+const proxyUrl = peer.url.replace(`:${peer.port}`, `:${proxy.port}`);
 
-async function onOurs(url: string, use: (bq: BabelQueue) => Promise<number>): Promise<number> {
+/** Runs `use` with a client of this library on a new queue, and then closes the client. */
+async function withClient(url: string, use: (bq: BabelQueue) => Promise<number>): Promise<number> {
   const fixture = await new Fixture(peer.url).create();
   const bq = new BabelQueue(fixture.make({ url }), {
     queue: fixture.queue,
@@ -82,40 +87,48 @@ async function onOurs(url: string, use: (bq: BabelQueue) => Promise<number>): Pr
   return await use(bq).finally(() => bq.close());
 }
 
-async function line(
-  name: string,
+/** Measures this library and the SDK in alternating rounds, and prints the ratio as one row. */
+async function compare(
+  title: string,
   ours: (bq: BabelQueue) => Promise<number>,
   bare: BareLoop,
   url: string = peer.url,
 ): Promise<void> {
-  const value = await ratioInTurn(ROUNDS, () => onOurs(url, ours), async () => {
+  const ratio = await ratioInTurn(ROUNDS, () => withClient(url, ours), async () => {
     const { queue } = await new Fixture(peer.url).create();
     const client = new ServiceBusClient(url);
-    // The bare client gets the same TCP option as ours, so that the ratio shows the cost of the library.
+    // Our transport's `connect` disables Nagle's algorithm. Give the SDK the same advantage, so
+    // that the ratio shows only the cost of this library.
     await connect(client as unknown as SdkClient, new AbortController().signal, () => {});
-    // Through the proxy, the close of the SDK can wait long for its answer.
+    // Through the proxy, the SDK's `close` can wait a long time for a reply.
     const close = (): Promise<void> =>
       Promise.race([client.close().catch(() => {}), delay(CLOSE_TIMEOUT_MS)]);
     return await bare(client, queue).finally(close);
   });
-  report(`${name} / Azure SDK`, value);
+  report(`${title} / Azure SDK`, ratio);
 }
 
 console.log(`Service Bus on ${platform}, ${ROUNDS} rounds of ${JOBS} messages: times as fast`);
-await line(
-  `publishMany of ${WINDOW}`,
-  (bq) => publishesMany(bq, JOBS, WINDOW),
-  bareSends,
+await compare(
+  `publishMany of ${BATCH_SIZE}`,
+  (bq) => publishesMany(bq, JOBS, BATCH_SIZE),
+  barePublish,
 );
-await line(`worker, ${HANDLERS} handlers`, (bq) => works(bq, JOBS), bareWorks);
-await line(`worker, ${HANDLERS} handlers, ${AWAY}`, (bq) => works(bq, JOBS), bareWorks, distant);
-const busy = (url: string) => (): Promise<number> => onOurs(url, (bq) => worksBusily(bq, JOBS));
+await compare(`worker, ${HANDLERS} handlers`, (bq) => works(bq, JOBS), bareConsume);
+await compare(
+  `worker, ${HANDLERS} handlers, ${AWAY}`,
+  (bq) => works(bq, JOBS),
+  bareConsume,
+  proxyUrl,
+);
+const busyWorker = (url: string) => (): Promise<number> =>
+  withClient(url, (bq) => worksBusily(bq, JOBS));
 report(
   `${BUSY_TITLE}, ${AWAY} / at no distance`,
-  await ratioInTurn(ROUNDS, busy(distant), busy(peer.url)),
+  await ratioInTurn(ROUNDS, busyWorker(proxyUrl), busyWorker(peer.url)),
 );
 
 await proxy.stop();
 await peer.stop();
-// Such a close would keep the process alive.
+// An SDK `close` that is still waiting for its reply would keep the process alive.
 process.exit(0);

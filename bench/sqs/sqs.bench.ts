@@ -1,6 +1,7 @@
 /**
- * Measures the worker on ElasticMQ beside bare SDK loops, one for every ten handlers, with the SDK's
- * own HTTP handler.
+ * Compares this library's worker against plain receive-and-delete loops on the AWS SDK, with the
+ * SDK's default HTTP handler. The baseline runs one loop for every ten of the worker's handlers.
+ * The broker is ElasticMQ, an SQS emulator.
  *
  * @module
  */
@@ -29,21 +30,22 @@ const [ROUNDS, JOBS] = roundsAndJobs(3, 1_500);
 const broker = await startSqs();
 const peer = new Peer(broker.url);
 const proxy = await atDistance(broker.port);
-const distant = Object.assign(new URL(broker.url), { port: proxy.port }).origin;
+const proxyUrl = Object.assign(new URL(broker.url), { port: proxy.port }).origin;
 const producer = new BabelQueue(sqs(optionsFor(broker.url)));
 
-interface Work {
+/** A filled queue for a consumer to drain, and the countdown of its messages. */
+interface Round {
   readonly url: string;
   readonly queue: string;
   readonly queueUrl: string;
   readonly concurrency: number;
-  /** Counts a message that is handled and deleted. */
+  /** Counts one message as handled and deleted. */
   tick(): void;
-  /** Resolves after the last message. */
+  /** Resolves when every message has been counted. */
   readonly done: Promise<void>;
 }
 
-async function ours({ url, queue, concurrency, tick, done }: Work): Promise<void> {
+async function runOurWorker({ url, queue, concurrency, tick, done }: Round): Promise<void> {
   const bq = new BabelQueue(sqs(optionsFor(url)), {
     queue,
     onEvent: ({ type }) => type === "handled" && tick(),
@@ -52,7 +54,7 @@ async function ours({ url, queue, concurrency, tick, done }: Work): Promise<void
   await bq.handle(URN, () => {}).run({ concurrency });
 }
 
-async function bare({ url, queueUrl: QueueUrl, concurrency, tick }: Work): Promise<void> {
+async function runSdkLoops({ url, queueUrl: QueueUrl, concurrency, tick }: Round): Promise<void> {
   const client = new SQSClient({ endpoint: url, region: "us-east-1", credentials: CREDENTIALS });
   await Promise.all(Array.from({ length: concurrency / 10 }, async () => {
     for (;;) {
@@ -66,7 +68,7 @@ async function bare({ url, queueUrl: QueueUrl, concurrency, tick }: Work): Promi
         }),
       );
       if (Messages.length === 0) return;
-      const Entries = Messages.map(handle).map(({ ReceiptHandle }, n) => ({
+      const Entries = Messages.map(parseBody).map(({ ReceiptHandle }, n) => ({
         Id: `${n}`,
         ReceiptHandle,
       }));
@@ -77,14 +79,14 @@ async function bare({ url, queueUrl: QueueUrl, concurrency, tick }: Work): Promi
   client.destroy();
 }
 
-function handle(message: Message): Message {
+function parseBody(message: Message): Message {
   bareData(message.Body!);
   return message;
 }
 
-/** Fills a queue and returns the messages a second that a consumer handles. */
-async function rate(
-  start: (work: Work) => Promise<unknown>,
+/** Fills a new queue, and returns the messages per second at which `consume` drains it. */
+async function measureRate(
+  consume: (work: Round) => Promise<unknown>,
   concurrency: number,
   url: string,
 ): Promise<number> {
@@ -93,16 +95,17 @@ async function rate(
   for (const page of items(JOBS, 500)) {
     await producer.publishMany(page.map((item) => ({ ...item, queue })));
   }
-  const work = { url, queue, queueUrl: await peer.urlOf(queue), concurrency, ...countdown(JOBS) };
+  const round = { url, queue, queueUrl: await peer.urlOf(queue), concurrency, ...countdown(JOBS) };
   const startMs = performance.now();
-  const running = start(work);
-  await Promise.race([work.done, running]);
-  const tookMs = performance.now() - startMs;
+  const running = consume(round);
+  await Promise.race([round.done, running]);
+  const elapsedMs = performance.now() - startMs;
   await running;
-  return perSecond(JOBS, tookMs);
+  return perSecond(JOBS, elapsedMs);
 }
 
-async function busyRate(url: string): Promise<number> {
+/** Returns the messages per second of a worker whose handlers sleep (see `busy_work.ts`). */
+async function measureBusyRate(url: string): Promise<number> {
   const queue = freshQueue();
   await peer.create(queue);
   const bq = new BabelQueue(sqs(optionsFor(url)), { queue, onEvent() {} });
@@ -110,19 +113,19 @@ async function busyRate(url: string): Promise<number> {
 }
 
 console.log(`SQS on ${platform}, ${ROUNDS} rounds of ${JOBS} messages: times as fast`);
-for (const [url, where] of [[broker.url, ""], [distant, `, ${AWAY}`]] as const) {
+for (const [url, titleSuffix] of [[broker.url, ""], [proxyUrl, `, ${AWAY}`]] as const) {
   for (const concurrency of [10, 50]) {
-    const value = await ratioInTurn(
+    const ratio = await ratioInTurn(
       ROUNDS,
-      () => rate(ours, concurrency, url),
-      () => rate(bare, concurrency, url),
+      () => measureRate(runOurWorker, concurrency, url),
+      () => measureRate(runSdkLoops, concurrency, url),
     );
-    report(`worker, ${concurrency} handlers${where} / SDK loops of ten`, value);
+    report(`worker, ${concurrency} handlers${titleSuffix} / SDK loops of ten`, ratio);
   }
 }
 report(
   `${BUSY_TITLE}, ${AWAY} / at no distance`,
-  await ratioInTurn(ROUNDS, () => busyRate(distant), () => busyRate(broker.url)),
+  await ratioInTurn(ROUNDS, () => measureBusyRate(proxyUrl), () => measureBusyRate(broker.url)),
 );
 await producer.close();
 await proxy.stop();

@@ -1,10 +1,11 @@
 /**
- * The baseline of the benches: makes and reads an envelope without this library.
+ * Builds and parses message envelopes without this library. The benchmarks' baselines use these
+ * functions, so that they send and read the same JSON as this library does.
  *
  * @module
  */
 
-/** A message as text, and what of it goes beside the body. */
+/** An envelope as JSON `text`, with the fields that also go into the broker's message metadata. */
 export interface BareMessage {
   readonly id: string;
   readonly traceId: string;
@@ -12,7 +13,7 @@ export interface BareMessage {
   readonly text: string;
 }
 
-/** Makes an envelope with two identifiers and the time, as text. */
+/** Builds an envelope with a random message id, a random trace id and the current time. */
 export function bareMessage(urn: string, data: object): BareMessage {
   const [id, traceId, createdAtMs] = [crypto.randomUUID(), crypto.randomUUID(), Date.now()];
   const text = JSON.stringify({
@@ -25,7 +26,7 @@ export function bareMessage(urn: string, data: object): BareMessage {
   return { id, traceId, createdAtMs, text };
 }
 
-/** Reads an envelope, and takes the data out of it. */
+/** Parses an envelope and returns its payload, after only a minimal check of its shape. */
 export function bareData(text: string): object {
   const { job, data } = JSON.parse(text);
   if (typeof job !== "string" || typeof data !== "object") throw new Error("not a message");

@@ -1,5 +1,5 @@
 /**
- * The publish and worker loops that the benches of all brokers measure.
+ * This library's side of the broker benchmarks: publish and worker loops that run on any transport.
  *
  * @module
  */
@@ -10,37 +10,50 @@ import { countdown, dataOf, inFlight, perSecond, URN } from "./load.ts";
 
 const DATA: object = dataOf(0);
 
-/** Messages for `publishMany`, so many a call. */
+/** Yields `count` messages for `publishMany`, in batches of at most `batchSize`. */
 export function* items(
   count: number,
-  page: number,
+  batchSize: number,
 ): Generator<{ message: string; data: object }[]> {
-  for (let left = count; left > 0; left -= page) {
-    yield Array.from({ length: Math.min(left, page) }, () => ({ message: URN, data: DATA }));
+  for (let remaining = count; remaining > 0; remaining -= batchSize) {
+    yield Array.from(
+      { length: Math.min(remaining, batchSize) },
+      () => ({ message: URN, data: DATA }),
+    );
   }
 }
 
-/** Publishes with so many unconfirmed at a time, each awaited; messages a second. */
+/**
+ * Returns the messages per second with `window` calls of `publish` in flight. An untimed first
+ * publish serves as a warm-up.
+ */
 export async function publishes(bq: BabelQueue, count: number, window: number): Promise<number> {
   await bq.publish(URN, DATA);
   return perSecond(count, await inFlight(count, window, () => bq.publish(URN, DATA)));
 }
 
-/** Publishes so many a call; messages a second. */
-export async function publishesMany(bq: BabelQueue, count: number, page: number): Promise<number> {
+/** Returns the messages per second of sequential `publishMany` calls, after one warm-up publish. */
+export async function publishesMany(
+  bq: BabelQueue,
+  count: number,
+  batchSize: number,
+): Promise<number> {
   await bq.publish(URN, DATA);
-  const start = performance.now();
-  for (const batch of items(count, page)) await bq.publishMany(batch);
-  return perSecond(count, performance.now() - start);
+  const startMs = performance.now();
+  for (const batch of items(count, batchSize)) await bq.publishMany(batch);
+  return perSecond(count, performance.now() - startMs);
 }
 
-/** Fills the queue and works it off; messages a second of the work. */
+/** Fills the queue, and returns the messages per second at which a worker drains it. */
 export async function works(bq: BabelQueue, count: number): Promise<number> {
   for (const batch of items(count, 500)) await bq.publishMany(batch);
   return perSecond(count, await drain(bq, URN, count));
 }
 
-/** Works a queue off with the whole worker: decode, handler, settle, events. Its time, in milliseconds. */
+/**
+ * Runs a complete worker (decoding, handler, settlement and events) until it has handled `count`
+ * messages. Returns the elapsed milliseconds, which exclude connecting and stopping.
+ */
 export async function drain(
   bq: BabelQueue,
   urn: string,
@@ -52,11 +65,11 @@ export async function drain(
   bq.handle(urn, handlerMs > 0 ? () => delay(handlerMs).then(tick) : tick);
   await bq.connect();
   const stop = new AbortController();
-  const start = performance.now();
-  const run = bq.run({ ...options, signal: stop.signal });
+  const startMs = performance.now();
+  const running = bq.run({ ...options, signal: stop.signal });
   await done;
-  const took = performance.now() - start;
+  const elapsedMs = performance.now() - startMs;
   stop.abort();
-  await run;
-  return took;
+  await running;
+  return elapsedMs;
 }

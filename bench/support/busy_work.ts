@@ -1,5 +1,7 @@
 /**
- * A worker whose handlers take time, so that only a wait for the broker can slow it down.
+ * Measures a worker whose handlers sleep for a fixed time. The handlers then set the pace, so only
+ * waiting for the broker can slow the worker down. The benchmarks run it with and without added
+ * network latency, to show whether the worker hides that latency.
  *
  * @module
  */
@@ -11,10 +13,10 @@ import { countdown, perSecond, URN } from "./load.ts";
 const HANDLERS = 10;
 const HANDLER_MS = 5;
 
-/** The start of the title of such a line. */
+/** The title prefix of the result rows that `worksBusily` produces. */
 export const BUSY_TITLE: string = `worker, ${HANDLERS} handlers of ${HANDLER_MS} ms`;
 
-/** Fills the queue and works it off; messages a second, from the first handler on. */
+/** Fills and drains the queue. Returns messages per second, timed from the first handler call. */
 export async function worksBusily(bq: BabelQueue, count: number): Promise<number> {
   for (const batch of items(count, 500)) await bq.publishMany(batch);
   const { done, tick } = countdown(count);
@@ -24,10 +26,10 @@ export async function worksBusily(bq: BabelQueue, count: number): Promise<number
     await new Promise((resolve) => setTimeout(resolve, HANDLER_MS));
     tick();
   });
-  const run = bq.run({ concurrency: HANDLERS });
+  const running = bq.run({ concurrency: HANDLERS });
   await done;
-  const tookMs = performance.now() - startMs!;
+  const elapsedMs = performance.now() - startMs!;
   await bq.stop();
-  await run;
-  return perSecond(count, tookMs);
+  await running;
+  return perSecond(count, elapsedMs);
 }

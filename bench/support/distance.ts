@@ -1,6 +1,6 @@
 /**
- * Puts a broker at a distance, as it is in any cloud. The proxy has its own process, so that it takes no time from
- * the client that is measured.
+ * Simulates a remote broker, as in any cloud, with a proxy that adds network latency. The proxy
+ * runs in its own process, so that it takes no time from the client being measured.
  *
  * @module
  */
@@ -8,13 +8,16 @@
 import { fileURLToPath } from "node:url";
 import { type Listener, startListener } from "./listener.ts";
 
-/** The round trip to a distant broker, in milliseconds. */
+/** The round-trip time that the proxy adds by default. */
 export const DISTANCE_MS = 2;
 
-/** The end of the title of a line that is measured at that distance. */
+/** The label for result rows that are measured through the proxy. */
 export const AWAY: string = `${DISTANCE_MS} ms away`;
 
-/** Starts a proxy to a port of 127.0.0.1. It runs on Node, so that every platform meets the same one. */
+/**
+ * Starts a delaying proxy to `port` on 127.0.0.1. The proxy always runs on Node, so that benchmarks
+ * on every runtime use the same proxy.
+ */
 export function atDistance(
   port: number,
   roundTripMs: number = DISTANCE_MS,

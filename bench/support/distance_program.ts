@@ -1,6 +1,7 @@
 /**
- * A proxy that delays both directions. It takes the broker's port and the round trip in milliseconds, prints its own
- * port, and ends with its standard input.
+ * The proxy process that `distance.ts` starts. Its arguments are the broker's port and a round-trip
+ * time in milliseconds, and it delays each direction by half that time. It prints its own port, and
+ * exits when its standard input closes.
  *
  * @module
  */

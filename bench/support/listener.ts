@@ -1,5 +1,5 @@
 /**
- * Runs a server in a process of its own.
+ * Runs a benchmark's helper server, such as a proxy, in a child process.
  *
  * @module
  */
@@ -10,18 +10,21 @@ import { createInterface } from "node:readline";
 
 /** A running server. */
 export interface Listener {
-  /** Its port on 127.0.0.1. */
+  /** The server's port on 127.0.0.1. */
   readonly port: number;
-  /** Ends the server. It also ends with this process. */
+  /** Stops the server and waits for it to exit. The server also exits when this process does. */
   stop(): Promise<void>;
 }
 
-/** Starts a program that prints its port, and ends with its standard input. */
+/**
+ * Starts a server program and waits until it listens. The program must print its port as its first
+ * line, and must exit when its standard input closes.
+ */
 export async function startListener(command: string, args: readonly string[]): Promise<Listener> {
   const child = spawn(command, args, { stdio: ["pipe", "pipe", "inherit"] });
-  const ended = once(child, "exit");
+  const exited = once(child, "exit");
   const listening = once(createInterface({ input: child.stdout }), "line");
-  const [line] = await Promise.race([listening, ended.then(() => [])]);
+  const [line] = await Promise.race([listening, exited.then(() => [])]);
   if (line === undefined) {
     throw new Error(`Cannot run '${command} ${args.join(" ")}': it printed no port`);
   }
@@ -29,7 +32,7 @@ export async function startListener(command: string, args: readonly string[]): P
     port: Number(line),
     async stop(): Promise<void> {
       child.stdin.end();
-      await ended;
+      await exited;
     },
   };
 }

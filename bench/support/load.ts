@@ -1,38 +1,39 @@
 /**
- * The load and the timing that all worker benches share.
+ * Sample messages and timing helpers that the benchmarks share.
  *
  * @module
  */
 
 /** The parameters of one measurement. */
 export interface Load {
+  /** The broker's port on 127.0.0.1. */
   readonly port: number;
-  /** Messages. */
+  /** The number of messages. */
   readonly count: number;
-  /** Handlers at a time. */
+  /** The number of concurrent handlers. */
   readonly concurrency: number;
-  /** Bytes of data beyond the smallest. */
+  /** The approximate number of extra bytes in each payload. 0 gives the smallest payload. */
   readonly pad: number;
-  /** The port that the worker uses, where its broker is at a distance. The queue is filled through `port`. */
+  /** The port of a delaying proxy for the worker to use. The queue is still filled via `port`. */
   readonly workerPort?: number;
-  /** The time that a handler takes, in milliseconds. Only our own worker has such handlers. */
+  /** How long each handler sleeps. In `bench/redis`, only this library's worker supports it. */
   readonly handlerMs?: number;
 }
 
 /** The URN of every message. */
 export const URN = "urn:babel:bench:order";
 
-/** One way of working; gives messages a second, filling the queue not included. */
+/** Measures one library's worker. Returns messages per second, not counting the queue's filling. */
 export type Peer = (load: Load) => Promise<number>;
 
-const DATA = { order_id: 1042, customer: "c-77", total_cents: 12_990, paid: true };
+const BASE_ORDER = { order_id: 1042, customer: "c-77", total_cents: 12_990, paid: true };
 
-/** About the length of an item, as JSON. */
+/** The approximate size of one order item as JSON. */
 const ITEM_BYTES = 105;
 
-/** Data of about that many bytes beyond the smallest. */
+/** Returns a sample order, padded with about `pad` bytes of items. */
 export function dataOf(pad: number): object {
-  if (pad < ITEM_BYTES) return DATA;
+  if (pad < ITEM_BYTES) return BASE_ORDER;
   const items = Array.from({ length: Math.floor(pad / ITEM_BYTES) }, (_, n) => ({
     sku: `A-${1_000 + n}`,
     title: `A plain title of some length ${n}`,
@@ -40,63 +41,66 @@ export function dataOf(pad: number): object {
     price_cents: 1_299 + 13 * n,
     active: n % 2 === 0,
   }));
-  return { ...DATA, items };
+  return { ...BASE_ORDER, items };
 }
 
-/** Resolves after so many calls. */
+/** Returns a latch: `done` resolves when `tick` has been called `count` times. */
 export function countdown(
   count: number,
 ): { readonly done: Promise<void>; readonly tick: () => void } {
   const { promise, resolve } = Promise.withResolvers<void>();
-  let left = count;
-  return { done: promise, tick: () => --left === 0 && resolve() };
+  let remaining = count;
+  return { done: promise, tick: () => --remaining === 0 && resolve() };
 }
 
-/** Messages that are published at a time. */
+/** Yields the batch sizes for filling a queue. Each is at most 500 messages, or about 500 KB. */
 export function* pages({ count, pad }: Load): Generator<number> {
-  const page = Math.max(1, Math.min(500, Math.floor(500_000 / (pad + 1))));
-  for (let at = 0; at < count; at += page) yield Math.min(page, count - at);
+  const pageSize = Math.max(1, Math.min(500, Math.floor(500_000 / (pad + 1))));
+  for (let offset = 0; offset < count; offset += pageSize) yield Math.min(pageSize, count - offset);
 }
 
-/** Time of `count` calls of which `width` are under way, in milliseconds. */
+/** Calls `send` `count` times, `concurrency` at a time, and returns the elapsed milliseconds. */
 export async function inFlight(
   count: number,
-  width: number,
+  concurrency: number,
   send: () => Promise<unknown>,
 ): Promise<number> {
-  let left = count;
-  const start = performance.now();
-  await Promise.all(Array.from({ length: width }, async () => {
-    while (left-- > 0) await send();
+  let remaining = count;
+  const startMs = performance.now();
+  await Promise.all(Array.from({ length: concurrency }, async () => {
+    while (remaining-- > 0) await send();
   }));
-  return performance.now() - start;
+  return performance.now() - startMs;
 }
 
-/** Time until the handler is entered; the median, in milliseconds. */
+/**
+ * Returns the median time in milliseconds from a publish until an idle worker calls the handler.
+ * `publish` must send one message, and arrange for the handler to call `handled`.
+ */
 export async function pickUp(
-  times: number,
+  samples: number,
   publish: (handled: () => void) => Promise<unknown>,
 ): Promise<number> {
-  const took: number[] = [];
-  for (let at = 0; at < times; at++) {
-    // Long enough for the worker to be idle again.
+  const latenciesMs: number[] = [];
+  for (let sample = 0; sample < samples; sample++) {
+    // Give the worker time to become idle again.
     await new Promise((resolve) => setTimeout(resolve, 15));
-    const { promise, resolve } = Promise.withResolvers<void>();
-    const start = performance.now();
+    const { promise: handlerCalled, resolve } = Promise.withResolvers<void>();
+    const startMs = performance.now();
     const sent = publish(resolve);
-    await promise;
-    took.push(performance.now() - start);
+    await handlerCalled;
+    latenciesMs.push(performance.now() - startMs);
     await sent;
   }
-  return median(took);
+  return median(latenciesMs);
 }
 
-/** Messages a second. */
-export function perSecond(count: number, tookMs: number): number {
-  return count / tookMs * 1_000;
+/** Converts a count and a duration to a rate per second. */
+export function perSecond(count: number, elapsedMs: number): number {
+  return count / elapsedMs * 1_000;
 }
 
-/** The middle one. */
+/** Returns the middle value (the higher of two for an even count), or `NaN` if there is none. */
 export function median(values: readonly number[]): number {
   return values.toSorted((left, right) => left - right)[values.length >> 1] ?? NaN;
 }

@@ -1,5 +1,7 @@
 /**
- * Measures two ways in turn, and reports the result.
+ * Compares the speed of two implementations by running them in alternating rounds, and prints the
+ * results. `ratio` is for short synchronous functions, and `ratioInTurn` for asynchronous runs that
+ * measure their own rate. Note that the two take their operands in opposite order.
  *
  * @module
  */
@@ -9,79 +11,79 @@ import { median } from "./load.ts";
 
 const globals = globalThis as { Deno?: unknown; Bun?: unknown };
 
-/** The name of this platform. */
+/** The name of the JavaScript runtime: `deno`, `bun` or `node`. */
 export const platform: string = globals.Deno ? "deno" : globals.Bun ? "bun" : "node";
 
+// These settings apply only to `ratio`.
 const ROUNDS = 40;
 const ROUND_MS = 3;
-const WARM_MS = 60;
+const WARM_UP_MS = 60;
 
+/** Receives every result, so that the engine cannot optimize the measured work away. */
 let sink: unknown;
 
-/** Time of one call, in milliseconds, over `calls` calls. */
-function timeOf(work: () => unknown, calls: number): number {
-  const start = performance.now();
+/** Calls `work` `calls` times, and returns the mean time per call. */
+function timePerCallMs(work: () => unknown, calls: number): number {
+  const startMs = performance.now();
   for (let call = 0; call < calls; call++) sink = work();
-  return (performance.now() - start) / calls;
+  return (performance.now() - startMs) / calls;
 }
 
-/**
- * Returns the number of calls of `work` that fill a round. Counting them also warms up the
- * compiler.
- */
-function callsOf(work: () => unknown): number {
+/** Returns how many calls of `work` take about `ROUND_MS`. This also warms up the JIT compiler. */
+function calibrateCalls(work: () => unknown): number {
   let calls = 1;
-  for (let spent = 0;;) {
-    const total = timeOf(work, calls) * calls;
-    spent += total;
-    if (spent > WARM_MS) return Math.max(1, Math.round((calls * ROUND_MS) / total));
-    if (total < ROUND_MS) calls *= 2;
+  for (let spentMs = 0;;) {
+    const batchMs = timePerCallMs(work, calls) * calls;
+    spentMs += batchMs;
+    if (spentMs > WARM_UP_MS) return Math.max(1, Math.round((calls * ROUND_MS) / batchMs));
+    if (batchMs < ROUND_MS) calls *= 2;
   }
 }
 
 /**
- * Returns the speed of `own` relative to `base`. It alternates them and compares their fastest
- * rounds, which reduces noise.
+ * Returns the speed of `candidate` relative to `baseline`, so 2 means twice as fast. It alternates
+ * between them and compares their fastest rounds, which reduces noise.
  */
-export function ratio(base: () => unknown, own: () => unknown): number {
-  const baseCalls = callsOf(base);
-  const ownCalls = callsOf(own);
-  let [fastestBase, fastestOwn] = [Infinity, Infinity];
+export function ratio(baseline: () => unknown, candidate: () => unknown): number {
+  const baselineCalls = calibrateCalls(baseline);
+  const candidateCalls = calibrateCalls(candidate);
+  let [bestBaselineMs, bestCandidateMs] = [Infinity, Infinity];
   for (let round = 0; round < ROUNDS; round++) {
-    fastestBase = Math.min(fastestBase, timeOf(base, baseCalls));
-    fastestOwn = Math.min(fastestOwn, timeOf(own, ownCalls));
+    bestBaselineMs = Math.min(bestBaselineMs, timePerCallMs(baseline, baselineCalls));
+    bestCandidateMs = Math.min(bestCandidateMs, timePerCallMs(candidate, candidateCalls));
   }
-  return fastestBase / fastestOwn;
+  return bestBaselineMs / bestCandidateMs;
 }
 
 /**
- * Returns the throughput of `own` relative to `base`: the median of alternating rounds, after one
- * round of each to warm up. With `BQ_BENCH_RATES` it also prints the median rate of each side.
+ * Returns the throughput of `candidate` relative to `baseline`, each of which returns its own rate.
+ * The result is the median ratio of alternating rounds, after one warm-up round of each. If the
+ * environment variable `BQ_BENCH_RATES` is set, this also prints the median rate of each side.
  */
 export async function ratioInTurn(
   rounds: number,
-  own: () => Promise<number>,
-  base: () => Promise<number>,
+  candidate: () => Promise<number>,
+  baseline: () => Promise<number>,
 ): Promise<number> {
   const pairs: { own: number; base: number }[] = [];
   for (let round = 0; round <= rounds; round++) {
-    const pair = { base: await base(), own: await own() };
+    const pair = { base: await baseline(), own: await candidate() };
     if (round > 0) pairs.push(pair);
   }
   if (process.env.BQ_BENCH_RATES) {
-    const rate = (side: "own" | "base"): number =>
+    const medianRate = (side: "own" | "base"): number =>
       Number(median(pairs.map((pair) => pair[side])).toPrecision(3));
-    console.log(`  rates of the next row: ${rate("own")} / ${rate("base")}`);
+    console.log(`  rates of the next row: ${medianRate("own")} / ${medianRate("base")}`);
   }
   return median(pairs.map((pair) => pair.own / pair.base));
 }
 
-/** The fastest of three calls, in milliseconds. */
+/** Times three single calls of `work`, and returns the fastest time in milliseconds. */
 export function timeOnce(work: () => unknown): number {
-  return Math.min(timeOf(work, 1), timeOf(work, 1), timeOf(work, 1));
+  return Math.min(timePerCallMs(work, 1), timePerCallMs(work, 1), timePerCallMs(work, 1));
 }
 
-/** Prints a figure under the title of its row in `docs/contributing/benchmarks.md`. */
+/** Prints one result. `title` matches the result's row in `docs/contributing/benchmarks.md`. */
 export function report(title: string, value: number): void {
   console.log(`${title.padEnd(72)} ${value.toFixed(value >= 100 ? 0 : 2)}`);
 }
@@ -91,7 +93,7 @@ export function keep(result: unknown): void {
   sink = result;
 }
 
-/** Keeps the engines from dropping the work. */
+/** Returns the last result. It exists so that engines cannot discard the stores to `sink`. */
 export function lastResult(): unknown {
   return sink;
 }

@@ -1,5 +1,6 @@
 /**
- * Measures how well four processes keep to a shared rate limit, and a batch handler beside one call for each message.
+ * Measures two flow-control features: how closely four worker processes keep to a shared rate
+ * limit, and how much faster `handleBatch` inserts rows into PostgreSQL than `handle` does.
  *
  * @module
  */
@@ -17,25 +18,28 @@ import { roundsAndJobs } from "../support/rounds.ts";
 
 const [ROUNDS, JOBS] = roundsAndJobs(3, 3_000);
 const LIMIT = { max: 100, perMs: 1_000 };
-/** Enough for ten full spans. */
+/** The first 100 messages start immediately, and the rest fill ten full periods of the limit. */
 const LIMITED_JOBS = 1_100;
 
 const database = await startSql("postgres", { own: true });
 const broker = await startRedis({ own: true });
 const sql = postgres(database.url, { onnotice: () => {} });
 
-/** Returns the times at which the handlers of four processes start, in order. */
-async function limitedStarts(client: "redis" | "postgres", url: string): Promise<number[]> {
+/**
+ * Runs four worker processes that share the rate limit through the store at `url`. Returns the
+ * start times of all their handler calls, sorted.
+ */
+async function recordLimitedStarts(client: "redis" | "postgres", url: string): Promise<number[]> {
   const queue = tableName();
   const store = { client, url, table: queue };
   const plan = { redisUrl: broker.url, queue, urn: URN, store, ...LIMIT, workers: 4 };
-  const on = platform === "node" ? "node24" : platform as "deno" | "bun";
-  const reports = await runLimitedWorkers(on, plan, LIMITED_JOBS);
+  const runtime = platform === "node" ? "node24" : platform as "deno" | "bun";
+  const reports = await runLimitedWorkers(runtime, plan, LIMITED_JOBS);
   return reports.flatMap(({ starts }) => starts).sort((a, b) => a - b);
 }
 
-/** Writes one row for each message of a full queue; rows a second. */
-async function rows(inBatches: boolean, concurrency: number): Promise<number> {
+/** Fills a queue, and drains it by inserting one row per message. Returns rows per second. */
+async function measureInserts(isBatched: boolean, concurrency: number): Promise<number> {
   const table = tableName();
   await sql`CREATE TABLE ${sql(table)} (id text PRIMARY KEY, customer text, total_cents int)`;
   const bq = new BabelQueue(redis(broker.url), { queue: table, deadLetter: true, concurrency });
@@ -52,33 +56,40 @@ async function rows(inBatches: boolean, concurrency: number): Promise<number> {
     await sql`INSERT INTO ${sql(table)} ${sql(values)}`;
     orders.forEach(tick);
   };
-  if (inBatches) bq.handleBatch(URN, insert);
+  if (isBatched) bq.handleBatch(URN, insert);
   else bq.handle(URN, (data, ctx) => insert([{ data, ctx }]));
   const stop = new AbortController();
-  const start = performance.now();
+  const startMs = performance.now();
   const running = bq.run({ signal: stop.signal });
   await done;
-  const tookMs = performance.now() - start;
+  const elapsedMs = performance.now() - startMs;
   stop.abort();
   await running;
   await bq.close();
-  return perSecond(JOBS, tookMs);
+  return perSecond(JOBS, elapsedMs);
 }
 
 console.log(`Flow control on ${platform}, ${ROUNDS} rounds of ${JOBS} rows`);
 const STORES = [["Redis", "redis", broker], ["PostgreSQL", "postgres", database]] as const;
 for (const [title, client, { url }] of STORES) {
-  const starts = await limitedStarts(client, url);
-  const within = starts.map((from, at) => starts.findLastIndex((ms) => ms < from + 1_000) - at + 1);
-  report(`limit of 100 in ${title}: most starts in a second`, Math.max(...within));
-  // The first hundred need no wait, so they would raise the average.
+  const starts = await recordLimitedStarts(client, url);
+  // For each start, count the starts in the one-second window that begins with it.
+  const windowCounts = starts.map((fromMs, index) =>
+    starts.findLastIndex((ms) => ms < fromMs + 1_000) - index + 1
+  );
+  report(`limit of 100 in ${title}: most starts in a second`, Math.max(...windowCounts));
+  // The first 100 messages do not have to wait, so counting them would inflate the average.
   const average = perSecond(starts.length - LIMIT.max, starts.at(-1)! - starts[0]!);
   report(`limit of 100 in ${title}: starts a second on average`, average);
 }
 for (const [title, concurrency] of [["1 handler", 1], ["10 handlers", 10]] as const) {
   report(
     `rows into PostgreSQL, handleBatch / handle, ${title}`,
-    await ratioInTurn(ROUNDS, () => rows(true, concurrency), () => rows(false, concurrency)),
+    await ratioInTurn(
+      ROUNDS,
+      () => measureInserts(true, concurrency),
+      () => measureInserts(false, concurrency),
+    ),
   );
 }
 

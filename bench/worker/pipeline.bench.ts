@@ -1,5 +1,6 @@
 /**
- * Measures the time that the whole worker adds to a message on memory, beside the bare handler.
+ * Measures the worker's overhead per message on the in-memory transport. It times a worker whose
+ * handler republishes each message, and subtracts the cost of a publish and of a bare handler call.
  *
  * @module
  */
@@ -10,58 +11,67 @@ import { platform, report } from "../support/measure.ts";
 const URN = "urn:babel:orders:created";
 
 /** The number of messages in one measurement. */
-const HANDLED = 50_000;
+const MESSAGES_PER_ROUND = 50_000;
 
 /**
- * Works while `waiting` messages wait: each handler publishes the message that takes the place of its
- * own. Microseconds a message, that publish included.
+ * Returns the microseconds per message in the fastest of four rounds. Each handler publishes a
+ * replacement for its message, so the backlog stays at `backlogSize`. The time includes that
+ * publish.
  */
-async function worked(waiting: number): Promise<number> {
+async function measureWorkerUs(backlogSize: number): Promise<number> {
   const bq = new BabelQueue(memory(), { queue: "orders", deadLetter: true });
-  let seen = 0;
+  let handled = 0;
   bq.handle(URN, async (order) => {
-    if (typeof order.order_id === "number") seen++;
+    if (typeof order.order_id === "number") handled++;
     await bq.publish(URN, order);
   });
   const items = Array.from(
     { length: 1_000 },
     (_, id) => ({ message: URN, data: { order_id: id } }),
   );
-  for (let left = waiting; left > 0; left -= items.length) await bq.publishMany(items);
-  let least = Infinity;
+  for (let remaining = backlogSize; remaining > 0; remaining -= items.length) {
+    await bq.publishMany(items);
+  }
+  let fastestMs = Infinity;
   for (let round = 0; round < 4; round++) {
-    const start = performance.now();
-    await bq.consume({ waitMs: 0, maxMessages: HANDLED });
-    least = Math.min(least, performance.now() - start);
+    const startMs = performance.now();
+    await bq.consume({ waitMs: 0, maxMessages: MESSAGES_PER_ROUND });
+    fastestMs = Math.min(fastestMs, performance.now() - startMs);
   }
   await bq.close();
-  if (seen !== 4 * HANDLED) throw new Error(`handled ${seen} of ${4 * HANDLED}`);
-  return least / HANDLED * 1_000;
+  if (handled !== 4 * MESSAGES_PER_ROUND) {
+    throw new Error(`handled ${handled} of ${4 * MESSAGES_PER_ROUND}`);
+  }
+  return fastestMs / MESSAGES_PER_ROUND * 1_000;
 }
 
-/** The publish alone; microseconds a message. */
-async function published(): Promise<number> {
+/** Returns the microseconds per message of `publish` alone. */
+async function measurePublishUs(): Promise<number> {
   const bq = new BabelQueue(memory(), { queue: "orders" });
-  const start = performance.now();
-  for (let n = 0; n < HANDLED; n++) await bq.publish(URN, { order_id: n });
-  const took = performance.now() - start;
+  const startMs = performance.now();
+  for (let n = 0; n < MESSAGES_PER_ROUND; n++) await bq.publish(URN, { order_id: n });
+  const elapsedMs = performance.now() - startMs;
   await bq.close();
-  return took / HANDLED * 1_000;
+  return elapsedMs / MESSAGES_PER_ROUND * 1_000;
 }
 
-/** The same work without a library; microseconds a message. */
-function bare(messages: number): number {
-  let seen = 0;
+/** Returns the microseconds per message of parsing and handling it without this library. */
+function measureBareUs(messages: number): number {
+  let handled = 0;
   const handler = (order: { order_id?: unknown }): void => {
-    if (typeof order.order_id === "number") seen++;
+    if (typeof order.order_id === "number") handled++;
   };
   const text = JSON.stringify({ order_id: 1 });
-  const start = performance.now();
+  const startMs = performance.now();
   for (let n = 0; n < messages; n++) handler(JSON.parse(text));
-  if (seen !== messages) throw new Error("unreachable");
-  return (performance.now() - start) / messages * 1_000;
+  if (handled !== messages) throw new Error("unreachable");
+  return (performance.now() - startMs) / messages * 1_000;
 }
 
 console.log(`Worker on memory, on ${platform}`);
-const own = bare(1_000_000) + Math.min(await published(), await published());
-report("µs that the worker adds to a message, 10,000 waiting", await worked(10_000) - own);
+const baselineUs = measureBareUs(1_000_000) +
+  Math.min(await measurePublishUs(), await measurePublishUs());
+report(
+  "µs that the worker adds to a message, 10,000 waiting",
+  await measureWorkerUs(10_000) - baselineUs,
+);

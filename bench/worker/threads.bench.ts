@@ -1,5 +1,5 @@
 /**
- * Measures handlers that compute, on two threads beside one.
+ * Measures how much faster CPU-bound handlers run on two worker threads than on one.
  *
  * @module
  */
@@ -20,27 +20,27 @@ const broker = await startRedis({ own: true });
 process.env["BQ_BENCH_URL"] = broker.url;
 const publisher = new BabelQueue(redis(broker.url));
 
-/** Messages a second, from the publish on. The threads run before it. */
-async function handled(count: number): Promise<number> {
-  const [started, all] = [countdown(count), countdown(JOBS)];
+/** Returns messages per second. Timing starts with publishing, once all threads have connected. */
+async function measureRate(threadCount: number): Promise<number> {
+  const [allConnected, allHandled] = [countdown(threadCount), countdown(JOBS)];
   const threads = runThreads(new URL("./threads_program.ts", import.meta.url), {
-    threads: count,
+    threads: threadCount,
     onEvent({ type }): void {
-      if (type === "connected") started.tick();
-      if (type === "handled") all.tick();
+      if (type === "connected") allConnected.tick();
+      if (type === "handled") allHandled.tick();
     },
   });
-  await started.done;
-  const start = performance.now();
+  await allConnected.done;
+  const startMs = performance.now();
   for (const page of items(JOBS, 500)) await publisher.publishMany(page);
-  await all.done;
-  const rate = perSecond(JOBS, performance.now() - start);
+  await allHandled.done;
+  const rate = perSecond(JOBS, performance.now() - startMs);
   await threads.stop();
   return rate;
 }
 
 try {
-  const ratio = await ratioInTurn(ROUNDS, () => handled(2), () => handled(1));
+  const ratio = await ratioInTurn(ROUNDS, () => measureRate(2), () => measureRate(1));
   report("Handlers that compute, two threads / one", ratio);
 } finally {
   await publisher.close();

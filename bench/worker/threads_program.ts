@@ -1,5 +1,6 @@
 /**
- * The module of each thread in `threads.bench.ts`: handlers that compute. `BQ_BENCH_URL` names the broker.
+ * The worker that each thread of `threads.bench.ts` runs. Its handler is CPU-bound. The environment
+ * variable `BQ_BENCH_URL` holds the Redis URL.
  *
  * @module
  */
@@ -10,13 +11,17 @@ import { shutdownSignal } from "@bq/core/process";
 import { redis } from "@bq/redis";
 import { URN } from "../support/load.ts";
 
-/** Steps of one handler: some milliseconds. A fixed time would hide a core that is shared. */
+/**
+ * Loop iterations per message, which take a few milliseconds. The amount of work is fixed, rather
+ * than its duration, because a fixed duration would hide that two threads share one core.
+ */
 const STEPS = 3_000_000;
 
 const bq = new BabelQueue(redis(process.env["BQ_BENCH_URL"]!), { deadLetter: true });
 bq.handle(URN, () => {
   let state = 1;
   for (let step = 0; step < STEPS; step++) state = Math.imul(state, 48_271) ^ step;
+  // Store the result, so that the engine cannot optimize the loop away.
   Object.assign(globalThis, { state });
 });
 const { stop, force } = shutdownSignal();

@@ -1,5 +1,5 @@
 /**
- * Artemis, beside rhea.
+ * The Artemis entry of `workloads.bench.ts`: this library's worker against rhea, an AMQP client.
  *
  * @module
  */
@@ -11,9 +11,9 @@ import { connect, disconnect } from "../../tests/transports/artemis/peer.ts";
 import { onQueue } from "../artemis/bare.ts";
 import { bareData } from "../support/bare_message.ts";
 import { atDistance } from "../support/distance.ts";
-import { type Contest, filled, limited, PREFETCH, workOff } from "./contest.ts";
+import { type Contest, fillQueue, limitConcurrency, PREFETCH, runOurWorker } from "./contest.ts";
 
-/** Starts the broker. */
+/** Starts the broker behind a proxy that adds latency, and returns the two sides to compare. */
 export async function start(): Promise<Contest> {
   const broker = await startArtemis();
   const proxy = await atDistance(broker.port);
@@ -21,14 +21,14 @@ export async function start(): Promise<Contest> {
   return {
     ours: (round) =>
       onQueue(broker.port, async (queue) => {
-        await filled(artemis(url(broker.port)), round.count, queue);
-        await workOff(artemis(url(proxy.port)), queue, round);
+        await fillQueue(artemis(url(broker.port)), round.count, queue);
+        await runOurWorker(artemis(url(proxy.port)), queue, round);
       }),
     usual: (round) =>
       onQueue(broker.port, async (queue) => {
-        await filled(artemis(url(broker.port)), round.count, queue);
+        await fillQueue(artemis(url(broker.port)), round.count, queue);
         const connection = await connect(proxy.port);
-        const handle = limited(round);
+        const handle = limitConcurrency(round);
         const receiver = connection.open_receiver({
           source: { address: queue, capabilities: ["queue"] },
           autoaccept: false,

@@ -1,5 +1,6 @@
 /**
- * What each broker brings to the comparison, and the parts that several of them share.
+ * Defines what each broker must provide to `workloads.bench.ts`, and helpers that the brokers
+ * share. A _contest_ has two _sides_: this library's worker, and the broker's usual client.
  *
  * @module
  */
@@ -9,29 +10,35 @@ import { items } from "../support/broker_ours.ts";
 import { URN } from "../support/load.ts";
 import type { Workload } from "./meter.ts";
 
-/** One round of one side. */
+/** One run of a workload by one side. */
 export interface Round extends Workload {
+  /** Does the workload's work and measures it. The side must call it once per message. */
   handle(): Promise<void>;
-  /** Resolves after the last message. */
+  /** Resolves when the last message has been handled. */
   readonly done: Promise<unknown>;
 }
 
-/** A running broker. Each side fills a queue, works it off at a distance, and disconnects. */
+/**
+ * A running broker and its two sides. In a round, a side gets a filled queue, drains it through a
+ * proxy that adds latency, and disconnects.
+ */
 export interface Contest {
-  /** A bound of the messages in a round, for a slow emulator. */
+  /** Caps the number of messages per round, for a slow emulator. */
   readonly maxCount?: number;
-  /** Workloads to measure after those of every broker. */
+  /** Workloads for this broker only, which run after the common workloads. */
   readonly extraWorkloads?: readonly Workload[];
+  /** Runs a round with this library's worker. */
   ours(round: Round): Promise<void>;
+  /** Runs a round with the broker's usual client. */
   usual(round: Round): Promise<void>;
   stop(): Promise<void>;
 }
 
-/** The unacknowledged messages of a client to which the broker pushes: five for each of 50 handlers. */
+/** The usual client's limit on unacknowledged messages, if the broker pushes: 5 × 50 handlers. */
 export const PREFETCH = 250;
 
-/** Fills a queue, and returns its name. */
-export async function filled(
+/** Publishes `count` messages to a queue, and returns the queue's name. */
+export async function fillQueue(
   transport: Transport,
   count: number,
   queue: string = `bench-${crypto.randomUUID()}`,
@@ -42,22 +49,30 @@ export async function filled(
   return queue;
 }
 
-/** Runs the worker of this library with default options, but for the number of handlers. */
-export async function workOff(transport: Transport, queue: string, round: Round): Promise<void> {
+/** Runs this library's worker for a round, with default options apart from the concurrency. */
+export async function runOurWorker(
+  transport: Transport,
+  queue: string,
+  round: Round,
+): Promise<void> {
   const bq = new BabelQueue(transport, { queue, deadLetter: true, onEvent() {} });
   bq.handle(URN, round.handle);
   await Promise.race([round.done, bq.run({ concurrency: round.handlers })]);
   await bq.close();
 }
 
-/** Returns the handler behind a limit, for a client that has none. A slot does not wait for an acknowledgement. */
-export function limited({ handle, handlers }: Round): () => Promise<void> {
+/**
+ * Wraps the round's handler so that at most `handlers` calls run concurrently, for a client with no
+ * such limit of its own. A slot is freed when the handler returns, before the acknowledgement.
+ */
+export function limitConcurrency({ handle, handlers }: Round): () => Promise<void> {
   const waiting: (() => void)[] = [];
-  let free = handlers;
+  // When this is negative, it counts the calls that are waiting for a slot.
+  let freeSlots = handlers;
   return async () => {
-    if (free-- <= 0) await new Promise<void>((resolve) => waiting.push(resolve));
+    if (freeSlots-- <= 0) await new Promise<void>((resolve) => waiting.push(resolve));
     await handle();
-    free++;
+    freeSlots++;
     waiting.shift()?.();
   };
 }

@@ -1,5 +1,6 @@
 /**
- * Kafka, beside `eachMessage` of kafkajs. Both keep the order of a partition, so a topic has one for each handler.
+ * The Kafka entry of `workloads.bench.ts`: this library's worker against kafkajs's `eachMessage`.
+ * Both handle a partition's messages in order, so each topic has one partition per handler.
  *
  * @module
  */
@@ -11,16 +12,20 @@ import { freePort } from "../../tests/fixtures/brokers/port.ts";
 import { filledTopic } from "../kafka/load.ts";
 import { bareData } from "../support/bare_message.ts";
 import { atDistance } from "../support/distance.ts";
-import { type Contest, type Round, workOff } from "./contest.ts";
+import { type Contest, type Round, runOurWorker } from "./contest.ts";
 
-/** Starts the broker. It advertises the proxy, so that the clients stay at a distance. */
+/**
+ * Starts the broker behind a proxy that adds latency, and returns the two sides to compare. The
+ * broker advertises the proxy's address, because clients would otherwise bypass the proxy.
+ */
 export async function start(): Promise<Contest> {
   const port = await freePort();
   const proxy = await atDistance(port);
   const broker = await startKafka({ proxied: { port, proxyPort: proxy.port } });
-  const distant = `127.0.0.1:${proxy.port}`;
+  const proxyAddress = `127.0.0.1:${proxy.port}`;
+  // Each workload's topic is filled once. Every round rereads it with a new consumer group.
   const topics: Record<string, Promise<string>> = {};
-  const topicOf = ({ title, count, handlers }: Round): Promise<string> =>
+  const topicFor = ({ title, count, handlers }: Round): Promise<string> =>
     topics[title] ??= filledTopic({
       port: broker.port,
       count,
@@ -30,15 +35,16 @@ export async function start(): Promise<Contest> {
     });
   return {
     async ours(round) {
-      const transport = kafka({ url: `kafka://${distant}`, groupId: crypto.randomUUID() });
-      await workOff(transport, await topicOf(round), round);
+      const transport = kafka({ url: `kafka://${proxyAddress}`, groupId: crypto.randomUUID() });
+      await runOurWorker(transport, await topicFor(round), round);
     },
     async usual(round) {
-      // A disconnect waits for the fetch under way. A backlog is fetched without a wait.
-      const consumer = new kafkajs.Kafka({ brokers: [distant], logLevel: 0 })
+      // `disconnect` waits for the fetch in progress, so keep the fetch's maximum wait short. This
+      // does not affect the result, because a fetch does not wait while there is a backlog.
+      const consumer = new kafkajs.Kafka({ brokers: [proxyAddress], logLevel: 0 })
         .consumer({ groupId: crypto.randomUUID(), maxWaitTimeInMs: 100 });
       await consumer.connect();
-      await consumer.subscribe({ topics: [await topicOf(round)], fromBeginning: true });
+      await consumer.subscribe({ topics: [await topicFor(round)], fromBeginning: true });
       await consumer.run({
         partitionsConsumedConcurrently: round.handlers,
         eachMessage({ message }) {

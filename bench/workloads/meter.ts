@@ -1,5 +1,6 @@
 /**
- * The workloads, and a handler that measures how fast it is called and how many calls overlap.
+ * The workloads of `workloads.bench.ts`, and an instrumented handler that measures throughput,
+ * concurrency and CPU time in the same way for every client.
  *
  * @module
  */
@@ -7,86 +8,96 @@
 import process from "node:process";
 import { perSecond } from "../support/load.ts";
 
-/** What the handlers of a round do. */
+/** Describes what the handlers do in a round, which is one run through a backlog of messages. */
 export interface Workload {
   readonly title: string;
+  /** The concurrency that each client is configured with. */
   readonly handlers: number;
-  /** The number of handlers that must be seen at work together. On one thread, only one computes at a time. */
+  /**
+   * The peak number of concurrent handler calls that a valid round must show. It is 1 for CPU-bound
+   * work, because a single thread runs only one such call at a time.
+   */
   readonly overlap: number;
-  /** The messages of a round: enough for about a second of steady work. */
+  /** Messages per round: enough for about a second of steady work. */
   readonly count: number;
   work(): Promise<void> | void;
 }
 
-function wait(): Promise<void> {
+function sleepFiveMs(): Promise<void> {
   return new Promise((resolve) => setTimeout(resolve, 5));
 }
 
-function compute(): void {
+function spinOneMs(): void {
   const endMs = performance.now() + 1;
   while (performance.now() < endMs);
 }
 
-/** The one with the most messages comes first, because it warms up the broker and both clients. */
+/** The largest workload comes first, because it is also used to warm up the broker and clients. */
 export const WORKLOADS: readonly Workload[] = [
-  { title: "50 handlers wait 5 ms", handlers: 50, overlap: 50, count: 10_000, work: wait },
-  { title: "1 handler waits 5 ms", handlers: 1, overlap: 1, count: 200, work: wait },
-  { title: "10 handlers compute 1 ms", handlers: 10, overlap: 1, count: 1_300, work: compute },
+  { title: "50 handlers wait 5 ms", handlers: 50, overlap: 50, count: 10_000, work: sleepFiveMs },
+  { title: "1 handler waits 5 ms", handlers: 1, overlap: 1, count: 200, work: sleepFiveMs },
+  { title: "10 handlers compute 1 ms", handlers: 10, overlap: 1, count: 1_300, work: spinOneMs },
 ];
 
-/** A workload that only some brokers add. */
-export const TEN_WAITING: Workload = {
+/** An extra workload that only some brokers run. */
+export const TEN_WAITING_HANDLERS: Workload = {
   title: "10 handlers wait 5 ms",
   handlers: 10,
   overlap: 10,
   count: 2_000,
-  work: wait,
+  work: sleepFiveMs,
 };
 
-/** The share of the messages at each end of a round that is not timed: the prefetch opens, and the queue runs dry. */
-const UNTIMED = 0.15;
+/**
+ * The fraction of messages at each end of a round that is not timed. At the start the prefetch is
+ * still growing, and at the end the queue runs empty.
+ */
+const UNTIMED_FRACTION = 0.15;
 
 /** The result of a round. */
 export interface Reading {
-  /** Messages a second. */
+  /** Messages per second. */
   readonly rate: number;
-  /** The most handlers at work together. */
+  /** The highest number of concurrent handler calls. */
   readonly peak: number;
-  /** The mean number of handlers at work. Too few show a lack of messages; enough at a low rate, late timers. */
+  /**
+   * The mean number of concurrent handler calls. A low mean shows that handlers were starved of
+   * messages. A high mean with a low `rate` shows that their timers fired late.
+   */
   readonly meanAtWork: number;
-  /** CPU time of this process for a message, in microseconds. */
+  /** This process's CPU time per message, in microseconds. */
   readonly cpuUs: number;
 }
 
-/** Returns a handler, and the reading after its `count` calls. */
-export function meter(
+/** Returns an instrumented handler, and a reading that resolves after `count` calls of it. */
+export function createMeter(
   { count, work }: Workload,
 ): { handle(): Promise<void>; readonly reading: Promise<Reading> } {
   const { promise: reading, resolve } = Promise.withResolvers<Reading>();
-  const untimed = Math.ceil(count * UNTIMED);
-  const timed = count - 2 * untimed;
-  let [handled, busy, peak, workMs] = [0, 0, 0, 0];
-  const totals = (): { ms: number; workMs: number; cpuUs: number } => {
+  const untimedPerEnd = Math.ceil(count * UNTIMED_FRACTION);
+  const timedCount = count - 2 * untimedPerEnd;
+  let [handled, running, peak, workMs] = [0, 0, 0, 0];
+  const snapshot = (): { ms: number; workMs: number; cpuUs: number } => {
     const { user, system } = process.cpuUsage();
     return { ms: performance.now(), workMs, cpuUs: user + system };
   };
-  let [first, last] = [totals(), totals()];
+  let [atStart, atEnd] = [snapshot(), snapshot()];
   const handle = async (): Promise<void> => {
-    peak = Math.max(peak, ++busy);
+    peak = Math.max(peak, ++running);
     const startMs = performance.now();
-    const waiting = work();
-    if (waiting) await waiting;
+    const pendingWork = work();
+    if (pendingWork) await pendingWork;
     workMs += performance.now() - startMs;
-    busy--;
-    if (++handled === untimed) first = totals();
-    if (handled === count - untimed) last = totals();
+    running--;
+    if (++handled === untimedPerEnd) atStart = snapshot();
+    if (handled === count - untimedPerEnd) atEnd = snapshot();
     if (handled !== count) return;
-    const tookMs = last.ms - first.ms;
+    const elapsedMs = atEnd.ms - atStart.ms;
     resolve({
-      rate: perSecond(timed, tookMs),
+      rate: perSecond(timedCount, elapsedMs),
       peak,
-      meanAtWork: (last.workMs - first.workMs) / tookMs,
-      cpuUs: (last.cpuUs - first.cpuUs) / timed,
+      meanAtWork: (atEnd.workMs - atStart.workMs) / elapsedMs,
+      cpuUs: (atEnd.cpuUs - atStart.cpuUs) / timedCount,
     });
   };
   return { handle, reading };

@@ -1,5 +1,6 @@
 /**
- * Pulsar, beside a bare WebSocket. Each round reads the same backlog with a new subscription.
+ * The Pulsar entry of `workloads.bench.ts`: this library's worker against a plain WebSocket client.
+ * Every round of a workload reads the same backlog on a new subscription.
  *
  * @module
  */
@@ -14,54 +15,67 @@ import { admin, topicPath } from "../../tests/transports/pulsar/peer.ts";
 import { bareData } from "../support/bare_message.ts";
 import { atDistance } from "../support/distance.ts";
 import { type Listener, startListener } from "../support/listener.ts";
-import { type Contest, filled, limited, PREFETCH, type Round, workOff } from "./contest.ts";
-import { TEN_WAITING } from "./meter.ts";
+import {
+  type Contest,
+  fillQueue,
+  limitConcurrency,
+  PREFETCH,
+  type Round,
+  runOurWorker,
+} from "./contest.ts";
+import { TEN_WAITING_HANDLERS } from "./meter.ts";
 
-/** Starts the broker. */
+/** Starts the broker behind a proxy that adds latency, and returns the two sides to compare. */
 export async function start(): Promise<Contest> {
   const broker = await startPulsar();
-  const backlog = async (count: number): Promise<string> => {
+  const createBacklog = async (count: number): Promise<string> => {
     const topic = `bench-${crypto.randomUUID()}`;
+    // This subscription is never consumed, so Pulsar retains the backlog for every round.
     await admin(broker, "PUT", `${topicPath(topic)}/subscription/keep`);
-    return await filled(pulsar({ url: broker.url }), count, topic);
+    return await fillQueue(pulsar({ url: broker.url }), count, topic);
   };
   const topics: Record<string, Promise<string>> = {};
-  const topicOf = ({ title, count }: Round): Promise<string> => topics[title] ??= backlog(count);
-  return await contestOn(broker, topicOf);
+  const topicFor = ({ title, count }: Round): Promise<string> =>
+    topics[title] ??= createBacklog(count);
+  return await createContest(broker, topicFor);
 }
 
-/** Starts a stand-in for the broker, which leaves the cores to the clients. */
+/**
+ * Like `start`, but with a lightweight fake broker that leaves the CPU cores to the clients. The
+ * fake reads the size of the backlog from the topic's name.
+ */
 export async function startStandIn(): Promise<Contest> {
   const program = fileURLToPath(new URL("../pulsar/stand_in_program.ts", import.meta.url));
   const standIn = await startListener(platformPath("bun") ?? "bun", [program]);
-  return await contestOn(standIn, ({ count }) => Promise.resolve(String(count)));
+  return await createContest(standIn, ({ count }) => Promise.resolve(String(count)));
 }
 
-async function contestOn(
+async function createContest(
   broker: Listener,
-  topicOf: (round: Round) => Promise<string>,
+  topicFor: (round: Round) => Promise<string>,
 ): Promise<Contest> {
   const proxy = await atDistance(broker.port);
   const url = `ws://127.0.0.1:${proxy.port}`;
   return {
-    // Pulsar's receiver queue grows with the handlers, so a worker of medium size behaves differently.
-    extraWorkloads: [TEN_WAITING],
+    // Pulsar's receiver queue grows with the number of handlers, so a medium-sized worker behaves
+    // differently from the common workloads.
+    extraWorkloads: [TEN_WAITING_HANDLERS],
     async ours(round) {
-      await workOff(
+      await runOurWorker(
         pulsar({ url, subscription: crypto.randomUUID() }),
-        await topicOf(round),
+        await topicFor(round),
         round,
       );
     },
     async usual(round) {
-      const path = `persistent/public/default/${await topicOf(round)}/${crypto.randomUUID()}`;
+      const path = `persistent/public/default/${await topicFor(round)}/${crypto.randomUUID()}`;
       const query = new URLSearchParams({
         subscriptionType: "Shared",
         subscriptionInitialPosition: "Earliest",
         receiverQueueSize: String(PREFETCH),
       });
       const socket = new WebSocket(`${url}/ws/v2/consumer/${path}?${query}`);
-      const handle = limited(round);
+      const handle = limitConcurrency(round);
       socket.onmessage = async ({ data }): Promise<void> => {
         const { messageId, payload } = JSON.parse(data);
         bareData(Buffer.from(payload, "base64").toString());
@@ -69,7 +83,7 @@ async function contestOn(
         socket.send(JSON.stringify({ messageId }));
       };
       await round.done;
-      // The last acknowledgement follows its handler.
+      // `done` resolves inside the last handler, so let its acknowledgement go out before closing.
       await delay(0);
       socket.close();
     },

@@ -1,5 +1,5 @@
 /**
- * RabbitMQ, beside amqplib.
+ * The RabbitMQ entry of `workloads.bench.ts`: this library's worker against amqplib.
  *
  * @module
  */
@@ -10,22 +10,26 @@ import amqp from "amqplib";
 import { startRabbitmq } from "../../tests/fixtures/brokers/mod.ts";
 import { bareData } from "../support/bare_message.ts";
 import { atDistance } from "../support/distance.ts";
-import { type Contest, filled, limited, PREFETCH, workOff } from "./contest.ts";
+import { type Contest, fillQueue, limitConcurrency, PREFETCH, runOurWorker } from "./contest.ts";
 
-/** Starts the broker. */
+/** Starts the broker behind a proxy that adds latency, and returns the two sides to compare. */
 export async function start(): Promise<Contest> {
   const broker = await startRabbitmq();
   const proxy = await atDistance(broker.port);
-  const distant = Object.assign(new URL(broker.url), { port: proxy.port }).href;
+  const proxyUrl = Object.assign(new URL(broker.url), { port: proxy.port }).href;
   return {
     async ours(round) {
-      await workOff(rabbitmq(distant), await filled(rabbitmq(broker.url), round.count), round);
+      await runOurWorker(
+        rabbitmq(proxyUrl),
+        await fillQueue(rabbitmq(broker.url), round.count),
+        round,
+      );
     },
     async usual(round) {
-      const queue = await filled(rabbitmq(broker.url), round.count);
-      const connection = await amqp.connect(distant, { noDelay: true });
+      const queue = await fillQueue(rabbitmq(broker.url), round.count);
+      const connection = await amqp.connect(proxyUrl, { noDelay: true });
       const channel = await connection.createChannel();
-      const handle = limited(round);
+      const handle = limitConcurrency(round);
       await channel.prefetch(PREFETCH);
       await channel.consume(queue, async (message) => {
         if (message === null) return;
@@ -34,7 +38,7 @@ export async function start(): Promise<Contest> {
         channel.ack(message);
       });
       await round.done;
-      // The last acknowledgement follows its handler.
+      // `done` resolves inside the last handler, so let its acknowledgement go out before closing.
       await delay(0);
       await channel.close();
       await connection.close();

@@ -1,5 +1,6 @@
 /**
- * Redis, beside a BullMQ that removes its completed jobs.
+ * The Redis entry of `workloads.bench.ts`: this library's worker against BullMQ, which is set to
+ * remove its completed jobs.
  *
  * @module
  */
@@ -9,17 +10,17 @@ import { Queue, Worker } from "bullmq";
 import { startRedis } from "../../tests/fixtures/brokers/mod.ts";
 import { items } from "../support/broker_ours.ts";
 import { atDistance } from "../support/distance.ts";
-import { type Contest, filled, workOff } from "./contest.ts";
+import { type Contest, fillQueue, runOurWorker } from "./contest.ts";
 
-/** Starts the broker. */
+/** Starts the broker behind a proxy that adds latency, and returns the two sides to compare. */
 export async function start(): Promise<Contest> {
   const broker = await startRedis();
   const proxy = await atDistance(broker.port);
   const host = "127.0.0.1";
   return {
     async ours(round) {
-      const queue = await filled(redis(broker.url), round.count);
-      await workOff(redis(`redis://${host}:${proxy.port}`), queue, round);
+      const queue = await fillQueue(redis(broker.url), round.count);
+      await runOurWorker(redis(`redis://${host}:${proxy.port}`), queue, round);
     },
     async usual({ count, handlers, handle, done }) {
       const queue = new Queue(crypto.randomUUID(), {

@@ -1,5 +1,6 @@
 /**
- * The test peer in the place of Service Bus, beside `subscribe` of the Azure SDK.
+ * The Service Bus entry of `workloads.bench.ts`: this library's worker against the Azure SDK's
+ * `subscribe`. The broker is the _test peer_, the emulator that this project's tests use.
  *
  * @module
  */
@@ -13,29 +14,33 @@ import type { SdkClient } from "../../transports/azure-service-bus/client.ts";
 import { connect } from "../../transports/azure-service-bus/internals.ts";
 import { bareData } from "../support/bare_message.ts";
 import { atDistance } from "../support/distance.ts";
-import { type Contest, filled, workOff } from "./contest.ts";
+import { type Contest, fillQueue, runOurWorker } from "./contest.ts";
 
-/** Through the proxy, the close of the SDK can wait long for its answer. */
+/** Limits the wait for the SDK's `close`, whose reply can take a long time through the proxy. */
 const CLOSE_TIMEOUT_MS = 200;
 
-/** Starts the broker. */
+/** Starts the broker behind a proxy that adds latency, and returns the two sides to compare. */
 export async function start(): Promise<Contest> {
   const broker = await startPeer();
   const proxy = await atDistance(broker.port);
   const url = broker.url.replace(`:${broker.port}`, `:${proxy.port}`);
-  const queueOf = async (count: number): Promise<string> => {
+  const createBacklog = async (count: number): Promise<string> => {
     const fixture = await new Fixture(broker.url).create();
-    return await filled(fixture.make(), count, fixture.queue);
+    return await fillQueue(fixture.make(), count, fixture.queue);
   };
   return {
     maxCount: 3_000,
     async ours(round) {
-      await workOff(serviceBus({ url, sessions: false }), await queueOf(round.count), round);
+      await runOurWorker(
+        serviceBus({ url, sessions: false }),
+        await createBacklog(round.count),
+        round,
+      );
     },
     async usual({ count, handlers, handle, done }) {
-      const queue = await queueOf(count);
+      const queue = await createBacklog(count);
       const client = new ServiceBusClient(url);
-      // The SDK gets the same TCP option as ours.
+      // Our transport's `connect` disables Nagle's algorithm. Give the SDK the same advantage.
       await connect(client as unknown as SdkClient, new AbortController().signal, () => {});
       client.createReceiver(queue, { skipParsingBodyAsJson: true }).subscribe({
         processMessage({ body }) {

@@ -1,5 +1,6 @@
 /**
- * ElasticMQ in the place of SQS, beside loops on the AWS SDK that receive, handle and delete ten messages at a time.
+ * The SQS entry of `workloads.bench.ts`: this library's worker against plain loops on the AWS SDK.
+ * The broker is ElasticMQ, an SQS emulator.
  *
  * @module
  */
@@ -11,10 +12,10 @@ import { CREDENTIALS, freshQueue, optionsFor } from "../../tests/transports/sqs/
 import { Peer } from "../../tests/transports/sqs/peer.ts";
 import { bareData } from "../support/bare_message.ts";
 import { atDistance } from "../support/distance.ts";
-import { type Contest, filled, limited, workOff } from "./contest.ts";
+import { type Contest, fillQueue, limitConcurrency, runOurWorker } from "./contest.ts";
 
-/** Ends with the queue. */
-async function loop(
+/** Receives, handles and deletes up to ten messages at a time, until a receive returns none. */
+async function receiveLoop(
   client: SQSClient,
   QueueUrl: string,
   handle: () => Promise<void>,
@@ -38,29 +39,30 @@ async function loop(
   }
 }
 
-/** Starts the broker. */
+/** Starts the broker behind a proxy that adds latency, and returns the two sides to compare. */
 export async function start(): Promise<Contest> {
   const broker = await startSqs();
   const peer = new Peer(broker.url);
   const proxy = await atDistance(broker.port);
   const endpoint = Object.assign(new URL(broker.url), { port: proxy.port }).origin;
-  const queueOf = async (count: number): Promise<string> => {
+  const createBacklog = async (count: number): Promise<string> => {
     const queue = freshQueue();
     for (const name of [queue, `${queue}-dlq`]) await peer.create(name);
-    return await filled(sqs(optionsFor(broker.url)), count, queue);
+    return await fillQueue(sqs(optionsFor(broker.url)), count, queue);
   };
   return {
     maxCount: 3_000,
     async ours(round) {
-      await workOff(sqs(optionsFor(endpoint)), await queueOf(round.count), round);
+      await runOurWorker(sqs(optionsFor(endpoint)), await createBacklog(round.count), round);
     },
     async usual(round) {
-      const queueUrl = await peer.urlOf(await queueOf(round.count));
+      const queueUrl = await peer.urlOf(await createBacklog(round.count));
       const client = new SQSClient({ endpoint, region: "us-east-1", credentials: CREDENTIALS });
-      const handle = limited(round);
-      // One loop for ten handlers, and one more, whose messages are handled while another waits for the broker.
+      const handle = limitConcurrency(round);
+      // Run one loop for every ten handlers, plus a spare. The spare's messages keep the handlers
+      // busy while another loop waits for the broker.
       const length = Math.ceil(round.handlers / 10) + 1;
-      await Promise.all(Array.from({ length }, () => loop(client, queueUrl, handle)));
+      await Promise.all(Array.from({ length }, () => receiveLoop(client, queueUrl, handle)));
       client.destroy();
     },
     stop: () => proxy.stop().then(() => broker.stop()),

@@ -1,7 +1,10 @@
 /**
- * Measures handlers that wait or compute, on every broker at a distance, beside the usual client with as many handlers.
- * Arguments choose brokers, and `--chart` leaves only the workload of the README's chart. It fails if a side has another
- * number of handlers at work than the workload names.
+ * Compares two _sides_ on every broker: this library's worker, and the broker's usual client with
+ * the same concurrency. Handlers sleep or compute (`meter.ts`), and a proxy adds network latency.
+ *
+ * Arguments select brokers by name, and `--chart` runs only the workload in the README's chart. The
+ * program fails if either side's peak concurrency differs from what the workload specifies, because
+ * the comparison would then be unfair.
  *
  * @module
  */
@@ -12,7 +15,7 @@ import { median } from "../support/load.ts";
 import { platform, report } from "../support/measure.ts";
 import { roundsAndJobs } from "../support/rounds.ts";
 import type { Contest } from "./contest.ts";
-import { meter, type Reading, type Workload, WORKLOADS } from "./meter.ts";
+import { createMeter, type Reading, type Workload, WORKLOADS } from "./meter.ts";
 
 const BROKERS: Readonly<Record<string, () => Promise<{ start(): Promise<Contest> }>>> = {
   redis: () => import("./redis.ts"),
@@ -29,34 +32,36 @@ const SIDES = ["ours", "usual"] as const;
 
 type Pair = Record<typeof SIDES[number], Reading>;
 
-/** Runs a round of each side. They take turns to go first, because a broker gets faster as it runs. */
-async function pairOf(contest: Contest, workload: Workload, turn: number): Promise<Pair> {
-  const sized = {
+/** Runs one round of each side. The order alternates, because a broker gets faster as it runs. */
+async function runPair(contest: Contest, workload: Workload, round: number): Promise<Pair> {
+  const capped = {
     ...workload,
     count: Math.min(workload.count, contest.maxCount ?? Infinity, MAX_JOBS),
   };
   const pair: Partial<Pair> = {};
-  for (const side of turn % 2 === 0 ? SIDES : SIDES.toReversed()) {
-    const { handle, reading } = meter(sized);
-    await contest[side]({ ...sized, handle, done: reading });
+  for (const side of round % 2 === 0 ? SIDES : SIDES.toReversed()) {
+    const { handle, reading } = createMeter(capped);
+    await contest[side]({ ...capped, handle, done: reading });
     pair[side] = await reading;
   }
   return pair as Pair;
 }
 
-/** Prints a cell, and returns whether both sides had the right number of handlers at work. */
-async function cell(name: string, contest: Contest, workload: Workload): Promise<boolean> {
+/** Measures and prints one workload. Returns whether both sides had the expected concurrency. */
+async function compare(broker: string, contest: Contest, workload: Workload): Promise<boolean> {
   const pairs: Pair[] = [];
-  for (let turn = 0; turn < ROUNDS; turn++) pairs.push(await pairOf(contest, workload, turn));
+  for (let round = 0; round < ROUNDS; round++) pairs.push(await runPair(contest, workload, round));
   const ratios = pairs.map(({ ours, usual }) => ours.rate / usual.rate);
   const rates = SIDES.map((side) => Math.round(median(pairs.map((pair) => pair[side].rate))));
   const peaks = SIDES.map((side) => Math.max(...pairs.map((pair) => pair[side].peak)));
-  report(`${name}, ${workload.title}`, median(ratios));
-  const rounds = ratios.map((ratio) => ratio.toFixed(2)).join(", ");
-  console.log(`  ${rates.join(" / ")} a second; ${peaks.join(" / ")} at work; rounds ${rounds}`);
-  const cpu = SIDES.map((side) => Math.round(median(pairs.map((pair) => pair[side].cpuUs))));
-  const used = SIDES.map((side) => median(pairs.map((pair) => pair[side].meanAtWork)).toFixed(1));
-  console.log(`  ${cpu.join(" / ")} µs of CPU a message; ${used.join(" / ")} at work on average`);
+  report(`${broker}, ${workload.title}`, median(ratios));
+  const ratioList = ratios.map((ratio) => ratio.toFixed(2)).join(", ");
+  console.log(`  ${rates.join(" / ")} a second; ${peaks.join(" / ")} at work; rounds ${ratioList}`);
+  const cpuUs = SIDES.map((side) => Math.round(median(pairs.map((pair) => pair[side].cpuUs))));
+  const means = SIDES.map((side) => median(pairs.map((pair) => pair[side].meanAtWork)).toFixed(1));
+  console.log(
+    `  ${cpuUs.join(" / ")} µs of CPU a message; ${means.join(" / ")} at work on average`,
+  );
   const isFair = peaks.every((peak) => peak === workload.overlap);
   if (!isFair) {
     console.error(`  This does not count: each side must have ${workload.overlap} at work`);
@@ -64,27 +69,27 @@ async function cell(name: string, contest: Contest, workload: Workload): Promise
   return isFair;
 }
 
-const chosen = process.argv.slice(2).filter((argument) => argument !== "--chart");
-const names = chosen.length > 0 ? chosen : Object.keys(BROKERS);
+const brokerArgs = process.argv.slice(2).filter((argument) => argument !== "--chart");
+const brokerNames = brokerArgs.length > 0 ? brokerArgs : Object.keys(BROKERS);
 const isForChart = process.argv.includes("--chart");
 let allFair = true;
 console.log(`Workloads on ${platform}, ${AWAY}, ${ROUNDS} rounds: ours / the usual client`);
-for (const name of names) {
-  const load = BROKERS[name];
-  if (!load) {
+for (const name of brokerNames) {
+  const importBroker = BROKERS[name];
+  if (!importBroker) {
     throw new Error(`Cannot measure '${name}': choose from ${Object.keys(BROKERS).join(", ")}`);
   }
-  const contest = await (await load()).start();
+  const contest = await (await importBroker()).start();
   const workloads = isForChart
     ? WORKLOADS.slice(0, 1)
     : [...WORKLOADS, ...contest.extraWorkloads ?? []];
   try {
-    // These rounds warm up.
-    for (const turn of [0, 1]) await pairOf(contest, WORKLOADS[0]!, turn);
-    for (const workload of workloads) if (!await cell(name, contest, workload)) allFair = false;
+    // Warm up, and discard the results.
+    for (const round of [0, 1]) await runPair(contest, WORKLOADS[0]!, round);
+    for (const workload of workloads) if (!await compare(name, contest, workload)) allFair = false;
   } finally {
     await contest.stop();
   }
 }
-// An unanswered close of the Azure SDK would keep the process alive.
+// An Azure SDK `close` that is still waiting for its reply would keep the process alive.
 process.exit(allFair ? 0 : 1);

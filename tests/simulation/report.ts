@@ -1,5 +1,5 @@
 /**
- * Reports a failed history, with the command that repeats it.
+ * Reports a failed _history_ (one simulated run, determined by its seed) and how to replay it.
  *
  * @module
  */
@@ -7,20 +7,21 @@
 import { type History, simulate } from "./history.ts";
 import type { HistoryKind } from "./simulated_broker.ts";
 
-/** Plays a seed; when it breaks a rule, throws the whole trace and the one command that plays it again. */
+/** Simulates a seed. If it breaks a rule, throws an error with the full {@linkcode report}. */
 export async function expectGreen(seed: number, kind: HistoryKind): Promise<History> {
+  // Tracing is slow, so only a failed seed is run again with a trace.
   const history = await simulate(seed, false, kind);
   if (history.violations.length > 0) throw new Error(await report(seed, kind));
   return history;
 }
 
-/** The trace of a seed, what it breaks, and how to play it again. */
+/** Simulates a seed, and returns its trace, the rules that it breaks and its replay command. */
 export async function report(seed: number, kind: HistoryKind): Promise<string> {
   const { trace, violations } = await simulate(seed, true, kind);
   return [...trace, "", ...violations, `again: ${commandOf(seed, kind)}`].join("\n");
 }
 
-/** The command that plays a history again. */
+/** Returns the shell command that replays a history with a trace. */
 export function commandOf(seed: number, kind: HistoryKind): string {
   return `deno task sim ${kind === "plain" ? "" : `--${kind} `}--seed ${seed} --trace`;
 }

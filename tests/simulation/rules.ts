@@ -1,5 +1,10 @@
 /**
- * The rules of the simulation for each call of a worker.
+ * Checks each call that a simulated worker makes to its transport or to a handler.
+ *
+ * The simulated transport and handlers report every call and response to `Rules`. It updates the
+ * delivery's record (`Delivered`), and logs any broken rule, which fails the run. A _step_ is one
+ * advance of virtual time (see `time.ts`). A worker may not yet have seen a response from the
+ * current step, so several rules apply only from the next step.
  *
  * @module
  */
@@ -10,13 +15,13 @@ import { checkSettlement } from "./settlement_rules.ts";
 import type { SimSubscription } from "./subscription.ts";
 import type { Host } from "./simulated_broker.ts";
 
-/** After this time without an answer the worker may count on none, in milliseconds. */
-const TIMEOUT_MS = 30_000;
+/** The worker may give up on a call that has had no response for this long. */
+const CALL_TIMEOUT_MS = 30_000;
 
-/** A write that has waited so long is blocked, in milliseconds. */
+/** A write that has been pending for this long counts as blocked. */
 const BLOCKED_AFTER_MS = 100;
 
-/** Checks every call of the worker to the transport or to a handler. */
+/** The rules for one process. Each method is named after the call or event that it checks. */
 export class Rules {
   readonly #host: Host;
 
@@ -24,14 +29,15 @@ export class Rules {
     this.#host = host;
   }
 
+  /** Logs a violation. It does not throw. */
   broken(rule: string, detail: string): void {
     this.#host.simulated.log.broken(rule, `${this.#host.name}: ${detail}`);
   }
 
-  /** The client called its transport. */
-  called(what: string): void {
-    this.#host.simulated.log.step(this.#host.name, `calls ${what}`);
-    if (this.#host.closed) this.broken("nothing after close", `called ${what}`);
+  /** Logs a call to the transport, and checks that the client has not closed yet. */
+  called(callText: string): void {
+    this.#host.simulated.log.step(this.#host.name, `calls ${callText}`);
+    if (this.#host.closed) this.broken("nothing after close", `called ${callText}`);
   }
 
   receive(subscription: SimSubscription, max: number, waitMs: number): void {
@@ -45,19 +51,20 @@ export class Rules {
       this.broken("a failed receive is followed by a pause", `receive(${max}, ${waitMs})`);
     }
     if (!(max >= 1)) this.broken("receive asks for something", `receive(${max}, ${waitMs})`);
-    const alive = [...subscription.receives].filter((receive) => !receive.givenUp);
-    if (alive.length >= subscription.maxConcurrentReceives) {
+    const pendingReceives = [...subscription.receives].filter((receive) => !receive.givenUp);
+    if (pendingReceives.length >= subscription.maxConcurrentReceives) {
       this.broken(
         "receives ≤ maxConcurrentReceives",
-        `${alive.length + 1} of ${subscription.maxConcurrentReceives}`,
+        `${pendingReceives.length + 1} of ${subscription.maxConcurrentReceives}`,
       );
     }
-    const asked = alive.reduce((sum, receive) => sum + receive.max, max);
-    const slots = subscription.delivered.filter((delivered) => delivered.inSlot(nowMs)).length;
+    const requested = pendingReceives.reduce((sum, receive) => sum + receive.max, max);
+    const usedSlots = subscription.delivered.filter((delivered) => delivered.inSlot(nowMs)).length;
     const { concurrency, flow } = this.#host;
-    if (flow) flow.receives(subscription, asked);
-    else if (asked + slots > concurrency + lookAheadOf(this.#host)) {
-      const detail = `${asked} asked for, ${slots} in slots, concurrency ${concurrency}`;
+    // Keys and batches change how much a worker may request, so flow control has its own check.
+    if (flow) flow.receives(subscription, requested);
+    else if (requested + usedSlots > concurrency + lookAheadOf(this.#host)) {
+      const detail = `${requested} asked for, ${usedSlots} in slots, concurrency ${concurrency}`;
       this.broken("receive asks for free slots only", detail);
     }
   }
@@ -70,6 +77,7 @@ export class Rules {
     }
   }
 
+  /** The broker is delivering a message. Its count of earlier deliveries must never decrease. */
   taken({ item, reconciled }: Delivered): void {
     if (reconciled < item.counted) {
       const detail = `#${item.message.serial}: ${reconciled} after ${item.counted}`;
@@ -78,50 +86,54 @@ export class Rules {
     item.counted = reconciled;
   }
 
+  /** Checks and records a settle. Pass the returned record to `answered` with the response. */
   settle(subscription: SimSubscription, delivered: Delivered, settlement: Settlement): SettleCall {
     const { simulated, name, closed } = this.#host;
     const { nowMs } = simulated.time;
-    const what = `settle(${delivered}, ${describe(settlement)})`;
-    simulated.log.step(name, `calls ${what}`);
+    const callText = `settle(${delivered}, ${describe(settlement)})`;
+    simulated.log.step(name, `calls ${callText}`);
     simulated.log.seen.add(`settlement ${settlement.kind}`);
-    if (closed && !delivered.late) this.broken("nothing after close", what);
-    // Within one step the worker may not have seen the answer yet.
+    if (closed && !delivered.late) this.broken("nothing after close", callText);
+    // If an extension reported the loss in this step, the worker may not have seen it yet.
     if (delivered.lost && delivered.lostInStep < simulated.time.steps) {
-      this.broken("no settle after lost()", what);
+      this.broken("no settle after lost()", callText);
     }
     if (nowMs >= delivered.untilMs) {
       this.broken(
         "no settle after the lease",
-        `${what}, lease over for ${nowMs - delivered.untilMs} ms`,
+        `${callText}, lease over for ${nowMs - delivered.untilMs} ms`,
       );
     }
-    if (delivered.lease.overdue) this.broken("a lease is extended in time", what);
-    delivered.lease.waits();
-    const last = delivered.settles.at(-1);
+    if (delivered.lease.overdue) this.broken("a lease is extended in time", callText);
+    delivered.lease.waits(); // No extension is due while the settle is pending.
+
+    // A delivery is settled once, unless the write of its copy or dead letter fails. The worker may
+    // then repeat that write if the policy says so, and fall back once to keeping the original.
+    const previous = delivered.settles.at(-1);
     const { writeFailed, shutdown } = simulated.plan.policy;
-    const isAgain = writeFailed.kind === "again" && last?.answer === "write failed" &&
-      describe(last.settlement) === describe(settlement);
-    const mayBeAnother = delivered.settles.every(({ settlement }) =>
-      describe(settlement) === describe(last!.settlement)
+    const isRepeatedWrite = writeFailed.kind === "again" && previous?.answer === "write failed" &&
+      describe(previous.settlement) === describe(settlement);
+    const hasNotFallenBack = delivered.settles.every(({ settlement }) =>
+      describe(settlement) === describe(previous!.settlement)
     );
-    if (isAgain) {
-      // The same write once more, however often.
-    } else if (last && (last.answer !== "write failed" || !mayBeAnother)) {
+    if (isRepeatedWrite) {
+      // The same write may be repeated any number of times.
+    } else if (previous && (previous.answer !== "write failed" || !hasNotFallenBack)) {
       this.broken(
         "no second settle",
-        `${what}, before: ${describe(last.settlement)}, ${last.answer}`,
+        `${callText}, before: ${describe(previous.settlement)}, ${previous.answer}`,
       );
-    } else if (last) {
-      const kept = writeFailed.kind === "again" ? "return" : writeFailed.kind;
-      if (settlement.kind !== kept && settlement.kind !== shutdown) {
-        this.broken("a failed write keeps the original", what);
+    } else if (previous) {
+      const fallbackKind = writeFailed.kind === "again" ? "return" : writeFailed.kind;
+      if (settlement.kind !== fallbackKind && settlement.kind !== shutdown) {
+        this.broken("a failed write keeps the original", callText);
       }
     } else {
       checkSettlement(
         this.#host,
         delivered,
         settlement,
-        (rule, detail) => this.broken(rule, `${what}${detail}`),
+        (rule, detail) => this.broken(rule, `${callText}${detail}`),
       );
     }
     const call: SettleCall = {
@@ -134,78 +146,90 @@ export class Rules {
       answeredAtMs: NaN,
     };
     delivered.settles.push(call);
-    // A pause returns all that waits at once, and so does the end of the look-ahead.
+    // Bound the pending settles. Flow control and prefetch are exempt, because a pause or the end
+    // of prefetching requeues all waiting messages together.
     if (this.#host.flow || lookAheadOf(this.#host) > 0) return call;
     const { concurrency, options: { prefetch = concurrency } } = this.#host;
-    // Blocked writes have a bound of their own, which no history is long enough to reach.
+    // Blocked writes have a separate limit, which no simulated run is long enough to reach.
     const isBlocked = ({ settlement, atMs, answer }: SettleCall): boolean =>
       writeFailed.kind === "again" &&
       ["retry", "release", "deadLetter"].includes(settlement.kind) &&
       (answer === "write failed" || simulated.time.nowMs >= atMs + BLOCKED_AFTER_MS);
-    const open =
+    const pendingSettles =
       subscription.delivered.filter(({ settles, surplus }) =>
         !surplus && !settles.some(isBlocked) &&
         settles.some(({ answer, atMs, prompt }) =>
-          prompt && answer === "none" && simulated.time.nowMs < atMs + TIMEOUT_MS
+          prompt && answer === "none" && simulated.time.nowMs < atMs + CALL_TIMEOUT_MS
         )
       ).length;
-    if (open > concurrency + prefetch) {
-      this.broken("settles ≤ concurrency + prefetch", `${open} of ${concurrency + prefetch}`);
+    if (pendingSettles > concurrency + prefetch) {
+      this.broken(
+        "settles ≤ concurrency + prefetch",
+        `${pendingSettles} of ${concurrency + prefetch}`,
+      );
     }
     return call;
   }
 
+  /** Records the response to a settle, unless the process has been killed. */
   answered(delivered: Delivered, call: SettleCall, answer: SettleCall["answer"]): void {
     const { simulated, name, alive } = this.#host;
     if (!alive) return;
     call.answer = answer;
     call.answeredAtMs = simulated.time.nowMs;
+    // After a failed write the worker still has the delivery, and must extend its lease again.
     if (answer === "write failed") delivered.lease.known(delivered.untilMs);
     else delivered.done = true;
     simulated.log.step(name, `gets ${answer}: settle(${delivered}, ${describe(call.settlement)})`);
   }
 
   extend(delivered: Delivered): void {
-    const what = `extend(${delivered})`;
-    this.called(what);
+    const callText = `extend(${delivered})`;
+    this.called(callText);
     delivered.lease.waits();
-    if (delivered.lost) this.broken("no extend after lost()", what);
-    const last = delivered.settles.at(-1);
-    if (last && last.answer !== "write failed") this.broken("no extend after settle", what);
+    if (delivered.lost) this.broken("no extend after lost()", callText);
+    const lastSettle = delivered.settles.at(-1);
+    if (lastSettle && lastSettle.answer !== "write failed") {
+      this.broken("no extend after settle", callText);
+    }
   }
 
+  /** Records an extension's response: the new expiry on the wall clock, or null if it is lost. */
   extended(delivered: Delivered, untilMs: number | null): void {
     const { simulated, name } = this.#host;
-    const leftMs = untilMs === null ? null : untilMs - this.#host.wallMs;
+    const remainingMs = untilMs === null ? null : untilMs - this.#host.wallMs;
     simulated.log.step(
       name,
-      `gets extend(${delivered}): ${leftMs === null ? "lost" : `${leftMs} ms`}`,
+      `gets extend(${delivered}): ${remainingMs === null ? "lost" : `${remainingMs} ms`}`,
     );
-    // An answer that comes after the settle is not looked at.
-    const last = delivered.settles.at(-1);
-    if (last && last.answer !== "write failed") return;
+    // The worker ignores a response that arrives after it has settled the delivery.
+    const lastSettle = delivered.settles.at(-1);
+    if (lastSettle && lastSettle.answer !== "write failed") return;
     const { nowMs } = simulated.time;
     if (nowMs >= delivered.untilMs) delivered.doubtful = true;
-    if (leftMs === null) {
+    if (remainingMs === null) {
       delivered.lost = true;
       delivered.lostInStep = simulated.time.steps;
-    } else delivered.untilMs = nowMs + leftMs;
+    } else delivered.untilMs = nowMs + remainingMs;
     if (!delivered.doubtful) delivered.lease.known(delivered.untilMs);
   }
 
-  /** The answer was an error: the worker has to ask again. */
+  /** Records a failed extension, which the worker must retry. */
   extendFailed(delivered: Delivered): void {
     this.#host.simulated.log.step(this.#host.name, `gets an error: extend(${delivered})`);
     delivered.lease.known(delivered.untilMs);
   }
 
-  /** A lease ended at the broker. */
+  /** A lease has expired at the broker. Checks that the worker was not late in extending it. */
   leaseEnds(delivered: Delivered): void {
-    const last = delivered.settles.at(-1);
-    if (!this.#host.alive || delivered.lost || (last && last.answer !== "write failed")) return;
+    const lastSettle = delivered.settles.at(-1);
+    if (
+      !this.#host.alive || delivered.lost || (lastSettle && lastSettle.answer !== "write failed")
+    ) return;
     if (delivered.lease.overdue) this.broken("a lease is extended in time", String(delivered));
   }
 
+  /** Checks that a handler may start, and returns a record for the caller to complete. */
   handlerStarts(
     subscription: SimSubscription,
     delivered: Delivered,
@@ -238,16 +262,19 @@ export class Rules {
       endedAtMs: NaN,
       endedInStep: -1,
     };
-    const beside = subscription.ofItsWorker.flatMap((one) => one.delivered)
+    // A suspect, which may have crashed a worker, must run alone. There are two exceptions:
+    // suspects that may run as a group (`mayJoin`), and a handler that has been running for 30 s,
+    // provided that the suspect may overlap with it or run in a group.
+    const conflicting = subscription.ofItsWorker.flatMap((sibling) => sibling.delivered)
       .find((other) => {
         if (other === delivered || !other.atWork(nowMs)) return false;
         if (other.mayJoin && delivered.mayJoin) return false;
         const isLongJob = nowMs - other.handler!.startedAtMs >= 30_000;
-        return [other, delivered].some((one) =>
-          one.isSuspect && !(isLongJob && (one.mayOverlap || one.mayJoin))
+        return [other, delivered].some((candidate) =>
+          candidate.isSuspect && !(isLongJob && (candidate.mayOverlap || candidate.mayJoin))
         );
       });
-    if (beside) this.broken("a suspect runs alone", `${delivered} beside ${beside}`);
+    if (conflicting) this.broken("a suspect runs alone", `${delivered} beside ${conflicting}`);
     delivered.handler = call;
     const running =
       subscription.delivered.filter((other) =>
@@ -261,7 +288,7 @@ export class Rules {
   }
 }
 
-/** The most messages that a worker may take ahead of its handlers. */
+/** Returns how many messages a worker may prefetch: 0 if the broker's policy allows none. */
 export function lookAheadOf({ options: { prefetch = 0 }, simulated }: Host): number {
   const { maxLookAhead = 0 } = simulated.plan.policy;
   return maxLookAhead && Math.max(maxLookAhead, prefetch);

@@ -1,5 +1,7 @@
 /**
- * Schedules the starts, stops, kills and publishes of a history.
+ * Schedules the outside events of a _history_ (one simulated run): publishes, worker starts, and
+ * faults such as kills and dropped connections. They fall before the plan's _horizon_. `history.ts`
+ * runs the schedule, and at some point _heals_ the faults, after which none occurs.
  *
  * @module
  */
@@ -9,72 +11,76 @@ import { KNOWN_URNS, type MessageKind, UNKNOWN_URN } from "./message.ts";
 import { Process } from "./process.ts";
 import type { SimulatedBroker } from "./simulated_broker.ts";
 
-const KINDS: readonly MessageKind[] = ["foreign", "bare", "unknown", "poison", "gated"];
+/** The message kinds other than `good`. `message.ts` describes them. */
+const UNUSUAL_KINDS: readonly MessageKind[] = ["foreign", "bare", "unknown", "poison", "gated"];
 
-/** The jumps of a wall clock, in milliseconds. */
-const JUMPS_MS: readonly number[] = [-3_600_000, -5_000, -100, 100, 5_000, 3_600_000];
+const CLOCK_JUMPS_MS: readonly number[] = [-3_600_000, -5_000, -100, 100, 5_000, 3_600_000];
 
-/** The processes of a history and their schedule. */
+/** Creates the processes of a history, and decides what happens to them. */
 export class Script {
   readonly #simulated: SimulatedBroker;
   readonly #processes: Process[] = [];
-  #closing = false;
+  #isClosing = false;
 
   constructor(simulated: SimulatedBroker) {
     this.#simulated = simulated;
   }
 
-  /** Every process that there ever was. */
+  /** Every process created so far, including those that were killed or have closed. */
   get processes(): readonly Process[] {
     return this.#processes;
   }
 
-  /** Those that live and were not asked to stop. */
+  /** The processes that are alive, run a worker and have not been asked to stop. */
   get working(): readonly Process[] {
     return this.#processes.filter((process) =>
       process.alive && process.wanted && process.runs.size > 0
     );
   }
 
-  /** Draws what happens until the horizon. */
+  /** Schedules random events up to the horizon. */
   write(): void {
     const { plan, time, chance } = this.#simulated;
-    const source = new Process(this.#simulated, "pub", plan.options, [], false);
-    this.#processes.push(source);
+    const producer = new Process(this.#simulated, "pub", plan.options, [], false);
+    this.#processes.push(producer);
     for (let i = 0; i < plan.messages; i++) {
       time.at(chance.next() * plan.horizonMs * 0.8, () => {
-        if (source.closed) return;
-        // Limits, keys and batches only matter where several messages wait.
-        for (let more = plan.flow ? chance.between(0, 2) : 0; more > 0; more--) {
-          source.publisher.many(plan.queues);
+        if (producer.closed) return;
+        // Rate limits, keys and batches matter only if several messages wait, so publish more.
+        for (let extra = plan.flow ? chance.between(0, 2) : 0; extra > 0; extra--) {
+          producer.publisher.many(plan.queues);
         }
-        if (chance.hits(0.1)) source.publisher.many(plan.queues);
-        else source.publisher.one(this.#kind(), chance.pick(plan.queues));
+        if (chance.hits(0.1)) producer.publisher.many(plan.queues);
+        else producer.publisher.one(this.#pickMessageKind(), chance.pick(plan.queues));
       });
     }
     for (let i = 0; i < plan.workers; i++) {
       time.at(chance.hits(0.5) ? 0 : chance.next() * plan.horizonMs * 0.3, () => this.start());
     }
-    this.#often("connection drops", 4, () => this.#drop());
-    this.#often("lock lost", 6, () => this.#someone()?.transport.subscriptions.at(-1)?.loseOne());
-    this.#often("clock jumps", 3, () => this.#jump(chance.pick(JUMPS_MS)));
-    this.#often("process killed", 2, () => {
-      this.#someone()?.kill();
-      this.#later(() => this.start());
+    this.#scheduleFault("connection drops", 4, () => this.#dropConnection());
+    this.#scheduleFault(
+      "lock lost",
+      6,
+      () => this.#pickWorker()?.transport.subscriptions.at(-1)?.loseOne(),
+    );
+    this.#scheduleFault("clock jumps", 3, () => this.#jumpClock(chance.pick(CLOCK_JUMPS_MS)));
+    this.#scheduleFault("process killed", 2, () => {
+      this.#pickWorker()?.kill();
+      this.#soonUnlessHealed(() => this.start());
     });
-    this.#often("asked to stop", 2, () => {
-      this.#ask();
-      this.#later(() => this.start());
+    this.#scheduleFault("asked to stop", 2, () => {
+      this.#requestStop();
+      this.#soonUnlessHealed(() => this.start());
     });
-    this.#often("operator pauses", 8, () => this.#someone()?.flow?.pauseAWhile());
-    this.#often("operator resumes", 4, () => this.#someone()?.flow?.set("resume"));
-    this.#often("work is pushed", 8, () => this.#someone()?.push());
+    this.#scheduleFault("operator pauses", 8, () => this.#pickWorker()?.flow?.pauseAWhile());
+    this.#scheduleFault("operator resumes", 4, () => this.#pickWorker()?.flow?.set("resume"));
+    this.#scheduleFault("work is pushed", 8, () => this.#pickWorker()?.push());
   }
 
-  /** Another worker begins. */
+  /** Starts a new worker process. */
   start(): void {
-    // A handler that blocks can move the time past the moment when this was due.
-    if (this.#closing) return;
+    // A blocking handler advances the clock, so a scheduled start may come after `closeAll`.
+    if (this.#isClosing) return;
     const { plan, log } = this.#simulated;
     const worker = new Process(
       this.#simulated,
@@ -84,13 +90,13 @@ export class Script {
       plan.flow !== undefined,
     );
     this.#processes.push(worker);
-    worker.replace = () => this.#later(() => this.start());
+    worker.replace = () => this.#soonUnlessHealed(() => this.start());
     log.step(worker.name, "begins");
     worker.begin();
     worker.work();
   }
 
-  /** A worker that can settle everything, and to whom nothing happens. */
+  /** Starts the worker that drains the queues after the faults. It can settle every message. */
   startLast(): Process {
     const { plan } = this.#simulated;
     const { retry: _, ...options } = plan.options;
@@ -107,16 +113,16 @@ export class Script {
         shutdownTimeoutMs: 5_000,
       },
       [...KNOWN_URNS, UNKNOWN_URN],
-      false,
+      false, // No flow control.
     );
     this.#processes.push(worker);
     worker.work(true);
     return worker;
   }
 
-  /** Everybody who still lives closes. */
+  /** Closes every live process. Some are first asked to stop gracefully, through their signal. */
   closeAll(): void {
-    this.#closing = true;
+    this.#isClosing = true;
     const { chance } = this.#simulated;
     for (const process of this.#processes) {
       if (!process.alive || process.closed) continue;
@@ -125,25 +131,26 @@ export class Script {
     }
   }
 
-  #kind(): MessageKind {
+  #pickMessageKind(): MessageKind {
     const { chance, plan } = this.#simulated;
     if (chance.hits(0.7)) return "good";
-    const kind = chance.pick(KINDS);
-    // Without retries it would hold up its ordering unit forever.
+    const kind = chance.pick(UNUSUAL_KINDS);
+    // If the broker cannot retry, a message without a handler blocks its ordering unit forever.
     if (kind === "unknown" && plan.flow?.units && plan.policy.retry === "impossible") return "good";
+    // A `gated` message needs a broker that carries a schema version.
     return kind === "gated" && !plan.broker.gate ? "poison" : kind;
   }
 
-  #someone(): Process | undefined {
+  #pickWorker(): Process | undefined {
     const alive = this.#processes.filter((process) => process.alive && process.runs.size > 0);
     return alive.length === 0 ? undefined : this.#simulated.chance.pick(alive);
   }
 
-  /** Up to `most` times before the horizon, if this history knows the fault. */
-  #often(fault: Fault, most: number, run: () => void): void {
+  /** Schedules 1 to `maxTimes` occurrences of a fault, if it is enabled in this history. */
+  #scheduleFault(fault: Fault, maxTimes: number, run: () => void): void {
     const { chance, time, plan, faults } = this.#simulated;
     if (!faults.knows(fault)) return;
-    for (let i = chance.between(1, most); i > 0; i--) {
+    for (let i = chance.between(1, maxTimes); i > 0; i--) {
       time.at(chance.next() * plan.horizonMs, () => {
         if (faults.healed) return;
         faults.struck(fault);
@@ -152,14 +159,14 @@ export class Script {
     }
   }
 
-  #later(run: () => void): void {
+  #soonUnlessHealed(run: () => void): void {
     const { chance, time, faults } = this.#simulated;
     time.at(chance.pick([0, 20, 800]), () => {
       if (!faults.healed) run();
     });
   }
 
-  #drop(): void {
+  #dropConnection(): void {
     const { chance } = this.#simulated;
     const alive = this.#processes.filter((process) => process.alive && !process.closed);
     if (alive.length === 0) return;
@@ -168,21 +175,23 @@ export class Script {
     process.transport.drop(chance.pick([0, 30, 2_000]));
   }
 
-  #jump(ms: number): void {
-    const process = this.#someone();
+  #jumpClock(ms: number): void {
+    const process = this.#pickWorker();
     if (process === undefined) return;
     this.#simulated.log.step(process.name, `has its clock set by ${ms} ms`);
     process.clock.jump(ms);
     for (const { delivered } of process.transport.subscriptions) {
-      for (const one of delivered) {
-        // The worker has not looked at it yet, and will read its lease by the new time.
-        if (one.deliveredInStep === this.#simulated.time.steps) one.untilMs -= ms;
+      for (const record of delivered) {
+        // The worker has not seen this delivery yet. It will compare the lease's expiry with the
+        // changed clock, so the lease that it perceives shifts by the jump.
+        if (record.deliveredInStep === this.#simulated.time.steps) record.untilMs -= ms;
       }
     }
   }
 
-  #ask(): void {
-    const process = this.#someone();
+  /** Stops a random worker by `stop`, its stop signal, its force signal, both, or `close`. */
+  #requestStop(): void {
+    const process = this.#pickWorker();
     if (process === undefined) return;
     const { chance } = this.#simulated;
     switch (chance.between(0, 4)) {
@@ -194,7 +203,7 @@ export class Script {
         return process.signal(true);
       case 3:
         process.signal(false);
-        this.#later(() => process.signal(true));
+        this.#soonUnlessHealed(() => process.signal(true));
         return;
       default:
         return void process.close().catch(() => {});

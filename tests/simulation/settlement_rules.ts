@@ -1,5 +1,6 @@
 /**
- * Checks that a settlement fits the outcome of its delivery.
+ * Checks that a simulated worker chose the right settlement for what happened to a delivery.
+ * `Rules.settle` calls this for the first settlement of each delivery.
  *
  * @module
  */
@@ -10,67 +11,90 @@ import { mayDrop } from "./may_drop.ts";
 import { attemptsOf, recordedAttemptsOf, serialOf } from "./message.ts";
 import type { Host } from "./simulated_broker.ts";
 
-/** Checks the first settlement of a delivery against its history. */
+/** Calls `reportViolation` for each rule that the settlement breaks. */
 export function checkSettlement(
   { simulated, options, flow }: Host,
   delivered: Delivered,
   settlement: Settlement,
-  broken: (rule: string, detail: string) => void,
+  reportViolation: (rule: string, detail: string) => void,
 ): void {
   const { nowMs, steps } = simulated.time;
   const { message } = delivered.item;
+  // `reconciled` is the number of attempts that the message had used before this delivery.
   const { handler, reconciled, delivery } = delivered;
-  // Within one step the worker may not have seen the result yet.
+  // If the handler returned in this step of virtual time, the worker may not have seen that yet.
   if (delivered.handled && settlement.kind !== "ack" && handler!.endedInStep < steps) {
-    broken("a handled message is acknowledged", "");
+    reportViolation("a handled message is acknowledged", "");
   }
-  const cutShort = handler?.state === "running" && settlement.kind !== "return" &&
+  const isPremature = handler?.state === "running" && settlement.kind !== "return" &&
     settlement.kind !== "leave" && nowMs < handler.startedAtMs + handler.timeoutMs;
-  if (cutShort) broken("no settlement while the handler runs", "");
+  if (isPremature) reportViolation("no settlement while the handler runs", "");
   if (settlement.kind === "return" && delivered.dispatchable && !delivered.neverSettled) {
-    if (handler === null && !settlement.unstarted) broken("what only waited goes back as such", "");
+    if (handler === null && !settlement.unstarted) {
+      reportViolation("what only waited goes back as such", "");
+    }
   }
-  const isUncounted = settlement.kind === "retry" && settlement.attempts === reconciled;
-  const counts = !isUncounted && !["release", "return", "leave"].includes(settlement.kind);
+  const isUncountedRetry = settlement.kind === "retry" && settlement.attempts === reconciled;
+  const usesAttempt = !isUncountedRetry &&
+    !["release", "return", "leave"].includes(settlement.kind);
+  // Flow control (pauses, rate limits, circuit breakers) must not cost a message any attempts.
   if (flow && delivered.dispatchable && !delivered.neverSettled) {
-    const inTime = handler !== null && handler.endedAtMs < handler.startedAtMs + handler.timeoutMs;
-    if (counts && (delivered.waits || (handler?.deferred && inTime))) {
-      broken("waiting uses no attempt", "");
+    const endedInTime = handler !== null &&
+      handler.endedAtMs < handler.startedAtMs + handler.timeoutMs;
+    if (usesAttempt && (delivered.waits || (handler?.deferred && endedInTime))) {
+      reportViolation("waiting uses no attempt", "");
     }
     const isOrdered = delivery.orderingUnit !== undefined ||
       simulated.plan.flow!.byKey?.perKey === 1;
+    // Exception: an ordered message blocks those after it. Once it has repeatedly failed as a
+    // circuit breaker's probe or met a 429, its failure may count.
     const isBrokenHead = isOrdered && delivered.turnedAway >= Math.max(2, options.maxAttempts ?? 3);
-    if (counts && handler?.probe && handler.state === "threw" && !handler.final && !isBrokenHead) {
-      broken("a probe uses no attempt", "");
+    if (
+      usesAttempt && handler?.probe && handler.state === "threw" && !handler.final && !isBrokenHead
+    ) {
+      reportViolation("a probe uses no attempt", "");
     }
-    const isPutOff = handler === null && (isUncounted || settlement.kind === "release");
-    if (isPutOff && simulated.plan.broker.returnCounts && (delivery.counting.floor ?? 0) > 0) {
-      broken("where a return counts, a limit gives back once", "");
+    const isDeferredUnstarted = handler === null &&
+      (isUncountedRetry || settlement.kind === "release");
+    if (
+      isDeferredUnstarted && simulated.plan.broker.returnCounts &&
+      (delivery.counting.floor ?? 0) > 0
+    ) {
+      reportViolation("where a return counts, a limit gives back once", "");
     }
+    // A message that only has to wait may be retried with its attempt count unchanged.
     const mayWait = handler === null || handler.held || handler.deferred || handler.wasProbe;
-    if (isUncounted && mayWait && (attemptsOf(settlement.body) ?? 0) === reconciled) return;
+    if (isUncountedRetry && mayWait && (attemptsOf(settlement.body) ?? 0) === reconciled) return;
   }
   switch (settlement.kind) {
     case "ack":
       if (handler?.state === "returned" || mayDrop(options, simulated.plan.policy, delivered)) {
         return;
       }
-      return broken("no acknowledgement without a reason", "");
+      return reportViolation("no acknowledgement without a reason", "");
     case "retry": {
-      const inBody = attemptsOf(settlement.body);
-      const wanted = delivered.kind === "poison" ? attemptsOf(delivery.body) : reconciled + 1;
-      if (settlement.attempts !== reconciled + 1 || inBody !== wanted) {
-        broken("a retry counts one", `, attempts in the body ${inBody}`);
+      const attemptsInBody = attemptsOf(settlement.body);
+      const expectedInBody = delivered.kind === "poison"
+        ? attemptsOf(delivery.body)
+        : reconciled + 1;
+      if (settlement.attempts !== reconciled + 1 || attemptsInBody !== expectedInBody) {
+        reportViolation("a retry counts one", `, attempts in the body ${attemptsInBody}`);
       }
-      if (serialOf(settlement.body) !== message.serial) broken("a retry is the message", "");
-      // Else a handler would see an attempt above the cap.
-      if (settlement.attempts >= (options.maxAttempts ?? 3)) broken("no retry at the cap", "");
+      if (serialOf(settlement.body) !== message.serial) {
+        reportViolation("a retry is the message", "");
+      }
+      // Otherwise a handler would see an attempt number above `maxAttempts`.
+      if (settlement.attempts >= (options.maxAttempts ?? 3)) {
+        reportViolation("no retry at the cap", "");
+      }
       return;
     }
     case "deadLetter":
-      if (serialOf(settlement.record) !== message.serial) broken("a record is the message", "");
-      if (!tellsCount(delivered, settlement.record)) {
-        broken("a record tells the count", "");
+      if (serialOf(settlement.record) !== message.serial) {
+        reportViolation("a record is the message", "");
+      }
+      if (!hasCorrectAttempts(delivered, settlement.record)) {
+        reportViolation("a record tells the count", "");
       }
       return;
     default:
@@ -78,8 +102,11 @@ export function checkSettlement(
   }
 }
 
-/** A failed delivery counts, one that no handler could see does not; for an unknown URN the strategy decides. */
-function tellsCount(
+/**
+ * Checks the attempt count in a dead-letter record. The current delivery counts if it failed, but
+ * not if no handler could have run. For an unknown URN, that depends on `onUnknownUrn`.
+ */
+function hasCorrectAttempts(
   delivered: Delivered,
   record: Uint8Array,
 ): boolean {
@@ -93,7 +120,7 @@ function tellsCount(
     case "unknown":
       return attempts === reconciled || attempts === reconciled + 1;
     default:
-      // A delivery that meets no handler because the attempts are used up is none.
+      // A message that is dead-lettered for crashing workers does not run, so it uses no attempt.
       return attempts === reconciled + (delivered.neverSettled ? 0 : 1);
   }
 }

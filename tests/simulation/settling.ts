@@ -1,5 +1,6 @@
 /**
- * The broker's side of simulated settles and lease extensions.
+ * Implements `settle` and `extend` for `SimSubscription`. Each call is checked by `Rules`, may be
+ * hit by a random fault, and travels to the broker and back over the simulated network (`line`).
  *
  * @module
  */
@@ -17,7 +18,7 @@ import type { Delivered } from "./delivered.ts";
 import { applySettlement, writes } from "./effects.ts";
 import type { SimSubscription } from "./subscription.ts";
 
-/** A batch of settles: the rules look at each, and then everything can go wrong with it. */
+/** Settles a batch. The whole call may throw, or each entry may fail separately. */
 export function settle(
   subscription: SimSubscription,
   batch: readonly SettleEntry[],
@@ -43,13 +44,15 @@ function settleOne(
   const { faults, broker, log } = subscription.host.simulated;
   const delivered = subscription.find(delivery)!;
   const call = rules.settle(subscription, delivered, settlement);
-  const writing = writes(settlement, broker.plan);
-  const unwritten = writing && faults.strikes("settle write fails");
-  const unsure = writing && faults.strikes("settle write unsure");
-  const effect = (): SettleResult => {
+  // A copy or dead letter is written before the original is removed. The write may be refused, or
+  // succeed without a confirmation, which leaves a duplicate (a _twin_) in the broker.
+  const needsWrite = writes(settlement, broker.plan);
+  const isWriteRefused = needsWrite && faults.strikes("settle write fails");
+  const isWriteUnconfirmed = needsWrite && faults.strikes("settle write unsure");
+  const applyAtBroker = (): SettleResult => {
     if (settlement.kind === "leave") return "settled";
-    if (unwritten) throw new SettleWriteError("the broker refused the write");
-    if (unsure && delivered.item.message.twins++ < MAX_TWINS) {
+    if (isWriteRefused) throw new SettleWriteError("the broker refused the write");
+    if (isWriteUnconfirmed && delivered.item.message.twins++ < MAX_TWINS) {
       applySettlement(broker, delivered, settlement, "write only");
       throw new SettleWriteError("the broker did not confirm the write");
     }
@@ -62,10 +65,10 @@ function settleOne(
     applySettlement(broker, delivered, settlement, "all");
     return "settled";
   };
-  const answer = subscription.closed
+  const response = subscription.closed
     ? Promise.reject(new ConnectionError("the subscription is closed"))
-    : line.ask(effect, faultOfSettle(subscription.host.simulated));
-  return answer.then((result) => {
+    : line.ask(applyAtBroker, faultOfSettle(subscription.host.simulated));
+  return response.then((result) => {
     rules.answered(delivered, call, result);
     return result;
   }, (error) => {
@@ -74,7 +77,7 @@ function settleOne(
   });
 }
 
-/** The extension of a lease, in the same way. */
+/** Extends a lease. Resolves to its new expiry on the wall clock, or to null if it is lost. */
 export function extend(
   subscription: SimSubscription,
   delivered: Delivered,
@@ -87,14 +90,14 @@ export function extend(
     rules.extendFailed(delivered);
     throw new Error("the extension could not be asked for");
   }
-  const gone = faults.strikes("extend null");
-  const answer = line.ask(() => {
-    if (gone && broker.isLeasedTo(item, delivery)) broker.giveBack(item);
+  const mustLoseLease = faults.strikes("extend null");
+  const response = line.ask(() => {
+    if (mustLoseLease && broker.isLeasedTo(item, delivery)) broker.giveBack(item);
     if (!broker.isLeasedTo(item, delivery)) return null;
     broker.extend(item);
     return host.wallMs + broker.plan.leaseMs!;
   }, faultOfExtend(host.simulated));
-  return answer.then((untilMs) => {
+  return response.then((untilMs) => {
     rules.extended(delivered, untilMs);
     return untilMs;
   }, (error) => {

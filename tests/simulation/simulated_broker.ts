@@ -1,5 +1,6 @@
 /**
- * The shared state of one history.
+ * Builds the state that all processes share in a _history_: one simulated run, in which a seed
+ * determines the broker's behaviour, the clients' options, the messages and the faults.
  *
  * @module
  */
@@ -16,31 +17,34 @@ import { Messages } from "./message.ts";
 import { drawPlan, type Plan } from "./plan.ts";
 import { Time } from "./time.ts";
 
-/** Turns of the promise queue in a step, where plugins and batches make the chains longer. */
-const FLOW_TURNS = 96;
+/** Microtask turns per step of a `flow` history, where plugins and batches chain more promises. */
+const FLOW_MICROTASK_TURNS = 96;
 
 /**
- * `flow` histories have pauses, circuit breakers, rate limits, keys and batches, and `plain` ones have none.
- * Those of `features` have a broker of their own, in the folder of that name.
+ * A `flow` history has pauses, circuit breakers, rate limits, keys and batches, and a `plain` one
+ * has none of these. A `features` history uses a separate broker model, in `features/`.
  */
 export type HistoryKind = "plain" | "flow" | "features";
 
-/** Everything that one history has in common. */
+/** The shared state of a history: the broker and everything around it. */
 export interface SimulatedBroker {
+  /** The seeded random number generator. */
   readonly chance: Chance;
   readonly time: Time;
   readonly log: Log;
+  /** The configuration that the seed has chosen. */
   readonly plan: Plan;
   readonly faults: Faults;
   readonly broker: Broker;
   readonly messages: Messages;
+  /** The store for shared rate limits. */
   readonly limits: Limits;
 }
 
-/** Draws the shared state from a seed. */
+/** Creates the shared state for a seed. With `traced`, the log keeps every step. */
 export function makeFixture(seed: number, traced: boolean, kind: HistoryKind): SimulatedBroker {
   const chance = new Chance(seed);
-  const time = new Time(chance, kind === "flow" ? FLOW_TURNS : undefined);
+  const time = new Time(chance, kind === "flow" ? FLOW_MICROTASK_TURNS : undefined);
   const log = new Log(time, traced);
   const plan = kind === "flow" ? withFlow(drawPlan(chance), chance) : drawPlan(chance);
   const faults = new Faults(chance, log, kind === "flow");
@@ -56,22 +60,24 @@ export function makeFixture(seed: number, traced: boolean, kind: HistoryKind): S
   };
 }
 
-/** A process, as its transport and its handlers see it. */
+/** A simulated process, as its transport and its handlers see it. */
 export interface Host {
   readonly name: string;
   readonly simulated: SimulatedBroker;
-  /** The options of its client. */
   readonly options: BabelQueueOptions;
-  /** The handler slots of each of its workers. */
+  /** The number of handler slots in each of the process's workers. */
   readonly concurrency: number;
-  /** Set where it controls its flow. */
+  /** Set only for a worker with flow control, in a `flow` history. */
   readonly flow: FlowControl | undefined;
-  /** False once it was killed: nothing reaches it any more. */
+  /** False once the process has been killed. It then gets no more responses. */
   readonly alive: boolean;
-  /** True if its `close()` has resolved. */
+  /** True once the client's `close()` has resolved. */
   readonly closed: boolean;
-  /** Returns the time of its wall clock, in Unix milliseconds. */
+  /** The process's wall-clock time, in Unix milliseconds. */
   readonly wallMs: number;
-  /** Records that an answer in this step reported a fatal error. */
+  /**
+   * Records that a call made in `step` has failed fatally, so its run must now finish in time.
+   * `pushed` identifies the run if it handles pushed (webhook) messages.
+   */
   fatal(step: number, pushed: object | undefined): void;
 }

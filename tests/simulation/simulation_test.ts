@@ -1,5 +1,7 @@
 /**
- * Runs the simulation on fixed seeds, and checks its coverage and its known faults.
+ * Runs the simulation on fixed seeds. Each seed determines one _history_: a run of real clients on
+ * a simulated broker with random faults. Also checks what the histories cover, and that the
+ * _mutants_ (deliberate bugs that the simulation must find) still apply to the runtime's source.
  *
  * @module
  * @level short
@@ -18,15 +20,16 @@ import { expectGreen, report } from "./report.ts";
 import { tokensOfSymbol, withFault } from "./with_fault.ts";
 
 const SEEDS = Number(environment("BQ_SIM_SEEDS") ?? (IS_SHORT_RUN ? 500 : 10_000));
-const SEEDS_A_TEST = 1_000;
+const SEEDS_PER_TEST = 1_000;
 
-// A flow history takes longer, so there are fewer of them.
+// A history with flow control takes longer to run, so it gets fewer seeds.
 for (const [kind, seeds] of [["plain", SEEDS], ["flow", Math.ceil(SEEDS * 0.3)]] as const) {
-  for (let first = 1; first <= seeds; first += SEEDS_A_TEST) {
-    const last = Math.min(seeds, first + SEEDS_A_TEST - 1);
+  for (let first = 1; first <= seeds; first += SEEDS_PER_TEST) {
+    const last = Math.min(seeds, first + SEEDS_PER_TEST - 1);
     test(`every rule holds in the ${kind} histories of seeds ${first} to ${last}`, async () => {
       for (let seed = first; seed <= last; seed++) {
         await expectGreen(seed, kind);
+        // Virtual time uses only microtasks, so yield to the real event loop now and then.
         if (seed % 50 === 0) await systemClock.sleep(0);
       }
     }, { timeoutMs: 900_000 });
@@ -55,9 +58,9 @@ test(
       ...SETTLEMENTS.map((settlement) => `settlement ${settlement}`),
       ...EVENTS.map((event) => `event ${event}`),
     ]);
-    // The rarest fault strikes in one history of 250.
+    // The rarest fault occurs in one of 250 histories.
     for (let seed = 1; seed <= 2_000 && missing.size > 0; seed++) {
-      for (const what of (await simulate(seed)).seen) missing.delete(what);
+      for (const label of (await simulate(seed)).seen) missing.delete(label);
       if (seed % 50 === 0) await systemClock.sleep(0);
     }
     assert.deepEqual([...missing], []);
@@ -73,7 +76,7 @@ test("the flow histories reach every fault of the flow, probes and large batches
     "flow batch above the concurrency",
   ]);
   for (let seed = 1; seed <= 300 && missing.size > 0; seed++) {
-    for (const what of (await simulate(seed, false, "flow")).seen) missing.delete(what);
+    for (const label of (await simulate(seed, false, "flow")).seen) missing.delete(label);
   }
   assert.deepEqual([...missing], []);
 }, { timeoutMs: 300_000 });
@@ -113,20 +116,20 @@ export function fill(box: Box): void {
   this.#size = size;
 }
 `;
-  const part = (symbol: string): string => {
+  const sourceOfSymbol = (symbol: string): string => {
     const tokens = tokensOfSymbol(code, symbol);
     return tokens === undefined ? "none" : code.slice(tokens[0]!.from, tokens.at(-1)!.to);
   };
-  assert.equal(part("LIMIT"), "LIMIT = 1;");
-  assert.equal(part("Box.#size"), "#size = 1;");
-  assert.match(part("Box.size"), /^size\(\)[^]*return this.#size;\n {2}}$/);
-  assert.match(part("Box.fill"), /^fill\([^]*= size;\n {2}}$/);
-  assert.match(part("fill"), /^fill\(box[^]*\n}$/);
-  assert.deepEqual([part("Box.empty"), part("empty")], ["none", "none"]);
+  assert.equal(sourceOfSymbol("LIMIT"), "LIMIT = 1;");
+  assert.equal(sourceOfSymbol("Box.#size"), "#size = 1;");
+  assert.match(sourceOfSymbol("Box.size"), /^size\(\)[^]*return this.#size;\n {2}}$/);
+  assert.match(sourceOfSymbol("Box.fill"), /^fill\([^]*= size;\n {2}}$/);
+  assert.match(sourceOfSymbol("fill"), /^fill\(box[^]*\n}$/);
+  assert.deepEqual([sourceOfSymbol("Box.empty"), sourceOfSymbol("empty")], ["none", "none"]);
 
   const fault = { name: "grows", file: "box.ts", text: "= size;", instead: "= size + 1;" };
-  const made = withFault({ ...fault, symbol: "fill" }, code);
-  assert.equal(made, code.replace(/= size;\n}\n$/, "= size + 1;\n}\n"));
+  const mutated = withFault({ ...fault, symbol: "fill" }, code);
+  assert.equal(mutated, code.replace(/= size;\n}\n$/, "= size + 1;\n}\n"));
   assert.throws(
     () => withFault({ ...fault, symbol: "Box.size" }, code),
     {

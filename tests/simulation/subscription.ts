@@ -1,5 +1,6 @@
 /**
- * The subscription of the simulated transport.
+ * The subscription of `SimTransport`. It injects random faults into the worker's calls, and keeps
+ * the records that `Rules` and `audit.ts` check. A _step_ is one advance of virtual time.
  *
  * @module
  */
@@ -21,10 +22,10 @@ import { extend, settle } from "./settling.ts";
 import type { SimTransport } from "./transport.ts";
 import type { Host } from "./simulated_broker.ts";
 
-/** Minimum backoff after a failure, in milliseconds. */
-const MIN_BACK_OFF_MS = 50;
+/** The worker must wait at least this long after a failed receive. */
+const MIN_BACKOFF_MS = 50;
 
-/** One queue's deliveries on one connection. */
+/** Delivers the messages of one queue over one connection. */
 export class SimSubscription implements Subscription, Owner {
   readonly maxConcurrentReceives: number;
   readonly extend?: (delivery: Delivery) => Promise<number | null>;
@@ -33,20 +34,23 @@ export class SimSubscription implements Subscription, Owner {
   readonly resize?: (window: number) => void;
   readonly cumulative: boolean | undefined;
   readonly lookAhead: number | undefined;
+  /** Identifies the run if it handles pushed (webhook) messages. Undefined for a normal worker. */
   readonly pushed: object | undefined;
   readonly host: Host;
   readonly transport: SimTransport;
   readonly queue: string;
   readonly options: SubscribeOptions;
+  /** Every delivery passed to the worker so far, in order, including the settled ones. */
   readonly delivered: Delivered[] = [];
+  /** The pending receives. */
   readonly receives: Set<Receive> = new Set();
   readonly bornAtMs: number;
-  /** When the run ended that it belongs to. */
+  /** When the run that owns this subscription finished. `Infinity` until then. */
   endedAtMs: number = Infinity;
   closed: boolean = false;
-  /** True from the answer to `subscribe` until the call of `close`. */
+  /** True while the worker still has to close it: from `subscribe` resolving until `close`. */
   owed: boolean = false;
-  /** Until then the worker backs off from a failure in `failedInStep`. */
+  /** The end of the backoff for the receive that failed in `failedInStep`. -1 means no backoff. */
   quietUntilMs: number = -1;
   failedInStep: number = -1;
 
@@ -72,7 +76,7 @@ export class SimSubscription implements Subscription, Owner {
     if (broker.extend) this.extend = (delivery) => extend(this, this.find(delivery)!);
   }
 
-  /** The subscriptions that its worker has made, one after each pause. */
+  /** All subscriptions of the same worker, which may subscribe again after a pause. */
   get ofItsWorker(): SimSubscription[] {
     return this.transport.subscriptions.filter(({ queue, pushed, endedAtMs }) =>
       queue === this.queue && pushed === this.pushed && endedAtMs === this.endedAtMs
@@ -95,40 +99,42 @@ export class SimSubscription implements Subscription, Owner {
     if (batch.some(({ delivery }) => this.find(delivery) === undefined)) {
       this.transport.rules.broken("a delivery is settled on its own subscription", this.queue);
     }
-    const answers = settle(this, batch);
+    const results = settle(this, batch);
     for (const { delivery, settlement } of batch) {
-      if (settlement.kind === "return") this.#rewind(this.find(delivery)!);
+      if (settlement.kind === "return") this.#rewindUnit(this.find(delivery)!);
     }
-    return answers;
+    return results;
   }
 
   close(options: SignalOptions = {}): Promise<void> {
-    // A subscription that comes after the end is closed after the end.
+    // This bypasses `rules.called`, which forbids calls after the client has closed. A subscribe
+    // may resolve after that point, and the worker must still close the subscription.
     this.host.simulated.log.step(this.host.name, "calls subscription.close");
     this.owed = false;
     const { nowMs } = this.host.simulated.time;
-    const active = this.delivered.find((one) => !one.surplus && one.isActive(nowMs));
+    const active = this.delivered.find((record) => !record.surplus && record.isActive(nowMs));
     if (active) this.transport.rules.broken("no close with an active delivery", String(active));
     if (this.host.simulated.faults.strikes("subscription close throws")) {
       throw new Error("no channel");
     }
-    return this.#close(options);
+    return this.#closeAsync(options);
   }
 
-  async #close(options: SignalOptions): Promise<void> {
+  async #closeAsync(options: SignalOptions): Promise<void> {
     const { faults, chance } = this.host.simulated;
-    const rejects = faults.strikes("subscription close rejects");
+    const willReject = faults.strikes("subscription close rejects");
     if (faults.strikes("subscription close hangs")) {
       await new Promise<void>((resolve) => {
+        // Half of the hangs ignore the abort signal.
         if (chance.hits(0.5)) return;
         options.signal?.addEventListener("abort", () => resolve(), { once: true });
       });
     }
     this.end(new ConnectionError("the subscription is closed"));
-    if (rejects) throw new Error("the broker did not confirm the close");
+    if (willReject) throw new Error("the broker did not confirm the close");
   }
 
-  /** Hands deliveries to the worker; from here on it answers for them. */
+  /** Records a receive's result. From now on, the worker is responsible for these deliveries. */
   deliver(batch: readonly Delivered[], { max, givenUp }: Receive): readonly Delivery[] {
     const { log, time } = this.host.simulated;
     const deliveries = batch.map((delivered) => delivered.delivery);
@@ -137,23 +143,24 @@ export class SimSubscription implements Subscription, Owner {
       delivered.deliveredInStep = time.steps;
       delivered.deliveredAtMs = time.nowMs;
       delivered.arrival = ++this.transport.arrivals;
+      // Convert the lease's expiry from the process's wall clock to virtual time.
       delivered.untilMs = (delivered.delivery.leaseUntilMs ?? Infinity) - this.host.wallMs +
         time.nowMs;
       delivered.lease.known(delivered.untilMs);
       delivered.late = time.nowMs >= this.endedAtMs;
       this.delivered.push(delivered);
     }
-    const what = deliveries.map((delivery) => String(this.find(delivery)));
-    log.step(this.host.name, `receive gives [${what.join(", ")}]`);
+    const labels = deliveries.map((delivery) => String(this.find(delivery)));
+    log.step(this.host.name, `receive gives [${labels.join(", ")}]`);
     return deliveries;
   }
 
-  /** A receive failed: the worker has to leave the broker alone for a moment. */
+  /** Starts the backoff that the worker must observe, unless one is already in progress. */
   receiveFailed(): void {
     const { nowMs, steps } = this.host.simulated.time;
     if (nowMs < this.quietUntilMs) return;
     this.failedInStep = steps;
-    this.quietUntilMs = nowMs + MIN_BACK_OFF_MS;
+    this.quietUntilMs = nowMs + MIN_BACKOFF_MS;
   }
 
   leaseEnds(delivery: Delivery): void {
@@ -161,28 +168,29 @@ export class SimSubscription implements Subscription, Owner {
     if (delivered && this.endedAtMs === Infinity) this.transport.rules.leaseEnds(delivered);
   }
 
-  /** The broker takes one message from the worker. */
+  /** Makes the worker lose a random unfinished delivery, as if its lock had been revoked. */
   loseOne(): void {
-    const open = this.delivered.filter((delivered) => !delivered.done && !delivered.lost);
-    if (open.length === 0) return;
+    const unfinished = this.delivered.filter((delivered) => !delivered.done && !delivered.lost);
+    if (unfinished.length === 0) return;
     const { chance } = this.host.simulated;
-    const delivered = chance.hits(0.5) ? open.at(-1)! : chance.pick(open);
+    const delivered = chance.hits(0.5) ? unfinished.at(-1)! : chance.pick(unfinished);
     const { broker } = this.host.simulated;
     if (broker.isLeasedTo(delivered.item, delivered.delivery)) broker.giveBack(delivered.item);
-    this.#lose(delivered, new Error("the lock is gone"));
+    this.#reportLost(delivered, new Error("the lock is gone"));
   }
 
-  /** The connection broke. */
+  /** Handles a broken connection. Without leases, the broker requeues everything immediately. */
   dropped(error: Error): void {
     const { broker, chance } = this.host.simulated;
     for (const receive of [...this.receives]) receive.cut(error);
-    const leased = broker.plan.leaseMs !== null;
-    if (!leased) broker.giveBackOf(this);
-    if (leased && chance.hits(0.5)) return;
-    for (const delivered of this.delivered) if (!delivered.done) this.#lose(delivered, error);
+    const hasLeases = broker.plan.leaseMs !== null;
+    if (!hasLeases) broker.giveBackOf(this);
+    // A lease outlives the connection, so half of the time the worker keeps its deliveries.
+    if (hasLeases && chance.hits(0.5)) return;
+    for (const delivered of this.delivered) if (!delivered.done) this.#reportLost(delivered, error);
   }
 
-  /** The end, orderly or not. */
+  /** Closes the subscription at the broker, whether the worker closed it or the process died. */
   end(error: Error): void {
     if (this.closed) return;
     this.closed = true;
@@ -192,7 +200,7 @@ export class SimSubscription implements Subscription, Owner {
     }
   }
 
-  /** Takes up to `max` messages from the broker, not yet delivered. */
+  /** Takes up to `max` messages from the broker. The worker gets them later, through `deliver`. */
   take(max: number): Delivered[] {
     const { broker } = this.host.simulated;
     const taken: Delivered[] = [];
@@ -210,19 +218,19 @@ export class SimSubscription implements Subscription, Owner {
     return this.delivered.find((delivered) => delivered.delivery === delivery);
   }
 
-  /** A delivery goes back to its place, and takes the later ones of its ordering unit with it. */
-  #rewind({ delivery: { orderingUnit }, arrival }: Delivered): void {
+  /** When a delivery is requeued, takes back the later unsettled ones of its ordering unit too. */
+  #rewindUnit({ delivery: { orderingUnit }, arrival }: Delivered): void {
     if (orderingUnit === undefined) return;
     const { broker } = this.host.simulated;
     for (const later of this.delivered.toReversed()) {
       if (later.arrival <= arrival) break;
       if (later.delivery.orderingUnit !== orderingUnit || later.settles.length > 0) continue;
       if (broker.isLeasedTo(later.item, later.delivery)) broker.giveBack(later.item);
-      this.#lose(later, new Error("its unit is delivered again"));
+      this.#reportLost(later, new Error("its unit is delivered again"));
     }
   }
 
-  #lose(delivered: Delivered, error: Error): void {
+  #reportLost(delivered: Delivered, error: Error): void {
     if (delivered.lost) return;
     delivered.lost = true;
     delivered.done = true;

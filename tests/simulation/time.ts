@@ -1,5 +1,8 @@
 /**
- * Virtual time and the clocks of the simulated processes.
+ * Virtual time for the simulation, and the clock that each simulated process reads.
+ *
+ * Time advances in _steps_. A step jumps to the next scheduled callback, runs it, and then waits
+ * for the microtasks that it has triggered. No real timer is involved, so a run is repeatable.
  *
  * @module
  */
@@ -12,55 +15,57 @@ import type { Chance } from "./chance.ts";
 const EPOCH_MS = 1_760_000_000_000;
 
 /**
- * Turns of the promise queue that a step waits for. It has to be longer than the longest chain of
- * promise jobs that one event sets off, or time would move on too early.
+ * The number of microtask turns that a step waits for. It must exceed the longest promise chain
+ * that one callback can trigger, or time would advance too early.
  */
-const TURNS = 48;
+const DEFAULT_MICROTASK_TURNS = 48;
 
-/** Something that happens at a point of virtual time. */
+/** A scheduled callback. */
 export interface Entry {
   readonly dueMs: number;
+  /** A random number that orders entries with the same due time. */
   readonly tie: number;
+  /** Null once the entry has run or has been cancelled. */
   run: (() => void) | null;
 }
 
 /**
- * Virtual time, which moves only from one entry to the next. Entries that are due at the same time run
- * in an order drawn by chance, now and then without a pause between them.
+ * The scheduler. Entries that are due at the same time run in random order, and sometimes within
+ * one step, with no microtasks between them.
  */
 export class Time {
   readonly #chance: Chance;
-  readonly #turns: number;
-  /** The next one is the last. */
+  readonly #microtaskTurns: number;
+  /** Sorted latest first, so that `pop` returns the next entry. */
   readonly #entries: Entry[] = [];
-  /** Called when a step is over and nothing happens any more without time. */
+  /** Called at the end of each step, after its microtasks have run. */
   afterStep: (() => void) | null = null;
   #nowMs = 0;
   #blockedMs = 0;
   #steps = 0;
 
-  /** @param turns Takes the place of `TURNS`, for a history with longer chains of promise jobs. Infinity waits for all. */
-  constructor(chance: Chance, turns: number = TURNS) {
+  /** @param turns Microtask turns per step. `Infinity` waits until no microtask is left. */
+  constructor(chance: Chance, turns: number = DEFAULT_MICROTASK_TURNS) {
     this.#chance = chance;
-    this.#turns = turns;
+    this.#microtaskTurns = turns;
   }
 
-  /** Milliseconds since the history began. */
+  /** The virtual time since the run began. */
   get nowMs(): number {
     return this.#nowMs;
   }
 
-  /** Milliseconds in which code ran without a pause, so that nothing else could. */
+  /** The total time that has passed in `block`. */
   get blockedMs(): number {
     return this.#blockedMs;
   }
 
-  /** The number of steps so far. The effects of a step are not visible within that step. */
+  /** The number of steps so far. A worker may not see a step's effects until the next step. */
   get steps(): number {
     return this.#steps;
   }
 
-  /** Runs something after a wait of whole milliseconds, as timers do. */
+  /** Schedules `run` after `delayMs`, which is rounded up to whole milliseconds. */
   at(delayMs: number, run: () => void): Entry {
     const entry: Entry = {
       dueMs: this.#nowMs + Math.max(0, Math.ceil(delayMs)),
@@ -72,29 +77,29 @@ export class Time {
     while (low < high) {
       const middle = (low + high) >> 1;
       const other = this.#entries[middle]!;
-      const later = other.dueMs > entry.dueMs ||
+      const isOtherLater = other.dueMs > entry.dueMs ||
         (other.dueMs === entry.dueMs && other.tie > entry.tie);
-      if (later) low = middle + 1;
+      if (isOtherLater) low = middle + 1;
       else high = middle;
     }
     this.#entries.splice(low, 0, entry);
     return entry;
   }
 
-  /** Takes an entry back; one that ran is no error. */
+  /** Cancels an entry. Does nothing if the entry has already run. */
   cancel(entry: Entry): void {
     if (entry.run === null) return;
     entry.run = null;
     this.#entries.splice(this.#entries.indexOf(entry), 1);
   }
 
-  /** Time passes while the code that is running does not yield. */
+  /** Advances time without running anything, as when code blocks the event loop. */
   block(ms: number): void {
     this.#nowMs += ms;
     this.#blockedMs += ms;
   }
 
-  /** Runs the next entry and all that follows from it without time; false when there is none. */
+  /** Runs one step. Returns false if nothing is scheduled. */
   async step(): Promise<boolean> {
     this.#steps++;
     if (!this.#runNext()) return false;
@@ -104,14 +109,14 @@ export class Time {
     return true;
   }
 
-  /** Lets the promise jobs run that are ready. */
+  /** Lets pending microtasks run, without advancing time. */
   async pause(): Promise<void> {
-    if (this.#turns === Infinity) {
-      // A tick that a promise job asks for comes when no such job is left.
+    if (this.#microtaskTurns === Infinity) {
+      // If a microtask calls `nextTick`, the callback runs only once no microtask is left.
       await null;
       return await new Promise((resolve) => process.nextTick(resolve));
     }
-    for (let turn = 0; turn < this.#turns; turn++) await null;
+    for (let turn = 0; turn < this.#microtaskTurns; turn++) await null;
   }
 
   #runNext(): boolean {
@@ -125,20 +130,20 @@ export class Time {
   }
 }
 
-/** The clock of one process: a wall clock that can be set, and sleeps that end with the process. */
+/** One process's clock. Its wall time can jump, and its sleeps are cancelled when it dies. */
 export class ProcessClock implements Clock {
   readonly #time: Time;
   readonly #sleeps: Set<Entry> = new Set();
-  #yields = 0;
-  readonly #lag: () => number;
+  #pendingYields = 0;
+  readonly #nextLagMs: () => number;
   #offsetMs: number;
-  #frozen = false;
+  #isFrozen = false;
 
-  /** Timers fire up to `lagMs` late: an event loop has other things to do. */
+  /** @param lag Returns how late the next timer fires, which simulates a busy event loop. */
   constructor(time: Time, offsetMs: number, lag: () => number) {
     this.#time = time;
     this.#offsetMs = offsetMs;
-    this.#lag = lag;
+    this.#nextLagMs = lag;
   }
 
   /** The number of pending sleeps. */
@@ -146,9 +151,9 @@ export class ProcessClock implements Clock {
     return this.#sleeps.size;
   }
 
-  /** True if something waits for the next turn of the event loop, which may be late. */
+  /** True while a `sleep(0)` is pending. Like any other sleep, it may finish late. */
   get yielding(): boolean {
-    return this.#yields > 0;
+    return this.#pendingYields > 0;
   }
 
   now(): number {
@@ -161,30 +166,30 @@ export class ProcessClock implements Clock {
 
   sleep(ms: number, signal?: AbortSignal): Promise<void> {
     return new Promise((resolve) => {
-      if (this.#frozen) return;
+      if (this.#isFrozen) return;
       if (signal?.aborted) return resolve();
-      const entry = this.#time.at(Math.max(0, ms) + this.#lag(), () => end());
-      if (ms <= 0) this.#yields++;
-      const end = (): void => {
-        if (ms <= 0) this.#yields--;
+      const entry = this.#time.at(Math.max(0, ms) + this.#nextLagMs(), () => wake());
+      if (ms <= 0) this.#pendingYields++;
+      const wake = (): void => {
+        if (ms <= 0) this.#pendingYields--;
         this.#time.cancel(entry);
         this.#sleeps.delete(entry);
-        signal?.removeEventListener("abort", end);
+        signal?.removeEventListener("abort", wake);
         resolve();
       };
       this.#sleeps.add(entry);
-      signal?.addEventListener("abort", end, { once: true });
+      signal?.addEventListener("abort", wake, { once: true });
     });
   }
 
-  /** Somebody sets the wall clock; sleeps do not notice. */
+  /** Shifts the wall clock by `ms`. Sleeps and `elapsed` are not affected. */
   jump(ms: number): void {
     this.#offsetMs += ms;
   }
 
-  /** The process is gone: no sleep ends any more. */
+  /** Simulates the death of the process: no pending or future sleep resolves. */
   freeze(): void {
-    this.#frozen = true;
+    this.#isFrozen = true;
     for (const entry of this.#sleeps) this.#time.cancel(entry);
     this.#sleeps.clear();
   }

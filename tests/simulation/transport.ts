@@ -1,5 +1,6 @@
 /**
- * The simulated transport.
+ * Connects a real client to the simulated broker. Each call is checked by `Rules`, and may throw,
+ * reject or hang: `faults.strikes(name)` decides at random whether the named fault occurs now.
  *
  * @module
  */
@@ -23,19 +24,21 @@ import { Rules } from "./rules.ts";
 import { SimSubscription } from "./subscription.ts";
 import type { Host } from "./simulated_broker.ts";
 
-/** The transport of one process. Everything it is asked to do can go wrong. */
+/** The transport of one simulated process. */
 export class SimTransport implements Transport {
   readonly name: string = "simulated";
   readonly capabilities: Capabilities;
   readonly policy: SettlementPolicy;
   readonly rules: Rules;
+  /** The simulated network. `line.ask` runs a function at the broker, with latency both ways. */
   readonly line: Line;
   readonly subscriptions: SimSubscription[] = [];
   /** The number of deliveries so far. */
   arrivals = 0;
   readonly #host: Host;
+  /** Set once `open` has succeeded. */
   #context: TransportContext | undefined;
-  #closed = false;
+  #isClosed = false;
 
   constructor(host: Host) {
     this.#host = host;
@@ -63,6 +66,7 @@ export class SimTransport implements Transport {
     if (faults.strikes("open throws")) throw new ConnectionError("no socket");
     if (faults.strikes("open hangs")) {
       return new Promise((_, reject) => {
+        // Half of the hangs ignore the abort signal.
         if (chance.hits(0.5)) return;
         options.signal?.addEventListener("abort", () => reject(new Error("aborted")), {
           once: true,
@@ -71,10 +75,10 @@ export class SimTransport implements Transport {
     }
     this.line.up = true;
     const fatal = faults.strikes("open fatal");
-    const before = fatal || faults.strikes("open rejects")
+    const refusal = fatal || faults.strikes("open rejects")
       ? new ConnectionError("the broker refuses", { fatal })
       : undefined;
-    return this.line.ask(() => {}, before ? { before } : {}).then(() => {
+    return this.line.ask(() => {}, refusal ? { before: refusal } : {}).then(() => {
       this.#context = context;
     });
   }
@@ -90,29 +94,32 @@ export class SimTransport implements Transport {
     return publish(this.#host, this.line, queue, messages, options);
   }
 
-  /** @param pushed Marks the subscriptions of one piece of pushed work. */
+  /** @param pushed Identifies the run if it handles pushed (webhook) messages. */
   subscribe(queue: string, options: SubscribeOptions, pushed?: object): Promise<Subscription> {
     const { faults, time } = this.#host.simulated;
-    const step = time.steps;
+    const calledInStep = time.steps;
     this.rules.called("subscribe");
     if (faults.strikes("subscribe throws")) throw new ConnectionError("no channel");
     if (faults.strikes("subscribe hangs")) return new Promise(() => {});
     const fatal = faults.strikes("subscribe fatal");
-    const before = fatal || faults.strikes("subscribe rejects")
+    const refusal = fatal || faults.strikes("subscribe rejects")
       ? new ConnectionError("no such queue", { fatal })
       : undefined;
-    const answer = this.line.ask(() => {
+    const response = this.line.ask(() => {
       const subscription = new SimSubscription(this.#host, this, queue, options, pushed);
       this.subscriptions.push(subscription);
       return subscription;
-    }, before ? { before } : {});
-    return answer.then((subscription) => {
-      subscription.owed = true;
+    }, refusal ? { before: refusal } : {});
+    return response.then((subscription) => {
+      subscription.owed = true; // The worker must now close it.
       return subscription;
     }, (error) => {
-      // After a pause nobody waits for this answer, and the next subscribe meets the error again.
-      const counts = !this.#host.flow || !options.receiving.aborted;
-      if (counts && error instanceof ConnectionError && error.fatal) this.#host.fatal(step, pushed);
+      // A worker that has paused no longer awaits this response, so the error does not stop it.
+      // Its next subscribe gets the error again.
+      const isAwaited = !this.#host.flow || !options.receiving.aborted;
+      if (isAwaited && error instanceof ConnectionError && error.fatal) {
+        this.#host.fatal(calledInStep, pushed);
+      }
       throw error;
     });
   }
@@ -120,29 +127,29 @@ export class SimTransport implements Transport {
   close(options: SignalOptions = {}): Promise<void> {
     this.rules.called("close");
     if (this.#host.simulated.faults.strikes("transport close throws")) throw new Error("no socket");
-    return this.#close(options);
+    return this.#closeAsync(options);
   }
 
-  async #close(options: SignalOptions): Promise<void> {
+  async #closeAsync(options: SignalOptions): Promise<void> {
     const { faults, chance } = this.#host.simulated;
-    this.#closed = true;
-    const hangs = faults.strikes("transport close hangs");
-    const rejects = faults.strikes("transport close rejects");
-    if (hangs) {
+    this.#isClosed = true;
+    const willHang = faults.strikes("transport close hangs");
+    const willReject = faults.strikes("transport close rejects");
+    if (willHang) {
       await new Promise<void>((resolve) => {
         if (chance.hits(0.5)) return;
         options.signal?.addEventListener("abort", () => resolve(), { once: true });
       });
     }
     this.end(new ConnectionError("the transport is closed"));
-    if (rejects) throw new Error("the broker did not confirm the close");
+    if (willReject) throw new Error("the broker did not confirm the close");
   }
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
   }
 
-  /** The delivery with these very headers, and where it was received. */
+  /** Finds a handler's delivery and its subscription by the identity of the `headers` object. */
   find(headers: object): readonly [SimSubscription, Delivered] {
     for (const subscription of this.subscriptions) {
       for (const delivered of subscription.delivered) {
@@ -152,27 +159,27 @@ export class SimTransport implements Transport {
     throw new Error("a handler got headers that no delivery has");
   }
 
-  /** Breaks the connection and reconnects after a while. */
+  /** Breaks the connection, and reconnects after `downMs`. */
   drop(downMs: number): void {
     const { time } = this.#host.simulated;
-    if (this.#context === undefined || this.#closed || !this.line.up) return;
+    if (this.#context === undefined || this.#isClosed || !this.line.up) return;
     const error = new ConnectionError("the connection broke");
     this.line.up = false;
     this.line.cut(error);
     for (const subscription of this.subscriptions) subscription.dropped(error);
     this.#context.emit({ type: "disconnected", error });
     time.at(downMs, () => {
-      if (this.#closed || !this.#host.alive) return;
+      if (this.#isClosed || !this.#host.alive) return;
       this.line.up = true;
-      // A reconnect ends every backoff.
+      // After a reconnect, the worker may receive again without waiting out its backoff.
       for (const subscription of this.subscriptions) subscription.quietUntilMs = -1;
       this.#context?.emit({ type: "connected" });
     });
   }
 
-  /** The connection ends for good: closed, or its process was killed. */
+  /** Closes the connection permanently, because the client closed or its process was killed. */
   end(error: Error): void {
-    this.#closed = true;
+    this.#isClosed = true;
     this.line.up = false;
     this.line.cut(error);
     for (const subscription of this.subscriptions) subscription.end(error);

@@ -1,5 +1,5 @@
 /**
- * Detects unhandled rejections.
+ * Collects the unhandled promise rejections of a simulated run.
  *
  * @module
  */
@@ -7,18 +7,18 @@
 import process from "node:process";
 import { setImmediate } from "node:timers";
 
-/** Runs something, lets the event loop turn once, and returns the unhandled rejections. */
+/** Awaits `run` and one more event-loop turn. Returns the reasons of the unhandled rejections. */
 export async function unhandledIn(run: () => Promise<void>): Promise<readonly unknown[]> {
   const reasons: unknown[] = [];
-  const note = (reason: unknown): void => {
+  const recordReason = (reason: unknown): void => {
     reasons.push(reason);
   };
-  process.on("unhandledRejection", note);
+  process.on("unhandledRejection", recordReason);
   try {
     await run();
     await new Promise((resolve) => setImmediate(resolve));
   } finally {
-    process.off("unhandledRejection", note);
+    process.off("unhandledRejection", recordReason);
   }
   return reasons;
 }

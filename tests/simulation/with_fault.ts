@@ -1,51 +1,55 @@
 /**
- * Puts a known fault into the code of a file, in the symbol that it names. It compares tokens, so line breaks,
- * indentation, comments, the kind of quotes and trailing commas do not matter.
+ * Applies a _mutant_, a deliberate bug that the tests must detect, to a file's source code.
+ *
+ * A mutant names a symbol and the text to replace in it. The match compares tokens, so it ignores
+ * line breaks, indentation, comments, quote style and trailing commas.
  *
  * @module
  */
 
-/** A known fault: an edit of one symbol of the runtime. */
+/** A deliberate bug: an edit to one symbol of the runtime. */
 export interface Mutant {
-  /** What the runtime does wrong with this fault. */
+  /** Describes what the runtime does wrong with this edit. */
   readonly name: string;
   readonly file: string;
-  /** The function, the constant or the member of a class that is edited: `DeliveryManager.#finish`. */
+  /** The function, constant or class member to edit, such as `Worker.#pump`. */
   readonly symbol: string;
-  /** The code that is replaced. Its tokens stand exactly once in the symbol. */
+  /** The code to replace. It must occur exactly once in the symbol. */
   readonly text: string;
+  /** The replacement code. */
   readonly instead: string;
 }
 
-/** A fault that the simulation has to find. */
+/** A mutant that the simulation must detect. */
 export interface SimulationMutant extends Mutant {
-  /** A seed that has found it. It is played first; if it no longer finds the fault, the search begins at 1. */
+  /** A seed that has detected it before. It is tried first, before a search from seed 1. */
   readonly seed?: number;
 }
 
-/** A fault in a branch that reads the traits of a transport. */
+/** A mutant in a branch that depends on a transport's traits, such as its policy. */
 export interface TraitMutant extends Mutant {
-  /** The unit test file that has to fail with it. */
+  /** The unit test file that must fail with this mutant. */
   readonly killedBy: string;
 }
 
-/** A token, and its offsets in the code. */
+/** A token of source code. `from` is its start offset, and `to` its exclusive end. */
 export interface Token {
   readonly text: string;
   readonly from: number;
   readonly to: number;
-  /** Number of brackets around it. */
+  /** The number of bracket pairs that enclose it. */
   readonly depth: number;
 }
 
+/** Matches a comment, a string (group 1 is its quote), an escape, a word or another character. */
 const TOKEN = /\/\/.*|\/\*[^]*?\*\/|(["'`])(?:\\.|(?!\1)[^\\])*\1|\\.|[\w$#]+|\S/g;
-const OPENS = /^[([{]$/;
-const CLOSES = /^[)\]}]$/;
+const OPENING_BRACKET = /^[([{]$/;
+const CLOSING_BRACKET = /^[)\]}]$/;
 
 /**
- * The code of a file with the fault in it.
+ * Returns `code` with the mutant applied.
  *
- * @throws {Error} The file has no such symbol, or the text does not stand once in it.
+ * @throws {Error} If the symbol is missing, or the text does not occur exactly once in it.
  */
 export function withFault(mutant: Mutant, code: string): string {
   const { from, to } = placeOfFault(mutant, code);
@@ -53,70 +57,73 @@ export function withFault(mutant: Mutant, code: string): string {
 }
 
 /**
- * The offsets of the code that a fault replaces.
+ * Returns the offsets of the code that a mutant replaces.
  *
- * @throws {Error} As {@linkcode withFault}.
+ * @throws {Error} In the same cases as {@linkcode withFault}.
  */
 export function placeOfFault(mutant: Mutant, code: string): { from: number; to: number } {
   const { name, file, symbol, text } = mutant;
-  const cannot = (why: string): Error => new Error(`Cannot make the fault '${name}': ${why}`);
+  const createError = (why: string): Error => new Error(`Cannot make the fault '${name}': ${why}`);
   const body = tokensOfSymbol(code, symbol);
-  if (body === undefined) throw cannot(`${file} has no symbol ${symbol}`);
-  const wanted = tokensOf(text);
-  const starts = [...body.keys()].filter((at) =>
-    wanted.every((token, offset) => body[at + offset]?.text === token.text)
+  if (body === undefined) throw createError(`${file} has no symbol ${symbol}`);
+  const pattern = tokensOf(text);
+  const starts = [...body.keys()].filter((index) =>
+    pattern.every((token, offset) => body[index + offset]?.text === token.text)
   );
   if (starts.length !== 1) {
-    throw cannot(`its text stands ${starts.length} times in ${symbol} of ${file}, not once`);
+    throw createError(`its text stands ${starts.length} times in ${symbol} of ${file}, not once`);
   }
-  const [first, last] = [body[starts[0]!]!, body[starts[0]! + wanted.length - 1]!];
+  const [first, last] = [body[starts[0]!]!, body[starts[0]! + pattern.length - 1]!];
   return { from: first.from, to: last.to };
 }
 
 /**
- * The tokens of a symbol, from its name to its end.
+ * Returns the tokens of a symbol, from its name to the end of its declaration.
  *
  * @param symbol A name at the top level of the file, or a class and its member: `Worker.#pump`.
  * @returns The tokens, or undefined when the file has no such symbol.
  */
 export function tokensOfSymbol(code: string, symbol: string): Token[] | undefined {
   const [name = "", member] = symbol.split(".");
-  const outer = declaration(tokensOf(code), name, 0, /^(class|function|\*|const)$/);
+  const outer = findDeclaration(tokensOf(code), name, 0, /^(class|function|\*|const)$/);
   if (outer === undefined || member === undefined) return outer;
-  return declaration(outer, member, 1, /^([{};]|static|async|readonly|override|get|set)$/);
+  return findDeclaration(outer, member, 1, /^([{};]|static|async|readonly|override|get|set)$/);
 }
 
-/** A declaration ends with a `;` or a `}` of its own depth, unless that closes a type. */
-function declaration(
+/**
+ * Finds the declaration of `name` at `depth`, whose preceding token matches `precededBy`. It ends
+ * at the first `;` or `}` of that depth, unless the next token shows that the `}` closes a type.
+ */
+function findDeclaration(
   tokens: readonly Token[],
   name: string,
   depth: number,
-  before: RegExp,
+  precededBy: RegExp,
 ): Token[] | undefined {
-  const start = tokens.findIndex((token, at) =>
-    token.text === name && token.depth === depth && before.test(tokens[at - 1]?.text ?? "")
+  const start = tokens.findIndex((token, index) =>
+    token.text === name && token.depth === depth && precededBy.test(tokens[index - 1]?.text ?? "")
   );
   if (start < 0) return undefined;
-  const end = tokens.findIndex((token, at) =>
-    at > start && token.depth === depth &&
-    (token.text === ";" || token.text === "}" && !/^[{>|=;]$/.test(tokens[at + 1]?.text ?? ""))
+  const end = tokens.findIndex((token, index) =>
+    index > start && token.depth === depth &&
+    (token.text === ";" || token.text === "}" && !/^[{>|=;]$/.test(tokens[index + 1]?.text ?? ""))
   );
   return tokens.slice(start, end + 1);
 }
 
-/** The tokens of some code, without its comments. A string or a template is one token. */
+/** Splits code into tokens, without comments or trailing commas. A string or template is one. */
 export function tokensOf(code: string): Token[] {
   const tokens: Token[] = [];
   let depth = 0;
-  for (const { 0: found, 1: quote, index: from } of code.matchAll(TOKEN)) {
-    if (/^\/[/*]/.test(found)) continue;
-    if (CLOSES.test(found)) {
+  for (const { 0: matched, 1: quote, index: from } of code.matchAll(TOKEN)) {
+    if (/^\/[/*]/.test(matched)) continue;
+    if (CLOSING_BRACKET.test(matched)) {
       depth--;
       if (tokens.at(-1)?.text === ",") tokens.pop();
     }
-    const text = quote === undefined ? found : `"${found.slice(1, -1)}"`;
-    tokens.push({ text, from, to: from + found.length, depth });
-    if (OPENS.test(found)) depth++;
+    const text = quote === undefined ? matched : `"${matched.slice(1, -1)}"`;
+    tokens.push({ text, from, to: from + matched.length, depth });
+    if (OPENING_BRACKET.test(matched)) depth++;
   }
   return tokens;
 }

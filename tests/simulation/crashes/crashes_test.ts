@@ -1,5 +1,9 @@
 /**
- * Judges crash isolation by the whole table of events, with the traits of each broker, and against release 0.5.0.
+ * Tests crash isolation on a model of each broker. A worker must find the message that crashes it
+ * (called _poison_ here) without dead-lettering healthy messages or delaying them for long. A
+ * _suspect_ is a message that may have crashed a worker.
+ *
+ * The first tests run each scenario of `rows.ts`, and compare its cost with that in release 0.5.0.
  *
  * @module
  * @level short
@@ -13,11 +17,14 @@ import { KINDS } from "./evidence.ts";
 import { Fleet } from "./fleet.ts";
 import { costOf, ROWS, supervise } from "./rows.ts";
 
-/** The output of `table.ts` on 0.5.0. A backlog that was not gone after 1,000 s has too few crashes there. */
+/**
+ * The baseline: the output of `table.ts` for 0.5.0. A scenario is cut off after 1,000 s, so a cell
+ * whose backlog had not cleared by then understates the crashes.
+ */
 const [columns, ...lines] = readFileSync(new URL("costs_2e75915.txt", import.meta.url), "utf8")
   .trim().split("\n").map((line) => line.split(/ {2,}/));
 
-function before(row: string, broker: string) {
+function baselineCost(row: string, broker: string) {
   const cell = lines.find(([name]) => name === row)![columns!.indexOf(broker)]!;
   const [dead = NaN, crashes = NaN, seconds = NaN] = cell.split("/").map(Number);
   return { dead, crashes, seconds };
@@ -26,25 +33,29 @@ function before(row: string, broker: string) {
 for (const [name, row] of Object.entries(ROWS)) {
   for (const [broker, kind] of Object.entries(KINDS)) {
     test(`${broker}: ${name}`, async () => {
-      const [cost, old] = [await costOf(kind, row), before(name, broker)];
-      const atMost = (field: keyof typeof cost, most: number) =>
-        assert.ok(cost[field] <= most, `${field} is above ${most}: ${JSON.stringify(cost)}`);
-      atMost("dead", old.dead);
-      if (name === "1 eviction") atMost("seconds", old.seconds);
+      const [cost, baseline] = [await costOf(kind, row), baselineCost(name, broker)];
+      const assertAtMost = (field: keyof typeof cost, limit: number) =>
+        assert.ok(cost[field] <= limit, `${field} is above ${limit}: ${JSON.stringify(cost)}`);
+      assertAtMost("dead", baseline.dead);
+      if (name === "1 eviction") assertAtMost("seconds", baseline.seconds);
       if (/evictions, .* s$/.test(name)) {
-        atMost("seconds", 99 * row.workMs / 1_000);
-        // A new client waits five seconds. In a partition or a group, new messages wait behind the backlog.
-        if (!kind.units) atMost("waited", 6 + 2 * row.workMs / 1_000);
+        assertAtMost("seconds", 99 * row.workMs / 1_000);
+        // A new client waits five seconds before it runs suspects. With partitions or groups, new
+        // messages also wait for the backlog, so their wait is not checked.
+        if (!kind.units) assertAtMost("waited", 6 + 2 * row.workMs / 1_000);
       }
-      if (name.endsWith("long jobs") && !kind.units) atMost("waited", 8);
-      if (name.startsWith("release,") && !kind.maxDeliveries) atMost("dead", 0);
+      if (name.endsWith("long jobs") && !kind.units) assertAtMost("waited", 8);
+      if (name.startsWith("release,") && !kind.maxDeliveries) assertAtMost("dead", 0);
       if (!name.startsWith("poison")) return;
-      atMost("dead", 0);
-      atMost("seconds", 300);
-      const alone = before("poison alone", broker).crashes;
-      // Where a copy takes its place, the broker counts a poison message from 0 once more.
-      const again = name.includes("200") ? kind.maxDeliveries ?? 0 : 0;
-      atMost("crashes", alone + again + (name.includes("200") ? Math.ceil(Math.log2(200)) : 0));
+      assertAtMost("dead", 0);
+      assertAtMost("seconds", 300);
+      const crashesWhenAlone = baselineCost("poison alone", broker).crashes;
+      // If the poison message is requeued as a copy, the broker counts its deliveries from 0 again.
+      const crashesOfCopy = name.includes("200") ? kind.maxDeliveries ?? 0 : 0;
+      assertAtMost(
+        "crashes",
+        crashesWhenAlone + crashesOfCopy + (name.includes("200") ? Math.ceil(Math.log2(200)) : 0),
+      );
     });
   }
 }
@@ -61,8 +72,8 @@ for (const [broker, kind] of Object.entries(KINDS)) {
           else fleet.publish(2, workMs, { queue });
         }
         supervise(fleet, 1, { queues: QUEUES });
-        await endsWithOnlyPoisonDead(fleet);
-        assert.equal(fleet.crashes, before("poison alone", broker).crashes);
+        await assertOnlyPoisonIsDead(fleet);
+        assert.equal(fleet.crashes, baselineCost("poison alone", broker).crashes);
       }
     });
   }
@@ -77,31 +88,31 @@ for (const [broker, kind] of Object.entries(KINDS)) {
       fleet.publish(1, 400, { isPoison: true });
       fleet.publish(11, 800);
       supervise(fleet, 1);
-      await endsWithOnlyPoisonDead(fleet);
-      // A copy counts from 0, as in the table.
-      const most = before("poison alone", broker).crashes + (kind.maxDeliveries ?? 0) +
+      await assertOnlyPoisonIsDead(fleet);
+      // As above, allow for a copy whose delivery count restarts at 0.
+      const maxCrashes = baselineCost("poison alone", broker).crashes + (kind.maxDeliveries ?? 0) +
         Math.ceil(Math.log2(20));
-      assert.ok(fleet.crashes <= most, `${fleet.crashes} crashes`);
+      assert.ok(fleet.crashes <= maxCrashes, `${fleet.crashes} crashes`);
     }
   });
 
-  // SQS and Service Bus dead-letter such a message themselves.
+  // SQS and Service Bus are skipped, because they dead-letter such a message themselves.
   if (!kind.maxDeliveries) {
     test(`${broker}: a hook that crashes too is called once`, async () => {
       const fleet = new Fleet(kind);
-      let hooks = 0;
-      fleet.hook = (kill) => (hooks++, kill(), new Promise(() => {}));
+      let hookCalls = 0;
+      fleet.hook = (kill) => (hookCalls++, kill(), new Promise(() => {}));
       fleet.publish(1, 400, { isPoison: true });
       supervise(fleet, 1);
-      await endsWithOnlyPoisonDead(fleet);
-      assert.deepEqual({ hooks, crashes: fleet.crashes }, {
+      await assertOnlyPoisonIsDead(fleet);
+      assert.deepEqual({ hooks: hookCalls, crashes: fleet.crashes }, {
         hooks: 1,
-        crashes: before("poison alone", broker).crashes + 1,
+        crashes: baselineCost("poison alone", broker).crashes + 1,
       });
     });
   }
 
-  // The other brokers count a crash for each message in the worker.
+  // The other brokers count a crash against every message that the worker holds.
   if (["redis", "zset", "pulsar", "kafka"].includes(broker)) {
     test(`${broker}: kills do not convict a suspect that only waits for a claim`, async () => {
       const fleet = new Fleet(kind);
@@ -117,7 +128,7 @@ for (const [broker, kind] of Object.entries(KINDS)) {
         await clock.advance(5_000);
       }
       supervise(fleet, 1);
-      await endsWithOnlyPoisonDead(fleet);
+      await assertOnlyPoisonIsDead(fleet);
     });
   }
 
@@ -126,7 +137,8 @@ for (const [broker, kind] of Object.entries(KINDS)) {
     const { clock } = fleet;
     fleet.publish(1, 200_000, { queue: "videos" });
     fleet.publish(1, 20_000, { queue: "mails" });
-    for (let left = kind.maxDeliveries ?? 5; left > 2; left--) {
+    // Make both messages suspects: crash until two deliveries remain, or 3 times if unlimited.
+    for (let deliveriesLeft = kind.maxDeliveries ?? 5; deliveriesLeft > 2; deliveriesLeft--) {
       const { bq, kill } = fleet.pod();
       void bq.run({ queues: QUEUES });
       await clock.advance(8_000);
@@ -141,7 +153,8 @@ for (const [broker, kind] of Object.entries(KINDS)) {
   });
 }
 
-async function endsWithOnlyPoisonDead({ clock, jobs }: Fleet): Promise<void> {
+/** Runs until all messages have finished, for at most 2,000 s, and checks how each one did. */
+async function assertOnlyPoisonIsDead({ clock, jobs }: Fleet): Promise<void> {
   while (jobs.some(({ end }) => !end) && clock.elapsed() < 2e6) await clock.advance(5_000);
   assert.deepEqual(
     jobs.map(({ end }) => end?.as),

@@ -1,5 +1,7 @@
 /**
- * What each broker and its transport remember of a crash.
+ * Models the evidence that each broker and its transport keep when a worker crashes. `Fleet` adds
+ * it to each delivery. From it the worker identifies _suspects_: messages that may have caused a
+ * crash, and so must run alone.
  *
  * @module
  */
@@ -13,36 +15,41 @@ import {
 import * as traits from "../../runtime/traits/brokers.ts";
 import type { Traits } from "../../runtime/traits/simulated_broker.ts";
 
-/** The history of a message. */
+/** The counters of one message, from which a broker model derives its evidence. */
 export interface Marks {
-  /** The earlier deliveries that the broker has counted. */
+  /** The number of earlier deliveries that the broker has counted. */
   count: number;
-  /** Its crashes, and those of them in which it ran alone. */
+  /** The number of workers that died while they held the message. */
   crashes: number;
+  /** The number of those crashes in which the message was running alone. */
   alone: number;
-  /** The number that a copy carries. */
+  /** For a republished copy: the count that it carries over from the original. */
   carried?: number;
 }
 
-/** A broker, as far as crashes go. */
+/** The model of a broker, limited to what matters for crashes. */
 export interface Kind extends Traits {
-  /** The time until the messages of a dead worker are delivered again, in milliseconds. */
+  /** The time until a dead worker's messages are redelivered. Defaults to 1 ms. */
   readonly leaseMs?: number;
-  /** The number of partitions or groups, each with one message in flight. */
+  /** The number of partitions or groups. Each has at most one message in flight. */
   readonly units?: number;
+  /** Returns the fields that the transport adds to a delivery of this message. */
   evidence(marks: Marks): Partial<Delivery>;
-  /** Counts a requeue. Returns true when the message goes to the end of the queue as a copy. */
+  /** Updates `marks` for a requeue. Returns true if a copy goes to the end of the queue instead. */
   requeue?(marks: Marks, delivery: Delivery): boolean;
 }
 
-const marked = ({ crashes, alone }: Marks) => crashes >= 2 ? { crashes: 1 + alone } : {};
+/** For a transport that tracks crashes itself. It reports a suspect from the second crash on. */
+const trackedCrashes = ({ crashes, alone }: Marks) => crashes >= 2 ? { crashes: 1 + alone } : {};
 
-function copiedOrCounted(marks: Marks, carried: number | undefined): boolean {
+/** Counts a requeue. If `carried` is given, the requeue is a copy, whose count restarts at 0. */
+function recordRequeue(marks: Marks, carried: number | undefined): boolean {
   Object.assign(marks, carried === undefined ? { count: marks.count + 1 } : { count: 0, carried });
   return carried !== undefined;
 }
 
-function counting(broker: Traits, maxDeliveries: number, copies = true): Kind {
+/** Models a broker that counts every delivery, and dead-letters at `maxDeliveries` itself. */
+function countingBroker(broker: Traits, maxDeliveries: number, canCopy = true): Kind {
   return {
     ...broker,
     maxDeliveries,
@@ -53,19 +60,24 @@ function counting(broker: Traits, maxDeliveries: number, copies = true): Kind {
       ...readMark(carried),
     }),
     requeue: (marks, delivery) =>
-      copiedOrCounted(marks, copies ? markOfCopy(delivery, false, 3) : undefined),
+      // The message was not deferred by its handler (`false`), and `maxAttempts` is 3.
+      recordRequeue(marks, canCopy ? markOfCopy(delivery, false, 3) : undefined),
   };
 }
 
+/** The delivery counts at which the RabbitMQ transport acts on a quorum queue, by default. */
 const QUORUM = countThresholdsOf({} as never, undefined);
 const quorumCount = ({ count, carried = 0 }: Marks) => count + Math.min(carried, QUORUM.last - 1);
 
-/** Kafka's and Pulsar's marks are more exact here than in their transports, which may need one or two more crashes. */
+/**
+ * The broker models. Those of Kafka and Pulsar have more exact evidence than the real transports,
+ * which may need one or two more crashes.
+ */
 export const KINDS: Readonly<Record<string, Kind>> = {
-  redis: { ...traits.REDIS, leaseMs: 4_000, evidence: marked },
-  zset: { ...traits.REDIS_ZSET, leaseMs: 4_000, evidence: marked },
-  pulsar: { ...traits.PULSAR, evidence: marked },
-  kafka: { ...traits.KAFKA, units: 200, evidence: marked },
+  redis: { ...traits.REDIS, leaseMs: 4_000, evidence: trackedCrashes },
+  zset: { ...traits.REDIS_ZSET, leaseMs: 4_000, evidence: trackedCrashes },
+  pulsar: { ...traits.PULSAR, evidence: trackedCrashes },
+  kafka: { ...traits.KAFKA, units: 200, evidence: trackedCrashes },
   artemis: {
     policy: artemisPolicy(),
     pushes: true,
@@ -91,10 +103,10 @@ export const KINDS: Readonly<Record<string, Kind>> = {
     requeue(marks) {
       const count = quorumCount(marks);
       const carried = count >= QUORUM.suspect ? count : 0;
-      return copiedOrCounted(marks, mustReturnAsCopy(count, QUORUM) ? carried : undefined);
+      return recordRequeue(marks, mustReturnAsCopy(count, QUORUM) ? carried : undefined);
     },
   },
-  sqs: counting(traits.SQS_BUSY, 5),
-  fifo: { ...counting(traits.SQS_FIFO, 5, false), units: 200 },
-  serviceBus: counting(traits.SERVICE_BUS, 10),
+  sqs: countingBroker(traits.SQS_BUSY, 5),
+  fifo: { ...countingBroker(traits.SQS_FIFO, 5, false), units: 200 },
+  serviceBus: countingBroker(traits.SERVICE_BUS, 10),
 };

@@ -1,5 +1,7 @@
 /**
- * Worker processes that can die, on one simulated broker and the fake clock.
+ * Simulates worker processes (_pods_) that can be killed, for the tests of crash isolation. Each
+ * pod runs a real client. They share a fake clock and an in-memory broker, whose `Kind` decides
+ * what evidence of earlier crashes a delivery carries.
  *
  * @module
  */
@@ -11,15 +13,18 @@ import { bytes } from "../../fixtures/bytes.ts";
 import { envelope, URN } from "../../fixtures/client.ts";
 import type { Kind, Marks } from "./evidence.ts";
 
-/** A message, and what has become of it. */
+/** A published message and its current state. It is unrelated to the library's `Jobs`. */
 export interface Job extends Marks {
+  /** Its index in `Fleet.jobs`. */
   readonly n: number;
   readonly queue: string;
   readonly workMs: number;
-  /** True when it kills its worker at the end of its work. */
+  /** True if its handler kills the pod after `workMs`. */
   readonly isPoison: boolean;
   readonly publishedAtMs: number;
+  /** The sort key in its queue. Lower positions are delivered first. */
   position: number;
+  /** True while it cannot be delivered, because it is in flight or delayed. */
   isTaken: boolean;
   startedAtMs?: number;
   end?: { readonly as: "handled" | "dead"; readonly atMs: number };
@@ -34,87 +39,89 @@ export interface Pod {
 
 const never = <T>(): Promise<T> => new Promise(() => {});
 
+/** The broker, and a factory for the pods that consume from it. */
 export class Fleet {
   readonly clock: FakeClock = fakeClock();
   readonly jobs: Job[] = [];
   crashes = 0;
-  /** The jitter of each backoff. */
+  /** The clients' random source, which sets the jitter of each backoff. */
   random = (): number => 0.5;
-  /** Adds plugins to each new process. */
+  /** Called for each new pod, to add plugins. */
   equip?: (bq: BabelQueue, clock: Clock) => void;
-  /** Becomes the handler's `onFinalFailure`. It gets the function that kills its process. */
+  /** The handler's `onFinalFailure` hook. Its argument kills the pod that it runs in. */
   hook?: (kill: () => void) => unknown;
   readonly #kind: Kind;
-  #open: Job[] = [];
-  #positions = 0;
-  #change = new AbortController();
+  #unfinished: Job[] = [];
+  #nextPosition = 0;
+  /** Aborted and replaced whenever the queues change, which wakes the waiting receives. */
+  #wakeup = new AbortController();
 
   constructor(kind: Kind) {
     this.#kind = kind;
   }
 
   publish(
-    length: number,
+    count: number,
     workMs: number,
     { queue = "default", isPoison = false }: Partial<Job> = {},
   ): Job[] {
-    const jobs = Array.from({ length }, (_, at): Job => ({
-      n: this.jobs.length + at,
+    const jobs = Array.from({ length: count }, (_, index): Job => ({
+      n: this.jobs.length + index,
       queue,
       workMs,
       isPoison,
       publishedAtMs: this.clock.elapsed(),
-      position: this.#positions++,
+      position: this.#nextPosition++,
       isTaken: false,
       count: 0,
       crashes: 0,
       alone: 0,
     }));
     this.jobs.push(...jobs);
-    this.#open.push(...jobs);
-    this.#changed();
+    this.#unfinished.push(...jobs);
+    this.#wakeReceives();
     return jobs;
   }
 
-  /** Makes a process with 200 handlers for each queue. After its death, none of its calls is answered. */
+  /** Creates a pod, with concurrency 200 per queue. Once it is killed, its sleeps never finish. */
   pod(): Pod {
-    const [dead, died] = [new AbortController(), Promise.withResolvers<void>()];
+    const [death, died] = [new AbortController(), Promise.withResolvers<void>()];
     const held = new Map<Delivery, Job>();
-    const alone = new Set<Delivery>();
+    const runningAlone = new Set<Delivery>();
     const clock: Clock = {
       now: this.clock.now,
       elapsed: this.clock.elapsed,
       sleep: (ms, signal) =>
-        this.clock.sleep(ms, signal).then(() => dead.signal.aborted ? never() : undefined),
+        this.clock.sleep(ms, signal).then(() => death.signal.aborted ? never() : undefined),
     };
     const kill = () => {
-      if (dead.signal.aborted) return;
-      dead.abort();
+      if (death.signal.aborted) return;
+      death.abort();
       this.crashes++;
       for (const [delivery, job] of held) {
         job.count++;
         job.crashes++;
-        if (alone.has(delivery)) job.alone++;
+        if (runningAlone.has(delivery)) job.alone++;
       }
       void this.clock.sleep(this.#kind.leaseMs ?? 1).then(() => {
         for (const job of held.values()) job.isTaken = false;
-        this.#changed();
+        this.#wakeReceives();
       });
       died.resolve();
     };
     const { policy, capabilities = memory().capabilities } = this.#kind;
-    const done = () => Promise.resolve();
+    const noop = () => Promise.resolve();
     const transport: Transport = {
       name: policy.broker,
       policy,
       capabilities,
-      open: done,
-      close: done,
-      [Symbol.asyncDispose]: done,
+      open: noop,
+      close: noop,
+      [Symbol.asyncDispose]: noop,
       publish: never,
       size: () => Promise.resolve({ ready: 0, delayed: 0, inFlight: 0 }),
       subscribe: (queue, { receiving }) =>
-        Promise.resolve(this.#subscribe(queue, receiving, clock, held, alone)),
+        Promise.resolve(this.#subscribe(queue, receiving, clock, held, runningAlone)),
     };
     const bq = new BabelQueue(transport, {
       clock,
@@ -140,33 +147,35 @@ export class Fleet {
     receiving: AbortSignal,
     clock: Clock,
     held: Map<Delivery, Job>,
-    alone: Set<Delivery>,
+    runningAlone: Set<Delivery>,
   ): Subscription {
     const kind = this.#kind;
-    const withdrawn = kind.policy.pollsOutlast ? new AbortController().signal : receiving;
-    const left: SettleEntry[] = [];
+    // If the broker cannot cancel a pending receive, use a signal that never aborts.
+    const cancelReceive = kind.policy.pollsOutlast ? new AbortController().signal : receiving;
+    // A delivery that is settled with `leave` is requeued only when the subscription closes.
+    const requeueOnClose: SettleEntry[] = [];
     const settle = ({ delivery, settlement }: SettleEntry) => {
       if (settlement.kind === "leave") {
-        return void left.push({ delivery, settlement: { kind: "return" } });
+        return void requeueOnClose.push({ delivery, settlement: { kind: "return" } });
       }
       const job = held.get(delivery)!;
       held.delete(delivery);
       job.isTaken = false;
       if (settlement.kind === "release" || settlement.kind === "retry") {
-        // At worst a deferral makes a copy that knows of no crash.
+        // Assume the worst case: the delayed message is a copy, with no evidence of any crash.
         Object.assign(job, { isTaken: true, count: 0, crashes: 0, alone: 0, carried: undefined });
         void this.clock.sleep(5_000).then(() => {
           job.isTaken = false;
-          this.#changed();
+          this.#wakeReceives();
         });
       } else if (settlement.kind !== "return") {
-        this.#end(job, settlement.kind === "ack" ? "handled" : "dead");
-      } else if (kind.requeue?.(job, delivery)) job.position = this.#positions++;
+        this.#finish(job, settlement.kind === "ack" ? "handled" : "dead");
+      } else if (kind.requeue?.(job, delivery)) job.position = this.#nextPosition++;
     };
     const send = async (batch: readonly SettleEntry[]) => {
       await clock.sleep(1);
       batch.forEach(settle);
-      this.#changed();
+      this.#wakeReceives();
       return "settled" as const;
     };
     return {
@@ -174,13 +183,13 @@ export class Fleet {
       ...kind.subscription,
       ...(kind.pushes && { resize() {} }),
       runsAlone: (delivery, isAlone) =>
-        Promise.resolve(void alone[isAlone ? "add" : "delete"](delivery)),
+        Promise.resolve(void runningAlone[isAlone ? "add" : "delete"](delivery)),
       receive: async (max, waitMs) => {
         const untilMs = clock.elapsed() + waitMs;
         await clock.sleep(1);
-        while (!withdrawn.aborted) {
-          // Pushed messages come one by one, so the first has started when the others arrive.
-          const jobs = this.#ready(queue).slice(0, kind.pushes && held.size === 0 ? 1 : max);
+        while (!cancelReceive.aborted) {
+          // A pushing broker sends one message at a time, so the first starts before the others.
+          const jobs = this.#collectReady(queue).slice(0, kind.pushes && held.size === 0 ? 1 : max);
           if (jobs.length > 0 || clock.elapsed() >= untilMs) {
             return jobs.map((job) => {
               const delivery = this.#deliver(job);
@@ -190,24 +199,31 @@ export class Fleet {
           }
           await clock.sleep(
             untilMs - clock.elapsed(),
-            AbortSignal.any([withdrawn, this.#change.signal]),
+            AbortSignal.any([cancelReceive, this.#wakeup.signal]),
           );
         }
         return [];
       },
       settle: (batch) => Array(batch.length).fill(send(batch)),
-      close: async () => void await send(left),
+      close: async () => void await send(requeueOnClose),
     };
   }
 
-  #ready(queue: string): Job[] {
+  /**
+   * Returns a queue's deliverable messages in order, at most one per ordering unit. It first
+   * dead-letters the messages that have reached the broker's delivery limit.
+   */
+  #collectReady(queue: string): Job[] {
     const { units = Infinity, maxDeliveries = Infinity } = this.#kind;
-    for (const job of this.#open) {
-      if (!job.isTaken && job.count >= maxDeliveries) this.#end(job, "dead");
+    for (const job of this.#unfinished) {
+      if (!job.isTaken && job.count >= maxDeliveries) this.#finish(job, "dead");
     }
-    this.#open = this.#open.filter(({ end }) => !end).sort((a, b) => a.position - b.position);
+    this.#unfinished = this.#unfinished.filter(({ end }) => !end).sort((a, b) =>
+      a.position - b.position
+    );
+    // Without ordering units, `n % Infinity` is `n`, so each message forms its own group.
     const byUnit = Map.groupBy(
-      this.#open.filter((job) => job.queue === queue),
+      this.#unfinished.filter((job) => job.queue === queue),
       ({ n }) => n % units,
     );
     return [...byUnit.values()].map(([head]) => head!).filter(({ isTaken }) => !isTaken);
@@ -216,6 +232,7 @@ export class Fleet {
   #deliver(job: Job): Delivery {
     job.isTaken = true;
     const attempts = `${this.#kind.policy.brokerCount === "body" ? job.count : 0}`;
+    // Replace the start of the fixture's message id, so that each message has a unique id.
     const text = envelope({ data: `{"n":${job.n}}`, attempts }).replace(
       "6f1c2a3e",
       `${job.n}`.padStart(8, "0"),
@@ -229,13 +246,13 @@ export class Fleet {
     };
   }
 
-  #end(job: Job, as: "handled" | "dead"): void {
+  #finish(job: Job, as: "handled" | "dead"): void {
     job.end ??= { as, atMs: this.clock.elapsed() };
   }
 
-  #changed(): void {
-    const change = this.#change;
-    this.#change = new AbortController();
-    change.abort(null);
+  #wakeReceives(): void {
+    const previous = this.#wakeup;
+    this.#wakeup = new AbortController();
+    previous.abort(null);
   }
 }

@@ -1,5 +1,9 @@
 /**
- * The events by which a rule of crash isolation is judged.
+ * The scenarios that measure crash isolation, one per row of the table that `table.ts` prints.
+ *
+ * - An _eviction_ kills a worker process (a _pod_) whose messages are all healthy.
+ * - A bad _release_ keeps dying soon after it starts, until it is rolled back.
+ * - A _poison_ message kills every pod that runs it.
  *
  * @module
  */
@@ -7,27 +11,27 @@
 import type { Kind } from "./evidence.ts";
 import { Fleet, type Job } from "./fleet.ts";
 
-/** The cost of an event. */
+/** What a scenario costs on one broker. */
 export interface Cost {
-  /** The healthy messages that were dead-lettered. */
+  /** The number of healthy messages that were dead-lettered. */
   readonly dead: number;
   readonly crashes: number;
-  /** The time from the last eviction, the rollback or the poison's publish until the backlog is gone. */
+  /** The time to clear the backlog, from the last eviction, the rollback or the poison message. */
   readonly seconds: number;
-  /** The longest wait of a message that was published meanwhile, in seconds. */
+  /** The longest that a message published during that time waited to start, in seconds. */
   readonly waited: number;
 }
 
-/** An event, and the time of its handlers in milliseconds. */
+/** A scenario. `workMs` is how long the handler of a typical message runs. */
 export interface Row {
   readonly workMs: number;
-  /** Plays the event, and returns its backlog. */
+  /** Sets up the scenario, and returns the backlog that the pods must then clear. */
   play(fleet: Fleet): Job[] | Promise<Job[]>;
 }
 
 const MAX_SECONDS = 1_000;
 
-/** Starts pods, and replaces each a second after its end. */
+/** Keeps `pods` pods running, and replaces each one a second after it dies or finishes. */
 export function supervise(
   fleet: Fleet,
   pods: number,
@@ -42,31 +46,33 @@ export function supervise(
   });
 }
 
-/** Runs pods that die after `lifeMs`, again and again. */
-async function die(
+/** Starts `pods` pods and kills them after `lifeMs`. Does so `times` times, with 5 s in between. */
+async function crashLoop(
   fleet: Fleet,
   times: number,
   pods: number,
   lifeMs: number,
-  before = () => {},
+  beforeEachRound = () => {},
 ): Promise<void> {
-  for (let time = 0; time < times; time++) {
-    before();
+  for (let round = 0; round < times; round++) {
+    beforeEachRound();
     const running = Array.from({ length: pods }, () => fleet.pod());
     for (const { bq } of running) void bq.run();
     await fleet.clock.advance(lifeMs);
     for (const { kill } of running) kill();
-    if (time + 1 < times) await fleet.clock.advance(5_000);
+    if (round + 1 < times) await fleet.clock.advance(5_000);
   }
 }
 
+/** Evicts a pod `times` times, shortly before its 200 handlers would finish. */
 function evictions(times: number, workMs: number, hasLongJobs = false): Row {
   return {
     workMs,
     async play(fleet) {
       const backlog = fleet.publish(200, workMs);
-      await die(fleet, times, 1, 0.8 * workMs);
-      // The new pods have other work when the backlog returns.
+      await crashLoop(fleet, times, 1, 0.8 * workMs);
+      // Wait for the leases to expire. Then hide the backlog briefly, so that the new pods are
+      // already busy with other messages when it returns.
       await fleet.clock.advance(4_000);
       for (const job of backlog) job.isTaken = true;
       supervise(fleet, 3);
@@ -78,6 +84,7 @@ function evictions(times: number, workMs: number, hasLongJobs = false): Row {
   };
 }
 
+/** Publishes `count` messages, and `more` before each of the release's `times` crashes. */
 function badRelease(
   count: number,
   pods: number,
@@ -87,8 +94,8 @@ function badRelease(
     workMs,
     async play(fleet) {
       fleet.publish(count, workMs);
-      await die(fleet, times, pods, lifeMs, () => {
-        // New messages may overtake those that a dead worker had.
+      await crashLoop(fleet, times, pods, lifeMs, () => {
+        // New messages may overtake a dead worker's messages, so put them at the front.
         for (const job of fleet.publish(more, workMs)) job.position *= -1;
       });
       supervise(fleet, pods);
@@ -97,15 +104,16 @@ function badRelease(
   };
 }
 
-function poison(others: number, pods: number, how: Parameters<typeof supervise>[2] = {}): Row {
+/** Publishes a poison message among `others` healthy ones, and three on each further queue. */
+function poison(others: number, pods: number, options: Parameters<typeof supervise>[2] = {}): Row {
   return {
     workMs: 1_000,
     play(fleet) {
       fleet.publish(Math.floor(0.6 * others), 1_000);
       fleet.publish(1, 500, { isPoison: true });
       fleet.publish(Math.ceil(0.4 * others), 1_000);
-      for (const queue of how.queues?.slice(1) ?? []) fleet.publish(3, 1_000, { queue });
-      supervise(fleet, pods, how);
+      for (const queue of options.queues?.slice(1) ?? []) fleet.publish(3, 1_000, { queue });
+      supervise(fleet, pods, options);
       return [...fleet.jobs];
     },
   };
@@ -136,26 +144,28 @@ export const ROWS: Readonly<Record<string, Row>> = {
   "poison among 200, consume": poison(199, 1, { consumes: true }),
 };
 
-/** Plays a row. Until its backlog is gone, two new messages come in each handler time. */
+/** Measures a scenario. Until its backlog clears, two new messages are published per `workMs`. */
 export async function costOf(kind: Kind, { workMs, play }: Row): Promise<Cost> {
   const fleet = new Fleet(kind);
   const { clock } = fleet;
   const backlog = await play(fleet);
-  const [sinceMs, fresh] = [clock.elapsed(), [] as Job[]];
+  const [sinceMs, newJobs] = [clock.elapsed(), [] as Job[]];
   const isOver = () =>
     backlog.every(({ end }) => end) || clock.elapsed() - sinceMs >= 1_000 * MAX_SECONDS;
   void (async () => {
     while (!isOver()) {
-      fresh.push(...fleet.publish(1, workMs));
+      newJobs.push(...fleet.publish(1, workMs));
       await clock.sleep(workMs / 2);
     }
   })();
   while (!isOver()) await clock.advance(10 * workMs);
-  const latest = (times: number[]) => Math.ceil(Math.max(0, ...times) / 1_000);
+  const maxInSeconds = (durationsMs: number[]) => Math.ceil(Math.max(0, ...durationsMs) / 1_000);
   return {
     dead: fleet.jobs.filter(({ isPoison, end }) => !isPoison && end?.as === "dead").length,
     crashes: fleet.crashes,
-    seconds: latest(backlog.map(({ end }) => (end?.atMs ?? clock.elapsed()) - sinceMs)),
-    waited: latest(fresh.map((job) => (job.startedAtMs ?? clock.elapsed()) - job.publishedAtMs)),
+    seconds: maxInSeconds(backlog.map(({ end }) => (end?.atMs ?? clock.elapsed()) - sinceMs)),
+    waited: maxInSeconds(
+      newJobs.map((job) => (job.startedAtMs ?? clock.elapsed()) - job.publishedAtMs),
+    ),
   };
 }

@@ -1,5 +1,10 @@
 /**
- * A broker with one queue, which keeps ordering units and counts deliveries as its kind says. It makes no mistakes.
+ * The broker of the feature simulation. It has one queue, and never loses or duplicates a message.
+ * `world.kind` decides how it orders messages and counts deliveries.
+ *
+ * A `Work` is one message id. It can be in the queue as several `Item`s, such as duplicates, and
+ * each delivery of an item is a `Taken`. An _ordering unit_ is a partition or a key, whose items
+ * are delivered in order.
  *
  * @module
  */
@@ -12,7 +17,7 @@ import { type Period, QUEUE, type World } from "./world.ts";
 
 const PARTITIONS = 3;
 
-/** A message that nobody settles comes again after so many milliseconds. */
+/** A message that is not settled is redelivered after this long. */
 export const LEASE_MS = 3_000;
 
 /** One copy of a message in the queue. */
@@ -22,12 +27,12 @@ export interface Item {
   readonly key: string;
   readonly unit: string | undefined;
   deliveries: number;
-  /** The workers that died with it, and those of them that ran it alone. */
+  /** The number of workers that died holding it, and how many of them were running it alone. */
   crashes: number;
   crashesAlone: number;
-  /** A `left` one comes back only when its consumer closes or hands it over. */
+  /** A `left` item is redelivered only when its consumer closes or replaces it with a copy. */
   state: "ready" | "delayed" | "taken" | "left" | "gone";
-  /** Its last delivery. */
+  /** Its most recent delivery. */
   taken?: Taken;
 }
 
@@ -38,64 +43,69 @@ export interface Taken {
   readonly consumer: Consumer;
   readonly client: Client;
   readonly delivery: Delivery;
-  /** True while the user's handler or hook has it. */
+  /** True while the user's handler or hook is running for it. */
   isRunning: boolean;
-  /** True while it is in the intake of a fair worker, which has not passed it on. */
+  /** True until a fair worker's intake, which buffers deliveries, passes it on to the worker. */
   isInIntake: boolean;
   passedOnAtMs?: number;
-  /** True while a crash would count against it. */
+  /** True while the worker runs it alone, so that a crash would count against it. */
   isAlone?: boolean;
 }
 
+/** The initial fields of an item. It counts as `gone` until `#makeReady` adds it to the queue. */
 const UNDELIVERED = { deliveries: 0, crashes: 0, crashesAlone: 0, state: "gone" } as const;
 
 export class Broker {
-  /** The items that are not gone, in their order. */
+  /** The queue, in delivery order. An item keeps its position while it is in flight. */
   readonly items: Set<Item> = new Set();
   readonly consumers: Set<Consumer> = new Set();
   readonly deadLetters: Set<Pick<Item, "work" | "body" | "key">> = new Set();
-  /** The period in which it refuses copies for lack of room. */
+  /** The period in which the queue is full, so that workers cannot publish copies. */
   full: Period | undefined;
   readonly #world: World;
-  #isWaking = false;
+  #isWakeScheduled = false;
 
   constructor(world: World) {
     this.#world = world;
   }
 
-  /** True while a worker may keep other messages waiting, to run one alone. */
+  /** True if a message may have caused crashes, so a worker may delay others to run it alone. */
   get hasSuspect(): boolean {
     return this.#world.isFair && this.items.values().some(({ crashes }) => crashes >= 2);
   }
 
-  put({ body: given, key, delayMs = 0 }: Outgoing): void {
+  put({ body: paddedBody, key, delayMs = 0 }: Outgoing): void {
     const { byId, works, kind, log } = this.#world;
-    const body = withoutPadding(given);
+    const body = withoutPadding(paddedBody);
     const { data, meta } = JSON.parse(new TextDecoder().decode(body));
-    const work = byId.get(meta.id) ?? works[data.n] ?? this.#tick(data.durationMs);
+    // An id that is not known yet is matched by `data.n`. A message with neither is a new tick.
+    const work = byId.get(meta.id) ?? works[data.n] ?? this.#addTick(data.durationMs);
     byId.set(work.id = meta.id, work);
     work.hasArrived = true;
-    const name = typeof key === "string" ? key : work.key;
-    const unit = kind.unit === "partition" ? `partition ${partitionOf(name)}` : kind.unit && name;
-    const item: Item = { work, body, key: name, unit, ...UNDELIVERED };
+    const keyName = typeof key === "string" ? key : work.key;
+    const unit = kind.unit === "partition"
+      ? `partition ${partitionOf(keyName)}`
+      : kind.unit && keyName;
+    const item: Item = { work, body, key: keyName, unit, ...UNDELIVERED };
     if (log.traced) log.step("broker", `gets ${work} ${unit ?? ""} in ${delayMs} ms`);
-    // A delayed copy has no place in its unit before it is due.
-    if (delayMs > 0) this.#world.plan(delayMs, () => this.#ready(item));
-    else this.#ready(item);
+    // A delayed message takes its position in the queue only when it is due.
+    if (delayMs > 0) this.#world.plan(delayMs, () => this.#makeReady(item));
+    else this.#makeReady(item);
   }
 
-  /** Takes the messages that a consumer may have now. */
+  /** Delivers up to `max` ready items to a consumer, respecting the order within each unit. */
   take(consumer: Consumer, max: number): Taken[] {
     const taken: Taken[] = [];
-    const busy = new Set<string>();
+    const blockedUnits = new Set<string>();
     for (const item of this.items) {
       if (taken.length >= max) break;
       const { unit } = item;
-      if (unit !== undefined && busy.has(unit)) continue;
+      if (unit !== undefined && blockedUnits.has(unit)) continue;
       if (item.state === "ready") taken.push(this.#deliver(item, consumer));
+      // An item blocks the rest of its unit, unless this consumer has it and may take several.
       const mayFollow = consumer.runsAhead && item.state === "taken" &&
         item.taken!.consumer === consumer;
-      if (unit !== undefined && !mayFollow) busy.add(unit);
+      if (unit !== undefined && !mayFollow) blockedUnits.add(unit);
     }
     return taken;
   }
@@ -106,6 +116,7 @@ export class Broker {
     switch (settlement.kind) {
       case "retry":
       case "release": {
+        // A broker that counts deliveries retries in place. The others get a delayed copy.
         if (counts) return this.requeue(item, settlement.delayMs);
         const { retryDelay } = policy;
         const isRetry = settlement.kind === "retry";
@@ -139,39 +150,43 @@ export class Broker {
     this.#remove(item);
   }
 
-  /** Delivers an item again, from its place. */
+  /** Makes an item deliverable again after `delayMs`. It keeps its position. */
   requeue(item: Item, delayMs: number): void {
-    if (delayMs <= 0) return this.#ready(item);
+    if (delayMs <= 0) return this.#makeReady(item);
     item.state = "delayed";
-    this.#world.time.at(delayMs, () => this.#ready(item));
+    this.#world.time.at(delayMs, () => this.#makeReady(item));
   }
 
-  /** Takes back all that a consumer has. A broker with a limit of deliveries ends a crash loop itself. */
+  /**
+   * Removes a consumer and requeues its items. If the broker has a delivery limit, it dead-letters
+   * a message that has crashed that many workers.
+   */
   release(consumer: Consumer, delayMs: number): void {
     this.consumers.delete(consumer);
     for (const item of this.items) {
-      const has = item.state === "taken" || item.state === "left";
-      if (!has || item.taken!.consumer !== consumer) continue;
+      const isHeld = item.state === "taken" || item.state === "left";
+      if (!isHeld || item.taken!.consumer !== consumer) continue;
       if (item.work.crashesWorker && item.crashes >= (this.#world.kind.maxDeliveries ?? Infinity)) {
         this.#deadLetter(item, item.body);
       } else this.requeue(item, delayMs);
     }
   }
 
-  /** Lets the open receives look again, after the present call. */
+  /** Offers messages to the pending receives, in a microtask after the current call. */
   wake(): void {
-    if (this.#isWaking) return;
-    this.#isWaking = true;
+    if (this.#isWakeScheduled) return;
+    this.#isWakeScheduled = true;
     queueMicrotask(() => {
-      this.#isWaking = false;
+      this.#isWakeScheduled = false;
       const consumers = [...this.consumers];
-      // A fair worker with `perKey` always receives, and would get everything.
+      // A fair worker with `perKey` is always receiving, so in a fixed order it would get every
+      // message. Serve first the consumer whose last receive is the oldest.
       if (this.#world.isFair) consumers.sort((a, b) => a.askedAtMs - b.askedAtMs);
       for (const consumer of consumers) consumer.serve();
     });
   }
 
-  #ready(item: Item): void {
+  #makeReady(item: Item): void {
     item.state = "ready";
     this.items.add(item);
     this.wake();
@@ -194,11 +209,11 @@ export class Broker {
     const floor = item.deliveries++;
     const delivery: Delivery = {
       queue: QUEUE,
-      body: work.bytes > 0 ? claiming(work.bytes, item.body) : item.body,
-      // Each delivery has its own object, by which a handler finds it.
+      body: work.bytes > 0 ? withFakeLength(work.bytes, item.body) : item.body,
+      // The simulation finds a handler's delivery by the identity of this object.
       headers: Object.create(null),
       counting: this.#world.kind.counts && floor > 0 ? { floor } : {},
-      ...(this.#world.isFair && this.#evidenceOf(item)),
+      ...(this.#world.isFair && this.#crashEvidence(item)),
       ...(unit !== undefined && { key }),
       ...(consumer.runsAhead && { orderingUnit: unit! }),
     };
@@ -215,14 +230,15 @@ export class Broker {
     };
   }
 
-  /** What a broker that does not count every delivery shows of crashes. */
-  #evidenceOf({ deliveries, crashes, crashesAlone }: Item): Partial<Delivery> {
+  /** Returns the evidence of crashes for a broker that does not count every delivery. */
+  #crashEvidence({ deliveries, crashes, crashesAlone }: Item): Partial<Delivery> {
     const { counts, flagsRedelivery } = this.#world.kind;
     if (flagsRedelivery) return deliveries > 1 ? { redelivered: true } : {};
     return !counts && crashes >= 2 ? { crashes: 1 + crashesAlone } : {};
   }
 
-  #tick(durationMs: number): Work {
+  /** Registers a _tick_: a message that a schedule has published. */
+  #addTick(durationMs: number): Work {
     const work = this.#world.addWork("small", this.#world.time.nowMs, durationMs);
     work.kind = "tick";
     return work;
@@ -233,12 +249,12 @@ function partitionOf(key: string): number {
   return [...key].reduce((sum, letter) => sum + letter.charCodeAt(0), 0) % PARTITIONS;
 }
 
-/** A small body that reports a large `length`, because real megabytes would be parsed at every run. */
-function claiming(bytes: number, body: Uint8Array): Uint8Array {
+/** Fakes a large body by overriding `length`, because parsing real megabytes would be slow. */
+function withFakeLength(bytes: number, body: Uint8Array): Uint8Array {
   return Object.defineProperty(body.slice(), "length", { value: bytes });
 }
 
-/** A copy of such a body is filled up with zeros. */
+/** Removes the trailing zeros that a body gains when it is copied according to its fake length. */
 export function withoutPadding(body: Uint8Array): Uint8Array {
   const end = body.indexOf(0);
   return new Uint8Array(body.buffer, body.byteOffset, end < 0 ? body.byteLength : end).slice();

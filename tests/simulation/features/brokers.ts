@@ -1,5 +1,6 @@
 /**
- * The brokers of a history of features: the policy of each real transport, and how it orders and counts.
+ * The brokers that the feature simulation chooses from. Each entry combines a real transport's
+ * policy with a description of how its broker orders messages and counts deliveries.
  *
  * @module
  */
@@ -8,22 +9,22 @@ import { artemisPolicy } from "../../../transports/artemis/policy.ts";
 import * as real from "../../runtime/traits/brokers.ts";
 import type { Traits } from "../../runtime/traits/simulated_broker.ts";
 
-/** A broker, as far as a worker can tell it from the others. */
+/** The behaviour of a broker, as far as a worker can observe it. */
 export interface BrokerKind extends Traits {
   readonly name: string;
-  /** Its ordering unit. */
+  /** The ordering unit: the group within which messages keep their order. Absent if unordered. */
   readonly unit?: "partition" | "key";
-  /** When several deliveries of a unit may be unsettled. Without it, only the head is delivered. */
+  /** When a consumer may hold several messages of one unit. If absent, it gets only the first. */
   readonly runsAhead?: "always" | "forBatches";
-  /** True when a retry keeps the message and its place, and every delivery counts. */
+  /** True if every delivery is counted, and a retry keeps the message in its position. */
   readonly counts?: boolean;
-  /** True when it delivers nothing beyond the window of a subscription. */
+  /** True if a subscription never has more unsettled deliveries than its window allows. */
   readonly keepsWindow?: boolean;
-  /** True when it can refuse a copy for lack of room. */
+  /** True if the queue can be full, and then refuses copies. */
   readonly fills?: boolean;
-  /** True when an ended consumer passes on what it has left, as copies. */
+  /** True if a stopped consumer republishes its leftover messages for other consumers. */
   readonly handsOver?: boolean;
-  /** True when it only says that a message was delivered before, so that the companion counts crashes. */
+  /** True if it only flags a message as redelivered, so the companion has to count crashes. */
   readonly flagsRedelivery?: boolean;
 }
 
@@ -62,5 +63,5 @@ export const BROKERS: readonly BrokerKind[] = [
   { name: "Kafka by key", ...real.KAFKA_BY_KEY, unit: "key", runsAhead: "always" },
 ];
 
-/** The brokers that allow a fair queue. */
+/** The brokers that support a fair queue, which are those without ordering units. */
 export const FAIR_BROKERS: readonly BrokerKind[] = BROKERS.filter(({ unit }) => unit === undefined);

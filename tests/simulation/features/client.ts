@@ -1,5 +1,8 @@
 /**
- * One process of a history of features, with a real client.
+ * One process of the feature simulation: a real `BabelQueue` on the simulated broker and stores.
+ * The simulation can pause, stop or kill it. It reports its events to the rules with `world.tell`.
+ *
+ * A worker is _cut off_ if it is killed, or if its shutdown times out with messages unfinished.
  *
  * @module
  */
@@ -15,34 +18,35 @@ import { addHandlers } from "./handlers.ts";
 import { transportOf } from "./transport.ts";
 import { QUEUE, type World } from "./world.ts";
 
-/** What a killed worker has claimed in a store is free again after so many milliseconds. */
-const CLAIMS_END_MS = 35_000;
+/** The time after which a killed worker's claims in the stores have expired. */
+const CLAIMS_EXPIRE_MS = 35_000;
 
 export class Client {
   readonly name: string;
   readonly clock: ProcessClock;
-  /** The time until the broker answers, in milliseconds. */
+  /** The time that the broker takes to respond. */
   readonly latencyMs: number;
   readonly bq: BabelQueue;
   readonly jobs: Jobs | undefined;
-  /** True when it has the option `fair`. */
+  /** True if the client has the option `fair`. */
   readonly isFair: boolean;
-  /** Its unsettled deliveries, by their `headers`. */
+  /** The unsettled deliveries, keyed by their `headers` object. */
   readonly held: Map<object, Taken> = new Map();
-  /** The number of calls of handlers and hooks that run now. */
+  /** The number of handler and hook calls in progress. */
   busy = 0;
+  /** False once the process has been killed or has finished stopping. */
   isAlive = true;
   isPaused = false;
   isStopping = false;
   stoppedAtMs: number = Infinity;
-  /** True while it reports a 429 or an open circuit. */
+  /** True while the client reports that it has paused for a 429 or an open circuit. */
   isGated = false;
-  /** True once it has reported that the line is at its bound. No event says when that ends. */
+  /** True once it has warned that a fair backlog is full. No event reports when that is over. */
   hasMetFullLine = false;
   readonly #world: World;
-  /** What it had when its stop began. */
+  /** The deliveries that were unsettled when `stop` was called. */
   #heldAtStop: Taken[] = [];
-  /** From then on its stop cuts handlers off. */
+  /** The shutdown deadline for handlers. `Infinity` until `stop` is called. */
   #handlersUntilMs = Infinity;
   #wasCutOff = false;
   readonly #ended: PromiseWithResolvers<void> = Promise.withResolvers();
@@ -50,24 +54,24 @@ export class Client {
   constructor(world: World, name: string, connect: typeof transportOf = transportOf) {
     const { chance, time, stores, settings } = this.#world = world;
     this.name = name;
-    this.clock = new ProcessClock(time, 0, () => 0);
+    this.clock = new ProcessClock(time, 0, () => 0); // No clock offset, and no timer lag.
     this.latencyMs = chance.pick([1, 1, 5]);
     const { fairShare = 0 } = settings;
     this.isFair = fairShare > 0 && (world.workers.length === 0 || chance.hits(fairShare));
     this.bq = new BabelQueue(connect(world, this), {
       ...settings.options,
-      ...this.#flow(),
+      ...this.#flowOptions(),
       ...(world.has("companion") && { companion: defineCompanion(stores.companionOf(this)) }),
       queue: QUEUE,
       deadLetter: !world.has("drops"),
       clock: this.clock,
       random: () => chance.next(),
-      onEvent: (event) => this.#heard(event),
+      onEvent: (event) => this.#onEvent(event),
     });
     this.jobs = world.has("jobs") ? new Jobs(this.bq, { keepFailedMs: 7 * 86_400_000 }) : undefined;
   }
 
-  /** Starts a new worker. */
+  /** Creates a client and starts its worker. */
   static start(world: World): void {
     const worker = new Client(world, `worker${world.workers.length + 1}`);
     world.workers.push(worker);
@@ -103,9 +107,9 @@ export class Client {
     const { time, settings: { options } } = this.#world;
     this.#handlersUntilMs = planShutdown(time.nowMs, options.shutdownTimeoutMs!).handlersUntilMs;
     this.stoppedAtMs = time.nowMs;
-    // It may crash meanwhile.
+    // The process may be killed while it closes, and then `close` never resolves.
     await Promise.race([this.bq.close(), this.#ended.promise]);
-    if (this.isAlive) this.#end();
+    if (this.isAlive) this.#exit();
   }
 
   kill(): void {
@@ -114,33 +118,36 @@ export class Client {
       item.crashes++;
       if (isAlone) item.crashesAlone++;
     }
-    this.#cutOff();
-    this.#end();
+    this.#recordCutOff();
+    this.#exit();
   }
 
-  #end(): void {
+  #exit(): void {
     const { broker } = this.#world;
     this.isAlive = false;
     this.clock.freeze();
     for (const taken of this.held.values()) if (taken.isRunning) taken.work.running--;
     this.held.clear();
-    for (const one of broker.consumers) if (one.client === this) broker.release(one, LEASE_MS);
+    for (const consumer of broker.consumers) {
+      if (consumer.client === this) broker.release(consumer, LEASE_MS);
+    }
     this.#world.tell((rule) => rule.ended?.(this, this.#wasCutOff));
     this.#ended.resolve();
   }
 
-  #cutOff(): void {
+  /** Tells the rules that this worker's messages may now be delayed or duplicated. */
+  #recordCutOff(): void {
     const world = this.#world;
     this.#wasCutOff = true;
-    world.troubled(world.time.nowMs + CLAIMS_END_MS);
+    world.troubled(world.time.nowMs + CLAIMS_EXPIRE_MS);
     for (const taken of [...this.#heldAtStop, ...this.held.values()]) {
-      // Its copy may be in a timer already, and its claim or mark in a store.
+      // The worker may already have stored a copy as a timer, or an idempotency claim or record.
       taken.work.hasTwin = true;
       world.tell((rule) => rule.cutOff?.(taken));
     }
   }
 
-  #flow(): BabelQueueOptions {
+  #flowOptions(): BabelQueueOptions {
     const { concurrency: max, perKey, limits } = this.#world.settings;
     const key = ({ data }: { readonly data: Record<string, unknown> }): unknown => data.tenant;
     const store = this.#world.stores.limitsOf(this);
@@ -156,7 +163,7 @@ export class Client {
     };
   }
 
-  #heard(event: BabelQueueEvent): void {
+  #onEvent(event: BabelQueueEvent): void {
     if (!this.isAlive) return;
     const { log, byId } = this.#world;
     log.seen.add(`event ${event.type}`);
@@ -171,7 +178,7 @@ export class Client {
     if (work && (event.type === "handled" || event.type === "tickSkipped")) work.isHandled = true;
     if (event.type === "paused" || event.type === "resumed") this.isGated = event.type === "paused";
     this.hasMetFullLine ||= event.type === "warning" && event.code === "fairQueueFull";
-    if (event.type === "shutdownTimedOut") this.#cutOff();
+    if (event.type === "shutdownTimedOut") this.#recordCutOff();
     if (work && (event.type === "failed" || event.type === "unknown_urn")) {
       const { maxAttempts, onUnknownUrn } = this.#world.settings.options;
       work.hasFailedForGood ||= event.attempt >= maxAttempts! ||

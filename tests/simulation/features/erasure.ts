@@ -1,6 +1,8 @@
 /**
- * Rule 11: whatever a history has done to a job, `erase` leaves none of its data, and no part that
- * a parent would trust. It comes after the end of a history, so it changes nothing that a seed draws.
+ * Checks rule 11 of the feature simulation: whatever has happened to a job, `erase` leaves none of
+ * its data. It also leaves no _part_ (a job that a parent job waits for) that a parent would trust.
+ *
+ * The check runs after the main simulation, so it does not change a seed's random choices.
  *
  * @module
  */
@@ -10,10 +12,12 @@ import type { World } from "./world.ts";
 
 const RULE = "11 an erased job keeps no data";
 
+/** Erases every job that has no parent, then checks the status of all jobs. */
 export async function eraseJobs(world: World): Promise<void> {
   const { jobs, clock } = world.producer;
   const works = [...world.byId.values()].filter(({ isJob }) => isJob);
   if (works.length === 0) return;
+  // Turn off the other rules, and wait until every outage and lease is over.
   world.rules.length = 0;
   await clock.sleep(CALM_MS);
   await Promise.all(works.filter(({ parent }) => !parent).map(({ id }) => jobs!.erase(id!)));
@@ -21,8 +25,8 @@ export async function eraseJobs(world: World): Promise<void> {
     const status = await jobs!.status(work.id!);
     if (status === undefined) return;
     const hasData = (status.result ?? status.progress ?? status.error) !== undefined;
-    const states = work.parent ? ["cancelled"] : ["cancelled", "done"];
-    if (hasData || !states.includes(status.state)) {
+    const allowedStates = work.parent ? ["cancelled"] : ["cancelled", "done"];
+    if (hasData || !allowedStates.includes(status.state)) {
       world.broken(RULE, `${work} is ${JSON.stringify(status)}`);
     }
   }));

@@ -1,5 +1,6 @@
 /**
- * How many histories a run plays, and which features only some of the seeds have.
+ * Sets how many seeds the feature simulation's tests run, and identifies the features that occur
+ * only in the seed ranges for fair queues and for fleets (see `seeds.ts`).
  *
  * @module
  */

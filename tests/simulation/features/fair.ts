@@ -1,5 +1,8 @@
 /**
- * What the features of fair queues add to a history.
+ * The scenarios that the feature simulation adds for fair queues. `features.ts` chooses among them.
+ *
+ * A fair worker _moves_ the broker's backlog into the _line_, a list in the companion store in
+ * which tenants take turns. It later _releases_ the messages by publishing them to the broker.
  *
  * @module
  */
@@ -9,24 +12,24 @@ import { Client } from "./client.ts";
 import type { Work } from "./work.ts";
 import type { World } from "./world.ts";
 
-/** More messages than a kill may repeat. */
+/** A backlog with more messages than killing a worker is allowed to repeat. */
 const LONG_BACKLOG = 700;
 
-/** The time of a crashed worker's restart, in milliseconds. */
+/** The time until a crashed worker is restarted. */
 const RESTART_MS = 1_000;
 
-/** The big tenant's backlog lasts some seconds, and the small tenant comes behind it again and again. */
+/** Gives the big tenant a backlog of several seconds, and queues the small tenant after it. */
 export function addFairBacklog(world: World): void {
   const { chance, settings } = world;
   const count = chance.hits(0.1) ? LONG_BACKLOG : chance.pick([40, 100, 150]);
-  const lastsMs = chance.pick([2_000, 12_000, 12_000]);
-  const durationMs = Math.min(500, Math.ceil(lastsMs * settings.concurrency / count));
+  const backlogMs = chance.pick([2_000, 12_000, 12_000]);
+  const durationMs = Math.min(500, Math.ceil(backlogMs * settings.concurrency / count));
   const burstsMs = [0, chance.pick([0, 0, world.moment()])];
   for (let n = 0; n < count; n++) world.addWork("big", chance.pick(burstsMs), durationMs);
   for (const atMs of [1, world.moment(), world.moment()]) world.addWork("small", atMs, 2);
 }
 
-/** Some messages are cancelable, and half of those are cancelled, wherever they are by then. */
+/** Makes some messages cancelable, and cancels half of those at a random time after the publish. */
 export function addCancelable(world: World): void {
   const { chance, works, log } = world;
   for (const work of works) {
@@ -42,9 +45,9 @@ export function addCancelable(world: World): void {
   }
 }
 
-/** One message of the backlog crashes every worker that runs it. */
+/** Makes one message crash every worker that runs it. */
 export function addCrasher(world: World): void {
-  // Without dead letters, no count ends a crash loop.
+  // The feature `drops` turns dead-lettering off, so nothing would stop the crash loop.
   if (world.has("drops")) return;
   const isPlain = ({ kind, isUnknown, hasTwin }: Work): boolean =>
     kind === "plain" && !isUnknown && !hasTwin;
@@ -52,13 +55,13 @@ export function addCrasher(world: World): void {
   if (work) work.crashesWorker = true;
 }
 
-/** Ends a worker from within its handler, and starts it again. */
+/** Kills a worker from within its handler, and starts a replacement unless it was stopping. */
 export function crash(world: World, worker: Client): void {
   worker.kill();
   if (!worker.isStopping) world.plan(RESTART_MS, () => Client.start(world));
 }
 
-/** Replaces every worker, one after the other. After a rollback, no worker has the option. */
+/** Replaces the workers one at a time. After a rollback, no new worker has the option `fair`. */
 export function addDeploy(world: World, isRollback: boolean): void {
   world.plan(world.moment(), async () => {
     if (isRollback) world.settings.fairShare = 0;
@@ -70,58 +73,58 @@ export function addDeploy(world: World, isRollback: boolean): void {
   });
 }
 
-/** The companion fails in the way of a real store, and often at the very call that moves or releases. */
+/** Starts an outage of the companion exactly at a call that moves or releases messages. */
 export function addLineOutage(world: World): void {
   const { chance, stores } = world;
-  const how = chance.pick(["down", "hangs", "isFull", "isUncertain", "isUncertain"] as const);
+  const failure = chance.pick(["down", "hangs", "isFull", "isUncertain", "isUncertain"] as const);
   const forMs = chance.pick([1, 500, 5_000, 25_000]);
   const method = chance.pick(["put", "put", "claim", "remove"]);
-  let left = chance.pick([1, 1, 2, 5]);
-  stores.beforeCall = (called, args) => {
-    const isMatch = called === method || (called === "swap" && method === "put");
-    if (!isMatch || !isOfLine(called, args) || --left > 0) return;
+  let callsLeft = chance.pick([1, 1, 2, 5]);
+  stores.beforeCall = (calledMethod, args) => {
+    const isMatch = calledMethod === method || (calledMethod === "swap" && method === "put");
+    if (!isMatch || !mayChangeLine(calledMethod, args) || --callsLeft > 0) return;
     stores.beforeCall = undefined;
     const fromMs = world.time.nowMs;
-    stores.begin({ store: "companion", how, fromMs, untilMs: fromMs + forMs });
+    stores.begin({ store: "companion", how: failure, fromMs, untilMs: fromMs + forMs });
   };
 }
 
-/** Ends or pauses the worker that makes a call for the line, before it has the answer. */
+/** Kills, stops or pauses a worker just as it calls the companion to move or release messages. */
 export function addInterruption(world: World): void {
   const { chance } = world;
-  const how = chance.pick(["kill", "stop", "pause"] as const);
+  const action = chance.pick(["kill", "stop", "pause"] as const);
   const method = chance.pick(["put", "claim"]);
-  let left = chance.pick([1, 2, 5]);
+  let callsLeft = chance.pick([1, 2, 5]);
   world.rules.push({
     called(client, called, args): void {
-      if (called !== method || !isOfLine(called, args) || --left !== 0) return;
+      if (called !== method || !mayChangeLine(called, args) || --callsLeft !== 0) return;
       world.plan(chance.pick([0, 1]), () => {
         if (!client.isWorking) return;
-        if (how === "pause") {
+        if (action === "pause") {
           client.pause();
           return world.plan(chance.pick([10, 5_000]), () => client.resume());
         }
         world.plan(chance.pick([0, 1_000]), () => Client.start(world));
-        return how === "kill" ? client.kill() : client.stop();
+        return action === "kill" ? client.kill() : client.stop();
       });
     },
   });
 }
 
-/** Returns the timers that a call of the companion writes, removes or postpones. */
-export function timersOf(method: string, [given]: readonly unknown[]): readonly StoredTimer[] {
-  if (method === "swap") return (given as TimerSwap[]).flatMap(({ timers }) => timers);
-  return ["put", "remove", "postpone"].includes(method) ? given as StoredTimer[] : [];
+/** Returns the timers that a companion call writes, removes or postpones. */
+export function timersOf(method: string, [firstArg]: readonly unknown[]): readonly StoredTimer[] {
+  if (method === "swap") return (firstArg as TimerSwap[]).flatMap(({ timers }) => timers);
+  return ["put", "remove", "postpone"].includes(method) ? firstArg as StoredTimer[] : [];
 }
 
-/** Returns true for the name of a line. */
+/** Returns true if a queue name in the companion belongs to a line. Its entries are timers. */
 export function isLine(queue: string): boolean {
   return queue.startsWith("line ");
 }
 
-/** Returns true for a call that may change a line. */
-function isOfLine(method: string, args: readonly unknown[]): boolean {
+function mayChangeLine(method: string, args: readonly unknown[]): boolean {
   if (method !== "claim") return timersOf(method, args).some(({ queue }) => isLine(queue));
   const { queues, nowMs } = args[0] as TimerClaim;
+  // A claim at time 0 takes no entry. It only checks whether the line has any.
   return nowMs > 0 && queues.some(isLine);
 }

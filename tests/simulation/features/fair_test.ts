@@ -1,5 +1,7 @@
 /**
- * Plays the histories with a fair queue on fixed seeds, and checks what they reach.
+ * Runs the feature simulation on fixed seeds that have a fair queue. No rule may break, and the
+ * seeds together must cover every listed case. The _line_ is the fair backlog in the companion, and
+ * a _fleet_ has several fair workers and more than two tenants.
  *
  * @module
  * @level short
@@ -14,16 +16,16 @@ import { isOfFairQueues, isOfFleets, SEEDS, SHORT_SEEDS } from "./extent.ts";
 import { FEATURES } from "./features.ts";
 import { FIRST_FAIR_SEED, FIRST_FLEET_SEED } from "./seeds.ts";
 
-/** A history with a fair queue takes about five times as long. */
-const FAIR_SEEDS_A_TEST = 250;
+/** A seed with a fair queue takes about five times as long to run as any other. */
+const FAIR_SEEDS_PER_TEST = 250;
 const SHORT_FAIR_SEEDS = 40;
 const FAIR_SEEDS = SEEDS <= SHORT_SEEDS ? SHORT_FAIR_SEEDS : Math.ceil(SEEDS / 5);
 const SHORT_FLEET_SEEDS = 12;
 const FLEET_SEEDS = SEEDS <= SHORT_SEEDS ? SHORT_FLEET_SEEDS : Math.ceil(SEEDS / 40);
 
-for (let count = 0; count < FAIR_SEEDS; count += FAIR_SEEDS_A_TEST) {
-  const first = FIRST_FAIR_SEED + count;
-  const last = FIRST_FAIR_SEED + Math.min(FAIR_SEEDS, count + FAIR_SEEDS_A_TEST) - 1;
+for (let offset = 0; offset < FAIR_SEEDS; offset += FAIR_SEEDS_PER_TEST) {
+  const first = FIRST_FAIR_SEED + offset;
+  const last = FIRST_FAIR_SEED + Math.min(FAIR_SEEDS, offset + FAIR_SEEDS_PER_TEST) - 1;
   test(
     `seeds ${first} to ${last} keep every rule with a fair queue, and reach all its ways`,
     async () => {
@@ -31,11 +33,13 @@ for (let count = 0; count < FAIR_SEEDS; count += FAIR_SEEDS_A_TEST) {
         ...FEATURES.filter(isOfFairQueues).map(({ name }) => `feature ${name}`),
         ...FAIR_BROKERS.map(({ name }) => `line moved on ${name}`),
         ...["fair", "plain"].map((kind) => `line released by a ${kind} worker`),
-        ...["recovered", "uncertain", "cancelled", "crasher"].map((what) => `line ${what}`),
-        ...["down", "hangs", "isFull", "isUncertain"].map((how) => `store companion ${how}`),
+        ...["recovered", "uncertain", "cancelled", "crasher"].map((label) => `line ${label}`),
+        ...["down", "hangs", "isFull", "isUncertain"].map((failure) =>
+          `store companion ${failure}`
+        ),
       ]);
       for (let seed = first; seed <= last; seed++) {
-        for (const what of (await expectGreen(seed, "features")).seen) missing.delete(what);
+        for (const label of (await expectGreen(seed, "features")).seen) missing.delete(label);
       }
       assert.deepEqual([...missing], []);
     },
@@ -46,7 +50,7 @@ for (let count = 0; count < FAIR_SEEDS; count += FAIR_SEEDS_A_TEST) {
 test(`${FLEET_SEEDS} fleets keep every rule with unequal, hanging and capped tenants`, async () => {
   const missing = new Set(FEATURES.filter(isOfFleets).map(({ name }) => `feature ${name}`));
   for (let seed = FIRST_FLEET_SEED; seed < FIRST_FLEET_SEED + FLEET_SEEDS; seed++) {
-    for (const what of (await expectGreen(seed, "features")).seen) missing.delete(what);
+    for (const label of (await expectGreen(seed, "features")).seen) missing.delete(label);
   }
   assert.deepEqual([...missing], []);
 }, { timeoutMs: 900_000 });

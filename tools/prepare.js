@@ -21,8 +21,8 @@ const { npm_command: command, npm_execpath: npmPath } = env;
 
 // npm sets this variable only in its temporary clone, where it is safe to rewrite files.
 const isInNpmClone = env["_PACOTE_NO_PREPARE_"] !== undefined;
-// In pnpm's temporary clone, the lock file makes pnpm start npm, and pnpm passes this setting
-// along.
+// In its temporary clone, pnpm finds npm's lock file and therefore installs with npm. It passes
+// its `strict_dep_builds` setting to that npm process.
 const isInPnpmClone = env["npm_config_user_agent"]?.startsWith("pnpm/") &&
   npmPath?.endsWith("npm-cli.js") && env["pnpm_config_strict_dep_builds"] === "false";
 

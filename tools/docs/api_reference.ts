@@ -38,8 +38,8 @@ interface SearchEntry {
 }
 
 /**
- * Maps the name that `deno doc` gives an entry point to its import specifier. That name is the key
- * in `exports` for the core package, and the file's path for the other packages.
+ * Maps the name that `deno doc` gives an entry point to its import specifier. For the core package,
+ * that name is the key in `exports` without its `./`. For other packages, it is the file's path.
  */
 const SPECIFIERS: ReadonlyMap<string, string> = new Map(
   packages().flatMap(({ config, folder, entries }) =>

@@ -1,5 +1,6 @@
 /**
- * Lets a code sample in the docs use names that earlier samples on the same page define.
+ * Lets a code sample in the docs use the names defined by the whole-file samples above it on its
+ * page. A whole-file sample starts with a comment that names the file, such as `// client.ts`.
  *
  * The samples are joined into one module: their imports move to the top, and each sample becomes a
  * block nested in the previous one. Separate modules that import each other would fail the type

@@ -66,7 +66,7 @@ export const WEB_ONLY: readonly string[] = [
 
 /**
  * The files of each folder, besides its `mod.ts`, that other folders of the same package may
- * import. Unlisted files are private to their folder.
+ * import. Unlisted files are private to their folder, except in `internal/util` and at the root.
  */
 const OPEN: Readonly<Record<string, readonly string[]>> = {
   "internal/compat": [

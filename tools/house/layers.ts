@@ -3,7 +3,8 @@
  *
  * Imports may only point to a lower layer, as in `transports/* → transports/kit → core` and
  * `runtime → transports/kit → core`. `subfolders.ts` orders the subfolders of a folder in the same
- * way. An import from another folder must also name a file that `folders.ts` lists as open.
+ * way. An import from another folder must also name a file that is not private to that folder,
+ * which `isOpen` in `folders.ts` decides.
  *
  * @module
  */
@@ -48,8 +49,8 @@ const ALLOWED_IMPORTS: Readonly<Record<string, readonly string[]>> = {
 };
 
 /**
- * The files through which a user's call or transport enters the library. Only these may import
- * `internal/compat/`, which translates deprecated spellings.
+ * The files through which a user's call or transport enters the library. Only these, and the files
+ * at the repository root, may import `internal/compat/`, which translates deprecated spellings.
  */
 const ENTRANCES: readonly string[] = [
   "runtime/babel_queue.ts",

@@ -44,7 +44,7 @@ const ROWS: Readonly<Record<string, readonly (readonly string[])[]>> = {
 
 /**
  * The top-level files of a transport that may import its `admin/` subfolder. The other top-level
- * files publish and receive messages, and must not depend on it.
+ * files are used when publishing and receiving messages, and must not depend on `admin/`.
  */
 const MAY_IMPORT_ADMIN = /\/(mod|transport|compat)\.ts$/;
 

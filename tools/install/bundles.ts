@@ -10,7 +10,7 @@ import { root } from "../shell.ts";
 import { CLIENTS, HANDLED } from "./programs.ts";
 import type { Project } from "./project.ts";
 
-/** The broker clients are CommonJS, so an ESM bundle must define `require` for them. */
+/** Most broker clients are CommonJS, so an ESM bundle must define `require` for them. */
 const REQUIRE_BANNER =
   "import { createRequire as bqRequire } from 'node:module'; const require = bqRequire(import.meta.url);";
 

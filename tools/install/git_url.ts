@@ -30,7 +30,7 @@ export async function checkGitUrl(
     if (!(megabytes < MAX_MEGABYTES)) project.say(`${megabytes} MB, limit ${MAX_MEGABYTES} MB`);
     if (installer === "npm") await project.checkTypes("typescript", []);
 
-    // No client is installed yet, so each transport must fail with an install hint for its client.
+    // No client is installed yet, so each transport that needs one must fail with an install hint.
     const installHints = CLIENTS.map(clientSpecifier).filter(Boolean).map((specifier) =>
       `'npm install ${specifier}'`
     );

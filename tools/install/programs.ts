@@ -2,7 +2,7 @@
  * Generates the source of the test programs that the install checks run in a fresh project.
  *
  * `prefix` is the part of an import specifier before a broker's name: `@bq/` after an install from
- * tarballs, and `@bq/core/` after an install from a git URL.
+ * tarballs or with a linked clone, and `@bq/core/` after an install from a git URL.
  *
  * @module
  */
@@ -53,7 +53,7 @@ export function entriesProgram(prefix: string): string {
 
 /**
  * For each client library, source code that creates a transport using that client and pointing at
- * `address`. Pulsar needs no library, because it uses the platform's `WebSocket`.
+ * `address`. With a `ws://` URL, Pulsar uses the platform's `WebSocket` instead of a library.
  */
 const TRANSPORT_BY_CLIENT: Readonly<Record<string, string>> = {
   "ioredis": `redis("redis://" + address)`,

@@ -1,5 +1,9 @@
 /**
- * Checks a worker's state when it is idle, when its run ends and after it has closed.
+ * Checks the state of a simulated process while it is idle, when a _run_ (a call of `run`,
+ * `consume` or `consumeFrom`) finishes, and after its client has closed. Violations go to the log.
+ *
+ * `process.flow` is set if the simulation includes flow control, such as pauses and rate limits. A
+ * _step_ is one event in virtual time. The worker may not yet have seen what this step delivered.
  *
  * @module
  */
@@ -10,100 +14,116 @@ import { checkRest } from "./flow/rules.ts";
 import type { Process, Run } from "./process.ts";
 import type { SimSubscription } from "./subscription.ts";
 
-/** After this time without an answer the worker may count on none, in milliseconds. */
-const TIMEOUT_MS = 30_000;
+/** The worker's timeout for a receive or a settle. After this, it may stop waiting for a reply. */
+const BROKER_CALL_TIMEOUT_MS = 30_000;
 
-/** The maximum total lateness of a timer, in milliseconds. */
-const TIMER_MS = 20_000;
+/** The maximum total time by which a timer may fire late. */
+const MAX_TIMER_LAG_MS = 20_000;
 
-/** Checks that a finished run left no delivery that it could still settle. */
-export function ended(process: Process, run: Run): void {
+/**
+ * Marks the subscriptions of a finished run as ended. Checks that the run respected `maxMessages`,
+ * and left behind no pending broker call and no delivery that it could still settle.
+ */
+export function checkRunEnded(process: Process, run: Run): void {
   const { simulated, transport, name } = process;
   const { time, log } = simulated;
-  const mine = transport.subscriptions.filter((subscription) =>
+  const runSubscriptions = transport.subscriptions.filter((subscription) =>
     subscription.bornAtMs >= run.sinceMs && subscription.endedAtMs === Infinity &&
     subscription.pushed === run.pushed
   );
-  for (const subscription of mine) subscription.endedAtMs = time.nowMs;
-  const delivered = mine.flatMap((subscription) => subscription.delivered);
-  // What goes back without having started does not count.
-  const asked =
-    delivered.filter(({ surplus, handler, settles: [first] }) =>
+  for (const subscription of runSubscriptions) subscription.endedAtMs = time.nowMs;
+  const deliveries = runSubscriptions.flatMap((subscription) => subscription.delivered);
+  // A message that was requeued without starting does not count towards `maxMessages`.
+  const consumedCount =
+    deliveries.filter(({ surplus, handler, settles: [first] }) =>
       !surplus && (handler || !process.flow) &&
       !["return", "leave"].includes(first?.settlement.kind ?? "")
     ).length;
-  if (asked > run.maxMessages) {
-    log.broken("consume keeps its maximum", `${name}: ${asked} of ${run.maxMessages}`);
+  if (consumedCount > run.maxMessages) {
+    log.broken("consume keeps its maximum", `${name}: ${consumedCount} of ${run.maxMessages}`);
   }
-  const late = run.call.bounds.some((bound) => bound.reached);
-  const underWay = mine.some(({ receives }) => [...receives].some(({ givenUp }) => !givenUp));
-  if (underWay && !late) log.broken("no end with a receive under way", name);
-  for (const one of delivered) {
-    // Before its time is over the worker gives back what handlers have not finished.
-    if (one.isActive(time.nowMs) && one.deliveredInStep < time.steps) {
-      log.broken("no end with an active delivery", `${name}: ${one}`);
+  const isPastDeadline = run.call.bounds.some((bound) => bound.reached);
+  const isReceiving = runSubscriptions.some(({ receives }) =>
+    [...receives].some(({ givenUp }) => !givenUp)
+  );
+  if (isReceiving && !isPastDeadline) log.broken("no end with a receive under way", name);
+  for (const delivered of deliveries) {
+    // This applies even at the deadline, because the worker must requeue unfinished work by then.
+    if (delivered.isActive(time.nowMs) && delivered.deliveredInStep < time.steps) {
+      log.broken("no end with an active delivery", `${name}: ${delivered}`);
     }
-    if (late) continue;
-    const open = one.settles.some(({ answer, atMs }) =>
-      answer === "none" && time.nowMs < atMs + TIMEOUT_MS
+    if (isPastDeadline) continue;
+    const isSettling = delivered.settles.some(({ answer, atMs }) =>
+      answer === "none" && time.nowMs < atMs + BROKER_CALL_TIMEOUT_MS
     );
-    if (open) log.broken("no end with a settle under way", `${name}: ${one}`);
+    if (isSettling) log.broken("no end with a settle under way", `${name}: ${delivered}`);
   }
 }
 
-/** Checks a worker whenever only timers are pending. */
-export function atRest(process: Process): void {
+/** Checks a process's workers between two steps, when nothing but timers is pending. */
+export function checkIdleWorkers(process: Process): void {
   for (const health of process.client.health().queues) {
-    if (health.state === "working") asksForMessages(process, health);
-    if (health.state === "stopping") delaysNothing(process, health);
-    knowsWhatItHas(process, health);
-    const last = process.flow && subscriptionsOf(process, health.queue).at(-1);
-    if (last && health.state !== "stopping") checkRest(process, last, health);
+    if (health.state === "working") checkFreeSlotsAreRequested(process, health);
+    if (health.state === "stopping") checkNoLocalDelays(process, health);
+    checkNoneForgotten(process, health);
+    const latest = process.flow && currentSubscriptions(process, health.queue).at(-1);
+    if (latest && health.state !== "stopping") checkRest(process, latest, health);
   }
 }
 
-/** The subscriptions of the `run` or `consume` that works on a queue. */
-function subscriptionsOf({ transport }: Process, name: string): SimSubscription[] {
+/** Returns the subscriptions of the current `run` or `consume` call on a queue. */
+function currentSubscriptions({ transport }: Process, queueName: string): SimSubscription[] {
   return transport.subscriptions.filter(({ queue, endedAtMs, pushed }) =>
-    queue === name && endedAtMs === Infinity && pushed === undefined
+    queue === queueName && endedAtMs === Infinity && pushed === undefined
   );
 }
 
-/** Where slots are free and nothing is in the way, the worker has asked for messages. */
-function asksForMessages(process: Process, health: QueueHealth): void {
+/** Checks that a worker with free handler slots has a receive pending, unless it has to wait. */
+function checkFreeSlotsAreRequested(process: Process, health: QueueHealth): void {
   const { name, concurrency, options: { prefetch = concurrency }, simulated, clock } = process;
   const { queue, inFlight, settling } = health;
   if (process.flow && simulated.plan.flow!.limits.length > 0) return;
-  const subscriptions = subscriptionsOf(process, queue);
-  // After a suspect the window opens step by step, and what is given back must have arrived before the next receive.
-  const isNarrow = subscriptions.some(({ delivered }) => delivered.some((one) => one.isMarked));
-  const givesBack = subscriptions.at(-1)?.options.receiving.aborted &&
+  const subscriptions = currentSubscriptions(process, queue);
+  // After a suspect (a message that may have crashed a worker), the worker raises the number of
+  // messages that it holds only gradually. And after it stops receiving to requeue messages, the
+  // requeues must reach the broker before the next receive.
+  const hadSuspect = subscriptions.some(({ delivered }) => delivered.some((one) => one.isMarked));
+  const isRequeueing = subscriptions.at(-1)?.options.receiving.aborted &&
     (settling > 0 || subscriptions.some(isBusy));
-  if (givesBack || (isNarrow && inFlight + settling > 0)) return;
-  // A suspect is postponed in a new client, and while another queue has a turn.
+  if (isRequeueing || (hadSuspect && inFlight + settling > 0)) return;
+  // The worker may requeue a suspect and stop receiving, either in the client's first 5 s (checked
+  // here with a margin of 250 ms) or while another queue runs its own suspects.
   const hasRequeued = subscriptions.at(-1)?.receives.size === 0;
-  const isYoung = simulated.time.nowMs < process.bornAtMs + 5_000 + 250;
-  const hasOther = process.transport.subscriptions.some((one) =>
-    one.queue !== queue && one.delivered.some(({ isMarked }) => isMarked)
+  const isClientNew = simulated.time.nowMs < process.bornAtMs + 5_000 + 250;
+  const hadSuspectElsewhere = process.transport.subscriptions.some((other) =>
+    other.queue !== queue && other.delivered.some(({ isMarked }) => isMarked)
   );
-  if (isNarrow && hasRequeued && (isYoung || hasOther)) return;
-  const free = Math.min(concurrency, concurrency + prefetch - settling) - inFlight;
-  // It may wait for the event loop to turn first.
-  if (free <= 0 || clock.yielding) return;
-  const asked = subscriptionsOf(process, queue).some((subscription) =>
-    [...subscription.receives].some((receive) => receive.ageMs < TIMEOUT_MS + TIMER_MS)
+  if (hadSuspect && hasRequeued && (isClientNew || hadSuspectElsewhere)) return;
+  // Once more than `prefetch` settles are pending, each further settle takes up a slot.
+  const freeSlots = Math.min(concurrency, concurrency + prefetch - settling) - inFlight;
+  // The worker may yield to the event loop before it receives.
+  if (freeSlots <= 0 || clock.yielding) return;
+  const isReceiving = currentSubscriptions(process, queue).some((subscription) =>
+    [...subscription.receives].some((receive) =>
+      receive.ageMs < BROKER_CALL_TIMEOUT_MS + MAX_TIMER_LAG_MS
+    )
   );
-  if (!asked) simulated.log.broken("free slots are asked for", `${name}: ${free} on ${queue}`);
+  if (!isReceiving) {
+    simulated.log.broken("free slots are asked for", `${name}: ${freeSlots} on ${queue}`);
+  }
 }
 
-/** Checks whether a subscription waits for an answer of the broker, or has a delivery. */
+/** Returns true if a subscription is open, or has a pending receive or an active delivery. */
 function isBusy({ receives, closed, delivered, host }: SimSubscription): boolean {
   return receives.size > 0 || !closed ||
     delivered.some((one) => one.isActive(host.simulated.time.nowMs));
 }
 
-/** A worker that stops receiving ends every local delay. */
-function delaysNothing({ name, simulated }: Process, { queue, delayedLocally }: QueueHealth): void {
+/** Checks that a stopping worker has cancelled its local delays (waits before a settle). */
+function checkNoLocalDelays(
+  { name, simulated }: Process,
+  { queue, delayedLocally }: QueueHealth,
+): void {
   if (delayedLocally > 0) {
     simulated.log.broken(
       "no local delay after the end of receiving",
@@ -112,22 +132,28 @@ function delaysNothing({ name, simulated }: Process, { queue, delayedLocally }: 
   }
 }
 
-/** Nothing that was delivered is forgotten before its end. */
-function knowsWhatItHas(process: Process, { queue, inFlight, delayedLocally }: QueueHealth): void {
+/** Checks that the worker's health accounts for every delivery that it has yet to settle. */
+function checkNoneForgotten(
+  process: Process,
+  { queue, inFlight, delayedLocally }: QueueHealth,
+): void {
   const { name, runs, simulated: { log, time } } = process;
-  // When the time for stopping is over, the worker lets go of everything.
+  // Once the shutdown deadline has passed, the worker abandons all its deliveries.
   if ([...runs].some(({ call }) => call.bounds.some(({ reached }) => reached))) return;
-  const has = subscriptionsOf(process, queue)
+  const activeCount = currentSubscriptions(process, queue)
     .flatMap((subscription) => subscription.delivered)
     .filter((one) => one.isActive(time.nowMs) && one.deliveredInStep < time.steps).length;
-  const known = inFlight + delayedLocally;
-  if (has > known) {
-    log.broken("no active delivery is forgotten", `${name}: ${has}, knows of ${known}`);
+  const reportedCount = inFlight + delayedLocally;
+  if (activeCount > reportedCount) {
+    log.broken(
+      "no active delivery is forgotten",
+      `${name}: ${activeCount}, knows of ${reportedCount}`,
+    );
   }
 }
 
-/** Checks that the counts of `consume` equal the emitted events. */
-export function countsMatchEvents(
+/** Checks that the counts that `consume` returned match the events that the client emitted. */
+export function checkConsumeCounts(
   { name, events, simulated }: Process,
   counts: ConsumeResult,
 ): void {
@@ -141,8 +167,8 @@ export function countsMatchEvents(
   }
 }
 
-/** After `close()` nothing of the client may be left. */
-export function closedClean(process: Process): void {
+/** Checks that a closed client has left nothing behind, rejects publishes and reports `closed`. */
+export function checkCleanClose(process: Process): void {
   const { name, clock, calls, signals, simulated, client } = process;
   const { log } = simulated;
   if (clock.sleeping > 0) log.broken("no timer after close", `${name}: ${clock.sleeping}`);
@@ -156,8 +182,8 @@ export function closedClean(process: Process): void {
   }
 }
 
-/** At the end of the history nothing may be left of a client that was closed, whatever happened since. */
-export function stillClean({ name, clock, calls, simulated, transport }: Process): void {
+/** Checks a closed client again when the simulation ends, in case a late reply caused a leak. */
+export function checkStillClean({ name, clock, calls, simulated, transport }: Process): void {
   for (const { owed, queue } of transport.subscriptions) {
     if (owed) simulated.log.broken("no subscription after close", `${name}: ${queue}`);
   }
@@ -169,8 +195,8 @@ export function stillClean({ name, clock, calls, simulated, transport }: Process
   }
 }
 
-/** Events that say how a delivery ended. */
-const ENDS: readonly string[] = [
+/** The events that report how a delivery ended. Successful deliveries are not counted here. */
+const END_EVENTS: readonly string[] = [
   "dropped",
   "retried",
   "released",
@@ -183,32 +209,39 @@ const ENDS: readonly string[] = [
 ];
 
 /**
- * Checks that the end of every delivery is emitted once. A shutdown may report unfinished
- * deliveries as a number.
+ * Checks that each unsuccessful delivery emitted one of the `END_EVENTS`. A shutdown that times out
+ * may instead report just the number of unfinished deliveries.
  */
-export function everyEndEmitted(process: Process): void {
+export function checkEndEvents(process: Process): void {
   const { events, unfinished, transport, name, simulated } = process;
-  const emitted = ENDS.reduce((sum, type) => sum + (events.get(type) ?? 0), 0);
-  const ends = transport.subscriptions.flatMap((subscription) =>
-    subscription.delivered.map(endsOf)
+  const emitted = END_EVENTS.reduce((sum, type) => sum + (events.get(type) ?? 0), 0);
+  const ranges = transport.subscriptions.flatMap((subscription) =>
+    subscription.delivered.map(expectedEnds)
   );
-  const least = ends.reduce((sum, { least }) => sum + least, 0);
-  const most = ends.reduce((sum, { most }) => sum + most, 0);
+  const least = ranges.reduce((sum, { least }) => sum + least, 0);
+  const most = ranges.reduce((sum, { most }) => sum + most, 0);
   const detail = `${name}: ${emitted} emitted, ${unfinished} unfinished, of ${least} to ${most}`;
   if (emitted > most) simulated.log.broken("an end is emitted once", detail);
   if (emitted + unfinished < least) simulated.log.broken("every end is emitted", detail);
 }
 
-function endsOf(delivered: Delivered): { least: number; most: number } {
-  // A delivery that arrives after the run is returned without an event.
+/** Returns the minimum and maximum number of `END_EVENTS` that a delivery may have emitted. */
+function expectedEnds(delivered: Delivered): { least: number; most: number } {
+  // A delivery that arrives after its run has finished is requeued without an event.
   if (delivered.late) return { least: 0, most: 1 };
-  const last = delivered.settles.at(-1);
-  // A transport takes back a whole ordering unit at a time, and what waited in it has no event.
-  if (!last && delivered.delivery.orderingUnit) return { least: 0, most: 1 };
-  if (last?.unclear) return { least: 0, most: 1 };
-  const silent = last?.handled && last.answer === "settled";
-  // The worker emits `handled` when the handler returns; a late answer to the settle may add an
-  // event.
-  if (silent) return { least: 0, most: last.answeredAtMs >= last.atMs + TIMEOUT_MS ? 1 : 0 };
+  const lastSettle = delivered.settles.at(-1);
+  // Requeueing a message also takes back the later messages of its ordering unit (such as a
+  // partition). Those that were still waiting emit no event.
+  if (!lastSettle && delivered.delivery.orderingUnit) return { least: 0, most: 1 };
+  // The handler finished just as it timed out, so the worker may report either outcome.
+  if (lastSettle?.unclear) return { least: 0, most: 1 };
+  const isSuccess = lastSettle?.handled && lastSettle.answer === "settled";
+  // A success emits only `handled`, unless the worker timed out waiting for the settle's reply.
+  if (isSuccess) {
+    return {
+      least: 0,
+      most: lastSettle.answeredAtMs >= lastSettle.atMs + BROKER_CALL_TIMEOUT_MS ? 1 : 0,
+    };
+  }
   return { least: 1, most: 1 };
 }

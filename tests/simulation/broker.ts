@@ -1,70 +1,72 @@
 /**
- * The simulated broker: queues, leases and delays in virtual time.
+ * The simulated broker, which keeps queues, leases and delays in virtual time. It works correctly
+ * and outlives every process. Its callers, such as `receive.ts`, inject the faults.
  *
  * @module
  */
 
 import type { Delivery } from "../../transports/kit/transport.ts";
 import type { Log } from "./log.ts";
-import { type Message, raised } from "./message.ts";
+import { incrementAttempts, type Message } from "./message.ts";
 import type { BrokerPlan } from "./plan.ts";
 import type { Entry, Time } from "./time.ts";
 
-/** A consumer of messages. */
+/** A subscription that takes messages from the broker. */
 export interface Owner {
-  /** The lease of a delivery ended before it was settled. */
+  /** Called when a delivery's lease expires before the delivery is settled. */
   leaseEnds(delivery: Delivery): void;
 }
 
-/** A message as it lies in the broker; a retry by copy makes another one of the same message. */
+/** A message in the broker. A republished copy is a new `Stored` with the same `message`. */
 export interface Stored {
   readonly message: Message;
   readonly queue: string;
   readonly headers: Readonly<Record<string, string>>;
+  /** True if the broker's metadata carries a schema version that the library does not support. */
   readonly gated: boolean;
   body: Uint8Array;
-  /** Deliveries made, where the broker counts them. */
+  /** The delivery count. Only some brokers report it to the worker. */
   delivered: number;
-  /** The number of times that it came back without a settle. */
+  /** How often it was requeued because its lease expired or its connection closed. */
   crashes: number;
-  /** Its place in its queue. */
+  /** Its sort key in the queue. The lowest is delivered first. */
   place: number;
-  /** The count in the header of a copy. */
+  /** The attempt count in a copy's header, reported as `Counting.replaces`. */
   header: number | undefined;
-  /** The count kept beside the body. */
+  /** The attempt count stored outside the body, reported as `Counting.beside`. */
   beside: number | undefined;
-  /** The count that it was last delivered with: it never goes down. */
+  /** The attempt count as of the last delivery or retry. The rules check that it never falls. */
   counted: number;
   state: "ready" | "delayed" | "taken" | "gone";
-  /** Its consumer while it is in flight; `leasedTo` changes with every delivery. */
+  /** Set while the state is `taken`. `leasedTo` changes with every delivery. */
   owner: Owner | null;
   leasedTo: Delivery | null;
-  /** The end of its lease or of its delay. */
+  /** Fires when the lease expires (in the state `taken`) or the delay is over (`delayed`). */
   timer: Entry | null;
 }
 
-/** Copies of one message that faults may make: more would only fill the history. */
+/** Faults may duplicate one message at most this often. More would only add noise. */
 export const MAX_TWINS = 3;
 
-/** Makes what `put` takes. */
+/** Creates an item for `Broker.put`. Until it is put, its state is `gone`. */
 export function stored(
   message: Message,
   queue: string,
   body: Uint8Array,
-  more: Partial<Pick<Stored, "headers" | "gated" | "header" | "beside" | "counted">> = {},
+  fields: Partial<Pick<Stored, "headers" | "gated" | "header" | "beside" | "counted">> = {},
 ): Stored {
   return {
     message,
     queue,
     body,
-    headers: more.headers ?? NO_HEADERS,
-    gated: more.gated ?? false,
+    headers: fields.headers ?? NO_HEADERS,
+    gated: fields.gated ?? false,
     delivered: 0,
     crashes: 0,
     place: 0,
-    header: more.header,
-    beside: more.beside,
-    counted: more.counted ?? 0,
+    header: fields.header,
+    beside: fields.beside,
+    counted: fields.counted ?? 0,
     state: "gone",
     owner: null,
     leasedTo: null,
@@ -74,18 +76,18 @@ export function stored(
 
 const NO_HEADERS: Readonly<Record<string, string>> = Object.freeze(Object.create(null));
 
-/** Place of what is dead-lettered natively. */
-export const NATIVE_PLACE = "native dead letters";
+/** The name of the broker's built-in dead-letter queue. */
+export const NATIVE_DLQ = "native dead letters";
 
-/** The simulated broker: it makes no mistakes and outlives every process. */
+/** The queues that all simulated processes share. */
 export class Broker {
   readonly plan: BrokerPlan;
   readonly #time: Time;
   readonly #log: Log;
-  readonly #ready: Map<string, Stored[]> = new Map();
-  readonly #there: Set<Stored> = new Set();
-  readonly #waiting: Set<() => void> = new Set();
-  #places = 0;
+  readonly #readyByQueue: Map<string, Stored[]> = new Map();
+  readonly #items: Set<Stored> = new Set();
+  readonly #readyListeners: Set<() => void> = new Set();
+  #lastPlace = 0;
 
   constructor(plan: BrokerPlan, time: Time, log: Log) {
     this.plan = plan;
@@ -93,84 +95,87 @@ export class Broker {
     this.#log = log;
   }
 
-  /** Everything that is not gone. */
+  /** Every message that is ready, delayed or taken, including dead letters. */
   get there(): ReadonlySet<Stored> {
-    return this.#there;
+    return this.#items;
   }
 
   put(item: Stored, delayMs: number): void {
-    this.#there.add(item);
-    this.#release(item, delayMs, false);
+    this.#items.add(item);
+    this.#enqueue(item, delayMs, false);
   }
 
-  /** Takes the next message for `owner`, under a lease where there are any. */
+  /** Leases the next message to `owner`. Dead-letters any that have reached the delivery limit. */
   take(queue: string, owner: Owner): Stored | undefined {
-    const item = this.#ready.get(queue)?.shift();
+    const item = this.#readyByQueue.get(queue)?.shift();
     if (item === undefined) return undefined;
     if (item.delivered >= this.plan.deliveryLimit) {
       this.#log.step("broker", `dead-letters #${item.message.serial} at its own limit`);
       item.message.records++;
-      this.put(stored(item.message, NATIVE_PLACE, item.body, { gated: item.gated }), 0);
+      this.put(stored(item.message, NATIVE_DLQ, item.body, { gated: item.gated }), 0);
       this.remove(item);
       return this.take(queue, owner);
     }
     item.state = "taken";
     item.owner = owner;
     item.delivered++;
-    this.#lease(item);
+    this.#startLease(item);
     return item;
   }
 
-  /** Checks whether this delivery still has the message. */
+  /** Returns true if this delivery still holds the message's lease. */
   isLeasedTo(item: Stored, delivery: Delivery): boolean {
     return item.state === "taken" && item.leasedTo === delivery;
   }
 
-  /** Moves the lease forward. */
+  /** Renews the lease for its full duration. */
   extend(item: Stored): void {
-    this.#lease(item);
+    this.#startLease(item);
   }
 
   remove(item: Stored): void {
-    this.#untie(item);
+    this.#clearOwnerAndTimer(item);
     item.state = "gone";
-    this.#there.delete(item);
+    this.#items.delete(item);
   }
 
-  /** Delivers it again, after a delay. */
+  /** Requeues a message at the back of its queue, after `delayMs`. */
   putAgain(item: Stored, delayMs: number): void {
-    this.#release(item, delayMs, false);
+    this.#enqueue(item, delayMs, false);
   }
 
-  /** Delivers it again from its old place. */
+  /** Requeues a message immediately, at its old position. */
   giveBack(item: Stored): void {
-    this.#release(item, 0, true);
+    this.#enqueue(item, 0, true);
   }
 
-  /** Gives back all that `owner` has. */
+  /** Requeues all the messages that `owner` holds, as after a crash. */
   giveBackOf(owner: Owner): void {
-    for (const item of [...this.#there].reverse()) {
+    for (const item of [...this.#items].reverse()) {
       if (item.state === "taken" && item.owner === owner) this.#recover(item);
     }
   }
 
-  /** Delivers again what was never settled: here a count in the body rises. Contract: R47. */
+  /**
+   * Requeues a message that was never settled. If the broker counts deliveries in the body, as the
+   * Redis layout `zset` does, this uses an attempt. Contract: R47.
+   */
   #recover(item: Stored): void {
-    if (this.plan.counting === "body") item.body = raised(item.body);
+    if (this.plan.counting === "body") item.body = incrementAttempts(item.body);
     item.crashes++;
     this.giveBack(item);
   }
 
-  /** Calls back once, at the next message that becomes ready on any queue. */
+  /** Calls `wake` once, when a message becomes ready on any queue. Returns a cancel function. */
   onReady(wake: () => void): () => void {
-    this.#waiting.add(wake);
-    return () => this.#waiting.delete(wake);
+    this.#readyListeners.add(wake);
+    return () => this.#readyListeners.delete(wake);
   }
 
-  #lease(item: Stored): void {
+  #startLease(item: Stored): void {
     if (this.plan.leaseMs === null) return;
     if (item.timer) this.#time.cancel(item.timer);
-    // Its clock may run a little faster or slower than the worker's.
+    // The broker's clock may run slightly faster or slower than the worker's.
     item.timer = this.#time.at(this.plan.leaseMs * this.plan.leaseDrift, () => {
       this.#log.step("broker", `lease of #${item.message.serial} ends`);
       if (item.leasedTo) item.owner?.leaseEnds(item.leasedTo);
@@ -178,24 +183,24 @@ export class Broker {
     });
   }
 
-  #release(item: Stored, delayMs: number, first: boolean): void {
-    this.#untie(item);
+  #enqueue(item: Stored, delayMs: number, keepsPlace: boolean): void {
+    this.#clearOwnerAndTimer(item);
     if (delayMs > 0) {
       item.state = "delayed";
-      item.timer = this.#time.at(delayMs, () => this.#release(item, 0, false));
+      item.timer = this.#time.at(delayMs, () => this.#enqueue(item, 0, false));
       return;
     }
     item.state = "ready";
-    let queue = this.#ready.get(item.queue);
-    if (queue === undefined) this.#ready.set(item.queue, queue = []);
-    if (!first) item.place = ++this.#places;
+    let queue = this.#readyByQueue.get(item.queue);
+    if (queue === undefined) this.#readyByQueue.set(item.queue, queue = []);
+    if (!keepsPlace) item.place = ++this.#lastPlace;
     queue.splice(queue.findLastIndex(({ place }) => place < item.place) + 1, 0, item);
-    const waiting = [...this.#waiting];
-    this.#waiting.clear();
-    for (const wake of waiting) wake();
+    const listeners = [...this.#readyListeners];
+    this.#readyListeners.clear();
+    for (const wake of listeners) wake();
   }
 
-  #untie(item: Stored): void {
+  #clearOwnerAndTimer(item: Stored): void {
     if (item.timer) this.#time.cancel(item.timer);
     item.timer = null;
     item.owner = null;

@@ -1,87 +1,93 @@
 /**
- * Checks that every call of the client's API ends, and ends in time.
+ * Tracks a simulated process's calls to the client's API, such as `publish` or `close`, and logs a
+ * violation if a call misses its deadline or never finishes.
  *
  * @module
  */
 
 import type { SimulatedBroker } from "./simulated_broker.ts";
 
-/** The time beyond its bound after which a call counts as endless, in milliseconds. */
-const ENDLESS_MS = 10_000;
+/** A call that is still pending this long after its deadline is reported as hung. */
+const HUNG_AFTER_MS = 10_000;
 
-/** Timers that may have fired late one after the other until a call ends. */
+/** How many consecutive timers a call may depend on. Each may fire up to `plan.lagMs` late. */
 const LATE_TIMERS = 2;
 
-/** A bound on the time until which something has to end. Time in which code did not yield is not counted, nor how late timers fire. */
+/** A deadline in virtual time. */
 export class Bound {
   readonly #simulated: SimulatedBroker;
-  readonly #blockedMs: number;
-  readonly #untilMs: number;
+  readonly #blockedMsAtStart: number;
+  readonly #deadlineMs: number;
 
   constructor(simulated: SimulatedBroker, ms: number) {
     this.#simulated = simulated;
-    this.#blockedMs = simulated.time.blockedMs;
-    this.#untilMs = simulated.time.nowMs + ms;
+    this.#blockedMsAtStart = simulated.time.blockedMs;
+    this.#deadlineMs = simulated.time.nowMs + ms;
   }
 
-  /** True if the time is over, blocked or not. */
+  /** True once the deadline has passed, with no allowance for blocking or late timers. */
   get reached(): boolean {
-    return this.#simulated.time.nowMs >= this.#untilMs;
+    return this.#simulated.time.nowMs >= this.#deadlineMs;
   }
 
-  /** The time since the bound was reached. */
+  /** The time past the deadline, less event-loop blocking and timer lag. Above 0 is a miss. */
   get overMs(): number {
     const { nowMs, blockedMs } = this.#simulated.time;
-    const lateMs = LATE_TIMERS * this.#simulated.plan.lagMs;
-    return nowMs - this.#untilMs - (blockedMs - this.#blockedMs) - lateMs;
+    const timerLagMs = LATE_TIMERS * this.#simulated.plan.lagMs;
+    return nowMs - this.#deadlineMs - (blockedMs - this.#blockedMsAtStart) - timerLagMs;
   }
 }
 
-/** A call of the client's API that was not answered yet. */
+/** A pending call to the client's API. */
 export interface OpenCall {
   readonly label: string;
-  /** Each that was asked for; the first to be reached counts. */
+  /** Its deadlines, if any. The call must meet all of them. */
   readonly bounds: Bound[];
 }
 
-/** The calls of one process. Each has to end, and those with a bound in time. */
+/** The pending calls of one process. */
 export class Calls {
   readonly #simulated: SimulatedBroker;
   readonly #name: string;
   readonly #open: Set<OpenCall> = new Set();
-  #dead = false;
+  #isKilled = false;
 
   constructor(simulated: SimulatedBroker, name: string) {
     this.#simulated = simulated;
     this.#name = name;
   }
 
-  /** The pending calls. */
+  /** A snapshot of the pending calls. */
   get open(): readonly OpenCall[] {
     return [...this.#open];
   }
 
-  /** Follows a call to its end. */
+  /**
+   * Tracks a call, which must finish within `timeoutMs` unless that is null. `onFinished` receives
+   * the call's error, or undefined if it succeeded.
+   */
   follow<T>(
     label: string,
     promise: Promise<T>,
-    ms: number | null,
-    ended?: (error: unknown) => void,
+    timeoutMs: number | null,
+    onFinished?: (error: unknown) => void,
   ): OpenCall {
     const call: OpenCall = { label, bounds: [] };
     this.#open.add(call);
     this.#simulated.log.step(this.#name, label);
-    if (ms !== null) this.limit(call, ms);
-    const end = (how: string, error: unknown): void => {
-      if (this.#dead) return;
+    if (timeoutMs !== null) this.limit(call, timeoutMs);
+    const finish = (outcome: string, error: unknown): void => {
+      if (this.#isKilled) return;
       this.#open.delete(call);
-      this.#simulated.log.step(this.#name, `${label} ${how}`);
+      this.#simulated.log.step(this.#name, `${label} ${outcome}`);
       const overMs = Math.max(...call.bounds.map((bound) => bound.overMs));
-      if (overMs > 0) this.#broken("calls end in time", `${label} took ${overMs} ms too long`);
-      ended?.(error);
+      if (overMs > 0) {
+        this.#logViolation("calls end in time", `${label} took ${overMs} ms too long`);
+      }
+      onFinished?.(error);
     };
-    promise.then(() => end("resolves", undefined), (error) => {
-      end(
+    promise.then(() => finish("resolves", undefined), (error) => {
+      finish(
         `rejects: ${error instanceof Error ? error.message.replace(/'[^']*'/g, "…") : error}`,
         error,
       );
@@ -89,23 +95,23 @@ export class Calls {
     return call;
   }
 
-  /** From now on the call has to end within `ms`. */
+  /** Adds a deadline: the call must finish within `ms` from now. */
   limit(call: OpenCall, ms: number): void {
     const bound = new Bound(this.#simulated, ms);
     call.bounds.push(bound);
-    this.#simulated.time.at(ms + ENDLESS_MS, () => {
-      if (this.#dead || !this.#open.has(call)) return;
-      if (bound.overMs > 0) this.#broken("calls end", `${call.label} has not ended`);
+    this.#simulated.time.at(ms + HUNG_AFTER_MS, () => {
+      if (this.#isKilled || !this.#open.has(call)) return;
+      if (bound.overMs > 0) this.#logViolation("calls end", `${call.label} has not ended`);
     });
   }
 
-  /** The process was killed. */
+  /** Stops checking calls, because the process was killed. */
   forget(): void {
-    this.#dead = true;
+    this.#isKilled = true;
     this.#open.clear();
   }
 
-  #broken(rule: string, detail: string): void {
+  #logViolation(rule: string, detail: string): void {
     this.#simulated.log.broken(rule, `${this.#name}: ${detail}`);
   }
 }

@@ -1,5 +1,6 @@
 /**
- * Turns a stored message into a delivery.
+ * Converts a message in the simulated broker into the `Delivery` that a worker receives. The seed's
+ * `BrokerPlan` decides which metadata the delivery has, such as counts and a lease.
  *
  * @module
  */
@@ -10,7 +11,7 @@ import { Delivered } from "./delivered.ts";
 import { keyOf, unitOf } from "./flow/plan.ts";
 import type { Host } from "./simulated_broker.ts";
 
-/** Makes the delivery of a message that was just taken. */
+/** Creates the delivery for a message that `host` has just taken, and ties the lease to it. */
 export function deliver(host: Host, item: Stored): Delivered {
   const { broker } = host.simulated.plan;
   const counting: Counting = {
@@ -20,21 +21,24 @@ export function deliver(host: Host, item: Stored): Delivered {
       : {}),
     ...(item.beside === undefined ? {} : { beside: item.beside }),
   };
+  // Only simulations of flow control give messages keys and ordering units.
   const flow = host.flow && host.simulated.plan.flow;
   const key = flow && keyOf(flow, item.message.serial);
   const orderingUnit = flow && unitOf(flow, item.message.serial);
   const delivery: Delivery = {
     queue: item.queue,
     body: item.body.slice(),
-    // Each delivery has its own object, which identifies the handler's call.
+    // Each delivery gets its own object, so that `ctx.headers` identifies a handler's delivery.
     headers: Object.assign(Object.create(null), item.headers),
     counting,
     ...(broker.marksCrashes && item.crashes > 0 && { crashes: item.crashes }),
+    // A quorum queue cannot tell crashes from requeues, so a high count makes a message a suspect.
     ...(broker.marks && item.delivered > broker.marks.suspect && { crashes: 1 }),
     ...(broker.deliveryLimit < Infinity &&
       { deliveriesLeft: broker.deliveryLimit - item.delivered }),
     ...(key && { key }),
     ...(orderingUnit && { orderingUnit }),
+    // A gated message has a schema version that the library does not support.
     ...(item.gated ? { schemaVersion: "2" } : broker.gate ? { schemaVersion: "1" } : {}),
     ...(broker.leaseMs === null ? {} : { leaseUntilMs: host.wallMs + broker.leaseMs }),
   };

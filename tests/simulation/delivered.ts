@@ -1,5 +1,12 @@
 /**
- * The simulation's record of one delivery: its lease, its handler call and its settles.
+ * The simulation's own record of one delivery: its lease, its handler call and its settles. The
+ * rules compare the real worker's behavior with this record.
+ *
+ * - A _step_ runs the next event in virtual time (or a few simultaneous ones), and the promise jobs
+ *   that follow. The worker may not yet have seen what happened in the current step.
+ * - A _suspect_ is a message that may have crashed a worker. The getters that concern crashes model
+ *   `runtime/isolation/verdict.ts`.
+ * - A _probe_ is the trial message that tests an open circuit breaker.
  *
  * @module
  */
@@ -14,18 +21,17 @@ import type { Host } from "./simulated_broker.ts";
 import type { Time } from "./time.ts";
 import { attemptsOf, type MessageKind } from "./message.ts";
 
-/** A call of `settle`, and how it was answered. */
+/** A call to the transport's `settle`, and its result. */
 export interface SettleCall {
   readonly settlement: Settlement;
   readonly atMs: number;
-  /** True if it acknowledges what the handler has done. */
+  /** True if it acknowledges a message whose handler returned. */
   readonly handled: boolean;
-  /**
-   * True if the handler returned in the very step in which its time was over: it may count or not.
-   */
+  /** True if the handler finished in this step, past its timeout. Its result may not count. */
   readonly unclear: boolean;
-  /** True if it follows at once on the end of the work, without a local delay. */
+  /** True if the worker settled as soon as the work was over, without a delay. */
   readonly prompt: boolean;
+  /** `none` while the call is pending. `answeredAtMs` is then NaN. */
   answer: "none" | "settled" | "expired" | "write failed" | "failed";
   answeredAtMs: number;
 }
@@ -35,27 +41,29 @@ export interface HandlerCall {
   readonly startedAtMs: number;
   timeoutMs: number;
   state: "running" | "returned" | "threw";
-  /** True if its error forbids another attempt. */
+  /** True if it threw a `NonRetriableError`. */
   final: boolean;
-  /** When it ended, and in which step of the history. */
+  /** NaN and -1 while the handler is running. */
   endedAtMs: number;
   endedInStep: number;
-  /** True if it ended with a `DependencyError`, or with a `DeferError`. */
+  /** True if it threw a `DependencyError`, so that the message waits in the worker to run again. */
   held?: boolean;
+  /** True if it threw a `DeferError`. */
   deferred?: boolean;
-  /** True if it ended with a `RateLimitError`. */
+  /** True if it threw a `RateLimitError`. */
   met429?: boolean;
-  /** True if it began as the probe of a circuit, and if that circuit is still open. */
+  /** True if it started as a probe. */
   wasProbe?: boolean;
+  /** True if it started as a probe, and the circuit is still open. */
   probe?: boolean;
-  /** Behind a plugin: the call of the handler, which a batch shares. */
+  /** Identifies the call that a plugin passed this message on to. A batch shares one value. */
   inCall?: object;
-  /** True once that call has thrown for several messages, so that this one may be called singly. */
+  /** True if that call threw for a batch of several, so this message may be rerun on its own. */
   batchThrew?: boolean;
 }
 
-/** Checks whether the options turn dead-letter records off. */
-export function recordsOff({ onUnknownUrn, deadLetter }: BabelQueueOptions): boolean {
+/** Returns true if the options turn dead-lettering off. */
+export function isDeadLetterOff({ onUnknownUrn, deadLetter }: BabelQueueOptions): boolean {
   return (typeof deadLetter === "object" && deadLetter.queue === null) ||
     (!deadLetter && onUnknownUrn !== "dead_letter");
 }
@@ -64,40 +72,40 @@ export function recordsOff({ onUnknownUrn, deadLetter }: BabelQueueOptions): boo
 export class Delivered {
   readonly delivery: Delivery;
   readonly item: Stored;
-  /** The kind of the message for this worker. */
+  /** The message's kind, with `bare` (no attempt count) resolved as this worker must treat it. */
   readonly kind: Exclude<MessageKind, "bare">;
-  /** Earlier deliveries, as the worker has to count them. */
+  /** The number of earlier deliveries, as the worker must compute it. */
   readonly reconciled: number;
-  /** The last end of its lease that the worker knows, in elapsed time. */
+  /** When the worker believes that the lease expires, in virtual time. Infinity without a lease. */
   untilMs: number = Infinity;
-  /**
-   * The transport has reported the loss. If an answer reported it, this is the step of that answer.
-   */
+  /** True once the transport has told the worker that the lease is lost. */
   lost = false;
+  /** The step in which the reply to a lease extension reported the loss, or else -1. */
   lostInStep: number = -1;
-  /** It was delivered after its run had ended. */
+  /** True if it arrived after its `run` or `consume` call had finished. */
   late = false;
-  /** The worker did not ask for it: it is too many, or came by a receive that was given up. */
+  /** True if it exceeded the receive's `max`, or came from a receive that may have timed out. */
   surplus = false;
-  /** True if the transport is done with it. */
+  /** True once it is settled or lost, as far as the transport is concerned. */
   done = false;
-  /** An extension was answered when the lease had just ended: whether it counts depends on a timer. */
+  /** True if an extension's reply came as the lease expired. A timer decides whether it counts. */
   doubtful = false;
-  /** The step of the history in which it was delivered. */
+  /** The step in which the worker received it, or -1 until then. */
   deliveredInStep: number = -1;
   deliveredAtMs: number = NaN;
-  /** Its number among the deliveries of its process. */
+  /** Its position in the order in which its process received deliveries. */
   arrival = 0;
   readonly settles: SettleCall[] = [];
+  /** The latest handler call, or null if none has started. */
   handler: HandlerCall | null = null;
   readonly lease: LeaseMonitor;
-  /** The number of its runs that began as a probe or met a 429. */
+  /** How many of its handler calls started as a probe or threw a `RateLimitError`. */
   turnedAway = 0;
-  /** True if it keeps its place when it goes back without having started. */
+  /** True if it keeps its queue position when it is requeued without having started. */
   readonly mayKeepPlace: boolean;
   readonly #brokerCount: SettlementPolicy["brokerCount"];
   readonly #maxAttempts: number;
-  readonly #keepsRecords: boolean;
+  readonly #keepsDeadLetters: boolean;
 
   constructor(delivery: Delivery, item: Stored, { options, simulated }: Host) {
     this.delivery = delivery;
@@ -106,7 +114,7 @@ export class Delivered {
     const { missingAttempts, brokerCount, returnsInPlace, exhaustedOff } = simulated.plan.policy;
     this.mayKeepPlace = returnsInPlace === true;
     this.#maxAttempts = options.maxAttempts ?? 3;
-    this.#keepsRecords = !recordsOff(options) || exhaustedOff === "native";
+    this.#keepsDeadLetters = !isDeadLetterOff(options) || exhaustedOff === "native";
     this.#brokerCount = brokerCount;
     const { kind } = item.message;
     const bareIsPoison = options.strict === true || missingAttempts === "poison";
@@ -114,47 +122,53 @@ export class Delivered {
     else if (kind !== "bare") this.kind = kind;
     else if (attemptsOf(delivery.body) !== null) this.kind = "foreign";
     else this.kind = bareIsPoison ? "poison" : "foreign";
-    const readable = this.kind !== "poison" && this.kind !== "gated";
-    this.reconciled = reconcile(readable ? attemptsOf(delivery.body) : null, delivery.counting);
+    const isReadable = this.kind !== "poison" && this.kind !== "gated";
+    this.reconciled = reconcile(isReadable ? attemptsOf(delivery.body) : null, delivery.counting);
   }
 
-  /** True if it has ended a worker in which it ran alone: then no handler may meet it. */
+  /** True if it is blamed for crashing workers, so that no handler may run for it. */
   get neverSettled(): boolean {
     if (this.kind === "poison" || this.kind === "gated") return false;
     const { crashes = 0 } = this.delivery;
-    const isShared = this.#brokerCount === "body" && crashes === 1;
-    return (this.#counted > this.#maxAttempts && !isShared) ||
-      (this.#keepsRecords && crashes >= Math.max(3, this.#maxAttempts));
+    // `crashes` is 1 for all crashes shared with other messages, plus 1 for each crash alone.
+    const hasOnlySharedCrashes = this.#brokerCount === "body" && crashes === 1;
+    return (this.#crashEvidenceCount > this.#maxAttempts && !hasOnlySharedCrashes) ||
+      (this.#keepsDeadLetters && crashes >= Math.max(3, this.#maxAttempts));
   }
 
-  /** True if a worker may have died with it, so that it has to run alone. */
+  /** True if it may have crashed a worker, so that it must run apart from other messages. */
   get isSuspect(): boolean {
     return this.dispatchable && this.isMarked && !this.neverSettled;
   }
 
-  /** True if it bears the mark of a crash. The last worker has a handler for an unknown URN too. */
+  /**
+   * True if its counters suggest a crash. This ignores `kind`, because the worker that empties the
+   * queues at the end also has a handler for the unknown URN.
+   */
   get isMarked(): boolean {
     const { crashes = 0, deliveriesLeft = Infinity, counting: { floor = 0 } } = this.delivery;
-    const isRetry = floor < (this.#brokerCount === "none" ? this.#maxAttempts : 1);
-    return crashes > 0 || this.#counted === this.#maxAttempts || (!isRetry && deliveriesLeft <= 1);
+    const isExplainedByRetries = floor < (this.#brokerCount === "none" ? this.#maxAttempts : 1);
+    return crashes > 0 || this.#crashEvidenceCount === this.#maxAttempts ||
+      (!isExplainedByRetries && deliveriesLeft <= 1);
   }
 
-  /** True for a suspect that may run in a group: it has never crashed alone, and the transport was not told that it runs so. */
+  /** True for a suspect that may join a group: it never crashed alone, and is not announced. */
   get mayJoin(): boolean {
     return this.isSuspect && this.delivery.crashes === 1 && !this.isAnnounced;
   }
 
-  /** True once the worker has called `runsAlone` for it. */
+  /** True once the worker has called the transport's `runsAlone` for it. */
   isAnnounced = false;
 
-  /** True for a suspect that one more crash cannot dead-letter, so that a long job may run beside it. */
+  /** True if one more crash cannot dead-letter this suspect, so a long job may run alongside it. */
   get mayOverlap(): boolean {
     const { crashes = 0 } = this.delivery;
-    return this.#counted < this.#maxAttempts &&
-      (!this.#keepsRecords || crashes + 1 < Math.max(3, this.#maxAttempts));
+    return this.#crashEvidenceCount < this.#maxAttempts &&
+      (!this.#keepsDeadLetters || crashes + 1 < Math.max(3, this.#maxAttempts));
   }
 
-  get #counted(): number {
+  /** The broker's count of earlier deliveries, or 0 if that count is no evidence of crashes. */
+  get #crashEvidenceCount(): number {
     return {
       none: 0,
       beside: this.delivery.counting.floor ?? 0,
@@ -162,51 +176,52 @@ export class Delivered {
     }[this.#brokerCount];
   }
 
-  /** Checks whether its last run met a 429 or failed as a probe, so that it may wait for another one. */
+  /** Returns true if its last call was rate-limited or was a failed probe, so it may run again. */
   wasTurnedAway(nowMs: number): boolean {
     const { handler } = this;
     if (!handler?.wasProbe) return handler?.met429 === true;
     return !this.handled && !this.mayBeAtWork(nowMs);
   }
 
-  /** True if a worker has a handler for it. */
+  /** True if it is a valid message with a known URN, so that every worker has a handler for it. */
   get dispatchable(): boolean {
     return this.kind === "good" || this.kind === "foreign";
   }
 
-  /** Checks whether it is the worker's, and nothing was settled yet, at this time. */
+  /** Returns true if the worker can still count on the lease, and has not yet called `settle`. */
   isActive(nowMs: number): boolean {
     return this.settles.length === 0 && !this.lost && !this.doubtful && nowMs < this.untilMs;
   }
 
-  /** Checks whether it has a handler's slot, at this time. */
+  /** Returns true if it takes up one of the worker's `concurrency` handler slots. */
   inSlot(nowMs: number): boolean {
     if (!this.dispatchable || !this.isActive(nowMs)) return false;
-    // One that is too many waits until the worker knows of it. A suspect waits without a slot.
+    // Before its handler starts, a delivery counts unless it is surplus or a suspect. The worker
+    // may not know of a surplus delivery yet, and a suspect waits without a slot.
     if (this.handler === null) return !this.surplus && !this.isSuspect;
     const { state, startedAtMs, timeoutMs } = this.handler;
     return state === "running" && nowMs < startedAtMs + timeoutMs;
   }
 
-  /** True if it waits for its handler: for the first time, or again after a failed dependency. */
+  /** True if it waits for its handler to start, either at first or after a `DependencyError`. */
   get waits(): boolean {
     const { handler } = this;
     if (handler === null) return this.dispatchable;
     return handler.held === true && handler.endedAtMs < handler.startedAtMs + handler.timeoutMs;
   }
 
-  /** Checks whether its handler certainly runs and counts, at this time. */
+  /** Returns true if its handler is running and certainly takes up a slot. */
   atWork(nowMs: number): boolean {
     return this.handler !== null && this.inSlot(nowMs);
   }
 
-  /** Checks whether the worker may still count its handler as running, by a clock that shows this time. */
+  /** Like `atWork`, but also true if the delivery has been settled or has lost its lease. */
   mayBeAtWork(nowMs: number): boolean {
     const { handler } = this;
     return handler?.state === "running" && nowMs < handler.startedAtMs + handler.timeoutMs;
   }
 
-  /** Checks whether a settle at this time follows at once on the end of the work. */
+  /** Returns true if a settle now would be the first, with no delay after the end of the work. */
   prompt({ nowMs, steps }: Time): boolean {
     if (this.settles.length > 0) return false;
     if (this.handler === null) return this.deliveredInStep === steps;
@@ -214,12 +229,12 @@ export class Delivered {
     return state === "running" ? nowMs < startedAtMs + timeoutMs : endedInStep === steps;
   }
 
-  /** Checks whether the message was settled without its handler, or reported as lost. */
+  /** Returns true if the worker has called `settle`, or has had time to see the lease's loss. */
   takenAway({ steps }: Time): boolean {
     return this.settles.length > 0 || (this.lost && this.lostInStep < steps);
   }
 
-  /** Checks whether the handler ended in this step, at or after its timeout. */
+  /** Returns true if the handler finished in the current step, at or after its timeout. */
   endsLate({ steps }: Time): boolean {
     if (this.handler === null || this.handler.endedInStep !== steps) return false;
     return this.handler.endedAtMs >= this.handler.startedAtMs + this.handler.timeoutMs;
@@ -231,7 +246,7 @@ export class Delivered {
     return this.handler.endedAtMs < this.handler.startedAtMs + this.handler.timeoutMs;
   }
 
-  /** Returns its name in a trace. */
+  /** Returns its label for the trace. */
   toString(): string {
     return `#${this.item.message.serial} (${this.kind}, after ${this.reconciled})`;
   }

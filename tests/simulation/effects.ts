@@ -1,23 +1,24 @@
 /**
- * Applies settlements to the simulated broker.
+ * Applies a worker's settlements to the simulated broker, for `settling.ts`. Some settlements need
+ * a _write_: they publish a copy or a dead letter before they acknowledge the original.
  *
  * @module
  */
 
 import type { Settlement } from "../../transports/kit/transport.ts";
 import { mustReturnAsCopy } from "../../transports/rabbitmq/receiving/delivery_limit.ts";
-import { type Broker, NATIVE_PLACE, stored } from "./broker.ts";
+import { type Broker, NATIVE_DLQ, stored } from "./broker.ts";
 import type { Delivered } from "./delivered.ts";
 import { serialOf } from "./message.ts";
 import type { BrokerPlan } from "./plan.ts";
 
-/** Checks whether a settlement needs a write that can fail before the acknowledgement. */
+/** Returns true if the settlement needs a write, which can fail before the acknowledgement. */
 export function writes(settlement: Settlement, plan: BrokerPlan): boolean {
   if (settlement.kind === "deadLetter") return true;
   return plan.copies && (settlement.kind === "retry" || settlement.kind === "release");
 }
 
-/** Applies a settlement: first its write, then the removal of the original. */
+/** Applies a settlement. `write only` simulates a fault: the write succeeds, the original stays. */
 export function applySettlement(
   broker: Broker,
   delivered: Delivered,
@@ -27,8 +28,8 @@ export function applySettlement(
   const { item } = delivered;
   const { message, queue, headers, gated } = item;
   const { counting, copies, marks, returnCounts, returnsToEnd } = broker.plan;
-  // With hardly any time a message that is released at once would turn in a circle forever.
-  const releaseMs = settlement.kind === "release" ? Math.max(50, settlement.delayMs) : 0;
+  // A message that is released with no delay would loop forever while hardly any time passes.
+  const releaseDelayMs = settlement.kind === "release" ? Math.max(50, settlement.delayMs) : 0;
   switch (settlement.kind) {
     case "ack":
       return broker.remove(item);
@@ -36,11 +37,12 @@ export function applySettlement(
       if (copies) {
         const { attempts } = settlement;
         const header = counting === "replaces" ? { header: attempts } : {};
-        const more = { headers, gated, beside: attempts, counted: attempts, ...header };
-        broker.put(stored(message, queue, settlement.body.slice(), more), settlement.delayMs);
+        const fields = { headers, gated, beside: attempts, counted: attempts, ...header };
+        broker.put(stored(message, queue, settlement.body.slice(), fields), settlement.delayMs);
         if (extent === "all") broker.remove(item);
         return;
       }
+      // A broker with its own delivery count (`floor`), such as SQS, redelivers the body unchanged.
       if (counting !== "floor") item.body = settlement.body.slice();
       if (counting === "replaces") item.header = settlement.attempts;
       item.beside = settlement.attempts;
@@ -49,19 +51,21 @@ export function applySettlement(
     case "release":
       if (copies) {
         const { header, beside, counted } = item;
-        const more = {
+        const fields = {
           counted,
           headers,
           gated,
           ...(header === undefined ? {} : { header }),
           ...(beside === undefined ? {} : { beside }),
         };
-        broker.put(stored(message, queue, item.body, more), releaseMs);
+        broker.put(stored(message, queue, item.body, fields), releaseDelayMs);
         if (extent === "all") broker.remove(item);
         return;
       }
-      return broker.putAgain(item, releaseMs);
+      return broker.putAgain(item, releaseDelayMs);
     case "return":
+      // On a quorum queue (`marks`), a requeue counts until the transport republishes the message,
+      // which resets the count. Elsewhere, undo this delivery's count unless requeues count.
       if (marks && mustReturnAsCopy(item.delivered - 1, marks)) item.delivered = 0;
       else if (!marks && !returnCounts) item.delivered--;
       if (returnsToEnd && !(settlement.unstarted && delivered.mayKeepPlace)) {
@@ -77,7 +81,7 @@ export function applySettlement(
       return;
     case "deadLetterNatively":
       message.records++;
-      broker.put(stored(message, NATIVE_PLACE, item.body, { gated }), 0);
+      broker.put(stored(message, NATIVE_DLQ, item.body, { gated }), 0);
       return broker.remove(item);
   }
 }

@@ -1,5 +1,6 @@
 /**
- * The faults of the simulation, and the choice of them for one history.
+ * Lists the faults that the simulation can inject, and chooses those of one _history_ (the
+ * simulation of one seed). Code that could fail calls `Faults.strikes` to find out if it should.
  *
  * @module
  */
@@ -7,7 +8,7 @@
 import type { Chance } from "./chance.ts";
 import type { Log } from "./log.ts";
 
-/** Everything that can go wrong at an await, or between two. */
+/** Everything that can go wrong during an `await`, or between two of them. */
 export const FAULTS = [
   "open throws",
   "open rejects",
@@ -68,7 +69,7 @@ export const FAULTS = [
   "asked to stop",
 ] as const;
 
-/** What can happen beside them where workers control their flow. */
+/** Additional faults for histories with flow control, such as pauses and rate limits. */
 export const FLOW_FAULTS = [
   "operator pauses",
   "operator resumes",
@@ -92,11 +93,11 @@ export const FLOW_FAULTS = [
 /** One thing that can go wrong. */
 export type Fault = typeof FAULTS[number] | typeof FLOW_FAULTS[number];
 
-/** Stands for a few faults, as often as the rest together. */
-const FEW: readonly number[] = [-1, -1, -1, -1];
+/** Choices for `drawFaults`: -1 means "just a few faults". Four of them make up half the draws. */
+const JUST_A_FEW: readonly number[] = [-1, -1, -1, -1];
 
-/** These end a whole run, so they are kept rare: the history goes on without it. */
-const ENDING: ReadonlySet<Fault> = new Set<Fault>([
+/** These faults stop a worker, and the history continues without it. So they are kept rare. */
+const STOPPING_FAULTS: ReadonlySet<Fault> = new Set<Fault>([
   "open fatal",
   "subscribe fatal",
   "receive fatal",
@@ -106,43 +107,48 @@ const ENDING: ReadonlySet<Fault> = new Set<Fault>([
 ]);
 
 /**
- * Which faults a history knows, and how often each strikes. A history with a few faults reaches what
- * one with all of them never does, so each seed draws its own few.
+ * The faults that are enabled in one history, each with its probability. Each seed enables its own
+ * subset, because a history with a few faults reaches states that a history with all never does.
  */
 export class Faults {
   readonly #chance: Chance;
   readonly #rates: Map<Fault, number> = new Map();
   readonly #log: Log;
-  #healed = false;
+  #isHealed = false;
 
-  constructor(chance: Chance, log: Log, ofFlow: boolean) {
+  constructor(chance: Chance, log: Log, hasFlowControl: boolean) {
     this.#chance = chance;
     this.#log = log;
-    const share = ofFlow ? chance.pick([0.1, 0.3, 0.5]) : 0;
-    for (const fault of [...drawFaults(chance), ...FLOW_FAULTS.filter(() => chance.hits(share))]) {
+    const share = hasFlowControl ? chance.pick([0.1, 0.3, 0.5]) : 0;
+    for (
+      const fault of [
+        ...drawFaults(chance),
+        ...FLOW_FAULTS.filter(() => chance.hits(share)),
+      ]
+    ) {
       const rate = chance.pick([0.02, 0.1, 0.3]);
-      this.#rates.set(fault, ENDING.has(fault) ? rate / 5 : rate);
+      this.#rates.set(fault, STOPPING_FAULTS.has(fault) ? rate / 5 : rate);
     }
   }
 
-  /** The faults of this history. */
+  /** The enabled faults. */
   get known(): readonly Fault[] {
     return [...this.#rates.keys()];
   }
 
-  /** Checks whether this history knows the fault. */
+  /** Returns true if the fault is enabled. */
   knows(fault: Fault): boolean {
     return this.#rates.has(fault);
   }
 
-  /** A fault that the script times by itself strikes. */
+  /** Records a fault that `script.ts` has injected on its own schedule, without `strikes`. */
   struck(fault: Fault): void {
     this.#log.seen.add(`fault ${fault}`);
   }
 
-  /** Checks whether it strikes now. */
+  /** Decides at random whether the fault occurs now. If so, logs it and returns true. */
   strikes(fault: Fault): boolean {
-    if (this.#healed) return false;
+    if (this.#isHealed) return false;
     const rate = this.#rates.get(fault);
     if (rate === undefined || !this.#chance.hits(rate)) return false;
     this.#log.step("fault", fault);
@@ -150,20 +156,20 @@ export class Faults {
     return true;
   }
 
-  /** From now on nothing goes wrong. */
+  /** Turns all faults off for the rest of the history. */
   heal(): void {
-    this.#healed = true;
+    this.#isHealed = true;
   }
 
-  /** True if nothing goes wrong any more. */
+  /** True once `heal` has been called. */
   get healed(): boolean {
-    return this.#healed;
+    return this.#isHealed;
   }
 }
 
-/** None, a few, or a part of all. */
+/** Chooses the faults to enable: none, a random share of all, or one to four. */
 function drawFaults(chance: Chance): readonly Fault[] {
-  const share = chance.pick([0, 0.15, 0.3, 0.6, ...FEW]);
+  const share = chance.pick([0, 0.15, 0.3, 0.6, ...JUST_A_FEW]);
   if (share >= 0) return FAULTS.filter(() => chance.hits(share));
   return Array.from({ length: chance.between(1, 4) }, () => chance.pick(FAULTS));
 }

@@ -1,5 +1,6 @@
 /**
- * Chooses the faults of a settle and of a lease extension.
+ * Chooses at random how a simulated settle or lease extension fails on the network. A `deaf` call
+ * stays pending even if the connection breaks. `line.ts` describes the other fields.
  *
  * @module
  */
@@ -7,7 +8,7 @@
 import { type Fault, LATE_MS } from "./line.ts";
 import type { SimulatedBroker } from "./simulated_broker.ts";
 
-/** Chooses the fault of a settle, apart from that of its write. */
+/** Chooses a settle's fault. `settling.ts` has the faults of writing a copy or a dead letter. */
 export function faultOfSettle({ faults, chance }: SimulatedBroker): Fault {
   const error = new Error("the settle failed");
   const deaf = chance.hits(0.3);
@@ -18,7 +19,7 @@ export function faultOfSettle({ faults, chance }: SimulatedBroker): Fault {
   return faults.strikes("settle late") ? { deaf, lateMs: chance.pick(LATE_MS) } : { deaf };
 }
 
-/** Chooses the fault of a lease extension. */
+/** Chooses a lease extension's faults. Several can occur together. */
 export function faultOfExtend({ faults, chance }: SimulatedBroker): Fault {
   return {
     deaf: chance.hits(0.3),

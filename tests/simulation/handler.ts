@@ -1,5 +1,6 @@
 /**
- * The simulated handler and its faults.
+ * The message handler of a simulated worker. It usually waits briefly and returns, but the seed's
+ * faults can make it fail in every way that user code can.
  *
  * @module
  */
@@ -9,10 +10,7 @@ import type { HandlerContext } from "../../runtime/api/context.ts";
 import type { Delivered } from "./delivered.ts";
 import type { Process } from "./process.ts";
 
-/**
- * Handles one message in `process`: mostly it takes a moment and returns. The faults of the history
- * make it fail in every way that user code can.
- */
+/** Handles one message, and records the call's start and outcome for the rule checks. */
 export function handle(
   process: Process,
   data: object,
@@ -27,7 +25,7 @@ export function handle(
   if ((data as { serial?: unknown }).serial !== message.serial) {
     transport.rules.broken("a handler gets the data of its message", String(delivered));
   }
-  const end = (state: "returned" | "threw", error?: unknown): void => {
+  const recordOutcome = (state: "returned" | "threw", error?: unknown): void => {
     call.state = state;
     call.final = error instanceof NonRetriableError;
     call.endedAtMs = time.nowMs;
@@ -37,59 +35,58 @@ export function handle(
       simulated.log.step(process.name, `handler of ${delivered} ${state} ${describeError(error)}`);
     }
   };
-  return act(process, ctx, delivered, end);
+  return act(process, ctx, delivered, recordOutcome);
 }
 
-/** The work of a handler, with its faults. `end` is called just before it returns or throws. */
+/** Does a handler's work, with its faults. Calls `onFinish` just before it returns or throws. */
 export function act(
   process: Process,
   ctx: HandlerContext,
   delivered: Delivered,
-  end: (state: "returned" | "threw", error?: unknown) => void,
+  onFinish: (state: "returned" | "threw", error?: unknown) => void,
 ): unknown {
   const { chance, faults, time } = process.simulated;
   if (faults.strikes("handler blocks")) time.block(chance.pick([1, 40, 400, 3_000]));
-  if (chance.hits(0.2)) return work(process, end);
-  return later(process, ctx, delivered, end);
+  if (chance.hits(0.2)) return actSync(process, onFinish);
+  return actAsync(process, ctx, delivered, onFinish);
 }
 
-/** A handler without an await. */
-function work(
+function actSync(
   process: Process,
-  end: (state: "returned" | "threw", error?: unknown) => void,
+  onFinish: (state: "returned" | "threw", error?: unknown) => void,
 ): void {
-  const failure = failureOf(process);
+  const failure = drawFailure(process);
   if (failure) {
-    end("threw", failure.error);
+    onFinish("threw", failure.error);
     throw failure.error;
   }
-  end("returned");
+  onFinish("returned");
 }
 
-async function later(
+async function actAsync(
   process: Process,
   ctx: HandlerContext,
   delivered: Delivered,
-  end: (state: "returned" | "threw", error?: unknown) => void,
+  onFinish: (state: "returned" | "threw", error?: unknown) => void,
 ): Promise<void> {
   const { transport, simulated: { chance, faults, time } } = process;
   try {
     await process.wait(chance.pick([0, 0, 1, 10, 80, 400]));
-    // A message that ends its worker does so every time.
+    // Once a message has killed a worker, it does so on every delivery until the faults are off.
     delivered.item.message.deadly ||= faults.strikes("handler kills");
     if (delivered.item.message.deadly && !faults.healed) {
       process.kill();
       process.replace();
+      // The process is dead, so its handler never finishes.
       await new Promise(() => {});
     }
     if (faults.strikes("handler publishes")) await process.publisher.inside(ctx);
     if (faults.strikes("handler stops")) await process.stop();
     if (faults.strikes("handler closes")) await process.close();
     if (faults.strikes("handler hangs")) await new Promise(() => {});
-    const deaf = faults.strikes("handler deaf");
-    if (deaf || faults.strikes("handler slow")) {
-      // A deaf handler never looks at its signal.
-      const signal = deaf ? undefined : ctx.signal;
+    const ignoresAbort = faults.strikes("handler deaf");
+    if (ignoresAbort || faults.strikes("handler slow")) {
+      const signal = ignoresAbort ? undefined : ctx.signal;
       await process.wait(chance.pick([20, 300, 4_000, 40_000]), signal);
       if (signal && !signal.aborted && delivered.takenAway(time)) {
         transport.rules.broken(
@@ -99,16 +96,17 @@ async function later(
       }
       signal?.throwIfAborted();
     }
-    const failure = failureOf(process);
+    const failure = drawFailure(process);
     if (failure) throw failure.error;
   } catch (error) {
-    end("threw", error);
+    onFinish("threw", error);
     throw error;
   }
-  end("returned");
+  onFinish("returned");
 }
 
-function failureOf({ simulated }: Process): { error: unknown } | null {
+/** Decides whether the handler throws. The error is wrapped because it may itself be null. */
+function drawFailure({ simulated }: Process): { error: unknown } | null {
   const { chance, faults } = simulated;
   if (faults.strikes("handler throws")) return { error: new Error("the handler failed") };
   if (faults.strikes("handler throws odd")) {

@@ -1,11 +1,18 @@
 /**
- * Runs the history of one seed and checks its end state.
+ * The entry point of the simulation, which tests real clients against a simulated broker in virtual
+ * time. A _history_ is the simulation of one seed, and a _step_ is one event in it. The phases are:
+ *
+ * 1. Processes publish and handle messages under random faults, until `plan.horizonMs`.
+ * 2. In half of the histories, the faults stop (_heal_) and the workers must recover unaided.
+ * 3. All clients close. In the other half of the histories, the faults continue during this.
+ * 4. A last worker without faults empties the queues.
+ * 5. Final checks verify that no message was lost and that no client leaked anything.
  *
  * @module
  */
 
-import { atRest, everyEndEmitted, stillClean } from "./audit.ts";
-import { NATIVE_PLACE } from "./broker.ts";
+import { checkEndEvents, checkIdleWorkers, checkStillClean } from "./audit.ts";
+import { NATIVE_DLQ } from "./broker.ts";
 import { simulateFeatures } from "./features/history.ts";
 import { checkingMoves } from "./moves.ts";
 import type { Process } from "./process.ts";
@@ -13,20 +20,16 @@ import { unhandledIn } from "./unhandled.ts";
 import { Script } from "./script.ts";
 import { type HistoryKind, makeFixture, type SimulatedBroker } from "./simulated_broker.ts";
 
-/**
- * The time that a worker has to recover after the faults end, in milliseconds. It covers all its
- * timeouts.
- */
+/** The time that workers have to recover after the faults stop. It covers all their timeouts. */
 const RECOVERY_MS = 200_000;
-/** The timeout of the last worker, in milliseconds. */
-const DRAIN_MS = 600_000;
-/** The maximum number of steps; a history that needs more is in an endless loop. */
+/** The time limit for closing, for emptying the queues, and for recovery with flow control. */
+const PHASE_TIMEOUT_MS = 600_000;
+/** A history that needs more steps than this is taken to be in an endless loop. */
 const MAX_STEPS = 100_000;
 
-/** The number of steps between two checks of all workers. */
-const STEPS_A_LOOK = 4;
+const STEPS_PER_WORKER_CHECK = 4;
 
-/** Ends a history that broke a rule. */
+/** Thrown to abort a history once a violation has been logged. */
 class Stop extends Error {}
 
 /** The result of one seed. */
@@ -34,14 +37,14 @@ export interface History {
   readonly seed: number;
   /** The violated rules; empty on success. */
   readonly violations: readonly string[];
-  /** The steps, when they were asked for. */
+  /** The log of the history, line by line. Empty unless tracing is on. */
   readonly trace: readonly string[];
   readonly steps: number;
-  /** The kinds of things that happened. */
+  /** The kinds of faults, events and settlements that occurred, for coverage checks. */
   readonly seen: ReadonlySet<string>;
 }
 
-/** Plays the history of a seed. The same seed always gives the same one. */
+/** Simulates one seed. The same seed always produces the same history. */
 export async function simulate(
   seed: number,
   traced = false,
@@ -50,18 +53,18 @@ export async function simulate(
   if (kind === "features") return await simulateFeatures(seed, traced);
   const simulated = makeFixture(seed, traced, kind);
   const { log, time } = simulated;
-  if (traced) describe(simulated);
+  if (traced) logPlan(simulated);
   const unhandled = await unhandledIn(() =>
     checkingMoves(
       (move) => log.broken("a delivery moves by its table", move),
       () => play(simulated),
-    ).catch((error) => failed(simulated, error))
+    ).catch((error) => logUnexpectedError(simulated, error))
   );
   for (const reason of unhandled) log.broken("every rejection is handled", describeError(reason));
   return { seed, violations: log.violations, trace: log.lines, steps: time.steps, seen: log.seen };
 }
 
-function failed({ log }: SimulatedBroker, error: unknown): void {
+function logUnexpectedError({ log }: SimulatedBroker, error: unknown): void {
   if (!(error instanceof Stop)) log.broken("the simulation runs", describeError(error));
 }
 
@@ -74,107 +77,114 @@ async function play(simulated: SimulatedBroker): Promise<void> {
   const script = new Script(simulated);
   script.write();
   time.afterStep = (): void => {
-    if (time.steps % STEPS_A_LOOK > 0) return;
+    if (time.steps % STEPS_PER_WORKER_CHECK > 0) return;
     for (const process of script.processes) {
-      if (process.alive && process.runs.size > 0) atRest(process);
+      if (process.alive && process.runs.size > 0) checkIdleWorkers(process);
     }
   };
-  await until(simulated, () => false, plan.horizonMs);
-  // In half of the histories the faults end before the clients close, so each worker must recover
-  // by itself. In the others the faults continue to the end.
+  await advanceUntil(simulated, () => false, plan.horizonMs);
   if (simulated.chance.hits(0.5)) await recover(simulated, script);
   log.step("simulated", "closes everybody");
   script.closeAll();
-  const closed = (): boolean => script.processes.every(({ alive, closed }) => closed || !alive);
-  await until(simulated, closed, time.nowMs + DRAIN_MS);
-  if (!closed()) log.broken("everybody closes", "some never did");
+  const allClosed = (): boolean => script.processes.every(({ alive, closed }) => closed || !alive);
+  await advanceUntil(simulated, allClosed, time.nowMs + PHASE_TIMEOUT_MS);
+  if (!allClosed()) log.broken("everybody closes", "some never did");
 
   faults.heal();
-  const last = script.startLast();
-  const done = (): boolean => [...broker.there].every(({ queue }) => buried(simulated, queue));
-  await until(simulated, done, time.nowMs + DRAIN_MS);
-  if (!done()) log.broken("the last worker gets everything", left(simulated));
-  void last.close();
-  await until(simulated, closed, time.nowMs + DRAIN_MS);
-  await until(simulated, () => false, time.nowMs + 100);
+  const lastWorker = script.startLast();
+  const isDrained = (): boolean =>
+    [...broker.there].every(({ queue }) => isDeadLetterQueue(simulated, queue));
+  await advanceUntil(simulated, isDrained, time.nowMs + PHASE_TIMEOUT_MS);
+  if (!isDrained()) log.broken("the last worker gets everything", describeRemaining(simulated));
+  void lastWorker.close();
+  await advanceUntil(simulated, allClosed, time.nowMs + PHASE_TIMEOUT_MS);
+  await advanceUntil(simulated, () => false, time.nowMs + 100);
 
   if (log.violations.length > 0) throw new Stop();
   for (const process of script.processes) {
     if (!process.alive) continue;
-    everyEndEmitted(process);
+    checkEndEvents(process);
     process.publisher.checkFailures(process.failedPublishes);
-    stillClean(process);
+    checkStillClean(process);
   }
-  account(simulated);
+  checkMessageOutcomes(simulated);
 }
 
+/** Turns the faults off, and checks that running workers get through the waiting messages. */
 async function recover(simulated: SimulatedBroker, script: Script): Promise<void> {
   const { faults, log, time, plan } = simulated;
   log.step("simulated", "heals");
   faults.heal();
-  const held = (): boolean => plan.flow !== undefined && script.working.some(holdsBack);
-  const waiting = (): boolean => script.working.length > 0 && (stuck(simulated) || held());
-  await until(simulated, () => !waiting(), time.nowMs + (plan.flow ? DRAIN_MS : RECOVERY_MS));
-  if (!waiting()) return;
+  const isWaitingInWorker = (): boolean =>
+    plan.flow !== undefined && script.working.some(hasWaitingDelivery);
+  const hasBacklog = (): boolean =>
+    script.working.length > 0 && (hasReadyMessage(simulated) || isWaitingInWorker());
+  await advanceUntil(
+    simulated,
+    () => !hasBacklog(),
+    time.nowMs + (plan.flow ? PHASE_TIMEOUT_MS : RECOVERY_MS),
+  );
+  if (!hasBacklog()) return;
   log.broken("a healed worker works", script.working.map(({ name }) => name).join(", "));
 }
 
-/** Lets time pass. */
-async function until(
+/** Advances virtual time to `endMs`, or until `isDone` returns true. Aborts on a violation. */
+async function advanceUntil(
   simulated: SimulatedBroker,
-  done: () => boolean,
+  isDone: () => boolean,
   endMs: number,
 ): Promise<void> {
   const { time, log } = simulated;
+  // This empty timer keeps the clock from jumping past `endMs`.
   time.at(endMs - time.nowMs, () => {});
   await time.pause();
-  while (!done() && time.nowMs < endMs) {
+  while (!isDone() && time.nowMs < endMs) {
     if (time.steps > MAX_STEPS) log.broken("a history ends", `more than ${MAX_STEPS} steps`);
     if (log.violations.length > 0) throw new Stop();
     if (!await time.step()) return;
   }
 }
 
-/** Checks whether a message waits that a worker should take. */
-function stuck({ broker, plan }: SimulatedBroker): boolean {
+/** Returns true if the broker has a ready message that a worker could handle. */
+function hasReadyMessage({ broker, plan }: SimulatedBroker): boolean {
   for (const { state, queue, message, gated } of broker.there) {
-    const good = !gated && (message.kind === "good" || message.kind === "foreign");
-    if (good && state === "ready" && plan.queues.includes(queue)) return true;
+    const canBeHandled = !gated && (message.kind === "good" || message.kind === "foreign");
+    if (canBeHandled && state === "ready" && plan.queues.includes(queue)) return true;
   }
   return false;
 }
 
-/** Checks whether a message waits in a process for its handler. */
-function holdsBack({ transport, simulated: { time } }: Process): boolean {
+/** Returns true if a delivery is waiting in this process for its handler to start. */
+function hasWaitingDelivery({ transport, simulated: { time } }: Process): boolean {
   return transport.subscriptions.some(({ delivered, endedAtMs }) =>
     endedAtMs === Infinity && delivered.some((one) => one.waits && one.isActive(time.nowMs))
   );
 }
 
-function buried({ plan }: SimulatedBroker, queue: string): boolean {
-  return queue === NATIVE_PLACE || !plan.queues.includes(queue);
+function isDeadLetterQueue({ plan }: SimulatedBroker, queue: string): boolean {
+  return queue === NATIVE_DLQ || !plan.queues.includes(queue);
 }
 
-function left(simulated: SimulatedBroker): string {
-  return [...simulated.broker.there].filter(({ queue }) => !buried(simulated, queue))
+function describeRemaining(simulated: SimulatedBroker): string {
+  return [...simulated.broker.there].filter(({ queue }) => !isDeadLetterQueue(simulated, queue))
     .map(({ message, state, queue }) => `#${message.serial} ${state} on ${queue}`).join(", ");
 }
 
-/** Nothing is lost, and nothing came from nowhere. */
-function account({ messages, log }: SimulatedBroker): void {
+/** Checks that every confirmed message reached an outcome, and that no refused message did. */
+function checkMessageOutcomes({ messages, log }: SimulatedBroker): void {
   for (const { serial, kind, published, handled, records, dropped } of messages.all) {
-    const what = `#${serial} (${kind}), ${published}, handled ${handled}, records ${records}, ` +
+    const detail = `#${serial} (${kind}), ${published}, handled ${handled}, records ${records}, ` +
       `dropped ${dropped}`;
     if (published === "confirmed" && handled + records + dropped === 0) {
-      log.broken("nothing is lost", what);
+      log.broken("nothing is lost", detail);
     }
     if (published === "refused" && handled + records + dropped > 0) {
-      log.broken("nothing that was refused is there", what);
+      log.broken("nothing that was refused is there", detail);
     }
   }
 }
 
-function describe({ plan, faults, log }: SimulatedBroker): void {
+function logPlan({ plan, faults, log }: SimulatedBroker): void {
   const { policy, broker, options, messages, horizonMs, workers, queues, handlerTimeoutMs } = plan;
   log.step("plan", `${policy.broker} ${JSON.stringify(broker)}`);
   log.step("plan", JSON.stringify(options));

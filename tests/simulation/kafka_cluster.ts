@@ -1,5 +1,7 @@
 /**
- * A Kafka cluster in memory: one topic, and one group that rebalances eagerly.
+ * An in-memory Kafka cluster in virtual time, on which the simulation runs the real Kafka
+ * transport. It has one topic and one consumer group. Rebalancing is eager: every member rejoins,
+ * and then all partitions are reassigned at random.
  *
  * @module
  */
@@ -16,31 +18,31 @@ import type {
 import type { Chance } from "./chance.ts";
 import type { ProcessClock, Time } from "./time.ts";
 
-/** The topic of the workers. */
+/** The topic that the workers consume. */
 export const TOPIC = "orders";
-/** Time after which the group misses a killed member, in milliseconds. */
+/** The session timeout, after which the group evicts a killed member. */
 export const SESSION_MS = 30_000;
 
-/** The records of a partition. Offsets have gaps, and `end` may lie behind a transaction marker. */
+/** A partition's records. Offsets may have gaps, and a transaction marker may precede `end`. */
 export interface Log {
   readonly records: readonly IncomingRecord[];
   readonly end: bigint;
 }
 
-/** The share of requests that go wrong. */
-export interface Trouble {
+/** The probability of each kind of request failure. */
+export interface FailureRates {
   failedCommits: number;
   stalledCommits: number;
   failedWrites: number;
 }
 
-/** A process, as the cluster sees it. */
+/** A worker process, as the cluster sees it. */
 export interface Peer {
   readonly clock: ProcessClock;
   killed: boolean;
-  /** Number of its commits that were answered with an error. */
+  /** How many of the process's commits have failed. */
   refusedCommits: number;
-  /** The cluster has stored a record of it. */
+  /** Called when the cluster accepts a record that the process has produced. */
   wrote(record: OutgoingRecord): void;
 }
 
@@ -48,33 +50,35 @@ interface Member {
   readonly id: string;
   readonly peer: Peer;
   readonly events: ConsumerEvents;
+  /** Resolves at the member's first assignment, or rejects if it is disconnected before that. */
   readonly started: PromiseWithResolvers<void>;
+  /** In a rebalance: `joining`, then `joined`, and `stable` again once all members have joined. */
   state: "stable" | "joining" | "joined";
 }
 
-/** The brokers of one history. */
+/** The brokers and the group coordinator. */
 export class Cluster {
-  /** The offsets of the group, by partition. */
+  /** The group's committed offsets, indexed by partition. */
   readonly committed: bigint[];
   readonly #commits: Map<number, PartitionCommit> = new Map();
   readonly #logs: readonly Log[];
   readonly #time: Time;
   readonly #chance: Chance;
-  readonly #trouble: Trouble;
-  readonly #onCommit: (place: PartitionOffset) => void;
+  readonly #failureRates: FailureRates;
+  readonly #onCommit: (offset: PartitionOffset) => void;
   readonly #members: Set<Member> = new Set();
   #generation = 0;
-  #ids = 0;
+  #lastMemberId = 0;
 
   constructor(
     logs: readonly Log[],
-    world: { time: Time; chance: Chance; trouble: Trouble },
-    onCommit: (place: PartitionOffset) => void,
+    world: { time: Time; chance: Chance; trouble: FailureRates },
+    onCommit: (offset: PartitionOffset) => void,
   ) {
     this.#logs = logs;
     this.#time = world.time;
     this.#chance = world.chance;
-    this.#trouble = world.trouble;
+    this.#failureRates = world.trouble;
     this.#onCommit = onCommit;
     this.committed = logs.map(() => 0n);
   }
@@ -84,33 +88,35 @@ export class Cluster {
     return this.#logs.every(({ end }, partition) => this.committed[partition] === end);
   }
 
-  /** The client of a process. */
+  /** Creates the Kafka client for a process. */
   client(peer: Peer): KafkaClient {
-    const travel = (): Promise<void> => this.#travel(peer);
+    const networkDelay = (): Promise<void> => this.#networkDelay(peer);
     return {
-      connect: travel,
+      connect: networkDelay,
       close: () => Promise.resolve(),
       createTopics: () => Promise.reject(new Error("the topics exist")),
       configs: () => Promise.reject(new Error("not allowed")),
       partitions: (topics) =>
-        travel().then(() => new Map(topics.map((topic) => [topic, this.#logs.length]))),
+        networkDelay().then(() => new Map(topics.map((topic) => [topic, this.#logs.length]))),
       ranges: () =>
-        travel().then(() =>
+        networkDelay().then(() =>
           this.#logs.map(({ end }, partition) => ({ partition, low: 0n, high: end }))
         ),
-      committed: () => travel().then(() => new Map(this.committed.entries())),
-      commits: () => travel().then(() => [...this.#commits.values()]),
-      consumer: ({ events }) => this.#consumer(peer, events),
+      committed: () => networkDelay().then(() => new Map(this.committed.entries())),
+      commits: () => networkDelay().then(() => [...this.#commits.values()]),
+      consumer: ({ events }) => this.#createConsumer(peer, events),
       send: async (records) => {
-        await travel();
-        if (this.#chance.hits(this.#trouble.failedWrites)) throw new Error("the write was lost");
+        await networkDelay();
+        if (this.#chance.hits(this.#failureRates.failedWrites)) {
+          throw new Error("the write was lost");
+        }
         for (const record of records) peer.wrote(record);
-        await travel();
+        await networkDelay();
       },
     };
   }
 
-  /** Ends a process without a word; the group misses it later. */
+  /** Kills a process without notice. The group evicts its members after the session timeout. */
   kill(peer: Peer): void {
     peer.killed = true;
     peer.clock.freeze();
@@ -119,7 +125,7 @@ export class Cluster {
     }
   }
 
-  /** The consumers of a process fail. */
+  /** Fails a process's consumers with a connection error, and removes them from the group. */
   disconnect(peer: Peer): void {
     for (const member of [...this.#members]) {
       if (member.peer !== peer) continue;
@@ -130,22 +136,28 @@ export class Cluster {
     }
   }
 
-  /** Each member learns of it by its next heartbeat. */
+  /** Starts a rebalance. Each member rejoins after a delay, as if at its next heartbeat. */
   rebalance(): void {
     for (const member of this.#members) if (member.state === "stable") void this.#join(member);
-    this.#assign();
+    this.#assignIfAllJoined();
   }
 
-  #travel({ clock }: Peer): Promise<void> {
+  #networkDelay({ clock }: Peer): Promise<void> {
     return clock.sleep(this.#chance.between(1, 4));
   }
 
-  #consumer(peer: Peer, events: ConsumerEvents): KafkaConsumer {
+  #createConsumer(peer: Peer, events: ConsumerEvents): KafkaConsumer {
     const started = Promise.withResolvers<void>();
-    const member: Member = { id: `m${++this.#ids}`, peer, events, started, state: "stable" };
+    const member: Member = {
+      id: `m${++this.#lastMemberId}`,
+      peer,
+      events,
+      started,
+      state: "stable",
+    };
     return {
       start: async () => {
-        await this.#travel(peer);
+        await this.#networkDelay(peer);
         this.#members.add(member);
         this.rebalance();
         await started.promise;
@@ -155,26 +167,26 @@ export class Cluster {
           peer.refusedCommits++;
           throw error;
         }),
-      stop: () => this.#travel(peer).then(() => this.#remove(member)),
+      stop: () => this.#networkDelay(peer).then(() => this.#remove(member)),
     };
   }
 
   async #commit(member: Member, offsets: readonly PartitionCommit[]): Promise<void> {
     const generation = this.#generation;
-    await this.#travel(member.peer);
-    if (this.#chance.hits(this.#trouble.stalledCommits)) {
+    await this.#networkDelay(member.peer);
+    if (this.#chance.hits(this.#failureRates.stalledCommits)) {
       await member.peer.clock.sleep(this.#chance.between(500, 25_000));
     }
-    if (this.#chance.hits(this.#trouble.failedCommits)) throw new Error("the commit was lost");
+    if (this.#chance.hits(this.#failureRates.failedCommits)) throw new Error("the commit was lost");
     if (generation !== this.#generation || !this.#members.has(member)) {
       throw Object.assign(new Error("the group has moved on"), { type: "ILLEGAL_GENERATION" });
     }
-    for (const place of offsets) {
-      this.#onCommit(place);
-      this.committed[place.partition] = place.offset;
-      this.#commits.set(place.partition, place);
+    for (const commit of offsets) {
+      this.#onCommit(commit);
+      this.committed[commit.partition] = commit.offset;
+      this.#commits.set(commit.partition, commit);
     }
-    await this.#travel(member.peer);
+    await this.#networkDelay(member.peer);
   }
 
   #remove(member: Member): void {
@@ -186,12 +198,13 @@ export class Cluster {
     await member.peer.clock.sleep(this.#chance.between(1, 100));
     if (!this.#members.has(member)) return;
     await member.events.joining?.();
-    await this.#travel(member.peer);
+    await this.#networkDelay(member.peer);
     member.state = "joined";
-    this.#assign();
+    this.#assignIfAllJoined();
   }
 
-  #assign(): void {
+  /** Once all members have rejoined, starts a new generation and assigns the partitions. */
+  #assignIfAllJoined(): void {
     const members = [...this.#members];
     if (members.some(({ state }) => state !== "joined")) return;
     this.#generation++;
@@ -199,29 +212,30 @@ export class Cluster {
     for (const member of members) {
       member.state = "stable";
       if (member.peer.killed) continue;
-      const own = [...owners.keys()].filter((partition) => owners[partition] === member);
-      const places = own.map((partition) => ({ topic: TOPIC, partition }));
-      const goOn = member.events.assigned(member.id, places);
+      const owned = [...owners.keys()].filter((partition) => owners[partition] === member);
+      const assignment = owned.map((partition) => ({ topic: TOPIC, partition }));
+      const resumeOffsets = member.events.assigned(member.id, assignment);
       member.started.resolve();
-      for (const partition of own) {
-        const kept = goOn.find((place) => place.partition === partition);
-        void this.#fetch(member, partition, kept?.offset ?? this.committed[partition]!);
+      for (const partition of owned) {
+        const resume = resumeOffsets.find((place) => place.partition === partition);
+        void this.#fetch(member, partition, resume?.offset ?? this.committed[partition]!);
       }
     }
   }
 
+  /** Delivers random-sized batches until the partition ends or the member's assignment does. */
   async #fetch(member: Member, partition: number, from: bigint): Promise<void> {
     const generation = this.#generation;
     const { records, end } = this.#logs[partition]!;
     for (let position = from; position < end;) {
-      await this.#travel(member.peer);
+      await this.#networkDelay(member.peer);
       if (generation !== this.#generation || !this.#members.has(member)) return;
       const batch = records.filter(({ offset }) => offset >= position)
         .slice(0, this.#chance.between(1, records.length));
-      // The marker at the end comes with the last records, or alone.
+      // The final transaction marker is fetched either with the last records or on its own.
       const last = batch.at(-1);
-      const toEnd = last === undefined || (last === records.at(-1) && this.#chance.hits(0.5));
-      position = toEnd ? end : last.offset + 1n;
+      const reachesEnd = last === undefined || (last === records.at(-1) && this.#chance.hits(0.5));
+      position = reachesEnd ? end : last.offset + 1n;
       await member.events.records({ topic: TOPIC, partition }, batch, position);
     }
   }

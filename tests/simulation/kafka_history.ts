@@ -1,5 +1,12 @@
 /**
- * One seeded history of real workers on the Kafka transport, and the rules that it must keep.
+ * Simulates real workers on the Kafka transport. A _history_ is the simulation of one seed:
+ *
+ * 1. The partitions are filled with records, and one worker starts.
+ * 2. Up to eight disruptions follow, such as a kill or a rebalance. Meanwhile handlers, commits and
+ *    writes may fail at random.
+ * 3. The failures stop, and the workers must drain the topic and close.
+ *
+ * It checks that no record is lost, runs out of order or is committed before it has finished.
  *
  * @module
  */
@@ -7,48 +14,57 @@
 import { BabelQueue, describeEvent } from "@bq/core";
 import { type IncomingRecord, kafka, type PartitionOffset } from "@bq/kafka";
 import { Chance } from "./chance.ts";
-import { Cluster, type Log, type Peer, SESSION_MS, TOPIC, type Trouble } from "./kafka_cluster.ts";
+import {
+  Cluster,
+  type FailureRates,
+  type Log,
+  type Peer,
+  SESSION_MS,
+  TOPIC,
+} from "./kafka_cluster.ts";
 import { ProcessClock, Time } from "./time.ts";
 
 const URN = "urn:babel:orders:created";
-/** The documented bound of a partition's uncommitted records. */
-const WINDOW = 1_000;
-/** A history that takes longer is stuck, in milliseconds. */
+/** The documented limit on a partition's uncommitted records. */
+const COMMIT_WINDOW = 1_000;
+/** A phase of a history that takes longer than this is reported as stuck. */
 const STUCK_MS = 1_200_000;
-/** A close runs through the client, the shell and the driver in one chain of promise jobs. */
-const TURNS = 96;
-const NO_TROUBLE: Trouble = { failedCommits: 0, stalledCommits: 0, failedWrites: 0 };
+/** A close is one long promise chain through the client, the transport kit and the driver. */
+const MICROTASKS_PER_STEP = 96;
+const NO_FAILURES: FailureRates = { failedCommits: 0, stalledCommits: 0, failedWrites: 0 };
 
 const encoder = new TextEncoder();
 const decoder = new TextDecoder();
 
 /** A record that the group has to handle. */
 interface Job {
+  /** The job's index in `#jobs`, which is also its payload. */
   readonly n: number;
   readonly partition: number;
   readonly offset: bigint;
-  /** Its key or its partition, whichever keeps the order. */
+  /** Jobs in one partition with the same unit must run in order. Undefined means unordered. */
   readonly unit: string | undefined;
-  /** The job before it in its unit. */
+  /** The preceding job in the same unit. */
   readonly previous: Job | undefined;
-  /** How often it was handled, or written to another topic. */
+  /** How often the job was handled, or written to a retry or dead-letter topic. */
   finished: number;
 }
 
 interface Process extends Peer {
   readonly bq: BabelQueue;
-  /** Jobs that it has begun; true when the last run has finished. */
+  /** The jobs that this process has started, and whether the latest run of each has finished. */
   readonly begun: Map<Job, boolean>;
+  /** True once the client has emitted the warning `commitFailed`. */
   warned: boolean;
 }
 
-/** The broken rules of a history, and what happened in it. */
+/** A history's rule violations, and the kinds of things that happened in it (for coverage). */
 export interface KafkaResult {
   readonly violations: readonly string[];
   readonly seen: ReadonlySet<string>;
 }
 
-/** Plays the history of a seed. */
+/** Simulates one seed. */
 export function simulateKafka(seed: number): Promise<KafkaResult> {
   return new History(seed).play();
 }
@@ -57,7 +73,7 @@ class History {
   readonly #chance: Chance;
   readonly #time: Time;
   readonly #cluster: Cluster;
-  readonly #trouble: Trouble = { ...NO_TROUBLE };
+  readonly #failureRates: FailureRates = { ...NO_FAILURES };
   readonly #jobs: Job[] = [];
   readonly #processes: Set<Process> = new Set();
   readonly #running: Set<{ job: Job; process: Process; signal: AbortSignal }> = new Set();
@@ -67,118 +83,127 @@ class History {
   readonly #commit: "background" | "each";
   readonly #onFailure: "return" | "deadLetter" | "retry";
   readonly #concurrency: number;
-  /** Nothing fails: there are only stops and rebalances, so nothing may be repeated. */
-  readonly #clean: boolean;
-  /** One partition that is longer than the window, and held up at its start. */
-  readonly #long: boolean;
-  #failing = 0;
-  #stopping = 0;
+  /** True if nothing fails. Workers only start, stop and rebalance, so no job may run twice. */
+  readonly #isClean: boolean;
+  /** True if there is one partition, longer than the commit window, and commits stall at first. */
+  readonly #isLong: boolean;
+  #handlerFailRate = 0;
+  #closingCount = 0;
 
   constructor(seed: number) {
     const chance = this.#chance = new Chance(seed);
-    const time = this.#time = new Time(chance, TURNS);
-    this.#long = seed % 20 === 0;
-    this.#clean = !this.#long && chance.hits(0.35);
+    const time = this.#time = new Time(chance, MICROTASKS_PER_STEP);
+    this.#isLong = seed % 20 === 0;
+    this.#isClean = !this.#isLong && chance.hits(0.35);
     this.#order = chance.hits(0.65) ? "key" : "partition";
-    const each = this.#order === "partition" && !this.#clean && !this.#long && chance.hits(0.3);
-    this.#commit = each ? "each" : "background";
+    const commitsEach = this.#order === "partition" && !this.#isClean && !this.#isLong &&
+      chance.hits(0.3);
+    this.#commit = commitsEach ? "each" : "background";
     this.#onFailure = chance.pick(["return", "return", "deadLetter", "retry"] as const);
     this.#concurrency = chance.pick([1, 3, 8, 20]);
-    if (!this.#clean) {
-      this.#failing = this.#long ? 0.002 : chance.pick([0, 0.05, 0.2]);
-      this.#trouble.failedCommits = chance.pick([0, 0.1, 0.6]);
-      this.#trouble.stalledCommits = this.#long ? 1 : chance.pick([0, 0.05]);
-      this.#trouble.failedWrites = chance.pick([0, 0.3]);
+    if (!this.#isClean) {
+      this.#handlerFailRate = this.#isLong ? 0.002 : chance.pick([0, 0.05, 0.2]);
+      this.#failureRates.failedCommits = chance.pick([0, 0.1, 0.6]);
+      this.#failureRates.stalledCommits = this.#isLong ? 1 : chance.pick([0, 0.05]);
+      this.#failureRates.failedWrites = chance.pick([0, 0.3]);
     }
     const logs = Array.from(
-      { length: this.#long ? 1 : chance.between(1, 4) },
-      (_, partition) => this.#log(partition),
+      { length: this.#isLong ? 1 : chance.between(1, 4) },
+      (_, partition) => this.#createLog(partition),
     );
-    const world = { time, chance, trouble: this.#trouble };
-    this.#cluster = new Cluster(logs, world, (place) => this.#checkCommit(place));
+    const world = { time, chance, trouble: this.#failureRates };
+    this.#cluster = new Cluster(logs, world, (commit) => this.#checkCommit(commit));
   }
 
   async play(): Promise<KafkaResult> {
     const time = this.#time;
-    this.#start();
-    let atMs = this.#long ? 20_000 : 0;
-    for (let blows = this.#chance.between(0, 8); blows > 0; blows--) {
-      time.at(atMs += this.#chance.pick([20, 100, 300, 1_500]), () => this.#blow());
+    this.#startWorker();
+    let atMs = this.#isLong ? 20_000 : 0;
+    for (let remaining = this.#chance.between(0, 8); remaining > 0; remaining--) {
+      time.at(atMs += this.#chance.pick([20, 100, 300, 1_500]), () => this.#disrupt());
     }
-    let calm = false;
+    let isHealed = false;
     time.at(atMs + 3_000, () => {
-      calm = true;
-      this.#failing = 0;
-      Object.assign(this.#trouble, NO_TROUBLE);
+      isHealed = true;
+      this.#handlerFailRate = 0;
+      Object.assign(this.#failureRates, NO_FAILURES);
     });
-    await this.#until("the queue is drained", () => calm && this.#cluster.drained);
-    for (const process of [...this.#processes]) this.#stop(process);
-    await this.#until("the workers have stopped", () => this.#stopping === 0);
+    await this.#runUntil("the queue is drained", () => isHealed && this.#cluster.drained);
+    for (const process of [...this.#processes]) this.#stopWorker(process);
+    await this.#runUntil("the workers have stopped", () => this.#closingCount === 0);
     for (const { n, finished } of this.#jobs) {
-      if (finished === 0) this.#violate(`job ${n} is lost`);
-      if (finished > 1 && this.#clean) this.#violate(`job ${n} is repeated without a failure`);
+      if (finished === 0) this.#fail(`job ${n} is lost`);
+      if (finished > 1 && this.#isClean) this.#fail(`job ${n} is repeated without a failure`);
     }
     return { violations: this.#violations, seen: this.#seen };
   }
 
-  async #until(what: string, holds: () => boolean): Promise<void> {
+  /** Advances virtual time until `isDone` returns true or a rule is violated. */
+  async #runUntil(goal: string, isDone: () => boolean): Promise<void> {
     const endMs = this.#time.nowMs + STUCK_MS;
     await this.#time.pause();
-    while (!holds() && this.#violations.length === 0) {
+    while (!isDone() && this.#violations.length === 0) {
       if (!await this.#time.step() || this.#time.nowMs > endMs) {
-        this.#violate(`stuck before ${what}`);
+        this.#fail(`stuck before ${goal}`);
       }
     }
   }
 
-  #violate(what: string): void {
-    if (this.#violations.length < 3) this.#violations.push(`${this.#time.nowMs} ms: ${what}`);
+  #fail(detail: string): void {
+    if (this.#violations.length < 3) this.#violations.push(`${this.#time.nowMs} ms: ${detail}`);
   }
 
-  /** A partition with compacted gaps, copies for another group, and perhaps a marker at its end. */
-  #log(partition: number): Log {
+  /**
+   * Generates a partition's records and jobs. It has compaction gaps, retry copies that are meant
+   * for another consumer group, and sometimes a transaction marker at its end.
+   */
+  #createLog(partition: number): Log {
     const chance = this.#chance;
-    const keys = chance.pick([1, 3, 20]);
-    const lastOf = new Map<string | undefined, Job>();
+    const keyCount = chance.pick([1, 3, 20]);
+    const lastJobByUnit = new Map<string | undefined, Job>();
     const records: IncomingRecord[] = [];
     let offset = 0n;
-    for (let left = this.#long ? 1.3 * WINDOW : chance.between(1, 60); left > 0; left--, offset++) {
+    for (
+      let left = this.#isLong ? 1.3 * COMMIT_WINDOW : chance.between(1, 60);
+      left > 0;
+      left--, offset++
+    ) {
       if (chance.hits(0.1)) offset += BigInt(chance.pick([1, 2, 5_000]));
-      const key = chance.hits(0.1) ? null : Uint8Array.of(0x80 + chance.between(1, keys));
-      const foreign = chance.hits(0.05);
-      const n = foreign ? -1 : this.#jobs.length;
+      const key = chance.hits(0.1) ? null : Uint8Array.of(0x80 + chance.between(1, keyCount));
+      const isForOtherGroup = chance.hits(0.05);
+      const n = isForOtherGroup ? -1 : this.#jobs.length;
       const meta = { id: `id-${n}`, queue: TOPIC, lang: "go", schema_version: 1, created_at: 1 };
       const envelope = { job: URN, trace_id: "trace", data: { n }, meta, attempts: 0 };
       const value = encoder.encode(JSON.stringify(envelope));
-      const headers = foreign ? [["bq-copy-for", `${TOPIC}/others`] as const] : [];
+      const headers = isForOtherGroup ? [["bq-copy-for", `${TOPIC}/others`] as const] : [];
       records.push({ topic: TOPIC, partition, offset, key, value, headers, timestampMs: 0 });
-      if (foreign) continue;
+      if (isForOtherGroup) continue;
       const unit = this.#order === "key" ? key?.join() : "all";
-      const previous = unit === undefined ? undefined : lastOf.get(unit);
+      const previous = unit === undefined ? undefined : lastJobByUnit.get(unit);
       const job = { n, partition, offset, unit, previous, finished: 0 };
-      lastOf.set(unit, job);
+      lastJobByUnit.set(unit, job);
       this.#jobs.push(job);
     }
     return { records, end: offset + BigInt(chance.between(0, 1)) };
   }
 
-  #blow(): void {
-    const failures = this.#clean ? [] : ["kill", "disconnect"];
-    const blow = this.#chance.pick(["start", "stop", "rebalance", ...failures]);
+  #disrupt(): void {
+    const failures = this.#isClean ? [] : ["kill", "disconnect"];
+    const action = this.#chance.pick(["start", "stop", "rebalance", ...failures]);
     const process = this.#chance.pick([...this.#processes]);
-    if (!this.#cluster.drained) this.#seen.add(blow);
-    if (blow === "start") this.#start();
-    else if (blow === "rebalance") this.#cluster.rebalance();
-    else if (blow === "stop") this.#stop(process);
-    else if (blow === "disconnect") this.#cluster.disconnect(process);
+    if (!this.#cluster.drained) this.#seen.add(action);
+    if (action === "start") this.#startWorker();
+    else if (action === "rebalance") this.#cluster.rebalance();
+    else if (action === "stop") this.#stopWorker(process);
+    else if (action === "disconnect") this.#cluster.disconnect(process);
     else {
       this.#processes.delete(process);
       this.#cluster.kill(process);
     }
-    if (this.#processes.size === 0) this.#start();
+    if (this.#processes.size === 0) this.#startWorker();
   }
 
-  #start(): void {
+  #startWorker(): void {
     const clock = new ProcessClock(this.#time, 0, () => 0);
     const peer: Peer = {
       clock,
@@ -203,12 +228,12 @@ class History {
       deadLetter: true,
       maxAttempts: this.#onFailure === "deadLetter" ? 1 : 3,
       onEvent: (event) => {
-        const what = event.type === "warning" ? event.code : event.type;
-        this.#seen.add(what);
-        process.warned ||= what === "commitFailed";
-        const alarming = ["commitFailed", "leaseLost", "expired", "shutdownTimedOut"];
-        if (this.#clean && alarming.includes(what)) {
-          this.#violate(`${describeEvent(event)}, without a failure`);
+        const kind = event.type === "warning" ? event.code : event.type;
+        this.#seen.add(kind);
+        process.warned ||= kind === "commitFailed";
+        const failureKinds = ["commitFailed", "leaseLost", "expired", "shutdownTimedOut"];
+        if (this.#isClean && failureKinds.includes(kind)) {
+          this.#fail(`${describeEvent(event)}, without a failure`);
         }
       },
     });
@@ -216,33 +241,33 @@ class History {
     const process: Process = Object.assign(peer, { bq, begun, warned: false });
     bq.handle(URN, (data, { signal }) => this.#handle(process, data.n as number, signal));
     bq.run({ concurrency: this.#concurrency })
-      .catch((error) => this.#violate(`a worker failed: ${error}`));
+      .catch((error) => this.#fail(`a worker failed: ${error}`));
     this.#processes.add(process);
   }
 
-  #stop(process: Process): void {
+  #stopWorker(process: Process): void {
     this.#processes.delete(process);
-    this.#stopping++;
-    const refused = process.refusedCommits > 0 && this.#commit === "background";
-    void process.bq.close().catch((error) => this.#violate(`a close failed: ${error}`)).then(() => {
-      this.#stopping--;
-      if (refused && !process.warned) this.#violate("a commit failed without a warning");
+    this.#closingCount++;
+    const mustWarn = process.refusedCommits > 0 && this.#commit === "background";
+    void process.bq.close().catch((error) => this.#fail(`a close failed: ${error}`)).then(() => {
+      this.#closingCount--;
+      if (mustWarn && !process.warned) this.#fail("a commit failed without a warning");
     });
   }
 
   async #handle(process: Process, n: number, signal: AbortSignal): Promise<void> {
     const job = this.#jobs[n];
-    if (job === undefined) return this.#violate("a copy for another group was handled");
+    if (job === undefined) return this.#fail("a copy for another group was handled");
     this.#checkStart(process, job);
     const run = { job, process, signal };
     this.#running.add(run);
     process.begun.set(job, false);
-    const slow = !this.#clean && !this.#long && this.#chance.hits(0.02);
-    const ms = slow ? 8_000 : this.#chance.pick(this.#long ? [0, 0, 1] : [0, 1, 5, 40]);
+    const isSlow = !this.#isClean && !this.#isLong && this.#chance.hits(0.02);
+    const ms = isSlow ? 8_000 : this.#chance.pick(this.#isLong ? [0, 0, 1] : [0, 1, 5, 40]);
     if (ms > 0) await process.clock.sleep(ms, signal);
     this.#running.delete(run);
     signal.throwIfAborted();
-    if (this.#chance.hits(this.#failing)) throw new Error("the handler failed");
+    if (this.#chance.hits(this.#handlerFailRate)) throw new Error("the handler failed");
     this.#finish(process, job);
   }
 
@@ -251,38 +276,42 @@ class History {
     process.begun.set(job, true);
   }
 
+  /** Checks order, concurrency and the commit window when a handler starts. */
   #checkStart(process: Process, job: Job): void {
     const { n, partition, unit, previous } = job;
     const committed = this.#cluster.committed[partition]!;
-    // The note of a commit may have told this process that another one has finished it.
+    // An uncommitted previous job must have finished. If this process never started it, any
+    // process's run counts, because commit metadata may have told this process about that run.
     if (
       previous && previous.offset >= committed &&
       !(process.begun.get(previous) ?? previous.finished > 0)
     ) {
-      this.#violate(`job ${n} is out of order: job ${previous.n} has not finished`);
+      this.#fail(`job ${n} is out of order: job ${previous.n} has not finished`);
     }
     const running = [...this.#running].filter((run) => !run.signal.aborted && !run.process.killed);
-    const beside = running.filter((run) => run.job.partition === partition);
-    if (beside.length > 0) this.#seen.add("side by side");
-    if (unit !== undefined && beside.some((run) => run.job.unit === unit)) {
-      this.#violate(`job ${n} runs beside another one of its unit`);
+    const samePartition = running.filter((run) => run.job.partition === partition);
+    if (samePartition.length > 0) this.#seen.add("side by side");
+    if (unit !== undefined && samePartition.some((run) => run.job.unit === unit)) {
+      this.#fail(`job ${n} runs beside another one of its unit`);
     }
     if (running.filter((run) => run.process === process).length >= this.#concurrency) {
-      this.#violate(`job ${n} exceeds the concurrency`);
+      this.#fail(`job ${n} exceeds the concurrency`);
     }
-    if (!this.#long) return;
-    const first = this.#jobs.findIndex(({ offset }) => offset >= committed);
-    if (n - first >= WINDOW) this.#violate(`job ${n} is ${n - first} ahead of the commit`);
-    if (n - first >= 0.9 * WINDOW) this.#seen.add("full window");
+    if (!this.#isLong) return;
+    const firstUncommitted = this.#jobs.findIndex(({ offset }) => offset >= committed);
+    if (n - firstUncommitted >= COMMIT_WINDOW) {
+      this.#fail(`job ${n} is ${n - firstUncommitted} ahead of the commit`);
+    }
+    if (n - firstUncommitted >= 0.9 * COMMIT_WINDOW) this.#seen.add("full window");
   }
 
   #checkCommit({ partition, offset }: PartitionOffset): void {
     if (offset < this.#cluster.committed[partition]! && this.#commit === "background") {
-      this.#violate(`a commit moves partition ${partition} back`);
+      this.#fail(`a commit moves partition ${partition} back`);
     }
-    const passed = this.#jobs.find((job) =>
+    const skipped = this.#jobs.find((job) =>
       job.finished === 0 && job.partition === partition && job.offset < offset
     );
-    if (passed) this.#violate(`a commit passes job ${passed.n}, which has not finished`);
+    if (skipped) this.#fail(`a commit passes job ${skipped.n}, which has not finished`);
   }
 }

@@ -1,5 +1,6 @@
 /**
- * Runs the Kafka simulation on fixed seeds: commits and the order of keys, under failures, kills and rebalances.
+ * Runs the Kafka simulation on fixed seeds, to test offset commits and per-key order under
+ * failures, kills and rebalances.
  *
  * @module
  * @level short
@@ -18,8 +19,8 @@ import { ProcessClock, Time } from "./time.ts";
 
 const SEEDS = Number(environment("BQ_SIM_SEEDS") ?? (IS_SHORT_RUN ? 100 : 2_000));
 
-/** What the histories must reach, or they would prove little. */
-const WANTED = [
+/** Each of these must occur for at least one seed, or the test would prove little. */
+const MUST_OCCUR = [
   ...["start", "stop", "rebalance", "kill", "disconnect", "side by side", "full window"],
   ...["commitFailed", "writeFailed", "leaseLost", "returned", "retried", "deadLettered"],
 ];
@@ -31,17 +32,18 @@ test(
     for (let seed = 1; seed <= SEEDS; seed++) {
       const { violations, seen } = await simulateKafka(seed);
       assert.deepEqual(violations, [], `seed ${seed}: ${violations.join("; ")}`);
-      for (const what of seen) reached.add(what);
+      for (const kind of seen) reached.add(kind);
+      // The simulation runs only on microtasks, so let the real event loop run now and then.
       if (seed % 20 === 0) await systemClock.sleep(0);
     }
-    assert.deepEqual(WANTED.filter((what) => !reached.has(what)), []);
+    assert.deepEqual(MUST_OCCUR.filter((kind) => !reached.has(kind)), []);
   },
   { timeoutMs: 900_000 },
 );
 
 test("with order by key about 64 MiB wait behind a busy key, and the rest follows", async () => {
   const urn = "urn:babel:orders:created";
-  // White space makes it 1 MiB, and is quick to parse.
+  // Padding with whitespace makes the body 1 MiB, but keeps it quick to parse.
   const value = bytes(EnvelopeCodec.encode(EnvelopeCodec.make(urn, {})).padEnd(2 ** 20));
   const record = {
     topic: TOPIC,
@@ -66,18 +68,18 @@ test("with order by key about 64 MiB wait behind a busy key, and the rest follow
   });
   const busy = Promise.withResolvers<void>();
   bq.handle(urn, () => busy.promise);
-  const until = async (holds: () => boolean): Promise<void> => {
+  const runUntil = async (isDone: () => boolean): Promise<void> => {
     await time.pause();
-    while (!holds()) assert.ok(await time.step() && time.nowMs < 60_000, "stuck");
+    while (!isDone()) assert.ok(await time.step() && time.nowMs < 60_000, "stuck");
   };
   const run = bq.run();
-  await until(() => time.nowMs > 5_000);
-  // One runs, and the others fill the bound of all that waits without a slot.
+  await runUntil(() => time.nowMs > 5_000);
+  // One message is running, and 64 more fill the 64 MiB limit for those that wait for their key.
   assert.equal(bq.health().queues[0]!.inFlight, 64 + 1);
   busy.resolve();
-  await until(() => cluster.drained);
-  let closed = false;
-  void bq.close().then(() => closed = true);
-  await until(() => closed);
+  await runUntil(() => cluster.drained);
+  let isClosed = false;
+  void bq.close().then(() => isClosed = true);
+  await runUntil(() => isClosed);
   await run;
 });

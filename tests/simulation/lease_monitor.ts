@@ -1,53 +1,54 @@
 /**
- * Checks that a worker extends each lease in time.
+ * Checks that a simulated worker extends each lease in time, even while other faults occur.
  *
  * @module
  */
 
 import type { SimulatedBroker } from "./simulated_broker.ts";
 
-/** Minimum wait of the worker between two tries to extend one lease, in milliseconds. */
+/** The worker's minimum wait between two attempts to extend the same lease. */
 const MIN_WAIT_MS = 20;
 
-/** Timers that may have fired late one after the other until the worker asks. */
+/** How many consecutive timers may precede an extension. Each may fire up to `plan.lagMs` late. */
 const LATE_TIMERS = 2;
 
-/** The maximum rounding error, in milliseconds. */
+/** The allowance for rounding errors. */
 const ROUNDING_MS = 5;
 
 /**
- * Checks that the worker extends a lease when half of the remaining time is over, despite other
- * faults. Time in which code did not yield is not counted, nor how late timers fire.
+ * Tracks when the worker must next extend one delivery's lease, which is after half of the
+ * remaining time. Time in which code blocked the event loop is excused, and so is timer lag.
  */
 export class LeaseMonitor {
   readonly #simulated: SimulatedBroker;
+  /** When the next extension is due. Infinity while none is expected. */
   #dueMs = Infinity;
-  #untilMs = Infinity;
-  #blockedMs = 0;
+  #leaseEndMs = Infinity;
+  #blockedMsAtStart = 0;
 
   constructor(simulated: SimulatedBroker) {
     this.#simulated = simulated;
   }
 
-  /** The worker has the delivery, knows that the lease lasts until then, and waits for no answer. */
+  /** Starts the countdown: the worker knows when the lease expires, and awaits no reply. */
   known(untilMs: number): void {
     const { time: { nowMs, blockedMs }, plan: { broker } } = this.#simulated;
-    const leftMs = untilMs - nowMs;
-    if (!broker.extend || leftMs <= 0) return;
-    this.#dueMs = nowMs + Math.max(leftMs / 2, Math.min(leftMs, MIN_WAIT_MS));
-    this.#untilMs = untilMs;
-    this.#blockedMs = blockedMs;
+    const remainingMs = untilMs - nowMs;
+    if (!broker.extend || remainingMs <= 0) return;
+    this.#dueMs = nowMs + Math.max(remainingMs / 2, Math.min(remainingMs, MIN_WAIT_MS));
+    this.#leaseEndMs = untilMs;
+    this.#blockedMsAtStart = blockedMs;
   }
 
-  /** The worker waits for an answer, to this question or to its settle. */
+  /** Stops the countdown while the worker waits for the reply to an extension or a settle. */
   waits(): void {
     this.#dueMs = Infinity;
   }
 
-  /** True if it should have asked by now, or by the end of the lease, when it gave up. */
+  /** True if the extension is late. Time after the lease expired is ignored: the worker gave up. */
   get overdue(): boolean {
     const { time: { nowMs, blockedMs }, plan: { lagMs } } = this.#simulated;
-    const excusedMs = blockedMs - this.#blockedMs + LATE_TIMERS * lagMs + ROUNDING_MS;
-    return Math.min(nowMs, this.#untilMs) > this.#dueMs + excusedMs;
+    const excusedMs = blockedMs - this.#blockedMsAtStart + LATE_TIMERS * lagMs + ROUNDING_MS;
+    return Math.min(nowMs, this.#leaseEndMs) > this.#dueMs + excusedMs;
   }
 }

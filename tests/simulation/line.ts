@@ -1,5 +1,6 @@
 /**
- * The simulated network between a process and the broker.
+ * The simulated network connection (_line_) between a process and the broker. It gives each call a
+ * random latency, and applies the fault that the caller has chosen.
  *
  * @module
  */
@@ -8,40 +9,42 @@ import { ConnectionError } from "../../core/errors.ts";
 import type { Host } from "./simulated_broker.ts";
 import type { Entry } from "./time.ts";
 
-/** The fault of one call to the broker. */
+/** How one call to the broker goes wrong. An empty object means that it succeeds. */
 export interface Fault {
-  /** The broker never sees it. */
+  /** The call fails with this error, and has no effect at the broker. */
   readonly before?: Error;
-  /** It has its effect, and the answer is an error. */
+  /** The call takes effect at the broker, but then fails with this error. */
   readonly after?: Error;
-  /** There is no answer, with or without the effect. */
+  /** The call hangs without a reply, either before or after it takes effect. */
   readonly hangs?: "before" | "after";
-  /** The extra delay of the answer. */
+  /** An extra delay for the reply. */
   readonly lateMs?: number;
-  /** Not even the end of the connection gives an answer. */
+  /** True if the call is not rejected when the connection breaks or closes. */
   readonly deaf?: boolean;
 }
 
 interface Call {
   readonly deaf: boolean;
+  /** The timer for the arrival of the request, and later of the reply. */
   next: Entry | null;
   reject(error: Error): void;
 }
 
-/** The delays of a late answer, in milliseconds: below every timeout of the worker, or far above. */
+/** The possible delays of a late reply. Each is below the worker's timeouts, or far above them. */
 export const LATE_MS: readonly number[] = [100, 2_000, 12_000, 45_000];
 
 /** The connection of one process to the broker. */
 export class Line {
   readonly #host: Host;
-  readonly #calls: Set<Call> = new Set();
+  readonly #pendingCalls: Set<Call> = new Set();
+  /** True while connected. The transport sets it. */
   up = false;
 
   constructor(host: Host) {
     this.#host = host;
   }
 
-  /** The time that one way takes now. */
+  /** A random one-way latency, drawn on each read. At most 1 ms once the faults are off. */
   get wayMs(): number {
     const { chance, plan, faults } = this.#host.simulated;
     return chance.between(
@@ -50,45 +53,45 @@ export class Line {
     );
   }
 
-  /** A call: the way to the broker, its effect, and the way back. */
+  /** Makes a call: waits for the request to arrive, runs `effect`, and waits for the reply. */
   ask<T>(effect: () => T, fault: Fault = {}): Promise<T> {
     const { time } = this.#host.simulated;
     return new Promise((resolve, reject) => {
-      const end = (answer: () => void): void => {
-        if (!this.#calls.delete(call)) return;
+      const finish = (answer: () => void): void => {
+        if (!this.#pendingCalls.delete(call)) return;
         if (this.#host.alive) answer();
       };
       const call: Call = {
         deaf: fault.deaf ?? false,
         next: null,
-        reject: (error) => end(() => reject(error)),
+        reject: (error) => finish(() => reject(error)),
       };
-      this.#calls.add(call);
-      const sent = this.up;
-      const back = (answer: () => void): void => {
-        call.next = time.at(this.wayMs + (fault.lateMs ?? 0), () => end(answer));
+      this.#pendingCalls.add(call);
+      const wasSent = this.up;
+      const sendReply = (answer: () => void): void => {
+        call.next = time.at(this.wayMs + (fault.lateMs ?? 0), () => finish(answer));
       };
       call.next = time.at(this.wayMs, () => {
         if (fault.hangs === "before") return;
-        const error = sent ? fault.before : new ConnectionError("the connection is down");
-        if (error) return back(() => reject(error));
+        const error = wasSent ? fault.before : new ConnectionError("the connection is down");
+        if (error) return sendReply(() => reject(error));
         let result: T;
         try {
           result = effect();
         } catch (error) {
-          return back(() => reject(error));
+          return sendReply(() => reject(error));
         }
         if (fault.hangs === "after") return;
         const { after } = fault;
-        back(() => after ? reject(after) : resolve(result));
+        sendReply(() => after ? reject(after) : resolve(result));
       });
     });
   }
 
-  /** Ends every call that is under way; what was sent may have its effect all the same. */
+  /** Rejects all pending calls that are not `deaf`. A request in transit may still take effect. */
   cut(error: Error): void {
     const { chance, time } = this.#host.simulated;
-    for (const call of [...this.#calls]) {
+    for (const call of [...this.#pendingCalls]) {
       if (call.deaf) continue;
       if (call.next && chance.hits(0.5)) time.cancel(call.next);
       call.reject(error);

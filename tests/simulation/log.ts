@@ -1,48 +1,48 @@
 /**
- * Records the steps and the violations of a history.
+ * Records what happens in the simulation of one seed, and which rules it violates.
  *
  * @module
  */
 
 import type { Time } from "./time.ts";
 
-/** The trace of a history, and what went against a rule in it. */
+/** The rule violations, and optionally a trace of every action. */
 export class Log {
   readonly #time: Time;
   readonly #lines: string[] | null;
   readonly violations: string[] = [];
-  /** Kinds of things that happened: each fault that struck, each event and each settlement. */
+  /** The kinds of faults, events and settlements that occurred, for coverage checks. */
   readonly seen: Set<string> = new Set();
 
-  /** Without `traced` only violations are kept: a trace costs more than the history. */
+  /** Tracing is optional, because it costs more than the simulation itself. */
   constructor(time: Time, traced: boolean) {
     this.#time = time;
     this.#lines = traced ? [] : null;
   }
 
-  /** True if steps are written down. */
+  /** True if a trace is kept. */
   get traced(): boolean {
     return this.#lines !== null;
   }
 
-  /** The steps so far, one line each. */
+  /** The trace so far. Empty if tracing is off. */
   get lines(): readonly string[] {
     return this.#lines ?? [];
   }
 
-  /** Writes one step down: who did what. */
-  step(who: string, what: string): void {
-    this.#lines?.push(`${this.#stamp()} ${who.padEnd(8)} ${what}`);
+  /** Adds a line to the trace, if tracing is on. */
+  step(actor: string, action: string): void {
+    this.#lines?.push(`${this.#timestamp()} ${actor.padEnd(8)} ${action}`);
   }
 
-  /** A rule was broken. */
+  /** Records a violation of a rule. It does not throw. */
   broken(rule: string, detail: string): void {
-    const line = `${this.#stamp()} BROKEN   ${rule}: ${detail}`;
+    const line = `${this.#timestamp()} BROKEN   ${rule}: ${detail}`;
     this.violations.push(line);
     this.#lines?.push(line);
   }
 
-  #stamp(): string {
+  #timestamp(): string {
     return `${this.#time.nowMs.toFixed(1).padStart(10)} ms`;
   }
 }

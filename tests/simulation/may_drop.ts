@@ -1,45 +1,46 @@
 /**
- * An independent model of when the contract allows a worker to drop a message.
+ * Decides whether a worker may _drop_ a message: acknowledge it although no handler succeeded.
+ * This follows the decision tables in `docs/contract/`, so that it is independent of the worker.
  *
  * @module
  */
 
-import { type Delivered, recordsOff as hasRecordsOff } from "./delivered.ts";
+import { type Delivered, isDeadLetterOff } from "./delivered.ts";
 import type { BabelQueueOptions } from "../../runtime/api/options.ts";
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 
-/**
- * Checks whether options and policy allow that this message is acknowledged although no handler
- * returned for it. Written from the decision tables of the contract, not from the worker.
- */
+/** Returns true if the client's options and the transport's policy allow dropping this message. */
 export function mayDrop(
   options: BabelQueueOptions,
   policy: SettlementPolicy,
   delivered: Delivered,
 ): boolean {
   const { onUnknownUrn = "fail", maxAttempts = 3 } = options;
-  const recordsOff = hasRecordsOff(options);
-  const atCap = delivered.reconciled + 1 >= maxAttempts;
-  const spent = recordsOff && policy.exhaustedOff === "drop" && atCap;
+  const deadLetterOff = isDeadLetterOff(options);
+  const isLastAttempt = delivered.reconciled + 1 >= maxAttempts;
+  const dropsOnFailure = deadLetterOff && policy.exhaustedOff === "drop" && isLastAttempt;
   switch (delivered.kind) {
     case "good":
     case "foreign":
-      if (delivered.neverSettled) return recordsOff && policy.exhaustedOff === "drop";
+      // A message that is blamed for crashing workers fails for good, without a handler call.
+      if (delivered.neverSettled) return deadLetterOff && policy.exhaustedOff === "drop";
       if (delivered.handler === null) return false;
-      return spent || (delivered.handler.final && recordsOff && policy.exhaustedOff === "drop");
+      // `final` means that the handler threw a `NonRetriableError`.
+      return dropsOnFailure ||
+        (delivered.handler.final && deadLetterOff && policy.exhaustedOff === "drop");
     case "unknown":
       if (onUnknownUrn === "delete") return true;
-      if (onUnknownUrn === "dead_letter") return recordsOff;
-      if (onUnknownUrn === "release") return spent && policy.release === "counted";
-      return spent;
+      if (onUnknownUrn === "dead_letter") return deadLetterOff;
+      if (onUnknownUrn === "release") return dropsOnFailure && policy.release === "counted";
+      return dropsOnFailure;
     case "poison": {
       if (policy.poison.deletable && onUnknownUrn === "delete") return true;
-      if (!recordsOff) return false;
+      if (!deadLetterOff) return false;
       const route = onUnknownUrn === "dead_letter" ? policy.poison.optedOut : policy.poison.off;
-      return route === "drop" || (route === "retry" && atCap);
+      return route === "drop" || (route === "retry" && isLastAttempt);
     }
     case "gated":
       return onUnknownUrn === "delete" ||
-        (recordsOff && (policy.gatedOff ?? "drop") === "drop");
+        (deadLetterOff && (policy.gatedOff ?? "drop") === "drop");
   }
 }

@@ -1,17 +1,25 @@
 /**
- * The kind of a message for a worker. `foreign` is a good one of another SDK, with a count of its
- * own; `bare` is one without a count, which some policies and `strict` take for poison.
+ * Tracks what happens to each message in a simulation, and builds and inspects message bodies.
+ * Every body contains its message's _serial_ number, which identifies copies and dead letters too.
  *
  * @module
  */
 
 import { bytes, text } from "../fixtures/bytes.ts";
 
+/**
+ * - `good`: valid, and published by this library.
+ * - `foreign`: valid, but from another SDK and with its own attempt count.
+ * - `bare`: has no attempt count, which makes it poison under `strict` and some policies.
+ * - `unknown`: has `UNKNOWN_URN`.
+ * - `poison`: not a valid envelope.
+ * - `gated`: has an unsupported schema version in the broker's metadata.
+ */
 export type MessageKind = "good" | "foreign" | "bare" | "unknown" | "poison" | "gated";
 
 /** The URNs that workers have handlers for. */
 export const KNOWN_URNS: readonly string[] = ["urn:sim:plain", "urn:sim:patient"];
-/** The URN that only the last worker has a handler for. */
+/** Only the worker that empties the queues at the end has a handler for this URN. */
 export const UNKNOWN_URN = "urn:sim:unknown";
 
 /** The simulation's record of one published message. */
@@ -19,25 +27,25 @@ export interface Message {
   readonly serial: number;
   readonly kind: MessageKind;
   readonly queue: string;
-  /** `refused`: the publish was reported as failed. */
+  /** The result that the publisher saw. `refused` means a definite failure. */
   published: "pending" | "confirmed" | "uncertain" | "refused";
-  /** Times a handler returned for it in time or not. */
+  /** How often a handler returned for it, even after a timeout. */
   handled: number;
-  /** Records of it on a dead-letter queue. */
+  /** How often it was dead-lettered. */
   records: number;
-  /** Times it was acknowledged unhandled, as policy and options allow. */
+  /** How often it was acknowledged without being handled, as the policy and options may allow. */
   dropped: number;
-  /** Copies that the broker made of it by mistake. */
+  /** Counts the duplicates that faults create, so that they can be limited. */
   twins: number;
-  /** True if it ends every process that handles it, until the faults end. */
+  /** True if it kills every process that handles it, until the faults are turned off. */
   deadly: boolean;
 }
 
-/** Every message of a history, by its serial number. */
+/** All the messages of one simulation, indexed by serial number. */
 export class Messages {
   readonly #all: Message[] = [];
 
-  /** A new one; its number is in every form of its body. */
+  /** Registers a new message with the next serial number. */
   make(kind: MessageKind, queue: string): Message {
     const message: Message = {
       serial: this.#all.length,
@@ -63,20 +71,20 @@ export class Messages {
   }
 }
 
-/** The serial number in a body, or in a record made of it; -1 when there is none. */
+/** Returns the serial number in a body or a dead letter, or -1 if there is none. */
 export function serialOf(body: Uint8Array): number {
   const json = text(body);
-  const found = /serial\W*(\d+)/.exec(json) ?? /serial\W*(\d+)/.exec(unwrapped(json));
-  return found ? Number(found[1]) : -1;
+  const match = /serial\W*(\d+)/.exec(json) ?? /serial\W*(\d+)/.exec(decodeRawBody(json));
+  return match ? Number(match[1]) : -1;
 }
 
-/** Bytes that are no text stand in a record as base64. */
-function unwrapped(text: string): string {
+/** Decodes the base64 in which a dead letter stores a body that is not text, or returns `""`. */
+function decodeRawBody(text: string): string {
   const raw = /^\{"raw":"([A-Za-z0-9+/=]*)","raw_encoding":"base64"/.exec(text);
   return raw ? atob(raw[1]!) : "";
 }
 
-/** The count in a body that can be read; null otherwise. */
+/** Returns a body's `attempts`, or null if it is missing or the body is not JSON. */
 export function attemptsOf(body: Uint8Array): number | null {
   try {
     const { attempts } = JSON.parse(text(body)) as { attempts?: unknown };
@@ -86,15 +94,15 @@ export function attemptsOf(body: Uint8Array): number | null {
   }
 }
 
-/** A body with `attempts` one higher, as the script of the zset layout reserves it; one without a count as it is. */
-export function raised(body: Uint8Array): Uint8Array {
+/** Increments a body's `attempts`, if present, as a reserve on the Redis layout `zset` does. */
+export function incrementAttempts(body: Uint8Array): Uint8Array {
   const attempts = attemptsOf(body);
   if (attempts === null) return body;
-  const whole = JSON.parse(text(body)) as object;
-  return bytes(JSON.stringify({ ...whole, attempts: attempts + 1 }));
+  const envelope = JSON.parse(text(body)) as object;
+  return bytes(JSON.stringify({ ...envelope, attempts: attempts + 1 }));
 }
 
-/** `attempts` in the `dead_letter` block of a record; null when there is none. */
+/** Returns `attempts` from a dead letter's `dead_letter` block, or null if there is none. */
 export function recordedAttemptsOf(record: Uint8Array): number | null {
   try {
     const { dead_letter } = JSON.parse(text(record)) as {
@@ -106,30 +114,30 @@ export function recordedAttemptsOf(record: Uint8Array): number | null {
   }
 }
 
-/** A body that no publisher of this library would write. `form` chooses among those of a kind. */
-export function foreignBody(message: Message, form: number, queue: string): Uint8Array {
+/** Builds a body that this library would not publish. `variant` selects among those of its kind. */
+export function foreignBody(message: Message, variant: number, queue: string): Uint8Array {
   const { serial, kind } = message;
-  const whole = {
-    job: kind === "unknown" ? UNKNOWN_URN : KNOWN_URNS[form % KNOWN_URNS.length],
+  const envelope = {
+    job: kind === "unknown" ? UNKNOWN_URN : KNOWN_URNS[variant % KNOWN_URNS.length],
     trace_id: `trace-${serial}`,
     data: { serial },
     meta: { id: `id-${serial}`, queue, lang: "php", schema_version: 1, created_at: 1 },
-    attempts: kind === "foreign" || kind === "unknown" ? form % 3 : 0,
+    attempts: kind === "foreign" || kind === "unknown" ? variant % 3 : 0,
   };
-  if (kind === "bare") return bytes(JSON.stringify({ ...whole, attempts: undefined }));
-  if (kind !== "poison") return bytes(JSON.stringify(whole));
-  switch (form % 5) {
+  if (kind === "bare") return bytes(JSON.stringify({ ...envelope, attempts: undefined }));
+  if (kind !== "poison") return bytes(JSON.stringify(envelope));
+  switch (variant % 5) {
     case 0:
       return bytes(`serial ${serial}, no JSON`);
     case 1:
       return new Uint8Array([0xff, 0xfe, ...bytes(`serial ${serial}`)]);
     case 2:
-      return bytes(JSON.stringify({ ...whole, job: " " }));
+      return bytes(JSON.stringify({ ...envelope, job: " " }));
     case 3:
-      return bytes(JSON.stringify({ ...whole, data: [serial], serial }));
+      return bytes(JSON.stringify({ ...envelope, data: [serial], serial }));
     default:
       return bytes(
-        JSON.stringify({ ...whole, meta: { ...whole.meta, schema_version: 2 } }),
+        JSON.stringify({ ...envelope, meta: { ...envelope.meta, schema_version: 2 } }),
       );
   }
 }

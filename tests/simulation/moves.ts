@@ -1,5 +1,6 @@
 /**
- * Checks each move of a delivery against the table at the top of `active_delivery.ts`.
+ * Checks every state transition (_move_) of a delivery in the real worker against the table at the
+ * top of `runtime/delivery/active_delivery.ts`.
  *
  * @module
  */
@@ -9,7 +10,7 @@ import {
   type ActiveDeliveryState,
 } from "../../runtime/delivery/active_delivery.ts";
 
-/** The moves of the table, without those to `deciding` before an outcome, and to `gone`. */
+/** The table's rows, in its order. `isAllowed` adds the moves to `deciding` and `gone`. */
 export const MOVES: Readonly<Record<ActiveDeliveryState, readonly ActiveDeliveryState[]>> = {
   arrived: ["ready"],
   ready: ["running", "queued", "rateLimited"],
@@ -33,18 +34,19 @@ const STATES = Object.keys(MOVES);
 
 function isAllowed(from: ActiveDeliveryState, to: ActiveDeliveryState): boolean {
   if (to === "gone") return from !== "gone";
+  // Every state that is listed above `deciding` has no outcome yet, and may move to `deciding`.
   return MOVES[from].includes(to) ||
     (to === "deciding" && STATES.indexOf(from) < STATES.indexOf(to));
 }
 
-/** Reports every other move while `work` runs. */
+/** Patches `ActiveDelivery.moveTo` while `work` runs, in order to report every illegal move. */
 export async function checkingMoves<T>(
-  broken: (move: string) => void,
+  onIllegalMove: (move: string) => void,
   work: () => Promise<T>,
 ): Promise<T> {
   const { moveTo } = ActiveDelivery.prototype;
   ActiveDelivery.prototype.moveTo = function (this: ActiveDelivery, state) {
-    if (!isAllowed(this.state, state)) broken(`${this.state} to ${state}`);
+    if (!isAllowed(this.state, state)) onIllegalMove(`${this.state} to ${state}`);
     moveTo.call(this, state);
   };
   try {

@@ -1,5 +1,6 @@
 /**
- * Draws the broker's behaviour and the client's options for one history.
+ * Chooses at random the _plan_ for the simulation of one seed: how the broker behaves, the client's
+ * options and the workload. `faults.ts` chooses the faults.
  *
  * @module
  */
@@ -18,65 +19,70 @@ import { sqsPolicy } from "../../transports/sqs/policy.ts";
 import type { Chance } from "./chance.ts";
 import type { FlowPlan } from "./flow/plan.ts";
 
-/** The behaviour of the simulated broker. */
+/** How the simulated broker behaves. */
 export interface BrokerPlan {
-  /** The duration of a lease; null = until the connection ends. */
+  /** The duration of a lease. Null if a message is held until the connection closes. */
   readonly leaseMs: number | null;
-  /** The real duration of a lease, as a fraction of the announced one. */
+  /** The actual duration of a lease divided by `leaseMs`, which simulates clock drift. */
   readonly leaseDrift: number;
   /** True if a lease can be extended. */
   readonly extend: boolean;
-  /** Receives at a time. */
   readonly maxConcurrentReceives: number;
-  /** The broker's counter: nothing, deliveries beside the body or in it, or a header on the copy. */
+  /**
+   * Where the broker counts: nowhere (`none`), in its own delivery counter (`floor`), in the body's
+   * `attempts` (`body`), or in a header on a retry's copy that overrides the body (`replaces`).
+   */
   readonly counting: "none" | "floor" | "body" | "replaces";
-  /** True if a retry is a copy and an acknowledgement, so that one can fail without the other. */
+  /** True if a retry publishes a copy and then acknowledges, so one can fail without the other. */
   readonly copies: boolean;
-  /** True if giving back unchanged counts all the same. */
+  /** True if a plain requeue also raises the delivery count. */
   readonly returnCounts: boolean;
-  /** True if a message that is given back goes to the end of its queue, unless it only waited and may keep its place. */
+  /** True if a requeue goes to the back of the queue, unless `returnsInPlace` applies to it. */
   readonly returnsToEnd: boolean;
-  /** True if a delivery tells how often its message came back without a settle. */
+  /** True if a delivery reports how often its message came back without being settled. */
   readonly marksCrashes: boolean;
   /** The number of deliveries after which the broker itself dead-letters a message. */
   readonly deliveryLimit: number;
   /**
-   * Set if, as on a quorum queue, a return uses up that limit without being an attempt. The transport then returns a
-   * message as a copy, or calls it a suspect, from these counts on.
+   * Set for a RabbitMQ quorum queue, where a requeue counts towards `deliveryLimit` but is not an
+   * attempt. From these counts on, the transport requeues a message as a copy, or suspects it of
+   * crashing workers.
    */
   readonly marks?: CountThresholds;
-  /** True if the broker pushes, and so is told the size of the window. */
+  /** True if the broker pushes messages, so the worker tells it how many to send (`resize`). */
   readonly resizes: boolean;
-  /** True if messages carry a native schema version. */
+  /** True if the broker's metadata carries each message's schema version. */
   readonly gate: boolean;
-  /** Maximum way of a call to the broker, and of the answer back. */
+  /** The maximum one-way network latency. */
   readonly latencyMs: number;
 }
 
-/** All that is drawn for one history beside its faults. */
+/** All the random settings of one simulation, apart from its faults. */
 export interface Plan {
   readonly policy: SettlementPolicy;
   readonly broker: BrokerPlan;
   readonly options: BabelQueueOptions;
+  /** The timeout of the handler for `urn:sim:patient`. The other handlers use `options`. */
   readonly handlerTimeoutMs: number;
   readonly messages: number;
+  /** The length of the first phase, in which messages are published and faults are scheduled. */
   readonly horizonMs: number;
   readonly workers: number;
-  /** The maximum lateness of timers on a busy event loop. */
+  /** The maximum time by which a timer fires late, as on a busy event loop. */
   readonly lagMs: number;
   readonly queues: readonly string[];
-  /** Set where the workers control their flow. */
+  /** Set if the workers use flow control, such as pauses, rate limits and batches. */
   readonly flow?: FlowPlan;
 }
 
-interface Kind {
+interface BrokerProfile {
   readonly policy: () => SettlementPolicy;
   readonly leases: boolean;
   readonly counting: BrokerPlan["counting"];
   readonly copies: boolean;
 }
 
-/** Lower than a real queue's, so that a few lost connections reach them. */
+/** These thresholds are lower than a real queue's, so that a few lost connections reach them. */
 const QUORUM: CountThresholds = {
   limit: 12,
   copied: 1,
@@ -85,25 +91,23 @@ const QUORUM: CountThresholds = {
   last: Infinity,
 };
 
-const KINDS: readonly Kind[] = [
+const PROFILES: readonly BrokerProfile[] = [
   { policy: memoryPolicy, leases: true, counting: "none", copies: false },
-  kind(() => redisPolicy({ layout: "legacy" }), true, "none", true),
-  kind(() => redisPolicy({ layout: "zset" }), true, "body", false),
-  kind(rabbitmqPolicy, false, "none", true),
-  kind(sqsPolicy, true, "floor", false),
-  kind(serviceBusPolicy, true, "floor", false),
-  kind(() => kafkaPolicy({ tiers: true }), false, "replaces", true),
-  kind(() => kafkaPolicy({ tiers: false }), false, "replaces", true),
-  kind(() => pulsarPolicy({ subscriptionType: "Shared" }), false, "replaces", true),
-  kind(() => pulsarPolicy({ subscriptionType: "Exclusive" }), false, "replaces", true),
-  kind(artemisPolicy, false, "floor", false),
+  // The arguments are `policy`, `leases`, `counting` and `copies`.
+  profile(() => redisPolicy({ layout: "legacy" }), true, "none", true),
+  profile(() => redisPolicy({ layout: "zset" }), true, "body", false),
+  profile(rabbitmqPolicy, false, "none", true),
+  profile(sqsPolicy, true, "floor", false),
+  profile(serviceBusPolicy, true, "floor", false),
+  profile(() => kafkaPolicy({ tiers: true }), false, "replaces", true),
+  profile(() => kafkaPolicy({ tiers: false }), false, "replaces", true),
+  profile(() => pulsarPolicy({ subscriptionType: "Shared" }), false, "replaces", true),
+  profile(() => pulsarPolicy({ subscriptionType: "Exclusive" }), false, "replaces", true),
+  profile(artemisPolicy, false, "floor", false),
 ];
 
-/**
- * Returns the counting policy of a broker. If returns raise its count, the count does not show
- * crashes.
- */
-function countOf(
+/** Returns the policy's `brokerCount`. A counter that requeues also raise cannot reveal crashes. */
+function brokerCountFor(
   counting: BrokerPlan["counting"],
   returnCounts: boolean,
 ): SettlementPolicy["brokerCount"] {
@@ -111,42 +115,42 @@ function countOf(
   return counting === "floor" && !returnCounts ? "beside" : "none";
 }
 
-function kind(
+function profile(
   policy: () => SettlementPolicy,
   leases: boolean,
   counting: BrokerPlan["counting"],
   copies: boolean,
-): Kind {
+): BrokerProfile {
   return { policy, leases, counting, copies };
 }
 
-/** Draws a history. Most brokers are like a real one; some mix what no real one does yet. */
+/** Chooses a plan. Most mimic a real broker, but some mix traits as no real broker does yet. */
 export function drawPlan(chance: Chance): Plan {
-  const base = chance.pick(KINDS);
-  const mixed = chance.hits(0.25);
-  const leases = mixed ? chance.hits(0.5) : base.leases;
-  // The longest is above every timeout of the worker.
+  const base = chance.pick(PROFILES);
+  const isMixed = chance.hits(0.25);
+  const leases = isMixed ? chance.hits(0.5) : base.leases;
+  // The longest horizon exceeds every timeout of the worker.
   const horizonMs = chance.pick([500, 5_000, 5_000, 40_000, 40_000, 120_000]);
-  const long = horizonMs > 60_000;
-  const counting = mixed ? chance.pick(["none", "floor", "replaces"] as const) : base.counting;
+  const isLong = horizonMs > 60_000;
+  const counting = isMixed ? chance.pick(["none", "floor", "replaces"] as const) : base.counting;
   const returnCounts = chance.hits(0.3);
   const returnsInPlace = !returnCounts && chance.hits(0.6);
-  const looksAhead = (returnsInPlace || returnCounts) && chance.hits(0.5);
+  const prefetches = (returnsInPlace || returnCounts) && chance.hits(0.5);
   const policy = {
     ...base.policy(),
-    brokerCount: countOf(counting, returnCounts),
+    brokerCount: brokerCountFor(counting, returnCounts),
     returnCounts,
     returnsInPlace,
-    maxLookAhead: looksAhead ? chance.pick([2, 6]) : 0,
+    maxLookAhead: prefetches ? chance.pick([2, 6]) : 0,
   };
   const broker: BrokerPlan = {
-    leaseMs: leases ? chance.pick(long ? [2_000, 30_000] : [60, 300, 2_000, 30_000]) : null,
+    leaseMs: leases ? chance.pick(isLong ? [2_000, 30_000] : [60, 300, 2_000, 30_000]) : null,
     leaseDrift: chance.pick([1, 1, 1, 0.9, 1.1]),
     extend: leases && chance.hits(0.8),
     maxConcurrentReceives: chance.between(1, 3),
     counting,
-    // A broker that counts deliveries would restart its count with every copy.
-    copies: mixed ? counting !== "floor" && chance.hits(0.5) : base.copies,
+    // A broker's own delivery counter would restart with every copy, so the two are never combined.
+    copies: isMixed ? counting !== "floor" && chance.hits(0.5) : base.copies,
     returnCounts,
     returnsToEnd: chance.hits(0.3),
     marksCrashes: counting !== "floor" && chance.hits(0.3),
@@ -160,7 +164,7 @@ export function drawPlan(chance: Chance): Plan {
   return {
     policy,
     broker: isQuorum ? { ...broker, marks: QUORUM, deliveryLimit: QUORUM.limit } : broker,
-    options: drawOptions(chance, long),
+    options: drawOptions(chance, isLong),
     handlerTimeoutMs: chance.pick([50, 500, 5_000, 60_000]),
     messages: chance.between(1, 16),
     horizonMs,
@@ -170,7 +174,7 @@ export function drawPlan(chance: Chance): Plan {
   };
 }
 
-function drawOptions(chance: Chance, long: boolean): BabelQueueOptions {
+function drawOptions(chance: Chance, isLong: boolean): BabelQueueOptions {
   const onUnknownUrn = chance.pick(
     [undefined, "fail", "delete", "release", "dead_letter"] as const,
   );
@@ -189,7 +193,7 @@ function drawOptions(chance: Chance, long: boolean): BabelQueueOptions {
     ...(chance.hits(0.5) ? { prefetch: chance.between(1, 4) } : {}),
     strict: chance.hits(0.2),
     handlerTimeoutMs: chance.pick([200, 2_000, 60_000]),
-    pollTimeoutMs: chance.pick(long ? [1_000, 5_000] : [100, 1_000, 5_000]),
+    pollTimeoutMs: chance.pick(isLong ? [1_000, 5_000] : [100, 1_000, 5_000]),
   };
 }
 

@@ -1,5 +1,7 @@
 /**
- * A simulated process with one client.
+ * A simulated process: one real `BabelQueue` client with its own connection and clock. `script.ts`
+ * starts, stops and kills processes. Each call to the client is tracked in `calls`, so that the
+ * simulation can check its deadlines. A _step_ is one event in virtual time.
  *
  * @module
  */
@@ -7,7 +9,7 @@
 import { BabelQueue } from "../../runtime/babel_queue.ts";
 import type { BabelQueueEvent } from "../../runtime/api/events.ts";
 import type { BabelQueueOptions } from "../../runtime/api/options.ts";
-import { closedClean, countsMatchEvents, ended } from "./audit.ts";
+import { checkCleanClose, checkConsumeCounts, checkRunEnded } from "./audit.ts";
 import { Calls, type OpenCall } from "./calls.ts";
 import { FlowControl } from "./flow/control.ts";
 import { Handlers } from "./flow/handlers.ts";
@@ -19,20 +21,20 @@ import { ProcessClock } from "./time.ts";
 import { SimTransport } from "./transport.ts";
 import type { Host, SimulatedBroker } from "./simulated_broker.ts";
 
-/** A `run`, a `consume` or pushed work that goes on. */
+/** A pending call of `run`, `consume` or `consumeFrom`. The last of these is _pushed work_. */
 export interface Run {
   readonly call: OpenCall;
   readonly queues: readonly string[];
   readonly sinceMs: number;
   readonly sinceStep: number;
   readonly maxMessages: number;
-  /** True if it has a signal to force it. */
+  /** True if the call was given a `forceSignal`. */
   readonly forcible: boolean;
-  /** Marks the subscriptions of pushed work. */
+  /** For pushed work, a unique token that its subscriptions also carry. */
   readonly pushed?: object;
 }
 
-/** One process: a client over its own connection, under its own clock. It can be killed. */
+/** A process that publishes, runs a worker, or both. */
 export class Process implements Host {
   readonly name: string;
   readonly bornAtMs: number;
@@ -45,22 +47,26 @@ export class Process implements Host {
   readonly client: BabelQueue;
   readonly calls: Calls;
   readonly publisher: Publisher;
+  /** The pending `run` and `consume` calls. Pushed work is in `pushes`. */
   readonly runs: Set<Run> = new Set();
   readonly pushes: Set<Run> = new Set();
+  /** Every signal given to the client. In a worker, `signal` and `forceSignal` alternate. */
   readonly signals: CountedAbort[] = [];
+  /** The number of events emitted, by type. */
   readonly events: Map<string, number> = new Map();
+  /** The time that the client is allowed for a graceful stop. */
   readonly stopBoundMs: number;
-  /** When the first request to stop its runs has to be done with everything, a close included. */
-  #stopByMs = Infinity;
-  /** Messages that shutdowns reported as unfinished. */
+  /** The deadline set by the first graceful stop signal. It also applies to a later `close()`. */
+  #stopDeadlineMs = Infinity;
+  /** The total number of messages that `shutdownTimedOut` events reported as unfinished. */
   unfinished = 0;
-  /** Messages that the events `publishFailed` have counted. */
+  /** The total number of messages that `publishFailed` events reported. */
   failedPublishes = 0;
   alive = true;
   closed = false;
-  /** True until it is asked to stop. */
+  /** True until the process is signalled, closed or killed. Until then, finished runs restart. */
   wanted = true;
-  /** Begins another one in its place. */
+  /** Schedules a new process to replace this one. `script.ts` sets it. */
   replace: () => void = () => {};
 
   constructor(
@@ -91,7 +97,7 @@ export class Process implements Host {
       ...this.flow?.options,
       clock: this.clock,
       random: () => chance.next(),
-      onEvent: (event) => this.#note(event),
+      onEvent: (event) => this.#recordEvent(event),
     });
     const { handlerTimeoutMs = 1_800_000 } = options;
     const handlers = this.flow && new Handlers(this);
@@ -108,7 +114,7 @@ export class Process implements Host {
     return this.clock.now();
   }
 
-  /** Opens the connection early, and reads the events to their end. */
+  /** Sometimes calls `connect()` up front, and sometimes iterates over `events()` to its end. */
   begin(): void {
     const { chance } = this.simulated;
     if (chance.hits(0.2)) this.calls.follow("connect()", this.client.connect(), 30_000);
@@ -119,27 +125,29 @@ export class Process implements Host {
     this.calls.follow("events()", read(), null);
   }
 
-  /** Works on the queues, by `run` or, at times, by `consume`. */
+  /** Calls `run`, or sometimes `consume`. With `drain`, always calls `run` and never restarts. */
   work(drain = false): void {
     if (!this.alive || !this.wanted) return;
     const { chance, plan, time, faults } = this.simulated;
     const stop = new CountedAbort();
     const force = new CountedAbort();
     this.signals.push(stop, force);
-    const once = !drain && plan.queues.length === 1 && chance.hits(0.25);
-    const maxMessages = once && chance.hits(0.5) ? chance.between(1, 6) : Infinity;
-    const first = this.signals.length === 2;
+    const usesConsume = !drain && plan.queues.length === 1 && chance.hits(0.25);
+    const maxMessages = usesConsume && chance.hits(0.5) ? chance.between(1, 6) : Infinity;
+    const isFirstRun = this.signals.length === 2;
     if (!drain && chance.hits(0.02)) stop.abort();
     const flow = plan.flow?.repeatsOptions ? this.flow?.options : {};
-    const promise: Promise<unknown> = once
+    const promise: Promise<unknown> = usesConsume
       ? this.client.consume({
         ...flow,
         waitMs: chance.pick([1, 200, 2_000]),
         signal: stop.signal,
         ...(maxMessages < Infinity ? { maxMessages } : {}),
       }).then((counts) => {
-        // Later ones follow others, whose last events may come among their own.
-        if (first && this.alive && !faults.knows("work is pushed")) countsMatchEvents(this, counts);
+        // Only the first run's counts can be compared, as later runs share `events` with others.
+        if (isFirstRun && this.alive && !faults.knows("work is pushed")) {
+          checkConsumeCounts(this, counts);
+        }
       })
       : this.client.run({
         ...flow,
@@ -147,10 +155,10 @@ export class Process implements Host {
         signal: stop.signal,
         forceSignal: force.signal,
       });
-    const label = once ? `consume(${maxMessages})` : "run()";
+    const label = usesConsume ? `consume(${maxMessages})` : "run()";
     const call = this.calls.follow(label, promise, null, () => {
       this.runs.delete(run);
-      ended(this, run);
+      checkRunEnded(this, run);
       if (this.wanted && !drain) time.at(chance.pick([0, 100, 2_000]), () => this.work());
     });
     const run: Run = {
@@ -159,12 +167,12 @@ export class Process implements Host {
       sinceMs: time.nowMs,
       sinceStep: time.steps,
       maxMessages,
-      forcible: !once,
+      forcible: !usesConsume,
     };
     this.runs.add(run);
   }
 
-  /** Works on a few messages as a webhook does, beside its other work. */
+  /** Handles a few messages through `consumeFrom`, as a webhook does, alongside any other run. */
   push(): void {
     const { chance, plan, time } = this.simulated;
     if (!this.wanted || !this.transport.line.up) return;
@@ -175,14 +183,14 @@ export class Process implements Host {
     }, { queue, maxMessages });
     const call = this.calls.follow(`consumeFrom(${maxMessages})`, promise, null, () => {
       this.pushes.delete(run);
-      ended(this, run);
+      checkRunEnded(this, run);
     });
     const since = { sinceMs: time.nowMs, sinceStep: time.steps };
     const run: Run = { call, queues: [queue], ...since, maxMessages, forcible: false, pushed };
     this.pushes.add(run);
   }
 
-  /** A fatal error: the run that met it ends gracefully. */
+  /** Sets a deadline for the run that got a fatal error from a broker call issued in `step`. */
   fatal(step: number, pushed: object | undefined): void {
     for (const run of this.pushes) if (run.pushed === pushed) this.calls.limit(run.call, 1_000);
     if (pushed) return;
@@ -191,19 +199,22 @@ export class Process implements Host {
     }
   }
 
-  /** `stop()`, and its bound on every run. */
+  /** Calls `stop()`. Both that call and every run must finish within `stopBoundMs`. */
   async stop(): Promise<void> {
-    this.#limitRuns();
+    this.#setRunDeadlines();
     const promise = this.client.stop();
     this.calls.follow("stop()", promise, this.stopBoundMs);
     await promise;
   }
 
-  /** Aborts the signals of the runs: the first asks, the second forces. */
+  /** Aborts each run's `signal` (or `forceSignal`, if `forced`), and sets the run's deadline. */
   signal(forced: boolean): void {
     this.wanted = false;
     if (!forced && this.runs.size > 0 && this.pushes.size === 0) {
-      this.#stopByMs = Math.min(this.#stopByMs, this.simulated.time.nowMs + this.stopBoundMs);
+      this.#stopDeadlineMs = Math.min(
+        this.#stopDeadlineMs,
+        this.simulated.time.nowMs + this.stopBoundMs,
+      );
     }
     for (const { call, forcible } of this.runs) {
       if (!forced) this.calls.limit(call, this.stopBoundMs);
@@ -211,28 +222,29 @@ export class Process implements Host {
     }
     this.simulated.log.step(this.name, forced ? "is forced to stop" : "is asked to stop");
     this.signals.forEach((signal, i) => {
+      // The force signals are at the odd indexes.
       if ((i % 2 === 1) === forced) signal.abort();
     });
   }
 
   async close(): Promise<void> {
     this.wanted = false;
-    this.#limitRuns();
+    this.#setRunDeadlines();
     const promise = this.client.close();
-    const leftMs = this.#stopByMs - this.simulated.time.nowMs;
-    // A stop that is over by now was another one.
-    const boundMs = leftMs > 0 ? Math.min(this.stopBoundMs, leftMs) : this.stopBoundMs;
+    const remainingMs = this.#stopDeadlineMs - this.simulated.time.nowMs;
+    // A deadline that has already passed belongs to an earlier stop, so it does not apply.
+    const boundMs = remainingMs > 0 ? Math.min(this.stopBoundMs, remainingMs) : this.stopBoundMs;
     this.calls.follow("close()", promise, boundMs, () => {
       if (this.closed) return;
       this.closed = true;
-      this.simulated.time.at(0, () => closedClean(this));
-      // The process ends, and the connection with it.
+      this.simulated.time.at(0, () => checkCleanClose(this));
+      // The process exits soon afterwards, which closes its connection.
       this.simulated.time.at(100, () => this.transport.end(new Error("the process ended")));
     });
     await promise;
   }
 
-  /** The process dies: no call is answered, no timer fires, the broker finds out by itself. */
+  /** Kills the process. It gets no more replies or timers, and the broker may notice only later. */
   kill(): void {
     if (!this.alive || this.closed) return;
     const { time, chance, log } = this.simulated;
@@ -245,29 +257,29 @@ export class Process implements Host {
     time.at(chance.pick([0, 50, 3_000]), () => this.transport.end(new Error("killed")));
   }
 
-  /** A wait of the user's own code. */
+  /** Sleeps for user code. Resolves early on abort, and never if the process has been killed. */
   wait(ms: number, signal?: AbortSignal): Promise<void> {
     return new Promise((resolve) => {
-      const end = (): void => {
+      const wake = (): void => {
         if (this.alive) resolve();
       };
-      this.simulated.time.at(ms, end);
-      signal?.addEventListener("abort", end, { once: true });
+      this.simulated.time.at(ms, wake);
+      signal?.addEventListener("abort", wake, { once: true });
     });
   }
 
-  #limitRuns(): void {
+  #setRunDeadlines(): void {
     for (const { call } of [...this.runs, ...this.pushes]) this.calls.limit(call, this.stopBoundMs);
   }
 
-  #note(event: BabelQueueEvent): void {
+  #recordEvent(event: BabelQueueEvent): void {
     if (!this.alive) return;
     this.simulated.log.seen.add(`event ${event.type}`);
     this.events.set(event.type, (this.events.get(event.type) ?? 0) + 1);
     if (event.type === "shutdownTimedOut") this.unfinished += event.unfinished;
     if (event.type === "publishFailed") this.failedPublishes += event.count;
-    const about = "messageId" in event ? ` attempt ${event.attempt}` : "";
-    this.simulated.log.step(this.name, `event ${event.type}${about}`);
+    const attemptLabel = "messageId" in event ? ` attempt ${event.attempt}` : "";
+    this.simulated.log.step(this.name, `event ${event.type}${attemptLabel}`);
     this.flow?.note(event);
   }
 }

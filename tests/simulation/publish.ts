@@ -1,5 +1,6 @@
 /**
- * The broker's side of a simulated publish.
+ * Implements `publish` for the simulated transport, with random faults for the whole call and for
+ * each message.
  *
  * @module
  */
@@ -11,13 +12,13 @@ import { LATE_MS, type Line } from "./line.ts";
 import { serialOf } from "./message.ts";
 import type { Host } from "./simulated_broker.ts";
 
-/** Header of a raw publish that stands for a native schema version this library does not know. */
+/** On a raw publish, this header simulates broker metadata with an unsupported schema version. */
 export const GATE_HEADER = "x-schema-version";
 
-/** The broker's reaction to one message: `mute` stores it, or not, and does not say so. */
-type Answer = "stores" | "refuses" | "mute" | "loses";
+/** What the broker does with a message. Neither `mute` (stored) nor `loses` is reported back. */
+type Reaction = "stores" | "refuses" | "mute" | "loses";
 
-/** A publish on a connection: it rejects only when nothing was sent. */
+/** Publishes a batch, and returns an outcome for each message. Rejects only if nothing was sent. */
 export async function publish(
   { simulated }: Host,
   line: Line,
@@ -30,16 +31,17 @@ export async function publish(
   if (!line.up) throw new ConnectionError("the connection is down");
   if (signal?.aborted) throw new Error("called off before anything was sent");
   const error = new Error("the broker did not say");
-  const answers = messages.map((): Answer => {
+  const reactions = messages.map((): Reaction => {
     if (faults.strikes("publish fails")) return "refuses";
     if (!faults.strikes("publish uncertain")) return "stores";
     return chance.hits(0.5) ? "mute" : "loses";
   });
+  // A deaf call ignores both a broken connection and the abort signal.
   const deaf = chance.hits(0.3);
-  const sent = line.ask(() => {
+  const reply = line.ask(() => {
     messages.forEach(({ body, headers, delayMs }, i) => {
       const message = simulated.messages.get(serialOf(body));
-      if (message === undefined || answers[i] === "refuses" || answers[i] === "loses") return;
+      if (message === undefined || reactions[i] === "refuses" || reactions[i] === "loses") return;
       const gated = headers !== undefined && Object.hasOwn(headers, GATE_HEADER);
       broker.put(stored(message, queue, body.slice(), { gated }), delayMs ?? 0);
     });
@@ -50,21 +52,21 @@ export async function publish(
       : {}),
     ...(faults.strikes("publish late") ? { lateMs: chance.pick(LATE_MS) } : {}),
   });
-  const outcomes = sent.then(
-    () => answers.map((answer) => outcomeOf(answer, error)),
+  const outcomes = reply.then(
+    () => reactions.map((reaction) => outcomeOf(reaction, error)),
     (cause) => messages.map((): PublishOutcome => ({ status: "uncertain", error: cause })),
   );
   if (deaf || signal === undefined) return await outcomes;
   return await Promise.race([
     outcomes,
     new Promise<PublishOutcome[]>((resolve) => {
-      const unsaid = (): void => resolve(messages.map(() => ({ status: "uncertain", error })));
-      signal.addEventListener("abort", unsaid, { once: true });
+      const onAbort = (): void => resolve(messages.map(() => ({ status: "uncertain", error })));
+      signal.addEventListener("abort", onAbort, { once: true });
     }),
   ]);
 }
 
-function outcomeOf(answer: Answer, error: Error): PublishOutcome {
-  if (answer === "stores") return { status: "confirmed" };
-  return { status: answer === "refuses" ? "failed" : "uncertain", error };
+function outcomeOf(reaction: Reaction, error: Error): PublishOutcome {
+  if (reaction === "stores") return { status: "confirmed" };
+  return { status: reaction === "refuses" ? "failed" : "uncertain", error };
 }

@@ -1,5 +1,6 @@
 /**
- * Publishes the messages of a history and checks the results.
+ * Publishes a simulation's messages through a real client. It records what each caller was told in
+ * `Message.published`, and checks that the client reports every failure in an event.
  *
  * @module
  */
@@ -12,24 +13,24 @@ import { foreignBody, KNOWN_URNS, type Message, type MessageKind, UNKNOWN_URN } 
 import type { Process } from "./process.ts";
 import { GATE_HEADER } from "./publish.ts";
 
-/** The time that an aborted publish may still wait for its result, in milliseconds. */
+/** How long a publish may still wait for its result after it is aborted or times out. */
 const GRACE_MS = 1_000;
-/** A history has no more messages than this. */
+/** Handlers stop publishing once the simulation has more messages than this. */
 const MAX_MESSAGES = 60;
-/** The codes of the caller's mistakes: a delay that the broker lacks, and a publish after the close. */
-const MISTAKES: readonly unknown[] = ["unsupported", "closed"];
+/** Codes for an unsupported delay and a publish after `close()`, which emit no `publishFailed`. */
+const CALLER_ERRORS: readonly unknown[] = ["unsupported", "closed"];
 
-/** Publishes new messages, in every way the client has. */
+/** Publishes new messages with each of the client's publish methods. */
 export class Publisher {
   readonly #process: Process;
-  /** The messages whose callers got an error. One that was cancelled may have failed before. */
-  readonly #failed = { surely: 0, cancelled: 0 };
+  /** Counts messages whose callers got an error. A `cancelled` publish may have failed first. */
+  readonly #failures = { surely: 0, cancelled: 0 };
 
   constructor(process: Process) {
     this.#process = process;
   }
 
-  /** One message of that kind, in the way that makes such a body; now and then it is aborted. */
+  /** Publishes one message of the given kind, and sometimes aborts the call. */
   one(kind: MessageKind, queue: string): void {
     const { client, simulated, alive } = this.#process;
     if (!alive) return;
@@ -39,21 +40,21 @@ export class Publisher {
     const options = {
       timeoutMs,
       delayMs: chance.hits(0.2) ? chance.pick([1, 300, 4_000]) : 0,
-      ...(chance.hits(0.1) ? this.#calledOff() : {}),
+      ...(chance.hits(0.1) ? this.#abortOptions() : {}),
     };
-    const raw = kind !== "good" && !(kind === "unknown" && chance.hits(0.5));
+    const isRaw = kind !== "good" && !(kind === "unknown" && chance.hits(0.5));
     const urn = kind === "unknown" ? UNKNOWN_URN : chance.pick(KNOWN_URNS);
     const headers = kind === "gated" ? { headers: { [GATE_HEADER]: "2" } } : {};
-    const promise = raw
+    const promise = isRaw
       ? client.publishRaw(queue, foreignBody(message, chance.between(0, 29), queue), {
         ...options,
         ...headers,
       })
       : client.publish(urn, { serial: message.serial }, { queue, ...options });
-    this.#follow(message, promise, timeoutMs, options.signal);
+    this.#trackResult(message, promise, timeoutMs, options.signal);
   }
 
-  /** Several good messages in one call. */
+  /** Publishes several valid messages with `publishMany`. */
   many(queues: readonly string[]): void {
     const { client, simulated, alive, calls } = this.#process;
     if (!alive) return;
@@ -75,13 +76,13 @@ export class Publisher {
         if (error === undefined || result?.status === "confirmed") message.published = "confirmed";
         else {
           message.published = result?.status === "uncertain" ? "uncertain" : "refused";
-          this.#noteFailure(result?.error ?? error);
+          this.#countFailure(result?.error ?? error);
         }
       });
     });
   }
 
-  /** One good message from within a handler, which waits for it. */
+  /** Publishes a valid message from inside a handler, and waits for the result. */
   async inside(ctx: HandlerContext): Promise<void> {
     const { chance, messages } = this.#process.simulated;
     if (messages.all.length > MAX_MESSAGES) return;
@@ -91,42 +92,46 @@ export class Publisher {
       queue: ctx.queue,
       timeoutMs,
     });
-    this.#follow(message, promise, timeoutMs);
+    this.#trackResult(message, promise, timeoutMs);
     await promise;
   }
 
-  /** After the end a publish is refused at once. */
+  /** Publishes on a closed client, which must reject the call immediately. */
   afterClose(queue: string): void {
     const { client, simulated } = this.#process;
     const message = simulated.messages.make("good", queue);
     const promise = client.publish(KNOWN_URNS[0]!, { serial: message.serial }, { queue });
-    this.#follow(message, promise, -GRACE_MS);
+    // The negative timeout cancels out the grace period, so the deadline is now.
+    this.#trackResult(message, promise, -GRACE_MS);
   }
 
-  /** Checks the sum of the events `publishFailed` against what the callers have seen. */
+  /** Checks the total from the `publishFailed` events against the errors that callers received. */
   checkFailures(reported: number): void {
-    const { surely, cancelled } = this.#failed;
+    const { surely, cancelled } = this.#failures;
     if (reported >= surely && reported <= surely + cancelled) return;
     const { simulated, name } = this.#process;
     const detail = `${name}: ${reported} reported, ${surely} failed, ${cancelled} cancelled`;
     simulated.log.broken("every failed publish is counted once", detail);
   }
 
-  #noteFailure(error: unknown, signal?: AbortSignal): void {
-    if (!MISTAKES.includes(codeOf(error))) this.#failed[signal?.aborted ? "cancelled" : "surely"]++;
+  #countFailure(error: unknown, signal?: AbortSignal): void {
+    if (!CALLER_ERRORS.includes(codeOf(error))) {
+      this.#failures[signal?.aborted ? "cancelled" : "surely"]++;
+    }
   }
 
-  #calledOff(): { readonly signal: AbortSignal } {
+  /** Returns options with a signal that is already aborted, or will be soon. */
+  #abortOptions(): { readonly signal: AbortSignal } {
     const { simulated, signals } = this.#process;
     const { chance, time } = simulated;
-    const off = new CountedAbort();
-    signals.push(off);
-    if (chance.hits(0.1)) off.abort();
-    else time.at(chance.pick([0, 5, 400]), () => off.abort());
-    return { signal: off.signal };
+    const controller = new CountedAbort();
+    signals.push(controller);
+    if (chance.hits(0.1)) controller.abort();
+    else time.at(chance.pick([0, 5, 400]), () => controller.abort());
+    return { signal: controller.signal };
   }
 
-  #follow(
+  #trackResult(
     message: Message,
     promise: Promise<unknown>,
     timeoutMs: number,
@@ -137,7 +142,7 @@ export class Publisher {
       if (error === undefined) message.published = "confirmed";
       else {
         message.published = error instanceof PublishUncertainError ? "uncertain" : "refused";
-        this.#noteFailure(error, signal);
+        this.#countFailure(error, signal);
       }
     });
   }

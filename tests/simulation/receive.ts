@@ -1,5 +1,9 @@
 /**
- * The broker's side of a simulated receive.
+ * Simulates one `receive` call, with random faults at each stage:
+ *
+ * 1. The request travels to the broker.
+ * 2. The broker takes messages from the queue. If there are none, it waits up to `waitMs` for some.
+ * 3. The reply travels back to the worker.
  *
  * @module
  */
@@ -12,16 +16,16 @@ import { LATE_MS } from "./line.ts";
 import type { SimSubscription } from "./subscription.ts";
 import type { Entry } from "./time.ts";
 
-/** The worker's timeout for a receive, beyond its wait, in milliseconds. */
+/** How long after `waitMs` the worker stops waiting for the reply. */
 const TIMEOUT_MS = 30_000;
 
-/** The callbacks that answer a receive. */
+/** The callbacks that resolve or reject the promise of `receive`. */
 export interface Answer {
   resolve(deliveries: readonly Delivery[]): void;
   reject(error: Error): void;
 }
 
-/** One call of `receive`, from its way to the broker until its answer. */
+/** A pending `receive` call. It is answered at most once, by `#finish`. */
 export class Receive {
   readonly max: number;
   readonly waitMs: number;
@@ -29,13 +33,15 @@ export class Receive {
   readonly #issuedInStep: number;
   readonly #subscription: SimSubscription;
   readonly #answer: Answer;
-  readonly #stopWaiting: (() => void)[] = [];
+  /** Cleanup functions for the wait at the broker. Empty unless the call is waiting there. */
+  readonly #waitCleanups: (() => void)[] = [];
   readonly #hangs: boolean;
   readonly #lateMs: number;
-  readonly #deaf: boolean;
+  /** True if the call stays pending when the connection breaks or the subscription closes. */
+  readonly #ignoresDisconnect: boolean;
   #taken: Delivered[] = [];
-  #next: Entry | null = null;
-  #over = false;
+  #transitTimer: Entry | null = null;
+  #isFinished = false;
 
   constructor(subscription: SimSubscription, max: number, waitMs: number, answer: Answer) {
     this.#subscription = subscription;
@@ -47,29 +53,29 @@ export class Receive {
     this.#issuedInStep = time.steps;
     this.#hangs = faults.strikes("receive hangs");
     this.#lateMs = faults.strikes("receive late") ? chance.pick(LATE_MS) : 0;
-    this.#deaf = (this.#hangs || this.#lateMs > 0) && chance.hits(0.5);
-    this.#after(subscription.transport.line.wayMs, () => this.#arrive());
+    this.#ignoresDisconnect = (this.#hangs || this.#lateMs > 0) && chance.hits(0.5);
+    this.#schedule(subscription.transport.line.wayMs, () => this.#arriveAtBroker());
   }
 
-  /** True if the worker may have given it up: it waited long enough for the answer. */
+  /** True once the call has taken so long that the worker may have timed it out. */
   get givenUp(): boolean {
     return this.ageMs >= TIMEOUT_MS;
   }
 
-  /** The time that it has taken beyond its wait. */
+  /** How long the call has taken beyond `waitMs`. Negative before that. */
   get ageMs(): number {
     return this.#subscription.host.simulated.time.nowMs - this.issuedAtMs - this.waitMs;
   }
 
-  /** The connection broke under it. */
+  /** Called when the connection breaks. */
   cut(error: Error): void {
-    if (!this.#deaf) this.#reject(error);
+    if (!this.#ignoresDisconnect) this.#reject(error);
   }
 
-  /** Ends with the subscription and returns the undelivered messages. */
+  /** Called when the subscription closes. Requeues messages that have not reached the worker. */
   end(error: Error): void {
-    for (const stop of this.#stopWaiting.splice(0)) stop();
-    if (this.#deaf) return;
+    for (const cleanup of this.#waitCleanups.splice(0)) cleanup();
+    if (this.#ignoresDisconnect) return;
     const { broker, chance } = this.#subscription.host.simulated;
     for (const { item, delivery } of this.#taken) {
       if (broker.isLeasedTo(item, delivery)) broker.giveBack(item);
@@ -79,78 +85,85 @@ export class Receive {
     else this.#finish(() => this.#answer.resolve([]));
   }
 
-  #arrive(): void {
+  #arriveAtBroker(): void {
     const { host, transport, options } = this.#subscription;
     const { faults } = host.simulated;
     if (this.#hangs) return;
     if (faults.strikes("receive fatal")) {
-      return this.#fail(new ConnectionError("the credentials are gone", { fatal: true }));
+      return this.#sendError(new ConnectionError("the credentials are gone", { fatal: true }));
     }
-    if (faults.strikes("receive rejects")) return this.#fail(new ConnectionError("try again"));
-    if (!transport.line.up) return this.#fail(new ConnectionError("the connection is down"));
-    if (this.#subscription.closed || options.receiving.aborted) return this.#give();
-    if (this.#take()) return;
+    if (faults.strikes("receive rejects")) return this.#sendError(new ConnectionError("try again"));
+    if (!transport.line.up) return this.#sendError(new ConnectionError("the connection is down"));
+    if (this.#subscription.closed || options.receiving.aborted) return this.#sendReply();
+    if (this.#tryTakeAndReply()) return;
     const { time, broker } = host.simulated;
-    const end = (): void => this.#give();
-    options.receiving.addEventListener("abort", end, { once: true });
-    const timer = time.at(this.waitMs, end);
-    const wait = (): void => {
-      const off = broker.onReady(() => {
-        if (!this.#take()) wait();
+    const endWait = (): void => this.#sendReply();
+    options.receiving.addEventListener("abort", endWait, { once: true });
+    const timer = time.at(this.waitMs, endWait);
+    // `onReady` fires once, for any queue, so register again whenever there is nothing to take.
+    const waitForMessage = (): void => {
+      const stopListening = broker.onReady(() => {
+        if (!this.#tryTakeAndReply()) waitForMessage();
       });
-      this.#stopWaiting[0] = off;
+      this.#waitCleanups[0] = stopListening;
     };
-    this.#stopWaiting.push(
+    this.#waitCleanups.push(
+      // A placeholder, which `waitForMessage` replaces each time it registers.
       () => {},
       () => time.cancel(timer),
-      () => options.receiving.removeEventListener("abort", end),
+      () => options.receiving.removeEventListener("abort", endWait),
     );
-    wait();
+    waitForMessage();
   }
 
-  #take(): boolean {
+  /** Takes messages and sends the reply. Returns false, with no reply, if the queue has none. */
+  #tryTakeAndReply(): boolean {
     const { chance, faults, broker, plan } = this.#subscription.host.simulated;
-    // Brokers often give less than they have.
+    // Real brokers often return fewer messages than they have.
     const wanted = chance.hits(0.3) ? chance.between(1, this.max) : this.max;
-    const more = faults.strikes("receive gives more") ? chance.between(1, 3) : 0;
-    this.#taken = this.#subscription.take(wanted + more);
+    const excess = faults.strikes("receive gives more") ? chance.between(1, 3) : 0;
+    this.#taken = this.#subscription.take(wanted + excess);
     if (this.#taken.length === 0) return false;
     const { item } = chance.pick(this.#taken);
     if (item.message.twins < MAX_TWINS && faults.strikes("message doubled")) {
       item.message.twins++;
       const { message, queue, body, headers, gated, header, beside, counted } = item;
-      const more = {
+      const fields = {
         counted,
         headers,
         gated,
         ...(header === undefined ? {} : { header }),
         ...(beside === undefined ? {} : { beside }),
       };
-      const twin = stored(message, queue, body, more);
-      if (plan.broker.counting === "floor") twin.delivered = item.delivered;
-      broker.put(twin, chance.pick([0, 5, 500]));
+      const duplicate = stored(message, queue, body, fields);
+      if (plan.broker.counting === "floor") duplicate.delivered = item.delivered;
+      broker.put(duplicate, chance.pick([0, 5, 500]));
     }
-    this.#give();
+    this.#sendReply();
     return true;
   }
 
-  #give(): void {
-    for (const stop of this.#stopWaiting.splice(0)) stop();
+  #sendReply(): void {
+    for (const cleanup of this.#waitCleanups.splice(0)) cleanup();
     const subscription = this.#subscription;
-    this.#after(subscription.transport.line.wayMs + this.#lateMs, () => {
+    this.#schedule(subscription.transport.line.wayMs + this.#lateMs, () => {
       this.#finish(() => this.#answer.resolve(subscription.deliver(this.#taken, this)));
-      // One read from the socket can contain a delivery and its loss.
+      // One read from the socket can contain both a delivery and the notice that its lease is lost.
       const { faults } = subscription.host.simulated;
       if (this.#taken.length > 0 && faults.strikes("lock lost")) subscription.loseOne();
     });
   }
 
-  #fail(error: Error): void {
-    this.#after(this.#subscription.transport.line.wayMs + this.#lateMs, () => this.#reject(error));
+  #sendError(error: Error): void {
+    this.#schedule(
+      this.#subscription.transport.line.wayMs + this.#lateMs,
+      () => this.#reject(error),
+    );
   }
 
   #reject(error: Error): void {
     this.#finish(() => {
+      // The worker must back off, or stop if the error is fatal, unless it had timed the call out.
       if (!this.givenUp) {
         this.#subscription.receiveFailed();
         if (error instanceof ConnectionError && error.fatal) {
@@ -162,16 +175,16 @@ export class Receive {
   }
 
   #finish(answer: () => void): void {
-    if (this.#over) return;
-    this.#over = true;
-    for (const stop of this.#stopWaiting.splice(0)) stop();
+    if (this.#isFinished) return;
+    this.#isFinished = true;
+    for (const cleanup of this.#waitCleanups.splice(0)) cleanup();
     const { host, receives } = this.#subscription;
-    if (this.#next) host.simulated.time.cancel(this.#next);
+    if (this.#transitTimer) host.simulated.time.cancel(this.#transitTimer);
     receives.delete(this);
     if (host.alive) answer();
   }
 
-  #after(ms: number, run: () => void): void {
-    this.#next = this.#subscription.host.simulated.time.at(ms, run);
+  #schedule(ms: number, run: () => void): void {
+    this.#transitTimer = this.#subscription.host.simulated.time.at(ms, run);
   }
 }

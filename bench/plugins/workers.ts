@@ -11,7 +11,10 @@ import { countdown, type Load, pages, URN } from "../support/load.ts";
 import { processByHand, publishByHand } from "./by_hand.ts";
 import { createClient, type Figure, ORDER, Order, type Setup, timed } from "./setup.ts";
 
-/** Returns a handler, and its result, timed from the first call's start to the last call's end. */
+/**
+ * Returns a handler, and a `figure` that resolves after `count` calls of it. The timing runs from
+ * the start of the first call to the end of the last.
+ */
 function createTimedHandler(
   { count, handlerMs }: Load,
 ): { handler: () => Promise<void>; figure: Promise<Figure> } {

@@ -95,7 +95,7 @@ export async function bareReceive(url: string, topic: string, count: number): Pr
   return perSecond(count, elapsedMs);
 }
 
-/** The clock starts before `subscribe`, because the client then prefetches 1,000 messages. */
+/** The clock starts before `subscribe`, which already starts to prefetch 1,000 messages. */
 const PYTHON_CONSUMER = `
 import json, sys, time, pulsar
 url, topic, subscription, count = sys.argv[1], sys.argv[2], sys.argv[3], int(sys.argv[4])

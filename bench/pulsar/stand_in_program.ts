@@ -27,7 +27,7 @@ interface Server {
 
 declare const Bun: { serve(options: object): Server };
 
-/** Frames cached by position in the backlog. They are built in the first round, a warm-up. */
+/** Frames cached by position in the backlog. They are built during the benchmark's warm-up. */
 const frames: string[] = [];
 
 function buildFrame(entry: number): string {

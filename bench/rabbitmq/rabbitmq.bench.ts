@@ -1,6 +1,6 @@
 /**
  * Compares this library's publisher and worker on RabbitMQ against amqplib with its default
- * settings: first on loopback, then through a proxy that adds latency.
+ * settings plus `noDelay`: first on loopback, then through a proxy that adds latency.
  *
  * @module
  */

@@ -2,11 +2,12 @@
  * The main Redis benchmark. It compares, in this order:
  *
  * 1. On Bun only, `Bun.redis` with ioredis. With the argument `clients`, it exits after that.
- * 2. Two ways for the Lua script to raise `attempts` when it reserves a message: `splice` edits the
- *    digits, and `cjson` decodes and re-encodes the body, as Laravel does.
+ * 2. Two ways for `zset_work.lua` to raise `attempts` when it reserves a message: `splice` edits
+ *    the digits, and `cjson` decodes and re-encodes the body, as Laravel does.
  * 3. This library with BullMQ and bee-queue, all with default options, on loopback. `legacy` and
  *    `zset` are the transport's two key layouts.
  * 4. This library with BullMQ, through a proxy that adds latency.
+ * 5. A worker whose handlers sleep, with and without that proxy.
  *
  * @module
  */

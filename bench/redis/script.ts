@@ -74,6 +74,7 @@ export async function measureScriptUs(
     await client.call("SCRIPT", "LOAD", ZSET_WORK.source);
     await client.call("CONFIG", "RESETSTAT");
     const calls = Math.ceil(jobs / options.batch);
+    // Pipeline up to 16 calls at a time.
     for (let sent = 0; sent < calls; sent += 16) {
       await Promise.all(
         Array.from(

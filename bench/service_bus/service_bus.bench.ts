@@ -98,7 +98,7 @@ async function compare(
     const { queue } = await new Fixture(peer.url).create();
     const client = new ServiceBusClient(url);
     // Our transport's `connect` disables Nagle's algorithm. Give the SDK the same advantage, so
-    // that the ratio shows only the cost of this library.
+    // that this TCP option does not skew the ratio.
     await connect(client as unknown as SdkClient, new AbortController().signal, () => {});
     // Through the proxy, the SDK's `close` can wait a long time for a reply.
     const close = (): Promise<void> =>

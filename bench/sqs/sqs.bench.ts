@@ -35,6 +35,7 @@ const producer = new BabelQueue(sqs(optionsFor(broker.url)));
 
 /** A filled queue for a consumer to drain, and the countdown of its messages. */
 interface Round {
+  /** The endpoint that the consumer connects to: the broker itself, or the delaying proxy. */
   readonly url: string;
   readonly queue: string;
   readonly queueUrl: string;
@@ -86,7 +87,7 @@ function parseBody(message: Message): Message {
 
 /** Fills a new queue, and returns the messages per second at which `consume` drains it. */
 async function measureRate(
-  consume: (work: Round) => Promise<unknown>,
+  consume: (round: Round) => Promise<unknown>,
   concurrency: number,
   url: string,
 ): Promise<number> {

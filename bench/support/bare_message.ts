@@ -1,6 +1,6 @@
 /**
  * Builds and parses message envelopes without this library. The benchmarks' baselines use these
- * functions, so that they send and read the same JSON as this library does.
+ * functions, so that they send and read the same envelope format as this library does.
  *
  * @module
  */

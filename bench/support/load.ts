@@ -23,7 +23,7 @@ export interface Load {
 /** The URN of every message. */
 export const URN = "urn:babel:bench:order";
 
-/** Measures one library's worker. Returns messages per second, not counting the queue's filling. */
+/** Fills a queue, then times one library's worker as it drains it. Returns messages per second. */
 export type Peer = (load: Load) => Promise<number>;
 
 const BASE_ORDER = { order_id: 1042, customer: "c-77", total_cents: 12_990, paid: true };

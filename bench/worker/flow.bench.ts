@@ -38,7 +38,10 @@ async function recordLimitedStarts(client: "redis" | "postgres", url: string): P
   return reports.flatMap(({ starts }) => starts).sort((a, b) => a - b);
 }
 
-/** Fills a queue, and drains it by inserting one row per message. Returns rows per second. */
+/**
+ * Fills a queue, and drains it by inserting one row per message: with `handleBatch` if `isBatched`,
+ * and otherwise with `handle`. Returns rows per second.
+ */
 async function measureInserts(isBatched: boolean, concurrency: number): Promise<number> {
   const table = tableName();
   await sql`CREATE TABLE ${sql(table)} (id text PRIMARY KEY, customer text, total_cents int)`;

@@ -62,7 +62,7 @@ export interface Reading {
   readonly peak: number;
   /**
    * The mean number of concurrent handler calls. A low mean shows that handlers were starved of
-   * messages. A high mean with a low `rate` shows that their timers fired late.
+   * messages. A mean near `overlap` with a low `rate` shows that their timers fired late.
    */
   readonly meanAtWork: number;
   /** This process's CPU time per message, in microseconds. */

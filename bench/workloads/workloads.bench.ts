@@ -27,6 +27,7 @@ const BROKERS: Readonly<Record<string, () => Promise<{ start(): Promise<Contest>
   sqs: () => import("./sqs.ts"),
   service_bus: () => import("./service_bus.ts"),
 };
+// Each workload has its own message count, which `BQ_BENCH_JOBS` can only lower.
 const [ROUNDS, MAX_JOBS] = roundsAndJobs(3, Infinity);
 const SIDES = ["ours", "usual"] as const;
 

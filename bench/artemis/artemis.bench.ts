@@ -1,6 +1,6 @@
 /**
  * Compares this library's publisher and worker on Artemis with plain rhea, the AMQP client that it
- * builds on. Runs both on loopback and through a proxy that adds network latency.
+ * builds on, using rhea's defaults. Measures on loopback and through a proxy that adds latency.
  *
  * @module
  */

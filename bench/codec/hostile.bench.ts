@@ -1,6 +1,6 @@
 /**
- * Checks that the time spent on a malicious body grows linearly with its size. The timed work is
- * validating the body and building its _poison record_, the dead letter for an invalid envelope.
+ * Measures whether the time spent on a malicious body grows linearly with its size. The timed work
+ * is validating the body and building its _poison record_, the dead letter for an invalid envelope.
  *
  * @module
  */
@@ -12,7 +12,7 @@ import { platform, report, timeOnce } from "../support/measure.ts";
 
 const POISON = poisonBlock({ cause: "x", originalQueue: "orders", attempts: 0, failedAtMs: 1 });
 
-function rejectMs(text: string): number {
+function timeBodyMs(text: string): number {
   const body = new TextEncoder().encode(text);
   return timeOnce(() => {
     readEnvelope(body).validate();
@@ -23,5 +23,5 @@ function rejectMs(text: string): number {
 console.log(`Hostile bodies on ${platform}: time at 10 MB / at 1 MB; 10 is linear, 100 quadratic`);
 for (const [name, generate] of hostileBodies()) {
   // The floor of 0.1 ms keeps a near-zero time at 1 MB from inflating the ratio.
-  report(name, rejectMs(generate(10_000_000)) / Math.max(rejectMs(generate(1_000_000)), 0.1));
+  report(name, timeBodyMs(generate(10_000_000)) / Math.max(timeBodyMs(generate(1_000_000)), 0.1));
 }

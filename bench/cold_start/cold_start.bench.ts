@@ -3,7 +3,8 @@
  * confirmed publish.
  *
  * Each of the other files in this directory is one function. It takes the broker's port as its
- * argument, and prints a line once its publish is confirmed. It is bundled first, as if deployed.
+ * argument, and prints a line once its publish is confirmed. Each function is first bundled into a
+ * single file, as it would be for deployment.
  *
  * @module
  */

@@ -45,8 +45,9 @@ interface Side {
 interface Round {
   /** Messages per second during the burst. */
   readonly rate: number;
-  /** The worker's CPU time per message of the burst. `serverMicros` is the same for Redis. */
+  /** The worker's CPU time per message of the burst. */
   readonly workerMicros: number;
+  /** Redis's CPU time per message of the burst. */
   readonly serverMicros: number;
   /** The worker's resident memory after the burst. */
   readonly megabytes: number;
@@ -127,7 +128,7 @@ async function releaseRate(side: Side, port: number): Promise<number> {
   return median(rates);
 }
 
-/** Runs one round. The burst is due when the worker starts, but is still among the timers. */
+/** Runs one round. When the worker starts, the burst is due but has not yet moved to the queue. */
 async function runRound(side: Side, port: number): Promise<Round> {
   await addDelayed(side, BURST_SIZE, 1);
   const cpuSecondsBefore = await serverCpuSeconds(side);

@@ -18,7 +18,7 @@ const DATA: object = dataOf(0);
 
 /** Stores delayed messages. */
 export interface Producer {
-  /** Stores `count` messages concurrently. Each payload has its due time in `dueAtMs`. */
+  /** Stores a batch of `count` messages. Each payload has its due time in `dueAtMs`. */
   add(count: number, delayMs: number): Promise<unknown>;
   close(): Promise<void>;
 }

@@ -136,6 +136,7 @@ async function declareDaily(bq: BabelQueue, count: number, dueAtMs: number): Pro
   // "HH:MM:SS" reversed gives the first three cron fields: second, minute and hour.
   const daily = new Cron(`${time.split(":").map(Number).reverse().join(" ")} * * *`, { timezone });
   let declared = 0;
+  // Declares up to 250 schedules concurrently.
   await Promise.all(Array.from({ length: 250 }, async () => {
     while (declared < count) {
       await bq.schedule(`digest-${++declared}`, daily, URN, { customer: declared });

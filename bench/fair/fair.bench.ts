@@ -131,7 +131,10 @@ async function startProxy(url: string): Promise<{ url: string; stop(): Promise<v
   return { url: url.replace(`:${port}`, `:${proxy.port}`), stop: proxy.stop };
 }
 
-/** Reports the waits for one setup. Only the worker uses `forWorker`, which may be proxies. */
+/**
+ * Reports the waits for one setup. The publisher connects to `direct`, and the worker to
+ * `forWorker`, whose addresses may be those of proxies.
+ */
 async function measureWaits(name: string, direct: Servers, forWorker: Servers): Promise<void> {
   for (const handlerMs of [50, 5]) {
     const rounds: Record<"plainWait" | "fairWait" | "ratio", number>[] = [];

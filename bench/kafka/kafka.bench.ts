@@ -60,7 +60,7 @@ report(
   `worker, empty handlers / kafkajs eachMessage, ${AWAY}`,
   await ratioInTurn(ROUNDS, () => consumeOurs(farConsume), () => consumeBare(farConsume)),
 );
-// Compares our worker with and without latency. `consumeOurs` takes the concurrency last.
+// Compares our worker with and without latency. The 10 passed to `consumeOurs` is the concurrency.
 const tenPartitions: Backlog = {
   ...slowHandlers,
   topic: await filledTopic({ ...slowHandlers, partitions: 10 }),

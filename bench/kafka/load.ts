@@ -25,7 +25,7 @@ export interface KafkaLoad {
   readonly evenly?: boolean;
 }
 
-/** A topic that is already filled. Each round reads it from the start, in a new consumer group. */
+/** A filled topic. Each round times its first `count` messages, in a new consumer group. */
 export interface Backlog extends KafkaLoad {
   readonly topic: string;
   /** How long each handler waits. */

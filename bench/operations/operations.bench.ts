@@ -1,5 +1,6 @@
 /**
- * Measures operations on a large dead-letter queue in Redis. An argument selects one of two parts:
+ * Measures operations on a large dead-letter queue in Redis. Both parts run unless an argument
+ * selects one:
  *
  * - `groups`: the speed of grouping dead letters by cause, compared with a loop that only reads and
  *   parses them, and the peak memory of `bq dlq groups`.
@@ -112,7 +113,7 @@ if (selectedPart !== "writer") {
   const runBare = async (): Promise<number> =>
     1 / (await runProgram(PROGRAM, "bare", broker.url)).ms;
   report("bq dlq groups / bare program, 10^5 dead letters", await ratioInTurn(3, runCli, runBare));
-  // The first run also compiles the sources.
+  // Ignore the first run, because it also compiles the sources.
   report("peak MB of bq dlq groups, 10^5 dead letters", Math.max(...peaks.slice(1)));
 }
 if (selectedPart !== "groups") {

@@ -49,8 +49,8 @@ const [brokerProxy, databaseProxy] = [
 url.port = String(databaseProxy.port);
 const sql = postgres(url.href, { onnotice: () => {}, max: POOL });
 const ioredis = new Redis(brokerProxy.port, "127.0.0.1");
-const idempotencyStore = sqlStore(postgresExecutor(sql));
-await idempotencyStore.migrate();
+const postgresIdStore = sqlStore(postgresExecutor(sql));
+await postgresIdStore.migrate();
 await postgresStore(sql, { table: TABLE }).migrate();
 
 /**
@@ -82,7 +82,7 @@ async function runTable(name: string, rows: Record<string, () => Promise<Figure>
 const { port } = brokerProxy;
 const load: Load = { port: broker.port, workerPort: port, count: JOBS, concurrency: WIDTH, pad: 0 };
 const onRedis = (): Setup => ({ idempotency: idempotent(redisStore(ioredis), { ttlMs: TTL_MS }) });
-const onPostgres = (): Setup => ({ idempotency: idempotent(idempotencyStore, { ttlMs: TTL_MS }) });
+const onPostgres = (): Setup => ({ idempotency: idempotent(postgresIdStore, { ttlMs: TTL_MS }) });
 
 await runTable("worker", {
   "BullMQ, without plugins": () => bullWorker(load),

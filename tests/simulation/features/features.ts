@@ -1,5 +1,9 @@
 /**
- * The features that a seed draws from. To add one, add a row, and in `handlers.ts` what the user's code does for it.
+ * Chooses the messages, features and faults of a _history_: one simulated run, determined by a
+ * seed. The aim is to test features in combination. A `Work` is one message, and the _partner_ is
+ * the external service that handlers call.
+ *
+ * To add a feature, add a row to `FEATURES`, and put any user code that it needs in `handlers.ts`.
  *
  * @module
  */
@@ -22,26 +26,26 @@ import { HORIZON_MS, type World } from "./world.ts";
 
 interface Feature {
   readonly name: string;
-  /** The share of the histories that have it, of those that have what it needs. */
+  /** Its probability, if `needs` is met. With 0, only `drawRequiredFeatures` selects it. */
   readonly share: number;
-  /** It needs one of these, which stand above it. */
+  /** The history must have at least one of these features, which come earlier in the table. */
   readonly needs?: readonly string[];
-  /** Changes the settings and the works, and plans what happens. */
+  /** Adjusts the settings and the messages, and schedules the feature's actions. */
   add?(world: World): void;
 }
 
-/** The longest backoff after a failure, and the lease of a claimed timer, in milliseconds. */
+/** The time to recover from a fault. Covers the longest backoff and a claimed timer's lease. */
 export const RECOVERY_MS = 35_000;
 
-/** The most duplicates of one message. */
+/** Maximum number of duplicates of one message. */
 export const MAX_DUPLICATES = 40;
 
 const LONG_JOB_MS = 30_000;
-const LARGE_BYTES = 3 * 2 ** 20;
-const MAX_LARGE = 200;
-const OUTAGES_MS = [500, 5_000, 25_000];
+const LARGE_BODY_BYTES = 3 * 2 ** 20;
+const MAX_LARGE_BODIES = 200;
+const OUTAGE_LENGTHS_MS = [500, 5_000, 25_000];
 
-/** In the order in which they are drawn. */
+/** The features, in drawing order. One without `add` takes effect through `world.has`. */
 export const FEATURES: readonly Feature[] = [
   {
     name: "fair",
@@ -65,7 +69,8 @@ export const FEATURES: readonly Feature[] = [
     name: "jobs",
     share: 0.65,
     needs: ["companion"],
-    add: (world) => some(world, world.chance.pick([0.5, 1])).forEach((work) => work.kind = "job"),
+    add: (world) =>
+      sampleWorks(world, world.chance.pick([0.5, 1])).forEach((work) => work.kind = "job"),
   },
   { name: "progress", share: 0.3, needs: ["jobs"] },
   { name: "group", share: 0.3, needs: ["jobs"], add: addGroup },
@@ -75,14 +80,16 @@ export const FEATURES: readonly Feature[] = [
     share: 0.15,
     add(world): void {
       world.settings.batchSize = 5;
-      for (const work of some(world, 0.7)) if (work.kind === "plain") work.kind = "batch";
+      for (const work of sampleWorks(world, 0.7)) if (work.kind === "plain") work.kind = "batch";
     },
   },
   {
     name: "long jobs",
     share: 0.3,
     add(world): void {
-      for (const work of [world.works[0]!, ...some(world, 0.02)]) work.durationMs = LONG_JOB_MS;
+      for (const work of [world.works[0]!, ...sampleWorks(world, 0.02)]) {
+        work.durationMs = LONG_JOB_MS;
+      }
       if (!world.has("progress")) return;
       world.settings.options = { ...world.settings.options, stallAfterMs: STALL_AFTER_MS };
     },
@@ -96,6 +103,7 @@ export const FEATURES: readonly Feature[] = [
     name: "failure after a hang",
     share: 0.1,
     add(world): void {
+      // The partner fails in the very millisecond in which the waiting handlers wake up.
       const { untilMs } = world.partner.slow = world.period([5_000]);
       world.partner.failing = { fromMs: untilMs, untilMs: untilMs + 1 };
     },
@@ -104,7 +112,9 @@ export const FEATURES: readonly Feature[] = [
     name: "failures",
     share: 0.4,
     add(world): void {
-      for (const work of some(world, 0.2)) work.failures = world.chance.pick([1, 1, Infinity]);
+      for (const work of sampleWorks(world, 0.2)) {
+        work.failures = world.chance.pick([1, 1, Infinity]);
+      }
       if (world.has("long jobs")) world.works[0]!.failures = world.chance.pick([0, 1]);
     },
   },
@@ -114,14 +124,15 @@ export const FEATURES: readonly Feature[] = [
   {
     name: "large bodies",
     share: 0.05,
-    add: ({ works }) => works.slice(0, MAX_LARGE).forEach((work) => work.bytes = LARGE_BYTES),
+    add: ({ works }) =>
+      works.slice(0, MAX_LARGE_BODIES).forEach((work) => work.bytes = LARGE_BODY_BYTES),
   },
   {
     name: "middleware",
     share: 0.3,
     add(world): void {
       world.settings.middleware = world.chance.pick(["outside", "inside"] as const);
-      for (const work of some(world, world.chance.pick([0, 0.1]))) work.failedCommits = 1;
+      for (const work of sampleWorks(world, world.chance.pick([0, 0.1]))) work.failedCommits = 1;
     },
   },
   {
@@ -136,7 +147,7 @@ export const FEATURES: readonly Feature[] = [
     name: "keyed limit",
     share: 0.3,
     add({ settings, chance, isFair }): void {
-      // No history uses up the quota of an hour.
+      // The hourly quota is so large that no history uses it up.
       const quota = isFair ? 10_000 : 1_000;
       const [max, perMs] = chance.pick([[2, 1_000], [5, 1_000], [quota, 3_600_000]] as const);
       settings.limits.push({ name: "each", max, perMs, isKeyed: true, isShared: false });
@@ -173,7 +184,7 @@ export const FEATURES: readonly Feature[] = [
     name: "breaker",
     share: 0.15,
     add(world): void {
-      // A broken message would be the probe forever.
+      // Count only partner errors, or a message that always fails would be the probe forever.
       const when = (error: unknown): boolean => error instanceof PartnerError;
       const circuitBreaker = { window: 6, maxOpenMs: 4_000, when };
       world.settings.options = { ...world.settings.options, circuitBreaker };
@@ -190,12 +201,17 @@ export const FEATURES: readonly Feature[] = [
   },
   { name: "full queue", share: 0.4, needs: ["failures", "duplicates"], add: addFullQueue },
   { name: "schedule", share: 0.15, needs: ["companion"], add: addSchedule },
-  { name: "companion outage", share: 0.35, needs: ["companion"], add: outageOf("companion") },
-  { name: "claims outage", share: 0.2, needs: ["idempotent"], add: outageOf("claims") },
-  { name: "limits outage", share: 0.3, needs: ["shared limit"], add: outageOf("limits") },
+  {
+    name: "companion outage",
+    share: 0.35,
+    needs: ["companion"],
+    add: createOutageAdder("companion"),
+  },
+  { name: "claims outage", share: 0.2, needs: ["idempotent"], add: createOutageAdder("claims") },
+  { name: "limits outage", share: 0.3, needs: ["shared limit"], add: createOutageAdder("limits") },
   { name: "pause", share: 0.25, add: addPause },
-  { name: "stop", share: 0.2, add: (world) => replace(world, (worker) => worker.stop()) },
-  { name: "kill", share: 0.15, add: (world) => replace(world, (worker) => worker.kill()) },
+  { name: "stop", share: 0.2, add: (world) => replaceWorker(world, (worker) => worker.stop()) },
+  { name: "kill", share: 0.15, add: (world) => replaceWorker(world, (worker) => worker.kill()) },
   { name: "unknown URNs", share: 0.3, add: addUnknownUrns },
   { name: "drops", share: 0.3, needs: ["failures", "unknown URNs"] },
   { name: "no size", share: 0.25, needs: ["fair"] },
@@ -213,8 +229,8 @@ export const FEATURES: readonly Feature[] = [
   { name: "interruption", share: 0.5, needs: ["fair"], add: addInterruption },
 ];
 
-/** Features that use the same wait, and would seldom meet by chance. Half of the seeds have one of these sets. */
-const MEETINGS: readonly (readonly string[])[] = [
+/** Features that share a kind of wait but rarely meet by chance. Half of the seeds get one set. */
+const COMBINATIONS: readonly (readonly string[])[] = [
   ["backlog", "companion", "jobs", "hesitation", "companion outage"],
   ["failure after a hang", "idempotent", "duplicates", "rate limit"],
   ["long jobs", "idempotent", "duplicates"],
@@ -226,8 +242,8 @@ const MEETINGS: readonly (readonly string[])[] = [
   ["companion", "jobs", "group", "companion outage", "unknown URNs"],
 ];
 
-/** Every fleet has one of these sets. */
-const FLEET_MEETINGS: readonly (readonly string[])[] = [
+/** Every history with a fleet of fair workers gets one of these sets. */
+const FLEET_COMBINATIONS: readonly (readonly string[])[] = [
   ["unequal tenants"],
   ["hanging tenants", "capped tenants"],
   ["unequal tenants", "hanging tenants", "capped tenants"],
@@ -237,40 +253,41 @@ const FLEET_MEETINGS: readonly (readonly string[])[] = [
 export function drawFeatures(world: World): void {
   const { chance } = world;
   const durationsMs = chance.pick([[0, 2], [2, 20], [2, 20, 500]]);
-  const burstsMs = [0, 0, world.moment(), chance.between(0, HORIZON_MS)];
+  const burstTimesMs = [0, 0, world.moment(), chance.between(0, HORIZON_MS)];
   for (let n = chance.between(5, 30); n > 0; n--) {
-    const atMs = world.works.length === 0 ? 0 : chance.pick(burstsMs);
+    const atMs = world.works.length === 0 ? 0 : chance.pick(burstTimesMs);
     world.addWork(chance.hits(0.75) ? "big" : "small", atMs, chance.pick(durationsMs));
   }
-  const meeting = drawMeeting(world);
-  // Few other features leave few excuses for a wait.
+  const required = drawRequiredFeatures(world);
+  // With few other features, the rules accept few excuses for a waiting message, and are stricter.
   const density = chance.pick([0.3, 1]);
   for (const { name, share, needs, add } of FEATURES) {
-    if (needs?.some((one) => world.has(one)) === false) continue;
-    if (!meeting.includes(name) && !chance.hits(share * density)) continue;
+    if (needs?.some((needed) => world.has(needed)) === false) continue;
+    if (!required.includes(name) && !chance.hits(share * density)) continue;
     world.features.add(name);
     world.log.seen.add(`feature ${name}`);
     add?.(world);
   }
 }
 
-/** Returns the features that a history has for certain. */
-function drawMeeting({ chance, isFair, isFleet }: World): readonly string[] {
-  if (isFleet) return ["fair", "companion", "fleet", ...chance.pick(FLEET_MEETINGS)];
+/** Returns the features that a history gets regardless of their `share`. */
+function drawRequiredFeatures({ chance, isFair, isFleet }: World): readonly string[] {
+  if (isFleet) return ["fair", "companion", "fleet", ...chance.pick(FLEET_COMBINATIONS)];
   if (isFair) return ["fair", "companion"];
-  return chance.hits(0.5) ? chance.pick(MEETINGS) : [];
+  return chance.hits(0.5) ? chance.pick(COMBINATIONS) : [];
 }
 
-function some({ works, chance }: World, share: number): Work[] {
+function sampleWorks({ works, chance }: World, share: number): Work[] {
   return works.filter(() => chance.hits(share));
 }
 
-/** The big tenant has many quick messages in front of one of the small tenant. */
+/** Queues many quick messages of the big tenant ahead of one message of the small tenant. */
 function addBacklog(world: World): void {
   for (let n = world.chance.pick([40, 40, 120]); n > 0; n--) world.addWork("big", 0, 2);
   world.addWork("small", 100, 2);
 }
 
+/** Adds a parent job and the jobs that it waits for, its parts. */
 function addGroup(world: World): void {
   const parent = world.addWork("big", world.moment(), 2);
   parent.kind = "parent";
@@ -283,29 +300,32 @@ function addGroup(world: World): void {
 }
 
 function addCancels(world: World): void {
-  const chosen = [...some(world, 0.1), ...world.works.filter(({ kind }) => kind === "parent")];
+  const chosen = [
+    ...sampleWorks(world, 0.1),
+    ...world.works.filter(({ kind }) => kind === "parent"),
+  ];
   for (const work of chosen.filter(({ isJob }) => isJob)) {
     world.plan(work.publishAtMs + 1 + world.chance.between(0, 2_000), () => {
       if (work.id === undefined) return;
       world.log.step("producer", `cancels ${work}`);
-      for (const one of [work, ...work.parts]) one.isCancelled = true;
+      for (const job of [work, ...work.parts]) job.isCancelled = true;
       return world.producer.jobs!.cancel(work.id);
     });
   }
 }
 
-/** Some messages are published twice, or the first one many times. A duplicate may have another key. */
+/** Publishes some messages twice, or the first one many times. A duplicate's key may differ. */
 function addDuplicates(world: World): void {
   const { chance, works } = world;
-  const twice = chance.hits(0.3)
+  const originals = chance.hits(0.3)
     ? Array<Work>(chance.pick([12, MAX_DUPLICATES])).fill(works[0]!)
-    : [works[0]!, ...some(world, chance.pick([0.3, 1]))];
+    : [works[0]!, ...sampleWorks(world, chance.pick([0.3, 1]))];
   const keepsKey = chance.hits(0.5);
   const afterMs = chance.pick([1, 300]);
-  for (const [at, work] of twice.entries()) {
+  for (const [index, work] of originals.entries()) {
     if (work.kind === "parent" || work.parent) continue;
     work.hasTwin = true;
-    const key = keepsKey ? work.key : `twin-${at}`;
+    const key = keepsKey ? work.key : `twin-${index}`;
     world.plan(
       work.publishAtMs + afterMs,
       () => world.producer.bq.publish(work.urn, work.data, { messageId: work.id!, key }),
@@ -315,23 +335,24 @@ function addDuplicates(world: World): void {
 
 function addUnknownUrns(world: World): void {
   const { chance, settings, stores } = world;
-  for (const work of some(world, 0.15)) work.isUnknown = true;
+  for (const work of sampleWorks(world, 0.15)) work.isUnknown = true;
   const onUnknownUrn = chance.pick(["fail", "delete", "dead_letter"] as const);
   settings.options = { ...settings.options, onUnknownUrn };
-  // The workers live until they can store the end of these jobs.
+  // This empty action keeps the workers alive until they can store these jobs' final states.
   for (const { untilMs } of stores.outages) world.plan(untilMs + RECOVERY_MS, () => {});
 }
 
+/** Makes the partner answer some messages with a 429. `keyOnly` pauses just their tenant. */
 function add429(world: World, keyOnly: boolean): void {
   const { chance, works } = world;
-  for (const work of [chance.pick(works.slice(0, 3)), ...some(world, 0.02)]) {
+  for (const work of [chance.pick(works.slice(0, 3)), ...sampleWorks(world, 0.02)]) {
     work.tooManyRequests = { times: chance.pick([1, 1, 4]), forMs: 2_000, keyOnly };
   }
 }
 
 function addFullQueue(world: World): void {
   if (!world.kind.fills) return;
-  const { fromMs, untilMs } = world.broker.full = world.period(OUTAGES_MS);
+  const { fromMs, untilMs } = world.broker.full = world.period(OUTAGE_LENGTHS_MS);
   world.plan(fromMs, () => world.troubled(untilMs + RECOVERY_MS));
 }
 
@@ -345,10 +366,10 @@ function addSchedule(world: World): void {
   world.plan(HORIZON_MS, () => world.producer.bq.unschedule("tick"));
 }
 
-function outageOf(store: StoreName): (world: World) => void {
+function createOutageAdder(store: StoreName): (world: World) => void {
   return (world) => {
     const how = world.chance.pick<Outage["how"]>(["down", "slow", "refusesWrites"]);
-    const outage = { store, how, ...world.period(OUTAGES_MS) };
+    const outage = { store, how, ...world.period(OUTAGE_LENGTHS_MS) };
     world.stores.outages.push(outage);
     world.plan(outage.fromMs, () => world.stores.begin(outage));
   };
@@ -357,21 +378,21 @@ function outageOf(store: StoreName): (world: World) => void {
 function addPause(world: World): void {
   const forMs = world.chance.pick([10, 1_000, 5_000]);
   world.plan(world.moment(), () => {
-    const worker = anyWorker(world);
+    const worker = pickWorker(world);
     worker?.pause();
     world.plan(forMs, () => worker?.resume());
   });
 }
 
-/** Ends a worker, and starts another. */
-function replace(world: World, end: (worker: Client) => unknown): void {
+/** Stops or kills a random worker, and starts another. */
+function replaceWorker(world: World, terminate: (worker: Client) => unknown): void {
   world.plan(world.moment(), () => {
-    const worker = anyWorker(world);
+    const worker = pickWorker(world);
     world.plan(world.chance.pick([0, 1_000]), () => Client.start(world));
-    return worker && end(worker);
+    return worker && terminate(worker);
   });
 }
 
-function anyWorker({ workers, chance }: World): Client | undefined {
+function pickWorker({ workers, chance }: World): Client | undefined {
   return chance.pick(workers.filter(({ isWorking }) => isWorking));
 }

@@ -1,5 +1,6 @@
 /**
- * Plays the histories in which features meet on fixed seeds, and checks what they reach.
+ * Runs the simulation of combined features on fixed seeds. Checks that every rule holds, and that
+ * the runs (_histories_) cover every wait state, feature and broker.
  *
  * @module
  * @level short
@@ -16,10 +17,10 @@ import { isOfFairQueues, isOfFleets, SEEDS, SHORT_SEEDS } from "./extent.ts";
 import { FEATURES } from "./features.ts";
 import { FIRST_FAIR_SEED, FIRST_FLEET_SEED } from "./seeds.ts";
 
-const SEEDS_A_TEST = 1_000;
+const SEEDS_PER_TEST = 1_000;
 
-for (let first = 1; first <= SEEDS; first += SEEDS_A_TEST) {
-  const last = Math.min(SEEDS, first + SEEDS_A_TEST - 1);
+for (let first = 1; first <= SEEDS; first += SEEDS_PER_TEST) {
+  const last = Math.min(SEEDS, first + SEEDS_PER_TEST - 1);
   test(`every rule holds in the histories of features of seeds ${first} to ${last}`, async () => {
     for (let seed = first; seed <= last; seed++) await expectGreen(seed, "features");
   }, { timeoutMs: 900_000 });
@@ -41,7 +42,7 @@ test("an ended job restarts beside jobs that a killed worker has left waiting", 
 });
 
 test("a seed always gives the same history of features", async () => {
-  const seeds = Array.from({ length: 30 }, (_, at) => at + 1);
+  const seeds = Array.from({ length: 30 }, (_, index) => index + 1);
   for (const seed of [...seeds, FIRST_FAIR_SEED, FIRST_FAIR_SEED + 1, FIRST_FLEET_SEED]) {
     const first = await simulate(seed, true, "features");
     assert.deepEqual((await simulate(seed, true, "features")).trace, first.trace);
@@ -54,14 +55,14 @@ test(
   async () => {
     const missing = new Set([
       ...Object.keys(WAITS).map((state) => `state ${state}`),
-      ...FEATURES.filter((one) => !isOfFairQueues(one) && !isOfFleets(one))
+      ...FEATURES.filter((feature) => !isOfFairQueues(feature) && !isOfFleets(feature))
         .map(({ name }) => `feature ${name}`),
       ...BROKERS.map(({ name }) => `broker ${name}`),
       ...["done", "failed", "cancelled"].map((state) => `job ${state}`),
       "unknown job failed",
       "dropped job failed",
-      ...["job", "parent", "after a kill"].map((what) => `retried ${what}`),
-      ...["job", "parent", "after a kill"].map((what) => `restarted ${what}`),
+      ...["job", "parent", "after a kill"].map((variant) => `retried ${variant}`),
+      ...["job", "parent", "after a kill"].map((variant) => `restarted ${variant}`),
       "hook",
       "stall behind silent handlers",
       "event tickSkipped",
@@ -69,7 +70,7 @@ test(
       "event rateLimitStoreFailed",
     ]);
     for (let seed = 1; seed <= SHORT_SEEDS && missing.size > 0; seed++) {
-      for (const what of (await simulate(seed, false, "features")).seen) missing.delete(what);
+      for (const label of (await simulate(seed, false, "features")).seen) missing.delete(label);
     }
     assert.deepEqual([...missing], []);
   },

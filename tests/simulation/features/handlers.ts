@@ -1,5 +1,7 @@
 /**
- * The user's code in a history of features: handlers, a middleware and a hook, which do what each work says.
+ * The application code of a simulated worker: handlers, a middleware and an `onFinalFailure` hook.
+ * They wait, fail or crash as each message's `Work` prescribes, and report to the rules. The
+ * _partner_ is the external service that they pretend to call. A `Taken` is one delivery.
  *
  * @module
  */
@@ -13,20 +15,19 @@ import { crash } from "./fair.ts";
 import { urnOf, type Work } from "./work.ts";
 import { CLAIM_DEFER_MS, CLAIM_LEASE_MS, type World } from "./world.ts";
 
-/** The time of the hook `onFinalFailure`, in milliseconds. */
-const HOOK_MS = 50;
-/** A long job of the big tenant reports its progress so often, in milliseconds. */
-const STEP_MS = 4_000;
+const HOOK_DURATION_MS = 50;
+/** How often a long job of the big tenant reports progress. */
+const PROGRESS_INTERVAL_MS = 4_000;
 
-/** The error that opens the circuit. */
+/** A failure of the partner. Only this error opens the circuit breaker. */
 export class PartnerError extends Error {}
 
 export function addHandlers(world: World, client: Client): void {
   const { bq, jobs, clock } = client;
   const { middleware, batchSize } = world.settings;
-  const code = new UserCode(world, client);
+  const userCode = new UserCode(world, client);
   const around = (ctx: HandlerContext, next: () => Promise<void>): Promise<void> =>
-    code.middleware(ctx, next);
+    userCode.middleware(ctx, next);
   if (middleware === "outside") bq.use(around);
   if (world.has("idempotent")) {
     bq.use(idempotent(world.stores.claimsOf(client), {
@@ -37,23 +38,23 @@ export function addHandlers(world: World, client: Client): void {
     }));
   }
   if (middleware === "inside") bq.use(around);
-  const options = world.has("onFinalFailure") ? { onFinalFailure: () => code.hook() } : {};
+  const options = world.has("onFinalFailure") ? { onFinalFailure: () => userCode.hook() } : {};
   for (const kind of ["plain", "tick"] as const) {
-    bq.handle(urnOf(kind), (_, ctx) => code.handle(ctx), options);
+    bq.handle(urnOf(kind), (_, ctx) => userCode.handle(ctx), options);
   }
   for (const kind of ["job", "parent"] as const) {
-    jobs?.handle(urnOf(kind), (_, ctx) => code.job(ctx), options);
+    jobs?.handle(urnOf(kind), (_, ctx) => userCode.job(ctx), options);
   }
   if (batchSize === 1) return;
   bq.handleBatch(
     urnOf("batch"),
-    (items, { signal }) => code.run(items, signal),
+    (items, { signal }) => userCode.run(items, signal),
     { ...options, maxSize: batchSize },
   );
 }
 
-/** A message in a call of a handler. */
-interface Member {
+/** One message in a handler call. For a single message, `fail` throws. */
+interface CallItem {
   readonly ctx: HandlerContext;
   fail(error: unknown): void;
 }
@@ -67,6 +68,7 @@ class UserCode {
     this.#client = client;
   }
 
+  /** Acts like a transaction around the handler, whose commit may fail afterwards. */
   async middleware(ctx: HandlerContext, next: () => Promise<void>): Promise<void> {
     const taken = this.#client.held.get(ctx.headers);
     if (taken) this.#world.tell((rule) => rule.middlewareBegins?.(taken));
@@ -81,7 +83,7 @@ class UserCode {
   async hook(): Promise<void> {
     this.#world.log.seen.add("hook");
     this.#client.busy++;
-    await this.#client.clock.sleep(HOOK_MS);
+    await this.#client.clock.sleep(HOOK_DURATION_MS);
     this.#client.busy--;
   }
 
@@ -96,31 +98,33 @@ class UserCode {
     const { n, tenant, durationMs } = this.#world.byId.get(ctx.messageId)!;
     if (this.#world.has("progress")) {
       ctx.progress({ attempt: ctx.attempt });
-      if (tenant === "big" && durationMs > STEP_MS) void this.#reportSteps(ctx);
+      if (tenant === "big" && durationMs > PROGRESS_INTERVAL_MS) {
+        void this.#keepReportingProgress(ctx);
+      }
     }
     await this.handle(ctx);
     return n;
   }
 
-  async #reportSteps(ctx: JobContext): Promise<void> {
+  async #keepReportingProgress(ctx: JobContext): Promise<void> {
     const taken = this.#client.held.get(ctx.headers);
     for (let step = 1;; step++) {
-      await this.#client.clock.sleep(STEP_MS, ctx.signal);
+      await this.#client.clock.sleep(PROGRESS_INTERVAL_MS, ctx.signal);
       if (!taken?.isRunning || ctx.signal.aborted) return;
       ctx.progress({ attempt: ctx.attempt, step });
       this.#world.tell((rule) => rule.progressed?.(taken));
     }
   }
 
-  /** One call of a handler. It ends early when its signal aborts. */
-  async run(members: readonly Member[], signal: AbortSignal): Promise<void> {
+  /** Runs one handler call, for a message or a batch. Throws early if the signal aborts. */
+  async run(items: readonly CallItem[], signal: AbortSignal): Promise<void> {
     const [world, client] = [this.#world, this.#client];
     const { log, time, partner } = world;
-    const all = members.flatMap(({ ctx, fail }) => {
+    const heldItems = items.flatMap(({ ctx, fail }) => {
       const taken = client.held.get(ctx.headers);
       return taken ? [{ taken, fail, ctx }] : [];
     });
-    for (const { taken, ctx } of all) {
+    for (const { taken, ctx } of heldItems) {
       if (log.traced) log.step(client.name, `begins ${taken.work}`);
       if (ctx.maxAttempts !== world.settings.options.maxAttempts) {
         world.broken("a handler knows its limit of attempts", String(taken.work));
@@ -129,20 +133,24 @@ class UserCode {
       world.tell((rule) => rule.handlerBegins?.(taken));
       setRunning(taken, true);
     }
-    if (all.some(({ taken }) => taken.work.crashesWorker)) {
+    if (heldItems.some(({ taken }) => taken.work.crashesWorker)) {
       crash(world, client);
       await new Promise(() => {});
     }
-    const waitMs = world.isIn(partner.slow) ? partner.slow!.untilMs - time.nowMs : 0;
-    const hangsMs = all.map(({ taken }) => taken.work.hangsUntilMs - time.nowMs);
-    const ms = Math.max(waitMs, ...hangsMs, ...all.map(({ taken }) => taken.work.durationMs));
+    const partnerWaitMs = world.isIn(partner.slow) ? partner.slow!.untilMs - time.nowMs : 0;
+    const hangsMs = heldItems.map(({ taken }) => taken.work.hangsUntilMs - time.nowMs);
+    const sleepMs = Math.max(
+      partnerWaitMs,
+      ...hangsMs,
+      ...heldItems.map(({ taken }) => taken.work.durationMs),
+    );
     client.busy++;
-    if (ms > 0) await client.clock.sleep(ms, signal);
+    if (sleepMs > 0) await client.clock.sleep(sleepMs, signal);
     client.busy--;
-    for (const { taken } of all) setRunning(taken, false);
+    for (const { taken } of heldItems) setRunning(taken, false);
     signal.throwIfAborted();
-    for (const { taken, fail } of all) {
-      const error = this.#errorOf(taken.work);
+    for (const { taken, fail } of heldItems) {
+      const error = this.#takeNextError(taken.work);
       if (log.traced) log.step(client.name, `ends ${taken.work}: ${error?.message ?? "well"}`);
       if (error) fail(error);
       else {
@@ -152,13 +160,14 @@ class UserCode {
     }
   }
 
-  #errorOf(work: Work): Error | undefined {
+  /** Returns this run's error, if any. Uses up one of the work's planned 429s or failures. */
+  #takeNextError(work: Work): Error | undefined {
     const world = this.#world;
     if (world.isIn(world.partner.down)) return new DependencyError("the database is down");
     if (world.isIn(world.partner.failing)) return new PartnerError("the partner is down");
     if (work.tooManyRequests && work.tooManyRequests.times-- > 0) {
       const { forMs, keyOnly } = work.tooManyRequests;
-      // A store passes the pause on to workers that emit no event for it.
+      // Record the pause here, because a store passes it on to workers that emit no event for it.
       if (keyOnly) world.keyPausedUntilMs[work.tenant] = world.time.nowMs + forMs;
       else world.troubled(world.time.nowMs + forMs);
       return new RateLimitError(forMs, { keyOnly });

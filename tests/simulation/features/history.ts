@@ -1,5 +1,9 @@
 /**
- * Runs the history of one seed in which features meet.
+ * Runs one _history_ of combined features: a simulated run in virtual time, determined by a seed.
+ *
+ * 1. Draw the messages (`Work`), features and faults, and start a producer and the workers.
+ * 2. Advance time until every message has finished, while the _rules_ watch for violations.
+ * 3. Stop the workers and run the rules' final checks. Then retry, erase and restart jobs.
  *
  * @module
  */
@@ -32,32 +36,34 @@ import { World } from "./world.ts";
 const RULES = [Repeats, Starts, Memory, Progress, FinalStates, SignsOfLife];
 const FAIR_RULES = [...RULES, Line, Turns];
 
-/** The interval at which the rules look at the whole history, in milliseconds. */
-const LOOK_MS = 500;
-/** A history that needs more time or more steps has a message that never ends. */
-const MAX_MS = 1_800_000;
+/** How often the rules inspect the whole history. */
+const CHECK_INTERVAL_MS = 500;
+/** A history that exceeds either of these bounds has a message that never finishes. */
+const MAX_DURATION_MS = 1_800_000;
 const MAX_STEPS = 300_000;
 
-/** Plays the history of a seed. The same seed always gives the same one. */
+/** Plays the history of a seed, which is the same every time. `traced` records each step. */
 export async function simulateFeatures(seed: number, traced = false): Promise<History> {
   const world = new World(seed, traced);
   const { log, time } = world;
-  const watched = (): Promise<void> =>
+  const playInstrumented = (): Promise<void> =>
     checkingMoves(
       (move) => world.broken("6 a delivery moves by its table", move),
-      () => notingStates(world, () => notingIntakes(world, () => play(world))),
+      () => withStateTracking(world, () => withIntakeTracking(world, () => play(world))),
     );
   const unhandled = await unhandledIn(() =>
-    withSeededIds(seed, watched).catch((error) => log.broken("the simulation runs", textOf(error)))
+    withSeededIds(seed, playInstrumented).catch((error) =>
+      log.broken("the simulation runs", describeError(error))
+    )
   );
-  for (const reason of unhandled) log.broken("every rejection is handled", textOf(reason));
+  for (const reason of unhandled) log.broken("every rejection is handled", describeError(reason));
   return { seed, violations: log.violations, trace: log.lines, steps: time.steps, seen: log.seen };
 }
 
 async function play(world: World): Promise<void> {
   const { chance, time, log, works, workers, broker } = world;
   drawFeatures(world);
-  world.rules.push(...(world.isFair ? FAIR_RULES : RULES).map((Rule) => new Rule(world)));
+  world.rules.push(...(world.isFair ? FAIR_RULES : RULES).map((RuleClass) => new RuleClass(world)));
   log.seen.add(`broker ${world.kind.name}`);
   log.step(
     "plan",
@@ -70,36 +76,37 @@ async function play(world: World): Promise<void> {
   const fleetSize = world.settings.fleetSize ?? chance.pick([1, 1, 2, 3]);
   for (let n = fleetSize; n > 0; n--) world.plan(0, () => Client.start(world));
 
-  let isEmpty = false;
-  const look = async (): Promise<void> => {
+  let isDrained = false;
+  const checkPeriodically = async (): Promise<void> => {
     world.tell((rule) => rule.look?.());
     const hasTimers = await world.stores.hasTimers();
-    isEmpty = !hasTimers && world.planned === 0 && broker.items.size === 0 && !works.some(isOpen);
-    if (!isEmpty) time.at(LOOK_MS, look);
+    isDrained = !hasTimers && world.planned === 0 && broker.items.size === 0 &&
+      !works.some(isUnfinished);
+    if (!isDrained) time.at(CHECK_INTERVAL_MS, checkPeriodically);
   };
-  time.at(LOOK_MS, look);
-  if (!await until(world, () => isEmpty)) return;
+  time.at(CHECK_INTERVAL_MS, checkPeriodically);
+  if (!await advanceUntil(world, () => isDrained)) return;
   world.plan(0, async () => {
-    await Promise.all(workers.filter(({ isWorking }) => isWorking).map((one) => one.stop()));
+    await Promise.all(workers.filter(({ isWorking }) => isWorking).map((worker) => worker.stop()));
     for (const rule of world.rules) await rule.end?.();
     await retryFailedJobs(world);
     await eraseJobs(world);
     await restartJobs(world);
     await world.producer.stop();
   });
-  await until(world, () => world.planned === 0);
+  await advanceUntil(world, () => world.planned === 0);
 }
 
-/** The message of a cancelled job may have been removed as a timer. */
-function isOpen({ hasEnded, isCancelled }: Work): boolean {
+/** A cancelled job counts as finished, because its message may have been deleted as a timer. */
+function isUnfinished({ hasEnded, isCancelled }: Work): boolean {
   return !hasEnded && !isCancelled;
 }
 
-/** Lets time pass. Returns false when the history has no end. */
-async function until({ time, log, works }: World, isDone: () => boolean): Promise<boolean> {
+/** Advances virtual time until `isDone`. Reports a violation and returns false if it never is. */
+async function advanceUntil({ time, log, works }: World, isDone: () => boolean): Promise<boolean> {
   while (!isDone()) {
-    if (time.nowMs <= MAX_MS && time.steps <= MAX_STEPS && await time.step()) continue;
-    log.broken("4 every message ends", `after ${time.steps} steps: ${works.filter(isOpen)}`);
+    if (time.nowMs <= MAX_DURATION_MS && time.steps <= MAX_STEPS && await time.step()) continue;
+    log.broken("4 every message ends", `after ${time.steps} steps: ${works.filter(isUnfinished)}`);
     return false;
   }
   return true;
@@ -116,70 +123,79 @@ function publish({ producer: { bq, jobs }, byId }: World, burst: Work[]): Promis
   }));
 }
 
-/** Notes each state that a delivery reaches, and tells the rules of each run. No event says which of two duplicates waits. */
-async function notingStates(world: World, work: () => Promise<void>): Promise<void> {
+/**
+ * Patches `ActiveDelivery` during `run`, to record the states that deliveries reach and notify the
+ * rules of each `runBegins`. Events are not enough: none says which of two duplicates is waiting.
+ */
+async function withStateTracking(world: World, run: () => Promise<void>): Promise<void> {
   const { moveTo } = ActiveDelivery.prototype;
   const states = new Set<string>();
-  const metClaim = new Set<ActiveDelivery>();
+  const waitedForClaim = new Set<ActiveDelivery>();
   ActiveDelivery.prototype.moveTo = function (this: ActiveDelivery, state) {
     states.add(this.state).add(state);
-    if (state === "awaitingClaim") metClaim.add(this);
+    if (state === "awaitingClaim") waitedForClaim.add(this);
     if (state === "running") {
-      const [taken, hasMetClaim] = [takenOf(world, this.delivery), metClaim.delete(this)];
-      if (taken) world.tell((rule) => rule.runBegins?.(taken, hasMetClaim));
+      const [taken, hasWaitedForClaim] = [
+        findTaken(world, this.delivery),
+        waitedForClaim.delete(this),
+      ];
+      if (taken) world.tell((rule) => rule.runBegins?.(taken, hasWaitedForClaim));
     }
     moveTo.call(this, state);
   };
   try {
-    await work();
+    await run();
   } finally {
     ActiveDelivery.prototype.moveTo = moveTo;
     for (const state of states) world.log.seen.add(`state ${state}`);
   }
 }
 
-/** Notes which deliveries a fair worker has got from its intake. */
-async function notingIntakes(world: World, work: () => Promise<void>): Promise<void> {
-  if (!world.isFair) return await work();
+/** Records when deliveries leave a fair worker's _intake_, its buffer in front of the broker. */
+async function withIntakeTracking(world: World, run: () => Promise<void>): Promise<void> {
+  if (!world.isFair) return await run();
   const { receive } = Intake.prototype;
   Intake.prototype.receive = async function (this: Intake, max, waitMs) {
     const deliveries = await receive.call(this, max, waitMs);
-    for (const taken of deliveries.map((one) => takenOf(world, one))) {
+    for (const taken of deliveries.map((delivery) => findTaken(world, delivery))) {
       if (taken === undefined) continue;
       taken.isInIntake = false;
       taken.passedOnAtMs = world.time.nowMs;
-      // The worker's order is that of the intake.
+      // Reinsert the delivery, so that `held` has the order in which the intake passed them on.
       taken.client.held.delete(taken.delivery.headers);
       taken.client.held.set(taken.delivery.headers, taken);
     }
     return deliveries;
   };
   try {
-    await work();
+    await run();
   } finally {
     Intake.prototype.receive = receive;
   }
 }
 
-function takenOf({ workers }: World, { headers }: Delivery): Taken | undefined {
+function findTaken({ workers }: World, { headers }: Delivery): Taken | undefined {
   return workers.find(({ held }) => held.has(headers))?.held.get(headers);
 }
 
-/** Ids decide the order of timers, and no option replaces their source, or that of a tick's jitter. */
-async function withSeededIds(seed: number, work: () => Promise<void>): Promise<void> {
+/**
+ * Makes the global sources of randomness deterministic during `run`. Ids decide the order of
+ * timers, and no option replaces the source of ids, or of the jitter of a schedule's tick.
+ */
+async function withSeededIds(seed: number, run: () => Promise<void>): Promise<void> {
   const chance = new Chance(-seed);
   const hex = (digits: number): string =>
     Math.floor(chance.next() * 16 ** digits).toString(16).padStart(digits, "0");
   const { random } = Math;
   Math.random = () => chance.next();
   crypto.randomUUID = () => `${hex(8)}-${hex(4)}-4${hex(3)}-8${hex(3)}-${hex(6)}${hex(6)}`;
-  // The real one answers outside of virtual time.
+  // The real `digest` resolves in real time, outside the simulation's control.
   crypto.subtle.digest = (_name, data) =>
     Promise.resolve(
       new Uint8Array(createHash("sha256").update(data as Uint8Array).digest()).buffer,
     );
   try {
-    await work();
+    await run();
   } finally {
     Reflect.deleteProperty(crypto.subtle, "digest");
     Math.random = random;
@@ -187,6 +203,6 @@ async function withSeededIds(seed: number, work: () => Promise<void>): Promise<v
   }
 }
 
-function textOf(error: unknown): string {
+function describeError(error: unknown): string {
   return error instanceof Error ? error.stack ?? error.message : String(error);
 }

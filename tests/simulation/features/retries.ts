@@ -1,6 +1,8 @@
 /**
- * Rule 10: a retry completes every failed job that has a dead letter, and runs nothing else. Only the kill of an
- * operator repeats a job. It comes after the end of a history, so it changes nothing that a seed draws before.
+ * Rule 10: `planRetryJobs` completes every failed job that has a dead letter, and runs nothing
+ * else. A job may run twice only if an _operator_, a client that applies the plan, is killed.
+ *
+ * The check follows the main simulation, so it does not change what a seed draws before it.
  *
  * @module
  */
@@ -15,42 +17,47 @@ import { QUEUE, type World } from "./world.ts";
 
 const RULE = "10 a retry runs each failed job once";
 
-/** Every outage and lease of the history is over after so many milliseconds. */
+/** After this wait, every outage and lease of the main simulation is over. */
 export const CALM_MS = 120_000;
-const LOOK_MS = 1_000;
+const POLL_INTERVAL_MS = 1_000;
 
-/** Two operators retry at once, beside a worker whose handlers succeed. In half of the histories both are killed. */
+/**
+ * Lets two operators retry concurrently, with a worker whose handlers succeed. For half of the
+ * seeds both are killed unless they finish first, and a third operator completes the retry.
+ */
 export async function retryFailedJobs(world: World): Promise<void> {
   const { broker, chance, log, producer, stores } = world;
-  const lettered = new Set([...broker.deadLetters].map(({ work }) => work));
-  if (![...lettered].some(({ isJob }) => isJob)) return;
+  const deadLettered = new Set([...broker.deadLetters].map(({ work }) => work));
+  if (![...deadLettered].some(({ isJob }) => isJob)) return;
   world.rules.length = 0;
   await producer.clock.sleep(CALM_MS);
   const stateOf = async (work: Work | undefined): Promise<string | undefined> =>
     work && (await producer.jobs!.status(work.id!))?.state;
   const failed = new Set<Work>();
-  for (const work of lettered) {
+  for (const work of deadLettered) {
     if (await stateOf(work) === "failed" && await stateOf(work.parent) !== "cancelled") {
       failed.add(work);
     }
   }
-  const lettersLeft = broker.deadLetters.size - failed.size;
+  const expectedLetters = broker.deadLetters.size - failed.size;
 
   const runs: Work[] = [];
   const worker = startWorker(world, runs);
   const killAfterMs = chance.hits(0.5) ? chance.between(0, 40) : undefined;
-  const ended = await Promise.all([1, 2].map((n) => operate(world, `operator${n}`, killAfterMs)));
-  const wasKilled = ended.includes(false);
-  if (wasKilled) await operate(world, "operator3");
-  // A delayed copy is a planned action, as this function is.
-  do await producer.clock.sleep(LOOK_MS); while (
+  const finished = await Promise.all(
+    [1, 2].map((n) => runOperator(world, `operator${n}`, killAfterMs)),
+  );
+  const wasKilled = finished.includes(false);
+  if (wasKilled) await runOperator(world, "operator3");
+  // Wait for an empty queue. `planned` counts delayed copies, and 1 for this function itself.
+  do await producer.clock.sleep(POLL_INTERVAL_MS); while (
     await stores.hasTimers() || broker.items.size > 0 || world.planned > 1
   );
   await worker.stop();
 
   for (const work of new Set([...failed, ...runs])) {
     log.seen.add(`retried ${wasKilled ? "after a kill" : work.kind}`);
-    const [state, count] = [await stateOf(work), runs.filter((one) => one === work).length];
+    const [state, count] = [await stateOf(work), runs.filter((ran) => ran === work).length];
     if (!failed.has(work)) world.broken(RULE, `${work} was to be left alone`);
     if (state !== "done" || count === 0 || count > (wasKilled ? 2 : 1)) {
       world.broken(RULE, `${work} is ${state} after ${count} runs`);
@@ -59,15 +66,15 @@ export async function retryFailedJobs(world: World): Promise<void> {
       world.broken(RULE, `${work} ran before one of its parts`);
     }
   }
-  // A dead letter that the broker has made has no time. After a kill, the next retry cannot tell it
-  // from a new failure of its job, and so keeps it.
+  // A dead letter that the broker itself created has no timestamp. After a kill, the next retry
+  // cannot distinguish it from a new failure of the job, and so keeps it.
   const undated = [...broker.deadLetters].filter(({ work, body }) =>
     failed.has(work) && JSON.parse(text(body)).dead_letter === undefined
   );
-  const mayStay = wasKilled ? new Set(undated.map(({ work }) => work)).size : 0;
+  const allowedExtra = wasKilled ? new Set(undated.map(({ work }) => work)).size : 0;
   const { size } = broker.deadLetters;
-  if (size < lettersLeft || size > lettersLeft + mayStay) {
-    world.broken(RULE, `${size} dead letters are left, not ${lettersLeft}`);
+  if (size < expectedLetters || size > expectedLetters + allowedExtra) {
+    world.broken(RULE, `${size} dead letters are left, not ${expectedLetters}`);
   }
 }
 
@@ -80,8 +87,8 @@ function startWorker(world: World, runs: Work[]): Client {
   return worker;
 }
 
-/** Returns false when the operator was killed before the end. */
-async function operate(world: World, name: string, killAfterMs?: number): Promise<boolean> {
+/** Runs an operator that retries all failed jobs. Returns false if it was killed first. */
+async function runOperator(world: World, name: string, killAfterMs?: number): Promise<boolean> {
   const operator = new Client(world, name, withDeadLetters);
   const retry = async (): Promise<boolean> => {
     // The first operator tries one job before the rest.
@@ -93,38 +100,39 @@ async function operate(world: World, name: string, killAfterMs?: number): Promis
     }
     return true;
   };
-  const kills = killAfterMs === undefined
+  const killTimers = killAfterMs === undefined
     ? []
     : [world.producer.clock.sleep(killAfterMs).then(() => false)];
-  const hasEnded = await Promise.race([retry(), ...kills]);
-  if (hasEnded) await operator.stop();
+  const hasFinished = await Promise.race([retry(), ...killTimers]);
+  if (hasFinished) await operator.stop();
   else operator.kill();
-  return hasEnded;
+  return hasFinished;
 }
 
-/** Adds a dead-letter queue that is read and changed in place. */
+/** Creates a transport that can also browse the dead-letter queue and remove from it in place. */
 function withDeadLetters(world: World, client: Client): Transport {
   const inner = transportOf(world, client);
   const { deadLetters } = world.broker;
   const removals = new Map<Peeked, () => boolean>();
-  const travel = (): Promise<void> => client.clock.sleep(client.latencyMs);
+  const networkDelay = (): Promise<void> => client.clock.sleep(client.latencyMs);
   return {
     ...inner,
     capabilities: { ...inner.capabilities, peek: true, peekReceives: false, size: true },
     publish: (queue, messages) =>
-      travel().then(() => inner.publish(queue, messages)).finally(travel),
+      networkDelay().then(() => inner.publish(queue, messages)).finally(networkDelay),
     size: (queue) =>
       queue === QUEUE
         ? inner.size!(queue)
         : Promise.resolve({ ready: deadLetters.size, delayed: 0, inFlight: 0 }),
     async *peek(queue) {
-      await travel();
+      await networkDelay();
       for (const letter of queue === QUEUE ? [] : [...deadLetters]) {
         const peeked: Peeked = { body: letter.body, key: letter.key, headers: {}, state: "ready" };
         removals.set(peeked, () => deadLetters.delete(letter));
         yield peeked;
       }
     },
-    remove: (_queue, letters) => travel().then(() => letters.map((one) => removals.get(one)!())),
+    remove: (_queue, letters) =>
+      networkDelay().then(() => letters.map((letter) => removals.get(letter)!())),
   };
 }

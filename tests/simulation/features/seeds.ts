@@ -1,22 +1,22 @@
 /**
- * The ranges of seeds of the histories of features. A new kind of history gets a new range, so that old seeds keep
- * their histories.
+ * The seed ranges of the feature simulation. Each seed determines one run, its _history_. A new
+ * kind of history gets a new range, so that existing seeds keep their histories.
  *
  * @module
  */
 
-/** The histories from this seed on have a fair queue, and no others do. */
+/** This seed and all higher ones have a fair queue. Lower seeds do not. */
 export const FIRST_FAIR_SEED = 1_000_001;
 
-/** From this seed on they also have a fleet of workers, and more than two tenants. */
+/** From this seed on, histories also have a fleet of workers and more than two tenants. */
 export const FIRST_FLEET_SEED = 2_000_001;
 
-/** Yields the seeds of all ranges, without end. Of every ten, one has a fleet and one another fair queue. */
+/** Yields seeds forever. Of every ten, one has a fleet, and one has only a fair queue. */
 export function* mixedSeeds(): Generator<number, never, void> {
-  let plain = 1;
-  for (let turn = 0;; turn++) {
-    yield FIRST_FLEET_SEED + turn;
-    yield FIRST_FAIR_SEED + turn;
-    for (let n = 0; n < 8; n++) yield plain++;
+  let plainSeed = 1;
+  for (let offset = 0;; offset++) {
+    yield FIRST_FLEET_SEED + offset;
+    yield FIRST_FAIR_SEED + offset;
+    for (let n = 0; n < 8; n++) yield plainSeed++;
   }
 }

@@ -1,5 +1,9 @@
 /**
- * The stores of a history: the real ones in memory, behind a way that can fail as a real one does.
+ * Gives simulated clients their stores, through connections with latency and planned outages:
+ *
+ * - `companion`: the real in-memory store for timers, jobs and the _line_ (a fair queue's backlog).
+ * - `claims`: the real in-memory idempotency store.
+ * - `limits`: a store for shared rate limits.
  *
  * @module
  */
@@ -27,18 +31,17 @@ export type StoreName = "companion" | "claims" | "limits";
 
 export interface Outage extends Period {
   readonly store: StoreName;
-  /** One that `hangs` does nothing and never answers. One that `isUncertain` writes, and then fails. */
+  /** `hangs`: a call has no effect and never returns. `isUncertain`: it writes, then fails. */
   readonly how: "down" | "slow" | "refusesWrites" | "hangs" | "isFull" | "isUncertain";
 }
 
-/** The most that a slow store adds to each way, in milliseconds. No call reaches its timeout. */
-const SLOW_MS = 900;
+/** The maximum one-way latency of a slow store. It is too short for any call to time out. */
+const MAX_SLOW_LATENCY_MS = 900;
 
-/** More claims than these at one moment are a loop without a wait. */
-const MAX_CLAIMS_AT_ONCE = 2_000;
+/** More timer claims than this at one instant of virtual time indicate a busy loop. */
+const MAX_CLAIMS_PER_INSTANT = 2_000;
 
-/** The methods of each store that only read, and those that write. */
-const METHODS = {
+const STORE_METHODS = {
   companion: {
     reads: ["find", "count", "list", "queues", "workers", "minutes", "pauses"],
     writes: ["put", "swap", "claim", "remove", "postpone", "cancel", "report", "change"],
@@ -49,13 +52,13 @@ const METHODS = {
 
 export class Stores {
   readonly outages: Outage[] = [];
-  /** The time of each way to a healthy store, in milliseconds. */
+  /** The one-way latency of a healthy store. */
   readonly latencyMs: number;
-  /** Hears of each call of a worker to the companion, and may begin an outage for it. */
+  /** On a fair queue, runs before each worker's call to the companion. It may start an outage. */
   beforeCall: ((method: string, args: readonly unknown[]) => void) | undefined;
   readonly #world: World;
   readonly #stores: Record<StoreName, object> & { readonly companion: WatchedTimers };
-  #claims = { atMs: 0, count: 0 };
+  #claimCounter = { atMs: 0, count: 0 };
 
   constructor(world: World) {
     this.#world = world;
@@ -67,32 +70,34 @@ export class Stores {
     };
   }
 
-  /** The outage of a store at this moment. */
+  /** Returns the store's current outage, if any. */
   outageOf(store: StoreName): Outage | undefined {
-    return this.outages.find((one) => one.store === store && this.#world.isIn(one));
+    return this.outages.find((outage) => outage.store === store && this.#world.isIn(outage));
   }
 
-  /** True once an outage of a store has begun. */
+  /** Returns true if an outage of the store has begun, even if it is over. */
   hasFailed(store: StoreName): boolean {
-    return this.outages.some((one) => one.store === store && one.fromMs <= this.#world.time.nowMs);
-  }
-
-  /** True when a store has had an outage at some moment from then on. */
-  hasFailedSince(store: StoreName, sinceMs: number): boolean {
-    return this.outages.some((one) =>
-      one.store === store && one.fromMs <= this.#world.time.nowMs && one.untilMs > sinceMs
+    return this.outages.some((outage) =>
+      outage.store === store && outage.fromMs <= this.#world.time.nowMs
     );
   }
 
-  /** Begins an outage now. */
+  /** Returns true if the store has had an outage at any time between `sinceMs` and now. */
+  hasFailedSince(store: StoreName, sinceMs: number): boolean {
+    return this.outages.some((outage) =>
+      outage.store === store && outage.fromMs <= this.#world.time.nowMs && outage.untilMs > sinceMs
+    );
+  }
+
+  /** Records an outage that begins now, and excuses the delays that it may cause. */
   begin(outage: Outage): void {
     const { store, how, untilMs } = outage;
     if (!this.outages.includes(outage)) this.outages.push(outage);
     this.#world.log.step(store, `${how} until ${untilMs} ms`);
     this.#world.log.seen.add(`store ${store} ${how}`);
-    // Messages that are no jobs go on beside a companion that refuses at once.
-    const delays = how === "slow" || how === "hangs";
-    if (store !== "companion" || delays) this.#world.troubled(untilMs + RECOVERY_MS);
+    // A companion that fails immediately is no general excuse: messages other than jobs continue.
+    const delaysCalls = how === "slow" || how === "hangs";
+    if (store !== "companion" || delaysCalls) this.#world.troubled(untilMs + RECOVERY_MS);
   }
 
   /** True while a message waits in a timer, or in the line of a fair queue. */
@@ -101,40 +106,47 @@ export class Stores {
   }
 
   companionOf(client: Client): CompanionStore {
-    return { ...this.#reach<CompanionStore>(client, "companion"), name: "memory", place: this };
+    return { ...this.#connect<CompanionStore>(client, "companion"), name: "memory", place: this };
   }
 
   claimsOf(client: Client): ClaimingStore {
-    return this.#reach(client, "claims");
+    return this.#connect(client, "claims");
   }
 
   limitsOf(client: Client): RateLimitStore {
-    return this.#reach(client, "limits");
+    return this.#connect(client, "limits");
   }
 
-  #reach<Store>(client: Client, name: StoreName): Store {
+  #connect<Store>(client: Client, name: StoreName): Store {
     const store = this.#stores[name] as Record<string, (...args: unknown[]) => unknown>;
-    const { reads, writes } = METHODS[name];
-    const methods = [...reads, ...writes].map((method, at) => [
+    const { reads, writes } = STORE_METHODS[name];
+    const methods = [...reads, ...writes].map((method, index) => [
       method,
       (...args: unknown[]) =>
-        this.#call(client, name, method, at >= reads.length, args, () => store[method]!(...args)),
+        this.#call(
+          client,
+          name,
+          method,
+          index >= reads.length,
+          args,
+          () => store[method]!(...args),
+        ),
     ]);
     return Object.fromEntries(methods);
   }
 
-  /** Counts a claim, and returns the number of those at this moment. */
+  /** Counts a timer claim, and returns the number of claims at this instant. */
   #countClaim(): number {
     const atMs = this.#world.time.nowMs;
-    if (this.#claims.atMs !== atMs) this.#claims = { atMs, count: 0 };
-    return ++this.#claims.count;
+    if (this.#claimCounter.atMs !== atMs) this.#claimCounter = { atMs, count: 0 };
+    return ++this.#claimCounter.count;
   }
 
   async #call(
     client: Client,
     store: StoreName,
     method: string,
-    writes: boolean,
+    isWrite: boolean,
     args: readonly unknown[],
     effect: () => unknown,
   ): Promise<unknown> {
@@ -146,27 +158,28 @@ export class Stores {
       this.beforeCall?.(method, args);
       world.tell((rule) => rule.called?.(client, method, args));
     }
-    if (isWatched && method === "claim" && this.#countClaim() > MAX_CLAIMS_AT_ONCE) {
-      // With a store that answers at once, virtual time would stand still forever.
+    if (isWatched && method === "claim" && this.#countClaim() > MAX_CLAIMS_PER_INSTANT) {
+      // Block the worker. If the store has no latency, its loop would stop virtual time forever.
       world.broken("no worker spins", `${client.name} claims without a pause`);
       await new Promise(() => {});
     }
     const how = this.outageOf(store)?.how;
-    const wayMs = how === "slow" ? chance.between(0, SLOW_MS) : this.latencyMs;
-    // The clock of a killed client never wakes.
-    if (wayMs > 0 || !client.isAlive) await client.clock.sleep(wayMs);
-    if (how === "down" || (how === "refusesWrites" && writes)) {
+    const oneWayMs = how === "slow" ? chance.between(0, MAX_SLOW_LATENCY_MS) : this.latencyMs;
+    // A killed client's clock never wakes, so its call stops here.
+    if (oneWayMs > 0 || !client.isAlive) await client.clock.sleep(oneWayMs);
+    if (how === "down" || (how === "refusesWrites" && isWrite)) {
       log.step(client.name, `is refused by the store: ${store}.${method}`);
       throw new Error(`the store ${how === "down" ? "is down" : "takes no writes"}`);
     }
     if (how === "hangs") return await new Promise(() => {});
+    // The third argument of `put` and `swap` is `evenIfFull`.
     if (how === "isFull" && (method === "put" || method === "swap") && args[2] !== true) {
       throw markFull(new Error("the store is full"));
     }
     const answer = await effect();
     if (isWatched) world.tell((rule) => rule.stored?.(client, method, args, answer));
-    if (wayMs > 0) await client.clock.sleep(wayMs);
-    if (how === "isUncertain" && writes) {
+    if (oneWayMs > 0) await client.clock.sleep(oneWayMs);
+    if (how === "isUncertain" && isWrite) {
       log.step(client.name, `gets no answer from the store: ${store}.${method}`);
       throw new PublishUncertainError("the connection was lost");
     }
@@ -174,10 +187,10 @@ export class Stores {
   }
 }
 
-/** Notes the timers that are claimed twice, because their messages may then be published twice. */
+/** Sets `hasTwin` for a message whose timer is claimed twice, as it may be published twice. */
 class WatchedTimers extends MemoryCompanionStore {
   readonly #world: World;
-  readonly #claimed: Set<string> = new Set();
+  readonly #claimedVersions: Set<string> = new Set();
 
   constructor(world: World) {
     super();
@@ -195,26 +208,27 @@ class WatchedTimers extends MemoryCompanionStore {
   override async claim(claim: TimerClaim): ReturnType<CompanionStore["claim"]> {
     const answer = await super.claim(claim);
     for (const { id, version, data, queue } of answer.timers) {
-      // The rule of the line knows which of its entries may be published twice.
+      // For entries of the line, `rules/line.ts` decides which may be published twice.
       if (isLine(queue)) continue;
-      if (this.#claimed.has(`${id} ${version}`)) {
+      if (this.#claimedVersions.has(`${id} ${version}`)) {
         const text = new TextDecoder().decode(data);
         for (const [messageId, work] of this.#world.byId) work.hasTwin ||= text.includes(messageId);
       }
-      this.#claimed.add(`${id} ${version}`);
+      this.#claimedVersions.add(`${id} ${version}`);
     }
     return answer;
   }
 }
 
+/** Strips the zeros that appear when a body with a faked large `length` is copied. */
 function unpadded(timer: StoredTimer): StoredTimer {
   return { ...timer, data: withoutPadding(timer.data) };
 }
 
-/** An exact store of rate limits, which answers during a pause as the built-in ones do. */
+/** An exact sliding-window store. During a pause, it responds as the built-in stores do. */
 class SharedLimits implements RateLimitStore {
   readonly #world: World;
-  readonly #grants: Map<string, number[]> = new Map();
+  readonly #grantTimesMs: Map<string, number[]> = new Map();
   readonly #pausedUntilMs: Map<string, number> = new Map();
 
   constructor(world: World) {
@@ -224,13 +238,13 @@ class SharedLimits implements RateLimitStore {
   take(name: string, { count, max, perMs }: RateLimitRequest): Promise<RateLimitGrant> {
     const { time: { nowMs }, log } = this.#world;
     const pausedMs = (this.#pausedUntilMs.get(name) ?? 0) - nowMs;
-    const grants = this.#grants.get(name)?.filter((atMs) => atMs > nowMs - perMs) ?? [];
+    const grants = this.#grantTimesMs.get(name)?.filter((atMs) => atMs > nowMs - perMs) ?? [];
     if (pausedMs > 0) {
       const waitMs = Math.max(pausedMs, grants.length < max ? 0 : grants[0]! + perMs - nowMs);
       return Promise.resolve(withUnused({ taken: 0, left: 0, waitMs }, max - grants.length));
     }
     const taken = Math.min(count, max - grants.length);
-    this.#grants.set(name, grants);
+    this.#grantTimesMs.set(name, grants);
     grants.push(...Array<number>(taken).fill(nowMs));
     if (taken > 0) log.step("limits", `grant ${taken} of ${name}`);
     this.#world.tell((rule) => rule.granted?.(taken));

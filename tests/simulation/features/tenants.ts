@@ -1,24 +1,28 @@
 /**
- * The further tenants of a fleet of fair workers: slow ones, those whose calls hang, and their cap.
+ * Sets up simulations with a _fleet_: several workers on one fair queue. Adds slow and hanging
+ * tenants to the usual "big" and "small" ones, and can cap each tenant's concurrency.
  *
  * @module
  */
 
 import type { World } from "./world.ts";
 
-/** Calls hang for longer than rule 4 lets a message wait, also after the last fault has begun. In milliseconds. */
-const HANGS_MS = [30_000, 60_000];
+/**
+ * The times until which calls hang. They hang for longer than rule 4 (`rules/progress.ts`) lets a
+ * message wait, even when measured from the start of the last fault.
+ */
+const HANG_END_TIMES_MS = [30_000, 60_000];
 
-/** The small tenant also comes at these times, when the workers have met the others. In milliseconds. */
+/** The small tenant also publishes at these times, once the workers have seen the other tenants. */
 const LATE_ARRIVALS_MS = [5_000, 15_000];
 
-/** Several workers share the queue from the start. */
+/** Starts with several workers, and adds late messages of the small tenant. */
 export function addFleet(world: World): void {
   world.settings.fleetSize = world.chance.pick([2, 3]);
   for (const atMs of LATE_ARRIVALS_MS) world.addWork("small", atMs, 2);
 }
 
-/** Some tenants have a backlog of slow jobs, or of slow and quick ones. */
+/** Adds tenants with a backlog of slow jobs, or of mixed slow and quick jobs. */
 export function addUnequalTenants(world: World): void {
   const { chance, settings } = world;
   for (let tenant = chance.pick([1, 1, 3]); tenant > 0; tenant--) {
@@ -30,10 +34,10 @@ export function addUnequalTenants(world: World): void {
   }
 }
 
-/** The partner of some tenants gives no answer for a while. Some of their messages also fail once. */
+/** Adds tenants whose handlers hang on an external call for a while. Some may also fail once. */
 export function addHangingTenants(world: World): void {
   const { chance } = world;
-  const hangsUntilMs = chance.pick(HANGS_MS);
+  const hangsUntilMs = chance.pick(HANG_END_TIMES_MS);
   const count = chance.pick([15, 30]);
   const failingShare = chance.pick([0, 0, 0.5]);
   for (let tenant = chance.pick([1, 4, 8, 8]); tenant > 0; tenant--) {
@@ -46,7 +50,7 @@ export function addHangingTenants(world: World): void {
   }
 }
 
-/** A worker has a slot left for the small tenant when all others are at their cap. */
+/** Sets `perKey`, leaving one slot for the small tenant when all others are at their cap. */
 export function capTenants({ chance, settings, tenants }: World): void {
   const perKey = chance.pick([2, 2, 3]);
   settings.concurrency = perKey * (tenants.size - 1) + 1;

@@ -1,5 +1,7 @@
 /**
- * The transport between a client and the broker of a history of features.
+ * Connects a real client to the simulated broker in `broker.ts`, and reports deliveries and
+ * settlements to the rules. `world.kind` says which real broker to imitate. An _item_ is a message
+ * in the broker, and a `Taken` is one delivery of it. A killed client's calls never return.
  *
  * @module
  */
@@ -22,21 +24,26 @@ import type { World } from "./world.ts";
 
 const CAPABILITIES = memory().capabilities;
 
-/** The longest interval at which an ended consumer looks for an idle one, in milliseconds. */
-const HAND_OVER_MS = 1_000;
+/** The longest interval at which a stopped consumer checks for an idle one. */
+const HAND_OVER_INTERVAL_MS = 1_000;
 
 export function transportOf(world: World, client: Client): Transport {
   const { kind, broker } = world;
-  const size = world.isFair && !world.has("no size");
-  const done = (): Promise<void> => Promise.resolve();
+  const supportsSize = world.isFair && !world.has("no size");
+  const noop = (): Promise<void> => Promise.resolve();
   return {
     name: kind.policy.broker,
     policy: kind.policy,
-    capabilities: { ...kind.capabilities ?? CAPABILITIES, keys: true, peek: false, size },
+    capabilities: {
+      ...kind.capabilities ?? CAPABILITIES,
+      keys: true,
+      peek: false,
+      size: supportsSize,
+    },
     forCompanion: kind.forCompanion ?? {},
-    open: done,
-    close: done,
-    [Symbol.asyncDispose]: done,
+    open: noop,
+    close: noop,
+    [Symbol.asyncDispose]: noop,
     publish(_queue, messages) {
       if (!client.isAlive) return new Promise(() => {});
       if (world.isFair && client !== world.producer && world.isIn(broker.full)) {
@@ -56,29 +63,29 @@ export function transportOf(world: World, client: Client): Transport {
   };
 }
 
-interface Receive {
+interface PendingReceive {
   readonly max: number;
   readonly timeOut: Entry;
   resolve(deliveries: readonly Delivery[]): void;
 }
 
-/** One subscription. A call has its effect at once, and its answer comes after the latency. */
+/** One subscription. A call takes effect immediately, and its reply arrives after the latency. */
 export class Consumer {
   readonly client: Client;
   readonly subscription: Subscription;
-  /** True when it may have several deliveries of an ordering unit. */
+  /** True if it may hold several deliveries of one ordering unit, such as a partition or key. */
   readonly runsAhead: boolean;
-  /** True when it passes on what it has left, once it has ended. */
+  /** True if, after it stops receiving, it hands its leftover messages over to other consumers. */
   readonly handsOver: boolean;
-  /** True when it was ended by a pause or a stop, and not by the worker's own will. */
+  /** True if a pause or a shutdown stopped it, and not the worker's own decision. */
   wasInterrupted = false;
-  /** The time of its last receive. */
+  /** When `receive` was last called. */
   askedAtMs = 0;
   readonly #world: World;
   readonly #options: SubscribeOptions;
   readonly #unsettled: Map<Delivery, Taken> = new Map();
-  readonly #receives: Receive[] = [];
-  readonly #answers: (() => void)[] = [];
+  readonly #pendingReceives: PendingReceive[] = [];
+  readonly #pendingReplies: (() => void)[] = [];
   #window: number;
 
   constructor(world: World, client: Client, options: SubscribeOptions) {
@@ -103,27 +110,30 @@ export class Consumer {
     options.receiving.addEventListener("abort", () => {
       log.step(client.name, "stops receiving");
       this.wasInterrupted = client.isPaused || client.isStopping;
-      for (const receive of [...this.#receives]) this.#give(receive, []);
-      if (this.handsOver) this.#handOver();
+      for (const receive of [...this.#pendingReceives]) this.#completeReceive(receive, []);
+      if (this.handsOver) this.#scheduleHandOver();
     });
   }
 
-  /** As `transports/pulsar/receiving/hand_over.ts`: copies replace what is left here, once another consumer is idle. */
-  #handOver(): void {
+  /**
+   * Imitates `transports/pulsar/receiving/hand_over.ts`. Items in the state `left` are stuck here
+   * until this consumer closes, so once another consumer is idle, they are replaced with copies.
+   */
+  #scheduleHandOver(): void {
     const { broker, time, log } = this.#world;
-    time.at(HAND_OVER_MS, () => {
+    time.at(HAND_OVER_INTERVAL_MS, () => {
       if (!this.client.isAlive || !broker.consumers.has(this)) return;
       const items = [...broker.items];
-      const isWanted = !items.some(({ state }) => state === "ready") &&
-        [...broker.consumers].some((other) => other.#receives.length > 0);
-      const spare = items.filter(({ state, taken }) =>
+      const shouldHandOver = !items.some(({ state }) => state === "ready") &&
+        [...broker.consumers].some((other) => other.#pendingReceives.length > 0);
+      const leftovers = items.filter(({ state, taken }) =>
         state === "left" && taken!.consumer === this
       );
-      for (const item of isWanted ? spare : []) {
+      for (const item of shouldHandOver ? leftovers : []) {
         log.step(this.client.name, `hands over ${item.work}`);
         broker.replace(item);
       }
-      this.#handOver();
+      this.#scheduleHandOver();
     });
   }
 
@@ -131,15 +141,15 @@ export class Consumer {
     return this.#options.receiving.aborted;
   }
 
-  /** Answers the open receives for which there are messages. */
+  /** Completes pending receives, oldest first, while the broker has messages for them. */
   serve(): void {
     const { kind, broker } = this.#world;
-    while (this.#receives.length > 0) {
-      const receive = this.#receives[0]!;
+    while (this.#pendingReceives.length > 0) {
+      const receive = this.#pendingReceives[0]!;
       const room = kind.keepsWindow ? this.#window - this.#unsettled.size : Infinity;
       const taken = broker.take(this, Math.min(receive.max, room));
       if (taken.length === 0) return;
-      this.#give(receive, taken);
+      this.#completeReceive(receive, taken);
     }
   }
 
@@ -157,36 +167,36 @@ export class Consumer {
   #receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     return new Promise((resolve) => {
       if (!this.client.isAlive) return;
-      const timeOut = this.#world.time.at(waitMs, () => this.#give(receive, []));
+      const timeOut = this.#world.time.at(waitMs, () => this.#completeReceive(receive, []));
       const receive = { max, timeOut, resolve };
-      this.#receives.push(receive);
+      this.#pendingReceives.push(receive);
       this.askedAtMs = this.#world.time.nowMs;
-      if (this.hasStopped) this.#give(receive, []);
+      if (this.hasStopped) this.#completeReceive(receive, []);
       else this.serve();
     });
   }
 
-  #give(receive: Receive, all: readonly Taken[]): void {
+  #completeReceive(receive: PendingReceive, batch: readonly Taken[]): void {
     const { time, log } = this.#world;
     time.cancel(receive.timeOut);
-    this.#receives.splice(this.#receives.indexOf(receive), 1);
-    if (all.length === 0) return this.client.isAlive ? receive.resolve([]) : undefined;
-    for (const taken of all) {
+    this.#pendingReceives.splice(this.#pendingReceives.indexOf(receive), 1);
+    if (batch.length === 0) return this.client.isAlive ? receive.resolve([]) : undefined;
+    for (const taken of batch) {
       this.#unsettled.set(taken.delivery, taken);
       this.client.held.set(taken.delivery.headers, taken);
       this.#world.tell((rule) => rule.delivered?.(taken));
     }
-    this.#answer(() => {
-      if (log.traced) log.step(this.client.name, `receives ${all.map(({ work }) => work.n)}`);
-      receive.resolve(all.map(({ delivery }) => delivery));
+    this.#sendReply(() => {
+      if (log.traced) log.step(this.client.name, `receives ${batch.map(({ work }) => work.n)}`);
+      receive.resolve(batch.map(({ delivery }) => delivery));
     });
   }
 
-  /** Answers keep their order, as on one connection. */
-  #answer(answer: () => void): void {
-    this.#answers.push(answer);
+  /** Sends a reply after the latency. Replies keep their order, as on a single connection. */
+  #sendReply(reply: () => void): void {
+    this.#pendingReplies.push(reply);
     this.#world.time.at(this.client.latencyMs, () => {
-      if (this.client.isAlive) this.#answers.shift()!();
+      if (this.client.isAlive) this.#pendingReplies.shift()!();
     });
   }
 
@@ -194,8 +204,8 @@ export class Consumer {
     if (!this.client.isAlive) return batch.map(() => new Promise(() => {}));
     const requeued: Taken[] = [];
     const results = batch.map((entry) => this.#settleOne(entry, requeued));
-    for (const taken of requeued) this.#rewind(taken);
-    const answered = new Promise<void>((resolve) => this.#answer(resolve));
+    for (const taken of requeued) this.#rewindUnit(taken);
+    const answered = new Promise<void>((resolve) => this.#sendReply(resolve));
     return results.map(async (result) => {
       await answered;
       if (result instanceof Error) throw result;
@@ -225,11 +235,11 @@ export class Consumer {
     return "settled";
   }
 
-  /** A delivery that goes back to its place takes the later ones of its ordering unit with it. */
-  #rewind({ item }: Taken): void {
+  /** A requeue in place also takes back the later deliveries of the same ordering unit. */
+  #rewindUnit({ item }: Taken): void {
     if (!this.runsAhead) return;
-    const line = [...this.#world.broker.items].filter(({ unit }) => unit === item.unit);
-    for (const { taken } of line.slice(line.indexOf(item) + 1).reverse()) {
+    const unitItems = [...this.#world.broker.items].filter(({ unit }) => unit === item.unit);
+    for (const { taken } of unitItems.slice(unitItems.indexOf(item) + 1).reverse()) {
       if (taken === undefined || !this.#unsettled.has(taken.delivery)) continue;
       this.#world.log.step(this.client.name, `loses ${taken.work}`);
       this.#forget(taken);
@@ -251,6 +261,7 @@ export class Consumer {
       this.#forget(taken);
       this.#world.tell((rule) => rule.settled?.(taken, undefined));
     }
+    // Requeue everything that this consumer still has, with no delay.
     this.#world.broker.release(this, 0);
   }
 }

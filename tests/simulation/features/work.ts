@@ -1,5 +1,5 @@
 /**
- * The messages of a history: what each makes its handler do, and what has become of it.
+ * Describes a simulated message: how its handler must behave, and what has happened to it so far.
  *
  * @module
  */
@@ -7,26 +7,27 @@
 /** Each kind has its own URN and handler. A `parent` is a job that waits for its parts. */
 export type WorkKind = "plain" | "job" | "parent" | "batch" | "tick";
 
-/** Most messages belong to the big tenant. Only a fleet has those with a number. */
+/** Most messages belong to the big tenant. Numbered tenants are added by `tenants.ts`. */
 export type Tenant = "big" | "small" | `${"slow" | "hanging"} ${number}`;
 
-/** One message id. Its duplicates, retries and timers are all the same work. */
+/** One message id. All its duplicates, retries and timers share the same `Work`. */
 export class Work {
+  /** Its index in `world.works`. A job returns it as its result. */
   readonly n: number;
   readonly tenant: Tenant;
   kind: WorkKind = "plain";
   publishAtMs: number;
-  /** The key with which it is published. */
+  /** The message key. */
   key: string;
   durationMs: number;
-  /** No run of it ends before this time. */
+  /** The handler does not finish before this time, unless it is aborted. */
   hangsUntilMs = 0;
-  /** The size that its body claims to have. */
+  /** The faked size of a large body, or 0 for an ordinary body. */
   bytes = 0;
-  /** The numbers of its next runs that fail in the handler, and in the middleware after it. */
+  /** How many more runs fail in the handler, and how many in the middleware after the handler. */
   failures = 0;
   failedCommits = 0;
-  /** The answer of the partner to its next runs. */
+  /** Makes the next `times` runs throw a `RateLimitError`, as for an HTTP 429. */
   tooManyRequests: { times: number; readonly forMs: number; readonly keyOnly: boolean } | undefined;
   /** For a parent: its parts, which are published with it. */
   parts: readonly Work[] = [];
@@ -34,28 +35,29 @@ export class Work {
   /** True when no worker has a handler for its URN. */
   isUnknown = false;
   isCancelable = false;
-  /** True when its handler ends the process. */
+  /** True if its handler kills the worker's process. */
   crashesWorker = false;
 
+  // The remaining fields record what happens during the simulation.
   id: string | undefined;
   /** True once it has reached the broker. */
   hasArrived = false;
-  /** When it was last moved into the line of a fair queue. */
+  /** When it was last moved into the _line_, a fair queue's backlog in the companion store. */
   movedAtMs: number | undefined;
-  /** True once two copies of it may exist side by side. */
+  /** True once two copies of it may exist at the same time. */
   hasTwin = false;
-  /** True once a cancel of it was asked for. */
+  /** True once its cancellation has been requested. */
   isCancelled = false;
-  /** The number of its handlers that run now. */
+  /** The number of handlers that are running it now. */
   running = 0;
   hasReturned = false;
   hasFailedCommit = false;
   isHandled = false;
   isDeadLettered = false;
-  /** True once a worker has reported a failure that it does not retry, and then once that message is acknowledged. */
+  /** Set when a worker reports a failure that it will not retry. An ack then sets `isDropped`. */
   hasFailedForGood = false;
   isDropped = false;
-  /** True when its job has no final state, because its worker did not outlive an outage of the companion. */
+  /** True if its job has no final state, because its worker exited during a companion outage. */
   isLeftWaiting = false;
 
   constructor(n: number, tenant: Tenant, publishAtMs: number, durationMs: number) {
@@ -74,7 +76,7 @@ export class Work {
     return urnOf(this.isUnknown ? "unknown" : this.kind);
   }
 
-  /** True when a delivery of it may meet a mark, a claim or the lease of a tick. */
+  /** True if a delivery may run into an idempotency record or claim, or a schedule tick's lease. */
   get mayBeSkipped(): boolean {
     return this.hasTwin || this.hasFailedCommit || this.kind === "tick";
   }
@@ -84,7 +86,7 @@ export class Work {
   }
 
   get data(): Readonly<Record<string, string | number>> {
-    // The search for long integers would run over the whole claimed size, unless it meets such digits.
+    // The decoder would scan the whole faked size for long integers. These digits end it early.
     const digits = this.bytes > 0 && { digits: ",12345678901234567890," };
     return { n: this.n, tenant: this.tenant, ...digits };
   }

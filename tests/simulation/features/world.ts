@@ -1,5 +1,7 @@
 /**
- * The shared state of one history of features.
+ * The shared state of one _history_: a simulated run in virtual time, determined by a seed.
+ * `features.ts` fills it in, `history.ts` plays it, and the classes in `rules/` check it. A `Work`
+ * is one message id, and a `Taken` is one delivery of it.
  *
  * @module
  */
@@ -18,13 +20,14 @@ import { type Tenant, Work } from "./work.ts";
 
 export const QUEUE = "work";
 
-/** Messages are published and faults begin within so many milliseconds. */
+/** Messages are published, and faults begin, within this time from the start. */
 export const HORIZON_MS = 10_000;
 
-/** The lease of an idempotency claim, and the interval at which a duplicate asks again, in milliseconds. */
+/** The lease of an idempotency claim, and the interval at which a duplicate checks it again. */
 export const CLAIM_LEASE_MS = 12_000;
 export const CLAIM_DEFER_MS = 1_000;
 
+/** A rate limit. A keyed limit counts per tenant, and a shared limit counts in a store. */
 export interface Limit {
   readonly name: string;
   readonly max: number;
@@ -37,66 +40,65 @@ export interface Limit {
 export interface Settings {
   concurrency: number;
   perKey?: { readonly perKey: number; readonly lookAhead: number };
-  /** The share of the new workers that have the option `fair`. The first one has it. */
+  /** The chance that a new worker has the option `fair`. If above 0, the first worker has it. */
   fairShare?: number;
-  /** The number of workers at the start. Without it, the history draws one. */
+  /** The number of workers at the start. If absent, it is drawn at random. */
   fleetSize?: number;
   readonly limits: Limit[];
   batchSize: number;
-  /** The place of the user's middleware, beside `idempotent`. */
+  /** Whether the user's middleware runs outside or inside the `idempotent` plugin. */
   middleware?: "outside" | "inside";
   options: BabelQueueOptions;
 }
 
-/** A rule hears what happens in a history, as a user or a broker could see it. */
+/** Checks an invariant. Its hooks report what a user or a broker could observe. */
 export interface Rule {
   delivered?(taken: Taken): void;
-  /** Without a settlement, its subscription has closed. */
+  /** `settlement` is undefined if the subscription closed with the delivery unsettled. */
   settled?(taken: Taken, settlement: Settlement | undefined): void;
-  /** A delivery begins a run. After a wait for a claim, which `deferred` shows, `metClaim` is true. */
+  /** `metClaim` is true if the run follows a wait for a claim, which the event `deferred` shows. */
   runBegins?(taken: Taken, metClaim: boolean): void;
-  /** The user's middleware begins. */
   middlewareBegins?(taken: Taken): void;
-  /** It has failed by itself, after the handler. */
+  /** The user's middleware has thrown after the handler returned. */
   commitFailed?(taken: Taken): void;
-  /** Comes before `handlerBegins`, with the number that the handler sees. */
+  /** Called before `handlerBegins`, with the attempt number that the handler sees. */
   attemptBegins?(taken: Taken, attempt: number): void;
   handlerBegins?(taken: Taken): void;
   /** A running job reports new progress. */
   progressed?(taken: Taken): void;
   handlerReturned?(taken: Taken): void;
-  /** A delivery ends without its settle: by a kill, a stop past its deadline, or the broker's will. */
+  /** A delivery is cut short by a kill, by a shutdown timeout, or by the broker taking it back. */
   cutOff?(taken: Taken): void;
   event?(client: Client, event: BabelQueueEvent): void;
-  /** A worker is gone. It was cut off by a kill, or by the deadline of its stop. */
+  /** A worker has exited. `wasCutOff` is true after a kill or a shutdown timeout. */
   ended?(client: Client, wasCutOff: boolean): void;
   /** `cancel` has returned true. */
   cancelled?(work: Work): void;
-  /** A worker calls the companion. */
+  /** A worker calls the companion store. Reported only if the queue is fair. */
   called?(client: Client, method: string, args: readonly unknown[]): void;
-  /** That call has had its effect. */
+  /** A call reported by `called` has taken effect in the store. */
   stored?(client: Client, method: string, args: readonly unknown[], answer: unknown): void;
-  /** A store has granted starts of a limit. */
+  /** The store of a shared rate limit has granted `count` starts. */
   granted?(count: number): void;
-  /** Called twice a second. */
+  /** A periodic check, called twice per virtual second. */
   look?(): void;
-  /** Called when the queue is empty for good. */
+  /** A final check, called once the queue has drained and the workers have stopped. */
   end?(): void | Promise<void>;
 }
 
-/** A period of virtual time, in milliseconds. */
+/** A period of virtual time. `untilMs` is exclusive. */
 export interface Period {
   readonly fromMs: number;
   readonly untilMs: number;
 }
 
-/** Everything that one history has in common. */
 export class World {
   readonly chance: Chance;
   readonly time: Time;
   readonly log: Log;
   readonly isFair: boolean;
   readonly isFleet: boolean;
+  /** The real broker that `broker` imitates. */
   readonly kind: BrokerKind;
   readonly broker: Broker;
   readonly stores: Stores;
@@ -108,15 +110,15 @@ export class World {
   readonly byId: Map<string, Work> = new Map();
   readonly workers: Client[] = [];
   readonly rules: Rule[] = [];
-  /** The client that publishes and cancels. No fault reaches it. */
+  /** The client that publishes and cancels. No fault affects it. */
   producer!: Client;
-  /** The periods in which every handler waits for its partner, throws, or reports its dependency as failed. */
+  /** When the handlers' external service makes them wait, throw, or throw a `DependencyError`. */
   readonly partner: { slow?: Period; failing?: Period; down?: Period } = {};
-  /** The end of each tenant's 429. */
+  /** When each tenant's pause after a 429 ends. */
   readonly keyPausedUntilMs: Record<Tenant, number> = { big: 0, small: 0 };
-  /** The number of planned actions that have not ended. */
+  /** The number of actions from `plan` that have not finished. */
   planned = 0;
-  /** Until then a fault, or the backoff after it, may keep any message from starting. */
+  /** Until this time, a fault or the backoff after it may keep any message from starting. */
   troubledUntilMs = 0;
 
   constructor(seed: number, traced: boolean) {
@@ -152,7 +154,7 @@ export class World {
     return work;
   }
 
-  /** Plans an action. The history does not end before it has. */
+  /** Schedules an action. The history continues at least until the action has finished. */
   plan(afterMs: number, action: () => unknown): void {
     this.planned++;
     this.time.at(afterMs, async () => {
@@ -161,13 +163,13 @@ export class World {
     });
   }
 
-  /** Draws a period that begins within the horizon. */
+  /** Draws a period that begins within `HORIZON_MS`, and has one of the given lengths. */
   period(lengthsMs: readonly number[]): Period {
     const fromMs = this.moment();
     return { fromMs, untilMs: fromMs + this.chance.pick(lengthsMs) };
   }
 
-  /** Draws a time within the horizon, often an early one, when the first burst is at work. */
+  /** Draws a time within `HORIZON_MS`. It favors early times, while the first burst is running. */
   moment(): number {
     return this.chance.between(0, this.chance.pick([100, 2_000, HORIZON_MS]));
   }
@@ -177,16 +179,18 @@ export class World {
       this.time.nowMs < period.untilMs;
   }
 
+  /** Excuses every waiting message until `untilMs`, because of a fault. */
   troubled(untilMs: number): void {
     this.troubledUntilMs = Math.max(this.troubledUntilMs, untilMs);
   }
 
-  /** Reports a broken rule, only the first time. The history goes on, so that one fault hides no other. */
+  /** Reports a rule's first violation. The history continues, so that one bug hides no other. */
   broken(rule: string, detail: string): void {
     if (!this.log.seen.has(`broken ${rule}`)) this.log.broken(rule, detail);
     this.log.seen.add(`broken ${rule}`);
   }
 
+  /** Notifies every rule. */
   tell(call: (rule: Rule) => void): void {
     this.rules.forEach(call);
   }

@@ -1,5 +1,6 @@
 /**
- * The user's control of the flow in one process: its options, its pauses and its pushed work.
+ * Plays the user who controls the flow of one simulated process: sets the client's concurrency,
+ * rate limits and circuit breaker, and pauses and resumes it at random.
  *
  * @module
  */
@@ -12,10 +13,10 @@ import { Pauses } from "./pauses.ts";
 import { keyOf } from "./plan.ts";
 import { checkReceive } from "./rules.ts";
 
-/** A listener pauses or resumes at most so often. Each time makes new events, so it would never end. */
+/** How often the listener may pause or resume. Each reaction emits events, so it could loop. */
 const MAX_REACTIONS = 20;
 
-/** Pauses and resumes a client, and tells the model of it. */
+/** Pauses and resumes a client, and keeps each queue's `Pauses` model in step with it. */
 export class FlowControl {
   readonly options: FlowOptions;
   readonly #process: Process;
@@ -46,12 +47,12 @@ export class FlowControl {
     return this.#pauses.get(queue)!;
   }
 
-  /** The worker receives, and has then asked for so many messages in all. */
-  receives(subscription: SimSubscription, asked: number): void {
-    checkReceive(this.#process, subscription, asked);
+  /** Checks a receive. `requested` is the total of all pending receives, including this one. */
+  receives(subscription: SimSubscription, requested: number): void {
+    checkReceive(this.#process, subscription, requested);
   }
 
-  /** Pauses one queue or all, and resumes in this tick or later. */
+  /** Pauses one queue or all queues, and resumes either synchronously or later. */
   pauseAWhile(): void {
     const { chance, plan, time } = this.#process.simulated;
     const queue = chance.pick([undefined, ...plan.queues]);
@@ -60,33 +61,33 @@ export class FlowControl {
     else time.at(chance.pick([0, 1, 20, 400, 6_000]), () => this.set("resume", queue));
   }
 
-  /** Calls `pause` or `resume`. */
+  /** Calls the client's `pause` or `resume`, for all queues if `queue` is undefined. */
   set(action: "pause" | "resume", queue?: string): void {
     const { client, name, alive, simulated: { log } } = this.#process;
     if (!alive) return;
     log.step(name, `${action}(${queue ?? ""})`);
-    for (const [one, pauses] of this.#pauses) {
-      if (queue !== undefined && queue !== one) continue;
+    for (const [queueName, pauses] of this.#pauses) {
+      if (queue !== undefined && queue !== queueName) continue;
       if (action === "pause") pauses.byHand = true;
       else pauses.resume();
     }
     client[action](queue);
   }
 
-  /** The user's listener. */
+  /** The user's event listener. Updates the model, and may pause, resume or stop the client. */
   note(event: BabelQueueEvent): void {
     const { faults } = this.#process.simulated;
     if ("queue" in event) this.#pauses.get(event.queue)?.note(event);
-    // These two can come while a message or its batch starts, which a pause no longer prevents.
+    // These events can fire while a message or batch is starting, too late for a pause to stop it.
     if (event.type === "warning" || event.type === "leaseLost") return;
     if (this.#reactions >= MAX_REACTIONS) return;
-    const [pauses, resumes] = [
+    const [shouldPause, shouldResume] = [
       faults.strikes("listener pauses"),
       faults.strikes("listener resumes"),
     ];
-    if (pauses || resumes) this.#reactions++;
-    if (pauses) this.pauseAWhile();
-    if (resumes) this.set("resume");
+    if (shouldPause || shouldResume) this.#reactions++;
+    if (shouldPause) this.pauseAWhile();
+    if (shouldResume) this.set("resume");
     if (faults.strikes("listener stops")) this.#process.stop().catch(() => {});
   }
 }

@@ -1,5 +1,6 @@
 /**
- * The plugin, the handlers and the batch handlers of a process that controls its flow.
+ * The user code of a process in the flow-control simulation: a plugin, handlers and batch handlers.
+ * They inject faults, and report each start and outcome to the checks.
  *
  * @module
  */
@@ -14,17 +15,21 @@ import type { Process } from "../process.ts";
 import { Outage } from "./pauses.ts";
 import { checkCall } from "./rules.ts";
 
-/** The work on a message begins and ends in the plugin. The handlers say how it has to end. */
+/**
+ * The plugin sees each message separately, even in a batch, so it records where a run begins and
+ * ends. It also checks that the outcome it sees is the one that the handler chose.
+ */
 export class Handlers {
   readonly #process: Process;
   readonly #timeoutsMs: Map<string, number> = new Map();
-  readonly #verdicts: WeakMap<HandlerCall, "returned" | "threw"> = new WeakMap();
+  /** The outcome that the handler chose. A run without an entry must throw. */
+  readonly #expectedOutcomes: WeakMap<HandlerCall, "returned" | "threw"> = new WeakMap();
   /** Resolves when the serial plugin is free for one more message. */
-  #turn: Promise<unknown> = Promise.resolve();
+  #serialTail: Promise<unknown> = Promise.resolve();
 
   constructor(process: Process) {
     this.#process = process;
-    process.client.use({ name: "simulated", handle: (ctx, next) => this.#around(ctx, next) });
+    process.client.use({ name: "simulated", handle: (ctx, next) => this.#trackRun(ctx, next) });
   }
 
   /** Registers the handler of a URN. */
@@ -33,18 +38,18 @@ export class Handlers {
     const batch = plan.flow!.batches[urn];
     this.#timeoutsMs.set(urn, timeoutMs);
     if (batch === undefined) {
-      client.handle(urn, (data, ctx) => this.#call([{ data, ctx }]), { timeoutMs });
+      client.handle(urn, (data, ctx) => this.#runHandler([{ data, ctx }]), { timeoutMs });
       return;
     }
     client.handleBatch(urn, (items) => {
       if (items.length > batch.maxSize || items.some(({ ctx }) => ctx.urn !== urn)) {
         rules.broken("a batch has up to maxSize of its URN", `${items.length} of ${batch.maxSize}`);
       }
-      return this.#call(items);
+      return this.#runHandler(items);
     }, { timeoutMs, ...batch });
   }
 
-  async #around(ctx: HandlerContext, next: () => Promise<void>): Promise<void> {
+  async #trackRun(ctx: HandlerContext, next: () => Promise<void>): Promise<void> {
     const { name, transport, simulated: { time, log, limits }, flow } = this.#process;
     const [subscription, delivered] = transport.find(ctx.headers);
     const timeoutMs = this.#timeoutsMs.get(ctx.urn)!;
@@ -53,7 +58,7 @@ export class Handlers {
     pauses.starts(delivered);
     limits.starts(this.#process, delivered.item.message.serial);
     try {
-      await this.#pass(ctx, next);
+      await this.#runPlugin(ctx, next);
       call.state = "returned";
     } catch (error) {
       call.state = "threw";
@@ -68,23 +73,24 @@ export class Handlers {
       call.endedAtMs = time.nowMs;
       call.endedInStep = time.steps;
       log.step(name, `work on ${delivered} ${call.held ? "is held" : call.state}`);
-      if (call.state !== (this.#verdicts.get(call) ?? "threw")) {
+      if (call.state !== (this.#expectedOutcomes.get(call) ?? "threw")) {
         transport.rules.broken("an item ends as its handler says", String(delivered));
       }
     }
   }
 
-  async #pass(ctx: HandlerContext, next: () => Promise<void>): Promise<void> {
+  /** Runs `next` behind the plugin's simulated delays and faults. */
+  async #runPlugin(ctx: HandlerContext, next: () => Promise<void>): Promise<void> {
     const { plan, faults, chance } = this.#process.simulated;
     const kind = faults.healed ? "prompt" : plan.flow!.plugin;
     const done = Promise.withResolvers<void>();
     try {
       if (kind === "slow") await this.#process.wait(chance.pick([0, 0, 5, 30, 1_500]));
       if (kind === "serial") {
-        const turn = this.#turn;
-        this.#turn = turn.then(() => done.promise);
+        const previous = this.#serialTail;
+        this.#serialTail = previous.then(() => done.promise);
         ctx.signal.addEventListener("abort", () => done.resolve(), { once: true });
-        await turn;
+        await previous;
         await this.#process.wait(0);
       }
       if (faults.strikes("plugin throws")) throw new Error("the plugin failed");
@@ -95,45 +101,52 @@ export class Handlers {
     }
   }
 
-  async #call(items: readonly (Omit<BatchItem, "fail"> & Partial<BatchItem>)[]): Promise<void> {
+  /** Handles a batch, or a single message, which has no `fail`. */
+  async #runHandler(
+    items: readonly (Omit<BatchItem, "fail"> & Partial<BatchItem>)[],
+  ): Promise<void> {
     const process = this.#process;
     const { transport, simulated: { faults, log, time } } = process;
-    const found = items.map(({ ctx }) => transport.find(ctx.headers));
-    const members = found.map(([, delivered]) => delivered);
+    const lookups = items.map(({ ctx }) => transport.find(ctx.headers));
+    const members = lookups.map(([, delivered]) => delivered);
     const calls = members.map(({ handler }) => handler!);
     log.step(process.name, `call with [${members.join(", ")}]`);
-    for (const [at, call] of calls.entries()) {
+    for (const [index, call] of calls.entries()) {
       const runsSingly = call.batchThrew === true && items.length === 1;
       call.batchThrew = false;
-      // The worker gives it the time of a whole run.
+      // After a batch throws, the worker reruns its messages singly, each with a full timeout.
       if (runsSingly) {
-        call.timeoutMs = this.#timeoutsMs.get(items[at]!.ctx.urn)! + time.nowMs - call.startedAtMs;
-      } else if (call.inCall) transport.rules.broken("one handler a delivery", String(members[at]));
-      if (items[at]!.data.serial !== members[at]!.item.message.serial) {
-        transport.rules.broken("a handler gets the data of its message", String(members[at]));
+        call.timeoutMs = this.#timeoutsMs.get(items[index]!.ctx.urn)! + time.nowMs -
+          call.startedAtMs;
+      } else if (call.inCall) {
+        transport.rules.broken("one handler a delivery", String(members[index]));
       }
+      if (items[index]!.data.serial !== members[index]!.item.message.serial) {
+        transport.rules.broken("a handler gets the data of its message", String(members[index]));
+      }
+      // The first member's record identifies the handler call that the whole batch shares.
       call.inCall ??= calls[0]!;
     }
-    checkCall(process, found[0]![0], members, items[0]!.fail !== undefined);
+    checkCall(process, lookups[0]![0], members, items[0]!.fail !== undefined);
     if (faults.strikes("handler pauses")) process.flow!.pauseAWhile();
     try {
       await act(process, items[0]!.ctx, members[0]!, () => {});
-      const error = this.#failure();
+      const error = this.#drawFailure();
       if (error) throw error;
     } catch (error) {
       for (const call of calls) call.batchThrew = calls.length > 1;
       throw error;
     }
-    for (const [at, { fail }] of items.entries()) {
-      if (fail && faults.strikes("item fails")) fail(this.#failure() ?? new Error("a bad row"));
+    for (const [index, { fail }] of items.entries()) {
+      if (fail && faults.strikes("item fails")) fail(this.#drawFailure() ?? new Error("a bad row"));
       else {
-        this.#verdicts.set(calls[at]!, "returned");
-        members[at]!.item.message.handled++;
+        this.#expectedOutcomes.set(calls[index]!, "returned");
+        members[index]!.item.message.handled++;
       }
     }
   }
 
-  #failure(): Error | undefined {
+  #drawFailure(): Error | undefined {
     const { faults, chance, plan, time: { nowMs } } = this.#process.simulated;
     const { outage } = plan.flow!;
     if (outage && !faults.healed && nowMs >= outage.fromMs && nowMs < outage.untilMs) {

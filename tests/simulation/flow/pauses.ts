@@ -1,5 +1,7 @@
 /**
- * An independent model of the pauses of one queue in one process, and of its circuit.
+ * An independent model of one queue's pauses and circuit breaker in one simulated process. It
+ * reports a handler that starts during a manual pause, a `Retry-After` or an open circuit. The only
+ * exception is the _probe_: one message at a time that tests the circuit after its wait.
  *
  * @module
  */
@@ -12,16 +14,15 @@ import type { Host } from "../simulated_broker.ts";
 /** The error of a handler whose dependency is down. */
 export class Outage extends Error {}
 
-/** Knows when no handler may start, and which start is a probe. */
 export class Pauses {
   /** True from `pause()` to `resume()`. */
   byHand = false;
   readonly #host: Host;
-  /** The last pause that an event has told, and its end. */
-  #told: { readonly reason: string; readonly untilMs: number } | undefined;
-  /** The errors of handlers that no `resume()` has followed, and the end of the pause that they ask for. */
-  #retryAfters: WeakSet<object> = new WeakSet();
-  #untilMs = -Infinity;
+  /** The pause that the last `paused` event announced. Undefined after `resumed`. */
+  #announced: { readonly reason: string; readonly untilMs: number } | undefined;
+  /** The `RateLimitError`s thrown since the last `resume()`, and when their pause ends. */
+  #rateLimitErrors: WeakSet<object> = new WeakSet();
+  #retryAfterUntilMs = -Infinity;
   #probe: Delivered | undefined;
   #failuresInARow = 0;
 
@@ -29,50 +30,61 @@ export class Pauses {
     this.#host = host;
   }
 
-  /** Called before the client's `resume()`. */
+  /** Call before the client's `resume()`. Lifts a manual pause, or else a `Retry-After`. */
   resume(): void {
-    if (!this.byHand) this.#untilMs = -Infinity;
-    this.#retryAfters = new WeakSet();
+    if (!this.byHand) this.#retryAfterUntilMs = -Infinity;
+    this.#rateLimitErrors = new WeakSet();
     this.byHand = false;
   }
 
-  /** A handler has thrown. */
+  /** Records the error that a handler or plugin has thrown. */
   threw(error: unknown): void {
-    if (error instanceof RateLimitError) this.#retryAfters.add(error);
+    if (error instanceof RateLimitError) this.#rateLimitErrors.add(error);
   }
 
-  /** Follows an event of the queue. */
+  /** Updates the model from an event of the queue, and checks that failures open the circuit. */
   note(event: BabelQueueEvent): void {
     const { time: { nowMs }, plan } = this.#host.simulated;
     if (event.type === "paused") {
-      this.#told = { reason: event.reason, untilMs: nowMs + ("forMs" in event ? event.forMs! : 0) };
+      this.#announced = {
+        reason: event.reason,
+        untilMs: nowMs + ("forMs" in event ? event.forMs! : 0),
+      };
     } else if (event.type === "resumed") {
-      this.#told = undefined;
+      this.#announced = undefined;
       if (this.#probe?.handler) this.#probe.handler.probe = false;
       this.#probe = undefined;
-    } else if (event.type === "deferred" && this.#retryAfters.has(event.error as object)) {
-      this.#untilMs = Math.max(this.#untilMs, nowMs + (event.error as RateLimitError).delayMs);
+    } else if (event.type === "deferred" && this.#rateLimitErrors.has(event.error as object)) {
+      this.#retryAfterUntilMs = Math.max(
+        this.#retryAfterUntilMs,
+        nowMs + (event.error as RateLimitError).delayMs,
+      );
     }
-    if (this.#told || event.type === "handled" || event.type === "resumed") {
+    if (this.#announced || event.type === "handled" || event.type === "resumed") {
       this.#failuresInARow = 0;
     } else if (event.type === "failed" && event.error instanceof Outage) {
       if (++this.#failuresInARow > plan.flow!.breaker!.window) {
-        this.#broken("failures open the circuit", `${this.#failuresInARow} in a row`);
+        this.#reportViolation("failures open the circuit", `${this.#failuresInARow} in a row`);
       }
     }
   }
 
-  /** A message starts. */
+  /** Checks that a message may start now. If the circuit is open, records it as the probe. */
   starts(delivered: Delivered): void {
     const { time: { nowMs }, log } = this.#host.simulated;
-    if (this.byHand) this.#broken("no start while paused", String(delivered));
-    if (nowMs < this.#untilMs) this.#broken("no start before a Retry-After", String(delivered));
-    if (this.#told === undefined) return;
-    if (this.#told.reason !== "circuitOpen" || nowMs < this.#told.untilMs) {
-      return this.#broken("no start while paused", `${delivered}, ${this.#told.reason}`);
+    if (this.byHand) this.#reportViolation("no start while paused", String(delivered));
+    if (nowMs < this.#retryAfterUntilMs) {
+      this.#reportViolation("no start before a Retry-After", String(delivered));
+    }
+    if (this.#announced === undefined) return;
+    if (this.#announced.reason !== "circuitOpen" || nowMs < this.#announced.untilMs) {
+      return this.#reportViolation(
+        "no start while paused",
+        `${delivered}, ${this.#announced.reason}`,
+      );
     }
     if (this.#probe !== delivered && this.#probe?.atWork(nowMs)) {
-      this.#broken("one probe at a time", `${delivered} beside ${this.#probe}`);
+      this.#reportViolation("one probe at a time", `${delivered} beside ${this.#probe}`);
     }
     log.seen.add("flow probe");
     this.#probe = delivered;
@@ -80,7 +92,7 @@ export class Pauses {
     delivered.handler!.wasProbe = delivered.handler!.probe = true;
   }
 
-  #broken(rule: string, detail: string): void {
+  #reportViolation(rule: string, detail: string): void {
     this.#host.simulated.log.broken(rule, `${this.#host.name}: ${detail}`);
   }
 }

@@ -1,5 +1,6 @@
 /**
- * Draws the control of the flow for one history.
+ * Draws the flow-control settings of one _history_, a simulated run determined by a seed: keys,
+ * ordering units, rate limits, a circuit breaker and batches.
  *
  * @module
  */
@@ -23,44 +24,45 @@ export interface LimitPlan {
 
 /** How the workers of a history control their flow. */
 export interface FlowPlan {
-  /** The number of keys, and of the broker's ordering units; 0 = it has none. */
+  /** The number of keys, and of ordering units such as partitions. 0 units means no ordering. */
   readonly keys: number;
   readonly units: number;
-  /** As a subscription has them. */
+  /** The values of `Subscription.cumulative` and `Subscription.lookAhead`. */
   readonly cumulative: boolean;
   readonly lookAhead: number;
   readonly byKey: Pick<ConcurrencyOptions, "perKey" | "lookAhead"> | undefined;
-  /** True if a function takes the key, and false if the broker carries it. */
+  /** True if a `key` function reads the key from the payload, false if the broker carries it. */
   readonly takesKey: boolean;
   readonly limits: readonly LimitPlan[];
-  /** Maximum way of a call to the store, and of the answer back. */
+  /** The maximum one-way latency of the rate-limit store. */
   readonly storeLatencyMs: number;
   readonly breaker: Required<Omit<CircuitBreakerOptions, "when">> | undefined;
   /** The URNs that have a batch handler. */
   readonly batches: Readonly<Record<string, { maxSize: number; maxWaitMs: number }>>;
   /** A `serial` plugin lets one message through at a time, as a pool with one connection does. */
   readonly plugin: "prompt" | "slow" | "serial";
-  /** The time in which the dependency of all handlers is down. */
+  /** The period in which the dependency of all handlers is down. Set only with a breaker. */
   readonly outage: { readonly fromMs: number; readonly untilMs: number } | undefined;
-  /** True if each `run` and `consume` gets the options once more. */
+  /** True if the client's flow options are passed again to each `run` and `consume`. */
   readonly repeatsOptions: boolean;
 }
 
-/** Adds a flow to a plan, with more messages and with the broker's part in it. */
+/** Adds flow control to a plan, and adapts the plan's policy, broker and message count to it. */
 export function withFlow(plan: Plan, chance: Chance): Plan {
   const { broker, horizonMs } = plan;
   const concurrency = plan.options.concurrency as number;
   const units = chance.hits(0.3) ? chance.between(1, 4) : 0;
-  const stays = plan.policy.staysWhenPaused === true || chance.hits(units > 0 ? 0.6 : 0.1);
+  const staysWhenPaused = plan.policy.staysWhenPaused === true ||
+    chance.hits(units > 0 ? 0.6 : 0.1);
   const breaker = chance.hits(0.4) ? drawBreaker(chance) : undefined;
   const fromMs = chance.next() * horizonMs * 0.5;
-  // A message that waits for its batch for longer than its lease can last is never handled.
+  // A message would never be handled if it waited for its batch longer than its lease can last.
   const longestWaitMs = broker.extend ? Infinity : (broker.leaseMs ?? Infinity) / 4;
-  const batched = chance.hits(0.5) ? KNOWN_URNS.filter(() => chance.hits(0.7)) : [];
+  const batchedUrns = chance.hits(0.5) ? KNOWN_URNS.filter(() => chance.hits(0.7)) : [];
   const flow: FlowPlan = {
     keys: chance.between(1, 4),
     units,
-    cumulative: units > 0 && stays && chance.hits(0.7),
+    cumulative: units > 0 && staysWhenPaused && chance.hits(0.7),
     lookAhead: units > 0 ? chance.pick([0, 2, 20]) : 0,
     byKey: chance.hits(0.4)
       ? {
@@ -69,16 +71,16 @@ export function withFlow(plan: Plan, chance: Chance): Plan {
       }
       : undefined,
     takesKey: chance.hits(0.5),
-    limits: Array.from({ length: chance.pick([0, 0, 0, 1, 1, 2, 3]) }, (_, at) => ({
+    limits: Array.from({ length: chance.pick([0, 0, 0, 1, 1, 2, 3]) }, (_, index) => ({
       max: chance.pick([1, 2, 3, 8, 200]),
       perMs: chance.pick([20, 300, 3_000]),
       byKey: chance.hits(0.4),
       shared: chance.hits(0.4),
-      name: `limit${at}`,
+      name: `limit${index}`,
     })),
     storeLatencyMs: chance.pick([0, 0, 2, 40]),
     breaker,
-    batches: Object.fromEntries(batched.map((urn) => [urn, {
+    batches: Object.fromEntries(batchedUrns.map((urn) => [urn, {
       maxSize: chance.pick([1, 2, 3, 8]),
       maxWaitMs: Math.min(longestWaitMs, chance.pick([0, 20, 500])),
     }])),
@@ -88,11 +90,11 @@ export function withFlow(plan: Plan, chance: Chance): Plan {
   };
   const policy = {
     ...plan.policy,
-    staysWhenPaused: stays,
-    ...(stays && { shutdown: "return" as const }),
+    staysWhenPaused,
+    ...(staysWhenPaused && { shutdown: "return" as const }),
     ...(chance.hits(0.15) && { maxHoldMs: chance.pick([2_000, 10_000]) }),
   };
-  // Messages wait long for their limits, and the extensions of short leases would fill the history.
+  // Rate limits cause long waits, during which extensions of short leases would flood the history.
   const leaseMs = broker.leaseMs && Math.max(broker.leaseMs, flow.limits.length > 0 ? 300 : 0);
   return {
     ...plan,
@@ -113,12 +115,12 @@ function drawBreaker(chance: Chance): FlowPlan["breaker"] {
   };
 }
 
-/** The key of a message. Some have none. */
+/** Returns the key of the message with this serial number. Every seventh message has none. */
 export function keyOf({ keys }: FlowPlan, serial: number): string | undefined {
   return serial % 7 === 6 ? undefined : `key${serial % keys}`;
 }
 
-/** The ordering unit of a message. Keys and units cross each other. */
+/** Returns a message's ordering unit, if any. The shift makes units cut across keys. */
 export function unitOf({ units }: FlowPlan, serial: number): string | undefined {
   return units === 0 || serial % 11 === 10 ? undefined : `unit${(serial >> 1) % units}`;
 }

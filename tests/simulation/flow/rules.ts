@@ -1,5 +1,6 @@
 /**
- * The rules of keys, ordering units, batches and handler slots.
+ * The flow-control simulation's checks on handler slots, keys, ordering units, batches and pauses.
+ * They run at each handler call, at each receive, and while a worker is at rest.
  *
  * @module
  */
@@ -13,45 +14,46 @@ import type { SimSubscription } from "../subscription.ts";
 import { keyOf } from "./plan.ts";
 
 /** The default of `concurrency.lookAhead`. */
-const LOOK_AHEAD = 100;
+const DEFAULT_LOOK_AHEAD = 100;
 
-/** The maximum total lateness of the timers before a start, in milliseconds. */
-const TIMER_MS = 100;
+/** The maximum total lateness of the timers that precede a start. */
+const TIMER_SLACK_MS = 100;
 
-/** The longest time that a receive takes before the worker gives it up, with a margin, in milliseconds. */
+/** The time after which the worker abandons a receive, plus a margin. */
 const RECEIVE_TIMEOUT_MS = 40_000;
 
-/** The longest receive without a fault and the time to the worker's next review, with a margin, in milliseconds. */
+/** The longest receive without a fault, plus the time to the worker's next review and a margin. */
 const ORDINARY_RECEIVE_MS = 7_000;
 
-/** The deliveries that the worker of a subscription has, in the order of their arrival. */
-function activeOf(subscription: SimSubscription): Delivered[] {
+/** Returns the unsettled deliveries that the subscription's worker owns, in order of arrival. */
+function activeDeliveries(subscription: SimSubscription): Delivered[] {
   const { nowMs } = subscription.host.simulated.time;
   return subscription.ofItsWorker
-    .flatMap(({ delivered }) => delivered.filter((one) => one.isActive(nowMs)))
+    .flatMap(({ delivered }) => delivered.filter((entry) => entry.isActive(nowMs)))
     .sort((a, b) => a.arrival - b.arrival);
 }
 
-/** The handler calls that are under way among some deliveries. */
-function callsOf(deliveries: readonly Delivered[], nowMs: number): Set<object> {
-  return new Set(deliveries.flatMap((one) => one.atWork(nowMs) && one.handler!.inCall || []));
+/** Returns the handler calls in progress. The members of a batch share one call. */
+function runningCalls(deliveries: readonly Delivered[], nowMs: number): Set<object> {
+  return new Set(deliveries.flatMap((entry) => entry.atWork(nowMs) && entry.handler!.inCall || []));
 }
 
-function hasKeyOf(
+/** Returns true if `other` counts towards the `perKey` limit of `subject`. */
+function sharesKey(
   other: Delivered,
-  one: Delivered,
+  subject: Delivered,
   { simulated: { plan } }: Process,
 ): boolean {
-  const [a, b] = [one, other].map(({ item }) => keyOf(plan.flow!, item.message.serial));
-  const hasKey = other.dispatchable && !other.neverSettled;
-  return plan.flow!.byKey !== undefined && hasKey && a !== undefined && a === b;
+  const [a, b] = [subject, other].map(({ item }) => keyOf(plan.flow!, item.message.serial));
+  const canRun = other.dispatchable && !other.neverSettled;
+  return plan.flow!.byKey !== undefined && canRun && a !== undefined && a === b;
 }
 
-function hasUnitOf({ delivery }: Delivered, { delivery: { orderingUnit } }: Delivered): boolean {
+function sharesUnit({ delivery }: Delivered, { delivery: { orderingUnit } }: Delivered): boolean {
   return orderingUnit !== undefined && delivery.orderingUnit === orderingUnit;
 }
 
-/** Checks a call of a handler, whose members are marked with it already. */
+/** Checks a handler call for concurrency and order. Its members must already have `inCall` set. */
 export function checkCall(
   process: Process,
   subscription: SimSubscription,
@@ -60,46 +62,57 @@ export function checkCall(
 ): void {
   const { concurrency, transport: { rules }, simulated: { plan, time: { nowMs }, log } } = process;
   const { perKey = Infinity } = plan.flow!.byKey ?? {};
-  const active = activeOf(subscription);
-  const calls = callsOf(active, nowMs).size;
+  const active = activeDeliveries(subscription);
+  const calls = runningCalls(active, nowMs).size;
   if (calls > concurrency) rules.broken("handlers ≤ concurrency", `${calls} of ${concurrency}`);
   if (members.length > concurrency) log.seen.add("flow batch above the concurrency");
-  for (const [at, one] of members.entries()) {
-    const ofKey = callsOf(active.filter((other) => hasKeyOf(other, one, process)), nowMs).size;
-    if (ofKey > perKey) rules.broken("handlers of a key ≤ perKey", `${one}: ${ofKey}`);
+  for (const [index, member] of members.entries()) {
+    const keyCalls = runningCalls(
+      active.filter((other) => sharesKey(other, member, process)),
+      nowMs,
+    ).size;
+    if (keyCalls > perKey) rules.broken("handlers of a key ≤ perKey", `${member}: ${keyCalls}`);
     for (const other of active) {
-      if (other.arrival >= one.arrival || members.slice(0, at).includes(other)) continue;
-      if (!hasUnitOf(other, one) && !(perKey === 1 && hasKeyOf(other, one, process))) continue;
-      // The members of a batch do not wait for the settle of one that has ended.
+      if (other.arrival >= member.arrival || members.slice(0, index).includes(other)) continue;
+      if (
+        !sharesUnit(other, member) && !(perKey === 1 && sharesKey(other, member, process))
+      ) continue;
+      // A batch need not wait for an earlier message to be settled once its handler has finished.
       if (isBatch && !other.waits && !other.atWork(nowMs)) continue;
-      // One that runs singly after its batch has thrown has had its turn, behind the other.
-      if (members.length === 1 && other.handler?.inCall === one.handler!.inCall) continue;
-      rules.broken("a unit or key keeps its order", `${one} before ${other}`);
+      // A message that reruns singly after its batch threw already had its turn, after `other`.
+      if (members.length === 1 && other.handler?.inCall === member.handler!.inCall) continue;
+      rules.broken("a unit or key keeps its order", `${member} before ${other}`);
     }
   }
 }
 
-/** Checks that a worker asks for no more than it has room for, and keeps or leaves its subscription. */
-export function checkReceive(process: Process, subscription: SimSubscription, asked: number): void {
+/** Checks that a worker requests only what it has room for, and follows the rules of a pause. */
+export function checkReceive(
+  process: Process,
+  subscription: SimSubscription,
+  requested: number,
+): void {
   const { concurrency, transport: { rules }, simulated: { plan, time } } = process;
   const { byKey, limits, batches, lookAhead, breaker } = plan.flow!;
   if (process.flow!.pausesOf(subscription.queue).byHand) {
     rules.broken("no receive while paused", subscription.queue);
   }
-  const size = Math.max(1, ...Object.values(batches).map(({ maxSize }) => maxSize));
-  const own = byKey?.lookAhead ?? (byKey || limits.some((one) => one.byKey) ? LOOK_AHEAD : 0);
-  // Each kind gathers its own batch, and a failed probe makes room for another unit.
+  const maxBatchSize = Math.max(1, ...Object.values(batches).map(({ maxSize }) => maxSize));
+  const keyLookAhead = byKey?.lookAhead ??
+    (byKey || limits.some((limit) => limit.byKey) ? DEFAULT_LOOK_AHEAD : 0);
+  // Each URN gathers its own batch. A failed circuit probe makes room for another ordering unit.
   const gathering = Object.values(batches).reduce((sum, { maxSize }) => sum + maxSize, 0);
-  const blocked = Math.max(own, lookAhead, breaker ? LOOK_AHEAD : 0);
-  const room = concurrency * size + gathering + blocked + lookAheadOf(process);
-  // One that has not started may be in a local delay already, on its way back from a limit.
+  const blocked = Math.max(keyLookAhead, lookAhead, breaker ? DEFAULT_LOOK_AHEAD : 0);
+  const room = concurrency * maxBatchSize + gathering + blocked + lookAheadOf(process);
+  // A delivery that has not started may already be deferred by a limit, and waiting in a local
+  // delay. If that is possible, count only running deliveries.
   const mayBeDeferred = limits.length > 0 || plan.policy.maxHoldMs !== undefined;
   const held =
-    subscription.delivered.filter((one) =>
-      mayBeDeferred ? one.atWork(time.nowMs) : one.inSlot(time.nowMs)
+    subscription.delivered.filter((entry) =>
+      mayBeDeferred ? entry.atWork(time.nowMs) : entry.inSlot(time.nowMs)
     ).length;
-  if (asked + held > room) {
-    rules.broken("receive asks for free slots only", `${asked} and ${held} held, of ${room}`);
+  if (requested + held > room) {
+    rules.broken("receive asks for free slots only", `${requested} and ${held} held, of ${room}`);
   }
   const used = subscription.ofItsWorker.filter(({ delivered }) => delivered.length > 0);
   if (plan.policy.staysWhenPaused && used.some((other) => other !== subscription)) {
@@ -107,7 +120,7 @@ export function checkReceive(process: Process, subscription: SimSubscription, as
   }
 }
 
-/** Checks a worker that does not stop, when only timers are pending. */
+/** Checks a worker that is at rest, which means that only timers are pending, and not stopping. */
 export function checkRest(
   process: Process,
   subscription: SimSubscription,
@@ -115,28 +128,29 @@ export function checkRest(
 ): void {
   const { concurrency, transport: { rules }, simulated: { plan, time, faults } } = process;
   const { cumulative, limits, batches } = plan.flow!;
-  const active = activeOf(subscription);
-  const waiting = active.filter((one) => one.dispatchable && one.handler === null);
+  const active = activeDeliveries(subscription);
+  const waiting = active.filter((entry) => entry.dispatchable && entry.handler === null);
   if (process.flow!.pausesOf(subscription.queue).byHand) {
     if (state !== "paused") rules.broken("health tells a pause", state);
-    // On Pulsar nothing can leave while an ordered handler runs, so the worker keeps its consumer until that ends.
+    // On Pulsar no message can be requeued while an ordered handler runs, so the worker keeps its
+    // consumer until that handler finishes.
     const isPinned = choicesOf(plan.policy).resubscribe === "afterClose" && concurrency > 1 &&
-      active.some((one) =>
-        one.delivery.orderingUnit !== undefined && one.mayBeAtWork(time.nowMs - TIMER_MS)
+      active.some((entry) =>
+        entry.delivery.orderingUnit !== undefined && entry.mayBeAtWork(time.nowMs - TIMER_SLACK_MS)
       );
     if (!plan.policy.staysWhenPaused && !isPinned && !subscription.options.receiving.aborted) {
       rules.broken("a pause ends the subscription", subscription.queue);
     }
-    // What a limit has deferred may still be in its local delay.
     const isReceiving = subscription.ofItsWorker.some(({ receives }) => receives.size > 0);
-    // They go back together with what an open receive brings.
+    // Waiting messages are requeued together with the result of a pending receive. Messages that a
+    // limit has deferred may still be in their local delay.
     if (!cumulative && !isPinned && !isReceiving && waiting.length > delayedLocally) {
       rules.broken("a pause returns what waits", `${waiting}`);
     }
   }
-  const recent = subscription.ofItsWorker.flatMap(({ delivered }) => delivered);
+  const allDeliveries = subscription.ofItsWorker.flatMap(({ delivered }) => delivered);
   if (faults.knows("handler blocks")) return;
-  // A receive that hangs delays the return until the worker has given it up.
+  // A receive that hangs delays the requeue until the worker abandons that receive.
   const mayHang = faults.knows("receive hangs") || faults.knows("receive late");
   const longestMs = (plan.policy.maxHoldMs ?? Infinity) +
     (mayHang ? RECEIVE_TIMEOUT_MS : ORDINARY_RECEIVE_MS);
@@ -144,22 +158,28 @@ export function checkRest(
   if (!cumulative && overdue.length > delayedLocally) {
     rules.broken("nothing waits for the broker's timeout", `${overdue}`);
   }
-  // Limits, suspects and a return that waits for a receive are further reasons to wait.
-  if (state !== "working" || limits.length > 0 || recent.some((one) => one.isSuspect)) return;
-  // The last try of another queue's suspect has the client to itself.
-  if (process.transport.subscriptions.flatMap(activeOf).some((one) => one.isSuspect)) return;
+  // Finally, check that free slots are used, unless messages have another reason to wait: a
+  // limit, a _suspect_ (a message that may have crashed a worker), or a requeue awaiting a receive.
+  if (state !== "working" || limits.length > 0 || allDeliveries.some((entry) => entry.isSuspect)) {
+    return;
+  }
+  // The last attempt of a suspect runs alone in the client, even if it is from another queue.
+  if (process.transport.subscriptions.flatMap(activeDeliveries).some((entry) => entry.isSuspect)) {
+    return;
+  }
   if (
-    subscription.ofItsWorker.some((one) => one.options.receiving.aborted && one.receives.size > 0)
+    subscription.ofItsWorker.some((sub) => sub.options.receiving.aborted && sub.receives.size > 0)
   ) return;
-  const running = recent.filter((one) => one.mayBeAtWork(time.nowMs - TIMER_MS));
-  if (new Set(running.map((one) => one.handler!.inCall ?? one)).size >= concurrency) return;
-  const waitMs = Math.max(0, ...Object.values(batches).map(({ maxWaitMs }) => maxWaitMs));
-  for (const one of waiting) {
-    const isAlone = !recent.some((other) =>
-      other.arrival < one.arrival && (hasUnitOf(other, one) || hasKeyOf(other, one, process))
+  const running = allDeliveries.filter((entry) => entry.mayBeAtWork(time.nowMs - TIMER_SLACK_MS));
+  if (new Set(running.map((entry) => entry.handler!.inCall ?? entry)).size >= concurrency) return;
+  const batchWaitMs = Math.max(0, ...Object.values(batches).map(({ maxWaitMs }) => maxWaitMs));
+  for (const entry of waiting) {
+    const isUnblocked = !allDeliveries.some((other) =>
+      other.arrival < entry.arrival &&
+      (sharesUnit(other, entry) || sharesKey(other, entry, process))
     );
-    if (isAlone && time.nowMs > one.deliveredAtMs + waitMs + TIMER_MS) {
-      rules.broken("a free slot takes what waits", String(one));
+    if (isUnblocked && time.nowMs > entry.deliveredAtMs + batchWaitMs + TIMER_SLACK_MS) {
+      rules.broken("a free slot takes what waits", String(entry));
     }
   }
 }

@@ -1,5 +1,5 @@
 /**
- * Rule 5: every job whose message has ended has a final state, and that state is true.
+ * Rule 5: once a job's message has finished, the job has a final state that matches what happened.
  *
  * @module
  */
@@ -10,19 +10,19 @@ import type { Client } from "../client.ts";
 import type { Work } from "../work.ts";
 import type { Rule, World } from "../world.ts";
 
-/** A worker repeats a write within so many milliseconds after an outage: the timeout of a call, and a pause. */
-const REPEAT_MS = 8_000;
+/** A worker retries a write within this time after an outage: a call's timeout, plus a pause. */
+const WRITE_RETRY_MS = 8_000;
 
 /**
- * A message without a handler does not wait for a companion that is down. So its job keeps its state if the worker
- * that has ended it does not outlive the outage.
+ * Allows one exception. A message without a handler is settled even while the companion store is
+ * down. If its worker exits before it can repeat the write, the job stays `waiting`.
  */
 export class FinalStates implements Rule {
   readonly #world: World;
-  /** The workers that have met each work without a handler. */
-  readonly #metBy: Map<Work, Set<Client>> = new Map();
-  /** The workers that had ended when an outage of the companion was over. */
-  readonly #endedEarly: Set<Client> = new Set();
+  /** For each message without a handler, the workers that have received it. */
+  readonly #receivedBy: Map<Work, Set<Client>> = new Map();
+  /** The workers that exited before `WRITE_RETRY_MS` had passed after a companion outage. */
+  readonly #exitedEarly: Set<Client> = new Set();
 
   constructor(world: World) {
     this.#world = world;
@@ -31,36 +31,40 @@ export class FinalStates implements Rule {
   event(client: Client, event: BabelQueueEvent): void {
     if (event.type !== "unknown_urn") return;
     const work = this.#world.byId.get(event.messageId)!;
-    this.#metBy.set(work, (this.#metBy.get(work) ?? new Set<Client>()).add(client));
+    this.#receivedBy.set(work, (this.#receivedBy.get(work) ?? new Set<Client>()).add(client));
   }
 
   look(): void {
     const { stores, time: { nowMs }, workers } = this.#world;
-    const isDown = stores.outages.some(({ store, fromMs, untilMs }) =>
-      store === "companion" && fromMs <= nowMs && nowMs < untilMs + REPEAT_MS
+    const mayHavePendingWrites = stores.outages.some(({ store, fromMs, untilMs }) =>
+      store === "companion" && fromMs <= nowMs && nowMs < untilMs + WRITE_RETRY_MS
     );
-    if (isDown) { for (const one of workers) if (!one.isAlive) this.#endedEarly.add(one); }
+    if (mayHavePendingWrites) {
+      for (const worker of workers) if (!worker.isAlive) this.#exitedEarly.add(worker);
+    }
   }
 
   async end(): Promise<void> {
     const { works, producer, log } = this.#world;
     const jobs = works.filter((work) => work.isJob && work.id !== undefined);
     const statuses = await Promise.all(jobs.map(({ id }) => producer.jobs!.status(id!)));
-    for (const [at, work] of jobs.entries()) {
-      const status = statuses[at];
+    for (const [index, work] of jobs.entries()) {
+      const status = statuses[index];
       log.seen.add(`job ${status?.state}`);
       if (work.isUnknown) log.seen.add(`unknown job ${status?.state}`);
       if (work.isDropped) log.seen.add(`dropped job ${status?.state}`);
-      if (isTrue(status, work)) continue;
-      const isLost = [...this.#metBy.get(work) ?? []].some((one) => this.#endedEarly.has(one));
-      work.isLeftWaiting = isLost && status?.state === "waiting";
+      if (matchesOutcome(status, work)) continue;
+      const isWriteLost = [...this.#receivedBy.get(work) ?? []].some((worker) =>
+        this.#exitedEarly.has(worker)
+      );
+      work.isLeftWaiting = isWriteLost && status?.state === "waiting";
       if (work.isLeftWaiting) continue;
       this.#world.broken("5 a job has its true final state", `${work}: ${JSON.stringify(status)}`);
     }
   }
 }
 
-function isTrue(status: JobStatus | undefined, work: Work): boolean {
+function matchesOutcome(status: JobStatus | undefined, work: Work): boolean {
   switch (status?.state) {
     case "done":
       return work.hasReturned && status.result === work.n;

@@ -1,6 +1,8 @@
 /**
- * Rule 7: the line of a fair queue changes nothing but the order. A move uses no attempt, a kill repeats a bounded
- * number of messages, a cancel holds, and a message that crashes its worker is found.
+ * Rule 7: a fair queue changes only the order of messages. Its workers _move_ the broker's backlog
+ * into the _line_, a list of timers in the companion store. Later they claim those entries and
+ * _release_ them to the broker. A move must use no attempt, a kill may repeat only a bounded number
+ * of messages, a cancelled message must not run, and a message that crashes workers must be found.
  *
  * @module
  */
@@ -13,33 +15,34 @@ import { isLine, timersOf } from "../fair.ts";
 import type { Work } from "../work.ts";
 import type { Rule, World } from "../world.ts";
 
-/** The most messages that a kill repeats. */
-const MAX_REPEATS = 500;
+const MAX_REPEATS_PER_KILL = 500;
 
-/** The most workers that one message may crash: the ten deliveries that a broker allows, and two more. */
+/** How many workers one message may crash: the ten deliveries that a broker allows, plus two. */
 const MAX_CRASHES = 12;
 
-/** An entry of the line. */
-interface Entry {
+interface LineEntry {
   readonly work: Work;
-  /** The worker that has stored it and still has the original, or has claimed it. */
+  /** The worker that has claimed the entry, or stored it without yet acknowledging the original. */
   owner: Client | undefined;
   isClaimed: boolean;
 }
 
-/** It also tells rule 1 which messages are both in the line and on the broker when their worker ends. */
+/**
+ * Mirrors the line by watching the companion's calls. When a worker exits, it also tells rule 1
+ * (`repeats.ts`) which messages may repeat because they are both in the line and on the broker.
+ */
 export class Line implements Rule {
   readonly #world: World;
-  /** By version. */
-  readonly #entries: Map<string, Entry> = new Map();
-  /** The other timers that workers have stored, by version. */
-  readonly #copies: Map<string, { readonly work: Work | undefined; readonly client: Client }> =
+  /** The entries of the line, by timer version. */
+  readonly #entries: Map<string, LineEntry> = new Map();
+  /** The timers outside the line that workers have stored, such as retries, by version. */
+  readonly #otherTimers: Map<string, { readonly work: Work | undefined; readonly client: Client }> =
     new Map();
-  /** The worker that has last retried each work through the broker. It must withdraw a timer that it has stored too. */
+  /** Who last retried each message through the broker, and must withdraw its timer, if any. */
   readonly #retriedBy: Map<Work, Client> = new Map();
   readonly #cancelled: Set<Work> = new Set();
-  readonly #runs: Map<Work, number> = new Map();
-  readonly #crashes: Map<Work, number> = new Map();
+  readonly #runCounts: Map<Work, number> = new Map();
+  readonly #crashCounts: Map<Work, number> = new Map();
   #kills = 0;
   #repeats = 0;
 
@@ -59,17 +62,18 @@ export class Line implements Rule {
       }
     }
     const swaps = method === "swap" ? args[0] as TimerSwap[] : [];
-    for (const [at, timer] of timersOf(method, args).entries()) {
-      if (method === "swap" && (answer as boolean[])[at] === false) continue;
-      const putBack = isLine(timer.queue) &&
-        this.#entries.get(swaps[at]?.expected?.version ?? "");
-      if (putBack) {
-        if (putBack.owner?.isAlive === false) log.seen.add("line recovered");
-        if (putBack.owner === client && swaps[at]!.expected!.version === timer.version) {
-          putBack.owner = undefined;
+    for (const [index, timer] of timersOf(method, args).entries()) {
+      if (method === "swap" && (answer as boolean[])[index] === false) continue;
+      // A swap that replaces a known entry puts it back into the line, perhaps with a new version.
+      const replaced = isLine(timer.queue) &&
+        this.#entries.get(swaps[index]?.expected?.version ?? "");
+      if (replaced) {
+        if (replaced.owner?.isAlive === false) log.seen.add("line recovered");
+        if (replaced.owner === client && swaps[index]!.expected!.version === timer.version) {
+          replaced.owner = undefined;
         }
-        this.#entries.delete(swaps[at]!.expected!.version);
-        this.#entries.set(timer.version, putBack);
+        this.#entries.delete(swaps[index]!.expected!.version);
+        this.#entries.set(timer.version, replaced);
         continue;
       }
       const entry = this.#entries.get(timer.version);
@@ -77,12 +81,13 @@ export class Line implements Rule {
         if (entry?.owner === client) entry.owner = undefined;
       } else if (method === "remove" || !isLine(timer.queue)) {
         this.#entries.delete(timer.version);
-        if (method === "remove") this.#copies.delete(timer.version);
-        else this.#copies.set(timer.version, { work: this.#workOf(timer), client });
-        // The retry of any queue goes on in the broker's own way when its timer is uncertain.
-        if (method !== "remove" && isUncertain) this.#mayRepeat(this.#workOf(timer));
+        if (method === "remove") this.#otherTimers.delete(timer.version);
+        else this.#otherTimers.set(timer.version, { work: this.#findWork(timer), client });
+        // On any queue, a retry whose timer write is uncertain also goes through the broker.
+        if (method !== "remove" && isUncertain) this.#allowRepeat(this.#findWork(timer));
       } else {
-        const work = this.#workOf(timer)!;
+        // A new timer in the line is a move.
+        const work = this.#findWork(timer)!;
         this.#entries.set(timer.version, { work, owner: client, isClaimed: false });
         work.movedAtMs = this.#world.time.nowMs;
         if (log.traced) log.step(client.name, `moves ${work}`);
@@ -92,21 +97,24 @@ export class Line implements Rule {
   }
 
   settled(taken: Taken, settlement: Settlement | undefined): void {
-    // With or without a line, a copy that waits for a limit has none of the broker's evidence.
+    // With or without a line, a copy that waits for a limit loses the broker's evidence of crashes.
     const isCopied = settlement?.kind === "retry" || settlement?.kind === "release";
-    if (isCopied) this.#crashes.delete(taken.work);
+    if (isCopied) this.#crashCounts.delete(taken.work);
     if (isCopied) this.#retriedBy.set(taken.work, taken.client);
     else if (this.#retriedBy.get(taken.work) === taken.client) this.#retriedBy.delete(taken.work);
+    // A move settles a delivery while it is in the _intake_, a fair worker's receive buffer.
     if (!taken.isInIntake) return;
     const { work, item, client } = taken;
     if (settlement?.kind === "ack") {
-      const own = [...this.#entries.values()].filter((one) => one.work === work && !one.isClaimed);
-      for (const entry of own) if (entry.owner === client) entry.owner = undefined;
+      const unclaimed = [...this.#entries.values()].filter((entry) =>
+        entry.work === work && !entry.isClaimed
+      );
+      for (const entry of unclaimed) if (entry.owner === client) entry.owner = undefined;
       return;
     }
-    // What cannot be moved must go back, and then the broker counts it.
-    const mayReturn = item.deliveries > 1 || this.#world.stores.hasFailed("companion");
-    if (!this.#world.kind.counts || mayReturn || client.isPastDeadline) return;
+    // A message that cannot be moved must be requeued, even if that uses an attempt.
+    const mayRequeue = item.deliveries > 1 || this.#world.stores.hasFailed("companion");
+    if (!this.#world.kind.counts || mayRequeue || client.isPastDeadline) return;
     this.#world.broken("7 a move uses no attempt", `${client.name} gives ${work} back`);
   }
 
@@ -121,36 +129,41 @@ export class Line implements Rule {
 
   handlerBegins({ work }: Taken): void {
     const world = this.#world;
-    this.#runs.set(work, (this.#runs.get(work) ?? 0) + 1);
+    this.#runCounts.set(work, (this.#runCounts.get(work) ?? 0) + 1);
     if (this.#cancelled.has(work) && !work.hasTwin) world.broken("7 a cancel holds", String(work));
-    if (work.crashesWorker) this.#crashes.set(work, (this.#crashes.get(work) ?? 0) + 1);
-    if (work.crashesWorker && this.#crashes.get(work)! > MAX_CRASHES) {
+    if (work.crashesWorker) this.#crashCounts.set(work, (this.#crashCounts.get(work) ?? 0) + 1);
+    if (work.crashesWorker && this.#crashCounts.get(work)! > MAX_CRASHES) {
       work.crashesWorker = false;
       world.broken("7 a message that crashes is found", String(work));
     }
     if (!work.hasReturned || world.has("duplicates") || work.hasFailedCommit) return;
-    if (this.#kills === 0 || ++this.#repeats <= this.#kills * MAX_REPEATS) return;
+    if (this.#kills === 0 || ++this.#repeats <= this.#kills * MAX_REPEATS_PER_KILL) return;
     world.broken("7 a kill repeats few messages", `${this.#repeats} after ${this.#kills} kills`);
   }
 
   attemptBegins({ work, item }: Taken, attempt: number): void {
-    // These brokers count every delivery, so `settled` checks them.
+    // These brokers count every delivery as an attempt, so `settled` checks the rule for them.
     if (this.#world.kind.counts) return;
-    const used = (this.#runs.get(work) ?? 0) + item.crashes;
-    if (attempt <= 1 + used || work.mayBeSkipped) return;
+    const usedAttempts = (this.#runCounts.get(work) ?? 0) + item.crashes;
+    if (attempt <= 1 + usedAttempts || work.mayBeSkipped) return;
     this.#world.broken("7 a move uses no attempt", `${work} has attempt ${attempt}`);
   }
 
-  /** A worker that stops while the store fails can neither withdraw an uncertain move nor remove a released entry. */
+  /**
+   * Allows the worker's entries to repeat if it was cut off, or stopped during a store outage.
+   * It could then neither withdraw an uncertain move nor remove an entry that it had released.
+   */
   ended(client: Client, wasCutOff: boolean): void {
     if (wasCutOff) this.#kills++;
     if (!wasCutOff && !this.#world.stores.hasFailedSince("companion", client.stoppedAtMs)) return;
     for (const { work, owner } of this.#entries.values()) {
-      if (owner === client) this.#mayRepeat(work);
+      if (owner === client) this.#allowRepeat(work);
     }
     if (!wasCutOff) return;
-    for (const { work, client: writer } of this.#copies.values()) {
-      if (work && writer === client && this.#retriedBy.get(work) === client) this.#mayRepeat(work);
+    for (const { work, client: writer } of this.#otherTimers.values()) {
+      if (work && writer === client && this.#retriedBy.get(work) === client) {
+        this.#allowRepeat(work);
+      }
     }
   }
 
@@ -161,11 +174,11 @@ export class Line implements Rule {
     }
   }
 
-  #mayRepeat(work: Work | undefined): void {
+  #allowRepeat(work: Work | undefined): void {
     if (work) work.hasTwin = true;
   }
 
-  #workOf({ data }: StoredTimer): Work | undefined {
+  #findWork({ data }: StoredTimer): Work | undefined {
     const text = new TextDecoder().decode(data.subarray(0, 2_000));
     const id = /"meta":\{[^}]*?"id":"([^"]+)"/.exec(text)?.[1];
     return this.#world.byId.get(id ?? "");

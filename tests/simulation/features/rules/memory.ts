@@ -1,6 +1,6 @@
 /**
- * Rule 3: the bodies that wait without a slot stay within one bound in bytes. While results cannot be stored, few
- * new handlers start.
+ * Rule 3: a worker's memory is bounded. The bodies that wait without a handler slot share one limit
+ * in bytes, and while job results cannot be stored, only a few new handlers start.
  *
  * @module
  */
@@ -11,15 +11,15 @@ import type { Rule, World } from "../world.ts";
 const MIB = 2 ** 20;
 export const MAX_WAITING_BYTES: number = 64 * MIB;
 const MAX_PREFETCH_BYTES = 8 * MIB;
-/** What a sweep holds, and one further receive. */
+/** What a fair worker buffers during a _sweep_ of the broker's backlog, plus one more receive. */
 const MAX_SWEPT_BYTES = 20 * MIB;
 
-/** For each slot, so many jobs may be finished and unstored: about three. */
-const MAX_UNSTORED = 4;
+/** Maximum finished jobs per slot whose result is not stored. About three are expected. */
+const MAX_UNSTORED_PER_SLOT = 4;
 
 export class Memory implements Rule {
   readonly #world: World;
-  /** The jobs that have returned while the companion took no writes. */
+  /** The jobs whose handler returned while the companion store was not accepting writes. */
   readonly #unstored: Set<Taken> = new Set();
 
   constructor(world: World) {
@@ -29,16 +29,21 @@ export class Memory implements Rule {
   delivered({ client, work }: Taken): void {
     if (work.bytes === 0) return;
     const { settings: { concurrency, batchSize, options } } = this.#world;
-    // A sweep takes the size of recent bodies for that of the next ones, and so gets a whole batch of larger ones.
+    // A sweep estimates body sizes from recent messages. If sizes are mixed, it may therefore
+    // receive a whole batch of large bodies, so the bound does not apply.
     if (this.#world.isFair && this.#world.works.some(({ bytes }) => bytes === 0)) return;
-    const bytes = [...client.held.values()].reduce((sum, one) => sum + one.work.bytes, 0);
-    const inSlots = concurrency * batchSize * work.bytes;
-    const window = Math.max(inSlots + MAX_PREFETCH_BYTES, (options.prefetch ?? 0) * work.bytes);
-    // A further window of settles may be under way when the bound is reached. A full queue refuses them all.
-    const refused = this.#world.broker.full ? window : inSlots;
-    const swept = client.isFair ? MAX_SWEPT_BYTES + work.bytes : 0;
-    if (bytes <= MAX_WAITING_BYTES + window + refused + swept) return;
-    this.#world.broken("3 waiting bodies are bounded", `${client.name} has ${bytes / MIB} MiB`);
+    const heldBytes = [...client.held.values()].reduce((sum, taken) => sum + taken.work.bytes, 0);
+    const slotBytes = concurrency * batchSize * work.bytes;
+    const windowBytes = Math.max(
+      slotBytes + MAX_PREFETCH_BYTES,
+      (options.prefetch ?? 0) * work.bytes,
+    );
+    // When the bound is reached, another window of messages may still be settling. A full queue
+    // refuses all their copies, so they stay in the worker too.
+    const settlingBytes = this.#world.broker.full ? windowBytes : slotBytes;
+    const sweptBytes = client.isFair ? MAX_SWEPT_BYTES + work.bytes : 0;
+    if (heldBytes <= MAX_WAITING_BYTES + windowBytes + settlingBytes + sweptBytes) return;
+    this.#world.broken("3 waiting bodies are bounded", `${client.name} has ${heldBytes / MIB} MiB`);
   }
 
   handlerReturned(taken: Taken): void {
@@ -47,8 +52,8 @@ export class Memory implements Rule {
     if (!taken.work.isJob || how === undefined || how === "slow") return;
     this.#unstored.add(taken);
     const { held, name } = taken.client;
-    const count = [...held.values()].filter((one) => this.#unstored.has(one)).length;
-    if (count <= MAX_UNSTORED * settings.concurrency) return;
+    const count = [...held.values()].filter((job) => this.#unstored.has(job)).length;
+    if (count <= MAX_UNSTORED_PER_SLOT * settings.concurrency) return;
     this.#world.broken("3 few results are unstored", `${name} has ${count}`);
   }
 }

@@ -1,6 +1,6 @@
 /**
- * Rule 1: without a crash, a lost lease or a stop past its deadline, an attempt that has succeeded, its middleware
- * included, never runs again, whatever a store does.
+ * Rule 1: a message whose handler and middleware have succeeded never runs again, however the
+ * stores fail. The only excuses are a crash, a lost lease, and a shutdown that times out.
  *
  * @module
  */
@@ -9,10 +9,10 @@ import type { Taken } from "../broker.ts";
 import type { Work } from "../work.ts";
 import type { Rule, World } from "../world.ts";
 
-/** No history reaches a broker's `maxHoldMs` or calls `consume`, which would excuse a repeat too. */
+/** Calling `consume` or reaching `maxHoldMs` would also excuse a repeat, but no run does so. */
 export class Repeats implements Rule {
   readonly #world: World;
-  /** The deliveries of each work whose handler has returned, unless their middleware has failed since. */
+  /** Per message, the deliveries whose handler returned, unless the middleware then failed. */
   readonly #successes: Map<Work, Set<Taken>> = new Map();
   readonly #cutOff: Set<Taken> = new Set();
 
@@ -37,12 +37,13 @@ export class Repeats implements Rule {
 
   handlerBegins({ work, item }: Taken): void {
     const { stores } = this.#world;
-    // Only a mark keeps another copy from running. A cancelled job gets none, and a later message with its id runs.
-    const isMarked = this.#world.has("idempotent") && !stores.hasFailed("claims") &&
+    // Only an idempotency record keeps a second copy (a twin) from running. A cancelled job gets no
+    // record, so a later message with its id runs.
+    const hasRecord = this.#world.has("idempotent") && !stores.hasFailed("claims") &&
       !work.isCancelled;
     for (const earlier of this.#successes.get(work) ?? []) {
       if (this.#cutOff.has(earlier)) continue;
-      if (earlier.item !== item && work.hasTwin && !isMarked) continue;
+      if (earlier.item !== item && work.hasTwin && !hasRecord) continue;
       this.#world.broken(
         "1 a success never runs again",
         `${work} had succeeded in ${earlier.client.name}`,

@@ -1,5 +1,5 @@
 /**
- * Rule 9: a worker whose slots are busy is not stalled while one of its jobs reports new progress.
+ * Rule 9: a busy worker does not report a stall while one of its jobs keeps reporting progress.
  *
  * @module
  */
@@ -9,7 +9,7 @@ import type { Taken } from "../broker.ts";
 import type { Client } from "../client.ts";
 import type { Rule, World } from "../world.ts";
 
-/** The option `stallAfterMs` where long jobs report progress. It is shorter than such a job. */
+/** The option `stallAfterMs` when long jobs report progress. It is shorter than those jobs. */
 export const STALL_AFTER_MS = 10_000;
 
 export class SignsOfLife implements Rule {
@@ -30,8 +30,8 @@ export class SignsOfLife implements Rule {
     const world = this.#world;
     world.log.seen.add("stall behind silent handlers");
     for (const taken of client.held.values()) {
-      const atMs = this.#progressAtMs.get(taken) ?? -Infinity;
-      if (!taken.isRunning || world.time.nowMs - atMs >= STALL_AFTER_MS) continue;
+      const lastProgressMs = this.#progressAtMs.get(taken) ?? -Infinity;
+      if (!taken.isRunning || world.time.nowMs - lastProgressMs >= STALL_AFTER_MS) continue;
       world.broken("9 progress is a sign of life", `${client.name} runs ${taken.work}`);
     }
   }

@@ -1,6 +1,7 @@
 /**
- * Rule 2: no period has more starts than its limit allows, and no start is paid for a handler that does not run,
- * apart from duplicates. Only a store shows what was paid; without one, waste breaks rule 4.
+ * Rule 2: no period has more starts than its rate limit allows, and the limit is charged only for
+ * handlers that run, except for duplicates. Charges are visible only for a shared limit, as the
+ * _grants_ of its store. Without a store, wasted charges show up as waits that break rule 4.
  *
  * @module
  */
@@ -10,27 +11,27 @@ import type { Taken } from "../broker.ts";
 import type { Client } from "../client.ts";
 import type { Limit, Rule, World } from "../world.ts";
 
-/** A start follows its grant by at most so many ways to a healthy store. */
-const WAYS = 12;
+/** A start follows its grant by at most this many one-way trips to a healthy store. */
+const MAX_TRIPS_AFTER_GRANT = 12;
 
 /**
- * A start is the moment at which the user's code begins: the middleware, or else the handler. In a run that follows a
- * wait for a claim, it is the handler.
+ * A _start_ is the moment when the user's code begins: the middleware if there is one, or else the
+ * handler. In a run that follows a wait for an idempotency claim, it is always the handler.
  */
 export class Starts implements Rule {
   readonly #world: World;
-  /** The times of the starts, by the name under which they count. */
-  readonly #times: Map<string, number[]> = new Map();
-  /** The deliveries whose present run has not counted yet. */
+  /** Recent start times per limit, split by worker unless it is shared, and by tenant if keyed. */
+  readonly #startTimes: Map<string, number[]> = new Map();
+  /** The deliveries whose current run is not counted yet, and the point at which it will be. */
   readonly #countsAt: Map<Taken, "userCode" | "handler"> = new Map();
   readonly #deliveries: Taken[] = [];
-  /** The duplicates that got no start after a wait for a claim, and so have asked before their next run. */
+  /** Duplicates that were refused a start after waiting for a claim, and requested one to rerun. */
   #refusedAtHandler = 0;
-  /** The messages of a backlog that were requeued while a slow store may have been granting their start. */
+  /** Backlog messages that were requeued while a slow store may have been granting their start. */
   #deferredWhileSlow = 0;
   #grants = 0;
-  #handlers = 0;
-  /** The number of times that a worker could not use the grants which it was waiting for. */
+  #handlerRuns = 0;
+  /** How often a pause kept a worker from using the grants that it was waiting for. */
   #interruptions = 0;
 
   constructor(world: World) {
@@ -45,25 +46,25 @@ export class Starts implements Rule {
   middlewareBegins(taken: Taken): void {
     if (this.#countsAt.get(taken) !== "userCode") return;
     this.#countsAt.delete(taken);
-    this.#start(taken);
+    this.#recordStart(taken);
   }
 
   handlerBegins(taken: Taken): void {
-    this.#handlers++;
-    if (this.#countsAt.delete(taken)) this.#start(taken);
-    if (this.#world.has("shared limit") && this.#handlers > this.#grants) {
+    this.#handlerRuns++;
+    if (this.#countsAt.delete(taken)) this.#recordStart(taken);
+    if (this.#world.has("shared limit") && this.#handlerRuns > this.#grants) {
       this.#world.broken("2 a start has a grant", String(taken.work));
     }
   }
 
-  #start({ client, work }: Taken): void {
+  #recordStart({ client, work }: Taken): void {
     const { settings, time: { nowMs } } = this.#world;
     for (const limit of settings.limits) {
       const name = [limit.isShared ? "" : client.name, limit.name, limit.isKeyed ? work.tenant : ""]
         .join(" ").trim();
-      const sinceMs = nowMs - limit.perMs + this.#lateMs(limit);
-      const times = [...this.#times.get(name) ?? [], nowMs].filter((atMs) => atMs > sinceMs);
-      this.#times.set(name, times);
+      const sinceMs = nowMs - limit.perMs + this.#maxLagMs(limit);
+      const times = [...this.#startTimes.get(name) ?? [], nowMs].filter((atMs) => atMs > sinceMs);
+      this.#startTimes.set(name, times);
       if (times.length <= limit.max) continue;
       this.#world.broken(
         "2 starts keep to their limit",
@@ -72,11 +73,11 @@ export class Starts implements Rule {
     }
   }
 
-  /** A limit with a store is exact in its grants. */
-  #lateMs({ isShared, perMs }: Limit): number {
+  /** Returns how far a start may lag behind its grant. Only the grants are limited exactly. */
+  #maxLagMs({ isShared, perMs }: Limit): number {
     const { outages, latencyMs } = this.#world.stores;
     if (!isShared) return 0;
-    return outages.some(({ how }) => how === "slow") ? perMs : WAYS * latencyMs;
+    return outages.some(({ how }) => how === "slow") ? perMs : MAX_TRIPS_AFTER_GRANT * latencyMs;
   }
 
   granted(count: number): void {
@@ -100,13 +101,14 @@ export class Starts implements Rule {
     // A second limit may refuse what the first has granted.
     if (limits.length !== 1 || !limits[0]!.isShared) return;
     const hasOutage = stores.hasFailed("companion") || stores.hasFailed("claims");
-    // Each of these may pay once before it learns that it must wait, or need not run.
-    const mayPayOnce = this.#deliveries.filter(({ work }) => work.mayBeSkipped || hasOutage).length;
-    // A worker loses one round of grants at its end, and one until it has met a cancelled job.
+    // Each such delivery may be charged once before it finds that it must wait, or need not run.
+    const mayWasteOne =
+      this.#deliveries.filter(({ work }) => work.mayBeSkipped || hasOutage).length;
+    // A worker wastes one round of grants when it exits, and one before it sees a cancelled job.
     const rounds = this.#interruptions + workers.length * (this.#world.has("cancel") ? 2 : 1);
-    const allowed = mayPayOnce + this.#refusedAtHandler + this.#deferredWhileSlow +
+    const allowed = mayWasteOne + this.#refusedAtHandler + this.#deferredWhileSlow +
       rounds * concurrency * batchSize;
-    const unused = this.#grants - this.#handlers;
+    const unused = this.#grants - this.#handlerRuns;
     if (unused <= allowed) return;
     this.#world.broken(
       "2 only a handler pays",

@@ -42,6 +42,7 @@ export function checkRunEnded(process: Process, run: Run): void {
   if (consumedCount > run.maxMessages) {
     log.broken("consume keeps its maximum", `${name}: ${consumedCount} of ${run.maxMessages}`);
   }
+  // `bounds` are the deadlines that the run got from a stop, a close or a fatal error.
   const isPastDeadline = run.call.bounds.some((bound) => bound.reached);
   const isReceiving = runSubscriptions.some(({ receives }) =>
     [...receives].some(({ givenUp }) => !givenUp)
@@ -99,7 +100,7 @@ function checkFreeSlotsAreRequested(process: Process, health: QueueHealth): void
     other.queue !== queue && other.delivered.some(({ isMarked }) => isMarked)
   );
   if (hadSuspect && hasRequeued && (isClientNew || hadSuspectElsewhere)) return;
-  // Once more than `prefetch` settles are pending, each further settle takes up a slot.
+  // Each pending settle beyond the first `prefetch` takes up a handler slot.
   const freeSlots = Math.min(concurrency, concurrency + prefetch - settling) - inFlight;
   // The worker may yield to the event loop before it receives.
   if (freeSlots <= 0 || clock.yielding) return;
@@ -185,6 +186,7 @@ export function checkCleanClose(process: Process): void {
 /** Checks a closed client again when the simulation ends, in case a late reply caused a leak. */
 export function checkStillClean({ name, clock, calls, simulated, transport }: Process): void {
   for (const { owed, queue } of transport.subscriptions) {
+    // `owed` means that the worker has not closed the subscription.
     if (owed) simulated.log.broken("no subscription after close", `${name}: ${queue}`);
   }
   if (clock.sleeping > 0) {
@@ -209,8 +211,8 @@ const END_EVENTS: readonly string[] = [
 ];
 
 /**
- * Checks that each unsuccessful delivery emitted one of the `END_EVENTS`. A shutdown that times out
- * may instead report just the number of unfinished deliveries.
+ * Checks, by comparing totals, that each unsuccessful delivery emitted exactly one of the
+ * `END_EVENTS`. A shutdown that times out may instead report just the number of unfinished ones.
  */
 export function checkEndEvents(process: Process): void {
   const { events, unfinished, transport, name, simulated } = process;
@@ -236,7 +238,8 @@ function expectedEnds(delivered: Delivered): { least: number; most: number } {
   // The handler finished just as it timed out, so the worker may report either outcome.
   if (lastSettle?.unclear) return { least: 0, most: 1 };
   const isSuccess = lastSettle?.handled && lastSettle.answer === "settled";
-  // A success emits only `handled`, unless the worker timed out waiting for the settle's reply.
+  // A success emits `handled`. If the settle's reply took so long that the worker may have timed it
+  // out, an end event may follow.
   if (isSuccess) {
     return {
       least: 0,

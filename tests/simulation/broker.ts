@@ -45,7 +45,7 @@ export interface Stored {
   timer: Entry | null;
 }
 
-/** Faults may duplicate one message at most this often. More would only add noise. */
+/** Faults may duplicate one message at most this many times. More would only add noise. */
 export const MAX_TWINS = 3;
 
 /** Creates an item for `Broker.put`. Until it is put, its state is `gone`. */
@@ -105,7 +105,10 @@ export class Broker {
     this.#enqueue(item, delayMs, false);
   }
 
-  /** Leases the next message to `owner`. Dead-letters any that have reached the delivery limit. */
+  /**
+   * Hands the next message to `owner`, under a lease if this broker has leases. Messages that have
+   * reached the delivery limit are dead-lettered instead.
+   */
   take(queue: string, owner: Owner): Stored | undefined {
     const item = this.#readyByQueue.get(queue)?.shift();
     if (item === undefined) return undefined;

@@ -30,7 +30,7 @@ export class Bound {
     return this.#simulated.time.nowMs >= this.#deadlineMs;
   }
 
-  /** The time past the deadline, less event-loop blocking and timer lag. Above 0 is a miss. */
+  /** The time past the deadline, minus event-loop blocking and timer lag. Above 0 is a miss. */
   get overMs(): number {
     const { nowMs, blockedMs } = this.#simulated.time;
     const timerLagMs = LATE_TIMERS * this.#simulated.plan.lagMs;

@@ -21,7 +21,7 @@ export function deliver(host: Host, item: Stored): Delivered {
       : {}),
     ...(item.beside === undefined ? {} : { beside: item.beside }),
   };
-  // Only simulations of flow control give messages keys and ordering units.
+  // A delivery can have a key or an ordering unit only if its process uses flow control.
   const flow = host.flow && host.simulated.plan.flow;
   const key = flow && keyOf(flow, item.message.serial);
   const orderingUnit = flow && unitOf(flow, item.message.serial);
@@ -32,7 +32,8 @@ export function deliver(host: Host, item: Stored): Delivered {
     headers: Object.assign(Object.create(null), item.headers),
     counting,
     ...(broker.marksCrashes && item.crashes > 0 && { crashes: item.crashes }),
-    // A quorum queue cannot tell crashes from requeues, so a high count makes a message a suspect.
+    // A quorum queue (`marks`) counts crashes and requeues alike, so a message with a high count is
+    // suspected of crashing workers.
     ...(broker.marks && item.delivered > broker.marks.suspect && { crashes: 1 }),
     ...(broker.deliveryLimit < Infinity &&
       { deliveriesLeft: broker.deliveryLimit - item.delivered }),

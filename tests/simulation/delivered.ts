@@ -4,7 +4,7 @@
  *
  * - A _step_ runs the next event in virtual time (or a few simultaneous ones), and the promise jobs
  *   that follow. The worker may not yet have seen what happened in the current step.
- * - A _suspect_ is a message that may have crashed a worker. The getters that concern crashes model
+ * - A _suspect_ is a message that may have crashed a worker. The crash-related getters mirror
  *   `runtime/isolation/verdict.ts`.
  * - A _probe_ is the trial message that tests an open circuit breaker.
  *
@@ -27,7 +27,10 @@ export interface SettleCall {
   readonly atMs: number;
   /** True if it acknowledges a message whose handler returned. */
   readonly handled: boolean;
-  /** True if the handler finished in this step, past its timeout. Its result may not count. */
+  /**
+   * True if the handler finished in the same step as this settle, at or after its timeout. The
+   * worker may or may not have used the handler's result.
+   */
   readonly unclear: boolean;
   /** True if the worker settled as soon as the work was over, without a delay. */
   readonly prompt: boolean;
@@ -46,7 +49,7 @@ export interface HandlerCall {
   /** NaN and -1 while the handler is running. */
   endedAtMs: number;
   endedInStep: number;
-  /** True if it threw a `DependencyError`, so that the message waits in the worker to run again. */
+  /** True if it threw a `DependencyError`. The message may then wait in the worker to run again. */
   held?: boolean;
   /** True if it threw a `DeferError`. */
   deferred?: boolean;
@@ -88,7 +91,10 @@ export class Delivered {
   surplus = false;
   /** True once it is settled or lost, as far as the transport is concerned. */
   done = false;
-  /** True if an extension's reply came as the lease expired. A timer decides whether it counts. */
+  /**
+   * True if an extension's reply came at or after `untilMs`. Whether the worker accepts the reply
+   * depends on whether its own expiry timer has fired yet.
+   */
   doubtful = false;
   /** The step in which the worker received it, or -1 until then. */
   deliveredInStep: number = -1;
@@ -152,7 +158,10 @@ export class Delivered {
       (!isExplainedByRetries && deliveriesLeft <= 1);
   }
 
-  /** True for a suspect that may join a group: it never crashed alone, and is not announced. */
+  /**
+   * True for a suspect that may run together with other suspects: it has never crashed a worker
+   * while running alone, and the worker has not called `runsAlone` for it.
+   */
   get mayJoin(): boolean {
     return this.isSuspect && this.delivery.crashes === 1 && !this.isAnnounced;
   }
@@ -215,7 +224,10 @@ export class Delivered {
     return this.handler !== null && this.inSlot(nowMs);
   }
 
-  /** Like `atWork`, but also true if the delivery has been settled or has lost its lease. */
+  /**
+   * Returns true if the worker may still count the handler as running. Unlike `atWork`, this can be
+   * true after the delivery has been settled or has lost its lease.
+   */
   mayBeAtWork(nowMs: number): boolean {
     const { handler } = this;
     return handler?.state === "running" && nowMs < handler.startedAtMs + handler.timeoutMs;

@@ -96,7 +96,7 @@ export type Fault = typeof FAULTS[number] | typeof FLOW_FAULTS[number];
 /** Choices for `drawFaults`: -1 means "just a few faults". Four of them make up half the draws. */
 const JUST_A_FEW: readonly number[] = [-1, -1, -1, -1];
 
-/** These faults stop a worker, and the history continues without it. So they are kept rare. */
+/** Each of these faults ends a whole `run` or `consume` call, so they are kept rare. */
 const STOPPING_FAULTS: ReadonlySet<Fault> = new Set<Fault>([
   "open fatal",
   "subscribe fatal",

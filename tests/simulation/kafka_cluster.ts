@@ -223,7 +223,7 @@ export class Cluster {
     }
   }
 
-  /** Delivers random-sized batches until the partition ends or the member's assignment does. */
+  /** Delivers random-sized batches until the partition ends, or the member loses its assignment. */
   async #fetch(member: Member, partition: number, from: bigint): Promise<void> {
     const generation = this.#generation;
     const { records, end } = this.#logs[partition]!;

@@ -6,7 +6,7 @@
  *    writes may fail at random.
  * 3. The failures stop, and the workers must drain the topic and close.
  *
- * It checks that no record is lost, runs out of order or is committed before it has finished.
+ * The checks verify that no record is lost, handled out of order, or committed while unfinished.
  *
  * @module
  */
@@ -29,7 +29,10 @@ const URN = "urn:babel:orders:created";
 const COMMIT_WINDOW = 1_000;
 /** A phase of a history that takes longer than this is reported as stuck. */
 const STUCK_MS = 1_200_000;
-/** A close is one long promise chain through the client, the transport kit and the driver. */
+/**
+ * How many microtask turns pass before virtual time advances. This is above the default, because a
+ * close is one long promise chain through the client, the transport kit and the driver.
+ */
 const MICROTASKS_PER_STEP = 96;
 const NO_FAILURES: FailureRates = { failedCommits: 0, stalledCommits: 0, failedWrites: 0 };
 
@@ -149,6 +152,7 @@ class History {
     }
   }
 
+  /** Records a violation, up to three per history. It does not throw. */
   #fail(detail: string): void {
     if (this.#violations.length < 3) this.#violations.push(`${this.#time.nowMs} ms: ${detail}`);
   }

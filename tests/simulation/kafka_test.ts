@@ -74,7 +74,7 @@ test("with order by key about 64 MiB wait behind a busy key, and the rest follow
   };
   const run = bq.run();
   await runUntil(() => time.nowMs > 5_000);
-  // One message is running, and 64 more fill the 64 MiB limit for those that wait for their key.
+  // One message is running, and 64 more fill the 64 MiB limit on all that wait without a slot.
   assert.equal(bq.health().queues[0]!.inFlight, 64 + 1);
   busy.resolve();
   await runUntil(() => cluster.drained);

@@ -9,7 +9,7 @@ import { ConnectionError } from "../../core/errors.ts";
 import type { Host } from "./simulated_broker.ts";
 import type { Entry } from "./time.ts";
 
-/** How one call to the broker goes wrong. An empty object means that it succeeds. */
+/** How one call to the broker goes wrong. An empty object injects no fault. */
 export interface Fault {
   /** The call fails with this error, and has no effect at the broker. */
   readonly before?: Error;

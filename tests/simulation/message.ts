@@ -94,7 +94,10 @@ export function attemptsOf(body: Uint8Array): number | null {
   }
 }
 
-/** Increments a body's `attempts`, if present, as a reserve on the Redis layout `zset` does. */
+/**
+ * Returns the body with `attempts` one higher, as the Redis layout `zset` rewrites it when it
+ * reserves a message. A body without a count is returned unchanged.
+ */
 export function incrementAttempts(body: Uint8Array): Uint8Array {
   const attempts = attemptsOf(body);
   if (attempts === null) return body;

@@ -37,7 +37,10 @@ export interface BrokerPlan {
   readonly copies: boolean;
   /** True if a plain requeue also raises the delivery count. */
   readonly returnCounts: boolean;
-  /** True if a requeue goes to the back of the queue, unless `returnsInPlace` applies to it. */
+  /**
+   * True if a requeued message goes to the back of its queue. A message that never started still
+   * keeps its position if the policy has `returnsInPlace`.
+   */
   readonly returnsToEnd: boolean;
   /** True if a delivery reports how often its message came back without being settled. */
   readonly marksCrashes: boolean;
@@ -106,7 +109,7 @@ const PROFILES: readonly BrokerProfile[] = [
   profile(artemisPolicy, false, "floor", false),
 ];
 
-/** Returns the policy's `brokerCount`. A counter that requeues also raise cannot reveal crashes. */
+/** Returns the policy's `brokerCount`. If requeues raise a counter, it cannot reveal crashes. */
 function brokerCountFor(
   counting: BrokerPlan["counting"],
   returnCounts: boolean,

@@ -1,7 +1,7 @@
 /**
  * A simulated process: one real `BabelQueue` client with its own connection and clock. `script.ts`
- * starts, stops and kills processes. Each call to the client is tracked in `calls`, so that the
- * simulation can check its deadlines. A _step_ is one event in virtual time.
+ * starts, stops and kills processes. Calls such as `run` and `close` are tracked in `calls`, so
+ * that the simulation can check their deadlines. A _step_ is one event in virtual time.
  *
  * @module
  */
@@ -50,7 +50,7 @@ export class Process implements Host {
   /** The pending `run` and `consume` calls. Pushed work is in `pushes`. */
   readonly runs: Set<Run> = new Set();
   readonly pushes: Set<Run> = new Set();
-  /** Every signal given to the client. In a worker, `signal` and `forceSignal` alternate. */
+  /** The signals created for the client's calls. Each run adds a stop and then a force signal. */
   readonly signals: CountedAbort[] = [];
   /** The number of events emitted, by type. */
   readonly events: Map<string, number> = new Map();
@@ -257,7 +257,7 @@ export class Process implements Host {
     time.at(chance.pick([0, 50, 3_000]), () => this.transport.end(new Error("killed")));
   }
 
-  /** Sleeps for user code. Resolves early on abort, and never if the process has been killed. */
+  /** A sleep in user code. It resolves early on abort, and never if the process is killed. */
   wait(ms: number, signal?: AbortSignal): Promise<void> {
     return new Promise((resolve) => {
       const wake = (): void => {

@@ -1,6 +1,6 @@
 /**
  * Publishes a simulation's messages through a real client. It records what each caller was told in
- * `Message.published`, and checks that the client reports every failure in an event.
+ * `Message.published`, and compares the failures with the client's `publishFailed` events.
  *
  * @module
  */
@@ -23,7 +23,11 @@ const CALLER_ERRORS: readonly unknown[] = ["unsupported", "closed"];
 /** Publishes new messages with each of the client's publish methods. */
 export class Publisher {
   readonly #process: Process;
-  /** Counts messages whose callers got an error. A `cancelled` publish may have failed first. */
+  /**
+   * Counts the messages whose callers got an error. Those in `surely` must be reported by a
+   * `publishFailed` event. Those in `cancelled` may be, because they may have failed before the
+   * caller aborted.
+   */
   readonly #failures = { surely: 0, cancelled: 0 };
 
   constructor(process: Process) {

@@ -39,6 +39,7 @@ export class Receive {
   readonly #lateMs: number;
   /** True if the call stays pending when the connection breaks or the subscription closes. */
   readonly #ignoresDisconnect: boolean;
+  /** The deliveries that the broker has taken from the queue for this call's reply. */
   #taken: Delivered[] = [];
   #transitTimer: Entry | null = null;
   #isFinished = false;
@@ -163,7 +164,8 @@ export class Receive {
 
   #reject(error: Error): void {
     this.#finish(() => {
-      // The worker must back off, or stop if the error is fatal, unless it had timed the call out.
+      // The worker must back off, or stop if the error is fatal. Neither is required if it may
+      // already have timed the call out.
       if (!this.givenUp) {
         this.#subscription.receiveFailed();
         if (error instanceof ConnectionError && error.fatal) {

@@ -229,7 +229,10 @@ export const FEATURES: readonly Feature[] = [
   { name: "interruption", share: 0.5, needs: ["fair"], add: addInterruption },
 ];
 
-/** Features that share a kind of wait but rarely meet by chance. Half of the seeds get one set. */
+/**
+ * Features that share a kind of wait but rarely meet by chance. Half of the histories without a
+ * fair queue get one of these sets.
+ */
 const COMBINATIONS: readonly (readonly string[])[] = [
   ["backlog", "companion", "jobs", "hesitation", "companion outage"],
   ["failure after a hang", "idempotent", "duplicates", "rate limit"],

@@ -1,6 +1,6 @@
 /**
  * Runs the simulation of combined features on fixed seeds. Checks that every rule holds, and that
- * the runs (_histories_) cover every wait state, feature and broker.
+ * the runs (_histories_) cover every wait state, broker, and feature that needs no fair queue.
  *
  * @module
  * @level short

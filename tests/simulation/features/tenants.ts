@@ -34,7 +34,7 @@ export function addUnequalTenants(world: World): void {
   }
 }
 
-/** Adds tenants whose handlers hang on an external call for a while. Some may also fail once. */
+/** Adds tenants whose handlers hang for a while. Some of their messages may also fail once. */
 export function addHangingTenants(world: World): void {
   const { chance } = world;
   const hangsUntilMs = chance.pick(HANG_END_TIMES_MS);

@@ -1,7 +1,8 @@
 /**
  * Connects a real client to the simulated broker in `broker.ts`, and reports deliveries and
  * settlements to the rules. `world.kind` says which real broker to imitate. An _item_ is a message
- * in the broker, and a `Taken` is one delivery of it. A killed client's calls never return.
+ * in the broker, and a `Taken` is one delivery of it. A killed client's publishes, receives and
+ * settles never return.
  *
  * @module
  */
@@ -65,6 +66,7 @@ export function transportOf(world: World, client: Client): Transport {
 
 interface PendingReceive {
   readonly max: number;
+  /** The timer that completes the receive with no deliveries. */
   readonly timeOut: Entry;
   resolve(deliveries: readonly Delivery[]): void;
 }

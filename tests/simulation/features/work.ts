@@ -50,14 +50,16 @@ export class Work {
   isCancelled = false;
   /** The number of handlers that are running it now. */
   running = 0;
+  /** True once its handler has succeeded, even if the middleware then failed. */
   hasReturned = false;
   hasFailedCommit = false;
+  /** True once a worker has emitted `handled` or `tickSkipped` for it. */
   isHandled = false;
   isDeadLettered = false;
   /** Set when a worker reports a failure that it will not retry. An ack then sets `isDropped`. */
   hasFailedForGood = false;
   isDropped = false;
-  /** True if its job has no final state, because its worker exited during a companion outage. */
+  /** True if its job has no final state, because a companion outage outlasted its worker. */
   isLeftWaiting = false;
 
   constructor(n: number, tenant: Tenant, publishAtMs: number, durationMs: number) {

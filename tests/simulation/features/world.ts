@@ -20,7 +20,7 @@ import { type Tenant, Work } from "./work.ts";
 
 export const QUEUE = "work";
 
-/** Messages are published, and faults begin, within this time from the start. */
+/** The times drawn for publishes and faults fall within this time from the start. */
 export const HORIZON_MS = 10_000;
 
 /** The lease of an idempotency claim, and the interval at which a duplicate checks it again. */
@@ -51,7 +51,7 @@ export interface Settings {
   options: BabelQueueOptions;
 }
 
-/** Checks an invariant. Its hooks report what a user or a broker could observe. */
+/** Checks an invariant. Its hooks are notified of what a user or a broker could observe. */
 export interface Rule {
   delivered?(taken: Taken): void;
   /** `settlement` is undefined if the subscription closed with the delivery unsettled. */
@@ -112,7 +112,10 @@ export class World {
   readonly rules: Rule[] = [];
   /** The client that publishes and cancels. No fault affects it. */
   producer!: Client;
-  /** When the handlers' external service makes them wait, throw, or throw a `DependencyError`. */
+  /**
+   * The faults of the external service that handlers call. Handlers wait while it is `slow`, throw
+   * a `PartnerError` while it is `failing`, and throw a `DependencyError` while it is `down`.
+   */
   readonly partner: { slow?: Period; failing?: Period; down?: Period } = {};
   /** When each tenant's pause after a 429 ends. */
   readonly keyPausedUntilMs: Record<Tenant, number> = { big: 0, small: 0 };
@@ -123,7 +126,7 @@ export class World {
 
   constructor(seed: number, traced: boolean) {
     const chance = this.chance = new Chance(seed);
-    this.time = new Time(chance, Infinity);
+    this.time = new Time(chance, Infinity); // Each step runs until no microtask is left.
     this.log = new Log(this.time, traced);
     this.isFair = seed >= FIRST_FAIR_SEED;
     this.isFleet = seed >= FIRST_FLEET_SEED;
@@ -174,6 +177,7 @@ export class World {
     return this.chance.between(0, this.chance.pick([100, 2_000, HORIZON_MS]));
   }
 
+  /** Returns true if the current time is within the period. */
   isIn(period: Period | undefined): boolean {
     return period !== undefined && period.fromMs <= this.time.nowMs &&
       this.time.nowMs < period.untilMs;

@@ -13,7 +13,7 @@ import { Pauses } from "./pauses.ts";
 import { keyOf } from "./plan.ts";
 import { checkReceive } from "./rules.ts";
 
-/** How often the listener may pause or resume. Each reaction emits events, so it could loop. */
+/** Limits the listener's pauses and resumes. Each one emits events, so it could loop forever. */
 const MAX_REACTIONS = 20;
 
 /** Pauses and resumes a client, and keeps each queue's `Pauses` model in step with it. */

@@ -114,7 +114,7 @@ export class Handlers {
     for (const [index, call] of calls.entries()) {
       const runsSingly = call.batchThrew === true && items.length === 1;
       call.batchThrew = false;
-      // After a batch throws, the worker reruns its messages singly, each with a full timeout.
+      // After a batch throws, the worker may rerun its messages singly, each with a full timeout.
       if (runsSingly) {
         call.timeoutMs = this.#timeoutsMs.get(items[index]!.ctx.urn)! + time.nowMs -
           call.startedAtMs;

@@ -24,7 +24,7 @@ export interface LimitPlan {
 
 /** How the workers of a history control their flow. */
 export interface FlowPlan {
-  /** The number of keys, and of ordering units such as partitions. 0 units means no ordering. */
+  /** The number of keys, and of the broker's ordering units, such as partitions (0 for none). */
   readonly keys: number;
   readonly units: number;
   /** The values of `Subscription.cumulative` and `Subscription.lookAhead`. */

@@ -120,7 +120,7 @@ export function checkReceive(
   }
 }
 
-/** Checks a worker that is at rest, which means that only timers are pending, and not stopping. */
+/** Checks a worker at rest, when only timers are pending. The worker must not be stopping. */
 export function checkRest(
   process: Process,
   subscription: SimSubscription,

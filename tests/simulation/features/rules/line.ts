@@ -38,12 +38,16 @@ export class Line implements Rule {
   /** The timers outside the line that workers have stored, such as retries, by version. */
   readonly #otherTimers: Map<string, { readonly work: Work | undefined; readonly client: Client }> =
     new Map();
-  /** Who last retried each message through the broker, and must withdraw its timer, if any. */
+  /**
+   * The worker that last retried each message through the broker. If that worker also stored a
+   * timer for the retry, it must withdraw the timer.
+   */
   readonly #retriedBy: Map<Work, Client> = new Map();
   readonly #cancelled: Set<Work> = new Set();
   readonly #runCounts: Map<Work, number> = new Map();
   readonly #crashCounts: Map<Work, number> = new Map();
   #kills = 0;
+  /** How many times a message that had succeeded ran again, counted from the first kill. */
   #repeats = 0;
 
   constructor(world: World) {

@@ -130,7 +130,7 @@ function isFinishing({ isJob, hasReturned, isCancelled }: Work): boolean {
 }
 
 /** Returns true during a companion outage, and during the recovery time after it. */
-function isCompanionDownAt({ stores }: World, atMs: number): boolean {
+function isCompanionImpairedAt({ stores }: World, atMs: number): boolean {
   return stores.outages.some(({ store, fromMs, untilMs }) =>
     store === "companion" && fromMs <= atMs && atMs < untilMs + RECOVERY_MS
   );
@@ -144,7 +144,7 @@ class View {
   /** The items that wait behind an earlier item of their ordering unit. */
   readonly #behindInUnit: Set<Item> = new Set();
   /** True while jobs and timers wait for the companion, or for the backoff after its outage. */
-  readonly #isCompanionDown: boolean;
+  readonly #isCompanionImpaired: boolean;
   /** The workers with a free slot, and the subset that also has room to receive. */
   readonly #freeWorkers: readonly Client[];
   readonly #receivers: readonly Client[];
@@ -160,7 +160,7 @@ class View {
       if (item.unit !== undefined && units.has(item.unit)) this.#behindInUnit.add(item);
       units.add(item.unit);
     }
-    this.#isCompanionDown = isCompanionDownAt(world, nowMs);
+    this.#isCompanionImpaired = isCompanionImpairedAt(world, nowMs);
     this.#freeWorkers = workers.filter((worker) =>
       worker.isWorking && !worker.isPaused && !worker.isGated &&
       worker.busy + this.#countJobsInSlots(worker) < settings.concurrency
@@ -172,12 +172,12 @@ class View {
   mayStart(work: Work): boolean {
     const { hasArrived, hasEnded, isCancelled, running, kind, isJob, tenant } = work;
     if (!hasArrived || hasEnded || isCancelled || running > 0 || kind === "tick") return false;
-    if (this.#limitedTenants.includes(tenant) || (isJob && this.#isCompanionDown)) return false;
+    if (this.#limitedTenants.includes(tenant) || (isJob && this.#isCompanionImpaired)) return false;
     const items = this.#itemsByWork.get(work);
     // The message is in a timer, the line or a broker delay. After a move to the line, only a fair
     // worker is expected to fetch it before `PLAIN_LINE_POLL_MS` has passed.
     if (items === undefined) {
-      if (this.#isCompanionDown || !this.#hasReceiverFor(work)) return false;
+      if (this.#isCompanionImpaired || !this.#hasReceiverFor(work)) return false;
       return this.#world.time.nowMs >= (work.movedAtMs ?? -Infinity) + PLAIN_LINE_POLL_MS ||
         this.#receivers.some((worker) => worker.isFair && !this.#isAtKeyCap(worker, { work }));
     }
@@ -201,7 +201,7 @@ class View {
 
   /** Returns the duplicates of running messages that block others at a Kafka partition's head. */
   blockingDuplicates(): Item[] {
-    if (this.#world.kind.unit !== "partition" || this.#isCompanionDown) return [];
+    if (this.#world.kind.unit !== "partition" || this.#isCompanionImpaired) return [];
     const blocked = new Set([...this.#behindInUnit].map(({ unit }) => unit));
     return [...this.#world.broker.items].filter((item) =>
       item.state === "taken" && item.work.running > 0 && !item.taken!.isRunning &&
@@ -234,7 +234,7 @@ class View {
 
   /** Counts jobs that wait for the companion in a slot, as they do beyond half the byte limit. */
   #countJobsInSlots({ held }: Client): number {
-    if (!this.#isCompanionDown || !this.#world.has("large bodies")) return 0;
+    if (!this.#isCompanionImpaired || !this.#world.has("large bodies")) return 0;
     const waiting = [...held.values()].filter(({ isRunning }) => !isRunning);
     let bytes = 0;
     const beyond = waiting.filter(({ work }) => (bytes += work.bytes) > MAX_WAITING_BYTES / 2);
@@ -288,8 +288,8 @@ class View {
   /** Returns true if a fair worker could have moved this capped delivery to the line on receipt. */
   #belongsInLine(taken: Taken): boolean {
     const { client, delivery: { redelivered, crashes, counting }, passedOnAtMs } = taken;
-    if (!client.isFair || client.hasMetFullLine || this.#isCompanionDown) return false;
-    if (isCompanionDownAt(this.#world, passedOnAtMs!)) return false;
+    if (!client.isFair || client.hasMetFullLine || this.#isCompanionImpaired) return false;
+    if (isCompanionImpairedAt(this.#world, passedOnAtMs!)) return false;
     // Moving creates a copy, which would lose the broker's count of deliveries or crashes.
     if (redelivered || crashes || counting.floor) return false;
     return this.#isAtKeyCap(client, taken);
@@ -301,14 +301,14 @@ class View {
     if (isRunning || this.#behindInUnit.has(item) || this.#isAtKeyCap(client, taken)) return false;
     // A duplicate discovers the idempotency claim only once its rate limit lets it run.
     const waitsForClaim = work.running > 0 && !this.#limitedTenants.includes(work.tenant);
-    return waitsForClaim || (work.isJob && this.#isCompanionDown);
+    return waitsForClaim || (work.isJob && this.#isCompanionImpaired);
   }
 
   /** Returns true for an unordered delivery whose key is delayed only by its rate limit. */
   #belongsInTimer({ work: { tenant }, client }: Taken): boolean {
     const { settings: { perKey, limits }, kind } = this.#world;
     const isOrdered = kind.unit !== undefined || perKey?.perKey === 1;
-    if (isOrdered || !this.#world.has("companion") || this.#isCompanionDown) return false;
+    if (isOrdered || !this.#world.has("companion") || this.#isCompanionImpaired) return false;
     if (!limits.some(({ isKeyed }) => isKeyed) || !this.#limitedTenants.includes(tenant)) {
       return false;
     }

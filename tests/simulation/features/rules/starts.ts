@@ -25,13 +25,16 @@ export class Starts implements Rule {
   /** The deliveries whose current run is not counted yet, and the point at which it will be. */
   readonly #countsAt: Map<Taken, "userCode" | "handler"> = new Map();
   readonly #deliveries: Taken[] = [];
-  /** Duplicates that were refused a start after waiting for a claim, and requested one to rerun. */
+  /**
+   * Counts the duplicates that waited for a claim and then got no start at the handler. Such a
+   * duplicate requests a grant before its next run, and that run may not reach the handler.
+   */
   #refusedAtHandler = 0;
   /** Backlog messages that were requeued while a slow store may have been granting their start. */
   #deferredWhileSlow = 0;
   #grants = 0;
   #handlerRuns = 0;
-  /** How often a pause kept a worker from using the grants that it was waiting for. */
+  /** The number of pauses. Each may keep a worker from using the grants that it was waiting for. */
   #interruptions = 0;
 
   constructor(world: World) {
@@ -104,7 +107,7 @@ export class Starts implements Rule {
     // Each such delivery may be charged once before it finds that it must wait, or need not run.
     const mayWasteOne =
       this.#deliveries.filter(({ work }) => work.mayBeSkipped || hasOutage).length;
-    // A worker wastes one round of grants when it exits, and one before it sees a cancelled job.
+    // A worker may waste one round of grants when it exits, and one before it sees a cancelled job.
     const rounds = this.#interruptions + workers.length * (this.#world.has("cancel") ? 2 : 1);
     const allowed = mayWasteOne + this.#refusedAtHandler + this.#deferredWhileSlow +
       rounds * concurrency * batchSize;

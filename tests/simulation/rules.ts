@@ -3,7 +3,7 @@
  *
  * The simulated transport and handlers report every call and response to `Rules`. It updates the
  * delivery's record (`Delivered`), and logs any broken rule, which fails the run. A _step_ is one
- * advance of virtual time (see `time.ts`). A worker may not yet have seen a response from the
+ * event in virtual time (see `time.ts`). A worker may not yet have seen a response from the
  * current step, so several rules apply only from the next step.
  *
  * @module
@@ -263,8 +263,9 @@ export class Rules {
       endedInStep: -1,
     };
     // A suspect, which may have crashed a worker, must run alone. There are two exceptions:
-    // suspects that may run as a group (`mayJoin`), and a handler that has been running for 30 s,
-    // provided that the suspect may overlap with it or run in a group.
+    // - Suspects with `mayJoin` may run together as a group.
+    // - Once a handler has run for 30 s, another may start alongside it, if each suspect among the
+    //   two has `mayOverlap` (one more crash cannot dead-letter it) or `mayJoin`.
     const conflicting = subscription.ofItsWorker.flatMap((sibling) => sibling.delivered)
       .find((other) => {
         if (other === delivered || !other.atWork(nowMs)) return false;

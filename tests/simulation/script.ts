@@ -1,7 +1,7 @@
 /**
  * Schedules the outside events of a _history_ (one simulated run): publishes, worker starts, and
- * faults such as kills and dropped connections. They fall before the plan's _horizon_. `history.ts`
- * runs the schedule, and at some point _heals_ the faults, after which none occurs.
+ * faults such as kills and dropped connections. Their times are drawn from 0 to `plan.horizonMs`,
+ * the _horizon_. `history.ts` runs the schedule, and then _heals_ the faults, which turns them off.
  *
  * @module
  */
@@ -116,7 +116,7 @@ export class Script {
       false, // No flow control.
     );
     this.#processes.push(worker);
-    worker.work(true);
+    worker.work(true); // Drain: always use `run`, and never restart it.
     return worker;
   }
 
@@ -135,7 +135,7 @@ export class Script {
     const { chance, plan } = this.#simulated;
     if (chance.hits(0.7)) return "good";
     const kind = chance.pick(UNUSUAL_KINDS);
-    // If the broker cannot retry, a message without a handler blocks its ordering unit forever.
+    // If the broker cannot retry, a message with no handler would block its ordering unit forever.
     if (kind === "unknown" && plan.flow?.units && plan.policy.retry === "impossible") return "good";
     // A `gated` message needs a broker that carries a schema version.
     return kind === "gated" && !plan.broker.gate ? "poison" : kind;
@@ -189,7 +189,10 @@ export class Script {
     }
   }
 
-  /** Stops a random worker by `stop`, its stop signal, its force signal, both, or `close`. */
+  /**
+   * Stops a random worker in one of five ways: `stop()`, a graceful signal (`signal(false)`), a
+   * forced signal (`signal(true)`), the first signal followed by the second, or `close()`.
+   */
   #requestStop(): void {
     const process = this.#pickWorker();
     if (process === undefined) return;

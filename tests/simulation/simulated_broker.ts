@@ -76,8 +76,8 @@ export interface Host {
   /** The process's wall-clock time, in Unix milliseconds. */
   readonly wallMs: number;
   /**
-   * Records that a call made in `step` has failed fatally, so its run must now finish in time.
-   * `pushed` identifies the run if it handles pushed (webhook) messages.
+   * Records that a broker call made in `step` has failed fatally. The run that made the call must
+   * now finish by a deadline. `pushed` identifies the run if it handles pushed (webhook) messages.
    */
   fatal(step: number, pushed: object | undefined): void;
 }

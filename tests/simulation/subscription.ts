@@ -1,6 +1,6 @@
 /**
  * The subscription of `SimTransport`. It injects random faults into the worker's calls, and keeps
- * the records that `Rules` and `audit.ts` check. A _step_ is one advance of virtual time.
+ * the records that `Rules` and `audit.ts` check. A _step_ is one event in virtual time.
  *
  * @module
  */

@@ -116,8 +116,8 @@ export class SimTransport implements Transport {
     }, (error) => {
       // A worker that has paused no longer awaits this response, so the error does not stop it.
       // Its next subscribe gets the error again.
-      const isAwaited = !this.#host.flow || !options.receiving.aborted;
-      if (isAwaited && error instanceof ConnectionError && error.fatal) {
+      const mayStopRun = !this.#host.flow || !options.receiving.aborted;
+      if (mayStopRun && error instanceof ConnectionError && error.fatal) {
         this.#host.fatal(calledInStep, pushed);
       }
       throw error;

@@ -111,7 +111,7 @@ function findDeclaration(
   return tokens.slice(start, end + 1);
 }
 
-/** Splits code into tokens, without comments or trailing commas. A string or template is one. */
+/** Tokenizes code, dropping comments and trailing commas. A string or template is one token. */
 export function tokensOf(code: string): Token[] {
   const tokens: Token[] = [];
   let depth = 0;

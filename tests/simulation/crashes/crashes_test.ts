@@ -137,7 +137,8 @@ for (const [broker, kind] of Object.entries(KINDS)) {
     const { clock } = fleet;
     fleet.publish(1, 200_000, { queue: "videos" });
     fleet.publish(1, 20_000, { queue: "mails" });
-    // Make both messages suspects: crash until two deliveries remain, or 3 times if unlimited.
+    // Crash until two deliveries remain, or 3 times without `maxDeliveries`. That makes both
+    // messages suspects, except on a quorum queue, whose threshold is higher.
     for (let deliveriesLeft = kind.maxDeliveries ?? 5; deliveriesLeft > 2; deliveriesLeft--) {
       const { bq, kill } = fleet.pod();
       void bq.run({ queues: QUEUES });
@@ -153,7 +154,7 @@ for (const [broker, kind] of Object.entries(KINDS)) {
   });
 }
 
-/** Runs until all messages have finished, for at most 2,000 s, and checks how each one did. */
+/** Runs for up to 2,000 s, then checks that poison was dead-lettered and the rest was handled. */
 async function assertOnlyPoisonIsDead({ clock, jobs }: Fleet): Promise<void> {
   while (jobs.some(({ end }) => !end) && clock.elapsed() < 2e6) await clock.advance(5_000);
   assert.deepEqual(

@@ -39,7 +39,10 @@ export interface Kind extends Traits {
   requeue?(marks: Marks, delivery: Delivery): boolean;
 }
 
-/** For a transport that tracks crashes itself. It reports a suspect from the second crash on. */
+/**
+ * The evidence of a transport that tracks crashes itself. It reports a suspect from the second
+ * crash on, and counts 1 for all shared crashes together, plus 1 for each crash alone.
+ */
 const trackedCrashes = ({ crashes, alone }: Marks) => crashes >= 2 ? { crashes: 1 + alone } : {};
 
 /** Counts a requeue. If `carried` is given, the requeue is a copy, whose count restarts at 0. */

@@ -83,7 +83,10 @@ export class Fleet {
     return jobs;
   }
 
-  /** Creates a pod, with concurrency 200 per queue. Once it is killed, its sleeps never finish. */
+  /**
+   * Creates a pod, with concurrency 200 per queue. Once it is killed, its sleeps never finish, so
+   * its receives and settles get no response.
+   */
   pod(): Pod {
     const [death, died] = [new AbortController(), Promise.withResolvers<void>()];
     const held = new Map<Delivery, Job>();
@@ -188,7 +191,8 @@ export class Fleet {
         const untilMs = clock.elapsed() + waitMs;
         await clock.sleep(1);
         while (!cancelReceive.aborted) {
-          // A pushing broker sends one message at a time, so the first starts before the others.
+          // A pushing broker sends messages one by one, so the first has started when the others
+          // arrive. To model that, a pod that holds nothing receives only one message.
           const jobs = this.#collectReady(queue).slice(0, kind.pushes && held.size === 0 ? 1 : max);
           if (jobs.length > 0 || clock.elapsed() >= untilMs) {
             return jobs.map((job) => {

@@ -84,7 +84,7 @@ function evictions(times: number, workMs: number, hasLongJobs = false): Row {
   };
 }
 
-/** Publishes `count` messages, and `more` before each of the release's `times` crashes. */
+/** Publishes `count` messages, then runs `times` crash rounds with `more` new messages in each. */
 function badRelease(
   count: number,
   pods: number,
@@ -104,7 +104,7 @@ function badRelease(
   };
 }
 
-/** Publishes a poison message among `others` healthy ones, and three on each further queue. */
+/** Publishes a poison message among `others` healthy ones. Other queues get three healthy ones. */
 function poison(others: number, pods: number, options: Parameters<typeof supervise>[2] = {}): Row {
   return {
     workMs: 1_000,

@@ -2,7 +2,7 @@
  * The broker of the feature simulation. It has one queue, and never loses or duplicates a message.
  * `world.kind` decides how it orders messages and counts deliveries.
  *
- * A `Work` is one message id. It can be in the queue as several `Item`s, such as duplicates, and
+ * A `Work` is one message id. Each time it is published, it enters the queue as a new `Item`, and
  * each delivery of an item is a `Taken`. An _ordering unit_ is a partition or a key, whose items
  * are delivered in order.
  *
@@ -17,7 +17,7 @@ import { type Period, QUEUE, type World } from "./world.ts";
 
 const PARTITIONS = 3;
 
-/** A message that is not settled is redelivered after this long. */
+/** The delay before an abandoned message, such as a killed worker's, is redelivered. */
 export const LEASE_MS = 3_000;
 
 /** One copy of a message in the queue. */
@@ -47,6 +47,7 @@ export interface Taken {
   isRunning: boolean;
   /** True until a fair worker's intake, which buffers deliveries, passes it on to the worker. */
   isInIntake: boolean;
+  /** When the intake passed it on. */
   passedOnAtMs?: number;
   /** True while the worker runs it alone, so that a crash would count against it. */
   isAlone?: boolean;
@@ -69,7 +70,10 @@ export class Broker {
     this.#world = world;
   }
 
-  /** True if a message may have caused crashes, so a worker may delay others to run it alone. */
+  /**
+   * True if the queue is fair and a message has been in at least two crashes. A worker may then
+   * delay other messages to run that one alone.
+   */
   get hasSuspect(): boolean {
     return this.#world.isFair && this.items.values().some(({ crashes }) => crashes >= 2);
   }

@@ -2,7 +2,7 @@
  * One process of the feature simulation: a real `BabelQueue` on the simulated broker and stores.
  * The simulation can pause, stop or kill it. It reports its events to the rules with `world.tell`.
  *
- * A worker is _cut off_ if it is killed, or if its shutdown times out with messages unfinished.
+ * A worker is _cut off_ if it is killed, or if its shutdown times out.
  *
  * @module
  */

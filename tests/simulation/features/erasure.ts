@@ -1,6 +1,7 @@
 /**
  * Checks rule 11 of the feature simulation: whatever has happened to a job, `erase` leaves none of
- * its data. It also leaves no _part_ (a job that a parent job waits for) that a parent would trust.
+ * its data. A _part_ (a job that a parent job waits for) must also be gone or cancelled, because a
+ * parent would trust a part that is still marked as done.
  *
  * The check runs after the main simulation, so it does not change a seed's random choices.
  *

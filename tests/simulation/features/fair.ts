@@ -12,13 +12,13 @@ import { Client } from "./client.ts";
 import type { Work } from "./work.ts";
 import type { World } from "./world.ts";
 
-/** A backlog with more messages than killing a worker is allowed to repeat. */
+/** Exceeds the number of messages that may run twice when a worker is killed. */
 const LONG_BACKLOG = 700;
 
 /** The time until a crashed worker is restarted. */
 const RESTART_MS = 1_000;
 
-/** Gives the big tenant a backlog of several seconds, and queues the small tenant after it. */
+/** Gives the big tenant a backlog of several seconds. The small tenant publishes repeatedly. */
 export function addFairBacklog(world: World): void {
   const { chance, settings } = world;
   const count = chance.hits(0.1) ? LONG_BACKLOG : chance.pick([40, 100, 150]);

@@ -104,24 +104,27 @@ import { WorkerPool } from "./worker/worker_pool.ts";
  * ```
  */
 export class BabelQueue implements AsyncDisposable {
-  /** The transport that was passed to the constructor. */
+  /** The adapter for the broker, as it was passed to the constructor. */
   readonly transport: Transport;
   /** Used by other parts of this library, such as the outbox. Applications do not need it. */
   readonly internals: ClientInternals;
   readonly #options: ResolvedOptions;
   readonly #hub: EventHub;
   readonly #connection: Connection;
+  /** Runs the timeouts of all publishes on a single timer. */
   readonly #deadlines: Deadlines;
   readonly #publisher: Publisher;
   readonly #router: Router = new Router();
   readonly #inspection: Inspection;
   /** Records the plugins that should be added only once, in order to warn about duplicates. */
   readonly #addedPlugins: AddedPlugins = new Map();
-  readonly #runner: HandlerRunner;
+  /** The plugins and settings that every handler runs with. `use` adds to it. */
+  readonly #handlerRunner: HandlerRunner;
   readonly #pool: WorkerPool;
+  /** Holds the companion link, which loads asynchronously. Undefined without a companion. */
   readonly #companion: CompanionSlot | undefined;
   /** Set by the first call of `close`. `#isClosed` becomes true at the end of that shutdown. */
-  #closing: Promise<void> | undefined;
+  #closePromise: Promise<void> | undefined;
   #isClosed = false;
 
   /**
@@ -131,7 +134,7 @@ export class BabelQueue implements AsyncDisposable {
    * and most brokers drop it after the last attempt. A message can arrive twice, so make handlers
    * safe to repeat.
    *
-   * @param transport The transport of the broker. The client owns it, and `close` disconnects it.
+   * @param transport The adapter for the broker. The client owns it, and `close` disconnects it.
    * @param options Overrides for the default options.
    * @throws {BabelQueueError} `invalid_option` for an invalid option.
    */
@@ -145,7 +148,7 @@ export class BabelQueue implements AsyncDisposable {
     assertFair(this.#options, transport, Boolean(this.#options.companion));
     const { clock, random, onEvent, queue, limits, maxAttempts, stallAfterMs } = this.#options;
     this.transport = transport;
-    // Unless the user has chosen for or against dead letters, a worker may warn when it starts.
+    // A starting worker may warn about dead-lettering, unless the user has turned it on or off.
     const hasDeadLetterChoice = options.deadLetter !== undefined ||
       this.#options.deadLetterQueue !== undefined || options.onUnknownUrn === "dead_letter";
     this.#hub = new EventHub(onEvent, clock);
@@ -153,12 +156,12 @@ export class BabelQueue implements AsyncDisposable {
     this.#connection = new Connection(transport, clock, random, this.#hub);
     const [connection, deadlines] = [this.#connection, this.#deadlines];
     const emit = (event: BabelQueueEvent): void => this.#hub.emit(event);
-    // Adapts `policy` and `subscribe`, in case the transport implements the deprecated interface.
-    const consuming = consumingSide(transport);
+    // The transport may implement the deprecated interface, so workers use it through an adapter.
+    const consumingTransport = consumingSide(transport);
     const companion = this.#companion = this.#options.companion
       ? companionSlot(this.#options.companion, {
         transport,
-        consuming,
+        consuming: consumingTransport,
         clock,
         closing: connection.closing,
         storesCauses: this.#options.deadLetterStack,
@@ -168,7 +171,7 @@ export class BabelQueue implements AsyncDisposable {
       : undefined;
     this.#inspection = { transport, connection, clock, companion };
     this.#publisher = new Publisher({ ...this.#inspection, deadlines, queue, hub: this.#hub });
-    this.#runner = {
+    this.#handlerRunner = {
       maxAttempts: this.#options.maxAttempts,
       plugins: [],
       layers: [],
@@ -187,9 +190,9 @@ export class BabelQueue implements AsyncDisposable {
       queue,
       companion: companion?.ready,
       companionNow: () => companion?.link,
-      handleInside: (around, message, handler, handleOptions) =>
-        this.#addHandler(message, handler, handleOptions, false, around),
-      beforeEnd: (listener) => void (this.#runner.beforeEnd = listener),
+      handleInside: (outerMiddleware, message, handler, handleOptions) =>
+        this.#addHandler(message, handler, handleOptions, false, outerMiddleware),
+      beforeEnd: (listener) => void (this.#handlerRunner.beforeEnd = listener),
       definedQueues: () => this.#router.queuesOfDefinitions,
       random,
       connected: () => connection.up,
@@ -205,8 +208,8 @@ export class BabelQueue implements AsyncDisposable {
     };
     this.#pool = new WorkerPool({
       // With a companion, workers subscribe through its link, for features such as fair queues.
-      transport: companion === undefined ? consuming : {
-        policy: consuming.policy,
+      transport: companion === undefined ? consumingTransport : {
+        policy: consumingTransport.policy,
         subscribe: async (name, subscribeOptions) =>
           await (await companion.ready).subscribe(name, subscribeOptions),
       },
@@ -221,7 +224,7 @@ export class BabelQueue implements AsyncDisposable {
       sourceOf: (name) => transport.forCompanion?.sourceOf?.(name),
       countWaiting: async (name) => (await sizeOf(this.#inspection, name)).ready,
       supportsFairOption: (name) => obstacleToFairness(transport, name) === undefined,
-      runner: this.#runner,
+      runner: this.#handlerRunner,
     }, hasDeadLetterChoice);
   }
 
@@ -397,8 +400,8 @@ export class BabelQueue implements AsyncDisposable {
   ): Promise<void> {
     const queue = options?.queue ?? queueOf(message);
     const optionsWithQueue = queue === undefined ? options : { ...options, queue };
-    const declared = { name, rule, message, data, options: optionsWithQueue } as DeclaredSchedule;
-    await (await this.#requireCompanion("schedule")).scheduler.schedule(declared, this.internals);
+    const schedule = { name, rule, message, data, options: optionsWithQueue } as DeclaredSchedule;
+    await (await this.#requireCompanion("schedule")).scheduler.schedule(schedule, this.internals);
   }
 
   /**
@@ -424,10 +427,10 @@ export class BabelQueue implements AsyncDisposable {
   }
 
   /** Returns the companion link. Throws if the client is closed or has no companion. */
-  #requireCompanion(verb: string): Promise<CompanionLink> {
+  #requireCompanion(action: string): Promise<CompanionLink> {
     this.#connection.throwIfClosed();
     if (this.#companion !== undefined) return this.#companion.ready;
-    const errorMessage = `Cannot ${verb} a message without the option 'companion'`;
+    const errorMessage = `Cannot ${action} a message without the option 'companion'`;
     throw new BabelQueueError("unsupported", errorMessage);
   }
 
@@ -460,16 +463,19 @@ export class BabelQueue implements AsyncDisposable {
    * await bq.close();
    * ```
    */
-  // Missing `data` reaches the handler as null. Contract: C48a.
+  // The handler receives null if the message has no `data`. Contract: C48a.
   //
   // There is one signature with `NoInfer` rather than overloads, so that a wrongly typed handler
-  // gets a single compiler error, which names the member at fault. In the type of `handler`:
+  // gets a single compiler error, which names the member at fault. `handler` is a union of:
   //
-  // - The first conditional type gives a generic wrapper the data type of a plain URN.
-  // - Only `any` satisfies the last one, so an untyped message or schema accepts every handler.
-  // - Only one member of the union may remain callable, or `bun check` leaves the handler's
-  //   parameters untyped. `{ call: never }` matches nothing. With a plain `never` in its place, a
-  //   generic definition would get both signatures.
+  // 1. A handler of the message's data, which is the usual case.
+  // 2. A handler of `JsonObject`, so that a generic wrapper gets the data type of a plain URN.
+  // 3. Any function, if the message or its schema has the type `any`. No other type passes the
+  //    test for `untyped`.
+  //
+  // Only one of them may remain callable, or `bun check` leaves the handler's parameters untyped.
+  // `{ call: never }` matches nothing. With a plain `never` in its place, a generic definition
+  // would get both signatures.
   handle<Input = JsonObject, Output = Input, Message = unknown>(
     message: Message & (string | MessageDefinition<Input, Output>),
     handler:
@@ -524,18 +530,19 @@ export class BabelQueue implements AsyncDisposable {
     return this;
   }
 
-  #addHandler(...route: Parameters<Router["add"]>): void {
-    if (this.#closing) throw closedError("add a handler", "the client is closed");
-    const { urn, retry: { baseMs = 0, maxMs: handlerMaxMs } = {} } = this.#router.add(...route);
-    const { maxMs } = this.#options.retry;
-    if (handlerMaxMs === undefined && maxMs > 0 && baseMs > maxMs) {
+  /** Registers a handler, and warns if its retry delay gets capped or its queue is not consumed. */
+  #addHandler(...args: Parameters<Router["add"]>): void {
+    if (this.#closePromise) throw closedError("add a handler", "the client is closed");
+    const { urn, retry: { baseMs = 0, maxMs: handlerMaxMs } = {} } = this.#router.add(...args);
+    const { maxMs: clientMaxMs } = this.#options.retry;
+    if (handlerMaxMs === undefined && clientMaxMs > 0 && baseMs > clientMaxMs) {
       const message = `the retry.baseMs of '${urn}', ${baseMs}, is cut to the client's ` +
-        `retry.maxMs of ${maxMs}; give the handler its own, or 'maxMs: 0' for no cap`;
+        `retry.maxMs of ${clientMaxMs}; give the handler its own, or 'maxMs: 0' for no cap`;
       this.#hub.emit({ level: "warn", type: "warning", code: "delayCut", message });
     }
-    // `route` is `[message, handler, options, …]`. If the options or the definition name a queue, a
+    // `args` is `[message, handler, options, …]`. If the options or the definition name a queue, a
     // `run` that is already in progress might not be consuming that queue.
-    if ((route[2].queue ?? queueOf(route[0])) !== undefined) this.#pool.warnOfUnread();
+    if ((args[2].queue ?? queueOf(args[0])) !== undefined) this.#pool.warnOfUnread();
   }
 
   /**
@@ -568,18 +575,18 @@ export class BabelQueue implements AsyncDisposable {
     const { emit } = this.internals;
     let normalized = pluginOf(plugin);
     if (typeof plugin === "function") {
-      // `watchMiddleware` inspects the parameters of the user's function. The `warningOfData`
-      // wrapper would hide them, so that wrapper goes on the outside.
+      // `watchMiddleware` reports a forgotten `next()`, and `warningOfData` a value passed to it.
+      // The former inspects the parameters of the user's function, so it must be the inner wrapper.
       normalized = pluginOf(
         warningOfData(watchMiddleware(normalized, plugin, emit), plugin.name, emit),
       );
     }
     attachPlugin(normalized, { transport: this.transport.name, emit });
-    // Adding certain built-in plugins twice can do harm. A watcher plugin warns if it does.
+    // Adding a built-in plugin twice can do harm, as when `gdpr` encrypts a field twice. A repeated
+    // plugin therefore gets an extra plugin in front of it, which warns if the harm occurs.
     const duplicateWatcher = watcherFor(normalized, this.#addedPlugins, emit);
     if (duplicateWatcher !== undefined) this.use(duplicateWatcher);
-    // A message that is already running keeps the plugins that it started with.
-    addPlugin(this.#runner, normalized, this.internals);
+    addPlugin(this.#handlerRunner, normalized, this.internals);
     if (normalized.event) {
       this.#hub.observe((event) => normalized.event!(event), isOwnObserver(normalized.event));
     }
@@ -781,17 +788,17 @@ export class BabelQueue implements AsyncDisposable {
    * ```
    */
   close(): Promise<void> {
-    this.#closing ??= this.#close();
-    return this.#closing;
+    this.#closePromise ??= this.#close();
+    return this.#closePromise;
   }
 
-  /** Calls `close`. */
+  /** Closes the client at the end of an `await using` block. */
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
   }
 
   /**
-   * Returns the current health of the client.
+   * Reports the client's health, for liveness and readiness probes.
    *
    * @returns The state of the client, of its connection and of each queue.
    *
@@ -810,7 +817,7 @@ export class BabelQueue implements AsyncDisposable {
    */
   health(): ReportedHealth {
     const { state: poolState, queues } = this.#pool.health();
-    const state = this.#isClosed ? "closed" : this.#closing ? "stopping" : poolState;
+    const state = this.#isClosed ? "closed" : this.#closePromise ? "stopping" : poolState;
     // A reason that does not apply is `[]`, which `flat` removes.
     const shutdownReason = state === "closed" || state === "stopping"
       ? `the client is ${state}`
@@ -828,9 +835,9 @@ export class BabelQueue implements AsyncDisposable {
   }
 
   /**
-   * Returns an iterator over all future events. It finishes when the client is closed.
+   * Subscribes to the client's events, such as retries, dead letters and warnings.
    *
-   * @returns The iterator.
+   * @returns An iterator over all future events. It finishes when the client is closed.
    *
    * @example Log warnings and errors
    * ```ts
@@ -857,23 +864,25 @@ export class BabelQueue implements AsyncDisposable {
    */
   async #close(): Promise<void> {
     const { clock } = this.#options;
-    // If `forceSignal` has already aborted, the deadlines from `#pool.close` reflect that for as
-    // long as that shutdown lasts. So only a later abort cuts short the wait for publishes.
+    // Only a `forceSignal` that aborts from now on cuts short the wait for publishes. If an earlier
+    // forced stop is still in progress, the deadlines below already account for it.
     const forceSignal = this.#pool.forceSignal?.aborted ? undefined : this.#pool.forceSignal;
     const { endsAtMs, handlersUntilMs } = await this.#pool.close();
     const pendingPublishes = this.#publisher.finish(handlersUntilMs - clock.elapsed(), forceSignal);
     if (pendingPublishes) await pendingPublishes;
     const closeAbort = new AbortController();
     const remainingMs = Math.max(0, endsAtMs - clock.elapsed());
-    const disconnecting = this.#connection.close(closeAbort.signal, remainingMs);
-    const closingCompanion = this.#companion?.ready.then(
+    const connectionClosed = this.#connection.close(closeAbort.signal, remainingMs);
+    // A companion link that failed to load has nothing to close.
+    const companionClosed = this.#companion?.ready.then(
       (link) => link.close(closeAbort.signal),
       () => {},
     );
-    const closingBoth = closingCompanion
-      ? disconnecting.finally(() => closingCompanion)
-      : disconnecting;
-    const closedInTime = await sleep(clock, remainingMs, closingBoth);
+    const bothClosed = companionClosed
+      ? connectionClosed.finally(() => companionClosed)
+      : connectionClosed;
+    // Resolves to true if both close before the time is up.
+    const closedInTime = await sleep(clock, remainingMs, bothClosed);
     closeAbort.abort();
     this.#publisher.close();
     this.#deadlines.close();
@@ -881,6 +890,6 @@ export class BabelQueue implements AsyncDisposable {
     if (!closedInTime) this.#hub.emit({ level: "error", type: "shutdownTimedOut", unfinished: 0 });
     this.#hub.close();
     // `sleep` swallows a rejection, so await the promise again to pass its error to the caller.
-    if (closedInTime) await closingBoth;
+    if (closedInTime) await bothClosed;
   }
 }

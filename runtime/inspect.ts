@@ -21,7 +21,7 @@ import type {
 import type { Connection } from "./connection/connection.ts";
 import type { CompanionSlot } from "./delivery/companion_link.ts";
 
-const PEEK_CHECKS = { max: integer(1), after: text };
+const PEEK_OPTION_CHECKS = { max: integer(1), after: text };
 
 /** Maximum wait for each response from the transport. */
 const RESPONSE_TIMEOUT_MS = 30_000;
@@ -36,28 +36,30 @@ export interface Inspection {
 
 /** Yields a queue's messages. They are read lazily, so the result is not a snapshot. */
 export async function* peekAt(
-  on: Inspection,
+  client: Inspection,
   queue: string,
   uncheckedOptions: PeekOptions,
 ): AsyncGenerator<Peeked, void, void> {
   plainName("queue", queue);
-  const options = checkOptions(uncheckedOptions, PEEK_CHECKS);
-  const fromBroker = (): AsyncIterable<Peeked> => peekOnBroker(on, queue, options);
-  yield* on.companion ? (await on.companion.ready).peek(queue, options, fromBroker) : fromBroker();
+  const options = checkOptions(uncheckedOptions, PEEK_OPTION_CHECKS);
+  const peekBroker = (): AsyncIterable<Peeked> => peekOnBroker(client, queue, options);
+  yield* client.companion
+    ? (await client.companion.ready).peek(queue, options, peekBroker)
+    : peekBroker();
 }
 
 async function* peekOnBroker(
-  on: Inspection,
+  client: Inspection,
   queue: string,
   options: PeekOptions,
 ): AsyncGenerator<Peeked, void, void> {
   const action = `peek at '${queue}'`;
-  if (on.transport.peek === undefined) throw unsupportedError(on, action);
-  await on.connection.connect();
-  const messages = on.transport.peek(queue, options)[Symbol.asyncIterator]();
+  if (client.transport.peek === undefined) throw unsupportedError(client, action);
+  await client.connection.connect();
+  const messages = client.transport.peek(queue, options)[Symbol.asyncIterator]();
   try {
     for (;;) {
-      const { done, value } = await callTransport(on, action, () => messages.next());
+      const { done, value } = await callTransport(client, action, () => messages.next());
       if (done) return;
       yield value;
     }
@@ -69,30 +71,31 @@ async function* peekOnBroker(
 
 /** Counts a queue's messages, including the delayed messages in the companion. */
 export async function sizeOf(
-  on: Inspection,
+  client: Inspection,
   queue: string,
   options?: SizeOptions,
 ): Promise<QueueSize> {
-  const size = await sizeOnBroker(on, queue, options);
-  return on.companion ? await (await on.companion.ready).size(queue, size, options?.cheap) : size;
+  const brokerSize = await sizeOnBroker(client, queue, options);
+  return client.companion
+    ? await (await client.companion.ready).size(queue, brokerSize, options?.cheap)
+    : brokerSize;
 }
 
 async function sizeOnBroker(
-  on: Inspection,
+  client: Inspection,
   queue: string,
   options?: SizeOptions,
 ): Promise<QueueSize> {
   plainName("queue", queue);
   const action = `count '${queue}'`;
-  if (on.transport.size === undefined) throw unsupportedError(on, action);
-  await on.connection.connect();
-  return await callTransport(on, action, () => on.transport.size!(queue, options));
+  if (client.transport.size === undefined) throw unsupportedError(client, action);
+  await client.connection.connect();
+  return await callTransport(client, action, () => client.transport.size!(queue, options));
 }
 
 /**
- * Calls the transport, and rejects if the call times out or the client closes first.
- *
- * @param action Completes the error message "Cannot …".
+ * Calls the transport, and rejects if the call times out or the client closes first. `action`
+ * completes the error message "Cannot …".
  */
 async function callTransport<T>(
   { connection, clock }: Inspection,

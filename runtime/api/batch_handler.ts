@@ -10,14 +10,15 @@ import type { HandlerContext } from "./context.ts";
 /** One message of a batch. */
 export interface BatchItem<Data = JsonObject> {
   /**
-   * The payload. If a middleware of your own wraps the handler, do not modify the payload: it is
-   * reused if the batch fails and the handler is called again with only this item.
+   * The payload. If your own middleware wraps the handler, do not modify the payload, because the
+   * same object is reused when a failed batch is run again one item at a time.
    */
   readonly data: Data;
-  /** The message's context, the same as a handler registered with `handle` receives. */
+  /** This message's context, as a handler registered with `handle` would receive it. */
   readonly ctx: HandlerContext;
   /**
-   * Fails only this message when the handler finishes, as if its own handler had thrown `error`.
+   * Marks this message as failed. When the batch handler finishes, the message is treated as if a
+   * handler had thrown `error` for it. The other items are not affected.
    *
    * @throws {BabelQueueError} `closed` when the handler has already finished.
    */
@@ -34,9 +35,9 @@ export interface BatchContext {
 }
 
 /**
- * Handles several messages of one URN. Returning acknowledges all items except the failed ones, and
- * throwing fails all of them. If the throw would dead-letter or drop an item, the worker first
- * calls the handler again with only that item.
+ * Handles several messages of one URN. Returning acknowledges every item on which `fail` was not
+ * called, and throwing fails all items. Before a thrown error dead-letters or drops an item, the
+ * worker calls the handler again with only that item.
  */
 export type BatchHandler<Data = JsonObject> = (
   items: readonly BatchItem<Data>[],

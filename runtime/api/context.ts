@@ -2,12 +2,13 @@
  * The `ctx` object that handlers and plugins receive with each message.
  *
  * `HandlerContext` is the public interface. `MessageContext` implements it, and adds members for
- * the worker and for _built-in_ plugins, such as idempotency, jobs and `gdpr`. Their terms are:
+ * the worker and for _built-in_ plugins, such as idempotency, jobs and `gdpr` (field encryption).
  *
  * - A _run_ is one pass of a delivery through its plugins and handler (`delivery/run.ts`).
- * - A run occupies a _slot_. A worker has `concurrency` slots.
+ * - A _slot_ is one unit of a worker's `concurrency`. Each run occupies one.
  * - A _mark_ is the record in an idempotency store that says that a message was handled.
  * - A _replay_ is a message that an operator has sent again, with its side effects turned off.
+ * - A _key function_ is a user's callback, such as `concurrency.key`, that groups messages.
  *
  * @module
  */
@@ -28,8 +29,8 @@ import type { Delivery } from "../../transports/kit/transport.ts";
 /**
  * The context that a handler gets with each message: its metadata, an abort signal and `publish`.
  *
- * Its fields are getters, so a spread or rest such as `{ ...ctx, log }` loses them. To add fields
- * of your own, write `Object.assign(ctx, { log })`.
+ * Its fields are getters, so a copy such as `{ ...ctx, log }` loses them. To add fields of your
+ * own, write `Object.assign(ctx, { log })`.
  */
 export interface HandlerContext {
   /** The URN of the message, which selects the handler. */
@@ -43,8 +44,8 @@ export interface HandlerContext {
   /** True when the message has no trace id of its own, so `traceId` was generated. */
   readonly traceIdIsNew: boolean;
   /**
-   * The number of this attempt, starting at 1. A deferral does not increase it, except on SQS and
-   * Service Bus, which count every delivery.
+   * The number of this attempt, starting at 1. A `DeferError` does not increase it, except on SQS
+   * and Service Bus, which count every delivery.
    */
   // This count is 1-based, and separate from `envelope.attempts` in the body. Contract: G41a.
   readonly attempt: number;
@@ -54,14 +55,11 @@ export interface HandlerContext {
    * last attempt with `ctx.attempt >= ctx.maxAttempts!`.
    */
   readonly maxAttempts?: number | undefined;
-  /**
-   * The envelope as it was received. Its `attempts` is the number in the body, not the broker's
-   * count.
-   */
+  /** The envelope as received. Its `attempts` is the number in the body, not the broker's count. */
   readonly envelope: Envelope;
   /**
-   * The payload as the outer plugins have passed it on, before the schema is applied.
-   * `envelope.data` stays unchanged.
+   * The payload after any changes by outer plugins, and before the schema is applied. The original
+   * stays in `envelope.data`.
    */
   readonly data: unknown;
   /**
@@ -71,11 +69,10 @@ export interface HandlerContext {
   readonly headers: Readonly<Record<string, string>>;
   /**
    * The key that the message was published with, if the broker has keys. It is a string, or bytes
-   * if it is not valid UTF-8. If `concurrency.key` is set, it is the key that this function
-   * returned.
+   * if it is not valid UTF-8. If `concurrency.key` is set, that function's result replaces it.
    */
   readonly key?: string | Uint8Array | undefined;
-  /** The schedule's name and the tick's time, if the message is the tick of a schedule. */
+  /** Identifies the schedule and its due time (a _tick_), if a schedule published this message. */
   readonly schedule?: {
     /** The name under which the schedule was declared. */
     readonly name: string;
@@ -115,7 +112,7 @@ export interface HandlerContext {
    *
    * @returns The result of `run`, or undefined when it was skipped.
    */
-  // A replay skips the function. Contract: C200.
+  // The contract requires that a replay skip side effects. Contract: C200.
   effect<T>(run: () => T | Promise<T>): Promise<T | undefined>;
 }
 
@@ -127,9 +124,9 @@ export type Handler<Data = JsonObject> = (data: Data, ctx: HandlerContext) => un
 
 /** Redacts one message's personal data from errors. The `gdpr` plugin creates it. */
 export interface ErrorCleaner {
-  /** Returns the error with the message's personal values removed, as well as those in `more`. */
-  (error: unknown, more?: readonly unknown[]): unknown;
-  /** Returns the message's personal values. */
+  /** Returns the error with the message's personal values and any `extraValues` removed. */
+  (error: unknown, extraValues?: readonly unknown[]): unknown;
+  /** Returns the personal values, so that they can be redacted from the error of a whole batch. */
   values(): readonly unknown[];
 }
 
@@ -152,7 +149,6 @@ export interface Slot extends Pick<MessageContext, "untimed" | "lastWrite" | "tu
 /** The values from which the worker creates a {@linkcode MessageContext}. */
 export interface ContextParts {
   readonly message: Pick<HandlerContext, "urn" | "messageId" | "traceId">;
-  /** The delivery as the transport provided it. */
   readonly delivery: Delivery;
   /** Set if a user's key function has computed the key, which then replaces the broker's key. */
   readonly computedKey: { readonly key?: string | undefined } | undefined;
@@ -163,21 +159,20 @@ export interface ContextParts {
   /** Reads the envelope; called once, on first use. */
   readonly readEnvelope: () => Envelope;
   readonly data: unknown;
-  /** The handler's option `bigint`. */
+  /** The handler's option `bigint`, which keeps large integers in the payload exact. */
   readonly bigint: boolean;
-  /** The client's option `limits`. */
+  /** The client's limits on the size and nesting of a received body. */
   readonly limits: Required<BodyLimits>;
   /** Warns if a key function returns a different key for the decrypted payload. */
   readonly checkKeys?: ((encrypted: unknown, decrypted: unknown) => void) | undefined;
-  /** Emits an event on the client. */
   readonly emit: (event: BabelQueueEvent) => void;
   /** Applied to every error of the delivery. All contexts derived from this one share the array. */
   readonly errorRedactors: ErrorCleaner[];
-  /** Runs `publish` or `effect` in this message's trace, if the handler runs outside that trace. */
-  readonly inTrace?: <T>(run: () => T) => T;
+  /** Restores this message's trace for `publish` and `effect`. `keepingTrace` sets it. */
+  readonly inTrace?: <T>(fn: () => T) => T;
   /**
-   * The run's state; the class `Run` documents the members. The signal is created on first use,
-   * because most handlers never read it.
+   * The members of the class `Run` that plugins use; see their documentation there. The signal is
+   * created on first use, because most handlers never read it.
    */
   readonly run: {
     readonly reason: Error | undefined;
@@ -197,11 +192,10 @@ export interface ContextParts {
   };
   /** The message definition that the handler was registered with, and all the client's plugins. */
   readonly origin?: object | undefined;
-  /** True if the handler was registered through `Jobs` from release 0.11.0 or older. */
+  /** True if `Jobs` from release 0.11.0 or older, which reads `run` by other names, is in use. */
   readonly hasOlderJobs?: boolean;
   /** The run's slot controls. Set if the outermost middleware is built in. */
   readonly slot?: Slot | undefined;
-  /** The client's `publish`. */
   readonly publish: (
     message: string | MessageDefinition<unknown, unknown>,
     data: unknown,
@@ -241,7 +235,7 @@ export class MessageContext implements HandlerContext {
     return this.#parts.attempt;
   }
   get headers(): Readonly<Record<string, string>> {
-    // A retry reuses these headers, so they are read-only for handlers. Contract: C313.
+    // A retry is published with these same headers, so handlers must not edit them. Contract: C313.
     return Object.freeze(this.#parts.headers);
   }
   get key(): HandlerContext["key"] {
@@ -285,7 +279,7 @@ export class MessageContext implements HandlerContext {
     this.#parts.checkKeys?.(this.data, decrypted);
   }
 
-  /** Lets a plugin emit an event on the client. */
+  /** Lets a plugin report to the client's event listeners. */
   emit(event: BabelQueueEvent): void {
     this.#parts.emit(event);
   }
@@ -296,18 +290,16 @@ export class MessageContext implements HandlerContext {
   }
 
   /**
-   * Frees the slot when the message is only waiting for a plugin's final write. The message is
-   * still acknowledged after that write. The slot stays occupied if user code wraps the caller.
-   *
-   * @param caller The middleware that is calling.
+   * Frees the slot for another message while `middleware` makes its final write. This message is
+   * still acknowledged only after that write. Does nothing if user code wraps `middleware`.
    */
-  leaveSlot(caller: unknown): void {
-    if (this.#parts.slot?.isOutermost(caller)) this.#parts.slot.leave();
+  leaveSlot(middleware: unknown): void {
+    if (this.#parts.slot?.isOutermost(middleware)) this.#parts.slot.leave();
   }
 
-  /** Starts the write that must precede the idempotency mark of `caller`, if the run has one. */
-  beforeMark(caller: unknown): ReturnType<BeforeMark> | undefined {
-    return this.#parts.run.beforeMark?.(this.#parts.slot?.isOutermost(caller) === true);
+  /** Calls the run's `BeforeMark` hook, if any. `middleware` is about to write the mark. */
+  beforeMark(middleware: unknown): ReturnType<BeforeMark> | undefined {
+    return this.#parts.run.beforeMark?.(this.#parts.slot?.isOutermost(middleware) === true);
   }
 
   /** Yields to the event loop if handlers have blocked it too long. Otherwise returns undefined. */
@@ -335,19 +327,19 @@ export class MessageContext implements HandlerContext {
   }
 
   /**
-   * The run's state, for plugins. Unlike `signal`, it allocates nothing. The tilde keeps the name
-   * apart from fields that users add; see `other_releases.ts`.
+   * The run's state, from which a plugin can detect an abort without allocating `signal`. The tilde
+   * avoids a clash with fields that users add to the context; see `other_releases.ts`.
    */
   get "~run"(): ContextParts["run"] {
     return this.#parts.run;
   }
 
-  /** The message definition and the plugins, for `gdpr`. A published message has them too. */
+  /** The handler's message definition and the client's plugins, which `gdpr` reads. */
   get "~origin"(): object | undefined {
     return this.#parts.origin;
   }
 
-  /** Applies `redact` to later errors from a schema, handler or plugin, before others see them. */
+  /** Registers a redactor for every later error from this delivery's schema, handler or plugins. */
   cleanErrors(redact: ErrorCleaner): void {
     this.#parts.errorRedactors.push(redact);
   }
@@ -382,21 +374,25 @@ export class MessageContext implements HandlerContext {
   }
 
   /**
-   * Replaces the payload before a batch item runs again. It mutates the context rather than copying
-   * it, because a handler may recognise an item by its context's identity.
+   * Replaces the payload with a fresh copy before a batch item runs again. The context is mutated
+   * rather than copied, because a handler may recognise an item by its context's identity.
    */
   static replaceData(ctx: MessageContext, data: unknown): void {
+    // Unless a plugin has replaced the payload, the envelope shares it and needs the copy too.
     if (ctx.envelope.data === ctx.data) {
       ctx.#envelope = { ...ctx.envelope, data: data as JsonObject };
     }
     ctx.#parts = { ...ctx.#parts, data };
   }
 
-  /** Returns a context whose `publish` and `effect` run in the trace that is active now. */
+  /**
+   * Returns a context whose `publish` and `effect` run in the trace that is active now. A batch
+   * handler needs this, because its single call serves messages from different traces.
+   */
   keepingTrace(): MessageContext {
     const trace = activeContext();
     if (trace === ROOT) return this;
-    const inTrace = <T>(run: () => T): T => within(trace, run);
+    const inTrace = <T>(fn: () => T): T => within(trace, fn);
     return new MessageContext({ ...this.#parts, inTrace, readEnvelope: () => this.envelope });
   }
 
@@ -405,36 +401,30 @@ export class MessageContext implements HandlerContext {
     return new MessageContext({ ...this.#parts, data, readEnvelope: () => this.envelope });
   }
 
-  /** Returns a copy of this context without the header that marks a replay. */
+  /** Returns a copy without the replay header, for a replay that a plugin's check has rejected. */
   withoutReplay(): MessageContext {
     return new MessageContext({ ...this.#parts, headers: recordHeaders(this.#parts.headers) });
   }
 
   // `publish` and `effect` are arrow functions, so that handlers can destructure them.
   readonly publish: HandlerContext["publish"] = (message, data, options = {}) =>
-    this.#inTrace(() =>
+    this.#runInTrace(() =>
       this.#parts.publish(message as MessageDefinition<unknown, unknown>, data, {
         ...options,
         traceId: options.traceId ?? this.#parts.message.traceId,
       })
     );
 
-  readonly effect: HandlerContext["effect"] = (run) =>
-    this.#inTrace(() => bypassExternalEffects(this.#parts.headers, run));
+  readonly effect: HandlerContext["effect"] = (sideEffect) =>
+    this.#runInTrace(() => bypassExternalEffects(this.#parts.headers, sideEffect));
 
-  #inTrace<T>(run: () => T): T {
+  #runInTrace<T>(fn: () => T): T {
     const { inTrace } = this.#parts;
-    return inTrace === undefined ? run() : inTrace(run);
+    return inTrace === undefined ? fn() : inTrace(fn);
   }
 }
 
-/**
- * Returns the delivery that a context belongs to.
- *
- * @param ctx A handler's context.
- * @returns The same object that the subscription returned, or undefined if `ctx` is not a
- *   `MessageContext`.
- */
+/** Returns the transport's delivery, or undefined if `ctx` is not a `MessageContext`. */
 export function deliveryOf(ctx: HandlerContext): Delivery | undefined {
   return ctx instanceof MessageContext ? ctx.delivery : undefined;
 }

@@ -28,43 +28,50 @@ export function showErrorInJson(event: object): void {
 
 /** Summarises an error as a plain value: its name, message, code, stack and causes, truncated. */
 export function outlineOfError(error: unknown): unknown {
-  return summarise(error, MAX_CAUSE_DEPTH);
+  return summariseError(error, MAX_CAUSE_DEPTH);
 }
 
-/** Returns what `JSON.stringify` would write for the error. Its summary fills in the gaps. */
+/**
+ * Returns the fields that `JSON.stringify` writes for the error, plus the summary's fields that it
+ * omits, such as `message` and `stack`. If serializing throws, only the summary is used.
+ */
 function errorToJson(error: unknown): unknown {
-  const serialized: unknown = orUndefined(() => JSON.parse(JSON.stringify(error, truncateStrings)));
-  if (!isA(error, Error)) return serialized ?? outlineOfError(error);
-  return { ...Object(summarise(error, MAX_CAUSE_DEPTH)), ...Object(serialized) };
+  const ownJson: unknown = orUndefined(() => JSON.parse(JSON.stringify(error, truncateStrings)));
+  if (!isA(error, Error)) return ownJson ?? outlineOfError(error);
+  return { ...Object(summariseError(error, MAX_CAUSE_DEPTH)), ...Object(ownJson) };
 }
 
-function truncateStrings(name: string, value: unknown): unknown {
+/** A replacer for `JSON.stringify`. A stack gets more room, as it repeats the message. */
+function truncateStrings(key: string, value: unknown): unknown {
   if (typeof value !== "string") return value;
   return shortened(
     value,
-    name === "name" ? MAX_NAME : name === "stack" ? 3 * MAX_MESSAGE : MAX_MESSAGE,
+    key === "name" ? MAX_NAME : key === "stack" ? 3 * MAX_MESSAGE : MAX_MESSAGE,
   );
 }
 
 /**
- * Summarises an error and up to `depth` levels of its causes. Other properties are left out,
- * because a client library may attach the failed command, including its password or payload.
+ * Summarises an error and up to `remainingDepth` levels of its causes. Other properties are left
+ * out, because a client library may attach the failed command, including its password or payload.
  */
-function summarise(error: unknown, depth: number): unknown {
+function summariseError(error: unknown, remainingDepth: number): unknown {
   if (error === undefined) return error;
-  const maxLength = depth === MAX_CAUSE_DEPTH ? MAX_MESSAGE : MAX_CAUSE_LENGTH;
+  // Only the outermost error has the full depth left. Its causes get a shorter limit.
+  const maxLength = remainingDepth === MAX_CAUSE_DEPTH ? MAX_MESSAGE : MAX_CAUSE_LENGTH;
   const message = shortened(messageOf(error), maxLength);
   if (!isA(error, Error)) return message;
   return orUndefined(() => {
     const { code, cause } = error as Error & { code?: unknown };
-    const aggregatedErrors = depth > 1 ? partsOf(error) : undefined;
+    // The members of an `AggregateError` get a depth of 1, so their own members are not listed.
+    const aggregatedErrors = remainingDepth > 1 ? partsOf(error) : undefined;
     return {
       name: typeNameOf(error),
       message,
-      code: typeof code === "number" ? code : summarise(code, 0),
+      code: typeof code === "number" ? code : summariseError(code, 0),
       stack: stackOf(error, maxLength),
-      cause: depth > 0 ? summarise(cause, depth - 1) : undefined,
-      ...(aggregatedErrors && { errors: aggregatedErrors.map((inner) => summarise(inner, 1)) }),
+      cause: remainingDepth > 0 ? summariseError(cause, remainingDepth - 1) : undefined,
+      ...(aggregatedErrors &&
+        { errors: aggregatedErrors.map((inner) => summariseError(inner, 1)) }),
     };
   });
 }

@@ -4,6 +4,8 @@
  * `BabelQueueEvent` is the union of all events. Every part of a client emits through one
  * `EventHub`. The rest of the file formats events for logs, with control characters escaped.
  *
+ * To _settle_ a message is to tell the broker its outcome, such as to acknowledge or requeue it.
+ *
  * @module
  */
 
@@ -34,7 +36,7 @@ export interface EventSubject {
 
 /** The outbox row that an event is about. */
 export interface OutboxSubject {
-  /** The outbox's table. */
+  /** The name of the database table that holds the row. */
   readonly table: string;
   /** The row's id, which is not the message's `meta.id`. */
   readonly rowId: string;
@@ -48,14 +50,12 @@ export interface OutboxSubject {
 export type DropReason = DeadLetterReason;
 
 /**
- * The reason why a replay marker failed verification. `badSignature` means that the marker was
- * forged, or copied from another message or queue.
+ * Why a replay marker, the header that makes a redriven message skip its side effects, failed
+ * verification. `badSignature` means that it was forged, or copied from another message or queue.
  */
 export type ReplayProblem = "unsigned" | "unknownKey" | "badSignature" | "expired";
 
-/**
- * The cause of a pause: `pause()`, a handler's `RateLimitError`, or the queue's circuit breaker.
- */
+/** The cause of a pause: `pause()`, a handler's `RateLimitError`, or the circuit breaker. */
 export type PauseReason = "manual" | "retryAfter" | "circuitOpen";
 
 /** The cause of a stall. Every `PauseReason` is also a possible cause. */
@@ -76,7 +76,7 @@ export type StallReason =
   | "dependency"
   /** A batch is still filling, for up to `maxWaitMs`. */
   | "batch"
-  /** After a crash the worker runs one message at a time, and the current one does not finish. */
+  /** To find which message caused a crash, the worker runs one at a time, and that one is slow. */
   | "suspect"
   /** The worker cannot publish retry copies or dead letters. */
   | "writeFailed"
@@ -85,7 +85,7 @@ export type StallReason =
 
 /** A period in which messages are waiting, but no handler starts. */
 export interface Stall {
-  /** The cause of the stall. */
+  /** What keeps the handlers from starting. */
   readonly reason: StallReason;
   /** The start of the stall, in Unix milliseconds. */
   readonly sinceMs: number;
@@ -128,14 +128,15 @@ export type BabelQueueEvent =
       readonly error: Error;
       readonly backOffMs: number;
     }
-    /** The transport has connected, or has lost its connection. */
+    /** The transport has connected. */
     | { readonly type: "connected" }
+    /** The transport has lost its connection. */
     | { readonly type: "disconnected"; readonly error?: Error }
     /** A handler returned; the message is acknowledged next. */
     | ({ readonly type: "handled"; readonly durationMs: number } & EventSubject)
     /**
-     * A tick of a schedule with `overlap: "skip"` came due before the previous run had finished.
-     * The tick is acknowledged next.
+     * A schedule with `overlap: "skip"` came due before its previous run had finished. The new
+     * message (the _tick_) is acknowledged next, without being handled.
      */
     | ({ readonly type: "tickSkipped" } & EventSubject)
     /** A handler threw, or timed out; another event reports the settlement. */
@@ -157,7 +158,7 @@ export type BabelQueueEvent =
     )
     /** The message's URN has no handler; another event reports the settlement. */
     | ({ readonly type: "unknown_urn" } & EventSubject)
-    /** The body is invalid, so no handler can handle it. */
+    /** The body is invalid, so no handler can process it. `cause` describes the defect. */
     | ({ readonly type: "poison"; readonly cause: string } & EventSubject)
     /**
      * The broker's metadata has an unsupported schema version, so the body was not read. `version`
@@ -169,13 +170,13 @@ export type BabelQueueEvent =
       & { readonly type: "gated"; readonly version: string; readonly route: string }
       & EventSubject
     )
-    /** The message is redelivered after `delayMs`: the local delay plus the broker's delay. */
+    /** The message runs again after `delayMs`, the worker's own delay plus the broker's. */
     | ({ readonly type: "retried"; readonly delayMs: number } & EventSubject)
     /** The message was requeued unchanged, after a `DeferError` or because it has no handler. */
     | ({ readonly type: "released"; readonly delayMs: number } & EventSubject)
     /**
-     * The message was requeued unchanged. The reason `surplus` means that the worker had prefetched
-     * more messages than it can start soon.
+     * The message was requeued unchanged, for one of the worker's own reasons. The cause `surplus`
+     * means that the worker had prefetched more messages than it can start soon.
      */
     | ({
       readonly type: "returned";
@@ -183,7 +184,7 @@ export type BabelQueueEvent =
     } & EventSubject)
     /** The worker left the message unacknowledged, so the broker decides what happens to it. */
     | ({ readonly type: "left" } & EventSubject)
-    /** The message was moved to a dead-letter queue. */
+    /** The message was moved to a dead-letter queue. With `native`, that is the broker's own. */
     | ({
       readonly type: "deadLettered";
       readonly reason: DeadLetterReason | "native";
@@ -196,8 +197,8 @@ export type BabelQueueEvent =
     /** Settling had no effect, because the delivery was already lost or settled. */
     | ({ readonly type: "expired" } & EventSubject)
     /**
-     * The worker could not publish the copy or the dead letter that must precede the
-     * acknowledgement. The original is not acknowledged, so it is not lost.
+     * The worker could not publish the retry copy or the dead letter that replaces a message. The
+     * original is not acknowledged, so it is not lost.
      */
     | ({ readonly type: "writeFailed"; readonly error: Error } & EventSubject)
     /** The settlement failed, so the broker may redeliver the message. */
@@ -216,8 +217,8 @@ export type BabelQueueEvent =
       readonly effects: "run" | "skipped";
     } & EventSubject)
     /**
-     * `count` sensitive fields of a message arrived unencrypted, and `gdpr` accepted them. `path`
-     * is the first of them.
+     * `count` sensitive fields of a message arrived in cleartext, and the `gdpr` encryption plugin
+     * accepted them. `path` is the first of those fields.
      */
     | (
       & { readonly type: "clearAccepted"; readonly count: number; readonly path: string }
@@ -260,7 +261,7 @@ export type BabelQueueEvent =
     } & OutboxSubject)
     /** The relay has stopped retrying an outbox row, until you unpark it. */
     | ({ readonly type: "outboxParked"; readonly error: Error } & OutboxSubject)
-    /** The backlog of an outbox. */
+    /** Counts an outbox's pending rows, and its _parked_ rows, which are no longer retried. */
     | {
       readonly type: "outboxBacklog";
       readonly table: string;
@@ -270,8 +271,8 @@ export type BabelQueueEvent =
     }
     /**
      * An outbox relay's call to its database or to the broker has failed or is slow. The relay
-     * retries after `backOffMs`, which is 0 while it is still waiting for a slow claim. If only a
-     * count or a purge failed, publishing continues.
+     * retries after `backOffMs`, which is 0 while it is still waiting to claim rows. If only
+     * counting or purging rows failed, publishing continues.
      */
     | {
       readonly type: "outboxBlocked";
@@ -299,7 +300,7 @@ export type BabelQueueEvent =
     }
   );
 
-/** The code of a `warning` event. */
+/** The code of a `warning` event. `docs/reference/events.md` explains each one. */
 export type WarningCode =
   | "deadLetterNotSet"
   | "deadLetterWorker"
@@ -357,19 +358,21 @@ export type WarningCode =
  * `publishFailed` events are throttled, because a listener may respond by publishing again.
  */
 export class EventHub {
-  readonly #callback: ((event: BabelQueueEvent) => void) | undefined;
+  readonly #onEvent: ((event: BabelQueueEvent) => void) | undefined;
   readonly #readers: Set<EventReader> = new Set();
   readonly #observers: ((event: BabelQueueEvent) => void)[] = [];
-  /** The built-in metrics. They never publish, so they get every `publishFailed` immediately. */
+  /** The built-in metrics plugins. They never publish, so they need no throttling. */
   readonly #unthrottledObservers: ((event: BabelQueueEvent) => void)[] = [];
-  readonly #throttle: FailureThrottle<Extract<BabelQueueEvent, { type: "publishFailed" }>>;
+  readonly #publishFailureThrottle: FailureThrottle<
+    Extract<BabelQueueEvent, { type: "publishFailed" }>
+  >;
   #callbackErrorCount = 0;
   #isClosed = false;
 
-  /** @param callback Called with every event. Its first error is logged, and the rest ignored. */
-  constructor(callback?: (event: BabelQueueEvent) => void, clock: Clock = systemClock) {
-    this.#callback = callback;
-    this.#throttle = new FailureThrottle(clock, (event) => this.#dispatch(event));
+  /** @param onEvent Called with every event. Its first error is logged, and the rest ignored. */
+  constructor(onEvent?: (event: BabelQueueEvent) => void, clock: Clock = systemClock) {
+    this.#onEvent = onEvent;
+    this.#publishFailureThrottle = new FailureThrottle(clock, (event) => this.#dispatch(event));
   }
 
   /** True if there is any listener or observer. If not, callers can skip `info` events. */
@@ -378,7 +381,7 @@ export class EventHub {
   }
 
   get #hasListener(): boolean {
-    return this.#callback !== undefined || this.#readers.size > 0;
+    return this.#onEvent !== undefined || this.#readers.size > 0;
   }
 
   /** Adds an observer. Errors that it throws are ignored. */
@@ -389,7 +392,7 @@ export class EventHub {
   /** Delivers an event synchronously, unless it is a `publishFailed` that has to be throttled. */
   emit(event: BabelQueueEvent): void {
     for (const observer of this.#unthrottledObservers) orUndefined(() => observer(event));
-    if (event.type === "publishFailed" && !this.#isClosed) this.#throttle.add(event);
+    if (event.type === "publishFailed" && !this.#isClosed) this.#publishFailureThrottle.add(event);
     else this.#dispatch(event);
   }
 
@@ -402,7 +405,7 @@ export class EventHub {
     }
     for (const reader of this.#readers) reader.push(event);
     try {
-      const result: unknown = this.#callback?.(event);
+      const result: unknown = this.#onEvent?.(event);
       // The callback may be async, in which case nothing else would handle its rejection.
       if (result instanceof Promise) result.catch((error) => this.#reportCallbackError(error));
     } catch (error) {
@@ -421,11 +424,11 @@ export class EventHub {
   /** Delivers the `publishFailed` events that are still throttled, and finishes every iterator. */
   close(): void {
     this.#isClosed = true;
-    this.#throttle.flush();
+    this.#publishFailureThrottle.flush();
     for (const reader of [...this.#readers]) reader.end();
   }
 
-  /** A callback that throws must not stop the worker. It is logged once, not once per message. */
+  /** Logs only the first error of `onEvent`, which may otherwise throw for every message. */
   #reportCallbackError(error: unknown): void {
     if (this.#callbackErrorCount++ === 0) {
       console.warn("BabelQueue: the onEvent callback threw", error);
@@ -433,7 +436,7 @@ export class EventHub {
   }
 }
 
-/** Logs an event to the console. An error that a handler threw includes its stack trace. */
+/** Logs an event to the console. A `failed` event also gets the stack trace of its error. */
 function printToConsole(event: BabelQueueEvent): void {
   const error = "error" in event ? event.error : undefined;
   const stack = event.type === "failed" ? stackOf(error, MAX_MESSAGE) : undefined;
@@ -457,6 +460,7 @@ export function linesOfError(error: unknown, stack: unknown): string {
 /** Characters that a terminal acts on: controls, text direction marks and Unicode line breaks. */
 const CONTROL_CHARACTERS = /[\p{Cc}\p{Bidi_Control}\u2028\u2029]/gu;
 
+/** Writes control characters as escapes: ASCII's as in JSON, such as `\n`, and others as `\u…`. */
 function escapeControls(text: string): string {
   return text.replace(
     CONTROL_CHARACTERS,
@@ -472,7 +476,7 @@ const MAX_UNREAD_EVENTS = 10_000;
  * never both. After `end`, the unread events can still be read, whereas `return` discards them.
  */
 class EventReader implements AsyncIterableIterator<BabelQueueEvent> {
-  readonly #unread: BabelQueueEvent[] = [];
+  readonly #unreadEvents: BabelQueueEvent[] = [];
   readonly #onEnd: () => void;
   #pendingReads: ((result: IteratorResult<BabelQueueEvent>) => void)[] = [];
   #hasEnded = false;
@@ -484,8 +488,8 @@ class EventReader implements AsyncIterableIterator<BabelQueueEvent> {
   push(event: BabelQueueEvent): void {
     const resolveRead = this.#pendingReads.shift();
     if (resolveRead) return resolveRead({ done: false, value: event });
-    this.#unread.push(event);
-    if (this.#unread.length > MAX_UNREAD_EVENTS) this.#unread.shift();
+    this.#unreadEvents.push(event);
+    if (this.#unreadEvents.length > MAX_UNREAD_EVENTS) this.#unreadEvents.shift();
   }
 
   end(): void {
@@ -497,14 +501,14 @@ class EventReader implements AsyncIterableIterator<BabelQueueEvent> {
   }
 
   next(): Promise<IteratorResult<BabelQueueEvent>> {
-    const event = this.#unread.shift();
+    const event = this.#unreadEvents.shift();
     if (event) return Promise.resolve({ done: false, value: event });
     if (this.#hasEnded) return Promise.resolve({ done: true, value: undefined });
     return new Promise((resolve) => this.#pendingReads.push(resolve));
   }
 
   return(): Promise<IteratorResult<BabelQueueEvent>> {
-    this.#unread.length = 0;
+    this.#unreadEvents.length = 0;
     this.end();
     return Promise.resolve({ done: true, value: undefined });
   }
@@ -515,23 +519,23 @@ class EventReader implements AsyncIterableIterator<BabelQueueEvent> {
 }
 
 /**
- * Formats an event as one log line. Line breaks and other control characters are escaped as in
- * JSON. Each value is truncated to 2,000 characters, and an error's name to 256.
+ * Formats an event for a log. Line breaks and other control characters are escaped as in JSON. Each
+ * value is truncated to 2,000 characters, and an error's name to 256.
  *
- * @param event The event to format.
- * @returns The log line.
+ * @param event An event from `onEvent` or `events()`.
+ * @returns One line, such as `BabelQueue resumed: queue=orders`.
  */
 export function describeEvent(event: BabelQueueEvent): string {
   const { level: _level, type, ...fields } = event;
-  const words = Object.entries(fields)
+  const parts = Object.entries(fields)
     .filter(([, value]) => value !== undefined && value !== "")
-    .map(([name, value]) => `${name}=${shortened(describeValue(value), MAX_MESSAGE)}`);
+    .map(([name, value]) => `${name}=${shortened(formatValue(value), MAX_MESSAGE)}`);
   const hint = logHintOf(event);
-  if (hint !== "") words.push(`(${hint})`);
-  return `BabelQueue ${type}${words.length > 0 ? ": " : ""}${escapeControls(words.join(" "))}`;
+  if (hint !== "") parts.push(`(${hint})`);
+  return `BabelQueue ${type}${parts.length > 0 ? ": " : ""}${escapeControls(parts.join(" "))}`;
 }
 
-function describeValue(value: unknown): string {
+function formatValue(value: unknown): string {
   try {
     if (value instanceof Error) {
       return `${shortened(String(value.name), MAX_NAME)}: ${String(value.message)}`;

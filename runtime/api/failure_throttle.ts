@@ -10,19 +10,20 @@
 import { type Clock, sleepInBackground } from "../../core/clock.ts";
 
 const WINDOW_MS = 1_000;
-const MAX_PER_WINDOW = 10;
+const MAX_FAILURES_PER_WINDOW = 10;
 
 /**
- * Forwards the first `MAX_PER_WINDOW` failures of each window immediately. Later failures are
- * merged into one per queue, which is forwarded when the window ends. A merged failure is the first
- * of its failures, with the sum of their counts.
+ * Forwards the first `MAX_FAILURES_PER_WINDOW` failures of each window immediately. Later failures
+ * are merged into one per queue, which is forwarded when the window ends. The merged failure has
+ * the fields of the earliest one, and the sum of all their counts.
  */
 export class FailureThrottle<Failure extends { readonly queue: string; readonly count: number }> {
   readonly #clock: Clock;
   readonly #forward: (failure: Failure) => void;
   readonly #mergedByQueue: Map<string, Failure> = new Map();
+  /** Starts in the past, so that the first failure opens a window. */
   #windowEndMs = -Infinity;
-  /** Failures counted in this window, including the merged failures that it began with. */
+  /** Failures in this window, including the merged ones that were forwarded when it opened. */
   #countInWindow = 0;
   /** Cancels the flush at the end of the window. It is set while merged failures are waiting. */
   #flushTimer: AbortController | undefined;
@@ -35,11 +36,11 @@ export class FailureThrottle<Failure extends { readonly queue: string; readonly 
   add(failure: Failure): void {
     const nowMs = this.#clock.elapsed();
     if (nowMs >= this.#windowEndMs) this.flush();
-    if (this.#countInWindow++ < MAX_PER_WINDOW) return this.#forward(failure);
-    const merged = this.#mergedByQueue.get(failure.queue);
+    if (this.#countInWindow++ < MAX_FAILURES_PER_WINDOW) return this.#forward(failure);
+    const mergedSoFar = this.#mergedByQueue.get(failure.queue);
     this.#mergedByQueue.set(
       failure.queue,
-      merged ? { ...merged, count: merged.count + failure.count } : failure,
+      mergedSoFar ? { ...mergedSoFar, count: mergedSoFar.count + failure.count } : failure,
     );
     if (this.#flushTimer) return;
     const { signal } = this.#flushTimer = new AbortController();

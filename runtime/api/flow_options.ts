@@ -27,7 +27,7 @@ import type { RateLimitStore } from "./rate_limit_store.ts";
 
 /** A received message, before any plugin or schema has processed it. */
 export interface KeyedMessage {
-  /** The URN. */
+  /** The name of the message type. */
   readonly urn: string;
   /** The payload. Do not change it. */
   readonly data: JsonObject;
@@ -44,7 +44,7 @@ export interface KeyedMessage {
  */
 export type KeyOf = (message: KeyedMessage) => unknown;
 
-/** Shares the handlers between keys, such as tenants. Set `fair`, `perKey` or both. */
+/** Divides a queue's concurrency among keys, such as tenants. Set `fair`, `perKey` or both. */
 export interface ConcurrencyOptions {
   /**
    * Maximum number of concurrent handlers for each queue.
@@ -73,8 +73,8 @@ export interface ConcurrencyOptions {
    */
   readonly key?: KeyOf;
   /**
-   * Maximum number of messages that wait for a busy key, while the worker keeps receiving messages
-   * for its free handlers.
+   * Maximum number of messages that the worker buffers because their key is busy, while it keeps
+   * receiving in search of work for its free handlers.
    *
    * Messages that wait only for a free handler are limited by the option `prefetch` instead.
    * Despite its name, `maxLookAhead` in a transport's policy also refers to the prefetch.
@@ -98,7 +98,7 @@ export interface RateLimitOptions {
   readonly key?: KeyOf;
   /**
    * Shares the limit between processes, for example through `redisRateLimitStore`. Without it,
-   * three workers start three times `max`.
+   * each process has its own limit, so three processes start up to three times `max`.
    *
    * @default {the limit applies to this client only}
    */
@@ -111,7 +111,10 @@ export interface RateLimitOptions {
   readonly name?: string;
 }
 
-/** Options of the circuit breaker: when the circuit of a queue opens, and for how long. */
+/**
+ * Options of the circuit breaker, which pauses a queue (_opens_ its circuit) when too many handlers
+ * fail. It then lets a _probe_ message through at intervals, until one succeeds.
+ */
 export interface CircuitBreakerOptions {
   /**
    * The number of recent results from which the failure rate is computed.
@@ -156,8 +159,8 @@ export interface FlowOptions {
    */
   readonly concurrency?: number | ConcurrencyOptions;
   /**
-   * Limits how many messages start in a period, as in `{ max: 10, perMs: 1_000 }`. In a list, every
-   * limit has to allow a message. Without a `store`, a limit applies to each client separately.
+   * Limits how many messages start in a period, as in `{ max: 10, perMs: 1_000 }`. With a list, all
+   * of its limits apply. Without a `store`, a limit applies to each client separately.
    *
    * @default {no limit}
    */
@@ -195,9 +198,8 @@ export const FLOW_CHECKS: Readonly<Record<keyof FlowOptions, OptionCheck>> = {
 };
 
 /**
- * Validates and normalises the flow options.
+ * Validates and normalises the flow options. Those that are not set come from `base`.
  *
- * @param base Supplies the options that are not set.
  * @throws {BabelQueueError} `invalid_option`, naming the option, its value and the allowed range.
  */
 export function flowOf({ concurrency, rateLimit, circuitBreaker }: FlowOptions, base: Flow): Flow {
@@ -226,9 +228,8 @@ export function assertKeys(
 }
 
 /**
- * Throws if `concurrency.fair` is set but cannot work.
- *
- * @param queues The queues to check. By default, only the client as a whole is checked.
+ * Throws if `concurrency.fair` is set but cannot work for one of `queues`. An undefined queue
+ * checks only the transport's general settings.
  */
 export function assertFair(
   { byKey }: Flow,
@@ -239,9 +240,11 @@ export function assertFair(
   if (!byKey?.fair) return;
   for (const queue of queues) {
     const obstacle = obstacleToFairness(transport, queue);
-    if (obstacle !== undefined) refuseFair(obstacle);
+    if (obstacle !== undefined) throwFairnessError(obstacle);
   }
-  if (!hasCompanion) refuseFair("a backlog waits in the companion, so set the option 'companion'");
+  if (!hasCompanion) {
+    throwFairnessError("a backlog waits in the companion, so set the option 'companion'");
+  }
 }
 
 /** Returns the reason why a queue cannot be fair on this transport, or undefined if it can. */
@@ -249,8 +252,9 @@ export function obstacleToFairness(
   { name, capabilities, forCompanion }: Transport,
   queue: string | undefined,
 ): string | undefined {
-  // A fair queue republishes messages, which rules out queues whose messages must keep their place.
+  // A fair queue republishes messages, so it cannot be used where they must keep their position.
   const mustStayInPlace = queue !== undefined && forCompanion?.staysInPlace?.(queue);
+  // `sourceOf` returns the topic that feeds a queue, if the queue is a subscription.
   if (mustStayInPlace && forCompanion?.sourceOf?.(queue) !== undefined) {
     return `'${queue}' is a subscription, and the other subscriptions of its topic would get each released message again`;
   }
@@ -259,15 +263,15 @@ export function obstacleToFairness(
   return `${subject} keeps the order of its messages, and a fair queue does not`;
 }
 
-/** Throws if `concurrency.fair` is set. Called where messages are pushed: webhooks and Lambda. */
+/** Throws if `concurrency.fair` is set, which cannot work in a webhook or on Lambda. */
 export function assertPushable({ byKey }: Flow): void {
   if (!byKey?.fair) return;
-  refuseFair(
+  throwFairnessError(
     "a webhook or Lambda gets its messages pushed, and cannot reach the backlog; pass it to run() instead",
   );
 }
 
-function refuseFair(reason: string): never {
+function throwFairnessError(reason: string): never {
   throw new BabelQueueError("invalid_option", `Cannot set option 'concurrency.fair': ${reason}`);
 }
 
@@ -294,8 +298,9 @@ function parseConcurrency(option: number | ConcurrencyOptions): Partial<Flow> {
     refuseOption("concurrency.perKey", perKey, `at most 'max', which is ${max}`);
   }
   if (fair && byKey.perKey === 1) {
-    refuseFair("'perKey: 1' keeps the order of a key, and a fair queue does not");
+    throwFairnessError("'perKey: 1' keeps the order of a key, and a fair queue does not");
   }
+  // Without `max`, leave room for ten keys to run at their full limit.
   return { concurrency: max ?? 10 * perKey, byKey };
 }
 
@@ -310,12 +315,13 @@ function parseRateLimits(
   const checks = { max: integer(1), perMs: integer(1), key: callable, store, name: plainName };
   const isList = Array.isArray(option);
   const limits = Array.from<RateLimitOptions>(isList ? option : [option]);
-  return limits.map((unchecked, index) => {
+  return limits.map((uncheckedLimit, index) => {
     const prefix = isList ? `rateLimit[${index}].` : "rateLimit.";
-    const limit = checkOptions(unchecked, checks, prefix);
+    const limit = checkOptions(uncheckedLimit, checks, prefix);
     // `checkOptions` skips unset options, but these two are required.
     checks.max(`${prefix}max`, limit.max);
     checks.perMs(`${prefix}perMs`, limit.perMs);
+    // Two limits of one list must not share a counter. Keyed and unkeyed limits never do.
     const sharesCounter = (other: RateLimitOptions): boolean =>
       other.name === limit.name && other.perMs === limit.perMs && other.store === limit.store &&
       !other.key === !limit.key;

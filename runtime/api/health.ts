@@ -9,7 +9,7 @@ import type { PauseReason, Stall } from "./events.ts";
 
 /** The state of the worker on one queue. */
 export interface QueueHealth {
-  /** The queue's name. */
+  /** The name of the queue that the worker consumes. */
   readonly queue: string;
   /**
    * What the worker is doing. `backingOff` means that the broker or a plugin's dependency is
@@ -25,7 +25,7 @@ export interface QueueHealth {
    * the prefetch. `health()` always sets it.
    */
   readonly window?: number;
-  /** The time at which a receive last returned, in Unix milliseconds. */
+  /** The time at which a receive from the broker last returned, in Unix milliseconds. */
   readonly lastPollAtMs: number | null;
   /** The most recent error, or null. */
   readonly lastError: Error | null;
@@ -35,8 +35,8 @@ export interface QueueHealth {
    */
   readonly inFlight: number;
   /**
-   * The number of messages that wait in the worker before a retry, or that wait for a claim that
-   * another delivery holds: an idempotency lock or a schedule's lease.
+   * The number of messages that wait in the worker, either for a retry or because another delivery
+   * holds the idempotency lock or the schedule's lease that they need.
    */
   readonly delayedLocally: number;
   /** The number of settlements, such as acknowledgements, that the broker has yet to confirm. */
@@ -49,9 +49,7 @@ export interface QueueHealth {
 export interface Health {
   /** True when the client is healthy, which means that `reasons` is empty. */
   readonly ok: boolean;
-  /**
-   * One sentence for each problem, for example that the broker is down or the client is stopping.
-   */
+  /** One sentence for each problem, such as that the broker is down or the client is stopping. */
   readonly reasons: readonly string[];
   /**
    * False when the client cannot recover by itself: it is closed, or a fatal error ended its last
@@ -60,12 +58,12 @@ export interface Health {
   readonly alive: boolean;
   /** The client's lifecycle state. */
   readonly state: "idle" | "working" | "stopping" | "closed";
-  /** True when the connection is up. */
+  /** True when the connection to the broker is up. */
   readonly connected: boolean;
   /**
-   * The error from the companion's store, or from publishing a delayed message that is due. It is
-   * absent without a companion. An error here does not make `ok` false, because the worker keeps
-   * running.
+   * The state of the store in the option `companion`; absent without one. `error` comes from that
+   * store, or from publishing a delayed message that is due. It does not make `ok` false, because
+   * the worker keeps running.
    */
   readonly companion?: { readonly error: Error | null };
   /** One entry for each queue that has a worker. */
@@ -73,8 +71,8 @@ export interface Health {
 }
 
 /**
- * A queue's health as a worker reports it, which always includes `window`. Only a
- * {@linkcode QueueHealth} that is built by hand may omit that field.
+ * A queue's health as `health()` reports it, which always includes `window`. The field is optional
+ * in {@linkcode QueueHealth} only for objects that you build yourself.
  */
 export interface ReportedQueueHealth extends QueueHealth {
   /** The number of messages that the worker holds or has requested. */

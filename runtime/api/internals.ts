@@ -21,9 +21,9 @@ import type { PublishOptions, SendOptions } from "./publish_options.ts";
 export interface EncodedMessage {
   /** The queue to publish to. */
   readonly queue: string;
-  /** The id that identifies it in the publish result. For a new message, this is `meta.id`. */
+  /** Identifies the message in the publish result. For a new message, this is `meta.id`. */
   readonly id: string;
-  /** The encoded body. */
+  /** The bytes to send, unchanged. */
   readonly body: Uint8Array;
   /** The same as the `headers` option of `publish`. */
   readonly headers?: Readonly<Record<string, string>>;
@@ -37,17 +37,17 @@ export interface EncodedMessage {
 
 /** The parts of a client that features such as the outbox use. Applications do not need them. */
 export interface ClientInternals {
-  /** The client's clock. */
+  /** The source of time, which tests may have replaced. */
   readonly clock: Clock;
   /** The client's limits on a received body. */
   readonly limits: Required<BodyLimits>;
-  /** The client's option `maxAttempts`. */
+  /** Maximum number of attempts for a message, unless its handler sets another. */
   readonly maxAttempts: number;
-  /** The client's option `stallAfterMs`. */
+  /** How long messages may wait, with no handler starting, before a worker reports a stall. */
   readonly stallAfterMs: number;
   /** Throws `invalid_option` if a client option cannot work in a webhook or on Lambda. */
   assertPushable?(): void;
-  /** The client's option `queue`. */
+  /** The default queue of `publish` and `run`. */
   readonly queue: string;
   /** The link to the client's companion store, for `@bq/core/companion`. Undefined without one. */
   readonly companion: Promise<object> | undefined;
@@ -61,8 +61,8 @@ export interface ClientInternals {
     options: HandleOptions,
   ): void;
   /**
-   * Sets the listener that is called before a message is dead-lettered or dropped. It is not called
-   * if the `onFinalFailure` hook of a handler from `handleInside` has already seen the failure.
+   * Sets the listener that is called before a message is dead-lettered or dropped. The listener is
+   * skipped if a `handleInside` handler's `onFinalFailure` hook has already seen the failure.
    *
    * The worker awaits the listener before it settles the message, so the listener must finish
    * quickly and never reject. The id and the URN are empty if they were not read from the body.
@@ -86,7 +86,7 @@ export interface ClientInternals {
   backOff(ms: number, signal: AbortSignal): Promise<void>;
   /** Returns the name of a queue's dead-letter queue, even if dead-lettering is off. */
   deadLetterQueueOf(queue: string): string;
-  /** Emits an event on the client. */
+  /** Delivers an event to the client's listeners and plugins. */
   emit(event: BabelQueueEvent): void;
   /**
    * Runs the handlers on messages from a source other than the client's transport, such as a
@@ -105,17 +105,14 @@ export interface ClientInternals {
       /** Aborts running handlers immediately. The worker requeues their messages unchanged. */
       readonly forceSignal?: AbortSignal;
       /**
-       * Set this if `forceSignal` means that the call has run out of time. A message on its last
-       * attempt then fails instead of being requeued, if its handler has had at least half of that
-       * time. `onFinalFailure` hooks get this many more milliseconds to finish.
+       * The extra time that `onFinalFailure` hooks get after `forceSignal` aborts. Set it if that
+       * signal means that the call has run out of time. A message on its last attempt then fails
+       * instead of being requeued, if its handler has had at least half of the call's time.
        */
       readonly hookMs?: number;
     },
   ): Promise<number>;
-  /**
-   * Makes a queue's `consume` return if it is only waiting for a pause, a rate limit or a backoff
-   * to end.
-   */
+  /** Makes a queue's `consume` return if it is only waiting out a pause, rate limit or backoff. */
   endIfWaiting(queue: string): void;
   /**
    * Publishes to a target other than the broker, such as an outbox table. The schema, plugins and
@@ -124,7 +121,7 @@ export interface ClientInternals {
    * @param write Called once, with the message as it is after all plugins. It resolves to
    *   `"unsent"` if it has stored nothing, or to `"send"` to have the message published as usual.
    * @param message The URN, or a message definition.
-   * @param data The payload.
+   * @param data The payload, a JSON object.
    * @param options The same options as for `publish`.
    * @param createdAtMs The value of `meta.created_at`. It defaults to the current time.
    * @returns The message's `meta.id`.
@@ -141,7 +138,7 @@ export interface ClientInternals {
    * Sends messages that are already encoded, byte for byte and without plugins. It keeps their
    * order within each queue, and connects on first use.
    *
-   * @param messages The messages.
+   * @param messages The messages, which may be for different queues.
    * @param options Timeout and signal for the whole call.
    * @returns One result for each message, including messages that cannot be sent.
    * @throws {BabelQueueError} `closed` or `invalid_option`, in which case nothing was sent.

@@ -19,22 +19,23 @@ export function keyOfDelivery({ key }: Delivery): string | Uint8Array | undefine
 /**
  * Converts the result of a user's key function to a string, or to undefined if there is no key.
  *
- * @param option The option that holds the key function, for the error message.
+ * @param optionName The option that holds the key function, for the error message.
  * @throws {BabelQueueError} `invalid_option` if the result is not a valid key.
  */
 export function keyTakenBy(
   key: unknown,
   message: KeyedMessage,
-  option: string,
+  optionName: string,
 ): string | undefined {
   if (key === undefined || key === null) return undefined;
+  // Bytes that are not valid UTF-8 become a list of numbers, such as "255,0".
   if (isBytes(key)) return decodeUtf8(key) ?? key.join();
   if (typeof key !== "object" && typeof key !== "function") return String(key);
   // An async key function is a mistake, but must not also cause an unhandled rejection.
   if (key instanceof Promise) key.catch(() => {});
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot take the key of a message of '${message.urn}': '${option}' returned ` +
+    `Cannot take the key of a message of '${message.urn}': '${optionName}' returned ` +
       `${Object.prototype.toString.call(key)}, and a key is a string, a number or bytes`,
   );
 }

@@ -9,8 +9,8 @@
 const LOG_HINT_KEY = "bq.logHint";
 
 /** Attaches a hint to an event. The hint is computed only if the event is logged. */
-export function withLogHint<Event extends object>(event: Event, hint: () => string): Event {
-  return Object.defineProperty(event, Symbol.for(LOG_HINT_KEY), { value: hint });
+export function withLogHint<Event extends object>(event: Event, computeHint: () => string): Event {
+  return Object.defineProperty(event, Symbol.for(LOG_HINT_KEY), { value: computeHint });
 }
 
 /** Returns an event's hint, or an empty string if it has none. */

@@ -41,20 +41,19 @@ export interface StandardSchema<Input = unknown, Output = Input> {
 export interface MessageDefinition<Input = JsonObject, Output = Input> {
   /** The URN, which names the message type. */
   readonly urn: string;
-  /** The schema of the payload. */
+  /** Validates the payload, and gives it its TypeScript type. */
   readonly schema: StandardSchema<Input, Output>;
   /** The queue that the message is published to, unless the call names another. */
   readonly queue?: string | undefined;
 }
 
 /**
- * Defines a message. `publish` sends the schema's input unchanged. A handler gets the schema's
- * output, so transforms and defaults run in the worker.
+ * Defines a message type. `publish` sends the data as it was given, whereas a handler receives the
+ * schema's output. The schema's transforms and defaults therefore take effect in the worker.
  *
  * @param urn The URN. It must not be blank or padded with whitespace, which publishing would trim.
- * @param schema Any Standard Schema.
- * @param options `queue` is where the message is published, unless the call names another queue.
- *   Its handler still runs on any queue.
+ * @param schema Any Standard Schema, for example from zod, valibot or arktype.
+ * @param options `queue` is the default queue for publishing. The handler still runs on any queue.
  * @returns The definition, for `publish` and `handle`.
  * @throws {BabelQueueError} `invalid_option` when the URN is blank or padded, or the schema is not
  *   a Standard Schema.
@@ -95,7 +94,7 @@ export function defineMessage<Input, Output>(
       `Cannot define message '${urn}': a published URN has no white space at its ends`,
     );
   }
-  if (!isSchema(schema)) {
+  if (!isStandardSchema(schema)) {
     throw new BabelQueueError(
       "invalid_option",
       `Cannot define message '${urn}': the schema is not a Standard Schema`,
@@ -110,7 +109,7 @@ export function queueOf(message: unknown): string | undefined {
   return typeof queue === "string" ? queue : undefined;
 }
 
-function isSchema(schema: unknown): boolean {
+function isStandardSchema(schema: unknown): boolean {
   return typeof (schema as Partial<StandardSchema> | null | undefined)?.["~standard"]?.validate ===
     "function";
 }
@@ -118,7 +117,7 @@ function isSchema(schema: unknown): boolean {
 /** Returns true for a message definition, whether written by hand or created by `defineMessage`. */
 export function isDefinition(message: unknown): message is MessageDefinition<unknown, unknown> {
   const { urn, schema } = (message ?? {}) as Partial<MessageDefinition>;
-  return typeof urn === "string" && isSchema(schema);
+  return typeof urn === "string" && isStandardSchema(schema);
 }
 
 /**
@@ -133,14 +132,14 @@ export async function validate<Input, Output>(
   const result = await definition.schema["~standard"].validate(value);
   if (result && result.issues === undefined) return result.value;
   // A faulty schema may return no result at all, which counts as a rejection too.
-  const issue = result?.issues?.[0];
+  const firstIssue = result?.issues?.[0];
   throw new InvalidPayloadError(
     definition.urn,
-    `${formatPath(issue)}: ${issue?.message ?? "invalid"}`,
+    `${formatIssuePath(firstIssue)}: ${firstIssue?.message ?? "invalid"}`,
   );
 }
 
-function formatPath(issue: StandardIssue | undefined): string {
+function formatIssuePath(issue: StandardIssue | undefined): string {
   const segments = (issue?.path ?? []).map((segment) =>
     String(typeof segment === "object" ? segment?.key : segment)
   );

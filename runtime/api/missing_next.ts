@@ -15,8 +15,8 @@ import type { BabelQueueEvent } from "./events.ts";
 import { isPlugin, type Middleware, type Plugin } from "./plugin.ts";
 
 /**
- * Matches the source of a function that may take more arguments than its `length` says: it has a
- * rest or default parameter, uses `arguments`, or has no readable source.
+ * Matches the source of a function that may take more arguments than its `length` says. In order,
+ * the alternatives match a rest parameter, a default parameter, `arguments`, and unreadable source.
  */
 const MAY_TAKE_MORE_ARGUMENTS =
   /\.\.\.[\w$]+\s*\)\s*(=>|\{)|^[^)>]*,\s*[\w$]+\s*=|\barguments\b|\[native code\]/;
@@ -24,20 +24,21 @@ const MAY_TAKE_MORE_ARGUMENTS =
 /** Wraps a user's middleware, and checks for a mistake whenever it does not call `next`. */
 export function watchMiddleware(
   plugin: Plugin,
-  handle: Middleware,
+  middleware: Middleware,
   emit: (event: BabelQueueEvent) => void,
 ): Middleware {
-  const subject = plugin.name === "function" ? "a middleware" : `the middleware '${plugin.name}'`;
-  let shouldWarn = isMissingNextParameter(plugin, handle);
-  const checkSkippedNext = (urn: string, result: unknown, next: unknown): void => {
+  // `pluginOf` gives an anonymous middleware the name "function".
+  const label = plugin.name === "function" ? "a middleware" : `the middleware '${plugin.name}'`;
+  let shouldWarn = isMissingNextParameter(plugin, middleware);
+  const reportSkippedNext = (urn: string, result: unknown, next: unknown): void => {
     const mistake = describeMistake(result, next);
     if (mistake) {
-      throw new BabelQueueError("invalid_option", `Cannot handle '${urn}': ${subject} ${mistake}`);
+      throw new BabelQueueError("invalid_option", `Cannot handle '${urn}': ${label} ${mistake}`);
     }
     if (!shouldWarn) return;
     shouldWarn = false;
     const message =
-      `${subject} takes no 'next', so messages are acknowledged without their handler: ` +
+      `${label} takes no 'next', so messages are acknowledged without their handler: ` +
       "take (ctx, next) and return next(), or pass an event listener as 'onEvent'";
     emit({ level: "warn", type: "warning", code: "handlerSkipped", message });
   };
@@ -47,37 +48,37 @@ export function watchMiddleware(
       hasCalledNext = true;
       return next(...data);
     };
-    const returned = handle.call(plugin, ctx, watchedNext);
-    if (hasCalledNext) return returned;
+    const resultOrPromise = middleware.call(plugin, ctx, watchedNext);
+    if (hasCalledNext) return resultOrPromise;
     // An async middleware may still call `next` later, so wait for it to finish.
-    return Promise.resolve(returned).then((result) => {
-      if (!hasCalledNext) checkSkippedNext(ctx.urn, result, watchedNext);
+    return Promise.resolve(resultOrPromise).then((result) => {
+      if (!hasCalledNext) reportSkippedNext(ctx.urn, result, watchedNext);
       return result;
     });
   };
 }
 
 /**
- * Returns the plugin that the publisher should use. If the `publish` hook has no `next` parameter,
- * it is wrapped so that it warns at its first success.
+ * Wraps a plugin whose `publish` hook has no `next` parameter, so that it warns the first time the
+ * hook returns without having sent anything. Any other plugin is returned unchanged.
  */
 export function watchPublish(plugin: Plugin, emit: (event: BabelQueueEvent) => void): Plugin {
   const { name, check, publish } = plugin;
   if (publish === undefined || !isMissingNextParameter(plugin, publish)) return plugin;
-  const message = `the 'publish' hook of '${name}' takes no 'next', so nothing is sent: ` +
+  const warning = `the 'publish' hook of '${name}' takes no 'next', so nothing is sent: ` +
     "take (message, next) and return next()";
   let shouldWarn = true;
   return {
     name,
     ...(check && { check: check.bind(plugin) }),
-    async publish(published, next): Promise<string> {
-      const id = await publish.call(plugin, published, (...changes) => {
+    async publish(publishContext, next): Promise<string> {
+      const id = await publish.call(plugin, publishContext, (...changes) => {
         shouldWarn = false;
         return next(...changes);
       });
       if (shouldWarn) {
         shouldWarn = false;
-        emit({ level: "warn", type: "warning", code: "publishSkipped", message });
+        emit({ level: "warn", type: "warning", code: "publishSkipped", message: warning });
       }
       return id;
     },
@@ -95,7 +96,8 @@ function isMissingNextParameter({ active }: Plugin, hook: (...args: never[]) => 
 /** Describes the mistake and its fix, if a middleware's return value reveals one. */
 function describeMistake(result: unknown, next: unknown): string | undefined {
   if (result === next) return "returned 'next' without calling it: write next()";
-  // `use(otel)` in place of `use(otel())` runs the factory as if it were the middleware.
-  const isFromFactory = typeof result === "function" ? result.length === 2 : isPlugin(result);
-  return isFromFactory ? "returned a plugin: call it first, as in use(otel())" : undefined;
+  // `use(otel)` in place of `use(otel())` runs the factory as if it were the middleware. A factory
+  // returns a plugin, or a function of `(ctx, next)`.
+  const looksLikePlugin = typeof result === "function" ? result.length === 2 : isPlugin(result);
+  return looksLikePlugin ? "returned a plugin: call it first, as in use(otel())" : undefined;
 }

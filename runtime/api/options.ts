@@ -35,7 +35,7 @@ import { isObject } from "../../core/fold.ts";
 export const MIN_POLL_TIMEOUT_MS = 10;
 
 /** The strategy for a message whose URN has no handler. */
-// The contract defines the behaviour of each of the four strategies. Contract: C144–C147.
+// The cross-language contract of BabelQueue defines all four strategies. Contract: C144–C147.
 export type UnknownUrnStrategy = "fail" | "delete" | "release" | "dead_letter";
 
 /** The backoff between the attempts of a message. */
@@ -68,8 +68,8 @@ export interface RetryOptions {
    */
   readonly jitter?: "none" | "full";
   /**
-   * Maximum local delay, in milliseconds. If the broker cannot delay a message, the worker itself
-   * waits before it retries.
+   * Maximum time for which the worker itself holds a message before a retry, in milliseconds. The
+   * worker does so if the broker cannot delay a message.
    *
    * @default {30000}
    */
@@ -163,7 +163,7 @@ export interface BabelQueueOptions extends FlowOptions, DeprecatedOptions {
    * on. By default there is no wait, so even a short outage uses all attempts.
    *
    * If the broker cannot delay, a wait over `maxLocalDelayMs` needs a `companion`.
-   * Without one, Kafka ignores the time and uses its retry tiers.
+   * Without one, Kafka ignores the computed wait and uses its retry tiers, which have fixed delays.
    *
    * @default {{ baseMs: 0, multiplier: 1, maxMs: 0, jitter: "none", maxLocalDelayMs: 30000 }}
    */
@@ -172,7 +172,7 @@ export interface BabelQueueOptions extends FlowOptions, DeprecatedOptions {
    * A Redis or SQL store alongside the broker. You need it for jobs, schedules, cancelable
    * messages, fair queues, `bq workers`, `bq pause`, and delays that the broker cannot provide.
    *
-   * On Redis, `true` uses the transport's own server, and on `memory()` its own store. On other
+   * `true` uses the transport's own store, which works on Redis and on `memory()`. On other
    * brokers, pass `redisCompanion(url)` or `sqlCompanion(executor)`.
    *
    * Give publishers and workers the same companion, or no worker finds the delayed messages.
@@ -181,8 +181,7 @@ export interface BabelQueueOptions extends FlowOptions, DeprecatedOptions {
    */
   readonly companion?: Companion | boolean;
   /**
-   * The delay before a message that `onUnknownUrn: "release"` has requeued is redelivered, in
-   * milliseconds.
+   * With `onUnknownUrn: "release"`, the delay before the message is redelivered, in milliseconds.
    *
    * @default {0}
    */
@@ -205,8 +204,8 @@ export interface BabelQueueOptions extends FlowOptions, DeprecatedOptions {
    */
   readonly prefetch?: number;
   /**
-   * Treats a message as poison if it is missing a required field (`trace_id`, `data`, `meta`,
-   * `attempts`, `schema_version`). Otherwise the worker handles it and emits a warning.
+   * Treats a message as poison (unreadable) if it is missing a required field: `trace_id`, `data`,
+   * `meta`, `attempts` or `schema_version`. Otherwise the worker handles it and emits a warning.
    *
    * @default {false}
    */
@@ -266,6 +265,7 @@ export interface ResolvedOptions extends Flow {
   readonly maxAttempts: number;
   readonly deadLetter: boolean;
   readonly deadLetterStack?: boolean;
+  /** One name for all queues. Undefined derives a name per queue; null disables dead-lettering. */
   readonly deadLetterQueue: string | null | undefined;
   readonly deadLetterSuffix: string | undefined;
   readonly retry: Required<RetryOptions>;
@@ -356,7 +356,7 @@ function optionChecks(): Record<
     ...FLOW_CHECKS,
     prefetch: integer(1),
     strict: flag,
-    limits: () => {}, // `limitsOf` checks them
+    limits: () => {}, // `resolveOptions` checks this option later, through `limitsOf`.
     handlerTimeoutMs: duration(1),
     stallAfterMs: duration(1),
     pollTimeoutMs: duration(0),
@@ -372,8 +372,8 @@ function optionChecks(): Record<
  */
 function guardRandom(random: () => number): () => number {
   return () => {
-    const drawn = orUndefined(random);
-    return typeof drawn === "number" && drawn >= 0 && drawn < 1 ? drawn : 0;
+    const value = orUndefined(random);
+    return typeof value === "number" && value >= 0 && value < 1 ? value : 0;
   };
 }
 
@@ -406,22 +406,22 @@ export const DEFAULTS: Omit<ResolvedOptions, "random" | "hasStallLimit"> = {
  * @throws {BabelQueueError} `invalid_option`, naming the option, its value and the allowed range.
  */
 export function resolveOptions(options: BabelQueueOptions = {}): ResolvedOptions {
-  const [current, deprecated] = splitOptions(options);
-  const { deadLetter, concurrency, rateLimit, circuitBreaker, ...checked } = checkOptions(
-    current,
+  const [currentOptions, deprecatedOptions] = splitOptions(options);
+  const { deadLetter, concurrency, rateLimit, circuitBreaker, ...otherOptions } = checkOptions(
+    currentOptions,
     optionChecks(),
   );
   return {
     ...DEFAULTS,
-    ...(checked as Partial<ResolvedOptions>),
+    ...(otherOptions as Partial<ResolvedOptions>),
     ...flowOf({ concurrency, rateLimit, circuitBreaker } as FlowOptions, FREE_FLOW),
     ...deadLetterOf(deadLetter),
     ...(typeof deadLetter === "object" && deadLetter.stack && { deadLetterStack: true }),
-    hasStallLimit: checked.stallAfterMs !== undefined,
-    ...deprecated,
-    retry: { ...DEFAULTS.retry, ...retryOf(checked.retry ?? {}) },
-    limits: limitsOf(checked.limits, DEFAULT_LIMITS),
-    random: checked.random ? guardRandom(checked.random) : systemRandom,
+    hasStallLimit: otherOptions.stallAfterMs !== undefined,
+    ...deprecatedOptions,
+    retry: { ...DEFAULTS.retry, ...retryOf(otherOptions.retry ?? {}) },
+    limits: limitsOf(otherOptions.limits, DEFAULT_LIMITS),
+    random: otherOptions.random ? guardRandom(otherOptions.random) : systemRandom,
   };
 }
 
@@ -455,8 +455,8 @@ export function limitsOf(
 }
 
 /**
- * Expands the `deadLetter` option into three settings. A `deadLetterQueue` of null switches
- * dead-lettering off, whatever the other options say. Contract: G30.
+ * Expands the `deadLetter` option into three settings. A `deadLetterQueue` of null turns
+ * dead-lettering off, even if `deadLetter` is true. It overrides all other options. Contract: G30.
  */
 export function deadLetterOf(
   option: BabelQueueOptions["deadLetter"],

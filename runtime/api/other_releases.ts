@@ -16,7 +16,7 @@
  * @module
  */
 
-/** Saves a job's progress when the worker cuts its run short. */
+/** Saves a job's progress when the worker abandons its run. `isRequeued` is true at a shutdown. */
 export type SaveProgress = (isRequeued: boolean) => Promise<unknown> | undefined;
 
 interface RunWithProgressHook {
@@ -26,12 +26,12 @@ interface RunWithProgressHook {
 
 /** Returns the run of a context, whichever release created the context. */
 export function runOf<Run>(ctx: { readonly "~run": Run }): Run {
-  return ctx["~run"] ?? readGetter(ctx, "runState") ?? readGetter(ctx, "runAbort");
+  return ctx["~run"] ?? callClassGetter(ctx, "runState") ?? callClassGetter(ctx, "runAbort");
 }
 
 /** Returns the origin of a message or context from any release, or undefined if it has none. */
 export function originOf<Origin>(message: object): Origin | undefined {
-  return readGetter(message, "~origin") ?? readGetter(message, "origin");
+  return callClassGetter(message, "~origin") ?? callClassGetter(message, "origin");
 }
 
 /** Tags the middleware of this release's `Jobs`, so that `isOlderJobs` returns false for it. */
@@ -62,6 +62,6 @@ export function saveProgressOf(run: RunWithProgressHook | undefined): SaveProgre
 }
 
 /** Calls a getter on the object's prototype, bypassing any user field with the same name. */
-function readGetter<T>(object: object, key: string): T {
+function callClassGetter<T>(object: object, key: string): T {
   return Reflect.get(Object.getPrototypeOf(object) ?? {}, key, object);
 }

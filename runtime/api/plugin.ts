@@ -16,15 +16,15 @@ import type { Subscription } from "../../transports/kit/transport.ts";
 
 /** A message that is being published. It has passed its schema, and has not been sent yet. */
 export interface PublishContext {
-  /** The URN. */
+  /** The message's type, as a URN. */
   readonly urn: string;
   /** The `meta.id` that the message will have. */
   readonly messageId: string;
   /** Queue to publish to. */
   readonly queue: string;
-  /** The payload: a copy of the caller's data. To change it, pass new data to `next`. */
+  /** A copy of the caller's payload. To change the payload, pass new data to `next`. */
   readonly data: JsonObject;
-  /** The trace id. */
+  /** The `trace_id` that the message will have. */
   readonly traceId: string;
   /** Extension fields of `meta`. */
   readonly meta: Readonly<Record<string, unknown>>;
@@ -35,8 +35,8 @@ export interface PublishContext {
   /** Delay before the first delivery, in milliseconds. */
   readonly delayMs: number;
   /**
-   * True after `next()` if the message is a schedule's tick that another instance has already
-   * stored. Such a publish has sent nothing, but has not failed.
+   * True after `next()` if a schedule is publishing this message, and another instance has already
+   * stored the same occurrence (tick). Such a publish has sent nothing, but has not failed.
    */
   readonly unsent?: boolean;
   /** Aborted when the publish times out or is cancelled. Nothing may be sent after that. */
@@ -57,11 +57,11 @@ export type PublishChange = Partial<
 /**
  * A plugin wraps publishes, handlers or both. An omitted hook costs nothing.
  *
- * The order for a publish: the definition's schema, the codec, every `check`, every `publish`. The
- * order for a delivery: the codec, every `handle`, every `check`, the definition's schema, the
- * handler.
+ * - A publish runs the definition's schema, the codec, every `check`, and then every `publish`.
+ * - A delivery runs the codec, every `handle`, every `check`, the definition's schema, and then
+ *   the handler.
  */
-// Encryption comes after the schema on a publish, and decryption before it. Contract: C269.
+// This order encrypts a payload after it is validated, and decrypts it before. Contract: C269.
 export interface Plugin {
   /** Name of the plugin in error messages. */
   readonly name: string;
@@ -69,8 +69,8 @@ export interface Plugin {
    * Checks a payload while it is unencrypted: before all plugins on a publish, and after all of
    * them on a delivery. An error fails the publish or the delivery.
    *
-   * @param urn The URN.
-   * @param data The payload.
+   * @param urn The message's type.
+   * @param data The unencrypted payload.
    */
   check?(urn: string, data: unknown): void | Promise<void>;
   /**
@@ -112,7 +112,7 @@ export interface Plugin {
    * each subscription, when the worker subscribes.
    *
    * @param subscription The transport's subscription, wrapped by the inner plugins.
-   * @param queue The queue.
+   * @param queue The name of the subscribed queue.
    * @returns A wrapper that calls `subscription` in the same tick and with the same deliveries. Its
    *   `receive` must wait before it returns `[]`, because the worker calls it again immediately.
    */
@@ -120,12 +120,10 @@ export interface Plugin {
   /**
    * Receives every event of the client. Errors that it throws are ignored.
    *
-   * @param event The event.
+   * @param event The event that the client has emitted.
    */
   event?(event: BabelQueueEvent): void;
-  /**
-   * Called before each publish and each handler. Return false to skip `publish` and `handle`.
-   */
+  /** Called before each publish and each handler. Return false to skip `publish` and `handle`. */
   active?(): boolean;
   /**
    * Called by `use`, once for each client that the plugin is added to.
@@ -185,7 +183,7 @@ export function activeOf<Part extends Pick<Plugin, "active">>(
   return hasInactive ? plugins.filter((plugin) => plugin.active?.() !== false) : plugins;
 }
 
-/** A wrapper around some work. It gets the context from the outer layers, and calls `next` once. */
+/** A hook that wraps some work. It calls `next` once, optionally with a change to the context. */
 export type Layer<Context, Changed, Result> = (
   context: Context,
   next: (...changed: [changed?: Changed]) => Promise<Result>,
@@ -200,23 +198,26 @@ export type Layer<Context, Changed, Result> = (
  * - If a layer neither awaits nor chains the promise of `next`, an inner error is still thrown.
  *
  * @param context The context for the first layer.
- * @param derive Creates the inner context when a layer passes a change to `next`.
- * @param builtInCount The number of outer layers that are known to await `next`.
+ * @param deriveContext Creates the inner context when a layer passes a change to `next`.
+ * @param builtInCount How many of the outermost layers belong to this library. They are known to
+ *   await `next`, so their promises need no watching.
  * @returns The first layer's result.
  */
 export function runLayers<Context, Changed, Result>(
   layers: readonly Layer<Context, Changed, Result>[],
   context: Context,
-  derive: (context: Context, changed: Changed) => Context,
+  deriveContext: (context: Context, changed: Changed) => Context,
   innermost: (context: Context) => Promise<Result>,
   builtInCount: number = 0,
 ): Promise<unknown> {
-  const runFrom = async (
+  const runFromLayer = async (
     index: number,
     outerContext: Context,
-    changed: [Changed?],
+    outerNextArgs: [Changed?],
   ): Promise<unknown> => {
-    const layerContext = changed.length === 0 ? outerContext : derive(outerContext, changed[0]!);
+    const layerContext = outerNextArgs.length === 0
+      ? outerContext
+      : deriveContext(outerContext, outerNextArgs[0]!);
     const layer = layers[index];
     if (layer === undefined) return await innermost(layerContext);
     let innerWork: Promise<unknown> | undefined;
@@ -227,19 +228,19 @@ export function runLayers<Context, Changed, Result>(
     try {
       result = await layer(layerContext, (...nextArgs) => {
         if (innerWork || hasLayerFinished) {
-          const when = innerWork ? "twice by one plugin" : "after its plugin had ended";
-          misuseError = new Error(`next() was called ${when}`);
+          const misuse = innerWork ? "twice by one plugin" : "after its plugin had ended";
+          misuseError = new Error(`next() was called ${misuse}`);
           return markHandled(Promise.reject(misuseError));
         }
         isInnerPending = true;
-        innerWork = runFrom(index + 1, layerContext, nextArgs);
+        innerWork = runFromLayer(index + 1, layerContext, nextArgs);
         const markSettled = (): boolean => isInnerPending = false;
         innerWork.then(markSettled, markSettled);
         if (index >= builtInCount) WatchedPromise.watch(innerWork);
         return innerWork as Promise<Result>;
       });
     } finally {
-      // The result is now on its way out, so a late `next` must not start the inner layers.
+      // The layer has returned or thrown, so a late `next` must not start the inner layers.
       hasLayerFinished = true;
       // The message is not finished until all the work that was started for it has finished.
       if (isInnerPending) await innerWork;
@@ -249,7 +250,7 @@ export function runLayers<Context, Changed, Result>(
     if (innerWork instanceof WatchedPromise && !innerWork.isSeen) await innerWork;
     return result;
   };
-  return runFrom(0, context, []);
+  return runFromLayer(0, context, []);
 }
 
 /**
@@ -257,11 +258,13 @@ export function runLayers<Context, Changed, Result>(
  * because `await` bypasses that method. But both `await` and `then` read `constructor`.
  */
 class WatchedPromise extends Promise<unknown> {
+  /** True once the promise has been awaited or chained. */
   declare isSeen?: boolean;
 
-  /** Changes the promise in place, because a wrapping promise would settle a tick later. */
+  /** Swaps the promise's prototype, because a wrapping promise would settle a tick later. */
   static watch(promise: Promise<unknown>): void {
-    // An application may have replaced the global `Promise`, which async functions do not use.
+    // If the application has replaced the global `Promise`, an async function's promise is not an
+    // instance of it, and stays unwatched.
     if (promise instanceof Promise) Object.setPrototypeOf(promise, WatchedPromise.prototype);
   }
 
@@ -271,19 +274,19 @@ class WatchedPromise extends Promise<unknown> {
   }
 }
 
-const BUILT_IN: unique symbol = /* @__PURE__ */ Symbol();
+const BUILT_IN_TAG: unique symbol = /* @__PURE__ */ Symbol();
 
 /**
- * Marks a middleware as part of this library. Unlike the user's code, it can cope with more than
- * `concurrency` messages at a time.
+ * Marks a middleware as part of this library. A built-in middleware can cope with more than
+ * `concurrency` messages at a time, which the user's code may not.
  */
 export function ownMiddleware(handle: Middleware): Middleware {
-  return Object.assign(handle, { [BUILT_IN]: true });
+  return Object.assign(handle, { [BUILT_IN_TAG]: true });
 }
 
 /** Returns true if {@linkcode ownMiddleware} marked `handle`. A wrapper counts as the user's. */
 export function isBuiltInMiddleware(handle: Middleware): boolean {
-  return BUILT_IN in handle;
+  return BUILT_IN_TAG in handle;
 }
 
 /** Keeps a rejection that nobody handles from crashing the process. */
@@ -293,9 +296,9 @@ function markHandled<T>(promise: Promise<T>): Promise<T> {
 }
 
 /**
- * Calls a plugin's `attach` hook. The plugin may use that name for something unrelated. A field is
- * ignored. A method that throws a `TypeError` after reading a property that `client` does not have
- * only causes a warning.
+ * Calls a plugin's `attach` hook, allowing for a plugin that uses the name `attach` for something
+ * else. A non-function is ignored. If the method reads a property that `client` does not have and
+ * then throws a `TypeError`, it is probably not the hook, so the error only causes a warning.
  */
 export function attachPlugin(
   plugin: Plugin,
@@ -326,11 +329,11 @@ export function attachPlugin(
  * Marks the `event` hook of a built-in plugin that only counts events. It receives each
  * `publishFailed` immediately, whereas that event is throttled for other listeners.
  */
-export function ownObserver(event: NonNullable<Plugin["event"]>): NonNullable<Plugin["event"]> {
-  return Object.assign(event, { [BUILT_IN]: true });
+export function ownObserver(hook: NonNullable<Plugin["event"]>): NonNullable<Plugin["event"]> {
+  return Object.assign(hook, { [BUILT_IN_TAG]: true });
 }
 
 /** Returns true for a function that {@linkcode ownObserver} has marked. */
-export function isOwnObserver(event: NonNullable<Plugin["event"]>): boolean {
-  return BUILT_IN in event;
+export function isOwnObserver(hook: NonNullable<Plugin["event"]>): boolean {
+  return BUILT_IN_TAG in hook;
 }

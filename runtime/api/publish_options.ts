@@ -55,8 +55,9 @@ export interface MessageOptions {
   /**
    * Delay before the first delivery, in milliseconds.
    *
-   * A delay that the broker cannot provide needs the same `companion` in the publisher and the
-   * workers. Without a companion, such a publish rejects with `unsupported`.
+   * If the broker cannot provide the delay, the publisher and the workers need the same `companion`
+   * (a store that keeps the message until it is due). Otherwise the publish rejects with
+   * `unsupported`.
    *
    * @default {0}
    */
@@ -113,7 +114,7 @@ export interface PublishOptions extends MessageOptions, SendOptions {}
 export interface PublishItem<Input = object> extends MessageOptions {
   /** The message's URN, or its definition. */
   readonly message: string | MessageDefinition<Input, unknown>;
-  /** The payload. */
+  /** The payload, which becomes the envelope's `data`. */
   readonly data: Input;
 }
 
@@ -136,7 +137,7 @@ export interface PublishRawOptions extends SendOptions {
  */
 export type ScheduleRule =
   | {
-    /** The interval in milliseconds. Ticks are its multiples in Unix time, whenever you start. */
+    /** The interval in milliseconds. Ticks fall on its multiples, counted from the Unix epoch. */
     readonly everyMs: number;
   }
   | { nextRun(after: Date): Date | null | undefined };
@@ -152,19 +153,19 @@ export type ScheduleOptions = Pick<MessageOptions, "queue" | "key" | "headers" |
   readonly overlap?: "allow" | "skip";
 };
 
-type Checks<Options> = { readonly [Name in keyof Required<Options>]: OptionCheck };
+type ChecksByOption<Options> = { readonly [Name in keyof Required<Options>]: OptionCheck };
 
-/** Accepts every value. */
+/** The check for an option that accepts any value. */
 export const anything: OptionCheck = () => {};
-const anyObject: OptionCheck = (name, value) => {
+const checkObject: OptionCheck = (name, value) => {
   if (typeof value !== "object" || value === null) refuseOption(name, value, "an object");
 };
-const anyString: OptionCheck = (name, value) => {
+const checkString: OptionCheck = (name, value) => {
   if (typeof value !== "string") refuseOption(name, value, "a string");
 };
 /**
- * Checks a message id. SQS and Service Bus allow 128 characters, and a dead letter's id is the
- * message id followed by a timestamp, so some room must remain.
+ * Checks a message id. SQS and Service Bus allow 128 characters, but the limit here is 100 to leave
+ * room for the timestamp that is appended to form a dead letter's id.
  */
 export const messageId: OptionCheck = (name, value) => {
   if (typeof value === "string" && /^[!-~]{1,100}$/.test(value)) return;
@@ -174,18 +175,18 @@ export const messageId: OptionCheck = (name, value) => {
     "1 to 100 visible characters of ASCII; uuidFor() of @bq/core/idempotency makes an id of any text",
   );
 };
-const validDate: OptionCheck = (name, value) => {
+const checkDate: OptionCheck = (name, value) => {
   if (!(value instanceof Date) || Number.isNaN(value.getTime())) {
     refuseOption(name, value, "a valid Date");
   }
 };
-const messageKey: OptionCheck = (name, value) => {
+const checkMessageKey: OptionCheck = (name, value) => {
   if (value !== null && typeof value !== "string" && !isBytes(value)) {
     refuseOption(name, value, "a string, bytes or null");
   }
 };
 /** Refuses class instances, such as a `Map`, because a serializer may not see their entries. */
-const plainObject: OptionCheck = (name, value) => {
+const checkPlainObject: OptionCheck = (name, value) => {
   if (isPlainObject(value)) return;
   refuseOption(name, value, "a plain object; Object.fromEntries makes one of Headers or a Map");
 };
@@ -198,21 +199,24 @@ function isPlainObject(value: unknown): boolean {
 }
 
 /** One check for each option of `publishMany`. */
-export const SEND_CHECKS: Checks<SendOptions> = { timeoutMs: duration(1), signal: abortSignal };
+export const SEND_CHECKS: ChecksByOption<SendOptions> = {
+  timeoutMs: duration(1),
+  signal: abortSignal,
+};
 /** One check for each option of `publishRaw`. */
-export const RAW_CHECKS: Checks<PublishRawOptions> = {
-  key: messageKey,
+export const RAW_CHECKS: ChecksByOption<PublishRawOptions> = {
+  key: checkMessageKey,
   delayMs: duration(0),
-  at: validDate,
-  headers: plainObject,
+  at: checkDate,
+  headers: checkPlainObject,
   ...SEND_CHECKS,
 };
 /** One check for each option of `publish`. */
-export const PUBLISH_CHECKS: Checks<PublishOptions> = {
+export const PUBLISH_CHECKS: ChecksByOption<PublishOptions> = {
   ...RAW_CHECKS,
   queue: plainName,
-  traceId: anyString,
-  meta: anyObject,
+  traceId: checkString,
+  meta: checkObject,
   messageId,
   cancelable: flag,
 };

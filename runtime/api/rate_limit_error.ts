@@ -15,10 +15,10 @@ const MAX_PAUSE_MS = 86_400_000;
 /** Some services send a Unix time in seconds, so a value this large is not read as a delay. */
 const MIN_UNIX_SECONDS = 1e9;
 /** Matches the weekday of an HTTP date, or the date part of an ISO date. */
-const DATE_START = /^\s*([a-z]{3}|\d{4}-\d\d-\d\d)/i;
+const DATE_PREFIX = /^\s*([a-z]{3}|\d{4}-\d\d-\d\d)/i;
 /**
- * `Date.parse` would read such a time in the worker's time zone, which the external service cannot
- * know. So it is read as UTC.
+ * Matches an ISO time with no zone, which is read as UTC. `Date.parse` would use the worker's time
+ * zone, which the external service cannot know.
  */
 const ISO_TIME_WITHOUT_ZONE = /^\d{4}-\d\d-\d\d[T ][\d:.]+$/;
 
@@ -58,8 +58,8 @@ export class RateLimitError extends DeferError {
    *
    * @param retryAfter A number of milliseconds, or the text of a `Retry-After` header: seconds, an
    *   HTTP or ISO date, or a Unix time. A header pauses for at most a day, and for a second if it
-   *   cannot be parsed. Two kinds of number are read like a header with a Unix time: one of 10^12
-   *   or more, which would be 31 years, and one that is within a day of now as Unix seconds.
+   *   cannot be parsed. A number is read as a header's Unix time if it is at least 10^12 (31 years
+   *   as a delay), or if it is within a day of the current Unix time in seconds.
    * @param message The reason for the pause. You may pass the options here instead.
    * @param options `cause`: the underlying error. `keyOnly`: true pauses only the key that the
    *   queue's `rateLimit` gives this message, or else its tenant on a fair queue.
@@ -110,7 +110,7 @@ function isNearbyUnixSeconds(value: number): boolean {
 }
 
 function parseRetryAfterMs(header: string): number {
-  const delayMs = DATE_START.test(header)
+  const delayMs = DATE_PREFIX.test(header)
     ? Date.parse(header.trim().replace(ISO_TIME_WITHOUT_ZONE, "$&Z")) - systemClock.now()
     : numericHeaderToMs(parseFloat(header));
   return Number.isFinite(delayMs) ? Math.min(Math.max(0, delayMs), MAX_PAUSE_MS) : DEFAULT_PAUSE_MS;

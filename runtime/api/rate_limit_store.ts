@@ -27,9 +27,9 @@ export interface RateLimitGrant {
   readonly waitMs: number;
 }
 
-/** A built-in store's answer. */
+/** The answer of a built-in store, which has more detail while the limit is paused. */
 export interface PausedGrant extends RateLimitGrant {
-  /** During a pause, the number of starts that remain for when the pause is over. */
+  /** During a pause, when `left` is 0, the number of starts that remain for after the pause. */
   readonly unused?: number | undefined;
 }
 
@@ -47,7 +47,7 @@ export interface RateLimitStore {
    * Atomically grants as many of the requested starts as possible, without exceeding `max` in any
    * period of `perMs`.
    *
-   * @param name The limit's name. It may contain a message's key, so it can be any text.
+   * @param name Identifies the limit. It may contain a message's key, so it can be any text.
    * @param request The limit, and the number of starts.
    */
   take(name: string, request: RateLimitRequest): Promise<RateLimitGrant>;
@@ -55,7 +55,7 @@ export interface RateLimitStore {
    * Pauses a limit, because a handler has thrown a `RateLimitError`. It never shortens an existing
    * pause.
    *
-   * @param name The limit's name.
+   * @param name Identifies the limit, as in `take`.
    * @param forMs The length of the pause, in milliseconds.
    */
   pause?(name: string, forMs: number): Promise<void>;

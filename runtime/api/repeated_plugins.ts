@@ -14,7 +14,7 @@ import type { Plugin } from "./plugin.ts";
 /** A global symbol, because in Next.js the second plugin comes from another copy of the library. */
 const REPEAT_CHECK: unique symbol = /* @__PURE__ */ Symbol.for("@bq/core/repeat");
 
-/** The hooks that run just outside a repeated plugin. They only observe. */
+/** The hooks of a watcher. They wrap those of the repeated plugin, and change nothing. */
 export type Watcher = Pick<Plugin, "publish" | "handle">;
 
 /** Emits the warning. `harm` completes the sentence "… was added to this client twice, so …". */
@@ -27,7 +27,7 @@ export interface RepeatCheck<Setup = unknown> {
   /** The plugin's configuration, which later plugins from that factory compare with their own. */
   readonly setup: Setup;
   /** Creates the watcher, given the setups of this plugin and of those that were added earlier. */
-  watch(own: Setup, earlier: readonly Setup[], report: ReportHarm): Watcher;
+  watch(newSetup: Setup, earlierSetups: readonly Setup[], report: ReportHarm): Watcher;
 }
 
 /** The plugins with a repeat check that one client has added, by factory name. */
@@ -37,15 +37,19 @@ export type AddedPlugins = Map<
 >;
 
 /**
- * Records a plugin in `added`, if it has a repeat check. If the client already has a plugin from
- * the same factory, returns the watcher to add in front of the new one.
+ * Records a plugin in `addedPlugins`, if it has a repeat check. If the client already has a plugin
+ * from the same factory, returns the watcher to add in front of the new one.
  */
 export function watcherFor(
   plugin: Plugin,
-  added: AddedPlugins,
+  addedPlugins: AddedPlugins,
   emit: (event: BabelQueueEvent) => void,
 ): Plugin | undefined {
-  return (plugin as { [REPEAT_CHECK]?: typeof watcherFor })[REPEAT_CHECK]?.(plugin, added, emit);
+  return (plugin as { [REPEAT_CHECK]?: typeof watcherFor })[REPEAT_CHECK]?.(
+    plugin,
+    addedPlugins,
+    emit,
+  );
 }
 
 /**
@@ -53,19 +57,19 @@ export function watcherFor(
  * logic of `watcherFor`, so that a bundle without such a plugin does not include that code.
  */
 export function repeatCheck<Setup>({ factory, setup, watch }: RepeatCheck<Setup>): object {
-  const register: typeof watcherFor = (plugin, added, emit) => {
-    const sameFactory = added.get(factory);
-    if (sameFactory === undefined) {
-      added.set(factory, { plugins: [plugin], setups: [setup], hasWarned: false });
+  const register: typeof watcherFor = (plugin, addedPlugins, emit) => {
+    const factoryEntry = addedPlugins.get(factory);
+    if (factoryEntry === undefined) {
+      addedPlugins.set(factory, { plugins: [plugin], setups: [setup], hasWarned: false });
       return undefined;
     }
-    const earlierSetups = [...sameFactory.setups] as Setup[];
-    const earlierPlugins = [...sameFactory.plugins];
-    sameFactory.setups.push(setup);
-    sameFactory.plugins.push(plugin);
-    const report: ReportHarm = (harm) => {
-      if (sameFactory.hasWarned) return;
-      sameFactory.hasWarned = true;
+    const earlierSetups = [...factoryEntry.setups] as Setup[];
+    const earlierPlugins = [...factoryEntry.plugins];
+    factoryEntry.setups.push(setup);
+    factoryEntry.plugins.push(plugin);
+    const warnOnce: ReportHarm = (harm) => {
+      if (factoryEntry.hasWarned) return;
+      factoryEntry.hasWarned = true;
       const message = `${factory}() was added to this client twice, so ${harm}. ` +
         "Add it once, in the function that creates the client: " +
         "Next.js and hot reloading run a module more than once";
@@ -73,8 +77,9 @@ export function repeatCheck<Setup>({ factory, setup, watch }: RepeatCheck<Setup>
     };
     return {
       name: plugin.name,
-      active: () => !sameFactory.hasWarned && isActive(plugin) && earlierPlugins.some(isActive),
-      ...watch(setup, earlierSetups, report),
+      // The harm needs both this plugin and an earlier one to run.
+      active: () => !factoryEntry.hasWarned && isActive(plugin) && earlierPlugins.some(isActive),
+      ...watch(setup, earlierSetups, warnOnce),
     };
   };
   return { [REPEAT_CHECK]: register };

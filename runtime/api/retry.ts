@@ -17,7 +17,7 @@ import type { RetryDelay } from "../../transports/kit/policy.ts";
  */
 const MAX_DELAY_MS = 3_155_760_000_000;
 
-/** Local delay of a release that asks for none, if the broker would redeliver immediately. */
+/** The default local delay of a release, on a broker that would redeliver it immediately. */
 const RELEASE_PAUSE_MS = 1_000;
 
 /** Where a delay is spent: the worker first waits `localDelayMs`, and then the broker `delayMs`. */
@@ -93,9 +93,10 @@ export function brokerWaitMs(
   },
   delayMethod: RetryDelay,
 ): number {
+  // A tier is chosen by the attempt count, so its `waitsMs` takes that count instead of a delay.
   if (delayMethod.kind === "tiers") return delayMethod.waitsMs?.(settlement.attempts ?? 1) ?? 0;
   if (settlement.delayMs <= 0) return 0;
-  // A broker that cannot delay a redelivery is given a delay only when a copy is published.
+  // This broker cannot delay a redelivery, so the delay belongs to a newly published copy.
   if (delayMethod.kind === "local") return settlement.delayMs;
   return delayMethod.waitsMs?.(settlement.delayMs) ?? settlement.delayMs;
 }

@@ -101,13 +101,13 @@ export interface HandlerRoute {
   readonly timeoutMs: number | undefined;
   readonly bigint: boolean;
   readonly onFinalFailure: HandleOptions["onFinalFailure"];
-  /** A built-in middleware that runs outside all plugins. Jobs use it. */
+  /** A built-in middleware that wraps all plugins. Only the handler of a job has one. */
   readonly around: Middleware | undefined;
   /** Set for a batch handler. */
   readonly batch: BatchRoute | undefined;
 }
 
-/** Returns the checks of a handler's options. As a constant, they would end up in every bundle. */
+/** Returns the checks of a handler's options. A constant could not be tree-shaken from bundles. */
 function handlerOptionChecks(isBatchHandler: boolean): Record<string, OptionCheck> {
   return {
     queue: plainName,
@@ -120,12 +120,16 @@ function handlerOptionChecks(isBatchHandler: boolean): Record<string, OptionChec
   };
 }
 
-/** Routes by exact URN. A URN has at most one handler on each queue. Contract: C131. */
+/**
+ * Routes by exact URN. A URN has at most one handler on each queue. Contract: C131.
+ *
+ * Throughout this class, a queue of `undefined` stands for all queues.
+ */
 export class Router {
   readonly #routesByUrn: Map<string, HandlerRoute[]> = new Map();
-  /** The largest `maxSize` of each queue's batch handlers. The key undefined means all queues. */
+  /** The largest `maxSize` of each queue's batch handlers. */
   readonly #maxBatchSizes: Map<string | undefined, number> = new Map();
-  /** The queues that have a handler for single messages. Undefined means all queues. */
+  /** The queues that have a handler for single messages. */
   readonly #singleMessageQueues: Set<string | undefined> = new Set();
   /** Caches the results of `nearestUrn` until a handler is added. */
   readonly #nearestUrnCache: Map<string, string | undefined> = new BoundedMap(MAX_CACHED_URNS);
@@ -137,7 +141,7 @@ export class Router {
 
   /** Returns the longest `maxWaitMs` of the batch handlers on `queue`. */
   maxWaitMs(queue: string): number {
-    return Math.max(0, ...this.#routesOn(queue).map(({ batch }) => batch?.maxWaitMs ?? 0));
+    return Math.max(0, ...this.#routesForQueue(queue).map(({ batch }) => batch?.maxWaitMs ?? 0));
   }
 
   /**
@@ -145,14 +149,14 @@ export class Router {
    * topic most messages can have unknown URNs, so the result is cached.
    */
   nearestUrn(urn: string, queue: string): string | undefined {
-    const key = `${queue}\n${urn}`;
-    if (this.#nearestUrnCache.has(key)) return this.#nearestUrnCache.get(key);
-    const suggestion = nearest(urn, this.#routesOn(queue).map((route) => route.urn));
-    if (key.length <= MAX_CACHE_KEY_LENGTH) this.#nearestUrnCache.set(key, suggestion);
+    const cacheKey = `${queue}\n${urn}`;
+    if (this.#nearestUrnCache.has(cacheKey)) return this.#nearestUrnCache.get(cacheKey);
+    const suggestion = nearest(urn, this.#routesForQueue(queue).map((route) => route.urn));
+    if (cacheKey.length <= MAX_CACHE_KEY_LENGTH) this.#nearestUrnCache.set(cacheKey, suggestion);
     return suggestion;
   }
 
-  #routesOn(queue: string): HandlerRoute[] {
+  #routesForQueue(queue: string): HandlerRoute[] {
     return [...this.#routesByUrn.values()].flat().filter((route) =>
       (route.queue ?? queue) === queue
     );
@@ -166,8 +170,8 @@ export class Router {
   }
 
   /**
-   * The URN and queue of each definition that names a queue, if its handler is not restricted to
-   * one. `run` warns if it does not read such a queue.
+   * The queues that message definitions name, with their URNs, for the handlers that have no option
+   * `queue`. `run` warns if it does not consume such a queue.
    */
   get definedQueues(): { urn: string; queue: string }[] {
     return [...this.#routesByUrn.values()].flat().flatMap(
@@ -178,7 +182,7 @@ export class Router {
     );
   }
 
-  /** The queues that definitions name, except where the handler is restricted to another queue. */
+  /** The queues that message definitions name, unless the handler is restricted to another. */
   get queuesOfDefinitions(): string[] {
     return [...this.#routesByUrn.values()].flat().flatMap(({ definition, queue: boundQueue }) => {
       const queue = queueOf(definition);
@@ -203,7 +207,7 @@ export class Router {
 
   /** Returns the highest `maxAttempts` of the handlers on `queue`, and at least the client's. */
   maxAttempts(queue: string, clientMaxAttempts: number): number {
-    return this.#routesOn(queue).reduce(
+    return this.#routesForQueue(queue).reduce(
       (highest, route) => Math.max(highest, route.maxAttempts ?? 0),
       clientMaxAttempts,
     );
@@ -244,14 +248,14 @@ export class Router {
       options;
     const retry = options.retry === undefined ? undefined : retryOf(options.retry);
     const routes = this.#routesByUrn.get(urn) ?? [];
-    const conflicting = routes.find((route) =>
+    const conflictingRoute = routes.find((route) =>
       route.queue === undefined || queue === undefined || route.queue === queue
     );
-    if (conflicting) {
+    if (conflictingRoute) {
       throw new BabelQueueError(
         "duplicate_handler",
         `Cannot add a handler for '${urn}': it has one already${
-          conflicting.queue === undefined ? "" : ` on queue '${conflicting.queue}'`
+          conflictingRoute.queue === undefined ? "" : ` on queue '${conflictingRoute.queue}'`
         }`,
       );
     }

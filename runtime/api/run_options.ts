@@ -29,13 +29,13 @@ import { MIN_POLL_TIMEOUT_MS, type ResolvedOptions } from "./options.ts";
 /** Options of `run`: the queues, and when to stop. */
 export interface RunOptions extends FlowOptions {
   /**
-   * One queue, instead of `queues`.
+   * The queue to consume. To consume several, use `queues` instead.
    *
    * @default {the client's queue}
    */
   readonly queue?: string;
   /**
-   * The queues: their names, or an object that gives the concurrency of each.
+   * The queues to consume: their names, or an object that maps each name to its concurrency.
    *
    * @default {the client's queue}
    */
@@ -122,7 +122,6 @@ export interface WorkerOptions {
   readonly maxMessages?: number;
 }
 
-/** One check for each option of `run`. */
 const RUN_CHECKS: Readonly<Record<keyof RunOptions, OptionCheck>> = {
   queue: plainName,
   queues: (name, value): void => {
@@ -134,7 +133,6 @@ const RUN_CHECKS: Readonly<Record<keyof RunOptions, OptionCheck>> = {
   signal: abortSignal,
   forceSignal: abortSignal,
 };
-/** One check for each option of `consume`. */
 const CONSUME_CHECKS: Readonly<Record<keyof ConsumeOptions, OptionCheck>> = {
   queue: plainName,
   maxMessages: integer(1),
@@ -150,20 +148,23 @@ const CONSUME_CHECKS: Readonly<Record<keyof ConsumeOptions, OptionCheck>> = {
  */
 export function workersOfRun(
   options: RunOptions,
-  client: ResolvedOptions,
+  clientOptions: ResolvedOptions,
   transport: Transport,
 ): [RunOptions, WorkerOptions[]] {
-  const checked = checkOptions(options, RUN_CHECKS);
-  const flow = flowOf(checked, client);
+  const validated = checkOptions(options, RUN_CHECKS);
+  const flow = flowOf(validated, clientOptions);
   assertKeys(flow, transport);
-  const waitMs = Math.max(client.pollTimeoutMs, MIN_POLL_TIMEOUT_MS);
-  if (checked.queue !== undefined && checked.queues !== undefined) {
+  const waitMs = Math.max(clientOptions.pollTimeoutMs, MIN_POLL_TIMEOUT_MS);
+  if (validated.queue !== undefined && validated.queues !== undefined) {
     throw new BabelQueueError("invalid_option", "Cannot run: give 'queue' or 'queues', not both");
   }
-  const queues = resolveQueues(checked.queues ?? [checked.queue ?? client.queue], flow.concurrency);
-  assertFair(flow, transport, Boolean(client.companion), queues.map(([queue]) => queue));
+  const queues = resolveQueues(
+    validated.queues ?? [validated.queue ?? clientOptions.queue],
+    flow.concurrency,
+  );
+  assertFair(flow, transport, Boolean(clientOptions.companion), queues.map(([queue]) => queue));
   return [
-    checked,
+    validated,
     queues.map(([queue, concurrency]) => ({ queue, flow: { ...flow, concurrency }, waitMs })),
   ];
 }
@@ -175,15 +176,19 @@ export function workersOfRun(
  */
 export function workerOfConsume(
   options: ConsumeOptions,
-  client: ResolvedOptions,
+  clientOptions: ResolvedOptions,
   transport: Transport,
 ): [ConsumeOptions, WorkerOptions] {
-  const checked = checkOptions(options, CONSUME_CHECKS);
-  const { queue = client.queue, waitMs = client.pollTimeoutMs, maxMessages = Infinity } = checked;
-  const flow = flowOf(checked, client);
+  const validated = checkOptions(options, CONSUME_CHECKS);
+  const {
+    queue = clientOptions.queue,
+    waitMs = clientOptions.pollTimeoutMs,
+    maxMessages = Infinity,
+  } = validated;
+  const flow = flowOf(validated, clientOptions);
   assertKeys(flow, transport);
-  assertFair(flow, transport, Boolean(client.companion), [queue]);
-  return [checked, { queue, flow, waitMs, untilEmpty: true, maxMessages }];
+  assertFair(flow, transport, Boolean(clientOptions.companion), [queue]);
+  return [validated, { queue, flow, waitMs, untilEmpty: true, maxMessages }];
 }
 
 /**

@@ -1,5 +1,5 @@
 /**
- * Lets `shutdownSignal` learn which clients its signal stops, so that it can report on them.
+ * Tells the abort signal from `shutdownSignal` which clients it stops, so it can report on them.
  *
  * @module
  */

@@ -40,29 +40,30 @@ const CONNECT_TIMEOUT_MS = 30_000;
 export class Connection {
   /** True while the transport is open and has not reported a lost connection. */
   up = false;
-  /** Counts the connects, so that callers can disregard failures on an earlier connection. */
+  /** How often the connection has come up. Lets callers ignore an earlier connection's failures. */
   connects = 0;
   /** True once an attempt to open the transport has succeeded. */
   opened = false;
   /**
-   * A disconnected transport may refuse a call without any I/O. Without this yield to the event
-   * loop, a caller that retries immediately would block the reconnect timer forever.
+   * Lets a caller yield to the event loop after a failure. A disconnected transport may refuse a
+   * call without any I/O, so a loop of immediate retries would block the reconnect timer forever.
    */
   readonly yieldAfterFailure: EventLoopYield;
   readonly #transport: Transport;
   readonly #clock: Clock;
   readonly #random: () => number;
-  readonly #hub: EventHub;
-  readonly #closing: AbortController = new AbortController();
+  readonly #eventHub: EventHub;
+  readonly #closeController: AbortController = new AbortController();
   /**
    * One controller for each pending `ready`, which `close` aborts. They do not all listen to
-   * `#closing`, because Node takes O(n) time to add the n-th listener to a signal.
+   * `#closeController`, because Node takes O(n) time to add the n-th listener to a signal.
    */
   readonly #readyWaits: Set<AbortController> = new Set();
   /** One controller for each pending `backOff`. The next `connected` event aborts them. */
-  readonly #backOffs: Set<AbortController> = new Set();
+  readonly #backoffWaits: Set<AbortController> = new Set();
   /** Resolved at the next lost connection or failed attempt to connect. */
-  #nextDown: PromiseWithResolvers<void> | undefined;
+  #nextOutage: PromiseWithResolvers<void> | undefined;
+  /** The attempt to open that concurrent callers of `ready` share, or null between attempts. */
   #currentAttempt: Promise<void> | null = null;
   /**
    * The error of the last failed attempt or disconnect. `ready` throws it if it is aborted during
@@ -76,12 +77,12 @@ export class Connection {
     transport: Transport,
     clock: Clock,
     random: () => number,
-    hub: EventHub,
+    eventHub: EventHub,
   ) {
     this.#transport = transport;
     this.#clock = clock;
     this.#random = random;
-    this.#hub = hub;
+    this.#eventHub = eventHub;
     this.yieldAfterFailure = new EventLoopYield(clock);
   }
 
@@ -97,17 +98,19 @@ export class Connection {
    * is not reset after a reconnect.
    */
   get down(): Promise<void> {
-    return this.trouble ? Promise.resolve() : (this.#nextDown ??= Promise.withResolvers()).promise;
+    return this.trouble
+      ? Promise.resolve()
+      : (this.#nextOutage ??= Promise.withResolvers()).promise;
   }
 
   /** True once `close` has been called. */
   get closed(): boolean {
-    return this.#closing.signal.aborted;
+    return this.#closeController.signal.aborted;
   }
 
   /** Aborted by `close`. */
   get closing(): AbortSignal {
-    return this.#closing.signal;
+    return this.#closeController.signal;
   }
 
   /**
@@ -131,14 +134,14 @@ export class Connection {
    */
   async ready(signal: AbortSignal): Promise<void> {
     if (!this.opened) {
-      const wait = new AbortController();
-      const abort = (): void => wait.abort();
-      this.#readyWaits.add(wait);
-      signal.addEventListener("abort", abort, { once: true });
-      if (signal.aborted || this.closed) abort();
-      await this.#retryUntilOpened(signal, wait.signal).finally(() => {
-        signal.removeEventListener("abort", abort);
-        this.#readyWaits.delete(wait);
+      const abortedOrClosed = new AbortController();
+      const abortWait = (): void => abortedOrClosed.abort();
+      this.#readyWaits.add(abortedOrClosed);
+      signal.addEventListener("abort", abortWait, { once: true });
+      if (signal.aborted || this.closed) abortWait();
+      await this.#retryUntilOpened(signal, abortedOrClosed.signal).finally(() => {
+        signal.removeEventListener("abort", abortWait);
+        this.#readyWaits.delete(abortedOrClosed);
       });
     }
     this.throwIfClosed();
@@ -146,17 +149,17 @@ export class Connection {
 
   /** Sleeps after a failure. It wakes early if `signal` aborts or the connection comes up. */
   async backOff(ms: number, signal: AbortSignal): Promise<void> {
-    const connected = new AbortController();
-    this.#backOffs.add(connected);
-    const wakeUp = firstOf([signal, connected.signal]);
+    const wakeOnConnect = new AbortController();
+    this.#backoffWaits.add(wakeOnConnect);
+    const wakeUp = firstOf([signal, wakeOnConnect.signal]);
     await sleep(this.#clock, ms, wakeUp.signal);
     wakeUp.end();
-    this.#backOffs.delete(connected);
+    this.#backoffWaits.delete(wakeOnConnect);
   }
 
   /** The retry loop of `ready`. `abortedOrClosed` aborts with `signal`, and also at `close`. */
   async #retryUntilOpened(signal: AbortSignal, abortedOrClosed: AbortSignal): Promise<void> {
-    for (let failures = 1; !this.opened; failures++) {
+    for (let attemptNumber = 1; !this.opened; attemptNumber++) {
       this.throwIfClosed();
       let attemptError: Error;
       try {
@@ -168,15 +171,15 @@ export class Connection {
         attemptError = asError(error);
       }
       this.throwIfClosed();
-      // An earlier attempt may have succeeded late, and so caused this attempt to be refused.
+      // A timed-out attempt may have succeeded late, which can be why this attempt was refused.
       if (this.opened) return;
       const action = `connect to '${this.#transport.name}'`;
       const fatalError = finalError(attemptError, action) ?? programError(action, attemptError);
       if (fatalError !== undefined) throw fatalError;
       if (!signal.aborted) {
-        this.#nextDown?.resolve();
-        this.#hub.emit({ level: "warn", type: "disconnected", error: attemptError });
-        await this.backOff(backOffMs(failures, this.#random()), abortedOrClosed);
+        this.#nextOutage?.resolve();
+        this.#eventHub.emit({ level: "warn", type: "disconnected", error: attemptError });
+        await this.backOff(backOffMs(attemptNumber, this.#random()), abortedOrClosed);
       }
       if (signal.aborted) throw attemptError;
     }
@@ -184,8 +187,8 @@ export class Connection {
 
   /** Aborts every `ready`, and disconnects. The caller aborts `signal` after `remainingMs`. */
   async close(signal: AbortSignal, remainingMs: number): Promise<void> {
-    this.#closing.abort();
-    for (const wait of this.#readyWaits) wait.abort();
+    this.#closeController.abort();
+    for (const readyWait of this.#readyWaits) readyWait.abort();
     this.yieldAfterFailure.close();
     // A pending open still owns a half-made connection, so give it time to finish first.
     if (this.#pendingOpens.size > 0 && remainingMs >= MIN_TIME_TO_AWAIT_OPEN_MS) {
@@ -222,36 +225,36 @@ export class Connection {
     await withTimeout(
       OPEN_TIMEOUT_MS,
       this.#clock,
-      this.#closing.signal,
+      this.#closeController.signal,
       (signal) => this.#trackOpen(promiseOf(() => this.#transport.open(context, { signal }))),
       () => new ConnectionError(`Cannot connect to '${this.#transport.name}': no answer in time`),
     );
   }
 
   /** Tracks a call of `transport.open`. Its success counts even after the attempt has timed out. */
-  #trackOpen(opening: Promise<void>): Promise<void> {
-    const tracked = opening.then(() => {
+  #trackOpen(openCall: Promise<void>): Promise<void> {
+    const pendingOpen = openCall.then(() => {
       if (this.closed) return;
       this.opened = true;
       this.#onTransportEvent({ type: "connected" });
-    }).finally(() => this.#pendingOpens.delete(tracked));
-    this.#pendingOpens.add(tracked);
-    return tracked;
+    }).finally(() => this.#pendingOpens.delete(pendingOpen));
+    this.#pendingOpens.add(pendingOpen);
+    return pendingOpen;
   }
 
   #onTransportEvent(event: TransportEvent): void {
     if (event.type === "warning") {
-      return this.#hub.emit({ level: "warn", ...event });
+      return this.#eventHub.emit({ level: "warn", ...event });
     }
     const isUp = event.type === "connected";
     if (isUp === this.up) return;
     this.up = isUp;
     if (isUp) {
       this.connects++;
-      for (const backOff of this.#backOffs) backOff.abort();
-    } else this.#nextDown?.resolve();
+      for (const backoffWait of this.#backoffWaits) backoffWait.abort();
+    } else this.#nextOutage?.resolve();
     this.#lastError = event.type === "connected" ? undefined : event.error;
-    this.#hub.emit(
+    this.#eventHub.emit(
       event.type === "connected" ? { level: "info", type: "connected" } : {
         level: this.closed ? "info" : "warn",
         type: "disconnected",

@@ -18,17 +18,17 @@ const PROGRAM_ERROR_NAMES: readonly string[] = ["TypeError", "ReferenceError", "
 const NETWORK_FAILURE_MESSAGE =
   /^(fetch failed|failed to fetch|load failed|terminated|error (sending|reading)|network ?error)|\b(connection|socket) (was |is )?(closed|lost|reset|refused|error)|unable to connect/i;
 
-/** The platform's codes for an invalid call. Others, such as `ECONNRESET`, mean the network. */
+/** The platform's codes for an invalid call. Others, such as `ECONNRESET`, are network faults. */
 const INVALID_CALL_CODE = /^ERR_(INVALID_(ARG|URL|THIS)|MISSING_ARGS|OUT_OF_RANGE|SOCKET_BAD_PORT)/;
 
 /** Maximum number of errors that are examined in a chain of `cause`s. */
-const MAX_CAUSES = 8;
+const MAX_CAUSE_DEPTH = 8;
 
-/** A worker stops after this many program errors in a row. */
-const MAX_UNWRAPPED_IN_A_ROW = 3;
+/** A worker stops after this many consecutive program errors that were thrown directly. */
+const MAX_UNWRAPPED_PROGRAM_ERRORS = 3;
 
-/** The limit if the transport wraps them as connection errors. It allows up to 51 s of backoff. */
-const MAX_WRAPPED_IN_A_ROW = 10;
+/** The limit for program errors that a transport has wrapped. It allows up to 51 s of backoff. */
+const MAX_WRAPPED_PROGRAM_ERRORS = 10;
 
 /** This library's error codes for a caller's mistake, which a retry cannot fix. */
 const MISUSE_CODES: readonly string[] = ["closed", "invalid_option", "unsupported"];
@@ -39,8 +39,9 @@ const MISUSE_CODES: readonly string[] = ["closed", "invalid_option", "unsupporte
  * @param action What failed, for instance `connect to 'redis'`.
  */
 export function finalError(error: Error, action: string): Error | undefined {
+  // `orUndefined` guards the reads below, because a getter of a foreign error may throw.
   const missingPermission = permissionError(action, error);
-  // Keep an error that is already fatal or already names the missing Deno flag.
+  // Do not replace an error that is already fatal, or already names the missing Deno flag.
   const isAlreadyExplained = orUndefined(() =>
     isA(error, ConnectionError) && (error.fatal || error.message.includes("--allow-"))
   );
@@ -60,12 +61,12 @@ export function finalError(error: Error, action: string): Error | undefined {
  */
 export function programError(action: string, error: unknown): ConnectionError | undefined {
   let cause = error;
-  for (let depth = 0; depth < MAX_CAUSES && cause !== undefined; depth++) {
+  for (let depth = 0; depth < MAX_CAUSE_DEPTH && cause !== undefined; depth++) {
     const name = typeNameOf(cause);
     if (PROGRAM_ERROR_NAMES.includes(name)) {
       if (isNetworkFailure(cause)) return undefined;
-      const text = `Cannot ${action}: the program has an error: ${name}: ${messageOf(cause)}`;
-      return new ConnectionError(text, { fatal: true, cause });
+      const message = `Cannot ${action}: the program has an error: ${name}: ${messageOf(cause)}`;
+      return new ConnectionError(message, { fatal: true, cause });
     }
     cause = orUndefined(() => (cause as Error).cause);
   }
@@ -86,11 +87,13 @@ export class ProgramErrors {
    */
   lasting(action: string, error: Error, earlierFailures: number): ConnectionError | undefined {
     const fatalError = programError(action, error);
-    // This class is not notified of successes, so `earlierFailures` is what resets the count.
+    // Successes are not reported here, but they zero `earlierFailures`, which resets the count.
     this.#consecutiveCount = fatalError === undefined
       ? 0
       : Math.min(this.#consecutiveCount, earlierFailures) + 1;
-    const limit = fatalError?.cause === error ? MAX_UNWRAPPED_IN_A_ROW : MAX_WRAPPED_IN_A_ROW;
+    const limit = fatalError?.cause === error
+      ? MAX_UNWRAPPED_PROGRAM_ERRORS
+      : MAX_WRAPPED_PROGRAM_ERRORS;
     return this.#consecutiveCount >= limit ? fatalError : undefined;
   }
 }

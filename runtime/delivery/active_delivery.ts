@@ -27,7 +27,7 @@
  * A delivery is `running` during a _run_: one pass through its plugins and handler, or through its
  * `onFinalFailure` _hook_. It is `deciding` once it has an outcome, `settling` until the broker
  * answers, and `gone` when it is settled, lost or given up. Apart from `arrived`, the other states
- * are _waits_, which `waits.ts` explains.
+ * are _waits_, which `waits.ts` explains. A _lease_ is the broker's time limit on the delivery.
  *
  * @module
  */
@@ -58,7 +58,7 @@ export interface Placement {
   readonly key?: string | undefined;
   /** True if the user's key function has computed `key`. */
   readonly hasComputedKey?: boolean;
-  /** The key for each rate limit. Absent or empty if no limit is set, or no handler will run. */
+  /** The message's key for each rate limit. Absent or empty without limits or a handler to run. */
   readonly limitKeys?: readonly (string | undefined)[];
   /** Warns if decrypting the payload changes one of the message's keys. */
   readonly checkKeys?: ((encrypted: unknown, decrypted: unknown) => void) | undefined;
@@ -104,7 +104,10 @@ export class ActiveDelivery {
   outcome: Outcome | undefined;
   /** The current run, or else the latest one. */
   run: Run | undefined;
-  /** The number of runs that hit a 429 or a rate limit, or failed as a circuit breaker's probe. */
+  /**
+   * The number of runs that an HTTP 429 or a rate limit refused, or that failed while testing
+   * whether a circuit breaker can close.
+   */
   turnedAway = 0;
   /** The number of runs that ended with a `RerunError`. */
   rerunCount = 0;
@@ -112,17 +115,17 @@ export class ActiveDelivery {
   // Written by the Backlog. RateLimits may also postpone `chargePoint`, and HandlerSlots resets it.
   /** When the next run is charged to the rate limits. It returns to `atStart` after the charge. */
   chargePoint: ChargePoint = "atStart";
-  /** The batch that the delivery is waiting in. */
+  /** The batch that the delivery is waiting in, until that batch starts. */
   batch: object | undefined;
 
   // Written by the Settler.
-  /** True once the client's jobs know that the message is being dead-lettered or dropped. */
+  /** True once the client's `Jobs` was notified that the message is dead-lettered or dropped. */
   isEndTold = false;
-  /** How long the delivery has waited in the worker for its local delay. */
+  /** How much of a retry's or release's delay the delivery has already spent in the worker. */
   waitedMs = 0;
   /**
-   * If the queue is too full for a retry's copy, the worker keeps the delivery and retries it
-   * itself. This is the attempt count that the copy would have carried, or else 0.
+   * A retry may publish a copy of the message. If the queue is too full, the worker keeps the
+   * delivery and retries locally. This is the attempt count the copy would have had, or else 0.
    */
   keptAttempts = 0;
 
@@ -155,6 +158,7 @@ export class ActiveDelivery {
     this.#adjustTally(1);
   }
 
+  /** Adds the delivery to the totals of its current wait, if any, or subtracts it from them. */
   #adjustTally(sign: 1 | -1): void {
     const { wait } = this;
     if (wait === undefined) return;
@@ -191,7 +195,7 @@ export class ActiveDelivery {
     return this.keptAttempts > 0 || this.finalFailure !== undefined;
   }
 
-  /** True from the start of a run until the run has an outcome or the delivery must wait. */
+  /** True while the delivery is `running`, or is waiting for a write that follows its handler. */
   get isAtWork(): boolean {
     return this.#state === "running" || this.wait?.keeper === "slots";
   }
@@ -213,8 +217,8 @@ export class ActiveDelivery {
       queue: this.delivery.queue,
       urn,
       messageId,
-      // `reconciled` counts the earlier deliveries. A `neverSettled` message is blamed for crashes
-      // and runs no handler, so this delivery adds no attempt.
+      // `reconciled` is the number of earlier deliveries. `neverSettled` means that the message is
+      // blamed for crashing workers. It then runs no handler, so this delivery adds no attempt.
       attempt: Math.min(reconciled + (neverSettled ? 0 : 1), Number.MAX_SAFE_INTEGER),
     };
   }

@@ -29,6 +29,7 @@ const MIN_STRAGGLER_WAIT_MS = 1_000;
 
 /** The part of an `ActiveDelivery` that a batch needs. */
 export interface BatchMember {
+  /** The member's pass through its plugins and handler. `reason` is set once that is aborted. */
   readonly run:
     | { readonly reason?: Error | undefined; pauseTimeout(startsOver: true): () => void }
     | undefined;
@@ -37,8 +38,8 @@ export interface BatchMember {
 /** The part of `HandlerSlots` that a batch needs. */
 export interface BatchOwner {
   /**
-   * If handlers have kept the event loop busy for too long, returns a wait for its next turn. The
-   * member's timeout is suspended meanwhile.
+   * If handlers have kept the event loop busy for too long, returns a promise that resolves after
+   * yielding to the loop. The member's timeout is suspended meanwhile.
    */
   yieldBeforeHandler(member: BatchMember, run?: BatchMember["run"]): Promise<void> | undefined;
   /** Runs `work` so that its publishes are attributed to the handler of these messages. */
@@ -62,7 +63,7 @@ interface Arrival {
   readonly member: BatchMember;
   readonly data: unknown;
   readonly ctx: MessageContext;
-  /** Undefined inside a user's middleware, whose changes to the data cannot be repeated. */
+  /** Undefined if a user's middleware ran, because its changes to the data cannot be repeated. */
   readonly reread: Reread | undefined;
   /** The async context of the member's plugins, which includes its trace. */
   readonly context: RunInContext;
@@ -81,17 +82,17 @@ export class BatchCall {
   readonly #arrivals: Map<BatchMember, Arrival> = new Map();
   /** The members that will run again, with their errors. See `runsAgain`. */
   readonly #reruns: [BatchMember, unknown][] = [];
-  /** The worker's async context. A shared call must not run in the last arrival's context. */
+  /** The worker's async context. Otherwise a shared call would inherit the last arrival's. */
   #inWorkerContext: RunInContext = captureContext();
-  #isCalling = false;
-  #hasCalled = false;
+  #isCallInProgress = false;
+  #hasCalledHandler = false;
   /**
-   * True if no arrival could be taken for a call, as when all must follow a straggler. No call is
-   * tried until the next `join` or `leave`.
+   * True if the last try found no arrival that may run, as when all must follow a straggler. No
+   * call is tried until the next `join` or `leave`.
    */
   #awaitsJoinOrLeave = false;
   #stragglerDeadline: Deadline | undefined;
-  #starts: BatchStarts<BatchMember> | undefined;
+  #reservations: BatchStarts<BatchMember> | undefined;
 
   constructor(
     route: BatchRoute,
@@ -105,16 +106,21 @@ export class BatchCall {
     this.#owner = owner;
   }
 
-  /** Returns the rate limit reservations. The first member to ask takes them over for the batch. */
-  reservations(hold: HoldReservation<BatchMember>): BatchStarts<BatchMember> {
-    return this.#starts ??= new BatchStarts(this.#members, hold);
+  /** Returns the members' rate limit reservations. The first call takes them over for the batch. */
+  reservations(holdReservation: HoldReservation<BatchMember>): BatchStarts<BatchMember> {
+    return this.#reservations ??= new BatchStarts(this.#members, holdReservation);
   }
 
   /** Stands in for a member's handler. Resolves or rejects with that member's result. */
-  join(active: BatchMember, data: unknown, ctx: MessageContext, reread?: Reread): Promise<void> {
+  join(
+    joiningMember: BatchMember,
+    data: unknown,
+    ctx: MessageContext,
+    reread?: Reread,
+  ): Promise<void> {
     const result = Promise.withResolvers<void>();
-    this.#arrivals.set(active, {
-      member: active,
+    this.#arrivals.set(joiningMember, {
+      member: joiningMember,
       data,
       ctx: ctx.keepingTrace(),
       reread,
@@ -130,20 +136,20 @@ export class BatchCall {
    * Records that a member keeps its position and will run again. Later members of its ordering unit
    * must wait for it, so those that have not reached the handler yet get the same error.
    */
-  runsAgain(active: BatchMember, error: unknown): void {
-    this.#reruns.push([active, error]);
+  runsAgain(member: BatchMember, error: unknown): void {
+    this.#reruns.push([member, error]);
   }
 
-  /** Removes a member whose run is over. Returns true if it was the last one. */
-  leave(active: BatchMember): boolean {
-    this.#members.delete(active);
-    this.#starts?.stopAwaiting(active);
-    const arrival = this.#arrivals.get(active);
-    this.#arrivals.delete(active);
+  /** Removes a member whose run is over. Returns true if the batch is now empty. */
+  leave(member: BatchMember): boolean {
+    this.#members.delete(member);
+    this.#reservations?.stopAwaiting(member);
+    const arrival = this.#arrivals.get(member);
+    this.#arrivals.delete(member);
     // Wait a microtask. A shutdown removes all members in one tick, and no call should start
     // between them. Also, an aborted run's `reason` is set only after this method returns.
     void Promise.resolve().then(() => {
-      arrival?.result.reject(active.run!.reason);
+      arrival?.result.reject(member.run!.reason);
       this.#awaitsJoinOrLeave = false;
       this.#callWhenReady();
     });
@@ -152,12 +158,12 @@ export class BatchCall {
   }
 
   #callWhenReady(): void {
-    if (this.#isCalling || this.#awaitsJoinOrLeave || this.#arrivals.size === 0) return;
+    if (this.#isCallInProgress || this.#awaitsJoinOrLeave || this.#arrivals.size === 0) return;
     if (this.#arrivals.size === this.#members.size) return void this.#callWithArrivals();
     // A plugin may hold a member until the others have finished, for instance because it needs a
-    // connection that they occupy. So call without the stragglers after a while. Only the first
-    // wait has a minimum, because repeated long waits would use up the other members' timeouts.
-    const minWaitMs = this.#hasCalled ? 0 : MIN_STRAGGLER_WAIT_MS;
+    // connection that they occupy. So after a while, call the handler without the stragglers. Only
+    // the first wait has a minimum, because repeated long waits would use up the members' timeouts.
+    const minWaitMs = this.#hasCalledHandler ? 0 : MIN_STRAGGLER_WAIT_MS;
     const waitMs = Math.max(this.#route.maxWaitMs, minWaitMs);
     this.#stragglerDeadline ??= this.#deadlines.add(waitMs, () => void this.#callWithArrivals());
   }
@@ -165,39 +171,40 @@ export class BatchCall {
   async #callWithArrivals(): Promise<void> {
     this.#deadlines.remove(this.#stragglerDeadline);
     this.#stragglerDeadline = undefined;
-    this.#isCalling = true;
+    this.#isCallInProgress = true;
     await this.#inWorkerContext(async () => {
       // A captured context can be used only once, so capture it again for the next call.
       this.#inWorkerContext = captureContext();
-      const arrivals = this.#takeInOrder();
+      const arrivals = this.#takeRunnableArrivals();
       this.#awaitsJoinOrLeave = arrivals.length === 0;
-      this.#hasCalled ||= arrivals.length > 0;
+      this.#hasCalledHandler ||= arrivals.length > 0;
       if (arrivals.length === 1) await this.#runAlone(arrivals[0]!);
       else if (arrivals.length > 1) {
         const contexts = arrivals.map(({ ctx }) => ctx);
+        // Each member has its own trace, so the shared call runs outside all of them, in `ROOT`.
         await this.#owner.runAsBatchHandler(
           contexts,
           () => within(ROOT, () => this.#runTogether(arrivals)),
         );
       }
     });
-    this.#isCalling = false;
+    this.#isCallInProgress = false;
     this.#callWhenReady();
   }
 
   /**
-   * Calls the handler with several items. One bad item must not dead-letter them all, so if the
-   * handler throws, each member that would fail for good runs again alone.
+   * Calls the handler with several items. If it throws, one bad item must not dead-letter them all.
+   * So each member that would not be retried runs again alone, with a fresh timeout.
    */
   async #runTogether(arrivals: readonly Arrival[]): Promise<void> {
     const { errors, thrown } = await this.#invokeHandler(arrivals);
     // The items' timeouts expire slightly apart. A handler that returns when the first expires has
     // not processed the other items, so they time out too.
     if (thrown === undefined && arrivals.some(hasTimedOut)) {
-      const unfinished = arrivals.filter((arrival) =>
+      const unfinishedArrivals = arrivals.filter((arrival) =>
         !errors.has(arrival) && this.#members.has(arrival.member)
       );
-      await this.#owner.timeOutNow(unfinished.map(({ member }) => member));
+      await this.#owner.timeOutNow(unfinishedArrivals.map(({ member }) => member));
     }
     const hasFailure = errors.size > 0 || thrown !== undefined;
     // Any of these errors may quote personal data from any item, so redact the data of all items.
@@ -212,14 +219,14 @@ export class BatchCall {
         arrival.result.reject(redact!(thrown.error));
       } else toRunAlone.push([arrival, arrival.member.run!.pauseTimeout(true)]);
     }
-    let waitRequest: Failure | undefined;
+    let waitFailure: Failure | undefined;
     for (const [arrival, resumeTimeout] of toRunAlone) {
       resumeTimeout();
-      if (waitRequest !== undefined) arrival.result.reject(redact!(waitRequest.error));
+      if (waitFailure !== undefined) arrival.result.reject(redact!(waitFailure.error));
       else {
         const failure = await this.#runAlone(arrival, arrival.reread);
         // If a service is down or asks for a wait, spare it a request for each remaining member.
-        if (failure !== undefined && asksToWait(failure.error)) waitRequest = failure;
+        if (failure !== undefined && asksToWait(failure.error)) waitFailure = failure;
       }
     }
   }
@@ -234,9 +241,9 @@ export class BatchCall {
    * member's run is aborted, in case the handler hangs.
    */
   async #runAlone(arrival: Arrival, reread?: Reread): Promise<Failure | undefined> {
-    const { member, ctx, context, result } = arrival;
+    const { member, ctx, context: inPluginContext, result } = arrival;
     let failure: Failure | undefined;
-    const running = context(async () => {
+    const handlerCall = inPluginContext(async () => {
       if (member.run!.reason) return result.reject(member.run!.reason);
       try {
         const item = reread ? await withFreshData(arrival, reread) : arrival;
@@ -248,7 +255,7 @@ export class BatchCall {
       if (failure === undefined) result.resolve();
       else result.reject(failure.error);
     });
-    await firstOf(running, ctx.signal, () => {});
+    await firstOf(handlerCall, ctx.signal, () => {});
     return failure;
   }
 
@@ -263,11 +270,11 @@ export class BatchCall {
       ctx: arrival.ctx,
       fail(error = new Error("the batch handler failed this item")): void {
         if (!hasHandlerFinished) return void errors.set(arrival, error);
-        const why = "its batch handler has ended, so it is settled already";
-        throw new BabelQueueError("closed", `Cannot fail '${arrival.ctx.messageId}': ${why}`);
+        const detail = "its batch handler has ended, so it is settled already";
+        throw new BabelQueueError("closed", `Cannot fail '${arrival.ctx.messageId}': ${detail}`);
       },
     }));
-    let signal: AbortSignal | undefined;
+    let batchSignal: AbortSignal | undefined;
     try {
       let eventLoopTurn: Promise<void> | undefined;
       for (const { member } of arrivals) {
@@ -278,10 +285,10 @@ export class BatchCall {
       if (eventLoopTurn && arrivals.every(({ member }) => member.run!.reason)) {
         throw arrivals[0]!.member.run!.reason;
       }
-      this.#starts?.called(arrivals.map(({ member }) => member));
+      this.#reservations?.called(arrivals.map(({ member }) => member));
       await this.#route.handler(items, {
         get signal(): AbortSignal {
-          return signal ??= whenAllAborted(arrivals.map(({ ctx }) => ctx.signal));
+          return batchSignal ??= whenAllAborted(arrivals.map(({ ctx }) => ctx.signal));
         },
       });
       return { errors };
@@ -294,26 +301,26 @@ export class BatchCall {
 
   /**
    * Removes and returns the arrivals that may run now. An arrival that must follow a straggler
-   * stays, and one that must follow a member that will run again is rejected.
+   * stays for a later call. If it must follow a member in `#reruns`, it gets that member's error.
    */
-  #takeInOrder(): Arrival[] {
+  #takeRunnableArrivals(): Arrival[] {
     const owner = this.#owner;
-    const taken: Arrival[] = [];
+    const runnable: Arrival[] = [];
     const heldBack: BatchMember[] = [];
-    for (const active of this.#members) {
-      const arrival = this.#arrivals.get(active);
-      if (arrival === undefined || heldBack.some((other) => owner.follows(active, other))) {
-        heldBack.push(active);
+    for (const member of this.#members) {
+      const arrival = this.#arrivals.get(member);
+      if (arrival === undefined || heldBack.some((other) => owner.follows(member, other))) {
+        heldBack.push(member);
         continue;
       }
-      this.#arrivals.delete(active);
-      const rerunAhead = this.#reruns.find(([other]) => owner.follows(active, other));
-      if (rerunAhead !== undefined) {
-        heldBack.push(active);
-        arrival.result.reject(rerunAhead[1]);
-      } else taken.push(arrival);
+      this.#arrivals.delete(member);
+      const blockingRerun = this.#reruns.find(([other]) => owner.follows(member, other));
+      if (blockingRerun !== undefined) {
+        heldBack.push(member);
+        arrival.result.reject(blockingRerun[1]);
+      } else runnable.push(arrival);
     }
-    return taken;
+    return runnable;
   }
 }
 
@@ -327,7 +334,7 @@ function hasTimedOut({ ctx }: Arrival): boolean {
   return reason !== undefined && isA(reason, HandlerTimeoutError);
 }
 
-/** Decodes a member's data again, because the failed call may have changed it. */
+/** Decodes a member's data again, because the failed batch call may have mutated it. */
 async function withFreshData(arrival: Arrival, reread: Reread): Promise<Arrival> {
   const { ctx } = arrival;
   const { payload, data } = await reread();

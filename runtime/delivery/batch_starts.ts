@@ -1,8 +1,8 @@
 /**
  * Charges the messages of a batch, its _members_, to the local rate limits (those without a store).
  *
- * Each member has reserved a _start_. A limit regains that start one period after it is charged. If
- * members were charged one by one, capacity would return in a trickle and later batches would be
+ * Each member has reserved a _start_, a permit to run. A limit regains a start one period after it
+ * is charged. Charging members one by one would return capacity in a trickle and keep later batches
  * small. So they are charged at the same instant, including members that have left meanwhile.
  *
  * @module
@@ -11,33 +11,33 @@
 /** Takes over a member's reservation, and returns the function that charges it. */
 export type HoldReservation<Member> = (member: Member) => () => void;
 
-/** The reservations of one batch. None is charged while its member awaits the user's code. */
+/** The reservations of one batch. A member is not charged before it reaches user code or leaves. */
 export class BatchStarts<Member> {
-  /** The function that charges each member, until it has been called. */
+  /** For each member that has not been charged yet, the function that charges it. */
   readonly #pendingCharges: Map<Member, () => void>;
   /** The members that are still in the batch and have not reached the user's code. */
-  readonly #awaitingUserCode: Set<Member>;
+  readonly #membersBeforeUserCode: Set<Member>;
 
-  constructor(members: ReadonlySet<Member>, hold: HoldReservation<Member>) {
-    this.#pendingCharges = new Map([...members].map((member) => [member, hold(member)]));
-    this.#awaitingUserCode = new Set(members);
+  constructor(members: ReadonlySet<Member>, holdReservation: HoldReservation<Member>) {
+    this.#pendingCharges = new Map([...members].map((member) => [member, holdReservation(member)]));
+    this.#membersBeforeUserCode = new Set(members);
   }
 
   /** Records that a member has entered a user's middleware, or has left the batch. */
   stopAwaiting(member: Member): void {
-    this.#awaitingUserCode.delete(member);
-    if (this.#awaitingUserCode.size === 0) this.#chargeReadyMembers();
+    this.#membersBeforeUserCode.delete(member);
+    if (this.#membersBeforeUserCode.size === 0) this.#chargeReadyMembers();
   }
 
-  /** Records a call of the handler. A member that is too late for it keeps its reservation. */
+  /** Records a handler call with `members`. A member that missed the call keeps its reservation. */
   called(members: readonly Member[]): void {
-    for (const member of members) this.#awaitingUserCode.delete(member);
+    for (const member of members) this.#membersBeforeUserCode.delete(member);
     this.#chargeReadyMembers();
   }
 
   #chargeReadyMembers(): void {
     for (const [member, charge] of this.#pendingCharges) {
-      if (this.#awaitingUserCode.has(member)) continue;
+      if (this.#membersBeforeUserCode.has(member)) continue;
       this.#pendingCharges.delete(member);
       charge();
     }

@@ -18,22 +18,22 @@ export interface Choices {
   /** How to pause. Kafka only stops polling, because leaving the group would cause a rebalance. */
   readonly pause: "unsubscribe" | "stopPolling";
   /**
-   * When the worker may subscribe again. If requeued messages keep their position, they must be
-   * back first, or later messages would overtake them. On Pulsar they are back only when the old
-   * consumer closes, and a worker with a single handler waits for that.
+   * When the worker may subscribe again. If requeued messages keep their position, it waits until
+   * the broker has them back, or later messages would overtake them. Pulsar takes them back only
+   * when the old consumer closes, so a worker with a single handler waits for that close.
    */
   readonly resubscribe: "atOnce" | "afterRequeues" | "afterClose";
   /** True if a requeue waits for pending receives, whose messages come after the requeued ones. */
   readonly requeueAwaitsReceives: boolean;
   /** Maximum number of messages to prefetch. */
   readonly maxPrefetch: number;
-  /** A receive that only prefetches is worthwhile once this share of the prefetch is free. */
+  /** The fraction of the prefetch that must be free to justify a receive that only prefetches. */
   readonly refillShare: number;
   /** What happens to prefetched messages when the handlers become slow. */
   readonly excessPrefetch: "requeue" | "run";
   /**
-   * What happens to waiting messages when the worker stops. SQS and Service Bus would count a
-   * requeue as a delivery.
+   * What happens to waiting messages when the worker stops. On SQS and Service Bus they are run,
+   * because those brokers would count a requeue as a delivery.
    */
   readonly atStop: "requeue" | "run";
   /** How long a message may wait in the worker. */
@@ -41,9 +41,9 @@ export interface Choices {
   /** How long a message may wait in the worker for a failed dependency. */
   readonly maxDependencyWaitMs: number;
   /**
-   * What happens to an unordered message after a 429, or after it failed as a circuit breaker's
-   * probe. Pulsar would not redeliver a requeued message until its consumer closes, so there the
-   * message is deferred.
+   * What happens to an unordered message after an HTTP 429, or after it failed as a circuit
+   * breaker's trial run. It is kept in the worker if the broker counts requeues. On Pulsar it is
+   * deferred, because a requeued message would not be redelivered until its consumer closes.
    */
   readonly turnedAway: "keep" | "requeue" | "defer";
   /**
@@ -63,7 +63,7 @@ export interface Choices {
    * everything that waits after the suspect, or only the other suspects.
    */
   readonly isolation: "requeueAll" | "requeueSuspects";
-  /** True if the worker stays subscribed before a suspect runs. SQS cannot cancel a long poll. */
+  /** True if a suspect waits for pending receives, as on SQS, which cannot cancel a long poll. */
   readonly isolationAwaitsPolls: boolean;
   /** Where the broker counts deliveries that were never settled, which are evidence of crashes. */
   readonly crashCountSource: CrashCount;
@@ -89,8 +89,8 @@ export function choicesOf(policy: SettlementPolicy): Choices {
     refillShare: countsRequeues ? 1 : 1 / 4,
     excessPrefetch: requeuesInPlace && !staysSubscribed ? "requeue" : "run",
     atStop: countsRequeues ? "run" : "requeue",
-    // Pushed messages, as of a webhook, have a `maxHoldMs` of 0. They cannot wait for a dependency,
-    // but their other waits are bounded elsewhere. Hence `||` here and `??` below.
+    // A `maxHoldMs` of 0 marks pushed messages, such as a webhook's. `??` keeps the 0, so that they
+    // never wait for a dependency. `||` drops it, because their other waits are bounded elsewhere.
     maxWaitMs: policy.maxHoldMs || Infinity,
     maxDependencyWaitMs: policy.maxHoldMs ?? Infinity,
     turnedAway: countsRequeues ? "keep" : requeuesOnClose ? "defer" : "requeue",

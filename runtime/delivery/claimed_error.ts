@@ -7,8 +7,8 @@
 import { DeferError } from "../../core/errors.ts";
 
 /**
- * Thrown when another delivery holds a _claim_ that this one needs: the message's idempotency
- * claim, or its schedule's lease.
+ * Thrown when another delivery holds a _claim_ (a lock that expires) that this one needs: either
+ * the message's idempotency lock, or the lease that keeps a schedule's runs from overlapping.
  *
  * The claim's owner may have crashed, and an ordinary deferral would publish a copy that carries no
  * evidence of the crash. So where possible, the worker keeps the delivery unsettled instead.

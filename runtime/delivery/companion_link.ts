@@ -40,7 +40,7 @@ export interface CompanionHost {
   readonly clock: Clock;
   /** Aborted when the client disconnects. */
   readonly closing: AbortSignal;
-  /** True with `deadLetter: { stack: true }`. Error causes can hold secrets, so this is opt-in. */
+  /** True if the causes of errors may be stored (`deadLetter.stack`). They can contain secrets. */
   readonly storesCauses?: boolean | undefined;
   emit(event: BabelQueueEvent): void;
   /** Resolves when the transport is open. */
@@ -64,11 +64,11 @@ export interface CompanionWorker {
   health(): QueueHealth;
   deliveries(): Iterable<ActiveDelivery>;
   /**
-   * Returns the concurrency key that a delivery would have. Returns undefined instead of an object
-   * if the message is faulty, or is suspected of having crashed a worker.
+   * Returns the concurrency key that a delivery would have. The whole result is undefined if the
+   * message is faulty, or is a _suspect_: a message that may have crashed a worker.
    */
   keyOf(delivery: Delivery): { readonly key: string | undefined } | undefined;
-  /** Returns true while such a suspect needs the worker to hold no other messages. */
+  /** Returns true while the worker must hold no other messages, so that a suspect runs alone. */
   isIsolating(): boolean;
   /** Returns true while a rate limit keeps the next message from starting. */
   isLimited(): boolean;
@@ -79,8 +79,8 @@ export interface CompanionWorker {
 }
 
 /**
- * A message to publish. With `cancelId`, it is always stored as a timer of that name. `dueAtMs` is
- * the publish option `at`.
+ * A message to publish. If it has a `cancelId`, it is always stored as a timer with that name, so
+ * that it can be cancelled. `dueAtMs` is the time from the publish option `at`.
  */
 export type Publishable = Outgoing & { readonly cancelId?: string; readonly dueAtMs?: number };
 
@@ -93,7 +93,7 @@ export interface DeclaredSchedule {
   readonly options: ScheduleOptions;
 }
 
-/** The result of a skipped tick. It is a symbol, because a plugin can return any other value. */
+/** What `run` returns for a skipped tick. A plugin could return any value other than a symbol. */
 export const SKIPPED: unique symbol = /* @__PURE__ */ Symbol.for("bq.skipped");
 
 /** A client's interface to its companion. */
@@ -102,7 +102,7 @@ export interface CompanionLink {
     schedule(declared: DeclaredSchedule, client: ClientInternals): Promise<void>;
     unschedule(name: string): Promise<boolean>;
   };
-  /** The current failure of the store or of a release, if there is one. */
+  /** The current failure of the store, or of releasing a timer, if there is one. */
   readonly error: Error | undefined;
   /** Returns true while the broker refuses a queue's due timers. */
   isStuck(queue: string): boolean;
@@ -116,15 +116,15 @@ export interface CompanionLink {
   cancel(messageId: string, signal: AbortSignal | undefined): Promise<boolean>;
   /** Runs a handler so that its publishes are attributed to the messages with these `meta`s. */
   asHandlerOf<T>(metas: readonly unknown[], work: () => Promise<T>): Promise<T>;
-  /** Like `asHandlerOf`, for one message. A tick may have to wait for another, or be skipped. */
+  /** Like `asHandlerOf`, for one message. A tick that overlaps another may wait or be skipped. */
   run(
     active: ActiveDelivery,
     meta: unknown,
     handle: () => Promise<void>,
   ): Promise<void | typeof SKIPPED>;
   /**
-   * Returns a short wait if this client has released one of these messages and has not yet removed
-   * its timer. A crash before the removal would release the message again. It never rejects.
+   * If this client has released one of these messages but not yet removed its timer, returns a
+   * short wait that never rejects. A crash before the removal would release the message again.
    */
   removalOf(run: ActiveDelivery | readonly ActiveDelivery[]): Promise<unknown> | undefined;
   /** Records an attempt's outcome for the worker's status row. `nowMs` is by `Clock.elapsed`. */
@@ -135,8 +135,8 @@ export interface CompanionLink {
     nowMs: number,
   ): void;
   /**
-   * Chooses a settlement by calling `decideBy`. If the broker cannot provide the requested delay,
-   * it passes a policy that allows any delay, and plans a timer.
+   * Chooses a settlement by calling `decideBy` with a policy. If the broker cannot provide the
+   * requested delay, the policy allows any delay, and the message will wait in a timer.
    */
   decide(
     active: ActiveDelivery,
@@ -145,17 +145,17 @@ export interface CompanionLink {
   ): Decision;
   /** Returns the policy under which a rate-limited delivery can wait in a timer, if it can. */
   waitingPolicyOf(delivery: Delivery): SettlementPolicy | undefined;
-  /** Subscribes for a joined worker. The subscription stores the timers that `decide` plans. */
+  /** Subscribes a worker after its `join`. The subscription stores the timers from `decide`. */
   subscribe(queue: string, options: SubscribeOptions): Promise<Subscription>;
   /** Starts releasing the timers of a worker's queue, and reporting the worker's status. */
   join(worker: CompanionWorker): void;
   /** Stops what `join` has started, within about `leftMs`. */
   leave(worker: CompanionWorker, leftMs: number): Promise<void>;
-  /** Adds a queue's timers to the broker's count. */
+  /** Adds a queue's timers to the broker's count. `isCheap` allows a faster, less exact count. */
   size(queue: string, size: QueueSize, isCheap?: boolean): Promise<QueueSize>;
   /**
    * Returns the age of a queue's oldest overdue timer, or 0. With `ofLine`, returns the age of the
-   * first entries in the backlog of a fair queue instead.
+   * first entries in its _fair backlog_ instead: the messages that a fair queue keeps in the store.
    */
   overdueMs(queue: string, ofLine?: boolean): Promise<number>;
   /**
@@ -192,20 +192,23 @@ export interface CompanionSlot {
  *
  * @throws {BabelQueueError} `invalid_option` for `true` if the broker has no such store.
  */
-export function companionSlot(option: Companion | true, host: CompanionHost): CompanionSlot {
-  if (option !== true) {
-    const link = option.attach(host) as CompanionLink;
+export function companionSlot(
+  companionOption: Companion | true,
+  host: CompanionHost,
+): CompanionSlot {
+  if (companionOption !== true) {
+    const link = companionOption.attach(host) as CompanionLink;
     return { link, ready: Promise.resolve(link) };
   }
   const { name, forCompanion } = host.transport;
-  const loading = forCompanion?.ownCompanion?.() ??
+  const companionPromise = forCompanion?.ownCompanion?.() ??
     refuseOption(
       "companion",
       true,
       `redisCompanion(url), redisHttpCompanion(server), sqlCompanion(executor) or memoryCompanion(): '${name}' has no store of its own`,
     );
   const slot: CompanionSlot = {
-    ready: loading.then((companion) =>
+    ready: companionPromise.then((companion) =>
       slot.link = (companion as Companion).attach(host) as CompanionLink
     ),
   };

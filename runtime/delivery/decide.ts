@@ -19,7 +19,7 @@
  * a _companion_, a store whose timers delay messages in place of the broker.
  *
  * A _write_ is the publish that a settlement may need: of a dead letter, or of a copy to retry.
- * Policy fields that end in "off" say what happens when the user has dead-lettering off.
+ * Policy fields that end in "off" say what happens when dead-lettering is turned off.
  *
  * "Contract:" cites the numbered rules in `docs/contract/`.
  *
@@ -39,16 +39,13 @@ import type { DeadLetterReason, Settlement } from "../../transports/kit/transpor
 import type { RetryOptions, UnknownUrnStrategy } from "../api/options.ts";
 import { type Pace, releasePace, retryDelayMs, retryPace } from "../api/retry.ts";
 
-/**
- * The delivery that an outcome is about, with the time and the random source that the decision may
- * use.
- */
+/** The delivery to settle, with the time and the random number that the decision may use. */
 export interface Subject {
   /** The queue that the message was received from. */
   readonly queue: string;
   /** The body, byte for byte. */
   readonly body: Uint8Array;
-  /** `meta.queue` of a readable body. */
+  /** The envelope's `meta.queue`, if the body is readable. */
   readonly metaQueue?: string | null | undefined;
   /** The queue that the broker's own routing delivered the message to, if that is known. */
   readonly routedTo?: string | undefined;
@@ -65,8 +62,8 @@ export interface Subject {
    */
   readonly isNearLimit?: boolean | undefined;
   /**
-   * True if the message is a fresh copy that has replaced one near the broker's delivery limit. The
-   * transport requeues it as another copy.
+   * True if the message is a republished copy, made because the original was near the broker's
+   * delivery limit. To requeue it, the transport publishes another copy.
    */
   readonly isCopy?: boolean | undefined;
   /** The current time, in Unix milliseconds. */
@@ -105,7 +102,7 @@ export type Outcome =
 
 /** A write that failed. */
 export interface FailedWrite {
-  /** The settlement whose write failed. */
+  /** The settlement that needed the write, such as a dead letter. */
   readonly settlement: Settlement;
   /** The number of times that the write has failed, including this time. */
   readonly failures: number;
@@ -141,7 +138,7 @@ export interface DecideOptions {
 
 /** How and when a delivery is settled. */
 export interface Decision {
-  /** The settlement that the transport makes. */
+  /** What the transport tells the broker. */
   readonly settlement: Settlement;
   /** Milliseconds to wait in the worker before settling, with the lease extended. 0 for none. */
   readonly localDelayMs: number;
@@ -149,7 +146,7 @@ export interface Decision {
   readonly requestedMs?: number;
 }
 
-/** A retry or a release that a timer in the companion delays. */
+/** A retry or a release whose delay is provided by a timer in the companion. */
 export type TimedSettlement = Settlement & {
   /** The fallback if the timer cannot be stored: a decision that needs only the broker. */
   readonly instead?: Decision;
@@ -168,10 +165,10 @@ export const ACK: Decision = /* @__PURE__ */ Object.freeze({
  * An `ack` for any outcome but `handled` drops the message. A retry's `body` is created lazily, so
  * it costs nothing on a broker that counts attempts itself.
  *
- * @param outcome How the work ended.
- * @param subject The delivery.
- * @param policy The rules of the transport instance.
- * @param options The resolved options.
+ * @param outcome What happened to the delivery.
+ * @param subject The delivery to settle.
+ * @param policy The transport's description of how its broker settles messages.
+ * @param options The user's options, with their defaults applied.
  * @returns The settlement, and the local delay before it.
  * @throws {BabelQueueError} `invalid_envelope` when a `failed` or `unknown_urn` delivery has a
  *   body that is not a JSON object, so that no dead letter can be created. Reading the `body` of
@@ -234,17 +231,12 @@ export function decide(
   }
 }
 
-/**
- * Classifies an error from a handler: `deferred` for a `DeferError`, and otherwise `failed`.
- *
- * @param error What was thrown.
- * @returns The outcome.
- */
+/** Classifies an error from a handler: `deferred` for a `DeferError`, and otherwise `failed`. */
 export function thrownOutcome(error: unknown): Outcome {
   return { kind: codeOf(error) === "deferred" ? "deferred" : "failed", error };
 }
 
-/** Requeues a message that this worker will not finish. `unstarted` means that it only waited. */
+/** Requeues a message that this worker will not finish. It is `unstarted` if it never ran. */
 function decideRequeue(
   { shutdown: kind }: SettlementPolicy,
   unstarted: true | undefined,
@@ -259,7 +251,7 @@ function decideRequeue(
  * Returns the number of this attempt, from 1. `saturate` caps a count so that it cannot overflow.
  * Contract: C138, C139a.
  */
-function attemptNumberOf({ subject }: DecisionInput): number {
+function currentAttemptNumber({ subject }: DecisionInput): number {
   return saturate(subject.reconciled + 1);
 }
 
@@ -273,7 +265,7 @@ function decideFailure(
   error: unknown,
 ): Decision {
   const { subject, policy, options } = input;
-  const attempt = attemptNumberOf(input);
+  const attempt = currentAttemptNumber(input);
   if (endsForGood(error, attempt, options.maxAttempts)) {
     return decideFinalFailure(input, reason, error, attempt);
   }
@@ -301,47 +293,48 @@ function isNonRetriable(error: unknown): boolean {
 }
 
 /**
- * Once a message is a copy (see `decideDeferral`), the broker delays it, for up to 15 minutes. It
- * should not wait in the worker again, because a crash counts against every message held there.
+ * How a copy (see `decideDeferral`) is delayed: at the broker, for up to 15 minutes. It should not
+ * wait in the worker again, because a crash counts against every message that the worker holds.
  */
-const COPY_DELAY = { kind: "native", maxMs: 900_000 } as const;
+const COPY_DELAY_METHOD = { kind: "native", maxMs: 900_000 } as const;
 
 /**
- * Postpones a message at its handler's request. That is no failure, so `maxAttempts` does not
+ * Postpones a message at its handler's request. This is not a failure, so `maxAttempts` does not
  * apply.
  *
- * SQS and Service Bus count every delivery, and dead-letter a message at a limit of their own. Mere
- * waiting must not lead there, so near that limit the transport replaces the message with a copy,
- * which the broker counts from zero.
+ * SQS and Service Bus count every delivery, and dead-letter a message at a limit of their own. A
+ * message should not be dead-lettered just for waiting, so near that limit the transport replaces
+ * it with a copy, whose deliveries the broker counts from zero.
  */
 function decideDeferral(input: DecisionInput, error: unknown): Decision {
   const { subject, policy, options } = input;
   const requestedMs = delayOf(error, "deferred") ?? 0;
-  // It has been replaced before, so the release publishes another copy, with the delay.
+  // Releasing a message that is already a copy publishes another copy, which carries the delay.
   if (subject.isCopy) {
-    // Unlike `retryPace`, `releasePace` turns a local delay of 0 into a pause, against a busy loop.
-    const pauseMs = releasePace(0, policy.retryDelay, options.retry.maxLocalDelayMs).localDelayMs;
-    const pace = retryPace(requestedMs || pauseMs, COPY_DELAY, 0);
+    // If no delay was requested, use the pause that `releasePace` may add to prevent a busy loop.
+    const defaultDelayMs =
+      releasePace(0, policy.retryDelay, options.retry.maxLocalDelayMs).localDelayMs;
+    const pace = retryPace(requestedMs || defaultDelayMs, COPY_DELAY_METHOD, 0);
     return decisionWithPace({ kind: "release", delayMs: pace.delayMs }, pace);
   }
   const delayMethod = subject.isNearLimit ? { kind: "local" } as const : policy.retryDelay;
   const pace = releasePace(requestedMs, delayMethod, options.retry.maxLocalDelayMs);
-  // The original is replaced by a `return`, which has no delay, so this once it waits in the
-  // worker. Its handler has run, but `unstarted` is what asks the transport for the copy.
+  // The first copy is made by a `return`, which carries no delay, so this time the message waits
+  // in the worker. Its handler has run, but only `unstarted` makes the transport create the copy.
   if (subject.isNearLimit) return decisionWithPace({ kind: "return", unstarted: true }, pace);
   // A policy's releases are either "counted" as attempts, or "unbounded" in number.
   const releaseUsesNoAttempt = policy.release === "unbounded";
   if (releaseUsesNoAttempt) {
     return decisionWithPace({ kind: "release", delayMs: pace.delayMs }, pace);
   }
-  // Under this policy a requeue must carry a count, so retry without raising it.
+  // This policy counts a release as an attempt, so use a retry that keeps the current count.
   const attempts = saturate(subject.reconciled);
   return decideRetry(input, attempts, pace, () => editedBody(input, { attempts }));
 }
 
 /**
- * Finds a delay to warn of: one that a handler or the option `retry` has asked for, and that
- * Kafka's tier cuts short. Returns undefined if there is none.
+ * Returns the delay that a handler or the option `retry` has asked for, if Kafka's tier is shorter.
+ * The caller warns about it. Returns undefined otherwise.
  */
 export function cutByTier(
   outcome: Outcome,
@@ -376,8 +369,8 @@ export function delayOf(error: unknown, code: "retry_after" | "deferred"): numbe
 }
 
 /**
- * Dead-letters or drops a message that gets no further attempt. The _block_ is the member
- * `dead_letter`, which is added to the body to describe the failure.
+ * Dead-letters or drops a message that gets no further attempt. The _block_ is the `dead_letter`
+ * object that is added to the envelope to describe the failure.
  */
 function decideFinalFailure(
   input: DecisionInput,
@@ -440,7 +433,7 @@ function decideUnknownUrn(input: DecisionInput, error: Error): Decision {
       if (releaseUsesNoAttempt) {
         return decisionWithPace({ kind: "release", delayMs: pace.delayMs }, pace);
       }
-      const attempt = attemptNumberOf(input);
+      const attempt = currentAttemptNumber(input);
       if (attempt >= options.maxAttempts) {
         return decideFinalFailure(input, "unknown_urn", error, attempt);
       }
@@ -450,20 +443,20 @@ function decideUnknownUrn(input: DecisionInput, error: Error): Decision {
 }
 
 /**
- * Disposes of a body that cannot be read. Without dead letters, each broker has its own rule. The
- * contract extends `onUnknownUrn` to such a body, but "delete" only on brokers that allow it.
- * Contract: C151–C156, G31, G33.
+ * Disposes of a _poison_ message, whose body cannot be read. With dead-lettering off, each broker
+ * has its own rule. `onUnknownUrn` also applies to such a message, but "delete" does so only on
+ * brokers that allow it. Contract: C151–C156, G31, G33.
  */
 function decidePoison(input: DecisionInput, cause: string): Decision {
   const { subject, policy, options } = input;
   if (policy.poison.deletable && options.onUnknownUrn === "delete") return ACK;
   // `off` applies when the user has not asked for dead letters. `optedOut` applies when the
   // strategy asks for them, but `deadLetterQueue: null` forbids them.
-  const routeWhenOff = options.onUnknownUrn === "dead_letter"
+  const actionWhenOff = options.onUnknownUrn === "dead_letter"
     ? policy.poison.optedOut
     : policy.poison.off;
-  const route: OffRoute = writesDeadLetters(input) ? "deadLetter" : routeWhenOff;
-  switch (route) {
+  const action: OffRoute = writesDeadLetters(input) ? "deadLetter" : actionWhenOff;
+  switch (action) {
     case "deadLetter": {
       const block = poisonBlock({
         cause,
@@ -474,7 +467,7 @@ function decidePoison(input: DecisionInput, cause: string): Decision {
       return toDeadLetterQueue(input, "poison", poisonRecord(subject.body, block));
     }
     case "retry": {
-      const attempt = attemptNumberOf(input);
+      const attempt = currentAttemptNumber(input);
       if (attempt >= options.maxAttempts) return ACK;
       const requestedMs = retryDelayMs(options.retry, attempt, subject.random);
       const pace = retryPace(requestedMs, policy.retryDelay, options.retry.maxLocalDelayMs);
@@ -507,22 +500,22 @@ function decideUnsupportedVersion(input: DecisionInput, version: unknown): Decis
 }
 
 /**
- * Requeues the original message or leaves it to the broker. If the policy says "again", it first
- * repeats the write with backoff.
+ * Handles a dead letter or retry copy that could not be published: requeues the original, or leaves
+ * it to the broker. If the policy says "again", it first repeats the write with backoff.
  */
 function decideFailedWrite(
   { writeFailed: rule }: SettlementPolicy,
-  failed?: FailedWrite,
+  failedWrite?: FailedWrite,
 ): Decision {
   if (rule.kind !== "again") {
     return { settlement: { kind: rule.kind }, localDelayMs: rule.localDelayMs };
   }
-  const { localDelayMs, maxLocalDelayMs, forMs } = rule;
-  if (failed === undefined || failed.forMs >= forMs) {
+  const { localDelayMs, maxLocalDelayMs, forMs: repeatForMs } = rule;
+  if (failedWrite === undefined || failedWrite.forMs >= repeatForMs) {
     return { settlement: { kind: "return" }, localDelayMs };
   }
-  const waitMs = Math.min(localDelayMs * 2 ** (failed.failures - 1), maxLocalDelayMs);
-  return { settlement: failed.settlement, localDelayMs: waitMs };
+  const waitMs = Math.min(localDelayMs * 2 ** (failedWrite.failures - 1), maxLocalDelayMs);
+  return { settlement: failedWrite.settlement, localDelayMs: waitMs };
 }
 
 function decideRetry(
@@ -531,8 +524,7 @@ function decideRetry(
   pace: Pace,
   createBody: () => Uint8Array,
 ): Decision {
-  // Kafka without tiers has nowhere to publish a retry, so treat it as a failed write. Contract:
-  // K25.
+  // Kafka without tiers has nowhere to publish a retry, so it is a failed write. Contract: K25.
   if (input.policy.retry === "impossible") return decideFailedWrite(input.policy);
   let cachedBody: Uint8Array | undefined;
   const settlement: Settlement = {
@@ -557,17 +549,14 @@ const MAX_DESCRIPTION_LENGTH = 4096;
 
 /** Everything that a decision is made from. */
 export interface DecisionInput {
-  /** The delivery. */
   readonly subject: Subject;
-  /** The broker's rules. */
   readonly policy: SettlementPolicy;
-  /** The user's options. */
   readonly options: DecideOptions;
 }
 
 /**
- * Returns true if dead-lettering is on. A named `deadLetterQueue`, `deadLetter` or `onUnknownUrn:
- * "dead_letter"` turns it on, but `deadLetterQueue: null` overrides them. Contract: G30.
+ * Returns true if dead-lettering is on. A named `deadLetterQueue`, `deadLetter: true` or the
+ * strategy "dead_letter" turns it on, but `deadLetterQueue: null` overrides them. Contract: G30.
  */
 export function writesDeadLetters(
   { options }: {
@@ -580,8 +569,8 @@ export function writesDeadLetters(
 }
 
 /**
- * Returns a readable body with a new `attempts` and, for a dead letter, `dead_letter`. It also
- * renames the alias `urn` to `job` and drops forbidden fields, but keeps the rest. Contract: C56.
+ * Returns the body with a new `attempts` and, for a dead letter, `dead_letter`. The rest is kept,
+ * except that the field alias `urn` becomes `job` and forbidden fields are dropped. Contract: C56.
  */
 export function editedBody({ subject }: DecisionInput, edit: Omit<Edit, "canonical">): Uint8Array {
   return reemit(subject.body, { ...edit, canonical: subject.canonical === true });
@@ -624,7 +613,7 @@ export function originalQueue({ subject, policy }: DecisionInput): string {
   const { metaQueue, routedTo } = subject;
   // After a fan-out, `meta.queue` may name another service's queue.
   if (routedTo !== undefined) return routedTo;
-  const source = policy.originalQueueOf?.(subject.queue) ?? policy.originalQueue;
-  if (source === "received" || typeof metaQueue !== "string") return subject.queue;
+  const queueSource = policy.originalQueueOf?.(subject.queue) ?? policy.originalQueue;
+  if (queueSource === "received" || typeof metaQueue !== "string") return subject.queue;
   return isBlank(metaQueue) ? subject.queue : metaQueue;
 }

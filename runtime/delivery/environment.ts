@@ -23,7 +23,7 @@ import type { Tally } from "./waits.ts";
 /** What a client provides to each of its workers. */
 export interface ClientEnvironment {
   readonly transport: Pick<Transport, "policy" | "subscribe">;
-  /** Returns true if a queue's messages must keep their position, so no copy may replace one. */
+  /** Returns true if a queue's messages must keep their position, and so cannot be republished. */
   staysInPlace(queue: string): boolean;
   /** Returns the topic or address that feeds a queue, if it has one. */
   sourceOf?(queue: string): string | undefined;
@@ -36,6 +36,7 @@ export interface ClientEnvironment {
   readonly slice: TimeSlice;
   /** Coordinates how the client's queues isolate messages that may have crashed a worker. */
   readonly isolation: ClientIsolation;
+  /** The store alongside the broker that keeps timers, schedules and worker status, if any. */
   readonly companion?: CompanionSlot | undefined;
   /** The once-only warnings that have already been emitted. */
   readonly warned: Set<string>;

@@ -8,8 +8,8 @@
  * 4. `neverSettled`: the message was delivered repeatedly and never acknowledged or retried, so it
  *    is assumed to crash its workers.
  *
- * There are two kinds of evidence for 4: the broker's delivery count (`crashCountSource` says where
- * it is kept), and `delivery.crashes`, which some transports record themselves.
+ * The evidence for `neverSettled` is the broker's delivery count, or `delivery.crashes`, which some
+ * transports record themselves.
  *
  * A message that passes every check is _dispatched_ to its handler. Nothing here has an effect on
  * the broker: `decide.ts` chooses what to do about an outcome.
@@ -46,7 +46,7 @@ export interface MessageFacts {
   readonly traceId: string;
   /** `meta.queue`, or null if that is not a string. */
   readonly metaQueue: string | null;
-  /** The number of earlier deliveries, from the body's `attempts` and the broker's own count. */
+  /** The number of earlier deliveries: the body's `attempts`, combined with the broker's count. */
   readonly reconciled: number;
   /**
    * True if earlier deliveries were never settled, so the message is blamed for crashing workers.
@@ -118,7 +118,7 @@ export interface ExaminationWarning {
 /** The result of {@linkcode examine}. */
 export interface Examination {
   readonly message: MessageFacts;
-  /** The handler to run, or the delivery's outcome if no handler may run. */
+  /** What happens next: the dispatch to a handler, or the outcome if no handler may run. */
   readonly next: Dispatch | Outcome;
   readonly warnings: readonly ExaminationWarning[];
 }
@@ -138,20 +138,20 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
   }
   const exceededLimit = excessOf(bytes, rules.options.limits);
   if (exceededLimit !== null) {
-    // The body is too costly to parse. Take the URN and the id from its _frame_, the few bytes
-    // before and after `data`.
+    // The body is too costly to parse. To identify the message anyway, take its URN and id from its
+    // _frame_, the few bytes before and after `data`.
     const { urn, messageId } = frameOfBytes(bytes) ?? UNREAD;
     const message = { ...UNREAD, urn, messageId, reconciled: reconcile(null, brokerCounters) };
     return { message, next: { kind: "poison", cause: exceededLimit }, warnings: NO_WARNINGS };
   }
-  // Some brokers' contracts make an invalid number or string poison anywhere in the body. A `wide`
-  // validation therefore also looks outside `data`.
-  const wide = rules.choices.validatesAll;
-  let body = validateBody(bytes, { wide });
+  // Some brokers' contracts make an invalid number or string poison anywhere in the body. The
+  // option `wide` then extends the validation to the fields outside `data`.
+  const validatesWholeBody = rules.choices.validatesAll;
+  let body = validateBody(bytes, { wide: validatesWholeBody });
   const envelopeFields = body.route;
   const poisonReason = delivery.undecodable
     ? "unreadable to the transport"
-    : poisonCause(body, rules);
+    : findPoisonCause(body, rules);
   if (poisonReason !== null) {
     const { urn, messageId } = envelopeFields;
     // The `attempts` of a poison body is ignored, so only the broker's counters apply.
@@ -168,19 +168,19 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
   const handlerRoute = rules.router.find(urn, queue);
   // The first parse rounded large integers, and this handler wants them exact.
   if (handlerRoute?.bigint && body.inexactIntegers) {
-    body = validateBody(bytes, { bigint: true, wide });
+    body = validateBody(bytes, { bigint: true, wide: validatesWholeBody });
   }
-  const reconciled = reconcile(envelopeFields.attempts, brokerCounters);
+  const earlierDeliveries = reconcile(envelopeFields.attempts, brokerCounters);
   const maxAttempts = handlerRoute?.maxAttempts ?? rules.options.maxAttempts;
-  // A crash casts suspicion on every message in the worker. `crashVerdict` clears this one, keeps
-  // it a suspect, or names it the "cause". It needs more evidence if a blamed message would be
-  // lost, because neither our dead-letter queue nor the broker's (`keepsExhausted`) would keep it.
+  // A crash casts suspicion on every message in the worker. `crashVerdict` clears this message,
+  // keeps it a suspect, or blames it ("cause"). Blame needs more evidence if the message would then
+  // be lost, because neither our dead-letter queue nor the broker (`keepsExhausted`) would keep it.
   const keepsFailedMessages = writesDeadLetters(rules) || rules.choices.keepsExhausted;
   const verdict = handlerRoute &&
     crashVerdict(
       delivery,
       rules.choices.crashCountSource,
-      reconciled,
+      earlierDeliveries,
       maxAttempts,
       keepsFailedMessages,
     );
@@ -191,7 +191,7 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
     // The handler gets a new id for a missing or blank trace id. The body stays unchanged.
     traceId: envelopeFields.traceId ?? uuid(),
     metaQueue: envelopeFields.metaQueue,
-    reconciled,
+    reconciled: earlierDeliveries,
     neverSettled,
     maxAttempts: handlerRoute?.maxAttempts,
     retry: handlerRoute?.retry,
@@ -209,8 +209,8 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
     const suspect = verdict === "clear" ? undefined : verdict;
     return { message, next: { kind: "dispatch", route: handlerRoute, body, suspect }, warnings };
   }
-  const deliveries = Math.max(reconciled, delivery.crashes ?? 0);
-  const error = neverSettledError(envelopeFields.messageId, queue, deliveries, maxAttempts);
+  const deliveryCount = Math.max(earlierDeliveries, delivery.crashes ?? 0);
+  const error = neverSettledError(envelopeFields.messageId, queue, deliveryCount, maxAttempts);
   return { message, next: { kind: "neverSettled", error }, warnings };
 }
 
@@ -220,18 +220,18 @@ function chooseRoutingUrn(brokerUrn: string | undefined, bodyUrn: string): strin
 }
 
 /**
- * Without raw delivery, Amazon SNS wraps the envelope in a notification, whose first key is `Type`.
- * Returns advice for such a body, and an empty string for any other.
+ * Returns advice on enabling raw delivery if the body is an Amazon SNS notification, and otherwise
+ * an empty string. Without raw delivery, SNS wraps the envelope in JSON whose first key is `Type`.
  */
 function snsWrapperHint(body: Uint8Array): string {
-  const head = String.fromCharCode(...body.subarray(0, 512));
-  return /^\s*\{\s*"Type"\s*:\s*"Notification".*"TopicArn"/s.test(head)
+  const bodyPrefix = String.fromCharCode(...body.subarray(0, 512));
+  return /^\s*\{\s*"Type"\s*:\s*"Notification".*"TopicArn"/s.test(bodyPrefix)
     ? "; it is a notification of Amazon SNS: turn on raw message delivery for the subscription"
     : "";
 }
 
 /** Returns why no handler may see a body, or null if one may. */
-function poisonCause(body: Validation, rules: ExaminationRules): string | null {
+function findPoisonCause(body: Validation, rules: ExaminationRules): string | null {
   if (body.status !== "ok") return body.cause;
   if (!body.versionSupported) return "unsupported meta.schema_version";
   if (rules.choices.needsAttempts && body.missing.includes("attempts")) {

@@ -1,10 +1,10 @@
 /**
  * Reports a message that has failed for good, before it is dead-lettered or dropped.
  *
- * - A handler may have an `onFinalFailure` _hook_. `HandlerSlots` calls it in a handler slot, as
- *   one more run of the delivery, before the dead letter is built.
- * - A message can also end without a hook, for example if it cannot be decoded. `Jobs` must still
- *   record that failure, so the settler notifies the listener set by `ClientInternals.beforeEnd`.
+ * - A handler may have an `onFinalFailure` _hook_. `HandlerSlots` calls the hook as it would call a
+ *   handler, in one of the worker's `concurrency` slots, before the dead letter is built.
+ * - A message can also fail without reaching a hook, for example if it cannot be decoded. `Jobs`
+ *   must still record that failure, so it registers a listener with `ClientInternals.beforeEnd`.
  *
  * @module
  */
@@ -21,7 +21,7 @@ import type { Run } from "./run.ts";
 /** The timeout of one call of `onFinalFailure`. */
 export const HOOK_TIMEOUT_MS = 30_000;
 
-/** Returns the failure for the hook, or undefined if it is not final or the handler has no hook. */
+/** Returns the failure to pass to the hook; undefined if it is not final or there is no hook. */
 export function finalFailureOf(
   { message, delivery }: ActiveDelivery,
   outcome: Outcome,
@@ -38,9 +38,9 @@ export function finalFailureOf(
 
 /**
  * Calls the `beforeEnd` listener if this settlement removes a message that has not succeeded. The
- * listener is called at most once for each delivery.
+ * listener is called at most once for each delivery, which `active.isEndTold` records.
  *
- * @param tooLargeError Set if the message ends because its republished copy was too large.
+ * @param tooLargeError Set if the message is given up because its republished copy was too large.
  * @returns A promise that the settlement must wait for, if any.
  */
 export function notifyFailureListener(
@@ -53,8 +53,8 @@ export function notifyFailureListener(
   const { delivery: { queue, body }, message, outcome, finalFailure } = active;
   if (outcome === undefined || outcome.kind === "handled") return undefined;
   if (kind !== "ack" && kind !== "deadLetter" && kind !== "deadLetterNatively") return undefined;
-  // Only a job's handler has `around`. Its hook has already stored the failure, and may since have
-  // reused the id for a new job.
+  // Skip a job whose hook has run (only a job's route has the middleware `around`). That hook has
+  // already stored the failure, and may since have reused the id for a new job.
   if (active.isEndTold || finalFailure?.route.around) return undefined;
   active.isEndTold = true;
   const unreadableReason = outcome.kind === "poison" ? outcome.cause : "unsupported schema version";

@@ -9,11 +9,11 @@
  * ways:
  *
  * - Built-in middleware may free the slot early, unless user code is still running around it.
- * - Built-in middleware may end the run, as for a duplicate. So a rate limit can put off charging
- *   the run until it reaches user code.
+ * - Built-in middleware may end the run, for example to skip a duplicate. A rate limit can
+ *   therefore postpone charging the run until it reaches user code.
  * - When a handler's transaction is rolled back after a conflict, an error asks the worker for a
- *   _rerun_, which uses no attempt. User code may swallow that error, so it is thrown again
- *   afterwards.
+ *   _rerun_, which uses no attempt. User code may swallow that error, so the error is thrown again
+ *   when user code returns.
  *
  * @module
  */
@@ -43,15 +43,15 @@ import type { Subscription } from "../../transports/kit/transport.ts";
 interface HandlerLayer extends Pick<Plugin, "active"> {
   readonly handle: Middleware;
   /**
-   * Set for a built-in middleware with no user middleware around it. It is the unbound `handle`,
-   * which that middleware passes to `isOutermost` to find out whether it may free the slot.
+   * Set only for a built-in middleware with no user middleware around it. The value is the unbound
+   * `handle`, by which the middleware identifies itself when it asks `isOutermost`.
    */
   readonly outerBuiltIn: Middleware | undefined;
 }
 
 /**
- * The plugins and settings that every handler of a client runs with. `addPlugin` replaces each
- * array except `plugins` instead of changing it, so that a run in progress is not affected.
+ * The plugins and settings that every handler of a client runs with. `addPlugin` appends to
+ * `plugins`, but replaces the other arrays with copies, so that a run in progress is not affected.
  */
 export interface HandlerRunner {
   /** All plugins, in the order in which they were added. */
@@ -78,7 +78,7 @@ export interface HandlerRunner {
 
 /** Adds a plugin to `runner`. Running handlers and open subscriptions keep their old plugins. */
 export function addPlugin(runner: HandlerRunner, plugin: Plugin, client: ClientInternals): void {
-  const { active, check, handle, replay, subscription } = plugin;
+  const { active: isActive, check, handle, replay: replayCheck, subscription } = plugin;
   runner.plugins.push(plugin);
   if (handle) {
     const isOuterBuiltIn = isBuiltInMiddleware(handle) &&
@@ -88,13 +88,13 @@ export function addPlugin(runner: HandlerRunner, plugin: Plugin, client: ClientI
         ? handle.bind(plugin)
         : guardUserMiddleware(watchMiddleware(plugin, handle, client.emit)),
       outerBuiltIn: isOuterBuiltIn ? handle : undefined,
-      ...(active && { active: active.bind(plugin) }),
+      ...(isActive && { active: isActive.bind(plugin) }),
     };
     runner.layers = [...runner.layers, layer];
   }
   if (check) runner.checks = [...runner.checks, check.bind(plugin)];
-  if (replay) {
-    runner.replayChecks = [...runner.replayChecks, (ctx) => replay.call(plugin, ctx, client)];
+  if (replayCheck) {
+    runner.replayChecks = [...runner.replayChecks, (ctx) => replayCheck.call(plugin, ctx, client)];
   }
   if (subscription) runner.subscriptions = [...runner.subscriptions, subscription.bind(plugin)];
 }
@@ -141,10 +141,10 @@ export function contextOf(
   return new MessageContext({
     message,
     delivery: active.delivery,
-    // `placement` has the keys found on arrival. `ctx.key` is the broker's key, unless the user's
-    // key function has computed another.
+    // `placement` holds the keys that were computed when the message arrived. `ctx.key` is the
+    // broker's key, unless the user's key function has computed another.
     computedKey: active.placement.hasComputedKey ? active.placement : undefined,
-    // Warns if such a function has read a field that was still encrypted.
+    // Warns if a key function has read a field that was still encrypted.
     checkKeys: active.placement.checkKeys,
     // A canonical body (laid out as this library writes it) has every field.
     traceIdIsNew: !message.canonical && body.missing.includes("trace_id"),
@@ -159,6 +159,7 @@ export function contextOf(
     errorRedactors: [],
     run,
     origin: route.definition && { definition: route.definition, plugins: runner.plugins },
+    // `Jobs` from release 0.11.0 or older looks for the run under other names.
     hasOlderJobs: isOlderJobs(route.around),
     publish: runner.publish,
     slot,
@@ -170,8 +171,8 @@ export function contextOf(
  *
  * - `leave` frees the slot before the run ends.
  * - `untimed` awaits a store while the handler's timeout is paused.
- * - `lastWrite` repeats a failing write that follows a successful handler, such as an idempotency
- *   mark.
+ * - `lastWrite` retries a write that follows a successful handler, such as the record that marks
+ *   the message as processed.
  * - `turn` yields to the event loop if handlers have blocked it for too long.
  */
 export type SlotControls = Omit<Slot, "isOutermost" | "hasUserMiddleware">;
@@ -196,15 +197,15 @@ export function runHandler(
   owner: RunOwner,
   slot: SlotControls | undefined,
 ): Promise<void> {
-  // A handler may have a built-in middleware outside all plugins, for example to store its result.
+  // A route may have its own built-in middleware outside all plugins. A job's stores its result.
   const { definition, handler, around: routeMiddleware } = dispatch.route;
   const { checks, replayChecks } = runner;
   // Set for a batch handler: each message passes the layers alone, and then joins one shared call.
   const batchCall = run.call;
-  const plugins = activeOf(runner.layers);
+  const pluginLayers = activeOf(runner.layers);
   let layers = routeMiddleware
-    ? [{ handle: routeMiddleware, outerBuiltIn: routeMiddleware }, ...plugins]
-    : plugins;
+    ? [{ handle: routeMiddleware, outerBuiltIn: routeMiddleware }, ...pluginLayers]
+    : pluginLayers;
   const isRateLimited = active.placement.limitKeys !== undefined;
   if (isRateLimited) {
     layers = withStepBeforeUserCode(
@@ -212,8 +213,10 @@ export function runHandler(
       () => run.hasEnded ? undefined : owner.chargeRateLimits(active, "atUserCode"),
     );
   }
+  // Every layer from the first user middleware inwards has no `outerBuiltIn`, so the last decides.
   const hasUserMiddleware = layers.length > 0 && layers.at(-1)!.outerBuiltIn === undefined;
-  const reread = batchCall && !hasUserMiddleware
+  // The payload cannot be recreated under a user middleware, whose changes cannot be repeated.
+  const rereadPayload = batchCall && !hasUserMiddleware
     ? createRereader(active, run, dispatch, checks)
     : undefined;
   const ctx = contextOf(
@@ -243,11 +246,11 @@ export function runHandler(
     // run back to back and starve timers and I/O, so yield to the event loop when that is due.
     const pendingYield = batchCall ? undefined : owner.yieldBeforeHandler(active, run);
     if (pendingYield) await pendingYield;
-    // If a timeout or the like has aborted the run, the message is already settled or lost.
+    // If the run was aborted, for example by a timeout, the message is already settled or lost.
     if (run.reason) throw run.reason;
     try {
       await (batchCall
-        ? batchCall.join(active, data, innerCtx, reread)
+        ? batchCall.join(active, data, innerCtx, rereadPayload)
         : (handler as Handler<unknown>)(data, innerCtx));
     } finally {
       run.throwIfRerunRequested();
@@ -262,8 +265,9 @@ export function runHandler(
 }
 
 /**
- * Returns a function that decodes, checks and validates the payload again. A batch handler may
- * change its data and throw, and taking a snapshot in advance would slow down every batch.
+ * Returns a function that decodes, checks and validates the payload again. If a batch handler
+ * changes its data and then throws, an item that is retried alone needs the original. A snapshot
+ * taken in advance would slow down every batch.
  */
 function createRereader(
   { delivery, message }: ActiveDelivery,
@@ -301,17 +305,18 @@ function runThroughLayers(
   handler: (ctx: MessageContext) => Promise<void>,
 ): Promise<void> {
   if (layers.length === 0) return handler(ctx);
-  const handles = layers.map(
+  const redactingLayers = layers.map(
     ({ handle }) => (innerCtx: MessageContext, next: () => Promise<void>) =>
       innerCtx.withRedactedErrors(() => handle(innerCtx, next)),
   );
-  const innermost = (innerCtx: MessageContext): Promise<void> =>
+  const redactingHandler = (innerCtx: MessageContext): Promise<void> =>
     innerCtx.withRedactedErrors(() => handler(innerCtx)) as Promise<void>;
   return runLayers(
-    handles,
+    redactingLayers,
     ctx,
     (innerCtx, data: unknown) => innerCtx.with(data),
-    innermost,
+    redactingHandler,
+    // The number of outer built-in layers, which are trusted to await `next`.
     layers.findLastIndex(({ outerBuiltIn }) => outerBuiltIn) + 1,
   ) as Promise<void>;
 }

@@ -16,10 +16,10 @@ export type KeptContext = <T>(work: () => T | Promise<T>) => Promise<T>;
  */
 export function captureAsyncContext(): KeptContext {
   const queuedWork: (() => void)[] = [];
-  let trigger: () => void;
+  let triggerCallback: () => void;
   const registerCallback = (): void => {
     const { promise, resolve } = Promise.withResolvers<void>();
-    trigger = resolve;
+    triggerCallback = resolve;
     void promise.then(() => {
       registerCallback();
       for (const work of queuedWork.splice(0)) work();
@@ -29,6 +29,6 @@ export function captureAsyncContext(): KeptContext {
   return (work) =>
     new Promise((resolve) => {
       queuedWork.push(() => resolve(Promise.resolve().then(work)));
-      trigger();
+      triggerCallback();
     });
 }

@@ -26,32 +26,32 @@ interface LeasedDelivery {
  * If the transport cannot extend leases, it only reports the expiry.
  */
 export class LeaseKeeper {
-  readonly #leased: LeasedDelivery;
+  readonly #leasedDelivery: LeasedDelivery;
   readonly #clock: Clock;
   readonly #deadlines: Deadlines;
   readonly #onLost: (error?: Error) => void;
   /** When the lease expires, by `Clock.elapsed`; Infinity if it never does. */
   #expiresAtMs: number;
   #timer: Deadline | undefined;
-  /** Raised by `start` and `stop`. Timers and answers of an earlier generation are ignored. */
+  /** Incremented by `start` and `stop`, so that earlier timers and broker replies are ignored. */
   #generation = 0;
   /** The error of the last extension, if that failed. It is passed to `onLost`. */
   #extendError: Error | undefined;
 
   constructor(
-    leased: LeasedDelivery,
+    leasedDelivery: LeasedDelivery,
     { clock, deadlines }: { readonly clock: Clock; readonly deadlines: Deadlines },
     onLost: (error?: Error) => void,
   ) {
-    this.#leased = leased;
+    this.#leasedDelivery = leasedDelivery;
     this.#clock = clock;
     this.#deadlines = deadlines;
     this.#onLost = onLost;
-    this.#expiresAtMs = overAtMs(leased.delivery.leaseUntilMs ?? Infinity, clock);
-    this.start(leased.arrivedAtMs);
+    this.#expiresAtMs = toElapsedMs(leasedDelivery.delivery.leaseUntilMs ?? Infinity, clock);
+    this.start(leasedDelivery.arrivedAtMs);
   }
 
-  /** True if the lease has expired by the worker's clock. */
+  /** True if the lease has expired, according to the worker's clock. */
   get over(): boolean {
     return this.#clock.elapsed() >= this.#expiresAtMs;
   }
@@ -61,10 +61,11 @@ export class LeaseKeeper {
     if (this.#expiresAtMs === Infinity) return;
     const generation = ++this.#generation;
     const remainingMs = this.#expiresAtMs - nowMs;
-    const nextAtMs = this.#leased.subscription.extend === undefined
+    // A transport without `extend` cannot renew a lease, so the timer only detects the expiry.
+    const wakeAtMs = this.#leasedDelivery.subscription.extend === undefined
       ? this.#expiresAtMs
       : nowMs + Math.max(remainingMs / 2, Math.min(remainingMs, MIN_EXTEND_INTERVAL_MS));
-    this.#setTimer(nextAtMs, () => {
+    this.#setTimer(wakeAtMs, () => {
       if (generation !== this.#generation) return;
       if (this.over) return this.#reportLoss();
       this.#extend(generation);
@@ -94,12 +95,13 @@ export class LeaseKeeper {
       if (this.over) this.#reportLoss();
       else this.start();
     };
-    const { delivery, subscription } = this.#leased;
-    promiseOf(() => subscription.extend!(delivery)).then((untilMs) => {
+    const { delivery, subscription } = this.#leasedDelivery;
+    promiseOf(() => subscription.extend!(delivery)).then((newExpiryMs) => {
       if (generation !== this.#generation) return;
-      if (untilMs === null) return this.#reportLoss();
+      // Null means that the lease has already been lost.
+      if (newExpiryMs === null) return this.#reportLoss();
       this.#extendError = undefined;
-      this.#expiresAtMs = overAtMs(untilMs, this.#clock);
+      this.#expiresAtMs = toElapsedMs(newExpiryMs, this.#clock);
       this.start();
     }, onFailure);
   }
@@ -111,6 +113,6 @@ export class LeaseKeeper {
 }
 
 /** Converts a lease's expiry from Unix time to `Clock.elapsed`, which clock changes do not move. */
-function overAtMs(untilMs: number, clock: Clock): number {
-  return untilMs - clock.now() + clock.elapsed();
+function toElapsedMs(unixTimeMs: number, clock: Clock): number {
+  return unixTimeMs - clock.now() + clock.elapsed();
 }

@@ -6,7 +6,7 @@
 
 import { DeferError } from "../../core/errors.ts";
 
-/** Waiting for a rate limit must use neither an attempt nor one of the broker's deliveries. */
+/** Defers a delivery without using an attempt or counting towards the broker's delivery limit. */
 export class LimitedError extends DeferError {
   /** @internal */
   static override readonly bqName: string = "LimitedError";

@@ -14,8 +14,8 @@ export interface Mode {
   /** True if a sender is waiting for the response, so that no message may wait in the worker. */
   readonly isPushed: boolean;
   /**
-   * True if the worker uses the limits of the queue's other workers, and measures an outage from
-   * its real beginning, even if that was before the worker started.
+   * True if the worker keeps the rate limits and breaker options of the queue's other workers. It
+   * also measures an outage from its real beginning, even if that was before the worker started.
    */
   readonly adoptsGateState: boolean;
   /**
@@ -25,19 +25,19 @@ export interface Mode {
   readonly senderRetries: boolean;
 }
 
-const RUN: Mode = {
+const RUN_MODE: Mode = {
   endsWithQueue: false,
   isPushed: false,
   adoptsGateState: false,
   senderRetries: false,
 };
-const CONSUME: Mode = {
+const CONSUME_MODE: Mode = {
   endsWithQueue: true,
   isPushed: false,
   adoptsGateState: false,
   senderRetries: false,
 };
-const PUSHED: Mode = {
+const PUSHED_MODE: Mode = {
   endsWithQueue: true,
   isPushed: true,
   adoptsGateState: true,
@@ -45,7 +45,7 @@ const PUSHED: Mode = {
 };
 
 export function modeOf({ pushed, untilEmpty }: WorkerOptions): Mode {
-  return pushed ? PUSHED : untilEmpty ? CONSUME : RUN;
+  return pushed ? PUSHED_MODE : untilEmpty ? CONSUME_MODE : RUN_MODE;
 }
 
 /** How long a worker with `endsWithQueue` waits for a failed dependency before it stops. */

@@ -16,12 +16,12 @@ import { asError, codeOf, messageOf } from "../../core/thrown.ts";
 const failedActions: WeakMap<object, string> = new WeakMap();
 
 /**
- * An outage that affects only some handlers. Where possible, their messages wait without a handler
- * slot, so that other messages can still run.
+ * An outage that affects only some handlers, such as a failure of the optional companion store.
+ * Where possible, their messages wait without a handler slot, so that others can still run.
  */
 export class PartialOutageError extends DependencyError {}
 
-/** Like {@linkcode forWorker}, for the companion store, which only some messages need. */
+/** Like {@linkcode forWorker}, but returns an outage as a `PartialOutageError`. */
 export function asPartial(thrown: unknown): unknown {
   const error = forWorker(thrown);
   if (codeOf(error) !== "dependency") return error;
@@ -30,8 +30,8 @@ export function asPartial(thrown: unknown): unknown {
 
 /** Returns true if the error's code already instructs the worker what to do with the message. */
 export function isInstruction(error: unknown): boolean {
-  const codes: unknown[] = ["dependency", "deferred", "non_retriable", "retry_after"];
-  return codes.includes(codeOf(error));
+  const instructionCodes: unknown[] = ["dependency", "deferred", "non_retriable", "retry_after"];
+  return instructionCodes.includes(codeOf(error));
 }
 
 /**

@@ -26,25 +26,28 @@ export class Run {
   startedAtMs: number;
   /** When the handler last reported new progress. */
   progressAtMs: number = -Infinity;
-  /** The batch handler call whose handler slot this run shares. */
+  /** Set for a batch handler: the call that this run joins, and whose handler slot it shares. */
   call: BatchCall | undefined;
-  /** In a batch, the unchanged payload as `gdpr` decrypted it, in case the item must run alone. */
+  /**
+   * The unmodified payload that the `gdpr` plugin decrypted, set only in a batch. If the batch
+   * handler changes its data and then throws, the message is run again alone with this payload.
+   */
   plaintext: object | undefined;
   /** False once the run has freed its handler slot early. */
   hasSlot = true;
-  /** True once it has reached user middleware or the handler. Only set under a rate limit. */
+  /** True once the run has reached user middleware or the handler. Only set under a rate limit. */
   reachedUserCode = false;
-  /** True once it has passed the plugins and the schema. */
+  /** True once the run has passed the plugins and the schema. */
   reachedHandler = false;
   /** True if an earlier run of the same delivery reached the handler. */
   readonly reachedHandlerBefore: boolean;
-  /** True if the message is a schedule's tick that is acknowledged without calling its handler. */
+  /** True if the message was sent by a schedule, and is acknowledged without being handled. */
   isSkipped = false;
   /** True if the message is no longer wanted. It is then acknowledged even if the run times out. */
   isCancelled = false;
   /** Once this is true, the worker ignores whatever the handler returns or throws. */
   hasEnded = false;
-  /** Set for a job. It stores what must be written before the message's idempotency mark. */
+  /** Set for a job, to store its data before the message is marked as processed (idempotency). */
   beforeMark: BeforeMark | undefined;
   /** The first user middleware that this run has entered. */
   outermostMiddleware: object | undefined;
@@ -53,20 +56,23 @@ export class Run {
    * save, so that the next run finds the progress.
    */
   saveProgress: SaveProgress | undefined;
-  /** True once the handler's transaction has written an idempotency mark. */
+  /** True once the handler's transaction has marked the message as processed (idempotency). */
   hasMark = false;
   /** True if this run counts towards a rate limit. */
   hasRateLimit = false;
-  /** How often this attempt has asked for a rerun so far. Undefined for a hook, which cannot. */
+  /**
+   * How many _reruns_ this attempt has requested. A rerun repeats the handler after a conflict has
+   * rolled back its transaction. Undefined for a hook, which cannot request one.
+   */
   rerunCount: number | undefined;
-  /** Set after a rollback. The run then ends with this error, even if user code catches it. */
+  /** The error that requests a rerun. The run ends with it, even if user code catches it. */
   rerun: Error | undefined;
   /** The reason for the first abort; undefined if the run has not been aborted. */
   reason: Error | undefined;
   readonly #timers: Timers;
   #controller: AbortController | undefined;
   #raceRejecters: ((reason: Error) => void)[] | undefined;
-  /** Stays set while the timeout is paused, though it is then removed from `deadlines`. */
+  /** While the timeout is paused, this stays set but is not scheduled in `deadlines`. */
   #timeout: Deadline | undefined;
   #timeoutMs = 0;
   #timeoutPauseCount = 0;
@@ -119,7 +125,7 @@ export class Run {
     this.progressAtMs = this.#timers.clock.elapsed();
   }
 
-  /** The time until the run times out; Infinity without a timeout. */
+  /** The time remaining until the run times out; Infinity without a timeout. */
   get leftMs(): number {
     return (this.#timeout?.atMs ?? Infinity) - this.#timers.clock.elapsed();
   }
@@ -129,10 +135,10 @@ export class Run {
     return this.#timeout !== undefined && this.#timeoutPauseCount === 0;
   }
 
-  /** Calls `onTimeout` once `timeoutMs` have passed since `fromMs`. */
-  beginTimeout(fromMs: number, timeoutMs: number, onTimeout: () => void): void {
+  /** Calls `onTimeout` once `timeoutMs` have passed since `startMs`. */
+  beginTimeout(startMs: number, timeoutMs: number, onTimeout: () => void): void {
     this.#timeoutMs = timeoutMs;
-    this.#timeout = this.#timers.deadlines.at(fromMs + timeoutMs, onTimeout);
+    this.#timeout = this.#timers.deadlines.at(startMs + timeoutMs, onTimeout);
   }
 
   /** Fires the timeout immediately, unless the run has ended. */

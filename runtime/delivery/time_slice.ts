@@ -2,8 +2,8 @@
  * Yields to the event loop between CPU-bound handlers. Otherwise heartbeats and lease extensions
  * would starve, and the broker would deliver the same messages again.
  *
- * 1. A _probe_, a timer with no delay, measures by its lateness how long the loop has been blocked.
- * 2. Once that time reaches `SLICE_MS`, `claim` makes the next handlers wait.
+ * 1. A _probe_ is a timer with no delay. Its lateness shows how long the loop has been blocked.
+ * 2. Once that time reaches `MAX_BLOCKED_MS`, `claim` makes the next handlers wait.
  * 3. They start after a _turn_ of the loop, in which sockets, timers and signals are served.
  *
  * @module
@@ -12,8 +12,8 @@
 import { type Clock, ioTurn, systemClock } from "../../core/clock.ts";
 
 /** After this much work, no handler starts until the event loop has had a turn. */
-const SLICE_MS = 100;
-/** Minimum time between probes. If a probe is less late than this, the loop is not blocked. */
+const MAX_BLOCKED_MS = 100;
+/** Minimum time between probes. A probe that fires within this time shows a responsive loop. */
 const PROBE_INTERVAL_MS = 20;
 /** A user's clock counts as following real time while it drifts by less than this. */
 const MAX_DRIFT_MS = 5;
@@ -21,12 +21,12 @@ const MAX_DRIFT_MS = 5;
 /** All workers of a client share one `TimeSlice`, because they share the event loop. */
 export class TimeSlice {
   readonly #clock: Clock;
-  /** The callers that wait for a turn, in arrival order, so that a busy queue starves no other. */
+  /** The callers that wait for a turn. They resume in arrival order, so that no queue starves. */
   readonly #waiters: (() => void)[] = [];
   /** Set while a probe is pending. */
   #probe: AbortController | undefined;
   #workerCount = 0;
-  #probedAtMs = -Infinity;
+  #probeSetAtMs = -Infinity;
   /** The difference between `#clock` and real time when the probe was set. */
   #clockOffsetMs = 0;
   /**
@@ -40,9 +40,9 @@ export class TimeSlice {
     this.#clock = clock;
   }
 
-  /** Call before starting a handler. Returns a promise to wait for if the slice is used up. */
+  /** Call before starting a handler. Returns a promise to wait for if the loop needs a turn. */
   claim(): Promise<void> | undefined {
-    if (this.#measureBlockedMs() < SLICE_MS) return undefined;
+    if (this.#measureBlockedMs() < MAX_BLOCKED_MS) return undefined;
     this.#pendingYield ??= this.#yieldAndReleaseWaiters();
     return new Promise((resolve) => this.#waiters.push(resolve));
   }
@@ -62,35 +62,35 @@ export class TimeSlice {
   #measureBlockedMs(): number {
     const nowMs = this.#clock.elapsed();
     if (this.#probe === undefined) {
-      if (nowMs - this.#probedAtMs < PROBE_INTERVAL_MS) return this.#blockedMs;
+      if (nowMs - this.#probeSetAtMs < PROBE_INTERVAL_MS) return this.#blockedMs;
       const probe = this.#probe = new AbortController();
-      this.#probedAtMs = nowMs;
+      this.#probeSetAtMs = nowMs;
       this.#clockOffsetMs = nowMs - systemClock.elapsed();
       void this.#clock.sleep(0, probe.signal).then(() => {
         if (this.#probe !== probe) return;
-        const lateMs = this.#probeAgeMs(this.#clock.elapsed());
-        const hasTurned = lateMs < PROBE_INTERVAL_MS && !probe.signal.aborted &&
+        const latenessMs = this.#probeAgeMs(this.#clock.elapsed());
+        const isLoopResponsive = latenessMs < PROBE_INTERVAL_MS && !probe.signal.aborted &&
           !this.#pendingYield;
-        this.#blockedMs = hasTurned ? 0 : this.#blockedMs + lateMs;
+        this.#blockedMs = isLoopResponsive ? 0 : this.#blockedMs + latenessMs;
         this.#probe = undefined;
       });
     }
     return this.#blockedMs + this.#probeAgeMs(nowMs);
   }
 
-  /** Returns the probe's age, or 0 if a fake clock has jumped, since that is not work. */
+  /** Returns the probe's age. A fake clock's jump is not blocking work, so the age is then 0. */
   #probeAgeMs(nowMs: number): number {
     const followsRealTime = this.#clock === systemClock ||
       Math.abs(nowMs - systemClock.elapsed() - this.#clockOffsetMs) < MAX_DRIFT_MS;
-    return followsRealTime ? nowMs - this.#probedAtMs : 0;
+    return followsRealTime ? nowMs - this.#probeSetAtMs : 0;
   }
 
   async #yieldAndReleaseWaiters(): Promise<void> {
     do {
       await ioTurn();
       this.#probe?.abort(null);
-      [this.#probe, this.#probedAtMs, this.#blockedMs] = [undefined, -Infinity, 0];
-      while (this.#waiters.length > 0 && this.#measureBlockedMs() < SLICE_MS) {
+      [this.#probe, this.#probeSetAtMs, this.#blockedMs] = [undefined, -Infinity, 0];
+      while (this.#waiters.length > 0 && this.#measureBlockedMs() < MAX_BLOCKED_MS) {
         this.#waiters.shift()!();
         // Let the released caller run now, so that the next measurement includes its work.
         await undefined;

@@ -15,9 +15,9 @@ export type RequeueCause = "shutdown" | "paused" | "surplus";
 /**
  * The capacity that a waiting delivery occupies, which bounds how many may wait like it.
  *
- * - `ready`: a place in the window, as a handler's next message or as prefetch.
- * - `blocked`: a look-ahead place, for messages that others may overtake. Once those places are
- *   taken, a place in the window.
+ * - `ready`: a position in the window, as a handler's next message or as prefetch.
+ * - `blocked`: part of the _look-ahead_, an extra allowance for messages that others may overtake.
+ *   Once that allowance is used up, a position in the window.
  * - `withSlot`: one of the worker's `concurrency` handler slots.
  * - `withoutSlot`, `delay`: nothing that another message needs. Each has its own maximum count.
  * - `finishing`: whatever its run still holds.
@@ -26,8 +26,8 @@ export type Room = "ready" | "blocked" | "withSlot" | "withoutSlot" | "delay" | 
 
 /**
  * When a run is charged to a rate limit: before any plugin, after the built-in plugins, or after
- * all plugins. A limit without a store reserves the start until then, and releases the reservation
- * if the run ends first.
+ * all plugins. An in-process limit reserves capacity until that point, and releases it if the run
+ * ends first.
  */
 export type ChargePoint = "atStart" | "atUserCode" | "atHandler";
 
@@ -42,7 +42,7 @@ export interface Wait {
    * subscription, and any delivery that stayed would prevent the close.
    */
   readonly requeue: { readonly [Cause in RequeueCause | "surplusWithClose"]?: RequeueCause };
-  /** When the next run is charged. If the last run got that far, it is `atStart` instead. */
+  /** When the next run is charged. If the last run reached this point, `atStart` applies. */
   readonly chargePoint: ChargePoint;
   /** The counter of `health()` that includes the delivery. */
   readonly countsAs: "inFlight" | "delayedLocally";
@@ -63,12 +63,12 @@ export type WaitState =
   | "delayedLocally"
   | "awaitingRoom";
 
-// The values of `Wait.requeue`.
+// The values of `Wait.requeue`. A cause that is not listed leaves the delivery waiting.
 const ALWAYS: Wait["requeue"] = { surplus: "surplus", paused: "paused", shutdown: "shutdown" };
-const UNLESS_SURPLUS: Wait["requeue"] = { paused: "paused", shutdown: "shutdown" };
-const ALSO_AT_CLOSE: Wait["requeue"] = { ...UNLESS_SURPLUS, surplusWithClose: "surplus" };
-/** Waiting for a claim is normal, but on Pulsar the cause `shutdown` would emit a warning. */
-const WITHOUT_WARNING: Wait["requeue"] = { ...ALSO_AT_CLOSE, shutdown: "surplus" };
+const ON_STOP: Wait["requeue"] = { paused: "paused", shutdown: "shutdown" };
+const ON_STOP_OR_CLOSE: Wait["requeue"] = { ...ON_STOP, surplusWithClose: "surplus" };
+/** Reports a shutdown as `surplus`. On Pulsar `shutdown` would warn, but this wait is normal. */
+const WITHOUT_WARNING: Wait["requeue"] = { ...ON_STOP_OR_CLOSE, shutdown: "surplus" };
 
 /** The rules for each waiting state. Looking up any other state gives undefined. */
 export const WAITS: Readonly<Record<WaitState, Wait> & Partial<Record<string, Wait>>> = {
@@ -81,22 +81,15 @@ export const WAITS: Readonly<Record<WaitState, Wait> & Partial<Record<string, Wa
   queued: row("backlog", "blocked", ALWAYS, "atStart", "inFlight", "blocked"),
   /** Waits for capacity under a rate limit, or for its key's pause to end. */
   rateLimited: row("backlog", "blocked", ALWAYS, "atStart", "inFlight", "rateLimit"),
-  /** Waits for the queue's pause to end, after an HTTP 429 or a failed circuit breaker probe. */
+  /** Waits for the queue's pause to end, after an HTTP 429 or a failed circuit breaker trial. */
   awaitingGate: row("backlog", "blocked", ALWAYS, "atStart", "inFlight", "blocked"),
   /** Waits for a failed dependency that the next message would need too. */
-  awaitingDependency: row(
-    "reruns",
-    "withSlot",
-    UNLESS_SURPLUS,
-    "atUserCode",
-    "inFlight",
-    "dependency",
-  ),
+  awaitingDependency: row("reruns", "withSlot", ON_STOP, "atUserCode", "inFlight", "dependency"),
   /** Waits for a failed store that only some handlers need, such as the job store. */
   awaitingStore: row(
     "reruns",
     "withoutSlot",
-    ALSO_AT_CLOSE,
+    ON_STOP_OR_CLOSE,
     "atUserCode",
     "inFlight",
     "dependency",
@@ -104,8 +97,8 @@ export const WAITS: Readonly<Record<WaitState, Wait> & Partial<Record<string, Wa
   /** Waits for another delivery's _claim_: an idempotency lock, or a schedule's lease. */
   awaitingClaim: row("reruns", "withoutSlot", WITHOUT_WARNING, "atHandler", "delayedLocally"),
   /**
-   * Waits for the _last write_ that follows its handler, such as an idempotency mark or a result. A
-   * shutdown waits for that write as it does for a handler.
+   * Waits for the _last write_ that follows its handler, which marks the message as processed or
+   * stores a result. A shutdown waits for that write as it does for a handler.
    */
   finishing: row("slots", "finishing", {}, "atStart", "inFlight"),
   /** Waits to repeat a failed last write. It makes room in the window for other messages. */
@@ -133,12 +126,12 @@ function row(
   return { keeper, takes, requeue, chargePoint, countsAs, stall };
 }
 
-/** A worker's delivery count and body bytes in each room. `ActiveDelivery.moveTo` updates it. */
+/** The count and body bytes of a worker's deliveries per `Room`. See `ActiveDelivery.moveTo`. */
 export type Tally = Readonly<Record<Room, { count: number; bytes: number }>>;
 
 export function emptyTally(): Tally {
-  const rooms = Object.values(WAITS).map((wait) => [wait!.takes, { count: 0, bytes: 0 }]);
-  return Object.fromEntries(rooms);
+  const entries = Object.values(WAITS).map((wait) => [wait!.takes, { count: 0, bytes: 0 }]);
+  return Object.fromEntries(entries);
 }
 
 /** The worker stops receiving when the bodies that wait without a slot reach this total size. */

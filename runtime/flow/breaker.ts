@@ -12,7 +12,7 @@
 import { codeOf, orUndefined } from "../../core/thrown.ts";
 import type { CircuitBreakerOptions } from "../api/flow_options.ts";
 
-/** The wait before `givesUp` accepts a second message in one outage. It doubles for each one. */
+/** How long `givesUp` waits after one message before it gives up another. The wait then doubles. */
 const INITIAL_GIVE_UP_WAIT_MS = 600_000;
 
 /** A circuit's state and recent results. Times come from `Clock.elapsed`. */
@@ -24,14 +24,14 @@ export class Breaker {
   #results: boolean[] = [];
   #nextIndex = 0;
   #failureCount = 0;
-  /** The last message given up since the circuit opened, and the wait before another may be. */
+  /** The last message given up since the circuit opened, and the wait before the next one. */
   #lastGivenUp: { messageId: string; atMs: number; waitMs: number } | undefined;
 
   constructor(options: CircuitBreakerOptions) {
     this.options = options;
   }
 
-  /** Returns true if the error counts as a failure. It also counts if the option `when` throws. */
+  /** Returns true if the option `when` counts the error as a failure, or if `when` throws. */
   counts(error: unknown): boolean {
     const { when = mayBeOutage } = this.options;
     return orUndefined(() => Boolean(when(error))) ?? true;
@@ -55,9 +55,9 @@ export class Breaker {
   }
 
   /**
-   * Returns true if an ordered message that keeps failing as the probe should use up an attempt,
-   * and records that it did. Such a message blocks those after it, so it may be the only possible
-   * probe. If it is broken, it would otherwise keep the circuit open forever.
+   * Decides whether to _give up_ an ordered message that has failed as the probe, so that it uses
+   * an attempt. Such a message blocks those after it, so it may be the only possible probe, and if
+   * it is broken, it would keep the circuit open forever. A true answer is recorded.
    *
    * One message may use all its attempts. If the next message fails too, the cause is probably the
    * dependency, so that message is given up only after a long wait.
@@ -89,6 +89,7 @@ export class Breaker {
   }
 }
 
+/** The default of `when`. The two excluded codes blame the message, not a dependency. */
 function mayBeOutage(error: unknown): boolean {
   const code = codeOf(error);
   return code !== "non_retriable" && code !== "invalid_payload";

@@ -1,9 +1,9 @@
 /**
  * Decodes a delivery as soon as it arrives, instead of when its handler starts.
  *
- * The worker does so when the backlog needs the delivery's _placement_ to schedule it: its keys for
- * `concurrency` and the rate limits, its batch handler, and whether it is a _suspect_, a message
- * that may have crashed a worker.
+ * The worker does this when it needs the delivery's _placement_, the facts that decide when it may
+ * start: its keys for `concurrency` and the rate limits, its batch handler, and whether it is a
+ * _suspect_, a message that may have crashed a worker.
  *
  * @module
  */
@@ -31,14 +31,15 @@ export function lookEarly(
   const { byKey } = rules.flow;
   let message = UNREAD;
   try {
-    const examined = examine(delivery, rules);
-    const { next } = examined;
-    message = examined.message;
-    if (next.kind !== "dispatch") return { examined, placement: {} };
+    const examination = examine(delivery, rules);
+    const { next } = examination;
+    message = examination.message;
+    if (next.kind !== "dispatch") return { examined: examination, placement: {} };
     const { suspect } = next;
+    // A suspect must run apart from other messages, so it joins no batch.
     const batchRoute = suspect ? undefined : next.route.batch;
     if (byKey === undefined && rateLimits.length === 0) {
-      return { examined, placement: { batchRoute, suspect } };
+      return { examined: examination, placement: { batchRoute, suspect } };
     }
     const keyedMessage: KeyedMessage = {
       urn: message.urn,
@@ -46,11 +47,13 @@ export function lookEarly(
       headers: Object.freeze(delivery.headers),
       key: keyOfDelivery(delivery),
     };
-    const limitKeys = rateLimits.map(({ key }) =>
-      key && keyWatch.take(key, keyedMessage, "rateLimit.key")
+    const limitKeys = rateLimits.map(({ key: keyFunction }) =>
+      keyFunction && keyWatch.take(keyFunction, keyedMessage, "rateLimit.key")
     );
-    const key = byKey && keyWatch.take(byKey.key ?? publishedKey, keyedMessage, "concurrency.key");
+    const concurrencyKey = byKey &&
+      keyWatch.take(byKey.key ?? publishedKey, keyedMessage, "concurrency.key");
     const hasComputedKey = byKey?.key !== undefined;
+    // Only a job's route has the middleware `around`, and a job can be cancelled.
     const mayBeCancelled = next.route.around !== undefined;
     const checkKeys: Placement["checkKeys"] = (data, decrypted) =>
       keyWatch.compare(
@@ -59,7 +62,7 @@ export function lookEarly(
         decrypted as JsonObject,
       );
     const placement = {
-      key,
+      key: concurrencyKey,
       hasComputedKey,
       limitKeys,
       checkKeys,
@@ -67,7 +70,7 @@ export function lookEarly(
       batchRoute,
       suspect,
     };
-    return { examined, placement };
+    return { examined: examination, placement };
   } catch (error) {
     return { examined: { message, next: { kind: "failed", error }, warnings: [] }, placement: {} };
   }

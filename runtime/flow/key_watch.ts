@@ -12,26 +12,26 @@ import { orUndefined } from "../../core/thrown.ts";
 import type { Flow, KeyedMessage, KeyOf } from "../api/flow_options.ts";
 import { keyTakenBy } from "../api/keys.ts";
 
-/** The worker warns if this many calls of a key function have all returned `undefined`. */
-const MAX_MISSES = 100;
+/** The worker warns after this many calls of a key function, if all have returned `undefined`. */
+const MISSES_BEFORE_WARNING = 100;
 
 /** Computes and checks the keys of one queue's messages. */
 export class KeyWatch {
   readonly #warn: (message: string) => void;
   /** How often each function has returned `undefined`; Infinity once it returns anything else. */
-  readonly #misses: WeakMap<KeyOf, number> = new WeakMap();
+  readonly #missCounts: WeakMap<KeyOf, number> = new WeakMap();
   readonly #comparedUrns: Once = new Once();
 
   constructor(warn: (message: string) => void) {
     this.#warn = warn;
   }
 
-  /** Calls a key function, and returns the key as text. `option` names the function in messages. */
-  take(keyOf: KeyOf, message: KeyedMessage, option: string): string | undefined {
-    const key = keyOf(message);
-    const misses = key === undefined ? (this.#misses.get(keyOf) ?? 0) + 1 : Infinity;
-    this.#misses.set(keyOf, misses);
-    if (misses === MAX_MISSES) {
+  /** Calls a key function, and returns the key as a string. `option` is used in messages. */
+  take(keyFunction: KeyOf, message: KeyedMessage, option: string): string | undefined {
+    const key = keyFunction(message);
+    const misses = key === undefined ? (this.#missCounts.get(keyFunction) ?? 0) + 1 : Infinity;
+    this.#missCounts.set(keyFunction, misses);
+    if (misses === MISSES_BEFORE_WARNING) {
       this.#warn(
         `'${option}' has returned undefined for all of ${misses} messages, so it limits nothing; ` +
           "check the name of its field, or return null for a message without a key",
@@ -52,7 +52,7 @@ export class KeyWatch {
     if (!this.#comparedUrns.first(encrypted.urn)) return;
     const limitsByOption = { "rateLimit.key": rateLimits, "concurrency.key": byKey ? [byKey] : [] };
     for (const [option, limits] of Object.entries(limitsByOption)) {
-      if (!limits.some(({ key }) => key && keyChangesWith(decryptedData, key, encrypted))) continue;
+      if (!limits.some(({ key }) => key && keyDiffersFor(decryptedData, key, encrypted))) continue;
       this.#warn(
         `'${option}' reads an encrypted field of '${encrypted.urn}', and sees only its ciphertext; ` +
           "take the key from a field that is not encrypted, such as an id",
@@ -61,10 +61,10 @@ export class KeyWatch {
   }
 }
 
-function keyChangesWith(data: JsonObject, keyOf: KeyOf, message: KeyedMessage): boolean {
+function keyDiffersFor(otherData: JsonObject, keyFunction: KeyOf, message: KeyedMessage): boolean {
   const computeKey = (candidate: KeyedMessage): string | undefined =>
-    orUndefined(() => keyTakenBy(keyOf(candidate), candidate, "key"));
+    orUndefined(() => keyTakenBy(keyFunction(candidate), candidate, "key"));
   const key = computeKey(message);
   // A random or round-robin key function also gives different keys for the same data. Rule it out.
-  return computeKey(message) === key && computeKey({ ...message, data }) !== key;
+  return computeKey(message) === key && computeKey({ ...message, data: otherData }) !== key;
 }

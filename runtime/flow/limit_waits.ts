@@ -24,7 +24,7 @@ import type { DeliveryEnvironment } from "../delivery/environment.ts";
 /** Maximum number of names whose `ReturnSchedule` is remembered. The oldest are forgotten. */
 const MAX_RETURN_SCHEDULES = 10_000;
 
-/** Maximum of `keptAsEvidence`. Further deliveries may wait in timers, so they block no key. */
+/** Maximum size of `#keptAsEvidence`. Further deliveries may wait in timers, to block no key. */
 const MAX_KEPT_AS_EVIDENCE = 100;
 
 /** The deliveries that wait in the worker under one name. */
@@ -37,7 +37,7 @@ interface WaitGroup {
 
 /** When the last message that left the worker under a name is due back, by `Clock.elapsed`. */
 interface ReturnSchedule {
-  /** When it would be due at the limit's steady pace. Before `returnMs` if starts are unused. */
+  /** Its due time at the limit's steady pace. Earlier than `returnMs` if the limit has capacity. */
   readonly pacedMs: number;
   readonly returnMs: number;
 }
@@ -48,6 +48,7 @@ export class LimitWaits {
   readonly #tryAgain: (deliveries: ActiveDelivery[]) => void;
   readonly #groups: Map<string, WaitGroup> = new Map();
   readonly #groupByDelivery: Map<ActiveDelivery, WaitGroup> = new Map();
+  /** The deliveries that wait here because a timer would erase a crash: see `#mayHaveCrashed`. */
   readonly #keptAsEvidence: Set<ActiveDelivery> = new Set();
   readonly #waitingSinceMs: WeakMap<ActiveDelivery, number> = new WeakMap();
   readonly #returnSchedules: Map<string, ReturnSchedule> = new BoundedMap(MAX_RETURN_SCHEDULES);
@@ -62,7 +63,7 @@ export class LimitWaits {
     return this.#groupByDelivery.size;
   }
 
-  /** How many deliveries stay to preserve the broker's count. They take no room from other keys. */
+  /** How many deliveries wait here to preserve the broker's count. `Backlog` adds room for them. */
   get keptAsEvidence(): number {
     return this.#keptAsEvidence.size;
   }
@@ -83,9 +84,10 @@ export class LimitWaits {
    */
   delayOf(active: ActiveDelivery, refusal: Refusal, isFull: boolean): number | undefined {
     const { clock, choices, companion, options: { retry: { maxLocalDelayMs } } } = this.#env;
-    const { name, waitMs, unused = 0, undecided, limit: { max, perMs, key } } = refusal;
+    const { name, waitMs, unused = 0, undecided, limit: { max, perMs, key: keyOf } } = refusal;
+    // The length of the wait is not known yet.
     if (undecided) return undefined;
-    const timerPolicy = key && companion?.link?.waitingPolicyOf(active.delivery);
+    const timerPolicy = keyOf && companion?.link?.waitingPolicyOf(active.delivery);
     const timerWouldHideCrash = timerPolicy && this.#mayHaveCrashed(active);
     if (
       timerWouldHideCrash && this.keptAsEvidence < MAX_KEPT_AS_EVIDENCE &&
@@ -94,20 +96,22 @@ export class LimitWaits {
       this.#keptAsEvidence.add(active);
       return undefined;
     }
-    const { rateLimited } = timerPolicy ? choicesOf(timerPolicy) : choices;
+    // The broker, or the timer store, determines the strategy: see `Choices.rateLimited`.
+    const { rateLimited: waitStrategy } = timerPolicy ? choicesOf(timerPolicy) : choices;
     const nowMs = clock.elapsed();
     const waitedMs = nowMs - (this.#waitingSinceMs.get(active) ?? nowMs);
-    if (rateLimited === "keep") return undefined;
-    if (rateLimited === "delayOnce" && !mayUseDelivery(active.delivery)) return undefined;
+    if (waitStrategy === "keep") return undefined;
+    if (waitStrategy === "delayOnce" && !canSpareDelivery(active.delivery)) return undefined;
     // A broker without delays would redeliver immediately, so first wait here as long as allowed.
-    if (rateLimited === "requeue") return waitedMs >= maxLocalDelayMs ? 0 : undefined;
+    if (waitStrategy === "requeue") return waitedMs >= maxLocalDelayMs ? 0 : undefined;
     const waitingAhead = this.#groups.get(name)?.deliveries.size ?? 0;
     const untilStartMs = waitMs + Math.floor(waitingAhead / max) * perMs;
-    if (waitedMs + untilStartMs <= maxLocalDelayMs && !(isFull && key)) return undefined;
+    // A short wait stays here, unless the worker is full and needs the room for other keys.
+    if (waitedMs + untilStartMs <= maxLocalDelayMs && !(isFull && keyOf)) return undefined;
     if (timerWouldHideCrash) this.#warnOfCountReset();
-    // Space a name's messages at the pace of its limit, so that each is sent away only about once.
-    // After a pause, the limit may have `unused` starts. Backdating the schedule by that many steps
-    // lets as many messages return together.
+    // Space the returns at the pace of the limit, so that each message is sent away only about
+    // once. After a pause, the limit may have `unused` capacity. Backdating the schedule by that
+    // many steps lets as many messages return together.
     const stepMs = perMs / max;
     const earliestPacedMs = nowMs + untilStartMs - Math.max(0, unused - waitingAhead - 1) * stepMs;
     const previous = this.#returnSchedules.get(name);
@@ -122,23 +126,24 @@ export class LimitWaits {
 
   /**
    * On SQS and Service Bus, only the broker's delivery count ends a crash loop, and a copy in a
-   * timer resets that count. So a message stays here if retries cannot explain its redelivery. That
-   * is so once it is past its attempts, or once its body has a count, because from then on every
-   * retry is a copy too.
+   * timer resets that count. So a redelivered message stays here unless retries explain the count.
+   * They cannot once the message is past its attempts, or once its body has an `attempts` count,
+   * because from then on every retry is a new copy with a new count.
    */
   #mayHaveCrashed({ delivery: { body, counting: { floor } }, message }: ActiveDelivery): boolean {
     const { choices, options } = this.#env;
+    // `floor` is the broker's count. `turnedAway` is "keep" where each requeue adds to that count.
     if (!floor || choices.turnedAway !== "keep") return false;
     const isPastAttempts = floor >= (message.maxAttempts ?? options.maxAttempts);
     return isPastAttempts || (projectionOf(body)?.attempts ?? 0) > 0;
   }
 
   #warnOfCountReset(): void {
-    const { queue, warned, hub } = this.#env;
+    const { queue, warned: emittedWarnings, hub } = this.#env;
     const message = `a redelivered message of '${queue}' waits for its key in a timer, ` +
       "which restarts the broker's count; if it crashes its worker, it may never be dead-lettered";
-    if (warned.has(message)) return;
-    warned.add(message);
+    if (emittedWarnings.has(message)) return;
+    emittedWarnings.add(message);
     // A listener may stop the worker, which must not happen while it places a delivery.
     queueMicrotask(() => hub.emit({ level: "warn", type: "warning", code: "suspect", message }));
   }
@@ -148,7 +153,7 @@ export class LimitWaits {
     if (!this.#waitingSinceMs.has(active)) {
       this.#waitingSinceMs.set(active, this.#env.clock.elapsed());
     }
-    // Waits of unknown length get their own group. No limit's name begins with a line break.
+    // Waits of unknown length get their own group, under a prefix that no counter's name has.
     const name = refusal.undecided ? `\n${refusal.name}` : refusal.name;
     const group = this.#groups.get(name) ?? this.#createGroup(name, refusal);
     group.deliveries.add(active);
@@ -186,11 +191,11 @@ export class LimitWaits {
 }
 
 /**
- * SQS and Service Bus count every delivery, so a message goes back to them only once, and only with
- * a delay. Its position among other workers' messages is unknown, so it may return too early. It
- * then waits in the worker.
+ * Returns true if a message can afford to return to a broker that counts every delivery (SQS,
+ * Service Bus). It goes back only once, and only with a delay. Its position among other workers'
+ * messages is unknown, so it may return too early. It then waits in the worker.
  */
-function mayUseDelivery({ counting, deliveriesLeft = Infinity, isCopy }: Delivery): boolean {
+function canSpareDelivery({ counting, deliveriesLeft = Infinity, isCopy }: Delivery): boolean {
   // The last two deliveries are reserved for a message that is suspected of a crash.
   return !counting.floor && !isCopy && deliveriesLeft > 2;
 }

@@ -1,9 +1,9 @@
 /**
  * Detects whether the owner of a _claim_, such as the idempotency lock on a message, is alive.
  *
- * `Reruns` needs to know this when a duplicate waits for the claim and holds up other messages. A
- * dead worker's claim also lasts until its lease expires, but only a living owner extends it. So an
- * expiry that moves between two observations is a sign of life.
+ * `Reruns` needs to know this when a duplicate message waits for the claim and delays others. A
+ * dead worker's claim also lasts until its lease expires, but only a living owner extends it. So if
+ * the expiry has moved between two observations, the owner is alive.
  *
  * @module
  */
@@ -27,15 +27,15 @@ export class LivingClaims {
 
   /** Records an observation of a claim, and returns true if its owner has extended it recently. */
   lives(messageId: string, { leaseMs, leftMs }: ClaimedError, nowMs: number): boolean {
-    const [previous, endsAtMs] = [this.#observations.get(messageId), nowMs + leftMs];
+    const [previous, expiresAtMs] = [this.#observations.get(messageId), nowMs + leftMs];
     if (previous === undefined || previous.endsAtMs <= nowMs) {
-      this.#observations.set(messageId, { endsAtMs, livesUntilMs: -Infinity });
+      this.#observations.set(messageId, { endsAtMs: expiresAtMs, livesUntilMs: -Infinity });
       return false;
     }
     // An owner extends its claim after a third of the lease. A slow response from the store also
-    // appears to move the expiry, but by less.
-    if (endsAtMs - previous.endsAtMs <= leaseMs / 6) return nowMs < previous.livesUntilMs;
-    this.#observations.set(messageId, { endsAtMs, livesUntilMs: nowMs + leaseMs / 2 });
+    // appears to move the expiry, but by less, so a move of up to a sixth is ignored.
+    if (expiresAtMs - previous.endsAtMs <= leaseMs / 6) return nowMs < previous.livesUntilMs;
+    this.#observations.set(messageId, { endsAtMs: expiresAtMs, livesUntilMs: nowMs + leaseMs / 2 });
     return true;
   }
 }

@@ -13,11 +13,12 @@ import type { DeliveryEnvironment } from "../delivery/environment.ts";
 
 /** The ordering rules of one worker's queue. */
 export class Order {
-  /** The transport's own subscription, because a plugin's wrapper need not pass these fields on. */
+  /** The transport's unwrapped subscription, because a plugin's wrapper may omit these fields. */
   source: Pick<Subscription, "lookAhead" | "cumulative" | "ordered" | "fixedWindow"> = {};
   /**
-   * The highest `arrival` number that has started, if the broker keeps one offset (`cumulative`),
-   * and otherwise 0. A requeue would redeliver all later messages, so a stop runs the earlier ones.
+   * The highest `arrival` (sequence number) of any started delivery, if the broker keeps a single
+   * offset (`cumulative`), and otherwise 0. There, a requeue also redelivers all later messages, so
+   * a stopping worker runs the deliveries up to this number instead of requeueing them.
    */
   latestStarted = 0;
   readonly #env: DeliveryEnvironment;
@@ -46,6 +47,7 @@ export class Order {
 
   /** True if requeueing a message that has run would cost it its position or an attempt. */
   requeueHarms(active: ActiveDelivery): boolean {
+    // `turnedAway` is "keep" for the brokers that count each requeue as a delivery.
     return this.isOrdered(active) || this.#env.choices.turnedAway === "keep";
   }
 

@@ -10,18 +10,18 @@
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 
 /**
- * Keeps a _line_ of deliveries for each unit. The first `limit` of a line may run. A delivery stays
- * in its line until the broker has answered its settlement.
+ * Keeps a _line_ (a FIFO list) of deliveries for each unit, of which the first `limit` may run. A
+ * delivery stays in its line until the broker has answered its settlement.
  */
 export class OrderingUnits {
-  readonly #limit: number;
+  readonly #maxConcurrent: number;
   readonly #unitOf: (active: ActiveDelivery) => string | undefined;
   /** The deliveries of each unit, oldest first. An empty line is deleted. */
-  readonly #lines: Map<string | undefined, ActiveDelivery[]> = new Map();
+  readonly #linesByUnit: Map<string | undefined, ActiveDelivery[]> = new Map();
 
   /** @param unitOf Returns undefined for a delivery that belongs to no unit. */
   constructor(limit: number, unitOf: (active: ActiveDelivery) => string | undefined) {
-    this.#limit = limit;
+    this.#maxConcurrent = limit;
     this.#unitOf = unitOf;
   }
 
@@ -29,8 +29,8 @@ export class OrderingUnits {
   enter(active: ActiveDelivery): void {
     const unit = this.#unitOf(active);
     if (unit === undefined) return;
-    const line = this.#lines.get(unit);
-    if (line === undefined) this.#lines.set(unit, [active]);
+    const line = this.#linesByUnit.get(unit);
+    if (line === undefined) this.#linesByUnit.set(unit, [active]);
     else line.push(active);
   }
 
@@ -44,10 +44,9 @@ export class OrderingUnits {
     const line = this.#lineOf(active);
     if (line === undefined || line[0] === active) return undefined;
     const position = line.lastIndexOf(active);
-    return position < this.#limit ? undefined : line[position - 1];
+    return position < this.#maxConcurrent ? undefined : line[position - 1];
   }
 
-  /** Returns the next delivery after `active` in its line. */
   follower(active: ActiveDelivery): ActiveDelivery | undefined {
     const line = this.#lineOf(active);
     return line?.[line.indexOf(active) + 1];
@@ -59,11 +58,11 @@ export class OrderingUnits {
     const position = line?.indexOf(active) ?? -1;
     if (line === undefined || position < 0) return undefined;
     line.splice(position, 1);
-    if (line.length === 0) this.#lines.delete(this.#unitOf(active));
-    return position < this.#limit ? line[this.#limit - 1] : undefined;
+    if (line.length === 0) this.#linesByUnit.delete(this.#unitOf(active));
+    return position < this.#maxConcurrent ? line[this.#maxConcurrent - 1] : undefined;
   }
 
   #lineOf(active: ActiveDelivery): ActiveDelivery[] | undefined {
-    return this.#lines.size === 0 ? undefined : this.#lines.get(this.#unitOf(active));
+    return this.#linesByUnit.size === 0 ? undefined : this.#linesByUnit.get(this.#unitOf(active));
   }
 }

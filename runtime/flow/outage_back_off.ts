@@ -1,12 +1,12 @@
 /**
  * Paces a worker's deliveries while a dependency of a plugin or handler, such as a database, fails.
  *
- * `Reruns` adds each delivery that has met the outage. They share one backoff timer, so that each
- * _round_ emits a single event. When the timer fires, they all try again: most run again, but a
- * delivery whose handler has succeeded only repeats its _last write_, such as an idempotency mark.
+ * `Reruns` adds each delivery that the outage has failed. The deliveries share one backoff timer,
+ * so that each _round_ of waiting emits a single event. When the timer fires, most run again. If a
+ * handler has already succeeded, only its _last write_ is repeated, such as an idempotency record.
  *
- * A handler may run for long, so recovery is assumed before it returns: once a new run has reached
- * the handler and outlasted the _proof time_, which grows with the time that the failed runs took.
+ * A handler may take a long time, so the worker does not wait for it to return. Recovery is assumed
+ * once a repeated handler has run for the _proof time_, which grows with the failed runs' duration.
  *
  * @module
  */
@@ -28,11 +28,11 @@ const MAX_WRITE_BACK_OFF_MS = 5_000;
 export class OutageBackOff {
   readonly #env: DeliveryEnvironment;
   readonly #runAgain: (deliveries: ActiveDelivery[]) => void;
-  /** When each delivery first failed. It stays here, also while it runs again, until `remove`. */
+  /** When each delivery first failed. The entry remains while it runs again, until `remove`. */
   readonly #failingSinceMs: Map<ActiveDelivery, number> = new Map();
   /** The deliveries that wait for the timer. The value, if set, repeats a failed last write. */
-  readonly #waiting: Map<ActiveDelivery, (() => void) | undefined> = new Map();
-  /** The proof time. It is 0 while only plugins have failed, so reaching a handler is enough. */
+  readonly #waitingDeliveries: Map<ActiveDelivery, (() => void) | undefined> = new Map();
+  /** The proof time. It is 0 if only plugins have failed, as reaching a handler then suffices. */
   #proofMs = 0;
   /** When the dependency counts as recovered; Infinity until a new run reaches its handler. */
   #recoversAtMs = Infinity;
@@ -48,7 +48,7 @@ export class OutageBackOff {
   /** True from a failure until recovery is assumed, or the last failed delivery is removed. */
   get active(): boolean {
     return this.#failingSinceMs.size > 0 &&
-      (this.#waiting.size > 0 || this.#env.clock.elapsed() < this.#recoversAtMs);
+      (this.#waitingDeliveries.size > 0 || this.#env.clock.elapsed() < this.#recoversAtMs);
   }
 
   /** Starts the proof time, if the delivery whose handler is being called has failed before. */
@@ -72,7 +72,7 @@ export class OutageBackOff {
   add(active: ActiveDelivery, error: Error, repeatWrite?: () => void): number | undefined {
     const { clock, deadlines, options } = this.#env;
     if (!this.#failingSinceMs.has(active)) this.#failingSinceMs.set(active, clock.elapsed());
-    this.#waiting.set(active, repeatWrite);
+    this.#waitingDeliveries.set(active, repeatWrite);
     if (active.run!.reachedHandler && !repeatWrite) {
       const proofMs = MIN_PROOF_MS + 2 * (clock.elapsed() - active.startedAtMs);
       // If recovery was assumed too early, lift the maximum, so that readiness does not flap.
@@ -83,6 +83,7 @@ export class OutageBackOff {
     const maxBackOffMs = isReadOnly(error.cause)
       ? MAX_READ_ONLY_WAIT_MS
       : repeatWrite && MAX_WRITE_BACK_OFF_MS;
+    // Join the current round, unless its timer would fire too late for this delivery.
     if (this.#timer && this.#timer.atMs <= clock.elapsed() + (maxBackOffMs ?? Infinity)) {
       return undefined;
     }
@@ -99,22 +100,22 @@ export class OutageBackOff {
   }
 
   #endRound(): void {
-    const waiting = [...this.#waiting];
+    const roundEntries = [...this.#waitingDeliveries];
     this.#clearRound();
-    for (const [, repeatWrite] of waiting) repeatWrite?.();
-    this.#runAgain(waiting.flatMap(([active, repeatWrite]) => repeatWrite ? [] : active));
+    for (const [, repeatWrite] of roundEntries) repeatWrite?.();
+    this.#runAgain(roundEntries.flatMap(([active, repeatWrite]) => repeatWrite ? [] : active));
   }
 
   #clearRound(): void {
     this.#env.deadlines.remove(this.#timer);
     this.#timer = undefined;
-    this.#waiting.clear();
+    this.#waitingDeliveries.clear();
   }
 
-  /** Forgets a delivery that has another outcome or is lost. The last one resets the backoff. */
+  /** Forgets a delivery that has left the outage or is lost. The last one resets the backoff. */
   remove(active: ActiveDelivery): void {
     if (this.#failingSinceMs.size === 0 || !this.#failingSinceMs.delete(active)) return;
-    this.#waiting.delete(active);
+    this.#waitingDeliveries.delete(active);
     if (this.#failingSinceMs.size > 0) return;
     this.#clearRound();
     this.#roundCount = this.#proofMs = 0;

@@ -23,7 +23,7 @@ const BLOCKED_AFTER_MS = 500;
 const MIN_SUSPENDED_RUNS = 1_000;
 const MAX_SUSPENDED_RUNS = 50_000;
 
-/** How many messages the batches that are still filling have, and how many more they can take. */
+/** The messages in the batches that are still filling, and how many more those batches can take. */
 export interface Gathering {
   readonly gathered: number;
   readonly lacking: number;
@@ -36,33 +36,33 @@ export class Prefetch {
   /** The number of messages that may wait for a handler slot. */
   count: number;
   readonly #concurrency: number;
-  /** The maximum of an adaptive `count`; 0 if `count` does not adapt. */
-  readonly #max: number;
+  /** The upper bound when `count` adapts; 0 if it does not adapt. */
+  readonly #maxAdaptiveCount: number;
   #meanRunMs: number | undefined;
   #wasUsed = false;
   #meanReceiveMs = 0;
   #estimatedBodyBytes = 0;
-  /** The number of further runs for which prefetch is suspended. */
-  #suspendedRuns = 0;
+  #suspendedRunsRemaining = 0;
   /** The number of consecutive messages that were for batch handlers. */
-  #batchedInARow = 0;
+  #batchMessageStreak = 0;
+  /** How many receives are still to return that began before `suspendAtEmptyQueue`. */
   #staleReceives = 0;
   #runCount = 0;
   /** The value of `#runCount` when the event loop was last blocked. */
   #blockedAtRun: number | undefined;
 
   /**
-   * @param max The transport's limit on prefetch; 0 if it allows none.
+   * @param transportMax The transport's limit on prefetch; 0 if it allows none.
    * @param prefetchOption The option `prefetch`, which includes the running messages. If it is set,
    * `count` does not adapt.
    */
-  constructor(concurrency: number, max: number, prefetchOption: number | undefined) {
+  constructor(concurrency: number, transportMax: number, prefetchOption: number | undefined) {
     this.#concurrency = concurrency;
-    this.#max = prefetchOption === undefined ? max : 0;
-    this.count = max > 0 ? Math.max(0, (prefetchOption ?? 0) - concurrency) : 0;
+    this.#maxAdaptiveCount = prefetchOption === undefined ? transportMax : 0;
+    this.count = transportMax > 0 ? Math.max(0, (prefetchOption ?? 0) - concurrency) : 0;
   }
 
-  /** True if prefetched messages may be waiting. The worker then checks often for an excess. */
+  /** True if prefetched messages may be waiting. The worker then often checks for too many. */
   get wasUsed(): boolean {
     return this.#wasUsed;
   }
@@ -94,10 +94,10 @@ export class Prefetch {
     gathering: Gathering,
   ): number {
     if (freeSlots <= 0) return freeSlots;
-    const toFillBatches = Math.max(freeSlots * batchSize - gathering.gathered, gathering.lacking);
+    const batchRoom = Math.max(freeSlots * batchSize - gathering.gathered, gathering.lacking);
     return Math.max(
       freeSlots,
-      hasPlainHandlers ? Math.min(toFillBatches, freeSlots + this.#batchedInARow) : toFillBatches,
+      hasPlainHandlers ? Math.min(batchRoom, freeSlots + this.#batchMessageStreak) : batchRoom,
     );
   }
 
@@ -116,7 +116,7 @@ export class Prefetch {
       bytes,
       this.#estimatedBodyBytes + (bytes - this.#estimatedBodyBytes) * SAMPLE_WEIGHT,
     );
-    this.#batchedInARow = isBatched ? this.#batchedInARow + 1 : 0;
+    this.#batchMessageStreak = isBatched ? this.#batchMessageStreak + 1 : 0;
   }
 
   /**
@@ -125,27 +125,27 @@ export class Prefetch {
    */
   ran(durationMs: number): void {
     this.slowestMs = Math.max(durationMs, this.slowestMs * 0.99);
-    if (this.#max === 0) return;
+    if (this.#maxAdaptiveCount === 0) return;
     this.#runCount++;
     const meanRunMs = this.#meanRunMs = this.#meanRunMs === undefined
       ? durationMs
       : this.#meanRunMs + (durationMs - this.#meanRunMs) * SAMPLE_WEIGHT;
-    if (this.#suspendedRuns > 0) return void this.#suspendedRuns--;
+    if (this.#suspendedRunsRemaining > 0) return void this.#suspendedRunsRemaining--;
     const targetMs = Math.min(MAX_PREFETCH_MS, ROUND_TRIPS * this.#meanReceiveMs + MARGIN_MS);
-    const fitting = Math.min(
+    const targetCount = Math.min(
       this.#concurrency * targetMs / meanRunMs,
       MAX_PREFETCH_BYTES / this.#estimatedBodyBytes,
     );
-    this.count = Math.min(this.count + 1, Math.floor(fitting), this.#max);
+    this.count = Math.min(this.count + 1, Math.floor(targetCount), this.#maxAdaptiveCount);
   }
 
   /**
-   * Records how late a timer fired. While a handler blocks the event loop, the worker cannot
-   * requeue what it has prefetched. So prefetch is suspended for twice the number of runs between
-   * the last two such handlers, which should cover the next one.
+   * Records how late a timer fired, to detect a handler that blocks the event loop. Meanwhile the
+   * worker cannot requeue what it has prefetched. So prefetch is suspended for twice the number of
+   * runs between the last two blocking handlers, which should cover the next one.
    */
-  timerFired(lateMs: number): void {
-    if (lateMs < BLOCKED_AFTER_MS || this.#runCount === 0) return;
+  timerFired(latenessMs: number): void {
+    if (latenessMs < BLOCKED_AFTER_MS || this.#runCount === 0) return;
     const runsSinceLastBlock = this.#runCount - (this.#blockedAtRun ?? this.#runCount);
     this.#blockedAtRun = this.#runCount;
     this.suspendForRuns(
@@ -154,25 +154,26 @@ export class Prefetch {
   }
 
   /** Suspends prefetch for some runs, for example so that requeued messages are not taken again. */
-  suspendForRuns(forRuns: number): void {
-    this.count = this.#batchedInARow = 0;
-    this.#suspendedRuns = Math.max(this.#suspendedRuns, forRuns);
+  suspendForRuns(runCount: number): void {
+    this.count = this.#batchMessageStreak = 0;
+    this.#suspendedRunsRemaining = Math.max(this.#suspendedRunsRemaining, runCount);
   }
 
   /**
-   * Turns prefetch off for good. Called after an empty receive, if `mode.endsWithQueue` is set.
+   * Turns prefetch off for good. Called after an empty receive, by a worker that stops at an empty
+   * queue.
    *
    * @returns False if prefetch was on. The empty receive then proves nothing, because running
    * handlers may still retry or publish. The receives in flight are _stale_ for the same reason.
    */
-  suspendAtEmptyQueue(openReceives: number): boolean {
+  suspendAtEmptyQueue(receivesInFlight: number): boolean {
     const wasPrefetching = this.count > 0;
     this.suspendForRuns(Infinity);
-    if (wasPrefetching) this.#staleReceives = openReceives;
+    if (wasPrefetching) this.#staleReceives = receivesInFlight;
     return !wasPrefetching;
   }
 
-  /** Called for each receive that returns. Returns true if it counts as one of the stale ones. */
+  /** Called for each receive that returns. Returns true, and counts it down, if it is stale. */
   countOffStaleReceive(): boolean {
     if (this.#staleReceives === 0) return false;
     this.#staleReceives--;

@@ -7,8 +7,8 @@
  * - A _local_ limit counts in this client. `fit` checks it and `reserve` sets a start aside. The
  *   start is counted in the tick in which user code begins, so the limit is exact.
  * - A _shared_ limit counts in a store such as Redis, which `ask` queries. A store never refunds a
- *   start. So after a run that was cancelled or met an outage before user code, `payLate`
- *   postpones the charge for the next runs.
+ *   start. So after a run that was cancelled or hit an outage before user code, `payLate` makes the
+ *   next runs wait with their charge until they reach user code.
  *
  * This class also enforces the pause of a single key or tenant after an HTTP 429.
  *
@@ -40,10 +40,10 @@ export interface Refusal {
 }
 
 /**
- * How many runs `payLate` affects. Charging late is not the default, because each refused run then
- * has to take its idempotency claim or read its job record a second time.
+ * How many runs `payLate` affects. Charging late is not the default, because a run that is refused
+ * that late must take its idempotency lock or read its job record a second time.
  */
-const LATE_CHARGED_RUNS = 100;
+const LATE_CHARGE_RUN_COUNT = 100;
 
 /** The `limit` in a paused tenant's refusal. With `perMs: 0`, its messages return all together. */
 const UNPACED_LIMIT: RateLimitOptions = { max: 1, perMs: 0, key: () => null };
@@ -66,9 +66,9 @@ export class RateLimits {
   readonly #env: SharedLimitEnvironment;
   readonly #localCounters: Counter[] = [];
   readonly #sharedCounters: (Counter & { readonly store: SharedLimit })[] = [];
-  /** How many more runs are charged only after the built-in plugins, and which kind of runs. */
-  #lateRunsRemaining = 0;
-  #lateKind: "jobs" | "all" = "jobs";
+  /** How many more runs `payLate` affects, and whether those are only jobs or all messages. */
+  #lateChargesRemaining = 0;
+  #lateScope: "jobs" | "all" = "jobs";
   /** The `undecided` promises that already have a callback to wake the workers. */
   readonly #watchedReservations: WeakSet<Promise<void>> = new WeakSet();
 
@@ -118,6 +118,7 @@ export class RateLimits {
       waitMs = Math.max(waitMs, grant.waitMs);
     };
     for (const { limit, name } of this.#localCounters) {
+      // The next message's key is unknown, so a keyed local limit cannot restrict receiving.
       if (limit.key) continue;
       const { left, waitMs, undecided } = this.#localCapacity(limit, name);
       if (undecided && !this.#watchedReservations.has(undecided)) {
@@ -136,9 +137,9 @@ export class RateLimits {
   }
 
   /** Returns the deliveries that the local limits and the key pauses allow. It counts nothing. */
-  fit(deliveries: readonly ActiveDelivery[], refuse: Refuse): readonly ActiveDelivery[] {
+  fit(deliveries: readonly ActiveDelivery[], onRefused: Refuse): readonly ActiveDelivery[] {
     const refused = new Set<ActiveDelivery>();
-    if (this.#windows.hasPauses) this.#refusePaused(deliveries, refused, refuse);
+    if (this.#windows.hasPauses) this.#refusePaused(deliveries, refused, onRefused);
     for (const counter of this.#localCounters) {
       const { limit } = counter;
       for (const [name, group] of groupByCounterName(counter, deliveries, refused)) {
@@ -147,38 +148,41 @@ export class RateLimits {
           refused.add(active);
           // If the rest of the group takes the last starts, `waitMs` is still 0. The next try then
           // finds the real wait.
-          refuse(active, { limit, name, waitMs, undecided });
+          onRefused(active, { limit, name, waitMs, undecided });
         }
       }
     }
     return refused.size === 0 ? deliveries : deliveries.filter((active) => !refused.has(active));
   }
 
-  /** Returns the deliveries that the stores admit, and those charged later. It never rejects. */
+  /**
+   * Takes starts from the shared limits. Returns the deliveries that got one, and those that will
+   * be charged later. It never rejects.
+   */
   async ask(
     deliveries: readonly ActiveDelivery[],
-    refuse: Refuse,
+    onRefused: Refuse,
   ): Promise<readonly ActiveDelivery[]> {
-    for (const active of this.#lateRunsRemaining > 0 ? deliveries : []) {
-      if (active.run || (this.#lateKind === "jobs" && !active.placement.mayBeCancelled)) continue;
+    for (const active of this.#lateChargesRemaining > 0 ? deliveries : []) {
+      if (active.run || (this.#lateScope === "jobs" && !active.placement.mayBeCancelled)) continue;
       active.chargePoint = "atUserCode";
-      this.#lateRunsRemaining--;
+      this.#lateChargesRemaining--;
     }
-    const chargedNow = deliveries.filter(({ chargePoint }) => chargePoint === "atStart");
+    const deliveriesToCharge = deliveries.filter(({ chargePoint }) => chargePoint === "atStart");
     const refused = new Set<ActiveDelivery>();
     for (const counter of this.#sharedCounters) {
       const { limit, store } = counter;
-      const groups = [...groupByCounterName(counter, chargedNow, refused)];
+      const groups = [...groupByCounterName(counter, deliveriesToCharge, refused)];
       const grants = await Promise.all(
         groups.map(([name, { length }]) => store.take(name, length)),
       );
       for (const [groupIndex, [name, group]] of groups.entries()) {
         const { taken, waitMs, unused } = grants[groupIndex]!;
-        // If another key's request has failed, this grant may have waited for that timeout. It
-        // would then belong to an earlier period, so discard it.
+        // If the request for another key has failed, this grant may have waited here for that
+        // request's timeout. The grant would then belong to an earlier period, so discard it.
         for (const active of group.slice(store.failure ? 0 : taken)) {
           refused.add(active);
-          refuse(active, { limit, name, waitMs, unused });
+          onRefused(active, { limit, name, waitMs, unused });
         }
       }
     }
@@ -188,13 +192,13 @@ export class RateLimits {
   /** Reserves starts in the local limits. `fit` must have returned the deliveries in this tick. */
   reserve(deliveries: readonly ActiveDelivery[]): void {
     for (const active of this.#localCounters.length > 0 ? deliveries : []) {
-      const names = this.#localCounters.flatMap((counter) => {
+      const applicableLimits = this.#localCounters.flatMap((counter) => {
         const name = counterNameFor(counter, active);
         return name === undefined
           ? []
           : { name, max: counter.limit.max, perMs: counter.limit.perMs };
       });
-      this.#windows.reserve(active, names);
+      this.#windows.reserve(active, applicableLimits);
     }
   }
 
@@ -203,8 +207,8 @@ export class RateLimits {
    * The next runs of that `kind` may end as early, so they are charged only at user code.
    */
   payLate(kind: "jobs" | "all"): void {
-    if (this.#lateRunsRemaining <= 0 || kind === "all") this.#lateKind = kind;
-    this.#lateRunsRemaining = LATE_CHARGED_RUNS;
+    if (this.#lateChargesRemaining <= 0 || kind === "all") this.#lateScope = kind;
+    this.#lateChargesRemaining = LATE_CHARGE_RUN_COUNT;
   }
 
   /** Pauses each shared limit that has no key, so that other processes pause too. */
@@ -216,7 +220,8 @@ export class RateLimits {
 
   /**
    * Pauses a delivery's key, here and in the processes that share its limit. Only the first limit
-   * with a key for it is used, because a second key, such as an endpoint, may cover all tenants.
+   * that has a key for the delivery is paused, because a second key, such as an endpoint, may cover
+   * all tenants.
    *
    * @returns False if no limit has a key for the delivery.
    */
@@ -235,7 +240,7 @@ export class RateLimits {
     this.#windows.pause(this.#tenantPauseName(key), this.#env.clock.elapsed() + forMs);
   }
 
-  /** It cannot collide with a limit's name, which has a number in the middle. */
+  /** This name cannot collide with a limit's, which has the number `perMs` in place of `tenant`. */
   #tenantPauseName(key: string): string {
     return `${this.#queue}/tenant/${key}`;
   }
@@ -247,7 +252,7 @@ export class RateLimits {
   #refusePaused(
     deliveries: readonly ActiveDelivery[],
     refused: Set<ActiveDelivery>,
-    refuse: Refuse,
+    onRefused: Refuse,
   ): void {
     for (const active of deliveries) {
       const { placement: { key }, finalFailure } = active;
@@ -256,7 +261,7 @@ export class RateLimits {
       const waitMs = this.#windows.pausedMs(name, this.#env.clock.elapsed());
       if (waitMs <= 0) continue;
       refused.add(active);
-      refuse(active, { limit: UNPACED_LIMIT, name, waitMs, isPause: true });
+      onRefused(active, { limit: UNPACED_LIMIT, name, waitMs, isPause: true });
     }
     for (const counter of this.#keyedCounters) {
       for (const [name, group] of groupByCounterName(counter, deliveries, refused)) {
@@ -266,13 +271,13 @@ export class RateLimits {
         const unused = store ? store.unusedOf(name) : this.#localCapacity(limit, name).left;
         for (const active of group) {
           refused.add(active);
-          refuse(active, { limit, name, waitMs, isPause: true, unused });
+          onRefused(active, { limit, name, waitMs, isPause: true, unused });
         }
       }
     }
   }
 
-  /** Returns how many starts a local limit has left under `name`, less the reserved ones. */
+  /** Returns how many starts a local limit has left under `name`, minus the reserved ones. */
   #localCapacity(
     { max, perMs }: RateLimitOptions,
     name: string,

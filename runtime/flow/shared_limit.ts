@@ -20,10 +20,10 @@ import type { PausedGrant, RateLimitGrant, RateLimitStore } from "../api/rate_li
 const STORE_TIMEOUT_MS = 5_000;
 const MAX_BACK_OFF_MS = 5_000;
 /**
- * Requests are merged only up to this share of the limit. A process that stalls after the store's
- * answer starts its messages late, so this bounds by how much each process can exceed the limit.
+ * Requests are merged only up to this fraction of the limit. If a process stalls after a grant, its
+ * messages start late, in another period. The fraction bounds how far that can exceed the limit.
  */
-const MAX_MERGED_SHARE = 0.02;
+const MAX_MERGED_FRACTION = 0.02;
 /** Maximum number of names whose last answer is remembered. The oldest are forgotten. */
 const MAX_REMEMBERED_NAMES = 10_000;
 
@@ -62,7 +62,7 @@ export class SharedLimit {
   readonly #store: RateLimitStore;
   readonly #env: SharedLimitEnvironment;
   /** The queued requests. A name has an entry exactly while `#serveRequests` runs for it. */
-  readonly #requests: Map<string, PendingRequest[]> = new Map();
+  readonly #requestsByName: Map<string, PendingRequest[]> = new Map();
   readonly #lastAnswers: Map<string, LastAnswer> = new BoundedMap(MAX_REMEMBERED_NAMES);
   /** False before the store's first answer, and again from each failure until the next answer. */
   #isStoreAnswering = false;
@@ -79,15 +79,16 @@ export class SharedLimit {
 
   /**
    * Estimates the available starts from the last answer. If the store has yet to answer, or has
-   * failed and its backoff is over, this also queries it, and `waitMs` is Infinity meanwhile.
+   * failed and its backoff is over, this also sends a test request, and returns an infinite wait.
    */
   peek(name: string): RateLimitGrant {
     const waitMs = this.#remainingWaitMs(name);
     if (waitMs > 0) return { taken: 0, left: 0, waitMs };
     if (this.#isStoreAnswering) {
+      // The last answer's wait is over, so allow at least one message, whose `take` asks again.
       return { taken: 0, left: Math.max(1, this.#lastAnswers.get(name)?.left ?? 1), waitMs: 0 };
     }
-    if (this.#requests.size === 0) void this.take(name, 0);
+    if (this.#requestsByName.size === 0) void this.take(name, 0);
     return { taken: 0, left: 0, waitMs: Infinity };
   }
 
@@ -100,9 +101,9 @@ export class SharedLimit {
   /** Requests `count` starts. It never rejects: while the store fails, it grants none. */
   take(name: string, count: number): Promise<PausedGrant> {
     return new Promise((resolve) => {
-      const requests = this.#requests.get(name);
+      const requests = this.#requestsByName.get(name);
       if (requests !== undefined) return void requests.push({ count, resolve });
-      this.#requests.set(name, [{ count, resolve }]);
+      this.#requestsByName.set(name, [{ count, resolve }]);
       void this.#serveRequests(name);
     });
   }
@@ -116,18 +117,18 @@ export class SharedLimit {
   }
 
   async #serveRequests(name: string): Promise<void> {
-    const requests = this.#requests.get(name)!;
-    const maxMergedCount = this.#limit.max * MAX_MERGED_SHARE;
+    const requests = this.#requestsByName.get(name)!;
+    const maxMergedCount = this.#limit.max * MAX_MERGED_FRACTION;
     while (requests.length > 0) {
-      const merged = [requests.shift()!];
-      let count = merged[0]!.count;
+      const mergedRequests = [requests.shift()!];
+      let count = mergedRequests[0]!.count;
       while (requests.length > 0 && count + requests[0]!.count <= maxMergedCount) {
         count += requests[0]!.count;
-        merged.push(requests.shift()!);
+        mergedRequests.push(requests.shift()!);
       }
       let granted = this.#remainingWaitMs(name) > 0 ? 0 : await this.#takeFromStore(name, count);
       const waitMs = Math.max(1, this.#remainingWaitMs(name));
-      for (const request of merged) {
+      for (const request of mergedRequests) {
         const taken = Math.min(granted, request.count);
         granted -= taken;
         request.resolve({
@@ -138,7 +139,7 @@ export class SharedLimit {
         });
       }
     }
-    this.#requests.delete(name);
+    this.#requestsByName.delete(name);
     this.#env.changed();
   }
 
@@ -164,8 +165,8 @@ export class SharedLimit {
       if (taken > 0 || !this.#wasReadOnly) this.#consecutiveFailures = 0;
       this.failure = undefined;
       const [nowMs, pausedUntilMs] = [clock.elapsed(), this.#lastAnswers.get(name)?.pausedUntilMs];
-      // During a pause, a custom store answers as if the limit were used up, and has no `unused`.
-      // Keep the count from before the pause then.
+      // During a pause, a custom store answers as if the limit were used up, and does not report
+      // `unused` (the starts left despite the pause). So keep the count from before the pause.
       const unusedBeforePause = left === 0 && nowMs < (pausedUntilMs ?? nowMs)
         ? this.unusedOf(name)
         : undefined;
@@ -190,8 +191,8 @@ export class SharedLimit {
     this.failure = { error: asError(thrown), sinceMs: this.failure?.sinceMs ?? nowMs };
     if (nowMs < this.#retryAtMs) return;
     this.#wasReadOnly = isReadOnly(thrown);
-    const maxMs = this.#wasReadOnly ? MAX_READ_ONLY_WAIT_MS : MAX_BACK_OFF_MS;
-    const waitMs = backOffMs(++this.#consecutiveFailures, this.#env.random(), maxMs);
+    const maxBackOffMs = this.#wasReadOnly ? MAX_READ_ONLY_WAIT_MS : MAX_BACK_OFF_MS;
+    const waitMs = backOffMs(++this.#consecutiveFailures, this.#env.random(), maxBackOffMs);
     this.#retryAtMs = nowMs + waitMs;
     this.#env.failed(this.failure.error, waitMs);
     this.#env.changed();

@@ -3,8 +3,9 @@
  * against its limit for the next `perMs`. Starts are grouped by _name_, which identifies a limit
  * and, if the limit is per key, the key.
  *
- * A start is first _reserved_. The reservation is then counted, or cancelled if the run ends before
- * the user's code. A batch _holds_ its members' reservations in order to count them together.
+ * A delivery, the _owner_, first _reserves_ its start. The start is then counted, or cancelled if
+ * the run ends before it reaches the user's code. A batch _holds_ its members' reservations in
+ * order to count them together.
  *
  * @module
  */
@@ -13,12 +14,12 @@ import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import type { RateLimitGrant, RateLimitRequest } from "../api/rate_limit_store.ts";
 
 /**
- * Approximate maximum number of entries in a window. For a limit with a larger `max`, times are
- * rounded up so that starts share entries, and a start counts up to a thousandth of `perMs` longer.
+ * Approximate maximum number of entries in a window. If a limit's `max` is larger, start times are
+ * rounded up so that starts share entries. A start then counts for up to 0.1% longer than `perMs`.
  */
 const MAX_ENTRIES = 1_000;
 
-/** Maximum number of paused names. A key whose pause is evicted gets its next 429 sooner. */
+/** Maximum number of paused names. A key whose pause is evicted gets its next HTTP 429 sooner. */
 const MAX_PAUSES = 10_000;
 
 /** The starts that still count under one name, oldest first. `used` is the sum of their counts. */
@@ -34,7 +35,7 @@ export interface NamedLimit extends Pick<RateLimitRequest, "max" | "perMs"> {
 /** The reservations under one name that are neither counted nor cancelled yet. */
 interface PendingReservations {
   count: number;
-  /** Set by a caller that waits for room. Resolves on a cancellation, or when none is left. */
+  /** Set by a caller that waits for room. Resolves when one is cancelled, or `count` reaches 0. */
   decided?: PromiseWithResolvers<void> | undefined;
 }
 
@@ -42,35 +43,35 @@ interface PendingReservations {
 export class SlidingWindows {
   readonly #windows: Map<string, Window> = new Map();
   readonly #pausedUntilMs: Map<string, number> = new BoundedMap(MAX_PAUSES);
-  readonly #reservedByName: Map<string, PendingReservations> = new Map();
-  readonly #reservedByOwner: Map<object, readonly NamedLimit[]> = new Map();
-  /** The number of starts under each name that use up room, but whose period has not begun. */
-  readonly #heldByName: Map<string, number> = new Map();
-  #sweepAtSize = MAX_ENTRIES;
+  readonly #reservationsByName: Map<string, PendingReservations> = new Map();
+  readonly #reservedLimitsByOwner: Map<object, readonly NamedLimit[]> = new Map();
+  /** The number of held starts by name. They use up room, but their `perMs` has not begun. */
+  readonly #heldCountByName: Map<string, number> = new Map();
+  #windowCountForCleanup = MAX_ENTRIES;
 
   /** Reserves one start under each limit, until {@linkcode SlidingWindows.endReservation}. */
   reserve(owner: object, limits: readonly NamedLimit[]): void {
-    this.#reservedByOwner.set(owner, limits);
+    this.#reservedLimitsByOwner.set(owner, limits);
     for (const { name } of limits) {
-      const reserved = this.#reservedByName.get(name) ?? { count: 0 };
-      this.#reservedByName.set(name, reserved);
-      reserved.count++;
+      const reservations = this.#reservationsByName.get(name) ?? { count: 0 };
+      this.#reservationsByName.set(name, reservations);
+      reservations.count++;
     }
   }
 
-  /** Counts the owner's reserved starts at `atMs`, or cancels them if no time is given. */
+  /** Counts the owner's reserved starts as of `atMs`, or cancels them if `atMs` is undefined. */
   endReservation(owner: object, atMs?: number): void {
-    if (this.#reservedByOwner.size === 0) return;
-    const limits = this.#unreserve(owner, atMs !== undefined);
+    if (this.#reservedLimitsByOwner.size === 0) return;
+    const limits = this.#removeReservations(owner, atMs !== undefined);
     if (atMs !== undefined) this.#countStarts(limits, atMs);
   }
 
   /**
-   * Makes the owner's reserved starts final, and returns a function that counts them at a later
-   * time. They use up room from now until `perMs` after that time.
+   * Holds the owner's reserved starts, so that they can no longer be cancelled. Returns a function
+   * that counts them as of `atMs`. They use up room from now until `atMs + perMs`.
    */
   hold(owner: object): (atMs: number) => void {
-    const limits = this.#unreserve(owner, true);
+    const limits = this.#removeReservations(owner, true);
     this.#adjustHeld(limits, 1);
     return (atMs) => {
       this.#adjustHeld(limits, -1);
@@ -78,36 +79,38 @@ export class SlidingWindows {
     };
   }
 
-  #unreserve(owner: object, isUsed: boolean): readonly NamedLimit[] {
-    const limits = this.#reservedByOwner.get(owner) ?? [];
-    this.#reservedByOwner.delete(owner);
+  #removeReservations(owner: object, isStartUsed: boolean): readonly NamedLimit[] {
+    const limits = this.#reservedLimitsByOwner.get(owner) ?? [];
+    this.#reservedLimitsByOwner.delete(owner);
     for (const { name } of limits) {
-      const reserved = this.#reservedByName.get(name)!;
-      // Wake the waiters if a start has become free, or if no reservation is left.
-      if (--reserved.count === 0) this.#reservedByName.delete(name);
-      else if (isUsed) continue;
-      reserved.decided?.resolve();
-      reserved.decided = undefined;
+      const reservations = this.#reservationsByName.get(name)!;
+      // A used start frees no room, so it wakes the waiters only if it was the last reservation.
+      if (--reservations.count === 0) this.#reservationsByName.delete(name);
+      else if (isStartUsed) continue;
+      reservations.decided?.resolve();
+      reservations.decided = undefined;
     }
     return limits;
   }
 
-  /** Does not check for room, because a larger limit with the same name may have used it up. */
+  /** Counts the starts even without room, which a larger limit of the same name may have taken. */
   #countStarts(limits: readonly NamedLimit[], atMs: number): void {
-    for (const limit of limits) this.#record(this.#prunedWindow(limit.name, atMs), limit, 1, atMs);
+    for (const limit of limits) {
+      this.#addStarts(this.#prunedWindow(limit.name, atMs), limit, 1, atMs);
+    }
   }
 
   #adjustHeld(limits: readonly NamedLimit[], change: 1 | -1): void {
     for (const { name } of limits) {
-      const count = (this.#heldByName.get(name) ?? 0) + change;
-      if (count === 0) this.#heldByName.delete(name);
-      else this.#heldByName.set(name, count);
+      const count = (this.#heldCountByName.get(name) ?? 0) + change;
+      if (count === 0) this.#heldCountByName.delete(name);
+      else this.#heldCountByName.set(name, count);
     }
   }
 
-  /** Returns the pending reservations under a name. `take` does not subtract them from its room. */
+  /** Returns a name's pending reservations. `take` ignores them, so callers must subtract them. */
   reservedOf(name: string): PendingReservations | undefined {
-    return this.#reservedByName.size > 0 ? this.#reservedByName.get(name) : undefined;
+    return this.#reservationsByName.size > 0 ? this.#reservationsByName.get(name) : undefined;
   }
 
   /** Pauses a name until `untilMs`. An existing pause is never shortened. */
@@ -131,9 +134,9 @@ export class SlidingWindows {
   take(name: string, { count, max, perMs }: RateLimitRequest, nowMs: number): RateLimitGrant {
     const window = this.#prunedWindow(name, nowMs);
     const { entries } = window;
-    const room = Math.max(0, max - window.used - (this.#heldByName.get(name) ?? 0));
+    const room = Math.max(0, max - window.used - (this.#heldCountByName.get(name) ?? 0));
     const taken = Math.max(0, Math.min(count, room));
-    if (taken > 0) this.#record(window, { name, max, perMs }, taken, nowMs);
+    if (taken > 0) this.#addStarts(window, { name, max, perMs }, taken, nowMs);
     const left = room - taken;
     const waitMs = entries[0] ? entries[0].endsAtMs - nowMs : perMs;
     return { taken, left, waitMs: left > 0 ? 0 : waitMs };
@@ -149,7 +152,7 @@ export class SlidingWindows {
     return window;
   }
 
-  #record(window: Window, { name, max, perMs }: NamedLimit, count: number, nowMs: number): void {
+  #addStarts(window: Window, { name, max, perMs }: NamedLimit, count: number, nowMs: number): void {
     const { entries } = window;
     const resolutionMs = perMs / MAX_ENTRIES;
     const endsAtMs = perMs +
@@ -158,7 +161,7 @@ export class SlidingWindows {
     else entries.push({ endsAtMs, count });
     window.used += count;
     this.#windows.set(name, window);
-    if (this.#windows.size > this.#sweepAtSize) this.#removeIdleWindows(nowMs);
+    if (this.#windows.size > this.#windowCountForCleanup) this.#removeIdleWindows(nowMs);
   }
 
   /** Removes the windows that have had no start for a whole period. */
@@ -166,6 +169,6 @@ export class SlidingWindows {
     for (const [name, { entries }] of this.#windows) {
       if ((entries.at(-1)?.endsAtMs ?? nowMs) <= nowMs) this.#windows.delete(name);
     }
-    this.#sweepAtSize = Math.max(MAX_ENTRIES, 2 * this.#windows.size);
+    this.#windowCountForCleanup = Math.max(MAX_ENTRIES, 2 * this.#windows.size);
   }
 }

@@ -10,16 +10,16 @@
 
 import type { Candidate } from "./urgency.ts";
 
-/** A faulty release that crashes regardless of its messages usually does so within this time. */
+/** A faulty deployment, which crashes on any message, usually crashes this soon after starting. */
 const STARTUP_PERIOD_MS = 5_000;
 
 /** One queue's `Isolation`, as the client's other queues see it. */
 export interface Member {
-  /** True if a crash in this queue's turn could convict a suspect, and no long job holds it up. */
+  /** True if a crash in this queue's turn could convict a suspect, and no long job delays it. */
   readonly haltsOthers: boolean;
   /** Returns the deliveries whose handlers are running. */
   running(): readonly Candidate[];
-  /** Returns true if this queue has, or may soon receive, a suspect that precedes `suspect`. */
+  /** Returns true if this queue has, or may soon receive, a suspect to run before `suspect`. */
   goesBefore(suspect: Candidate, nowMs: number): boolean;
   wake(): void;
 }
@@ -29,7 +29,7 @@ export class ClientIsolation {
   readonly members: Set<Member> = new Set();
   /** The members that are in a turn. Usually empty, which keeps `holds` cheap on the hot path. */
   readonly turns: Set<Member> = new Set();
-  /** Until this time (by `Clock.elapsed`), a crash may well be due to a faulty release. */
+  /** The end of the startup period, by `Clock.elapsed`. */
   readonly youngUntilMs: number;
 
   constructor(nowMs: number) {

@@ -9,15 +9,18 @@
 import type { Delivery } from "../../transports/kit/transport.ts";
 import type { Suspicion } from "./verdict.ts";
 
-/** A suspect with fewer deliveries left must not wait in the worker, where each crash uses one. */
+/** A suspect with fewer deliveries left must not wait in the worker, as each crash costs it one. */
 const MIN_SAFE_DELIVERIES = 5;
 
 /** The fields of `ActiveDelivery` that isolation reads. */
 export interface Candidate {
   readonly delivery: Delivery;
+  /** The delivery's sequence number in its worker. */
   readonly arrival: number;
   readonly state: string;
+  /** Set while the delivery waits. `keeper` names the part of the worker that holds it. */
   readonly wait: { readonly keeper: string } | undefined;
+  /** True from the start of a run until the run has an outcome or must wait. */
   readonly isAtWork: boolean;
   readonly startedAtMs: number;
   readonly message: { readonly messageId: string };
@@ -36,21 +39,23 @@ export function isExposed(suspect: Candidate): boolean {
 
 /** Returns true if a crash while this group runs could dead-letter its only member. */
 export function convicts(group: readonly Candidate[]): boolean {
+  // The level "suspect" is the only one that is more than one crash away from a dead letter.
   return group.length === 1 && group[0]!.placement.suspect !== "suspect";
 }
 
 /**
- * Orders urgent suspects. Where they cannot be requeued, this order keeps healthy messages from
- * being dead-lettered along with the cause of the crashes. Suspects with fewer `deliveriesLeft` run
- * first, and all values of two or more count as equal.
+ * Compares urgent suspects. Where suspects cannot be requeued, running them in this order keeps
+ * healthy messages from being dead-lettered along with the message that causes the crashes.
+ * Suspects with fewer `deliveriesLeft` run first, and all values of two or more count as equal.
  *
- * With one delivery left, suspects run by ascending id, so after a crash only the cause and higher
- * ids remain. With none left, they run by descending id, so the cause runs after all the others.
+ * Suspects with one delivery left run by ascending id. So when the cause crashes the worker, the
+ * lower ids have finished, and the cause is the lowest id that comes back. The suspects then have
+ * no delivery left and run by descending id, so the cause runs after all the others.
  */
 export function byUrgency(a: Candidate, b: Candidate): number {
-  const [left, otherLeft] = [a, b].map(({ delivery }) => Math.min(2, delivery.deliveriesLeft ?? 2));
-  if (left !== otherLeft || left === 2 || a.message.messageId === b.message.messageId) {
-    return left! - otherLeft!;
+  const [aLeft, bLeft] = [a, b].map(({ delivery }) => Math.min(2, delivery.deliveriesLeft ?? 2));
+  if (aLeft !== bLeft || aLeft === 2 || a.message.messageId === b.message.messageId) {
+    return aLeft! - bLeft!;
   }
-  return (a.message.messageId < b.message.messageId) === (left === 1) ? -1 : 1;
+  return (a.message.messageId < b.message.messageId) === (aLeft === 1) ? -1 : 1;
 }

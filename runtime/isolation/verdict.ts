@@ -5,8 +5,7 @@
  * a _suspect_. It is found to be the _cause_ when workers keep dying while it runs alone.
  *
  * A suspect's `Delivery.crashes` is 1 for all the crashes that it shared with other messages, plus
- * 1 for each crash while it ran alone. `counting.floor` is the broker's count of earlier
- * deliveries.
+ * 1 for each crash while it ran alone. `counting.floor` is the broker's count of past deliveries.
  *
  * @module
  */
@@ -17,9 +16,9 @@ import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
 
 /**
- * The `crashes` needed to blame a message when `maxAttempts` is lower. This keeps a suspect's first
- * run from being its last chance, for which each worker in a fleet would have to wait for its long
- * jobs.
+ * The minimum `crashes` needed to blame a message, even if `maxAttempts` is lower. Otherwise a
+ * suspect's first run could be its last chance. Such a run waits for the worker's long jobs to
+ * finish, and every worker in a fleet would have to do that.
  */
 const MIN_CRASHES_TO_BLAME = 3;
 
@@ -27,15 +26,15 @@ const MIN_CRASHES_TO_BLAME = 3;
 export type CrashCount = SettlementPolicy["brokerCount"];
 
 /**
- * How close a suspect is to being dead-lettered. For `lastChance`, one more crash of its own is
- * enough. For `urgent`, a crash caused by any message in the worker may be enough.
+ * How close a suspect is to being dead-lettered. For `lastChance`, one more crash while it runs
+ * alone is enough. For `urgent`, a crash caused by any message in the worker may be enough.
  */
 export type Suspicion = "suspect" | "lastChance" | "urgent";
 
 /** The verdict on a delivery. A `cause` is not passed to its handler again. */
 export type CrashVerdict = "clear" | Suspicion | "cause";
 
-/** A check that needs no decoding. False means that the verdict is `clear`, whatever the body. */
+/** A quick check before decoding. False means that the verdict is `clear`, whatever the body. */
 export function mayBeSuspect(delivery: Delivery, crashCountSource: CrashCount): boolean {
   return crashCountSource === "body" || (delivery.counting.floor ?? 0) > 0 ||
     (delivery.crashes ?? 0) > 0;
@@ -49,32 +48,32 @@ export function mayBeSuspect(delivery: Delivery, crashCountSource: CrashCount): 
  * maintain was set by a producer or another SDK, so the handler still runs once more.
  * Contract: C138, R17.
  *
- * @param reconciled The number of earlier deliveries, from the body's and the broker's counts.
+ * @param reconciledCount The number of earlier deliveries, from the body's and the broker's counts.
  * @param keepsFailedMessages False if a message that fails for good is dropped. `crashes` alone
  *   then never makes a message the `cause`.
  */
 export function crashVerdict(
   { counting, crashes = 0, deliveriesLeft = Infinity }: Delivery,
   crashCountSource: CrashCount,
-  reconciled: number,
+  reconciledCount: number,
   maxAttempts: number,
   keepsFailedMessages: boolean,
 ): CrashVerdict {
   const earlierDeliveries = saturate(counting.floor ?? 0);
   const brokerCount = crashCountSource === "body"
-    ? reconciled
+    ? reconciledCount
     : crashCountSource === "beside"
     ? earlierDeliveries
     : 0;
   const crashesLeft = keepsFailedMessages
     ? Math.max(MIN_CRASHES_TO_BLAME, maxAttempts) - crashes
     : Infinity;
-  // Redis records every crash of a message that runs alone. If there was none, only shared crashes
-  // have raised the count, and those must not get the message dead-lettered.
+  // Redis, which counts in the body, records every crash of a message that runs alone. If there was
+  // none, only shared crashes have raised the count, and they must not get it dead-lettered.
   const hasOnlySharedCrashes = crashCountSource === "body" && crashes === 1;
   if ((brokerCount > maxAttempts && !hasOnlySharedCrashes) || crashesLeft <= 0) return "cause";
-  // SQS and Service Bus count retries and crashes alike. The last two deliveries are enough to find
-  // the cause.
+  // SQS and Service Bus count retries and crashes alike, so earlier deliveries may be mere retries.
+  // Suspicion can wait for the last two deliveries, which are enough to find the cause.
   const mayBeRetry = crashCountSource === "none" && crashes === 0;
   // The count of a RabbitMQ quorum queue is not in `counting`, so there `crashes` is the sign of
   // earlier deliveries.
@@ -93,16 +92,17 @@ export function crashVerdict(
 export function mayRiskHook(
   delivery: Delivery,
   crashCountSource: CrashCount,
-  reconciled: number,
+  reconciledCount: number,
   maxAttempts: number,
 ): boolean {
   const { counting: { floor = 0 }, crashes = 0, deliveriesLeft } = delivery;
   if (deliveriesLeft === 0) return false;
-  // For a quorum queue, the transport finds the cause by its own threshold, and reports a delivery
-  // left only the first time.
+  // For a RabbitMQ quorum queue, the transport identifies the cause by its own threshold. It sets
+  // `deliveriesLeft` above 0 only on the first such delivery.
   if (crashCountSource === "beside" && crashes > 1 && deliveriesLeft !== undefined) return true;
   const previous = { ...delivery, counting: { floor: floor - 1 }, crashes: crashes - 1 };
-  return crashVerdict(previous, crashCountSource, reconciled - 1, maxAttempts, true) !== "cause";
+  return crashVerdict(previous, crashCountSource, reconciledCount - 1, maxAttempts, true) !==
+    "cause";
 }
 
 /** Creates the error with which the `cause` of crashes fails. */

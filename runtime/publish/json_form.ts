@@ -14,7 +14,7 @@ import { type MessageDefinition, validate } from "../api/message.ts";
 /** Data nested more deeply, which includes any cycle, is assumed not to survive JSON. */
 const MAX_DEPTH = 64;
 
-/** Returns true if a worker would read the value unchanged. False means only that it may not. */
+/** Returns true if a worker is sure to read the value unchanged. False if the check throws. */
 export function survivesJson(value: unknown): boolean {
   return orUndefined(() => isPlainJson(value, 0)) ?? false;
 }
@@ -31,8 +31,8 @@ function isPlainJson(value: unknown, depth: number): boolean {
 }
 
 /**
- * Validates an encoded message's data as a worker will read it. The handler's `bigint` option is
- * unknown here, so it is enough that the data passes with either setting.
+ * Validates an encoded message's data as a worker will read it. The handler's `bigint` option,
+ * which decides how integers beyond 2^53 are read, is unknown, so either value is accepted.
  *
  * @throws {InvalidPayloadError} with the first violation.
  */
@@ -48,7 +48,7 @@ export async function validateJsonForm(
     );
   } catch (error) {
     if (!(error instanceof InvalidPayloadError)) throw error;
-    const hint = hintForVendor(definition.schema["~standard"].vendor);
+    const hint = hintForSchemaLibrary(definition.schema["~standard"].vendor);
     throw new InvalidPayloadError(
       error.urn,
       error.violation,
@@ -57,7 +57,7 @@ export async function validateJsonForm(
   }
 }
 
-function hintForVendor(vendor: string): string {
+function hintForSchemaLibrary(vendor: string): string {
   if (vendor === "zod") {
     return "; write z.coerce.date() for a date, and z.coerce.bigint() for a bigint";
   }

@@ -31,11 +31,11 @@ export class PublishWait {
   readonly #timeoutMs: number;
   readonly #callerSignal: AbortSignal | undefined;
   readonly #controller: AbortController = new AbortController();
-  /** Plain callbacks, because a listener on the signal would cost each publish far more. */
-  readonly #onCallOff: (() => void)[] = [];
+  /** These are plain callbacks because an abort listener would cost each publish far more. */
+  readonly #callOffCallbacks: (() => void)[] = [];
   /** For each send, a function that rejects it as uncertain. */
-  readonly #onGiveUp: (() => void)[] = [];
-  /** Only the next step is scheduled, because nearly every publish finishes before the first. */
+  readonly #giveUpCallbacks: (() => void)[] = [];
+  /** The timer of the next step only, because nearly every publish finishes before step 1. */
   #nextDeadline: Deadline;
   #isClientClosed = false;
   #hasGivenUp = false;
@@ -62,50 +62,50 @@ export class PublishWait {
     return this.#controller.signal;
   }
 
-  /** True when the caller has cancelled the publish. */
+  /** True if the caller's signal has aborted, for a reason other than a timeout. */
   get isCancelled(): boolean {
     return isCancelled(this.#callerSignal);
   }
 
-  /** Calls back when the publish is called off, or immediately if it already is. */
+  /** Runs `callback` when the publish is called off, or immediately if it already has been. */
   whenCalledOff(callback: () => void): void {
     if (this.calledOff.aborted) callback();
-    else this.#onCallOff.push(callback);
+    else this.#callOffCallbacks.push(callback);
   }
 
   /** Runs work that precedes the send. Rejects if the publish is called off first. */
   before<T>(work: () => Promise<T>, queue: string): Promise<T> {
     return new Promise((resolve, reject) => {
       promiseOf(work).then(resolve, reject);
-      // An abort wins even over a result that is ready, so that nothing is sent afterwards.
+      // Reject synchronously, ahead of a result that is ready, so that nothing is sent afterwards.
       this.whenCalledOff(() => reject(this.notSent(queue)));
     });
   }
 
   /** Runs the send. Rejects with a `PublishUncertainError` if the publish gives up first. */
   sending<T>(send: () => Promise<T>, queue: string): Promise<T> {
-    const uncertainError = (): Error =>
+    const createUncertainError = (): Error =>
       new PublishUncertainError(`Cannot confirm a publish to '${queue}': ${this.#describeCause()}`);
     return new Promise((resolve, reject) => {
-      const rejectAsUncertain = (): void => reject(uncertainError());
+      const rejectAsUncertain = (): void => reject(createUncertainError());
       promiseOf(send).then(resolve, reject);
       if (this.#hasGivenUp) rejectAsUncertain();
-      else this.#onGiveUp.push(rejectAsUncertain);
+      else this.#giveUpCallbacks.push(rejectAsUncertain);
     });
   }
 
   /** Creates the error for a publish that was called off before it was sent. */
   notSent(queue: string): Error {
     const { aborted, reason } = this.#callerSignal ?? {};
-    const cause = aborted ? { cause: reason as unknown } : undefined;
+    const errorOptions = aborted ? { cause: reason as unknown } : undefined;
     const message = `Cannot publish to '${queue}': ${this.#describeCause()}`;
-    return new BabelQueueError("publish_failed", message, cause);
+    return new BabelQueueError("publish_failed", message, errorOptions);
   }
 
   /** Calls off the publish with no grace period, because the client is closing. */
   close(): void {
     this.#isClientClosed = true;
-    this.#abort();
+    this.#abortSending();
     this.#giveUp();
   }
 
@@ -115,14 +115,14 @@ export class PublishWait {
     this.#callerSignal?.removeEventListener("abort", this.#callOff);
   }
 
-  #abort(): void {
-    for (const callback of this.#onCallOff.splice(0)) callback();
+  #abortSending(): void {
+    for (const callback of this.#callOffCallbacks.splice(0)) callback();
     this.#controller.abort();
   }
 
   #giveUp(): void {
     this.#hasGivenUp = true;
-    for (const callback of this.#onGiveUp.splice(0)) callback();
+    for (const callback of this.#giveUpCallbacks.splice(0)) callback();
   }
 
   #describeCause(): string {
@@ -133,9 +133,9 @@ export class PublishWait {
     return `no confirmation within ${this.#timeoutMs} ms`;
   }
 
-  /** Aborts the publish and starts the grace period, which never outlasts the timeout. */
+  /** Calls off the publish and starts the grace period, which never outlasts the timeout. */
   #callOff = (): void => {
-    this.#abort();
+    this.#abortSending();
     this.#deadlines.remove(this.#nextDeadline);
     const graceEndsAtMs = this.#clock.elapsed() + MAX_GRACE_MS;
     const timeoutAtMs = this.#startedAtMs + this.#timeoutMs;

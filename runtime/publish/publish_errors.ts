@@ -28,14 +28,15 @@ const REPORTED_CODES: readonly unknown[] = [
 ];
 
 /**
- * Returns a `catch` handler that rethrows its error. If the error concerns a single message, its
- * text gains that message's position, such as "(items[2])". Its class, code and fields stay.
+ * Returns a `catch` handler that rethrows its error. If the error concerns a single message, the
+ * handler first appends that message's position, such as "(items[2])", to its text and stack.
  */
 export function namingItem(index: number, listName: string = "items"): (error: unknown) => never {
   return (error) => {
     if (isA(error, BabelQueueError) && PER_MESSAGE_CODES.includes(error.code)) {
       const { message, stack = "" } = error;
       error.message = `${message} (${listName}[${index}])`;
+      // A replacer function keeps `$` patterns in the message from being expanded.
       error.stack = stack.replace(message, () => error.message);
     }
     throw error;
@@ -45,8 +46,8 @@ export function namingItem(index: number, listName: string = "items"): (error: u
 /** Wraps an error as `publish_failed` or a permission error, unless it is from this library. */
 export function asPublishError(error: unknown, queue: string): Error {
   if (isA(error, BabelQueueError)) return error;
-  const denied = permissionError(`publish to '${queue}'`, error);
-  if (denied !== undefined) return denied;
+  const deniedError = permissionError(`publish to '${queue}'`, error);
+  if (deniedError !== undefined) return deniedError;
   const { message } = asError(error);
   return new BabelQueueError("publish_failed", `Cannot publish to '${queue}': ${message}`, {
     cause: error,
@@ -57,7 +58,7 @@ export function throwUnlessConfirmed(outcome: PublishOutcome, queue: string): vo
   if (outcome.status !== "confirmed") throw unconfirmedError(outcome, queue);
 }
 
-/** Returns the error that the caller sees for a failed or uncertain outcome. */
+/** Returns the caller's error for a failed outcome, or an uncertain one (it may have been sent). */
 export function unconfirmedError(
   { status, error }: Exclude<PublishOutcome, { status: "confirmed" }>,
   queue: string,

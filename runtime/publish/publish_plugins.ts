@@ -39,7 +39,6 @@ const CHANGE_CHECKS = {
   data: anything,
 };
 
-/** A plugin that has a `publish` middleware. */
 export type PublishPlugin = Plugin & Required<Pick<Plugin, "publish">>;
 
 /** A message that is ready to be sent. */
@@ -56,9 +55,9 @@ export interface Encoded extends Prepared {
   /** `meta.created_at`. */
   readonly createdAtMs: number;
   readonly options: MessageOptions;
-  /** See {@linkcode PublishContext.unsent}. */
+  /** True if a store found that no message was needed. See {@linkcode PublishContext.unsent}. */
   isUnsent?: boolean;
-  /** Absent if the message is published by its URN rather than by a definition. */
+  /** The message's definition and the client's plugins. Absent if it is published by its URN. */
   origin?: PublishOrigin;
 }
 
@@ -70,19 +69,19 @@ export class PublishMessage implements PublishContext {
   readonly signal: AbortSignal;
   readonly #encoded: Encoded;
   readonly #changes: PublishChange;
-  /** Decoded on first use. All contexts of a message share it, as a plugin may mutate it. */
-  readonly #decoded: { data?: JsonObject };
+  /** `data` is decoded on first use. A message's contexts share it, as a plugin may mutate it. */
+  readonly #payloadCache: { data?: JsonObject };
 
   constructor(
     encoded: Encoded,
     signal: AbortSignal,
     changes: PublishChange = {},
-    decoded: { data?: JsonObject } = {},
+    payloadCache: { data?: JsonObject } = {},
   ) {
     this.#encoded = encoded;
     this.signal = signal;
     this.#changes = changes;
-    this.#decoded = decoded;
+    this.#payloadCache = payloadCache;
   }
 
   get urn(): string {
@@ -112,19 +111,19 @@ export class PublishMessage implements PublishContext {
   get unsent(): boolean {
     return this.#encoded.isUnsent === true;
   }
-  /** For `gdpr`, and not part of the public context. */
+  /** Read by the `gdpr` plugin. Not part of the public context. */
   get "~origin"(): PublishOrigin | undefined {
     return this.#encoded.origin;
   }
   get data(): JsonObject {
-    return this.#changes.data ?? (this.#decoded.data ??= decodePayload(this.#encoded));
+    return this.#changes.data ?? (this.#payloadCache.data ??= decodePayload(this.#encoded));
   }
 
   /** Returns a new context for the same message, with further changes applied. */
   with(changes: PublishChange = {}): PublishMessage {
-    const checked = checkOptions(changes, CHANGE_CHECKS);
-    const merged = { ...this.#changes, ...checked };
-    return new PublishMessage(this.#encoded, this.signal, merged, this.#decoded);
+    const checkedChanges = checkOptions(changes, CHANGE_CHECKS);
+    const mergedChanges = { ...this.#changes, ...checkedChanges };
+    return new PublishMessage(this.#encoded, this.signal, mergedChanges, this.#payloadCache);
   }
 
   /**
@@ -132,14 +131,15 @@ export class PublishMessage implements PublishContext {
    * a plugin changed the body, or read `data` and so may have mutated it.
    *
    * @param createOutgoing Builds the object that is passed to the transport.
+   * @param warnNotPortable Warns of data that another SDK may be unable to read.
    */
   toPrepared(
     createOutgoing: (queue: string, body: Uint8Array, options: MessageOptions) => Outgoing,
-    notPortable: NotPortable,
+    warnNotPortable: NotPortable,
   ): Prepared {
     const { key, delayMs, headers, meta, queue, traceId } = this;
-    const { id, urn, createdAtMs, outgoing: original } = this.#encoded;
-    const { data } = this.#decoded;
+    const { id, urn, createdAtMs, outgoing: originalOutgoing } = this.#encoded;
+    const { data } = this.#payloadCache;
     const mustReencode = data !== undefined ||
       BODY_FIELDS.some((name) => (this.#changes as Record<string, unknown>)[name] !== undefined);
     const reusedBody = mustReencode ? undefined : withTraceId(this.#encoded, traceId);
@@ -149,19 +149,20 @@ export class PublishMessage implements PublishContext {
       traceId,
       meta,
       messageId: id,
-      notPortable,
+      notPortable: warnNotPortable,
     }).body;
     const options = {
       delayMs,
       ...(headers === NO_HEADERS ? {} : { headers }),
       ...(key === undefined ? {} : { key }),
     };
-    const { cancelId, dueAtMs } = original;
+    const { cancelId, dueAtMs } = originalOutgoing;
     // Keep the absolute due time only if no plugin has changed the delay.
     const timerFields = {
       ...(cancelId !== undefined && { cancelId }),
       ...(dueAtMs !== undefined && this.#changes.delayMs === undefined && { dueAtMs }),
     };
+    // `canonical` tells the transport that the body has the standard layout.
     return {
       queue,
       id,
@@ -180,7 +181,8 @@ const UUID_LIKE = /^[0-9a-f-]{36}$/;
 
 /**
  * Returns the body with a new trace id, or undefined if it must be encoded again. Tracing replaces
- * the UUID of nearly every message, so this overwrites the id's bytes without decoding the data.
+ * the trace id of nearly every message, so this overwrites the bytes without decoding the data.
+ * `headOf` is the envelope's text up to the trace id.
  */
 function withTraceId(
   { outgoing, urn, traceId }: Encoded,
@@ -219,7 +221,7 @@ export async function publishAll(
   plugins: readonly PublishPlugin[],
   messages: readonly PublishMessage[],
   prepare: (message: PublishMessage) => Prepared,
-  send: (prepared: readonly Prepared[]) => Promise<readonly PublishResult[]>,
+  send: (batch: readonly Prepared[]) => Promise<readonly PublishResult[]>,
 ): Promise<readonly PublishResult[]> {
   const layers = plugins.map((plugin) => plugin.publish.bind(plugin));
   const barrier = new Barrier(messages.length, send);
@@ -228,7 +230,7 @@ export async function publishAll(
       const id = await runLayers(
         layers,
         message,
-        (context, changed: PublishChange) => context.with(changed),
+        (context, changes: PublishChange) => context.with(changes),
         (context) => barrier.pass(index, prepare(context)),
       );
       // A returned function most likely means that a plugin wrote `next` instead of `next()`.
@@ -250,24 +252,24 @@ export async function publishAll(
 }
 
 /**
- * Holds messages back until every one has arrived or been skipped, and then sends the arrivals. If
- * one is refused first, nothing is sent. A message is identified by its index in the call.
+ * Holds messages back until each has _arrived_ (passed all plugins) or been _skipped_ (a plugin
+ * returned without calling `next`), and then sends the arrivals. If a message is _refused_ (it
+ * throws before arriving), nothing is sent. A message is identified by its index in the call.
  */
 class Barrier {
   readonly #send: (prepared: readonly Prepared[]) => Promise<readonly PublishResult[]>;
-  readonly #arrived: Map<number, Prepared> = new Map();
-  /** The messages that have neither arrived nor been skipped. */
-  readonly #awaited: Set<number>;
+  readonly #arrivalsByIndex: Map<number, Prepared> = new Map();
+  readonly #awaitedIndexes: Set<number>;
   readonly #results: PromiseWithResolvers<ReadonlyMap<number, PublishResult>> = Promise
     .withResolvers();
   #isRefused = false;
-  #refusal: unknown;
+  #refusalError: unknown;
 
   constructor(
     count: number,
     send: (prepared: readonly Prepared[]) => Promise<readonly PublishResult[]>,
   ) {
-    this.#awaited = new Set(Array(count).keys());
+    this.#awaitedIndexes = new Set(Array(count).keys());
     this.#send = send;
     // A refusal rejects this promise even if no message is waiting on it.
     this.#results.promise.catch(() => {});
@@ -275,28 +277,27 @@ class Barrier {
 
   /** Waits for the other messages and then for the send. Returns the id, or throws the failure. */
   async pass(index: number, prepared: Prepared): Promise<string> {
-    this.#arrived.set(index, prepared);
-    this.#checkOff(index);
+    this.#arrivalsByIndex.set(index, prepared);
+    this.#stopAwaiting(index);
     const result = (await this.#results.promise).get(index)!;
     if (result.status === "confirmed") return result.id;
     throw result.error;
   }
 
-  /** Returns true until a message has arrived or was skipped. */
   awaits(index: number): boolean {
-    return this.#awaited.has(index);
+    return this.#awaitedIndexes.has(index);
   }
 
   /** Stops waiting for a message whose plugins have returned. No effect if it has arrived. */
   skip(index: number): void {
-    this.#checkOff(index);
+    this.#stopAwaiting(index);
   }
 
   /** Fails the whole call if this message had not arrived yet. Only the first error is kept. */
   refuse(index: number, error: unknown): void {
-    if (!this.#awaited.has(index) || this.#isRefused) return;
+    if (!this.#awaitedIndexes.has(index) || this.#isRefused) return;
     this.#isRefused = true;
-    this.#refusal = error;
+    this.#refusalError = error;
     this.#results.reject(
       new BabelQueueError(
         "publish_failed",
@@ -307,17 +308,19 @@ class Barrier {
   }
 
   throwRefusal(): void {
-    if (this.#isRefused) throw this.#refusal;
+    if (this.#isRefused) throw this.#refusalError;
   }
 
   /** Stops waiting for one message, and sends the arrivals if it was the last. */
-  #checkOff(index: number): void {
-    if (!this.#awaited.delete(index) || this.#awaited.size > 0 || this.#isRefused) return;
-    const indexes = [...this.#arrived.keys()].sort((a, b) => a - b);
-    const batch = indexes.map((i) => this.#arrived.get(i)!);
-    const sending = batch.length === 0 ? Promise.resolve([]) : this.#send(batch);
+  #stopAwaiting(index: number): void {
+    if (!this.#awaitedIndexes.delete(index) || this.#awaitedIndexes.size > 0 || this.#isRefused) {
+      return;
+    }
+    const indexes = [...this.#arrivalsByIndex.keys()].sort((a, b) => a - b);
+    const batch = indexes.map((i) => this.#arrivalsByIndex.get(i)!);
+    const sendResults = batch.length === 0 ? Promise.resolve([]) : this.#send(batch);
     this.#results.resolve(
-      sending.then((results) => new Map(indexes.map((i, position) => [i, results[position]!]))),
+      sendResults.then((results) => new Map(indexes.map((i, position) => [i, results[position]!]))),
     );
   }
 }

@@ -3,18 +3,16 @@
  *
  * 1. _Prepare_: encode the envelope, and validate the data against its schema.
  * 2. Run the plugins, which may change the message.
- * 3. _Send_: connect if necessary, call the transport, and await the broker's confirmation. If the
- *    client has a _companion_, a store for delayed and cancelable messages, the call goes through
- *    it.
+ * 3. _Send_: connect if necessary, call the transport, and await the broker's confirmation. A
+ *    client with a _companion_, a store for delayed and cancelable messages, sends through that.
  *
  * Three types represent a message. A `Publishable` is what is sent: the body, key, headers and
  * delay. `Prepared` adds the queue and the id. `Encoded` further adds what is needed to encode the
  * message again after a plugin's change.
  *
- * Each call has one `PublishWait`, its deadline for all stages. The publish is _called off_ when
- * time is nearly up, when the client closes, or when the caller _cancels_ it with a signal. Nothing
- * is sent after that. Each message ends as confirmed, failed, or _uncertain_: the broker may have
- * it.
+ * Each call has one deadline for all stages, a `PublishWait`. The publish is _called off_ when time
+ * is nearly up, when the client closes, or when the caller _cancels_ it with a signal. Nothing is
+ * sent after that. A message ends as confirmed, failed, or _uncertain_ (the broker may have it).
  *
  * @module
  */
@@ -101,13 +99,12 @@ export interface PublisherEnvironment {
 export class Publisher {
   readonly #env: PublisherEnvironment;
   readonly #encodeMemo: EncodeMemo = new EncodeMemo();
-  /** The deadline of each publish in progress. */
-  readonly #inProgress: Set<PublishWait> = new Set();
+  readonly #publishesInProgress: Set<PublishWait> = new Set();
   /**
-   * Set once the client is closing: the publishes that `finish` awaits. Later ones are not added,
-   * or a busy publisher would never finish.
+   * Set once the client is closing. `awaited` has the publishes that `finish` waits for. Later
+   * publishes are not added, because a busy client could then never close.
    */
-  #finishing: { readonly awaited: Set<PublishWait>; resolve(): void } | undefined;
+  #closeWait: { readonly awaited: Set<PublishWait>; resolve(): void } | undefined;
   /** Replaced rather than mutated, so that a publish in progress keeps its list. */
   #publishPlugins: readonly PublishPlugin[] = [];
   /** The plugins' payload checks, replaced in the same way. */
@@ -118,9 +115,9 @@ export class Publisher {
   readonly #warnNotPortable: NotPortable = warnOnceEach((message) =>
     this.#env.hub.emit({ level: "warn", type: "warning", code: "notPortable", message })
   );
-  #hasWarnedOfKey = false;
-  #hasWarnedOfItem = false;
-  #hasWarnedOfDelay = false;
+  #hasWarnedOfDroppedKey = false;
+  #hasWarnedOfItemOptions = false;
+  #hasWarnedOfTimestamp = false;
 
   constructor(env: PublisherEnvironment) {
     this.#env = env;
@@ -137,41 +134,41 @@ export class Publisher {
   /**
    * Publishes one message, and returns its `meta.id`.
    *
-   * @param write If set, gets the message instead of the transport.
+   * @param writeToStore If set, receives the message in place of the transport.
    * @param createdAtMs Overrides `meta.created_at`.
    */
   async publish(
     message: string | MessageDefinition<unknown, unknown>,
     data: unknown,
     rawOptions: PublishOptions = {},
-    write?: StoreWrite,
+    writeToStore?: StoreWrite,
     createdAtMs?: number,
   ): Promise<string> {
-    const checked = checkOptions(rawOptions, PUBLISH_CHECKS);
-    const options = createdAtMs === undefined ? checked : { ...checked, createdAtMs };
-    if (write && options.cancelable) {
+    const checkedOptions = checkOptions(rawOptions, PUBLISH_CHECKS);
+    const options = createdAtMs === undefined ? checkedOptions : { ...checkedOptions, createdAtMs };
+    if (writeToStore && options.cancelable) {
       refuseOption("cancelable", true, "false for a message that is stored first, as in an outbox");
     }
-    const wait = this.#beginPublish(options);
+    const deadline = this.#beginPublish(options);
     try {
       const plugins = activeOf(this.#publishPlugins);
-      const prepared = this.#prepare(message, data, options, wait);
-      // Await only if necessary: a caller's synchronous transaction would end before `write` runs.
-      const encoded = prepared instanceof Promise ? await prepared : prepared;
-      if (write || plugins.length > 0) {
-        const [result] = await this.#sendThroughPlugins(plugins, [encoded], wait, write);
+      const encoding = this.#prepare(message, data, options, deadline);
+      // Await only if necessary, or a caller's synchronous transaction would end before the write.
+      const encoded = encoding instanceof Promise ? await encoding : encoding;
+      if (writeToStore || plugins.length > 0) {
+        const [result] = await this.#sendThroughPlugins(plugins, [encoded], deadline, writeToStore);
         if (result!.status !== "confirmed") throw result!.error;
         return result!.id;
       }
       const { queue, outgoing, id } = encoded;
-      const outcomes = await this.#send(queue, [outgoing], wait);
+      const outcomes = await this.#send(queue, [outgoing], deadline);
       throwUnlessConfirmed(outcomes[0]!, queue);
       return id;
     } catch (error) {
-      this.#reportFailureBeforeSend([{ ...options, message }], error, wait);
+      this.#reportFailureBeforeSend([{ ...options, message }], error, deadline);
       throw error;
     } finally {
-      this.#endPublish(wait);
+      this.#endPublish(deadline);
     }
   }
 
@@ -184,14 +181,14 @@ export class Publisher {
     const options = checkOptions(rawOptions, RAW_CHECKS);
     plainName("queue", queue);
     if (!isBytes(body)) refuseOption("body", body, "a Uint8Array");
-    const outgoing = this.#outgoing(queue, copyBytes(body), options);
+    const outgoing = this.#createOutgoing(queue, copyBytes(body), options);
     this.#warnOfTimestamp(queue, options);
-    const wait = this.#beginPublish(options);
+    const deadline = this.#beginPublish(options);
     try {
-      const outcomes = await this.#send(queue, [outgoing], wait);
+      const outcomes = await this.#send(queue, [outgoing], deadline);
       throwUnlessConfirmed(outcomes[0]!, queue);
     } finally {
-      this.#endPublish(wait);
+      this.#endPublish(deadline);
     }
   }
 
@@ -207,27 +204,27 @@ export class Publisher {
       (item, index) => checkOptions(item, ITEM_CHECKS, `items[${index}].`),
     );
     this.#warnOfIgnoredItemOptions(items, options);
-    const wait = this.#beginPublish(options);
+    const deadline = this.#beginPublish(options);
     try {
       const plugins = activeOf(this.#publishPlugins);
-      const prepared: Encoded[] = [];
-      for (const item of this.#prepareAll(items, wait)) {
-        prepared.push(
-          item instanceof Promise ? await item.catch(namingItem(prepared.length)) : item,
+      const messages: Encoded[] = [];
+      for (const item of this.#prepareAll(items, deadline)) {
+        messages.push(
+          item instanceof Promise ? await item.catch(namingItem(messages.length)) : item,
         );
       }
       const results = plugins.length > 0
-        ? await this.#sendThroughPlugins(plugins, prepared, wait)
-        : await this.#sendByQueue(prepared, wait);
+        ? await this.#sendThroughPlugins(plugins, messages, deadline)
+        : await this.#sendByQueue(messages, deadline);
       if (results.some((result) => result.status !== "confirmed")) {
         throw new PublishManyError(results);
       }
       return results.map((result) => result.id);
     } catch (error) {
-      this.#reportFailureBeforeSend(items, error, wait);
+      this.#reportFailureBeforeSend(items, error, deadline);
       throw error;
     } finally {
-      this.#endPublish(wait);
+      this.#endPublish(deadline);
     }
   }
 
@@ -239,15 +236,15 @@ export class Publisher {
     messages: readonly EncodedMessage[],
     rawOptions: SendOptions = {},
   ): Promise<readonly PublishResult[]> {
-    const wait = this.#beginPublish(checkOptions(rawOptions, SEND_CHECKS));
+    const deadline = this.#beginPublish(checkOptions(rawOptions, SEND_CHECKS));
     try {
-      const prepared = messages.map((message) => this.#prepareStored(message));
+      const preparedOrFailed = messages.map((message) => this.#prepareStored(message));
       // Send the valid messages, then merge their results back among the failures, in order.
-      const sendable = prepared.filter((item) => "outgoing" in item);
-      const sent = (await this.#sendWithPublicErrors(sendable, wait)).values();
-      return prepared.map((item) => "outgoing" in item ? sent.next().value! : item);
+      const sendable = preparedOrFailed.filter((item) => "outgoing" in item);
+      const sendResults = (await this.#sendWithPublicErrors(sendable, deadline)).values();
+      return preparedOrFailed.map((item) => "outgoing" in item ? sendResults.next().value! : item);
     } finally {
-      this.#endPublish(wait);
+      this.#endPublish(deadline);
     }
   }
 
@@ -259,7 +256,7 @@ export class Publisher {
       // The message is already stored, so only check that its queue name is a non-empty string.
       // The queue name of a new message is checked more strictly.
       text("queue", queue);
-      const outgoing = this.#outgoing(queue, body, checkOptions(options, RAW_CHECKS));
+      const outgoing = this.#createOutgoing(queue, body, checkOptions(options, RAW_CHECKS));
       return {
         queue,
         id,
@@ -271,58 +268,58 @@ export class Publisher {
   }
 
   /**
-   * Runs the plugins, with the send or `write` innermost. A plugin may hang, so a publish that is
-   * called off stops waiting for them. It takes the result of the send if that has begun, and
-   * otherwise fails as not sent.
+   * Runs the plugins, with the send or `writeToStore` innermost. A plugin may hang, so a publish
+   * that is called off stops waiting for the plugins. It then returns the result of the send if
+   * that has begun, and otherwise fails as not sent.
    */
   #sendThroughPlugins(
     plugins: readonly PublishPlugin[],
-    encoded: readonly Encoded[],
-    wait: PublishWait,
-    write?: StoreWrite,
+    messages: readonly Encoded[],
+    deadline: PublishWait,
+    writeToStore?: StoreWrite,
   ): Promise<readonly PublishResult[]> {
-    let sending: Promise<readonly PublishResult[]> | undefined;
-    const pipeline = publishAll(
+    let sendResults: Promise<readonly PublishResult[]> | undefined;
+    const pluginResults = publishAll(
       plugins,
-      encoded.map((message) => new PublishMessage(message, wait.calledOff)),
-      (message) => message.toPrepared(this.#outgoing.bind(this), this.#warnNotPortable),
-      (ready) => {
-        // If `sending` is set, the publish was called off while a plugin held it up. The caller
-        // already has its error, and may have rolled back the transaction that `write` uses.
-        if (write && sending) return sending;
-        sending = write
-          ? this.#writeToStore(ready[0]!, encoded[0]!, write, wait)
-          : this.#sendWithPublicErrors(ready, wait);
-        return sending;
+      messages.map((message) => new PublishMessage(message, deadline.calledOff)),
+      (message) => message.toPrepared(this.#createOutgoing.bind(this), this.#warnNotPortable),
+      (batch) => {
+        // If `sendResults` is set, the publish was called off while a plugin held it up. The caller
+        // already has its error, and may have rolled back the transaction that the store uses.
+        if (writeToStore && sendResults) return sendResults;
+        sendResults = writeToStore
+          ? this.#storeOrSend(batch[0]!, messages[0]!, writeToStore, deadline)
+          : this.#sendWithPublicErrors(batch, deadline);
+        return sendResults;
       },
     );
     const resultAfterCallOff = (): Promise<readonly PublishResult[]> =>
-      sending ??= Promise.reject(wait.notSent(encoded[0]?.queue ?? this.#env.queue));
+      sendResults ??= Promise.reject(deadline.notSent(messages[0]?.queue ?? this.#env.queue));
     return new Promise((resolve, reject) => {
-      pipeline.then(resolve, reject);
-      wait.whenCalledOff(() => void resultAfterCallOff().then(resolve, reject));
+      pluginResults.then(resolve, reject);
+      deadline.whenCalledOff(() => void resultAfterCallOff().then(resolve, reject));
     });
   }
 
-  async #writeToStore(
+  async #storeOrSend(
     prepared: Prepared,
     encoded: Encoded,
-    write: StoreWrite,
-    wait: PublishWait,
+    writeToStore: StoreWrite,
+    deadline: PublishWait,
   ): Promise<readonly PublishResult[]> {
     const { queue, id, outgoing } = prepared;
-    const answer = await write({ queue, id, ...outgoing });
-    if (answer === "send") return await this.#sendWithPublicErrors([prepared], wait);
-    encoded.isUnsent = answer === "unsent";
+    const storeResult = await writeToStore({ queue, id, ...outgoing });
+    if (storeResult === "send") return await this.#sendWithPublicErrors([prepared], deadline);
+    encoded.isUnsent = storeResult === "unsent";
     return [{ id, status: "confirmed" }];
   }
 
   /** Sends messages, and converts each failure to the error that `publish` would throw. */
   async #sendWithPublicErrors(
     prepared: readonly Prepared[],
-    wait: PublishWait,
+    deadline: PublishWait,
   ): Promise<readonly PublishResult[]> {
-    const results = await this.#sendByQueue(prepared, wait);
+    const results = await this.#sendByQueue(prepared, deadline);
     return results.map((result, index) => {
       if (result.status === "confirmed") return result;
       return { ...result, error: unconfirmedError(result, prepared[index]!.queue) };
@@ -332,12 +329,12 @@ export class Publisher {
   /** Sends one batch to each queue, concurrently. The results are in the order of `prepared`. */
   async #sendByQueue(
     prepared: readonly Prepared[],
-    wait: PublishWait,
+    deadline: PublishWait,
   ): Promise<readonly PublishResult[]> {
     const indexesByQueue = Map.groupBy(prepared.keys(), (index) => prepared[index]!.queue);
     const results: PublishResult[] = new Array(prepared.length);
     await Promise.all([...indexesByQueue].map(async ([queue, indexes]) => {
-      const outcomes = await this.#send(queue, indexes.map((i) => prepared[i]!.outgoing), wait);
+      const outcomes = await this.#send(queue, indexes.map((i) => prepared[i]!.outgoing), deadline);
       indexes.forEach((index, position) => {
         results[index] = { id: prepared[index]!.id, ...outcomes[position]! };
       });
@@ -356,8 +353,8 @@ export class Publisher {
   finish(remainingMs: number, force?: AbortSignal): Promise<unknown> | undefined {
     const { clock, connection } = this.#env;
     const { promise, resolve } = Promise.withResolvers<void>();
-    this.#finishing = { awaited: new Set(this.#inProgress), resolve };
-    if (this.#inProgress.size === 0 || remainingMs <= 0) return undefined;
+    this.#closeWait = { awaited: new Set(this.#publishesInProgress), resolve };
+    if (this.#publishesInProgress.size === 0 || remainingMs <= 0) return undefined;
     const ignoreAbort = (): void => {};
     const wakeEarly = firstOf(Promise.race([promise, connection.down]), force, ignoreAbort);
     return sleep(clock, Math.min(MAX_CLOSE_WAIT_MS, remainingMs / 2), wakeEarly);
@@ -365,7 +362,7 @@ export class Publisher {
 
   /** Aborts every publish in progress. Messages sent but not yet confirmed become uncertain. */
   close(): void {
-    for (const wait of this.#inProgress) wait.close();
+    for (const deadline of this.#publishesInProgress) deadline.close();
   }
 
   /**
@@ -374,12 +371,12 @@ export class Publisher {
    */
   #prepareAll(
     items: readonly PublishItem<unknown>[],
-    wait: PublishWait,
+    deadline: PublishWait,
   ): readonly (Encoded | Promise<Encoded>)[] {
     const prepared: (Encoded | Promise<Encoded>)[] = [];
     for (const item of items) {
       try {
-        prepared.push(this.#prepare(item.message, item.data, item, wait));
+        prepared.push(this.#prepare(item.message, item.data, item, deadline));
       } catch (error) {
         // Do not throw yet: an earlier item may still fail its schema, and that error has priority.
         prepared.push(Promise.reject(error));
@@ -395,14 +392,14 @@ export class Publisher {
     message: string | MessageDefinition<unknown, unknown>,
     data: unknown,
     options: MessageOptions,
-    wait: PublishWait,
+    deadline: PublishWait,
   ): Encoded | Promise<Encoded> {
     const queue = options.queue ?? queueOf(message) ?? this.#env.queue;
     if (typeof message === "string" && this.#payloadChecks.length === 0) {
       return this.#encode(message, data, queue, options);
     }
     if (typeof message === "string" || isDefinition(message)) {
-      return this.#encodeAndValidate(message, data, queue, options, wait);
+      return this.#encodeAndValidate(message, data, queue, options, deadline);
     }
     throw new BabelQueueError(
       "invalid_envelope",
@@ -419,31 +416,31 @@ export class Publisher {
     data: unknown,
     queue: string,
     options: MessageOptions,
-    wait: PublishWait,
+    deadline: PublishWait,
   ): Promise<Encoded> {
     const checks = this.#payloadChecks;
     const urn = typeof message === "string" ? message : message.urn;
-    const encoded = promiseOf(() => Promise.resolve(this.#encode(urn, data, queue, options)));
-    // `wait.before` rejects if the publish is called off during the validation.
-    const validated = wait.before(async () => {
+    const encoding = promiseOf(() => Promise.resolve(this.#encode(urn, data, queue, options)));
+    // The deadline makes this reject if the publish is called off during the validation.
+    const validation = deadline.before(async () => {
       if (typeof message !== "string") {
         // If JSON may change the data, as it does a Date, also validate what a consumer will read.
         const isUnchangedByJson = survivesJson(data);
         await validate(message, data);
-        if (!isUnchangedByJson) await validateJsonForm(message, (await encoded).outgoing.body);
+        if (!isUnchangedByJson) await validateJsonForm(message, (await encoding).outgoing.body);
       }
-      if (checks.length > 0) await checkPayload(checks, await encoded);
+      if (checks.length > 0) await checkPayload(checks, await encoding);
     }, queue);
     // Both may reject. Observe both first, then await them in the order of their errors' priority.
-    await Promise.allSettled([validated, encoded]);
-    await validated;
-    const result = await encoded;
+    await Promise.allSettled([validation, encoding]);
+    await validation;
+    const encoded = await encoding;
     if (typeof message !== "string") {
-      // The `gdpr` plugin reads this. It warns of a definition that it should encrypt but does not
-      // know, unless the client has a second `gdpr` plugin that may know it.
-      result.origin = { definition: message, plugins: this.#allPlugins };
+      // The `gdpr` plugin warns of a definition that it should encrypt but was not given. It needs
+      // the plugins to see whether a second `gdpr` plugin may have been given that definition.
+      encoded.origin = { definition: message, plugins: this.#allPlugins };
     }
-    return result;
+    return encoded;
   }
 
   #encode(
@@ -466,7 +463,7 @@ export class Publisher {
       throw cancelableRefusal(queue, this.#env.transport);
     }
     const outgoing: Publishable = {
-      ...this.#outgoing(queue, body, options),
+      ...this.#createOutgoing(queue, body, options),
       // Tells the transport that the body was encoded just now, and so has the standard layout.
       canonical: true,
       ...(options.cancelable && { cancelId: id }),
@@ -476,7 +473,7 @@ export class Publisher {
   }
 
   /** Builds what is passed to the transport. Throws if the requested delay is not supported. */
-  #outgoing(queue: string, body: Uint8Array, options: PublishRawOptions): Publishable {
+  #createOutgoing(queue: string, body: Uint8Array, options: PublishRawOptions): Publishable {
     const { key, headers, at } = options;
     const delayMs = delayOf(options, this.#env.clock);
     if (delayMs > 0 && !this.#env.companion) {
@@ -495,38 +492,40 @@ export class Publisher {
   async #send(
     queue: string,
     messages: readonly Publishable[],
-    wait: PublishWait,
+    deadline: PublishWait,
   ): Promise<readonly PublishOutcome[]> {
     const { connection, transport, hub } = this.#env;
-    const signal = wait.calledOff;
-    wait.hasReachedSending = true;
-    let sent = false;
+    const signal = deadline.calledOff;
+    deadline.hasReachedSending = true;
+    let hasSendBegun = false;
     let outcomes: readonly PublishOutcome[];
     try {
-      if (signal.aborted) throw wait.notSent(queue);
+      if (signal.aborted) throw deadline.notSent(queue);
       if (!connection.opened) await connection.ready(signal);
-      // `link` is the companion once it has loaded, and `ready` the promise of it.
+      // The companion loads asynchronously. `link` is set once `ready` has resolved.
       const companion = this.#env.companion &&
         (this.#env.companion.link ?? await this.#env.companion.ready);
       connection.throwIfClosed();
-      if (signal.aborted) throw wait.notSent(queue);
+      if (signal.aborted) throw deadline.notSent(queue);
       if (!transport.capabilities.keys) this.#warnOfDroppedKey(queue, messages);
-      sent = true;
-      outcomes = await wait.sending(
+      hasSendBegun = true;
+      outcomes = await deadline.sending(
         () =>
           companion?.publish(queue, messages, signal) ??
             transport.publish(queue, messages, { signal }),
         queue,
       );
     } catch (error) {
-      const outcome: PublishOutcome = sent && codeOf(error) === "publish_uncertain"
+      const outcome: PublishOutcome = hasSendBegun && codeOf(error) === "publish_uncertain"
         ? { status: "uncertain", error: asError(error) }
         : { status: "failed", error: asPublishError(error, queue) };
       outcomes = messages.map(() => outcome);
     }
     // The caller's own cancellation needs no event. Nor does a publish that ended while a plugin
     // held it up, because that failure has already been reported.
-    if (!wait.isCancelled && this.#inProgress.has(wait)) reportFailures(hub, queue, outcomes);
+    if (!deadline.isCancelled && this.#publishesInProgress.has(deadline)) {
+      reportFailures(hub, queue, outcomes);
+    }
     // A disconnected transport may fail without any I/O. A caller that retries in a loop would then
     // starve the reconnect timer, so yield to the event loop now and then.
     if (outcomes[0]?.status === "failed") await connection.yieldAfterFailure.ifOverdue();
@@ -537,9 +536,9 @@ export class Publisher {
   #reportFailureBeforeSend(
     items: readonly Pick<PublishItem<unknown>, "message" | "queue">[],
     error: unknown,
-    wait: PublishWait,
+    deadline: PublishWait,
   ): void {
-    if (wait.hasReachedSending || wait.isCancelled) return;
+    if (deadline.hasReachedSending || deadline.isCancelled) return;
     const { hub, queue: defaultQueue } = this.#env;
     const itemsByQueue = Map.groupBy(
       items,
@@ -553,24 +552,27 @@ export class Publisher {
    * spread shared options into their items.
    */
   #warnOfIgnoredItemOptions(items: readonly PublishOptions[], callOptions: SendOptions): void {
-    const name = !this.#hasWarnedOfItem &&
+    const ignoredOption = !this.#hasWarnedOfItemOptions &&
       (["signal", "timeoutMs"] as const).find((name) =>
         items.some((item) => item[name] !== undefined && item[name] !== callOptions[name])
       );
-    if (!name) return;
-    this.#hasWarnedOfItem = true;
-    const message = `'${name}' of an item of publishMany has no effect, because the items are ` +
+    if (!ignoredOption) return;
+    this.#hasWarnedOfItemOptions = true;
+    const message =
+      `'${ignoredOption}' of an item of publishMany has no effect, because the items are ` +
       "sent together; pass it in the second argument";
     this.#env.hub.emit({ level: "warn", type: "warning", code: "optionIgnored", message });
   }
 
   /**
-   * Warns once that the transport has no keys. Only newly encoded (`canonical`) messages count: the
-   * key of an outbox row has already served to order the rows.
+   * Warns once that the transport drops keys. Only newly encoded (`canonical`) messages count,
+   * because the key of an outbox row has already served to order the rows.
    */
   #warnOfDroppedKey(queue: string, messages: readonly Outgoing[]): void {
-    if (this.#hasWarnedOfKey || !messages.some(({ key, canonical }) => key && canonical)) return;
-    this.#hasWarnedOfKey = true;
+    if (this.#hasWarnedOfDroppedKey || !messages.some(({ key, canonical }) => key && canonical)) {
+      return;
+    }
+    this.#hasWarnedOfDroppedKey = true;
     const message =
       `the key of a message to '${queue}' was dropped: '${this.#env.transport.name}' ` +
       "has no keys; a worker can take one from the data with `concurrency.key`";
@@ -578,34 +580,33 @@ export class Publisher {
   }
 
   #warnOfTimestamp(queue: string, { delayMs = 0 }: MessageOptions): void {
-    if (this.#hasWarnedOfDelay || !looksLikeTimestamp(delayMs, this.#env.clock)) return;
-    this.#hasWarnedOfDelay = true;
+    if (this.#hasWarnedOfTimestamp || !looksLikeTimestamp(delayMs, this.#env.clock)) return;
+    this.#hasWarnedOfTimestamp = true;
     const message =
       `a message to '${queue}' will wait for decades, because its 'delayMs' is ${delayMs}; ` +
       "for a timestamp, write `at: new Date(timestamp)`";
     this.#env.hub.emit({ level: "warn", type: "warning", code: "longDelay", message });
   }
 
-  /** Registers a publish and starts its deadline. */
   #beginPublish({ timeoutMs = DEFAULT_TIMEOUT_MS, signal }: SendOptions): PublishWait {
     // While a close waits for publishes, their plugins may start new ones. Once the last awaited
     // publish has ended, treat the connection as closed.
-    const isAboutToClose = this.#finishing?.awaited.size === 0;
+    const isAboutToClose = this.#closeWait?.awaited.size === 0;
     this.#env.connection.throwIfClosed(isAboutToClose);
-    const wait = new PublishWait(this.#env.clock, this.#env.deadlines, timeoutMs, signal);
-    this.#inProgress.add(wait);
-    return wait;
+    const deadline = new PublishWait(this.#env.clock, this.#env.deadlines, timeoutMs, signal);
+    this.#publishesInProgress.add(deadline);
+    return deadline;
   }
 
-  #endPublish(wait: PublishWait): void {
-    this.#inProgress.delete(wait);
-    wait.end();
-    const finishing = this.#finishing;
-    if (finishing?.awaited.delete(wait) && finishing.awaited.size === 0) finishing.resolve();
+  #endPublish(deadline: PublishWait): void {
+    this.#publishesInProgress.delete(deadline);
+    deadline.end();
+    const closeWait = this.#closeWait;
+    if (closeWait?.awaited.delete(deadline) && closeWait.awaited.size === 0) closeWait.resolve();
   }
 }
 
-/** Copies bytes. `slice` would not do, because on Node's `Buffer` it shares the memory. */
+/** `slice` would not do here, because on Node's `Buffer` it shares the memory. */
 function copyBytes(bytes: Uint8Array): Uint8Array {
   return new Uint8Array(bytes);
 }

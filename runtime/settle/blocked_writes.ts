@@ -2,8 +2,8 @@
  * Tracks _blocked writes_ for the `Settler`: retries, releases and dead letters whose publish the
  * broker holds up or rejects.
  *
- * They do not count against the worker's receive window, because a broker that is short of memory
- * recovers only if workers keep draining its queues. Instead they have their own limits, here.
+ * A broker that is short of memory recovers only if workers keep draining its queues. So blocked
+ * writes do not reduce how many messages a worker receives, until they reach the limits set here.
  *
  * @module
  */
@@ -18,17 +18,17 @@ import { MAX_WAITING_BYTES, waitingBytes } from "../delivery/waits.ts";
 const BLOCKED_AFTER_MS = 100;
 
 /** A worker stops receiving while it holds this many blocked writes. */
-const MAX_BLOCKED = 1_000;
+const MAX_BLOCKED_WRITES = 1_000;
 
 /** One worker's blocked writes. A delivery stays blocked until it leaves the worker. */
 export class BlockedWrites {
   readonly #env: DeliveryEnvironment;
   /** Writes in flight that are not blocked yet, each with the timer that will mark it so. */
-  readonly #watched: Map<ActiveDelivery, Deadline> = new Map();
-  /** The blocked writes that are in flight. The others are waiting for their next try. */
-  readonly #unanswered: Set<ActiveDelivery> = new Set();
-  readonly #blocked: Set<ActiveDelivery> = new Set();
-  /** Body bytes in `#unanswered`. The other writes are local delays, which `env.tally` counts. */
+  readonly #timersUntilBlocked: Map<ActiveDelivery, Deadline> = new Map();
+  /** The blocked writes that are in flight. The other blocked writes await their next try. */
+  readonly #unansweredWrites: Set<ActiveDelivery> = new Set();
+  readonly #blockedDeliveries: Set<ActiveDelivery> = new Set();
+  /** Body bytes in `#unansweredWrites`. `env.tally` counts those of writes between tries. */
   #unansweredBytes = 0;
 
   constructor(env: DeliveryEnvironment) {
@@ -37,13 +37,13 @@ export class BlockedWrites {
 
   /** The number of blocked writes in flight. */
   get settling(): number {
-    return this.#unanswered.size;
+    return this.#unansweredWrites.size;
   }
 
   /** True if writes are blocked and a count or byte limit is reached, so receiving must stop. */
   get full(): boolean {
-    const { size } = this.#blocked;
-    return size >= MAX_BLOCKED ||
+    const { size } = this.#blockedDeliveries;
+    return size >= MAX_BLOCKED_WRITES ||
       (size > 0 && this.#unansweredBytes + waitingBytes(this.#env.tally) >= MAX_WAITING_BYTES);
   }
 
@@ -51,39 +51,38 @@ export class BlockedWrites {
   settleStarted(active: ActiveDelivery, { kind }: Settlement): void {
     if (kind !== "retry" && kind !== "release" && kind !== "deadLetter") return;
     const { transport, deadlines } = this.#env;
-    // Watch only where the worker may keep a message until its write succeeds. That rules out a
-    // delivery with a lease, because a lease is not extended during a settle.
+    // Watch only if the policy is to try a failed write "again", so that the worker keeps the
+    // message. A delivery with a lease cannot be kept, as a lease is not extended during a settle.
     if (transport.policy.writeFailed.kind !== "again" || active.lease) return;
-    if (this.#blocked.has(active)) return this.#markUnanswered(active);
+    if (this.#blockedDeliveries.has(active)) return this.#markUnanswered(active);
     const deadline = deadlines.add(BLOCKED_AFTER_MS, () => {
-      this.#watched.delete(active);
+      this.#timersUntilBlocked.delete(active);
       this.#markUnanswered(active);
       if (active.state !== "gone") this.add(active);
       this.#env.wake();
     });
-    this.#watched.set(active, deadline);
+    this.#timersUntilBlocked.set(active, deadline);
   }
 
   #markUnanswered(active: ActiveDelivery): void {
-    this.#unanswered.add(active);
+    this.#unansweredWrites.add(active);
     this.#unansweredBytes += active.delivery.body.length;
   }
 
   /** Records that a settle has succeeded or failed. */
   settleFinished(active: ActiveDelivery): void {
-    if (this.#watched.size + this.#unanswered.size === 0) return;
-    this.#env.deadlines.remove(this.#watched.get(active));
-    this.#watched.delete(active);
-    if (this.#unanswered.delete(active)) this.#unansweredBytes -= active.delivery.body.length;
+    if (this.#timersUntilBlocked.size + this.#unansweredWrites.size === 0) return;
+    this.#env.deadlines.remove(this.#timersUntilBlocked.get(active));
+    this.#timersUntilBlocked.delete(active);
+    if (this.#unansweredWrites.delete(active)) this.#unansweredBytes -= active.delivery.body.length;
   }
 
   /** Marks a delivery as blocked. It counts once, however often its write is tried. */
   add(active: ActiveDelivery): void {
-    this.#blocked.add(active);
+    this.#blockedDeliveries.add(active);
   }
 
-  /** Forgets a delivery that is leaving the worker. */
   forget(active: ActiveDelivery): void {
-    if (this.#blocked.size > 0) this.#blocked.delete(active);
+    if (this.#blockedDeliveries.size > 0) this.#blockedDeliveries.delete(active);
   }
 }

@@ -28,31 +28,33 @@ export function decideDelivery(
   if (outcome.kind === "handled") return ACK;
   const { options, transport, clock } = env;
   const { delivery, message: { metaQueue, reconciled, canonical } } = active;
-  // SQS and Service Bus count every delivery. Near their limit, the transport requeues a message
-  // as a copy, whose count starts again.
-  const isCopied = mayCopy && transport.policy.returnCounts === true &&
+  // SQS and Service Bus count every delivery (`returnCounts`). Near their limit, the transport
+  // requeues a message as a copy, whose count starts again. `markOfCopy` is defined if it would do
+  // so for a deferred message, which is what `true` stands for.
+  const requeuesAsCopy = mayCopy && transport.policy.returnCounts === true &&
     markOfCopy(delivery, true) !== undefined;
-  const subject = {
+  const messageFacts = {
     queue: delivery.queue,
     body: delivery.body,
     metaQueue,
     routedTo: delivery.routedTo,
     reconciled,
     canonical,
-    isNearLimit: isCopied && !delivery.isCopy,
-    isCopy: isCopied && delivery.isCopy,
+    isNearLimit: requeuesAsCopy && !delivery.isCopy,
+    isCopy: requeuesAsCopy && delivery.isCopy,
     nowMs: clock.now(),
     random: options.random(),
   };
   const decideOptions = optionsFor(active.message, options);
-  // A release would requeue the count as received, and lose the attempts since made in this worker.
-  // Under the policy "counted", `decide` chooses a retry, which carries the current count.
-  const mustCarryCount = outcome.kind === "deferred" && active.keptAttempts > 0;
+  // `keptAttempts` is set if this worker ran retries itself because the queue was full. A release
+  // would requeue the original count and lose those attempts. With `release: "counted"`, `decide`
+  // chooses a retry instead, which carries the current count.
+  const mustCarryAttempts = outcome.kind === "deferred" && active.keptAttempts > 0;
   const decideWithPolicy = (policy: SettlementPolicy): Decision =>
     decide(
       outcome,
-      policy.returnCounts ? subject : { ...subject, isNearLimit: false, isCopy: false },
-      mustCarryCount ? { ...policy, release: "counted" } : policy,
+      policy.returnCounts ? messageFacts : { ...messageFacts, isNearLimit: false, isCopy: false },
+      mustCarryAttempts ? { ...policy, release: "counted" } : policy,
       decideOptions,
     );
   const decision = env.companion?.link?.decide(active, outcome, decideWithPolicy) ??

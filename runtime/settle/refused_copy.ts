@@ -13,12 +13,12 @@ import type { DeliveryEnvironment } from "../delivery/environment.ts";
 import type { PendingSettlement } from "./settle_batch.ts";
 
 /**
- * During a long delay, the copy is tried again at this interval. A try times out within the same
- * time, so it never delays the next attempt.
+ * During a long delay, the worker tries to publish the copy again at this interval. A try times out
+ * within the same time, so it never holds up the handler's next attempt.
  */
 const COPY_RETRY_INTERVAL_MS = 30_000;
 
-/** The shortest wait after a deferral. Deferrals use no attempt, so they could otherwise spin. */
+/** Minimum wait after a handler defers. A deferral uses no attempt, so it could otherwise spin. */
 const MIN_DEFERRAL_WAIT_MS = 1_000;
 
 /** How long a delivery waits in the worker, and what happens then. Times are by `Clock.elapsed`. */
@@ -36,12 +36,13 @@ export function planForFullQueue(
   error: unknown,
   { clock, choices, mode }: DeliveryEnvironment,
 ): QueueFullPlan | undefined {
+  // Only retries and releases have a due time. If `isPushed`, a sender is waiting for the response.
   if (plannedAtMs === undefined || !isFullError(error) || mode.isPushed) return undefined;
   if (isForAnotherWorker(settlement, cause)) return undefined;
   const nowMs = clock.elapsed();
   const dueAtMs = Math.max(plannedAtMs, nowMs + (cause === "deferred" ? MIN_DEFERRAL_WAIT_MS : 0));
-  // Where the worker waits out the delay instead of the broker, the copy has no delay and would run
-  // immediately. Such a copy is not tried again during the wait.
+  // If the broker cannot delay messages, the copy has no delay and would run as soon as it is
+  // published. So only a copy with a delay is tried again during the wait.
   const shouldRetryCopy = "delayMs" in settlement && settlement.delayMs > 0 &&
     dueAtMs - nowMs >= 2 * COPY_RETRY_INTERVAL_MS;
   const wakeAtMs = shouldRetryCopy ? nowMs + COPY_RETRY_INTERVAL_MS : dueAtMs;

@@ -36,7 +36,6 @@ type WithoutSubject<Event> = Event extends EventSubject ? Omit<Event, keyof Even
 /** A mutable `ConsumeResult`. */
 export type Counts = { -readonly [Name in keyof ConsumeResult]: ConsumeResult[Name] };
 
-/** Reports on the deliveries of one worker. */
 export class Reporter {
   readonly counts: Counts = {
     handled: 0,
@@ -53,7 +52,7 @@ export class Reporter {
     this.#env = env;
   }
 
-  /** Reports how a delivery's handling ended. A requeue is reported only once it is settled. */
+  /** Reports how a delivery's handling ended. A requeue is reported later, by `answered`. */
   outcome(active: ActiveDelivery, outcome: Outcome): void {
     switch (outcome.kind) {
       case "handled": {
@@ -62,7 +61,7 @@ export class Reporter {
         this.counts.handled++;
         if (!this.#env.hub.listening) return;
         const { queue, urn, messageId, attempt } = active.eventFields();
-        const durationMs = this.#durationMs(active);
+        const durationMs = this.#runDurationMs(active);
         return this.#env.hub.emit({
           level: "info",
           type: "handled",
@@ -80,10 +79,11 @@ export class Reporter {
           level: "warn",
           type: "failed",
           error: outcome.error,
-          durationMs: this.#durationMs(active),
+          durationMs: this.#runDurationMs(active),
         });
       case "deferred":
       case "paused":
+        // A pause has an error only if this message's handler asked for the pause.
         if (!("error" in outcome)) return;
         return this.emit(active, { level: "info", type: "deferred", error: outcome.error });
       case "unknown_urn":
@@ -108,18 +108,17 @@ export class Reporter {
 
   #reportUnknownUrn(subject: EventSubject): void {
     const { hub, router } = this.#env;
-    const hint = (): string => {
+    const createHint = (): string => {
       const nearest = router.nearestUrn(subject.urn, subject.queue);
       return nearest === undefined ? "" : `the nearest URN with a handler is '${nearest}'`;
     };
-    hub.emit(withLogHint({ level: "warn", type: "unknown_urn", ...subject }, hint));
+    hub.emit(withLogHint({ level: "warn", type: "unknown_urn", ...subject }, createHint));
   }
 
-  #durationMs(active: ActiveDelivery): number {
+  #runDurationMs(active: ActiveDelivery): number {
     return this.#env.clock.elapsed() - active.startedAtMs;
   }
 
-  /** Reports the broker's answer to a settlement. */
   answered(
     active: ActiveDelivery,
     settlement: Settlement,
@@ -127,10 +126,10 @@ export class Reporter {
     answer: "settled" | "expired",
   ): void {
     if (answer === "expired") this.emit(active, { level: "warn", type: "expired" });
-    else this.#settled(active, settlement, cause);
+    else this.#reportSettlement(active, settlement, cause);
   }
 
-  #settled(active: ActiveDelivery, settlement: Settlement, cause: SettleCause): void {
+  #reportSettlement(active: ActiveDelivery, settlement: Settlement, cause: SettleCause): void {
     switch (settlement.kind) {
       case "ack":
         if (cause === "handled") return;
@@ -140,15 +139,16 @@ export class Reporter {
       case "retry":
       case "release": {
         const type = settlement.kind === "retry" ? "retried" : "released";
-        const delayMs = this.#waitOf(settlement, active);
+        const delayMs = this.#totalDelayMs(settlement, active);
         this.#warnOfTimestamp(active, delayMs);
         this.counts[type]++;
         return this.emit(active, { level: "info", type, delayMs });
       }
       case "return":
-        // Near a broker's delivery limit, a deferral is settled as a `return`. Report a release.
+        // Near a broker's delivery limit, a deferral is settled as a `return`. Report it as a
+        // release, like other deferrals.
         if (cause === "deferred" && settlement.unstarted) {
-          return this.#settled(active, { kind: "release", delayMs: 0 }, cause);
+          return this.#reportSettlement(active, { kind: "release", delayMs: 0 }, cause);
         }
         this.counts.returned++;
         if (
@@ -161,7 +161,7 @@ export class Reporter {
       case "leave":
         // The broker takes the message back when the subscription closes, so this is a requeue.
         if (cause === "paused" || cause === "surplus") {
-          return this.#settled(active, { kind: "return" }, cause);
+          return this.#reportSettlement(active, { kind: "return" }, cause);
         }
         return this.emit(active, { level: "warn", type: "left" });
       case "deadLetter":
@@ -195,6 +195,7 @@ export class Reporter {
   /** Warns once per queue that this worker is removing jobs meant for Laravel's workers. */
   #warnOfLaravelJob(active: ActiveDelivery, fate: string): void {
     const { queue, body } = active.delivery;
+    // A job in Laravel's own format has no message id, and is recognized by two of its fields.
     if (active.message.messageId !== "" || this.#env.warned.has(`laravelJob ${queue}`)) return;
     const job: unknown = orUndefined(() => JSON.parse(textOf(body) ?? ""));
     if (!isObject(job) || !("displayName" in job && "maxTries" in job)) return;
@@ -215,7 +216,7 @@ export class Reporter {
    */
   suspect(active: ActiveDelivery, waiting: readonly ActiveDelivery[]): void {
     const { queue } = active.delivery;
-    if (this.#claimWarning(`suspect ${queue}`)) {
+    if (this.#markWarnedIfNew(`suspect ${queue}`)) {
       this.warn(
         "suspect",
         "this message may have crashed a worker, so it runs alone or with other suspects",
@@ -223,16 +224,16 @@ export class Reporter {
       );
     }
     if (!waiting.some(({ delivery }) => delivery.deliveriesLeft === 0)) return;
-    const risk = `messages of '${queue}' wait at their last delivery and cannot be copied, so ` +
+    const text = `messages of '${queue}' wait at their last delivery and cannot be copied, so ` +
       "a crash now dead-letters them all; set the broker's delivery limit to maxAttempts + 2 or more";
-    this.#warnOnce("promiseLimited", risk, active, { exception: "lastDelivery" });
+    this.#warnOnce("promiseLimited", text, active, { exception: "lastDelivery" });
   }
 
   /** Warns once per queue that a suspect cannot have the process to itself. */
   warnOfSharedProcess(active: ActiveDelivery): void {
-    const risk = "a crash in another queue can dead-letter this message; " +
+    const text = "a crash in another queue can dead-letter this message; " +
       "use one process for each queue";
-    this.#warnOnce("promiseLimited", risk, active, { exception: "sharedProcess" });
+    this.#warnOnce("promiseLimited", text, active, { exception: "sharedProcess" });
   }
 
   /** Warns once per queue that a retry lets later messages with the same key overtake it. */
@@ -244,7 +245,7 @@ export class Reporter {
     this.#warnOnce("promiseLimited", text, active, { exception: "retryOrder" });
   }
 
-  /** Warns once per queue that a 429 meant for one key has paused the whole queue. */
+  /** Warns once per queue that a rate limit error meant for one key has paused the whole queue. */
   pausesQueueForKey(active: ActiveDelivery): void {
     const text = `a RateLimitError with 'keyOnly' pauses all of '${active.delivery.queue}', ` +
       "because no 'rateLimit' has a key for this message";
@@ -269,7 +270,7 @@ export class Reporter {
     this.#warnOnce("delayCut", text, active);
   }
 
-  /** Warns that a local delay was cut short or skipped, because the worker stopped receiving. */
+  /** Warns that a delay in the worker was cut short or skipped, because it stopped receiving. */
   delayCutByStop(delayMs: number, { kind }: Settlement, active: ActiveDelivery): void {
     if (kind !== "retry" && kind !== "release") return;
     const text =
@@ -278,7 +279,7 @@ export class Reporter {
   }
 
   /** Returns the total delay before the next delivery, in the worker and at the broker. */
-  #waitOf(
+  #totalDelayMs(
     settlement: Extract<Settlement, { kind: "retry" | "release" }>,
     { waitedMs }: ActiveDelivery,
   ): number {
@@ -306,7 +307,7 @@ export class Reporter {
 
   keepsTooMany(active: ActiveDelivery): void {
     const { queue } = active.delivery;
-    if (!this.#claimWarning(`full ${queue}`)) return;
+    if (!this.#markWarnedIfNew(`full ${queue}`)) return;
     const text = `'${queue}' has no room for retries, and the worker can keep no more of them, ` +
       "so other messages run late; raise the limit of the queue";
     this.warn("localDelayLimit", text, active);
@@ -314,7 +315,7 @@ export class Reporter {
 
   retryFoundNoRoom(active: ActiveDelivery): void {
     const { queue } = active.delivery;
-    if (!this.#claimWarning(`kept ${queue}`)) return;
+    if (!this.#markWarnedIfNew(`kept ${queue}`)) return;
     const text = `'${queue}' has no room for a retry, and the worker can keep it ` +
       "no longer, so the message is requeued as it came; raise the limit of the queue";
     this.warn("delayCut", text, active);
@@ -334,7 +335,7 @@ export class Reporter {
   /** Emits the warnings found while decoding and routing a message, some only once per URN. */
   examined(active: ActiveDelivery, warnings: readonly ExaminationWarning[]): void {
     for (const { code, message, once } of warnings) {
-      if (!once || this.#claimWarning(`${code} ${active.message.urn}`)) {
+      if (!once || this.#markWarnedIfNew(`${code} ${active.message.urn}`)) {
         this.warn(code, message, active);
       }
     }
@@ -348,11 +349,11 @@ export class Reporter {
     details?: WarningDetails,
   ): void {
     const key = `${details?.exception ?? code} ${active.delivery.queue}`;
-    if (this.#claimWarning(key)) this.warn(code, message, active, details);
+    if (this.#markWarnedIfNew(key)) this.warn(code, message, active, details);
   }
 
   /** Returns true if the client has not yet given this warning, and records it as given. */
-  #claimWarning(key: string): boolean {
+  #markWarnedIfNew(key: string): boolean {
     const { warned } = this.#env;
     if (warned.has(key)) return false;
     if (warned.size < MAX_REMEMBERED_WARNINGS) warned.add(key);

@@ -1,7 +1,7 @@
 /**
  * Detects _return loops_: a failing message that is requeued without using an attempt, and so may
- * be redelivered forever. On an ordered queue it blocks its partition or group, so the worker's
- * stall detection needs to know since when.
+ * be redelivered forever. On an ordered queue such a message blocks its partition or group, so the
+ * worker's stall detection needs to know when the loop began.
  *
  * @module
  */
@@ -10,16 +10,15 @@ import type { Clock } from "../../core/clock.ts";
 import type { Settlement } from "../../transports/kit/transport.ts";
 import type { SettleCause } from "../delivery/active_delivery.ts";
 
-/** Maximum number of messages tracked. Further ones are ignored. */
-const MAX_LOOPS = 1_000;
+const MAX_TRACKED_MESSAGES = 1_000;
 /** A message that has not come back for this long is assumed to have gone to another worker. */
 const FORGET_AFTER_MS = 120_000;
 
 /** The return loops of one worker. Times are by `Clock.elapsed`. */
 export class ReturnLoops {
   readonly #clock: Clock;
-  /** The first and latest requeue of each message, by message id, oldest loop first. */
-  readonly #loops: Map<string, { readonly firstMs: number; lastMs: number }> = new Map();
+  /** The times of each message's first and latest requeue, oldest loop first. */
+  readonly #loopsByMessageId: Map<string, { readonly firstMs: number; lastMs: number }> = new Map();
 
   constructor(clock: Clock) {
     this.#clock = clock;
@@ -28,8 +27,8 @@ export class ReturnLoops {
   /** When the oldest loop of two or more requeues began, or Infinity. Also drops stale entries. */
   get sinceMs(): number {
     const nowMs = this.#clock.elapsed();
-    for (const [messageId, { firstMs, lastMs }] of this.#loops) {
-      if (nowMs - lastMs > FORGET_AFTER_MS) this.#loops.delete(messageId);
+    for (const [messageId, { firstMs, lastMs }] of this.#loopsByMessageId) {
+      if (nowMs - lastMs > FORGET_AFTER_MS) this.#loopsByMessageId.delete(messageId);
       else if (lastMs > firstMs) return firstMs;
     }
     return Infinity;
@@ -41,15 +40,16 @@ export class ReturnLoops {
    */
   settled(messageId: string, { kind }: Settlement, cause: SettleCause): void {
     if (kind !== "return") {
-      if (this.#loops.size > 0) this.#loops.delete(messageId);
+      if (this.#loopsByMessageId.size > 0) this.#loopsByMessageId.delete(messageId);
       return;
     }
+    // These causes are not failures of the message. "surplus" means excess prefetch.
     if (cause === "shutdown" || cause === "paused" || cause === "surplus") return;
     const nowMs = this.#clock.elapsed();
-    const loop = this.#loops.get(messageId);
+    const loop = this.#loopsByMessageId.get(messageId);
     if (loop !== undefined) loop.lastMs = nowMs;
-    else if (this.#loops.size < MAX_LOOPS) {
-      this.#loops.set(messageId, { firstMs: nowMs, lastMs: nowMs });
+    else if (this.#loopsByMessageId.size < MAX_TRACKED_MESSAGES) {
+      this.#loopsByMessageId.set(messageId, { firstMs: nowMs, lastMs: nowMs });
     }
   }
 }

@@ -9,7 +9,7 @@ import type { Deadlines } from "../../internal/util/deadlines.ts";
 import type { SettleEntry, SettleResult } from "../../transports/kit/transport.ts";
 import type { ActiveDelivery, SettleCause } from "../delivery/active_delivery.ts";
 
-/** How long to wait for the answers. Later ones are ignored. */
+/** How long to wait for the transport's answers. An answer that arrives later is ignored. */
 const SETTLE_TIMEOUT_MS = 30_000;
 
 /** A settlement on its way to the transport. */
@@ -22,8 +22,8 @@ export interface PendingSettlement extends SettleEntry {
 
 /** Receives exactly one call for each settlement. */
 export interface SettleListener {
-  settleAnswered(settling: PendingSettlement, result: SettleResult): void;
-  settleFailed(settling: PendingSettlement, error: unknown): void;
+  settleAnswered(pending: PendingSettlement, result: SettleResult): void;
+  settleFailed(pending: PendingSettlement, error: unknown): void;
 }
 
 /** Settles a batch, which must be non-empty and belong to a single subscription. */
@@ -32,12 +32,12 @@ export function settleBatch(
   deadlines: Deadlines,
   listener: SettleListener,
 ): void {
-  const answered = batch.map(() => false);
+  const isAnswered = batch.map(() => false);
   let unansweredCount = batch.length;
   /** Marks an entry as answered. Returns false if it already was. */
   const markAnswered = (index: number): boolean => {
-    if (answered[index]) return false;
-    answered[index] = true;
+    if (isAnswered[index]) return false;
+    isAnswered[index] = true;
     if (--unansweredCount === 0) deadlines.remove(timeout);
     return true;
   };
@@ -55,13 +55,13 @@ export function settleBatch(
     // Treat a synchronous throw as a rejection of every entry, so it is reported asynchronously.
     answers = batch.map(() => Promise.reject(error));
   }
-  batch.forEach((settling, at) => {
+  batch.forEach((pending, index) => {
     // A user's plugin may wrap the subscription, so do not trust the shape of `answers`.
-    Promise.resolve(answers?.[at] ?? Promise.reject(new Error(NO_PROMISE_MESSAGE))).then(
+    Promise.resolve(answers?.[index] ?? Promise.reject(new Error(NO_PROMISE_MESSAGE))).then(
       (result) => {
-        if (markAnswered(at)) listener.settleAnswered(settling, result);
+        if (markAnswered(index)) listener.settleAnswered(pending, result);
       },
-      (error) => reportFailure(at, error),
+      (error) => reportFailure(index, error),
     );
   });
 }

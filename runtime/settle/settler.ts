@@ -69,16 +69,15 @@ interface LocalDelay {
   readonly queueFullPlan?: QueueFullPlan;
 }
 
-/** Settles the deliveries of one worker. */
 export class Settler implements SettleListener {
-  /** The number of settlements, sent or not, that are past their local delay and unanswered. */
+  /** The number of unanswered settlements, sent or not, excluding those in a local delay. */
   pendingCount = 0;
   /** True once the worker is shutting down, and so has no time for local delays. */
   isShuttingDown = false;
   readonly #env: DeliveryEnvironment;
   readonly #reporter: Reporter;
   readonly #owner: SettlerOwner;
-  readonly #delayedLocally: Map<ActiveDelivery, LocalDelay> = new Map();
+  readonly #localDelays: Map<ActiveDelivery, LocalDelay> = new Map();
   /** Each delivery's number of failed writes, and the time of the first, by `Clock.elapsed`. */
   readonly #writeFailureHistory: Map<ActiveDelivery, { failures: number; sinceMs: number }> =
     new Map();
@@ -88,7 +87,7 @@ export class Settler implements SettleListener {
   /** The deliveries whose write is overdue or has failed. */
   readonly blockedWrites: BlockedWrites;
   /** The settlements for the next `send`, in the order in which they became ready. */
-  #unsent: PendingSettlement[] = [];
+  #unsentSettlements: PendingSettlement[] = [];
   /**
    * Dead letters and drops that wait for the _failure listener_ (`ClientInternals.beforeEnd`). The
    * jobs feature uses it to store the status "failed" for a tracked message before it is gone.
@@ -105,7 +104,7 @@ export class Settler implements SettleListener {
 
   /** Number of settlements that wait for {@linkcode Settler.send}. */
   get unsent(): number {
-    return this.#unsent.length;
+    return this.#unsentSettlements.length;
   }
 
   /** The latest write error, as long as any delivery is still held up by a failed write. */
@@ -121,7 +120,7 @@ export class Settler implements SettleListener {
   /** Begins the shutdown: cuts every local delay short, and allows no new ones. */
   endLocalDelays(): void {
     this.isShuttingDown = true;
-    for (const active of [...this.#delayedLocally.keys()]) this.#endLocalDelay(active, true);
+    for (const active of [...this.#localDelays.keys()]) this.#endLocalDelay(active, true);
   }
 
   /**
@@ -140,14 +139,13 @@ export class Settler implements SettleListener {
     );
   }
 
-  /** Forgets a delivery that is leaving the worker. */
   forget(active: ActiveDelivery): void {
     if (this.#writeFailureHistory.size > 0) this.#writeFailureHistory.delete(active);
     this.blockedWrites.forget(active);
     // `keeper` names the part of the worker in which a delivery waits. Here, that is a local delay.
     if (active.wait?.keeper !== "settler") return;
-    this.#env.deadlines.remove(this.#delayedLocally.get(active)?.timer);
-    this.#delayedLocally.delete(active);
+    this.#env.deadlines.remove(this.#localDelays.get(active)?.timer);
+    this.#localDelays.delete(active);
   }
 
   /** Carries out a decision with the next `send`, or after the decision's local delay. */
@@ -158,10 +156,10 @@ export class Settler implements SettleListener {
       this.#reporter.delayCutByStop(localDelayMs, settlement, active);
       return this.#beginSettling(active, settlement, cause);
     }
-    // With too many local delays, further ones are skipped. But a failed write and a return use no
-    // attempt, so without their delay they would repeat in a busy loop.
+    // With too many local delays, further ones are skipped. But repeating a failed write and a
+    // `return` use no attempt, so without their delay they would spin in a busy loop.
     const mustWait = this.#writeFailureHistory.has(active) || settlement.kind === "return";
-    if (this.#delayedLocally.size >= MAX_LOCALLY_DELAYED && !mustWait) {
+    if (this.#localDelays.size >= MAX_LOCALLY_DELAYED && !mustWait) {
       this.#reporter.localDelayLimit(MAX_LOCALLY_DELAYED, active);
       return this.#beginSettling(active, settlement, cause, localDelayMs);
     }
@@ -170,18 +168,18 @@ export class Settler implements SettleListener {
 
   #startLocalDelay(active: ActiveDelivery, delay: Omit<LocalDelay, "sinceMs" | "timer">): void {
     const sinceMs = this.#env.clock.elapsed();
-    const endMs = delay.queueFullPlan?.wakeAtMs ?? sinceMs + delay.delayMs;
+    const endsAtMs = delay.queueFullPlan?.wakeAtMs ?? sinceMs + delay.delayMs;
     active.moveTo(delay.queueFullPlan ? "awaitingRoom" : "delayedLocally");
-    const timer = this.#env.deadlines.at(endMs, () => this.#endLocalDelay(active, false));
-    this.#delayedLocally.set(active, { ...delay, sinceMs, timer });
+    const timer = this.#env.deadlines.at(endsAtMs, () => this.#endLocalDelay(active, false));
+    this.#localDelays.set(active, { ...delay, sinceMs, timer });
   }
 
   /** Resumes a delayed delivery, when its time has come or a shutdown cuts the delay short. */
   #endLocalDelay(active: ActiveDelivery, isCutShort: boolean): void {
-    const delay = this.#delayedLocally.get(active);
+    const delay = this.#localDelays.get(active);
     if (delay === undefined) return;
     const { settlement, cause, delayMs, sinceMs, timer } = delay;
-    this.#delayedLocally.delete(active);
+    this.#localDelays.delete(active);
     this.#env.deadlines.remove(timer);
     if (delay.queueFullPlan) {
       return this.#endQueueFullWait(active, delay, delay.queueFullPlan, isCutShort);
@@ -227,30 +225,30 @@ export class Settler implements SettleListener {
     }
     // The next attempt is due, and runs in this worker. The event describes the failed attempt, so
     // read its details before the count changes.
-    const subject = active.eventFields();
+    const eventFields = active.eventFields();
     const { waitedMs } = active;
     if (settlement.kind === "retry") active.prepareLocalRetry(settlement.attempts);
     active.waitedMs = 0;
     this.#owner.runAgain(active);
-    this.#reporter.runsAgain(subject, settlement, waitedMs);
+    this.#reporter.runsAgain(eventFields, settlement, waitedMs);
   }
 
   /**
    * Adds a settlement to the next batch, after notifying the failure listener if necessary.
    *
-   * @param skippedMs A local delay that was skipped. If a full queue rejects the copy, the next
-   *   attempt waits this long after all.
+   * @param skippedDelayMs A local delay that was skipped. If a full queue rejects the copy, the
+   *   next attempt waits this long after all.
    * @param tooLargeError The error of the write that this settlement replaces.
    */
   #beginSettling(
     active: ActiveDelivery,
     settlement: Settlement,
     cause: SettleCause,
-    skippedMs: number = 0,
+    skippedDelayMs: number = 0,
     tooLargeError?: unknown,
   ): void {
     const dueAtMs = settlement.kind === "retry" || settlement.kind === "release"
-      ? this.#env.clock.elapsed() + settlement.delayMs + skippedMs
+      ? this.#env.clock.elapsed() + settlement.delayMs + skippedDelayMs
       : undefined;
     active.moveTo("settling");
     this.pendingCount++;
@@ -265,7 +263,7 @@ export class Settler implements SettleListener {
 
   #enqueue(pending: PendingSettlement): void {
     this.blockedWrites.settleStarted(pending.active, pending.settlement);
-    this.#unsent.push(pending);
+    this.#unsentSettlements.push(pending);
     this.#env.wake();
   }
 
@@ -277,29 +275,30 @@ export class Settler implements SettleListener {
 
   /** Passes the unsent settlements to the transport, in one batch for each subscription. */
   send(): void {
-    if (this.#unsent.length === 0) return;
-    const unsent = this.#unsent;
-    this.#unsent = [];
-    const expired = unsent.filter(({ active }) => active.lost || active.lease?.over);
-    const batch = expired.length === 0
+    if (this.#unsentSettlements.length === 0) return;
+    const unsent = this.#unsentSettlements;
+    this.#unsentSettlements = [];
+    const withLostLease = unsent.filter(({ active }) => active.lost || active.lease?.over);
+    const batch = withLostLease.length === 0
       ? unsent
-      : unsent.filter((pending) => !expired.includes(pending));
+      : unsent.filter((pending) => !withLostLease.includes(pending));
     for (const { active } of batch) active.lease?.stop();
     // After a pause, an earlier subscription may still have deliveries. Redis requeues each batch
-    // at the head of the queue, so the oldest are sent last in order to be redelivered first.
-    const first = batch[0]?.active.subscription;
-    const bySubscription = batch.every(({ active }) => active.subscription === first)
-      ? [batch]
-      : [...Map.groupBy(batch, ({ active }) => active.subscription).values()]
-        .sort((a, b) => b[0]!.active.arrival - a[0]!.active.arrival);
-    if (first) {
-      for (const subscriptionBatch of bySubscription) {
+    // at the head of the queue, so the oldest batch is sent last in order to be redelivered first.
+    const firstSubscription = batch[0]?.active.subscription;
+    const subscriptionBatches =
+      batch.every(({ active }) => active.subscription === firstSubscription)
+        ? [batch]
+        : [...Map.groupBy(batch, ({ active }) => active.subscription).values()]
+          .sort((a, b) => b[0]!.active.arrival - a[0]!.active.arrival);
+    if (firstSubscription) {
+      for (const subscriptionBatch of subscriptionBatches) {
         settleBatch(subscriptionBatch, this.#env.deadlines, this);
       }
     }
     // Once a lease has ended, another worker may have the message, and settling could affect that
-    // worker's delivery. So these are only reported.
-    for (const { active } of expired) {
+    // worker's delivery. So these deliveries are reported as lost instead of settled.
+    for (const { active } of withLostLease) {
       this.pendingCount--;
       this.blockedWrites.settleFinished(active);
       this.#owner.leave(active);
@@ -309,13 +308,13 @@ export class Settler implements SettleListener {
 
   /** Reports the transport's answer, and removes the delivery from the worker. */
   settleAnswered({ active, settlement, cause }: PendingSettlement, result: SettleResult): void {
-    const freeBefore = this.#owner.window.free;
+    const roomBefore = this.#owner.window.free;
     this.pendingCount--;
     this.blockedWrites.settleFinished(active);
     this.loops.settled(active.message.messageId, settlement, cause);
     this.#reporter.answered(active, settlement, cause, result);
     this.#owner.leave(active);
-    if (this.#owner.watchesSettles || this.#owner.window.free > freeBefore) this.#env.wake();
+    if (this.#owner.watchesSettles || this.#owner.window.free > roomBefore) this.#env.wake();
   }
 
   /**
@@ -328,6 +327,7 @@ export class Settler implements SettleListener {
     this.blockedWrites.settleFinished(active);
     // With the cause "writeFailed", this settle was already the last resort after a failed write.
     if (codeOf(error) === "settle_write_failed" && cause !== "writeFailed") {
+      // Only a write to the companion has `instead`, the decision to use if that write fails.
       const fallback = (pending.settlement as TimedSettlement).instead;
       const isReplaced = !fallback && this.#trySmallerWrite(pending, error);
       if (!isReplaced) this.#recoverFromFailedWrite(pending, error, fallback);
@@ -338,21 +338,21 @@ export class Settler implements SettleListener {
     this.#env.wake();
   }
 
-  /** Replaces a write that was too large with a smaller one. Returns true if it did. */
+  /** If the write was too large, replaces it with a smaller one. Returns true if replaced. */
   #trySmallerWrite({ active, settlement, cause }: PendingSettlement, error: unknown): boolean {
     if (!isTooLargeError(error) || active.lost || active.state === "gone") return false;
     const { transport, options } = this.#env;
-    const smaller = smallerSettlement(settlement, active.delivery, transport.policy, options);
-    this.#reporter.warn("tooLarge", tooLargeText(error, smaller), active);
-    if (smaller !== undefined) this.#beginSettling(active, smaller, cause, 0, error);
-    return smaller !== undefined;
+    const replacement = smallerSettlement(settlement, active.delivery, transport.policy, options);
+    this.#reporter.warn("tooLarge", tooLargeText(error, replacement), active);
+    if (replacement !== undefined) this.#beginSettling(active, replacement, cause, 0, error);
+    return replacement !== undefined;
   }
 
   /**
    * Chooses what follows a failed write. The original is still unacknowledged. Contract: G36.
    *
-   * @param fallback Set if the write went to the companion, which reports its own failures. It is
-   *   the alternative decision, which needs only the broker.
+   * @param fallback The broker's own retry, if the write went to the companion. The companion
+   *   reports its own failures.
    */
   #recoverFromFailedWrite(pending: PendingSettlement, error: unknown, fallback?: Decision): void {
     const { active, settlement, cause } = pending;
@@ -390,9 +390,9 @@ export class Settler implements SettleListener {
     this.blockedWrites.add(active);
     if (wasAttempted) this.#lastWriteError = asError(error);
     const failed = { settlement, failures: ++history.failures, forMs: nowMs - history.sinceMs };
-    // Given `failed`, the policy may repeat the write. A shutdown leaves no time for that.
-    const repeatable = this.isShuttingDown ? {} : { failed };
-    const decision = decideDelivery(active, { kind: "writeFailed", ...repeatable }, this.#env);
+    // The policy may repeat the write only if given `failed`. A shutdown has no time for that.
+    const repeatFields = this.isShuttingDown ? {} : { failed };
+    const decision = decideDelivery(active, { kind: "writeFailed", ...repeatFields }, this.#env);
     const nextCause = decision.settlement === settlement ? cause : "writeFailed";
     this.schedule(active, decision, nextCause);
     this.#env.wake();

@@ -15,18 +15,19 @@ import { deadLetterQueueOf, type DecideOptions } from "../delivery/decide.ts";
  * The broker accepted the body once, so the unchanged bytes go to the dead-letter queue. This
  * applies even with dead-lettering off, because the message has attempts left that it cannot use.
  * If those bytes do not fit either, the message goes to the broker's own dead-letter queue, if any.
+ * Service Bus has one (`exhaustedOff` is "native"), and a retry or release goes straight there.
  *
  * @returns Undefined if nothing else can be tried, in which case the message stays on its queue.
  */
 export function smallerSettlement(
-  refused: Settlement,
+  oversized: Settlement,
   { queue, body }: Pick<Delivery, "queue" | "body">,
   policy: SettlementPolicy,
   options: Pick<DecideOptions, "deadLetterQueue" | "deadLetterSuffix">,
 ): Settlement | undefined {
-  if (refused.kind === "deadLetter") {
-    if (refused.record !== body) return { ...refused, record: body };
-  } else if (refused.kind !== "retry" && refused.kind !== "release") return undefined;
+  if (oversized.kind === "deadLetter") {
+    if (oversized.record !== body) return { ...oversized, record: body };
+  } else if (oversized.kind !== "retry" && oversized.kind !== "release") return undefined;
   else if (options.deadLetterQueue !== null && policy.exhaustedOff !== "native") {
     const deadLetterQueue = deadLetterQueueOf(queue, policy, options);
     return { kind: "deadLetter", record: body, queue: deadLetterQueue, reason: "failed" };
@@ -36,11 +37,11 @@ export function smallerSettlement(
 }
 
 /** Returns the text of the `tooLarge` warning: what was rejected, and where the message goes. */
-export function tooLargeText(error: unknown, smaller: Settlement | undefined): string {
-  const consequence = smaller === undefined
+export function tooLargeText(error: unknown, replacement: Settlement | undefined): string {
+  const consequence = replacement === undefined
     ? "the message stays on its queue until that limit is raised"
-    : smaller.kind === "deadLetter"
-    ? `its unchanged bytes go to '${smaller.queue}'`
+    : replacement.kind === "deadLetter"
+    ? `its unchanged bytes go to '${replacement.queue}'`
     : "it goes to the broker's own dead-letter queue";
   return `${messageOf(error)}; ${consequence}`;
 }

@@ -2,15 +2,15 @@
  * Runs a worker's handlers, each in one of its `concurrency` _slots_.
  *
  * A _run_ is one pass of a received message (a _delivery_) through the plugins and its handler.
- * `start` takes a slot, decodes the message, sets the timeout and calls them. Then one of these
- * follows:
+ * `start` takes a slot, decodes the message, sets the timeout and calls the plugins and the
+ * handler. Then one of these follows:
  *
  * - The run has an _outcome_, such as handled or failed. `finish` frees the slot, and passes the
  *   outcome on to be settled with the broker. If the message has failed for good, its handler's
  *   `onFinalFailure` _hook_ first gets a run of its own.
- * - It meets an obstacle that is not the message's fault, such as a database that is down. `Reruns`
+ * - The run meets an obstacle that is not the message's fault, such as a database outage. `Reruns`
  *   keeps the delivery for a _rerun_, which unlike a retry stays in the worker and uses no attempt.
- * - A timeout or a shutdown _abandons_ it. The handler may go on, but its result is ignored.
+ * - A timeout or a shutdown _abandons_ the run. The handler may go on, but its result is ignored.
  *
  * Three other parts are involved:
  *
@@ -47,8 +47,9 @@ import type { SlotsParts } from "./slots_parts.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 
 /**
- * After its handler, a run may have a _last write_ to make, such as an idempotency mark or a job's
- * result. It may give up its slot for that, and is then `finishing`. This bounds such runs.
+ * After its handler, a run may have a _last write_ to make, such as an idempotency record or a
+ * job's result. The run may free its slot meanwhile, and its delivery is then `finishing`. A worker
+ * allows at most this many finishing deliveries for each of its slots.
  */
 const MAX_FINISHING_PER_SLOT = 2;
 
@@ -56,7 +57,7 @@ const MAX_FINISHING_PER_SLOT = 2;
 export class HandlerSlots implements BatchOwner, RunOwner {
   /** The slots in use. The deliveries of a batch share one. */
   busy = 0;
-  /** The number of first runs, not counting probes. While it rises, the queue is not stalled. */
+  /** Counts each delivery's first run, except probes. While it rises, the queue is not stalled. */
   starts = 0;
   /** The number of handlers that returned or threw after their run was abandoned. */
   lateResults = 0;
@@ -76,12 +77,13 @@ export class HandlerSlots implements BatchOwner, RunOwner {
   }
 
   /** Gives a handler slot to one delivery, or to the deliveries of a batch. */
-  start(work: ActiveDelivery | readonly ActiveDelivery[], batch: BatchRoute | undefined): void {
+  start(work: ActiveDelivery | readonly ActiveDelivery[], route: BatchRoute | undefined): void {
     this.busy++;
-    if (work instanceof ActiveDelivery) return this.#run(work, this.#beginRun(work));
-    const call = new BatchCall(batch!, work, this.#env.deadlines, this);
-    for (const active of work) this.#beginRun(active).call = call;
-    for (const active of work) if (active.isAtWork) this.#run(active, active.run!);
+    if (work instanceof ActiveDelivery) return this.#executeRun(work, this.#beginRun(work));
+    const batchCall = new BatchCall(route!, work, this.#env.deadlines, this);
+    for (const active of work) this.#beginRun(active).call = batchCall;
+    // Running one member can end the runs of others, as when a listener stops the worker.
+    for (const active of work) if (active.isAtWork) this.#executeRun(active, active.run!);
   }
 
   #beginRun(active: ActiveDelivery): Run {
@@ -91,29 +93,29 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     return active.run;
   }
 
-  #run(active: ActiveDelivery, run: Run): void {
+  #executeRun(active: ActiveDelivery, run: Run): void {
     // The delivery waited so long for a slot that its lease (the broker's reservation) has expired.
     if (active.lease?.over) return this.#parts.leaseLost(active);
     this.#parts.order.started(active);
     if (active.finalFailure) return this.#runHook(active, run, active.finalFailure);
     const { clock, deadlines, options } = this.#env;
     run.startedAtMs = clock.elapsed();
-    const next = this.#examine(active, run);
+    const nextAction = this.#decodeAndRoute(active, run);
     // The listener of a warning may have stopped the worker, which has then requeued the delivery.
     if (run.hasEnded) return;
     if (run.isFirst && this.#parts.gate.paused === undefined) this.starts++;
     // A malformed message, or one without a handler, already has its outcome.
-    if (next.kind !== "dispatch") return this.finish(active, next, false);
-    const { batch, timeoutMs: limitMs = options.handlerTimeoutMs } = next.route;
-    const source = this.transportSubscriptions.get(active.subscription);
-    const timeoutMs = source?.handlerTimeoutOf?.(limitMs) ?? limitMs;
+    if (nextAction.kind !== "dispatch") return this.finish(active, nextAction, false);
+    const { batch, timeoutMs: routeTimeoutMs = options.handlerTimeoutMs } = nextAction.route;
+    const transportSubscription = this.transportSubscriptions.get(active.subscription);
+    const timeoutMs = transportSubscription?.handlerTimeoutOf?.(routeTimeoutMs) ?? routeTimeoutMs;
     run.rerunCount = active.rerunCount;
     run.hasRateLimit = this.#parts.gate.limits?.appliesTo(active) === true;
     // A delivery for a batch handler starts singly if it is a suspect, or if that handler was added
     // while it waited. It then makes a batch of one.
     if (batch) run.call ??= new BatchCall(batch, [active], deadlines, this);
     run.beginTimeout(run.startedAtMs, timeoutMs, () => this.#timeOut(active, run, timeoutMs));
-    this.#dispatch(active, run, next);
+    this.#dispatch(active, run, nextAction);
   }
 
   /** Calls the companion, plugins and handler, nested in that order, and acts on the result. */
@@ -121,23 +123,23 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     const { companion, runner } = this.#env;
     const { body, route } = dispatch;
     // The companion acts on extra fields in `meta`, for instance to skip the tick of a schedule.
-    // A canonical body has only the standard fields, so it bypasses the companion.
+    // A `canonical` body has only the standard fields, so it bypasses the companion.
     const companionLink = body.canonical ? undefined : companion?.link;
     // Only built-in middleware may control the slot, and only if no user middleware surrounds it.
     const builtInMiddleware = route.around ?? runner.layers[0]?.outerBuiltIn;
-    const slot = builtInMiddleware && this.#slotControlsOf(active, run);
-    // An error that comes before the companion calls `handle` is the companion's own.
+    const slotControls = builtInMiddleware && this.#createSlotControls(active, run);
+    // An error thrown before the companion calls `handle` comes from the companion itself.
     let isInCompanion = companionLink !== undefined;
     const handle = (): Promise<void> => {
       isInCompanion = false;
-      return runHandler(runner, active, run, dispatch, this, slot);
+      return runHandler(runner, active, run, dispatch, this, slotControls);
     };
     const work: () => Promise<unknown> = companionLink
       ? () => companionLink.run(active, body.meta, handle)
       : handle;
     const isAlone = active.placement.suspect && this.#parts.isolation.runsAlone;
-    const running = isAlone ? this.#beginAlone(active, run).then(work) : promiseOf(work);
-    running.then(
+    const completion = isAlone ? this.#beginRunningAlone(active, run).then(work) : promiseOf(work);
+    completion.then(
       (result) => {
         if (run.hasEnded) return this.#reportLateResult(active);
         run.isSkipped = result === SKIPPED;
@@ -146,8 +148,8 @@ export class HandlerSlots implements BatchOwner, RunOwner {
       (thrown) => {
         if (run.hasEnded) return this.#reportLateResult(active);
         // `forWorker` turns the failure of a store into a `DependencyError`. `asPartial` also marks
-        // it as affecting only some messages, so that the others go on. A request for a rerun wins
-        // over whatever the user's code has thrown in its place.
+        // it as affecting only some messages, so that the others go on. `run.rerun` is a request
+        // for a rerun, which takes precedence over whatever the user's code has thrown.
         const error = isInCompanion ? asPartial(thrown) : run.rerun ?? forWorker(thrown);
         const isTakenForRerun = this.reruns.take(active, error);
         if (!isTakenForRerun) this.finish(active, thrownOutcome(error));
@@ -161,7 +163,10 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     this.abandon(active, run.isCancelled ? { kind: "handled" } : { kind: "failed", error }, error);
   }
 
-  /** Times out the rest of a batch. Their hooks must not inherit the handler's async context. */
+  /**
+   * Times out the remaining members of a batch. It switches to the worker's async context, so that
+   * their `onFinalFailure` hooks do not inherit the handler's.
+   */
   async timeOutNow(members: readonly ActiveDelivery[]): Promise<void> {
     const runs = members.map(({ run }) => run!);
     await this.#env.inWorkerContext(() => runs.forEach((run) => run.timeOutNow()));
@@ -174,16 +179,16 @@ export class HandlerSlots implements BatchOwner, RunOwner {
   failIfLastAttempt(active: ActiveDelivery, startedByMs: number): void {
     const run = active.run!;
     if (active.finalFailure || !run.isTimeoutRunning || run.startedAtMs > startedByMs) return;
-    const ranMs = Math.floor(this.#env.clock.elapsed() - run.startedAtMs);
-    if (this.isLastAttempt(active)) this.#timeOut(active, run, ranMs);
+    const elapsedMs = Math.floor(this.#env.clock.elapsed() - run.startedAtMs);
+    if (this.isLastAttempt(active)) this.#timeOut(active, run, elapsedMs);
   }
 
   /** Returns the functions by which built-in middleware controls a run's slot and timeout. */
-  #slotControlsOf(active: ActiveDelivery, run: Run): SlotControls {
+  #createSlotControls(active: ActiveDelivery, run: Run): SlotControls {
     // Leaving the slot may start the next handler, which must not inherit the async context (such
     // as the trace) of this one. A promise's callback runs in the context that registered it.
     const { promise, resolve } = Promise.withResolvers<void>();
-    void promise.then(() => run.hasEnded || this.#leaveSlot(active, run));
+    void promise.then(() => run.hasEnded || this.#freeSlotEarly(active, run));
     return {
       leave: resolve,
       turn: () => this.#env.slice.claim(),
@@ -193,13 +198,13 @@ export class HandlerSlots implements BatchOwner, RunOwner {
   }
 
   /** Frees the slot of a run that has only its last write left, where that is safe. */
-  #leaveSlot(active: ActiveDelivery, run: Run): void {
+  #freeSlotEarly(active: ActiveDelivery, run: Run): void {
     const { clock, flow, mode, tally } = this.#env;
     const { gate, order, prefetch } = this.#parts;
     // With a free slot, `consume()` could find the queue empty and stop before this run is over.
     if (mode.endsWithQueue) return;
     const sharesSlotWithBatch = run.call !== undefined;
-    // A run during a pause may be the probe.
+    // A suspect must run alone, and so must a run during a pause, which may be the breaker's probe.
     const mustRunAlone = active.placement.suspect || gate.paused;
     const mustSettleInOrder = order.source.cumulative;
     if (sharesSlotWithBatch || mustRunAlone || mustSettleInOrder) return;
@@ -222,9 +227,10 @@ export class HandlerSlots implements BatchOwner, RunOwner {
    * Charges a run to the rate limits. It is called at up to two points: before the user's first
    * middleware (`atUserCode`), and before the handler (`atHandler`).
    *
-   * A local limit has only reserved the start, and counts it here. A shared limit, kept in a store,
-   * was usually charged before the run (`atStart`). But it gives no refund, so for a run that may
-   * never reach the user's code, `active.chargePoint` names one of the later points.
+   * A local limit, kept in memory, reserves capacity when the run starts, and is charged here. A
+   * shared limit, kept in a store, is usually charged before the run (`atStart`), and gives no
+   * refund. So if a run may never reach the user's code, `active.chargePoint` postpones that charge
+   * to one of the two later points.
    *
    * @returns A promise if a store must be asked. It rejects with `LimitedError` if that refuses.
    */
@@ -236,15 +242,15 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     const isDueLater = duePoint === "atHandler" && point !== duePoint;
     if (isDueLater) return undefined;
     const { limits } = this.#parts.gate;
-    // "atStart" means that no charge is postponed. `limits.ask` skips any other delivery, and a
-    // second call of this method will find nothing owed to the shared limit.
+    // Resetting the point to "atStart" records that no charge is postponed any more. `limits.ask`
+    // requires that, and it keeps a second call of this method from charging the store again.
     active.chargePoint = "atStart";
     const owesSharedLimit = duePoint !== "atStart" && limits?.asksStore;
     if (!owesSharedLimit) return this.#countInLocalLimits(active, run, point);
     return run.untimed(this.#env.inWorkerContext(async () => {
-      let waitMs: number | undefined;
-      await limits.ask([active], (_, refusal) => waitMs = refusal.waitMs);
-      if (waitMs !== undefined) throw new LimitedError(waitMs);
+      let refusedForMs: number | undefined;
+      await limits.ask([active], (_, refusal) => refusedForMs = refusal.waitMs);
+      if (refusedForMs !== undefined) throw new LimitedError(refusedForMs);
       if (!run.hasEnded) this.#countInLocalLimits(active, run, point);
     }));
   }
@@ -270,13 +276,13 @@ export class HandlerSlots implements BatchOwner, RunOwner {
   yieldBeforeHandler(active: ActiveDelivery, run: Run = active.run!): Promise<void> | undefined {
     run.reachedHandler = true;
     if (!run.hasEnded) this.reruns.backOff.noteHandlerStart(active);
-    const turn = this.#env.slice.claim();
-    if (turn === undefined) return undefined;
+    const nextEventLoopTurn = this.#env.slice.claim();
+    if (nextEventLoopTurn === undefined) return undefined;
     // The wait is not the handler's fault, so the handler gets its full timeout afterwards.
     const startsOver = true;
     const restartTimeout = run.pauseTimeout(startsOver);
-    void turn.then(restartTimeout);
-    return turn;
+    void nextEventLoopTurn.then(restartTimeout);
+    return nextEventLoopTurn;
   }
 
   /** Returns true if the order of messages forbids `active` to run before `other`. */
@@ -290,7 +296,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
   }
 
   /** Records that a suspect runs alone, and throws if its run was aborted meanwhile. */
-  async #beginAlone(active: ActiveDelivery, run: Run): Promise<void> {
+  async #beginRunningAlone(active: ActiveDelivery, run: Run): Promise<void> {
     await this.recordRunsAlone(active, true);
     if (run.reason) throw run.reason;
   }
@@ -309,7 +315,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
    * Decodes a delivery and finds its handler, or else its outcome. A body that was decoded on
    * arrival is used only once, so that a rerun never sees data that a handler has changed.
    */
-  #examine(active: ActiveDelivery, run: Run): Dispatch | Outcome {
+  #decodeAndRoute(active: ActiveDelivery, run: Run): Dispatch | Outcome {
     const { report, isolation } = this.#parts;
     try {
       const { message, next, warnings } = active.examined ??
@@ -358,12 +364,12 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     if (kind === "unknown_urn" || (hasRun && (kind === "handled" || kind === "failed"))) {
       companion?.link?.ran(active, queue, outcome, nowMs);
     }
-    // A handler that meets a 429 throws `RateLimitError`, which asks for a pause.
+    // A handler that gets an HTTP 429 throws `RateLimitError`, which asks to pause the queue.
     const hasPausedQueue = kind === "deferred" && gate.pauseIfAsked(outcome.error);
     if (hasPausedQueue) {
       this.reruns.takeAfterQueuePause(active, outcome);
     } else {
-      // Deferrals are recorded only in this branch, so that those that pause the queue are omitted.
+      // The companion's statistics omit deferrals that pause the queue, so record the others here.
       if (hasRun && kind === "deferred") companion?.link?.ran(active, queue, outcome, nowMs);
       // The breaker returns true if this run was its probe and the error counts as a failure.
       const isFailedProbe = hasRun && gate.reportToBreaker(active, outcome) && kind === "failed";
@@ -383,8 +389,8 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     const { delivery, message } = active;
     const { choices: { crashCountSource }, options } = this.#env;
     const maxAttempts = message.maxAttempts ?? options.maxAttempts;
-    // `neverSettled` is the outcome of a message that keeps crashing its workers. Its hook may be
-    // what crashes, so that gets one try at most.
+    // `neverSettled` is the outcome of a message that keeps crashing its workers. The hook itself
+    // may be what crashes them, so it gets one try at most.
     const skipsHook = outcome.kind === "neverSettled" &&
       !mayRiskHook(delivery, crashCountSource, message.reconciled, maxAttempts);
     if (skipsHook) {
@@ -422,10 +428,10 @@ export class HandlerSlots implements BatchOwner, RunOwner {
       run.abort(error);
     });
     // If the hook crashes the worker too, that must count against this message.
-    const recorded = failure.outcome.kind === "neverSettled"
-      ? this.#beginAlone(active, run)
+    const runsAloneRecorded = failure.outcome.kind === "neverSettled"
+      ? this.#beginRunningAlone(active, run)
       : undefined;
-    Promise.resolve(recorded)
+    Promise.resolve(runsAloneRecorded)
       .then(() => run.reason ? undefined : callHook(active, run, failure, this.#env))
       .then(() => onHookDone(), (error) => onHookDone({ error }));
   }

@@ -18,7 +18,7 @@ const SHRINK_AFTER_MS = 1_000;
  * the broker takes back what it has pushed. To resume, the worker creates a new receiver.
  */
 export class Receiver {
-  /** The window that the transport was last given. */
+  /** The window size that the transport was last given, in messages. */
   window: number;
   /** The subscription as the plugins have wrapped it. Undefined until subscribing succeeds. */
   subscription: Subscription | undefined;
@@ -26,18 +26,19 @@ export class Receiver {
   source: Subscription | undefined;
   /** True until subscribing has succeeded or been given up. */
   isSubscribing = true;
-  /** The number of `receive` calls in flight, and the total number of messages they ask for. */
+  /** The number of `receive` calls in flight. */
   openReceiveCount = 0;
+  /** The total number of messages that those calls ask for. */
   requestedMessages = 0;
   /** The number of backoffs in progress. Concurrent receives can each fail and start one. */
   backOffs = 0;
   readonly #stopController: AbortController = new AbortController();
   /** The largest window that the worker has wanted since `sinceMs`, a time of `Clock.elapsed`. */
-  #peak = { size: 0, sinceMs: 0 };
+  #peakDemand = { size: 0, sinceMs: 0 };
 
   constructor(window: number, nowMs: number) {
     this.window = window;
-    this.#peak.sinceMs = nowMs;
+    this.#peakDemand.sinceMs = nowMs;
   }
 
   /** True if the broker pushes messages, and so must be told when the window changes. */
@@ -46,23 +47,20 @@ export class Receiver {
   }
 
   /**
-   * Records that the worker wants a window of `size`, and enlarges the window if it is smaller.
+   * Records that the worker wants a window of `demand`, and enlarges the window if it is smaller.
    *
-   * @param headroom Added to `size`, so that a growing window is not resized for every message.
+   * @param headroom Added to `demand`, so that a growing window is not resized for every message.
    */
-  grow(size: number, headroom: number): void {
-    this.#peak.size = Math.max(this.#peak.size, size);
-    if (size > this.window) this.source?.resize?.(this.window = size + headroom);
+  grow(demand: number, headroom: number): void {
+    this.#peakDemand.size = Math.max(this.#peakDemand.size, demand);
+    if (demand > this.window) this.source?.resize?.(this.window = demand + headroom);
   }
 
-  /**
-   * Reduces the window to the recent peak of demand, if that is below two thirds of the window.
-   * `size` is the current demand.
-   */
-  shrink(size: number, nowMs: number): void {
-    if (nowMs - this.#peak.sinceMs < SHRINK_AFTER_MS) return;
-    const peak = Math.max(1, size, this.#peak.size);
-    this.#peak = { size, sinceMs: nowMs };
+  /** Reduces the window to the recent peak of demand, if that is below two thirds of the window. */
+  shrink(currentDemand: number, nowMs: number): void {
+    if (nowMs - this.#peakDemand.sinceMs < SHRINK_AFTER_MS) return;
+    const peak = Math.max(1, currentDemand, this.#peakDemand.size);
+    this.#peakDemand = { size: currentDemand, sinceMs: nowMs };
     if (3 * peak < 2 * this.window) this.source?.resize?.(this.window = peak);
   }
 

@@ -36,7 +36,7 @@ const SUBSCRIBE_TIMEOUT_MS = 30_000;
 /** The timeout for closing a retired subscription while the worker keeps running. */
 const CLOSE_TIMEOUT_MS = 30_000;
 
-/** The dependencies of `Receivers`. */
+/** The worker's environment, plus the client's connection to the broker. */
 export interface ReceiversEnvironment extends DeliveryEnvironment {
   readonly connection: Pick<Connection, "ready" | "backOff" | "connects">;
 }
@@ -57,6 +57,7 @@ export interface ReceiversOwner {
 export class Receivers {
   /** Unset while the worker is unsubscribed, as in a manual pause. On Kafka a pause keeps it. */
   current: Receiver | undefined;
+  /** The latest error, for `health()`. The worker also records dependency failures here. */
   lastError: Error | null = null;
   /** The error that has stopped receiving for good, if any. */
   fatal: Error | undefined;
@@ -74,12 +75,13 @@ export class Receivers {
   readonly #programErrors: ProgramErrors = new ProgramErrors();
   /** Every receiver that is not closed yet, mapped to the promise of its close once that begins. */
   readonly #unclosed: Map<Receiver, Promise<void> | undefined> = new Map();
+  /** The latest subscribe with its retries, which `closeAll` waits for. */
   #subscribing: Promise<void> | undefined;
   /** The failed receives and subscribes since the last success. The backoff grows with them. */
   #failuresInARow = 0;
   /** How often the client had connected at the last failure. A higher count shows a reconnect. */
   #connectsAtLastFailure = 0;
-  /** Rises with each counted failure, so that receives which were open together count only once. */
+  /** Rises with each counted failure. Receives that began in one epoch count as one failure. */
   #failureEpoch = 0;
 
   constructor(env: ReceiversEnvironment, manager: DeliveryManager, owner: ReceiversOwner) {
@@ -129,9 +131,9 @@ export class Receivers {
   /**
    * Opens receives for the room that the worker has.
    *
-   * @param taken The number of messages that already count towards `maxMessages`.
+   * @param receivedCount The number of messages that already count towards `maxMessages`.
    */
-  openReceives(taken: number): void {
+  openReceives(receivedCount: number): void {
     const { maxMessages = Infinity } = this.#env;
     const { window, prefetch, settler } = this.#manager;
     const receiver = this.current;
@@ -150,30 +152,30 @@ export class Receivers {
       !receiver.stopSignal.aborted && receiver.backOffs === 0 &&
       receiver.openReceiveCount < subscription.maxConcurrentReceives
     ) {
-      const max = window.nextReceive(subscription, receiver, maxMessages - taken);
-      if (max === 0) break;
+      const messageLimit = window.nextReceive(subscription, receiver, maxMessages - receivedCount);
+      if (messageLimit === 0) break;
       // Pending settlements go first, so that a transport can send them with the receive.
       settler.send();
-      this.#receive(receiver, max);
+      this.#receive(receiver, messageLimit);
     }
   }
 
   /** Opens one receive. If it hangs it counts as failed, but a late answer is still passed on. */
-  #receive(receiver: Receiver, max: number): void {
+  #receive(receiver: Receiver, messageLimit: number): void {
     const { queue, clock, deadlines, choices } = this.#env;
     // On Kafka the worker cannot end a poll by unsubscribing. A message that must run alone after a
-    // crash waits for the open polls, so they must return well within the broker's timeout.
+    // crash has to wait for the open polls, so they must return well within the broker's timeout.
     const maxPollMs = choices.pause === "stopPolling" ? choices.maxWaitMs / 2 : Infinity;
     const waitMs = Math.min(this.#env.waitMs, maxPollMs);
     receiver.openReceiveCount++;
-    receiver.requestedMessages += max;
+    receiver.requestedMessages += messageLimit;
     const epoch = this.#failureEpoch;
     let isOpen = true;
     const markReturned = (): void => {
       if (!isOpen) return;
       isOpen = false;
       receiver.openReceiveCount--;
-      receiver.requestedMessages -= max;
+      receiver.requestedMessages -= messageLimit;
       deadlines.remove(watchdog);
     };
     const onError = (error: unknown): void => {
@@ -185,14 +187,14 @@ export class Receivers {
     const watchdog = deadlines.at(startedAtMs + waitMs + RECEIVE_GRACE_MS, () => {
       onError(new ConnectionError(`Cannot receive from '${queue}': no answer in time`));
     });
-    let answer: Promise<readonly Delivery[]>;
+    let pendingReceive: Promise<readonly Delivery[]>;
     try {
-      answer = receiver.subscription!.receive(max, waitMs);
+      pendingReceive = receiver.subscription!.receive(messageLimit, waitMs);
     } catch (error) {
       // Back off synchronously, or the caller's loop would open the next receive immediately.
       return onError(error);
     }
-    answer.then((deliveries) => {
+    pendingReceive.then((deliveries) => {
       this.#failuresInARow = 0;
       this.lastPollAtMs = clock.now();
       this.lastSeenReceivingAtMs = clock.elapsed();
@@ -219,7 +221,7 @@ export class Receivers {
       const isAboutToClose = unsettled.length === 0;
       // The exception is a delivery of an ordering unit (a partition, group or session), because
       // the broker could give that unit's next message to the new subscription.
-      return !isAboutToClose && unsettled.every((one) => one.orderingUnit === undefined);
+      return !isAboutToClose && unsettled.every((delivery) => delivery.orderingUnit === undefined);
     });
   }
 
@@ -257,7 +259,7 @@ export class Receivers {
     this.#owner.changed();
   }
 
-  /** Makes one try. A subscribe that hangs counts as failed, and is closed if it succeeds later. */
+  /** Subscribes once. If that hangs it counts as failed, and a late subscription is closed. */
   async #subscribeOnce(receiver: Receiver): Promise<void> {
     const { queue, clock, transport, runner } = this.#env;
     const { window, stopSignal } = receiver;
@@ -323,6 +325,7 @@ export class Receivers {
       this.#programErrors.lasting(action, cause, this.#failuresInARow);
   }
 
+  /** Updates `#failuresInARow`. After a reconnect, the count and so the backoff start over. */
   #countFailure(epoch: number): void {
     const { connects } = this.#env.connection;
     const hasReconnected = this.#connectsAtLastFailure !== connects;

@@ -6,7 +6,7 @@
  *
  * - A dependency, such as a database, is down. The delivery waits for `OutageBackOff`.
  * - Another delivery holds a _claim_ that this one needs, such as the idempotency lock of a
- *   duplicate. The delivery waits _aside_, which means without a handler slot, and tries again.
+ *   duplicate. The delivery gives up its handler slot, waits, and tries again.
  * - The handler's transaction had a conflict, a rate limit refused the run, or an HTTP 429 paused
  *   the message's key. The delivery returns to the `Backlog`, which starts it when it may run.
  * - A 429 paused the whole queue, or the delivery failed as the _probe_ (the trial message) of an
@@ -38,10 +38,10 @@ import { OutageBackOff } from "../flow/outage_back_off.ts";
 import type { Slots, SlotsParts } from "./slots_parts.ts";
 
 /**
- * How many deliveries may wait aside. One more is allowed per handler slot, because a crashed
- * worker may have left that many claims behind.
+ * How many deliveries may wait without a handler slot. The worker's `concurrency` is added to this,
+ * because a crashed worker may have left that many claims behind.
  */
-const MAX_WAITING_ASIDE = 1_000;
+const MAX_WAITING_WITHOUT_SLOT = 1_000;
 /** The longest wait for a claim when a deferral would use an attempt or break an order. */
 const MAX_CLAIM_WAIT_MS = 3_600_000;
 /** After waiting for a claim, a delivery that gets no slot within this time may be deferred. */
@@ -59,6 +59,7 @@ export class Reruns {
   readonly #slots: Slots;
   /** For each delivery that waits for a claim, the timer of its next try. */
   readonly #claimTimers: Map<ActiveDelivery, Deadline> = new Map();
+  /** Remembers when claims expire, to detect an owner that is still extending its claim. */
   readonly #livingClaims: LivingClaims = new LivingClaims();
 
   constructor(env: DeliveryEnvironment, parts: SlotsParts, slots: Slots) {
@@ -68,7 +69,7 @@ export class Reruns {
     this.backOff = new OutageBackOff(env, (deliveries) => parts.backlog.addAgain(deliveries));
   }
 
-  /** The number of deliveries that are waiting for another delivery's claim. */
+  /** The number of deliveries that wait for another delivery's claim. */
   get awaitingClaim(): number {
     return this.#claimTimers.size;
   }
@@ -99,31 +100,35 @@ export class Reruns {
   }
 
   /**
-   * Returns true if the delivery may wait without a slot. A worker that stops at an empty queue has
-   * no time for that.
+   * Returns true if the delivery may wait without a slot. That is never so in a worker that stops
+   * at an empty queue (`mode.endsWithQueue`), which has no time for such waits.
    *
-   * At `MAX_WAITING_BYTES` the worker stops receiving. These deliveries can instead be deferred or
-   * keep their slot, so they leave half of that limit to the waits that have no alternative.
+   * The worker stops receiving when waiting bodies reach `MAX_WAITING_BYTES`. This delivery could
+   * instead be deferred or keep its slot, so half of that limit is left to waits that have no
+   * alternative. The first delivery to wait is exempt from the byte limit.
    */
-  #hasRoomAside({ delivery: { body } }: ActiveDelivery): boolean {
+  #mayWaitWithoutSlot({ delivery: { body } }: ActiveDelivery): boolean {
     const { flow, mode, tally } = this.#env;
-    const bytes = tally.withoutSlot.count === 0 ? 0 : waitingBytes(tally) + body.length;
-    return !mode.endsWithQueue && tally.withoutSlot.count < MAX_WAITING_ASIDE + flow.concurrency &&
-      bytes <= MAX_WAITING_BYTES / 2;
+    const totalBytes = tally.withoutSlot.count === 0 ? 0 : waitingBytes(tally) + body.length;
+    return !mode.endsWithQueue &&
+      tally.withoutSlot.count < MAX_WAITING_WITHOUT_SLOT + flow.concurrency &&
+      totalBytes <= MAX_WAITING_BYTES / 2;
   }
 
   /**
    * Returns true if the delivery should wait here for the claim, and false if it is to be deferred.
    *
-   * The claim's owner may have crashed, and a deferred copy would lose the broker's evidence of
-   * that. A claim that outlasts two leases has a living owner, so the wait normally ends there.
+   * The claim's owner may have crashed. A deferred copy would lose the broker's evidence of that
+   * crash, so the delivery waits. A claim expires after `error.leaseMs` unless its owner extends
+   * it, so after twice that time the owner is known to be alive, and the wait normally ends.
    */
   #mayWaitForClaim(active: ActiveDelivery, error: ClaimedError): boolean {
     const { choices, clock } = this.#env;
     const { order } = this.#parts;
-    if (!this.#hasRoomAside(active)) return false;
-    // A deferral does harm if the broker counts it (SQS and Service Bus), or if it breaks an order.
-    // On Kafka (`ordersAll`) the order is given up, because a wait would block a whole partition.
+    if (!this.#mayWaitWithoutSlot(active)) return false;
+    // A deferral does harm if it breaks an order, or if the broker counts it as a delivery, as SQS
+    // and Service Bus do (`turnedAway` is "keep"). On Kafka (`ordersAll`) the order is given up,
+    // because a wait would block a whole partition.
     const deferralHarms = choices.turnedAway === "keep" ||
       (order.retryReorders(active) && !choices.ordersAll);
     // An ordered delivery holds up later ones, so defer it once the owner is known to be alive.
@@ -132,8 +137,8 @@ export class Reruns {
     }
     // A suspect never gets the long wait, because the other suspects are waiting for it.
     const longWaitMs = deferralHarms && !active.placement.suspect ? MAX_CLAIM_WAIT_MS : 0;
-    const maxMs = Math.min(choices.maxWaitMs, Math.max(longWaitMs, 2 * error.leaseMs));
-    return clock.elapsed() - active.arrivedAtMs < maxMs;
+    const waitLimitMs = Math.min(choices.maxWaitMs, Math.max(longWaitMs, 2 * error.leaseMs));
+    return clock.elapsed() - active.arrivedAtMs < waitLimitMs;
   }
 
   /**
@@ -167,7 +172,7 @@ export class Reruns {
       const mayDefer = active.run === run && active.state === "ready" && !suspect;
       if (mayDefer && !order.isOrdered(active)) this.#parts.conclude(active, outcome);
     };
-    const runAgain = (): void => {
+    const returnToBacklog = (): void => {
       this.#claimTimers.delete(active);
       backlog.addAgain([active]);
       deadlines.add(MAX_SLOT_WAIT_MS, deferIfStillWaiting);
@@ -176,7 +181,7 @@ export class Reruns {
     // start, the other takes the claim but is refused a start. Jitter breaks that cycle.
     const needsJitter = active.chargePoint !== "atHandler" && gate.limits?.asksStore;
     const delayMs = needsJitter ? error.delayMs * (1 + options.random()) / 2 : error.delayMs;
-    this.#claimTimers.set(active, deadlines.add(delayMs, runAgain));
+    this.#claimTimers.set(active, deadlines.add(delayMs, returnToBacklog));
     report.outcome(active, outcome);
     this.#env.wake();
   }
@@ -201,6 +206,7 @@ export class Reruns {
   #waitForLimit(active: ActiveDelivery, error: unknown): void {
     if (!active.isAtWork) return;
     const outcome = { kind: "deferred", error } as const;
+    // `turnedAway` counts the runs that hit a 429 or a rate limit, or failed as a probe.
     active.turnedAway++;
     this.#endRun(active, error);
     this.backOff.remove(active);
@@ -247,24 +253,26 @@ export class Reruns {
       // A partial outage affects only some handlers, such as those of jobs.
       const isPartial = isA(error, PartialOutageError);
       if (!active.run!.reachedUserCode && !active.finalFailure) {
-        // A shared limit gives no refund. Later runs may also fail this early, so charge them late.
+        // This run failed before the user's code, and a shared rate limit gives no refund. The next
+        // runs may fail as early, so charge them only when they reach the user's code.
         this.#parts.gate.limits?.payLate(isPartial ? "jobs" : "all");
       }
-      const waitsAside = isPartial && this.#hasRoomAside(active);
-      active.moveTo(waitsAside ? "awaitingStore" : "awaitingDependency");
+      const waitsWithoutSlot = isPartial && this.#mayWaitWithoutSlot(active);
+      active.moveTo(waitsWithoutSlot ? "awaitingStore" : "awaitingDependency");
       backOffMs = this.backOff.add(active, error);
     }
     this.#reportOutage(active, error, outageMs, backOffMs);
   }
 
   /**
-   * Implements `MessageContext.lastWrite`. The handler has already succeeded, so a failed `write`
-   * is repeated with backoff, until the run is aborted or the worker cannot keep the message.
-   * The delivery still counts as running, so neither a pause nor excess prefetch requeues it.
+   * Implements `MessageContext.lastWrite`, such as the write of an idempotency record. The handler
+   * has already succeeded, so a failed `write` is repeated with backoff, until the run is aborted
+   * or the worker cannot keep the message. The delivery still counts as running, so neither a pause
+   * nor excess prefetch requeues it.
    */
   async repeat<T>(active: ActiveDelivery, run: Run, write: () => Promise<T>): Promise<T> {
     const { choices, mode, inWorkerContext } = this.#env;
-    const maxMs = Math.min(
+    const maxOutageMs = Math.min(
       choices.maxDependencyWaitMs,
       mode.endsWithQueue ? MAX_DEPENDENCY_WAIT_MS : Infinity,
     );
@@ -275,7 +283,7 @@ export class Reruns {
         return result;
       } catch (error) {
         const outageMs = this.backOff.failingForMs(active);
-        if (run.reason || outageMs >= maxMs) throw error;
+        if (run.reason || outageMs >= maxOutageMs) throw error;
         await run.race(
           inWorkerContext(() => this.#awaitBackOff(active, run, asError(error), outageMs)),
         );
@@ -292,6 +300,7 @@ export class Reruns {
     });
   }
 
+  /** `backOffMs` is unset if the delivery joined a backoff that has already been reported. */
   #reportOutage(active: ActiveDelivery, error: Error, outageMs: number, backOffMs?: number): void {
     if (backOffMs !== undefined) {
       const event = { level: "warn", type: "dependencyFailed", error, backOffMs } as const;
@@ -321,8 +330,8 @@ export class Reruns {
    * Takes over a delivery that has failed as a probe, so that the failure uses no attempt.
    *
    * The first message of an ordered queue may itself be broken, and would keep the circuit open
-   * forever. So it is the probe again only when no other message arrives, and its failure counts
-   * eventually.
+   * forever. So it serves as the probe again only when no other message arrives. After `maxProbes`
+   * tries, the breaker may give up on it, and the failure then counts.
    *
    * @returns False if the failure counts, and the caller must treat it as the run's outcome.
    */

@@ -11,7 +11,7 @@
 import { BabelQueueError } from "../../core/errors.ts";
 
 /** The maximum time reserved for requeuing messages and disconnecting. */
-const MAX_RESERVE_MS = 1_000;
+const MAX_CLEANUP_RESERVE_MS = 1_000;
 
 /** The deadlines of a stopping worker, as times of the monotonic `Clock.elapsed`. */
 export interface ShutdownPlan {
@@ -24,8 +24,8 @@ export interface ShutdownPlan {
 /** The deadlines for a webhook or serverless call that has run out of time, by `Clock.elapsed`. */
 export interface TimeUp {
   /**
-   * A message's last attempt fails if it had started by this time. One that started later has had
-   * too little time, and is requeued.
+   * A message on its last attempt fails if its handler had started by this time. If the handler
+   * started later, it has had too little time, and the message is requeued.
    */
   readonly startedByMs: number;
   /** `onFinalFailure` hooks may run until this time. */
@@ -39,15 +39,15 @@ export interface TimeUp {
  *
  * @param nowMs The current time of `Clock.elapsed`.
  * @param timeoutMs The option `shutdownTimeoutMs`. With 0, handlers get no time.
- * @param earlier The plan of an earlier request to stop, which this one can only shorten.
+ * @param earlier The plan of an earlier request to stop. Its deadlines are never extended.
  */
 export function planShutdown(
   nowMs: number,
   timeoutMs: number,
   earlier?: ShutdownPlan,
 ): ShutdownPlan {
-  const handlersUntilMs = nowMs + timeoutMs - Math.min(MAX_RESERVE_MS, timeoutMs / 10);
-  const endsAtMs = nowMs + Math.max(timeoutMs, MAX_RESERVE_MS);
+  const handlersUntilMs = nowMs + timeoutMs - Math.min(MAX_CLEANUP_RESERVE_MS, timeoutMs / 10);
+  const endsAtMs = nowMs + Math.max(timeoutMs, MAX_CLEANUP_RESERVE_MS);
   return earlierOf({ handlersUntilMs, endsAtMs }, earlier);
 }
 
@@ -84,7 +84,7 @@ export class ShutdownBudget<Worker> {
     this.#isSpent = false;
   }
 
-  /** Unregisters a worker that has ended. */
+  /** Unregisters a worker that has ended, and notes whether it has used up the budget. */
   end(worker: Worker, nowMs: number): void {
     const plan = this.#plans.get(worker);
     this.#plans.delete(worker);
@@ -98,14 +98,14 @@ export class ShutdownBudget<Worker> {
    * @returns The plan to follow. It keeps any earlier deadline of a shutdown that is in progress.
    */
   request(workers: Iterable<Worker>, timeoutMs: number, nowMs: number): ShutdownPlan {
-    const plan = planShutdown(nowMs, timeoutMs, this.#current(nowMs));
+    const plan = planShutdown(nowMs, timeoutMs, this.#planInForce(nowMs));
     if (nowMs >= this.#budgetEndsAtMs) this.#budgetEndsAtMs = plan.endsAtMs;
     for (const worker of workers) {
       if (this.#plans.has(worker)) {
         this.#plans.set(worker, earlierOf(plan, this.#plans.get(worker)));
       }
     }
-    this.#sharedPlan = this.#sharedPlanAfter(plan);
+    this.#sharedPlan = this.#computeSharedPlan(plan);
     return plan;
   }
 
@@ -113,7 +113,7 @@ export class ShutdownBudget<Worker> {
    * Returns the plan that limits a new request, or undefined if the request starts a new shutdown.
    * The shared plan applies unless it has expired and all workers ended in time.
    */
-  #current(nowMs: number): ShutdownPlan | undefined {
+  #planInForce(nowMs: number): ShutdownPlan | undefined {
     const hasExpired = this.#sharedPlan !== undefined && nowMs >= this.#sharedPlan.endsAtMs;
     if (!hasExpired || this.#isSpent || this.#plans.size > 0) return this.#sharedPlan;
     // A forced stop expires the plan early. A later `close` gets the rest of the original budget.
@@ -121,7 +121,8 @@ export class ShutdownBudget<Worker> {
     return nowMs < endsAtMs ? { handlersUntilMs: endsAtMs, endsAtMs } : undefined;
   }
 
-  #sharedPlanAfter(requestedPlan: ShutdownPlan): ShutdownPlan | undefined {
+  /** Returns the new value of `#sharedPlan`, once a request has been recorded in `#plans`. */
+  #computeSharedPlan(requestedPlan: ShutdownPlan): ShutdownPlan | undefined {
     if (this.#plans.size === 0) return requestedPlan;
     const plans = [...this.#plans.values()];
     if (plans.includes(undefined)) return undefined;

@@ -40,11 +40,12 @@ export function startWarnings(
     const text = `'${policy.broker}' cannot retry a message with these settings${hint}`;
     warnings.push(["retryImpossible", text]);
   }
-  const batchWaitMs = Math.max(...queues.map((queue) => router.maxWaitMs(queue)));
+  // A batch may use only a share of the time for which the broker lets a message go unsettled.
+  const requestedBatchWaitMs = Math.max(...queues.map((queue) => router.maxWaitMs(queue)));
   const maxBatchWaitMs = BATCH_WAIT_SHARE * choices.maxWaitMs;
-  if (batchWaitMs > maxBatchWaitMs) {
+  if (requestedBatchWaitMs > maxBatchWaitMs) {
     const text =
-      `a batch waits ${maxBatchWaitMs} ms, not its maxWaitMs of ${batchWaitMs}: '${policy.broker}' would redeliver it`;
+      `a batch waits ${maxBatchWaitMs} ms, not its maxWaitMs of ${requestedBatchWaitMs}: '${policy.broker}' would redeliver it`;
     warnings.push(["delayCut", text]);
   }
   for (const queue of queues) {

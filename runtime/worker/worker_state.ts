@@ -40,8 +40,9 @@ export type WorkerState =
 /** An action of a worker, other than receiving messages and starting handlers. */
 export type Step =
   | "subscribe"
-  /** Unsubscribe: for a manual pause, or until the worker has room again. */
+  /** Unsubscribe for a manual pause. */
   | "pause"
+  /** Unsubscribe until the worker has room again. */
   | "rest"
   /** Close the subscriptions that have stopped receiving and have no unsettled delivery left. */
   | "closeRetired"
@@ -63,7 +64,6 @@ export type Step =
   | "stopByPlan"
   | "end";
 
-/** Returns the state after a step. */
 export function stateAfter(state: WorkerState, step: Step): WorkerState {
   switch (step) {
     case "subscribe":
@@ -94,19 +94,19 @@ export function stateAfter(state: WorkerState, step: Step): WorkerState {
  * Returns the state after the worker has subscribed or unsubscribed. During a requeue, only `next`
  * changes. A resting worker stays resting when it is paused.
  */
-export function moved(state: WorkerState, to: Exclude<BaseState, "starting">): WorkerState {
+export function moved(state: WorkerState, target: Exclude<BaseState, "starting">): WorkerState {
   if (state.is === "stopping" || state.is === "stopped") return state;
-  const from = state.is === "requeuing" ? state.next : state.is;
-  const next = from === "resting" && to === "paused" ? from : to;
+  const previous = state.is === "requeuing" ? state.next : state.is;
+  const next = previous === "resting" && target === "paused" ? previous : target;
   return state.is === "requeuing" ? { ...state, next } : { is: next };
 }
 
-/** Returns the state after a requeue begins for a cause, or ends if `requeue` is undefined. */
-export function requeuing(state: WorkerState, requeue: RequeueCause | undefined): WorkerState {
-  if (state.is === "stopped" || state.requeue === requeue) return state;
-  if (state.is === "stopping") return { ...state, requeue };
+/** Returns the state after a requeue begins with `cause`, or ends if `cause` is undefined. */
+export function requeuing(state: WorkerState, cause: RequeueCause | undefined): WorkerState {
+  if (state.is === "stopped" || state.requeue === cause) return state;
+  if (state.is === "stopping") return { ...state, requeue: cause };
   const next = state.is === "requeuing" ? state.next : state.is;
-  return requeue === undefined ? { is: next } : { is: "requeuing", requeue, next };
+  return cause === undefined ? { is: next } : { is: "requeuing", requeue: cause, next };
 }
 
 /** Returns true if the worker has stopped receiving for good. */

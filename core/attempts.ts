@@ -2,7 +2,7 @@
  * Works out how many times a message has been delivered before. The body has one count,
  * `attempts`, and many brokers keep another. A transport reports the broker's count as a
  * `Counting`, and the worker uses the larger of the two. On Kafka and Pulsar, a count in a header
- * or a property first replaces the body's count. Contract: C136, C137, C139a.
+ * or a property is used in place of the body's count. Contract: C136, C137, C139a.
  *
  * @module
  */
@@ -15,7 +15,7 @@ export const MAX_ATTEMPTS: number = Number.MAX_SAFE_INTEGER;
 export interface Counting {
   /** A count from a header or a property that replaces the body's `attempts`, as on Kafka. */
   readonly replaces?: number;
-  /** The broker's own count. The worker uses this or the body's count, whichever is larger. */
+  /** The broker's own count, as a lower bound: the worker uses the body's count if it is larger. */
   readonly floor?: number;
   /** A count that the transport stores outside the body. Used if the body has no readable count. */
   readonly beside?: number;
@@ -69,7 +69,7 @@ export function readCount(count: unknown): number | null {
   return value === null ? null : saturate(value);
 }
 
-/** Accepts a whole number, a `bigint`, or decimal digits with an optional sign. Otherwise null. */
+/** Reads a whole number, a `bigint`, or decimal digits with an optional sign, or returns null. */
 function parseInteger(value: unknown): number | null {
   switch (typeof value) {
     case "string":

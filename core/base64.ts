@@ -32,8 +32,8 @@ function binaryChunkAt(bytes: Uint8Array, offset: number): string {
  * @internal Exported for the packages of this library.
  */
 export function toBase64Text(bytes: Uint8Array): string {
-  const { toBase64: native } = bytes as { toBase64?: () => string };
-  if (native !== undefined) return native.call(bytes);
+  const { toBase64: nativeToBase64 } = bytes as { toBase64?: () => string };
+  if (nativeToBase64 !== undefined) return nativeToBase64.call(bytes);
   let binary = "";
   for (let offset = 0; offset < bytes.length; offset += CHUNK_BYTES) {
     binary += binaryChunkAt(bytes, offset);
@@ -60,10 +60,10 @@ export function fromBase64(text: string): Uint8Array<ArrayBuffer> | null {
 }
 
 function decodeLeniently(text: string): Uint8Array<ArrayBuffer> {
-  const { fromBase64: native } = Uint8Array as {
+  const { fromBase64: nativeFromBase64 } = Uint8Array as {
     fromBase64?: (text: string) => Uint8Array<ArrayBuffer>;
   };
-  if (native !== undefined) return native.call(Uint8Array, text);
+  if (nativeFromBase64 !== undefined) return nativeFromBase64.call(Uint8Array, text);
   const binary = atob(text);
   const bytes = new Uint8Array(binary.length);
   for (let index = 0; index < bytes.length; index++) bytes[index] = binary.charCodeAt(index);

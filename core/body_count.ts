@@ -14,7 +14,7 @@ import { hasTooManyValues } from "./limits.ts";
 import { splitsPair } from "./surrogates.ts";
 import { orUndefined } from "./thrown.ts";
 
-const CLOSE_OBJECT = 0x7d;
+const CLOSE_BRACE = 0x7d;
 /** The deepest nesting that the JSON library of Redis accepts. */
 const MAX_REDIS_DEPTH = 1_000;
 
@@ -22,14 +22,14 @@ const MAX_REDIS_DEPTH = 1_000;
 interface CountFault {
   /** A phrase that completes a sentence about the body, such as "is not a JSON object". */
   readonly problem: string;
-  /** The body with `"attempts":0` added and every other byte kept, if that is all it needs. */
+  /** The repaired body, with `"attempts":0` added. Present only if nothing else is wrong. */
   readonly mended?: Uint8Array;
 }
 
 /**
  * Returns the reason why a Redis script could not increment `attempts` in a body.
  *
- * @param body The body.
+ * @param body The bytes that would be written to the queue.
  * @param queue The target queue. No worker reads a dead-letter queue, so any body may go there.
  * @returns The fault, or undefined if there is none or the body has too many values to parse.
  * @internal Exported for the packages of this library.
@@ -44,19 +44,20 @@ export function countFaultOf(body: Uint8Array, queue: string): CountFault | unde
   }
   if (typeof envelope["attempts"] === "number") return undefined;
   const problem = "has no number in 'attempts'";
-  // Offer a fix only for an envelope that has no `attempts` at all and is not a dead letter.
+  // Offer a repair only if `attempts` is absent, `job` or its alias `urn` shows that the object is
+  // an envelope, and the envelope is not a dead letter.
   if (
     "attempts" in envelope || !("job" in envelope || "urn" in envelope) || "dead_letter" in envelope
   ) {
     return { problem };
   }
-  const closingBraceIndex = body.lastIndexOf(CLOSE_OBJECT);
+  const closingBraceIndex = body.lastIndexOf(CLOSE_BRACE);
   const attemptsMember = new TextEncoder().encode(',"attempts":0');
-  const mended = new Uint8Array(body.length + attemptsMember.length);
-  mended.set(body.subarray(0, closingBraceIndex));
-  mended.set(attemptsMember, closingBraceIndex);
-  mended.set(body.subarray(closingBraceIndex), closingBraceIndex + attemptsMember.length);
-  return { problem, mended };
+  const repairedBody = new Uint8Array(body.length + attemptsMember.length);
+  repairedBody.set(body.subarray(0, closingBraceIndex));
+  repairedBody.set(attemptsMember, closingBraceIndex);
+  repairedBody.set(body.subarray(closingBraceIndex), closingBraceIndex + attemptsMember.length);
+  return { problem, mended: repairedBody };
 }
 
 function canRedisEncode(value: unknown, depth: number): boolean {

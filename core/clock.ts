@@ -75,7 +75,7 @@ function waitForTimer(
 /**
  * Returns true if a test runner seems to have installed fake timers, which fire only when the test
  * advances them. Jest, Vitest and Bun add a `clock` property to their `setTimeout`. Other runners
- * only replace the function, but so does a spy or a tracer: `timersRun` tells those apart.
+ * only replace the function. A spy or a tracer does that too, so use `timersRun` to be sure.
  */
 export function timersAreFake(): boolean {
   return setTimeout !== setTimeoutAtLoad || "clock" in setTimeout;
@@ -88,8 +88,8 @@ const MAX_PROBE_TURNS = 2_000;
 export async function timersRun(): Promise<boolean> {
   if ("clock" in setTimeout) return false;
   let [hasProbeFired, isProbeDue] = [false, false];
-  // Timers with equal delays fire in the order in which they were set. So if the probe is a real
-  // timer, it has fired by the time the second timer does.
+  // Set a probe with the current `setTimeout`, then a reference timer with the original. Timers
+  // with equal delays fire in order, so a real probe has fired by the time the reference does.
   const probe = setTimeout(() => hasProbeFired = true, 0);
   setTimeoutAtLoad(() => isProbeDue = true, 0);
   for (let turns = 0; !isProbeDue && turns < MAX_PROBE_TURNS; turns++) await yieldViaMessagePort();
@@ -132,8 +132,8 @@ export function turn(): Promise<void> {
 }
 
 /**
- * On Deno, yielding with `setImmediate` does not let the event loop read its sockets. That takes a
- * timer that is not yet due.
+ * On Deno, yielding with `setImmediate` does not let the event loop read its sockets. It reads them
+ * while it waits for a timer, so `ioTurn` sleeps this long.
  */
 const IO_TURN_MS = 3;
 

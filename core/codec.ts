@@ -5,9 +5,9 @@
  * trace_id, data, meta, attempts }`. `job` holds the _URN_, the name of the message's type.
  *
  * Writing is strict, and reading is tolerant. The wire contract forbids some fields, such as
- * `timestamp` and `meta.attempts`; an envelope has `meta.created_at` and `attempts` for those
- * facts. `encode` throws for a forbidden field, while `decode` removes it with a warning. `decode`
- * also reads `urn` as an alias of `job`, and leaves it to `accepts` to check completeness.
+ * `timestamp` and `meta.attempts`, because `meta.created_at` and `attempts` hold those values.
+ * `encode` throws for a forbidden field, while `decode` removes it with a warning. `decode` also
+ * reads `urn` as an alias of `job`. To check that a decoded envelope is complete, call `accepts`.
  *
  * "Contract:" cites the numbered rules in `docs/contract/`.
  *
@@ -115,9 +115,9 @@ export interface Codec {
   /**
    * Creates an envelope from a message object that provides its own URN.
    *
-   * @param message The message.
+   * @param message An object with `getBabelUrn`, `toPayload` and, optionally, `getBabelTraceId`.
    * @param queue The queue that the message will be published to.
-   * @returns The envelope.
+   * @returns The envelope, as `make` would create it.
    * @throws {BabelQueueError} like `make`, and `invalid_envelope` if a required method is missing.
    */
   // Contract: C96.
@@ -125,8 +125,8 @@ export interface Codec {
   /**
    * Writes an envelope as compact JSON.
    *
-   * @param envelope The envelope.
-   * @returns The JSON text.
+   * @param envelope The envelope to write. It is not checked for completeness.
+   * @returns The JSON text, without whitespace between tokens.
    * @throws {EnvelopeKeyError} for a forbidden field or `urn`.
    * @throws {BabelQueueError} `invalid_data` for a value that JSON cannot represent.
    */
@@ -147,7 +147,7 @@ export interface Codec {
   /** Like `decode`, but does not throw for an object without a URN. */
   decodeLenient(body: Uint8Array | string, options?: DecodeOptions): IncomingEnvelope;
   /**
-   * Returns an envelope's URN: `job` if it is valid, otherwise a valid `urn`, otherwise `""`.
+   * Returns an envelope's URN: the first of `job` and `urn` that is a non-blank string, or `""`.
    *
    * @param envelope Any value; the function never throws.
    */
@@ -195,8 +195,8 @@ export const EnvelopeCodec: Codec = /* @__PURE__ */ Object.freeze({
   decode,
   decodeLenient,
   urn: (envelope: unknown): string => orUndefined(() => urnOrEmpty(envelope)) ?? "",
-  accepts: (envelope: unknown): boolean => rejectReasonOf(envelope) === null,
-  reject: rejectReasonOf,
+  accepts: (envelope: unknown): boolean => findRejectReason(envelope) === null,
+  reject: findRejectReason,
 });
 
 function make(
@@ -293,19 +293,19 @@ function decodeLenient(
 
 /** Decodes a body and reports its warnings. Returns null if the body is not a JSON object. */
 function decodeAndWarn(body: Uint8Array | string, options: DecodeOptions): IncomingEnvelope | null {
-  const result = decodeBody(body, options.bigint === true);
-  if (result === null) return null;
-  for (const warning of result.warnings) options.onWarning?.(warning);
-  return result.envelope;
+  const decoded = decodeBody(body, options.bigint === true);
+  if (decoded === null) return null;
+  for (const warning of decoded.warnings) options.onWarning?.(warning);
+  return decoded.envelope;
 }
 
-function rejectReasonOf(envelope: unknown): RejectReason | null {
-  const reason = orUndefined(() => firstRejectReason(envelope));
+function findRejectReason(envelope: unknown): RejectReason | null {
+  const reason = orUndefined(() => findRejectReasonOrThrow(envelope));
   // A value that cannot be read, for example because a getter throws, counts as having no URN.
   return reason === undefined ? "missing_urn" : reason;
 }
 
-function firstRejectReason(envelope: unknown): RejectReason | null {
+function findRejectReasonOrThrow(envelope: unknown): RejectReason | null {
   if (urnOrEmpty(envelope) === "") return "missing_urn";
   const meta = own(envelope, "meta");
   if (!isObject(meta)) return "missing_meta";

@@ -1,9 +1,9 @@
 /**
- * A fast path of `reading.ts` for envelopes that differ from the canonical compact form, for
- * example in their extensions, whitespace, escapes or field order.
+ * A fast path of `reading.ts` for envelopes that are not written exactly as the encoder writes
+ * them, for example because of their extensions, whitespace, escapes or field order.
  *
- * The contract requires a type check of every occurrence of a known field, and judges numbers by
- * their text. `layout.ts` does that exactly, but has to scan all of `data`. To avoid the scan:
+ * The wire contract requires a type check of every occurrence of a known field, and forbids `1.0`
+ * for an integer. `layout.ts` checks that exactly, but has to scan all of `data`. To avoid that:
  *
  * 1. `cutOf` guesses the _cut_: where `data` begins and ends.
  * 2. `parseAround` parses the rest of the envelope, and checks the types of the parsed values.
@@ -26,6 +26,7 @@ export interface Cut {
   readonly dataTail: number;
 }
 
+/** Matches the key `"data"` and its opening brace, unless the first quote is escaped. */
 const DATA_KEY_PATTERN = /[^\\]"data"\s*:\s*\{/g;
 /** With more text than this outside `data`, the fast path would gain nothing. */
 const MAX_LENGTH_OUTSIDE_DATA = 16_384;
@@ -51,7 +52,7 @@ export function cutOf(text: string): Cut | null {
 }
 
 /**
- * Parses an envelope without its `data`, which is null in the result.
+ * Parses an envelope's _skeleton_: its text with `null` in place of `data`.
  *
  * @returns The envelope, or null unless it is certain that the cut is at the top level and that
  *   every known field has the required type.
@@ -60,15 +61,16 @@ export function cutOf(text: string): Cut | null {
 export function parseAround(text: string, cut: Cut): Record<string, unknown> | null {
   const head = text.slice(0, cut.dataStart);
   const isHeadFlat = !head.includes("{", 1);
-  // The cut could be a nested `data` key. It is at the top level if one brace closes the head.
+  // The guess may have found a nested `data` key. The key is at the top level if appending one `}`
+  // turns `head`, the text before the cut, into a complete object.
   if (!isHeadFlat && endOfContainer(`${head}}`, 0, MAX_NESTING) !== head.length + 1) return null;
-  const rest = `${head}null${text.slice(text.length - cut.dataTail)}`;
-  if (rest[skipSpace(rest, 0)] !== "{" || nestsTooDeep(rest, MAX_NESTING)) return null;
-  const parsed = JSON.parse(rest) as Record<string, unknown>;
+  const skeleton = `${head}null${text.slice(text.length - cut.dataTail)}`;
+  if (skeleton[skipSpace(skeleton, 0)] !== "{" || nestsTooDeep(skeleton, MAX_NESTING)) return null;
+  const parsed = JSON.parse(skeleton) as Record<string, unknown>;
   // `JSON.parse` hides a duplicate key, and an integer that is written as `1.0`. To detect both,
-  // count _marks_: one per object member, plus one if its value is a number with a fraction.
-  // Either problem gives the text more marks than the parsed value.
-  return countMarksInValue(parsed, ROOT_KINDS) === countMarksInText(rest) ? parsed : null;
+  // count _marks_ in the text and in the parsed value: one per object member, plus one if its value
+  // is a number with a fraction. Parsing loses a mark in either case, so the counts then differ.
+  return countMarksInValue(parsed, ROOT_KINDS) === countMarksInText(skeleton) ? parsed : null;
 }
 
 /**
@@ -78,35 +80,39 @@ export function parseAround(text: string, cut: Cut): Record<string, unknown> | n
 function countMarksInText(text: string): number {
   let marks = 0;
   for (let colon = text.indexOf(":"); colon >= 0; colon = text.indexOf(":", colon + 1)) {
+    // A colon belongs to a member if a quote precedes it, ignoring whitespace.
     let index = colon - 1;
     while (text.charCodeAt(index) <= 0x20) index--;
     if (text.charCodeAt(index) !== QUOTE) continue;
     marks++;
     index = skipSpace(text, colon + 1);
     let code = text.charCodeAt(index);
+    // Skip any `-` and digits, then look for `.`, `e` or `E`. No JSON value begins with those.
     while (code === 0x2d || (code >= 0x30 && code <= 0x39)) code = text.charCodeAt(++index);
-    // After any sign and digits, look for `.`, `e` or `E`. No JSON value begins with one of these.
     if (code === 0x2e || (code | 0x20) === 0x65) marks++;
   }
   return marks;
 }
 
-/** Counts the marks in a parsed value. Returns NaN if a known field may have the wrong type. */
-function countMarksInValue(container: object, kinds: Kinds | undefined): number {
-  const markPerEntry = Array.isArray(container) ? 0 : 1;
+/**
+ * Counts the marks in a parsed value, and checks the types of its known fields along the way. If a
+ * type may be wrong, it returns NaN, which makes the total unequal to any count.
+ */
+function countMarksInValue(container: object, fieldTypes: Kinds | undefined): number {
+  const marksPerMember = Array.isArray(container) ? 0 : 1;
   let marks = 0;
   for (const name of Object.keys(container)) {
     const value = (container as Record<string, unknown>)[name];
-    const kind = kinds?.get(name);
-    marks += markPerEntry;
+    const expected = fieldTypes?.get(name);
+    marks += marksPerMember;
     if (value === null) continue;
     if (typeof value === "object") {
-      if (kind !== undefined && (kind !== "an object" || Array.isArray(value))) return NaN;
-      marks += countMarksInValue(value, kind && kindsInside(name));
-    } else if (kind === undefined) {
-      if (typeof value === "number" && value % 1) marks += markPerEntry;
+      if (expected !== undefined && (expected !== "an object" || Array.isArray(value))) return NaN;
+      marks += countMarksInValue(value, expected && kindsInside(name));
+    } else if (expected === undefined) {
+      if (typeof value === "number" && value % 1) marks += marksPerMember;
     } else if (
-      kind !==
+      expected !==
         (typeof value === "string" ? "a string" : Number.isSafeInteger(value) && "a 64-bit integer")
     ) return NaN;
   }

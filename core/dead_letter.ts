@@ -19,7 +19,7 @@ import type { DeadLetter, IncomingEnvelope } from "./envelope.ts";
  * @internal Exported for the packages of this library.
  */
 export interface DeadLetterOptions {
-  /** `failed`, `unknown_urn` or `poison`. */
+  /** Why the message is dead-lettered: `failed`, `unknown_urn` or `poison`. */
   readonly reason: string;
   /** The thrown value, or null if nothing was thrown. */
   readonly error: unknown;
@@ -64,10 +64,10 @@ export interface AnnotateOptions {
  * existing block. All other fields stay the same, including the top-level `attempts`.
  *
  * @param envelope The envelope, which is not modified.
- * @param reason `failed`, `unknown_urn` or `poison`.
+ * @param reason Why the message is dead-lettered: `failed`, `unknown_urn` or `poison`.
  * @param originalQueue The queue that the message came from.
  * @param options The remaining fields of the block.
- * @returns The copy.
+ * @returns A shallow copy of the envelope, with the new block.
  * @throws {BabelQueueError} `invalid_envelope` when the envelope is not an object.
  *
  * @example Annotate an exhausted message
@@ -94,17 +94,17 @@ export function annotate<E extends IncomingEnvelope>(
       "Cannot annotate an envelope: it is not an object",
     );
   }
-  const { dead_letter: _, ...rest } = envelope;
+  const { dead_letter: _, ...otherFields } = envelope;
   const envelopeAttempts = envelope["attempts"];
   const dead_letter = block({
     reason,
-    error: textOrNull(options.error),
-    exception: textOrNull(options.exception),
+    error: describeOrNull(options.error),
+    exception: describeOrNull(options.exception),
     originalQueue,
     attempts: options.attempts ?? (typeof envelopeAttempts === "number" ? envelopeAttempts : 0),
     failedAtMs: options.failedAtMs ?? systemClock.now(),
   });
-  return { ...rest, dead_letter } as Omit<E, "dead_letter"> & {
+  return { ...otherFields, dead_letter } as Omit<E, "dead_letter"> & {
     readonly dead_letter: DeadLetter;
   };
 }
@@ -127,8 +127,8 @@ export function deadLetterBlock(options: DeadLetterOptions): DeadLetter {
   });
 }
 
-/** Returns a string unchanged and describes any other value, such as a caught error. */
-function textOrNull(value: unknown): string | null {
+/** Returns a string unchanged, and null if nullish. Describes any other value, such as an error. */
+function describeOrNull(value: unknown): string | null {
   return value === undefined || value === null ? null : failureTextOf(value);
 }
 
@@ -138,7 +138,7 @@ interface BlockFields extends Omit<DeadLetterOptions, "error"> {
   readonly exception: string | null;
 }
 
-/** Builds a block in wire order, and replaces unpaired surrogates with U+FFFD. Contract: C101. */
+/** Builds a block in the wire's field order. Unpaired surrogates become U+FFFD. Contract: C101. */
 export function block(fields: BlockFields): DeadLetter {
   return {
     reason: fields.reason,

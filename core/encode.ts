@@ -1,7 +1,7 @@
 /**
  * Encodes a new message for a publish. Unlike `EnvelopeCodec`, it builds no envelope object, and
- * concatenates the JSON text directly. The _head_ depends only on the URN and the _middle_ only on
- * the queue, so a publisher can cache both in an `EncodeMemo`:
+ * concatenates the JSON text directly. The _head_ of the text depends only on the URN, and the
+ * _middle_ only on the queue, so a publisher can cache both in an `EncodeMemo`. The text is:
  *
  * ```text
  * <head><trace id>","data":<data>,"meta":{"id":"<id><middle><time><extensions>},"attempts":0}
@@ -55,7 +55,8 @@ export interface EncodeNewOptions {
    */
   readonly memo?: EncodeMemo | undefined;
   /**
-   * Called if the .NET SDK could not read the message, or if it has bytes, which arrive changed.
+   * Called to warn about a message that may not arrive intact: the .NET SDK could not read it, or
+   * it contains a `Buffer` or a typed array, which arrives as an object of numbers.
    *
    * @default {undefined}
    */
@@ -103,21 +104,22 @@ export function encodeNewText(
 ): Omit<EncodedMessage, "body"> {
   const { traceId: givenTraceId, messageId, meta, newId = uuid, memo, notPortable } = options;
   const head = memo ? memo.head.of(urn) : headOf(urn);
-  const middle = memo ? memo.middle.of(options.queue) : middleOf(options.queue);
+  const middle = memo ? memo.middle.of(options.queue) : encodeMiddle(options.queue);
   const onFault = notPortable && ((fault: Fault) => notPortable(fault, urn));
-  const extensions = meta ? encodeExtensions(meta, onFault) : "";
-  const payload = toJson(checkedData(data), "/data", onFault);
-  // If `data` itself is a `Buffer`, `toJson` did not see it: `checkedData` applied its `toJSON`.
+  const extensionsJson = meta ? encodeExtensions(meta, onFault) : "";
+  const dataJson = toJson(checkedData(data), "/data", onFault);
+  // `toJson` reports a nested `Buffer`. It cannot tell that `data` itself is one, because
+  // `checkedData` has already converted it to a plain object with its `toJSON`.
   if (ArrayBuffer.isView(data)) onFault?.("bytes");
   const traceId = traceIdOf(givenTraceId, newId);
   const id = messageId ?? newId();
-  // Skip escaping for an id that `uuid` generated, because a UUID has nothing to escape.
-  const traceIdText = givenTraceId || newId !== uuid ? escapeString(traceId) : traceId;
-  const idText = messageId || newId !== uuid ? escapeString(id) : id;
+  // An id from `uuid` has nothing to escape. Only an id from the caller or a custom `newId` may.
+  const escapedTraceId = givenTraceId || newId !== uuid ? escapeString(traceId) : traceId;
+  const escapedId = messageId || newId !== uuid ? escapeString(id) : id;
   const createdAt = Math.trunc(options.nowMs);
   const text =
-    `${head}${traceIdText}","data":${payload},"meta":{"id":"${idText}${middle}${createdAt}` +
-    `${extensions}},"attempts":0}`;
+    `${head}${escapedTraceId}","data":${dataJson},"meta":{"id":"${escapedId}${middle}${createdAt}` +
+    `${extensionsJson}},"attempts":0}`;
   if (notPortable && splitsPair(text)) notPortable("surrogate", urn);
   return { text, id, traceId };
 }
@@ -133,36 +135,37 @@ export function headOf(urn: string): string {
 }
 
 /** Returns the middle: the text between the value of `meta.id` and the value of `created_at`. */
-function middleOf(queue: string): string {
+function encodeMiddle(queue: string): string {
   return `","queue":${JSON.stringify(checkedQueue(queue))},"lang":"${SOURCE_LANG}"` +
     `,"schema_version":${SCHEMA_VERSION},"created_at":`;
 }
 
 /**
  * Caches the head and the middle of the last message, because a publisher usually sends the same
- * URN to the same queue. The codec benchmark measures this in `body of a publish`, at 0.3 KB.
+ * URN to the same queue. Benchmark: the codec's `body of a publish`, at 0.3 KB.
  */
 export class EncodeMemo {
   readonly head: LastText = new LastText(headOf);
-  readonly middle: LastText = new LastText(middleOf);
+  readonly middle: LastText = new LastText(encodeMiddle);
 }
 
 /** Memoizes a function from string to string, for its most recent argument only. */
 class LastText {
   #lastInput: string | null = null;
-  #lastText = "";
+  #lastOutput = "";
   readonly #render: (input: string) => string;
 
   constructor(render: (input: string) => string) {
     this.#render = render;
   }
 
+  /** Returns `render(input)`, reusing the previous result if the input is the same. */
   of(input: string): string {
     if (input !== this.#lastInput) {
-      this.#lastText = this.#render(input);
+      this.#lastOutput = this.#render(input);
       this.#lastInput = input;
     }
-    return this.#lastText;
+    return this.#lastOutput;
   }
 }
 

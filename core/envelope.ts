@@ -38,7 +38,7 @@ export interface EnvelopeMeta {
 /** The `dead_letter` field of a dead letter, which describes the failure. */
 // Contract: C101–C104.
 export interface DeadLetter {
-  /** `failed`, `unknown_urn` or `poison`; readers tolerate other values. */
+  /** Why it was dead-lettered: `failed`, `unknown_urn` or `poison`. Readers tolerate others. */
   readonly reason: string;
   /** The last error's message, or null. */
   readonly error: string | null;
@@ -61,7 +61,7 @@ export interface Envelope {
   readonly job: string;
   /** The trace id, which is shared by every message that this message causes. */
   readonly trace_id: string;
-  /** The payload. */
+  /** The application's payload, which is always a JSON object. */
   readonly data: JsonObject;
   /** Metadata that the producer wrote. */
   readonly meta: EnvelopeMeta;

@@ -37,7 +37,7 @@ export type ErrorCode =
 /**
  * The base class of this library's errors. Check `code` for the kind of failure.
  *
- * The message states which action failed, on what, and any limit and value involved.
+ * The error message names the action that failed, its target, and any limit and value involved.
  *
  * @example Branch on the code
  * ```ts
@@ -68,8 +68,8 @@ export class BabelQueueError extends Error {
   static override [Symbol.hasInstance](value: unknown): boolean {
     if (Function.prototype[Symbol.hasInstance].call(this, value)) return true;
     if (typeof value !== "object" || !Object.hasOwn(this, "bqName")) return false;
-    for (let type = value?.constructor; type; type = Object.getPrototypeOf(type)) {
-      if ((type as { bqName?: unknown }).bqName === this.bqName) return true;
+    for (let ctor = value?.constructor; ctor; ctor = Object.getPrototypeOf(ctor)) {
+      if ((ctor as { bqName?: unknown }).bqName === this.bqName) return true;
     }
     return false;
   }
@@ -78,7 +78,7 @@ export class BabelQueueError extends Error {
   readonly code: ErrorCode;
 
   /**
-   * Creates an error.
+   * Creates an error with the given code.
    *
    * @param code The kind of failure.
    * @param message The action that failed, its target, the limit and the value.
@@ -253,8 +253,8 @@ export class RetryAfterError extends BabelQueueError {
    * It uses an attempt, so no retry follows the last one. To wait without failing, throw
    * {@linkcode DeferError}.
    *
-   * If the broker cannot delay, a wait over `retry.maxLocalDelayMs` (30 s) needs a `companion`.
-   * Without one, Kafka ignores the time and uses its retry tiers.
+   * If the broker cannot delay messages, a wait over `retry.maxLocalDelayMs` (30 s) needs the
+   * client's `companion` option. Without it, Kafka ignores `delayMs` and uses its retry tiers.
    *
    * @param delayMs The wait before the next attempt, in milliseconds, 0 or more.
    * @param message Why this attempt failed.
@@ -291,8 +291,8 @@ export class DeferError extends BabelQueueError {
    * except on SQS and Service Bus, which count every delivery. It can repeat forever, so your code
    * must decide when to give up.
    *
-   * If the broker cannot delay, a wait over `retry.maxLocalDelayMs` (30 s) needs a `companion`.
-   * Without one, Kafka ignores the time and uses its retry tiers.
+   * If the broker cannot delay messages, a wait over `retry.maxLocalDelayMs` (30 s) needs the
+   * client's `companion` option. Without it, Kafka ignores `delayMs` and uses its retry tiers.
    *
    * @param delayMs The wait before the next delivery, 0 or more. It is a duration, not a timestamp.
    * @param message Why the message cannot be handled now.
@@ -383,13 +383,13 @@ export class PublishManyError extends BabelQueueError {
    */
   constructor(results: readonly PublishResult[]) {
     const unconfirmed = results.filter((result) => result.status !== "confirmed");
-    const first = unconfirmed[0];
+    const firstFailure = unconfirmed[0];
     super(
       "publish_failed",
       `Cannot publish ${unconfirmed.length} of ${results.length} messages; the first error: ${
-        first && "error" in first ? first.error.message : "none"
+        firstFailure && "error" in firstFailure ? firstFailure.error.message : "none"
       }`,
-      first && "error" in first ? { cause: first.error } : undefined,
+      firstFailure && "error" in firstFailure ? { cause: firstFailure.error } : undefined,
     );
     this.name = "PublishManyError";
     this.results = results;
@@ -397,8 +397,8 @@ export class PublishManyError extends BabelQueueError {
 }
 
 /**
- * Thrown by a transport that cannot write a retry's copy of a message, or its dead letter. That
- * write must succeed before the original is acknowledged, so the delivery is still unsettled.
+ * Thrown by a transport that cannot write the copy of a message that is to be retried, or its dead
+ * letter. The original is acknowledged only after that write, so the delivery is still unsettled.
  */
 export class SettleWriteError extends BabelQueueError {
   /** @internal */
@@ -411,7 +411,7 @@ export class SettleWriteError extends BabelQueueError {
    * Throw it from a transport that cannot write a retry's copy or a dead letter. Leave the delivery
    * unsettled.
    *
-   * @param message What could not be written where.
+   * @param message What could not be written, and to which destination.
    * @param options `tooLarge` (default false) and `cause`.
    */
   constructor(message: string, options?: ErrorOptions & { readonly tooLarge?: boolean }) {

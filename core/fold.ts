@@ -35,7 +35,7 @@ export function isObject(value: unknown): value is Record<string, unknown> {
   return typeof value === "object" && value !== null && !Array.isArray(value);
 }
 
-/** Returns `job` if it is valid, otherwise a valid `urn`, otherwise `""`. Contract: C99. */
+/** Returns the first of `job` and `urn` that is a non-blank string, or `""`. Contract: C99. */
 export function urnOrEmpty(envelope: unknown): string {
   const job = own(envelope, "job");
   if (isIdentity(job)) return job;
@@ -46,7 +46,7 @@ export function urnOrEmpty(envelope: unknown): string {
 /** Normalizes an envelope without modifying it. If nothing needs to change, no copy is made. */
 export function fold(parsed: IncomingEnvelope): Folded {
   const warnings: EnvelopeWarning[] = [];
-  let envelope = foldUrnAlias(parsed, warnings);
+  let envelope = resolveUrnAlias(parsed, warnings);
   if (Object.hasOwn(envelope, "timestamp")) {
     envelope = removeForbidden(envelope, ["timestamp"], "", warnings);
   }
@@ -57,7 +57,7 @@ export function fold(parsed: IncomingEnvelope): Folded {
   return { envelope, warnings };
 }
 
-function foldUrnAlias(parsed: IncomingEnvelope, warnings: EnvelopeWarning[]): IncomingEnvelope {
+function resolveUrnAlias(parsed: IncomingEnvelope, warnings: EnvelopeWarning[]): IncomingEnvelope {
   const { job, urn } = { job: own(parsed, "job"), urn: own(parsed, "urn") };
   if (Object.hasOwn(parsed, "job") && typeof job !== "string") {
     warnings.push({
@@ -83,16 +83,16 @@ function foldUrnAlias(parsed: IncomingEnvelope, warnings: EnvelopeWarning[]): In
 function removeForbidden(
   object: IncomingEnvelope,
   names: readonly string[],
-  pointer: string,
+  parentPointer: string,
   warnings: EnvelopeWarning[],
 ): IncomingEnvelope {
   for (const name of names) {
     if (!Object.hasOwn(object, name)) continue;
-    const path = `${pointer}/${name}`;
+    const fieldPointer = `${parentPointer}/${name}`;
     warnings.push({
       code: "forbiddenKey",
-      pointer: path,
-      message: `Removed field ${path}: it is forbidden`,
+      pointer: fieldPointer,
+      message: `Removed field ${fieldPointer}: it is forbidden`,
     });
   }
   return omit(object, names);

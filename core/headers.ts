@@ -44,18 +44,18 @@ export function sanitizeHeaders(
   const sanitized = emptyHeaders();
   if (typeof headers !== "object" || headers === null) return sanitized;
   for (const name of Object.keys(headers)) {
-    const value = headerText(headers[name]);
+    const value = stringifyHeaderValue(headers[name]);
     if (name !== "" && value !== "") sanitized[name] = value;
   }
   return sanitized;
 }
 
 /**
- * Merges a message's headers with the headers in which a transport repeats envelope fields for the
- * broker. If a name is in both maps, the envelope field wins.
+ * Merges a message's own headers with the transport's headers, which repeat envelope fields so that
+ * the broker can see them. If a name is in both maps, the transport's header wins.
  *
- * @param riders The message's headers, which are sanitized.
- * @param contract The copies of envelope fields, which are used unchanged.
+ * @param riders The message's own headers. They pass through `sanitizeHeaders`.
+ * @param contract The transport's copies of envelope fields, which are used unchanged.
  * @returns A new map without a prototype.
  * @internal Exported for the packages of this library.
  */
@@ -77,8 +77,8 @@ export function mergeHeaders(
 // Contract: G9a.
 export function recordHeaders(headers: HeaderCarrier): HeaderCarrier {
   if (!Object.hasOwn(headers, HEADER_REPLAY_BYPASS)) return headers;
-  const { [HEADER_REPLAY_BYPASS]: _, ...kept } = headers;
-  return Object.freeze(Object.assign(Object.create(null), kept));
+  const { [HEADER_REPLAY_BYPASS]: _, ...otherHeaders } = headers;
+  return Object.freeze(Object.assign(Object.create(null), otherHeaders));
 }
 
 /**
@@ -93,13 +93,13 @@ export function isReplay(
 ): boolean {
   if (typeof headers !== "object" || headers === null) return false;
   if (!Object.hasOwn(headers, HEADER_REPLAY_BYPASS)) return false;
-  return headerText(headers[HEADER_REPLAY_BYPASS]) !== "";
+  return stringifyHeaderValue(headers[HEADER_REPLAY_BYPASS]) !== "";
 }
 
 /** Options of {@linkcode bypassExternalEffects}. */
 export interface BypassOptions {
   /**
-   * Called when the effect is skipped, so that you can count or log that.
+   * Called when the effect is skipped, for example to count or log skipped effects.
    *
    * @default {undefined}
    */
@@ -142,8 +142,8 @@ function emptyHeaders(): Record<string, string> {
   return Object.create(null) as Record<string, string>;
 }
 
-/** Converts a header value to a string. Returns `""` for null or undefined, or if that throws. */
-function headerText(value: unknown): string {
+/** Returns `""` for null or undefined, and for a value whose conversion to a string throws. */
+function stringifyHeaderValue(value: unknown): string {
   if (typeof value === "string") return value;
   if (value === null || value === undefined) return "";
   try {

@@ -10,7 +10,7 @@ import { readEnvelope } from "./reading.ts";
 /** Result of {@linkcode identityVerdict}. */
 export interface IdentityVerdict {
   /**
-   * `no_identity` means that the body has no URN, and `poison` that it is malformed. A worker
+   * `no_identity` means that the body has no URN, and `poison` means that it is malformed. A worker
    * treats both in the same way.
    */
   readonly verdict: "ok" | "no_identity" | "poison";

@@ -5,7 +5,7 @@
  * Checking every value of every message would be slow, so `toJson` works in three stages:
  *
  * 1. It calls `JSON.stringify`, and looks for signs of loss, such as `null` or `{}` in the text.
- * 2. If there are any, `isWritable` does a cheap walk, which is enough to accept ordinary data.
+ * 2. If there are any, `isClearlyWritable` does a cheap walk, which accepts ordinary data.
  * 3. If doubt remains, `checkEveryValue` does a full walk, and throws with the bad value's path.
  *
  * @module
@@ -19,7 +19,7 @@ import { nestsTooDeep } from "./scan.ts";
 import { messageOf, orUndefined } from "./thrown.ts";
 
 /** Declares `JSON.rawJSON`, which the standard type definitions do not include yet. */
-interface RawJson {
+interface RawJsonApi {
   rawJSON(text: string): unknown;
 }
 
@@ -50,15 +50,17 @@ export function toJson(
     } catch (retryError) {
       throw unwritable(pointer, retryError);
     }
-    return checkNesting(text, value, pointer, onFault);
+    return checkNestingAndPortability(text, value, pointer, onFault);
   }
-  // `JSON.stringify` writes `null` for a non-finite number and for an unsupported array element.
+  // `JSON.stringify` writes `null` for a non-finite number and for an unsupported array element,
+  // and `{}` for a class such as `Map`. Without a sign of loss, the value is not walked.
   if (
-    text !== undefined && (hasNull(text) || mayHaveOpaque(text, value)) && !isWritable(value, 0)
+    text !== undefined && (hasNull(text) || mayContainOpaqueObject(text, value)) &&
+    !isClearlyWritable(value, 0)
   ) {
     checkEveryValue(value, pointer);
   }
-  return checkNesting(text, value, pointer, onFault);
+  return checkNestingAndPortability(text, value, pointer, onFault);
 }
 
 /**
@@ -69,9 +71,9 @@ export function toJson(
  */
 export function assertWritable(value: object, pointer: string): void {
   try {
-    if (isWritable(value, 0)) return;
+    if (isClearlyWritable(value, 0)) return;
   } catch (cause) {
-    // A getter threw. `toJson` reports that too, unless the getter succeeds on a second read.
+    // A getter threw. Let `toJson` report it, and throw here if the getter succeeds that time.
     toJson(value, pointer);
     throw unwritable(pointer, cause);
   }
@@ -85,48 +87,48 @@ export function assertWritable(value: object, pointer: string): void {
  *
  * @param depth The number of arrays and objects that enclose the value.
  */
-function isWritable(value: unknown, depth: number): boolean {
+function isClearlyWritable(value: unknown, depth: number): boolean {
   if (typeof value === "string" || typeof value === "boolean") return true;
   if (typeof value === "number") return Number.isFinite(value);
-  if (typeof value === "object") return value === null || isWritableObject(value, depth);
+  if (typeof value === "object") return value === null || isClearlyWritableObject(value, depth);
   if (typeof value !== "bigint") return false;
   // Some applications define `BigInt.prototype.toJSON`.
   const json = getToJsonMethod(value)?.call(value, "");
   return typeof json === "string" || Number.isFinite(json);
 }
 
-function isWritableObject(value: object, depth: number): boolean {
+function isClearlyWritableObject(value: object, depth: number): boolean {
   // The depth limit also stops the walk on a cycle.
   if (depth === PORTABLE_NESTING) return false;
-  if (typeof (value as { toJSON?: unknown }).toJSON === "function") return isValidDate(value);
+  if (typeof (value as { toJSON?: unknown }).toJSON === "function") return isValidPlainDate(value);
   if (Array.isArray(value)) {
     for (let index = 0; index < value.length; index++) {
-      if (!isWritable(value[index], depth + 1)) return false;
+      if (!isClearlyWritable(value[index], depth + 1)) return false;
     }
     return true;
   }
   const prototype: unknown = Object.getPrototypeOf(value);
-  const isInstance = prototype !== Object.prototype && prototype !== null;
-  // A built-in class, such as `Map` or a boxed number, has another tag.
-  if (isInstance && Object.prototype.toString.call(value) !== "[object Object]") return false;
+  const isClassInstance = prototype !== Object.prototype && prototype !== null;
+  // A built-in class, such as `Map` or a boxed number, has a different tag, such as `[object Map]`.
+  if (isClassInstance && Object.prototype.toString.call(value) !== "[object Object]") return false;
   for (const key in value) {
     // `JSON.stringify` skips inherited members, and an inherited getter may throw.
-    if (isInstance && !Object.prototype.hasOwnProperty.call(value, key)) continue;
+    if (isClassInstance && !Object.prototype.hasOwnProperty.call(value, key)) continue;
     const member = (value as Record<string, unknown>)[key];
-    if (!isWritable(member, depth + 1) && !isOmitted(member)) return false;
+    if (!isClearlyWritable(member, depth + 1) && !isOmittedFromObject(member)) return false;
   }
   return true;
 }
 
-/** Returns false for a subclass or a date with its own `toJSON`, which could write anything. */
-function isValidDate(value: object): boolean {
+/** Returns false for a `Date` subclass or a custom `toJSON`, which could write anything. */
+function isValidPlainDate(value: object): boolean {
   if (Object.getPrototypeOf(value) !== Date.prototype) return false;
   const date = value as Date;
   return date.toJSON === Date.prototype.toJSON && Number.isFinite(date.getTime());
 }
 
 /** Returns true if `JSON.stringify` leaves out an object's member that has this value. */
-function isOmitted(value: unknown): boolean {
+function isOmittedFromObject(value: unknown): boolean {
   if (typeof value === "function") return getToJsonMethod(value) === undefined;
   return value === undefined || typeof value === "symbol";
 }
@@ -136,7 +138,7 @@ function isOmitted(value: unknown): boolean {
  * allows. It calls `onFault` if the value contains bytes, or if its nesting is allowed but too deep
  * for the .NET SDK. Contract: C68.
  */
-function checkNesting(
+function checkNestingAndPortability(
   text: string | undefined,
   value: unknown,
   pointer: string,
@@ -144,7 +146,8 @@ function checkNesting(
 ): string | undefined {
   if (text === undefined) return text;
   const enclosingLevels = pointer.split("/").length - 1;
-  // The .NET limit is the lower one, so a value within it needs no check against `MAX_NESTING`.
+  // A value is _portable_ if the .NET SDK can read it. That limit is lower than `MAX_NESTING`, so
+  // a value within it needs no further check.
   const portableLevels = PORTABLE_NESTING - enclosingLevels;
   if (onFault) {
     // These walks only warn, so a getter that throws must not fail the publish.
@@ -200,8 +203,8 @@ function getToJsonMethod(value: unknown): ((this: unknown, key: string) => unkno
 }
 
 function hasNull(text: string): boolean {
-  // Engines search for a short string by its first character, and most texts have more `n` than
-  // `u`, so "ull" is ruled out faster. Benchmark: `body of a publish`, 2 KB, on Deno and Node.
+  // Engines search for a short string by its first character. Most texts have fewer `u` than `n`,
+  // so a search for "ull" fails faster. Benchmark: `body of a publish`, 2 KB, on Deno and Node.
   return text.includes("ull") && text.includes("null");
 }
 
@@ -212,16 +215,16 @@ function hasNull(text: string): boolean {
  * direct members, where they usually are, because a deeper search would slow down every message
  * (benchmark: `body of a publish`).
  */
-function mayHaveOpaque(text: string, value: unknown): boolean {
+function mayContainOpaqueObject(text: string, value: unknown): boolean {
   if (text.includes("{}")) return true;
   for (const key in value as Record<string, unknown>) {
     const member = (value as Record<string, unknown>)[key];
-    if (typeof member === "object" && isOpaqueWithMembers(member)) return true;
+    if (typeof member === "object" && isErrorOrBufferView(member)) return true;
   }
-  return isOpaqueWithMembers(value);
+  return isErrorOrBufferView(value);
 }
 
-function isOpaqueWithMembers(value: unknown): boolean {
+function isErrorOrBufferView(value: unknown): boolean {
   return value instanceof Error || ArrayBuffer.isView(value);
 }
 
@@ -235,6 +238,7 @@ const OPAQUE_TAGS = new RegExp(
 /** Returns the class name of an opaque object, or undefined for any other object. */
 function opaqueClassName(value: object): string | undefined {
   if (Array.isArray(value)) return undefined;
+  // Take `Map` from `[object Map]`.
   const tag = Object.prototype.toString.call(value).slice(8, -1);
   return OPAQUE_TAGS.test(tag) ? tag : undefined;
 }
@@ -253,7 +257,7 @@ function failsOnlyForBigint(value: unknown, pointer: string): boolean {
 }
 
 function bigintReplacer(_key: string, value: unknown): unknown {
-  return typeof value === "bigint" ? (JSON as unknown as RawJson).rawJSON(String(value)) : value;
+  return typeof value === "bigint" ? (JSON as unknown as RawJsonApi).rawJSON(String(value)) : value;
 }
 
 /** An object or array on the stack of `checkEveryValue`. */
@@ -273,23 +277,23 @@ function checkEveryValue(root: unknown, pointer: string): boolean {
   const stack: StackFrame[] = [];
   const ancestors = new Set<object>();
   let hasBigint = false;
-  const path = (): string =>
+  const currentPointer = (): string =>
     pointer + stack.map(({ keys, next }) => `/${escape(keys[next - 1] ?? "")}`).join("");
   const refuse = (reason: string): never => {
     throw new BabelQueueError(
       "invalid_data",
-      `Cannot encode ${path() || "the envelope"}: ${reason}`,
+      `Cannot encode ${currentPointer() || "the envelope"}: ${reason}`,
     );
   };
 
   const refuseOpaque = (value: object): void => {
     const className = opaqueClassName(value);
     if (className === undefined) return;
-    refuse(`JSON has no form of ${article(className)} ${className}`);
+    refuse(`JSON has no form of ${indefiniteArticle(className)} ${className}`);
   };
 
   const visit = (original: unknown, key: string, inArray: boolean): void => {
-    const value = valueToCheck(original, key);
+    const value = resolveJsonValue(original, key);
     switch (typeof value) {
       case "number":
         if (!Number.isFinite(value)) refuse(`${value} is not a JSON number`);
@@ -305,6 +309,7 @@ function checkEveryValue(root: unknown, pointer: string): boolean {
         return;
       case "object":
         if (value === null) {
+          // The `toJSON` of an invalid date returns null.
           if (original instanceof Date) refuse("the date is invalid");
           return;
         }
@@ -331,7 +336,8 @@ function checkEveryValue(root: unknown, pointer: string): boolean {
   return hasBigint;
 }
 
-function article(noun: string): string {
+/** `U` is left out because of "a Uint8Array" and "a URLSearchParams". */
+function indefiniteArticle(noun: string): string {
   return /^[AEIO]/.test(noun) ? "an" : "a";
 }
 
@@ -343,7 +349,7 @@ function createFrame(value: object): StackFrame {
 }
 
 /** Applies `toJSON` and unboxes a number. A boxed string or boolean is safe, and becomes null. */
-function valueToCheck(value: unknown, key: string): unknown {
+function resolveJsonValue(value: unknown, key: string): unknown {
   let result = value;
   if (typeof value === "bigint" || (typeof value === "object" && value !== null)) {
     const toJSON = getToJsonMethod(value);

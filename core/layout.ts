@@ -23,13 +23,13 @@ import {
 } from "./scan.ts";
 
 /** A field's required type, worded for error messages. `null` is always allowed, as "absent". */
-type Kind = "a string" | "an object" | "a 64-bit integer";
+type FieldType = "a string" | "an object" | "a 64-bit integer";
 
 /** Maps the names of an object's fields to their required types. */
-export type Kinds = ReadonlyMap<string, Kind>;
+export type Kinds = ReadonlyMap<string, FieldType>;
 
 /** The required types of an envelope's top-level fields. */
-export const ROOT_KINDS: Kinds = new Map<string, Kind>([
+export const ROOT_KINDS: Kinds = new Map<string, FieldType>([
   ["trace_id", "a string"],
   ["data", "an object"],
   ["meta", "an object"],
@@ -37,7 +37,7 @@ export const ROOT_KINDS: Kinds = new Map<string, Kind>([
   ["dead_letter", "an object"],
 ]);
 
-const META_KINDS: Kinds = new Map<string, Kind>([
+const META_TYPES: Kinds = new Map<string, FieldType>([
   ["id", "a string"],
   ["queue", "a string"],
   ["lang", "a string"],
@@ -45,7 +45,7 @@ const META_KINDS: Kinds = new Map<string, Kind>([
   ["created_at", "a 64-bit integer"],
 ]);
 
-const DEAD_LETTER_KINDS: Kinds = new Map<string, Kind>([
+const DEAD_LETTER_TYPES: Kinds = new Map<string, FieldType>([
   ["reason", "a string"],
   ["error", "a string"],
   ["exception", "a string"],
@@ -62,13 +62,13 @@ const ROOT_NAMES = /* @__PURE__ */ namesOf([
   "urn",
   "timestamp",
 ]);
-const META_NAMES = /* @__PURE__ */ namesOf([...META_KINDS.keys(), ...FORBIDDEN_META]);
-const DEAD_LETTER_NAMES = /* @__PURE__ */ namesOf([...DEAD_LETTER_KINDS.keys()]);
+const META_NAMES = /* @__PURE__ */ namesOf([...META_TYPES.keys(), ...FORBIDDEN_META]);
+const DEAD_LETTER_NAMES = /* @__PURE__ */ namesOf([...DEAD_LETTER_TYPES.keys()]);
 
 /** PHP encodes an empty associative array as `[]`, where the envelope needs `{}`. */
-const EMPTY_LIST_HINT = " but []; PHP's json_encode writes {} for (object) []";
+const EMPTY_ARRAY_HINT = " but []; PHP's json_encode writes {} for (object) []";
 
-const OPEN_OBJECT = 0x7b;
+const OPEN_BRACE = 0x7b;
 const QUOTE = 0x22;
 
 /**
@@ -79,7 +79,7 @@ export function layoutOf(text: string): ObjectSpan | string {
   const start = skipSpace(text, 0);
   if (start === text.length) return "the body is empty";
   if (text.charCodeAt(start) === 0xfeff) return "the body begins with a byte order mark";
-  if (text.charCodeAt(start) !== OPEN_OBJECT) return "the body is no JSON object";
+  if (text.charCodeAt(start) !== OPEN_BRACE) return "the body is no JSON object";
   const root = scanObject(text, start, ROOT_NAMES, MAX_NESTING);
   if (root === TOO_DEEP) return `the body nests deeper than ${MAX_NESTING} levels`;
   if (root === MALFORMED || skipSpace(text, root.end) !== text.length) {
@@ -94,8 +94,9 @@ export function metaSpan(text: string, meta: Member): ObjectSpan | null {
 }
 
 function scanNestedObject(text: string, member: Member, names: Names): ObjectSpan | null {
-  if (text.charCodeAt(member.valueStart) !== OPEN_OBJECT) return null;
+  if (text.charCodeAt(member.valueStart) !== OPEN_BRACE) return null;
   const span = scanObject(text, member.valueStart, names, MAX_NESTING);
+  // A number is one of the error codes `MALFORMED` and `TOO_DEEP`.
   return typeof span === "number" ? null : span;
 }
 
@@ -119,14 +120,14 @@ export function integerOf(text: string, member: Member | undefined): number | nu
 /** Describes the first field that has the wrong type, or returns null. Contract: C46, C65. */
 export function illTyped(text: string, root: ObjectSpan): string | null {
   for (const member of root.members) {
-    const kind = ROOT_KINDS.get(member.name);
-    if (kind !== undefined && !hasKind(text, member, kind)) {
-      const isEmptyList = kind === "an object" && text[member.valueStart] === "[" &&
+    const expected = ROOT_KINDS.get(member.name);
+    if (expected !== undefined && !matchesType(text, member, expected)) {
+      const isEmptyArray = expected === "an object" && text[member.valueStart] === "[" &&
         text[skipSpace(text, member.valueStart + 1)] === "]";
-      return `${member.name} is not ${kind}${isEmptyList ? EMPTY_LIST_HINT : ""}`;
+      return `${member.name} is not ${expected}${isEmptyArray ? EMPTY_ARRAY_HINT : ""}`;
     }
-    const nestedKinds = kindsInside(member.name);
-    const problem = nestedKinds && findNestedTypeError(text, member, nestedKinds);
+    const nestedFieldTypes = kindsInside(member.name);
+    const problem = nestedFieldTypes && findNestedTypeError(text, member, nestedFieldTypes);
     if (problem) return problem;
   }
   return null;
@@ -134,29 +135,25 @@ export function illTyped(text: string, root: ObjectSpan): string | null {
 
 /** Returns the required types inside the top-level field `name`, if it has any. */
 export function kindsInside(name: string): Kinds | undefined {
-  return name === "meta" ? META_KINDS : name === "dead_letter" ? DEAD_LETTER_KINDS : undefined;
+  return name === "meta" ? META_TYPES : name === "dead_letter" ? DEAD_LETTER_TYPES : undefined;
 }
 
-function findNestedTypeError(
-  text: string,
-  parent: Member,
-  kinds: Kinds,
-): string | null {
-  const names = kinds === META_KINDS ? META_NAMES : DEAD_LETTER_NAMES;
+function findNestedTypeError(text: string, parent: Member, fieldTypes: Kinds): string | null {
+  const names = fieldTypes === META_TYPES ? META_NAMES : DEAD_LETTER_NAMES;
   for (const member of scanNestedObject(text, parent, names)?.members ?? []) {
-    const kind = kinds.get(member.name);
-    if (kind !== undefined && !hasKind(text, member, kind)) {
-      return `${parent.name}.${member.name} is not ${kind}`;
+    const expected = fieldTypes.get(member.name);
+    if (expected !== undefined && !matchesType(text, member, expected)) {
+      return `${parent.name}.${member.name} is not ${expected}`;
     }
   }
   return null;
 }
 
-function hasKind(text: string, { valueStart, valueEnd }: Member, kind: Kind): boolean {
+function matchesType(text: string, { valueStart, valueEnd }: Member, expected: FieldType): boolean {
   if (text.startsWith("null", valueStart)) return true;
   const firstCode = text.charCodeAt(valueStart);
-  if (kind === "a string") return firstCode === QUOTE;
-  if (kind === "an object") return firstCode === OPEN_OBJECT;
+  if (expected === "a string") return firstCode === QUOTE;
+  if (expected === "an object") return firstCode === OPEN_BRACE;
   return isInt64(text.slice(valueStart, valueEnd));
 }
 

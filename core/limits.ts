@@ -7,7 +7,7 @@
 
 import { MAX_NESTING } from "./contract.ts";
 
-/** Limits on a received body. A body that exceeds any of them is treated as a poison message. */
+/** Limits on a received body. A body that exceeds any is _poison_: it never reaches a handler. */
 export interface BodyLimits {
   /**
    * Maximum size, in bytes.
@@ -30,7 +30,6 @@ export interface BodyLimits {
   readonly maxNesting?: number;
 }
 
-/** The limits that apply unless the user sets others. */
 export const DEFAULT_LIMITS: Required<BodyLimits> = {
   maxBytes: 67_108_864,
   maxValues: 2_000_000,
@@ -70,26 +69,28 @@ export function measure(
   maxValues: number,
   maxNesting: number,
 ): { readonly values: number; readonly nesting: number } {
-  let values = 1;
+  let valueCount = 1;
   let depth = 0;
-  let nesting = 0;
+  let deepestLevel = 0;
   let hasJustOpened = false;
   for (let index = 0; index < json.length; index++) {
     const byte = json[index]!;
     if (byte <= SPACE) continue;
     const isClosing = (byte | 0x20) === CLOSE_BRACE;
     // A value starts after each comma, and after the opening bracket of a non-empty container.
-    if ((byte === COMMA || (hasJustOpened && !isClosing)) && ++values > maxValues) break;
+    if ((byte === COMMA || (hasJustOpened && !isClosing)) && ++valueCount > maxValues) break;
     hasJustOpened = (byte | 0x20) === OPEN_BRACE;
     if (isClosing) depth--;
-    else if (hasJustOpened && ++depth > nesting && ++nesting > maxNesting) break;
+    // `depth` grows by one at a time, so a new maximum is always `deepestLevel + 1`.
+    else if (hasJustOpened && ++depth > deepestLevel && ++deepestLevel > maxNesting) break;
     else if (byte === QUOTE) index = findClosingQuote(json, index);
   }
-  return { values, nesting };
+  return { values: valueCount, nesting: deepestLevel };
 }
 
 /**
- * Returns true if a body has more values than `limits.maxValues`, or a worker's default if unset.
+ * Returns true if a body has more values than `limits.maxValues`, or than the default if unset. A
+ * body of at least twice that many bytes also returns true if it nests deeper than `MAX_NESTING`.
  *
  * @internal Exported for the packages of this library.
  */

@@ -13,28 +13,28 @@ import { applyToJson, escape } from "./json.ts";
 
 /** Trims the URN, and throws if it is then empty or is not a string. Contract: C90. */
 export function checkedUrn(urn: string): string {
-  const job = typeof urn === "string" ? trimAscii(urn) : "";
-  if (job === "") {
+  const trimmedUrn = typeof urn === "string" ? trimAscii(urn) : "";
+  if (trimmedUrn === "") {
     throw new BabelQueueError("invalid_envelope", "Cannot make an envelope: the URN is empty");
   }
-  return job;
+  return trimmedUrn;
 }
 
 /** Trims the trace id, or generates a new id if it is missing or blank. Contract: C91. */
 export function traceIdOf(traceId: string | null | undefined, newId: () => string): string {
-  return trimAscii(optionalText("traceId", traceId)) || newId();
+  return trimAscii(readStringOption("traceId", traceId)) || newId();
 }
 
 /** Returns the queue's name, or the default if it is missing or empty. Contract: C94. */
 export function checkedQueue(queue: string | undefined): string {
-  return optionalText("queue", queue) || DEFAULT_QUEUE;
+  return readStringOption("queue", queue) || DEFAULT_QUEUE;
 }
 
 /**
  * Returns a string option, or `""` if it is absent. Throws for any other type, because every
- * consumer would reject the resulting envelope as poison.
+ * consumer would reject the resulting envelope as malformed.
  */
-function optionalText(name: string, value: unknown): string {
+function readStringOption(name: string, value: unknown): string {
   if (typeof value === "string") return value;
   if (value === undefined || value === null) return "";
   const description = Array.isArray(value)

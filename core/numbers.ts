@@ -16,12 +16,12 @@ import { endOfString } from "./scan.ts";
  * Matches the start of an exponent that may have three digits. Without such an exponent, only a
  * very long number overflows. The pattern has a fixed length, which engines search fastest.
  */
-const LONG_EXPONENT = /[0-9][eE][+0-9][0-9][0-9]/g;
+const LONG_EXPONENT_PATTERN = /[0-9][eE][+0-9][0-9][0-9]/g;
 
 /** A number with fewer digits than this, and an exponent below 100, is always finite. */
 const MIN_OVERFLOW_DIGITS = 200;
 
-/** An integer beyond 2^53 has more digits than this, or exactly this many and starts with a 9. */
+/** The number of digits in 2^53. A larger integer has more, or as many and starts with a 9. */
 const LONG_INTEGER_DIGITS = 16;
 
 const QUOTE = 0x22;
@@ -42,25 +42,26 @@ const isLongInteger: LiteralPredicate = (literal) =>
 
 /** Returns true when a JSON text contains a number that is not a finite double. */
 export function overflows(text: string): boolean {
-  return mayOverflow(text) && someNumber(text, isInfinite);
+  return mayOverflow(text) && someNumberLiteral(text, isInfinite);
 }
 
 /** Returns true when a JSON text contains an integer beyond 2^53. */
 export function holdsLongInteger(text: string): boolean {
-  return someNumber(text, isLongInteger);
+  return someNumberLiteral(text, isLongInteger);
 }
 
 /** Quick test for a number that overflows. It has false positives, but no false negatives. */
 function mayOverflow(text: string): boolean {
-  LONG_EXPONENT.lastIndex = 0;
-  while (LONG_EXPONENT.test(text)) {
-    let start = LONG_EXPONENT.lastIndex;
+  LONG_EXPONENT_PATTERN.lastIndex = 0;
+  while (LONG_EXPONENT_PATTERN.test(text)) {
+    let start = LONG_EXPONENT_PATTERN.lastIndex;
     let end = start;
     while (isNumberChar(text.charCodeAt(start - 1))) start--;
     while (isNumberChar(text.charCodeAt(end))) end++;
-    const isDelimited = isBoundary(text.charCodeAt(start - 1)) && isBoundary(text.charCodeAt(end));
-    if (isDelimited && isInfinite(text.slice(start, end))) return true;
-    LONG_EXPONENT.lastIndex = end;
+    // Text such as `3e456` inside a UUID is not a number, since no JSON delimiters surround it.
+    const isLiteral = isDelimiter(text.charCodeAt(start - 1)) && isDelimiter(text.charCodeAt(end));
+    if (isLiteral && isInfinite(text.slice(start, end))) return true;
+    LONG_EXPONENT_PATTERN.lastIndex = end;
   }
   return hasLongDigitRun(text);
 }
@@ -85,13 +86,13 @@ export function mayHoldLongInteger(body: Uint8Array | string): boolean {
     : hasLongIntegerRun(body.length, (index) => body[index]);
 }
 
-/** Samples every 16th character, and measures the run of digits around each sampled digit. */
+/** Checks only every 16th character for a digit, because a run of 16 digits must include one. */
 function hasLongIntegerRun(length: number, codeAt: (index: number) => number | undefined): boolean {
-  const half = LONG_INTEGER_DIGITS / 2;
+  const halfRun = LONG_INTEGER_DIGITS / 2;
   for (let index = LONG_INTEGER_DIGITS - 1; index < length; index += LONG_INTEGER_DIGITS) {
     if (!isDigit(codeAt(index))) continue;
     // A run of 16 digits extends at least 8 characters to one side of the sample.
-    if (!isDigit(codeAt(index - half)) && !isDigit(codeAt(index + half))) continue;
+    if (!isDigit(codeAt(index - halfRun)) && !isDigit(codeAt(index + halfRun))) continue;
     let start = index;
     let end = index + 1;
     while (isDigit(codeAt(start - 1))) start--;
@@ -100,8 +101,8 @@ function hasLongIntegerRun(length: number, codeAt: (index: number) => number | u
       end - start > LONG_INTEGER_DIGITS ||
       (end - start === LONG_INTEGER_DIGITS && codeAt(start) === NINE)
     ) {
-      const before = codeAt(start - 1);
-      if ((before === MINUS || isBoundary(before)) && isBoundary(codeAt(end))) return true;
+      const previous = codeAt(start - 1);
+      if ((previous === MINUS || isDelimiter(previous)) && isDelimiter(codeAt(end))) return true;
     }
     index = end - 1;
   }
@@ -109,11 +110,12 @@ function hasLongIntegerRun(length: number, codeAt: (index: number) => number | u
 }
 
 /** Returns true if any number literal in a JSON text satisfies the predicate. Skips strings. */
-function someNumber(text: string, predicate: LiteralPredicate): boolean {
+function someNumberLiteral(text: string, predicate: LiteralPredicate): boolean {
   for (let index = 0; index < text.length; index++) {
     const code = text.charCodeAt(index);
     if (code === QUOTE) {
       index = endOfString(text, index) - 1;
+      // A negative index means that the string is unterminated.
       if (index < 0) return false;
     } else if (code === MINUS || isDigit(code)) {
       const start = index;
@@ -135,7 +137,7 @@ function isNumberChar(code: number): boolean {
 }
 
 /** Returns true for a character that can be next to a JSON number: whitespace or one of `,:[]}`. */
-function isBoundary(code: number | undefined): boolean {
+function isDelimiter(code: number | undefined): boolean {
   switch (code) {
     case 0x09:
     case 0x0a:

@@ -1,6 +1,6 @@
 /**
- * Validates and escapes a body piece by piece. A poison message can be of any size, and `poison.ts`
- * must build its dead letter without holding the whole body as one string or one parsed value.
+ * Validates and escapes a body piece by piece. A poison (unreadable) message can be of any size, so
+ * `poison.ts` must build its dead letter without holding the whole body as one string or value.
  *
  * @module
  */
@@ -8,7 +8,7 @@
 import { MAX_NESTING } from "./contract.ts";
 import { decodeUtf8, encodeUtf8 } from "./text.ts";
 
-const PIECE_BYTES = 262_144;
+const TARGET_PIECE_BYTES = 262_144;
 /** A longer piece fails the check. Only a huge key, number or run of whitespace can cause that. */
 const MAX_PIECE_BYTES = 16_777_216;
 
@@ -16,8 +16,8 @@ const QUOTE = 0x22;
 const COMMA = 0x2c;
 const COLON = 0x3a;
 const BACKSLASH = 0x5c;
-const OPEN_OBJECT = 0x7b;
-const CLOSE_OBJECT = 0x7d;
+const OPEN_BRACE = 0x7b;
+const CLOSE_BRACE = 0x7d;
 
 /**
  * Splits a JSON body into pieces, and checks each piece as a JSON document of its own.
@@ -27,37 +27,41 @@ const CLOSE_OBJECT = 0x7d;
  * splits into `{"a":[1,0]}` and `{"":[0,2]}`. So all pieces are valid JSON only if the body is, and
  * each top-level key of the body is a top-level key of some piece.
  *
- * @param accepts Checks the text of one piece. A small body is passed unchanged as a single piece.
+ * @param acceptsPiece Checks the text of one piece. A small body is passed whole and unchanged.
  * @param pieceBytes A piece ends at the first possible split after it reaches this size.
  * @returns True if the body is valid UTF-8 and every piece is accepted.
  */
 export function everyPiece(
   body: Uint8Array,
-  accepts: (text: string) => boolean,
-  pieceBytes: number = PIECE_BYTES,
+  acceptsPiece: (text: string) => boolean,
+  pieceBytes: number = TARGET_PIECE_BYTES,
 ): boolean {
   /** The enclosing containers, outermost first: true for an object, false for an array. */
   const containers: boolean[] = [];
-  let [prefix, start] = ["", 0];
+  // `piecePrefix` reopens the containers, and any string, that the last split interrupted.
+  let [piecePrefix, pieceStart] = ["", 0];
   const checkPiece = (end: number, suffix: string): boolean => {
-    const text = end - start > MAX_PIECE_BYTES ? null : decodeUtf8(body.subarray(start, end));
-    return text !== null && accepts(prefix + text + suffix);
+    const text = end - pieceStart > MAX_PIECE_BYTES
+      ? null
+      : decodeUtf8(body.subarray(pieceStart, end));
+    return text !== null && acceptsPiece(piecePrefix + text + suffix);
   };
-  let [inString, isKey, lastNonSpace, escapeEnd] = [false, false, 0, 0];
+  let [inString, isKey, lastNonSpaceByte, escapeEnd] = [false, false, 0, 0];
   for (let index = 0; index < body.length; index++) {
     const byte = body[index]!;
-    // Never split inside a key, an escape sequence or a multi-byte character.
+    // Never split inside a key, an escape sequence or a character (`10xxxxxx` continues one).
     const canSplit = inString
       ? !isKey && index >= escapeEnd && (byte & 0xc0) !== 0x80
       : byte === COMMA && containers.length > 0;
-    if (canSplit && index - start >= pieceBytes) {
-      // Both pieces include the comma, so that each validates the text on its own side.
+    if (canSplit && index - pieceStart >= pieceBytes) {
+      // Finish this piece by closing the string, or by adding a comma and a placeholder value. The
+      // next piece begins with a placeholder and the real comma, so both sides of it are checked.
       const placeholder = inString ? '"' : containers.at(-1) ? ',"":0' : ",0";
       const closers = containers.reduce((text, isObject) => (isObject ? "}" : "]") + text, "");
       if (!checkPiece(index, placeholder + closers)) return false;
-      prefix = containers.map((isObject) => isObject ? '{"":' : "[").join("") +
+      piecePrefix = containers.map((isObject) => isObject ? '{"":' : "[").join("") +
         (inString ? '"' : "0");
-      start = index;
+      pieceStart = index;
     }
     // Track strings and nesting. Setting bit 0x20 maps `[` and `]` to `{` and `}`.
     if (inString) {
@@ -66,17 +70,20 @@ export function everyPiece(
       inString = byte !== QUOTE;
     } else if (byte === QUOTE) {
       inString = true;
-      isKey = containers.at(-1) === true && lastNonSpace !== COLON;
-    } else if ((byte | 0x20) === CLOSE_OBJECT) containers.pop();
-    else if ((byte | 0x20) === OPEN_OBJECT && containers.push(byte === OPEN_OBJECT) > MAX_NESTING) {
+      isKey = containers.at(-1) === true && lastNonSpaceByte !== COLON;
+    } else if ((byte | 0x20) === CLOSE_BRACE) containers.pop();
+    else if ((byte | 0x20) === OPEN_BRACE && containers.push(byte === OPEN_BRACE) > MAX_NESTING) {
       return false;
     }
-    if (byte > 0x20) lastNonSpace = byte;
+    if (byte > 0x20) lastNonSpaceByte = byte;
   }
   return checkPiece(body.length, "");
 }
 
-/** Returns the length of the escape at `index`. An escaped surrogate pair counts as one escape. */
+/**
+ * Returns the length of the escape at `index`: 2 unless it is `\u`, 6 for `\uXXXX`, and 12 if that
+ * is a high surrogate (D800 to DBFF), so that a surrogate pair is never split.
+ */
 function escapeLength(body: Uint8Array, index: number): number {
   if (body[index + 1] !== 0x75) return 2;
   return /d[89ab]/i.test(String.fromCharCode(body[index + 2]!, body[index + 3]!)) ? 12 : 6;
@@ -85,14 +92,14 @@ function escapeLength(body: Uint8Array, index: number): number {
 /**
  * Escapes a body for use inside a JSON string, without the enclosing quotes.
  *
- * @param body The body.
+ * @param body Any bytes. They need not be JSON.
  * @returns The escaped bytes in consecutive parts, or null if the body is not valid UTF-8.
  * @internal Exported for the packages of this library.
  */
 export function escapedParts(body: Uint8Array): Uint8Array[] | null {
   const parts: Uint8Array[] = [];
   for (let start = 0, end = 0; start < body.length; start = end) {
-    end = start + PIECE_BYTES;
+    end = start + TARGET_PIECE_BYTES;
     // Move past any UTF-8 continuation bytes, of which a character has at most three.
     for (let maxExtra = 3; maxExtra > 0 && (body[end]! & 0xc0) === 0x80; maxExtra--) end++;
     const text = decodeUtf8(body.subarray(start, end));

@@ -21,8 +21,9 @@ function buildFieldPatterns(): RegExp[] {
   const nonBlankString = `"(?![ "])${literalChar}*"`;
   const anyString = `"(?:${literalChar}|\\\\["\\\\/bfnrt]|\\\\u[0-9a-fA-F]{4})*"`;
   // An integer of up to 15 digits is always below 2^53.
-  const count = "(?:0|[1-9][0-9]{0,14})";
-  const scalar = `${anyString}|-?${count}|true|false|null`;
+  const safeUint = "(?:0|[1-9][0-9]{0,14})";
+  const scalar = `${anyString}|-?${safeUint}|true|false|null`;
+  // A scalar, or objects nested up to `maxDepth` levels. Arrays and fractions do not match.
   const nestedValue = (maxDepth: number): string =>
     maxDepth === 0
       ? `(?:${scalar})`
@@ -32,10 +33,10 @@ function buildFieldPatterns(): RegExp[] {
     `"trace_id":${nonBlankString}`,
     '"data":null',
     `"meta":\\{"id":${plainString},"queue":${plainString},"lang":${plainString},"schema_version":1,` +
-    `"created_at":${count}(?:,"ext":${nestedValue(3)})?\\}`,
-    `"attempts":${count}`,
+    `"created_at":${safeUint}(?:,"ext":${nestedValue(3)})?\\}`,
+    `"attempts":${safeUint}`,
     `"dead_letter":\\{"reason":${anyString},"error":(?:${anyString}|null),"exception":(?:${anyString}|null),` +
-    `"failed_at":${count},"original_queue":${anyString},"attempts":${count},"lang":${anyString}\\}`,
+    `"failed_at":${safeUint},"original_queue":${anyString},"attempts":${safeUint},"lang":${anyString}\\}`,
   ].map((source) => new RegExp(source, "y"));
 }
 
@@ -44,8 +45,8 @@ const FIELD_PATTERNS = /* @__PURE__ */ buildFieldPatterns();
 const [JOB, TRACE_ID, DATA, META, ATTEMPTS] = [0, 1, 2, 3, 4];
 const REQUIRED_MASK = 0b11111;
 /**
- * The second letter of each field's name, in the order of the patterns. It identifies the field,
- * except that `dead_letter` shares its `e` with `meta` and is tested separately.
+ * The second letters of `job`, `trace_id`, `data`, `meta` and `attempts`, so that a letter's index
+ * selects the field's pattern. `dead_letter` shares its `e` with `meta` and is tested separately.
  */
 const SECOND_LETTERS = "oraet";
 const DEAD_LETTER = 5;
@@ -53,37 +54,46 @@ const DEAD_LETTER = 5;
 /** The fields of a plain envelope that a worker needs in order to route it. */
 export interface PlainMembers extends RoutingFields {
   readonly attempts: number;
-  /** The envelope's text, with `null` in place of `data`. */
+  /** The envelope's _skeleton_: its text with `null` in place of `data`. */
   readonly around: string;
 }
 
 /** Reads a plain envelope, given the position of its `data`. Returns null for any other body. */
 export function plainMembersOf(text: string, { dataStart, dataTail }: Cut): PlainMembers | null {
-  const around = `${text.slice(0, dataStart)}null${text.slice(text.length - dataTail)}`;
+  const skeleton = `${text.slice(0, dataStart)}null${text.slice(text.length - dataTail)}`;
   let [urn, traceId, idStart, attempts, seenMask, pos] = ["", "", 0, 0, 0, 0];
-  // Each iteration matches the field after `pos`, which is at the opening brace or a comma.
+  // Each iteration matches the field after `pos`, which is at the opening brace or a comma. The
+  // value of `data` must be the `null` inserted above, or its position was guessed wrongly.
   do {
     const start = pos + 1;
-    const field = around.startsWith("de", start + 1)
+    const field = skeleton.startsWith("de", start + 1)
       ? DEAD_LETTER
-      : SECOND_LETTERS.indexOf(around.charAt(start + 2));
+      : SECOND_LETTERS.indexOf(skeleton.charAt(start + 2));
     const pattern = FIELD_PATTERNS[field];
     if (pattern === undefined || seenMask & (1 << field)) return null;
     pattern.lastIndex = start;
-    if (!pattern.test(around)) return null;
+    if (!pattern.test(skeleton)) return null;
     seenMask |= 1 << field;
     pos = pattern.lastIndex;
-    if (field === JOB) urn = around.slice(start + '"job":"'.length, pos - 1);
-    else if (field === TRACE_ID) traceId = around.slice(start + '"trace_id":"'.length, pos - 1);
+    if (field === JOB) urn = skeleton.slice(start + '"job":"'.length, pos - 1);
+    else if (field === TRACE_ID) traceId = skeleton.slice(start + '"trace_id":"'.length, pos - 1);
     else if (field === META) idStart = start + '"meta":{"id":"'.length;
-    else if (field === ATTEMPTS) attempts = Number(around.slice(start + '"attempts":'.length, pos));
-    else if (field === DATA && pos !== dataStart + "null".length) return null;
-  } while (around[pos] === ",");
-  const isFullyMatched = around[0] === "{" && around[pos] === "}" && pos === around.length - 1;
-  if (!isFullyMatched || (seenMask & REQUIRED_MASK) !== REQUIRED_MASK) return null;
-  const idEnd = around.indexOf('"', idStart);
+    else if (field === ATTEMPTS) {
+      attempts = Number(skeleton.slice(start + '"attempts":'.length, pos));
+    } else if (field === DATA && pos !== dataStart + "null".length) return null;
+  } while (skeleton[pos] === ",");
+  const isComplete = skeleton[0] === "{" && skeleton[pos] === "}" && pos === skeleton.length - 1;
+  if (!isComplete || (seenMask & REQUIRED_MASK) !== REQUIRED_MASK) return null;
+  const idEnd = skeleton.indexOf('"', idStart);
   const queueStart = idEnd + '","queue":"'.length;
-  const queue = around.slice(queueStart, around.indexOf('"', queueStart));
-  const messageId = around.slice(idStart, idEnd);
-  return { urn, traceId, messageId, metaQueue: isBlank(queue) ? null : queue, attempts, around };
+  const queue = skeleton.slice(queueStart, skeleton.indexOf('"', queueStart));
+  const messageId = skeleton.slice(idStart, idEnd);
+  return {
+    urn,
+    traceId,
+    messageId,
+    metaQueue: isBlank(queue) ? null : queue,
+    attempts,
+    around: skeleton,
+  };
 }

@@ -36,10 +36,10 @@ export interface PoisonOptions {
 }
 
 /**
- * Creates the `dead_letter` block for a poison message.
+ * Creates the _block_ for a poison message: the value of its dead letter's `dead_letter` field.
  *
  * @param options Why, where and when the message failed.
- * @returns The block.
+ * @returns The block, with `poison` as its reason.
  * @internal Exported for the packages of this library.
  */
 // Contract: C119.
@@ -60,8 +60,8 @@ export function poisonBlock(options: PoisonOptions): DeadLetter {
  * base64 if it is not valid UTF-8. A large body is never parsed as a whole.
  *
  * @param body The body, exactly as it was received.
- * @param block The block, from {@linkcode poisonBlock}.
- * @returns The dead letter.
+ * @param block The value of the `dead_letter` field, from {@linkcode poisonBlock}.
+ * @returns The body to publish to the dead-letter queue.
  *
  * @internal Exported for the packages of this library.
  *
@@ -78,6 +78,7 @@ export function poisonBlock(options: PoisonOptions): DeadLetter {
  */
 export function poisonRecord(body: Uint8Array, block: DeadLetter): Uint8Array<ArrayBuffer> {
   const deadLetterTail = `"dead_letter":${JSON.stringify(block)}}`;
+  // `everyPiece` checks a large body in pieces, each of which is a JSON document of its own.
   if (everyPiece(body, isSpliceable)) {
     const unclosedObject = body.subarray(body.indexOf(OPEN_OBJECT), body.lastIndexOf(CLOSE_OBJECT));
     // An object without any quote has no keys, so the new field needs no comma before it.
@@ -87,11 +88,11 @@ export function poisonRecord(body: Uint8Array, block: DeadLetter): Uint8Array<Ar
         : [`{${deadLetterTail}`],
     );
   }
-  const escaped = escapedParts(body);
+  const escapedBodyParts = escapedParts(body);
   return joinParts(
-    escaped === null
+    escapedBodyParts === null
       ? ['{"raw":"', toBase64(body), `","raw_encoding":"base64",${deadLetterTail}`]
-      : ['{"raw":"', ...escaped, `",${deadLetterTail}`],
+      : ['{"raw":"', ...escapedBodyParts, `",${deadLetterTail}`],
   );
 }
 
@@ -100,7 +101,8 @@ export function poisonRecord(body: Uint8Array, block: DeadLetter): Uint8Array<Ar
  * that field nor an escaped lone surrogate. Contract: C112, C116.
  */
 function isSpliceable(text: string): boolean {
-  const root = layoutOf(text);
-  return typeof root !== "string" && lastMember(root, "dead_letter") === undefined &&
+  const layoutOrProblem = layoutOf(text);
+  return typeof layoutOrProblem !== "string" &&
+    lastMember(layoutOrProblem, "dead_letter") === undefined &&
     !splitsPair(text) && orUndefined(() => JSON.parse(text)) !== undefined;
 }

@@ -11,7 +11,7 @@ import { Once } from "./once.ts";
 /** The deepest nesting that the .NET SDK can read, with the envelope as level 1. */
 export const PORTABLE_NESTING = 64;
 
-/** A reason why a message is not portable. */
+/** Why a message is not portable: deep nesting, a lone surrogate, or a `Buffer` or typed array. */
 export type Fault = "nesting" | "surrogate" | "bytes";
 
 const FAULT_DESCRIPTIONS: Readonly<Record<Fault, string>> = {
@@ -21,14 +21,14 @@ const FAULT_DESCRIPTIONS: Readonly<Record<Fault, string>> = {
     "has a Buffer or a typed array, which arrives as an object of numbers; send it as a Base64 string",
 };
 
-/** The callback that the encoder calls when a new message has a fault. */
+/** Called by the encoder when a new message is not portable. */
 export type NotPortable = (fault: Fault, urn: string) => void;
 
 /** Creates a callback that warns once per kind of fault, naming the first message that has it. */
 export function warnOnceEach(warn: (message: string) => void): NotPortable {
-  const warned = new Once();
+  const warnedFaults = new Once();
   return (fault, urn) => {
-    if (!warned.first(fault)) return;
+    if (!warnedFaults.first(fault)) return;
     warn(`a message '${urn}' ${FAULT_DESCRIPTIONS[fault]}`);
   };
 }
@@ -41,6 +41,7 @@ export function warnOnceEach(warn: (message: string) => void): NotPortable {
  */
 export function isShallow(value: object, maxDepth: number): boolean {
   if (maxDepth === 0) return false;
+  // A `Date` serializes to a string, but any other `toJSON` could return anything.
   if ((value as { toJSON?: unknown }).toJSON !== undefined) return value instanceof Date;
   if (Array.isArray(value)) {
     for (let index = 0; index < value.length; index++) {

@@ -11,11 +11,9 @@ import { frameOfBytes } from "./routing_fields.ts";
 import { validateBody } from "./reading.ts";
 import { DEFAULT_LIMITS, excessOf } from "./limits.ts";
 
-/**
- * The envelope fields that transports copy into native metadata. Absent fields are not copied.
- */
+/** The envelope fields that transports copy into native metadata. Absent fields are not copied. */
 export interface Projection {
-  /** The URN. */
+  /** The message's type, from `job` or its alias `urn`. */
   readonly urn: string;
   /** The trace id; null when it is absent or blank. */
   readonly traceId: string | null;
@@ -44,8 +42,8 @@ export interface Projection {
  *   it.
  */
 export function projectionOf(body: Uint8Array, canonical: boolean = false): Projection | null {
-  // A body that was rejected as too costly to parse comes through here when its dead letter is
-  // published. It must not be parsed now either, so read only its frame (the text around `data`).
+  // A body that exceeds the limits is too costly to parse, but still gets here when its dead letter
+  // is published. Read only its _frame_, the text before and after `data`, which needs no parsing.
   const mustNotParse = !canonical && excessOf(body, DEFAULT_LIMITS) !== null;
   const frame = canonical || mustNotParse ? frameOfBytes(body) : null;
   if (frame !== null) {
@@ -62,18 +60,18 @@ export function projectionOf(body: Uint8Array, canonical: boolean = false): Proj
     };
   }
   if (mustNotParse) return null;
-  const { status, meta, route } = validateBody(body);
+  const { status, meta, route: routingFields } = validateBody(body);
   if (status !== "ok") return null;
   const lang = own(meta, "lang");
   return {
-    urn: route.urn,
-    traceId: route.traceId,
-    messageId: route.messageId,
-    queue: route.metaQueue,
+    urn: routingFields.urn,
+    traceId: routingFields.traceId,
+    messageId: routingFields.messageId,
+    queue: routingFields.metaQueue,
     lang: typeof lang === "string" ? lang : "",
     schemaVersion: toNumberOrNull(own(meta, "schema_version")),
     createdAtMs: toNumberOrNull(own(meta, "created_at")),
-    attempts: route.attempts ?? 0,
+    attempts: routingFields.attempts ?? 0,
   };
 }
 

@@ -6,7 +6,7 @@
  * 1. A _canonical_ body is laid out exactly as the encoder writes it. Its _frame_, the text around
  *    `data`, is matched by patterns (`routing_fields.ts`), so only `data` is parsed.
  * 2. For other bodies, `cut.ts` guesses where `data` lies. The rest of the envelope is matched by
- *    patterns (`plain_members.ts`) or parsed separately.
+ *    patterns (`plain_members.ts`) or parsed separately. The guessed position is called the _cut_.
  * 3. If neither fast path is conclusive, the _exact path_ scans the whole text (`layout.ts`) and
  *    names the problem, if there is one.
  *
@@ -46,15 +46,14 @@ export type { Validation };
 /** Options for reading a body. */
 export interface ReadOptions {
   /**
-   * Parses integers beyond 2^53 inside `data` as `bigint`. Otherwise they are rounded, as
-   * `JSON.parse` does.
+   * Parses integers beyond 2^53 inside `data` as `bigint`, where `JSON.parse` would round them.
    *
    * @default {false}
    */
   readonly bigint?: boolean;
   /**
-   * Rejects a body that contains, anywhere, a number that is not a finite double or an escaped lone
-   * surrogate. A broker that decodes bodies rejects these too.
+   * Widens the checks: rejects a body that contains, anywhere, a number that is not a finite double
+   * or an escaped lone surrogate. A broker that decodes bodies rejects these too.
    *
    * @default {false}
    */
@@ -146,7 +145,7 @@ export class EnvelopeReading {
  *
  * @param body The body, as bytes or text.
  * @param options How to parse and validate the body.
- * @returns The reader.
+ * @returns A reader that has not parsed anything yet.
  *
  * @example Route without parsing the payload
  * ```ts
@@ -169,23 +168,24 @@ export function readEnvelope(
 /** Maximum nesting depth of `data`, with `data` itself as level 1. */
 const MAX_DATA_NESTING = MAX_NESTING - 1;
 
-const NOT_FINITE_IN_DATA = "data holds a number that is no finite double";
-const NOT_FINITE_ANYWHERE = "the body holds a number that is no finite double";
-const LONE_SURROGATE = "the body escapes half a surrogate pair";
-const NOT_JSON = "the body is no valid JSON";
-const NO_IDENTITY = "neither job nor urn is a string that is not blank";
+const CAUSE_OVERFLOW_IN_DATA = "data holds a number that is no finite double";
+const CAUSE_OVERFLOW_IN_BODY = "the body holds a number that is no finite double";
+const CAUSE_LONE_SURROGATE = "the body escapes half a surrogate pair";
+const CAUSE_INVALID_JSON = "the body is no valid JSON";
+const CAUSE_NO_URN = "neither job nor urn is a string that is not blank";
 
 /** Below this length, decoding a canonical body through its frame is faster than a full parse. */
 const FRAMED_DECODE_LENGTH_LIMIT = 1_024;
 
 /**
- * Parses a body and normalizes it with `fold`. Returns null if it is not a JSON object. An object
- * that is not a valid envelope is decoded too, so any validation status is ignored here.
+ * Parses a body, renames the alias `urn` to `job` and removes forbidden fields. Any JSON object is
+ * decoded, even if it is not a valid envelope. Returns null for any other body.
  */
 export function decodeBody(body: Uint8Array | string, bigint: boolean): Folded | null {
   const text = textOf(body);
   if (text === null) return null;
   const frame = text.length < FRAMED_DECODE_LENGTH_LIMIT ? frameOfText(text) : null;
+  // The validators serve as parsers here, because they can use a frame and can produce a `bigint`.
   if (frame !== null || (bigint && mayHoldLongInteger(text))) {
     const validation = validateQuickly(body, text, frame, { bigint }) ??
       validateExactly(text, { bigint });
@@ -227,15 +227,15 @@ export function validateQuickly(
   if (nestsTooDeep(dataText, MAX_DATA_NESTING) || overflows(dataText)) return null;
   // A frame cannot contain escapes or very long numbers, so only its `data` needs checking.
   if (wide && (frame ? splitsPair(dataText) : findWideViolation(text) !== null)) return null;
-  const parse = bigint && mayHoldLongInteger(body) ? parseExactly : JSON.parse;
+  const parseData = bigint && mayHoldLongInteger(body) ? parseExactly : JSON.parse;
   try {
-    if (frame) return new CanonicalValidation(body, frame, parse(dataText) as JsonObject);
+    if (frame) return new CanonicalValidation(body, frame, parseData(dataText) as JsonObject);
     const members = plainMembersOf(text, cut);
-    if (members) return new PlainValidation(members, parse(dataText) as JsonObject, dataText);
-    const parsed = parseAround(text, cut);
-    if (parsed === null) return null;
-    parsed["data"] = parse(dataText);
-    return buildReadableResult(parsed, dataText, routingFieldsOfEnvelope(parsed), null);
+    if (members) return new PlainValidation(members, parseData(dataText) as JsonObject, dataText);
+    const envelope = parseAround(text, cut);
+    if (envelope === null) return null;
+    envelope["data"] = parseData(dataText);
+    return buildReadableResult(envelope, dataText, routingFieldsOfEnvelope(envelope), null);
   } catch {
     // Any fields between `data` and `meta` end up in `dataText`, which then fails to parse. The
     // body may still be valid, so try again without the frame.
@@ -248,32 +248,35 @@ export function validateExactly(
   text: string,
   { bigint = false, wide = false }: ReadOptions,
 ): DetailedValidation {
-  const root = layoutOf(text);
-  if (typeof root === "string") {
+  const layout = layoutOf(text);
+  if (typeof layout === "string") {
+    // The string says why the text is not a JSON object. `null` counts as an object with no URN.
     return isJsonNull(text)
-      ? buildUnreadableResult("no_identity", NO_IDENTITY)
-      : buildUnreadableResult("poison", root);
+      ? buildUnreadableResult("no_identity", CAUSE_NO_URN)
+      : buildUnreadableResult("poison", layout);
   }
-  let parsed: Record<string, unknown>;
+  let envelope: Record<string, unknown>;
   try {
-    parsed = JSON.parse(text) as Record<string, unknown>;
+    envelope = JSON.parse(text) as Record<string, unknown>;
   } catch {
-    return buildUnreadableResult("poison", NOT_JSON);
+    return buildUnreadableResult("poison", CAUSE_INVALID_JSON);
   }
-  const cause = illTyped(text, root) ?? (dataOverflows(text, root) ? NOT_FINITE_IN_DATA : null) ??
+  const cause = illTyped(text, layout) ??
+    (hasOverflowInData(text, layout) ? CAUSE_OVERFLOW_IN_DATA : null) ??
     (wide ? findWideViolation(text) : null);
+  // The parsed values can be used only if the fields have the required types.
   const route = cause === null
-    ? routingFieldsOfEnvelope(parsed)
-    : routingFieldsOfLayout(text, root);
-  const dataMember = lastMember(root, "data");
+    ? routingFieldsOfEnvelope(envelope)
+    : routingFieldsOfLayout(text, layout);
+  const dataMember = lastMember(layout, "data");
   const dataText = dataMember ? text.slice(dataMember.valueStart, dataMember.valueEnd) : "";
   if (bigint && mayHoldLongInteger(text) && holdsLongInteger(dataText)) {
-    parsed["data"] = parseExactly(dataText);
+    envelope["data"] = parseExactly(dataText);
   }
-  return buildReadableResult(parsed, dataText, route, cause);
+  return buildReadableResult(envelope, dataText, route, cause);
 }
 
-/** Builds the result for a JSON object. `cause` describes the rule that it breaks, if any. */
+/** Builds the result for a JSON object. `cause` names the rule that it breaks, or is null. */
 function buildReadableResult(
   parsed: Record<string, unknown>,
   dataText: string,
@@ -283,7 +286,7 @@ function buildReadableResult(
   const status = cause !== null ? "poison" : route.urn === "" ? "no_identity" : "ok";
   return new FullValidation({
     status,
-    cause: cause ?? (status === "ok" ? "" : NO_IDENTITY),
+    cause: cause ?? (status === "ok" ? "" : CAUSE_NO_URN),
     parsed,
     route,
     dataText,
@@ -291,8 +294,9 @@ function buildReadableResult(
   });
 }
 
-function dataOverflows(text: string, root: ObjectSpan): boolean {
-  return root.members.some(({ name, valueStart, valueEnd }) =>
+/** Returns true if any occurrence of `data` contains a number that is too large for a double. */
+function hasOverflowInData(text: string, layout: ObjectSpan): boolean {
+  return layout.members.some(({ name, valueStart, valueEnd }) =>
     name === "data" && overflows(text.slice(valueStart, valueEnd))
   );
 }
@@ -302,8 +306,8 @@ function dataOverflows(text: string, root: ObjectSpan): boolean {
  * accepts but strict decoders such as Redis's cjson reject, or returns null.
  */
 function findWideViolation(text: string): string | null {
-  if (overflows(text)) return NOT_FINITE_ANYWHERE;
-  return splitsPair(text) ? LONE_SURROGATE : null;
+  if (overflows(text)) return CAUSE_OVERFLOW_IN_BODY;
+  return splitsPair(text) ? CAUSE_LONE_SURROGATE : null;
 }
 
 function isJsonNull(text: string): boolean {

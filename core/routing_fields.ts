@@ -8,9 +8,9 @@
  * - the _head_, `{"job":"…","trace_id":"…","data":`
  * - the _tail_, `,"meta":{…},"attempts":0}`
  *
- * Everything in between is assumed to be `data`. In a valid body that is wrong only if other fields
- * lie between `data` and `meta`, which only parsing reveals. A body of any other shape has no
- * frame, and is scanned with `layout.ts` instead.
+ * Everything in between is assumed to be `data`. For a valid body, that assumption fails only if
+ * other fields lie between `data` and `meta`, which only parsing reveals. A body of any other shape
+ * has no frame, and is scanned with `layout.ts` instead.
  *
  * @module
  */
@@ -33,13 +33,13 @@ const TAIL_PATTERN =
   /,"meta":\{"id":"[ !#-[\]-\uffff]*","queue":"[ !#-[\]-\uffff]*","lang":"[ !#-[\]-\uffff]*","schema_version":1,"created_at":(?:0|[1-9][0-9]{0,14})\},"attempts":(?:0|-?[1-9][0-9]{0,14})\}$/y;
 
 // The lengths of the fixed text that separates the values in a frame.
-const JOB_START = '{"job":"'.length;
-const JOB_TO_TRACE = '","trace_id":"'.length;
-const TRACE_TO_DATA = '","data":'.length;
-const ID_TO_QUEUE = '","queue":"'.length;
-const QUEUE_TO_LANG = '","lang":"'.length;
+const URN_OFFSET = '{"job":"'.length;
+const URN_TO_TRACE_ID_GAP = '","trace_id":"'.length;
+const TRACE_ID_TO_DATA_GAP = '","data":'.length;
+const ID_TO_QUEUE_GAP = '","queue":"'.length;
+const QUEUE_TO_LANG_GAP = '","lang":"'.length;
 const COLON = 0x3a;
-const LANG_TO_CREATED = '","schema_version":1,"created_at":'.length;
+const LANG_TO_CREATED_AT_GAP = '","schema_version":1,"created_at":'.length;
 
 /** Long enough for a tail that has a UUID as its id and a queue name of up to 64 characters. */
 const TYPICAL_TAIL_LENGTH = 240;
@@ -69,20 +69,20 @@ export class Frame implements RoutingFields {
     this.#text = text;
     this.dataStart = dataStart;
     this.dataTail = dataTail;
-    // For a long body, `text` is two slices joined together, which keep the whole body in memory.
-    // Reading its characters makes the engine copy them into one string, so the body can be freed.
+    // Scan back to the colon before the count. For a long body, this also saves memory: `text` is
+    // two joined slices, which keep the whole body alive until a read makes the engine copy them.
     let attemptsStart = text.length - 1;
     while (text.charCodeAt(attemptsStart - 1) !== COLON) attemptsStart--;
     this.envelopeAttempts = Number(text.slice(attemptsStart, -1));
   }
 
   get urn(): string {
-    return this.#text.slice(JOB_START, this.#text.indexOf('"', JOB_START));
+    return this.#text.slice(URN_OFFSET, this.#text.indexOf('"', URN_OFFSET));
   }
 
   get traceId(): string {
-    const jobEnd = this.#text.indexOf('"', JOB_START);
-    return this.#text.slice(jobEnd + JOB_TO_TRACE, this.dataStart - TRACE_TO_DATA);
+    const urnEnd = this.#text.indexOf('"', URN_OFFSET);
+    return this.#text.slice(urnEnd + URN_TO_TRACE_ID_GAP, this.dataStart - TRACE_ID_TO_DATA_GAP);
   }
 
   get messageId(): string {
@@ -104,7 +104,7 @@ export class Frame implements RoutingFields {
 
   get createdAt(): number {
     const langEnd = this.#text.indexOf('"', this.#langStart());
-    return Number(this.#sliceUntil("}", langEnd + LANG_TO_CREATED));
+    return Number(this.#sliceUntil("}", langEnd + LANG_TO_CREATED_AT_GAP));
   }
 
   get attempts(): number {
@@ -121,11 +121,11 @@ export class Frame implements RoutingFields {
   }
 
   #queueStart(): number {
-    return this.#text.indexOf('"', this.#idStart()) + ID_TO_QUEUE;
+    return this.#text.indexOf('"', this.#idStart()) + ID_TO_QUEUE_GAP;
   }
 
   #langStart(): number {
-    return this.#text.indexOf('"', this.#queueStart()) + QUEUE_TO_LANG;
+    return this.#text.indexOf('"', this.#queueStart()) + QUEUE_TO_LANG_GAP;
   }
 }
 
@@ -179,6 +179,7 @@ function findTailStart(text: string, dataStart: number): number {
     Math.max(dataStart, text.length - TYPICAL_TAIL_LENGTH),
   );
   if (candidate >= 0 && isTailAt(text, candidate)) return candidate;
+  // The candidate may be a `meta` key inside `data`. Only the last occurrence can then be the tail.
   if (candidate >= 0 && !text.includes(TAIL_PREFIX, candidate + 1)) return -1;
   const lastCandidate = text.lastIndexOf(TAIL_PREFIX);
   return lastCandidate >= 0 && isTailAt(text, lastCandidate) ? lastCandidate : -1;
@@ -189,11 +190,12 @@ function isTailAt(text: string, index: number): boolean {
   return TAIL_PATTERN.test(text);
 }
 
-/** The envelope fields that are needed to route a message. */
+/** The envelope fields that are needed to route a message. Null or `""` means absent. */
 export interface RoutingFields {
   readonly urn: string;
   readonly traceId: string | null;
   readonly messageId: string;
+  /** `meta.queue`, the queue that the envelope itself names. */
   readonly metaQueue: string | null;
   readonly attempts: number | null;
 }
@@ -213,21 +215,21 @@ export function routingFieldsOf(body: Uint8Array | string): RoutingFields {
   if (frame !== null) return frame;
   const text = textOf(body);
   if (text === null) return NO_ROUTING_FIELDS;
-  const root = layoutOf(text);
-  return typeof root === "string" ? NO_ROUTING_FIELDS : routingFieldsOfLayout(text, root);
+  const layout = layoutOf(text);
+  return typeof layout === "string" ? NO_ROUTING_FIELDS : routingFieldsOfLayout(text, layout);
 }
 
-/** Reads the routing fields of a scanned body. `root` has the positions of its top-level fields. */
-export function routingFieldsOfLayout(text: string, root: ObjectSpan): RoutingFields {
-  const meta = lastMember(root, "meta");
-  const metaObject = meta === undefined ? null : metaSpan(text, meta);
-  const attempts = integerOf(text, lastMember(root, "attempts"));
+/** Reads the routing fields from a body's text, given the positions of its top-level fields. */
+export function routingFieldsOfLayout(text: string, layout: ObjectSpan): RoutingFields {
+  const metaMember = lastMember(layout, "meta");
+  const metaLayout = metaMember === undefined ? null : metaSpan(text, metaMember);
+  const attempts = integerOf(text, lastMember(layout, "attempts"));
   return {
-    urn: nonBlankOrNull(stringOf(text, lastMember(root, "job"))) ??
-      nonBlankOrNull(stringOf(text, lastMember(root, "urn"))) ?? "",
-    traceId: nonBlankOrNull(stringOf(text, lastMember(root, "trace_id"))),
-    messageId: (metaObject && stringOf(text, lastMember(metaObject, "id"))) ?? "",
-    metaQueue: nonBlankOrNull(metaObject && stringOf(text, lastMember(metaObject, "queue"))),
+    urn: nonBlankOrNull(stringOf(text, lastMember(layout, "job"))) ??
+      nonBlankOrNull(stringOf(text, lastMember(layout, "urn"))) ?? "",
+    traceId: nonBlankOrNull(stringOf(text, lastMember(layout, "trace_id"))),
+    messageId: (metaLayout && stringOf(text, lastMember(metaLayout, "id"))) ?? "",
+    metaQueue: nonBlankOrNull(metaLayout && stringOf(text, lastMember(metaLayout, "queue"))),
     attempts: attempts === null ? null : saturate(attempts),
   };
 }

@@ -1,6 +1,7 @@
 /**
  * Locates the members (key-value pairs) of a JSON object in its text, without parsing their values.
  * The codec uses the positions to check and edit a body while leaving the rest of it untouched.
+ * The caller lists the _wanted_ names, and a scan _records_ only the members that have them.
  *
  * For valid JSON the positions are exact. For any other text the scan still finishes, in linear
  * time and without recursion, but it may not notice the error. Only `JSON.parse` proves validity.
@@ -31,7 +32,7 @@ export const TOO_DEEP = -2;
  */
 const MAX_ESCAPED_KEY_LENGTH = 86;
 
-/** The member names that a scan should record, indexed by their length. */
+/** The wanted names, grouped by length: element `n` lists the names that have `n` characters. */
 export type Names = readonly (readonly string[] | undefined)[];
 
 /** Groups names by length, for use with {@linkcode scanObject}. */
@@ -83,14 +84,14 @@ function isSpace(code: number): boolean {
 
 /** Returns the end of the string whose opening quote is at `start`, or `MALFORMED`. */
 export function endOfString(text: string, start: number): number {
-  let quote = start;
+  let quoteIndex = start;
   for (;;) {
-    quote = text.indexOf('"', quote + 1);
-    if (quote < 0) return MALFORMED;
-    let backslashStart = quote;
+    quoteIndex = text.indexOf('"', quoteIndex + 1);
+    if (quoteIndex < 0) return MALFORMED;
+    let backslashStart = quoteIndex;
     while (text.charCodeAt(backslashStart - 1) === BACKSLASH) backslashStart--;
     // A quote is escaped if an odd number of backslashes precedes it.
-    if (((quote - backslashStart) & 1) === 0) return quote + 1;
+    if (((quoteIndex - backslashStart) & 1) === 0) return quoteIndex + 1;
   }
 }
 
@@ -150,7 +151,8 @@ export function scanObject(
 ): ObjectSpan | typeof MALFORMED | typeof TOO_DEEP {
   if (text.charCodeAt(objectStart) !== OPEN_OBJECT) return MALFORMED;
   const members: Member[] = [];
-  let awaitingNextStart: Member | undefined;
+  // The previous member, if it was recorded. Its `nextStart` is known only at the next key.
+  let pendingMember: Member | undefined;
   let previousEnd = objectStart + 1;
   let count = 0;
   let pos = skipSpace(text, previousEnd);
@@ -160,20 +162,20 @@ export function scanObject(
   for (;;) {
     const start = pos;
     if (text.charCodeAt(start) !== QUOTE) return MALFORMED;
-    const nameEnd = endOfString(text, start);
-    if (nameEnd < 0) return MALFORMED;
-    pos = skipSpace(text, nameEnd);
+    const keyEnd = endOfString(text, start);
+    if (keyEnd < 0) return MALFORMED;
+    pos = skipSpace(text, keyEnd);
     if (text.charCodeAt(pos) !== COLON) return MALFORMED;
     const valueStart = skipSpace(text, pos + 1);
     const valueEnd = endOfValue(text, valueStart, maxDepth - 1);
     if (valueEnd < 0) return valueEnd === TOO_DEEP ? TOO_DEEP : MALFORMED;
-    if (awaitingNextStart !== undefined) {
-      awaitingNextStart.nextStart = start;
-      awaitingNextStart = undefined;
+    if (pendingMember !== undefined) {
+      pendingMember.nextStart = start;
+      pendingMember = undefined;
     }
-    const name = matchName(text, start, nameEnd, names);
+    const name = matchKey(text, start, keyEnd, names);
     if (name !== undefined) {
-      awaitingNextStart = {
+      pendingMember = {
         name,
         index: count,
         previousEnd,
@@ -182,22 +184,22 @@ export function scanObject(
         valueEnd,
         nextStart: -1,
       };
-      members.push(awaitingNextStart);
+      members.push(pendingMember);
     }
     count++;
     previousEnd = valueEnd;
     pos = skipSpace(text, valueEnd);
-    const code = text.charCodeAt(pos);
-    if (code === CLOSE_OBJECT) {
+    const delimiter = text.charCodeAt(pos);
+    if (delimiter === CLOSE_OBJECT) {
       return { members, count, start: objectStart, membersEnd: valueEnd, end: pos + 1 };
     }
-    if (code !== COMMA) return MALFORMED;
+    if (delimiter !== COMMA) return MALFORMED;
     pos = skipSpace(text, pos + 1);
   }
 }
 
-/** Returns the wanted name that the quoted key from `start` to `end` spells, if any. */
-function matchName(text: string, start: number, end: number, names: Names): string | undefined {
+/** Returns the wanted name that equals the key from `start` to `end` (with quotes), if any. */
+function matchKey(text: string, start: number, end: number, names: Names): string | undefined {
   const literalMatch = names[end - start - 2]?.find((name) => text.startsWith(name, start + 1));
   if (literalMatch !== undefined || end - start > MAX_ESCAPED_KEY_LENGTH) return literalMatch;
   // The key may still match once it is unescaped. Keys are short, so searching for a backslash in
@@ -228,20 +230,20 @@ export function stringAt(text: string, start: number, end: number): string | und
  * scans only if there are more than `maxDepth`. Brackets inside strings can only raise that count.
  */
 export function nestsTooDeep(text: string, maxDepth: number): boolean {
-  // Each level takes two characters.
+  // Each level needs an opening and a closing bracket, so a shorter text cannot be too deep.
   if (text.length < 2 * maxDepth) return false;
   let nextBrace = text.indexOf("{");
   let nextBracket = text.indexOf("[");
-  for (let remaining = maxDepth; remaining >= 0;) {
-    const index = nextBracket < 0 || (nextBrace >= 0 && nextBrace < nextBracket)
+  for (let levelsLeft = maxDepth; levelsLeft >= 0;) {
+    const openIndex = nextBracket < 0 || (nextBrace >= 0 && nextBrace < nextBracket)
       ? nextBrace
       : nextBracket;
     // To nest too deeply, the rest of the text needs space for the remaining opening brackets and
     // for all the closing ones.
-    if (index < 0 || text.length - index < remaining + maxDepth) return false;
-    if (!followsSibling(text, index)) remaining--;
-    if (index === nextBrace) nextBrace = text.indexOf("{", index + 1);
-    else nextBracket = text.indexOf("[", index + 1);
+    if (openIndex < 0 || text.length - openIndex < levelsLeft + maxDepth) return false;
+    if (!followsSibling(text, openIndex)) levelsLeft--;
+    if (openIndex === nextBrace) nextBrace = text.indexOf("{", openIndex + 1);
+    else nextBracket = text.indexOf("[", openIndex + 1);
   }
   return endOfContainer(text, 0, maxDepth) === TOO_DEEP;
 }

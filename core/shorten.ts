@@ -15,20 +15,21 @@ export const MAX_MESSAGE = 2_000;
  * splits a surrogate pair.
  *
  * Secrets may be redacted from the result later, and half a secret would not be recognized. So a
- * word that does not fit is dropped entirely. It is split only if it starts within the first
- * `max / 2` characters and the cut does not fall inside a login (`user:password@`).
+ * word that does not fit is dropped entirely. The exception is a word that starts within the first
+ * `max / 2` characters: it is split, unless the cut falls inside credentials (`user:password@`).
  *
- * A double quote also ends a word. Otherwise compact JSON that contains an email address would look
- * like one long login.
+ * Words end at whitespace, control characters and double quotes. Without the quotes, compact JSON
+ * that contains an email address would look like one long `user:password@`.
  */
 export function shortened(text: string, max: number): string {
   if (text.length <= max) return text;
   const cutIndex = max - 1;
   let wordStart = cutIndex;
   while (wordStart > 0 && text[wordStart - 1]! > " " && text[wordStart - 1] !== '"') wordStart--;
+  // The `@` that ends credentials lies after the cut. Search for it, but only a limited distance.
   const restUpToAtSign = /^[^\s"@]*@/.exec(text.slice(cutIndex, cutIndex + 8_192))?.[0];
-  const cutsLogin = restUpToAtSign !== undefined &&
+  const cutsCredentials = restUpToAtSign !== undefined &&
     (text.slice(wordStart, cutIndex) + restUpToAtSign).includes(":");
-  const kept = text.slice(0, cutsLogin || wordStart > max / 2 ? wordStart : cutIndex);
-  return `${kept.replace(/[\ud800-\udbff]$/, "")}…`;
+  const prefix = text.slice(0, cutsCredentials || wordStart > max / 2 ? wordStart : cutIndex);
+  return `${prefix.replace(/[\ud800-\udbff]$/, "")}…`;
 }

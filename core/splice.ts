@@ -4,8 +4,9 @@
  * JSON could alter others. So this module edits the text, and copies the remaining fields verbatim.
  *
  * A _canonical_ body is laid out exactly as the encoder writes it, and ends with `"attempts":N}`.
- * Only its _tail_, from `N` onwards, is replaced. Any other body is scanned, and then reassembled
- * from its edited and untouched members. Contract: C55–C63.
+ * Only its _tail_, from the _count_ `N` onwards, is replaced. Any other body is scanned, and then
+ * reassembled from its edited and untouched members (key-value pairs). Contract: C55–C63.
+ * Every edit also removes the _forbidden_ fields: `timestamp`, and the keys in `FORBIDDEN_META`.
  *
  * @module
  */
@@ -52,9 +53,9 @@ export interface Edit {
  * alias `urn` to `job`, removes forbidden fields, and trims the whitespace around the object. If a
  * field is repeated, its last occurrence is edited.
  *
- * @param body The body.
- * @param edit The changes to make.
- * @returns The new body.
+ * @param body The body, exactly as it was received.
+ * @param edit The new `attempts` or `dead_letter`.
+ * @returns A new array. `body` is not modified.
  * @throws {BabelQueueError} `invalid_envelope` if the body is not a single JSON object.
  *
  * @internal Exported for the packages of this library.
@@ -80,9 +81,6 @@ export function reemit(body: Uint8Array, edit: Edit): Uint8Array<ArrayBuffer> {
  * Like {@linkcode reemit}, for a body that is a string: applies an edit, renames the alias `urn` to
  * `job`, removes forbidden fields, and preserves the rest of the text.
  *
- * @param body The body.
- * @param edit The changes to make.
- * @returns The new body.
  * @throws {BabelQueueError} `invalid_envelope` if the body is not a single JSON object.
  * @internal
  */
@@ -127,8 +125,8 @@ export function resetForRedrive(
       "Cannot reset a dead letter: it must be bytes, a string or an envelope object",
     );
   }
-  const { dead_letter: _, ...rest } = record;
-  return { ...rest, attempts: 0 };
+  const { dead_letter: _, ...otherFields } = record;
+  return { ...otherFields, attempts: 0 };
 }
 
 const ATTEMPTS_PREFIX = '},"attempts":';
@@ -158,23 +156,23 @@ function isDigitOrMinus(code: number | undefined): boolean {
   return code !== undefined && (code === MINUS || (code >= 0x30 && code <= 0x39));
 }
 
-/** Copies a canonical body, replacing everything from `start` onwards with the edited tail. */
-function replaceTail(body: Uint8Array, start: number, edit: Edit): Uint8Array<ArrayBuffer> {
-  const tail = buildTail(edit, () => decodeUtf8(body.subarray(start, -1)) ?? "");
+/** Copies a canonical body, replacing everything from `countStart` onwards with the new tail. */
+function replaceTail(body: Uint8Array, countStart: number, edit: Edit): Uint8Array<ArrayBuffer> {
+  const tail = buildTail(edit, () => decodeUtf8(body.subarray(countStart, -1)) ?? "");
   if (edit.deadLetter) {
     const tailBytes = encodeUtf8(tail);
-    const copy = new Uint8Array(start + tailBytes.length);
-    copy.set(body.subarray(0, start));
-    copy.set(tailBytes, start);
+    const copy = new Uint8Array(countStart + tailBytes.length);
+    copy.set(body.subarray(0, countStart));
+    copy.set(tailBytes, countStart);
     return copy;
   }
   // The tail is only ASCII here, so it needs no encoder. If the length is unchanged, cloning the
   // whole body and overwriting its tail is fastest.
-  const length = start + tail.length;
+  const length = countStart + tail.length;
   const copy = length === body.length ? new Uint8Array(body) : new Uint8Array(length);
-  if (length !== body.length) copy.set(body.subarray(0, start));
+  if (length !== body.length) copy.set(body.subarray(0, countStart));
   for (let offset = 0; offset < tail.length; offset++) {
-    copy[start + offset] = tail.charCodeAt(offset);
+    copy[countStart + offset] = tail.charCodeAt(offset);
   }
   return copy;
 }
@@ -194,15 +192,16 @@ function buildTail({ attempts, deadLetter }: Edit, readOldCount: () => string): 
  */
 export function editText(text: string | null, edit: Edit): string {
   if (text === null) throw invalidEnvelopeError("the body is not valid UTF-8");
-  const root = scanValidObject(text);
-  const job = lastMember(root, "job");
-  const urn = lastMember(root, "urn");
-  const attempts = lastMember(root, "attempts");
-  const deadLetter = lastMember(root, "dead_letter");
-  const hasJob = isIdentity(stringOf(text, job));
-  const hasIdentity = hasJob || isIdentity(stringOf(text, urn));
-  // If only the alias `urn` holds a valid URN, its value moves to `job`.
-  const jobFromAlias = !hasJob && hasIdentity && urn !== undefined
+  const layout = scanValidObject(text);
+  const job = lastMember(layout, "job");
+  const urn = lastMember(layout, "urn");
+  const attempts = lastMember(layout, "attempts");
+  const deadLetter = lastMember(layout, "dead_letter");
+  const hasValidJob = isIdentity(stringOf(text, job));
+  const hasValidUrn = hasValidJob || isIdentity(stringOf(text, urn));
+  // If only the alias `urn` has a valid URN, its value moves to `job`. `urn` is then removed, as it
+  // is when `job` is valid. If neither is valid, both stay as they are.
+  const jobFromAlias = !hasValidJob && hasValidUrn && urn !== undefined
     ? sliceValue(text, urn)
     : undefined;
   const newBlock = edit.deadLetter ? JSON.stringify(edit.deadLetter) : undefined;
@@ -211,12 +210,13 @@ export function editText(text: string | null, edit: Edit): string {
     ? `"attempts":${newCount}`
     : undefined;
 
-  return rebuild(text, root, {
+  return rebuildObject(text, layout, {
     first: jobFromAlias !== undefined && job === undefined ? `"job":${jobFromAlias}` : undefined,
+    // Returning null removes the member, and undefined keeps it.
     change(member) {
       switch (member.name) {
         case "urn":
-          return hasIdentity ? null : undefined;
+          return hasValidUrn ? null : undefined;
         case "timestamp":
           return null;
         case "job":
@@ -228,24 +228,25 @@ export function editText(text: string | null, edit: Edit): string {
             ? replaceValue(text, member, newCount)
             : undefined;
         case "meta":
-          return withoutForbidden(text, member);
+          return stripForbiddenMeta(text, member);
         case "dead_letter": {
           if (edit.deadLetter === null) return null;
           if (member !== deadLetter) return undefined;
-          const blockMember = replaceValue(text, member, newBlock ?? sliceValue(text, member));
-          return addedAttempts === undefined ? blockMember : `${addedAttempts},${blockMember}`;
+          const memberText = replaceValue(text, member, newBlock ?? sliceValue(text, member));
+          return addedAttempts === undefined ? memberText : `${addedAttempts},${memberText}`;
         }
       }
     },
     last: [
+      // If the body keeps its `dead_letter`, `change` has already put a new `attempts` before it.
       deadLetter === undefined || edit.deadLetter === null ? addedAttempts : undefined,
       deadLetter === undefined && newBlock !== undefined ? `"dead_letter":${newBlock}` : undefined,
     ],
   });
 }
 
-/** How to edit an object. `first` and `last` are the text of new members for its two ends. */
-interface Changes {
+/** How to edit an object. `first` and `last` are new members, as text, to prepend and append. */
+interface ObjectChanges {
   readonly first?: string | undefined;
   /** Returns a member's new text, null to remove the member, or undefined to leave it unchanged. */
   change(member: Member): string | null | undefined;
@@ -253,7 +254,7 @@ interface Changes {
 }
 
 /** Reassembles an object. Each run of consecutive unchanged members is copied as one slice. */
-function rebuild(text: string, span: ObjectSpan, changes: Changes): string {
+function rebuildObject(text: string, span: ObjectSpan, changes: ObjectChanges): string {
   const parts: string[] = [];
   if (changes.first !== undefined) parts.push(changes.first);
   // Where the current run begins: as an index among the members, and as a position in `text`.
@@ -279,12 +280,12 @@ function findFirstMemberStart(text: string, span: ObjectSpan): number {
 }
 
 /** Returns the `meta` member without its forbidden fields, or undefined if it has none. */
-function withoutForbidden(text: string, meta: Member): string | undefined {
+function stripForbiddenMeta(text: string, meta: Member): string | undefined {
   const span = metaSpan(text, meta);
   if (!span?.members.some((member) => FORBIDDEN_META.includes(member.name))) return undefined;
   const change = (member: Member): null | undefined =>
     FORBIDDEN_META.includes(member.name) ? null : undefined;
-  return replaceValue(text, meta, rebuild(text, span, { change }));
+  return replaceValue(text, meta, rebuildObject(text, span, { change }));
 }
 
 /** Returns a member's text, including its key, with a new value. */
@@ -298,16 +299,16 @@ function sliceValue(text: string, member: Member): string {
 
 /** Locates a body's fields, and throws unless the body is a single valid JSON object. */
 function scanValidObject(text: string): ObjectSpan {
-  let rootOrCause: string | ObjectSpan = layoutOf(text);
-  if (typeof rootOrCause !== "string") {
+  let layoutOrCause: string | ObjectSpan = layoutOf(text);
+  if (typeof layoutOrCause !== "string") {
     try {
       JSON.parse(text);
-      return rootOrCause;
+      return layoutOrCause;
     } catch {
-      rootOrCause = "the body is no valid JSON";
+      layoutOrCause = "the body is no valid JSON";
     }
   }
-  throw invalidEnvelopeError(rootOrCause);
+  throw invalidEnvelopeError(layoutOrCause);
 }
 
 function invalidEnvelopeError(cause: string): BabelQueueError {

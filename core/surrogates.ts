@@ -5,7 +5,7 @@
  * @module
  */
 
-const SURROGATE_ESCAPE = /\\u[dD][89a-fA-F]/;
+const ANY_SURROGATE_ESCAPE = /\\u[dD][89a-fA-F]/;
 const HIGH_SURROGATE = /^\\u[dD][89abAB]/;
 const LOW_SURROGATE = /^\\u[dD][c-fC-F]/;
 
@@ -16,12 +16,13 @@ const LOW_SURROGATE = /^\\u[dD][c-fC-F]/;
  * overflow the stack on a long string, and take quadratic time on an unterminated one.
  */
 export function splitsPair(text: string): boolean {
-  if (!text.includes("\\") || !SURROGATE_ESCAPE.test(text)) return false;
+  if (!text.includes("\\") || !ANY_SURROGATE_ESCAPE.test(text)) return false;
   for (let index = text.indexOf("\\"); index >= 0; index = text.indexOf("\\", index)) {
-    const escape = text.slice(index, index + 12);
-    if (LOW_SURROGATE.test(escape)) return true;
-    const isHigh = HIGH_SURROGATE.test(escape);
-    if (isHigh && !LOW_SURROGATE.test(escape.slice(6))) return true;
+    // One `\uXXXX` escape has 6 characters, so a pair has 12.
+    const possiblePair = text.slice(index, index + 12);
+    if (LOW_SURROGATE.test(possiblePair)) return true;
+    const isHigh = HIGH_SURROGATE.test(possiblePair);
+    if (isHigh && !LOW_SURROGATE.test(possiblePair.slice(6))) return true;
     // Skip the whole pair, or else the escaped character, which may itself be a backslash.
     index += isHigh ? 12 : 2;
   }

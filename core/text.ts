@@ -1,5 +1,5 @@
 /**
- * Encodes and decodes UTF-8.
+ * Encodes and decodes UTF-8. The decoders keep a byte order mark, which is what `ignoreBOM` means.
  *
  * @module
  */
@@ -26,7 +26,7 @@ export function decodeWindow(bytes: Uint8Array): string {
   return lenientDecoder.decode(bytes);
 }
 
-/** Encodes a string as UTF-8. */
+/** Encodes a string as UTF-8. A lone surrogate becomes U+FFFD. */
 export function encodeUtf8(text: string): Uint8Array<ArrayBuffer> {
   return encoder.encode(text);
 }

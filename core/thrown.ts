@@ -35,21 +35,22 @@ export function codeOf(thrown: unknown): unknown {
  * @internal Exported for the packages of this library.
  */
 export function messageOf(thrown: unknown): string {
-  return directMessageOf(thrown) || describeConnectErrors(thrown);
+  return readMessage(thrown) || describeConnectErrors(thrown);
 }
 
 /**
- * When a host name has several addresses and none accepts the connection, the result is an
- * `AggregateError` with an empty message. This joins the messages of its `connect` errors. Other
- * inner errors are left out, because they may contain secrets.
+ * Describes a failure to connect to a host name that has several addresses, which is reported as an
+ * `AggregateError` with an empty message. Joins the messages of the inner `connect` errors, and
+ * leaves out any others because they may contain secrets.
  */
 function describeConnectErrors(thrown: unknown): string {
   const isConnectError = (inner: unknown): boolean =>
     orUndefined(() => (inner as { syscall?: unknown }).syscall) === "connect";
-  return (partsOf(thrown) ?? []).filter(isConnectError).map(directMessageOf).join("; ");
+  return (partsOf(thrown) ?? []).filter(isConnectError).map(readMessage).join("; ");
 }
 
-function directMessageOf(thrown: unknown): string {
+/** Returns a value's `message`, or else the value as a string. Ignores any inner errors. */
+function readMessage(thrown: unknown): string {
   const message = orUndefined(() => (thrown as { message?: unknown }).message);
   if (isObjectOrFunction(thrown) && typeof message === "string") return message;
   return orUndefined(() => String(thrown)) ??
@@ -71,15 +72,15 @@ function isObjectOrFunction(value: unknown): value is object {
 }
 
 /** Runs untrusted code, such as a getter, `toString` or a proxy. Returns undefined if it throws. */
-export function orUndefined<T>(read: () => T): T | undefined {
+export function orUndefined<T>(untrustedCall: () => T): T | undefined {
   try {
-    return read();
+    return untrustedCall();
   } catch {
     return undefined;
   }
 }
 
-/** Maximum total length of the frames of a stack trace, in characters. */
+/** Maximum total length of the `at …` lines (frames) of a stack trace, in characters. */
 const MAX_FRAMES_LENGTH = 4_000;
 
 /**
@@ -87,7 +88,7 @@ const MAX_FRAMES_LENGTH = 4_000;
  * the trace is left out, because it repeats the message.
  */
 export function framesOf(error: unknown): string {
-  const stack = orUndefined(() => (error as Error).stack!.replace(directMessageOf(error), "")) ??
+  const stack = orUndefined(() => (error as Error).stack!.replace(readMessage(error), "")) ??
     "";
   return shortened((stack.match(/\n[ \t]+at .*/g) ?? []).join(""), MAX_FRAMES_LENGTH)
     .toWellFormed();
@@ -109,7 +110,7 @@ const MAX_CAUSES = 8;
 /** Maximum length of the description of each cause, in characters. */
 export const MAX_CAUSE_LENGTH = 500;
 
-/** Returns the first inner errors of an `AggregateError`, or undefined for any other value. */
+/** Returns up to `MAX_CAUSES` inner errors of an `AggregateError`, and otherwise undefined. */
 export function partsOf(error: unknown): unknown[] | undefined {
   return orUndefined(() =>
     error instanceof AggregateError ? Array.from(error.errors.slice(0, MAX_CAUSES)) : undefined
@@ -122,20 +123,22 @@ export function partsOf(error: unknown): unknown[] | undefined {
  */
 export function causesOf(error: unknown, format: (text: string) => string = String): string {
   const visited = new Set([error]);
-  let text = "";
+  let lines = "";
   // Iterating a `Set` also visits entries that are added meanwhile, so this walks breadth first.
   for (const parent of visited) {
     for (const cause of [orUndefined(() => (parent as Error).cause), ...partsOf(parent) ?? []]) {
       if (cause === undefined || cause === null || visited.has(cause)) continue;
-      if (visited.size > MAX_CAUSES) return `${text}\n    Caused by: more errors`;
+      if (visited.size > MAX_CAUSES) return `${lines}\n    Caused by: more errors`;
       visited.add(cause);
-      const line = isA(cause, Error)
-        ? `${typeNameOf(cause)}: ${directMessageOf(cause)}`
+      const description = isA(cause, Error)
+        ? `${typeNameOf(cause)}: ${readMessage(cause)}`
         : describeNonError(cause);
-      text += `\n    Caused by: ${format(shortened(line, MAX_CAUSE_LENGTH).toWellFormed())}`;
+      lines += `\n    Caused by: ${
+        format(shortened(description, MAX_CAUSE_LENGTH).toWellFormed())
+      }`;
     }
   }
-  return text;
+  return lines;
 }
 
 /**
@@ -153,7 +156,7 @@ function describeNonError(value: unknown): string {
  * as `[object Object]`, so its `code` and `status` are shown instead.
  */
 export function failureTextOf(thrown: unknown): string {
-  const message = directMessageOf(thrown);
+  const message = readMessage(thrown);
   return /^\[object \w+\]$/.test(message) && !isA(thrown, Error)
     ? describeNonError(thrown)
     : message;

@@ -3,7 +3,7 @@
  * two compute their fields on demand:
  *
  * - `CanonicalValidation`, for an envelope that is laid out exactly as the encoder writes it.
- * - `PlainValidation`, for a compact envelope that the patterns of `plain_members.ts` match.
+ * - `PlainValidation`, for a _plain_ envelope: compact JSON that `plain_members.ts` can match.
  * - `FullValidation`, for every other body, including invalid ones.
  *
  * @module
@@ -22,7 +22,8 @@ import { textOf } from "./text.ts";
 export interface Validation {
   /**
    * `ok` for a valid envelope. `no_identity` if its only fault is that neither `job` nor `urn` is a
-   * non-blank string. `poison` if it breaks any other rule. A worker treats both failures alike.
+   * non-blank string. `poison` if it is malformed in another way. A worker treats both failures
+   * alike. `missing` and `versionSupported` are separate checks, which do not affect the status.
    */
   readonly status: "ok" | "no_identity" | "poison";
   /** Why the status is not `ok`; empty if it is. It never quotes the body. */
@@ -41,7 +42,7 @@ export interface Validation {
   /** False when `meta.schema_version` is present and is not 1. */
   // Contract: C47.
   readonly versionSupported: boolean;
-  /** True when `data` contains integers beyond 2^53. */
+  /** True when `data` contains integers beyond 2^53, which a `number` may not represent exactly. */
   readonly inexactIntegers: boolean;
   /** Warnings about fields that were removed or ignored. */
   readonly warnings: readonly EnvelopeWarning[];
@@ -61,12 +62,13 @@ const EMPTY_LIST: readonly never[] = /* @__PURE__ */ Object.freeze([]);
 
 /** A validation with the extra fields that only the library itself uses. */
 export interface DetailedValidation extends Validation {
+  /** The fields that are needed to route the message, such as its URN. */
   readonly route: RoutingFields;
   /** True when the body is a JSON object, even if it is not a valid envelope. */
   readonly readable: boolean;
 }
 
-/** The constant results for an envelope that pattern matching has proved valid and complete. */
+/** The fields that are the same for every envelope that has been proved valid and complete. */
 abstract class CompleteValidation {
   get status(): "ok" {
     return "ok";
@@ -93,7 +95,7 @@ abstract class CompleteValidation {
   }
 }
 
-/** The result for a canonical envelope. Every field but `data` is read from its `Frame`. */
+/** The result for a canonical envelope. The text around `data`, its `Frame`, supplies the rest. */
 export class CanonicalValidation extends CompleteValidation implements DetailedValidation {
   readonly data: JsonObject;
   readonly route: Frame;
@@ -177,14 +179,15 @@ export class PlainValidation extends CompleteValidation implements DetailedValid
   }
 
   envelope(): IncomingEnvelope {
+    // `around` is the envelope's text with `null` in place of `data`.
     return this.#envelope ??= Object.assign(JSON.parse(this.route.around), { data: this.data });
   }
 }
 
-/** The input from which a {@linkcode FullValidation} is built. */
 export interface FullValidationInput {
   readonly status: "ok" | "no_identity" | "poison";
   readonly cause: string;
+  /** The parsed body, before `urn` is renamed and forbidden fields are removed. */
   readonly parsed: IncomingEnvelope;
   readonly route: RoutingFields;
   /** The JSON text of `data`; empty if there is none. */

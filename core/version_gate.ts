@@ -36,8 +36,8 @@ export function versionGate(slot: unknown): "pass" | "gated" {
 }
 
 /**
- * Returns the reserved route under which a gated message is reported. The route ends with the
- * percent-encoded version, and is never sent to a broker. Contract: C79, C80.
+ * Returns the reserved name under which a gated message is reported, as its `route`. The name ends
+ * with the percent-encoded version, and is never sent to a broker. Contract: C79, C80.
  */
 export function gatedRoute(slot: unknown): string {
   const version = encodeURIComponent(stringifySafely(slot).toWellFormed());

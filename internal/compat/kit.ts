@@ -86,7 +86,7 @@ export function artemisCounting(deliveryCount: unknown): Counting {
   return nativeCounting(deliveryCount, 0);
 }
 
-/** A header that is longer than this is not treated as a count. */
+/** A binary header that is longer than this is not decoded, and so is not read as a count. */
 const MAX_HEADER_BYTES = 64;
 
 /**
@@ -95,9 +95,9 @@ const MAX_HEADER_BYTES = 64;
  * @deprecated Use `{ replaces: readCount(text) }`, or `{}` where the count is null.
  */
 export function kafkaCounting(header: unknown): Counting {
-  const isShortBytes = isBytes(header) && header.length <= MAX_HEADER_BYTES;
-  const replaces = readCount(isShortBytes ? String.fromCharCode(...header) : header);
-  return replaces === null ? {} : { replaces };
+  const isShortBinaryHeader = isBytes(header) && header.length <= MAX_HEADER_BYTES;
+  const count = readCount(isShortBinaryHeader ? String.fromCharCode(...header) : header);
+  return count === null ? {} : { replaces: count };
 }
 
 /**
@@ -145,11 +145,11 @@ export function decide(
   options: DecideOptions,
 ): Decision {
   const { maxHoldMs, ...backoff } = options.retry;
-  const { settlement, localDelayMs, ...rest } = currentDecide(
+  const { settlement, localDelayMs, ...otherFields } = currentDecide(
     outcome.kind === "unknownUrn" ? { ...outcome, kind: "unknown_urn" } : outcome,
     subject,
     currentPolicy(policy),
     { ...options, retry: { ...backoff, maxLocalDelayMs: maxHoldMs } },
   );
-  return { verdict: settlement, holdMs: localDelayMs, ...rest };
+  return { verdict: settlement, holdMs: localDelayMs, ...otherFields };
 }

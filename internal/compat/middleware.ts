@@ -22,8 +22,9 @@ export function warningOfData(
   emit: (event: BabelQueueEvent) => void,
 ): Middleware {
   let hasWarned = false;
-  const subject = name ? `the middleware '${name}'` : "a middleware";
-  const message = `${subject} passes a value to next(), which replaces the handler's data: write ` +
+  const middlewareLabel = name ? `the middleware '${name}'` : "a middleware";
+  const message =
+    `${middlewareLabel} passes a value to next(), which replaces the handler's data: write ` +
     ".then(() => next()) if that is an accident, or use({ name, handle }) if it is not";
   return (ctx, next) =>
     middleware(ctx, (...args) => {

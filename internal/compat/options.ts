@@ -67,14 +67,19 @@ export function splitOptions<Options extends { readonly deadLetter?: unknown }>(
   options: Options,
 ): [current: Options, resolved: DeprecatedOptions] {
   const deprecated: Record<string, unknown> = {};
-  const extract = (name: string, value: unknown): object => {
+  const validateAndExtract = (name: string, value: unknown): object => {
+    // Only `deadLetterQueue` may be null. Any other value must pass the check for a queue name.
     if (value !== null || name !== "deadLetterQueue") plainName(name, value);
     if (typeof (options.deadLetter ?? false) !== "boolean") refuseTogether(name, "deadLetter");
     deprecated[name] = value;
+    // Returning no replacement makes `respellOptions` simply remove the option.
     return {};
   };
   return [
-    respellOptions(options, { deadLetterQueue: extract, deadLetterSuffix: extract }),
+    respellOptions(options, {
+      deadLetterQueue: validateAndExtract,
+      deadLetterSuffix: validateAndExtract,
+    }),
     deprecated,
   ];
 }

@@ -60,8 +60,8 @@ export function currentPolicy(policy: old.SettlementPolicy): SettlementPolicy {
 
 /**
  * Returns true if a subscription has the deprecated form. A user's proxy around one of this
- * library's subscriptions has the properties of both forms, so its `settle` decides: the deprecated
- * method takes two parameters.
+ * library's subscriptions has the properties of both forms. In that case, check how many parameters
+ * `settle` declares: the deprecated method has two.
  */
 function hasDeprecatedForm(
   subscription: old.Subscription | Subscription,
@@ -93,15 +93,17 @@ function adaptSubscription(deprecated: old.Subscription): Subscription {
  * @internal Exported for the packages of this library.
  */
 export function withDeprecatedCalls<T extends Transport>(transport: T): T {
-  const subscribe = transport.subscribe.bind(transport);
+  const originalSubscribe = transport.subscribe.bind(transport);
   transport.subscribe = async (queue, options) => {
-    // `intake` and `receiving` are normally the same signal. A wrapper may replace the one that it
-    // knows and pass the other through, so stop receiving when either aborts.
+    // `intake` and `receiving` are normally the same signal. A user's wrapper may replace one and
+    // pass the other through unchanged, so stop receiving when either aborts.
     const { intake, receiving = intake! } = options;
     const stopSignal = (intake ?? receiving) === receiving
       ? receiving
       : firstOf([intake, receiving]).signal;
-    return addDeprecatedMembers(await subscribe(queue, { ...options, receiving: stopSignal }));
+    return addDeprecatedMembers(
+      await originalSubscribe(queue, { ...options, receiving: stopSignal }),
+    );
   };
   return transport;
 }
@@ -109,6 +111,7 @@ export function withDeprecatedCalls<T extends Transport>(transport: T): T {
 /** Adds `lanes` to a subscription, and lets its `settle` take a batch or a single delivery. */
 function addDeprecatedMembers(subscription: Subscription): Subscription {
   const settleBatch = subscription.settle.bind(subscription);
+  // The rest parameter keeps `settle.length` at 0, so `hasDeprecatedForm` sees the current form.
   const settleBatchOrOne = (...args: [readonly SettleEntry[]] | [Delivery, Settlement]): unknown =>
     Array.isArray(args[0])
       ? settleBatch(args[0])

@@ -46,7 +46,7 @@ export type RetryDelay = CurrentRetryDelay | { readonly kind: "held" };
  */
 export interface SettlementPolicy
   extends Omit<CurrentSettlementPolicy, "retryDelay" | "writeFailed" | "brokerCount"> {
-  /** How the transport delays a retry or a release. */
+  /** How the transport delays a retry or a release. `held` means that the worker does the wait. */
   readonly retryDelay: RetryDelay;
   /**
    * What to do if a write that must precede the acknowledgement fails. `holdMs` is the deprecated
@@ -92,7 +92,7 @@ export interface TransportContext extends CurrentTransportContext {
  * @internal
  */
 export interface SubscribeOptions extends CurrentSubscribeOptions {
-  /** The same signal as `receiving`. */
+  /** Aborts when the subscription should stop receiving. It is the same signal as `receiving`. */
   readonly intake: AbortSignal;
 }
 

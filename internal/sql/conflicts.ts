@@ -14,10 +14,10 @@ import type { SqlRunner } from "./executor.ts";
 import { passingOn, warnIfReadOnly } from "./failover.ts";
 
 const CONFLICT_CODES: ReadonlySet<unknown> = new Set([
-  "40001",
-  "40P01",
+  "40001", // The SQLSTATE of a serialization failure
+  "40P01", // PostgreSQL's SQLSTATE for a deadlock
   "ER_LOCK_DEADLOCK",
-  "ER_CHECKREAD",
+  "ER_CHECKREAD", // MySQL and MariaDB: the row has changed since it was last read
   "P2034", // Prisma's code for a write conflict or a deadlock
 ]);
 
@@ -33,22 +33,22 @@ const MAX_PAUSE_MS = 50;
 export function isConflict(error: unknown): boolean {
   // This library's own errors already determine how they are handled, whatever their cause was.
   if (error instanceof BabelQueueError) return false;
-  return candidateCodesOf(error).some((code) => CONFLICT_CODES.has(code));
+  return listPossibleCodes(error).some((code) => CONFLICT_CODES.has(code));
 }
 
-/** Returns the candidates for the database's error code, which clients keep in different places. */
-function candidateCodesOf(error: unknown): unknown[] {
+/** Lists the values that may be the database's error code. Clients keep it in different places. */
+function listPossibleCodes(error: unknown): unknown[] {
   // Drizzle keeps the database's error in `cause`, and Sequelize in `original`.
-  const inner = orUndefined(() => Object(error).cause ?? Object(error).original);
-  return [sqlCodeOf(error), sqlCodeOf(inner), orUndefined(() => sqlStateOfPrismaError(error))];
+  const wrappedError = orUndefined(() => Object(error).cause ?? Object(error).original);
+  return [sqlCodeOf(error), sqlCodeOf(wrappedError), orUndefined(() => readPrismaSqlState(error))];
 }
 
 /**
- * Prisma uses `P2034` only for the queries of a model. A failed raw statement always has the code
- * `P2010`, with the database's error in `meta`. A failed commit throws the error of Prisma's driver
- * adapter, which has no `code`.
+ * Returns the SQLSTATE of a Prisma error. Prisma reports a conflict as `P2034` only for the queries
+ * of a model. A failed raw statement always has the code `P2010`, with the database's error in
+ * `meta`. A failed commit throws the error of Prisma's driver adapter, which has no `code`.
  */
-function sqlStateOfPrismaError(error: unknown): unknown {
+function readPrismaSqlState(error: unknown): unknown {
   const { code, meta, cause } = Object(error);
   if (code !== "P2010") return cause?.originalCode;
   // Without a driver adapter, Prisma's own engine puts the SQLSTATE in `meta.code`.
@@ -74,8 +74,8 @@ export async function againAfterConflict<T>(run: () => Promise<T>): Promise<T> {
  * Retries a single statement after a conflict.
  *
  * If the statement is part of the caller's transaction, the conflict has aborted that transaction,
- * and PostgreSQL rejects the retry. This then throws the conflict instead of the rejection, so that
- * the caller knows to retry the whole transaction.
+ * and PostgreSQL rejects the retry. The original conflict is thrown instead of that rejection, so
+ * that the caller knows to retry the whole transaction.
  */
 async function retryStatement<T>(run: () => Promise<T>): Promise<T> {
   let lastConflict: unknown;
@@ -87,7 +87,7 @@ async function retryStatement<T>(run: () => Promise<T>): Promise<T> {
   try {
     return await againAfterConflict(tryOnce);
   } catch (error) {
-    throw candidateCodesOf(error).includes(IN_FAILED_TRANSACTION) ? lastConflict ?? error : error;
+    throw listPossibleCodes(error).includes(IN_FAILED_TRANSACTION) ? lastConflict ?? error : error;
   }
 }
 

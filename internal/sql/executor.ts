@@ -32,15 +32,15 @@ export interface SqlRunner {
    *
    * @param sql The statement, with `?` for each value; a `?` inside quotes or a comment is not a
    *   placeholder.
-   * @param values The values, in order.
-   * @returns The rows.
+   * @param values One value per placeholder, in order.
+   * @returns The rows, each keyed by column name.
    */
   query(sql: string, values?: readonly SqlValue[]): Promise<readonly SqlRow[]>;
   /**
    * Runs a statement that changes rows.
    *
    * @param sql The statement, with `?` for each value.
-   * @param values The values, in order.
+   * @param values One value per placeholder, in order.
    * @returns The number of changed rows. For an upsert on MySQL, the server's own counting applies.
    */
   execute(sql: string, values?: readonly SqlValue[]): Promise<number>;
@@ -92,18 +92,19 @@ export interface SqlExecutor<Client = unknown> extends SqlRunner {
   ): Promise<T>;
 }
 
-const plainClientChecks: WeakMap<SqlRunner, () => boolean> = new WeakMap();
+/** For each executor that this library created, a test that its client is still unmodified. */
+const unmodifiedClientChecks: WeakMap<SqlRunner, () => boolean> = new WeakMap();
 
 /**
  * Registers an executor that this library created, for {@linkcode hasOneDatabase}, and returns it.
  *
- * @param isClientPlain Returns true as long as the executor's client is not wrapped or modified.
+ * @param isClientUnmodified Returns true while the executor's client is not wrapped or modified.
  */
 export function builtIn<Client>(
-  isClientPlain: () => boolean,
+  isClientUnmodified: () => boolean,
   executor: SqlExecutor<Client>,
 ): SqlExecutor<Client> {
-  plainClientChecks.set(executor, isClientPlain);
+  unmodifiedClientChecks.set(executor, isClientUnmodified);
   return executor;
 }
 
@@ -112,7 +113,7 @@ export function builtIn<Client>(
  * wrote or wrapped the executor or its client, each call may be routed to a different database.
  */
 export function hasOneDatabase(executor: SqlRunner): boolean {
-  return plainClientChecks.get(executor)?.() ?? false;
+  return unmodifiedClientChecks.get(executor)?.() ?? false;
 }
 
 /**
@@ -152,12 +153,12 @@ export function refuseTransaction(action: string, reason: string): never {
  */
 export function checkTableName(name: unknown): asserts name is string {
   if (typeof name === "string" && /^[A-Za-z_][A-Za-z0-9_]{0,62}$/.test(name)) return;
-  const mistake = typeof name === "string" ? slipOf(name) : undefined;
+  const strayCharacterHint = typeof name === "string" ? slipOf(name) : undefined;
   const redactedName = withoutSecrets(String(name));
   throw new BabelQueueError(
     "invalid_option",
     `Cannot use table ${typeof name === "string" ? `'${visible(redactedName)}'` : redactedName}: ` +
-      (mistake === undefined ? "" : `it ${mistake}; `) +
+      (strayCharacterHint === undefined ? "" : `it ${strayCharacterHint}; `) +
       "the name must be 1 to 63 letters, digits or '_' and not begin with a digit",
   );
 }
@@ -177,7 +178,7 @@ export async function rollBackQuietly(rollback: () => unknown): Promise<boolean>
   }
 }
 
-/** Higher than any migration's number of statements, because each try can lose one race. */
+/** Exceeds the number of statements in any migration, because each one may lose a race once. */
 const MAX_MIGRATION_TRIES = 20;
 
 /**

@@ -1,8 +1,8 @@
 /**
  * Moves a connection pool to the new primary after a database failover.
  *
- * The database's address leads to the new primary by then, but open connections stay on the old
- * server, which is now read-only. So when a write is rejected for that reason, the executor
+ * After a failover, the database's address points to the new primary, but open connections stay on
+ * the old server, which is now read-only. When a write is rejected for that reason, the executor
  * _renews_ the pool: it closes connections, and the pool opens new ones. If a client cannot be
  * renewed, the user gets a warning instead.
  *
@@ -23,10 +23,11 @@ const RENEWAL_INTERVAL_MS = 1_000;
 /** Closes a pool's idle connections, and returns the number of busy ones that it left open. */
 export type RenewPool = () => number;
 
-/** Each pool's last renewal. `left` is how many more times `mustDrop` may return true. */
+// Each pool's last renewal. `left` starts at the number of busy connections that the renewal left
+// open. At most that many are closed later, when their transactions fail with a read-only error.
 const lastRenewals: WeakMap<object, { readonly atMs: number; left: number }> = new WeakMap();
 /** The errors that need no further warning, and the clients that have already had their warning. */
-const alreadyHandled: WeakSet<object> = new WeakSet();
+const exemptFromWarning: WeakSet<object> = new WeakSet();
 
 /**
  * Renews a pool if `error` shows that the server is read-only. Without the renewal, each idle
@@ -34,15 +35,15 @@ const alreadyHandled: WeakSet<object> = new WeakSet();
  */
 export function renewIfReadOnly(pool: object, error: unknown, renew: RenewPool): void {
   if (!isReadOnly(error)) return;
-  alreadyHandled.add(error as object);
-  const atMs = systemClock.elapsed();
-  if (atMs - (lastRenewals.get(pool)?.atMs ?? -Infinity) < RENEWAL_INTERVAL_MS) return;
-  lastRenewals.set(pool, { atMs, left: renew() });
+  exemptFromWarning.add(error as object);
+  const nowMs = systemClock.elapsed();
+  if (nowMs - (lastRenewals.get(pool)?.atMs ?? -Infinity) < RENEWAL_INTERVAL_MS) return;
+  lastRenewals.set(pool, { atMs: nowMs, left: renew() });
 }
 
 /**
  * Renews the pool like {@linkcode renewIfReadOnly}, after a failed transaction. Returns true if the
- * caller must also close the transaction's connection, which then counts against `left`.
+ * caller must also close the transaction's connection. Each read-only error decrements `left`.
  */
 export function mustDrop(pool: object, error: unknown, renew: RenewPool): boolean {
   renewIfReadOnly(pool, error, renew);
@@ -51,11 +52,11 @@ export function mustDrop(pool: object, error: unknown, renew: RenewPool): boolea
 
 /** Warns, once per client, about a read-only error that `renewIfReadOnly` has not handled. */
 export function warnIfReadOnly(client: object, error: unknown): void {
-  if (!isReadOnly(error) || alreadyHandled.has(error as object)) return;
-  if (!alreadyHandled.has(client)) {
+  if (!isReadOnly(error) || exemptFromWarning.has(error as object)) return;
+  if (!exemptFromWarning.has(client)) {
     console.warn(`BabelQueue: a write was refused: ${FAILOVER_ADVICE}`);
   }
-  alreadyHandled.add(client).add(error as object);
+  exemptFromWarning.add(client).add(error as object);
 }
 
 /** Creates a `catch` handler that passes the error to `observe` and then rethrows it. */

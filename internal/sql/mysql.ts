@@ -66,16 +66,17 @@ export function mysqlExecutor<Connection extends MysqlPooled>(
   if (usesCallbackApi(pool) || typeof pool?.getConnection !== "function") {
     refuseClient("pool of 'mysql2/promise'", "pass the result of createPool()");
   }
-  const isPlain = (): boolean => isPlainClient(pool, MYSQL_POOL) && !routesOnAcquire(pool);
-  return builtIn(isPlain, {
+  const isPoolUnwrapped = (): boolean => isPlainClient(pool, MYSQL_POOL) && !routesOnAcquire(pool);
+  return builtIn(isPoolUnwrapped, {
     ...mysqlRunner(pool),
     async transaction(work, { signal, idleTimeoutMs = 0 } = {}) {
       const client = await pool.getConnection();
-      // A deadlock rolls the transaction back, so the server would autocommit later statements.
+      // MySQL rolls back on a deadlock and would autocommit later statements, so the scope ends.
       const scope = new TransactionScope(signal, (error) => codeOf(error) === "ER_LOCK_DEADLOCK");
       let [mustClose, hasIdleTimeout] = [false, false];
       try {
         if (idleTimeoutMs > 0) {
+          // `wait_timeout` is how many seconds the session may be idle. Save it, and only lower it.
           const timeoutSql = `CAST(LEAST(@@wait_timeout, ${
             Math.ceil(idleTimeoutMs / 1_000)
           }) AS SIGNED)`;
@@ -106,8 +107,8 @@ export function mysqlExecutor<Connection extends MysqlPooled>(
 /**
  * Creates a runner from a `mysql2/promise` connection on which you have begun a transaction.
  *
- * @param client The connection.
- * @returns The runner.
+ * @param client The connection. You remain responsible for its commit or rollback.
+ * @returns A runner whose statements join your transaction.
  * @throws {BabelQueueError} `invalid_option` for a connection of the callback API of `mysql2`.
  */
 export function mysqlRunner(client: MysqlConnection): SqlRunner {
@@ -116,7 +117,7 @@ export function mysqlRunner(client: MysqlConnection): SqlRunner {
   }
   // Values always go in a prepared statement, because the safety of client-side escaping depends
   // on the server's SQL mode.
-  const run = async (
+  const runStatement = async (
     sql: string,
     values: readonly SqlValue[],
   ): Promise<readonly [unknown, unknown]> => {
@@ -124,6 +125,7 @@ export function mysqlRunner(client: MysqlConnection): SqlRunner {
       if (values.length === 0) return await client.query(sql);
       return await client.execute(sql, values.map(toMysqlValue) as never[]);
     } catch (error) {
+      // Only a pool can replace connections that a failover has left on a read-only server.
       if ("getConnection" in client) {
         renewIfReadOnly(client, error, () => closeIdleConnections(client as MysqlPool));
       }
@@ -132,25 +134,25 @@ export function mysqlRunner(client: MysqlConnection): SqlRunner {
   };
   return {
     dialect: "mysql",
-    query: async (sql, values = []) => mysqlRows(await run(sql, values)),
+    query: async (sql, values = []) => mysqlRows(await runStatement(sql, values)),
     execute: async (sql, values = []) => {
-      const result = (await run(sql, values))[0] as { readonly affectedRows?: number };
+      const result = (await runStatement(sql, values))[0] as { readonly affectedRows?: number };
       return result.affectedRows ?? 0;
     },
   };
 }
 
 /**
- * Closes the pool's idle connections, and returns how many are in use (at least 1). It reads
- * private fields, because the pool has no public counts.
+ * Closes the pool's idle connections after a failover, and returns how many connections are in use
+ * (at least 1). It reads private fields, because the pool has no public counts.
  */
 function closeIdleConnections(pool: MysqlPool): number {
   const { _freeConnections: idle = [], _allConnections: all = [] } = Object(Object(pool).pool);
-  const inUse = all.length - idle.length;
+  const busyCount = all.length - idle.length;
   for (let remaining = idle.length; remaining > 0; remaining--) {
     pool.getConnection().then((client) => client.destroy()).catch(() => {});
   }
-  return Math.max(1, inUse);
+  return Math.max(1, busyCount);
 }
 
 /** Detects the callback API of `mysql2`, which would crash the process if given no callback. */

@@ -55,14 +55,14 @@ export async function storeRows(
         "statement, which only a rollback undoes",
     );
   }
-  const clientNames = Object.keys(rows[0] ?? {});
-  const snakeNames = clientNames.map(snakeCase);
-  if (snakeNames.every((name, index) => name === clientNames[index])) return rows;
+  const returnedNames = Object.keys(rows[0] ?? {});
+  const snakeNames = returnedNames.map(toSnakeCase);
+  if (snakeNames.every((name, index) => name === returnedNames[index])) return rows;
   return rows.map((row) =>
-    Object.fromEntries(snakeNames.map((name, index) => [name, row[clientNames[index]!]]))
+    Object.fromEntries(snakeNames.map((name, index) => [name, row[returnedNames[index]!]]))
   );
 }
 
-function snakeCase(name: string): string {
+function toSnakeCase(name: string): string {
   return name.replace(/(?<=[a-z])(?=[A-Z])|-/g, "_").toLowerCase();
 }

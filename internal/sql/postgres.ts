@@ -84,13 +84,13 @@ export function postgresExecutor<Client extends PostgresClient>(
         (callback: (tx: PostgresConnection) => Promise<void>) =>
           hasUnsafeBegin(client) ? beginOnHeld(client, callback) : client.begin(callback),
         (tx) =>
-          scope.run(postgresRunner(tx), tx as PostgresTransaction<Client>, async (scoped) => {
-            // Unless a pooler is likely, pipeline the SET with the work's first statement. An error
-            // from the SET can be ignored, because the work's statement then fails too.
-            const settingTimeout = idleTimeoutMs &&
-              scoped.execute(idleTimeoutSql(idleTimeoutMs)).catch(() => {});
-            if (mayHavePooler(client)) await settingTimeout;
-            return await work(scoped);
+          scope.run(postgresRunner(tx), tx as PostgresTransaction<Client>, async (scopedTx) => {
+            // Pipeline the SET with the work's first statement, unless the client may be behind a
+            // pooler such as PgBouncer. Ignore the SET's error: that statement then fails too.
+            const timeoutStatement = idleTimeoutMs &&
+              scopedTx.execute(idleTimeoutSql(idleTimeoutMs)).catch(() => {});
+            if (mayHavePooler(client)) await timeoutStatement;
+            return await work(scopedTx);
           }),
         Boolean(idleTimeoutMs),
       ).catch(passingOn((error) => reconnectIfReadOnly(client, error)));
@@ -107,7 +107,7 @@ function reconnectIfReadOnly(client: object, error: unknown): void {
   if (!isPostgres4(client)) return warnIfReadOnly(client, error);
   renewIfReadOnly(client, error, () => {
     (client as { close(): Promise<unknown> }).close().catch(() => {});
-    return 0;
+    return 0; // The number of busy connections that stay open.
   });
 }
 
@@ -115,28 +115,28 @@ function reconnectIfReadOnly(client: object, error: unknown): void {
  * Creates a runner from a `postgres` transaction that you have begun.
  *
  * @param tx The transaction that `sql.begin` passes to its callback, or a client.
- * @returns The runner.
+ * @returns A runner whose statements join your transaction.
  */
 export function postgresRunner(tx: PostgresConnection): SqlRunner {
   warnOfShortPipeline(tx);
-  const handleFailure = passingOn((error) => {
-    // Only for a whole client. A transaction has `savepoint`, and cannot reconnect.
+  const reconnectAndRethrow = passingOn((error) => {
+    // `tx` may also be a whole client. Only a client can reconnect, and it has no `savepoint`.
     if ("begin" in tx && !("savepoint" in tx)) reconnectIfReadOnly(tx, error);
   });
   // Preparing saves a round trip and a query plan (bench/outbox/outbox.bench.ts). If the client has
   // `prepare: false`, that setting takes precedence.
-  const run = (sql: string, values: readonly unknown[]): Promise<PostgresRows> =>
+  const runStatement = (sql: string, values: readonly unknown[]): Promise<PostgresRows> =>
     unpipelined(
       tx,
       async (connection) =>
         checkExecuted(
           await connection.unsafe(numbered(sql), values as never[], { prepare: values.length > 0 }),
         ),
-    ).catch(handleFailure);
+    ).catch(reconnectAndRethrow);
   return {
     dialect: "postgres",
-    query: async (sql, values = []) => Array.from(await run(sql, values)) as SqlRow[],
-    execute: async (sql, values = []) => (await run(sql, values)).count ?? 0,
+    query: async (sql, values = []) => Array.from(await runStatement(sql, values)) as SqlRow[],
+    execute: async (sql, values = []) => (await runStatement(sql, values)).count ?? 0,
   };
 }
 
@@ -207,8 +207,8 @@ export function pgExecutor<Connection extends PgPooled>(
 ): SqlExecutor<Connection> {
   const isPool = typeof pool?.connect === "function" && typeof pool.totalCount === "number";
   if (!isPool) refuseClient("pool of 'pg'", "pass the result of new pg.Pool()");
-  const isPlain = (): boolean => isPlainClient(pool, PG_POOL) && !routesOnAcquire(pool);
-  return builtIn(isPlain, {
+  const isPoolUnwrapped = (): boolean => isPlainClient(pool, PG_POOL) && !routesOnAcquire(pool);
+  return builtIn(isPoolUnwrapped, {
     ...pgRunner(pool),
     async transaction(work, { signal, idleTimeoutMs } = {}) {
       const client = await pool.connect();
@@ -222,6 +222,7 @@ export function pgExecutor<Connection extends PgPooled>(
         await client.query(idleTimeoutMs ? `BEGIN; ${idleTimeoutSql(idleTimeoutMs)}` : "BEGIN", []);
         const result = await scope.run(pgRunner(client), scope.view(client), work);
         const { command } = await client.query("COMMIT", []);
+        // After a failed statement, PostgreSQL answers COMMIT with a rollback instead of an error.
         if (command === "ROLLBACK") {
           throw new Error("Cannot commit a transaction: one of its statements had failed");
         }
@@ -248,16 +249,17 @@ export function guardPgPool(client: unknown): void {
   const pool = Object(client);
   if (typeof pool.totalCount !== "number") return;
   surviveErrors(pool);
+  // Stop if the listeners below are already installed, or if the pool cannot list its listeners.
   if (pool.listeners?.("connect").includes(surviveErrors) !== false) return;
   // A busy pool hands out a connection while it is still reading the server's last response. If a
   // shutdown notice follows in the same packet, the connection emits `error` before the caller of
-  // `connect()` can listen. Avoid the `acquire` event here: `routesOnAcquire` would take the
-  // listener for one that routes statements, which turns batching off.
+  // `connect()` can listen. Do not use the `acquire` event: `routesOnAcquire` would assume that the
+  // listener picks a database for each statement, and stores would stop batching their calls.
   pool.on?.("connect", surviveErrors);
   pool.on?.("release", (_error: unknown, connection: unknown) => surviveErrors(connection));
 }
 
-/** Closes the pool's idle connections, and returns how many are in use (at least 1). */
+/** Closes idle connections after a failover, and returns how many are in use (at least 1). */
 function closeIdleConnections(pool: PgPool): number {
   const { idleCount = 0, totalCount } = pool as PgPool & { readonly idleCount?: number };
   for (let count = 0; count < idleCount; count++) {
@@ -269,6 +271,7 @@ function closeIdleConnections(pool: PgPool): number {
   return Math.max(1, totalCount - idleCount);
 }
 
+/** Limits how long the transaction may be idle. PostgreSQL accepts at most a 32-bit integer. */
 function idleTimeoutSql(ms: number): string {
   return `SET LOCAL idle_in_transaction_session_timeout = ${Math.min(Math.ceil(ms), 2 ** 31 - 1)}`;
 }
@@ -287,11 +290,11 @@ function cancelStatement(pool: PgConnection, client: PgPooled): void {
  * Creates a runner from a `pg` connection on which you have begun a transaction.
  *
  * @param client A `pg.Client`, or a connection from a pool.
- * @returns The runner.
+ * @returns A runner whose statements join your transaction.
  */
 export function pgRunner(client: PgConnection): SqlRunner {
   guardPgPool(client);
-  const run = async (
+  const runStatement = async (
     sql: string,
     values: readonly unknown[],
   ): ReturnType<PgConnection["query"]> => {
@@ -307,7 +310,7 @@ export function pgRunner(client: PgConnection): SqlRunner {
   };
   return {
     dialect: "postgres",
-    query: async (sql, values = []) => (await run(sql, values))?.rows as SqlRow[],
-    execute: async (sql, values = []) => (await run(sql, values)).rowCount ?? 0,
+    query: async (sql, values = []) => (await runStatement(sql, values))?.rows as SqlRow[],
+    execute: async (sql, values = []) => (await runStatement(sql, values)).rowCount ?? 0,
   };
 }

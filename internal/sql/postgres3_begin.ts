@@ -14,17 +14,18 @@ import { isPostgres3 } from "./postgres_pooler.ts";
 type Work = (tx: never) => unknown;
 
 /**
- * Returns true for a version 3 client whose `begin` has the `onexecute` hook that this file relies
- * on. A wrapped `begin` must not be bypassed, because it may set a tenant's role or schema.
+ * Returns true if the client's `begin` should be replaced: the client is version 3, and the source
+ * of its `begin` has the `onexecute` hook that this file relies on. A `begin` that the user has
+ * wrapped must not be bypassed, because it may set a tenant's role or schema.
  */
 export function hasUnsafeBegin(client: object): boolean {
   const { begin, unsafe } = Object(client);
   if (!isPostgres3(client) || !String(begin).includes("onexecute")) return false;
-  const query = unsafe.call(client, ";");
-  if (typeof query.handler === "function") return true;
-  // `unsafe` is wrapped and has already sent the query to the pool. It would do the same with the
-  // transaction's queries.
-  Promise.resolve(query).catch(() => {});
+  const probeQuery = unsafe.call(client, ";");
+  if (typeof probeQuery.handler === "function") return true;
+  // A query without a `handler` is not lazy: a wrapper around `unsafe` has already sent it to the
+  // pool. The wrapper would do the same with the transaction's queries.
+  Promise.resolve(probeQuery).catch(() => {});
   return false;
 }
 
@@ -38,6 +39,7 @@ class Transaction {
   readonly #pool: Pool;
   readonly #connection: HeldConnection;
   #savepointCount = 0;
+  /** The final statement. `tx.prepare` replaces it, for a two-phase commit. */
   #commitSql = "commit";
 
   constructor(pool: Pool, connection: HeldConnection) {
@@ -46,7 +48,7 @@ class Transaction {
   }
 
   async run(work: Work): Promise<void> {
-    await this.#runBlock("begin", "rollback", work);
+    await this.#runAtomically("begin", "rollback", work);
     await this.#sendControlStatement(this.#commitSql);
   }
 
@@ -54,7 +56,7 @@ class Transaction {
    * Runs `work` in a transaction or a savepoint. As in the client's `begin`, a failed statement
    * rolls it back even if `work` caught the error.
    */
-  async #runBlock(startSql: string, rollbackSql: string, work: Work): Promise<unknown> {
+  async #runAtomically(startSql: string, rollbackSql: string, work: Work): Promise<unknown> {
     let firstFailure: unknown;
     const tx = this.#createTx((query) => {
       query.catch((error) => firstFailure ??= error);
@@ -67,6 +69,7 @@ class Transaction {
       return result;
     } catch (error) {
       await this.#sendControlStatement(rollbackSql);
+      // After a failure, later statements only report an aborted transaction. Throw the cause.
       throw codeOf(error) === IN_FAILED_TRANSACTION ? firstFailure ?? error : error;
     }
   }
@@ -75,28 +78,28 @@ class Transaction {
   #savepoint(...args: unknown[]): Promise<unknown> {
     const isTemplate = Array.isArray(args[0]);
     const work = isTemplate ? (tx: Pool) => tx(...args) : args.at(-1) as Work;
-    const label = typeof args[0] === "string" ? `_${args[0].replaceAll('"', '""')}` : "";
-    const name = `"s${this.#savepointCount++}${label}"`;
-    return this.#runBlock(`savepoint ${name}`, `rollback to ${name}`, work);
+    const nameSuffix = typeof args[0] === "string" ? `_${args[0].replaceAll('"', '""')}` : "";
+    const name = `"s${this.#savepointCount++}${nameSuffix}"`;
+    return this.#runAtomically(`savepoint ${name}`, `rollback to ${name}`, work);
   }
 
   #sendControlStatement(sql: string): Query {
-    return redirect(this.#pool.unsafe(sql), (query) => this.#connection.send(query));
+    return redirectQuery(this.#pool.unsafe(sql), (query) => this.#connection.send(query));
   }
 
   /** Builds the `tx` object that the work receives. All of its queries go through `send`. */
   #createTx(send: (query: Query) => void): object {
     const pool = this.#pool;
     const { types, typed, notify, array, json } = Object(pool);
-    return Object.assign((...args: unknown[]) => redirect(pool(...args), send), {
+    return Object.assign((...args: unknown[]) => redirectQuery(pool(...args), send), {
       types,
       typed,
       notify,
       array,
       json,
-      unsafe: (...args: unknown[]) => redirect(pool.unsafe(...args), send),
+      unsafe: (...args: unknown[]) => redirectQuery(pool.unsafe(...args), send),
       file: (...args: unknown[]) =>
-        redirect(pool.file(...args), (query) =>
+        redirectQuery(pool.file(...args), (query) =>
           void loadSqlFile(query, args[0]).then(
             () => send(query),
             (error) => query.reject(error),
@@ -109,8 +112,11 @@ class Transaction {
   }
 }
 
-/** Makes a lazy query use `send` instead of the pool. Helpers such as identifiers pass through. */
-function redirect<Value>(value: Value, send: (query: Query) => void): Value {
+/**
+ * Makes a lazy query go to `send` instead of the pool when it is awaited. Other values that the
+ * client's tag returns, such as escaped identifiers, are left unchanged.
+ */
+function redirectQuery<Value>(value: Value, send: (query: Query) => void): Value {
   const query = value as Partial<Query>;
   // Copy the old handler's properties, because the query reads the `debug` option from there.
   if (query.handler !== undefined) query.handler = Object.assign(send, query.handler);

@@ -24,7 +24,7 @@ export interface Query extends Promise<unknown> {
   reject(error: unknown): void;
 }
 
-/** The parts of a client that are used here. */
+/** A `postgres` 3 client. It is both a connection pool and the tag for SQL templates. */
 export interface Pool {
   (...args: unknown[]): unknown;
   readonly options: { readonly max_pipeline: number };
@@ -32,6 +32,7 @@ export interface Pool {
   file(...args: unknown[]): Query;
 }
 
+/** The client's internal connection object, which the `onexecute` hook receives. */
 interface Connection {
   /** Sends a query. Returns a truthy value if another query may follow immediately. */
   execute(query: Query): unknown;
@@ -49,10 +50,10 @@ interface Connection {
  */
 export class HeldConnection {
   readonly #closed: PromiseWithResolvers<never> = Promise.withResolvers();
-  readonly #idle: PromiseWithResolvers<void> = Promise.withResolvers();
+  readonly #becameIdle: PromiseWithResolvers<void> = Promise.withResolvers();
   readonly #connection: Connection;
   readonly #sendToPool: (query: Query) => void;
-  readonly #queued: Query[] = [];
+  readonly #backlog: Query[] = [];
   #isPipelineFull = false;
   #closeError: unknown;
 
@@ -64,32 +65,32 @@ export class HeldConnection {
         "Cannot begin a transaction: 'postgres' 3 needs a 'max_pipeline' above 0; remove that option",
       );
     }
-    let held: HeldConnection | undefined;
-    while (held === undefined) {
+    let heldConnection: HeldConnection | undefined;
+    while (heldConnection === undefined) {
       const emptyQuery = pool.unsafe(";");
       emptyQuery.options.onexecute = (connection) => {
-        held = new HeldConnection(connection, emptyQuery.handler);
+        heldConnection = new HeldConnection(connection, emptyQuery.handler);
       };
       await emptyQuery.catch((error) => {
-        if (held === undefined || endsConnection(error)) throw error;
+        if (heldConnection === undefined || endsConnection(error)) throw error;
       });
     }
     // After a schema change, the client may retry an earlier prepared query after the empty
     // statement. Until that retry is answered too, `send` would pass the BEGIN to the pool.
-    await Promise.race([held.#idle.promise, held.closed]);
-    return held;
+    await Promise.race([heldConnection.#becameIdle.promise, heldConnection.closed]);
+    return heldConnection;
   }
 
   private constructor(connection: Connection, sendToPool: (query: Query) => void) {
     this.#connection = connection;
     this.#sendToPool = sendToPool;
     this.closed.catch(() => {});
-    // The empty statement finishes outside a transaction, so `release` is needed to keep the
-    // connection out of the pool. `#sendQueued` has no such flag, so the pool takes the connection
-    // back after the transaction.
+    // The empty statement finishes outside a transaction, so the first callback needs `release` to
+    // keep the connection out of the pool (see `Connection.reserved`). The next, `#sendQueued`,
+    // has no such property, so the pool takes the connection back after the transaction.
     const onFirstIdle = (): void => {
       connection.reserved = this.#sendQueued;
-      this.#idle.resolve();
+      this.#becameIdle.resolve();
     };
     connection.reserved = Object.assign(onFirstIdle, { release: true });
     connection.onclose = (error) => {
@@ -104,18 +105,18 @@ export class HeldConnection {
     return this.#closed.promise;
   }
 
-  /** Sends a query as soon as the pipeline has room. */
+  /** Sends a query when the pipeline (the queries that await a response) has room for it. */
   send(query: Query): void {
     if (query.cancelled) return;
     if (this.#closeError !== undefined) return query.reject(this.#closeError);
     // If the user has sent their own COMMIT, the connection may now belong to another transaction.
     if (this.#connection.reserved !== this.#sendQueued) return this.#sendToPool(query);
-    if (this.#isPipelineFull) this.#queued.push(query);
+    if (this.#isPipelineFull) this.#backlog.push(query);
     else this.#isPipelineFull = !this.#connection.execute(query);
   }
 
   readonly #sendQueued = (): void => {
     this.#isPipelineFull = false;
-    while (!this.#isPipelineFull && this.#queued.length > 0) this.send(this.#queued.shift()!);
+    while (!this.#isPipelineFull && this.#backlog.length > 0) this.send(this.#backlog.shift()!);
   };
 }

@@ -24,12 +24,13 @@ export interface Copies {
 /** The COPY state of each transaction, keyed by the transaction's `client`. */
 export const copiesOf: WeakMap<object, Copies> = new WeakMap();
 
-/** Starts tracking a query that is about to be sent, if it is a COPY. */
+/** Records a query as a COPY if it is marked `streaming` or later resolves with a stream. */
 export function followCopy(
   { streams }: Copies,
   query: Promise<unknown> & { readonly streaming?: boolean },
 ): void {
   if (query.streaming) streams.set(query, {});
+  // Bypass the query's own `then`, which would send the query.
   Promise.prototype.then.call(
     query,
     (result) =>
@@ -39,9 +40,9 @@ export function followCopy(
 }
 
 /**
- * Patches a query's `readable()` to lift the transaction's idle timeout first. The server counts as
- * idle once the rows are in the socket buffers, yet no heartbeat can be sent until a slow reader
- * has consumed them.
+ * Patches a query's `readable()` to reset the transaction's idle timeout first. The server sees
+ * the transaction as idle once the rows are in the socket buffers, but no heartbeat can be sent
+ * until the reader has consumed them. A slow reader would therefore run into the timeout.
  */
 export function liftLimitForReading(query: object, tx: object): void {
   const { readable } = query as { readable(): Promise<unknown> };

@@ -58,16 +58,17 @@ export async function unpipelined<Connection extends object, T>(
 ): Promise<T> {
   const pool = client as unknown as Pool<Connection>;
   const { options } = pool;
+  // Only version 4 can hang, and with `max_pipeline: 1` it does not pipeline.
   if (!mayHavePooler(client) || options?.max_pipeline === 1 || !isPostgres4(client)) {
     return await run(client);
   }
   // A single-connection client may be inside the user's transaction, which `reserve` would end.
   // Run the statements one at a time instead.
   if (options?.max === 1) return await alone(client, () => run(client));
-  const reserved = await pool.reserve();
+  const reservedConnection = await pool.reserve();
   try {
-    return await run(reserved);
+    return await run(reservedConnection);
   } finally {
-    reserved.release();
+    reservedConnection.release();
   }
 }

@@ -4,7 +4,8 @@
  * If `postgres` 3 loses its connection during a transaction, it reconnects. Later statements, and
  * the client's own COMMIT or ROLLBACK, would then run in another session. To prevent that:
  *
- * - The work receives a proxy of the transaction, which rejects queries once the scope has ended.
+ * - The work receives a proxy of the transaction, which rejects queries once the transaction's
+ *   `TransactionScope` has ended.
  * - After a lost connection, the callback of `begin` never settles, so the client sends neither
  *   COMMIT nor ROLLBACK.
  *
@@ -63,13 +64,13 @@ export async function inPostgresTransaction<Tx extends object, T>(
         if (scope.lost) return await waitForever();
         hasWorkFailed = true;
         // Cancel the running statement, because the ROLLBACK would have to wait for it.
-        for (const query of pendingQueries) if (query.active) void cancel(query);
+        for (const query of pendingQueries) if (query.active) void cancelQuietly(query);
         throw error;
       }
     });
   } catch (error) {
-    // While the work runs, the scope is open and only a lost connection makes `begin` reject. If
-    // the work has succeeded, the connection may have been lost during the COMMIT.
+    // Detect a lost connection. If the scope is still open, the work is still running, and nothing
+    // else makes `begin` reject then. If the work has succeeded, the COMMIT's error decides.
     if (scope.refusal === undefined || (!hasWorkFailed && endsConnection(error))) scope.lose(error);
     await workResult?.catch(() => {});
     throw error;
@@ -84,7 +85,7 @@ function guardTransaction<Tx extends object>(
   pendingQueries: Set<Query>,
   copies: Copies,
 ): Tx {
-  const track = (query: Query): void => {
+  const trackPendingQuery = (query: Query): void => {
     pendingQueries.add(query);
     // Bypass the query's own `then`, which would send it: it may be only a fragment of another.
     Promise.prototype.then.call(
@@ -97,7 +98,7 @@ function guardTransaction<Tx extends object>(
   const sendIfOpen = (handler: (query: Query) => void, _this: unknown, [query]: [Query]): void => {
     const { refusal } = scope;
     if (refusal !== undefined) return query.reject(refusal);
-    track(query);
+    trackPendingQuery(query);
     followCopy(copies, query);
     handler(query);
   };
@@ -105,22 +106,23 @@ function guardTransaction<Tx extends object>(
     const query = value as Query | undefined;
     if (typeof query?.handler === "function") {
       query.handler = new Proxy(query.handler, { apply: sendIfOpen });
-      if (copies.isLimited) liftLimitForReading(query, client);
+      if (copies.isLimited) liftLimitForReading(query, guardedTx);
     } else if (value instanceof Promise) {
       // A `Bun.sql` query has no handler to intercept, so check when it is created.
       scope.check();
-      track(query!);
+      trackPendingQuery(query!);
     }
     return value;
   };
-  // Once the scope has ended, a savepoint's callback never settles, so that the client sends no
-  // ROLLBACK TO. The caller gets a rejection instead.
+  // Guards the transaction that a savepoint's callback receives. Once the scope has ended, the
+  // callback never settles, so that the client sends no ROLLBACK TO. The caller gets a rejection.
   const runSavepoint = (openSavepoint: Callable, args: unknown[]): Promise<unknown> =>
     new Promise((resolve, reject) => {
       scope.check();
       const guardCallback = (work: Callable) => async (innerTx: object): Promise<unknown> => {
         try {
           const result = work(guardTransaction(innerTx, scope, pendingQueries, copies));
+          // Like the client, accept an array of queries as the callback's result.
           return await (Array.isArray(result) ? Promise.all(result) : result);
         } finally {
           if (scope.refusal !== undefined) {
@@ -134,7 +136,7 @@ function guardTransaction<Tx extends object>(
       );
       (openSavepoint(...guardedArgs) as Promise<unknown>).then(resolve, reject);
     });
-  const client: Tx = new Proxy(tx, {
+  const guardedTx: Tx = new Proxy(tx, {
     apply: (target, _this, args) => guardQuery((target as Callable)(...args)),
     get(target, name): unknown {
       const member = Reflect.get(target, name) as Callable;
@@ -152,8 +154,8 @@ function guardTransaction<Tx extends object>(
       }
     },
   });
-  copiesOf.set(client, copies);
-  return client;
+  copiesOf.set(guardedTx, copies);
+  return guardedTx;
 }
 
 /** Returns true if a statement's error means that its connection is lost. */
@@ -162,7 +164,7 @@ export function endsConnection(error: unknown): boolean {
   return severity === "FATAL" || CONNECTION_LOST_CODE.test(String(codeOf(error)));
 }
 
-async function cancel(query: Query): Promise<void> {
+async function cancelQuietly(query: Query): Promise<void> {
   try {
     await (query.canceller ? query.canceller(query) : query.cancel());
   } catch {

@@ -22,10 +22,10 @@ export type SqlTag<Query> = (parts: TemplateStringsArray, ...values: SqlValue[])
 /**
  * Creates a runner from a Kysely database or transaction.
  *
- * @param db The database or the transaction.
+ * @param db Pass a transaction to commit the store's writes together with your own.
  * @param sql The `sql` tag exported by `kysely`.
  * @param dialect The database's SQL dialect; `postgres` by default.
- * @returns The runner.
+ * @returns A runner that sends its statements through `db`.
  *
  * @example Write to the outbox
  * ```ts ignore
@@ -57,10 +57,10 @@ export function kyselyRunner<Database>(
 /**
  * Creates a runner from a Drizzle database or transaction, over `postgres`, `pg` or `mysql2`.
  *
- * @param db The database or the transaction.
+ * @param db Pass a transaction to commit the store's writes together with your own.
  * @param sql The `sql` tag exported by `drizzle-orm`.
  * @param dialect The database's SQL dialect; `postgres` by default.
- * @returns The runner.
+ * @returns A runner that sends its statements through `db`.
  * @throws {BabelQueueError} `invalid_option` for a database without `execute`.
  *
  * @example Write to the outbox
@@ -100,7 +100,10 @@ export function drizzleRunner<Query>(
   };
 }
 
-/** The result fields of `postgres`, `pg` and `mysql2`. Drizzle passes results through unchanged. */
+/**
+ * A driver's result, which Drizzle passes through unchanged. `pg` has `rows` and `rowCount`,
+ * `postgres` returns an array with `count`, and `mysql2` has `affectedRows`.
+ */
 interface DriverResult extends ArrayLike<SqlRow> {
   readonly rows?: readonly SqlRow[];
   readonly rowCount?: number | null;

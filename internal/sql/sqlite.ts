@@ -74,7 +74,7 @@ export function sqliteExecutor<Database extends SqliteDatabase>(
     transaction: (work, { signal } = {}) =>
       alone(database, async () => {
         // After some errors, such as a full disk, SQLite rolls back on its own and would autocommit
-        // later statements.
+        // later statements. So after each error, the scope checks that the transaction is open.
         const scope = new TransactionScope(signal, () => !inTransaction(database));
         // Take the write lock now. A transaction that reads first may be unable to get it later.
         await runner.execute("BEGIN IMMEDIATE");
@@ -93,8 +93,8 @@ export function sqliteExecutor<Database extends SqliteDatabase>(
 /**
  * Creates a runner from a database on which you have begun a transaction.
  *
- * @param database The database.
- * @returns The runner.
+ * @param database The database. You remain responsible for the commit or rollback.
+ * @returns A runner whose statements join your transaction.
  */
 export function sqliteRunner(database: SqliteDatabase): SqlRunner {
   const run = async <T>(sql: string, execute: (statement: SqliteStatement) => T): Promise<T> => {

@@ -10,7 +10,6 @@ import { systemClock } from "../../core/clock.ts";
 import { messageOf, orUndefined } from "../../core/thrown.ts";
 import { refuseClient } from "./executor.ts";
 
-/** The part of a database that is used here. */
 interface Connection {
   prepare(sql: string): { all(): unknown[]; run(): unknown };
 }
@@ -33,24 +32,25 @@ export async function whenUnlocked<T>(
   if (!Array.isArray(pragmaRows)) {
     refuseClient("synchronous database of SQLite", "pass a DatabaseSync or a Database");
   }
-  const timeoutMs = Number(Object.values(pragmaRows[0] ?? {})[0]);
-  if (!(timeoutMs > 0)) return run();
-  const deadlineMs = systemClock.elapsed() + timeoutMs;
+  const busyTimeoutMs = Number(Object.values(pragmaRows[0] ?? {})[0]);
+  if (!(busyTimeoutMs > 0)) return run();
+  const deadlineMs = systemClock.elapsed() + busyTimeoutMs;
   for (let pauseMs = 1;; pauseMs = Math.min(2 * pauseMs, MAX_RETRY_PAUSE_MS)) {
     try {
-      return runWithoutBusyTimeout(database, timeoutMs, run);
+      return runWithoutBusyTimeout(database, busyTimeoutMs, run);
     } catch (error) {
       if (!isLockError(error) || systemClock.elapsed() >= deadlineMs) throw error;
     }
-    // The caller's transaction might end during a pause, so let SQLite do the waiting instead.
+    // The caller's transaction might end during a pause, and the statement would then run outside
+    // it. So let SQLite do the waiting, although that blocks.
     if (!isCommit && inTransaction(database)) return runWithLockAdvice(run);
     await systemClock.sleep(pauseMs);
   }
 }
 
 /**
- * Runs a statement, and adds advice to a lock error: SQLite does not wait in a transaction that has
- * already read. The driver's own error is rethrown, because callers test its code.
+ * Runs a statement, and adds advice to a lock error, because SQLite does not wait for the lock
+ * in a transaction that has already read. It rethrows the driver's error, whose code callers test.
  */
 function runWithLockAdvice<T>(run: () => T): T {
   try {
@@ -68,12 +68,12 @@ function isLockError(error: unknown): boolean {
   return /database is locked/.test(messageOf(error));
 }
 
-function runWithoutBusyTimeout<T>(database: Connection, timeoutMs: number, run: () => T): T {
+function runWithoutBusyTimeout<T>(database: Connection, restoreMs: number, run: () => T): T {
   database.prepare("PRAGMA busy_timeout = 0").all();
   try {
     return run();
   } finally {
-    database.prepare(`PRAGMA busy_timeout = ${timeoutMs}`).all();
+    database.prepare(`PRAGMA busy_timeout = ${restoreMs}`).all();
   }
 }
 

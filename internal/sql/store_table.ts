@@ -44,7 +44,7 @@ export function tableOf(
   return { table, schema };
 }
 
-/** The name of a table's index on `expires_at`. */
+/** Names the index on `expires_at`, shortening the table's name so that the suffix fits. */
 export function expiryIndexOf({ table }: TableName): string {
   return table.slice(0, MAX_INDEX_NAME_LENGTH - INDEX_SUFFIX.length) + INDEX_SUFFIX;
 }
@@ -64,18 +64,18 @@ export function mysqlHas(db: SqlRunner, { table, schema }: TableName): Promise<b
  */
 export async function postgresParts(
   db: SqlRunner,
-  name: TableName,
+  target: TableName,
   column: string,
 ): Promise<ReadonlySet<unknown>> {
-  const { table, schema } = name;
-  const nameLiteral = (name: string): string => `'${storedName("postgres", name)}'`;
+  const { table, schema } = target;
+  const nameLiteral = (identifier: string): string => `'${storedName("postgres", identifier)}'`;
   const byName = (name: string): string =>
     `relname = ${nameLiteral(name)} AND relnamespace = (SELECT oid FROM pg_catalog.pg_namespace ` +
     `WHERE nspname = ${schema === undefined ? "current_schema()" : nameLiteral(schema)})`;
   const rows = await storeRows(
     db,
     `SELECT 'table' AS part FROM pg_catalog.pg_class WHERE ${byName(table)} ` +
-      `UNION ALL SELECT 'index' FROM pg_catalog.pg_class WHERE ${byName(expiryIndexOf(name))} ` +
+      `UNION ALL SELECT 'index' FROM pg_catalog.pg_class WHERE ${byName(expiryIndexOf(target))} ` +
       "UNION ALL SELECT 'column' FROM pg_catalog.pg_class c JOIN pg_catalog.pg_attribute ON attrelid = c.oid " +
       `WHERE ${byName(table)} AND attname = ${nameLiteral(column)}`,
   );

@@ -18,8 +18,9 @@ const STATEMENT_METHODS: ReadonlySet<unknown> = new Set(
  * Rejects statements once their transaction has ended. Such a statement would otherwise be
  * autocommitted, or become part of the next transaction on the connection.
  *
- * The scope ends when the work settles, the signal aborts, the connection is lost, or the database
- * rolls back on its own. The first cause is kept, and the scope never reopens.
+ * The scope ends when the _work_ (the transaction's callback) settles, the signal aborts, the
+ * connection is lost, or the database rolls back on its own. The first cause is kept, and the scope
+ * never reopens.
  */
 export class TransactionScope {
   readonly #signal: AbortSignal | undefined;
@@ -35,7 +36,6 @@ export class TransactionScope {
     this.#wasRolledBack = wasRolledBack;
   }
 
-  /** True if the connection has been lost. */
   get lost(): boolean {
     return this.#isConnectionLost;
   }
@@ -106,8 +106,8 @@ export class TransactionScope {
   /**
    * Rolls back on a pooled connection, after the transaction failed with `cause`.
    *
-   * @returns False if the caller must close the connection instead. Either it is lost, or aborted
-   *   work still has a statement running, which a ROLLBACK would have to wait for.
+   * @returns False if the caller must close the connection instead: either the connection is lost,
+   *   or the signal aborted during a statement, which a ROLLBACK would have to wait for.
    */
   async rollBack(cause: unknown, rollback: () => unknown): Promise<boolean> {
     if (this.#signal?.aborted && this.#pendingStatements.size > 0) return false;
@@ -138,6 +138,7 @@ export class TransactionScope {
     });
   }
 
+  /** Runs a statement if the scope is open, tracks it until it settles, and inspects its error. */
   #runStatement<T>(run: () => T): T {
     this.check();
     try {

@@ -13,8 +13,8 @@ interface Emitter {
 function ignore(): void {}
 
 /**
- * Adds a no-op `error` listener to a client that reconnects by itself: only one, however many
- * stores share the client. Failed calls still reject, and other listeners still get the event.
+ * Adds a no-op `error` listener to a client that reconnects by itself. The listener is added once,
+ * even if stores share the client. Failed calls still reject, and other listeners get the event.
  */
 export function surviveErrors(client: unknown): void {
   const emitter = client as Emitter;

@@ -19,7 +19,6 @@ const MAX_SLEEP_MS = 1_000;
 export interface Deadline {
   /** Due time, in milliseconds of `Clock.elapsed`. */
   readonly atMs: number;
-  /** Called when the deadline is due. */
   readonly run: () => void;
 }
 
@@ -39,25 +38,25 @@ class Entry implements Deadline {
 }
 
 /**
- * A set of deadlines that share one timer. Each message adds two or three (timeout, lease, settle)
- * and nearly always removes them before they are due, so a timer for each would cost more than the
- * rest of the worker. Deadlines use monotonic time, so changes to the wall clock do not move them.
+ * A set of deadlines that share one timer. Each message adds two or three (for its timeout, lease
+ * and settlement) and nearly always removes them early, so a timer for each would cost more than
+ * the rest of the worker. Deadlines use monotonic time, so wall clock changes do not move them.
  *
  * On workerd (Cloudflare Workers) a timer dies with its request, so each deadline gets its own
- * timer. It also stays out of the list, which would retain a cancelled request's deadlines forever.
+ * timer and stays out of the list, which would retain a cancelled request's deadlines forever.
  */
 export class Deadlines {
   readonly #clock: Clock;
   /**
-   * The sentinel of the list, which is in insertion order. A `Set` would hash each entry twice: the
-   * list makes the benchmark `zset, 1 handler` 11 % faster on Bun.
+   * The sentinel of the list of pending deadlines, which is in insertion order. A `Set` would hash
+   * each entry twice: the list makes the benchmark `zset, 1 handler` 11 % faster on Bun.
    */
   readonly #head: Entry = new Entry(Infinity, () => {});
   readonly #sharesTimer: boolean = !isWorkerd();
-  /** When `#timer` fires, never after the earliest deadline. `Infinity` if there is no timer. */
+  /** When the shared timer fires, never after the earliest deadline. `Infinity` if not set. */
   #wakeAtMs = Infinity;
   #isClosed = false;
-  #timer: AbortController | null = null;
+  #sharedTimer: AbortController | null = null;
 
   constructor(clock: Clock) {
     this.#clock = clock;
@@ -65,7 +64,7 @@ export class Deadlines {
 
   /** The number of pending deadlines in the list. */
   get size(): number {
-    return this.#entries().length;
+    return this.#snapshotEntries().length;
   }
 
   /** Like `at`, but takes a delay from now. */
@@ -86,7 +85,7 @@ export class Deadlines {
     entry.next = this.#head;
     entry.previous = this.#head.previous;
     entry.previous.next = entry.next.previous = entry;
-    if (entry.atMs < this.#wakeAtMs) this.#arm(entry.atMs);
+    if (entry.atMs < this.#wakeAtMs) this.#armSharedTimer(entry.atMs);
     return entry;
   }
 
@@ -102,12 +101,12 @@ export class Deadlines {
   /** Cancels every deadline and the timer. Deadlines that are added later never fire. */
   close(): void {
     this.#isClosed = true;
-    for (const entry of this.#entries()) this.remove(entry);
-    this.#disarm();
+    for (const entry of this.#snapshotEntries()) this.remove(entry);
+    this.#disarmSharedTimer();
   }
 
-  /** Returns a snapshot of the list, so that the caller may change the list while iterating. */
-  #entries(): Entry[] {
+  /** Copies the list, so that the caller may change the list while iterating. */
+  #snapshotEntries(): Entry[] {
     const entries: Entry[] = [];
     for (let entry = this.#head.next; entry !== this.#head; entry = entry.next) entries.push(entry);
     return entries;
@@ -115,43 +114,43 @@ export class Deadlines {
 
   #armOwnTimer(entry: Entry): Entry {
     const { signal } = entry.sleep = new AbortController();
-    const ms = Math.max(0, Math.ceil(entry.atMs - this.#clock.elapsed()));
-    sleep(this.#clock, ms, signal).then(() => {
+    const delayMs = Math.max(0, Math.ceil(entry.atMs - this.#clock.elapsed()));
+    sleep(this.#clock, delayMs, signal).then(() => {
       if (!signal.aborted && !this.#isClosed) entry.run();
     });
     return entry;
   }
 
-  #disarm(): void {
+  #disarmSharedTimer(): void {
     this.#wakeAtMs = Infinity;
-    this.#timer?.abort();
-    this.#timer = null;
+    this.#sharedTimer?.abort();
+    this.#sharedTimer = null;
   }
 
-  #arm(atMs: number): void {
-    this.#disarm();
+  #armSharedTimer(atMs: number): void {
+    this.#disarmSharedTimer();
     const now = this.#clock.elapsed();
-    const timer = this.#timer = new AbortController();
+    const timer = this.#sharedTimer = new AbortController();
     this.#wakeAtMs = Math.min(atMs, now + MAX_SLEEP_MS);
     // Round up to whole milliseconds, as timers use. A fraction could vanish when it is added to a
     // large clock value.
     sleep(this.#clock, Math.ceil(this.#wakeAtMs - now), timer.signal).then(() => {
-      if (this.#timer === timer) this.#runDueEntries();
+      if (this.#sharedTimer === timer) this.#runDueEntries();
     });
   }
 
   #runDueEntries(): void {
-    this.#timer = null;
+    this.#sharedTimer = null;
     this.#wakeAtMs = Infinity;
     const now = this.#clock.elapsed();
-    for (const entry of this.#entries()) {
+    for (const entry of this.#snapshotEntries()) {
       // An unlinked entry was removed by an earlier callback in this loop.
       if (entry.atMs > now || entry.next === entry) continue;
       this.remove(entry);
       entry.run();
     }
     let earliestAtMs = Infinity;
-    for (const entry of this.#entries()) earliestAtMs = Math.min(earliestAtMs, entry.atMs);
-    if (earliestAtMs < this.#wakeAtMs) this.#arm(earliestAtMs);
+    for (const entry of this.#snapshotEntries()) earliestAtMs = Math.min(earliestAtMs, entry.atMs);
+    if (earliestAtMs < this.#wakeAtMs) this.#armSharedTimer(earliestAtMs);
   }
 }

@@ -11,7 +11,8 @@ const YIELD_INTERVAL_MS = 15;
 
 /**
  * Yields to the event loop, so that calls without I/O do not block timers and signals. It
- * periodically sets a zero-delay timer as a _probe_, and callers wait only if that is overdue.
+ * periodically sets a zero-delay timer, the _probe_. A probe that has not fired after
+ * `YIELD_INTERVAL_MS` is _overdue_: the event loop is starved, so callers wait for the probe.
  *
  * @internal Exported for the packages of this library.
  */
@@ -19,13 +20,13 @@ export class EventLoopYield {
   readonly #clock: Clock;
   readonly #closing: AbortController = new AbortController();
   /** When the pending probe started or, if there is none, when the last probe fired. */
-  #sinceMs: number;
+  #intervalStartMs: number;
   #probe: Promise<void> | undefined;
 
   /** Creates an instance. It sets no timer until `ifOverdue` needs one. */
   constructor(clock: Clock) {
     this.#clock = clock;
-    this.#sinceMs = clock.elapsed();
+    this.#intervalStartMs = clock.elapsed();
   }
 
   /**
@@ -33,12 +34,12 @@ export class EventLoopYield {
    * caller need not wait. Starts a new probe when one is due.
    */
   ifOverdue(nowMs: number = this.#clock.elapsed()): Promise<void> | undefined {
-    if (nowMs - this.#sinceMs < YIELD_INTERVAL_MS) return undefined;
+    if (nowMs - this.#intervalStartMs < YIELD_INTERVAL_MS) return undefined;
     if (this.#probe !== undefined) return this.#probe;
-    this.#sinceMs = nowMs;
+    this.#intervalStartMs = nowMs;
     const onProbeFired = (): void => {
       this.#probe = undefined;
-      this.#sinceMs = this.#clock.elapsed();
+      this.#intervalStartMs = this.#clock.elapsed();
     };
     this.#probe = this.#clock.sleep(0, this.#closing.signal).then(onProbeFired, onProbeFired);
     return undefined;

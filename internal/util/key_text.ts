@@ -11,29 +11,30 @@ import { slipOf, unwrapLines } from "./typed_text.ts";
  * Decodes base64, base64url or hex. Hex needs the prefix `hex:`. For base64, padding and the prefix
  * `base64:` are optional. Ignores line breaks, and whitespace and quotes around the key.
  *
- * @param refuse Throws the caller's error. Its argument reveals no character of the key.
+ * @param refuse Throws the caller's error. The reason passed to it reveals no character of the key.
  */
 export function readKey(text: string, refuse: (why: string) => never): Uint8Array<ArrayBuffer> {
-  const [, encoding, digits = ""] = /^(?:(hex|base64):)?(.*)$/s.exec(unwrapLines(text))!;
-  if (digits === "") refuse("it is empty");
-  const slipDescription = slipOf(digits);
-  if (slipDescription !== undefined) refuse(`it ${slipDescription}`);
+  const [, encoding, encodedKey = ""] = /^(?:(hex|base64):)?(.*)$/s.exec(unwrapLines(text))!;
+  if (encodedKey === "") refuse("it is empty");
+  // Check for stray characters that remain, such as an unmatched quote.
+  const strayCharacterProblem = slipOf(encodedKey);
+  if (strayCharacterProblem !== undefined) refuse(`it ${strayCharacterProblem}`);
   if (encoding === "hex") {
-    if (/[^0-9a-f]/i.test(digits) || digits.length % 2 === 1) {
+    if (/[^0-9a-f]/i.test(encodedKey) || encodedKey.length % 2 === 1) {
       refuse("it is not hex: each byte has two digits of 0-9 and a-f");
     }
-    return Uint8Array.from(digits.match(/../g)!, (pair) => Number.parseInt(pair, 16));
+    return Uint8Array.from(encodedKey.match(/../g)!, (pair) => Number.parseInt(pair, 16));
   }
-  const unpadded = digits.replace(/==?$/, "");
+  const unpadded = encodedKey.replace(/==?$/, "");
   // Translate base64url, unless `+` or `/` is present. A mix of both alphabets is rejected below.
-  const standard = /[+/]/.test(unpadded)
+  const standardBase64 = /[+/]/.test(unpadded)
     ? unpadded
     : unpadded.replaceAll("-", "+").replaceAll("_", "/");
-  const invalidIndex = standard.search(/[^A-Za-z0-9+/]/);
+  const invalidIndex = standardBase64.search(/[^A-Za-z0-9+/]/);
   if (invalidIndex >= 0) {
-    const problem = standard[invalidIndex] === " " ? "is a space" : "is not of that alphabet";
+    const problem = standardBase64[invalidIndex] === " " ? "is a space" : "is not of that alphabet";
     refuse(`it is not base64: character ${invalidIndex + 1} ${problem}`);
   }
-  return fromBase64(standard.padEnd(Math.ceil(standard.length / 4) * 4, "=")) ??
+  return fromBase64(standardBase64.padEnd(Math.ceil(standardBase64.length / 4) * 4, "=")) ??
     refuse("it is not base64: a character is missing, or there is one too many");
 }

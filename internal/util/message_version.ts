@@ -1,17 +1,17 @@
 /**
- * Reads a message's _version_, which tells apart publishes of the same id: those of a cancelable
- * message, or the starts of a restarted job. It travels in the envelope's `meta`, because some
- * brokers have no headers.
+ * Reads a message's _version_, which distinguishes messages that share an id. An id is reused when
+ * a cancelable message is published again or a job is restarted. The version travels in the
+ * envelope's `meta`, because some brokers have no headers.
  *
  * @module
  */
 
-/** The version's key in `meta`. Unknown members survive retries and dead letters. Contract: C31. */
+/** The version's key. Extra keys in `meta` survive retries and dead letters. Contract: C31. */
 export const VERSION_MEMBER = "bq_version";
 
 /**
- * Marks a job's version, so that its message does not count as cancelable. If `bq.cancel` could
- * remove the retry of such a message, the job would never finish.
+ * Ends the version of a job's message, so that the message does not count as cancelable. If
+ * `bq.cancel` could remove the retry of such a message, the job would never finish.
  */
 export const JOB_SUFFIX = "_job";
 

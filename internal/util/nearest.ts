@@ -6,12 +6,13 @@
 
 /** Returns the closest of `names` other than `name`, ignoring case, if any is close enough. */
 export function nearest(name: string, names: Iterable<string>): string | undefined {
+  // Allow one typo per three characters, and at most three typos.
   const maxDistance = Math.min(3, Math.ceil(name.length / 3));
   let best: { readonly other: string; readonly distance: number } | undefined;
-  for (const other of names) {
-    if (other === name || Math.abs(other.length - name.length) > maxDistance) continue;
-    const distance = editDistance(name.toLowerCase(), other.toLowerCase());
-    if (distance < (best?.distance ?? maxDistance + 1)) best = { other, distance };
+  for (const candidate of names) {
+    if (candidate === name || Math.abs(candidate.length - name.length) > maxDistance) continue;
+    const distance = editDistance(name.toLowerCase(), candidate.toLowerCase());
+    if (distance < (best?.distance ?? maxDistance + 1)) best = { other: candidate, distance };
   }
   return best?.other;
 }

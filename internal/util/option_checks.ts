@@ -30,17 +30,17 @@ const BULLMQ_EQUIVALENTS: Readonly<Record<string, string>> = {
 };
 
 /** Any string given for these options may be a password, so errors never show it. */
-const SECRET_OPTION = /(credentials|password|secrets?|token|cipher|sasl|bypass)$/i;
+const SECRET_OPTION_NAME = /(credentials|password|secrets?|token|cipher|sasl|bypass)$/i;
 
 const MAX = Number.MAX_SAFE_INTEGER;
 
 /**
  * Throws the error for an invalid option value. Text that looks like a secret is redacted.
  *
- * @param name The option's name.
+ * @param name The option's name. If it suggests a secret, a string value is hidden entirely.
  * @param value The invalid value.
- * @param bound A description of the valid values.
- * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
+ * @param bound Describes the valid values. It completes the sentence "it must be …".
+ * @throws {BabelQueueError} `invalid_option`, with the option, its value and what is allowed.
  */
 export function refuseOption(name: string, value: unknown, bound: string): never {
   throw new BabelQueueError(
@@ -51,7 +51,7 @@ export function refuseOption(name: string, value: unknown, bound: string): never
 
 function describeValue(name: string, value: unknown): string {
   if (typeof value === "string") {
-    const isSecret = value !== "" && SECRET_OPTION.test(name);
+    const isSecret = value !== "" && SECRET_OPTION_NAME.test(name);
     return isSecret ? "a string" : `'${visible(withoutSecrets(value))}'`;
   }
   if (typeof value === "object" && value !== null) {
@@ -69,8 +69,8 @@ function typeHint(value: unknown): string {
 /**
  * Creates a check for an integer of at least `min`.
  *
- * @param min The minimum.
- * @returns The check.
+ * @param min The smallest valid value. The largest is `Number.MAX_SAFE_INTEGER`.
+ * @returns A check to pass to `checkOptions`.
  */
 export function integer(min: number): OptionCheck {
   return (name, value) => {
@@ -83,8 +83,8 @@ export function integer(min: number): OptionCheck {
 /**
  * Creates a check for a duration of at least `min` milliseconds. Fractions are allowed.
  *
- * @param min The minimum.
- * @returns The check.
+ * @param min The shortest valid duration. `Infinity` and `NaN` are never valid.
+ * @returns A check to pass to `checkOptions`.
  */
 export function duration(min: number): OptionCheck {
   return (name, value) => {
@@ -97,8 +97,8 @@ export function duration(min: number): OptionCheck {
 /**
  * Creates a check for one of the given strings.
  *
- * @param values The allowed strings.
- * @returns The check.
+ * @param values The allowed strings, which are compared case-sensitively.
+ * @returns A check to pass to `checkOptions`.
  */
 export function oneOf(...values: readonly string[]): OptionCheck {
   return (name, value) => {
@@ -122,9 +122,9 @@ export const text: OptionCheck = (name, value) => {
  */
 export const namePart: OptionCheck = (name, value) => {
   if (typeof value !== "string") refuseOption(name, value, "a string");
-  const slipDescription = slipOf(value);
-  if (slipDescription !== undefined) {
-    refuseOption(name, value, `the name alone, but it ${slipDescription}`);
+  const strayCharacterProblem = slipOf(value);
+  if (strayCharacterProblem !== undefined) {
+    refuseOption(name, value, `the name alone, but it ${strayCharacterProblem}`);
   }
 };
 /**
@@ -159,7 +159,7 @@ export const abortSignal: OptionCheck = (name, value) => {
  * @param checks One check for each known option.
  * @param prefix Prepended to option names in error messages, such as `"retry."`.
  * @returns A plain object of the options that are set.
- * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
+ * @throws {BabelQueueError} `invalid_option` if an option is unknown or its check fails.
  */
 export function checkOptions<Options>(
   options: Options,
@@ -182,12 +182,12 @@ export function checkOptions<Options>(
       );
     }
   }
-  const checked: Record<string, unknown> = {};
+  const checkedOptions: Record<string, unknown> = {};
   for (const name of Object.keys(checks)) {
     const value = (options as Record<string, unknown>)[name];
     if (value === undefined) continue;
     checks[name]!(prefix + name, value);
-    checked[name] = value;
+    checkedOptions[name] = value;
   }
-  return checked as Options;
+  return checkedOptions as Options;
 }

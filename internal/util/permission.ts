@@ -10,10 +10,10 @@ import { messageOf, orUndefined } from "../../core/thrown.ts";
 
 const PERMISSION_ERROR_NAMES: readonly string[] = ["NotCapable", "PermissionDenied"];
 
-/** For clients that keep only the message of Deno's error. */
+/** Matches the message of Deno's error, for clients that discard the error and keep its text. */
 const PERMISSION_MESSAGE = /Requires \w+ access|\bNotCapable\b/;
 
-/** Bounds the search through nested errors. */
+/** Maximum number of nested errors to inspect. */
 const MAX_CAUSES = 32;
 
 /** The fields that are read from an error that may come from the platform. */
@@ -36,17 +36,18 @@ interface SystemError {
 export function permissionError(doing: string, error: unknown): ConnectionError | undefined {
   const denial = orUndefined(() => findPermissionError(error));
   if (denial === undefined) return undefined;
-  const text = orUndefined(() => messageOf(denial)) ?? "";
+  const denialMessage = orUndefined(() => messageOf(denial)) ?? "";
   // A `PermissionDenied` without Deno's usual wording names no permission, so suggest no flag.
   if (
-    !PERMISSION_MESSAGE.test(text) &&
+    !PERMISSION_MESSAGE.test(denialMessage) &&
     orUndefined(() => (denial as SystemError).name) === "PermissionDenied"
   ) {
-    return new ConnectionError(`Cannot ${doing}: ${text}`, { fatal: true, cause: error });
+    return new ConnectionError(`Cannot ${doing}: ${denialMessage}`, { fatal: true, cause: error });
   }
-  const flag = /--allow-[a-z]+/.exec(text)?.[0] ??
-    `--allow-${/\b(read|write|env|sys|run) access/.exec(text)?.[1] ?? "net"}`;
-  const requirement = /Requires [^,]*/.exec(text)?.[0] ?? "Requires net access";
+  // Deno's message usually names the flag. If not, use the kind of access, or assume `net`.
+  const flag = /--allow-[a-z]+/.exec(denialMessage)?.[0] ??
+    `--allow-${/\b(read|write|env|sys|run) access/.exec(denialMessage)?.[1] ?? "net"}`;
+  const requirement = /Requires [^,]*/.exec(denialMessage)?.[0] ?? "Requires net access";
   return new ConnectionError(
     `Cannot ${doing}: this process ${
       requirement.replace("Requires", "has no")
@@ -57,16 +58,16 @@ export function permissionError(doing: string, error: unknown): ConnectionError 
 
 /** Searches `error` and its nested errors, breadth first, for the permission error. */
 function findPermissionError(error: unknown): unknown {
-  const queue: unknown[] = [error];
-  for (let visited = 0; visited < MAX_CAUSES && queue.length > 0; visited++) {
-    const candidate = queue.shift();
+  const candidates: unknown[] = [error];
+  for (let visitedCount = 0; visitedCount < MAX_CAUSES && candidates.length > 0; visitedCount++) {
+    const candidate = candidates.shift();
     if (typeof candidate !== "object" || candidate === null) continue;
     const { name, code, syscall, cause, errors } = candidate as SystemError;
     if (PERMISSION_ERROR_NAMES.includes(name as string)) return candidate;
     // Deno throws this form when a client resolves a host name through `node:dns`.
     if (code === "EPERM" && syscall === "getaddrinfo") return candidate;
     if (candidate instanceof Error && PERMISSION_MESSAGE.test(candidate.message)) return candidate;
-    queue.push(cause, ...(Array.isArray(errors) ? errors as unknown[] : []));
+    candidates.push(cause, ...(Array.isArray(errors) ? errors as unknown[] : []));
   }
   return undefined;
 }

@@ -14,7 +14,7 @@
 export interface ClientKind {
   /** The methods that a call goes through on its way to the server. */
   readonly methods: readonly string[];
-  /** For each library, a member defined alongside `methods` that a wrapper would not need. */
+  /** For each library, a member that it defines next to `methods` but a wrapper would not need. */
   readonly signs: readonly string[];
 }
 
@@ -45,7 +45,7 @@ export function isPlainClient(client: object, { methods, signs }: ClientKind): b
 
 /** Matches the source of a function, arrow function or method that declares no parameters. */
 const NO_PARAMETERS = /^[\w$#\s]*\(\s*\)/;
-/** Ways to read an undeclared argument. Bound functions and proxies show only `[native code]`. */
+/** Source that may read undeclared arguments. Bound functions and proxies show `[native code]`. */
 const HIDDEN_PARAMETERS = /\b(arguments|eval)\b|\[native code\]/;
 
 /**

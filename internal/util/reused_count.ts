@@ -1,6 +1,7 @@
 /**
- * The note that the companion adds to a queue's size when it has reused an earlier count of timers
- * (delayed messages). The metrics scrape recognises the note and does not warn about it.
+ * Counting the timers (delayed messages) in a SQL companion, the database alongside the broker, may
+ * reuse an earlier count. The queue's size then carries this note. It is a shared constant so that
+ * the metrics scrape can recognise the note and not warn about it.
  *
  * @module
  */

@@ -8,7 +8,7 @@
 import { codeOf, orUndefined } from "../../core/thrown.ts";
 
 const READ_ONLY_CODES: ReadonlySet<unknown> = new Set([
-  "25006",
+  "25006", // PostgreSQL's `read_only_sql_transaction`. The others are from MySQL and MariaDB.
   "ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION",
   "ER_READ_ONLY_MODE",
 ]);
@@ -25,7 +25,7 @@ export function sqlCodeOf(error: unknown): unknown {
   return code === "ERR_POSTGRES_SERVER_ERROR" ? Object(error).errno : code;
 }
 
-/** Returns true if PostgreSQL, MySQL or MariaDB refused a statement because it is read-only. */
+/** Returns true if a statement failed because PostgreSQL, MySQL or MariaDB is read-only. */
 export function isReadOnly(error: unknown): boolean {
   // Drizzle keeps the database's error in `cause`, and Sequelize in `original`.
   const driverError = orUndefined(() => Object(error).cause ?? Object(error).original);

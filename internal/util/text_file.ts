@@ -15,9 +15,10 @@ import { decodeUtf8, decodeWindow } from "../../core/text.ts";
  * @internal Exported for the packages of this library.
  */
 export function readTextFile(bytes: Uint8Array, refuse: (why: string) => never): string {
-  const [first, second] = bytes;
-  const isLittleEndian = (first === 0xff && second === 0xfe) || second === 0;
-  const isBigEndian = (first === 0xfe && second === 0xff) || first === 0;
+  const [firstByte, secondByte] = bytes;
+  // UTF-16 begins with a byte order mark, or with an ASCII character, whose high byte is zero.
+  const isLittleEndian = (firstByte === 0xff && secondByte === 0xfe) || secondByte === 0;
+  const isBigEndian = (firstByte === 0xfe && secondByte === 0xff) || firstByte === 0;
   const text = isLittleEndian || isBigEndian
     ? decodeUtf16(bytes, isLittleEndian)
     : decodeUtf8(bytes);
@@ -31,7 +32,7 @@ export function readTextFile(bytes: Uint8Array, refuse: (why: string) => never):
   );
 }
 
-/** Returns `null` if invalid. Not every platform's `TextDecoder` supports both byte orders. */
+/** Returns `null` if invalid. Avoids `TextDecoder`, which may not support both byte orders. */
 function decodeUtf16(bytes: Uint8Array, isLittleEndian: boolean): string | null {
   if (bytes.length % 2 === 1) return null;
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
@@ -81,17 +82,20 @@ const MISTAKES: Readonly<Record<string, string>> = {
   '"': "a string with a wrong escape or without its end",
 };
 
-/** Finds the first syntax error in invalid JSON. `closers` is the stack of brackets to close. */
+/**
+ * Finds the first syntax error in invalid JSON, token by token. `expected` is the parser's state,
+ * worded for use in the message. `closers` is the stack of brackets that must still be closed.
+ */
 function findSyntaxError(text: string): readonly [at: number, what: string] {
   const closers: string[] = [];
   let expected: "a value" | "a name in double quotes" | "a colon" | "a comma" = "a value";
-  let [previous, previousOffset] = ["", 0];
+  let [lastToken, lastOffset] = ["", 0];
   for (const { 0: whole, 1: string, 2: scalar, 3: character, index } of text.matchAll(TOKEN)) {
     const token = string ?? scalar ?? character!;
     const offset = index + whole.length - token.length;
     const closer = closers.at(-1);
-    if (token === closer && previous === ",") return [previousOffset, "a trailing comma"];
-    if (token === closer && (expected === "a comma" || previous === "[" || previous === "{")) {
+    if (token === closer && lastToken === ",") return [lastOffset, "a trailing comma"];
+    if (token === closer && (expected === "a comma" || lastToken === "[" || lastToken === "{")) {
       closers.pop();
       expected = "a comma";
     } else if (expected === "a value" && (token === "[" || token === "{")) {
@@ -105,7 +109,7 @@ function findSyntaxError(text: string): readonly [at: number, what: string] {
     } else if (expected === "a comma" && closer === undefined) {
       return [offset, "text after the value"];
     } else return [offset, MISTAKES[character ?? "none"] ?? `${expected} is missing`];
-    [previous, previousOffset] = [token, offset];
+    [lastToken, lastOffset] = [token, offset];
   }
   return [text.length, MISTAKES[""]!];
 }

@@ -1,14 +1,13 @@
 /**
  * Writes and reads the `meta` fields that mark a _tick_: the message that a schedule publishes each
  * time it is due. They travel in the envelope's `meta` because some brokers have no headers.
- * Unknown members of `meta` survive retries and dead letters. Contract: C31.
+ * Extra keys in `meta` survive retries and dead letters. Contract: C31.
  *
  * @module
  */
 
-/** The information in a tick's `meta`. */
 export interface Tick {
-  /** The name of its schedule. */
+  /** The name of the schedule that published the tick. */
   readonly name: string;
   /** The tick's time, in Unix milliseconds. */
   readonly atMs: number;

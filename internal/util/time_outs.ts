@@ -61,21 +61,21 @@ export function sleep(
 ): Promise<boolean | void> {
   if (!until || "aborted" in until) return promiseOf(() => clock.sleep(ms, until)).catch(() => {});
   const settled = until.then(() => true, () => true);
-  return withTimeout(ms, clock, undefined, (timeout) => firstOf(settled, timeout, () => false));
+  return withTimeout(ms, clock, undefined, (signal) => firstOf(settled, signal, () => false));
 }
 
-/** A store's timeout is measured in steps of this length. See `withoutStalls`. */
+/** The timeout of a call to a store is measured in steps of this length. See `withoutStalls`. */
 export const STEP_MS = 500;
 
-/** Returns how much of a store's timeout is used up by a step that really took `tookMs`. */
+/** Returns how much of the timeout a step uses up: its real duration, clamped to 1–2 steps. */
 export function countedMs(tookMs: number): number {
   return Math.min(Math.max(tookMs, STEP_MS), 2 * STEP_MS);
 }
 
 /**
- * Returns a clock for a store's timeout. A stalled process, such as one that is loading a client in
- * a small container, cannot read the store's response, which is not the store's fault. So this
- * clock sleeps in steps, and counts each stall as at most two steps.
+ * Returns a clock for timing out calls to a store. A stalled process, such as one that is loading a
+ * client in a small container, cannot read the response, which is not the store's fault.
+ * So this clock sleeps in steps of `STEP_MS`, and counts a stall as at most two steps.
  */
 export function withoutStalls(clock: Clock): Clock {
   return {
@@ -123,20 +123,20 @@ export function firstOf<T, U = never>(
   otherwise?: (reason: unknown) => U,
 ): Promise<T | U>;
 export function firstOf(
-  first: readonly (AbortSignal | undefined)[] | Promise<unknown>,
+  signalsOrPromise: readonly (AbortSignal | undefined)[] | Promise<unknown>,
   signal?: AbortSignal,
-  otherwise: (reason: unknown) => unknown = raise,
+  otherwise: (reason: unknown) => unknown = throwError,
 ): EndedSignal | Promise<unknown> {
-  if (Array.isArray(first)) {
+  if (Array.isArray(signalsOrPromise)) {
     const combined = new AbortController();
     return {
       signal: combined.signal,
-      end: listenForAbort(first, (reason) => combined.abort(reason)),
+      end: listenForAbort(signalsOrPromise, (reason) => combined.abort(reason)),
     };
   }
   const { promise: aborted, resolve } = Promise.withResolvers<unknown>();
   const stopListening = listenForAbort([signal], resolve);
-  return Promise.race([first, aborted.then(otherwise)]).finally(stopListening);
+  return Promise.race([signalsOrPromise, aborted.then(otherwise)]).finally(stopListening);
 }
 
 /**
@@ -157,15 +157,15 @@ export async function withTimeout<T>(
   work: (over: AbortSignal) => Promise<T>,
   late?: () => unknown,
 ): Promise<T> {
-  const timeout = new AbortController();
+  const workAbort = new AbortController();
   const finished = new AbortController();
   // Finishing also resolves the sleep below, which must not abort the work's signal.
-  const abortUnlessFinished = (): unknown => finished.signal.aborted || timeout.abort();
+  const abortUnlessFinished = (): unknown => finished.signal.aborted || workAbort.abort();
   const stopListening = listenForAbort([ended], abortUnlessFinished);
   if (ms < Infinity) void sleep(clock, ms, finished.signal).then(abortUnlessFinished);
   try {
-    const result = work(timeout.signal);
-    return await (late ? firstOf(result, timeout.signal, () => raise(late())) : result);
+    const result = work(workAbort.signal);
+    return await (late ? firstOf(result, workAbort.signal, () => throwError(late())) : result);
   } finally {
     finished.abort();
     stopListening();
@@ -187,6 +187,6 @@ function listenForAbort(
   };
 }
 
-function raise(reason: unknown): never {
+function throwError(reason: unknown): never {
   throw reason;
 }

@@ -18,6 +18,7 @@ export interface Context {
   deleteValue(key: symbol): Context;
 }
 
+/** A message's headers. `Carrier`, `Setter` and `Getter` are OpenTelemetry's terms. */
 type Carrier = Readonly<Record<string, unknown>>;
 
 interface Setter {
@@ -43,10 +44,10 @@ export interface ContextRegistry {
 
 const REGISTRY_KEY = /* @__PURE__ */ Symbol.for("opentelemetry.js.api.1");
 
-const setter: Setter = {
+const headerSetter: Setter = {
   set: (carrier, name, value) => void (carrier[name] = value),
 };
-const getter: Getter = {
+const headerGetter: Getter = {
   get(carrier, name) {
     const value = Object.hasOwn(carrier, name) ? carrier[name] : undefined;
     // Accept only tabs and printable ASCII. A propagator may copy the value into an HTTP request,
@@ -115,19 +116,21 @@ export function inject(context: Context, carrier: Record<string, string>): void 
   if (propagation === undefined) return;
   // Sentry's propagator works only on the active context, and its manager activates a copy of the
   // context that it is given. So activate ours, then inject whichever is active.
-  within(context, () => propagation.inject(manager?.active() ?? context, carrier, setter));
+  within(context, () => propagation.inject(manager?.active() ?? context, carrier, headerSetter));
 }
 
-/** Returns `context` plus what the propagators read from `carrier`, or as is if that throws. */
+/** Adds what the propagators read from `carrier` to `context`. If they throw, returns `context`. */
 export function extract(context: Context, carrier: Carrier): Context {
-  return orUndefined(() => registry().propagation?.extract(context, carrier, getter)) ?? context;
+  return orUndefined(() => registry().propagation?.extract(context, carrier, headerGetter)) ??
+    context;
 }
 
 /**
  * Sends one message with that message's trace active.
  *
  * @param headers The message's headers.
- * @param isCopy True for a retry or a dead letter, which has a trace only if it has `traceparent`.
+ * @param isCopy True for a retry or a dead letter. Its trace comes only from its `traceparent`
+ *   header, never from the caller.
  * @param send Calls the broker's client.
  */
 export type TraceScope = (
@@ -137,9 +140,9 @@ export type TraceScope = (
 ) => void;
 
 /**
- * Captures the trace of a publish, for a transport that sends the message later, during the call
- * for another message. An instrumented client would otherwise overwrite `traceparent` with
- * whichever trace is active at that time.
+ * Captures the trace of a publish, for a transport that may send the message later, while another
+ * message's trace is active. An instrumented client would otherwise overwrite the message's
+ * `traceparent` header with that other trace.
  *
  * @returns The scope, or `undefined` if OpenTelemetry has no context manager.
  * @internal Exported for the packages of this library.

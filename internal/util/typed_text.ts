@@ -16,7 +16,7 @@ const INVISIBLE = /[\s\u200b-\u200f\u2060]/;
  * Describes the first stray character of a name or a token, for instance
  * `ends with a line break (\r)`. It reveals nothing else, so it is safe to use on a secret.
  *
- * @param text The value.
+ * @param text The name or token, as the user supplied it.
  * @returns The description, or `undefined` if there is no stray character. Spaces and quotes inside
  *   the text are allowed.
  * @internal Exported for the packages of this library.
@@ -28,20 +28,20 @@ export function slipOf(text: string): string | undefined {
   const where = index === 0 ? "begins with" : text.slice(index + 1).trim() ? "has" : "ends with";
   if (character === " ") return `${where} a space`;
   if (QUOTE.test(character)) return `${where} a quote`;
-  const kind = /[\r\n]/.test(character)
+  const characterKind = /[\r\n]/.test(character)
     ? "a line break"
     : character === "\ufeff"
     ? "a byte order mark"
     : "an invisible character";
-  return `${where} ${kind} (${visible(character)})`;
+  return `${where} ${characterKind} (${visible(character)})`;
 }
 
 /**
  * Removes surrounding whitespace and one pair of quotes. Use it for values that cannot contain
  * them, such as tokens.
  *
- * @param text The value.
- * @returns The value without them.
+ * @param text The value as the user supplied it.
+ * @returns The value without the surrounding whitespace and quotes.
  * @internal Exported for the packages of this library.
  */
 export function unwrap(text: string): string {

@@ -8,6 +8,7 @@ import type { Clock } from "../../core/clock.ts";
 
 /** A pending `receive` call. */
 interface Waiter<T> {
+  /** Maximum number of messages that the call accepts. */
   readonly max: number;
   /** When the wait times out, by `Clock.elapsed`. */
   readonly untilMs: number;
@@ -22,7 +23,7 @@ interface Waiter<T> {
  */
 export class Waiters<T = never> {
   readonly #clock: Clock;
-  readonly #take: (max: number) => readonly T[];
+  readonly #takeMessages: (max: number) => readonly T[];
   readonly #waiters: Waiter<T>[] = [];
   /** Fires no later than the earliest timeout. It may outlive the waiter that it was set for. */
   #timer: { readonly atMs: number; readonly stop: AbortController } | undefined;
@@ -35,7 +36,7 @@ export class Waiters<T = never> {
    */
   constructor(clock: Clock, take: (max: number) => readonly T[] = () => []) {
     this.#clock = clock;
-    this.#take = take;
+    this.#takeMessages = take;
   }
 
   /** The total number of messages that the pending calls have asked for. */
@@ -55,13 +56,13 @@ export class Waiters<T = never> {
   /** Distributes the messages that have arrived to the pending calls, oldest call first. */
   dispatch(): void {
     while (this.#waiters.length > 0) {
-      const taken = this.#take(this.#waiters[0]!.max);
-      if (taken.length === 0) return;
-      this.#waiters.shift()!.answer.resolve(taken);
+      const messages = this.#takeMessages(this.#waiters[0]!.max);
+      if (messages.length === 0) return;
+      this.#waiters.shift()!.answer.resolve(messages);
     }
   }
 
-  /** Resolves one promise from `wait` with no messages, unless it has already settled. */
+  /** Cancels the call that `wait` belongs to: if still pending, it resolves with no messages. */
   withdraw(wait: Promise<readonly T[]>): void {
     const index = this.#waiters.findIndex(({ answer }) => answer.promise === wait);
     if (index >= 0) this.#waiters.splice(index, 1)[0]!.answer.resolve([]);
@@ -85,11 +86,12 @@ export class Waiters<T = never> {
     if (atMs >= (this.#timer?.atMs ?? Infinity)) return;
     this.#timer?.stop.abort();
     const timer = this.#timer = { atMs, stop: new AbortController() };
-    const ms = Math.max(0, atMs - this.#clock.elapsed());
-    void this.#clock.sleep(ms, timer.stop.signal).then(() => {
+    const delayMs = Math.max(0, atMs - this.#clock.elapsed());
+    void this.#clock.sleep(delayMs, timer.stop.signal).then(() => {
       if (this.#timer !== timer) return;
       this.#timer = undefined;
       this.dispatch();
+      // A timer may fire slightly early, but the wait that it was set for must still expire.
       const nowMs = Math.max(atMs, this.#clock.elapsed());
       for (const waiter of this.#waiters.splice(0)) {
         if (waiter.untilMs <= nowMs) waiter.answer.resolve([]);

@@ -9,10 +9,10 @@ import type { Delivery } from "./transport.ts";
 
 /**
  * Gives the oldest deliveries to whichever `receive` resolves first. A receive that had to wait
- * resolves through more promises than a receive that finds a message immediately, so it could
- * otherwise be overtaken with newer messages.
+ * takes more microtasks to resolve than a receive that finds a message immediately. Without this
+ * class, the later call could resolve first, and the worker would see newer messages too early.
  *
- * Pass each new delivery to `made`, and return the result of `answer` from `receive`.
+ * In `receive`, record each new delivery with `made`, and return the result of `answer`.
  *
  * @internal Exported for the packages of this library.
  */

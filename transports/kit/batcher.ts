@@ -5,7 +5,7 @@
  * @module
  */
 
-/** Limits on the batches for one queue. A batch is _open_ while it is in flight. */
+/** Limits on the batches for one queue. `maxOpen` and `maxOpenBytes` limit those in flight. */
 export interface BatchLimits {
   /** Maximum number of items in a batch. */
   readonly maxItems: number;
@@ -23,7 +23,7 @@ export interface BatchLimits {
  * @internal Exported for the packages of this library.
  */
 export interface BatcherOptions<Item> extends BatchLimits {
-  /** Returns an item's size in bytes. */
+  /** Returns an item's size in bytes. Without this method, items count as 0 bytes. */
   bytesOf?(item: Item): number;
   /** Sends one batch, which counts as in flight until the promise resolves. It must not reject. */
   send(batch: Item[]): Promise<void>;
@@ -38,8 +38,8 @@ export interface BatcherOptions<Item> extends BatchLimits {
  */
 export class Batcher<Item> {
   readonly #options: BatcherOptions<Item>;
-  /** Unsent items. A `Set` keeps their order, and lets `withdraw` remove any of them cheaply. */
-  readonly #waiting: Set<Item> = new Set();
+  /** A `Set` keeps the items in order, and lets `withdraw` remove any of them cheaply. */
+  readonly #unsentItems: Set<Item> = new Set();
   #isFlushScheduled = false;
   #batchesInFlight = 0;
   #bytesInFlight = 0;
@@ -51,7 +51,7 @@ export class Batcher<Item> {
 
   /** Adds an item. It is sent in a microtask, or later if the limits do not allow that yet. */
   add(item: Item): void {
-    this.#waiting.add(item);
+    this.#unsentItems.add(item);
     if (this.#isFlushScheduled) return;
     this.#isFlushScheduled = true;
     void Promise.resolve().then(() => {
@@ -62,7 +62,7 @@ export class Batcher<Item> {
 
   /** Removes an item, unless it has already been sent. */
   withdraw(item: Item): void {
-    this.#waiting.delete(item);
+    this.#unsentItems.delete(item);
   }
 
   /** Sends the waiting items now, as far as the limits allow. */
@@ -70,16 +70,16 @@ export class Batcher<Item> {
     const { maxItems, maxOpen, maxBytes = Infinity, maxOpenBytes = Infinity } = this.#options;
     const { bytesOf, send, onIdle } = this.#options;
     while (
-      this.#waiting.size > 0 && this.#batchesInFlight < maxOpen &&
+      this.#unsentItems.size > 0 && this.#batchesInFlight < maxOpen &&
       this.#bytesInFlight < maxOpenBytes
     ) {
       const batch: Item[] = [];
       let batchBytes = 0;
-      for (const item of this.#waiting) {
+      for (const item of this.#unsentItems) {
         const itemBytes = bytesOf?.(item) ?? 0;
         if (batch.length > 0 && batchBytes + itemBytes > maxBytes) break;
         batchBytes += itemBytes;
-        this.#waiting.delete(item);
+        this.#unsentItems.delete(item);
         if (batch.push(item) === maxItems) break;
       }
       this.#batchesInFlight++;

@@ -16,46 +16,49 @@ import { firstOf, withTimeout } from "../../internal/util/time_outs.ts";
 import type { Delivery, PublishOutcome, SubscribeOptions } from "./transport.ts";
 
 /**
- * Time limit for publishing a copy or a dead letter. The worker abandons a settlement after 30 s,
- * and the acknowledgement that follows the publish needs some of that time.
+ * Timeout of a _write_: the publish of a dead letter, or of a _copy_ that retries or requeues a
+ * message. The worker abandons a settlement after 30 s, and the acknowledgement that follows the
+ * write needs some of that time.
  */
 const WRITE_TIMEOUT_MS = 20_000;
 
-/** An empty `unsettled` map is replaced once it has held this many deliveries. See `enter`. */
-const MIN_DELIVERIES_PER_MAP = 32;
+/** `enter` replaces an empty `unsettled` map once this many deliveries have passed through it. */
+const DELIVERIES_BEFORE_NEW_MAP = 32;
 
-interface Entry<Handle> extends BookEntry<Handle> {
+interface NumberedEntry<Handle> extends BookEntry<Handle> {
   /** Order of arrival. The map's order can differ, because a failed write reinserts its entry. */
   readonly serial: number;
 }
 
 /** Returns a book's entries in the order of their arrival, oldest first. */
 export function byArrival<Handle>(entries: Iterable<BookEntry<Handle>>): BookEntry<Handle>[] {
-  return ([...entries] as Entry<Handle>[]).sort((a, b) => a.serial - b.serial);
+  return ([...entries] as NumberedEntry<Handle>[]).sort((a, b) => a.serial - b.serial);
 }
 
 /**
  * A {@linkcode Book}, plus the members that only `defineTransport` and its subscriptions use.
  *
  * `enter` adds a delivery to `unsettled`, and the subscription removes it when its settlement
- * begins. If the settlement publishes a copy or a dead letter, the delivery is in `#writing` until
- * the broker confirms. A failed write moves it back to `unsettled`. `lose` removes it from both.
+ * begins. If the settlement needs a write, the delivery is in `#pendingWrites` until the
+ * broker confirms. A failed write moves it back to `unsettled`. `lose` removes it from both.
+ *
+ * Shutdown has two stages: `stop` stops receiving, and `end` also stops waiting for the broker.
  */
 export class DeliveryBook<Handle> implements Book<Handle> {
   readonly queue: string;
   readonly options: SubscribeOptions;
   unsettled: Map<Delivery, BookEntry<Handle>> = new Map();
-  /** Number of settlements that the broker has not answered yet. */
+  /** Number of settlements that the broker has not answered yet. The subscription updates it. */
   settling = 0;
   readonly #clock: Clock;
-  /** Deliveries whose copy or dead letter is waiting for the broker's confirmation. */
-  readonly #writing: Set<BookEntry<Handle>> = new Set();
+  readonly #pendingWrites: Set<BookEntry<Handle>> = new Set();
   readonly #stopController: AbortController = new AbortController();
   readonly #endController: AbortController = new AbortController();
   #nextSerial = 0;
-  #firstSerialOfMap = 0;
+  /** The value of `#nextSerial` when the current `unsettled` map was created. */
+  #serialAtMapCreation = 0;
   #pendingWorkCount = 0;
-  #onIdle: (() => void) | undefined;
+  #wakeIdleWaiter: (() => void) | undefined;
 
   constructor(queue: string, options: SubscribeOptions, clock: Clock) {
     this.queue = queue;
@@ -96,16 +99,16 @@ export class DeliveryBook<Handle> implements Book<Handle> {
   }
 
   enter(delivery: Delivery, handle: Handle): Delivery {
-    // V8 retains the former entries of a long-lived Map until a full garbage collection. Replacing
-    // the map lowers the peak memory of the redrive benchmark by 20 MB.
+    // V8 retains the deleted entries of a long-lived Map until a full garbage collection. Replacing
+    // the map regularly lowers the peak memory of the redrive benchmark by 20 MB.
     if (
       this.unsettled.size === 0 &&
-      this.#nextSerial - this.#firstSerialOfMap >= MIN_DELIVERIES_PER_MAP
+      this.#nextSerial - this.#serialAtMapCreation >= DELIVERIES_BEFORE_NEW_MAP
     ) {
       this.unsettled = new Map();
-      this.#firstSerialOfMap = this.#nextSerial;
+      this.#serialAtMapCreation = this.#nextSerial;
     }
-    const entry: Entry<Handle> = { delivery, handle, serial: this.#nextSerial++ };
+    const entry: NumberedEntry<Handle> = { delivery, handle, serial: this.#nextSerial++ };
     this.unsettled.set(delivery, entry);
     return delivery;
   }
@@ -115,22 +118,22 @@ export class DeliveryBook<Handle> implements Book<Handle> {
   }
 
   handles(): Handle[] {
-    return [...this.unsettled.values(), ...this.#writing].map(({ handle }) => handle);
+    return [...this.unsettled.values(), ...this.#pendingWrites].map(({ handle }) => handle);
   }
 
   lose(cause: Error, isLost: (handle: Handle) => boolean = () => true): void {
-    const lost = [...this.#writing, ...this.unsettled.values()].filter(({ handle }) =>
-      isLost(handle)
-    );
-    for (const entry of lost) {
+    const lostEntries = [...this.#pendingWrites, ...this.unsettled.values()].filter((
+      { handle },
+    ) => isLost(handle));
+    for (const entry of lostEntries) {
       this.unsettled.delete(entry.delivery);
-      this.#writing.delete(entry);
+      this.#pendingWrites.delete(entry);
     }
     // After `end`, the subscriber is gone and no delivery is being handled.
     if (this.ended.aborted) return;
     // Report the newest first. Otherwise, losing the oldest delivery of an ordering unit (such as a
     // partition) would let the worker start the next one, which is lost too.
-    for (const { delivery } of byArrival(lost).reverse()) this.options.lost(delivery, cause);
+    for (const { delivery } of byArrival(lostEntries).reverse()) this.options.lost(delivery, cause);
   }
 
   track<T>(work: Promise<T>): Promise<T> {
@@ -140,14 +143,14 @@ export class DeliveryBook<Handle> implements Book<Handle> {
   }
 
   readonly #onWorkFinished = (): void => {
-    if (--this.#pendingWorkCount === 0) this.#onIdle?.();
+    if (--this.#pendingWorkCount === 0) this.#wakeIdleWaiter?.();
   };
 
   /** Waits until `working` is false. Supports only one waiter, the subscription's `close`. */
   async idle(): Promise<void> {
     while (this.working) {
-      const idle = new Promise<void>((resolve) => this.#onIdle = resolve);
-      await firstOf(idle, this.ended, () => {});
+      const workFinished = new Promise<void>((resolve) => this.#wakeIdleWaiter = resolve);
+      await firstOf(workFinished, this.ended, () => {});
     }
   }
 
@@ -156,18 +159,19 @@ export class DeliveryBook<Handle> implements Book<Handle> {
     queue: string,
     publish: (signal: AbortSignal) => Promise<readonly PublishOutcome[]>,
   ): Promise<boolean> {
-    this.#writing.add(entry);
+    this.#pendingWrites.add(entry);
     try {
       const [outcome] = await withTimeout(WRITE_TIMEOUT_MS, this.#clock, this.ended, (deadline) => {
-        // A write to the same queue is a copy, which must not wait for room if that queue is full.
+        // A write to the same queue is a copy. If that queue is full, the copy must fail instead of
+        // waiting, because its own original occupies the room until the copy is confirmed.
         if (queue === this.queue) markCopyDeadline(deadline, this.#clock);
         return publish(deadline);
       });
       if (outcome!.status !== "confirmed") throw outcome!.error;
-      // False if `lose` has removed the entry in the meantime.
-      return this.#writing.delete(entry);
+      // Returns false if `lose` has removed the entry during the write.
+      return this.#pendingWrites.delete(entry);
     } catch (cause) {
-      if (this.#writing.delete(entry)) this.unsettled.set(entry.delivery, entry);
+      if (this.#pendingWrites.delete(entry)) this.unsettled.set(entry.delivery, entry);
       const description = queue === this.queue ? "the copy of a message" : "a dead letter";
       throw new SettleWriteError(`Cannot write ${description} to '${queue}': ${messageOf(cause)}`, {
         cause,

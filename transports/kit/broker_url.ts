@@ -62,8 +62,8 @@ const MAX_PORT = 65_535;
  * Removes the line breaks in a URL or connection string, and any whitespace and quotes around it.
  *
  * @param option The name of the option that holds the URL, for error messages.
- * @param url The URL.
- * @returns The cleaned URL.
+ * @param url The option's value, as the user supplied it.
+ * @returns The URL, ready to be parsed.
  * @throws {BabelQueueError} `invalid_option` if a stray character remains, such as an unmatched
  *   quote.
  */
@@ -78,9 +78,9 @@ export function cleanUrl(option: string, url: string): string {
  * Cleans a broker's URL with {@linkcode cleanUrl}, and parses it. Errors never quote the URL,
  * because it may contain a password.
  *
- * @param url The URL.
- * @param form The URLs that the transport accepts.
- * @returns The decoded parts.
+ * @param url The URL, as the user supplied it.
+ * @param form The accepted schemes and number of hosts, and the wording for error messages.
+ * @returns The URL's parts, percent-decoded.
  * @throws {BabelQueueError} `invalid_option` if the URL does not match `form`, or has an invalid
  *   percent escape.
  */
@@ -96,7 +96,7 @@ export function readBrokerUrl(url: string, form: BrokerUrlForm): BrokerUrl {
   if (match === null || !form.schemes.includes(scheme)) {
     return refuse(`it must be a URL of the form ${form.form}`);
   }
-  const [, , login, authority = "", path, query, fragment] = match;
+  const [, , login, hostList = "", path, query, fragment] = match;
   const decode = (part: string, partName: string): string => {
     try {
       return decodeURIComponent(part);
@@ -116,7 +116,7 @@ export function readBrokerUrl(url: string, form: BrokerUrlForm): BrokerUrl {
   }
   const colonIndex = login?.indexOf(":") ?? -1;
   const user = colonIndex < 0 ? login : login!.slice(0, colonIndex);
-  const addresses = form.manyHosts ? authority.split(",") : [authority];
+  const addresses = form.manyHosts ? hostList.split(",") : [hostList];
   const hosts = addresses.map((address) => parseHostAndPort(address, decode, refuse));
   return {
     scheme,
@@ -149,7 +149,8 @@ function parseHostAndPort(
 
 /** Validates a host, converts an international name to Punycode, and removes IPv6 brackets. */
 function normalizeHost(host: string, refuse: (reason: string) => never): string {
-  // `URL` fully parses the host only for schemes that it knows, and every platform knows `http`.
+  // `URL` fully parses a host only for schemes that it knows, so borrow `http`. If the path is not
+  // just "/", the decoded host contained a path separator.
   const httpUrl = `http://${host}/`;
   if (!URL.canParse(httpUrl) || new URL(httpUrl).pathname !== "/") {
     return refuse("its host is not a host name or an address");

@@ -17,12 +17,12 @@ const DYNAMIC_REQUIRE_PATTERN = /^Dynamic require of /;
 
 /**
  * Imports a client library. A failure is fatal, because the platform caches failed imports and a
- * retry cannot help. The exports of a CommonJS package are fields of the result, even in a bundle.
+ * retry cannot help. A CommonJS package's exports are properties of the result, even in a bundle.
  *
- * @param name The package's name.
+ * @param name The npm package, such as `ioredis`.
  * @param load Imports the package. The `import()` is in the caller's code so that bundlers see it.
  * @param version The version to suggest in the install command, such as `6.0`.
- * @returns The module.
+ * @returns The package's exports.
  * @throws {ConnectionError} with `fatal` set. If the package is missing, the message has the
  *   commands that install it.
  * @internal Exported for the packages of this library.
@@ -40,6 +40,7 @@ export async function importClient<Module>(
       fatal: true,
       cause,
     });
+    // The CLI reads `missingPackage`, so that its exit code does not report an unreachable broker.
     throw Object.defineProperty(error, "missingPackage", { value: name });
   }
 }
@@ -83,8 +84,8 @@ function explainFailure(error: unknown, name: string, specifier: string): string
 function isPackageMissing(error: unknown, name: string): boolean {
   const message = messageOf(error);
   const code = orUndefined(() => (error as { code?: unknown }).code);
-  const spellings = [`'${name}'`, `"${name}"`, `'${name}/`, `"${name}/`, `npm:${name}`];
-  const mentionsPackage = spellings.some((spelling) => message.includes(spelling));
+  const nameSpellings = [`'${name}'`, `"${name}"`, `'${name}/`, `"${name}/`, `npm:${name}`];
+  const mentionsPackage = nameSpellings.some((spelling) => message.includes(spelling));
   return mentionsPackage &&
     (code === "ERR_MODULE_NOT_FOUND" || MODULE_NOT_FOUND_PATTERN.test(message));
 }

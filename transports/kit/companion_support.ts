@@ -8,8 +8,8 @@
 import type { PublishDelay } from "./policy.ts";
 
 /**
- * The header that carries `Delivery.routedTo` on a republished copy of a message, both in the
- * broker and in the companion's store.
+ * The header that preserves `Delivery.routedTo`, the queue to which the broker first routed a
+ * message, when the message is republished to the broker or stored in the companion.
  *
  * @internal Exported for the packages of this library.
  */
@@ -23,10 +23,7 @@ export const HEADER_ROUTED_TO = "bq-routed-to";
 export interface CompanionSupport {
   /** The transport's prefix for queue names. Timers with different prefixes are kept apart. */
   readonly prefix?: string;
-  /**
-   * The granularity of the broker's own delays, in milliseconds. A shorter delay uses a timer in
-   * the companion.
-   */
+  /** The granularity of the broker's native delays. A shorter delay uses a timer instead. */
   readonly delayStepMs?: number;
   /**
    * Throws if nothing can be published to the queue, or if `message` is known to be too large for
@@ -42,16 +39,14 @@ export interface CompanionSupport {
   sourceOf?(queue: string): string | undefined;
   /** Returns a queue's support for delays, which may differ from `capabilities.publishDelay`. */
   publishDelayOf?(queue: string): PublishDelay;
-  /**
-   * Returns true if a failed message must keep its position in the queue, and so must not be
-   * replaced by a copy.
-   */
+  /** Returns true if a failed message must keep its position, so a copy must not replace it. */
   staysInPlace?(queue: string): boolean;
   /** Returns the tag that restricts a copy to this transport's consumer group or subscription. */
   copyFor?(queue: string): string;
   /**
-   * Serializes what a copy needs, besides body, headers and key, to reach this delivery's queue.
-   * The companion stores the string, and later passes it to `publish` as `timer.properties`.
+   * Serializes the broker-specific data that a copy needs, besides its body, headers and key, to
+   * reach this delivery's queue. The companion stores the string with the timer, and passes it to
+   * `publish` as `timer.properties` when the timer is due.
    *
    * @internal
    */

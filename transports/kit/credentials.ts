@@ -33,8 +33,8 @@ export type CredentialsOption =
 /**
  * Validates the `credentials` option.
  *
- * @param option The option's value.
- * @returns The same value.
+ * @param option Fixed credentials, or a function, which is not called here.
+ * @returns `option`, unchanged.
  * @throws {BabelQueueError} `invalid_option` if it is neither a function nor valid credentials.
  */
 export function checkCredentials(option: CredentialsOption): CredentialsOption {
@@ -47,7 +47,7 @@ export function checkCredentials(option: CredentialsOption): CredentialsOption {
  *
  * @param option The option's value, already validated by {@linkcode checkCredentials}.
  * @param signal Aborted when the connection attempt times out.
- * @returns The credentials.
+ * @returns The fixed credentials, or the function's validated result.
  * @throws {ConnectionError} if the function fails, or does not return valid credentials.
  */
 export async function askCredentials(
@@ -59,8 +59,8 @@ export async function askCredentials(
   try {
     credentials = await option(signal);
   } catch (error) {
-    const reason = `Cannot connect: 'credentials' failed: ${messageOf(error)}`;
-    throw new ConnectionError(reason, { cause: asError(error) });
+    const message = `Cannot connect: 'credentials' failed: ${messageOf(error)}`;
+    throw new ConnectionError(message, { cause: asError(error) });
   }
   const problem = findProblem(credentials);
   if (problem === undefined) return credentials;
@@ -76,7 +76,7 @@ function findProblem(credentials: unknown): string | undefined {
   if (username !== undefined && typeof username !== "string") {
     return "'username' has to be a string";
   }
-  // Unknown members are allowed, because a secret store often adds a host and a port. But a
+  // Unknown properties are allowed, because a secret store often adds a host and a port. But a
   // misspelt `username` is rejected, since it would silently be ignored.
   const misspeltKey = Object.keys(credentials).find((name) => /^user(_?name)?$/i.test(name));
   if (!("username" in credentials) && misspeltKey) {

@@ -25,7 +25,7 @@ import type {
  * Returns the transport's connection, or throws `closed` if the transport is not open.
  *
  * @param doing The action, for error messages, such as `count 'orders'`.
- * @param queue A queue name to validate.
+ * @param queue If given, the call also throws if the broker does not accept this queue name.
  */
 export type UseConnection<Connection> = (doing: string, queue?: string) => Connection;
 
@@ -35,7 +35,8 @@ export type UseConnection<Connection> = (doing: string, queue?: string) => Conne
  * subscription in a {@linkcode Book}.
  *
  * @param driver The broker-specific operations.
- * @param more Creates the extra methods that only this transport has.
+ * @param more Creates the extra methods that only this transport has. They get the connection by
+ *   calling `use`.
  * @returns The transport, not yet open.
  */
 export function defineTransport<Connection, Handle, More extends object = object>(
@@ -44,7 +45,7 @@ export function defineTransport<Connection, Handle, More extends object = object
 ): Transport & More {
   const { name, capabilities, policy, admin = {} } = driver;
   const lifeCycle = new LifeCycle(driver);
-  const use: UseConnection<Connection> = (doing, queue) => lifeCycle.use(doing, queue);
+  const useConnection: UseConnection<Connection> = (action, queue) => lifeCycle.use(action, queue);
   const transport: Transport = {
     name,
     capabilities,
@@ -53,7 +54,7 @@ export function defineTransport<Connection, Handle, More extends object = object
     open: (context, options) => lifeCycle.open(context, options),
     publish(queue, messages, options) {
       try {
-        const connection = use(`publish to '${queue}'`, queue);
+        const connection = useConnection(`publish to '${queue}'`, queue);
         refuseDelays(queue, messages, capabilities.publishDelay);
         options?.signal?.throwIfAborted();
         return driver.publish(connection, queue, messages, options?.signal);
@@ -62,48 +63,50 @@ export function defineTransport<Connection, Handle, More extends object = object
       }
     },
     subscribe: (queue, options) => lifeCycle.subscribe(queue, options),
-    ...wrapAdminMethods(admin, use),
+    ...wrapAdminMethods(admin, useConnection),
     close: (options) => lifeCycle.close(options),
     [Symbol.asyncDispose](): Promise<void> {
       return this.close();
     },
   };
-  return Object.assign(withDeprecatedCalls(transport), more?.(use));
+  return Object.assign(withDeprecatedCalls(transport), more?.(useConnection));
 }
 
 /** Wraps each admin method that the driver has, so that it runs only on an open transport. */
 function wrapAdminMethods<Connection>(
   admin: DriverAdmin<Connection>,
-  use: UseConnection<Connection>,
+  useConnection: UseConnection<Connection>,
 ): Pick<Transport, keyof DriverAdmin<Connection>> {
   const methods: Pick<Transport, keyof DriverAdmin<Connection>> = {};
   if (admin.size) {
     methods.size = async (queue, options) =>
       await admin.size!(
-        use(`count '${queue}'`, queue),
+        useConnection(`count '${queue}'`, queue),
         queue,
+        // `gaps` asks which counts the broker cannot provide. `cheap` implies it.
         options?.cheap || options?.gaps,
         options?.cheap,
       );
   }
   if (admin.peek) {
     methods.peek = async function* (queue, options = {}) {
-      yield* admin.peek!(use(`peek at '${queue}'`, queue), queue, options);
+      yield* admin.peek!(useConnection(`peek at '${queue}'`, queue), queue, options);
     };
   }
   if (admin.queues) {
     methods.queues = async function* ({ signal, cheap } = {}) {
-      const connection = use("list the queues");
+      const connection = useConnection("list the queues");
       signal?.throwIfAborted();
       yield* admin.queues!(connection, signal, cheap);
     };
   }
   if (admin.remove) {
     methods.remove = async (queue, messages) =>
-      await admin.remove!(use(`remove from '${queue}'`, queue), queue, messages);
+      await admin.remove!(useConnection(`remove from '${queue}'`, queue), queue, messages);
   }
   if (admin.diagnose) {
-    methods.diagnose = async (options) => await admin.diagnose!(use("check the queues"), options);
+    methods.diagnose = async (options) =>
+      await admin.diagnose!(useConnection("check the queues"), options);
   }
   return methods;
 }
@@ -117,20 +120,21 @@ function wrapAdminMethods<Connection>(
  */
 class LifeCycle<Connection, Handle> {
   readonly #driver: Driver<Connection, Handle>;
+  /** The broker's name in error messages. */
   readonly #title: string;
   readonly #subscriptions: Set<Subscription> = new Set();
   readonly #books: Set<Book<Handle>> = new Set();
   /** Books for which the driver's `listen` has not returned yet. */
   readonly #booksAwaitingSource: Set<DeliveryBook<Handle>> = new Set();
-  /** Aborted during `close`, after the subscriptions have closed and before the driver does. */
+  /** Aborted during `close`, after the subscriptions have closed and before the driver closes. */
   readonly #closedController: AbortController = new AbortController();
   /** Aborted when the signal of any `close` call aborts. */
   readonly #closeDeadline: AbortController = new AbortController();
-  readonly #settingWarnings: Once = new Once();
+  readonly #emittedWarnings: Once = new Once();
   #state: "new" | "opening" | "open" | "closed" = "new";
   /** Set by a successful `open`. */
   #session: { readonly connection: Connection; readonly context: TransportContext } | undefined;
-  #closing: Promise<void> | undefined;
+  #shutdownPromise: Promise<void> | undefined;
 
   constructor(driver: Driver<Connection, Handle>) {
     this.#driver = driver;
@@ -141,8 +145,9 @@ class LifeCycle<Connection, Handle> {
     return this.#state === "closed";
   }
 
-  use(doing: string, queue?: string): Connection {
-    if (this.#state !== "open") throw notOpen(doing, this.#title, this.#isClosed);
+  /** Implements {@linkcode UseConnection}. */
+  use(action: string, queue?: string): Connection {
+    if (this.#state !== "open") throw notOpen(action, this.#title, this.#isClosed);
     if (queue !== undefined) {
       assertQueueName(queue);
       this.#driver.checkName?.(queue);
@@ -160,8 +165,9 @@ class LifeCycle<Connection, Handle> {
     // about settings. Emit each of them only once.
     const emit: TransportContext["emit"] = (event) => {
       const isSettingWarning = event.type === "warning" && event.code === "setting";
-      if (!isSettingWarning || this.#settingWarnings.first(event.message)) context.emit(event);
+      if (!isSettingWarning || this.#emittedWarnings.first(event.message)) context.emit(event);
     };
+    // The context may be a class instance, whose getters and methods the spread does not copy.
     const driverContext: TransportContext = {
       ...context,
       clock: context.clock,
@@ -188,8 +194,8 @@ class LifeCycle<Connection, Handle> {
   }
 
   async subscribe(queue: string, options: SubscribeOptions): Promise<Subscription> {
-    const doing = `subscribe to '${queue}'`;
-    const connection = this.use(doing, queue);
+    const action = `subscribe to '${queue}'`;
+    const connection = this.use(action, queue);
     const { clock } = this.#session!.context;
     const book = new DeliveryBook<Handle>(queue, options, clock);
     let subscription: Subscription | undefined;
@@ -205,13 +211,14 @@ class LifeCycle<Connection, Handle> {
     } catch (error) {
       book.end();
       onClose();
-      throw this.#isClosed ? notOpen(doing, this.#title, true) : error;
+      throw this.#isClosed ? notOpen(action, this.#title, true) : error;
     } finally {
       this.#booksAwaitingSource.delete(book);
     }
     if (this.#isClosed) {
+      // The transport closed during `listen`. The aborted signal skips any wait for the broker.
       await subscription.close({ signal: AbortSignal.abort() });
-      throw notOpen(doing, this.#title, true);
+      throw notOpen(action, this.#title, true);
     }
     this.#subscriptions.add(subscription);
     return subscription;
@@ -219,10 +226,10 @@ class LifeCycle<Connection, Handle> {
 
   async close({ signal }: SignalOptions = {}): Promise<void> {
     if (signal?.aborted) this.#closeDeadline.abort();
-    this.#closing ??= this.#shutDown();
+    this.#shutdownPromise ??= this.#shutDown();
     // All calls share one shutdown, so a later call's signal also cuts the first call's wait short.
-    await firstOf(this.#closing, signal, () => this.#closeDeadline.abort());
-    await this.#closing;
+    await firstOf(this.#shutdownPromise, signal, () => this.#closeDeadline.abort());
+    await this.#shutdownPromise;
   }
 
   async #shutDown(): Promise<void> {
@@ -230,11 +237,11 @@ class LifeCycle<Connection, Handle> {
     this.#state = "closed";
     for (const book of this.#booksAwaitingSource) book.end();
     // Close the subscriptions first, because their last settlements and writes need the connection.
-    // At the deadline, pass the aborted signal to the remaining ones, so that they stop waiting.
-    const closing = [...this.#subscriptions].map((subscription) => subscription.close());
-    if (closing.length > 0) {
+    // At the deadline, close the remaining ones again with the aborted signal, to end their waits.
+    const subscriptionCloses = [...this.#subscriptions].map((subscription) => subscription.close());
+    if (subscriptionCloses.length > 0) {
       await firstOf(
-        Promise.all(closing),
+        Promise.all(subscriptionCloses),
         signal,
         () => Promise.all([...this.#subscriptions].map((pending) => pending.close({ signal }))),
       );

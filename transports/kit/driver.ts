@@ -5,6 +5,8 @@
  * - A `Source` receives and settles messages. The driver creates one for each subscription.
  * - A `Book` tracks a subscription's unsettled deliveries. `defineTransport` provides it.
  *
+ * To _settle_ a delivery is to acknowledge, retry, requeue or dead-letter it.
+ *
  * @module
  */
 
@@ -87,8 +89,9 @@ export interface OpenOptions<Handle> {
 /** A driver's side of the optional {@linkcode Transport} methods that inspect or edit queues. */
 export interface DriverAdmin<Connection> {
   /**
-   * Counts a queue's messages. The result includes `unknown` and `missing` only if `gaps` is true.
-   * `SizeOptions` describes `cheap`.
+   * Counts a queue's messages. Only if `gaps` is true, the result also reports which counts are
+   * `unknown` and whether the queue is `missing`. If `cheap` is true, use a small, fixed number of
+   * requests, however long the queue is.
    */
   size?(connection: Connection, queue: string, gaps?: boolean, cheap?: boolean): Promise<QueueSize>;
   /** Reads waiting messages without removing any. */
@@ -99,13 +102,13 @@ export interface DriverAdmin<Connection> {
     signal: AbortSignal | undefined,
     cheap?: boolean,
   ): AsyncIterable<string> | Iterable<string>;
-  /** Removes ready messages that `peek` returned. */
+  /** Removes ready messages that `peek` returned. Returns false for each that was already gone. */
   remove?(
     connection: Connection,
     queue: string,
     messages: readonly Peeked[],
   ): Promise<readonly boolean[]>;
-  /** Checks the broker's setup. */
+  /** Checks the broker's setup for settings that can lose or stall messages. */
   diagnose?(connection: Connection, options: DiagnoseOptions): Promise<readonly Finding[]>;
 }
 
@@ -119,7 +122,7 @@ export interface BookEntry<Handle> {
 
 /** Tracks the unsettled deliveries and the lifecycle of one subscription. */
 export interface Book<Handle> {
-  /** The subscription's queue. */
+  /** The name of the queue that the subscription receives from. */
   readonly queue: string;
   /** The `subscribe` options. Use the book's `stopped` and `lose`, not `receiving` and `lost`. */
   readonly options: SubscribeOptions;
@@ -139,15 +142,15 @@ export interface Book<Handle> {
   /** Returns the handles of all deliveries that are unsettled or have a `write` in progress. */
   handles(): Handle[];
   /**
-   * Removes unsettled deliveries and reports them as lost: all of them, or those for which `which`
-   * returns true.
+   * Removes unsettled deliveries that can no longer be settled, as when their channel has closed,
+   * and reports them to the worker as lost. `which` selects the deliveries; the default is all.
    */
   lose(cause: Error, which?: (handle: Handle) => boolean): void;
   /** Makes `close` wait for background work, and returns the same promise. */
   track<T>(work: Promise<T>): Promise<T>;
   /**
-   * Publishes the retry or requeue copy, or the dead letter, that replaces a delivery. Call it from
-   * `settle`, before you acknowledge the original.
+   * Publishes the message that replaces a delivery: a dead letter, or a copy that retries or
+   * requeues it. Call it from `settle`, before you acknowledge the original.
    *
    * A broker that does both in one step does not need `write`. If that step is refused, the driver
    * must `enter` the delivery again and throw a `SettleWriteError`.
@@ -170,10 +173,7 @@ export interface Book<Handle> {
 /** The settlements that every {@linkcode Source} must support. */
 export type SourceSettlement = Exclude<Settlement, { kind: "leave" | "deadLetterNatively" }>;
 
-/**
- * Receives from one queue and settles its messages. Its methods are called only for unsettled
- * deliveries.
- */
+/** Receives and settles one queue's messages. Its methods are given only unsettled deliveries. */
 export interface Source<Handle> {
   /**
    * Maximum number of concurrent `receive` calls. It may change at any time.
@@ -184,8 +184,8 @@ export interface Source<Handle> {
   /** The number of messages that fills one `receive`. See `Subscription.receiveBatchSize`. */
   readonly receiveBatchSize?: number;
   /**
-   * How many deliveries may wait for a busy key. It may change at any time. See
-   * `Subscription.lookAhead`.
+   * How many deliveries may wait in the worker while an earlier message with their key is running.
+   * It may change at any time. See `Subscription.lookAhead`.
    */
   readonly lookAhead?: number | undefined;
   /** True if a requeue also redelivers all later messages. See `Subscription.cumulative`. */
@@ -203,11 +203,11 @@ export interface Source<Handle> {
   resize?(window: number): void;
   /** Called before a message suspected of a crash runs alone. See `Subscription.runsAlone`. */
   runsAlone?(entry: BookEntry<Handle>, isAlone?: boolean): Promise<void>;
-  /** The size of a `snapshot`. The transport requests no more deliveries than this in total. */
+  /** For a `snapshot` subscription, the total number of deliveries after which receiving stops. */
   readonly maxDeliveries?: number | undefined;
   /**
    * Receives 1 to `max` messages and registers them with `book.enter`. Returns `[]` after `waitMs`
-   * or when `stopped` aborts.
+   * or when `book.stopped` aborts.
    */
   receive(max: number, waitMs: number): Promise<readonly Delivery[]>;
   /**
@@ -233,8 +233,8 @@ export interface Source<Handle> {
     settlement: Extract<Settlement, { kind: "deadLetterNatively" }>,
   ): SettleResult | Promise<SettleResult>;
   /**
-   * Requeues a message that is still unsettled at `close`. It is called for the oldest message
-   * first. A failure is ignored, because the broker then redelivers the message by itself.
+   * Requeues a message that is still unsettled at `close`. Calls go from the oldest message to the
+   * newest. A failure is ignored, because the broker then redelivers the message by itself.
    */
   giveBack(handle: Handle): unknown;
   /**

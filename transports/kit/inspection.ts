@@ -30,7 +30,7 @@ export function readCursor(queue: string, cursor: string, form: RegExp): string[
  * Rejects the `after` option of `peek`, for a broker that has no cursors.
  *
  * @param queue The queue's name, for the error message.
- * @param after The option's value.
+ * @param after The cursor that the caller passed, if any.
  * @throws {BabelQueueError} `unsupported` if the option is set.
  */
 export function refuseCursor(queue: string, after: string | undefined): void {
@@ -47,15 +47,15 @@ export function refuseCursor(queue: string, after: string | undefined): void {
  * @internal Exported for the packages of this library.
  */
 export interface Check {
-  /** The check's name. */
+  /** The check's name, such as `eviction`. */
   readonly check: string;
-  /** The queue that is checked. */
+  /** The queue that is checked. Absent if the check is not about one queue. */
   readonly queue?: string;
   /** The message to report if the check finds no fault. */
   readonly ok: string;
-  /** The fix to suggest if the check itself fails, usually a permission to grant. */
+  /** The fix to suggest if the check throws, usually a permission to grant. */
   readonly needs: string;
-  /** The level to report if the check itself fails. The default is `warning`. */
+  /** The level to report if the check throws. The default is `warning`. */
   readonly failure?: "warning" | "error";
 }
 
@@ -76,7 +76,7 @@ export interface Fault {
 }
 
 /**
- * Creates the warning for a setting that could not be read, so that its check does not pass.
+ * Creates the warning for a setting that could not be read, so that its check is not shown as `ok`.
  *
  * @param what The setting, and why it was not read.
  * @param cure How to make the setting readable, or how to check it manually.
@@ -89,7 +89,7 @@ export function notChecked(what: string, cure: string): Fault {
 /**
  * Runs one check. If the check throws, the error becomes a finding, so that other checks still run.
  *
- * @param check The check's name and messages.
+ * @param check The check's name, and what to report if it passes or throws.
  * @param find Returns the faults. If all is well, it may return a message to use instead of `ok`.
  * @returns At least one finding.
  * @internal Exported for the packages of this library.
@@ -100,10 +100,10 @@ export async function runCheck(
 ): Promise<Finding[]> {
   const subject = { check, ...(queue === undefined ? {} : { queue }) };
   try {
-    const faults = await find();
-    if (typeof faults === "string") return [{ ...subject, level: "ok", message: faults }];
-    if (faults.length === 0) return [{ ...subject, level: "ok", message: ok }];
-    return faults.map((fault) => ({ ...subject, ...fault }));
+    const result = await find();
+    if (typeof result === "string") return [{ ...subject, level: "ok", message: result }];
+    if (result.length === 0) return [{ ...subject, level: "ok", message: ok }];
+    return result.map((fault) => ({ ...subject, ...fault }));
   } catch (error) {
     const message = `the check has failed: ${messageOf(error)}`;
     // An `invalid_option` error already says what to change.
@@ -120,13 +120,13 @@ export async function runCheck(
   }
 }
 
-/** A smaller clock skew is harmless, and an HTTP date is too coarse to show it. */
+/** A smaller clock skew is harmless. Also, some brokers report their time in whole seconds only. */
 const MAX_SKEW_MS = 2_000;
 
 /**
  * Checks the local clock against the broker's.
  *
- * @param brokerMs The broker's time, in Unix milliseconds.
+ * @param brokerMs The broker's time, in Unix milliseconds. `NaN` means that it reports none.
  * @param askedMs The local time at which the request was sent.
  * @param answeredMs The local time at which the response arrived.
  * @returns One fault if the clocks differ by more than 2 seconds, and otherwise none.
@@ -134,8 +134,8 @@ const MAX_SKEW_MS = 2_000;
  */
 export function skewFaults(brokerMs: number, askedMs: number, answeredMs: number): Fault[] {
   if (Number.isNaN(brokerMs)) throw new Error("the broker does not report its time");
-  // The broker read its clock at some point during the request, so only the distance from that
-  // interval is certain to be skew.
+  // The broker read its clock at some point between `askedMs` and `answeredMs`, so only the amount
+  // by which `brokerMs` lies outside that interval is certain to be skew.
   const skewMs = Math.max(brokerMs - answeredMs, askedMs - brokerMs);
   if (skewMs <= MAX_SKEW_MS) return [];
   const direction = brokerMs > answeredMs ? "behind" : "ahead of";

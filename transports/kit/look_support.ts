@@ -8,7 +8,8 @@
 /** Describes how queues are browsed on one broker. */
 export interface LookSupport {
   /**
-   * Tells the user, in full sentences, what a message loses when it is received and republished.
+   * A warning for the operator, in full sentences, that lists what a message loses when a tool
+   * receives and republishes it.
    */
   readonly rewriteChanges?: string;
   /** Other warnings, in full sentences, for an operator who browses or changes a queue. */
@@ -25,18 +26,16 @@ export interface LookSupport {
    */
   readonly peekReadsInTurn?: true;
   /**
-   * Acquires an exclusive lock on a queue, waiting while another connection holds it. A broker
-   * needs this if its counts cannot reveal that two tools have received each other's messages.
+   * Acquires an exclusive lock on a queue, waiting while another connection holds it. Two tools
+   * that browse by receiving hide messages from each other. A broker needs this lock if its message
+   * counts cannot reveal that.
    *
    * @returns A function that releases the lock and never rejects.
    */
   takeTurn?(queue: string, signal: AbortSignal): Promise<() => Promise<void>>;
 }
 
-/**
- * The broker's own reason for dead-lettering a message. A field is empty if the broker does not
- * provide it.
- */
+/** Why the broker itself dead-lettered a message. Fields that it does not provide are empty. */
 export interface BrokerCause {
   /** The broker's term for the reason, such as `rejected` or `expired`. */
   readonly reason: string;
@@ -64,8 +63,8 @@ export interface Original {
  * when the message is logged.
  *
  * @param message A delivery from a `snapshot` subscription, or a peeked message.
- * @param original The field's value.
- * @returns The same message.
+ * @param original The data that the broker stores with the message.
+ * @returns `message`, modified in place.
  * @internal Exported for the packages of this library.
  */
 export function withOriginal<T extends object>(message: T, original: Original): T {

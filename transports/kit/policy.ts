@@ -4,8 +4,9 @@
  * a broker's name.
  *
  * A _poison_ message has a body that is not a valid envelope. A _gated_ message has an unsupported
- * schema version in the broker's metadata. A _write_ is the publish of a copy or a dead letter,
- * which must succeed before the original is acknowledged.
+ * schema version in the broker's metadata. A _copy_ is a message republished to retry or requeue
+ * it. A _write_ is the publish of a copy or a dead letter, which must succeed before the original
+ * is acknowledged. A _release_ requeues a message for any consumer. The _URN_ names a message type.
  *
  * @module
  */
@@ -36,6 +37,7 @@ export type PublishDelay =
     /** A clause for error messages: the alternatives for a longer delay. */
     readonly hint?: string;
   }
+  /** Delayed messages wait in _tiers_, topics with the fixed delays `tiersMs`, longest last. */
   | { readonly kind: "tiers"; readonly tiersMs: readonly number[] };
 
 /** How a retry is delayed. */
@@ -54,7 +56,7 @@ export type RetryDelay =
   }
   /** The broker cannot delay, so the worker waits before it settles the delivery. */
   | { readonly kind: "local" }
-  /** Retries go through _tiers_, topics with fixed delays (Kafka). The backoff is not used. */
+  /** Retries wait in tiers (Kafka), whose fixed delays replace the worker's backoff. */
   | {
     readonly kind: "tiers";
     /**
@@ -74,8 +76,8 @@ export type WriteFailedRule =
   | { readonly kind: "return" | "leave"; readonly localDelayMs: number }
   /**
    * The worker keeps the delivery and repeats the write after `localDelayMs`. The wait doubles each
-   * time, up to `maxLocalDelayMs`. The handler does not run again. After `forMs`, or when the
-   * worker stops, it requeues the message.
+   * time, up to `maxLocalDelayMs`. The handler does not run again. Once `forMs` has elapsed, or
+   * when the worker stops, the worker requeues the message.
    */
   | {
     readonly kind: "again";
@@ -100,22 +102,20 @@ export interface SettlementPolicy {
   // The default name is fixed for each broker. Contract: G34.
   deadLetterQueue(queue: string, suffix?: string): string;
   /**
-   * Chooses `original_queue` for a `failed` or `unknown_urn` dead letter. `meta` uses `meta.queue`
-   * unless that is blank. `received` uses the queue that the message was received from. A
-   * delivery's `routedTo` overrides both.
+   * Chooses the `original_queue` field of a `failed` or `unknown_urn` dead letter. `meta` uses the
+   * envelope's `meta.queue` unless that is blank. `received` uses the queue that the message was
+   * received from. A delivery's `routedTo` overrides both.
    */
   // After a fan-out, `meta.queue` may name another service's queue. Contract: G35, C109.
   readonly originalQueue: "meta" | "received";
   /** Overrides `originalQueue` for one queue, unless it returns undefined. */
   originalQueueOf?(queue: string): "meta" | "received" | undefined;
-  /**
-   * `impossible` if the transport cannot retry a message at all, such as Kafka without retry tiers.
-   */
+  /** `impossible` if the transport cannot retry at all, such as Kafka without retry tiers. */
   // Kafka without tiers refuses a retry, and writes nothing. Contract: K25.
   readonly retry: "possible" | "impossible";
   /** A hint for warnings on how to enable retries, such as `set 'retryTiersMs'`. */
   readonly retryHint?: string;
-  /** How a retry or a release (a requeue for any consumer) is delayed. */
+  /** How a retry or a release is delayed. */
   // Every broker must honor a delay above 0. Contract: G47.
   readonly retryDelay: RetryDelay;
   /**
@@ -125,8 +125,8 @@ export interface SettlementPolicy {
   // Releases are unbounded, except on Pulsar and Kafka. Contract: C146, P18, K23.
   readonly release: "unbounded" | "counted";
   /** What happens to a poison message. */
-  // In order of precedence: `onUnknownUrn: "delete"` (if `deletable`), a dead letter (if that is
-  // on), and then `off` or `optedOut`. Contract: C152–C154, G31, G33.
+  // The first that applies wins: `onUnknownUrn: "delete"` drops it if `deletable`; it becomes a
+  // dead letter if that is on; `optedOut` or `off` decides. Contract: C152–C154, G31, G33.
   readonly poison: {
     /** True if `onUnknownUrn: "delete"` also drops poison messages. */
     readonly deletable: boolean;
@@ -136,8 +136,8 @@ export interface SettlementPolicy {
     readonly optedOut: OffRoute;
   };
   /**
-   * What happens to a message with an unsupported schema version when dead-lettering is off. Absent
-   * if the transport does not check the version in the broker's metadata.
+   * The action for a gated message when dead-lettering is off; see {@linkcode OffRoute}. Absent if
+   * the transport does not check the schema version in the broker's metadata.
    */
   // Such a message is never retried. Contract: C81.
   readonly gatedOff?: "leave" | "native" | "drop";
@@ -152,9 +152,7 @@ export interface SettlementPolicy {
    * Set it safely below the broker's own timeout. Absent if the broker has no limit.
    */
   readonly maxHoldMs?: number;
-  /**
-   * True if the broker counts every delivery, including those of a message that was only requeued.
-   */
+  /** True if the broker counts every delivery, even of a message that was only requeued. */
   readonly returnCounts?: boolean;
   /**
    * True if a pending receive cannot be cancelled. The worker then waits for all pending receives
@@ -162,8 +160,8 @@ export interface SettlementPolicy {
    */
   readonly pollsOutlast?: boolean;
   /**
-   * True if requeueing an `unstarted` message is harmless: it keeps its position and uses no
-   * attempt.
+   * True if requeueing a message whose handler has not started is harmless: the message keeps its
+   * position and uses no attempt.
    */
   readonly returnsInPlace?: boolean;
   /**
@@ -171,8 +169,8 @@ export interface SettlementPolicy {
    * round trip. Absent means no prefetch. If a requeue uses an attempt, keep this within the size
    * of one receive.
    *
-   * Despite its name, it does not limit `lookAhead` of a subscription or of the option
-   * `concurrency`. Those count messages that wait for a busy key, not for a free handler.
+   * Despite its name, this does not limit a subscription's `lookAhead`, or `lookAhead` in the
+   * option `concurrency`. Those count messages that wait for a busy key, not for a free handler.
    */
   readonly maxLookAhead?: number;
   /**
@@ -186,18 +184,19 @@ export interface SettlementPolicy {
   // Either way, the message goes back unchanged. Contract: G49.
   readonly shutdown: "return" | "leave";
   /**
-   * Where the broker counts deliveries that were never settled: `beside` the body (reported as
-   * `Counting.floor`), in the `body` itself, or nowhere. When this count reaches `maxAttempts`, the
-   * message runs alone, and above that no handler runs. So requeueing an unhandled message must not
-   * increase the count.
+   * Where the broker counts deliveries that were never settled, as after a crash: `beside` the body
+   * (reported as `Counting.floor`), in the `body` itself, or nowhere. When the count reaches
+   * `maxAttempts`, the worker runs the message alone. Above `maxAttempts`, no handler runs. So
+   * requeueing an unhandled message must not increase the count.
    */
   readonly brokerCount: "none" | "beside" | "body";
   /** Whether a body without `attempts` is passed to its handler (`dispatch`) or is `poison`. */
   // It is poison on the Redis zset layout. Contract: C48c.
   readonly missingAttempts: "dispatch" | "poison";
   /**
-   * True if a body is poison when it has, anywhere, an escaped lone surrogate or a number that is
-   * not a finite double. Otherwise only such a number, and only in `data`, makes it poison.
+   * True if a body is poison when any part of it has an escaped lone surrogate, or a number that is
+   * not a finite double. If false, surrogates are accepted, and such a number is poison only in the
+   * envelope's `data`.
    */
   // The Redis zset layout cannot decode and re-encode such a body. Contract: R33, R35.
   readonly poisonBeyondData?: boolean;

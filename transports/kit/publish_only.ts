@@ -19,10 +19,10 @@ export type PublishFunction = (
 /**
  * Creates a transport that only publishes. Its `subscribe` rejects with `unsupported`.
  *
- * @param facts The properties of the broker's full transport, plus `subpath`, this transport's
- *   import path, for error messages.
+ * @param facts The properties shared with the broker's full transport, plus `subpath`, the import
+ *   path of this transport. Errors name `subpath`, and its parent path as the full transport.
  * @param open Creates the publish function without sending anything. Its signal aborts on `close`.
- * @returns The transport.
+ * @returns The transport, not yet open.
  */
 export function publishOnlyTransport(
   facts: Pick<Transport, "name" | "capabilities" | "policy" | "forCompanion"> & {
@@ -34,7 +34,7 @@ export function publishOnlyTransport(
   const closeController = new AbortController();
   const close = (): Promise<void> => Promise.resolve(closeController.abort());
   // Undefined until the transport is opened.
-  let publish: PublishFunction | undefined;
+  let publishToBroker: PublishFunction | undefined;
   return {
     name,
     policy,
@@ -42,14 +42,14 @@ export function publishOnlyTransport(
     capabilities: Object.freeze({ ...capabilities, peek: false, size: false }),
     open(context) {
       const { aborted } = closeController.signal;
-      if (aborted || publish) return Promise.reject(cannotOpen(subpath, aborted));
-      publish = open(context, closeController.signal);
+      if (aborted || publishToBroker) return Promise.reject(cannotOpen(subpath, aborted));
+      publishToBroker = open(context, closeController.signal);
       return Promise.resolve();
     },
     async publish(queue, messages, { signal } = {}) {
       const { aborted } = closeController.signal;
-      if (aborted || !publish) throw notOpen(`publish to '${queue}'`, subpath, aborted);
-      return await publish(queue, messages, signal);
+      if (aborted || !publishToBroker) throw notOpen(`publish to '${queue}'`, subpath, aborted);
+      return await publishToBroker(queue, messages, signal);
     },
     subscribe(queue) {
       const reason = `'${subpath}' only publishes; a worker needs '${

@@ -40,7 +40,8 @@ export interface PendingPublish<Message> {
   /**
    * Sets the outcome. Only the first call counts.
    *
-   * @param alone True if the message can never be sent, so that later messages need not fail too.
+   * @param alone True if only this message fails, because it can never be sent. Otherwise, later
+   *   unsent messages of the same call and ordering unit fail with it.
    */
   end(outcome: PublishOutcome, alone?: boolean): void;
 }
@@ -83,7 +84,8 @@ export interface PublishWindowOptions<Message> {
    */
   obstacleOf?(queue: string): unknown;
   /**
-   * Returns the outcome of a message that was not confirmed.
+   * Returns the outcome of a message that was not confirmed. `doing` describes the action for error
+   * messages, such as `publish to 'orders'`.
    *
    * @default {"uncertain when it was sent, else failed"}
    */
@@ -91,8 +93,9 @@ export interface PublishWindowOptions<Message> {
 }
 
 /** One call of `publish`. */
-interface Call<Message> {
+interface PublishCall<Message> {
   readonly queue: string;
+  /** The call's messages in order, including those that have ended. */
   readonly pending: Pending<Message>[];
   /**
    * The call's messages by ordering unit, built at the first failure. `#failLaterMessages` removes
@@ -101,8 +104,9 @@ interface Call<Message> {
   units?: Map<string | undefined, Pending<Message>[]>;
 }
 
+/** A {@linkcode PendingPublish}, plus the fields that only the window uses. */
 interface Pending<Message> extends PendingPublish<Message> {
-  readonly call: Call<Message>;
+  readonly call: PublishCall<Message>;
   /** The message's position in its call. */
   readonly index: number;
   /** Notifies the message's batch that the message has ended. Set when the batch is sent. */
@@ -117,8 +121,8 @@ interface Pending<Message> extends PendingPublish<Message> {
 export class PublishWindow<Message> {
   readonly #options: PublishWindowOptions<Message>;
   readonly #batchers: Map<string, Batcher<Pending<Message>>> = new Map();
-  readonly #pendingCalls: Set<Call<Message>> = new Set();
-  #drained: PromiseWithResolvers<void> | undefined;
+  readonly #pendingCalls: Set<PublishCall<Message>> = new Set();
+  #drainWaiter: PromiseWithResolvers<void> | undefined;
 
   /** Creates an empty window. */
   constructor(options: PublishWindowOptions<Message>) {
@@ -145,19 +149,19 @@ export class PublishWindow<Message> {
     if (messages.length === 0) return Promise.resolve([]);
     const { promise, resolve } = Promise.withResolvers<PublishOutcome[]>();
     const outcomes = new Array<PublishOutcome>(messages.length);
-    const call: Call<Message> = { queue, pending: [] };
-    const cancel = (): void => this.#cancel(call);
-    let remaining = messages.length;
+    const call: PublishCall<Message> = { queue, pending: [] };
+    const cancelCall = (): void => this.#cancel(call);
+    let missingOutcomes = messages.length;
     const recordOutcome = (index: number, outcome: PublishOutcome): void => {
       outcomes[index] = outcome;
-      if (--remaining > 0) return;
+      if (--missingOutcomes > 0) return;
       this.#pendingCalls.delete(call);
-      signal?.removeEventListener("abort", cancel);
+      signal?.removeEventListener("abort", cancelCall);
       resolve(outcomes);
-      if (this.#pendingCalls.size === 0) this.#drained?.resolve();
+      if (this.#pendingCalls.size === 0) this.#drainWaiter?.resolve();
     };
     this.#pendingCalls.add(call);
-    signal?.addEventListener("abort", cancel, { once: true });
+    signal?.addEventListener("abort", cancelCall, { once: true });
     messages.forEach((message, index) => {
       if (message instanceof Error) {
         return recordOutcome(index, { status: "failed", error: message });
@@ -175,23 +179,24 @@ export class PublishWindow<Message> {
       call.pending.push(pending);
       this.#ensureBatcher(lane).add(pending);
     });
-    if (signal?.aborted || this.#options.closed.aborted) cancel();
+    if (signal?.aborted || this.#options.closed.aborted) cancelCall();
     else if (signal) {
-      // A worker's copy of a message gives up early if the queue is full. See `room_checks.ts`.
-      pollIfCopy(signal, promise, () => this.#isBlockedByFullQueue(call) && cancel());
+      // If this call is a worker republishing a message to its own queue, cancel it when the queue
+      // is full, because the original occupies the room that it waits for. See `room_checks.ts`.
+      pollIfCopy(signal, promise, () => this.#isBlockedByFullQueue(call) && cancelCall());
     }
     return promise;
   }
 
   /** Returns true if none of a call's messages has been sent, and its queue is full. */
-  #isBlockedByFullQueue({ queue, pending }: Call<Message>): boolean {
+  #isBlockedByFullQueue({ queue, pending }: PublishCall<Message>): boolean {
     return pending.every(({ sent }) => !sent) && isFullError(this.#options.obstacleOf?.(queue));
   }
 
   /** Waits until every message has its outcome. */
   async drained(): Promise<void> {
-    if (this.#pendingCalls.size > 0) await (this.#drained ??= Promise.withResolvers()).promise;
-    this.#drained = undefined;
+    if (this.#pendingCalls.size > 0) await (this.#drainWaiter ??= Promise.withResolvers()).promise;
+    this.#drainWaiter = undefined;
   }
 
   #ensureBatcher(lane: string): Batcher<Pending<Message>> {
@@ -211,8 +216,8 @@ export class PublishWindow<Message> {
 
   async #sendBatch(lane: string, batch: readonly Pending<Message>[]): Promise<void> {
     const { promise: allEnded, resolve } = Promise.withResolvers<void>();
-    let remaining = batch.length;
-    const onEnd = (): void => void (--remaining === 0 && resolve());
+    let unendedCount = batch.length;
+    const onEnd = (): void => void (--unendedCount === 0 && resolve());
     for (const pending of batch) pending.onEnd = onEnd;
     let sendError: unknown;
     try {
@@ -227,13 +232,13 @@ export class PublishWindow<Message> {
   }
 
   /** Ends all of a call's messages that have no outcome yet. */
-  #cancel(call: Call<Message>): void {
+  #cancel(call: PublishCall<Message>): void {
     const { closed, obstacleOf } = this.#options;
     const closedCause = closed.aborted ? new Error("the transport is closed") : undefined;
     const causeIfSent = closedCause ?? new Error("no answer in time");
     const causeIfUnsent = obstacleOf?.(call.queue) ?? closedCause ?? new Error("its time is over");
-    // Each message gets its own cause below. An empty map disables `#failLaterMessages`, which
-    // would fail the later messages with the error of an earlier one.
+    // Ending a message normally fails the later ones with the same error. Here each message gets
+    // its own cause, so leave `#failLaterMessages` an empty map with nothing to visit.
     call.units = new Map();
     for (const pending of call.pending) {
       if (pending.ended) continue;
@@ -257,17 +262,18 @@ export class PublishWindow<Message> {
     if (unit === undefined || isTooLargeError(error)) return;
     call.units ??= Map.groupBy(call.pending, (pending) => unitOf!(pending.message));
     const members = call.units.get(unit) ?? [];
-    // Ending a follower calls this method again, so remove the followers to visit each only once.
+    // Ending a message re-enters this method. Splice the later ones out, so each is visited once.
     const followers = members.splice(members.findLastIndex((member) => member.index <= index) + 1);
-    for (const later of followers) {
-      if (later.ended || later.sent) continue;
-      if (later.error !== undefined) this.#endUnconfirmed(later, later.error);
-      else if (status === "failed") later.end({ status, error });
-      else later.end(failedOutcome(`publish to '${call.queue}'`, error, OVERTAKING_REASON));
+    for (const follower of followers) {
+      if (follower.ended || follower.sent) continue;
+      // Prefer the message's own error. An uncertain outcome is not inherited by an unsent message.
+      if (follower.error !== undefined) this.#endUnconfirmed(follower, follower.error);
+      else if (status === "failed") follower.end({ status, error });
+      else follower.end(failedOutcome(`publish to '${call.queue}'`, error, OVERTAKING_REASON));
     }
   }
 }
 
-function defaultOutcome(doing: string, cause: unknown, sent: boolean): PublishOutcome {
-  return sent ? uncertainOutcome(doing, cause) : failedOutcome(doing, cause);
+function defaultOutcome(action: string, cause: unknown, wasSent: boolean): PublishOutcome {
+  return wasSent ? uncertainOutcome(action, cause) : failedOutcome(action, cause);
 }

@@ -1,6 +1,5 @@
 /**
- * Decides when a transport should treat a broker's refusal as fatal. A broker that is still
- * starting up refuses valid requests, so a single refusal proves nothing.
+ * Decides when a transport should treat a broker's refusal of a request as fatal.
  *
  * @module
  */
@@ -8,10 +7,10 @@
 import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import type { Clock } from "../../core/clock.ts";
 
-/** A refusal that does not recur within this time is forgotten. */
-const MAX_AGE_MS = 60_000;
-/** Maximum number of actions to remember. The least recently refused are forgotten first. */
-const MAX_ACTIONS = 1_000;
+/** If an action is not refused again within this time, its next refusal counts as the first. */
+const MAX_REFUSAL_GAP_MS = 60_000;
+/** Above this limit, the least recently refused actions are forgotten. */
+const MAX_TRACKED_ACTIONS = 1_000;
 
 /**
  * Tracks how long the broker has been refusing each action. A broker that is starting up refuses
@@ -21,13 +20,13 @@ export class Refusals {
   readonly #clock: Clock;
   readonly #timeoutMs: number;
   readonly #refusalsByAction: Map<string, { readonly firstMs: number; readonly lastMs: number }> =
-    new BoundedMap(MAX_ACTIONS);
+    new BoundedMap(MAX_TRACKED_ACTIONS);
 
   /**
    * Creates a tracker with no refusals recorded.
    *
    * @param clock The source of time.
-   * @param timeoutMs How long after an action's first refusal a further refusal is fatal.
+   * @param timeoutMs A refusal is fatal once its action has been refused for at least this long.
    */
   constructor(clock: Clock, timeoutMs: number) {
     this.#clock = clock;
@@ -38,7 +37,7 @@ export class Refusals {
   record(action: string): boolean {
     const nowMs = this.#clock.elapsed();
     const previous = this.#refusalsByAction.get(action);
-    const isOngoing = previous !== undefined && nowMs - previous.lastMs <= MAX_AGE_MS;
+    const isOngoing = previous !== undefined && nowMs - previous.lastMs <= MAX_REFUSAL_GAP_MS;
     const firstMs = isOngoing ? previous.firstMs : nowMs;
     this.#refusalsByAction.set(action, { firstMs, lastMs: nowMs });
     return nowMs - firstMs >= this.#timeoutMs;

@@ -3,9 +3,9 @@
  * full queue. An ordinary publish may wait for room. But a copy would be waiting for the room that
  * its own original occupies, and the original is acknowledged only after the copy is confirmed.
  *
- * `DeliveryBook.write` marks the deadline signal of a copy. The driver passes that signal on
- * unchanged to its `PublishWindow`, which then polls, and cancels the copy if it is still unsent
- * and the driver's `obstacleOf` reports that the queue is full.
+ * 1. `DeliveryBook.write` calls `markCopyDeadline` on the abort signal that times out the copy.
+ * 2. The driver passes that signal unchanged to its `PublishWindow`, which calls `pollIfCopy`.
+ * 3. Each poll cancels the copy if it is still unsent and the driver reports a full queue.
  *
  * @module
  */
@@ -32,11 +32,11 @@ export function pollIfCopy(
 ): void {
   const clock = clocksByCopyDeadline.get(deadline);
   if (clock === undefined) return;
-  const polling = new AbortController();
-  void published.then(() => polling.abort(null));
+  const pollingController = new AbortController();
+  void published.then(() => pollingController.abort(null));
   const scheduleCheck = (): Promise<void> =>
-    sleep(clock, CHECK_INTERVAL_MS, polling.signal).then(() => {
-      if (polling.signal.aborted) return;
+    sleep(clock, CHECK_INTERVAL_MS, pollingController.signal).then(() => {
+      if (pollingController.signal.aborted) return;
       check();
       void scheduleCheck();
     });

@@ -18,7 +18,7 @@ import type {
   Transport,
 } from "./transport.ts";
 
-/** An empty set of headers, frozen and without a prototype, for a message that has none. */
+/** The headers of a message that has none: an empty object, frozen and without a prototype. */
 export const NO_HEADERS: HeaderCarrier = /* @__PURE__ */ Object.freeze(Object.create(null));
 
 /**
@@ -64,7 +64,7 @@ export function closedError(doing: string, why: string): BabelQueueError {
 /**
  * Throws if a queue's name is empty.
  *
- * @param queue The queue's name.
+ * @param queue The name to check.
  * @throws {BabelQueueError} `invalid_option` if the name is empty.
  */
 export function assertQueueName(queue: string): void {
@@ -75,8 +75,8 @@ export function assertQueueName(queue: string): void {
 /**
  * Throws if any message has a longer delay than the broker supports.
  *
- * @param queue The target queue.
- * @param messages The messages.
+ * @param queue The target queue, for the error message.
+ * @param messages The messages to publish. Only their `delayMs` is read.
  * @param delay The transport's support for delayed publishes.
  * @param explain Returns the reason why no delay is possible. Deprecated: use `delay.why`.
  * @throws {BabelQueueError} `unsupported`, naming the first such delay.
@@ -87,11 +87,11 @@ export function refuseDelays(
   delay: PublishDelay,
   explain?: (delayMs: number) => string,
 ): void {
-  const longestMs = longestDelayMs(delay);
-  const delayMs = messages.find(({ delayMs = 0 }) => delayMs > longestMs)?.delayMs;
+  const maxDelayMs = longestDelayMs(delay);
+  const delayMs = messages.find(({ delayMs = 0 }) => delayMs > maxDelayMs)?.delayMs;
   if (delayMs === undefined) return;
-  const customReason = longestMs === 0 ? explain?.(delayMs) : undefined;
-  throw delayRefusal(queue, customReason ?? delayAdvice(delayMs, delay));
+  const customReason = maxDelayMs === 0 ? explain?.(delayMs) : undefined;
+  throw companionRequiredError(queue, customReason ?? explainDelayLimit(delayMs, delay));
 }
 
 /**
@@ -99,29 +99,29 @@ export function refuseDelays(
  * delay messages in place of the broker, of a kind that suits the transport.
  */
 export function assertCanDelay(queue: string, delayMs: number, transport: Transport): void {
-  const delay = transport.capabilities.publishDelay;
-  if (delayMs <= longestDelayMs(delay)) return;
-  throw delayRefusal(queue, delayAdvice(delayMs, delay, transport));
+  const delaySupport = transport.capabilities.publishDelay;
+  if (delayMs <= longestDelayMs(delaySupport)) return;
+  throw companionRequiredError(queue, explainDelayLimit(delayMs, delaySupport, transport));
 }
 
-/** Returns the error for publishing a cancelable message from a client that has no companion. */
+/** Returns the error for publishing a cancelable message without a companion to store it. */
 export function cancelableRefusal(queue: string, transport: Transport): BabelQueueError {
-  return delayRefusal(queue, `the message is cancelable; ${companionAdvice(transport)}`);
+  return companionRequiredError(queue, `the message is cancelable; ${suggestCompanion(transport)}`);
 }
 
-function delayAdvice(delayMs: number, delay: PublishDelay, transport?: Transport): string {
-  const longestMs = longestDelayMs(delay);
+function explainDelayLimit(delayMs: number, delay: PublishDelay, transport?: Transport): string {
+  const maxDelayMs = longestDelayMs(delay);
   const { why = "the transport as configured cannot delay a message" } = delay.kind === "none"
     ? delay
     : {};
   const hint = "hint" in delay ? `; ${delay.hint}` : "";
-  const reason = longestMs === 0
+  const reason = maxDelayMs === 0
     ? `${why}; the delay is ${delayMs} ms`
-    : `delay ${delayMs} ms exceeds the maximum of ${longestMs} ms${hint}`;
-  return `for this delay, ${companionAdvice(transport)}; otherwise ${reason}`;
+    : `delay ${delayMs} ms exceeds the maximum of ${maxDelayMs} ms${hint}`;
+  return `for this delay, ${suggestCompanion(transport)}; otherwise ${reason}`;
 }
 
-function companionAdvice(transport: Transport | undefined): string {
+function suggestCompanion(transport: Transport | undefined): string {
   const advice = "use a BabelQueue with the option 'companion', here and in the workers: ";
   if (transport?.forCompanion?.ownCompanion) return advice + "`companion: true`";
   // The only Redis transport without `ownCompanion` is the HTTP one.
@@ -131,13 +131,12 @@ function companionAdvice(transport: Transport | undefined): string {
   return advice + "`companion: redisCompanion(url)` or `companion: sqlCompanion(executor)`";
 }
 
-/** Returns the error for a publish that needs a companion. */
-function delayRefusal(queue: string, reason: string): BabelQueueError {
+function companionRequiredError(queue: string, reason: string): BabelQueueError {
   const error = new BabelQueueError("unsupported", `Cannot publish to '${queue}': ${reason}`);
   return Object.defineProperty(error, "refusesDelay", { value: true });
 }
 
-/** Recognizes a {@linkcode delayRefusal} error, even from another copy of this library. */
+/** Recognizes a {@linkcode companionRequiredError}, even from another copy of this library. */
 export function isDelayRefusal(error: unknown): boolean {
   return codeOf(error) === "unsupported" && "refusesDelay" in Object(error);
 }
@@ -192,14 +191,14 @@ export function isTooLargeError(error: unknown): boolean {
 }
 
 /**
- * Marks an error to say that the broker refused a write because it is full. If a retry cannot be
- * published for that reason, the worker keeps the message and runs the next attempt itself.
+ * Marks an error as the refusal of a full broker. If a retry cannot be published for that reason,
+ * the worker keeps the message and runs the next attempt itself.
  *
- * @param error The refusal.
- * @param isPrecaution True if the transport did not try the write, because the queue may be full
+ * @param error The error to mark.
+ * @param isPrecaution True if the transport did not try to publish, because the queue may be full
  *   later. The worker then does not report `writeFailed`. If the worker cannot keep the message, it
- *   sends the same settlement again.
- * @returns The same error.
+ *   asks the transport for the same settlement again.
+ * @returns `error`, modified in place.
  */
 export function markFull<Refusal extends Error>(
   error: Refusal,
@@ -251,7 +250,7 @@ export function uncertainOutcome(
  * delivery inherits that delivery's headers, and its own headers override them. A `verbatim`
  * message keeps the delivery's headers unchanged.
  *
- * @param message The message.
+ * @param message The message that is about to be published.
  * @returns The headers, or undefined if the message has neither `headers` nor `from`.
  */
 // A retry or a dead letter carries the user's headers along. Contract: G9, G9a.
@@ -263,14 +262,14 @@ export function outgoingHeaders(message: Outgoing): HeaderCarrier | undefined {
 }
 
 /**
- * Returns the message to publish for a dead letter. If the body is unchanged, the native metadata
- * is copied verbatim too. A message with an unsupported schema version (`gated`) thus keeps that
- * version, and a large message does not grow.
+ * Returns the message to publish for a dead letter, whose body is the settlement's `record`. If
+ * that is the original body, the broker's native metadata is copied verbatim too. A message with an
+ * unsupported schema version (`gated`) thus keeps that version, and a large message does not grow.
  *
  * @param delivery The delivery that the dead letter replaces.
  * @param settlement The delivery's `deadLetter` settlement.
  */
-// The dead letter of a gated message must be gated for every reader too. Contract: G25.
+// Every reader of a gated message's dead letter must also see that version. Contract: G25.
 export function outgoingRecord(
   delivery: Delivery,
   { record, reason }: Extract<Settlement, { kind: "deadLetter" }>,

@@ -50,7 +50,7 @@ export function warnOfTwoLogins(
  *
  * @param option The value of the `credentials` option.
  * @param context Receives the warning.
- * @returns The option to use. A function is wrapped, so that each of its results is checked.
+ * @returns The option to use. A credentials function is wrapped so that every login is checked.
  * @internal Exported for the packages of this library.
  */
 export function watchCredentials<Option extends CredentialsOption | object | undefined>(

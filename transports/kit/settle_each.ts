@@ -1,6 +1,6 @@
 /**
- * Implements the batch method `Subscription.settle` with one call per delivery, for a transport
- * whose client has no batch call, or that combines the calls itself.
+ * Implements the batch method `Subscription.settle` with one call per delivery. A transport uses it
+ * if the broker's client has no batch call, or if the calls are combined at a lower level.
  *
  * @module
  */

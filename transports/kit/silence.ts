@@ -7,10 +7,10 @@
 import type { Clock } from "../../core/clock.ts";
 
 /**
- * Silence is measured in checks rather than elapsed time, so that a blocked event loop counts as
- * one check, however long it was blocked.
+ * `limitMs` is divided into this many sleeps, each followed by a check for traffic. Counting checks
+ * instead of elapsed time keeps a long block of the event loop from looking like silence.
  */
-const CHECKS_PER_LIMIT = 20;
+const SILENT_CHECKS_REQUIRED = 20;
 
 /**
  * Waits until a connection has received no bytes for `limitMs`. Any traffic restarts the wait, even
@@ -28,9 +28,9 @@ export async function untilSilent(
   received: () => number,
   signal: AbortSignal,
 ): Promise<boolean> {
-  for (let silentChecks = 0; silentChecks < CHECKS_PER_LIMIT && !signal.aborted;) {
+  for (let silentChecks = 0; silentChecks < SILENT_CHECKS_REQUIRED && !signal.aborted;) {
     const receivedBefore = received();
-    await clock.sleep(limitMs / CHECKS_PER_LIMIT, signal);
+    await clock.sleep(limitMs / SILENT_CHECKS_REQUIRED, signal);
     silentChecks = received() === receivedBefore ? silentChecks + 1 : 0;
   }
   return !signal.aborted;

@@ -4,8 +4,9 @@
  * - The _source_ is the broker-specific code that receives and settles messages.
  * - The _book_ records which deliveries are unsettled, and tracks the calls that are in flight.
  *
- * On top of them it enforces the rules that all brokers share: only unsettled deliveries reach the
- * source, a snapshot has a fixed size, and closing requeues whatever is still unsettled.
+ * On top of them it enforces the rules that all brokers share. Only unsettled deliveries reach the
+ * source, and closing requeues whatever is still unsettled. A _snapshot_ subscription, which reads
+ * only the messages that were queued when it began, stops after the source's `maxDeliveries`.
  *
  * @module
  */
@@ -26,16 +27,15 @@ import type {
   Subscription,
 } from "./transport.ts";
 
-/** A worker never settles an expired delivery, so the book is swept for them at most this often. */
+/** Minimum time between two sweeps for expired deliveries, which a worker never settles. */
 const SWEEP_INTERVAL_MS = 1_000;
 
 /**
- * After this long, a settle is assumed to be abandoned: the worker gives up on it after 30 s. A
- * settle takes this long if the process was suspended.
+ * A settle that has taken this long is treated as abandoned, because the worker stops waiting for
+ * it after 30 s. This can happen if the process was suspended.
  */
-const ABANDONED_AFTER_MS = 28_000;
+const SETTLE_ABANDONED_AFTER_MS = 28_000;
 
-/** The dependencies of a {@linkcode ShellSubscription}. */
 export interface SubscriptionSetup<Handle> {
   readonly source: Source<Handle>;
   readonly book: DeliveryBook<Handle>;
@@ -62,14 +62,15 @@ export class ShellSubscription<Handle> implements Subscription {
   #nextSweepAtMs = -Infinity;
   /** True from the moment that closing begins. */
   #isClosed = false;
-  #closing: Promise<void> | undefined;
+  /** The work that the first call of `close` started. Later calls wait for the same promise. */
+  #closePromise: Promise<void> | undefined;
 
   constructor(setup: SubscriptionSetup<Handle>) {
     const { source, book } = this.#setup = setup;
     this.#source = source;
     this.#book = book;
     this.#snapshotRemaining = source.maxDeliveries ?? Infinity;
-    if (source.extend) this.extend = (delivery) => book.track(this.#extend(delivery));
+    if (source.extend) this.extend = (delivery) => book.track(this.#extendLease(delivery));
     if (source.resize) this.resize = (window) => book.stopped.aborted || source.resize!(window);
     if (source.stop) {
       const stop = (): void => this.#startCleanup(() => source.stop!());
@@ -113,25 +114,27 @@ export class ShellSubscription<Handle> implements Subscription {
 
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     this.#assertOpen("receive from");
-    const requested = Math.min(max, this.#snapshotRemaining);
-    if (requested <= 0 || this.#book.stopped.aborted) return [];
+    const batchLimit = Math.min(max, this.#snapshotRemaining);
+    if (batchLimit <= 0 || this.#book.stopped.aborted) return [];
     this.#sweepExpired();
-    // Reserve this call's share up front, so that concurrent receives cannot exceed the snapshot.
-    const reserved = this.#snapshotRemaining < Infinity ? requested : 0;
-    this.#snapshotRemaining -= reserved;
+    // Subtract the whole request now, so that concurrent receives cannot exceed the snapshot.
+    // `finally` adds it back, which leaves only the messages that did arrive subtracted.
+    const reservedCount = this.#snapshotRemaining < Infinity ? batchLimit : 0;
+    this.#snapshotRemaining -= reservedCount;
     try {
-      const deliveries = await this.#book.track(this.#source.receive(requested, waitMs));
+      const deliveries = await this.#book.track(this.#source.receive(batchLimit, waitMs));
       this.#snapshotRemaining -= deliveries.length;
-      // If closing began meanwhile, it finds these deliveries in the book and requeues them.
+      // If closing began meanwhile, `#close` finds these deliveries in the book and requeues them.
       return this.#isClosed ? [] : deliveries;
     } finally {
-      this.#snapshotRemaining += reserved;
+      this.#snapshotRemaining += reservedCount;
     }
   }
 
   settle(batch: readonly SettleEntry[]): readonly Promise<SettleResult>[] {
     const results = settleEach(batch, (delivery, settlement) => {
-      const result = this.#settle(delivery, settlement);
+      const result = this.#settleDelivery(delivery, settlement);
+      // A string is a `SettleResult` that needed no I/O, so there is nothing to track.
       if (typeof result === "string") return Promise.resolve(result);
       this.#book.settling++;
       result.then(this.#onSettleFinished, this.#onSettleFinished);
@@ -142,15 +145,18 @@ export class ShellSubscription<Handle> implements Subscription {
   }
 
   async close({ signal }: SignalOptions = {}): Promise<void> {
-    this.#closing ??= this.#close();
-    // Concurrent calls share one close, so the signal of any call cuts it short for all of them.
-    await firstOf(this.#closing, signal, () => this.#book.end());
-    await this.#closing;
+    this.#closePromise ??= this.#close();
+    // If the signal aborts, `end` makes the shared close stop waiting for the broker.
+    await firstOf(this.#closePromise, signal, () => this.#book.end());
+    await this.#closePromise;
   }
 
   readonly #onSettleFinished = (): void => void this.#book.settling--;
 
-  #settle(delivery: Delivery, settlement: Settlement): SettleResult | Promise<SettleResult> {
+  #settleDelivery(
+    delivery: Delivery,
+    settlement: Settlement,
+  ): SettleResult | Promise<SettleResult> {
     this.#assertOpen("settle a message of");
     const source = this.#source;
     const entry = this.#findLiveEntry(delivery);
@@ -164,6 +170,7 @@ export class ShellSubscription<Handle> implements Subscription {
     }
     this.#book.unsettled.delete(delivery);
     switch (settlement.kind) {
+      // Make no call to the broker, which decides what happens to the message.
       case "leave":
         source.forget?.(entry.handle);
         return "settled";
@@ -178,17 +185,17 @@ export class ShellSubscription<Handle> implements Subscription {
   }
 
   /**
-   * Applies a retry, release or dead-letter settlement, which may write a new message in place of
-   * the original. A failed write leaves the delivery unsettled, for the worker to settle again. If
-   * the worker has already abandoned the settle, it will not do so, and this method requeues the
-   * message and reports it as lost.
+   * Applies a retry, release or dead-letter settlement, which may publish a new message in place of
+   * the original. If that write fails, the delivery is put back in `book.unsettled` for the worker
+   * to settle again. But a worker that has abandoned the settle will not try again, so in that case
+   * this method requeues the message and reports the delivery as lost.
    */
   #settleWithWrite(
     entry: BookEntry<Handle>,
     settlement: SourceSettlement,
   ): SettleResult | Promise<SettleResult> {
     const { source, book, clock } = this.#setup;
-    const abandonedAtMs = clock.elapsed() + ABANDONED_AFTER_MS;
+    const abandonedAtMs = clock.elapsed() + SETTLE_ABANDONED_AFTER_MS;
     const result = source.settle(entry, settlement);
     return typeof result === "string" ? result : result.catch(async (error) => {
       if (clock.elapsed() < abandonedAtMs || !book.unsettled.delete(entry.delivery)) throw error;
@@ -198,13 +205,13 @@ export class ShellSubscription<Handle> implements Subscription {
     });
   }
 
-  async #extend(delivery: Delivery): Promise<number | null> {
+  async #extendLease(delivery: Delivery): Promise<number | null> {
     this.#assertOpen("extend a lease on");
     const entry = this.#findLiveEntry(delivery);
     if (entry === undefined) return null;
-    const untilMs = await this.#source.extend!(entry.handle);
-    if (untilMs === null) this.#forget(entry);
-    return untilMs;
+    const leaseUntilMs = await this.#source.extend!(entry.handle);
+    if (leaseUntilMs === null) this.#forget(entry);
+    return leaseUntilMs;
   }
 
   /**
@@ -227,6 +234,7 @@ export class ShellSubscription<Handle> implements Subscription {
     const nowMs = this.#setup.clock.elapsed();
     if (nowMs < this.#nextSweepAtMs) return;
     this.#nextSweepAtMs = nowMs + SWEEP_INTERVAL_MS;
+    // The lookup removes each delivery that has expired.
     for (const delivery of this.#book.unsettled.keys()) this.#findLiveEntry(delivery);
   }
 

@@ -13,10 +13,10 @@ import type { Clock } from "../../core/clock.ts";
 import { asError } from "../../core/thrown.ts";
 import { backOffMs, firstOf } from "../../internal/util/time_outs.ts";
 
-/** The longest default backoff between two dials. */
+/** The cap on the default backoff between two dials. */
 const MAX_RECONNECT_DELAY_MS = 2_000;
 
-/** A state change of a supervised connection. */
+/** A state change of a supervised connection. `failures` counts the consecutive failed dials. */
 export type ConnectionStateEvent =
   | { readonly code: "up" }
   | { readonly code: "lost"; readonly error: Error }
@@ -76,14 +76,14 @@ export function reconnectDelayMs(failures: number, random: number): number {
 export class SupervisedConnection<Connection> {
   readonly #options: SupervisedConnectionOptions<Connection>;
   readonly #watchers: Set<ConnectionWatcher> = new Set();
-  /** Aborted by `close`, which cancels dials and backoffs. `suspend` then installs a new one. */
-  #closing: AbortController = new AbortController();
+  /** `close` aborts this to cancel dials and backoffs. `suspend` replaces it with a fresh one. */
+  #closeController: AbortController = new AbortController();
   #current: Connection | undefined;
   /** True once `adopt` was called. The user then owns the connection, and must reconnect it. */
   #isAdopted = false;
   /** The dial in progress, which concurrent calls of `open` share. */
   #pendingDial: Promise<Connection> | undefined;
-  /** The number of the newest reconnect loop. Older loops exit when they see it change. */
+  /** Identifies the newest reconnect loop. An older loop exits when it sees a different id. */
   #latestLoopId = 0;
 
   /**
@@ -113,7 +113,7 @@ export class SupervisedConnection<Connection> {
 
   /** Dials in the background until connected. Every failure, even the first, becomes an event. */
   start(): void {
-    const { signal } = this.#closing;
+    const { signal } = this.#closeController;
     this.open().catch((error) => {
       if (signal.aborted) return;
       this.#emit({ code: "dialFailed", error: asError(error), failures: 1 });
@@ -126,7 +126,7 @@ export class SupervisedConnection<Connection> {
    * reconnected if it is lost. Call this again when the user has reconnected it.
    */
   adopt(connection: Connection): void {
-    if (this.#current === connection || this.#closing.signal.aborted) return;
+    if (this.#current === connection || this.#closeController.signal.aborted) return;
     this.#isAdopted = true;
     this.#current = connection;
     this.#emit({ code: "up" });
@@ -147,16 +147,16 @@ export class SupervisedConnection<Connection> {
 
   /** Disconnects like `close`, but lets a later `open` or `start` connect again. */
   suspend(): void {
-    if (this.#closing.signal.aborted) return;
+    if (this.#closeController.signal.aborted) return;
     this.close();
-    this.#closing = new AbortController();
+    this.#closeController = new AbortController();
   }
 
   /** Destroys the connection, cancels any dial in progress, and stops reconnecting. */
   close(): void {
     const connection = this.#current;
     this.#current = undefined;
-    this.#closing.abort(new Error("it was closed"));
+    this.#closeController.abort(new Error("it was closed"));
     if (connection !== undefined && !this.#isAdopted) this.#options.destroy(connection);
   }
 
@@ -186,15 +186,15 @@ export class SupervisedConnection<Connection> {
   }
 
   async #reconnectLoop(): Promise<void> {
-    const { clock, random, reconnectDelayMs: delayMs = reconnectDelayMs } = this.#options;
-    const { signal } = this.#closing;
+    const { clock, random, reconnectDelayMs: computeDelayMs = reconnectDelayMs } = this.#options;
+    const { signal } = this.#closeController;
     const loopId = ++this.#latestLoopId;
-    // During a backoff, `open` may connect and that connection may be lost too. A newer loop has
-    // then taken over.
+    // While this loop sleeps, a call of `open` may connect. If that connection is lost too, `drop`
+    // starts a newer loop, and this one must exit.
     const shouldStop = (): boolean =>
       this.#current !== undefined || loopId !== this.#latestLoopId || signal.aborted;
     for (let failures = 0; !shouldStop();) {
-      await clock.sleep(delayMs(failures, random()), signal);
+      await clock.sleep(computeDelayMs(failures, random()), signal);
       if (shouldStop()) return;
       try {
         await this.open();
@@ -208,34 +208,40 @@ export class SupervisedConnection<Connection> {
   /** Makes one connection attempt, which the timeout or `close` can cut short. */
   async #dial(): Promise<Connection> {
     const { clock, dialTimeoutMs, peer, dial, destroy } = this.#options;
-    const { signal: closing } = this.#closing;
-    closing.throwIfAborted();
+    const { signal: closeSignal } = this.#closeController;
+    closeSignal.throwIfAborted();
+    // The timeout and `close` both abort `attempt`. That rejects `attemptAborted`, which wins the
+    // race below even if `dial` ignores its signal. Aborting `timeoutTimer` only cancels the timer.
     const attempt = new AbortController();
-    const timeout = new AbortController();
-    const { promise: attemptAborted, reject } = Promise.withResolvers<never>();
-    attempt.signal.addEventListener("abort", () => reject(attempt.signal.reason), { once: true });
-    const abortAttempt = (): void => attempt.abort(closing.reason);
-    closing.addEventListener("abort", abortAttempt, { once: true });
-    void clock.sleep(dialTimeoutMs, timeout.signal).then(() => {
-      if (timeout.signal.aborted) return;
+    const timeoutTimer = new AbortController();
+    const { promise: attemptAborted, reject: rejectAttempt } = Promise.withResolvers<never>();
+    attempt.signal.addEventListener("abort", () => rejectAttempt(attempt.signal.reason), {
+      once: true,
+    });
+    const abortAttempt = (): void => attempt.abort(closeSignal.reason);
+    closeSignal.addEventListener("abort", abortAttempt, { once: true });
+    void clock.sleep(dialTimeoutMs, timeoutTimer.signal).then(() => {
+      if (timeoutTimer.signal.aborted) return;
       const reason = peer === undefined ? "no answer" : `no answer from ${peer}`;
       attempt.abort(new Error(`${reason} within ${dialTimeoutMs} ms`));
     });
     let connection: Connection | undefined;
     let lossCause: Error | undefined;
+    // A loss during the dial is only recorded, and fails the attempt below. A later loss causes a
+    // reconnect, unless this connection is no longer the current one.
     const onLost = (cause: Error): void => {
       lossCause = cause;
       if (connection !== undefined && connection === this.#current) this.drop(cause);
     };
     try {
-      const connecting = dial(attempt.signal, onLost);
+      const dialPromise = dial(attempt.signal, onLost);
       // The dial may still succeed after it was aborted. Nobody would use that connection.
-      connecting.then((lateConnection) => {
+      dialPromise.then((lateConnection) => {
         if (attempt.signal.aborted) destroy(lateConnection);
       }, () => {});
-      connection = await Promise.race([connecting, attemptAborted]);
+      connection = await Promise.race([dialPromise, attemptAborted]);
       // The connection may have been lost, or `close` called, since the broker replied.
-      const failure = lossCause ?? (closing.aborted ? asError(closing.reason) : undefined);
+      const failure = lossCause ?? (closeSignal.aborted ? asError(closeSignal.reason) : undefined);
       if (failure !== undefined) {
         destroy(connection);
         throw failure;
@@ -244,8 +250,8 @@ export class SupervisedConnection<Connection> {
       this.#emit({ code: "up" });
       return connection;
     } finally {
-      timeout.abort();
-      closing.removeEventListener("abort", abortAttempt);
+      timeoutTimer.abort();
+      closeSignal.removeEventListener("abort", abortAttempt);
     }
   }
 }

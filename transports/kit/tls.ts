@@ -25,6 +25,8 @@ export interface TlsOptions {
   /** If false, any certificate is accepted, including an attacker's. */
   readonly rejectUnauthorized?: boolean | undefined;
   /** Replaces the check of the server's name. Return an error to reject the certificate. */
+  // The type is taken from a method, whose parameters TypeScript checks loosely. So a function with
+  // a more specific certificate type, such as Node's, is accepted.
   readonly checkServerIdentity?:
     | { check(host: string, certificate: object): Error | undefined }["check"]
     | undefined;
@@ -37,7 +39,7 @@ export interface TlsOptions {
 const CERTIFICATE_CODE =
   /^(CERT_|UNABLE_TO_|ERR_TLS_CERT_|ERR_SSL_\w*CERTIFICATE|(DEPTH_ZERO_)?SELF_SIGNED_CERT|HOSTNAME_MISMATCH$|INVALID_CA$)/;
 const NO_TLS_CODE = /^ERR_SSL_(WRONG_VERSION_NUMBER|PACKET_LENGTH_TOO_LONG|HTTP_REQUEST)$/;
-// Every alternative contains a space, so that a host name in the error message cannot match.
+// Each alternative in the two message patterns has a space, so that a host name cannot match it.
 const CERTIFICATE_MESSAGE =
   /invalid peer certificate|self[- ]signed certificate|certificate (has expired|verify|is not|not |unknown)|unable to (get|verify) [a-z ]*(certificate|signature)|does not match certificate|fatal alert: (\w*Certificate|UnknownCA)/i;
 const NO_TLS_MESSAGE = /wrong version number|packet length too long|received corrupt message/i;
@@ -45,7 +47,7 @@ const NO_TLS_MESSAGE = /wrong version number|packet length too long|received cor
 /**
  * Recognises TLS handshake errors that a retry cannot fix.
  *
- * @param error A socket error.
+ * @param error The error from the socket.
  * @returns `certificate` if either side rejects the other's certificate, `noTls` if the peer
  * replies without TLS, and undefined for any other error.
  * @internal Exported for the packages of this library.

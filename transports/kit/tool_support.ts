@@ -28,18 +28,18 @@ export interface QueueUse {
 
 /** Describes consumer groups, for a broker on which each group reads every message of a queue. */
 export interface ReaderGroups {
-  /** The broker's term for a group. It is also the URL query key that selects the group. */
+  /** The broker's word for a group, such as `subscription`. Also its key in the URL query. */
   readonly noun: string;
-  /** The group that this transport reads as. */
+  /** The name of the group in which this transport consumes. */
   readonly own: string;
   /** True if `own` is the default group, because no option names one. */
   readonly isAssumed: boolean;
   /**
-   * Returns the prefix of a queue's `copyFor` marks. Such a mark restricts a republished message to
-   * one group, and consists of this prefix followed by the group's name.
+   * Returns the prefix of a queue's `copyFor` tags. A republished message carries such a tag so
+   * that only one group handles it. The tag is this prefix followed by the group's name.
    */
   markStartOf(queue: string): string;
-  /** Returns a predicate: has `group` already read past the peeked message with this `id`? */
+  /** Returns a function that tells, from a peeked message's `id`, if `group` has read past it. */
   passedBy?(group: string, queue: string): Promise<(id: string) => boolean>;
 }
 
@@ -57,13 +57,15 @@ export interface ToolSupport {
   /** Reports whether a queue exists and counts its consumers, in `group` if there are groups. */
   useOf?(queue: string, group?: string): Promise<QueueUse>;
   /**
-   * Searches for messages that only other settings would reveal, such as another prefix or group.
-   * Returns one sentence for the user per finding. An empty `queues` list means any queue.
+   * Searches for messages that this transport cannot see because they are under other settings,
+   * such as another prefix or group. Returns one sentence for the user per finding. An empty
+   * `queues` list means any queue.
    */
   elsewhere?(queues: readonly string[], signal: AbortSignal): Promise<readonly string[]>;
   /**
-   * Checks whether `name` is really `queue` under a prefix that this transport does not use. If so,
-   * returns the settings under which it is called `queue`, as a URL query.
+   * Checks whether the broker's queue `name` is really `queue` with a prefix that this transport is
+   * not configured for. If so, returns the URL query that makes it reachable as `queue`. On Redis,
+   * `queues:orders` and `orders` may give `layout=zset&prefix=queues:`.
    */
   settingsBehind?(name: string, queue: string): Promise<string | undefined>;
 }

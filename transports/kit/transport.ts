@@ -8,8 +8,10 @@
  * - The _envelope_ is the JSON object in a message's body. A transport _projects_ some of its
  *   fields, which means that it copies them into the broker's native metadata.
  * - A _copy_ is a message that is republished to retry or requeue the original.
- * - The _companion_ is an optional store alongside the broker. A _timer_ is a delayed message in it.
+ * - The _companion_ is an optional store next to the broker. A _timer_ is a delayed message in it.
  * - A _suspect_ is a message that may have crashed a worker.
+ * - A _snapshot_ subscription delivers only the messages that were queued when it began.
+ * - A _redrive_ republishes a dead letter, so that it is handled again.
  *
  * @module
  */
@@ -33,7 +35,7 @@ export interface SignalOptions {
 export interface Capabilities {
   /** True if the broker carries the user's headers. */
   readonly headers: boolean;
-  /** How delayed publishes are supported, if at all. */
+  /** Whether and how a publish can be delayed. */
   readonly publishDelay: PublishDelay;
   /** The scope in which messages keep their publish order. */
   readonly order: "queue" | "key" | "none";
@@ -51,9 +53,9 @@ export interface Capabilities {
   /** True if waiting messages can be read without removing them. */
   readonly peek: boolean;
   /**
-   * True if messages can be browsed only by receiving and requeueing them. Workers do not see them
-   * meanwhile, and the broker may count a delivery or change their order. So a tool browses such a
-   * queue only when its user asks for it.
+   * True if messages can be browsed only by receiving and requeueing them. Workers cannot receive
+   * them meanwhile, and the broker may count a delivery or change their order. A tool therefore
+   * browses such a queue only when its user asks for it.
    */
   readonly peekReceives?: boolean;
   /** True if the messages in a queue can be counted. */
@@ -83,11 +85,11 @@ export type TransportEvent =
     readonly type: "warning";
     readonly code: TransportWarningCode;
     readonly message: string;
-    /** For a `promiseLimited` warning, the case that applies. */
+    /** For a `promiseLimited` warning, identifies which guarantee is limited and why. */
     readonly exception?: PromiseException;
   };
 
-/** A case in which a delivery guarantee does not hold. See `docs/reference/promises.md`. */
+/** Names a case in which a delivery guarantee does not hold. See `docs/reference/promises.md`. */
 export type PromiseException =
   | "retryOrder"
   | "sharedProcess"
@@ -118,7 +120,7 @@ export type PromiseException =
   | "pulsarSharedOrder"
   | "pulsarStuckKeys";
 
-/** Identifies a transport's warning. `transport` is the fallback if no specific code applies. */
+/** Identifies a transport's warning. The code `transport` is used if no specific one applies. */
 export type TransportWarningCode =
   | "transport"
   /** A URL setting has no effect, or the username or password seems to have a stray character. */
@@ -160,7 +162,7 @@ export type TransportWarningCode =
   | "maxDeliveryCount"
   /** SQS: messages arrive without a receive count. */
   | "noReceiveCount"
-  /** Kafka: a worker uses retry tiers, but sees no re-injector that moves their records back. */
+  /** Kafka: a worker uses retry topics, but sees no re-injector to move their records back. */
   | "noReinjector"
   /** Artemis: the broker has no scheduler, so nothing can be delayed. */
   | "noScheduler"
@@ -176,13 +178,11 @@ export type TransportWarningCode =
   | "redrivePolicy"
   /** Redis: the open connections could not log in with the new result of `credentials`. */
   | "renewalFailed"
-  /** Kafka: the re-injector, which moves due records out of the retry tiers, has a problem. */
+  /** Kafka: the re-injector, which moves due records out of the retry topics, has a problem. */
   | "reinject"
   /** Pulsar: the settings of the topic or its subscription can lose or delay messages. */
   | "retention"
-  /**
-   * RabbitMQ, SQS, Service Bus: the copy that requeues an unhandled message could not be published.
-   */
+  /** RabbitMQ, SQS, Service Bus: publishing the copy that requeues an unhandled message failed. */
   | "returnRefused"
   /** Kafka, Pulsar: a topic is missing, or is not configured as its queue requires. */
   | "topic"
@@ -195,10 +195,7 @@ export type TransportWarningCode =
 export interface Outgoing {
   /** The encoded envelope, or arbitrary bytes for a raw publish. */
   readonly body: Uint8Array;
-  /**
-   * The user's headers, already sanitised. With `from`, an empty value removes the inherited
-   * header.
-   */
+  /** The user's headers, sanitised. An empty value removes a header inherited through `from`. */
   readonly headers?: Readonly<Record<string, string>>;
   /** The Kafka record key, FIFO group, session or Pulsar key. Null differs from an empty key. */
   readonly key?: string | Uint8Array | null;
@@ -214,7 +211,7 @@ export interface Outgoing {
    * detects duplicates must not mistake the dead letter for an earlier publish of the same message.
    */
   readonly recordOf?: string;
-  /** If true, every group may read this redrive of `from`, not only the group that failed. */
+  /** If true, every consumer group may read this redrive, not only the one where `from` failed. */
   readonly everyGroup?: true;
   /** If true, the native metadata of `from` is copied unchanged. */
   readonly verbatim?: true;
@@ -225,14 +222,14 @@ export interface Outgoing {
   readonly native?: unknown;
   /** True if this library encoded the body, so the fields around `data` have the canonical form. */
   readonly canonical?: true;
-  /** Set if the message was a timer. It counts as arriving now, however old its envelope is. */
+  /** Set when a due timer is published. The message counts as new, however old its envelope is. */
   readonly timer?: {
-    /** Replaces `meta.id` for a broker that detects duplicates. */
+    /** The id that a broker's duplicate detection uses in place of `meta.id`. */
     readonly writeId?: string;
     /** Restricts the message to one consumer group. See {@linkcode CompanionSupport.copyFor}. */
     readonly copyFor?: string;
     /**
-     * The result of `CompanionSupport.propertiesOf`.
+     * The broker-specific data that `CompanionSupport.propertiesOf` serialized for the timer.
      *
      * @internal
      */
@@ -260,9 +257,9 @@ export interface Delivery {
   readonly key?: string | Uint8Array | null;
   /** The schema version in the native metadata, as received. Absent if the broker has none. */
   readonly schemaVersion?: unknown;
-  /** Like {@linkcode Peeked.copyFor}, for a transport that can browse only by receiving. */
+  /** Same as {@linkcode Peeked.copyFor}. Set by a transport that can browse only by receiving. */
   readonly copyFor?: string;
-  /** The URN in the native metadata. Set only by a transport that routes to handlers by it. */
+  /** The message type (URN) in the native metadata. Set only if it selects the handler. */
   readonly route?: string;
   /**
    * The queue to which the broker's own routing, such as a RabbitMQ exchange, delivered the
@@ -276,12 +273,12 @@ export interface Delivery {
    * immediately reports the later ones as `lost`, and redelivers all of them in order.
    */
   readonly orderingUnit?: string;
-  /** The broker's count of deliveries. */
+  /** The attempt or delivery counts that the broker keeps outside the body. */
   readonly counting: Counting;
   /**
-   * Marks a suspect, which the worker runs alone. The value is 1 plus the number of workers that
-   * died while it ran alone. Set it from the second crash on, because one crash is not enough
-   * evidence. A retry, a requeue and a lost connection do not count as crashes.
+   * Marks a suspect, which the worker runs alone, with no other handler running. The value is 1
+   * plus the number of workers that died during such a run. Set it from the second crash on, as one
+   * is not enough evidence. A retry, a requeue and a lost connection do not count as crashes.
    */
   readonly crashes?: number;
   /**
@@ -303,7 +300,7 @@ export interface Delivery {
   readonly leaseUntilMs?: number;
   /** True if the transport found the body unreadable. */
   readonly undecodable?: boolean;
-  /** In a snapshot subscription, the other data that the broker stores with the message. */
+  /** In a snapshot subscription, what the broker stores with the message besides these fields. */
   readonly original?: Original | undefined;
 }
 
@@ -334,12 +331,12 @@ export type Settlement =
      * delivery count. Within a batch, such messages are listed in the order in which they arrived.
      */
     readonly unstarted?: true;
-    /** True if a handler may have run before this `unstarted` message waited, as in a deferral. */
+    /** With `unstarted`, true if a handler may have run before the wait, as in a deferral. */
     readonly hasRun?: true;
   }
   /** Forget the delivery without contacting the broker, which decides what happens next. */
   | { readonly kind: "leave" }
-  /** Publish the dead letter, wait for its confirmation, then acknowledge the original. */
+  /** Publish the dead letter `record` to `queue`, await confirmation, then ack the original. */
   | {
     readonly kind: "deadLetter";
     readonly record: Uint8Array;
@@ -368,8 +365,8 @@ export interface SubscribeOptions {
    */
   readonly prefetch: number;
   /**
-   * How many unsettled messages the worker wants initially. {@linkcode Subscription.resize} changes
-   * the number later.
+   * The initial _window_: the number of unsettled messages that the worker wants to have at a time.
+   * {@linkcode Subscription.resize} changes it later.
    */
   readonly window?: number;
   /**
@@ -383,9 +380,9 @@ export interface SubscribeOptions {
    */
   readonly maxAttempts?: number;
   /**
-   * Maximum number of messages that one handler takes at a time; absent without a batch handler. A
-   * transport with ordering units should then set `orderingUnit` on its deliveries, so that a batch
-   * can have several messages of one unit.
+   * Maximum number of messages that a batch handler takes at a time; absent without one. If this is
+   * set, a transport should set {@linkcode Delivery.orderingUnit} where it applies, so that a batch
+   * can have several messages of one partition or key.
    */
   readonly batchSize?: number;
   /** The queue that receives the worker's dead letters. Absent if dead-lettering is off. */
@@ -416,8 +413,8 @@ export interface SubscribeOptions {
    * True if the subscriber runs the deliveries of each {@linkcode Delivery.orderingUnit} one at a
    * time. Otherwise the transport allows at most one unsettled delivery per unit.
    *
-   * Every worker sets this, and it does not request ordering. `ordersKeys` means that the user
-   * wants ordering, and {@linkcode Subscription.ordered} means that the broker provides it.
+   * Every worker sets this, so it is not a request for ordering. Compare `ordersKeys` (the user
+   * wants ordering) and {@linkcode Subscription.ordered} (the broker provides it).
    */
   readonly keepsOrder?: boolean;
   /**
@@ -426,7 +423,7 @@ export interface SubscribeOptions {
    */
   readonly ordersKeys?: boolean;
   /**
-   * True for a fair queue, whose worker republishes waiting messages. `subscribe` rejects with
+   * True with fair scheduling, which republishes waiting messages. `subscribe` rejects with
    * `invalid_option` if the transport finds that other consumers would receive those copies too.
    */
   readonly fair?: boolean;
@@ -468,11 +465,11 @@ export interface Subscription {
    * its shutdown time allows.
    */
   readonly cumulative?: boolean | undefined;
-  /** True if the broker blocks a partition, group, session or key until its head is settled. */
+  /** True if an unsettled message blocks the later ones in its partition, group, session or key. */
   readonly ordered?: boolean | undefined;
   /**
-   * True disables prefetch on this queue, because requeueing excess messages would do harm. If the
-   * value is initially false, it may change with each receive.
+   * True if the worker must not prefetch from this queue, because requeueing excess messages would
+   * do harm. If the value is initially false, it may change with each receive.
    */
   readonly fixedWindow?: boolean | undefined;
   /**
@@ -509,7 +506,7 @@ export interface Subscription {
   settle(batch: readonly SettleEntry[]): readonly Promise<SettleResult>[];
   /** Extends a lease. Returns the new expiry in Unix milliseconds, or null if the lease is lost. */
   extend?(delivery: Delivery): Promise<number | null>;
-  /** Closes the subscription. */
+  /** Stops receiving, and closes the subscription. The signal limits the wait for the broker. */
   close(options?: SignalOptions): Promise<void>;
 }
 
@@ -528,8 +525,8 @@ export interface Peeked {
   /** The broker's own id of this message, if it has one. It is not `meta.id`. */
   readonly id?: string;
   /**
-   * The mark that restricts a copy to one consumer group: see {@linkcode CompanionSupport.copyFor}.
-   * On a dead letter it identifies the group that failed.
+   * The tag that restricts a copy to one consumer group: see {@linkcode CompanionSupport.copyFor}.
+   * On a dead letter it identifies the group that failed to handle the message.
    */
   readonly copyFor?: string;
   /** Pass this as `after` to continue after this message. It is a position, not a message id. */
@@ -538,7 +535,7 @@ export interface Peeked {
   readonly enqueuedAtMs?: number;
   /** For a timer, when the companion will send it to the broker, in Unix milliseconds. */
   readonly dueAtMs?: number;
-  /** The other data that the broker stores with the message. */
+  /** What the broker stores with the message besides these fields. */
   readonly original?: Original | undefined;
 }
 
@@ -551,7 +548,7 @@ export interface PeekOptions {
    */
   readonly max?: number;
   /**
-   * The `cursor` of the message after which to continue. A transport without cursors rejects it.
+   * The `cursor` of the last message already read. A transport without cursors rejects this option.
    *
    * @default {the start of the queue}
    */
@@ -570,10 +567,7 @@ export interface Finding {
   readonly message: string;
   /** The suggested fix. */
   readonly cure?: string;
-  /**
-   * True for a warning that only reports that a setting could not be read. The setting itself may
-   * be right or wrong.
-   */
+  /** True if this warning only reports that a setting, right or wrong, could not be read. */
   readonly unchecked?: true;
 }
 
@@ -581,7 +575,7 @@ export interface Finding {
 export interface DiagnoseOptions extends SignalOptions {
   /** Each queue, with the name of its dead-letter queue. */
   readonly queues: readonly { readonly queue: string; readonly deadLetterQueue: string }[];
-  /** The workers' `maxAttempts`. */
+  /** The number of attempts after which the workers give up on a message. */
   readonly maxAttempts: number;
 }
 

@@ -6,10 +6,10 @@
  */
 
 /** The error codes of Node and Bun for a failed DNS lookup, connect or certificate check. */
-const CONNECT_CODES =
+const CONNECT_ERROR_CODE =
   /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT|ConnectionRefused|FailedToOpenSocket)$|CERT/;
-/** Deno reports the phase that failed only in the error message. */
-const DENO_CONNECT_TEXT = "client error (Connect)";
+/** On Deno, only the error message shows that the request failed while connecting. */
+const DENO_CONNECT_ERROR_MESSAGE = "client error (Connect)";
 const MAX_CAUSE_DEPTH = 5;
 
 /**
@@ -22,8 +22,8 @@ export function neverConnected(error: unknown): boolean {
   for (let depth = 0; depth < MAX_CAUSE_DEPTH && error !== undefined; depth++) {
     const { code, syscall, message, cause } = Object(error);
     if (
-      CONNECT_CODES.test(code) || syscall === "connect" ||
-      String(message).includes(DENO_CONNECT_TEXT)
+      CONNECT_ERROR_CODE.test(code) || syscall === "connect" ||
+      String(message).includes(DENO_CONNECT_ERROR_MESSAGE)
     ) return true;
     error = cause;
   }

@@ -9,7 +9,7 @@ import { BabelQueueError } from "../../core/errors.ts";
 import { cleanUrl } from "./broker_url.ts";
 import { readSwitch } from "../../internal/util/typed_text.ts";
 
-/** Maps each query key to a function that converts the key's value to options. */
+/** Maps each query key to a function that converts its value to the options that the key sets. */
 export type UrlKeys<Options> = Readonly<Record<string, (value: string) => Options>>;
 
 /**
@@ -27,33 +27,34 @@ export function optionsOfUrl<Options extends object>(
   keys: UrlKeys<Options>,
   others?: readonly string[],
 ): Options & { url: string } {
-  if (typeof text !== "string") refuseUrl("it must be a string");
-  const [, base = "", query = ""] = /^([^?]*)(?:\?(.*))?$/s.exec(cleanUrl("url", text))!;
-  // This may be a password with an unescaped `?`. Reject it now, because the errors below quote
-  // query keys and would leak the end of the password.
-  if (query.includes("@") && !base.includes("@")) {
-    refuseUrl("'?' ends the host; in a password it is written %3F, and '@' in a query %40");
+  if (typeof text !== "string") throwInvalidUrl("it must be a string");
+  const [, baseUrl = "", query = ""] = /^([^?]*)(?:\?(.*))?$/s.exec(cleanUrl("url", text))!;
+  // An `@` that appears only after the `?` suggests a password with an unescaped `?`. Reject the
+  // URL now, because the errors below quote query keys and would leak the end of the password.
+  if (query.includes("@") && !baseUrl.includes("@")) {
+    throwInvalidUrl("'?' ends the host; in a password it is written %3F, and '@' in a query %40");
   }
-  if (query.includes("#")) refuseUrl("'#' ends the query; it is written %23");
+  if (query.includes("#")) throwInvalidUrl("'#' ends the query; it is written %23");
   const options = {} as Options;
   const seenKeys = new Set<string>();
+  // One pass does two jobs: it moves the pairs listed in `keys` into `options`, and keeps the pairs
+  // that stay in the URL. Empty pairs, as in `a=1&&b=2`, are dropped.
   const remainingPairs = query.split("&").filter((pair) => {
     const [, key = "", value = ""] = /^([^=]*)=?(.*)$/s.exec(pair)!;
-    if (key === "credentials") refuseUrl("its query cannot hold 'credentials'");
+    if (key === "credentials") throwInvalidUrl("its query cannot hold 'credentials'");
     if (Object.hasOwn(keys, key)) {
-      if (seenKeys.has(key)) refuseUrl(`its query has the key '${key}' twice`);
+      if (seenKeys.has(key)) throwInvalidUrl(`its query has the key '${key}' twice`);
       seenKeys.add(key);
       Object.assign(options, keys[key]!(decodeQueryValue(value)));
       return false;
     }
-    // Keep the pairs that may remain in the URL, and drop empty ones, as in `a=1&&b=2`.
     if (pair === "" || others === undefined || others.includes(key)) return pair !== "";
     const knownKeys = [...others, ...Object.keys(keys)].join(", ");
-    return refuseUrl(`its query has the unknown key '${key}'; the keys are ${knownKeys}`);
+    return throwInvalidUrl(`its query has the unknown key '${key}'; the keys are ${knownKeys}`);
   });
   return {
     ...options,
-    url: remainingPairs.length === 0 ? base : `${base}?${remainingPairs.join("&")}`,
+    url: remainingPairs.length === 0 ? baseUrl : `${baseUrl}?${remainingPairs.join("&")}`,
   };
 }
 
@@ -91,7 +92,7 @@ export function urlAndOptions<Options extends object>(
  * @param given The options. If this is not an object, or has no URL with a query, it is returned
  *   unchanged for the transport to validate.
  * @param keys The transport's table of query keys.
- * @param others See {@linkcode optionsOfUrl}.
+ * @param others The keys that may remain in the URL. If omitted, all other keys remain.
  * @returns The merged options, with the extracted keys removed from `url`.
  * @throws {BabelQueueError} `invalid_option` for an unknown key.
  * @internal Exported for the packages of this library.
@@ -101,18 +102,18 @@ export function withUrlKeys<Options extends object>(
   keys: UrlKeys<Options>,
   others?: readonly string[],
 ): Options {
-  const { url, ...explicit } = Object(given) as { url?: unknown };
+  const { url, ...explicitOptions } = Object(given) as { url?: unknown };
   if (typeof url !== "string" || !url.includes("?")) return given;
-  const options: Record<string, unknown> = optionsOfUrl(url, keys, others);
-  for (const [name, value] of Object.entries(explicit)) {
-    const fromUrl = options[name];
+  const mergedOptions: Record<string, unknown> = optionsOfUrl(url, keys, others);
+  for (const [name, value] of Object.entries(explicitOptions)) {
+    const urlValue = mergedOptions[name];
     if (value !== undefined) {
-      options[name] = isNonArrayObject(value) && isNonArrayObject(fromUrl)
-        ? { ...fromUrl, ...value }
+      mergedOptions[name] = isNonArrayObject(value) && isNonArrayObject(urlValue)
+        ? { ...urlValue, ...value }
         : value;
     }
   }
-  return options as Options;
+  return mergedOptions as Options;
 }
 
 function isNonArrayObject(value: unknown): value is object {
@@ -129,17 +130,17 @@ function isNonArrayObject(value: unknown): value is object {
  */
 export function urlSwitch(key: string, value: string): boolean {
   return readSwitch(value) ??
-    refuseUrl(`'${key}' must be one of 1, true, yes, on, 0, false, no, off`);
+    throwInvalidUrl(`'${key}' must be one of 1, true, yes, on, 0, false, no, off`);
 }
 
 function decodeQueryValue(value: string): string {
   try {
     return decodeURIComponent(value.replaceAll("+", " "));
   } catch {
-    return refuseUrl("its query is not percent-encoded UTF-8; '%' itself is written %25");
+    return throwInvalidUrl("its query is not percent-encoded UTF-8; '%' itself is written %25");
   }
 }
 
-function refuseUrl(reason: string): never {
+function throwInvalidUrl(reason: string): never {
   throw new BabelQueueError("invalid_option", `Cannot use option 'url': ${reason}`);
 }

@@ -3,8 +3,8 @@
  * @module
  */
 
-/** The array is compacted once at least this many slots, and half of all slots, are empty. */
-const MIN_SLOTS_TO_COMPACT = 1_024;
+/** `shift` compacts the array once this many slots, and at least half of all slots, are empty. */
+const COMPACT_THRESHOLD = 1_024;
 
 /**
  * A FIFO list with amortised O(1) `push` and `shift`. It advances a head index, because
@@ -12,39 +12,37 @@ const MIN_SLOTS_TO_COMPACT = 1_024;
  */
 export class Fifo<T> {
   #items: (T | undefined)[] = [];
-  #head = 0;
+  #headIndex = 0;
 
   get size(): number {
-    return this.#items.length - this.#head;
+    return this.#items.length - this.#headIndex;
   }
 
-  /** Returns the first item without removing it. */
   peek(): T | undefined {
-    return this.#items[this.#head];
+    return this.#items[this.#headIndex];
   }
 
   push(item: T): void {
     this.#items.push(item);
   }
 
-  /** Removes and returns the first item. */
   shift(): T | undefined {
-    const item = this.#items[this.#head];
+    const item = this.#items[this.#headIndex];
     if (item === undefined) return undefined;
-    this.#items[this.#head++] = undefined;
-    if (this.#head === this.#items.length) {
+    this.#items[this.#headIndex++] = undefined;
+    if (this.#headIndex === this.#items.length) {
       this.#items = [];
-      this.#head = 0;
-    } else if (this.#head >= MIN_SLOTS_TO_COMPACT && 2 * this.#head >= this.#items.length) {
-      this.#items = this.#items.slice(this.#head);
-      this.#head = 0;
+      this.#headIndex = 0;
+    } else if (this.#headIndex >= COMPACT_THRESHOLD && 2 * this.#headIndex >= this.#items.length) {
+      this.#items = this.#items.slice(this.#headIndex);
+      this.#headIndex = 0;
     }
     return item;
   }
 
-  /** Returns the item `index` places from the front, or undefined past the end. */
+  /** Returns the item at `index`, counted from the front, or undefined past the end. */
   at(index: number): T | undefined {
-    return this.#items[this.#head + index];
+    return this.#items[this.#headIndex + index];
   }
 
   /**
@@ -61,9 +59,9 @@ export class Fifo<T> {
     return low;
   }
 
-  /** Removes every item that does not match. */
-  keep(matches: (item: T) => boolean): void {
-    this.#items = (this.#items.slice(this.#head) as T[]).filter(matches);
-    this.#head = 0;
+  /** Removes every item for which `shouldKeep` returns false. */
+  keep(shouldKeep: (item: T) => boolean): void {
+    this.#items = (this.#items.slice(this.#headIndex) as T[]).filter(shouldKeep);
+    this.#headIndex = 0;
   }
 }

@@ -5,9 +5,9 @@
 
 /** An item of a {@linkcode Heap}. Items are sorted by ascending `rank`, then by `order`. */
 export interface HeapItem {
-  /** Sort key. */
+  /** The sort key: a due time, a lease expiry or a sequence number, depending on the heap. */
   rank: number;
-  /** Tie-breaker; unique within a heap. */
+  /** A sequence number that breaks ties between equal ranks. It is unique within a heap. */
   order: number;
   /** The item's index in the heap's array, or -1 if it is in no heap. The heap maintains it. */
   heapIndex: number;
@@ -21,7 +21,6 @@ export class Heap<T extends HeapItem> {
     return this.#items.length;
   }
 
-  /** Returns the smallest item without removing it. */
   peek(): T | undefined {
     return this.#items[0];
   }
@@ -37,22 +36,21 @@ export class Heap<T extends HeapItem> {
     this.#siftUp(item, this.#items.length - 1);
   }
 
-  /** Removes and returns the smallest item. */
   pop(): T | undefined {
-    const first = this.#items[0];
-    if (first !== undefined) this.remove(first);
-    return first;
+    const smallest = this.#items[0];
+    if (smallest !== undefined) this.remove(smallest);
+    return smallest;
   }
 
   /** Removes an item, which must be in this heap. */
   remove(item: T): void {
-    const index = item.heapIndex;
+    const gapIndex = item.heapIndex;
     item.heapIndex = -1;
-    const last = this.#items.pop();
-    if (last === undefined || last === item) return;
+    const lastItem = this.#items.pop();
+    if (lastItem === undefined || lastItem === item) return;
     // The last item fills the gap, and may belong either above or below it.
-    this.#siftUp(last, index);
-    this.#siftDown(last, last.heapIndex);
+    this.#siftUp(lastItem, gapIndex);
+    this.#siftDown(lastItem, lastItem.heapIndex);
   }
 
   #siftUp(item: T, startIndex: number): void {
@@ -60,32 +58,35 @@ export class Heap<T extends HeapItem> {
     while (index > 0) {
       const parent = this.#items[(index - 1) >> 1]!;
       if (sortsBefore(parent, item)) break;
-      this.#place(parent, index);
+      this.#storeAt(parent, index);
       index = (index - 1) >> 1;
     }
-    this.#place(item, index);
+    this.#storeAt(item, index);
   }
 
   #siftDown(item: T, startIndex: number): void {
     let index = startIndex;
     for (;;) {
-      let child = this.#items[2 * index + 1];
-      const right = this.#items[2 * index + 2];
-      if (child !== undefined && right !== undefined && sortsBefore(right, child)) child = right;
-      if (child === undefined || sortsBefore(item, child)) break;
-      const childIndex = child.heapIndex;
-      this.#place(child, index);
+      let smallerChild = this.#items[2 * index + 1];
+      const rightChild = this.#items[2 * index + 2];
+      if (
+        smallerChild !== undefined && rightChild !== undefined &&
+        sortsBefore(rightChild, smallerChild)
+      ) smallerChild = rightChild;
+      if (smallerChild === undefined || sortsBefore(item, smallerChild)) break;
+      const childIndex = smallerChild.heapIndex;
+      this.#storeAt(smallerChild, index);
       index = childIndex;
     }
-    this.#place(item, index);
+    this.#storeAt(item, index);
   }
 
-  #place(item: T, index: number): void {
+  #storeAt(item: T, index: number): void {
     this.#items[index] = item;
     item.heapIndex = index;
   }
 }
 
-function sortsBefore(left: HeapItem, right: HeapItem): boolean {
-  return left.rank < right.rank || (left.rank === right.rank && left.order < right.order);
+function sortsBefore(a: HeapItem, b: HeapItem): boolean {
+  return a.rank < b.rank || (a.rank === b.rank && a.order < b.order);
 }

@@ -7,10 +7,10 @@
 
 import { type Driver, type Outgoing, refuseDelays, type Transport } from "../kit/mod.ts";
 
-/** Wraps `driver` so that it supports delays, retries and headers as the given transport does. */
+/** Wraps `driver` so that it supports delays, retries and headers as the second argument does. */
 export function imitating<Connection, Handle>(
   driver: Driver<Connection, Handle>,
-  { capabilities: { publishDelay, headers }, policy, forCompanion = {} }: Transport,
+  { capabilities: { publishDelay, headers: hasHeaders }, policy, forCompanion = {} }: Transport,
 ): Driver<Connection, Handle> {
   const { broker, retry, retryHint, retryDelay, release, writeFailed } = policy;
   const { delayStepMs = 0, publishDelayOf, staysInPlace, ownCompanion } = forCompanion;
@@ -18,19 +18,21 @@ export function imitating<Connection, Handle>(
   const withoutHeaders = ({ headers: _, from: _from, ...message }: Outgoing): Outgoing => message;
   return {
     ...driver,
-    capabilities: Object.freeze({ ...driver.capabilities, publishDelay, headers }),
+    capabilities: Object.freeze({ ...driver.capabilities, publishDelay, headers: hasHeaders }),
     policy: Object.freeze({
       ...driver.policy,
       broker: `memory like ${broker}`,
       retry,
       retryDelay,
       release,
-      // Without retries, a failed message is redelivered after the delay that `writeFailed` sets.
+      // If the broker cannot retry, a failed message follows the `writeFailed` rule, which sets the
+      // delay before it is redelivered. So that rule is copied too.
       ...(retry === "impossible" && { writeFailed }),
       ...(retryHint && { retryHint }),
     }),
     forCompanion: {
-      // Offer `companion: true` only if the imitated transport offers it.
+      // A companion is the store that supplements a broker, for instance with long delays. The
+      // option `companion: true` must work only if it does on the imitated transport.
       ...(ownCompanion && driver.forCompanion),
       delayStepMs,
       ...(publishDelayOf && { publishDelayOf }),
@@ -41,7 +43,7 @@ export function imitating<Connection, Handle>(
       return driver.publish(
         connection,
         queue,
-        headers ? messages : messages.map(withoutHeaders),
+        hasHeaders ? messages : messages.map(withoutHeaders),
         signal,
       );
     },

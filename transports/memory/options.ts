@@ -38,7 +38,7 @@ export interface MemoryOptions {
   readonly like?: Transport;
 }
 
-/** Validates the options and fills in the defaults. */
+/** Validates the options and fills in the defaults. Throws `invalid_option` for a bad value. */
 export function resolveOptions(
   options: MemoryOptions,
 ): Required<Omit<MemoryOptions, "like">> & { readonly like: Transport | undefined } {

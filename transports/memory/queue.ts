@@ -11,7 +11,7 @@
  * `#ready` is a FIFO list. The others are heaps, which keep the sort key in a message's `rank`.
  *
  * `order` is a sequence number. A message gets a new one whenever it enters `#ready` or `#delayed`,
- * and keeps it when requeued. So ready and requeued messages are always delivered by `order`.
+ * and keeps it when requeued. Ready and requeued messages are thus delivered in ascending `order`.
  *
  * @module
  */
@@ -20,14 +20,12 @@ import type { Delivery, QueueSize } from "../kit/mod.ts";
 import { Fifo } from "./fifo.ts";
 import { Heap, type HeapItem } from "./heap.ts";
 
-/** A message as the queue stores it. */
 export interface StoredMessage extends HeapItem {
   body: Uint8Array;
-  /** The user's headers. */
   readonly headers: Readonly<Record<string, string>>;
   /** When the message was published, in Unix milliseconds. */
   readonly enqueuedAtMs: number;
-  /** The attempt count, kept outside the body in case the body is unreadable. Contract: M4. */
+  /** The attempt count, stored "beside" the body in case the body is unreadable. Contract: M4. */
   beside: number | undefined;
   /** The delivery that holds the lease, or undefined if the message is not leased. */
   leasedTo: Delivery | undefined;
@@ -38,12 +36,12 @@ export type MessageView = Readonly<
   Pick<StoredMessage, "body" | "headers" | "enqueuedAtMs" | "rank" | "order">
 >;
 
-/** Replaces the body of a message dropped from `#ready`, so that no other message has to move. */
+/** `drop` gives this body to a message in `#ready`, to remove it without moving the others. */
 const TOMBSTONE: Uint8Array = /* @__PURE__ */ new Uint8Array(0);
 
 /** A `receive` call that is waiting for a message. */
 export interface Waiter {
-  /** When the receive will check the queue again if it is not woken. */
+  /** The time at which the receive wakes up by itself to check the queue again. */
   readonly untilMs: number;
   /** Makes the receive check the queue now. */
   wake(): void;
@@ -71,9 +69,9 @@ export class MemoryQueue {
 
   /** True if the queue has no messages and no subscriptions. */
   get unused(): boolean {
-    const messages = this.#requeued.size + this.#ready.size + this.#delayed.size +
+    const messageCount = this.#requeued.size + this.#ready.size + this.#delayed.size +
       this.#leased.size;
-    return this.subscribers === 0 && messages === 0;
+    return this.subscribers === 0 && messageCount === 0;
   }
 
   /** The `order` that the next message will get. Every current message has a smaller one. */
@@ -89,13 +87,14 @@ export class MemoryQueue {
   ): void {
     this.#advanceTo(nowMs);
     const { body, headers, beside, enqueuedAtMs } = content;
-    this.#append(
+    this.#addAtTail(
       {
         body,
         headers,
         beside,
         enqueuedAtMs,
         leasedTo: undefined,
+        // Placeholders. Each is set when the message enters a collection that uses it.
         rank: 0,
         order: 0,
         heapIndex: -1,
@@ -106,18 +105,18 @@ export class MemoryQueue {
   }
 
   /**
-   * Leases the next message until `untilMs`, and returns it. The caller must set its `leasedTo`.
+   * Leases the next message until `leaseUntilMs`, and returns it. The caller must set `leasedTo`.
    *
    * @param orderLimit Only a message whose `order` is below this limit is taken.
    */
-  reserve(nowMs: number, untilMs: number, orderLimit: number): StoredMessage | undefined {
+  reserve(nowMs: number, leaseUntilMs: number, orderLimit: number): StoredMessage | undefined {
     this.#advanceTo(nowMs);
     const collection = this.#requeued.size > 0 ? this.#requeued : this.#ready;
-    const first = collection.peek();
-    if (first === undefined || first.order >= orderLimit) return undefined;
+    const nextMessage = collection.peek();
+    if (nextMessage === undefined || nextMessage.order >= orderLimit) return undefined;
     const message = collection === this.#ready ? this.#ready.shift()! : this.#requeued.pop()!;
     if (this.#tombstoneCount > 0) this.#purgeTombstones();
-    message.rank = untilMs;
+    message.rank = leaseUntilMs;
     this.#leased.push(message);
     return message;
   }
@@ -128,14 +127,13 @@ export class MemoryQueue {
     return message.leasedTo === delivery;
   }
 
-  /** Sets a new expiry for a leased message. */
-  extend(message: StoredMessage, untilMs: number): void {
+  extend(message: StoredMessage, leaseUntilMs: number): void {
     this.#leased.remove(message);
-    message.rank = untilMs;
+    message.rank = leaseUntilMs;
     this.#leased.push(message);
   }
 
-  /** Removes a leased message from the queue. */
+  /** Removes a leased message from the queue. Compare `drop`, which removes a ready message. */
   remove(message: StoredMessage): void {
     this.#leased.remove(message);
     message.leasedTo = undefined;
@@ -149,10 +147,10 @@ export class MemoryQueue {
     this.#wakeWaiters(-Infinity);
   }
 
-  /** Moves a leased message to the tail, now or after `delayMs`, as for a retry. Contract: M2. */
+  /** Moves a leased message to the tail, now or after `delayMs`. Retries do this. Contract: M2. */
   putAgain(message: StoredMessage, nowMs: number, delayMs: number): void {
     this.remove(message);
-    this.#append(message, nowMs, delayMs);
+    this.#addAtTail(message, nowMs, delayMs);
   }
 
   /** When the next delay or lease expires, or `Infinity` if there is none. */
@@ -183,9 +181,9 @@ export class MemoryQueue {
 
   /** Returns up to `max` ready or requeued messages after `afterOrder`, in delivery order. */
   ready(afterOrder: number, max: number): MessageView[] {
-    const isLater = ({ order }: MessageView): boolean => order > afterOrder;
-    const page = sortedCopies(this.#requeued.values().filter(isLater)).slice(0, max);
-    for (let index = this.#ready.firstIndex(isLater); page.length < max; index++) {
+    const isAfterCursor = ({ order }: MessageView): boolean => order > afterOrder;
+    const page = copyAndSortByRank(this.#requeued.values().filter(isAfterCursor)).slice(0, max);
+    for (let index = this.#ready.firstIndex(isAfterCursor); page.length < max; index++) {
       const message = this.#ready.at(index);
       if (message === undefined) break;
       if (message.body !== TOMBSTONE) page.push({ ...message });
@@ -195,7 +193,7 @@ export class MemoryQueue {
 
   /** Returns the delayed or the leased messages, earliest expiry first. */
   notReady(state: "delayed" | "inFlight"): MessageView[] {
-    return sortedCopies((state === "delayed" ? this.#delayed : this.#leased).values());
+    return copyAndSortByRank((state === "delayed" ? this.#delayed : this.#leased).values());
   }
 
   /** Removes the ready or requeued message with this `order`. Returns false if there is none. */
@@ -208,9 +206,9 @@ export class MemoryQueue {
       this.#purgeTombstones();
       return true;
     }
-    const requeued = this.#requeued.values().find((message) => message.order === order);
-    if (requeued !== undefined) this.#requeued.remove(requeued);
-    return requeued !== undefined;
+    const requeuedMessage = this.#requeued.values().find((message) => message.order === order);
+    if (requeuedMessage !== undefined) this.#requeued.remove(requeuedMessage);
+    return requeuedMessage !== undefined;
   }
 
   /** Removes the tombstones at the head of `#ready`, and all others if they are the majority. */
@@ -221,7 +219,7 @@ export class MemoryQueue {
     this.#tombstoneCount = 0;
   }
 
-  #append(message: StoredMessage, nowMs: number, delayMs: number): void {
+  #addAtTail(message: StoredMessage, nowMs: number, delayMs: number): void {
     message.order = this.#nextOrder++;
     if (delayMs > 0) {
       message.rank = nowMs + delayMs;
@@ -240,14 +238,14 @@ export class MemoryQueue {
     }
     for (let due = this.#delayed.peek(); due && due.rank <= nowMs; due = this.#delayed.peek()) {
       this.#delayed.remove(due);
-      this.#append(due, nowMs, 0);
+      this.#addAtTail(due, nowMs, 0);
     }
   }
 
   /**
    * Wakes every waiter that would sleep past `readyAtMs`, where `-Infinity` means that a message is
-   * ready now. Taking a lease needs no call: the message woke all waiters when it became ready, and
-   * they check the lease expiries before they sleep again.
+   * ready now. A new lease needs no wakeup for its expiry: the message woke all waiters when it
+   * became ready, and each waiter reads `nextChangeMs` before it sleeps again.
    */
   #wakeWaiters(readyAtMs: number): void {
     for (const waiter of this.#waiters) {
@@ -258,7 +256,7 @@ export class MemoryQueue {
   }
 }
 
-function sortedCopies(messages: readonly StoredMessage[]): MessageView[] {
+function copyAndSortByRank(messages: readonly StoredMessage[]): MessageView[] {
   return messages.map((message) => ({ ...message })).sort((left, right) =>
     left.rank - right.rank || left.order - right.order
   );

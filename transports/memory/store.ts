@@ -32,12 +32,13 @@ import { MemoryQueue } from "./queue.ts";
 export class MemoryStore {
   readonly #queues: Map<string, MemoryQueue> = new Map();
   /**
-   * The first `order` (sequence number) for a new queue. A message's `order` is also its id in
-   * `peek` and `remove`, so a queue that is deleted and created again must not reuse old values.
+   * The sequence number (`order`) at which a new queue starts. It also serves as a message's id in
+   * `peek` and `remove`, so a queue that is deleted and created again must not reuse old numbers.
    */
-  #firstOrder = 0;
+  #firstOrderForNewQueues = 0;
   /**
-   * The companion shared by all clients of this store that set `companion: true`.
+   * The companion (an auxiliary store, for instance for timers) that is shared by all clients of
+   * this store that set `companion: true`. It is created on first use.
    *
    * @internal
    */
@@ -68,7 +69,9 @@ export class MemoryStore {
    */
   queue(name: string): MemoryQueue {
     let queue = this.#queues.get(name);
-    if (queue === undefined) this.#queues.set(name, queue = new MemoryQueue(this.#firstOrder));
+    if (queue === undefined) {
+      this.#queues.set(name, queue = new MemoryQueue(this.#firstOrderForNewQueues));
+    }
     return queue;
   }
 
@@ -81,7 +84,7 @@ export class MemoryStore {
   tidy(name: string): void {
     const queue = this.#queues.get(name);
     if (!queue?.unused) return;
-    this.#firstOrder = Math.max(this.#firstOrder, queue.nextOrder);
+    this.#firstOrderForNewQueues = Math.max(this.#firstOrderForNewQueues, queue.nextOrder);
     this.#queues.delete(name);
   }
 }

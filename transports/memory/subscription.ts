@@ -1,7 +1,8 @@
 /**
  * The consuming side of the memory transport: receives from one queue and settles its deliveries.
  * `defineTransport` wraps this _source_ in a `Subscription`, and gives it a _book_, which tracks
- * the unsettled deliveries and signals when receiving stops.
+ * the unsettled deliveries and signals when receiving stops. A _snapshot_ subscription delivers
+ * only the messages that were ready when it began.
  *
  * @module
  */
@@ -26,25 +27,24 @@ import type { MemoryStore } from "./store.ts";
 export interface MemoryConnection {
   readonly store: MemoryStore;
   readonly leaseMs: number;
-  /** How the transport named by the `like` option delays retries. Undefined without that option. */
+  /** How the broker imitated with the `like` option delays retries. Undefined without `like`. */
   readonly retryDelay: RetryDelay | undefined;
   readonly clock: Clock;
-  /** Keeps the transport's calls, which do no I/O, from starving timers. All calls share it. */
+  /** Yields to the event loop now and then, because calls without I/O would starve timers. */
   readonly eventLoop: EventLoopYield;
 }
 
-/** The source for one subscription to one queue of a store. */
 export class MemorySource implements Source<StoredMessage> {
   /**
-   * Limits a snapshot subscription to the number of messages that were ready when it began.
-   * Otherwise, requeued messages could make the snapshot endless.
+   * For a snapshot, the number of messages that were ready when it began. Without this limit,
+   * requeued messages could be delivered forever.
    */
   readonly maxDeliveries: number | undefined;
   readonly #connection: MemoryConnection;
   readonly #book: Book<StoredMessage>;
   readonly #queue: MemoryQueue;
-  /** A snapshot includes only messages with a lower `order`. `Infinity` without a snapshot. */
-  readonly #orderLimit: number;
+  /** Only messages with a lower sequence number are delivered. `Infinity` without a snapshot. */
+  readonly #snapshotOrderLimit: number;
 
   constructor(connection: MemoryConnection, book: Book<StoredMessage>) {
     const { snapshot } = book.options;
@@ -53,22 +53,22 @@ export class MemorySource implements Source<StoredMessage> {
     this.#queue = connection.store.queue(book.queue);
     this.#queue.subscribers++;
     this.maxDeliveries = snapshot ? this.#queue.size(connection.clock.elapsed()).ready : undefined;
-    this.#orderLimit = snapshot ? this.#queue.nextOrder : Infinity;
+    this.#snapshotOrderLimit = snapshot ? this.#queue.nextOrder : Infinity;
   }
 
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     const { clock, eventLoop } = this.#connection;
     let nowMs = clock.elapsed();
     const deadlineMs = nowMs + waitMs;
-    const nextTurn = eventLoop.ifOverdue(nowMs);
-    if (nextTurn !== undefined) {
-      await firstOf(nextTurn, this.#book.stopped, () => {});
+    const nextEventLoopTurn = eventLoop.ifOverdue(nowMs);
+    if (nextEventLoopTurn !== undefined) {
+      await firstOf(nextEventLoopTurn, this.#book.stopped, () => {});
       nowMs = clock.elapsed();
     }
     while (!this.#book.stopped.aborted) {
       const deliveries = this.#leaseMessages(max, nowMs);
       // A snapshot never waits, because new messages cannot be part of it.
-      if (deliveries.length > 0 || nowMs >= deadlineMs || this.#orderLimit < Infinity) {
+      if (deliveries.length > 0 || nowMs >= deadlineMs || this.#snapshotOrderLimit < Infinity) {
         return deliveries;
       }
       await this.#waitForMessage(Math.min(deadlineMs, this.#queue.nextChangeMs), nowMs);
@@ -93,6 +93,7 @@ export class MemorySource implements Source<StoredMessage> {
         break;
       case "retry":
         message.body = settlement.body;
+        // The count is also stored outside the body, in case the body is unreadable.
         message.beside = settlement.attempts;
         queue.putAgain(message, clock.elapsed(), this.#effectiveDelayMs(settlement));
         break;
@@ -103,10 +104,10 @@ export class MemorySource implements Source<StoredMessage> {
         queue.requeue(message);
         break;
       case "deadLetter": {
-        const headers = recordHeaders(message.headers);
+        const deadLetterHeaders = recordHeaders(message.headers);
         const deadLetter = {
           body: settlement.record,
-          headers,
+          headers: deadLetterHeaders,
           beside: undefined,
           enqueuedAtMs: clock.now(),
         };
@@ -121,9 +122,10 @@ export class MemorySource implements Source<StoredMessage> {
   #effectiveDelayMs(
     { delayMs, attempts = 1 }: { readonly delayMs: number; readonly attempts?: number },
   ): number {
-    const rule = this.#connection.retryDelay;
-    if (rule === undefined || rule.kind === "local") return delayMs;
-    return rule.waitsMs?.(rule.kind === "tiers" ? attempts : delayMs) ?? delayMs;
+    const retryDelay = this.#connection.retryDelay;
+    if (retryDelay === undefined || retryDelay.kind === "local") return delayMs;
+    // `waitsMs` gives the broker's real delay. With Kafka's tiers it depends on the attempt count.
+    return retryDelay.waitsMs?.(retryDelay.kind === "tiers" ? attempts : delayMs) ?? delayMs;
   }
 
   giveBack(message: StoredMessage): void {
@@ -150,7 +152,7 @@ export class MemorySource implements Source<StoredMessage> {
     const { clock, leaseMs } = this.#connection;
     const leaseUntilMs = clock.now() + leaseMs;
     while (deliveries.length < max) {
-      const message = this.#queue.reserve(nowMs, nowMs + leaseMs, this.#orderLimit);
+      const message = this.#queue.reserve(nowMs, nowMs + leaseMs, this.#snapshotOrderLimit);
       if (message === undefined) break;
       const { body, headers, beside } = message;
       const counting = beside === undefined ? {} : { beside };
@@ -163,13 +165,13 @@ export class MemorySource implements Source<StoredMessage> {
   /** Sleeps until `untilMs`, until a message may be available, or until receiving stops. */
   async #waitForMessage(untilMs: number, nowMs: number): Promise<void> {
     const { stopped } = this.#book;
-    const woken = new AbortController();
-    const wake = (): void => woken.abort();
+    const wakeController = new AbortController();
+    const wake = (): void => wakeController.abort();
     const waiter: Waiter = { untilMs, wake };
     this.#queue.addWaiter(waiter);
     stopped.addEventListener("abort", wake, { once: true });
     try {
-      await this.#connection.clock.sleep(untilMs - nowMs, woken.signal);
+      await this.#connection.clock.sleep(untilMs - nowMs, wakeController.signal);
     } finally {
       this.#queue.deleteWaiter(waiter);
       stopped.removeEventListener("abort", wake);

@@ -2,7 +2,7 @@
  * The `memory()` factory, with the code that publishes to, counts and browses in-memory queues.
  * `subscription.ts` receives and settles.
  *
- * No call does I/O, so a loop of awaited calls would starve timers and signals. So most calls
+ * No call does I/O, so a loop of awaited calls would starve timers and signals. Most calls thus
  * await `eventLoop.ifOverdue()`, which yields if the event loop has been blocked for a while.
  *
  * @module
@@ -93,7 +93,7 @@ export function memory(options: MemoryOptions = {}): MemoryTransport {
     }),
     publish,
     listen: (connection, book) => new MemorySource(connection, book),
-    admin: ADMIN,
+    admin: ADMIN_OPERATIONS,
     close: ({ eventLoop }) => eventLoop.close(),
   };
   const transport = defineTransport(like ? imitating(driver, like) : driver) as MemoryTransport;
@@ -103,8 +103,8 @@ export function memory(options: MemoryOptions = {}): MemoryTransport {
 }
 
 /**
- * Adds a hint to the error for two clients that share one transport. A second `memory()` alone
- * would not fix that, because it would have separate queues.
+ * Adds a hint to the error that a client gets if another client has already opened the transport.
+ * Calling `memory()` twice is not enough, because each transport would have its own queues.
  */
 function rethrowWithStoreHint(error: Error): never {
   if (isOpenAlready(error)) error.message += "; share its queues through a MemoryStore";
@@ -125,9 +125,9 @@ async function publish(
       {
         // Copy the body, so that consumers are unaffected if the caller changes its bytes later.
         body: new Uint8Array(body),
-        headers: frozenCopy(outgoingHeaders(message)),
+        headers: copyAndFreezeHeaders(outgoingHeaders(message)),
         enqueuedAtMs,
-        // A verbatim copy keeps the attempt count that is stored outside the body.
+        // `beside` is the attempt count stored outside the body. Only an exact copy inherits it.
         beside: verbatim ? from?.counting.beside : undefined,
       },
       nowMs,
@@ -138,18 +138,18 @@ async function publish(
   return messages.map(() => ({ status: "confirmed" }));
 }
 
-function frozenCopy(headers: HeaderCarrier | undefined): HeaderCarrier {
+function copyAndFreezeHeaders(headers: HeaderCarrier | undefined): HeaderCarrier {
   if (headers === undefined) return NO_HEADERS;
   return Object.freeze(Object.assign(Object.create(null), headers));
 }
 
-const ADMIN: DriverAdmin<MemoryConnection> = {
+const ADMIN_OPERATIONS: DriverAdmin<MemoryConnection> = {
   async *peek({ store, clock, eventLoop }, queue, options) {
     await eventLoop.ifOverdue();
-    let count = 0;
+    let yieldedCount = 0;
     for (const message of peekAt(queue, store.find(queue), clock.elapsed(), options)) {
       yield message;
-      if (++count % 1_000 === 0) await eventLoop.ifOverdue();
+      if (++yieldedCount % 1_000 === 0) await eventLoop.ifOverdue();
     }
   },
 
@@ -158,10 +158,11 @@ const ADMIN: DriverAdmin<MemoryConnection> = {
   async remove({ store, clock, eventLoop }, queue, messages) {
     const targetQueue = store.find(queue);
     const nowMs = clock.elapsed();
-    const removed = messages.map(({ id }) => targetQueue?.drop(Number(id), nowMs) ?? false);
+    // The `id` that `peek` reports is the message's sequence number in the queue.
+    const wasRemoved = messages.map(({ id }) => targetQueue?.drop(Number(id), nowMs) ?? false);
     store.tidy(queue);
     await eventLoop.ifOverdue();
-    return removed;
+    return wasRemoved;
   },
 
   async size({ store, clock, eventLoop }, queue) {

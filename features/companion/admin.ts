@@ -95,8 +95,8 @@ export interface CompanionAdmin {
   /** Returns the queues that have timers or a fair-queue backlog in the store. */
   queues(): Promise<readonly string[]>;
   /**
-   * Counts the timers of a queue, including those of its topic or address. If all are parked,
-   * `nextDueAtMs` is absent.
+   * Counts the timers of a queue, including those of its topic or address. `nextDueAtMs` is absent
+   * if all timers are _parked_: kept in the store, but never due, because they cannot be published.
    */
   countTimers(queue: string): Promise<TimerCount>;
   /** Yields the timers that `countTimers` counts, earliest first. */
@@ -123,7 +123,7 @@ const DISCOVERY_INTERVAL_MS = 1_000;
  * Opens the companion of a client for administration.
  *
  * @param bq A client with the option `companion`.
- * @returns The administrative functions.
+ * @returns An API for the workers, timers and pauses of the client's broker and prefix.
  * @throws {BabelQueueError} `unsupported` for a client without a companion.
  */
 export async function companionAdmin(bq: BabelQueue): Promise<CompanionAdmin> {
@@ -178,22 +178,23 @@ class Admin implements CompanionAdmin {
   async minutes(
     queue: string,
     lastMinutes: number = Infinity,
-    mapArray?: unknown,
+    arrayFromMap?: unknown,
   ): Promise<readonly MinuteCount[]> {
-    // When called as `queues.map(admin.minutes, admin)`, the second argument is only an index.
-    if (Array.isArray(mapArray)) lastMinutes = Infinity;
-    const name = this.fullNameOf(queue);
+    // `queues.map(admin.minutes, admin)` also passes an index and the array. Ignore that index.
+    if (Array.isArray(arrayFromMap)) lastMinutes = Infinity;
+    const fullName = this.fullNameOf(queue);
     const sinceMs = this.#nowMs - Math.min(KEPT_MS, lastMinutes * 60_000);
     return await this.#link.calls.call(
       "read the counts",
-      (store, signal) => store.minutes(name, sinceMs, signal),
+      (store, signal) => store.minutes(fullName, sinceMs, signal),
     );
   }
 
   async pause(queue: string | null, options: Pick<Pause, "reason" | "by"> = {}): Promise<boolean> {
     const { reason, by } = checkOptions(options, { reason: text, by: text });
-    const name = this.#pauseKey(queue);
-    const existing = (await this.pauses()).find((other) => this.#pauseKey(other.queue) === name);
+    const key = this.#pauseKey(queue);
+    const existing = (await this.pauses()).find((other) => this.#pauseKey(other.queue) === key);
+    // An existing pause keeps its start time and its `by`. Only the reason is replaced.
     const pause: Pause = {
       queue,
       sinceMs: this.#nowMs,
@@ -209,12 +210,12 @@ class Admin implements CompanionAdmin {
   }
 
   async pauses(): Promise<readonly Pause[]> {
-    const stored = await this.#link.calls.call(
+    const storedPauses = await this.#link.calls.call(
       "read the pauses",
       (store, signal) => store.pauses(signal),
     );
     // The store may be shared, so skip pauses that belong to another broker or prefix.
-    return stored.flatMap(({ queue, note }) => {
+    return storedPauses.flatMap(({ queue, note }) => {
       const pause = orUndefined(() => JSON.parse(note) as Pause);
       return pause && orUndefined(() => this.#pauseKey(pause.queue)) === queue ? [pause] : [];
     });
@@ -237,8 +238,8 @@ class Admin implements CompanionAdmin {
 
   async schedules(options?: { readonly details?: boolean }): Promise<readonly Schedule[]> {
     const { details } = checkOptions(options ?? {}, { details: flag });
-    const stored = await readRecords(this.#link.calls, this.#link.names);
-    return stored.filter(({ record }) => !record.ended)
+    const schedules = await readRecords(this.#link.calls, this.#link.names);
+    return schedules.filter(({ record }) => !record.ended)
       .map(({ record: { name, queue, urn, nextAtMs, rule, lastAtMs, overlap } }) => ({
         name,
         queue,
@@ -258,26 +259,26 @@ class Admin implements CompanionAdmin {
       onProgress: callable,
     });
     const requestedQueues = queues?.flatMap((queue) => names.servedBy(queue));
-    let served: ReadonlyMap<string, string> = new Map(
+    let servedQueues: ReadonlyMap<string, string> = new Map(
       requestedQueues?.map((queue) => [this.fullNameOf(queue), queue]),
     );
-    const { signal, end } = firstOf([callerSignal, host.closing]);
-    const releaser = new Releaser(calls, host, () => signal.aborted ? new Map() : served);
+    const { signal, end: detachSignal } = firstOf([callerSignal, host.closing]);
+    const releaser = new Releaser(calls, host, () => signal.aborted ? new Map() : servedQueues);
     try {
       await host.connect(signal).catch((error) => signal.aborted || Promise.reject(error));
       while (!signal.aborted) {
-        // Keep the last list during an outage. `calls` has already warned of its first failure.
+        // If the store is down, keep the last list. `calls` has already warned of the outage.
         if (requestedQueues === undefined) {
-          served = await this.#listQueuesByFullName().catch(() => served);
+          servedQueues = await this.#listQueuesByFullName().catch(() => servedQueues);
         }
         releaser.start();
-        await this.#handOverLines(served, signal).catch(() => {});
+        await this.#handOverLines(servedQueues, signal).catch(() => {});
         await sleep(host.clock, DISCOVERY_INTERVAL_MS, signal);
         onProgress?.(releaser.released);
       }
     } finally {
-      served = new Map();
-      end();
+      servedQueues = new Map();
+      detachSignal();
       await releaser.left();
     }
     return releaser.released;
@@ -291,46 +292,51 @@ class Admin implements CompanionAdmin {
     return queue === null ? this.#link.names.all : this.fullNameOf(queue);
   }
 
+  /** Stores a pause as JSON (`note`), or lifts it for null. Returns true if it was set before. */
   async #setPause(queue: string | null, note: string | null): Promise<boolean> {
-    const name = this.#pauseKey(queue);
+    const key = this.#pauseKey(queue);
     return await this.#link.calls.call(
       "change a pause",
-      (store, signal) => store.setPause(name, note, signal),
+      (store, signal) => store.setPause(key, note, signal),
     );
   }
 
   async #listQueuesByFullName(): Promise<ReadonlyMap<string, string>> {
-    const stored = await this.#storedQueues.list();
-    return new Map(stored.map(({ queue }) => [this.#link.names.of(queue), queue]));
+    const storedQueues = await this.#storedQueues.list();
+    return new Map(storedQueues.map(({ queue }) => [this.#link.names.of(queue), queue]));
   }
 
   /**
    * Converts the backlog (the _line_) of each fair queue that has no worker into due timers. It
    * returns after about one discovery interval, so that the next call notices a new worker.
    */
-  async #handOverLines(served: ReadonlyMap<string, string>, stop: AbortSignal): Promise<void> {
+  async #handOverLines(
+    servedQueues: ReadonlyMap<string, string>,
+    stop: AbortSignal,
+  ): Promise<void> {
     const { calls, names, host: { clock } } = this.#link;
-    if (served.size === 0) return;
-    // No line entry is due at time 0, so this claims nothing, but checks all lines in one call.
-    const queues = [...served.values()].map((queue) => names.lineOf(queue));
-    const emptyClaim = { queues, nowMs: 0, untilMs: 0, max: 1, maxBytes: 1 };
+    if (servedQueues.size === 0) return;
+    // Nothing is due at time 0, so this claims nothing, but shows whether any line has entries.
+    const lineNames = [...servedQueues.values()].map((queue) => names.lineOf(queue));
+    const emptyClaim = { queues: lineNames, nowMs: 0, untilMs: 0, max: 1, maxBytes: 1 };
     const { nextDueAtMs } = await calls.call(
       "claim from a fair queue",
       (store, signal) => store.claim(emptyClaim, signal),
     );
     if (nextDueAtMs === undefined) return;
-    const withWorker = (await this.workers()).flatMap((row) =>
+    const queuesWithWorker = (await this.workers()).flatMap((row) =>
       row.queues.map((workerQueue) => workerQueue.fullName)
     );
     const untilMs = clock.elapsed() + DISCOVERY_INTERVAL_MS;
-    for (const [fullName, queue] of served) {
-      if (withWorker.includes(fullName)) continue;
+    for (const [fullName, queue] of servedQueues) {
+      if (queuesWithWorker.includes(fullName)) continue;
       const line = new Line(this.#link, queue);
       do {
         const entries = await line.claim(BATCH);
         await line.handOver(entries);
         line.totals.released(entries);
       } while (line.hasWaiting && !stop.aborted && clock.elapsed() < untilMs);
+      // Store the line's new size. If it has not changed, recover the claims of dead workers.
       if (line.totals.hasUnsent) await line.totals.exchange();
       else if (line.isActive) await line.recover();
     }

@@ -60,13 +60,14 @@ import { TimerWriter } from "./timers/timer_writer.ts";
 import { outdating, spareIdOf } from "./timers/versions.ts";
 import { isTimerCursor, overdueMsOf, waitingTimers } from "./timers/waiting_timers.ts";
 
-/** The minimum time that `leave` allows for a stopping worker's last release. */
+/** The minimum time that `leave` allows for the timer releases that are still in progress. */
 const MIN_LEAVE_MS = 500;
 
 /** The companion's state for one worker, from `join` until `leave`. */
 interface JoinedWorker {
   readonly worker: CompanionWorker;
   readonly runs: RecentRuns;
+  /** The run times of handlers, by key. Only a fair worker has them. */
   readonly durations: Durations | undefined;
   readonly line: Line;
   /** Resolves when the worker knows whether an operator has paused its queue. */
@@ -85,12 +86,13 @@ export class Link implements CompanionLink {
   readonly lateSchedules: CompanionLink["lateSchedules"];
   readonly environment: Environment;
   readonly scheduler: Scheduler;
+  /** Batches the store calls of many schedules. */
   readonly shared: SharedCalls;
   /** Listeners for changes of job records, by id in the store. Shared by a companion's clients. */
   readonly jobListeners: Map<string, Set<() => void>>;
-  /** Set by `Jobs`. Its removals of fallback timers must finish before the store closes. */
+  /** Set by `Jobs`. `close` waits for it to remove the fallback timers of jobs sent directly. */
   jobSpares: { close(signal: AbortSignal): Promise<void> } | undefined;
-  /** See `CompanionStore.isAtEdge`. A client with workers still does the periodic maintenance. */
+  /** True on platforms where a client lives for one request. See `CompanionStore.isAtEdge`. */
   readonly isAtEdge: boolean;
   readonly #lastRuns: LastRuns;
   readonly writer: TimerWriter;
@@ -102,14 +104,11 @@ export class Link implements CompanionLink {
   /** The joined workers, by queue name. */
   readonly #workers: Map<string, JoinedWorker> = new Map();
 
-  /**
-   * @param name Names this process for operators.
-   * @param detach Called at the end of `close`.
-   */
+  /** `processName` identifies this process to operators. `detach` runs at the end of `close`. */
   constructor(
     host: CompanionHost,
     store: CompanionStore,
-    name: string | undefined,
+    processName: string | undefined,
     detach: () => Promise<void>,
     jobListeners: Link["jobListeners"],
   ) {
@@ -120,6 +119,8 @@ export class Link implements CompanionLink {
     this.environment = new Environment(store, host, names.scope);
     this.isAtEdge = store.isAtEdge === true;
     const calls = this.calls = new StoreCalls(store, host, () => {
+      // After storing or claiming timers, check for clock skew and for brokers sharing the store.
+      // At the edge, store calls count against a quota, so only a client with workers checks.
       if (!this.isAtEdge || this.#workers.size > 0) this.environment.used();
     });
     this.counts = new TimerCounts(calls, names, host.clock);
@@ -136,7 +137,7 @@ export class Link implements CompanionLink {
     const lateSchedules = new LateSchedules(calls, names, host.clock);
     this.lateSchedules = (queue) => lateSchedules.of(queue);
     this.#lastRuns = new LastRuns(shared, host, names, () => this.writer.nextId());
-    this.#presence = new Presence(calls, host, names, name);
+    this.#presence = new Presence(calls, host, names, processName);
     this.decide = retries.decide.bind(retries);
     this.waitingPolicyOf = retries.waitingPolicyOf.bind(retries);
   }
@@ -170,16 +171,17 @@ export class Link implements CompanionLink {
     return await this.calls.call("cancel a timer", async (store, callSignal) => {
       signal?.throwIfAborted();
       // A retry waits under a spare id if another timer has the message's id, so cancel both.
-      const [hadMain, hadSpare] = await Promise.all(
+      const [isMainCancelled, isSpareCancelled] = await Promise.all(
         [timerId, spareIdOf(timerId)].map((candidateId) => store.cancel(candidateId, callSignal)),
       );
-      if (!hadMain && !hadSpare) return false;
+      if (!isMainCancelled && !isSpareCancelled) return false;
       // An earlier version of the message may be running, and may yet fail. Mark it as outdated, so
       // that its retry is dropped. The cancel has succeeded even if the store refuses this write.
       await store.change(outdating(timerId, version), Math.floor(this.host.clock.now()), callSignal)
         .catch(() => {});
-      // If only the retry was cancelled, a main timer that remains is on its way to the broker.
-      return hadMain || (await store.find?.([timerId], callSignal))?.[0] === undefined;
+      // If only the retry was cancelled and a timer still has the message's id, then that timer is
+      // claimed and on its way to the broker, so the cancel came too late.
+      return isMainCancelled || (await store.find?.([timerId], callSignal))?.[0] === undefined;
     }, signal);
   }
 
@@ -187,6 +189,7 @@ export class Link implements CompanionLink {
     ...[active, meta, handle]: Parameters<CompanionLink["run"]>
   ): ReturnType<CompanionLink["run"]> {
     const tick = tickIn(meta);
+    // `overlap` means that this schedule's ticks must run one at a time, which requires `swap`.
     return tick?.overlap && this.calls.swaps
       ? this.#lastRuns.run(active, tick, handle)
       : asHandlerOf([meta], handle);
@@ -196,8 +199,8 @@ export class Link implements CompanionLink {
     return this.releaser.unremoved.waitOf(run);
   }
 
-  overdueMs(queue: string, ofLine?: boolean): Promise<number> {
-    return ofLine ? lineAgeMsOf(this, queue) : overdueMsOf(this, queue);
+  overdueMs(queue: string, isForLine?: boolean): Promise<number> {
+    return isForLine ? lineAgeMsOf(this, queue) : overdueMsOf(this, queue);
   }
 
   ran(...[active, queue, outcome, nowMs]: Parameters<CompanionLink["ran"]>): void {
@@ -222,28 +225,29 @@ export class Link implements CompanionLink {
     this.releaser.start();
   }
 
-  async leave(worker: CompanionWorker, leftMs: number): Promise<void> {
+  async leave(worker: CompanionWorker, remainingMs: number): Promise<void> {
     if (!this.#workers.delete(worker.options.queue)) return;
     this.#lines.leave(worker.options.queue);
-    const leaving = Promise.all([this.releaser.left(), this.#presence.leave(worker)]);
+    const cleanup = Promise.all([this.releaser.left(), this.#presence.leave(worker)]);
     const maxWaitMs = this.calls.isDown ? 0 : 2 * CALL_TIMEOUT_MS;
-    await sleep(this.host.clock, Math.max(MIN_LEAVE_MS, Math.min(leftMs, maxWaitMs)), leaving);
+    await sleep(this.host.clock, Math.max(MIN_LEAVE_MS, Math.min(remainingMs, maxWaitMs)), cleanup);
   }
 
   async subscribe(queue: string, options: SubscribeOptions): Promise<Subscription> {
     const joined = this.#workers.get(queue);
     await joined?.knowsPause;
-    const crashes = joined && options.deadLetterQueue !== undefined
+    const crashCounts = joined && options.deadLetterQueue !== undefined
       ? new CrashCounts(this.calls, this.host.clock, this.names.of(queue))
       : undefined;
     const { receiving, prefetch, window = prefetch } = options;
     let intake: Intake | undefined;
     const source = await this.host.consuming.subscribe(queue, {
       ...options,
-      ...(crashes && { countsCrashes: true }),
+      ...(crashCounts && { countsCrashes: true }),
       lost(delivery, cause): void {
+        // The worker has never seen a message that was still in the intake's buffer.
         if (intake?.forgetIfHeld(delivery)) return;
-        void crashes?.ended(delivery, undefined);
+        void crashCounts?.ended(delivery, undefined);
         options.lost(delivery, cause);
       },
     });
@@ -251,17 +255,17 @@ export class Link implements CompanionLink {
       intake = new Intake(this, { ...joined, lines: this.#lines, receiving }, source, window);
     }
     // A worker that stops at an empty queue must first get the timers that are already due.
-    const served = joined?.worker.options.untilEmpty ? this.names.servedBy(queue) : [];
-    const dueTimers = served.length > 0 && {
+    const servedQueues = joined?.worker.options.untilEmpty ? this.names.servedBy(queue) : [];
+    const dueTimers = servedQueues.length > 0 && {
       release: (): Promise<void> => this.releaser.releaseDue(),
       wereReleased: (): boolean =>
-        served.filter((target) => this.releaser.fed.delete(this.names.of(target))).length > 0,
+        servedQueues.filter((target) => this.releaser.fed.delete(this.names.of(target))).length > 0,
       removalOf: (deliveries: readonly Delivery[]): Promise<unknown> | undefined =>
         this.releaser.unremoved.waitOf(deliveries.map((delivery) => ({ delivery }))),
     };
     return withCompanion(source, {
       retries: this.#retries,
-      crashes,
+      crashes: crashCounts,
       intake,
       receiving,
       due: dueTimers || undefined,
@@ -284,8 +288,9 @@ export class Link implements CompanionLink {
       };
     } catch {
       const joined = this.#workers.get(queue);
-      // The store has failed, so `ready` omits the backlog of a fair queue. Only a worker knows
-      // whether its queue is fair. Other clients distrust the broker's count only if it is 0.
+      // The store has failed, so `ready` omits the line. A cheap count marks `ready` as unknown if
+      // the queue may have a line. Only a worker knows whether its queue is fair, so other clients
+      // distrust the broker's count only if it is 0.
       const mayHaveLine = joined
         ? joined.worker.options.flow.byKey?.fair || joined.line.isActive
         : size.ready === 0;
@@ -389,12 +394,12 @@ export class Link implements CompanionLink {
     }
   }
 
-  /** Returns the queues whose timers to release, by full name. A stopping worker serves none. */
+  /** Maps full name to name for each queue whose timers to release. Stopping workers serve none. */
   #servedQueues(): ReadonlyMap<string, string> {
-    const working = [...this.#workers].filter(([, { worker }]) =>
+    const activeWorkers = [...this.#workers].filter(([, { worker }]) =>
       worker.health().state !== "stopping"
     );
-    const queues = working.flatMap(([queue]) => this.names.servedBy(queue));
+    const queues = activeWorkers.flatMap(([queue]) => this.names.servedBy(queue));
     return new Map(queues.map((queue) => [this.names.of(queue), queue]));
   }
 }

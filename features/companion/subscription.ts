@@ -5,8 +5,9 @@
  * - receives through the `Intake`, which serves fair queues;
  * - stores a retry as a _timer_ (a delayed message in the companion) if `Retries` has planned that,
  *   and only then acknowledges the original;
- * - keeps the `CrashCounts` of redelivered messages;
- * - sends due timers to the broker before an `untilEmpty` worker concludes that its queue is empty.
+ * - keeps the `CrashCounts` of redelivered messages, so that a _suspect_ (a message that may have
+ *   crashed a worker) can be run alone;
+ * - _releases_ due timers to the broker before an `untilEmpty` worker finds its queue empty.
  *
  * @module
  */
@@ -32,6 +33,7 @@ export interface SubscriptionParts {
   readonly crashes: CrashCounts | undefined;
   /** Absent if the subscriber is not a worker. */
   readonly intake?: Intake | undefined;
+  /** Aborts when the worker stops receiving. */
   readonly receiving: AbortSignal;
   /** Access to the queue's due timers. Present only if the worker stops at an empty queue. */
   readonly due: {
@@ -46,43 +48,44 @@ export interface SubscriptionParts {
 /** Returns `source` with the companion's behaviour added. */
 export function withCompanion(
   source: Subscription,
-  { retries, crashes, intake, receiving, due }: SubscriptionParts,
+  { retries, crashes: crashCounts, intake, receiving, due: dueTimers }: SubscriptionParts,
 ): Subscription {
   async function receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     let deliveries = await (intake ?? source).receive(max, waitMs);
-    if (due && deliveries.length === 0 && !receiving.aborted) {
-      await due.release();
-      if (due.wereReleased() && !receiving.aborted) {
+    if (dueTimers && deliveries.length === 0 && !receiving.aborted) {
+      await dueTimers.release();
+      if (dueTimers.wereReleased() && !receiving.aborted) {
         deliveries = await (intake ?? source).receive(max, Math.max(waitMs, ARRIVAL_TIMEOUT_MS));
       }
-    } else due?.wereReleased();
-    // A message can arrive before the confirmation of its release sets the `wereReleased` flag.
-    // Reset the flag afterwards, or the next empty receive would wait for the same message again.
-    void due?.removalOf(deliveries)?.then(due.wereReleased);
-    if (crashes && deliveries.some(({ redelivered }) => redelivered)) {
-      await crashes.arrived(deliveries);
+    } else dueTimers?.wereReleased();
+    // `wereReleased` is also called just to reset its flag, so that the next empty receive does not
+    // wait for a message that has already arrived. A message can arrive before the confirmation of
+    // its release sets the flag, so reset it again when that release has finished.
+    void dueTimers?.removalOf(deliveries)?.then(dueTimers.wereReleased);
+    if (crashCounts && deliveries.some(({ redelivered }) => redelivered)) {
+      await crashCounts.arrived(deliveries);
     }
     return deliveries;
   }
 
   function settle(batch: readonly SettleEntry[]): readonly Promise<SettleResult>[] {
-    const isolated = crashes && batch.find(({ delivery }) => crashes.isAlone(delivery));
-    if (isolated) {
+    const suspect = crashCounts && batch.find(({ delivery }) => crashCounts.isAlone(delivery));
+    if (suspect) {
       // This message ran alone as a crash suspect. Lower its counter before the settle, because the
       // next worker may get the message immediately, and would read a raised counter as a crash.
-      const results = crashes.ended(isolated.delivery, isolated.settlement)!.then(() =>
+      const results = crashCounts.ended(suspect.delivery, suspect.settlement)!.then(() =>
         settle(batch)
       );
       return batch.map(async (_, index) => await (await results)[index]!);
     }
     intake?.onSettle(batch);
-    const copyWrites = batch.map(({ delivery, settlement }) => retries.write(delivery, settlement));
-    const withoutCopy = batch.filter((_, index) => copyWrites[index] === undefined);
-    const brokerResults = (withoutCopy.length > 0 ? source.settle(withoutCopy) : []).values();
+    const writes = batch.map(({ delivery, settlement }) => retries.write(delivery, settlement));
+    const withoutTimer = batch.filter((_, index) => writes[index] === undefined);
+    const brokerResults = (withoutTimer.length > 0 ? source.settle(withoutTimer) : []).values();
     return batch.map(({ delivery, settlement }, index) => {
-      const result = copyWrites[index]?.then(() => acknowledge(delivery)) ??
+      const result = writes[index]?.then(() => acknowledge(delivery)) ??
         brokerResults.next().value!;
-      const counterUpdate = crashes?.ended(delivery, settlement);
+      const counterUpdate = crashCounts?.ended(delivery, settlement);
       // A suspect starts once all settles have finished. Include the counter update in the settle,
       // so that a crash of the suspect does not count against this message.
       return counterUpdate === undefined ? result : result.finally(() => counterUpdate);
@@ -112,16 +115,15 @@ export function withCompanion(
     async runsAlone(delivery, isAlone = true): Promise<void> {
       if (isAlone) await intake?.flushHeld();
       await source.runsAlone?.(delivery, isAlone);
-      await crashes?.runsAlone(delivery, isAlone);
+      await crashCounts?.runsAlone(delivery, isAlone);
     },
     ...(intake && source.resize && { resize: (window) => intake.resize(window) }),
     async close(options): Promise<void> {
       await intake?.close(options?.signal);
-      await promiseOf(() => source.close(options)).finally(() => crashes?.close());
+      await promiseOf(() => source.close(options)).finally(() => crashCounts?.close());
     },
   };
-  // Use a proxy, because the source's other members may change at any time, and may need their own
-  // `this`.
+  // A copy of `source` would not do: its members may change at any time, and may need its `this`.
   return new Proxy({} as Subscription, {
     get(_, name: keyof Subscription): unknown {
       const member = Object.hasOwn(overrides, name) ? overrides[name] : source[name];

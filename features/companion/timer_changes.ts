@@ -27,7 +27,7 @@ export interface ListedTimer extends Omit<WaitingTimer, "cursor"> {
   readonly isTick: boolean;
 }
 
-/** Publishes to the broker. It never rejects. */
+/** Publishes to the broker. It reports failures as outcomes, and never rejects. */
 type Publish = (queue: string, messages: readonly Outgoing[]) => Promise<readonly PublishOutcome[]>;
 
 /** Maximum number of timers fetched per store call. */
@@ -81,6 +81,7 @@ export async function* timerPages(
 function toListedTimer(record: StoredTimer, target: string): ListedTimer {
   const timer = orUndefined(() => decodeTimer(record.data));
   const { body = record.data, headers = {}, key = null, timer: metadata } = timer?.message ?? {};
+  // A timer that cannot be published is _parked_: the store gets a due time that never comes.
   const isParked = record.dueAtMs === PARKED_AT_MS && timer?.dueAtMs !== PARKED_AT_MS;
   return {
     body,
@@ -120,12 +121,13 @@ export async function waitingTick(link: Link, name: string): Promise<ListedTimer
 
 /** Returns a map from the timer id of each schedule's next tick to the schedule's name. */
 export async function scheduleNames({ calls, names }: Link): Promise<ReadonlyMap<string, string>> {
-  const stored = await readRecords(calls, names);
-  return new Map(stored.map(({ record: { timer, name } }) => [timer.id, name]));
+  const schedules = await readRecords(calls, names);
+  return new Map(schedules.map(({ record: { timer, name } }) => [timer.id, name]));
 }
 
 /** Returns true if the timer could be decoded, so that its message can be sent. */
 export function isReadable({ record, body }: ListedTimer): boolean {
+  // `toListedTimer` uses the record's raw bytes as the body only if it cannot decode them.
   return body !== record.data;
 }
 
@@ -139,8 +141,9 @@ export function dropTimers({ calls, counts }: Link, timers: readonly StoredTimer
  * Sends timers to the broker now, and returns an error for each that stays in the store. All must
  * be readable and have the same target.
  *
- * It first sets their due time to 0, and claims what is due at that time. That way `cancel` cannot
- * wrongly report success, no other timer is sent, and workers finish the job after a crash.
+ * The timers are claimed first, so that `cancel` cannot wrongly report success, and so that workers
+ * take over after a crash. The store claims by due time and not by id, so this sets the timers' due
+ * time to 0 and claims what is due at time 0. That leaves the queue's other timers alone.
  */
 export async function sendTimers(
   link: Link,
@@ -151,7 +154,7 @@ export async function sendTimers(
   const records = timers.map(({ record }) => record);
   const decoded = new Map(records.map((record) => [record, decodeTimer(record.data)]));
   const nowMs = Math.floor(clock.now());
-  const ours = await calls.call("claim timers", async (store, signal) => {
+  const toSend = await calls.call("claim timers", async (store, signal) => {
     // Like a worker, drop a retry whose message was cancelled or sent in a newer version.
     const retries = [...decoded.values()].filter(({ retryOf }) => retryOf);
     if (retries.length > 0) {
@@ -169,17 +172,17 @@ export async function sendTimers(
     };
     const claimed = await store.claim({ ...claim, untilMs: nowMs + LEASE_MS }, signal);
     // A worker may have claimed some of the timers first, and will send those itself.
-    const versions = new Map(claimed.timers.map(({ id, version }) => [id, version]));
-    return records.filter(({ id, version }) => versions.get(id) === version);
+    const claimedVersions = new Map(claimed.timers.map(({ id, version }) => [id, version]));
+    return records.filter(({ id, version }) => claimedVersions.get(id) === version);
   });
-  if (ours.length === 0) return [];
+  if (toSend.length === 0) return [];
   const outcomes = await publish(
     timers[0]!.target,
-    ours.map((record) => decoded.get(record)!.message),
+    toSend.map((record) => decoded.get(record)!.message),
   );
-  const { confirmed, failed } = Object.groupBy(ours, (_, index) => outcomes[index]!.status);
+  const { confirmed, failed } = Object.groupBy(toSend, (_, index) => outcomes[index]!.status);
   if (confirmed) {
-    // Record the sent version of each cancelable message, which outdates retries of older versions.
+    // Record each cancelable message's version, so that retries of older versions are dropped.
     const changes = confirmed.flatMap((record) => {
       const { messageVersion, retryOf } = decoded.get(record)!;
       return messageVersion && !retryOf ? outdating(record.id, messageVersion) : [];
@@ -203,8 +206,8 @@ export async function sendTimers(
 }
 
 /**
- * Stores exported timers, byte for byte. A stored timer with the same id is newer, so it stays,
- * unless the store has no `swap`.
+ * Stores exported timers again, byte for byte. If the store already has a timer with the same id,
+ * that timer is newer and is kept. A store without `swap` cannot check this, and overwrites it.
  */
 export async function restoreTimers(
   { calls, counts, names, host }: Link,

@@ -14,15 +14,15 @@ import { KeyRoom } from "./key_room.ts";
 import { Shares } from "./shares.ts";
 import type { Key } from "./turns.ts";
 
-/** The maximum amount of work, in time, that is released before a fair worker asks for it. */
+/** Messages are released before a fair worker asks for them, but at most this much time's work. */
 export const AHEAD_MS = 200;
 
 /** The time constant of the exponential moving average behind `pace`. */
 const PACE_DECAY_MS = 500;
 
 /**
- * During a backlog, a key at its cap may have only this much work waiting in the worker. A waiting
- * message takes its key's next free slot, regardless of which other keys are waiting by then.
+ * During a backlog, a key at its cap (`perKey`) may have only this much work waiting in the worker,
+ * because a waiting message takes its key's next free slot even if other keys are waiting by then.
  */
 const KEY_BUFFER_MS = 30_000;
 
@@ -33,7 +33,7 @@ export class Demand {
   /** True if the last receive got as many messages as it requested. */
   wasFilled = false;
   readonly shares: Shares;
-  /** The keys of deliveries just taken, which a concurrent receive cannot yet see in the worker. */
+  /** The key of each delivery that is on its way to the worker, but not yet in its `deliveries`. */
   readonly taken: Map<Delivery, Key> = new Map();
   readonly #clock: Clock;
   readonly #worker: CompanionWorker;
@@ -41,7 +41,7 @@ export class Demand {
   readonly #hasBacklog: () => boolean;
   /** A count of settled messages that decays exponentially, as of `atMs`. */
   #recentSettles = { count: 0, atMs: 0 };
-  #unservedSinceMs = 0;
+  #waitingSinceMs = 0;
 
   constructor(
     clock: Clock,
@@ -58,7 +58,7 @@ export class Demand {
 
   /** How long the worker has been receiving without getting a message. 0 if it is not receiving. */
   get unservedMs(): number {
-    return this.wanted > 0 ? this.#clock.elapsed() - this.#unservedSinceMs : 0;
+    return this.wanted > 0 ? this.#clock.elapsed() - this.#waitingSinceMs : 0;
   }
 
   /** The number of messages that the worker settles per millisecond. Always 0 without `fair`. */
@@ -74,27 +74,27 @@ export class Demand {
   }
 
   /**
-   * True if a key's _cap_, `perKey`, limits how many of its messages the worker gets. That never
-   * applies to `consume`, which would mistake a withheld message for an empty queue.
+   * True if `perKey`, a key's _cap_, limits how many of its messages the worker gets. It is false
+   * with `untilEmpty`, because that worker would mistake a withheld message for an empty queue.
    */
   get hasCap(): boolean {
     const { flow: { byKey }, untilEmpty } = this.#worker.options;
     return byKey?.perKey !== undefined && !untilEmpty;
   }
 
-  /** True if the key of an entry in the line decides whether the entry is released. */
+  /** True if releases from the line are filtered by key, because keys are capped or may be slow. */
   get countsKeys(): boolean {
     return this.hasCap || this.shares.mayDiffer;
   }
 
-  /** True if the key of a message from the broker decides whether the worker gets the message. */
+  /** True if messages from the broker may be withheld, because their key is capped or is slow. */
   get refusesKeys(): boolean {
     return this.hasCap || (this.shares.hasSlowKeys && !this.#worker.options.untilEmpty);
   }
 
-  /** Records the start of a receive. After a short receive, `unservedMs` keeps running. */
+  /** Records the start of a receive. `unservedMs` restarts only if the last receive was filled. */
   asked(max: number): void {
-    if (this.wanted === 0 && this.wasFilled) this.#unservedSinceMs = this.#clock.elapsed();
+    if (this.wanted === 0 && this.wasFilled) this.#waitingSinceMs = this.#clock.elapsed();
     this.wanted += max;
   }
 
@@ -102,7 +102,7 @@ export class Demand {
   answered(max: number, count: number): void {
     this.wanted -= max;
     this.wasFilled = count >= max;
-    if (count > 0) this.#unservedSinceMs = this.#clock.elapsed();
+    if (count > 0) this.#waitingSinceMs = this.#clock.elapsed();
   }
 
   settled(batch: readonly SettleEntry[]): void {
@@ -119,8 +119,8 @@ export class Demand {
       0;
   }
 
-  /** Returns a snapshot of each key's capacity, counting one more message per `incoming` key. */
-  keyRoom(incoming: readonly Key[] = []): KeyRoom {
+  /** Returns a snapshot of each key's capacity. `inTransit` has one key per message yet to come. */
+  keyRoom(inTransit: readonly Key[] = []): KeyRoom {
     const perKey = this.hasCap ? this.#worker.options.flow.byKey!.perKey! : Infinity;
     const durations = this.#hasBacklog() ? this.#durations : undefined;
     const room = new KeyRoom({
@@ -135,11 +135,11 @@ export class Demand {
     if (!this.countsKeys) return room;
     for (const { delivery, placement, state, wait } of this.#worker.deliveries()) {
       this.taken.delete(delivery);
-      // A retry that waits out its delay in the worker uses no slot, but counts towards a cap.
-      const isExempt = state === "settling" || (wait?.takes === "delay" && !this.hasCap);
-      if (!isExempt) room.add(placement.key);
+      // A retry that waits out its delay in the worker uses no slot, so it counts only under a cap.
+      const isUncounted = state === "settling" || (wait?.takes === "delay" && !this.hasCap);
+      if (!isUncounted) room.add(placement.key);
     }
-    for (const key of [...this.taken.values(), ...incoming]) room.add(key);
+    for (const key of [...this.taken.values(), ...inTransit]) room.add(key);
     return room;
   }
 }

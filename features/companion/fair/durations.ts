@@ -12,8 +12,8 @@ import { type Key, MAX_KEYS } from "./turns.ts";
 
 type ActiveDelivery = Parameters<CompanionLink["ran"]>[0];
 
-/** A slow key's mean run takes at least `SLOW_MS`, and `SLOW_FACTOR` times that of a quick key. */
-const SLOW_MS = 1_000;
+/** A slow key's mean run takes at least this long, and `SLOW_FACTOR` times a quick key's mean. */
+const MIN_SLOW_RUN_MS = 1_000;
 const SLOW_FACTOR = 4;
 
 /** A key needs this many runs before it can count as slow. */
@@ -26,7 +26,7 @@ export interface Runs {
   readonly count: number;
   readonly meanMs: number;
   readonly variance: number;
-  /** How many of the latest runs in a row took at least `SLOW_MS`. */
+  /** How many of the latest runs in a row took at least `MIN_SLOW_RUN_MS`. */
   readonly slowInARow: number;
   /** The fraction of a slot that the latest message occupied. It is below 1 in a batch. */
   readonly slots: number;
@@ -38,14 +38,14 @@ const NO_RUNS: Runs = { count: 0, meanMs: 0, variance: 0, slowInARow: 0, slots: 
 
 /** The run statistics of one fair worker, by key. Failed runs count too. */
 export class Durations {
-  /** False until some run has taken `SLOW_MS`. No key can be slow before that. */
+  /** False until some run has taken `MIN_SLOW_RUN_MS`. No key can be slow before that. */
   hasLongRuns = false;
   readonly #runsByKey: Map<Key, Runs> = new BoundedMap(MAX_KEYS);
 
   /** Records a run that has just finished. `nowMs` is by `Clock.elapsed`. */
   add(active: ActiveDelivery, nowMs: number): void {
     const { key } = active.placement;
-    const runs = withRun(this.#runsByKey.get(key) ?? NO_RUNS, active, nowMs);
+    const runs = addRun(this.#runsByKey.get(key) ?? NO_RUNS, active, nowMs);
     this.#runsByKey.set(key, runs);
     this.hasLongRuns ||= runs.slowInARow > 0;
   }
@@ -56,7 +56,7 @@ export class Durations {
 
   /**
    * Returns the statistics of these keys. A handler may hang for a long time, so a run in progress
-   * is included once it has lasted both `SLOW_MS` and its key's mean.
+   * is included once it has lasted both `MIN_SLOW_RUN_MS` and its key's mean.
    */
   of(keys: readonly Key[], deliveries: Iterable<ActiveDelivery>, nowMs: number): Map<Key, Runs> {
     const runsByKey = new Map(keys.map((key) => [key, this.#runsByKey.get(key) ?? NO_RUNS]));
@@ -64,8 +64,8 @@ export class Durations {
       const { key } = active.placement;
       const runs = runsByKey.get(key);
       if (runs === undefined || active.state !== "running") continue;
-      if (slotTimeMs(active, nowMs) < Math.max(SLOW_MS, runs.meanMs)) continue;
-      runsByKey.set(key, withRun(runs, active, nowMs));
+      if (slotTimeMs(active, nowMs) < Math.max(MIN_SLOW_RUN_MS, runs.meanMs)) continue;
+      runsByKey.set(key, addRun(runs, active, nowMs));
     }
     return runsByKey;
   }
@@ -76,9 +76,9 @@ export class Durations {
    */
   quickestMsOf(keys: readonly Key[], deliveries: Iterable<ActiveDelivery>, nowMs: number): number {
     let quickestMs = Infinity;
-    for (const [key, withRunning] of this.of(keys, deliveries, nowMs)) {
+    for (const [key, includingUnfinished] of this.of(keys, deliveries, nowMs)) {
       // Prefer the finished runs, so that one hanging handler does not make a quick key look slow.
-      const { meanMs, slowInARow } = this.#runsByKey.get(key) ?? withRunning;
+      const { meanMs, slowInARow } = this.#runsByKey.get(key) ?? includingUnfinished;
       if (slowInARow === 0) return 0;
       quickestMs = Math.min(quickestMs, meanMs);
     }
@@ -87,25 +87,26 @@ export class Durations {
 }
 
 /**
- * Returns the keys that are slow compared with `quick`. Tenants with the same mix of short and long
- * jobs have different means by chance, and more tenants produce larger outliers. So the difference
- * must also be several standard errors, and that threshold grows with the number of keys.
+ * Returns the keys that are slow compared with a quick key. Tenants with the same mix of short and
+ * long jobs have different means by chance, and more tenants produce larger outliers. So the means
+ * must also differ by several standard errors, and that threshold grows with the number of keys.
  */
-export function slowAmong(runsByKey: ReadonlyMap<Key, Runs>, quick: Runs): Map<Key, Runs> {
-  const known = [...runsByKey].filter(([, { count }]) => count >= MIN_RUNS);
-  const meanVariance = known.reduce((sum, [, { variance }]) => sum + variance, 0) / known.length;
+export function slowAmong(runsByKey: ReadonlyMap<Key, Runs>, quickKeyRuns: Runs): Map<Key, Runs> {
+  const eligible = [...runsByKey].filter(([, { count }]) => count >= MIN_RUNS);
+  const meanVariance = eligible.reduce((sum, [, { variance }]) => sum + variance, 0) /
+    eligible.length;
   const minStandardErrors = 2 + Math.log10(runsByKey.size);
-  return new Map(known.filter(([, { count, meanMs, variance }]) => {
-    if (meanMs < Math.max(SLOW_MS, SLOW_FACTOR * quick.meanMs)) return false;
+  return new Map(eligible.filter(([, { count, meanMs, variance }]) => {
+    if (meanMs < Math.max(MIN_SLOW_RUN_MS, SLOW_FACTOR * quickKeyRuns.meanMs)) return false;
     const standardErrorMs = Math.sqrt(
-      Math.max(variance, meanVariance) * (1 / count + 1 / quick.count),
+      Math.max(variance, meanVariance) * (1 / count + 1 / quickKeyRuns.count),
     );
-    return meanMs - quick.meanMs >= minStandardErrors * standardErrorMs;
+    return meanMs - quickKeyRuns.meanMs >= minStandardErrors * standardErrorMs;
   }));
 }
 
 /** Adds a run by Welford's method. Capping `count` turns the results into moving averages. */
-function withRun(runs: Runs, active: ActiveDelivery, nowMs: number): Runs {
+function addRun(runs: Runs, active: ActiveDelivery, nowMs: number): Runs {
   const runMs = slotTimeMs(active, nowMs);
   const count = Math.min(MAX_RUNS, runs.count + 1);
   const meanMs = runs.meanMs + (runMs - runs.meanMs) / count;
@@ -113,7 +114,7 @@ function withRun(runs: Runs, active: ActiveDelivery, nowMs: number): Runs {
     count,
     meanMs,
     variance: runs.variance + ((runMs - runs.meanMs) * (runMs - meanMs) - runs.variance) / count,
-    slowInARow: runMs >= SLOW_MS ? runs.slowInARow + 1 : 0,
+    slowInARow: runMs >= MIN_SLOW_RUN_MS ? runs.slowInARow + 1 : 0,
     slots: slotFraction(active),
     endedAtMs: nowMs,
   };

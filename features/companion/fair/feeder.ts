@@ -4,13 +4,13 @@
  *
  * 1. `Picker` claims entries at the head of the line, and decides which of them may run now.
  * 2. Those are published to the broker, and then removed from the line.
- * 3. Entries that are unreadable or unconfirmed become ordinary timers, for `Releaser` to handle.
+ * 3. Entries that are unreadable or unconfirmed become ordinary delayed messages, for `Releaser`.
  * 4. The remaining entries go back into the line.
  *
- * The feeder stays a little _ahead_ of the worker, so that handlers do not wait for a release.
+ * The feeder releases a little _ahead_ of the worker, so that handlers do not wait for a release.
  * It backs off after a failure, at an empty line, and while claims meet _full_ keys and no other
- * key needs messages. A full key has reached its cap (`perKey`) and filled its buffer in the
- * worker.
+ * key needs messages. A key, such as a tenant, is full when it is at its cap (`perKey`) and has no
+ * room for more messages to wait in the worker.
  *
  * @module
  */
@@ -44,8 +44,8 @@ const TOTALS_INTERVAL_MS = 500;
 const MAX_FULL_KEY_BACKOFF_MS = 2_000;
 
 /**
- * A new key's message has to wait behind everything that was released ahead. So stay ahead only by
- * the time that this many releases take, but by at least `MIN_AHEAD_MS`.
+ * A new key's message has to wait behind everything that was released ahead. So the lead is limited
+ * to the work that the worker does during this many releases, or in `MIN_AHEAD_MS` if that is more.
  */
 const RELEASES_AHEAD = 8;
 const MIN_AHEAD_MS = 50;
@@ -65,20 +65,20 @@ export class Feeder {
   readonly #onReleaseFinished: () => void;
   /** Fingerprints of the most recently released bodies, oldest first. */
   readonly #releasedFingerprints: Set<number> = new Set();
-  #releasing: Promise<void> | undefined;
+  #currentRelease: Promise<void> | undefined;
   /** The published entries whose removal from the line is in flight. */
-  #removing: readonly StoredTimer[] = [];
+  #beingRemoved: readonly StoredTimer[] = [];
   #maintenance: Promise<unknown> | undefined;
-  #ahead = 0;
+  #inTransitCount = 0;
   /** The length of the current backoff if full keys caused it, and otherwise 0. */
   #fullKeyBackoffMs = 0;
   /** A moving average of the duration of a release. */
   #meanReleaseMs = 0;
   // These times are by `Clock.elapsed`.
-  #releasedAtMs = -Infinity;
+  #lastReleaseAtMs = -Infinity;
   #backoffUntilMs = -Infinity;
   #nextRecoveryAtMs: number;
-  #nextTotalsAtMs = -Infinity;
+  #nextTotalsSyncAtMs = -Infinity;
 
   constructor(
     parts: LineParts,
@@ -99,18 +99,18 @@ export class Feeder {
    * arrivals lower it. `Intake` also sets it, to pause or restart releases.
    */
   get ahead(): number {
-    return this.#ahead;
+    return this.#inTransitCount;
   }
 
   set ahead(count: number) {
-    this.#ahead = count;
+    this.#inTransitCount = count;
     this.#picker.expectOnly(count);
   }
 
   /** Returns true if this worker has just released this body, and then forgets the body. */
   hasReleased(body: Uint8Array): boolean {
     return this.#releasedFingerprints.size > 0 &&
-      this.#releasedFingerprints.delete(fingerprintOf(body));
+      this.#releasedFingerprints.delete(fingerprintBody(body));
   }
 
   /**
@@ -121,36 +121,38 @@ export class Feeder {
     this.ahead = Math.max(0, this.ahead - count);
   }
 
-  /** Starts a release if the worker needs more than the `held` messages buffered for it. */
-  feed(held: number): void {
+  /** Starts a release if the worker needs more messages than are in transit or buffered for it. */
+  feed(bufferedCount: number): void {
     const { calls, host: { clock }, names, releaser: { refusals } } = this.#parts;
-    if (!this.#line.isActive || this.#releasing || calls.isDown) return;
+    if (!this.#line.isActive || this.#currentRelease || calls.isDown) return;
     const { wanted, ahead, pace, unservedMs } = this.#demand;
     const aheadMs = Math.max(MIN_AHEAD_MS, RELEASES_AHEAD * this.#meanReleaseMs);
     const targetAhead = Math.min(ahead, Math.max(MIN_AHEAD_MESSAGES, Math.floor(pace * aheadMs)));
     const nowMs = clock.elapsed();
     if (
-      this.ahead > 0 && Math.min(unservedMs, nowMs - this.#releasedAtMs) >= TAKEN_BY_OTHERS_AFTER_MS
+      this.ahead > 0 &&
+      Math.min(unservedMs, nowMs - this.#lastReleaseAtMs) >= TAKEN_BY_OTHERS_AFTER_MS
     ) {
       this.ahead = 0;
       this.#picker.missed();
     }
-    const shortfall = wanted + targetAhead - this.ahead - held;
+    const shortfall = wanted + targetAhead - this.ahead - bufferedCount;
+    // Release in batches: wait until more than half of the lead is missing.
     if (shortfall <= targetAhead / 2 || this.#isBackingOff(nowMs)) return;
     // Wait while the broker refuses this queue's timers.
     if (refusals.size > 0 && refusals.has(names.of(this.#line.queue))) return;
-    this.#releasing = this.#release(Math.min(shortfall, BATCH))
+    this.#currentRelease = this.#release(Math.min(shortfall, BATCH))
       .catch(() => this.#setBackoff(FAILURE_BACKOFF_MS))
       .then(() => {
         this.#meanReleaseMs += (clock.elapsed() - nowMs - this.#meanReleaseMs) / 4;
-        this.#releasing = undefined;
+        this.#currentRelease = undefined;
         this.#onReleaseFinished();
       });
   }
 
   /**
-   * Records the keys of newly stored entries, and cancels the backoff unless full keys caused it.
-   * More entries of those keys are no reason to claim.
+   * Records the keys of newly stored entries, and cancels the backoff. A backoff for full keys
+   * continues, because more entries of those keys are no reason to claim.
    */
   joined(keys: readonly Key[]): void {
     if (this.#demand.countsKeys) this.#picker.turns.joined(keys);
@@ -171,39 +173,39 @@ export class Feeder {
     if (line.isActive && nowMs >= this.#nextRecoveryAtMs) {
       this.#nextRecoveryAtMs = nowMs + RECOVERY_INTERVAL_MS;
       this.#trackMaintenance(line.recover());
-    } else if (line.totals.hasUnsent && nowMs >= this.#nextTotalsAtMs) {
-      this.#nextTotalsAtMs = nowMs + TOTALS_INTERVAL_MS;
+    } else if (line.totals.hasUnsent && nowMs >= this.#nextTotalsSyncAtMs) {
+      this.#nextTotalsSyncAtMs = nowMs + TOTALS_INTERVAL_MS;
       this.#trackMaintenance(line.totals.exchange());
     }
   }
 
   /** Resolves when the release in progress has finished. It never rejects. */
   async idle(): Promise<void> {
-    await this.#releasing;
+    await this.#currentRelease;
   }
 
   /** Waits for all calls in progress, and then stores the final totals. It never rejects. */
   async close(): Promise<void> {
-    await Promise.all([this.#releasing, this.#maintenance, this.#resendSlowRemoval()]);
+    await Promise.all([this.#currentRelease, this.#maintenance, this.#resendSlowRemoval()]);
     const { totals } = this.#line;
     if (totals.hasUnsent && !this.#parts.calls.isDown) await totals.exchange().catch(() => {});
   }
 
   /**
-   * Sends a slow removal a second time. The shutdown may finish before a hanging call times out,
-   * and the entries would then be released again.
+   * Repeats the removal of published entries if the release in progress is slow. The shutdown may
+   * finish before a hanging store call times out, and the entries would then be released again.
    */
   async #resendSlowRemoval(): Promise<void> {
-    const releasing = this.#releasing;
-    if (releasing === undefined) return;
+    const release = this.#currentRelease;
+    if (release === undefined) return;
     const { clock } = this.#parts.host;
     await withTimeout(
       FAILURE_BACKOFF_MS,
       clock,
       undefined,
-      (signal) => firstOf(releasing, signal, () => {}),
+      (signal) => firstOf(release, signal, () => {}),
     );
-    if (this.#removing.length > 0) await this.#line.remove(this.#removing).catch(() => {});
+    if (this.#beingRemoved.length > 0) await this.#line.remove(this.#beingRemoved).catch(() => {});
   }
 
   #trackMaintenance(work: Promise<void>): void {
@@ -216,62 +218,62 @@ export class Feeder {
     const publishUntilMs = host.clock.elapsed() + LEASE_MS - REMOVAL_RESERVE_MS;
     const picked = await this.#picker.claim(max);
     if (picked === undefined) return this.#setBackoff(EMPTY_LINE_BACKOFF_MS);
-    const { due, skipped, spare, unreadable } = picked;
+    const { due: toRelease, skipped, spare, unreadable } = picked;
     if (this.#picker.isFutile) this.#backOffForFullKeys();
     else this.#setBackoff(0);
-    const messages = due.map(({ message }) => message);
+    const messages = toRelease.map(({ message }) => message);
     this.#rememberReleased(messages);
     this.ahead += messages.length;
-    // This client's handlers wait briefly for the removal, because after a crash before it, the
-    // entries would be released again.
+    // Make this client's handlers wait briefly until these entries are removed from the line. If a
+    // handler crashed the process before that, the entries would be released again.
     const unblockHandlers = releaser.unremoved.add(messages);
     const { outcomes } = await publishDue(host, line.queue, messages, publishUntilMs);
-    this.#releasedAtMs = host.clock.elapsed();
+    this.#lastReleaseAtMs = host.clock.elapsed();
     const { sent = [], unsent = [] } = Object.groupBy(
-      due.map(({ entry }) => entry),
+      toRelease.map(({ entry }) => entry),
       (_, index) => outcomes[index]!.status === "confirmed" ? "sent" : "unsent",
     );
     line.totals.released([...sent, ...unsent, ...unreadable]);
     if (unsent.length > 0) this.#setBackoff(FAILURE_BACKOFF_MS);
-    this.#removing = sent;
+    this.#beingRemoved = sent;
     await line.remove(sent).finally(() => {
-      this.#removing = [];
+      this.#beingRemoved = [];
       unblockHandlers();
     });
     await line.handOver([...unsent, ...unreadable]);
     await line.putBack([
       ...spare.map(({ entry }) => [entry, line.rounds.head] as const),
-      // A skipped entry goes after its key's last entry. That leaves no gap in the key's rounds, so
-      // the round at the head of the line still contains every key.
+      // The line is ordered in rounds, in which each key has a turn. A skipped entry goes after its
+      // key's last entry. That leaves no gap, so the round at the head still contains every key.
       ...skipped.map(({ entry, key }) => [entry, line.rounds.next(key)] as const),
     ]);
   }
 
   #rememberReleased(messages: readonly Timer["message"][]): void {
     if (!this.#worker.options.flow.byKey?.fair) return;
-    for (const { body } of messages) this.#releasedFingerprints.add(fingerprintOf(body));
+    for (const { body } of messages) this.#releasedFingerprints.add(fingerprintBody(body));
     for (const oldest of this.#releasedFingerprints) {
       if (this.#releasedFingerprints.size <= 2 * BATCH) break;
       this.#releasedFingerprints.delete(oldest);
     }
   }
 
-  /** If full keys caused the backoff, it stops early when a key in the line runs low. */
+  /** A backoff that full keys caused is cut short when the worker runs low on a key in the line. */
   #isBackingOff(nowMs: number): boolean {
     const gapMs = Math.min(MAX_FULL_KEY_BACKOFF_MS, this.#picker.gapMs());
-    if (nowMs < this.#releasedAtMs + gapMs) return true;
+    if (nowMs < this.#lastReleaseAtMs + gapMs) return true;
     return nowMs < this.#backoffUntilMs &&
       !(this.#fullKeyBackoffMs > 0 && this.#picker.anyKeyRunsLow());
   }
 
   /** Doubles the backoff, up to a limit, for as long as full keys make claims futile. */
   #backOffForFullKeys(): void {
-    const ms = Math.min(
+    const backoffMs = Math.min(
       MAX_FULL_KEY_BACKOFF_MS,
       2 * this.#fullKeyBackoffMs || EMPTY_LINE_BACKOFF_MS,
     );
-    this.#setBackoff(ms);
-    this.#fullKeyBackoffMs = ms;
+    this.#setBackoff(backoffMs);
+    this.#fullKeyBackoffMs = backoffMs;
   }
 
   #setBackoff(ms: number): void {
@@ -281,7 +283,8 @@ export class Feeder {
 }
 
 /** Hashes both ends of a body, where its ids are. A collision only swaps two messages' turns. */
-function fingerprintOf(body: Uint8Array): number {
+function fingerprintBody(body: Uint8Array): number {
+  // One step of the FNV-1a hash.
   const mix = (hash: number, byte: number): number => Math.imul(hash ^ byte, 16_777_619);
   return body.subarray(-256).reduce(mix, body.subarray(0, 256).reduce(mix, body.length));
 }

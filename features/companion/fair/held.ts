@@ -15,7 +15,7 @@ import type { KeyRoom } from "./key_room.ts";
 import type { Joining } from "./line.ts";
 import type { Rounds } from "./rounds.ts";
 
-/** A message in the buffer. */
+/** A received message that is waiting in the buffer, or is being moved. */
 export interface HeldMessage extends Joining {
   /** False if a copy in the line would lose information, such as the message's crash count. */
   readonly isMovable: boolean;
@@ -97,7 +97,8 @@ export class Held {
 
   /**
    * Adds messages to the waiting list, and sorts it so that every key's first message precedes any
-   * key's second. Unless a message `isDue`, it also ranks after its key's entries in the line.
+   * key's second. A message that has not had its turn (`isDue`) also ranks after its key's entries
+   * in the line.
    */
   unreserve(messages: readonly HeldMessage[]): void {
     const countByKey = new Map<string | undefined, number>();
@@ -110,6 +111,7 @@ export class Held {
   }
 
   remove(messages: readonly HeldMessage[]): void {
+    // `reserve` is used here only to take the messages off the waiting list.
     if (messages.length > 0) this.reserve(messages);
     for (const { delivery } of messages) {
       this.#byDelivery.get(delivery)?.lease?.stop();

@@ -51,20 +51,18 @@ const EMPTY_AFTER_MS = 100;
  */
 const MAX_SWEEP_MS = 2_000;
 
-/**
- * A sweep is _blind_ if the broker cannot count its backlog. It starts no batch after this time.
- */
+/** A _blind_ sweep, whose backlog the broker cannot count, starts no batch after this time. */
 const BLIND_SWEEP_MS = 1_000;
 
 /** The size of the first batch of a blind sweep. */
 const INITIAL_BLIND_BATCH = 8;
 
-/** The round trips to allow for a higher prefetch limit to take effect. */
+/** A sweep's receive waits this many broker round trips for a higher prefetch limit to apply. */
 const RESIZE_ROUND_TRIPS = 4;
 
 /**
- * An empty receive in a sweep has paused the releases needlessly. The next probe then waits for
- * this multiple of the wasted time.
+ * If a sweep's receive returns nothing, releases were paused needlessly. The next probe then waits
+ * for this multiple of the wasted time.
  */
 const PROBE_BACKOFF_FACTOR = 4;
 
@@ -106,7 +104,7 @@ export class Intake {
   #workerPrefetch: number;
   /** The amount by which that limit is raised to allow for buffered messages. */
   #extraPrefetch = 0;
-  /** The size of the largest recent body. */
+  /** The size of the largest recent body. It decays by 1 % with each smaller message. */
   #peakBodyBytes = 1;
   #isTicking = false;
   #nextProbeAtMs: number;
@@ -114,15 +112,16 @@ export class Intake {
   /** The backlog for a sweep that has yet to start: 0 for none, `Infinity` for an unknown size. */
   #pendingSweepSize = 0;
   #sweeping: Promise<void> | undefined;
-  #advanced: PromiseWithResolvers<void> | undefined;
+  /** Resolved by the next `#advance`. Receives and sweeps wait on it for the buffer to change. */
+  #advanceWaiter: PromiseWithResolvers<void> | undefined;
 
-  constructor(services: LineParts, setup: IntakeSetup, source: Subscription, window: number) {
+  constructor(services: LineParts, setup: IntakeSetup, source: Subscription, prefetch: number) {
     const { host } = services;
     const { worker, line, receiving } = setup;
     this.#services = services;
     this.#setup = setup;
     this.#source = source;
-    this.#workerPrefetch = window;
+    this.#workerPrefetch = prefetch;
     this.#isFair = worker.options.flow.byKey?.fair === true;
     const isLineInUse = (): boolean => line.isActive || this.#mover.isMoving;
     const demand = new Demand(host.clock, worker, setup.durations, isLineInUse);
@@ -155,9 +154,9 @@ export class Intake {
   }
 
   /**
-   * True while messages of restricted keys go back into the line. The feeder then replaces only
-   * messages that the worker has taken. If it replaced all that arrive, two workers would pass
-   * restricted messages back and forth without a pause.
+   * True while messages of restricted keys go back into the line. The feeder is then told only of
+   * messages that the worker takes, and not of all that arrive. It releases a replacement for each,
+   * so two workers would otherwise pass restricted messages back and forth without a pause.
    */
   get #restrictsKeys(): boolean {
     return this.#isFair && this.#demand.refusesKeys;
@@ -170,7 +169,7 @@ export class Intake {
     this.#demand.asked(max);
     try {
       // Other processes may have filled a line that seemed empty. `look` polls for that when due.
-      const lineCheck = lines.look(line)?.then(() => this.#releaseIfNeeded());
+      const linePoll = lines.look(line)?.then(() => this.#releaseIfNeeded());
       this.#releaseIfNeeded();
       deliveries = await (this.#isFair
         ? this.#receiveFairly(max, waitMs)
@@ -178,7 +177,7 @@ export class Intake {
       if (deliveries.length > 0 || !worker.options.untilEmpty) {
         return deliveries;
       }
-      await lineCheck;
+      await linePoll;
       deliveries = await this.#drainLine(max);
       return deliveries;
     } finally {
@@ -198,9 +197,9 @@ export class Intake {
   }
 
   /** Implements {@linkcode Subscription.resize}. */
-  resize(window: number): void {
-    this.#workerPrefetch = window;
-    this.#source.resize!(window + this.#extraPrefetch);
+  resize(prefetch: number): void {
+    this.#workerPrefetch = prefetch;
+    this.#source.resize!(prefetch + this.#extraPrefetch);
   }
 
   /** Forgets a delivery that the broker has taken back. Returns false if it is not buffered. */
@@ -209,8 +208,8 @@ export class Intake {
   }
 
   /**
-   * Called when the worker isolates or stops. Waits for the sweep, and lets the mover store or
-   * requeue the held messages where it can. It never rejects.
+   * Called when the worker stops, or isolates a message that may have crashed it. Waits for the
+   * sweep, and lets the mover store or requeue the buffered messages if it can. It never rejects.
    */
   async flushHeld(): Promise<void> {
     await this.#sweeping;
@@ -235,7 +234,7 @@ export class Intake {
     const { clock } = this.#services.host;
     const held = this.#held;
     const demand = this.#demand;
-    const untilMs = clock.elapsed() + Math.max(waitMs, ARRIVAL_TIMEOUT_MS);
+    const deadlineMs = clock.elapsed() + Math.max(waitMs, ARRIVAL_TIMEOUT_MS);
     this.#startPendingSweep();
     for (;;) {
       const taken = held.size > 0 && !this.#setup.receiving.aborted ? this.#takeHeld(max) : [];
@@ -244,12 +243,12 @@ export class Intake {
       // restricted keys, keep receiving until it is full, because other keys could use idle slots.
       const mayReceive = !this.#sweeping && (!demand.refusesKeys || !this.#isBufferFull);
       if (mayReceive) break;
-      if (clock.elapsed() >= untilMs && !this.#setup.worker.options.untilEmpty) return [];
+      if (clock.elapsed() >= deadlineMs && !this.#setup.worker.options.untilEmpty) return [];
       await this.#nextAdvance();
     }
     const deliveries = await this.#receiveFromBroker(max, waitMs);
     if (!demand.refusesKeys || deliveries.length === 0 || !this.#mayHold) return deliveries;
-    this.#hold(deliveries);
+    this.#addToBuffer(deliveries);
     const taken = this.#takeHeld(max);
     this.#advance();
     return taken;
@@ -287,8 +286,8 @@ export class Intake {
   }
 
   /**
-   * Releases and receives messages that remain in the line. A worker with `untilEmpty` stops at an
-   * empty receive, so an empty broker alone must not cause one.
+   * Releases and receives the messages that remain in the line. A worker with `untilEmpty` stops at
+   * its first empty receive, so a receive must not be empty merely because the broker is.
    */
   async #drainLine(max: number): Promise<readonly Delivery[]> {
     const { line, receiving } = this.#setup;
@@ -327,13 +326,13 @@ export class Intake {
    */
   async #tickWhileNeeded(): Promise<void> {
     const { line, receiving } = this.#setup;
-    const { signal, end } = firstOf([receiving, this.#closed.signal]);
+    const { signal, end: detachSignal } = firstOf([receiving, this.#closed.signal]);
     this.#isTicking = true;
     while (this.#isFair || line.isActive || line.totals.hasUnsent) {
       await sleep(this.#services.host.clock, TICK_MS, signal);
-      if (signal.aborted) return end();
+      if (signal.aborted) return detachSignal();
       this.#feeder.tick();
-      // `taken` only covers the handover to the worker, so any keys that remain are stale.
+      // `demand.taken` tracks messages on their way to the worker. Any that remain now are stale.
       this.#demand.taken.clear();
       // A receive may be a long poll, and other workers may fill the line meanwhile.
       if (this.#isFair && this.#demand.wanted > 0) void this.#setup.lines.look(line);
@@ -341,7 +340,7 @@ export class Intake {
       this.#advance();
     }
     this.#isTicking = false;
-    end();
+    detachSignal();
   }
 
   /** Starts any move or release that has become possible, and resolves `#nextAdvance`. */
@@ -349,12 +348,12 @@ export class Intake {
     this.#mover.move();
     this.#releaseIfNeeded();
     this.#adjustPrefetch();
-    this.#advanced?.resolve();
-    this.#advanced = undefined;
+    this.#advanceWaiter?.resolve();
+    this.#advanceWaiter = undefined;
   }
 
   #nextAdvance(): Promise<void> {
-    return (this.#advanced ??= Promise.withResolvers()).promise;
+    return (this.#advanceWaiter ??= Promise.withResolvers()).promise;
   }
 
   /**
@@ -362,11 +361,11 @@ export class Intake {
    * broker such as RabbitMQ would otherwise stop delivering.
    */
   #adjustPrefetch(): void {
-    let extra = 0;
-    if (this.#sweeping) extra = MAX_HELD;
-    else if (this.#held.size > 0) extra = Math.max(this.#extraPrefetch, BATCH);
-    if (extra === this.#extraPrefetch || this.#source.resize === undefined) return;
-    this.#extraPrefetch = extra;
+    let extraPrefetch = 0;
+    if (this.#sweeping) extraPrefetch = MAX_HELD;
+    else if (this.#held.size > 0) extraPrefetch = Math.max(this.#extraPrefetch, BATCH);
+    if (extraPrefetch === this.#extraPrefetch || this.#source.resize === undefined) return;
+    this.#extraPrefetch = extraPrefetch;
     this.resize(this.#workerPrefetch);
   }
 
@@ -374,8 +373,8 @@ export class Intake {
     const nowMs = this.#services.host.clock.elapsed();
     if (this.#probing || this.#sweeping || nowMs < this.#nextProbeAtMs) return;
     this.#pendingSweepSize = 0;
-    const isEmpty = this.#demand.unservedMs >= EMPTY_AFTER_MS && !this.#isPrefetchFull;
-    if (isEmpty) {
+    const isBrokerEmpty = this.#demand.unservedMs >= EMPTY_AFTER_MS && !this.#isPrefetchFull;
+    if (isBrokerEmpty) {
       this.#mover.returned = 0;
       return;
     }
@@ -402,24 +401,24 @@ export class Intake {
   async #probeNow(): Promise<void> {
     const { line, receiving } = this.#setup;
     const demand = this.#demand;
-    const ready = await this.#probe.ready(receiving);
+    const readyCount = await this.#probe.ready(receiving);
     // Workers keep up to `AHEAD_MS` of work ready on the broker on purpose (`pace` is messages per
     // millisecond), so only more than twice that is a backlog. If the broker cannot count, assume a
     // backlog when the worker is saturated.
     const expectedReady = AHEAD_MS * Math.max(demand.pace, line.isActive ? line.totals.pace : 0);
-    const hasBacklog = ready === undefined
+    const hasBacklog = readyCount === undefined
       ? (demand.wasFilled && demand.wanted === 0) || this.#isPrefetchFull
-      : ready > Math.max(1, 2 * expectedReady);
+      : readyCount > Math.max(1, 2 * expectedReady);
     if (!hasBacklog) {
-      // Newly published messages are using some of the workers' capacity. Tell the feeder that it
-      // is further ahead than its target, which pauses releases for less than a probe's interval.
-      if (line.isActive && ready! > expectedReady) {
+      // More is ready than expected, so newly published messages are using some of the workers'
+      // capacity. Overstate the feeder's lead, to pause releases for less than a probe interval.
+      if (line.isActive && readyCount! > expectedReady) {
         this.#feeder.ahead = Math.ceil(1.5 * demand.ahead);
       }
       return;
     }
     if (!this.#maySweep || !await this.#mover.hasRoom()) return;
-    this.#pendingSweepSize = ready ?? Infinity;
+    this.#pendingSweepSize = readyCount ?? Infinity;
     this.#startPendingSweep();
   }
 
@@ -435,9 +434,9 @@ export class Intake {
     }
     const backlog = this.#pendingSweepSize;
     this.#pendingSweepSize = 0;
-    const untilMs = this.#services.host.clock.elapsed() + MAX_SWEEP_MS;
+    const deadlineMs = this.#services.host.clock.elapsed() + MAX_SWEEP_MS;
     const sweep = (): Promise<unknown> =>
-      backlog === Infinity ? this.#sweepBlindly(untilMs) : this.#sweep(backlog, untilMs);
+      backlog === Infinity ? this.#sweepBlindly(deadlineMs) : this.#sweep(backlog, deadlineMs);
     // Ignore a failure of the broker here, because the worker's own receive reports it.
     this.#sweeping = Promise.resolve().then(sweep).catch(() => {}).then(() => {
       this.#sweeping = undefined;
@@ -449,21 +448,21 @@ export class Intake {
 
   /**
    * Sweeps a backlog of unknown size, in batches that double while the broker fills them. It starts
-   * small because a broker that pushes goes on sending what was asked for, and counts a delivery
-   * attempt for each message that is then requeued.
+   * small, because a push-based broker keeps sending up to the requested number, and counts a
+   * delivery attempt for each message that is then requeued.
    */
-  async #sweepBlindly(untilMs: number): Promise<void> {
+  async #sweepBlindly(deadlineMs: number): Promise<void> {
     const { clock } = this.#services.host;
     const lastBatchAtMs = clock.elapsed() + BLIND_SWEEP_MS;
     for (let batchSize = INITIAL_BLIND_BATCH; clock.elapsed() < lastBatchAtMs; batchSize *= 2) {
-      if (!await this.#sweep(Math.min(batchSize, BATCH), untilMs)) return;
+      if (!await this.#sweep(Math.min(batchSize, BATCH), deadlineMs)) return;
     }
   }
 
   /** Receives `remaining` messages while the mover stores them. Returns true if all arrived. */
-  async #sweep(remaining: number, untilMs: number): Promise<boolean> {
+  async #sweep(remaining: number, deadlineMs: number): Promise<boolean> {
     const { clock } = this.#services.host;
-    while (remaining > 0 && this.#mayHold && this.#mover.mayMove && clock.elapsed() < untilMs) {
+    while (remaining > 0 && this.#mayHold && this.#mover.mayMove && clock.elapsed() < deadlineMs) {
       if (this.#isBufferFull) {
         if (!this.#mover.isMoving) break;
         await this.#nextAdvance();
@@ -488,12 +487,12 @@ export class Intake {
   /** Receives up to `max` messages, in concurrent receives if needed. Returns how many arrived. */
   async #receiveIntoBuffer(max: number): Promise<number> {
     const { maxConcurrentReceives, receiveBatchSize: size = max } = this.#source;
-    const length = Math.min(Math.ceil(max / size), maxConcurrentReceives - this.#pendingReceives);
+    const calls = Math.min(Math.ceil(max / size), maxConcurrentReceives - this.#pendingReceives);
     const resizeMs = Math.ceil(RESIZE_ROUND_TRIPS * this.#probe.roundTripMs);
     const waitMs = Math.max(EMPTY_AFTER_MS, Math.min(resizeMs, ARRIVAL_TIMEOUT_MS));
-    const results = await Promise.allSettled(Array.from({ length }, async (_, i) => {
+    const results = await Promise.allSettled(Array.from({ length: calls }, async (_, i) => {
       const deliveries = await this.#receiveFromBroker(Math.min(size, max - i * size), waitMs);
-      this.#hold(deliveries);
+      this.#addToBuffer(deliveries);
       this.#advance();
       return deliveries.length;
     }));
@@ -503,24 +502,25 @@ export class Intake {
     );
   }
 
-  #hold(deliveries: readonly Delivery[]): void {
+  #addToBuffer(deliveries: readonly Delivery[]): void {
     const sinceMs = this.#services.host.clock.elapsed();
     this.#held.add(deliveries.map((delivery): HeldMessage => {
-      const keyed = this.#setup.worker.keyOf(delivery);
-      const isMovable = keyed !== undefined && losesNothingAsCopy(delivery);
+      const keyResult = this.#setup.worker.keyOf(delivery);
+      // `keyOf` returns undefined for a faulty message, and for one that may have crashed a worker.
+      const isMovable = keyResult !== undefined && canCopyWithoutLoss(delivery);
       // A message that was just released has waited for its turn already, and goes to the front.
       const isDue = this.#feeder.hasReleased(delivery.body);
-      return { delivery, key: keyed?.key, isDue, isMovable, sinceMs, isLost: false };
+      return { delivery, key: keyResult?.key, isDue, isMovable, sinceMs, isLost: false };
     }));
   }
 }
 
 /**
  * Returns true if a delivery may be moved to the line, which stores a copy of its body, headers and
- * key. The copy would lose what the broker knows beyond those: earlier deliveries, a count of
- * attempts (the fields of `counting`), or a message type (`route`) that differs from the body's.
+ * key. The copy would lose what only the broker knows: earlier deliveries, an attempt count outside
+ * the body (`floor`, `replaces`, `beside`), or a message type (`route`) other than the body's.
  */
-function losesNothingAsCopy(delivery: Delivery): boolean {
+function canCopyWithoutLoss(delivery: Delivery): boolean {
   const { body, route, counting: { floor, replaces, beside } } = delivery;
   if (delivery.redelivered || delivery.crashes || delivery.isCopy || floor) return false;
   if (route === undefined && replaces === undefined && !beside) return true;

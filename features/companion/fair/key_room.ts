@@ -18,7 +18,7 @@ const MAX_BUFFER_SIZE = 20;
 export interface KeyBounds {
   readonly perKey: number;
   readonly lookAhead: number;
-  /** Returns the number of messages that the key would start soon if it ran at its cap. */
+  /** Limits the key's buffer to the number of messages that it would start soon, at its cap. */
   startsSoon(key: Key): number;
   /** Returns true if a slow key with `count` messages must leave the next slot to other keys. */
   mustYield(key: Key, count: number): boolean;
@@ -26,13 +26,13 @@ export interface KeyBounds {
 
 /** A snapshot of the worker's message count for each key. Messages without a key have no cap. */
 export class KeyRoom {
-  readonly #bounds: KeyBounds;
+  readonly #limits: KeyBounds;
   readonly #counts: Map<Key, number> = new Map();
   /** The total number of messages above their keys' caps. They wait in the look-ahead. */
-  #buffered = 0;
+  #totalBuffered = 0;
 
-  constructor(bounds: KeyBounds) {
-    this.#bounds = bounds;
+  constructor(limits: KeyBounds) {
+    this.#limits = limits;
   }
 
   countOf(key: Key): number {
@@ -41,7 +41,7 @@ export class KeyRoom {
 
   /** Counts a message that is in the worker, or on its way there. */
   add(key: Key): void {
-    if (this.#countAboveCap(key) >= 0) this.#buffered++;
+    if (this.#countAboveCap(key) >= 0) this.#totalBuffered++;
     this.#counts.set(key, this.countOf(key) + 1);
   }
 
@@ -61,22 +61,22 @@ export class KeyRoom {
   }
 
   /**
-   * Returns true if a message from the broker may go to the worker. A message that has already
-   * waited for its turn (`isDue`) needs only room under the cap or anywhere in the look-ahead.
+   * Returns true if a message from the broker may go to the worker. If it has already had its turn
+   * in the stored backlog (`isDue`), room under the cap or anywhere in the look-ahead is enough.
    */
   admits(key: Key, isDue: boolean): boolean {
-    if (isDue) return this.#countAboveCap(key) < 0 || this.#buffered < this.#bounds.lookAhead;
-    return this.has(key) && !this.#bounds.mustYield(key, this.countOf(key));
+    if (isDue) return this.#countAboveCap(key) < 0 || this.#totalBuffered < this.#limits.lookAhead;
+    return this.has(key) && !this.#limits.mustYield(key, this.countOf(key));
   }
 
   /** Returns the key's count minus its cap, which is negative while it could start a message. */
   #countAboveCap(key: Key): number {
-    return key === undefined ? -Infinity : this.countOf(key) - this.#bounds.perKey;
+    return key === undefined ? -Infinity : this.countOf(key) - this.#limits.perKey;
   }
 
   #bufferSize(key: Key): number {
-    const bufferedByOthers = this.#buffered - Math.max(0, this.#countAboveCap(key));
-    const free = Math.max(0, this.#bounds.lookAhead - bufferedByOthers);
-    return Math.min(MAX_BUFFER_SIZE, Math.floor(free * BUFFER_SHARE), this.#bounds.startsSoon(key));
+    const bufferedByOthers = this.#totalBuffered - Math.max(0, this.#countAboveCap(key));
+    const free = Math.max(0, this.#limits.lookAhead - bufferedByOthers);
+    return Math.min(MAX_BUFFER_SIZE, Math.floor(free * BUFFER_SHARE), this.#limits.startsSoon(key));
   }
 }

@@ -54,7 +54,7 @@ export interface Joining {
   readonly key: string | undefined;
   /** True if the message has already waited for its turn, so that it goes to the front. */
   readonly isDue: boolean;
-  /** Set by `add` if this cancelable message's id is in use, so the next write avoids that id. */
+  /** Set by `add` if another timer has this message's id, so that the next `add` uses a new id. */
   isIdTaken?: true;
 }
 
@@ -80,8 +80,8 @@ export class Line {
   readonly #parts: LineParts;
   /** Entries that must not be released again, but that the store has not removed yet. */
   #pendingRemovals: readonly StoredTimer[] = [];
-  /** The lease of the last claim whose reply was lost. It identifies the entries left stranded. */
-  #lostLease: number | undefined;
+  /** The `dueAtMs` of the entries left stranded by the last claim whose reply was lost. */
+  #lostClaimDueAtMs: number | undefined;
   #hasWarnedFull = false;
 
   constructor(parts: LineParts, queue: string) {
@@ -118,14 +118,15 @@ export class Line {
     this.#hasWarnedFull &&= this.isActive;
   }
 
-  /** Stores messages in one atomic write. Call `hasRoom` first, and `confirm` what was stored. */
+  /** Stores messages in one atomic write. Call `hasRoom` before it, and `confirm` after it. */
   async add(messages: readonly Joining[]): Promise<Added> {
     const cancelableIds = new Set<string>();
     const entries = messages.map((message) => this.#createEntry(message, cancelableIds));
-    // One flag per entry after `swap`, undefined after `put` (all stored), empty after an error.
-    let applied: readonly boolean[] | void = [];
+    // `swap` returns a flag per entry, and `put` returns undefined because it stores all entries.
+    // After an error the array stays empty, so that `finally` undoes every round assigned above.
+    let written: readonly boolean[] | void = [];
     try {
-      applied = await this.#parts.calls.call<readonly boolean[] | void>(
+      written = await this.#parts.calls.call<readonly boolean[] | void>(
         "store a fair queue",
         (store, signal) =>
           cancelableIds.size === 0
@@ -137,13 +138,13 @@ export class Line {
       throw error;
     } finally {
       for (const [index, { key, isDue }] of messages.entries()) {
-        if (applied && !applied[index] && !isDue) this.rounds.undo(key);
+        if (written && !written[index] && !isDue) this.rounds.undo(key);
       }
     }
     for (const [index, message] of messages.entries()) {
-      if (applied && !applied[index]) message.isIdTaken = true;
+      if (written && !written[index]) message.isIdTaken = true;
     }
-    const stored = entries.map((entry, index) => !applied || applied[index] ? entry : undefined);
+    const stored = entries.map((entry, index) => !written || written[index] ? entry : undefined);
     return { entries: stored, isUncertain: false };
   }
 
@@ -152,14 +153,15 @@ export class Line {
    * the missing entries count as stored too: they have been released in the meantime.
    */
   async verify(entries: readonly StoredTimer[]): Promise<Added> {
-    const current = await this.#parts.calls.call(
+    const timersInStore = await this.#parts.calls.call(
       "read a fair queue",
       async (store, signal) => await store.find?.(entries.map(({ id }) => id), signal) ?? [],
     );
     const isInStore = ({ version }: StoredTimer, index: number): boolean =>
-      current[index]?.version === version;
+      timersInStore[index]?.version === version;
     const wasWritten = entries.some(isInStore);
-    // The exception is a cancelable message (`id !== version`), whose swap may have failed alone.
+    // The exception is an entry under a cancelable message's id (`id !== version`). Its swap may
+    // have failed while the others succeeded.
     const stored = entries.map((entry, index) =>
       isInStore(entry, index) || (wasWritten && entry.id === entry.version) ? entry : undefined
     );
@@ -168,7 +170,7 @@ export class Line {
     return { entries: stored, isUncertain: false };
   }
 
-  /** Counts stored entries that have replaced their original messages. */
+  /** Adds entries to the line's size, once they are known to replace their original messages. */
   confirm(entries: readonly StoredTimer[]): void {
     this.totals.added(entries);
     if (entries.length > 0) this.isActive = this.hasWaiting = true;
@@ -189,7 +191,7 @@ export class Line {
       this.observe(nextDueAtMs);
       return timers;
     } catch (error) {
-      if (isUncertain(asError(error))) this.#lostLease = untilMs;
+      if (isUncertain(asError(error))) this.#lostClaimDueAtMs = untilMs;
       throw error;
     }
   }
@@ -227,7 +229,7 @@ export class Line {
     if (placements.length === 0) return;
     const { calls, writer } = this.#parts;
     const [entries, lastRound] = [placements.map(([entry]) => entry), placements.at(-1)![1]];
-    // `swap` rewrites the data, but it also clears the claim, so that `cancel` works again.
+    // Unlike `postpone`, `swap` rewrites the data, but it clears the claim, so `cancel` works.
     const swaps = placements.map(([expected, dueAtMs]) => {
       const version = withNewVersion ? writer.nextId() : expected.version;
       return { expected, timers: [{ ...expected, version, dueAtMs }] };
@@ -253,21 +255,21 @@ export class Line {
       "read a fair queue",
       (store, signal) => store.list(this.name, range, signal),
     );
-    const abandoned = claimed.filter(({ dueAtMs }) =>
-      dueAtMs <= expiredUpTo || dueAtMs === this.#lostLease
+    const abandonedEntries = claimed.filter(({ dueAtMs }) =>
+      dueAtMs <= expiredUpTo || dueAtMs === this.#lostClaimDueAtMs
     );
     // Give each entry its own round, because a new key has to wait for the whole round at the head.
-    const firstRound = this.rounds.head - abandoned.length;
+    const firstRound = this.rounds.head - abandonedEntries.length;
     // The new version stops a slower worker from recovering an entry that is already claimed again.
-    await this.putBack(abandoned.map((entry, i) => [entry, firstRound + i]), true);
+    await this.putBack(abandonedEntries.map((entry, i) => [entry, firstRound + i]), true);
   }
 
-  /** Turns claimed entries into due timers, which the `Releaser` sends, or parks and reports. */
+  /** Turns claimed entries into due timers. `Releaser` sends them, or parks and reports them. */
   async handOver(entries: readonly StoredTimer[]): Promise<void> {
     if (entries.length === 0) return;
     const { calls, host, names, releaser } = this.#parts;
-    const due = { queue: names.of(this.queue), dueAtMs: Math.floor(host.clock.now()) };
-    const timers = entries.map((entry) => ({ ...entry, ...due }));
+    const dueNow = { queue: names.of(this.queue), dueAtMs: Math.floor(host.clock.now()) };
+    const timers = entries.map((entry) => ({ ...entry, ...dueNow }));
     const swaps = entries.map((expected, index) => ({ expected, timers: [timers[index]!] }));
     await calls.call<unknown>(
       "store a timer",
@@ -278,16 +280,17 @@ export class Line {
 
   /**
    * Builds a message's entry and assigns its round. A cancelable message keeps its timer id where
-   * possible, so that `cancel` finds it. `ids` collects the ids that this write has kept.
+   * possible, so that `cancel` finds it. `keptIds` collects the ids that this write has kept.
    */
-  #createEntry({ delivery, key, isDue, isIdTaken }: Joining, ids: Set<string>): StoredTimer {
+  #createEntry({ delivery, key, isDue, isIdTaken }: Joining, keptIds: Set<string>): StoredTimer {
     const { calls, host: { clock, transport }, names, writer } = this.#parts;
     const message = copyOfDelivery(delivery, this.queue, transport.forCompanion);
     const timer = writer.timerOf(this.queue, message, clock.now(), { isCopy: true });
-    // If an address feeds several queues, a cancel by id would reach only one queue's copy.
-    const keepsId = timer.id !== timer.version && !isIdTaken && !ids.has(timer.id) &&
+    // Only a cancelable message has an id that differs from its version. It cannot keep that id if
+    // a topic or address feeds several queues, because a cancel would reach only one queue's copy.
+    const keepsId = timer.id !== timer.version && !isIdTaken && !keptIds.has(timer.id) &&
       calls.swaps && names.servedBy(this.queue).length === 1;
-    if (keepsId) ids.add(timer.id);
+    if (keepsId) keptIds.add(timer.id);
     return {
       ...timer,
       id: keepsId ? timer.id : timer.version,

@@ -9,7 +9,7 @@ import { Line, type LineParts } from "./line.ts";
 
 /** How often an empty line is polled, for a worker with and without the option `fair`. */
 const FAIR_POLL_INTERVAL_MS = 1_000;
-const PLAIN_POLL_INTERVAL_MS = 60_000;
+const NON_FAIR_POLL_INTERVAL_MS = 60_000;
 
 /** The fractional parts of this number's multiples spread evenly over 0 to 1, and never repeat. */
 const GOLDEN_RATIO_FRACTION = (Math.sqrt(5) - 1) / 2;
@@ -18,31 +18,31 @@ interface WatchedLine {
   readonly line: Line;
   /** The poll interval, or undefined while the queue has no worker. */
   everyMs: number | undefined;
+  /** When the last poll began, by `Clock.elapsed`. `#activate` shifts it back on purpose. */
   lookedAtMs: number;
   looking: Promise<void> | undefined;
 }
 
-/** A line outlives its worker here, so that calling `consume` in a loop does not poll each time. */
+/** A line is kept after its worker leaves, so that `consume` in a loop does not poll each time. */
 export class Lines {
   readonly #parts: LineParts;
-  readonly #watched: Map<string, WatchedLine> = new Map();
-  /** How many times a poll has found entries in a line. */
-  #hitCount = 0;
+  readonly #linesByQueue: Map<string, WatchedLine> = new Map();
+  #activations = 0;
 
   constructor(parts: LineParts) {
     this.#parts = parts;
   }
 
   join(queue: string, isFair: boolean): Line {
-    const watched = this.#watched.get(queue) ??
+    const watched = this.#linesByQueue.get(queue) ??
       { line: new Line(this.#parts, queue), everyMs: 0, lookedAtMs: -Infinity, looking: undefined };
-    watched.everyMs = isFair ? FAIR_POLL_INTERVAL_MS : PLAIN_POLL_INTERVAL_MS;
-    this.#watched.set(queue, watched);
+    watched.everyMs = isFair ? FAIR_POLL_INTERVAL_MS : NON_FAIR_POLL_INTERVAL_MS;
+    this.#linesByQueue.set(queue, watched);
     return watched.line;
   }
 
   leave(queue: string): void {
-    this.#watched.get(queue)!.everyMs = undefined;
+    this.#linesByQueue.get(queue)!.everyMs = undefined;
   }
 
   /**
@@ -51,20 +51,20 @@ export class Lines {
    * @returns The poll in progress, if any. It never rejects.
    */
   look({ queue }: Line): Promise<void> | undefined {
-    const { line, everyMs, lookedAtMs, looking } = this.#watched.get(queue)!;
+    const { line, everyMs, lookedAtMs, looking } = this.#linesByQueue.get(queue)!;
     const nowMs = this.#parts.host.clock.elapsed();
     if (line.isActive || looking || nowMs - lookedAtMs < (everyMs ?? Infinity)) return looking;
     if (this.#parts.calls.isDown) return undefined;
-    const group = [...this.#watched.values()].filter((other) =>
+    const toPoll = [...this.#linesByQueue.values()].filter((other) =>
       other.everyMs === everyMs && !other.line.isActive && !other.looking
     );
-    const poll = this.#checkForEntries(group.map(({ line }) => line.name)).then((hasEntries) => {
-      for (const [index, watched] of group.entries()) {
+    const poll = this.#checkForEntries(toPoll.map(({ line }) => line.name)).then((hasEntries) => {
+      for (const [index, watched] of toPoll.entries()) {
         watched.looking = undefined;
         if (hasEntries[index]) this.#activate(watched);
       }
     });
-    for (const watched of group) Object.assign(watched, { lookedAtMs: nowMs, looking: poll });
+    for (const watched of toPoll) Object.assign(watched, { lookedAtMs: nowMs, looking: poll });
     return poll;
   }
 
@@ -75,18 +75,18 @@ export class Lines {
    */
   #activate(watched: WatchedLine): void {
     watched.line.isActive = watched.line.hasWaiting = true;
-    watched.lookedAtMs -= (++this.#hitCount * GOLDEN_RATIO_FRACTION % 1) * FAIR_POLL_INTERVAL_MS;
+    watched.lookedAtMs -= (++this.#activations * GOLDEN_RATIO_FRACTION % 1) * FAIR_POLL_INTERVAL_MS;
   }
 
-  #checkForEntries(queues: readonly string[]): Promise<readonly boolean[]> {
+  #checkForEntries(lineNames: readonly string[]): Promise<readonly boolean[]> {
     return this.#parts.calls.call("claim from a fair queue", async (store, signal) => {
-      const counts = await store.countEach?.(queues, signal, 1);
+      const counts = await store.countEach?.(lineNames, signal, 1);
       if (counts) return counts.map(({ count }) => count > 0);
       // Without `countEach`, claim at time 0, when nothing is due. That shows only whether any line
-      // has entries, so give all lines that answer. Each line's first real claim corrects it.
-      const claim = { queues, nowMs: 0, untilMs: 0, max: 1, maxBytes: 1 };
+      // has entries, so report the same for all lines. Each line's first real claim corrects it.
+      const claim = { queues: lineNames, nowMs: 0, untilMs: 0, max: 1, maxBytes: 1 };
       const { nextDueAtMs } = await store.claim(claim, signal);
-      return queues.map(() => nextDueAtMs !== undefined);
+      return lineNames.map(() => nextDueAtMs !== undefined);
     }).catch(() => []);
   }
 }

@@ -39,7 +39,7 @@ export interface MoverSetup {
 
 /** Moves messages for one subscription, with at most one move in progress. */
 export class Mover {
-  /** The number of messages requeued here. `Intake` subtracts those that it receives afterwards. */
+  /** The number of messages that were requeued. `Intake` lowers it for each later arrival. */
   returned = 0;
   readonly #parts: LineParts;
   readonly #setup: MoverSetup;
@@ -97,6 +97,8 @@ export class Mover {
     const [room, cutoffMs] = [demand.keyRoom(), this.#parts.host.clock.elapsed() - MAX_HOLD_MS];
     let toKeep = mayHold() ? this.kept : 0;
     let bytes = 0;
+    // The order matters: `fits` counts the message against its key, and only a message that fits
+    // uses up one of the places to keep.
     return held.waiting
       .filter((message) =>
         (message.sinceMs <= cutoffMs || !fits(message, room) || toKeep-- <= 0) && message.isMovable
@@ -132,30 +134,31 @@ export class Mover {
    */
   async #verifyWrite(entries: Added["entries"]): Promise<Added["entries"]> {
     const { line, receiving } = this.#setup;
-    const written = entries as readonly StoredTimer[];
+    const uncertainEntries = entries as readonly StoredTimer[];
     for (;;) {
-      const verified = await line.verify(written).catch(() => undefined);
-      if (verified?.entries.includes(undefined)) this.#backOff();
-      if (verified) return verified.entries;
+      const result = await line.verify(uncertainEntries).catch(() => undefined);
+      if (result?.entries.includes(undefined)) this.#backOff();
+      if (result) return result.entries;
       if (receiving.aborted) break;
       await sleep(this.#parts.host.clock, BACKOFF_MS, receiving);
     }
-    line.withdraw(written);
+    line.withdraw(uncertainEntries);
     return [];
   }
 
   /**
    * Requeues messages that have waited too long and were not moved. While the line has work for
-   * other workers, they stay as long as the broker allows: a requeue would only bring them back in
-   * the next sweep of the broker's backlog, and some brokers count that as a delivery.
+   * other workers, the messages stay buffered as long as the broker allows. After a requeue,
+   * `Intake` would only fetch them again, and some brokers count that as another delivery.
    */
   #requeueStuck(): void {
     const { held, line, mayHold } = this.#setup;
     const { calls, host: { clock, consuming: { policy } } } = this.#parts;
-    const othersMayIdle = !line.hasWaiting || calls.isDown;
+    const peersMayIdle = !line.hasWaiting || calls.isDown;
     const isRequeueFree = policy.returnsInPlace && policy.shutdown === "return";
-    const holdMs = othersMayIdle && isRequeueFree ? MAX_HOLD_MS : policy.maxHoldMs || Infinity;
-    // If the buffer must be emptied, requeue everything if that is free, and otherwise nothing.
+    const holdMs = peersMayIdle && isRequeueFree ? MAX_HOLD_MS : policy.maxHoldMs || Infinity;
+    // A _free_ requeue keeps the message's position and uses no attempt. If the buffer must be
+    // emptied, requeue everything if that is free, and otherwise nothing.
     const cutoffMs = mayHold() ? clock.elapsed() - holdMs : isRequeueFree ? Infinity : -Infinity;
     const stuck = held.waiting.filter((message) => message.sinceMs <= cutoffMs);
     if (stuck.length === 0) return;

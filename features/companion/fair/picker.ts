@@ -23,7 +23,7 @@ import { type Key, Turns } from "./turns.ts";
 /** A claim of this size is cheap and may find new keys, so caps never shrink a claim below it. */
 const SMALL_CLAIM_SIZE = 20;
 
-/** After a costly claim, a key may have to wait for this fraction of its handler's duration. */
+/** After a costly claim, the next waits for this fraction of the quickest key's mean run time. */
 const GAP_FRACTION = 1 / 20;
 
 interface ClaimedEntry {
@@ -52,10 +52,10 @@ export class Picker {
   readonly #line: Line;
   readonly #demand: Demand;
   readonly #worker: CompanionWorker;
-  /** The keys of released messages that may still be in transit, oldest first. */
-  readonly #inTransit: Key[] = [];
-  /** The keys that have appeared to be new since an entry was last released. */
-  readonly #knownNewKeys: Set<Key> = new Set();
+  /** The key of each released message that may still be on its way to the worker, oldest first. */
+  readonly #inTransitKeys: Key[] = [];
+  /** The keys that `turns` has reported as new since an entry was last released. */
+  readonly #alreadyReportedKeys: Set<Key> = new Set();
   /** The number of entries that the last claim skipped because their keys were full. */
   #fullKeySkips = 0;
   /** True if the last claim consisted mostly of full keys, and found no new key. */
@@ -69,7 +69,7 @@ export class Picker {
 
   /** Records that only the last `count` released messages can still arrive. */
   expectOnly(count: number): void {
-    this.#inTransit.splice(0, this.#inTransit.length - count);
+    this.#inTransitKeys.splice(0, this.#inTransitKeys.length - count);
   }
 
   /** Cancels the wait of `gapMs`, because other consumers got messages that this worker needs. */
@@ -78,17 +78,17 @@ export class Picker {
   }
 
   /** Returns true if the worker needs more messages of a key that seems to have entries waiting. */
-  anyKeyRunsLow(room: KeyRoom = this.#demand.keyRoom(this.#inTransit)): boolean {
+  anyKeyRunsLow(room: KeyRoom = this.#demand.keyRoom(this.#inTransitKeys)): boolean {
     return this.turns.keys().some((key) => room.runsLow(key));
   }
 
   /**
    * Returns the minimum time between the last claim and the next. When many keys are full, finding
-   * the key whose job has finished means rewriting a whole round. After a gap, one such pass serves
-   * several keys. There is no gap if any key is quick.
+   * the key whose job has finished means claiming and writing back a whole round. Waiting lets one
+   * such pass serve several keys. The time is 0 if any key's handlers may be quick.
    */
   gapMs(): number {
-    if (!this.#wasCostly || this.#inTransit.length > 0) return 0;
+    if (!this.#wasCostly || this.#inTransitKeys.length > 0) return 0;
     const claimsInRound = Math.max(1, this.turns.roundSize / BATCH);
     return this.#demand.quickestMsOf(this.turns.keys()) * GAP_FRACTION / claimsInRound;
   }
@@ -122,42 +122,42 @@ export class Picker {
   #maxUsefulClaim(): number {
     const keys = this.#demand.hasCap ? this.turns.keys() : [];
     if (keys.length === 0) return Infinity;
-    const room = this.#demand.keyRoom(this.#inTransit);
-    const rounds = Math.max(...keys.map((key) => room.leftFor(key)));
-    if (rounds === 0 && this.isFutile) return Infinity;
+    const room = this.#demand.keyRoom(this.#inTransitKeys);
+    const roundsUntilFull = Math.max(...keys.map((key) => room.leftFor(key)));
+    if (roundsUntilFull === 0 && this.isFutile) return Infinity;
     const roundSize = Math.max(keys.length, Math.round(this.turns.roundSize));
-    return Math.max(SMALL_CLAIM_SIZE, (rounds + 1) * roundSize);
+    return Math.max(SMALL_CLAIM_SIZE, (roundsUntilFull + 1) * roundSize);
   }
 
   #pick(decoded: readonly ClaimedEntry[], max: number): Omit<Picked, "unreadable"> {
     const { shares } = this.#demand;
-    const room = this.#demand.keyRoom(this.#inTransit);
+    const room = this.#demand.keyRoom(this.#inTransitKeys);
     const newKeys = this.turns.claimed(decoded.map(({ key }) => key), !this.#line.hasWaiting);
     shares.judge(this.turns, room);
     const [due, skipped, spare]: [ClaimedEntry[], ClaimedEntry[], ClaimedEntry[]] = [[], [], []];
-    for (const claimed of decoded) {
-      const { key, entry: { data } } = claimed;
+    for (const candidate of decoded) {
+      const { key, entry: { data } } = candidate;
       if (!room.has(key)) {
         this.#fullKeySkips++;
-        skipped.push(claimed);
+        skipped.push(candidate);
       } else if (shares.mustYield(key, room.countOf(key))) {
         shares.skipped(key, data.length);
-        skipped.push(claimed);
+        skipped.push(candidate);
       } else if (due.length === max) {
         shares.spend(data.length);
-        spare.push(claimed);
+        spare.push(candidate);
       } else {
         shares.released(key);
         room.add(key);
-        this.#inTransit.push(key);
-        due.push(claimed);
+        this.#inTransitKeys.push(key);
+        due.push(candidate);
       }
     }
-    // More new keys may follow a new key, so the feeder should keep claiming. A key with few
-    // entries appears to be new again and again, so count it only once.
-    const hasNewKey = newKeys.some((key) => !this.#knownNewKeys.has(key));
-    for (const key of newKeys) this.#knownNewKeys.add(key);
-    if (due.length > 0) this.#knownNewKeys.clear();
+    // One new key suggests that more follow, so the feeder should keep claiming. But `turns`
+    // reports a key with few entries as new again and again, so count each key only once.
+    const hasNewKey = newKeys.some((key) => !this.#alreadyReportedKeys.has(key));
+    for (const key of newKeys) this.#alreadyReportedKeys.add(key);
+    if (due.length > 0) this.#alreadyReportedKeys.clear();
     this.#wasCostly = this.#fullKeySkips > Math.max(SMALL_CLAIM_SIZE, due.length) && !hasNewKey;
     this.isFutile = this.#fullKeySkips > 0 && !hasNewKey && !this.anyKeyRunsLow(room);
     return { due, skipped, spare };

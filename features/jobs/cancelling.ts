@@ -24,69 +24,73 @@ import { belongsToOtherStart } from "./starts.ts";
  * fails partway, calling again completes it.
  */
 export async function cancelJob(records: Records, groups: Groups, id: string): Promise<boolean> {
-  const { found, wasUnfinished } = await markCancelled(records, id);
-  const { state, group } = found.record!;
+  const { found: job, wasUnfinished } = await markCancelled(records, id);
+  const { state, group } = job.record!;
   if (state !== "cancelled") return false;
-  await groups.partChanged(id, found.record!);
+  await groups.partChanged(id, job.record!);
+  // Writes that pass the same object as their key may be batched into one call of the store.
   const batchKey = {};
   await Promise.all(
     (group ? partIdsOf(group) : []).map((partId) => markCancelled(records, partId, batchKey)),
   );
-  await dropIfStillTimer(records, id, found);
+  await dropIfStillTimer(records, id, job);
   return wasUnfinished;
 }
 
 /** Drops the message of a cancelled job, if that message is still a timer in the store. */
-export async function dropIfStillTimer(records: Records, id: string, found: Found): Promise<void> {
-  const { timerId } = found.record!;
-  const stored = timerId === undefined ? undefined : await records.readTimer(timerId);
+export async function dropIfStillTimer(records: Records, id: string, job: Found): Promise<void> {
+  const { timerId } = job.record!;
+  const timer = timerId === undefined ? undefined : await records.readTimer(timerId);
   if (
-    stored &&
-    await records.call("cancel a timer", (store, signal) => store.cancel(stored.id, signal))
+    timer &&
+    await records.call("cancel a timer", (store, signal) => store.cancel(timer.id, signal))
   ) {
-    const body = decodeTimer(stored.data)?.message.body;
-    await markDropped(records, id, found, { createdAtMs: body && createdAtOf(body) });
+    const body = decodeTimer(timer.data)?.message.body;
+    await markDropped(records, id, job, { createdAtMs: body && readCreatedAt(body) });
   }
 }
 
-/** What is known about a dropped message: its `created_at`, and how far its handler got. */
+/** What is known about a dropped message: its `created_at`, and in `run`, its handler's outcome. */
 export interface Dropped {
   readonly createdAtMs?: number | null | undefined;
   readonly run?: Pick<JobRecord, "attempt" | "result"> | undefined;
 }
 
-/** Records that a cancelled job's message is gone. It leaves a job in any other state unchanged. */
+/**
+ * Records that a cancelled job's message is gone. The record stays unchanged if it is not
+ * cancelled, or if the id has been published again with a message version other than `job`'s.
+ */
 export async function markDropped(
   records: Records,
   id: string,
-  cached: Found,
+  job: Found,
   { createdAtMs, run }: Dropped = {},
 ): Promise<void> {
   await records.change(id, (record) => {
-    if (record?.state !== "cancelled" || belongsToOtherStart(record, cached.record!)) {
+    if (record?.state !== "cancelled" || belongsToOtherStart(record, job.record!)) {
       return undefined;
     }
-    const isNewestDropped = typeof createdAtMs === "number" &&
+    const isNewestDroppedMessage = typeof createdAtMs === "number" &&
       createdAtMs > (record.droppedCreatedAt ?? -Infinity);
-    if (record.isDropped && !isNewestDropped && run === undefined) return undefined;
+    if (record.isDropped && !isNewestDroppedMessage && run === undefined) return undefined;
     return {
       record: {
         ...record,
         ...run,
         isDropped: true,
-        ...(isNewestDropped && { droppedCreatedAt: createdAtMs }),
+        ...(isNewestDroppedMessage && { droppedCreatedAt: createdAtMs }),
       },
     };
-  }, cached);
+  }, job);
 }
 
 /**
  * Returns true if a message with a cancelled id is a new job: it was created after the dropped
- * message, and not before the last cancel.
+ * message, and not before the last cancel. If either creation time is unknown, it returns false.
  */
 export function isNewJobAfterCancel(record: JobRecord | undefined, body: Uint8Array): boolean {
   return record?.state === "cancelled" && !precedesCancel(record, body) &&
-    (createdAtOf(body) ?? 0) > (record.droppedCreatedAt ?? Infinity);
+    (readCreatedAt(body) ?? 0) > (record.droppedCreatedAt ?? Infinity);
 }
 
 /**
@@ -95,29 +99,30 @@ export function isNewJobAfterCancel(record: JobRecord | undefined, body: Uint8Ar
  * of the cancel, so equal times do not count as before.
  */
 export function precedesCancel(record: JobRecord | undefined, body: Uint8Array): boolean {
-  const cancelledAtMs = lastCancelTimeOf(record);
-  return cancelledAtMs !== undefined && (createdAtOf(body) ?? Infinity) < cancelledAtMs;
+  const cancelledAtMs = lastCancelTime(record);
+  return cancelledAtMs !== undefined && (readCreatedAt(body) ?? Infinity) < cancelledAtMs;
 }
 
 /**
- * Returns `cancelledAtMs` for a job that this message restarts. It is capped at the message's
- * `created_at`, so that the message runs even if its publisher's clock is behind.
+ * Returns `cancelledAtMs` for a job that the message in `body` restarts. The time is capped at the
+ * message's `created_at`, so that the message runs even if its publisher's clock is behind.
  */
 export function inheritedCancelTime(
-  earlier: JobRecord | undefined,
+  replacedRecord: JobRecord | undefined,
   body: Uint8Array,
 ): number | undefined {
-  const cancelledAtMs = lastCancelTimeOf(earlier);
+  const cancelledAtMs = lastCancelTime(replacedRecord);
   if (cancelledAtMs === undefined) return undefined;
-  return Math.min(cancelledAtMs, createdAtOf(body) ?? Infinity);
+  return Math.min(cancelledAtMs, readCreatedAt(body) ?? Infinity);
 }
 
-function lastCancelTimeOf(record: JobRecord | undefined): number | undefined {
+/** A first cancel sets only `updatedAtMs`. A repeated cancel or a restart sets `cancelledAtMs`. */
+function lastCancelTime(record: JobRecord | undefined): number | undefined {
   if (record?.state !== "cancelled") return record?.cancelledAtMs;
   return Math.max(record.updatedAtMs, record.cancelledAtMs ?? 0);
 }
 
-function createdAtOf(body: Uint8Array): number | null | undefined {
+function readCreatedAt(body: Uint8Array): number | null | undefined {
   return projectionOf(body)?.createdAtMs;
 }
 
@@ -130,17 +135,17 @@ async function markCancelled(
   id: string,
   batchKey?: object,
 ): Promise<{ found: Found; wasUnfinished: boolean }> {
-  let before: JobRecord | undefined;
-  const found = await records.change(
+  let original: JobRecord | undefined;
+  const job = await records.change(
     id,
     (record) => {
-      before = record;
+      original = record;
       const updatedAtMs = records.now();
       const expiresAtMs = Math.max(record?.expiresAtMs ?? 0, updatedAtMs + UNFINISHED_MS);
       // Another message may have been published since the last cancel, so advance the cancel's
       // time. A part has only one message, and does not need this.
       if (record?.state === "cancelled" && record.parentId === undefined) {
-        if (updatedAtMs <= lastCancelTimeOf(record)!) return undefined;
+        if (updatedAtMs <= lastCancelTime(record)!) return undefined;
         return { record: { ...record, cancelledAtMs: updatedAtMs, expiresAtMs } };
       }
       if (isFinal(record?.state)) return undefined;
@@ -151,5 +156,5 @@ async function markCancelled(
     undefined,
     batchKey,
   );
-  return { found, wasUnfinished: before !== undefined && !isFinal(before.state) };
+  return { found: job, wasUnfinished: original !== undefined && !isFinal(original.state) };
 }

@@ -23,7 +23,7 @@ import type { Found, Records } from "./records.ts";
 import { PendingFallbacks } from "./spares.ts";
 
 /** The longest that `send` keeps its caller waiting. The work then continues in the background. */
-const MAX_WAIT_MS = 1_000;
+const MAX_CALLER_WAIT_MS = 1_000;
 
 /** Sends the job messages of one client, and cleans up their fallbacks. */
 export class DirectSends {
@@ -32,13 +32,13 @@ export class DirectSends {
   readonly #client: ClientInternals;
   readonly #records: Records;
   readonly #removalBatcher: CallLine<TimerVersion, undefined>;
-  /** The number of sends that are still running after `MAX_WAIT_MS`. */
-  #overdueSends = 0;
-  #wasConnected = false;
+  /** The number of sends that are still running after `MAX_CALLER_WAIT_MS`. */
+  #overdueSendCount = 0;
+  #hasEverConnected = false;
 
   constructor(client: ClientInternals, records: Records) {
-    // All `Jobs` of a client share one tracker. It is kept on `link`, the client's connection to
-    // the store, whose close awaits it.
+    // `link` is the client's connection to the store. The tracker is kept there, so that all `Jobs`
+    // of a client share it, and so that closing the connection waits for it.
     records.link.jobSpares ??= new PendingFallbacks(records.link.host);
     this.pendingFallbacks = records.link.jobSpares as PendingFallbacks;
     this.#client = client;
@@ -62,15 +62,11 @@ export class DirectSends {
    */
   get isBrokerDown(): boolean {
     const isConnected = this.#client.connected();
-    this.#wasConnected ||= isConnected;
-    return this.#overdueSends > 0 || (this.#wasConnected && !isConnected);
+    this.#hasEverConnected ||= isConnected;
+    return this.#overdueSendCount > 0 || (this.#hasEverConnected && !isConnected);
   }
 
-  /**
-   * Sends a message whose record and fallback are stored. It never rejects.
-   *
-   * @param storedJob The job's record, with its version in the store.
-   */
+  /** Sends a message whose record (`storedJob`) and fallback are stored. It never rejects. */
   async send(
     message: EncodedMessage,
     storedJob: Found,
@@ -80,10 +76,10 @@ export class DirectSends {
     const sending = this.#sendAndSettleFallback(message, storedJob, fallback, timeoutMs);
     this.pendingFallbacks.track(sending);
     // The sleep ends early, with true, when `sending` resolves.
-    const endedInTime = await sleep(this.#records.clock, MAX_WAIT_MS, sending);
-    if (endedInTime) return;
-    this.#overdueSends++;
-    void sending.then(() => this.#overdueSends--);
+    const finishedInTime = await sleep(this.#records.clock, MAX_CALLER_WAIT_MS, sending);
+    if (finishedInTime) return;
+    this.#overdueSendCount++;
+    void sending.then(() => this.#overdueSendCount--);
   }
 
   /** Returns false if the job may run twice: the broker may have it, and the fallback remains. */
@@ -108,7 +104,7 @@ export class DirectSends {
       "store jobs",
       (store, signal) => store.postpone([fallback], dueAtMs, signal),
     );
-    // Wake this client's loop that sends due timers.
+    // The releaser is this client's loop that sends due timers. Wake it for the fallback.
     records.link.releaser.stored({ ...fallback, dueAtMs });
     // Write the timer's id into the job's record, so that a cancel can find and remove the timer.
     await records.replace(id, storedJob, {
@@ -117,8 +113,8 @@ export class DirectSends {
   }
 
   /**
-   * Removes fallbacks or job records, which the store also keeps as timers. It awaits one try, and
-   * retries in the background.
+   * Removes fallbacks or job records, which the store also keeps as timers. It waits for the first
+   * try only. If that fails, the retries continue in the background.
    */
   async remove(timers: readonly TimerVersion[]): Promise<void> {
     if (await this.#tryRemove(timers)) return;
@@ -145,9 +141,9 @@ export class DirectSends {
 
   #tryRemove(timers: readonly TimerVersion[]): Promise<boolean> {
     // Requests with the same `caller` object may be batched into one call of the store.
-    const caller = {};
+    const batchKey = {};
     return Promise.all(
-      timers.map((timer) => this.#removalBatcher.ask(timer, { id: timer.id, caller })),
+      timers.map((timer) => this.#removalBatcher.ask(timer, { id: timer.id, caller: batchKey })),
     )
       .then(() => true, () => false);
   }

@@ -16,14 +16,14 @@ export interface EndedMessage {
   readonly id: string;
   readonly queue: string;
   readonly urn?: string | undefined;
+  /** The message's `meta.bq_version`, or `""` if it has none. See `starts.ts`. */
   readonly messageVersion: string;
   readonly error: unknown;
 }
 
 /**
- * Sets the message's job to `failed`, from which a redrive or an import can revive it, and updates
- * the job's parent. The same id can be on two queues, so the record must name the message's queue.
- * If a call fails partway, calling again completes it.
+ * Sets the message's job to `failed`, and tells the parent job that waits for it, if any. A redrive
+ * or an import can revive the job. If a call fails partway, calling again completes it.
  *
  * @param batchKey Any object. Calls that pass the same object may share a store call.
  * @returns True if this call failed a job.
@@ -37,19 +37,21 @@ export async function endJobOf(
 ): Promise<boolean> {
   if (id === "" || id.length > MAX_ID_LENGTH) return false;
   let [isSameJob, wasUnfinished] = [false, false];
-  const found = await records.change(
+  const job = await records.change(
     id,
     (record) => {
+      // The same id can be on two queues, or be reused. So the record must match the message's
+      // queue, its URN if both are known, and its version if the record has one.
       isSameJob = record?.queue === queue && (!urn || !record.urn || record.urn === urn) &&
         !belongsToOtherStart(record, { messageVersion });
       wasUnfinished = isSameJob && !isFinal(record!.state);
       if (!wasUnfinished) return undefined;
-      const failed = { ...record!, state: "failed", updatedAtMs: records.now() } as const;
+      const failedRecord = { ...record!, state: "failed", updatedAtMs: records.now() } as const;
       return {
         record: {
-          ...failed,
-          ...failureOf(error, failed.updatedAtMs, records.link.host),
-          expiresAtMs: expiryOf(failed, retention),
+          ...failedRecord,
+          ...failureOf(error, failedRecord.updatedAtMs, records.link.host),
+          expiresAtMs: expiryOf(failedRecord, retention),
         },
       };
     },
@@ -57,8 +59,8 @@ export async function endJobOf(
     batchKey,
   );
   if (!isSameJob) return false;
-  await groups.partChanged(id, found.record!);
-  // This has an effect only if the job was cancelled.
-  await markDropped(records, id, found);
+  await groups.partChanged(id, job.record!);
+  // If the job was cancelled, its message is now gone, which frees the id. Otherwise a no-op.
+  await markDropped(records, id, job);
   return wasUnfinished;
 }

@@ -16,21 +16,22 @@ import type { Edit, Records } from "./records.ts";
  * may still store a result. If a call fails partway, calling again completes it.
  */
 export async function eraseJob(records: Records, groups: Groups, id: string): Promise<boolean> {
+  // Requests that pass the same object as their key may be batched into one call of the store.
   const batchKey = {};
 
-  /** Erases one record, and returns its new contents. */
+  /** Erases one record and returns what remains. A part's `parent` is read if it is not passed. */
   async function eraseRecord(id: string, parent?: JobRecord): Promise<JobRecord | undefined> {
-    const found = await records.read(id, batchKey);
-    if (found.record === undefined) return undefined;
-    const { state, parentId } = found.record;
+    const storedJob = await records.read(id, batchKey);
+    if (storedJob.record === undefined) return undefined;
+    const { state, parentId } = storedJob.record;
     if (!isFinal(state)) await cancelJob(records, groups, id);
-    else if (mayStillRun(found.record)) await dropIfStillTimer(records, id, found);
+    else if (mayStillRun(storedJob.record)) await dropIfStillTimer(records, id, storedJob);
     if (parentId !== undefined) parent ??= (await records.read(parentId)).record;
-    const edit: Edit = (record) =>
+    const eraseIfFinal: Edit = (record) =>
       record && isFinal(record.state)
         ? { record: withoutHandlerData(record, parent, records.now()) }
         : undefined;
-    return (await records.change(id, edit, undefined, batchKey)).record;
+    return (await records.change(id, eraseIfFinal, undefined, batchKey)).record;
   }
 
   // Erase the parent first, so that it cannot be retried once a part has lost its result.
@@ -42,6 +43,7 @@ export async function eraseJob(records: Records, groups: Groups, id: string): Pr
   return ![job, ...parts].some(mayStillRun);
 }
 
+/** A cancelled job's handler may be running until its message is gone, which `isDropped` shows. */
 function mayStillRun(record: JobRecord | undefined): boolean {
   if (record === undefined) return false;
   return record.state === "cancelled" ? !record.isDropped : !isFinal(record.state);
@@ -56,24 +58,26 @@ function withoutHandlerData(
   const {
     result: _result,
     progress: _progress,
-    lastProgress: _last,
+    lastProgress: _lastProgress,
     error: _error,
     cause: _cause,
-    ...kept
+    ...erasedRecord
   } = record;
-  if (mayStillRun(record)) return kept;
-  // The store removes the parts of a done job together with that job, although their records name
-  // a later expiry. Writing that expiry back would keep them longer.
-  if (parent?.state === "done") kept.expiresAtMs = Math.min(kept.expiresAtMs, parent.expiresAtMs);
-  if (kept.state === "cancelled") return kept;
-  if (kept.state === "done" && kept.parentId === undefined) return kept;
+  if (mayStillRun(record)) return erasedRecord;
+  // The parts of a done job expire with that job, although their own `expiresAtMs` is later. This
+  // write would reset a part's expiry to `expiresAtMs`, so lower it to the parent's.
+  if (parent?.state === "done") {
+    erasedRecord.expiresAtMs = Math.min(erasedRecord.expiresAtMs, parent.expiresAtMs);
+  }
+  if (erasedRecord.state === "cancelled") return erasedRecord;
+  if (erasedRecord.state === "done" && erasedRecord.parentId === undefined) return erasedRecord;
   // A failed job could be retried, and a parent would trust a done part that has no result. So
   // both become cancelled, and only a message created from now on can use the id again.
   return {
-    ...kept,
+    ...erasedRecord,
     state: "cancelled",
     isDropped: true,
-    droppedCreatedAt: kept.updatedAtMs,
+    droppedCreatedAt: erasedRecord.updatedAtMs,
     cancelledAtMs: nowMs,
   };
 }

@@ -28,25 +28,25 @@ import type { Edit, Found, Records, Write } from "./records.ts";
 import type { JobState, JobStatus } from "./types.ts";
 
 /** The id of a part is a UUID whose last hexadecimal digits are its index. */
-const INDEX_DIGITS = 6;
+const PART_INDEX_DIGITS = 6;
 /** Maximum number of records whose expiry is changed per store call. */
 const EXPIRY_BATCH_SIZE = 500;
-/** How long `isMissingParts` waits for another publish to store more parts, and how it polls. */
+/** `isMissingParts` gives up when no further part has appeared for this long. */
 const PARTS_GRACE_MS = 3_000;
 const PARTS_POLL_MS = 100;
 
-/** The default of `deadlineMs`. */
+/** The default of the publish option `deadlineMs`: how long a parent waits for its parts. */
 export const DEFAULT_DEADLINE_MS: number = 7 * 86_400_000;
 
 export function newGroup(total: number): Omit<Group, "notBeforeMs"> {
   const bits = toBase64Text(new Uint8Array(Math.ceil(total / 8)));
-  return { seed: uuid().slice(0, -INDEX_DIGITS), total, ended: 0, failed: 0, bits };
+  return { seed: uuid().slice(0, -PART_INDEX_DIGITS), total, ended: 0, failed: 0, bits };
 }
 
 export function partIdsOf({ seed, total }: Pick<Group, "seed" | "total">): string[] {
   return Array.from(
     { length: total },
-    (_, index) => seed + index.toString(16).padStart(INDEX_DIGITS, "0"),
+    (_, index) => seed + index.toString(16).padStart(PART_INDEX_DIGITS, "0"),
   );
 }
 
@@ -84,10 +84,9 @@ export async function isMissingParts(
   }
 }
 
-/** The id of a part, and its new state. */
 type PartChange = readonly [id: string, state: JobState];
 
-/** The changes of one job's parts that are not stored yet. */
+/** The changes of one parent's parts that share a write. `stored` settles when that write does. */
 interface ChangeBatch {
   readonly changes: PartChange[];
   readonly stored: Promise<void>;
@@ -128,36 +127,37 @@ export class Groups {
     // A store may choose a tenant's database by the async context, and a batch is written in the
     // context of its first part. So batch by seed: two tenants can use the same parent id, but
     // never the same seed.
-    const seed = id.slice(0, -INDEX_DIGITS);
-    const writes = this.#writeQueuesBySeed.get(seed) ?? { tail: Promise.resolve() };
-    this.#writeQueuesBySeed.set(seed, writes);
-    if (writes.nextBatch === undefined) {
+    const seed = id.slice(0, -PART_INDEX_DIGITS);
+    const queue = this.#writeQueuesBySeed.get(seed) ?? { tail: Promise.resolve() };
+    this.#writeQueuesBySeed.set(seed, queue);
+    if (queue.nextBatch === undefined) {
       const changes: PartChange[] = [];
-      const stored = writes.tail.then(async () => {
-        writes.nextBatch = undefined;
-        writes.cachedParent = await this.#storeChanges(parentId, changes, writes.cachedParent);
+      const stored = queue.tail.then(async () => {
+        queue.nextBatch = undefined;
+        queue.cachedParent = await this.#storeChanges(parentId, changes, queue.cachedParent);
       });
-      writes.nextBatch = { changes, stored };
-      writes.tail = stored.catch(() => {}).then(() =>
-        writes.nextBatch ?? this.#writeQueuesBySeed.delete(seed)
+      queue.nextBatch = { changes, stored };
+      // Forget the queue after this write, unless another batch is waiting by then.
+      queue.tail = stored.catch(() => {}).then(() =>
+        queue.nextBatch ?? this.#writeQueuesBySeed.delete(seed)
       );
     }
-    writes.nextBatch.changes.push([id, state]);
-    return writes.nextBatch.stored;
+    queue.nextBatch.changes.push([id, state]);
+    return queue.nextBatch.stored;
   }
 
   /**
    * Sets the missing bits of parts that have ended, so that the parent `id` does not wait for them.
-   * Such a part is left behind by a retry that is interrupted after it has cleared the bit.
+   * An operator's retry leaves such a part if it stops between clearing the bit and restarting it.
    */
   async recount(id: string): Promise<void> {
     const { group } = (await this.#records.read(id)).record ?? {};
     if (group === undefined) return;
-    const ended = (await this.#readUnmarkedParts(group)).filter(({ record }) =>
+    const endedParts = (await this.#readPartsWithoutBit(group)).filter(({ record }) =>
       isFinal(record?.state)
     );
-    if (ended.length > 0) {
-      await this.#storeChanges(id, ended.map(({ id, record }) => [id, record!.state]));
+    if (endedParts.length > 0) {
+      await this.#storeChanges(id, endedParts.map(({ id, record }) => [id, record!.state]));
     }
   }
 
@@ -165,13 +165,13 @@ export class Groups {
   async #storeChanges(
     parentId: string,
     changes: readonly PartChange[],
-    cached?: Found,
+    cachedParent?: Found,
   ): Promise<Found> {
     const edit: Edit = (parent) => parent && this.#buildParentWrite(parent, changes);
-    const found = await this.#records.change(parentId, edit, cached);
-    // `change` returns `cached` itself if the edit found nothing to write. No swap has checked its
-    // version then, and it may be stale, so try again with a fresh read.
-    return found === cached ? await this.#records.change(parentId, edit) : found;
+    const newParent = await this.#records.change(parentId, edit, cachedParent);
+    // `change` returns `cachedParent` itself if the edit found nothing to write. The store has not
+    // checked its version then, and it may be stale, so try again with a fresh read.
+    return newParent === cachedParent ? await this.#records.change(parentId, edit) : newParent;
   }
 
   /**
@@ -182,16 +182,17 @@ export class Groups {
     parent: JobRecord,
     changes: readonly PartChange[],
   ): Promise<Write | undefined> {
-    const { group: before, state } = parent;
-    if (before === undefined || state === "cancelled") return undefined;
+    const { group: oldGroup, state } = parent;
+    if (oldGroup === undefined || state === "cancelled") return undefined;
     // A part of an earlier job with the same id has another seed.
-    const group = withChanges(before, changes.filter(([id]) => id.startsWith(before.seed)));
-    if (group.bits === before.bits && group.failed === before.failed) return undefined;
+    const group = applyChanges(oldGroup, changes.filter(([id]) => id.startsWith(oldGroup.seed)));
+    if (group.bits === oldGroup.bits && group.failed === oldGroup.failed) return undefined;
     const nowMs = this.#records.now();
-    // The timer counts as released once all parts had ended or the parent has started. If a part
-    // runs again after that, `deadlineAtMs` makes workers hold the parent back. It is not set
-    // earlier, because it would also stop a parent whose timer an operator sends ahead of time.
-    const wasReleased = before.ended === before.total || state !== "waiting" || parent.attempt > 0;
+    // The parent's timer counts as released if all parts had ended or the parent has started. If a
+    // part runs again after that, `deadlineAtMs` tells workers to delay the parent. The field is
+    // not set earlier, because it would also delay a parent that an operator sends ahead of time.
+    const wasReleased = oldGroup.ended === oldGroup.total || state !== "waiting" ||
+      parent.attempt > 0;
     const mustWaitAgain = wasReleased && changes.some(([, state]) => !isFinal(state));
     const record = {
       ...parent,
@@ -200,8 +201,8 @@ export class Groups {
         : group,
       updatedAtMs: isFinal(state) ? parent.updatedAtMs : nowMs,
     };
-    const isDue = group.ended === group.total && state === "waiting";
-    return { record, timers: isDue ? await this.#timerBroughtForward(parent) : [] };
+    const isReadyToRun = group.ended === group.total && state === "waiting";
+    return { record, timers: isReadyToRun ? await this.#buildEarlierTimer(parent) : [] };
   }
 
   /**
@@ -213,13 +214,12 @@ export class Groups {
     if (group === undefined || group.ended === group.total) return false;
     const awaitsRedrivenPart = this.#records.now() < (group.deadlineAtMs ?? -Infinity);
     if (!awaitsRedrivenPart && !await this.#isSupersededByTimer(timerId!, body)) return false;
-    // The bits may be stale, since a 0.7.0 worker does not set bits in a failed parent. So check
-    // the parts' own records.
-    return (await this.#readUnmarkedParts(group)).some(({ record }) => !isFinal(record?.state));
+    // The bits may be stale, because a worker of release 0.7.0 does not set bits in a failed
+    // parent. So check the parts' own records.
+    return (await this.#readPartsWithoutBit(group)).some(({ record }) => !isFinal(record?.state));
   }
 
-  /** Reads the records of the parts whose bit is not set. */
-  #readUnmarkedParts(group: Group): Promise<(Found & { id: string })[]> {
+  #readPartsWithoutBit(group: Group): Promise<(Found & { id: string })[]> {
     const endedBits = fromBase64(group.bits)!;
     return this.#readRecords(partIdsOf(group).filter((_, index) => !hasBit(endedBits, index)));
   }
@@ -229,8 +229,8 @@ export class Groups {
    * happens when a dead letter is redriven after its job was restarted.
    */
   async #isSupersededByTimer(timerId: string, body: Uint8Array): Promise<boolean> {
-    const stored = await this.#records.readTimer(timerId);
-    const timer = stored && decodeTimer(stored.data);
+    const entry = await this.#records.readTimer(timerId);
+    const timer = entry && decodeTimer(entry.data);
     if (timer === undefined || timer.dueAtMs <= this.#records.now()) return false;
     // Compare the bodies, because the timer's own message can arrive early too: an operator may
     // have sent it, and not yet removed the timer.
@@ -243,16 +243,16 @@ export class Groups {
    * Returns the parent's timer, due as soon as the parent's own delay allows. The list is empty if
    * the timer is gone, or is due by then anyway.
    */
-  async #timerBroughtForward({ timerId, group }: JobRecord): Promise<StoredTimer[]> {
-    const stored = await this.#records.readTimer(timerId!);
-    const timer = stored && decodeTimer(stored.data);
+  async #buildEarlierTimer({ timerId, group }: JobRecord): Promise<StoredTimer[]> {
+    const entry = await this.#records.readTimer(timerId!);
+    const timer = entry && decodeTimer(entry.data);
     const dueAtMs = Math.max(this.#records.now(), group!.notBeforeMs);
     if (timer === undefined || timer.dueAtMs <= dueAtMs) return [];
-    // Monitoring counts a message's age from this field of `meta`. Update it, so that the wait for
-    // the parts does not look like a backlog.
+    // Monitoring counts a message's age from the due time in its `meta`. Update that time, so that
+    // the wait for the parts does not look like a backlog.
     const message = { ...timer.message, body: withMeta(timer.message.body, DUE_MEMBER, dueAtMs) };
     const version = this.#records.link.writer.nextId();
-    return [{ ...stored!, version, dueAtMs, data: encodeTimer({ ...timer, dueAtMs, message }) }];
+    return [{ ...entry!, version, dueAtMs, data: encodeTimer({ ...timer, dueAtMs, message }) }];
   }
 
   /** Reads the parts' statuses. A part whose publisher died before storing it is `waiting`. */
@@ -268,11 +268,11 @@ export class Groups {
    */
   async expireParts({ group, expiresAtMs }: JobRecord): Promise<void> {
     const records = this.#records;
-    const timers = (await this.#readParts(group))
+    const recordRefs = (await this.#readParts(group))
       .filter(({ record }) => record?.state === "done" || record?.state === "failed")
       .map(({ id, version }) => records.refOf(id, version!));
-    while (timers.length > 0) {
-      const batch = timers.splice(0, EXPIRY_BATCH_SIZE);
+    while (recordRefs.length > 0) {
+      const batch = recordRefs.splice(0, EXPIRY_BATCH_SIZE);
       await records.call(
         "store jobs",
         (store, signal) => store.postpone(batch, expiresAtMs, signal),
@@ -292,7 +292,7 @@ export class Groups {
 }
 
 /** Returns a group with the bits and counts of its parts' new states. */
-function withChanges(group: Group, changes: readonly PartChange[]): Group {
+function applyChanges(group: Group, changes: readonly PartChange[]): Group {
   const endedBits = fromBase64(group.bits)!;
   const storedFailedBits = fromBase64(group.failedBits ?? "")!;
   const failedBits = storedFailedBits.length > 0
@@ -300,14 +300,14 @@ function withChanges(group: Group, changes: readonly PartChange[]): Group {
     : new Uint8Array(endedBits.length);
   let { ended, failed = 0 } = group;
   for (const [id, state] of changes) {
-    const index = parseInt(id.slice(-INDEX_DIGITS), 16);
+    const index = parseInt(id.slice(-PART_INDEX_DIGITS), 16);
     ended += setBit(endedBits, index, isFinal(state));
     failed += setBit(failedBits, index, state === "failed");
   }
-  const counted = { ...group, ended, bits: toBase64Text(endedBits) };
-  // A group stored by 0.7.0 has no failure count, and a count started now could be too low.
-  if (group.failed === undefined) return counted;
-  return { ...counted, failed, failedBits: failed > 0 ? toBase64Text(failedBits) : undefined };
+  const nextGroup = { ...group, ended, bits: toBase64Text(endedBits) };
+  // Release 0.7.0 stored no failure count, and a count started now could be too low.
+  if (group.failed === undefined) return nextGroup;
+  return { ...nextGroup, failed, failedBits: failed > 0 ? toBase64Text(failedBits) : undefined };
 }
 
 function hasBit(bits: Uint8Array, index: number): boolean {

@@ -6,6 +6,8 @@
  * So every write is a compare-and-swap, and `#nextRecord` decides whether the change still applies.
  * The writes of one run are serialized. If a read or write shows a cancel, the run is aborted.
  *
+ * `runOf(ctx)` is the worker's own state for the same run. Its `reason` is set once the run aborts.
+ *
  * @module
  */
 
@@ -19,9 +21,9 @@ import { expiryOf, failureOf, type JobRecord, type Retention } from "./record.ts
 import type { Edit, Found, Records } from "./records.ts";
 import { belongsToOtherStart } from "./starts.ts";
 
-/** A run first stores `running` after this long, then renews the record every `HEARTBEAT_MS`. */
-const RUNNING_AFTER_MS = 200;
-const HEARTBEAT_MS = 30_000;
+/** A _heartbeat_ stores the state `running`. A job that finishes before the first one skips it. */
+const FIRST_HEARTBEAT_MS = 200;
+const HEARTBEAT_INTERVAL_MS = 30_000;
 
 /** The fields of a record that a run sets. */
 export interface Change extends Pick<JobRecord, "state" | "result"> {
@@ -29,35 +31,34 @@ export interface Change extends Pick<JobRecord, "state" | "result"> {
   readonly failure?: { readonly error: unknown };
 }
 
-/** One run of a job. */
 export class JobRun {
   /** The record and its version, as this run last read or wrote them. */
   found: Found;
   /** True once a write of this run has completed, even if it had nothing to change. */
   hasWritten = false;
-  /** True once the handler was called. */
   hasStarted = false;
   /** True once the handler has reported new progress after its signal aborted. */
   hasLateProgress = false;
-  /** Set when the handler has returned. */
+  /** Set when the handler has returned. It is `{}` if there is no result to store. */
   returned: Pick<JobRecord, "result"> | undefined;
   readonly #records: Records;
   readonly #ctx: MessageContext;
   readonly #retention: Retention;
   readonly #wasFailedAtStart: boolean;
+  /** The handler's latest progress. `text` is its JSON, which is compared to detect a change. */
   #progress: { readonly value: unknown; readonly text: string; isStored: boolean } | undefined;
   /** Resolves when all queued writes have finished, and never rejects. Undefined while idle. */
   #writeQueueTail: Promise<unknown> | undefined;
-  #hasStoppedFollowing = false;
+  #hasStoppedPolling = false;
   #messageVersion: string | undefined;
 
-  constructor(records: Records, ctx: MessageContext, found: Found, retention: Retention) {
+  constructor(records: Records, ctx: MessageContext, storedJob: Found, retention: Retention) {
     this.#records = records;
     this.#ctx = ctx;
     this.#retention = retention;
-    this.found = found;
-    this.#wasFailedAtStart = found.record?.state === "failed";
-    this.#observe(found);
+    this.found = storedJob;
+    this.#wasFailedAtStart = storedJob.record?.state === "failed";
+    this.#rememberAndAbortIfCancelled(storedJob);
   }
 
   get isCancelled(): boolean {
@@ -78,10 +79,9 @@ export class JobRun {
 
   /** The stored progress from which the handler may resume, if any. */
   get lastProgress(): unknown {
-    return this.#resumableProgressIn(this.found.record);
+    return this.#findResumableProgress(this.found.record);
   }
 
-  /** The message's `created_at`. */
   get createdAtMs(): number | undefined {
     return projectionOf(this.#ctx.delivery.body)?.createdAtMs ?? undefined;
   }
@@ -94,11 +94,11 @@ export class JobRun {
    * Returns the record's latest progress, unless the job is done or the progress came from another
    * message with this id. Ids coincide when an event reaches two queues, or when an id is reused.
    */
-  #resumableProgressIn(record: JobRecord | undefined): unknown {
-    const latest = record?.progress === undefined ? record?.lastProgress : record.progress;
-    if (latest === undefined || record!.state === "done") return undefined;
+  #findResumableProgress(record: JobRecord | undefined): unknown {
+    const progress = record?.progress === undefined ? record?.lastProgress : record.progress;
+    if (progress === undefined || record!.state === "done") return undefined;
     const { queue, progressCreatedAt: createdAtMs = this.createdAtMs } = record!;
-    return queue === this.#ctx.queue && createdAtMs === this.createdAtMs ? latest : undefined;
+    return queue === this.#ctx.queue && createdAtMs === this.createdAtMs ? progress : undefined;
   }
 
   get hasNewProgress(): boolean {
@@ -112,19 +112,19 @@ export class JobRun {
 
   /** Buffers a progress value until the next write. */
   progress(value: unknown): void {
-    const text = JSON.stringify(value);
+    const json = JSON.stringify(value);
     // A stuck loop may keep reporting the same value, so only a new value counts as activity.
-    if (text !== this.#progress?.text) {
-      const run = runOf(this.#ctx);
-      run.progressed?.();
-      this.hasLateProgress = run.reason !== undefined;
+    if (json !== this.#progress?.text) {
+      const workerRun = runOf(this.#ctx);
+      workerRun.progressed?.();
+      this.hasLateProgress = workerRun.reason !== undefined;
     }
-    this.#progress = { value, text, isStored: false };
+    this.#progress = { value, text: json, isStored: false };
   }
 
   /**
    * Starts storing the state and progress periodically, and checking for a cancel. It also checks
-   * when this process writes the record through the same companion. Returns a function that stops
+   * whenever this process writes the record through the same store. Returns a function that stops
    * both the polling and the listening.
    */
   follow(): () => void {
@@ -134,7 +134,7 @@ export class JobRun {
     });
     void this.#poll();
     return () => {
-      this.#hasStoppedFollowing = true;
+      this.#hasStoppedPolling = true;
       stopListening();
     };
   }
@@ -142,18 +142,19 @@ export class JobRun {
   async #poll(): Promise<void> {
     const records = this.#records;
     const { clock, link: { host: { closing } } } = records;
-    let heartbeatAtMs = clock.elapsed() + RUNNING_AFTER_MS;
+    let heartbeatAtMs = clock.elapsed() + FIRST_HEARTBEAT_MS;
     const shouldContinue = (): boolean =>
-      !this.#hasStoppedFollowing && !runOf(this.#ctx).reason && !closing.aborted;
+      !this.#hasStoppedPolling && !runOf(this.#ctx).reason && !closing.aborted;
     for (let poll = await records.nextPoll(); shouldContinue(); poll = await records.nextPoll()) {
       // The loop never awaits the store, which may be slow or down. A later poll tries again.
       if (this.#writeQueueTail !== undefined) continue;
       if (clock.elapsed() >= heartbeatAtMs || this.hasNewProgress) {
         this.write({ state: "running" }).then(
-          () => heartbeatAtMs = clock.elapsed() + HEARTBEAT_MS,
+          () => heartbeatAtMs = clock.elapsed() + HEARTBEAT_INTERVAL_MS,
           () => {},
         );
       } else if (poll % 2 === 0 && this.hasWritten && this.found.record?.state !== "done") {
+        // Check for a cancel on even polls only, so that the reads of all runs share a batch.
         void this.look();
       }
     }
@@ -161,35 +162,37 @@ export class JobRun {
 
   /** Reads the record, to notice a cancel. It never rejects. */
   async look(): Promise<void> {
-    const before = this.found;
-    const found = await this.#records.read(this.#ctx.messageId).catch(() => before);
+    const jobBeforeRead = this.found;
+    const fetchedJob = await this.#records.read(this.#ctx.messageId).catch(() => jobBeforeRead);
     // The id may be restarted as soon as this job is done. Keep the old record then, because this
     // run still needs it to expire the job's parts.
-    if (this.found.record?.state === "done" && belongsToOtherStart(found.record, this)) return;
+    if (this.found.record?.state === "done" && belongsToOtherStart(fetchedJob.record, this)) return;
     // If `this.found` changed during the read, the result may be stale. Then accept only a cancel.
-    if (this.found === before || found.record?.state === "cancelled") this.#observe(found);
-  }
-
-  /** Remembers the record, and aborts the run if the job was cancelled. */
-  #observe(found: Found): void {
-    this.found = found;
-    if (!this.isCancelled) return;
-    const text = `Cannot go on with job '${this.#ctx.messageId}': it was cancelled`;
-    // The handler may run on for a long time, and the job must not look as if it never started.
-    if (this.hasStarted && !runOf(this.#ctx).reason) {
-      void this.#storeAttemptOfCancelledJob(found).catch(() => {});
+    if (this.found === jobBeforeRead || fetchedJob.record?.state === "cancelled") {
+      this.#rememberAndAbortIfCancelled(fetchedJob);
     }
-    runOf(this.#ctx).cancel(new BabelQueueError("job_cancelled", text));
   }
 
-  #storeAttemptOfCancelledJob(found: Found): Promise<unknown> {
+  #rememberAndAbortIfCancelled(storedJob: Found): void {
+    this.found = storedJob;
+    if (!this.isCancelled) return;
+    const message = `Cannot go on with job '${this.#ctx.messageId}': it was cancelled`;
+    // The handler may ignore the abort for a long time. Store its attempt number now, so that the
+    // job does not look as if it never started.
+    if (this.hasStarted && !runOf(this.#ctx).reason) {
+      void this.#storeAttemptOfCancelledJob(storedJob).catch(() => {});
+    }
+    runOf(this.#ctx).cancel(new BabelQueueError("job_cancelled", message));
+  }
+
+  #storeAttemptOfCancelledJob(storedJob: Found): Promise<unknown> {
     const { messageId, attempt } = this.#ctx;
     const edit: Edit = (record) =>
       record?.state === "cancelled" && record.attempt < attempt &&
         !belongsToOtherStart(record, this)
         ? { record: { ...record, attempt } }
         : undefined;
-    return this.#records.change(messageId, edit, found);
+    return this.#records.change(messageId, edit, storedJob);
   }
 
   /** Queues a change of the record. It is skipped if `#nextRecord` finds it no longer applies. */
@@ -202,17 +205,17 @@ export class JobRun {
   }
 
   #enqueueWrite(write: () => Promise<Found>): Promise<void> {
-    const written = (this.#writeQueueTail ?? Promise.resolve()).then(async () => {
+    const writing = (this.#writeQueueTail ?? Promise.resolve()).then(async () => {
       const progress = this.#progress;
-      const found = await write();
+      const storedJob = await write();
       if (progress) progress.isStored = true;
       this.hasWritten = true;
-      this.#observe(found);
+      this.#rememberAndAbortIfCancelled(storedJob);
     });
     const clearIfLast = (): void =>
       void (this.#writeQueueTail === tail && (this.#writeQueueTail = undefined));
-    const tail: Promise<void> = this.#writeQueueTail = written.then(clearIfLast, clearIfLast);
-    return written;
+    const tail: Promise<void> = this.#writeQueueTail = writing.then(clearIfLast, clearIfLast);
+    return writing;
   }
 
   /**
@@ -226,9 +229,10 @@ export class JobRun {
         state: isRequeued ? "waiting" : "running",
       });
       const id = this.#ctx.messageId;
-      const written = record &&
+      // The final `true` allows the write even if the store has reached its size limit.
+      const storedJob = record &&
         await this.#records.replace(id, this.found, { record }, undefined, true);
-      return written ?? this.found;
+      return storedJob ?? this.found;
     });
   }
 
@@ -239,11 +243,12 @@ export class JobRun {
   ): JobRecord | undefined {
     if (belongsToOtherStart(record, this)) return undefined;
     const { attempt, queue, urn } = this.#ctx;
-    const { error: _error, cause: _cause, progress: storedProgress, ...kept } = record ??
+    const { error: _error, cause: _cause, progress: storedProgress, ...keptFields } = record ??
       {} as Partial<JobRecord>;
-    const { state } = kept;
-    // A duplicate that idempotency skipped may have stored `done` first, without a result. Add it.
-    if (state === "done" && kept.result === undefined && change.result !== undefined) {
+    const { state } = keptFields;
+    // A duplicate of the message may have been skipped as already processed, and stored `done`
+    // first, without a result. Add this run's result.
+    if (state === "done" && keptFields.result === undefined && change.result !== undefined) {
       return { ...record!, result: change.result };
     }
     // A success overrides `failed`: a duplicate may have failed or been dropped during this run.
@@ -252,33 +257,34 @@ export class JobRun {
     if (state === "done" || state === "cancelled" || (state === "failed" && !mayLeaveFailed)) {
       return undefined;
     }
-    // The write after a timeout is not awaited, so the next attempt may have overtaken it.
+    // The write after a timeout is not awaited, so a later attempt may have written first.
     if (
-      change.state === "retrying" && !this.#isRevivingFailedJob && attempt < (kept.attempt ?? 0)
+      change.state === "retrying" && !this.#isRevivingFailedJob &&
+      attempt < (keptFields.attempt ?? 0)
     ) {
       return undefined;
     }
     // `progress` shows only the current attempt. Older progress moves to `lastProgress`, so that a
     // handler can still resume from it.
-    const resumable = this.#resumableProgressIn(record);
-    const progressOfThisAttempt = attempt === kept.attempt && resumable === storedProgress
+    const resumePoint = this.#findResumableProgress(record);
+    const progressOfThisAttempt = attempt === keptFields.attempt && resumePoint === storedProgress
       ? storedProgress
       : undefined;
     const progress = this.#progress ? this.#progress.value : progressOfThisAttempt;
     const isLastProgressObsolete = progress !== undefined || change.state === "done";
     const updatedAtMs = this.#records.now();
-    const changed = {
+    const changedRecord = {
       urn,
-      ...kept,
+      ...keptFields,
       ...change,
       ...(failure && failureOf(failure.error, updatedAtMs, this.#records.link.host)),
       attempt,
       queue,
       progress,
-      lastProgress: isLastProgressObsolete ? undefined : resumable,
-      progressCreatedAt: this.#progress ? this.createdAtMs : kept.progressCreatedAt,
+      lastProgress: isLastProgressObsolete ? undefined : resumePoint,
+      progressCreatedAt: this.#progress ? this.createdAtMs : keptFields.progressCreatedAt,
       updatedAtMs,
     };
-    return { ...changed, expiresAtMs: expiryOf(changed, this.#retention) };
+    return { ...changedRecord, expiresAtMs: expiryOf(changedRecord, this.#retention) };
   }
 }

@@ -9,11 +9,12 @@
  * - `inside` wraps the handler itself, and captures its result.
  * - `failed` is the `onFinalFailure` hook.
  *
- * Idempotency writes a _mark_ when a message is handled, and skips marked messages. No later
- * attempt could produce the result again, so the result is stored before the mark, unless the
+ * The idempotency plugin writes a _mark_ when a message is handled, and skips marked messages. No
+ * later attempt could produce the result again, so the result is stored before the mark, unless the
  * handler has already committed the mark with `withTransaction`.
  *
- * A _parent_ is a job that waits for other jobs, its _parts_; see `groups.ts`.
+ * A _parent_ is a job that waits for other jobs, its _parts_; see `groups.ts`. `runOf(ctx)` is the
+ * worker's own state for an attempt. Its `reason` is set once the attempt is aborted.
  *
  * @module
  */
@@ -44,18 +45,16 @@ import type { JobContext, JobHandler } from "./types.ts";
 /** How long a parent waits in its worker for redriven parts before it returns to the broker. */
 const PARENT_WAIT_MS = 60_000;
 
-/** Runs the jobs of one client. */
 export class JobWorker {
   readonly #records: Records;
   readonly #groups: Groups;
   readonly #retention: Retention;
   /** Keyed by `runOf(ctx)`, which stays the same object when a plugin copies the context. */
-  readonly #runs: WeakMap<object, JobRun> = new WeakMap();
-  /** The `onFinalFailure` hook may run again, and by then the id may belong to a new job. */
+  readonly #jobRuns: WeakMap<object, JobRun> = new WeakMap();
+  /** `onFinalFailure` may run twice for a delivery, and by then the id may belong to a new job. */
   readonly #deliveriesWithStoredFailure: WeakSet<object> = new WeakSet();
   #hasLastReadFailed = false;
-  /** The contexts whose final write has failed and is being retried. */
-  readonly #awaitingFinalWrite: Set<object> = new Set();
+  readonly #retryingContexts: Set<object> = new Set();
   /** The URNs that have already caused a warning about a result that is not JSON. */
   readonly #warnedUrns: Map<string, true> = new BoundedMap(1_000);
 
@@ -64,19 +63,20 @@ export class JobWorker {
     this.#groups = groups;
     this.#retention = retention;
     records.runsJobs = true;
+    // Remove expired records as part of the worker's loop that polls for due timers.
     records.link.releaser.onRound ??= () => records.sweep();
   }
 
   /**
    * Runs one delivery of a job. Returning acknowledges the message, even if `next` was not called.
    *
-   * @param leaveSlot Frees the worker's concurrency slot once only writes remain.
+   * @param freeSlot Frees the worker's concurrency slot once only writes remain.
    */
   async around(
     ctx: MessageContext,
     next: () => Promise<void>,
     maxAttempts: number,
-    leaveSlot: () => void,
+    freeSlot: () => void,
   ): Promise<void> {
     if (!hasUsableId(ctx)) return await next();
     const run = await awaitStore(ctx, this.#beginRun(ctx));
@@ -85,18 +85,19 @@ export class JobWorker {
     if (record?.state === "failed" || record?.group) {
       await this.#reviveOrAwaitParts(ctx, run, record);
     }
-    // While other results cannot be stored, a handler starts only once its own record is written.
-    if (this.#awaitingFinalWrite.size > 0) await awaitStore(ctx, run.write({ state: "running" }));
-    // Idempotency calls `beforeMark` before writing its mark. If no user code runs after the mark
-    // (`isLast`), the job is done. Otherwise only the result is stored. If that fails, the mark
-    // waits for `postponedMark`, which resolves to true to write it and to false to skip it.
+    // While the store fails to take other jobs' results, prove that it accepts a write before
+    // starting another handler.
+    if (this.#retryingContexts.size > 0) await awaitStore(ctx, run.write({ state: "running" }));
+    // The idempotency plugin calls `beforeMark` before writing its mark. If no user code runs after
+    // the mark, the job is done. Otherwise only the result is stored. If that write fails, the mark
+    // waits for `postponedMark`, which resolves to true to write the mark and to false to skip it.
     let postponedMark: PromiseWithResolvers<boolean> | undefined;
-    runOf(ctx).beforeMark = async (isLast) => {
-      if (isLast) {
-        leaveSlot();
+    runOf(ctx).beforeMark = async (isMarkLastStep) => {
+      if (isMarkLastStep) {
+        freeSlot();
         await this.#writeWithRetries(ctx, () => run.write({ ...run.returned, state: "done" }));
       } else if (run.returned?.result === undefined) {
-        // With no result to write, it takes a read to see a cancel. Skip it if the store is down.
+        // With no result to write, only a read can reveal a cancel. Skip it if the store is down.
         if (!this.#records.link.calls.isDown) await ctx.untimed(run.look());
       } else if (!await tryStoreResult(ctx, run)) postponedMark ??= Promise.withResolvers();
       // Throwing prevents the mark, so that the id of a cancelled job can be used again.
@@ -105,7 +106,7 @@ export class JobWorker {
     };
     try {
       if (!run.isCancelled) await this.#runAttempt(ctx, run, next, maxAttempts);
-      leaveSlot();
+      freeSlot();
       await this.#writeWithRetries(
         ctx,
         () => this.#finishJob(ctx, run, { ...run.returned, state: "done" }),
@@ -117,7 +118,7 @@ export class JobWorker {
   }
 
   /**
-   * Sets a redriven job back to `running`, and holds a parent back while its parts run again.
+   * Sets a redriven job back to `running`, and delays a parent while its parts run again.
    *
    * @throws {ClaimedError} if the parent must wait. The worker then tries the delivery again later.
    */
@@ -135,49 +136,49 @@ export class JobWorker {
       }
       await awaitStore(ctx, run.write({ state: "running" }));
     }
-    const current = run.found.record!;
-    if (isFinal(current.state)) return;
-    if (!await awaitStore(ctx, this.#groups.awaitsParts(current, ctx.delivery.body))) return;
-    if (current.state === "running") await awaitStore(ctx, run.write({ state: "waiting" }));
-    const why = `Cannot start job '${ctx.messageId}' yet: one of its parts runs again`;
-    // The worker normally keeps the delivery for twice `leaseMs`, so pass half of the wait.
-    throw new ClaimedError(REDRIVE_WAIT_MS, why, { leaseMs: PARENT_WAIT_MS / 2, leftMs: 0 });
+    const currentRecord = run.found.record!;
+    if (isFinal(currentRecord.state)) return;
+    if (!await awaitStore(ctx, this.#groups.awaitsParts(currentRecord, ctx.delivery.body))) return;
+    if (currentRecord.state === "running") await awaitStore(ctx, run.write({ state: "waiting" }));
+    const message = `Cannot start job '${ctx.messageId}' yet: one of its parts runs again`;
+    // The worker normally keeps the delivery for twice `leaseMs`, so pass half of the wait. There
+    // is no real lease here, so `leftMs`, its remaining time, is 0.
+    throw new ClaimedError(REDRIVE_WAIT_MS, message, { leaseMs: PARENT_WAIT_MS / 2, leftMs: 0 });
   }
 
-  /** Runs the write that follows the handler. The worker retries it rather than rerun the job. */
+  /** Runs the write that follows the handler. On failure the worker retries only the write. */
   #writeWithRetries(ctx: MessageContext, write: () => Promise<void>): Promise<void> {
     const onWriteError = (error: unknown): never => {
-      this.#awaitingFinalWrite.add(ctx);
+      this.#retryingContexts.add(ctx);
       throwStoreOutage(error);
     };
     return ctx.lastWrite(() => write().catch(onWriteError)).finally(() =>
-      this.#awaitingFinalWrite.delete(ctx)
+      this.#retryingContexts.delete(ctx)
     );
   }
 
-  /** Reads the job's record, and creates the run. */
   async #beginRun(ctx: MessageContext): Promise<JobRun> {
     const { calls } = this.#records.link;
     // Fail fast, or an unresponsive store would keep each job in its slot until the call times out.
     // The worker's polling for due timers notices when the store is back.
     if (this.#hasLastReadFailed && calls.isDown) throw calls.error;
-    let found = await this.#records.read(ctx.messageId).catch((error) => {
+    let job = await this.#records.read(ctx.messageId).catch((error) => {
       this.#hasLastReadFailed = true;
       throw error;
     });
     this.#hasLastReadFailed = false;
-    if (found.record?.state === "cancelled") found = await this.#restartIfNewMessage(ctx, found);
-    const run = new JobRun(this.#records, ctx, found, this.#retention);
-    this.#runs.set(runOf(ctx), run);
+    if (job.record?.state === "cancelled") job = await this.#restartIfNewMessage(ctx, job);
+    const run = new JobRun(this.#records, ctx, job, this.#retention);
+    this.#jobRuns.set(runOf(ctx), run);
     return run;
   }
 
   /** Replaces a cancelled record with a `waiting` one if this message is a new job with that id. */
-  #restartIfNewMessage(ctx: MessageContext, found: Found): Promise<Found> {
+  #restartIfNewMessage(ctx: MessageContext, job: Found): Promise<Found> {
     const { messageId, queue, urn, delivery: { body } } = ctx;
     return this.#records.change(messageId, (record) => {
       if (!isNewJobAfterCancel(record, body)) return undefined;
-      const restarted = {
+      const restartedRecord = {
         state: "waiting",
         attempt: 0,
         queue,
@@ -185,8 +186,8 @@ export class JobWorker {
         cancelledAtMs: inheritedCancelTime(record, body),
         updatedAtMs: this.#records.now(),
       } as const;
-      return { record: { ...restarted, expiresAtMs: expiryOf(restarted) } };
-    }, found);
+      return { record: { ...restartedRecord, expiresAtMs: expiryOf(restartedRecord) } };
+    }, job);
   }
 
   /** Runs the plugins and the handler. Rethrows their error, unless the job was cancelled. */
@@ -196,40 +197,41 @@ export class JobWorker {
     next: () => Promise<void>,
     maxAttempts: number,
   ): Promise<void> {
-    const stopFollowing = run.follow();
-    const stop = (): void => {
-      stopFollowing();
+    const stopPolling = run.follow();
+    const stopTracking = (): void => {
+      stopPolling();
       setSaveProgress(runOf(ctx), undefined);
     };
     setSaveProgress(runOf(ctx), (isRequeued) => run.saveLast(isRequeued));
-    const running = next();
+    const handling = next();
     try {
       // Do not wait past an abort, because a handler that has timed out may never return.
-      await ctx.untilAborted(running);
+      await ctx.untilAborted(handling);
     } catch (error) {
-      stop();
+      stopTracking();
       const change = run.isCancelled ? undefined : changeAfterError(error, ctx, run, maxAttempts);
       // A failed write must not change the outcome of the attempt.
       if (change) await ctx.untimed(run.write(change)).catch(() => {});
       if (!run.isCancelled) throw error;
-      await running.catch(() => {});
-      // The abort may have rolled back a transaction in user middleware, so discard the result.
+      await handling.catch(() => {});
+      // The abort may have rolled back a transaction in user middleware, so discard the result,
+      // unless the handler has already committed its work together with the mark.
       if (ctx.hasUserMiddleware && !runOf(ctx).hasMark) run.returned = undefined;
     } finally {
-      stop();
+      stopTracking();
     }
   }
 
   /** Calls the user's handler with a `JobContext`, and keeps its result in the run. */
   async inside(handler: JobHandler<unknown>, data: unknown, ctx: MessageContext): Promise<void> {
-    const run = this.#runs.get(runOf(ctx));
+    const run = this.#jobRuns.get(runOf(ctx));
     if (run) run.hasStarted = true;
     const result = this.#toStorableResult(await handler(data, this.#toJobContext(ctx, run)), ctx);
     // A handler that was skipped because of its mark returns nothing. Keep the stored result then.
     if (run) run.returned = result === undefined ? {} : { result };
     if (run?.hasLateProgress && !run.isCancelled) warnOfLateProgress(ctx);
     if (runOf(ctx).reason) throw runOf(ctx).reason;
-    // `withTransaction` has already committed the mark, and user middleware may still fail.
+    // If `withTransaction` has committed the mark, store the result now: middleware may still fail.
     if (run && runOf(ctx).hasMark && ctx.hasUserMiddleware) await tryStoreResult(ctx, run);
   }
 
@@ -321,7 +323,7 @@ async function tryStoreResult(ctx: MessageContext, run: JobRun): Promise<boolean
   return await writing.then(() => true, () => false);
 }
 
-/** Only warns: the progress is stored anyway, since a checkpoint in `finally` looks the same. */
+/** Warns of progress after an abort. It is stored anyway: it may be a checkpoint in `finally`. */
 function warnOfLateProgress(ctx: MessageContext): void {
   const message = `Job '${ctx.messageId}' reported progress after ctx.signal aborted, and then ` +
     "returned, so a run that goes on from ctx.lastProgress may skip work; " +
@@ -334,7 +336,7 @@ function hasUsableId({ messageId }: MessageContext): boolean {
   return messageId !== "" && messageId.length <= MAX_ID_LENGTH;
 }
 
-/** Returns the change to store after an attempt threw. A final failure is left to `failed`. */
+/** Returns the change to store after an attempt threw, or undefined if there is none. */
 function changeAfterError(
   error: unknown,
   ctx: MessageContext,
@@ -345,16 +347,18 @@ function changeAfterError(
   // After a lost lease or a shutdown, the job belongs to the next worker.
   if (reason !== undefined && codeOf(reason) !== "handler_timeout") return undefined;
   const code = codeOf(forWorker(error));
+  // A deferral or an outage uses no attempt, so the job goes back to `waiting`.
   if (code === "deferred" || code === "dependency") {
     return run.hasWritten || run.hasNewProgress ? { state: "waiting" } : undefined;
   }
   if (endsForGood(error, ctx.attempt, maxAttempts)) {
+    // `JobWorker.failed` stores the final failure in a new run, so save this run's progress now.
     return run.hasNewProgress ? { state: "running" } : undefined;
   }
   return { state: "retrying", failure: { error } };
 }
 
-/** Awaits a store call. It does not count towards the timeout, and its failure uses no attempt. */
+/** Awaits a store call outside the handler's timeout. A failure does not count as an attempt. */
 function awaitStore<T>(ctx: MessageContext, work: Promise<T>): Promise<T> {
   return ctx.untimed(work.catch(throwStoreOutage));
 }

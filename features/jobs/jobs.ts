@@ -106,20 +106,21 @@ export class Jobs {
    */
   constructor(bq: BabelQueue, options: JobsOptions = {}) {
     this.#retention = checkOptions(options, { keepMs: duration(1), keepFailedMs: duration(1) });
+    // JavaScript callers can pass anything, so check for the internal method that `handle` needs.
     if (bq?.internals?.handleInside === undefined) refuseOption("bq", bq, "a BabelQueue");
     this.#client = bq.internals;
     if (this.#client.companion === undefined) {
-      const why = "their records are kept there";
+      const reason = "their records are kept there";
       throw new BabelQueueError(
         "unsupported",
-        `Cannot follow jobs without the option 'companion': ${why}`,
+        `Cannot follow jobs without the option 'companion': ${reason}`,
       );
     }
     const link = this.#client.companionNow?.();
-    if (link !== undefined) this.#ensureServices(link);
+    if (link !== undefined) this.#getOrCreateServices(link);
     // A failure to load is reported later, by each call that needs the companion.
     else this.#loadServices().catch(() => {});
-    // Fail a job whose message is dead-lettered or dropped without a call to `JobWorker.failed`.
+    // Fail a job whose message is dead-lettered or dropped without an `onFinalFailure` call.
     this.#client.beforeEnd?.((...args) =>
       this.#services
         ? this.#services.ends.note(...args)
@@ -127,10 +128,10 @@ export class Jobs {
     );
   }
 
-  // Subclasses and test doubles declare only the untyped form of a method. They compile as long as
-  // that overload comes last, and both overloads have the same number of type parameters, without
-  // constraints. An id of type `any` matches the first overload, so the methods that read a job
-  // also start with an untyped overload.
+  // The order of the overloads below matters. Users' subclasses and test doubles declare only a
+  // method's untyped form. They compile only if that overload comes last, and both forms have the
+  // same number of type parameters, without constraints. An id of type `any` matches the first
+  // overload, so the methods that read a job also start with an untyped overload.
 
   /** Registers the handler of a {@linkcode Job}, and type-checks its result and progress. */
   handle<Definition, Output>(
@@ -180,16 +181,18 @@ export class Jobs {
     const { maxAttempts = this.#client.maxAttempts, onFinalFailure } = options ?? {};
     if (onFinalFailure !== undefined) callable("onFinalFailure", onFinalFailure);
     const asMessageContext = (ctx: HandlerContext): MessageContext => ctx as MessageContext;
-    const around: Middleware = async (ctx, next) =>
+    const jobMiddleware: Middleware = async (ctx, next) =>
       await (this.#services?.worker ?? await this.#loadWorker())
         .around(
           asMessageContext(ctx),
           next,
           maxAttempts,
-          () => asMessageContext(ctx).leaveSlot(around),
+          () => asMessageContext(ctx).leaveSlot(jobMiddleware),
         );
+    // The middleware runs outside all plugins, so it has loaded the worker before the handler runs.
+    // `markCurrentJobs` lets a client tell it from the middleware of older releases.
     this.#client.handleInside!(
-      markCurrentJobs(around),
+      markCurrentJobs(jobMiddleware),
       message as Message,
       (data, ctx) =>
         this.#services!.worker!.inside(handler as JobHandler<unknown>, data, asMessageContext(ctx)),
@@ -257,16 +260,16 @@ export class Jobs {
     data: NoInfer<Input>,
     options: JobPublishOptions = {},
   ): Promise<string> {
-    let checked = checkedOptions(options);
+    let settings = checkedOptions(options);
     if (this.#services === undefined) {
       // The caller may modify these objects while the companion loads.
       data = snapshotOf(data);
-      checked = withSnapshots(checked);
+      settings = withSnapshots(settings);
     }
     const { publisher } = this.#services ?? await this.#loadServices();
-    return await (checked.after === undefined
-      ? publisher.publishOne(message as Message, data, checked)
-      : publisher.publishGroup(message as Message, data, checked, (id) => this.cancel(id)));
+    return await (settings.after === undefined
+      ? publisher.publishOne(message as Message, data, settings)
+      : publisher.publishGroup(message as Message, data, settings, (id) => this.cancel(id)));
   }
 
   /** Reads the status of a job. Returns undefined if the job has no record. */
@@ -298,7 +301,7 @@ export class Jobs {
   status<Result = unknown>(id: string): Promise<JobStatus<Result> | undefined>;
   async status<Result = unknown>(id: string): Promise<JobStatus<Result> | undefined> {
     const { records } = await this.#loadServices();
-    const { record } = await records.read(checkedId(id));
+    const { record } = await records.read(validateId(id));
     return record && statusOf(id, record) as JobStatus<Result>;
   }
 
@@ -306,7 +309,7 @@ export class Jobs {
    * Reads the status of each part of a job, in the order of `after`.
    *
    * @param id The id of the job.
-   * @returns An empty list for a job without parts.
+   * @returns One status per part, or an empty list for a job without parts.
    * @throws {BabelQueueError} `unknown_job` if the job has no record; `connection`.
    *
    * @example See how far each part is
@@ -329,7 +332,7 @@ export class Jobs {
    */
   async parts<Result = unknown>(id: string): Promise<JobStatus<Result>[]> {
     const { records, groups } = await this.#loadServices();
-    const { record } = await records.read(checkedId(id));
+    const { record } = await records.read(validateId(id));
     if (record === undefined) throw unknownJob(id);
     return await groups.partsOf(record) as JobStatus<Result>[];
   }
@@ -346,7 +349,8 @@ export class Jobs {
    * companion is down, it keeps waiting.
    *
    * @param id The id of the job.
-   * @param options `signal` stops the iteration without an error. `ifUnknown` can await a record.
+   * @param options `signal` stops the iteration without an error. With `ifUnknown: "wait"`, it
+   *   waits for a job that has no record yet.
    * @returns The statuses. The last one is final.
    * @throws {BabelQueueError} `unknown_job` if the job has no record; `closed`.
    *
@@ -373,12 +377,12 @@ export class Jobs {
     id: string,
     options: JobWatchOptions = {},
   ): AsyncGenerator<JobStatus<Result>, void> {
-    const checked = checkOptions(options, {
+    const settings = checkOptions(options, {
       signal: abortSignal,
       ifUnknown: oneOf("throw", "wait"),
     });
     const { records } = await this.#loadServices();
-    yield* changesOf(records, checkedId(id), checked) as AsyncGenerator<JobStatus<Result>, void>;
+    yield* changesOf(records, validateId(id), settings) as AsyncGenerator<JobStatus<Result>, void>;
   }
 
   /**
@@ -460,7 +464,7 @@ export class Jobs {
    */
   async cancel(id: string): Promise<boolean> {
     const { records, groups } = await this.#loadServices();
-    return await cancelJob(records, groups, checkedId(id));
+    return await cancelJob(records, groups, validateId(id));
   }
 
   /**
@@ -491,11 +495,11 @@ export class Jobs {
    */
   async erase(id: string): Promise<boolean> {
     const { records, groups } = await this.#loadServices();
-    return await eraseJob(records, groups, checkedId(id));
+    return await eraseJob(records, groups, validateId(id));
   }
 
   async #loadServices(): Promise<Services> {
-    return this.#ensureServices((await this.#client.companion)!);
+    return this.#getOrCreateServices((await this.#client.companion)!);
   }
 
   async #loadWorker(): Promise<JobWorker> {
@@ -503,7 +507,7 @@ export class Jobs {
     return services.worker ??= new JobWorker(services.records, services.groups, this.#retention);
   }
 
-  #ensureServices(link: object): Services {
+  #getOrCreateServices(link: object): Services {
     if (this.#services !== undefined) return this.#services;
     const records = new Records(link as Link);
     const publisher = new JobPublisher(this.#client, records);
@@ -518,7 +522,7 @@ export class Jobs {
   }
 }
 
-function checkedId(id: string): string {
+function validateId(id: string): string {
   if (typeof id === "string" && id !== "" && id.length <= MAX_ID_LENGTH) return id;
   return refuseOption("id", id, `a string of 1 to ${MAX_ID_LENGTH} characters`);
 }

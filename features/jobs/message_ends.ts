@@ -19,14 +19,14 @@ import { versionOf } from "../companion/timers/versions.ts";
 import type { EndedMessage } from "./ending.ts";
 
 /** The longest that a message waits for its write, and also the interval between retries. */
-const WAIT_MS = 1_000;
+const WRITE_WAIT_MS = 1_000;
 /** While this many writes are pending in the background, further messages are not recorded. */
 const MAX_BACKGROUND_WRITES = 10_000;
 
-/** Records the ended messages of one client. */
+/** Updates the jobs of the messages that one client dead-letters, drops or parks. */
 export class MessageEnds {
   readonly #link: Link;
-  readonly #write: (message: EndedMessage) => Promise<unknown>;
+  readonly #updateJob: (message: EndedMessage) => Promise<unknown>;
   /** The number of unfinished writes that no message is waiting for any more. */
   #backgroundWrites = 0;
   /**
@@ -34,21 +34,23 @@ export class MessageEnds {
    * it, because an unresponsive store counts as down only once a call has timed out.
    */
   #skipWaitUntilMs = -Infinity;
-  #retrySleep: Promise<void> | undefined;
+  #sharedRetrySleep: Promise<void> | undefined;
 
-  /** @param write Updates the message's job, if it has one. It must be safe to repeat. */
-  constructor(link: Link, write: (message: EndedMessage) => Promise<unknown>) {
+  /** @param updateJob Updates the message's job, if it has one. It must be safe to repeat. */
+  constructor(link: Link, updateJob: (message: EndedMessage) => Promise<unknown>) {
     this.#link = link;
-    this.#write = write;
+    this.#updateJob = updateJob;
   }
 
-  /** The listener for `ClientInternals.beforeEnd`. The settlement waits for its result. */
+  /** The `ClientInternals.beforeEnd` listener. The worker awaits it, then settles the message. */
   note(
     ...[{ queue, id, body }, urn, error, isDeleted]: Parameters<EndListener>
   ): ReturnType<EndListener> {
-    // On Kafka and Pulsar, several consumer groups can read one topic. Each may delete the URNs of
-    // the others as unknown, while the job's own group still runs it.
+    // `isDeleted` means that the message is dropped for its unknown URN. Where several consumer
+    // groups can read one topic (Kafka and Pulsar, which have `copyFor`), the job may belong to
+    // another group that still runs it.
     if (isDeleted && this.#link.host.transport.forCompanion?.copyFor) return undefined;
+    // An empty id means that the worker has not read the id and the URN from the body.
     const identity = id === "" ? frameOfBytes(body) : { messageId: id, urn };
     if (!identity?.messageId || this.#backgroundWrites >= MAX_BACKGROUND_WRITES) return undefined;
     const message = {
@@ -64,32 +66,32 @@ export class MessageEnds {
       return void this.#retryInBackground(message, firstTry);
     }
     let isStored = false;
-    return sleep(clock, WAIT_MS, firstTry.then((result) => isStored = result)).then(
-      (isAnswered) => {
-        if (!isAnswered) this.#skipWaitUntilMs = clock.elapsed() + CALL_TIMEOUT_MS;
+    return sleep(clock, WRITE_WAIT_MS, firstTry.then((succeeded) => isStored = succeeded)).then(
+      (finishedInTime) => {
+        if (!finishedInTime) this.#skipWaitUntilMs = clock.elapsed() + CALL_TIMEOUT_MS;
         if (!isStored) void this.#retryInBackground(message, firstTry);
       },
     );
   }
 
   #tryWrite(message: EndedMessage): Promise<boolean> {
-    return this.#write(message).then(() => true, () => false);
+    return this.#updateJob(message).then(() => true, () => false);
   }
 
-  /** Each write loops in its own message's async context, which may select the store. */
+  /** Each write has its own loop, because the store may choose a database by the async context. */
   async #retryInBackground(message: EndedMessage, firstTry: Promise<boolean>): Promise<void> {
     const { clock, closing } = this.#link.host;
     this.#backgroundWrites++;
     for (
-      let trying = firstTry;
-      !await trying && !closing.aborted;
-      trying = this.#tryWrite(message)
+      let currentTry = firstTry;
+      !await currentTry && !closing.aborted;
+      currentTry = this.#tryWrite(message)
     ) {
       // All loops share one sleep, so that their retries are batched. On Cloudflare Workers
       // (workerd), a sleep dies with the request that began it, so each loop needs its own.
-      if (isWorkerd()) this.#retrySleep = undefined;
-      await (this.#retrySleep ??= sleep(clock, WAIT_MS, closing).then(() =>
-        this.#retrySleep = undefined
+      if (isWorkerd()) this.#sharedRetrySleep = undefined;
+      await (this.#sharedRetrySleep ??= sleep(clock, WRITE_WAIT_MS, closing).then(() =>
+        this.#sharedRetrySleep = undefined
       ));
     }
     this.#backgroundWrites--;

@@ -13,12 +13,12 @@
  * 1. `plain`: the id is generated. It is an ordinary publish, without a timer.
  * 2. `ordered`: the id is given and unused, and the message has a key and no delay. It is an
  *    ordinary publish with a fallback. As with `plain`, a failure of the broker reaches the caller.
- * 3. `direct`: the same, with no order to keep. `DirectSends` sends the message, and leaves it to
- *    the fallback if the broker fails, so the publish still succeeds.
+ * 3. `direct`: as `ordered`, but with no order to keep. `DirectSends` sends the message, and leaves
+ *    it to the fallback if the broker fails, so the publish still succeeds.
  * 4. `timer`: only the timer delivers the message. This covers all other given ids: the job is
  *    delayed, the id was used before, or the broker is known to be down.
  *
- * A _parent_ is a job that waits for other jobs, its _parts_. All of these are stored as timers.
+ * A _parent_ is a job that waits for other jobs, its _parts_. Both are always sent by timers.
  *
  * @module
  */
@@ -66,9 +66,9 @@ type PreparedMessage = EncodedMessage & {
 type Restart = JobPublishOptions["restart"];
 type Route = "plain" | "ordered" | "direct" | "timer";
 
-/** Returns a check that refuses any value but `false`. `why` goes into the error. */
-function forbiddenOption(why: string): OptionCheck {
-  return (name, value) => void (value === false || refuseOption(name, value, why));
+/** Returns a check that refuses any value but `false`. `requirement` goes into the error. */
+function forbiddenOption(requirement: string): OptionCheck {
+  return (name, value) => void (value === false || refuseOption(name, value, requirement));
 }
 
 function checkRestart(name: string, value: unknown): void {
@@ -82,18 +82,18 @@ function checkRestart(name: string, value: unknown): void {
  * @throws {BabelQueueError} `invalid_option`.
  */
 export function checkedOptions(rawOptions: JobPublishOptions): JobPublishOptions {
-  const cancelable = forbiddenOption("left out, because jobs.cancel() cancels any job");
+  const refuseCancelable = forbiddenOption("left out, because jobs.cancel() cancels any job");
   const { timeoutMs: _timeoutMs, signal: _signal, ...messageChecks } = PUBLISH_CHECKS;
   const partChecks = {
     ...messageChecks,
-    cancelable,
+    cancelable: refuseCancelable,
     messageId: forbiddenOption("left out, because the id of a part is derived from its job"),
     message: anything,
     data: anything,
   };
   const checks = {
     ...PUBLISH_CHECKS,
-    cancelable,
+    cancelable: refuseCancelable,
     restart: checkRestart,
     deadlineMs: duration(1),
     after: anything,
@@ -118,7 +118,6 @@ export function checkedOptions(rawOptions: JobPublishOptions): JobPublishOptions
   return { ...options, after: parts.map(withSnapshots) };
 }
 
-/** Publishes the jobs of one client. */
 export class JobPublisher {
   readonly #client: ClientInternals;
   readonly #records: Records;
@@ -141,32 +140,34 @@ export class JobPublisher {
     const { messageId, timeoutMs = 30_000 } = options;
     const records = this.#records;
     /** On the routes `plain` and `ordered`: the entries to clean up after the send. */
-    let stored: { recordRef: TimerVersion; fallbacks: StoredTimer[] } | undefined;
+    let storedEntries: { recordRef: TimerVersion; fallbacks: StoredTimer[] } | undefined;
     /** Makes a closing client wait for that cleanup. Resolves with false if the fallback stays. */
-    let fallbackRemoved: PromiseWithResolvers<boolean> | undefined;
-    // `publishInto` calls this with the encoded message. The result tells it to publish as usual
-    // ("send"), that the job exists already ("unsent"), or that the message is taken care of
-    // (undefined).
+    let fallbackCleanup: PromiseWithResolvers<boolean> | undefined;
+    // `publishInto` calls this with the encoded message. The result is "send" to publish it as
+    // usual, "unsent" if the job already exists, or undefined if a timer or `DirectSends` has taken
+    // over the delivery.
     const storeJob = async (encoded: PreparedMessage): Promise<void | "unsent" | "send"> => {
       const prepared = this.#withMessageVersion(encoded, restart);
       const { id, key } = prepared;
-      const dueAtMs = this.#dueAtMs(prepared);
+      const dueAtMs = this.#computeDueTime(prepared);
       const hasGivenId = messageId !== undefined;
       // The first try assumes an unused id, which saves a read. A conflict reads and tries again.
-      for (let found: Found = {};; found = await records.read(id)) {
-        if (!shouldStart(prepared, found.record, restart)) return "unsent";
-        const route = hasGivenId ? this.#routeForGivenId(prepared, found, restart) : "plain";
+      for (let existingJob: Found = {};; existingJob = await records.read(id)) {
+        if (!shouldStart(prepared, existingJob.record, restart)) return "unsent";
+        const route = hasGivenId ? this.#routeForGivenId(prepared, existingJob, restart) : "plain";
         const timerDueAtMs = route === "timer" ? dueAtMs : dueAtMs + timeoutMs + FALLBACK_MARGIN_MS;
-        const timers = hasGivenId ? [this.#newTimer(prepared, timerDueAtMs, found)] : [];
-        const record = this.#waitingRecord(prepared, dueAtMs, {
+        const timers = hasGivenId ? [this.#buildTimer(prepared, timerDueAtMs, existingJob)] : [];
+        const record = this.#buildWaitingRecord(prepared, dueAtMs, {
           timerId: route === "timer" ? timers[0]!.id : undefined,
-          ...inheritedFields(found.record, prepared),
+          ...inheritedFields(existingJob.record, prepared),
         });
-        const written = await records.replace(id, found, { record, timers }).catch((error) => {
-          // Without a timer the job cannot run, even if the write did reach the store.
-          throw hasGivenId ? publishErrorOf(error, records) : error;
-        });
-        if (written === undefined) continue;
+        const storedJob = await records.replace(id, existingJob, { record, timers }).catch(
+          (error) => {
+            // A generated id has no timer, so the job cannot run even if the write did succeed.
+            throw hasGivenId ? toPublishError(error, records) : error;
+          },
+        );
+        if (storedJob === undefined) continue;
         if (route === "timer") return;
         if (route === "direct") {
           const { queue, body, headers } = prepared;
@@ -177,39 +178,43 @@ export class JobPublisher {
             ...(headers && { headers }),
             ...(key != null && { key }),
           };
-          return await this.#directSends.send(message, written, timers[0]!, timeoutMs);
+          return await this.#directSends.send(message, storedJob, timers[0]!, timeoutMs);
         }
-        stored = { recordRef: records.refOf(id, written.version!), fallbacks: timers };
+        storedEntries = { recordRef: records.refOf(id, storedJob.version!), fallbacks: timers };
         if (route === "ordered") {
-          fallbackRemoved ??= Promise.withResolvers();
-          this.#directSends.pendingFallbacks.track(fallbackRemoved.promise);
+          fallbackCleanup ??= Promise.withResolvers();
+          this.#directSends.pendingFallbacks.track(fallbackCleanup.promise);
         }
         return "send";
       }
     };
     try {
       const id = await this.#client.publishInto(storeJob, message, data, options);
-      await this.#directSends.remove(stored?.fallbacks ?? []);
+      await this.#directSends.remove(storedEntries?.fallbacks ?? []);
       return id;
     } catch (error) {
       // Undo the write, unless the broker may have the message after all.
-      const isCertainFailure = stored !== undefined && codeOf(error) !== "publish_uncertain";
+      const isCertainFailure = storedEntries !== undefined && codeOf(error) !== "publish_uncertain";
       if (isCertainFailure) {
-        await this.#directSends.remove([stored!.recordRef, ...stored!.fallbacks]);
+        await this.#directSends.remove([storedEntries!.recordRef, ...storedEntries!.fallbacks]);
       }
-      fallbackRemoved?.resolve(isCertainFailure);
+      fallbackCleanup?.resolve(isCertainFailure);
       throw error;
     } finally {
-      fallbackRemoved?.resolve(true);
+      fallbackCleanup?.resolve(true);
     }
   }
 
-  #routeForGivenId({ delayMs, key }: PreparedMessage, found: Found, restart: Restart): Route {
-    const isIdUsed = found.version !== undefined;
+  #routeForGivenId(
+    { delayMs, key }: PreparedMessage,
+    existingJob: Found,
+    restart: Restart,
+  ): Route {
+    const isIdUsed = existingJob.version !== undefined;
     if (delayMs || isIdUsed) return "timer";
-    // Workers send timers concurrently, so a timer would not keep the order of a key. The mode
-    // "finished" is exempt: it promises no order, and an ordinary publish would send the original
-    // body, without the field that `#withMessageVersion` has added.
+    // Workers send timers concurrently, so a timer would not keep the order of a key. But
+    // `restart: "finished"` promises no order, and cannot use an ordinary publish, which would send
+    // the original body without the field that `#withMessageVersion` has added.
     if (key != null && restart !== "finished") return "ordered";
     return this.#directSends.isBrokerDown ? "timer" : "direct";
   }
@@ -218,14 +223,14 @@ export class JobPublisher {
    * Stores a parent, and then its parts. This is not atomic, but a repeat with the same id adds the
    * missing parts.
    *
-   * @param abandon Called if a part was not stored and the id is generated, so that no repeat can
-   *   complete the job.
+   * @param cancelIncompleteJob Called if a part was not stored and the id is generated, because no
+   *   repeat can complete such a job.
    */
   async publishGroup(
     message: Message,
     data: unknown,
     jobOptions: JobPublishOptions,
-    abandon: (id: string) => Promise<unknown>,
+    cancelIncompleteJob: (id: string) => Promise<unknown>,
   ): Promise<string> {
     const { after = [], deadlineMs = DEFAULT_DEADLINE_MS, restart, ...options } = jobOptions;
     const records = this.#records;
@@ -235,45 +240,45 @@ export class JobPublisher {
       reportThrown(this.#client, prepared.queue, error);
       throw error;
     };
-    const throwWriteError = (error: Error): never => reportAndThrow(publishErrorOf(error, records));
+    const throwWriteError = (error: Error): never => reportAndThrow(toPublishError(error, records));
+    // The loop repeats only if another writer changes the parent's record first.
     while (true) {
-      const found = options.messageId === undefined
+      const existingJob = options.messageId === undefined
         ? {}
         : await records.read(id).catch(reportAndThrow);
-      const isNew = shouldStart(prepared, found.record, restart);
-      if (!isNew && isFinal(found.record?.state)) return id;
-      const parent = isNew
-        ? this.#parentWrite(prepared, after.length, deadlineMs, found)
+      const startsNewJob = shouldStart(prepared, existingJob.record, restart);
+      if (!startsNewJob && isFinal(existingJob.record?.state)) return id;
+      const parentWrite = startsNewJob
+        ? this.#buildParentWrite(prepared, after.length, deadlineMs, existingJob)
         : undefined;
-      const { group, expiresAtMs } = parent?.record ?? found.record!;
+      const { group, expiresAtMs } = parentWrite?.record ?? existingJob.record!;
       if (group?.total !== after.length) {
         // The id belongs to an unfinished job with a different number of parts. With "finished",
         // the publish is dropped as a duplicate, unless that job's own publish was incomplete.
         const isDuplicate = restart === "finished" &&
-          !await isMissingParts(records, found.record!, options.signal).catch(reportAndThrow);
+          !await isMissingParts(records, existingJob.record!, options.signal).catch(reportAndThrow);
         if (isDuplicate) return id;
-        const total = group?.total ?? 0;
+        const existingPartCount = group?.total ?? 0;
         const remedy = restart === "finished"
-          ? `, and not all of them are stored; repeat the publish with those ${total} parts`
+          ? `, and not all of them are stored; repeat the publish with those ${existingPartCount} parts`
           : "";
-        const why = total === 0
+        const reason = existingPartCount === 0
           ? "an unfinished job without parts has that id"
-          : `it is already waiting for ${total} parts${remedy}`;
+          : `it is already waiting for ${existingPartCount} parts${remedy}`;
         throw new BabelQueueError(
           "invalid_option",
-          `Cannot publish job '${id}' with ${after.length} parts: ${why}`,
+          `Cannot publish job '${id}' with ${after.length} parts: ${reason}`,
         );
       }
       const parts = await this.#prepareParts(after, partIdsOf(group), options);
       this.#warnOfDefaultQueue(after, parts, options.queue);
-      const writes = parts.map((part) => {
-        const timer = this.#newTimer(part, this.#dueAtMs(part));
-        const record = this.#waitingRecord(part, timer.dueAtMs, {
+      const partWrites = parts.map((part) => {
+        const timer = this.#buildTimer(part, this.#computeDueTime(part));
+        const record = this.#buildWaitingRecord(part, timer.dueAtMs, {
           timerId: timer.id,
           parentId: id,
         });
-        // The parent reads the results of its parts, so their records must not expire before its
-        // own.
+        // The parent reads its parts' results, so their records must last as long as its own.
         const extendedRecord = {
           ...record,
           expiresAtMs: Math.max(record.expiresAtMs, expiresAtMs),
@@ -281,19 +286,19 @@ export class JobPublisher {
         return { id: part.id, record: extendedRecord, timers: [timer] };
       });
       options.signal?.throwIfAborted();
-      if (parent) {
-        const written = await records.replace(id, found, parent).catch(throwWriteError);
+      if (parentWrite) {
+        const written = await records.replace(id, existingJob, parentWrite).catch(throwWriteError);
         if (written === undefined) continue;
       }
       // One key lets the writes be batched. Each expects no record (`{}`), so a part that an
       // earlier publish has stored stays as it is.
       const batchKey = {};
       const results = await Promise.allSettled(
-        writes.map((write) => records.replace(write.id, {}, write, batchKey)),
+        partWrites.map((write) => records.replace(write.id, {}, write, batchKey)),
       );
       const failure = results.find((result) => result.status === "rejected");
       if (failure === undefined) return id;
-      if (options.messageId === undefined) await abandon(id).catch(() => {});
+      if (options.messageId === undefined) await cancelIncompleteJob(id).catch(() => {});
       return throwWriteError(failure.reason);
     }
   }
@@ -302,20 +307,20 @@ export class JobPublisher {
    * Builds a parent's record and timer. The timer is due at the deadline for the parts, and
    * `groups.ts` brings it forward when the last part ends.
    */
-  #parentWrite(
+  #buildParentWrite(
     prepared: PreparedMessage,
-    total: number,
+    partCount: number,
     deadlineMs: number,
-    found: Found,
+    existingJob: Found,
   ): { record: JobRecord; timers: StoredTimer[] } {
-    const notBeforeMs = this.#dueAtMs(prepared);
-    const dueAtMs = Math.max(notBeforeMs, total > 0 ? this.#records.now() + deadlineMs : 0);
-    const timer = this.#newTimer(prepared, dueAtMs, found);
-    const group = { ...newGroup(total), notBeforeMs, deadlineMs };
-    const record = this.#waitingRecord(prepared, timer.dueAtMs, {
+    const notBeforeMs = this.#computeDueTime(prepared);
+    const dueAtMs = Math.max(notBeforeMs, partCount > 0 ? this.#records.now() + deadlineMs : 0);
+    const timer = this.#buildTimer(prepared, dueAtMs, existingJob);
+    const group = { ...newGroup(partCount), notBeforeMs, deadlineMs };
+    const record = this.#buildWaitingRecord(prepared, timer.dueAtMs, {
       timerId: timer.id,
       group,
-      ...inheritedFields(found.record, prepared),
+      ...inheritedFields(existingJob.record, prepared),
     });
     return { record, timers: [timer] };
   }
@@ -327,17 +332,19 @@ export class JobPublisher {
   #warnOfDefaultQueue(
     parts: readonly JobPart[],
     preparedParts: readonly PreparedMessage[],
-    queue: string | undefined,
+    parentQueue: string | undefined,
   ): void {
     const { queue: defaultQueue } = this.#client;
-    if (this.#hasWarnedOfDefaultQueue || queue === undefined || queue === defaultQueue) return;
+    if (
+      this.#hasWarnedOfDefaultQueue || parentQueue === undefined || parentQueue === defaultQueue
+    ) return;
     this.#hasWarnedOfDefaultQueue = parts.some((part, index) =>
       (part.queue ?? queueOf(part.message)) === undefined &&
       preparedParts[index]!.queue === defaultQueue
     );
     if (!this.#hasWarnedOfDefaultQueue) return;
     const message =
-      `a job goes to '${queue}', and its parts to the default queue '${defaultQueue}'; ` +
+      `a job goes to '${parentQueue}', and its parts to the default queue '${defaultQueue}'; ` +
       "give each part its own 'queue'";
     this.#client.emit({ level: "warn", type: "warning", code: "partsOnDefaultQueue", message });
   }
@@ -348,10 +355,10 @@ export class JobPublisher {
     ids: readonly string[],
     { signal, timeoutMs, traceId }: PublishOptions,
   ): Promise<PreparedMessage[]> {
-    const shared = { signal, timeoutMs, traceId };
+    const inherited = { signal, timeoutMs, traceId };
     const results = await Promise.allSettled(
       parts.map(({ message, data, ...partOptions }, index) => {
-        const options = { ...shared, ...partOptions, messageId: ids[index] } as PublishOptions;
+        const options = { ...inherited, ...partOptions, messageId: ids[index] } as PublishOptions;
         return this.#prepare(message as Message, data, options).catch(namingItem(index, "after"));
       }),
     );
@@ -384,15 +391,15 @@ export class JobPublisher {
     return { ...prepared, ...newStart(prepared.body, this.#records.link) };
   }
 
-  #dueAtMs({ dueAtMs, delayMs = 0 }: PreparedMessage): number {
+  #computeDueTime({ dueAtMs, delayMs = 0 }: PreparedMessage): number {
     const nowMs = this.#records.now();
     return Math.ceil(Math.max(nowMs, dueAtMs ?? nowMs + delayMs));
   }
 
-  #newTimer(
+  #buildTimer(
     { queue, body, headers, key }: PreparedMessage,
-    atMs: number,
-    earlier?: Found,
+    dueAtMs: number,
+    existingJob?: Found,
   ): StoredTimer {
     const { writer } = this.#records.link;
     const message = {
@@ -401,12 +408,12 @@ export class JobPublisher {
       ...(key !== undefined && { key }),
       // A broker that detects duplicates may remember the id from the earlier job, and would drop
       // the message. `writeId` gives it a new id to compare.
-      ...(earlier?.version !== undefined && { timer: { writeId: writer.nextId() } }),
+      ...(existingJob?.version !== undefined && { timer: { writeId: writer.nextId() } }),
     };
-    return writer.timerOf(queue, message, atMs, { isNew: true });
+    return writer.timerOf(queue, message, dueAtMs, { isNew: true });
   }
 
-  #waitingRecord(
+  #buildWaitingRecord(
     prepared: PreparedMessage,
     dueAtMs: number,
     extraFields: Partial<JobRecord>,
@@ -428,12 +435,12 @@ export class JobPublisher {
 
 /** Returns the fields that a restarted job takes from the record which it replaces. */
 function inheritedFields(
-  earlier: JobRecord | undefined,
+  oldRecord: JobRecord | undefined,
   prepared: PreparedMessage,
 ): Partial<JobRecord> {
   return {
-    cancelledAtMs: inheritedCancelTime(earlier, prepared.body),
-    previous: earlier && prepared.messageVersion ? statusOf(prepared.id, earlier) : undefined,
+    cancelledAtMs: inheritedCancelTime(oldRecord, prepared.body),
+    previous: oldRecord && prepared.messageVersion ? statusOf(prepared.id, oldRecord) : undefined,
   };
 }
 
@@ -473,7 +480,7 @@ function shouldStart(
  * run. The HTTP store of edge functions reports that as `publish_uncertain`. Other stores keep the
  * code `connection`, because existing programs repeat their publish on it.
  */
-function publishErrorOf(error: Error, { link }: Records): Error {
+function toPublishError(error: Error, { link }: Records): Error {
   return link.isAtEdge && isUncertain(error)
     ? new PublishUncertainError(error.message, { cause: error })
     : error;

@@ -15,35 +15,35 @@ import type { CompanionHost } from "../../runtime/delivery/companion_link.ts";
 import { causeText } from "../companion/workers/error_text.ts";
 import type { JobsOptions, JobState, JobStatus } from "./types.ts";
 
-/** How long unfinished and cancelled records outlive the job's due time, to outlast a backlog. */
+/** Unfinished and cancelled records are kept this long past the due time, to outlast a backlog. */
 export const UNFINISHED_MS: number = 7 * 86_400_000;
 
-/** The default of `keepMs`. */
+/** The default of the option `keepMs`: how long a finished job's record is kept. */
 export const DEFAULT_KEEP_MS = 3_600_000;
 
-/** How long finished records are kept. */
 export type Retention = Pick<JobsOptions, "keepMs" | "keepFailedMs">;
 
 /** Maximum length of a job's id, so that it fits into a timer's id. */
 export const MAX_ID_LENGTH = 200;
 
-const MAX_BYTES = { result: 65_536, progress: 4_096 } as const;
-const MAX_ERROR_LENGTH = 1_000;
+const MAX_BYTES_BY_FIELD = { result: 65_536, progress: 4_096 } as const;
+const MAX_ERROR_MESSAGE_LENGTH = 1_000;
 
 /** Tracks the _parts_ of a job: the jobs that this one, their _parent_, waits for. */
 export interface Group {
   /** The prefix of the parts' ids. It is random, so that a restarted parent gets new parts. */
   readonly seed: string;
   readonly total: number;
+  /** The number of parts that are done, failed or cancelled. */
   readonly ended: number;
   /** One bit for each part that has ended, in Base64. */
   readonly bits: string;
   /** The parent does not run before this time, even if all parts have ended. */
   readonly notBeforeMs: number;
-  /** The count and bit set of the failed parts. Groups stored by 0.7.0 have neither. */
+  /** The count and bit set of the failed parts. Groups stored by release 0.7.0 have neither. */
   readonly failed?: number;
   readonly failedBits?: string | undefined;
-  /** The option `deadlineMs`. Missing in groups stored by 0.7.0. */
+  /** How long the parent waits for its parts. Missing in groups stored by 0.7.0. */
   readonly deadlineMs?: number;
   /**
    * If the parent's message has already arrived, it waits for redriven parts until this time.
@@ -104,7 +104,8 @@ export function expiryOf(
     & Pick<JobRecord, "updatedAtMs">,
   { keepMs = DEFAULT_KEEP_MS, keepFailedMs = keepMs }: Retention = {},
 ): number {
-  // A part must outlive its parent's run, and a parent that is redriven needs its parts.
+  // The options do not apply to a part, which must outlive its parent's run, or to a failed parent,
+  // which needs its parts if it is redriven.
   const usesKeepOptions = parentId === undefined &&
     (state === "done" || (state === "failed" && group === undefined));
   return usesKeepOptions
@@ -117,7 +118,7 @@ export function encodeRecord(record: JobRecord): Uint8Array {
   return new TextEncoder().encode(JSON.stringify({ v: 1, ...record, previous }));
 }
 
-/** Returns undefined for data in any other format, so that a bad record cannot block a message. */
+/** Returns undefined unless the format version `v` is 1, so a bad record cannot block a message. */
 export function decodeRecord(data: Uint8Array): JobRecord | undefined {
   const record = orUndefined(() => JSON.parse(new TextDecoder().decode(data)));
   return record?.v === 1 ? record : undefined;
@@ -133,12 +134,12 @@ export function statusOf(id: string, record: JobRecord): JobStatus {
     ...(progress !== undefined && { progress }),
     ...(result !== undefined && (state === "done" || state === "cancelled") && { result }),
     ...(error && { error }),
-    ...(group && { parts: partCountsOf(group) }),
+    ...(group && { parts: toPartCounts(group) }),
     updatedAtMs,
   };
 }
 
-function partCountsOf({ total, ended, failed }: Group): NonNullable<JobStatus["parts"]> {
+function toPartCounts({ total, ended, failed }: Group): NonNullable<JobStatus["parts"]> {
   return { total, ended, ...(failed !== undefined && { failed }) };
 }
 
@@ -148,11 +149,11 @@ export function failureOf(
   updatedAtMs: number,
   { storesCauses }: Pick<CompanionHost, "storesCauses">,
 ): Pick<JobRecord, "error" | "cause"> {
-  const message = shortened(messageOf(thrown), MAX_ERROR_LENGTH).toWellFormed();
-  const text = storesCauses && causeText(thrown);
+  const message = shortened(messageOf(thrown), MAX_ERROR_MESSAGE_LENGTH).toWellFormed();
+  const causes = storesCauses && causeText(thrown);
   return {
     error: { name: typeNameOf(thrown), message },
-    cause: text ? { text, updatedAtMs } : undefined,
+    cause: causes ? { text: causes, updatedAtMs } : undefined,
   };
 }
 
@@ -162,27 +163,27 @@ export function failureOf(
  * @throws {TypeError} if the value is not JSON.
  * @throws {NonRetriableError} if it is too large, because another attempt would fail the same way.
  */
-export function toStorable(value: unknown, field: keyof typeof MAX_BYTES): unknown {
+export function toStorable(value: unknown, field: keyof typeof MAX_BYTES_BY_FIELD): unknown {
   if (value === undefined) return undefined;
-  let text: string;
+  let json: string;
   try {
-    text = JSON.stringify(value, rejectLossyValue);
+    json = JSON.stringify(value, rejectLossyValue);
   } catch (cause) {
     throw new TypeError(`Cannot store the ${field} of a job: ${messageOf(cause)}`, { cause });
   }
-  const maxBytes = MAX_BYTES[field];
+  const maxBytes = MAX_BYTES_BY_FIELD[field];
   // A UTF-16 code unit takes at most three bytes in UTF-8, so short text needs no measuring.
-  const bytes = 3 * text.length > maxBytes ? new TextEncoder().encode(text).length : 0;
-  if (bytes <= maxBytes) return JSON.parse(text);
+  const measuredBytes = 3 * json.length > maxBytes ? new TextEncoder().encode(json).length : 0;
+  if (measuredBytes <= maxBytes) return JSON.parse(json);
   throw new NonRetriableError(
-    `Cannot store the ${field} of a job: it has ${bytes} bytes, limit ${maxBytes}; store it elsewhere, and give a reference`,
+    `Cannot store the ${field} of a job: it has ${measuredBytes} bytes, limit ${maxBytes}; store it elsewhere, and give a reference`,
   );
 }
 
 /** A replacer that throws where `JSON.stringify` would silently lose data, as in a Map or NaN. */
 function rejectLossyValue(_: string, value: unknown): unknown {
-  const kind = Object.prototype.toString.call(value).slice(8, -1);
-  if (kind === "Number" && !Number.isFinite(value)) throw new TypeError(`${value} is not JSON`);
-  if (/^(Object|Array|String|Number|Boolean|Null|Undefined)$/.test(kind)) return value;
-  throw new TypeError(`a value of the type ${kind} is not JSON`);
+  const typeTag = Object.prototype.toString.call(value).slice(8, -1);
+  if (typeTag === "Number" && !Number.isFinite(value)) throw new TypeError(`${value} is not JSON`);
+  if (/^(Object|Array|String|Number|Boolean|Null|Undefined)$/.test(typeTag)) return value;
+  throw new TypeError(`a value of the type ${typeTag} is not JSON`);
 }

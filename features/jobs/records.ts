@@ -9,9 +9,9 @@
  * Each write is a compare-and-swap on the version. `replace` tries once, and `change` retries.
  *
  * Concurrent requests are batched into one call of the store. But some stores choose a tenant's
- * database by the async context. There, only requests with the same `batchKey` are batched: any
- * object that a caller passes to show that they belong together. Code that polls records sleeps
- * with `nextPoll` or `sleepUntilAligned`, so that its requests coincide.
+ * database by the async context, so they batch only requests with the same `batchKey`, which can be
+ * any object. Code that polls records sleeps with `nextPoll` or `sleepUntilAligned`, so that its
+ * requests are concurrent and can be batched.
  *
  * @module
  */
@@ -60,16 +60,15 @@ export class Records {
   /** The client's connection to the companion. */
   readonly link: Link;
   readonly clock: Clock;
-  /** True once this client has a job handler. */
+  /** Set by `JobWorker` once this client has a job handler. */
   runsJobs = false;
   readonly #recordQueue: string;
   readonly #readBatcher: CallLine<string, Omit<StoredTimer, "dueAtMs"> | undefined>;
   readonly #swapBatcher: CallLine<TimerSwap, boolean>;
   #pollSleep: Promise<number> | undefined;
   #pollCount = 0;
-  /** The running sleeps of `sleepUntilAligned`, by their interval. */
-  readonly #alignedSleeps: Map<number, Promise<unknown>> = new Map();
-  #sweptAtMs = -Infinity;
+  readonly #alignedSleepsByInterval: Map<number, Promise<unknown>> = new Map();
+  #lastSweepAtMs = -Infinity;
 
   /** @throws {BabelQueueError} `unsupported` if the store does not have `swap` or `find`. */
   constructor(link: Link) {
@@ -113,10 +112,10 @@ export class Records {
 
   /** Reads a job's record. An expired record counts as absent, even before it is swept. */
   async read(id: string, batchKey?: object): Promise<Found> {
-    const stored = await this.readTimer(this.#timerIdOf(id), batchKey);
-    const record = stored && decodeRecord(stored.data);
+    const entry = await this.readTimer(this.#toTimerId(id), batchKey);
+    const record = entry && decodeRecord(entry.data);
     const isLive = record !== undefined && record.expiresAtMs > this.now();
-    return { record: isLive ? record : undefined, version: stored?.version };
+    return { record: isLive ? record : undefined, version: entry?.version };
   }
 
   /** Reads any entry of the store, whether it holds a record or a message. */
@@ -133,11 +132,11 @@ export class Records {
    * @returns The written record, or the current record if `edit` left it unchanged.
    */
   async change(id: string, edit: Edit, cached?: Found, batchKey?: object): Promise<Found> {
-    for (let found = cached;; found = undefined) {
-      found ??= await this.read(id, batchKey);
-      const write = await edit(found.record);
-      if (write === undefined) return found;
-      const written = await this.replace(id, found, write, batchKey, true);
+    for (let current = cached;; current = undefined) {
+      current ??= await this.read(id, batchKey);
+      const write = await edit(current.record);
+      if (write === undefined) return current;
+      const written = await this.replace(id, current, write, batchKey, true);
       if (written !== undefined) return written;
     }
   }
@@ -145,6 +144,7 @@ export class Records {
   /**
    * Writes a record and its timers, provided that the stored version is still `version`.
    *
+   * @param evenIfFull Allows the write even if the store has reached its size limit.
    * @returns The record with its new version, or undefined after a conflict.
    */
   async replace(
@@ -156,7 +156,7 @@ export class Records {
   ): Promise<Found | undefined> {
     const { writer, releaser, jobListeners } = this.link;
     const entry: StoredTimer = {
-      id: this.#timerIdOf(id),
+      id: this.#toTimerId(id),
       version: writer.nextId(),
       queue: this.#recordQueue,
       dueAtMs: record.expiresAtMs,
@@ -165,10 +165,10 @@ export class Records {
     const expected = version === undefined ? null : { id: entry.id, queue: entry.queue, version };
     const bytes = timers.reduce((sum, { data }) => sum + data.length, entry.data.length);
     const swap = { expected, timers: [entry, ...timers] };
-    const ticket = { id: entry.id, bytes, caller: batchKey, evenIfFull };
-    const isSwapped = await this.#swapBatcher.ask(swap, ticket);
+    const batchingOptions = { id: entry.id, bytes, caller: batchKey, evenIfFull };
+    const isSwapped = await this.#swapBatcher.ask(swap, batchingOptions);
     if (!isSwapped) return undefined;
-    // The releaser sends due timers to the broker, and may have to wake early for these.
+    // The releaser is the loop that sends due timers to the broker. It may have to wake early.
     for (const timer of timers) releaser.stored(timer);
     for (const listener of jobListeners.get(entry.id) ?? []) listener();
     // An edge function that only publishes is short-lived, so it leaves the sweep to workers.
@@ -178,7 +178,7 @@ export class Records {
 
   /** Returns the reference by which the store removes or postpones this version of a record. */
   refOf(id: string, version: string): Pick<StoredTimer, "id" | "version" | "queue"> {
-    return { id: this.#timerIdOf(id), version, queue: this.#recordQueue };
+    return { id: this.#toTimerId(id), version, queue: this.#recordQueue };
   }
 
   /**
@@ -187,7 +187,7 @@ export class Records {
    */
   listen(id: string, listener: () => void): () => void {
     const listenersById = this.link.jobListeners;
-    const key = this.#timerIdOf(id);
+    const key = this.#toTimerId(id);
     const listeners = listenersById.get(key) ?? new Set();
     listenersById.set(key, listeners.add(listener));
     return () => {
@@ -201,7 +201,7 @@ export class Records {
    * own async context.
    *
    * @returns The poll's sequence number, so that slower pollers can all skip the same polls. It is
-   *   0 where callers cannot share a sleep.
+   *   always 0 on Cloudflare Workers, where callers cannot share a sleep.
    */
   nextPoll(): Promise<number> {
     // On Cloudflare Workers (workerd), a sleep dies with the request that began it, so each caller
@@ -220,19 +220,19 @@ export class Records {
    * interval wake together. Watchers use it for their first, more frequent reads.
    */
   sleepUntilAligned(intervalMs: number): Promise<unknown> {
-    const cached = isWorkerd() ? undefined : this.#alignedSleeps.get(intervalMs);
-    if (cached !== undefined) return cached;
+    const sharedSleep = isWorkerd() ? undefined : this.#alignedSleepsByInterval.get(intervalMs);
+    if (sharedSleep !== undefined) return sharedSleep;
     const waitMs = intervalMs - this.clock.elapsed() % intervalMs;
     const sleeping = sleep(this.clock, waitMs, this.link.host.closing)
-      .then(() => this.#alignedSleeps.delete(intervalMs));
-    this.#alignedSleeps.set(intervalMs, sleeping);
+      .then(() => this.#alignedSleepsByInterval.delete(intervalMs));
+    this.#alignedSleepsByInterval.set(intervalMs, sleeping);
     return sleeping;
   }
 
   /** Removes expired records in the background, at most once per `SWEEP_INTERVAL_MS`. */
   sweep(): void {
-    if (this.clock.elapsed() - this.#sweptAtMs < SWEEP_INTERVAL_MS) return;
-    this.#sweptAtMs = this.clock.elapsed();
+    if (this.clock.elapsed() - this.#lastSweepAtMs < SWEEP_INTERVAL_MS) return;
+    this.#lastSweepAtMs = this.clock.elapsed();
     // A failure is harmless: reads ignore expired records, and a later sweep finds them.
     this.#removeExpired().catch(() => {});
   }
@@ -258,7 +258,7 @@ export class Records {
     }
   }
 
-  #timerIdOf(id: string): string {
+  #toTimerId(id: string): string {
     return recordIdOf(this.#recordQueue, id);
   }
 }

@@ -18,6 +18,7 @@ export const REDRIVE_WAIT_MS = 1_000;
  */
 export async function letPartsStart(clock: Clock, signal: AbortSignal): Promise<void> {
   if (timersAreFake() && !await timersRun()) return await systemClock.sleep(0);
-  const wait = (timeout: AbortSignal): Promise<void> => sleep(clock, REDRIVE_WAIT_MS, timeout);
-  await withTimeout(REDRIVE_WAIT_MS, systemClock, signal, wait);
+  const sleepOnClientClock = (timeoutSignal: AbortSignal): Promise<void> =>
+    sleep(clock, REDRIVE_WAIT_MS, timeoutSignal);
+  await withTimeout(REDRIVE_WAIT_MS, systemClock, signal, sleepOnClientClock);
 }

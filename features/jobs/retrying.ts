@@ -23,15 +23,15 @@ import { isFinal, type JobRecord, UNFINISHED_MS } from "./record.ts";
 import type { Records, Write } from "./records.ts";
 
 /**
- * The time that the tool has to send a retry's message. It is well below `MAX_POSTPONED_MS`, after
- * which workers send it.
+ * The time that the operator's tool has to send a retry's message. It is well below
+ * `MAX_POSTPONED_MS`, after which workers send the message themselves.
  */
 export const SEND_WITHIN_MS = 20_000;
 
 /** A job to retry, and the message that will run it. */
 export interface JobRetry extends Required<Pick<JobRecord, "queue" | "urn" | "retried">> {
   readonly id: string;
-  /** The failure that the operator has seen; undefined for an id without a record. */
+  /** The failed record as the operator saw it; undefined for an id without a record. */
   readonly seen: JobRecord | undefined;
   readonly message: Timer["message"];
 }
@@ -65,8 +65,8 @@ export async function retryJob(
   if (seen?.group) await groups.recount(id);
   let isMarkedUnfinished = false;
   while (true) {
-    const found = await records.read(id, batchKey);
-    const { record } = found;
+    const storedJob = await records.read(id, batchKey);
+    const { record } = storedJob;
     if (!isSameFailure(record, seen)) {
       // Another operator has retried this part first. If that run ended before this loop marked the
       // part as unfinished, the mark is wrong, so report the end to the parent again.
@@ -82,7 +82,7 @@ export async function retryJob(
       isMarkedUnfinished = true;
     }
     const write = buildRetryWrite(records, record, retry);
-    const written = await records.replace(id, found, write, batchKey);
+    const written = await records.replace(id, storedJob, write, batchKey);
     if (written === undefined) continue;
     return write.sendsNow ? write.timers![0]! : "awaitsParts";
   }
@@ -91,23 +91,24 @@ export async function retryJob(
 /** Builds the `waiting` record that replaces a failed one, and the timer with its message. */
 function buildRetryWrite(
   records: Records,
-  failed: JobRecord | undefined,
+  failedRecord: JobRecord | undefined,
   { queue, urn, retried, message }: JobRetry,
 ): Write & { readonly sendsNow: boolean } {
-  const { error: _error, cause: _cause, group, ...kept } = failed ?? {} as Partial<JobRecord>;
+  const { error: _error, cause: _cause, group, ...keptFields } = failedRecord ??
+    {} as Partial<JobRecord>;
   const nowMs = records.now();
   const hasUnfinishedParts = group !== undefined && group.ended < group.total;
   const deadlineAtMs = nowMs + (hasUnfinishedParts ? group.deadlineMs ?? DEFAULT_DEADLINE_MS : 0);
-  // The last part adds a field to `meta` when it brings its parent's timer forward. If the body
-  // does not allow that, send the parent now. The worker that receives it then makes it wait for
-  // the parts, until `group.deadlineAtMs`.
+  // When the last part ends, it brings the parent's timer forward and adds a field to `meta` in the
+  // body. If the body does not allow that, send the parent now. The worker that receives the parent
+  // then delays it until the parts have ended, or until `group.deadlineAtMs`.
   const sendsNow = !hasUnfinishedParts || !canAppendToMeta(message.body);
   const timer = records.link.writer.timerOf(queue, message, sendsNow ? nowMs : deadlineAtMs, {});
   // A part's expiry must not shrink, because its parent will read the record. Any other record must
   // expire exactly `UNFINISHED_MS` after it is due, since listings derive the due time from that.
-  const minExpiresAtMs = kept.parentId === undefined ? 0 : kept.expiresAtMs!;
+  const minExpiresAtMs = keptFields.parentId === undefined ? 0 : keptFields.expiresAtMs!;
   const record: JobRecord = {
-    ...kept,
+    ...keptFields,
     state: "waiting",
     attempt: 0,
     queue,

@@ -7,7 +7,7 @@
 
 import { orUndefined } from "../../core/thrown.ts";
 
-/** Deeper data may contain a cycle. It is left uncopied, and the codec reports a cycle later. */
+/** More deeply nested data may contain a cycle, so it is not copied. Encoding reports cycles. */
 const MAX_DEPTH = 64;
 
 /** Copies the options of a job or a part, with snapshots of `data`, `meta`, `headers` and `at`. */
@@ -38,6 +38,6 @@ function deepCopy(value: unknown, depth: number): unknown {
   const isDictionary = prototype === null && !("rawJSON" in value);
   if (prototype !== Object.prototype && !isDictionary) return value;
   return Object.fromEntries(
-    Object.entries(value).map(([name, member]) => [name, deepCopy(member, depth + 1)]),
+    Object.entries(value).map(([name, item]) => [name, deepCopy(item, depth + 1)]),
   );
 }

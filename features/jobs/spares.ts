@@ -15,7 +15,7 @@ import { afterOtherCall } from "../companion/store/store_calls.ts";
 /** The fallback timers that one client has yet to remove. */
 export class PendingFallbacks {
   readonly #host: CompanionHost;
-  readonly #pending: Set<Promise<void>> = new Set();
+  readonly #pendingWork: Set<Promise<void>> = new Set();
   /** The number of fallbacks that were left in the store while the client was closing. */
   #abandonedCount = 0;
 
@@ -23,32 +23,33 @@ export class PendingFallbacks {
     this.#host = host;
   }
 
-  /** `work` must never reject. It resolves to false if its fallback stays and may repeat a job. */
+  /** `work` is a send or removal that must not reject. False means that a job may run twice. */
   track(work: Promise<boolean>): void {
-    const pending = work.then((isSafe) => {
-      this.#pending.delete(pending);
-      if (!isSafe && this.#host.closing.aborted) this.#abandonedCount++;
+    const trackedWork = work.then((cannotRunTwice) => {
+      this.#pendingWork.delete(trackedWork);
+      if (!cannotRunTwice && this.#host.closing.aborted) this.#abandonedCount++;
     });
-    this.#pending.add(pending);
+    this.#pendingWork.add(trackedWork);
   }
 
   /** Waits for the tracked work until `signal` aborts, and warns about any remaining fallbacks. */
   async close(signal: AbortSignal): Promise<void> {
-    if (this.#pending.size === 0) return this.#warnIfAnyRemain();
+    if (this.#pendingWork.size === 0) return this.#warnIfAnyRemain();
     // The client stops emitting events right after the abort, so warn directly from the listener.
     const warn = (): void => this.#warnIfAnyRemain();
     signal.addEventListener("abort", warn);
+    // `afterOtherCall` bounds the wait on Cloudflare Workers, where work dies with its request.
     await firstOf(afterOtherCall(this.#waitUntilIdle(), this.#host.clock), signal, () => {});
     signal.removeEventListener("abort", warn);
     if (!signal.aborted) warn();
   }
 
   async #waitUntilIdle(): Promise<void> {
-    while (this.#pending.size > 0) await Promise.all(this.#pending);
+    while (this.#pendingWork.size > 0) await Promise.all(this.#pendingWork);
   }
 
   #warnIfAnyRemain(): void {
-    const count = this.#abandonedCount + this.#pending.size;
+    const count = this.#abandonedCount + this.#pendingWork.size;
     if (count === 0) return;
     const message = `${count} of the published jobs may run twice: the broker or the companion ` +
       "did not confirm before the client closed, so a spare timer with a copy of each may still be in the " +

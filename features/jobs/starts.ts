@@ -2,9 +2,9 @@
  * Tells apart the _starts_ of a job: the successive publishes of one id with `restart: "finished"`.
  *
  * All starts share `meta.id` and one status record. So each start's message gets a unique version,
- * and the record stores the current version. Idempotency includes the version in its key, which
- * lets every start run. Any other message with the id, such as a late duplicate of an earlier
- * start, still reaches its handler, but does not change the record.
+ * and the record stores the current version. The idempotency plugin includes the version in its
+ * key, which lets every start run. Any other message with the id, such as a late duplicate of an
+ * earlier start, still reaches its handler, but does not change the record.
  *
  * @module
  */

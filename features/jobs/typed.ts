@@ -1,10 +1,10 @@
 /**
  * The types that carry a job's result and progress from its definition to its handler and its id.
  *
- * `Jobs` has typed and untyped overloads, and a test double's parameters get the types of both. So
- * that the double can forward its arguments, `InputOf` and `HandlerOf` fall back to the untyped
- * overload's types. TypeScript uses that branch only for a constrained type, which is why the
- * methods pass `Definition & object`.
+ * `Jobs` has typed and untyped overloads, so the parameters of a user's test double get the types
+ * of both. To let the double forward its arguments to the real method, `InputOf` and `HandlerOf`
+ * fall back to the untyped overload's types. TypeScript uses that fallback only for a constrained
+ * type, which is why the methods pass `Definition & object`.
  *
  * @module
  */
@@ -59,6 +59,7 @@ export type AnyDefinition<Output = unknown> = MessageDefinition<any, Output>;
 
 /**
  * Accepts only a `Job`, so that a plain definition and `any` fall through to the untyped overload.
+ * The condition `0 extends 1 & Definition` is true only for `any`.
  *
  * @internal
  */
@@ -99,14 +100,14 @@ export type ResultOf<Id> = Id extends Typed<infer Result> ? Result : Id;
 export type ProgressOf<Id> = Id extends Typed<unknown, infer Progress> ? Progress : unknown;
 
 /**
- * The status type for a job id.
+ * The status of a job, with the result and progress types that its id carries.
  *
  * @internal
  */
 export type StatusOf<Id> = JobStatus<ResultOf<Id>, ProgressOf<Id>>;
 
 /**
- * The handler of a `Job`.
+ * The handler type for a definition. For a `Job`, it checks the declared result and progress.
  *
  * @internal
  */

@@ -94,12 +94,12 @@ export interface JobsOptions {
 
 /** A job that another job, its parent, waits for. Its id is derived from the parent. */
 export interface JobPart extends Omit<MessageOptions, "messageId" | "cancelable"> {
-  /** The URN or the message definition. */
+  /** The part's URN, or a definition whose schema `data` must satisfy. */
   readonly message:
     | string
     | MessageDefinition<never, unknown>
     | MessageDefinition<unknown, unknown>;
-  /** The payload. */
+  /** The payload that the part's handler receives. */
   readonly data: unknown;
 }
 

@@ -3,7 +3,7 @@
  *
  * A new job may finish quickly, so it first gets _early_ reads, at short and growing intervals.
  * Then the watcher joins the client's shared poll (`Records.nextPoll`), and later skips every
- * second poll. A write by this process through the same companion wakes the watcher immediately.
+ * second poll. A write by this process through the same store wakes the watcher immediately.
  *
  * @module
  */
@@ -16,12 +16,12 @@ import type { Records } from "./records.ts";
 import { belongsToOtherStart } from "./starts.ts";
 import type { JobStatus, JobWatchOptions } from "./types.ts";
 
-/** A watcher reads at this many polls in a row, in case the job is quick, before it slows down. */
-const EAGER_POLLS = 8;
+/** After this many shared polls, a watcher starts to skip every second one. */
+const POLLS_BEFORE_SLOWDOWN = 8;
 
 /** The bounds of the interval between early reads, which is about a quarter of the job's age. */
-const MIN_EARLY_MS = 4;
-const MAX_EARLY_MS = 128;
+const MIN_EARLY_INTERVAL_MS = 4;
+const MAX_EARLY_INTERVAL_MS = 128;
 
 /** Yields each change of a job. It keeps polling during a store outage, and returns on an abort. */
 export async function* changesOf(
@@ -29,8 +29,8 @@ export async function* changesOf(
   id: string,
   { signal, ifUnknown }: JobWatchOptions,
 ): AsyncGenerator<JobStatus, void> {
-  let localWrite = Promise.withResolvers<undefined>();
-  const stopListening = records.listen(id, () => localWrite.resolve(undefined));
+  let nextLocalWrite = Promise.withResolvers<undefined>();
+  const stopListening = records.listen(id, () => nextLocalWrite.resolve(undefined));
   const toUndefined = (): undefined => undefined;
   let lastStatusJson: string | undefined;
   let lastRecord: JobRecord | undefined;
@@ -40,37 +40,38 @@ export async function* changesOf(
       if (records.link.host.closing.aborted) {
         throw closedError(`follow job '${id}'`, "the client is closed");
       }
-      localWrite = Promise.withResolvers();
-      // `found` is undefined if the read failed or the signal aborted.
-      const found = await firstOf(records.read(id).catch(toUndefined), signal, toUndefined);
-      const record = found?.record;
-      if (found && !record && (ifUnknown !== "wait" || lastStatusJson !== undefined)) {
+      nextLocalWrite = Promise.withResolvers();
+      // `readResult` is undefined if the read failed or the signal aborted.
+      const readResult = await firstOf(records.read(id).catch(toUndefined), signal, toUndefined);
+      const record = readResult?.record;
+      // `ifUnknown: "wait"` waits for a record to appear, but not for one that has disappeared.
+      if (readResult && !record && (ifUnknown !== "wait" || lastStatusJson !== undefined)) {
         throw unknownJob(id);
       }
       if (record !== undefined) {
         // A job can finish and be restarted between two reads. Report how the watched job ended.
         const hasRestarted = lastRecord !== undefined && belongsToOtherStart(record, lastRecord);
         const status = hasRestarted && record.previous ? record.previous : statusOf(id, record);
-        // A heartbeat changes only `updatedAtMs`, which is not worth reporting.
+        // A running job renews `updatedAtMs` periodically, which alone is not worth reporting.
         const statusJson = JSON.stringify({ ...status, updatedAtMs: 0 });
         if (statusJson !== lastStatusJson) yield status;
         if (isFinal(status.state)) return;
         lastStatusJson = statusJson;
         lastRecord = record;
       }
-      const earlyMs = found &&
-        earlyIntervalOf(record, records.clock.elapsed() - startedAtMs, records.now());
-      if (earlyMs !== undefined) {
-        const earlySleep = records.sleepUntilAligned(earlyMs);
-        await firstOf(Promise.race([localWrite.promise, earlySleep]), signal, toUndefined);
+      const earlyIntervalMs = readResult &&
+        chooseEarlyInterval(record, records.clock.elapsed() - startedAtMs, records.now());
+      if (earlyIntervalMs !== undefined) {
+        const earlySleep = records.sleepUntilAligned(earlyIntervalMs);
+        await firstOf(Promise.race([nextLocalWrite.promise, earlySleep]), signal, toUndefined);
         continue;
       }
       const waitForPoll = (): Promise<number | undefined> =>
-        firstOf(Promise.race([localWrite.promise, records.nextPoll()]), signal, toUndefined);
+        firstOf(Promise.race([nextLocalWrite.promise, records.nextPoll()]), signal, toUndefined);
       const pollNumber = await waitForPoll();
       pollCount++;
       // All slow watchers skip the odd polls, so that their reads still coincide.
-      if (pollNumber !== undefined && pollNumber % 2 === 1 && pollCount >= EAGER_POLLS) {
+      if (pollNumber !== undefined && pollNumber % 2 === 1 && pollCount >= POLLS_BEFORE_SLOWDOWN) {
         await waitForPoll();
       }
     }
@@ -80,16 +81,16 @@ export async function* changesOf(
 }
 
 /** Returns the interval for early reads, or undefined if the job is unlikely to finish soon. */
-function earlyIntervalOf(
+function chooseEarlyInterval(
   record: JobRecord | undefined,
-  watchedMs: number,
+  watchDurationMs: number,
   nowMs: number,
 ): number | undefined {
   if (record !== undefined && (record.state !== "waiting" || record.group)) return undefined;
-  const ageMs = Math.max(watchedMs, nowMs - (record?.updatedAtMs ?? nowMs));
+  const ageMs = Math.max(watchDurationMs, nowMs - (record?.updatedAtMs ?? nowMs));
   // Round down to a power of two, so that watchers of jobs of a similar age share their sleeps.
-  const intervalMs = Math.max(MIN_EARLY_MS, 2 ** Math.floor(Math.log2(ageMs / 4)));
-  return intervalMs <= MAX_EARLY_MS ? intervalMs : undefined;
+  const intervalMs = Math.max(MIN_EARLY_INTERVAL_MS, 2 ** Math.floor(Math.log2(ageMs / 4)));
+  return intervalMs <= MAX_EARLY_INTERVAL_MS ? intervalMs : undefined;
 }
 
 export function unknownJob(id: string): BabelQueueError {

@@ -189,7 +189,7 @@ const BEHAVIOUR: Readonly<
     assert.equal(transport.published.length, 1);
   }],
   "MessageOptions.queue": [
-    "the queue of the definition, or else the client's",
+    "the definition's queue, or else the client's",
     async ({ bq, transport }) => {
       await bq.publish(URN, {});
       await bq.publishMany([{ message: URN, data: {} }]);

@@ -18,20 +18,20 @@ import type { Write } from "../model/plan.ts";
 export interface LineDropOptions extends Pick<LineLook, "onUnread"> {
   /** Maximum number of messages to drop. */
   readonly max: number;
-  /** Returns true if the plan includes the message, and then counts the message as used up. */
+  /** Returns true if the plan includes the message. Each planned message matches only once. */
   takes(message: Examined): boolean;
-  /** Saves the export lines of a batch before the batch is removed. */
+  /** Saves a batch, in the export format, before the batch is removed. */
   readonly keep: ((lines: readonly string[]) => unknown) | undefined;
   readonly jobs: DroppedJobs;
 }
 
 /**
- * Creates a write that makes one pass through the line. It skips messages that a worker is already
- * sending to the broker, because removing their timers would not stop them.
+ * Creates the step that applies a drop to the backlog. It skips messages that a worker is already
+ * sending to the broker (`isLeaving`), because removing their timers would not stop them.
  */
 export function dropFromLine(
   bq: BabelQueue,
-  { max, takes, keep, jobs, onUnread }: LineDropOptions,
+  { max, takes: takeIfPlanned, keep: saveExport, jobs, onUnread }: LineDropOptions,
 ): Write {
   return async function* (source, rate, stop) {
     const { queue, clock } = source;
@@ -39,14 +39,14 @@ export function dropFromLine(
     for await (const page of entriesOf(bq, queue, { signal: stop, onUnread })) {
       const toDrop = page.filter(({ isLeaving }) => !isLeaving).flatMap(({ message, record }) => {
         const examined = new Examined(queue, message, bq.internals.limits);
-        if (remaining === 0 || !takes(examined)) return [];
+        if (remaining === 0 || !takeIfPlanned(examined)) return [];
         remaining--;
         return [{ examined, record }];
       });
       while (toDrop.length > 0 && !stop.aborted) {
         const [batch, startMs] = [toDrop.splice(0, batchSizeOf(rate)), clock.elapsed()];
         const messages = batch.map(({ examined }) => examined);
-        await keep?.(messages.map((message) => exportLine(message, bq.transport.name)));
+        await saveExport?.(messages.map((message) => exportLine(message, bq.transport.name)));
         await dropTimers(await linkOf(bq), batch.map(({ record }) => record));
         yield { done: batch.length, failed: 0, errors: await jobs.end?.(messages) ?? [] };
         await keepRate(source, rate, batch.length, startMs, stop);

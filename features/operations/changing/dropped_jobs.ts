@@ -26,8 +26,8 @@ export interface DroppedJobs {
 }
 
 /**
- * Checks once whether the store has any job records. Call it after scanning the queue: a record is
- * stored before its message is published, so the check then covers every scanned message.
+ * Prepares to fail the jobs of a drop, if the store has any job records. Call it after scanning the
+ * queue: a record is stored before its message is published, so the check covers those scanned.
  */
 export async function droppedJobsOf(
   bq: BabelQueue,
@@ -36,9 +36,10 @@ export async function droppedJobsOf(
   if (!hasCompanion(bq)) return {};
   const link = await linkOf(bq);
   const { calls, names } = link;
+  // Job records need a store that implements `swap` and `find`.
   if (!calls.swaps || !calls.finds) return {};
-  // Credentials that were created only for drops may not be allowed to list records. Catch the
-  // error inside the call, so that it is not treated as an outage of the store.
+  // Credentials created only for drops may not be allowed to list records. Catch the error inside
+  // the call, so that it does not count as an outage. `aside` returns undefined on other failures.
   const firstRecords = await aside(bq, signal, () =>
     calls.call(
       "read jobs",
@@ -57,13 +58,13 @@ export async function droppedJobsOf(
       const [error, batchKey] = [new Error("An operator has dropped its message"), {}];
       const results = await Promise.allSettled(
         messages.map(({ id, queue, urn, stored }) => {
-          const ended = { id, queue, urn, messageVersion: versionOf(stored.body), error };
-          return endJobOf(records, groups, ended, undefined, batchKey);
+          const droppedMessage = { id, queue, urn, messageVersion: versionOf(stored.body), error };
+          return endJobOf(records, groups, droppedMessage, undefined, batchKey);
         }),
       );
-      const failure = results.find((result) => result.status === "rejected");
-      if (failure === undefined) return [];
-      const { reason: cause } = failure;
+      const firstRejection = results.find((result) => result.status === "rejected");
+      if (firstRejection === undefined) return [];
+      const { reason: cause } = firstRejection;
       const rejectedIds = messages.filter((_, index) => results[index]!.status === "rejected")
         .map(({ id }) => `'${id}'`).join(", ");
       const text = `Cannot end the jobs of dropped messages: ${messageOf(cause)}. ` +

@@ -32,7 +32,7 @@ interface Entry {
  * value replaces the field.
  *
  * @param data The payload, which is not modified.
- * @param patch The patch.
+ * @param patch The fields to set or remove.
  * @returns The new payload.
  *
  * @example Set one field and remove another
@@ -59,13 +59,13 @@ export function mergePatch(data: JsonObject, patch: JsonObject): JsonObject {
 /**
  * Returns the body with its `data` member replaced, or added if it was missing.
  *
- * @param text The body, a valid JSON object.
+ * @param bodyText A valid JSON object.
  * @throws {BabelQueueError} `invalid_data` if the payload cannot be represented as JSON.
  */
-export function withData(text: string, data: JsonObject): Uint8Array {
-  // Serialize first, so that the codec decides how values such as dates appear on the wire.
+export function withData(bodyText: string, data: JsonObject): Uint8Array {
+  // Serialize and reparse, so that the codec decides how values such as dates appear on the wire.
   const json = toJson(data, "/data")!;
-  const entries = splitEntries(text.trim());
+  const entries = splitEntries(bodyText.trim());
   const dataIndex = entries.findLastIndex(({ name }) => name === "data");
   if (dataIndex < 0) entries.push({ name: "data", head: '"data":', value: json, tail: "" });
   else {entries[dataIndex] = {
@@ -76,8 +76,8 @@ export function withData(text: string, data: JsonObject): Uint8Array {
 }
 
 /** Applies a merge patch to a body's existing top-level members. It adds no new ones. */
-export function withPatch(text: string, patch: JsonObject): Uint8Array {
-  const entries = splitEntries(text.trim()).map((entry) => {
+export function withPatch(bodyText: string, patch: JsonObject): Uint8Array {
+  const entries = splitEntries(bodyText.trim()).map((entry) => {
     const { name, value } = entry;
     if (!Object.hasOwn(patch, name)) return entry;
     const patched = mergePatch({ [name]: parseExactly(value, true) as JsonValue }, patch);
@@ -92,7 +92,8 @@ function rewriteValue(oldText: string, value: unknown): string {
   if (oldText[0] === "[" && Array.isArray(value)) return rewriteArray(oldText, value);
   if (oldText[0] === "{" || oldText[0] === "[") return toJson(value, "/data")!;
   const oldValue = parseExactly(oldText);
-  // A large integer that comes back rounded was not edited: it only went through `JSON.parse`.
+  // `parseExactly` returns a `bigint` for an integer beyond 2^53. If the new value is that integer
+  // rounded, it was not edited: it only went through `JSON.parse`.
   const isUnchanged = oldValue === value ||
     (typeof oldValue === "bigint" && Number(oldValue) === value);
   return isUnchanged ? oldText : toJson(value, "/data")!;
@@ -115,23 +116,23 @@ function rewriteObject(oldText: string, value: Record<string, unknown>): string 
 function rewriteArray(oldText: string, items: readonly unknown[]): string {
   const entries = splitEntries(oldText);
   if (entries.length + items.length === 0) return oldText;
-  const rewritten = items.map((item, index) => {
+  const rewrittenEntries = items.map((item, index) => {
     const entry = entries[index];
     return entry ? { ...entry, value: rewriteValue(entry.value, item) } : newEntry("", item);
   });
-  if (rewritten.every(({ value }, i) => value === entries[i]?.value)) {
-    return `[${joinEntries(rewritten)}]`;
+  if (rewrittenEntries.every(({ value }, i) => value === entries[i]?.value)) {
+    return `[${joinEntries(rewrittenEntries)}]`;
   }
   // An item that has only moved to another index also keeps its original text.
-  const oldTexts = new Map(
+  const oldTextByJson = new Map(
     entries.map(({ value }) => [toJson(parseExactly(value), "/data"), value]),
   );
-  const moved = rewritten.map((entry, index) =>
+  const finalEntries = rewrittenEntries.map((entry, index) =>
     entry.value === entries[index]?.value
       ? entry
-      : { ...entry, value: oldTexts.get(toJson(items[index], "/data")) ?? entry.value }
+      : { ...entry, value: oldTextByJson.get(toJson(items[index], "/data")) ?? entry.value }
   );
-  return `[${joinEntries(moved)}]`;
+  return `[${joinEntries(finalEntries)}]`;
 }
 
 function newEntry(head: string, value: unknown): Entry {
@@ -153,15 +154,15 @@ function splitEntries(text: string): Entry[] {
       name = JSON.parse(text.slice(pos, nameEnd));
       pos = skipSpace(text, skipSpace(text, nameEnd) + 1);
     }
-    const end = endOfValue(text, pos);
-    const next = skipSpace(text, end);
+    const valueEnd = endOfValue(text, pos);
+    const delimiterPos = skipSpace(text, valueEnd);
     const [head, value, tail] = [
       text.slice(start, pos),
-      text.slice(pos, end),
-      text.slice(end, next),
+      text.slice(pos, valueEnd),
+      text.slice(valueEnd, delimiterPos),
     ];
     entries.push({ name, head, value, tail });
-    start = next + 1;
+    start = delimiterPos + 1;
   }
   return entries;
 }
@@ -169,8 +170,8 @@ function splitEntries(text: string): Entry[] {
 function endOfValue(text: string, start: number): number {
   if (text[start] === '"') return endOfString(text, start);
   if (text[start] === "{" || text[start] === "[") return endOfContainer(text, start, MAX_NESTING);
-  const literal = /[\w.+-]+/y;
-  literal.lastIndex = start;
-  literal.test(text);
-  return literal.lastIndex;
+  const literalPattern = /[\w.+-]+/y;
+  literalPattern.lastIndex = start;
+  literalPattern.test(text);
+  return literalPattern.lastIndex;
 }

@@ -17,7 +17,7 @@ import { type ListedTimer, scheduleNames } from "../../companion/timer_changes.t
 import type { Source } from "../../redrive/source.ts";
 import { withPatch } from "./edit_data.ts";
 
-/** Publishes a copy of each tick, and returns the errors. All ticks must have the same target. */
+/** Publishes a copy of each tick, and returns the errors. All must have the same target queue. */
 export async function sendExtraTicks(
   bq: BabelQueue,
   ticks: readonly ListedTimer[],
@@ -25,13 +25,13 @@ export async function sendExtraTicks(
 ): Promise<Error[]> {
   if (ticks.length === 0) return [];
   const messages: Outgoing[] = [];
-  let names: ReadonlyMap<string, string> | undefined;
+  let nameById: ReadonlyMap<string, string> | undefined;
   for (const { record } of ticks) {
     const { body, headers: storedHeaders = {}, key } = decodeTimer(record.data).message;
-    const text = new TextDecoder().decode(body);
-    const tick = tickIn(orUndefined(() => JSON.parse(text).meta));
+    const bodyText = new TextDecoder().decode(body);
+    const tick = tickIn(orUndefined(() => JSON.parse(bodyText).meta));
     // Ticks stored by release 0.5.0 do not include their schedule's name, so look it up.
-    const name = tick?.name ?? (names ??= await scheduleNames(await linkOf(bq))).get(record.id);
+    const name = tick?.name ?? (nameById ??= await scheduleNames(await linkOf(bq))).get(record.id);
     const [id, nowMs] = [uuid(), Math.floor(source.clock.now())];
     const meta = {
       id,
@@ -40,10 +40,11 @@ export async function sendExtraTicks(
       // If the schedule forbids overlapping runs, the extra tick waits instead of being skipped.
       ...(name !== undefined && tickMeta(name, id, tick?.overlap && "wait")),
     };
+    // The copy starts a new trace, so remove the stored trace context.
     const { traceparent: _parent, tracestate: _state, ...headers } = storedHeaders;
     // The publish plugins have already run and may have encrypted the payload, so keep its bytes.
     messages.push({
-      body: withPatch(text, { trace_id: uuid(), meta }),
+      body: withPatch(bodyText, { trace_id: uuid(), meta }),
       headers,
       ...(key !== undefined && { key }),
     });

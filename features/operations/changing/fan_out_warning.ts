@@ -15,26 +15,27 @@ import type { Transport } from "../../../transports/kit/transport.ts";
 import { aside } from "../model/location.ts";
 import { ownerOf } from "../reading/queues.ts";
 
-/** Returns a warning if a redrive from `source` has targets other than the owner of `source`. */
+/** Returns a warning if a redrive from `dlq` has targets other than the owner of `dlq`. */
 export async function fanOutWarnings(
   bq: BabelQueue,
-  source: string,
+  dlq: string,
   targets: readonly string[],
   signal: AbortSignal | undefined,
 ): Promise<string[]> {
   const { deadLetterQueueOf } = bq.internals;
-  const owner = ownerOf(source, deadLetterQueueOf);
-  const candidates = targets.filter((target) => deadLetterQueueOf(target) !== source);
-  if (owner === undefined || candidates.length === 0) return [];
+  const owner = ownerOf(dlq, deadLetterQueueOf);
+  const otherTargets = targets.filter((target) => deadLetterQueueOf(target) !== dlq);
+  if (owner === undefined || otherTargets.length === 0) return [];
+  // `aside` returns undefined if its query fails, so a failed check does not fail the plan.
   if (!await aside(bq, signal, () => isFanOutQueue(bq.transport, owner))) return [];
   const foreignTargets: string[] = [];
-  for (const target of candidates) {
+  for (const target of otherTargets) {
     const isOwnerAddress = await aside(bq, signal, () => isAddressOf(bq.transport, target, owner));
     if (!isOwnerAddress) foreignTargets.push(target);
   }
   if (foreignTargets.length === 0) return [];
   return [
-    `'${source}' is the dead-letter queue of '${owner}', but this plan sends messages to ` +
+    `'${dlq}' is the dead-letter queue of '${owner}', but this plan sends messages to ` +
     `${
       foreignTargets.map((target) => `'${target}'`).join(", ")
     }. If an exchange or a topic routed them ` +
@@ -43,7 +44,7 @@ export async function fanOutWarnings(
   ];
 }
 
-/** Returns true if `target` is the Artemis address of `queue`. */
+/** Returns true if `target` is an Artemis address that holds `queue`, as `address::queue`. */
 async function isAddressOf(transport: Transport, target: string, queue: string): Promise<boolean> {
   if (transport.name !== "artemis" || target.includes("::")) return false;
   const size = await transport.size?.(`${target}::${queue}`, { cheap: true });
@@ -55,7 +56,7 @@ async function isFanOutQueue(transport: Transport, queue: string): Promise<boole
   const { forTools, policy } = transport;
   // On Kafka and Pulsar all services read the same topic. `review.ts` has the warnings for that.
   if (forTools?.groups !== undefined) return false;
-  // RabbitMQ and Artemis.
+  // Of the remaining brokers, RabbitMQ and Artemis implement `useOf`, and both can fan out.
   if (forTools?.useOf !== undefined) return (await forTools.useOf(queue)).exists;
   // SQS and Service Bus can fan out, which is why their policies record the receiving queue as
   // `original_queue`. Redis cannot fan out, and its policy does not.

@@ -70,7 +70,7 @@ type TargetedLine = Line & {
   readonly queue: string;
   /** True if `"attempts":0` was added to the body, because the target's workers need it. */
   readonly gainsAttempts?: boolean;
-  /** The reason why the target's workers could not increment `attempts` in this body. */
+  /** Why the target's workers could not increment `attempts` here. It completes "the body …". */
   readonly uncountable?: string;
 };
 
@@ -84,18 +84,18 @@ interface TruncatedLines {
   lastLine?: number;
 }
 
-const CHECKS = { queue: plainName, max: maxCount, skip: integer(0), signal: abortSignal };
+const OPTION_CHECKS = { queue: plainName, max: maxCount, skip: integer(0), signal: abortSignal };
 
 /**
  * Plans to publish the lines of an export, byte for byte and with their headers and keys. A line
  * can also be a plain envelope. On the `zset` layout of Redis, a message without `attempts` gains
  * `"attempts":0`. Plugins do not run. Unless `skip` is set, a second run repeats every line.
  *
- * @param bq The client.
+ * @param bq The client that publishes the messages.
  * @param lines Returns the lines. It is called for the plan, and again for `apply`. Blank lines are
  *   ignored, and so is a truncated line that a later line repeats in full. A truncated last line is
  *   counted in `skipped`.
- * @param options Target and range.
+ * @param options The target queue, and the range of messages to import.
  * @returns The plan.
  * @throws {BabelQueueError} `invalid_envelope`, with the number of the first invalid line.
  */
@@ -104,33 +104,33 @@ export async function planImport(
   lines: () => AsyncIterable<string> | Iterable<string>,
   options: ImportOptions = {},
 ): Promise<QueuePlan> {
-  const checked = checkOptions(options, CHECKS);
+  const settings = checkOptions(options, OPTION_CHECKS);
   callable("lines", lines);
-  const { transport: { name, capabilities }, internals: { limits } } = clientOf(bq);
-  const targets = new Map<string, number>();
+  const { transport: { name: broker, capabilities }, internals: { limits } } = clientOf(bq);
+  const countByTarget = new Map<string, number>();
   const sample: FoundMessage[] = [];
-  const review = new Review(bq, { signal: checked.signal });
+  const review = new Review(bq, { signal: settings.signal });
   const notes = new Set<string>();
-  const uncountable = new Map<string, number>();
+  const countByAttemptsProblem = new Map<string, number>();
   const truncated: TruncatedLines = { open: new Map() };
   // A separate function, so that each parsed message can be freed before the next line is read.
   const inspectLine = (line: TargetedLine): void => {
     const message = new Examined(line.queue, line, limits);
     review.addLine(message);
-    const isSmall = line.body.length <= MAX_BATCH_BYTES;
-    if (isSmall && sample.length < SAMPLE_SIZE) sample.push(message.found());
+    const fitsInSample = line.body.length <= MAX_BATCH_BYTES;
+    if (fitsInSample && sample.length < SAMPLE_SIZE) sample.push(message.found());
   };
   let count = 0;
-  for await (const line of readMessages(bq, lines, checked, truncated)) {
+  for await (const line of readMessages(bq, lines, settings, truncated)) {
     count++;
-    tally(targets, line.queue);
+    tally(countByTarget, line.queue);
     inspectLine(line);
     if (line.gainsAttempts) {
       notes.add(`Messages without 'attempts' gain "attempts":0, which this layout needs.`);
     }
-    if (line.uncountable) tally(uncountable, line.uncountable);
+    if (line.uncountable) tally(countByAttemptsProblem, line.uncountable);
     if (!capabilities.headers && Object.keys(line.headers).length > 0) {
-      notes.add(`'${name}' does not support headers here, so the imported messages lose theirs.`);
+      notes.add(`'${broker}' does not support headers here, so the imported messages lose theirs.`);
     }
     if (line.dueAtMs !== undefined) {
       notes.add("Timers keep their due time. Overdue timers are due at once.");
@@ -140,42 +140,42 @@ export async function planImport(
     }
     if (line.wasDelayed) notes.add("Messages that were delayed become ready at once.");
     if (line.properties && !bq.transport.forCompanion?.propertiesOf) {
-      notes.add(`The native properties of another broker are left out on '${name}'.`);
+      notes.add(`The native properties of another broker are left out on '${broker}'.`);
     }
     if (line.native === "edited") {
       notes.add("Edited lines are imported without their native properties and header types.");
-    } else if (line.native !== undefined && line.native.transport !== name) {
+    } else if (line.native !== undefined && line.native.transport !== broker) {
       notes.add(
-        `The native properties and header types of '${line.native.transport}' are left out on '${name}'.`,
+        `The native properties and header types of '${line.native.transport}' are left out on '${broker}'.`,
       );
     }
     if (!capabilities.keys && (line.key ?? null) !== null) {
-      notes.add(`'${name}' does not support keys here, so the imported messages lose theirs.`);
+      notes.add(`'${broker}' does not support keys here, so the imported messages lose theirs.`);
     }
   }
-  const [firstTruncated] = truncated.open.keys();
-  if (firstTruncated !== undefined && firstTruncated < (truncated.lastLine ?? 0)) {
+  const [badLine] = truncated.open.keys();
+  if (badLine !== undefined && badLine < (truncated.lastLine ?? 0)) {
     // An interrupted write cannot explain a truncated line in the middle that is never repeated, so
     // the file is damaged. Read the input again up to that line, which throws its parse error.
     for await (
-      const _ of readMessages(bq, lines, checked, { open: new Map(), refused: firstTruncated })
+      const _ of readMessages(bq, lines, settings, { open: new Map(), refused: badLine })
     );
   }
   const truncatedCount = truncated.open.size;
   if (count > 0) notes.add("A second run publishes the same messages again, with the same ids.");
 
-  const queue = checked.queue ?? [...targets.keys()].join(", ");
+  const queue = settings.queue ?? [...countByTarget.keys()].join(", ");
   // The value of `skip` that would resume the import after the messages confirmed so far.
-  let resumeSkip = checked.skip ?? 0;
-  const apply = applyOnce(bq, queue, count, async function* (source, rate, stop) {
-    const range = { ...checked, max: count, signal: stop };
+  let resumeSkip = settings.skip ?? 0;
+  const applyImport = applyOnce(bq, queue, count, async function* (source, rate, stop) {
+    const range = { ...settings, max: count, signal: stop };
     let readCount = 0;
     for await (const batch of inBatches(readMessages(bq, lines, range), batchSizeOf(rate))) {
       const startMs = source.clock.elapsed();
-      const { confirmedFirst, ...advance } = await publishBatch(bq, source, batch);
+      const { confirmedFirst, ...progress } = await publishBatch(bq, source, batch);
       resumeSkip += confirmedFirst;
       readCount += batch.length;
-      yield advance;
+      yield progress;
       await keepRate(source, rate, batch.length, startMs, stop);
     }
     // `applyOnce` leaves this generator once `count` messages are done, or at an error or a stop.
@@ -185,8 +185,8 @@ export async function planImport(
       "it must give the same lines for the plan and for the import";
     throw new BabelQueueError("invalid_option", message);
   });
-  const reviewed = await review.result(count);
-  const lossWarnings = [...uncountable].map(([problem, count]) =>
+  const findings = await review.result(count);
+  const lossWarnings = [...countByAttemptsProblem].map(([problem, count]) =>
     `In ${count} of the plan the body ${problem}. A worker of Laravel can lose such a message ` +
     "without a trace, and ours dead-letters it: correct it, or import it to a dead-letter queue."
   );
@@ -196,13 +196,13 @@ export async function planImport(
     count,
     examined: count + truncatedCount,
     skipped: truncatedCount > 0 ? { cut: truncatedCount } : {},
-    targets: Object.fromEntries(targets),
+    targets: Object.fromEntries(countByTarget),
     sample,
-    ...reviewed,
-    warnings: [...reviewed.warnings ?? [], ...lossWarnings],
+    ...findings,
+    warnings: [...findings.warnings ?? [], ...lossWarnings],
     notes: [...notes],
     async apply(options) {
-      const report = await apply(options);
+      const report = await applyImport(options);
       return report.done < count ? { ...report, skip: resumeSkip } : report;
     },
   };
@@ -221,17 +221,18 @@ async function* readMessages(
       "invalid_envelope",
       `Cannot import line ${lineNumber}: ${reason}`,
     );
+    // The CLI reads `lineProblem`, to report the reason with its own position in the file.
     throw Object.defineProperty(error, "lineProblem", { value: reason });
   };
-  for await (const raw of lines()) {
+  for await (const rawLine of lines()) {
     signal?.throwIfAborted();
     lineNumber++;
     // This also removes a byte order mark and a carriage return.
-    const text = raw.trim();
+    const text = rawLine.trim();
     if (text === "") continue;
     lastLine = lineNumber;
-    // If a drop is interrupted while saving a line, it does not remove the message, and its next
-    // run writes the whole line. The truncated copy can then be ignored.
+    // A drop can save each message as an export line before removing it. If it is interrupted in
+    // mid-line, the message stays and the next run writes the whole line, so ignore the fragment.
     for (const [earlierLine, prefix] of truncated.open) {
       if (text.startsWith(prefix)) truncated.open.delete(earlierLine);
     }
@@ -253,7 +254,10 @@ async function* readMessages(
   truncated.lastLine = lastLine;
 }
 
-/** Attaches the target queue. Repairs or flags the body if workers there need `attempts` in it. */
+/**
+ * Attaches the target queue. Where workers treat a body without `attempts` as poison, it repairs or
+ * flags such a body, unless the target is the message's own dead-letter queue.
+ */
 function withTarget(bq: BabelQueue, line: Line, queue: string): TargetedLine {
   const needsAttempts = bq.transport.policy.missingAttempts === "poison";
   const fault = needsAttempts ? countFaultOf(line.body, queue) : undefined;
@@ -269,12 +273,12 @@ function withTarget(bq: BabelQueue, line: Line, queue: string): TargetedLine {
 /** Groups lines into batches. A batch is full at `size` lines or at `MAX_BATCH_BYTES`. */
 async function* inBatches(
   lines: AsyncIterable<TargetedLine>,
-  size: number,
+  maxLines: number,
 ): AsyncGenerator<TargetedLine[]> {
   let batch: TargetedLine[] = [];
   let bytes = 0;
   for await (const line of lines) {
-    if (batch.length >= size || bytes >= MAX_BATCH_BYTES) {
+    if (batch.length >= maxLines || bytes >= MAX_BATCH_BYTES) {
       yield batch;
       batch = [];
       bytes = 0;
@@ -293,20 +297,20 @@ async function publishBatch(
 ): Promise<Advance & { readonly confirmedFirst: number }> {
   const errors = new Map<TargetedLine, Error>();
   // Make one call per queue, and keep timers apart because they go to the companion's store.
-  const groups = Map.groupBy(batch, ({ queue, dueAtMs }) => `${dueAtMs === undefined} ${queue}`);
-  await Promise.all([...groups.values()].map(async (lines) => {
+  const byTarget = Map.groupBy(batch, ({ queue, dueAtMs }) => `${dueAtMs === undefined} ${queue}`);
+  await Promise.all([...byTarget.values()].map(async (lines) => {
     const { queue, dueAtMs } = lines[0]!;
     const outcomes = dueAtMs === undefined
       ? await source.publish(queue, lines.map((line) => toOutgoing(source, line)))
       : await storeTimers(bq, queue, lines);
     outcomes.forEach((outcome, i) => "error" in outcome && errors.set(lines[i]!, outcome.error));
   }));
-  const firstFailed = batch.findIndex((line) => errors.has(line));
+  const firstFailedIndex = batch.findIndex((line) => errors.has(line));
   return {
     done: batch.length - errors.size,
     failed: errors.size,
-    errors: firstFailed < 0 ? [] : [errors.get(batch[firstFailed]!)],
-    confirmedFirst: firstFailed < 0 ? batch.length : firstFailed,
+    errors: firstFailedIndex < 0 ? [] : [errors.get(batch[firstFailedIndex]!)],
+    confirmedFirst: firstFailedIndex < 0 ? batch.length : firstFailedIndex,
   };
 }
 
@@ -335,7 +339,7 @@ async function storeTimers(
 }
 
 function toOutgoing(
-  { transport: { name, capabilities, forCompanion } }: Source,
+  { transport: { name: broker, capabilities, forCompanion } }: Source,
   line: TargetedLine,
 ): Outgoing {
   const { queue, body, key = null, native, properties } = line;
@@ -343,11 +347,11 @@ function toOutgoing(
   const headers = capabilities.headers ? line.headers : {};
   // Present the message as a copy of an earlier one. If it looked like a first publish, a broker
   // with duplicate detection would discard a message that it has seen before.
-  const from = new InPlace(queue, { body: new Uint8Array(), headers, state: "ready" });
-  const isFromSameTransport = typeof native === "object" && native.transport === name;
+  const earlierDelivery = new InPlace(queue, { body: new Uint8Array(), headers, state: "ready" });
+  const isFromSameTransport = typeof native === "object" && native.transport === broker;
   return {
     body,
-    from,
+    from: earlierDelivery,
     ...(capabilities.keys && key !== null && { key }),
     ...(properties && forCompanion?.propertiesOf && { timer: { properties } }),
     ...(isFromSameTransport && { verbatim: true, native: native.value }),

@@ -81,8 +81,8 @@ const CHECKS = { queues: queueList, signal: abortSignal, urn: text, max: integer
 const CLOCK_SKEW_MS = 60_000;
 
 /**
- * With a `keepMs` of up to a day, finished jobs expire within this time. An unfinished job is among
- * them only on the last day of its week, so a search for unfinished jobs reads this span last.
+ * The length of the _last-day span_. With a `keepMs` of up to a day, finished jobs expire within
+ * it. An unfinished job falls in it only on its record's last day, so such a search reads it last.
  */
 const LAST_DAY_MS = 86_400_000 + CLOCK_SKEW_MS;
 const LAST_DAY_SPAN = 2;
@@ -91,7 +91,7 @@ const LAST_DAY_SPAN = 2;
  * Lists the jobs in one state.
  *
  * @param bq A client with a companion.
- * @param state The state.
+ * @param state Only jobs in this state are listed.
  * @param options `queues` and `urn` restrict the jobs, and `urn` has the syntax of the filter term
  *   `urn:`. `max` limits the page size, and `after` takes the `next` of the previous page.
  * @returns The jobs, and a cursor for the next page.
@@ -112,44 +112,45 @@ export async function searchJobs(
   const runs = state === "running" ? await untilAborted(runsOf(records), signal) : undefined;
   const scan = new JobScan(records, signal);
   const nowMs = records.now();
-  const borderMs = cursor?.borderMs ?? await findBorder(state, scan, nowMs);
-  const spans = spansOf(state, nowMs, borderMs);
+  const borderMs = cursor?.borderMs ?? await estimateBorder(state, scan, nowMs);
+  const spans = planSpans(state, nowMs, borderMs);
   const matchesUrn = urnTestOf(urn);
-  const matched = new Map<string, JobRecord>();
+  const matchesById = new Map<string, JobRecord>();
   const describeMatches = async (): Promise<JobDetails[]> =>
-    sortForDisplay(state, await describeJobs(records, [...matched], runs, signal));
+    sortForDisplay(state, await describeJobs(records, [...matchesById], runs, signal));
 
   for (let span = cursor?.span ?? 0; span < spans.length; span++) {
     let position = span === cursor?.span ? cursor.position : undefined;
-    let last: Scanned | undefined;
+    let lastRead: Scanned | undefined;
     const nextCursor = (): string => encodeCursor(state, { borderMs, span, position });
     for await (const page of scan.pages(spans[span]!, position)) {
-      for (last of page) {
-        const { id, record } = last;
+      for (lastRead of page) {
+        const { id, record } = lastRead;
         const isVisible = isAmong(queues, record ?? {});
-        const matches = isVisible && record?.state === state && record.expiresAtMs > nowMs &&
+        const isMatch = isVisible && record?.state === state && record.expiresAtMs > nowMs &&
           matchesUrn(record.urn);
-        if (matches && matched.size === max) {
+        if (isMatch && matchesById.size === max) {
           return { jobs: await describeMatches(), next: nextCursor(), isCut: false };
         }
-        if (matches) matched.set(id, record);
+        if (isMatch) matchesById.set(id, record);
         // The caller sees the cursor, so it must not reveal the id of a job outside `queues`. Use
         // the start of that job's millisecond, whose records the next request then reads again.
-        if (isVisible) position = last;
-        else if (position?.dueAtMs !== last.dueAtMs) position = edgeOf(last, "start");
+        if (isVisible) position = lastRead;
+        else if (position?.dueAtMs !== lastRead.dueAtMs) position = expiryEdge(lastRead, "start");
       }
     }
+    // `scan.isCut` means that the scan has reached its read limit.
     if (!scan.isCut) continue;
     // If the cursor has not advanced, the next request would stop here too. Skip this millisecond.
     const isStuck = nextCursor() === after;
-    if (isStuck) position = edgeOf(last!, "end");
+    if (isStuck) position = expiryEdge(lastRead!, "end");
     const result = {
       jobs: await describeMatches(),
       next: nextCursor(),
-      isCut: matched.size < max,
+      isCut: matchesById.size < max,
       skips: isStuck,
     };
-    const mayLackOld = result.isCut && span === LAST_DAY_SPAN && isFinal(last?.record?.state);
+    const mayLackOld = result.isCut && span === LAST_DAY_SPAN && isFinal(lastRead?.record?.state);
     return mayLackOld ? { ...result, isCut: false, mayLackOld } : result;
   }
   return { jobs: await describeMatches(), isCut: false };
@@ -163,14 +164,15 @@ function sortForDisplay(state: JobState, jobs: JobDetails[]): JobDetails[] {
   return isFinal(state) ? jobs.sort((a, b) => b.updatedAtMs - a.updatedAtMs) : jobs;
 }
 
-/** Returns the position at which a scan enters or leaves the millisecond of a record's expiry. */
-function edgeOf({ dueAtMs, backwards }: Scanned, edge: "start" | "end"): Position {
+/** Returns where a scan enters or leaves a record's expiry (`dueAtMs`). The id "" sorts first. */
+function expiryEdge({ dueAtMs, backwards }: Scanned, edge: "start" | "end"): Position {
   const isUpper = edge === "start" ? backwards : !backwards;
   return { dueAtMs: isUpper ? dueAtMs + 1 : dueAtMs, id: "" };
 }
 
 /** Picks the border. Only workers know `keepMs`, so it is estimated from the first records. */
-async function findBorder(state: JobState, scan: JobScan, nowMs: number): Promise<number> {
+async function estimateBorder(state: JobState, scan: JobScan, nowMs: number): Promise<number> {
+  // `renewedFrom` is the earliest expiry of a record that its worker is still renewing.
   if (state === "running" || state === "retrying") return renewedFrom(nowMs);
   if (state === "cancelled") return nowMs;
   let keepMs = Math.max(DEFAULT_KEEP_MS, await sampleRetention(nowMs, state, scan));
@@ -203,30 +205,30 @@ async function sampleRetention(fromMs: number, state: JobState, scan: JobScan): 
 
 /**
  * Returns the spans in reading order. Each write moves an unfinished record to a later expiry,
- * where a backward scan would miss it, so searches for unfinished jobs read the far span forwards.
+ * where a backward scan would miss it, so a search for unfinished jobs reads `farSpan` forwards.
  */
-function spansOf(state: JobState, nowMs: number, borderMs: number): readonly Span[] {
-  const near = { fromMs: nowMs, untilMs: borderMs, backwards: true };
-  const far = { fromMs: borderMs, untilMs: END_MS, backwards: isFinal(state) };
-  if (state === "cancelled") return [far];
-  if (isFinal(state)) return [near, far];
+function planSpans(state: JobState, nowMs: number, borderMs: number): readonly Span[] {
+  const nearSpan = { fromMs: nowMs, untilMs: borderMs, backwards: true };
+  const farSpan = { fromMs: borderMs, untilMs: END_MS, backwards: isFinal(state) };
+  if (state === "cancelled") return [farSpan];
+  if (isFinal(state)) return [nearSpan, farSpan];
   const lastDayMs = Math.min(borderMs, nowMs + LAST_DAY_MS);
-  return [far, { ...near, fromMs: lastDayMs }, { ...near, untilMs: lastDayMs }];
+  return [farSpan, { ...nearSpan, fromMs: lastDayMs }, { ...nearSpan, untilMs: lastDayMs }];
 }
 
-/** Hex-encodes the id, which may contain any character, so that a cursor needs no shell quoting. */
+/** Returns `<state>.<borderMs>.<span>[.<expiry>x<id>]`. The id is hex, to avoid shell quoting. */
 function encodeCursor(state: JobState, { borderMs, span, position }: Cursor): string {
   const prefix = `${state}.${borderMs}.${span}`;
   if (position === undefined) return prefix;
-  const hex = toHex(new TextEncoder().encode(position.id));
-  return `${prefix}.${position.dueAtMs}x${hex}`;
+  const hexId = toHex(new TextEncoder().encode(position.id));
+  return `${prefix}.${position.dueAtMs}x${hexId}`;
 }
 
 function decodeCursor(state: JobState, cursor: string): Cursor {
-  const [, cursorState, borderMs, span, dueAtMs, hex = ""] =
+  const [, cursorState, borderMs, span, dueAtMs, hexId = ""] =
     /^(\w+)\.(\d{1,16})\.([0-2])(?:\.(\d{1,16})x([\da-f]*))?$/.exec(cursor) ?? [];
   // Decodes the hex as UTF-8, by turning each pair of digits into a percent escape.
-  const id = orUndefined(() => decodeURIComponent(hex.replace(/..?/g, "%$&")));
+  const id = orUndefined(() => decodeURIComponent(hexId.replace(/..?/g, "%$&")));
   if (cursorState !== state || id === undefined) {
     return refuseOption("after", cursor, `the place that a list of ${state} jobs has named`);
   }

@@ -59,12 +59,12 @@ export interface JobDetails extends FoundJob {
   readonly failedParts?: readonly JobDetails[];
 }
 
-type Run = Required<Pick<JobDetails, "sinceMs" | "worker">> & { readonly queue: string };
-type Entry = readonly [id: string, record: JobRecord];
+type ReportedRun = Required<Pick<JobDetails, "sinceMs" | "worker">> & { readonly queue: string };
+type RecordEntry = readonly [id: string, record: JobRecord];
 
-const CHECKS = { queues: queueList, signal: abortSignal };
+const OPTION_CHECKS = { queues: queueList, signal: abortSignal };
 
-/** Maximum number of records without a recent renewal that `listJobs` checks for stuck jobs. */
+/** Maximum number of records that the second scan of `scanActiveJobs` checks for stuck jobs. */
 const MAX_OLDER_RECORDS = 2_000;
 const MAX_FAILED_PARTS = 50;
 
@@ -87,7 +87,7 @@ export async function listJobs(
     readonly mayLackStuck?: boolean;
   }
 > {
-  const { queues, signal, urn } = checkOptions(options, { ...CHECKS, urn: text });
+  const { queues, signal, urn } = checkOptions(options, { ...OPTION_CHECKS, urn: text });
   const records = new Records(await linkOf(clientOf(bq)));
   const runs = await untilAborted(runsOf(records), signal);
   const { active, parents, isComplete, mayLackStuck } = await scanActiveJobs(records, signal);
@@ -103,9 +103,9 @@ export async function listJobs(
   const entries = [...active].filter(([, record]) => isActive(record) && isAmong(queues, record))
     .filter(([, record]) => matchesUrn(record.urn));
   const jobs = await describeJobs(records, entries, runs, signal);
-  const timeOf = ({ sinceMs, updatedAtMs }: JobDetails): number => sinceMs ?? updatedAtMs;
+  const sortTimeMs = ({ sinceMs, updatedAtMs }: JobDetails): number => sinceMs ?? updatedAtMs;
   return {
-    jobs: jobs.sort((a, b) => timeOf(a) - timeOf(b)),
+    jobs: jobs.sort((a, b) => sortTimeMs(a) - sortTimeMs(b)),
     isComplete,
     ...(mayLackStuck && { mayLackStuck }),
   };
@@ -125,7 +125,7 @@ export async function findJob(
   id: string,
   options: Pick<TraceOptions, "queues" | "signal"> = {},
 ): Promise<JobDetails | undefined> {
-  const { queues, signal } = checkOptions(options, CHECKS);
+  const { queues, signal } = checkOptions(options, OPTION_CHECKS);
   text("id", id);
   const records = new Records(await linkOf(clientOf(bq)));
   const readVisible = async (id: string | undefined): Promise<JobRecord | undefined> => {
@@ -139,6 +139,7 @@ export async function findJob(
   const { state, group, parentId } = record;
   const runs = state === "running" ? await untilAborted(runsOf(records), signal) : undefined;
   const failedParts: JobDetails[] = [];
+  // `group.ended` counts the parts that have finished. If none has, none can have failed.
   for await (
     const [id, part] of readRecords(records, group?.ended ? partIdsOf(group) : [], signal)
   ) {
@@ -159,7 +160,7 @@ export async function findJob(
  * @param bq A client with a companion.
  * @param id The id of the job.
  * @param options `queues` lists the queues whose jobs may be changed. With `dryRun`, the call only
- *   performs that check, and returns false.
+ *   checks the job and its parts against `queues`, and returns false.
  * @returns True if the job was known and had not finished.
  * @throws {BabelQueueError} `invalid_option` if an unfinished part is outside `queues`.
  * @internal Exported for the packages of this library.
@@ -191,8 +192,8 @@ function isActive({ state, group }: JobRecord): boolean {
 /** Converts records for display. A waiting job gets its due time, or the time it began to wait. */
 export async function describeJobs(
   records: Records,
-  entries: readonly Entry[],
-  runs: ReadonlyMap<string, Run> | undefined,
+  entries: readonly RecordEntry[],
+  runs: ReadonlyMap<string, ReportedRun> | undefined,
   signal: AbortSignal | undefined,
 ): Promise<JobDetails[]> {
   const dueTimes = await dueTimesOf(records, entries, signal);
@@ -208,14 +209,15 @@ export async function describeJobs(
 function toDetails(
   id: string,
   record: JobRecord,
-  runs?: ReadonlyMap<string, Run>,
+  runs?: ReadonlyMap<string, ReportedRun>,
 ): JobDetails {
   const { state, group, queue, urn, cause, lastProgress, updatedAtMs } = record;
   const run = state === "running" ? runs?.get(id) : undefined;
   return {
     ...foundJobOf(id, record),
     ...(urn && { urn }),
-    // Older workers carry `cause` over to the next error, so use it only if the times match.
+    // A worker of an older release leaves `cause` in the record when it writes the next error. So
+    // show the cause only if it was written at the record's last update.
     ...(record.error && cause?.updatedAtMs === updatedAtMs && { cause: cause.text }),
     ...(lastProgress !== undefined && { lastProgress }),
     ...(run && run.queue === queue && { sinceMs: run.sinceMs, worker: run.worker }),
@@ -224,7 +226,7 @@ function toDetails(
 }
 
 /** Returns the runs that workers currently report, by message id. */
-export async function runsOf(records: Records): Promise<ReadonlyMap<string, Run>> {
+export async function runsOf(records: Records): Promise<ReadonlyMap<string, ReportedRun>> {
   const workers = workersIn(await rowsAt(records.link, records.now()));
   return new Map(
     workers.flatMap(({ name: worker, queue, running }) =>
@@ -238,7 +240,7 @@ export async function* readRecords(
   records: Records,
   jobIds: readonly string[],
   signal?: AbortSignal,
-): AsyncGenerator<Entry> {
+): AsyncGenerator<RecordEntry> {
   const ids = jobIds.filter((id) => id !== "" && id.length <= MAX_ID_LENGTH);
   for (let offset = 0; offset < ids.length; offset += PAGE) {
     const page = ids.slice(offset, offset + PAGE);
@@ -250,8 +252,8 @@ export async function* readRecords(
 }
 
 /**
- * Credentials that were created only for searching timers may not be allowed to call `find`. The
- * error is therefore caught inside the call, so that it is not treated as an outage of the store.
+ * Fetches the stored records of these jobs. Credentials created only for searching timers may be
+ * refused `find`, so its error is caught inside the call, where it does not count as an outage.
  */
 async function fetchPage(
   records: Records,
@@ -264,7 +266,7 @@ async function fetchPage(
     (store, signal) => store.find!(keys, signal).catch(asError),
   );
   if (!(result instanceof Error)) return result;
-  // Tell an outage from a refusal: if the store is down, this second read throws.
+  // Distinguish an outage from a refusal: if the store is down, listing the workers throws too.
   await rowsAt(link, records.now());
   throw new BabelQueueError("unsupported", `Cannot read jobs: ${result.message}`, {
     cause: result,
@@ -276,8 +278,8 @@ async function fetchPage(
  *
  * The store orders records by expiry. A job that is running or waiting for parts expires a week
  * ahead or later, whereas a finished job usually expires soon. So the main scan starts a week from
- * now, minus the time for which a worker may be silent. A job that has been stuck for longer
- * expires before that point, so a second, shorter scan goes backwards from there.
+ * now, minus the time for which a worker may go without reporting. A job that has been _stuck_ (not
+ * renewed) for longer expires before that point, so a second, shorter scan goes back from there.
  */
 async function scanActiveJobs(
   records: Records,
@@ -292,17 +294,17 @@ async function scanActiveJobs(
 > {
   const [active, parents] = [new Map<string, JobRecord>(), new Set<string>()];
   const borderMs = renewedFrom(records.now());
-  const recent = new JobScan(records, signal);
-  for await (const page of recent.pages({ fromMs: borderMs, untilMs: END_MS })) {
+  const recentScan = new JobScan(records, signal);
+  for await (const page of recentScan.pages({ fromMs: borderMs, untilMs: END_MS })) {
     for (const { id, record } of page) {
       if (record && isActive(record)) active.set(id, record);
       if (record?.parentId !== undefined) parents.add(record.parentId);
     }
   }
-  const older = new JobScan(records, signal, MAX_OLDER_RECORDS);
+  const olderScan = new JobScan(records, signal, MAX_OLDER_RECORDS);
   const fromMs = records.now() + DEFAULT_KEEP_MS;
-  for await (const page of older.pages({ fromMs, untilMs: borderMs, backwards: true })) {
+  for await (const page of olderScan.pages({ fromMs, untilMs: borderMs, backwards: true })) {
     for (const { id, record } of page) if (record && isActive(record)) active.set(id, record);
   }
-  return { active, parents, isComplete: !recent.isCut, mayLackStuck: older.isCut };
+  return { active, parents, isComplete: !recentScan.isCut, mayLackStuck: olderScan.isCut };
 }

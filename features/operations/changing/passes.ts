@@ -14,7 +14,6 @@ import { type Look, mayHold } from "../reading/look.ts";
 /** Maximum number of times that a queue is read to find messages that were held or moved. */
 const MAX_PASSES = 3;
 
-/** Describes the messages to find, and how to process them. */
 export interface PassOptions
   extends
     Pick<Pass<Step>, "decide" | "decideWrites" | "rate" | "inPlace" | "stop">,
@@ -31,19 +30,20 @@ export interface PassOptions
 export async function* passesOver(
   bq: BabelQueue,
   source: Source,
-  { waiting, knowsBodies, left: countRemaining, ...pass }: PassOptions,
+  { waiting: lastPosition, knowsBodies, left: countRemaining, ...pass }: PassOptions,
 ): AsyncGenerator<BatchResult<Step>> {
   const { inPlace, onWholeQueue, stop } = pass;
-  // A plan that does not know its bodies could take other messages too, so stop at the position of
+  // A plan that does not know its bodies could match other messages too, so stop at the position of
   // its last message. That works only when peeking (`inPlace`), which sees the same order again. A
   // pass that receives is instead bounded by a snapshot of the queue.
-  const max = inPlace && !knowsBodies ? waiting : Infinity;
+  const max = inPlace && !knowsBodies ? lastPosition : Infinity;
+  // Wait for the lock that keeps other operators off the queue, if the broker needs one.
   await source.takeTurn();
-  // `few` lets the pass hold the messages that it skips, and put them back without republishing.
-  const few = mayHold(bq, source.queue) ? { expected: waiting, mayReorder: true } : undefined;
-  const { peek, size } = bq.transport.capabilities;
+  // `few` lets the pass leave skipped messages unacknowledged, and requeue them without a publish.
+  const few = mayHold(bq, source.queue) ? { expected: lastPosition, mayReorder: true } : undefined;
+  const { peek: canPeek, size: canReportSize } = bq.transport.capabilities;
   // On a broker that can peek but not remove in place, counting may cost as much as the pass.
-  const mayCount = !inPlace && size && (!peek || removesInPlace(bq.transport));
+  const mayCount = !inPlace && canReportSize && (!canPeek || removesInPlace(bq.transport));
   const length = mayCount && (few || onWholeQueue) ? (await source.size()).ready : undefined;
   for (let passesLeft = knowsBodies ? MAX_PASSES : 1; passesLeft > 0; passesLeft--) {
     const remainingBefore = countRemaining();

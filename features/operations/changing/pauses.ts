@@ -58,7 +58,7 @@ export interface ApplyPauseOptions {
 
 /** A planned pause or resume. Nothing changes until you apply it. */
 export interface PausePlan {
-  /** The kind of change. */
+  /** Whether applying the plan sets or lifts the pause. */
   readonly action: "pause" | "resume";
   /** The queue, or null for all queues. */
   readonly queue: string | null;
@@ -66,7 +66,7 @@ export interface PausePlan {
   readonly location: Location;
   /** The existing pause that was set for exactly this `queue` value, or null if there is none. */
   readonly pause: Pause | null;
-  /** The affected workers. */
+  /** The workers that consume `queue`, or all workers if it is null. */
   readonly workers: readonly FoundWorker[];
   /** The workers that have stopped reporting. Any that still run may not learn of the change. */
   readonly silent: readonly FoundWorker[];
@@ -86,7 +86,7 @@ export interface PauseReport {
   readonly changed: boolean;
   /** The workers that report the new state. Handlers that had already started may still run. */
   readonly followed: readonly FoundWorker[];
-  /** The workers yet to report it. After a resume, their own code may be keeping them paused. */
+  /** The workers that have not confirmed. After a resume, their own code may keep them paused. */
   readonly pending: readonly FoundWorker[];
   /**
    * The pauses that still apply after a resume: the pause of all queues if you resumed one queue,
@@ -108,8 +108,8 @@ const POLL_INTERVAL_MS = 250;
  *
  * @param bq A client with a companion.
  * @param queue The queue, or null for all queues.
- * @param options The reason. An existing pause keeps its start time, and keeps its reason unless
- *   you give a new one.
+ * @param options The reason and the operator's name. An existing pause keeps its start time, and
+ *   keeps its reason unless you give a new one.
  * @returns The plan.
  * @throws {BabelQueueError} `unsupported` without a companion; `connection` while the companion is
  *   down.
@@ -154,18 +154,18 @@ async function createPlan(
 ): Promise<PausePlan> {
   const admin = await companionAdmin(clientOf(bq));
   const { clock } = bq.internals;
-  const read = (): Promise<PauseState> => readPauseState(admin, queue);
-  const before = await untilAborted(read(), signal);
-  const silent = workersIn(await untilAborted(admin.silentWorkers(), signal))
+  const readState = (): Promise<PauseState> => readPauseState(admin, queue);
+  const snapshot = await untilAborted(readState(), signal);
+  const silentWorkers = workersIn(await untilAborted(admin.silentWorkers(), signal))
     .filter(({ fullName }) => queue === null || fullName === admin.fullNameOf(queue));
   return {
     action,
     queue,
     location: locationOf(bq),
-    pause: before.own,
-    workers: before.workers,
-    silent,
-    warnings: [...warningsOf(action, queue, before), ...silent.map(silentWarning)],
+    pause: snapshot.own,
+    workers: snapshot.workers,
+    silent: silentWorkers,
+    warnings: [...buildWarnings(action, queue, snapshot), ...silentWorkers.map(silentWarning)],
     async apply(options = {}): Promise<PauseReport> {
       const checks = { waitMs: integer(0), signal: abortSignal };
       const { waitMs = DEFAULT_WAIT_MS, signal } = checkOptions(options, checks);
@@ -174,11 +174,11 @@ async function createPlan(
         ? await admin.resume(queue)
         : await admin.pause(queue, { ...(reason !== undefined && { reason }), ...(by && { by }) });
       const deadlineMs = clock.elapsed() + waitMs;
-      let progress = progressOf(admin, action, before);
+      let progress = checkConfirmations(admin, action, snapshot);
       try {
         for (;;) {
           const isLastPoll = clock.elapsed() >= deadlineMs;
-          progress = progressOf(admin, action, await untilAborted(read(), signal));
+          progress = checkConfirmations(admin, action, await untilAborted(readState(), signal));
           if (isLastPoll || progress.pending.length === 0) {
             return { changed, ...progress, stopped: false };
           }
@@ -200,40 +200,42 @@ interface PauseState {
   readonly own: Pause | null;
   /** Overlapping pauses: the pause of all queues or, in a plan for all, those of single queues. */
   readonly others: readonly Pause[];
-  /** Every queue that has a worker or a pause. */
+  /** Every queue that has a worker or a pause. Used to suggest a name after a typo. */
   readonly names: readonly string[];
 }
 
 async function readPauseState(admin: CompanionAdmin, queue: string | null): Promise<PauseState> {
   const toFullName = (name: string | null): string | null =>
     name === null ? null : admin.fullNameOf(name);
-  const name = toFullName(queue);
+  const storeName = toFullName(queue);
   const [rows, pauses] = await Promise.all([admin.workers(), admin.pauses()]);
-  const own = pauses.find((pause) => toFullName(pause.queue) === name) ?? null;
+  const ownPause = pauses.find((pause) => toFullName(pause.queue) === storeName) ?? null;
   return {
-    workers: workersIn(rows).filter(({ fullName }) => name === null || fullName === name),
-    own,
+    workers: workersIn(rows).filter(({ fullName }) => storeName === null || fullName === storeName),
+    own: ownPause,
     names: [...workersIn(rows), ...pauses].flatMap((entry) => entry.queue ?? []),
-    others: pauses.filter((pause) => pause !== own && (name === null || pause.queue === null)),
+    others: pauses.filter((pause) =>
+      pause !== ownPause && (storeName === null || pause.queue === null)
+    ),
   };
 }
 
-function progressOf(
+function checkConfirmations(
   admin: CompanionAdmin,
   action: PausePlan["action"],
-  { workers, others }: PauseState,
+  { workers, others: overlappingPauses }: PauseState,
 ): Pick<PauseReport, "followed" | "pending" | "remaining"> {
-  const remaining = action === "resume" ? others : [];
+  const remainingPauses = action === "resume" ? overlappingPauses : [];
   // A worker that another pause still covers cannot resume, so do not wait for it.
-  const affected = workers.filter(({ fullName }) =>
-    !remaining.some(({ queue }) => queue === null || admin.fullNameOf(queue) === fullName)
+  const affectedWorkers = workers.filter(({ fullName }) =>
+    !remainingPauses.some(({ queue }) => queue === null || admin.fullNameOf(queue) === fullName)
   );
   const hasConfirmed = ({ paused }: FoundWorker): boolean =>
     (paused === "manual") === (action === "pause");
   return {
-    followed: affected.filter(hasConfirmed),
-    pending: affected.filter((worker) => !hasConfirmed(worker)),
-    remaining,
+    followed: affectedWorkers.filter(hasConfirmed),
+    pending: affectedWorkers.filter((worker) => !hasConfirmed(worker)),
+    remaining: remainingPauses,
   };
 }
 
@@ -241,19 +243,19 @@ function silentWarning({ name, queue }: FoundWorker): string {
   return `${name} on '${queue}' is silent. If it still runs, it applies the change only when it reaches the companion again.`;
 }
 
-function warningsOf(
+function buildWarnings(
   action: PausePlan["action"],
   queue: string | null,
-  { workers, others, names }: PauseState,
+  { workers, others: overlappingPauses, names: knownQueues }: PauseState,
 ): string[] {
-  const suggestion = queue === null ? undefined : nearest(queue, names);
+  const suggestion = queue === null ? undefined : nearest(queue, knownQueues);
   const noWorkerText = `No worker with this companion consumes ${
     queue === null ? "any queue" : `'${queue}'`
   }.${suggestion === undefined ? "" : ` The nearest name is '${suggestion}'.`}`;
   const noWorkerWarning = action === "pause"
     ? `${noWorkerText} The pause applies to workers that start later; a worker without the companion keeps running.`
     : noWorkerText;
-  const stillPausedWarnings = (action === "resume" ? others : []).map((pause) =>
+  const stillPausedWarnings = (action === "resume" ? overlappingPauses : []).map((pause) =>
     pause.queue === null
       ? `'${queue}' stays paused, because all queues are.`
       : `'${pause.queue}' stays paused, because it has a pause of its own.`

@@ -18,19 +18,21 @@ import { Review } from "./review.ts";
 
 /** Up to this many messages, a plan remembers each body, so that `apply` touches no others. */
 const MAX_REMEMBERED_BODIES = 10_000;
-/** A redrive plan checks this many of its messages to find out whether it includes jobs. */
-const MAX_JOB_LOOKUPS = 100;
+/** A redrive plan checks this many of its moves (`firstMoves`) to see whether it includes jobs. */
+const MAX_MOVES_CHECKED_FOR_JOBS = 100;
 
-/** A string skips the message and gives the reason, an object moves it, and undefined drops it. */
-type Choice = string | { readonly item: RedriveItem; readonly body: Uint8Array } | undefined;
+/** What to do with a message: skip it (a string, the reason), move it (an object) or drop it. */
+type Decision = string | { readonly item: RedriveItem; readonly body: Uint8Array } | undefined;
 
 /** The behavior that differs between a redrive, a drop and an edit. */
 export interface Writer {
   readonly action: QueuePlan["action"];
   readonly selection: Selection;
+  /** The redrive options, for an action that moves messages. */
   readonly rules?: ResolvedOptions;
+  /** Saves messages, in the export format, before they are removed. */
   readonly keep?: ((lines: readonly string[]) => unknown) | undefined;
-  choose(message: Examined): Choice | Promise<Choice>;
+  choose(message: Examined): Decision | Promise<Decision>;
 }
 
 /** Describes a plan's messages, so that `apply` can find them again. */
@@ -51,12 +53,12 @@ export interface Extent {
 
 interface ScanOptions extends Look {
   readonly max?: number | undefined;
+  /** Restricts the plan to these messages. A _ref_ is a hash of body, headers and key. */
   readonly refs?: readonly string[] | undefined;
 }
 
 /** One scan of a queue. Its fields are final once `run` has resolved. */
 export class PlanScan {
-  /** Maximum number of messages that the plan may take. */
   readonly max: number;
   readonly review: Review;
   readonly extent: Extent = {
@@ -101,23 +103,23 @@ export class PlanScan {
       for (const stored of batch) {
         const message = new Examined(this.#queue, stored, this.#bq.internals.limits);
         this.examined++;
-        const isInLine = isLineCursor(stored.cursor);
-        if (message.state === "ready" && !isInLine) this.#readyCount++;
+        const isInFairBacklog = isLineCursor(stored.cursor);
+        if (message.state === "ready" && !isInFairBacklog) this.#readyCount++;
         if (!selection.matches(message) || claimRef?.(message) === false) {
           this.review.addStaying(message);
           continue;
         }
-        // Only a drop can reach the messages in a fair queue's line. Other actions skip them.
-        const state = isInLine && action !== "drop" ? "inCompanion" : message.state;
-        const choice = state === "ready" ? await this.#writer.choose(message) : state;
-        if (typeof choice === "string") {
+        // Only a drop can reach the messages in a fair queue's backlog. Other actions skip them.
+        const state = isInFairBacklog && action !== "drop" ? "inCompanion" : message.state;
+        const decision = state === "ready" ? await this.#writer.choose(message) : state;
+        if (typeof decision === "string") {
           this.review.addStaying(message);
-          tally(this.skipped, choice);
+          tally(this.skipped, decision);
           continue;
         }
         this.review.addTaken();
-        if (choice) await this.#addMove(message, choice.item);
-        this.#addToPlan(message, isInLine);
+        if (decision) await this.#addMove(message, decision.item);
+        this.#addToPlan(message, isInFairBacklog);
         if (this.extent.count >= this.max) return;
       }
     }
@@ -127,9 +129,9 @@ export class PlanScan {
     const { signal, receive, onUnseen, onUnsure, onWholeQueue, refs } = this.#options;
     const { action, selection } = this.#writer;
     const isUnfiltered = selection.all && refs === undefined;
-    // `few` lets a small scan end early on a broker that browses by receiving. `apply` starts at
-    // the head again, so the scan must not leave the planned messages after the others.
-    const few = this.max > MAX_HELD ? undefined : {
+    // On a broker that browses by receiving, these options let a small scan end early. `apply`
+    // starts at the head again, so the scan must not move the planned messages after the others.
+    const earlyEndOptions = this.max > MAX_HELD ? undefined : {
       expected: isUnfiltered ? this.max : Infinity,
       mayReorder: false,
       takesAny: isUnfiltered && action === "redrive",
@@ -138,7 +140,7 @@ export class PlanScan {
       signal,
       receive,
       onWholeQueue,
-      few,
+      few: earlyEndOptions,
       onUnseen: (count) => {
         this.skipped.set("unseen", count);
         return onUnseen?.(count);
@@ -147,24 +149,24 @@ export class PlanScan {
         this.review.addUnsure(workers);
         return onUnsure?.(workers);
       },
-      onUnread: (text) => void this.unread.push(text),
+      onUnread: (warning) => void this.unread.push(warning),
     };
   }
 
   #addMove(message: Examined, item: RedriveItem): Promise<void> {
     tally(this.targets, item.to);
-    if (this.firstMoves.length < MAX_JOB_LOOKUPS) this.firstMoves.push(item);
+    if (this.firstMoves.length < MAX_MOVES_CHECKED_FOR_JOBS) this.firstMoves.push(item);
     return this.review.addMove(message, item.to);
   }
 
-  #addToPlan(message: Examined, isInLine: boolean): void {
+  #addToPlan(message: Examined, isInFairBacklog: boolean): void {
     const { extent, sample } = this;
     if (sample.length < SAMPLE_SIZE) sample.push(message.found());
     extent.count++;
     if (extent.count > MAX_REMEMBERED_BODIES) extent.bodies = undefined;
     if (extent.bodies) tally(extent.bodies, message.bodyDigest);
     extent.waiting = this.#readyCount;
-    if (isInLine) extent.inLine++;
+    if (isInFairBacklog) extent.inLine++;
     extent.latestMs = Math.max(extent.latestMs, message.atMs ?? -Infinity);
     if (message.deadLetter === null && message.homeQueue === this.#queue) this.live++;
   }

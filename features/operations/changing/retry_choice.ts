@@ -18,7 +18,7 @@ import { isAmong } from "../model/job_records.ts";
 import { readRecords } from "./jobs.ts";
 import type { Letter, Letters } from "./retry_letters.ts";
 
-/** A dead letter that the plan takes. */
+/** A dead letter that the plan takes, with the queue on which its job will run again. */
 export interface Retry {
   readonly letter: Letter;
   /** The job's record at the time of planning, if it had one. */
@@ -35,7 +35,6 @@ interface Scope {
   readonly signal?: AbortSignal | undefined;
 }
 
-/** Collects the decisions of one plan. */
 export class RetryChoice {
   readonly taken: Map<Letter, Retry> = new Map();
   /** The reason for each skipped letter. */
@@ -54,7 +53,7 @@ export class RetryChoice {
     this.#scope = scope;
   }
 
-  /** Decides on the letters with `isWanted`, and on the failed parts of any parents among them. */
+  /** Decides on the letters that match the user's filter, and on the failed parts of parents. */
   async choose(letters: readonly Letter[]): Promise<void> {
     // The filter may match an old failure of a job, and only the job's other letters reveal that.
     // So decide on all letters of each wanted job, and then discard the unwanted letters.
@@ -77,28 +76,28 @@ export class RetryChoice {
    * @returns False if a failed part is outside the allowed queues.
    * @throws {BabelQueueError} `invalid_option` instead of returning false, if the user named a job.
    */
-  async addPartsOf(id: string): Promise<boolean> {
-    await this.#loadRecords([id]);
-    const group = this.known.get(id)?.group;
+  async addPartsOf(parentId: string): Promise<boolean> {
+    await this.#loadRecords([parentId]);
+    const group = this.known.get(parentId)?.group;
     const partIds = group ? partIdsOf(group) : [];
     await this.#loadRecords(partIds);
-    const isAllowed = (part: string): boolean => isAmong(this.#scope.queues, this.known.get(part)!);
-    const failed = partIds.filter((part) => this.known.get(part)?.state === "failed");
-    if (!failed.every(isAllowed)) {
+    const isAllowed = (id: string): boolean => isAmong(this.#scope.queues, this.known.get(id)!);
+    const failedIds = partIds.filter((partId) => this.known.get(partId)?.state === "failed");
+    if (!failedIds.every(isAllowed)) {
       if (this.#scope.id === undefined) return false;
       const message =
-        `Cannot retry job '${id}': some of its failed parts are outside the allowed queues`;
+        `Cannot retry job '${parentId}': some of its failed parts are outside the allowed queues`;
       throw new BabelQueueError("invalid_option", message);
     }
     // Include parts that were retried before: an interrupted retry may have left their letters.
-    const retried = partIds.filter((part) => this.known.get(part)?.retried && isAllowed(part));
-    const parts = [...new Set([...failed, ...retried])];
-    await this.#letters.read(parts.flatMap((part) => this.known.get(part)!.queue ?? []));
-    const lettersOf = (part: string): Letter[] => this.#letters.byId.get(part) ?? [];
-    await this.#chooseAmong(parts.flatMap(lettersOf));
-    for (const part of failed) {
-      const willRun = lettersOf(part).some((letter) => this.taken.get(letter)?.isSpent === false);
-      if (!willRun) this.partsLeft.add(part);
+    const retriedIds = partIds.filter((id) => this.known.get(id)?.retried && isAllowed(id));
+    const candidateIds = [...new Set([...failedIds, ...retriedIds])];
+    await this.#letters.read(candidateIds.flatMap((partId) => this.known.get(partId)!.queue ?? []));
+    const lettersOf = (partId: string): Letter[] => this.#letters.byId.get(partId) ?? [];
+    await this.#chooseAmong(candidateIds.flatMap(lettersOf));
+    for (const partId of failedIds) {
+      const willRun = lettersOf(partId).some((letter) => this.taken.get(letter)?.isSpent === false);
+      if (!willRun) this.partsLeft.add(partId);
     }
     return true;
   }
@@ -109,25 +108,25 @@ export class RetryChoice {
    */
   limitTo(max: number): void {
     const takenIds = new Set([...this.taken.keys()].map(({ id }) => id));
-    const familyOf = (id: string): string => {
+    const rootIdOf = (id: string): string => {
       const parentId = this.known.get(id)?.parentId;
       return parentId !== undefined && takenIds.has(parentId) ? parentId : id;
     };
-    const families = new Set([...takenIds].map(familyOf));
-    const excess = new Set([...families].slice(max));
+    const rootIds = new Set([...takenIds].map(rootIdOf));
+    const excessRootIds = new Set([...rootIds].slice(max));
     for (const letter of [...this.taken.keys(), ...this.skipped.keys()]) {
-      if (!excess.has(familyOf(letter.id))) continue;
+      if (!excessRootIds.has(rootIdOf(letter.id))) continue;
       this.taken.delete(letter);
       this.skipped.delete(letter);
     }
-    for (const part of this.partsLeft) {
-      if (excess.has(familyOf(part))) this.partsLeft.delete(part);
+    for (const partId of this.partsLeft) {
+      if (excessRootIds.has(rootIdOf(partId))) this.partsLeft.delete(partId);
     }
   }
 
   async #loadRecords(ids: readonly string[]): Promise<void> {
-    const unread = [...new Set(ids)].filter((id) => !this.known.has(id));
-    for await (const [id, record] of readRecords(this.#records, unread, this.#scope.signal)) {
+    const unreadIds = [...new Set(ids)].filter((id) => !this.known.has(id));
+    for await (const [id, record] of readRecords(this.#records, unreadIds, this.#scope.signal)) {
       // Omit the fields that can be large. Applying the retry reads the whole record again.
       this.known.set(id, {
         ...record,
@@ -139,32 +138,32 @@ export class RetryChoice {
   }
 
   async #chooseAmong(letters: readonly Letter[]): Promise<void> {
-    const byId = Map.groupBy(letters, ({ id }) => id);
-    await this.#loadRecords([...byId.keys()]);
-    await this.#loadRecords([...byId.keys()].flatMap((id) => this.known.get(id)?.parentId ?? []));
-    for (const [id, jobLetters] of byId) {
+    const byJob = Map.groupBy(letters, ({ id }) => id);
+    await this.#loadRecords([...byJob.keys()]);
+    await this.#loadRecords([...byJob.keys()].flatMap((id) => this.known.get(id)?.parentId ?? []));
+    for (const [id, jobLetters] of byJob) {
       const record = this.known.get(id);
       // Go through the letters from newest to oldest.
-      let hasNewer = false;
+      let hasNewerLetter = false;
       for (const letter of jobLetters.sort((a, b) => a.failedAtMs - b.failedAtMs).reverse()) {
         const mismatch = this.#mismatchReason(letter, record);
-        const isSpent = mismatch === undefined && await this.#isSpent(letter, record);
-        const reason = mismatch ??
-          (isSpent ? undefined : this.#skipReason(letter, record, hasNewer));
-        hasNewer ||= mismatch === undefined;
+        const isLeftover = mismatch === undefined && await this.#isLeftover(letter, record);
+        const skipReason = mismatch ??
+          (isLeftover ? undefined : this.#skipReason(letter, record, hasNewerLetter));
+        hasNewerLetter ||= mismatch === undefined;
         const queue = record?.queue ?? letter.queue;
-        if (reason !== undefined) this.skipped.set(letter, reason);
-        else this.taken.set(letter, { letter, record, queue, isSpent });
+        if (skipReason !== undefined) this.skipped.set(letter, skipReason);
+        else this.taken.set(letter, { letter, record, queue, isSpent: isLeftover });
       }
     }
   }
 
   /** Returns the reason to skip a letter that may not belong to this job or consumer group. */
   #mismatchReason(letter: Letter, record: JobRecord | undefined): string | undefined {
-    const { id, queue, flaw, stored: { copyFor } } = letter;
+    const { id, queue, flaw: unsendableReason, stored: { copyFor } } = letter;
     if (record === undefined) {
       // An envelope does not show whether it is a job, so the user must have named this id.
-      if (id !== this.#scope.id || id.length > MAX_ID_LENGTH) return flaw ?? "noRecord";
+      if (id !== this.#scope.id || id.length > MAX_ID_LENGTH) return unsendableReason ?? "noRecord";
     } else if (record.queue === undefined && record.state === "cancelled") return "cancelled";
     else if (!this.#letters.belongsTo(letter, record) || !isAmong(this.#scope.queues, record)) {
       return "otherJob";
@@ -177,12 +176,13 @@ export class RetryChoice {
   }
 
   /**
-   * Returns true if the letter is left over from an earlier retry. A matching digest does not prove
-   * that, because a new failure can produce a letter with the same bytes.
+   * Returns true if an earlier retry used this letter but did not remove it. A retry saves the
+   * letter's digest in `record.retried`, but a new failure can produce the same bytes again.
    */
-  async #isSpent(letter: Letter, record: JobRecord | undefined): Promise<boolean> {
+  async #isLeftover(letter: Letter, record: JobRecord | undefined): Promise<boolean> {
     if (record?.retried?.digest !== letter.bodyDigest) return false;
-    // The retry's timer was dropped or parked, so the retry never ran.
+    // A retry resets `attempt` to 0. If the job failed without another attempt, the retry's message
+    // (stored as a timer) was dropped or parked, and never ran.
     if (record.state === "failed" && record.attempt === 0) return false;
     if (letter.isDated) return record.state !== "failed" || letter.failedAtMs < record.updatedAtMs;
     // Without a failure time, the letter is known to be old only while the retry's timer exists.
@@ -190,18 +190,19 @@ export class RetryChoice {
       await this.#records.readTimer(record.timerId!) !== undefined;
   }
 
-  /** Returns the reason why one of the job's own letters must not run, if there is one. */
+  /** Returns the reason why a letter that belongs to the job must not run, if there is one. */
   #skipReason(
     letter: Letter,
     record: JobRecord | undefined,
-    hasNewer: boolean,
+    hasNewerLetter: boolean,
   ): string | undefined {
     const { state = "failed", retried, cancelledAtMs = 0, parentId, queue = letter.queue } =
       record ?? {};
     if (state !== "failed") return state;
-    if (hasNewer || letter.failedAtMs < (retried?.failedAtMs ?? 0)) return "older";
+    if (hasNewerLetter || letter.failedAtMs < (retried?.failedAtMs ?? 0)) return "older";
     // A worker would drop a message that predates a cancel, and the job would stay `waiting`.
     if ((letter.createdAtMs ?? Infinity) < cancelledAtMs) return "cancelled";
+    // The part's parent was cancelled, was restarted or has expired.
     if (parentId !== undefined && !isPartOf(letter.id, this.known.get(parentId))) return "orphan";
     const { forCompanion } = this.#records.link.host.transport;
     // `checkName` throws for a queue that accepts no publish, such as a Service Bus subscription.

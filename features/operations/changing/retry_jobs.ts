@@ -40,7 +40,7 @@ import { notesOf } from "./writers.ts";
 
 type Options = Parameters<typeof planRetryJobs>[1];
 
-const CHECKS = {
+const OPTION_CHECKS = {
   ...LOOK_CHECKS,
   max: maxCount,
   id: text,
@@ -96,34 +96,35 @@ export async function planRetryJobs(
     readonly queues?: readonly string[] | undefined;
   },
 ): Promise<QueuePlan> {
-  const checked = checkOptions(options ?? {}, CHECKS);
-  const { id, urn, queue, queues, where, max, ...look } = checked;
+  const checkedOptions = checkOptions(options ?? {}, OPTION_CHECKS);
+  const { id, urn, queue, queues, where, max, ...browseOptions } = checkedOptions;
   const filter = selectionOf(where, clientOf(bq).internals.clock.now());
-  checkSelection(checked, filter);
+  checkSelection(checkedOptions, filter);
   const records = new Records(await linkOf(bq));
-  assertMayLook(bq, "the dead letters of jobs", look.receive);
+  assertMayLook(bq, "the dead letters of jobs", browseOptions.receive);
   const matchesUrn = urnTestOf(urn);
   const matchesIdAndUrn = (job: Pick<Letter, "id" | "urn">): boolean =>
     (id ?? job.id) === job.id && matchesUrn(job.urn);
-  const allowed = queue === undefined ? queues : [queue];
+  const allowedQueues = queue === undefined ? queues : [queue];
 
   const [[, record] = []] = await Array.fromAsync(
-    readRecords(records, id ? [id] : [], look.signal),
+    readRecords(records, id ? [id] : [], browseOptions.signal),
   );
-  const namedJob = record && isAmong(allowed, record) && matchesUrn(record.urn)
+  const namedJob = record && isAmong(allowedQueues, record) && matchesUrn(record.urn)
     ? record
     : undefined;
   const letters = new Letters(
     bq,
-    look,
+    browseOptions,
     (message) => matchesIdAndUrn(message) && filter.matches(message),
   );
-  const namedQueues = namedJob?.queue ? [namedJob.queue] : allowed;
-  const recordedQueues = namedQueues ? undefined : await findQueuesInRecords(bq, checked);
-  await letters.read(namedQueues ?? recordedQueues);
-  const choice = new RetryChoice(records, letters, checked);
+  // If no queue is named, read all that the broker lists, or else those that job records name.
+  const namedQueues = namedJob?.queue ? [namedJob.queue] : allowedQueues;
+  const queuesFromRecords = namedQueues ? undefined : await findQueuesInRecords(bq, checkedOptions);
+  await letters.read(namedQueues ?? queuesFromRecords);
+  const choice = new RetryChoice(records, letters, checkedOptions);
   await choice.choose(
-    letters.all.filter((letter) => matchesIdAndUrn(letter) && isAmong(allowed, letter)),
+    letters.all.filter((letter) => matchesIdAndUrn(letter) && isAmong(allowedQueues, letter)),
   );
   // A parent that has not failed has no dead letter, but its parts may have some.
   if (namedJob?.group && namedJob.state !== "failed") await choice.addPartsOf(id!);
@@ -132,30 +133,31 @@ export async function planRetryJobs(
   const retries = [...choice.taken.values()];
   const [firstSource = bq.internals.deadLetterQueueOf(bq.internals.queue)] = letters.sources;
   const source = retries[0]?.letter.source ?? firstSource;
-  const review = new Review(bq, { source, signal: look.signal });
-  const targets = new Map<string, number>();
+  const review = new Review(bq, { source, signal: browseOptions.signal });
+  const countByTarget = new Map<string, number>();
   for (const letter of letters.all) {
     const retry = choice.taken.get(letter);
     if (retry === undefined) review.addStaying(letter);
     else review.addTaken();
     if (retry === undefined || retry.isSpent) continue;
-    tally(targets, retry.queue);
+    tally(countByTarget, retry.queue);
     await review.addMove(letter, retry.queue);
   }
-  const reviewed = await review.result(letters.all.length);
+  const findings = await review.result(letters.all.length);
   const skipped = new Map<string, number>(letters.unseen > 0 ? [["unseen", letters.unseen]] : []);
   for (const reason of choice.skipped.values()) tally(skipped, reason);
-  const writer = new RetryWriter(bq, records, retries, look);
-  const receivedQueue = removesInPlace(bq.transport) ? undefined : source;
+  const writer = new RetryWriter(bq, records, retries, browseOptions);
+  // `apply` receives from the dead-letter queue, unless the broker can remove peeked messages.
+  const queueToReceiveFrom = removesInPlace(bq.transport) ? undefined : source;
   return {
     action: "redrive",
     queue: [...letters.sources].join(", ") || source,
     count: retries.length,
     examined: letters.all.length,
     skipped: Object.fromEntries(skipped),
-    targets: Object.fromEntries(targets),
+    targets: Object.fromEntries(countByTarget),
     sample: retries.flatMap(({ letter }) => letter.whole ?? []).slice(0, SAMPLE_SIZE),
-    ...reviewed,
+    ...findings,
     warnings: [
       ...queue !== undefined && retries.length === 0 && isDeadLetterQueue(bq, queue)
         ? [`'${queue}' is a dead-letter queue. Name the work queue on which the jobs have failed.`]
@@ -163,14 +165,14 @@ export async function planRetryJobs(
       ...id === undefined ? [] : namedJobWarnings(id, namedJob, choice),
       ...await choiceWarnings(records, choice, namedJob),
       ...id === undefined ? parentWarnings(choice) : [],
-      ...recordedQueues && retries.length === 0 ? [noQueueListWarning(bq)] : [],
+      ...queuesFromRecords && retries.length === 0 ? [noQueueListWarning(bq)] : [],
       // If no record names a queue, no queue was read, so the review cannot explain the empty plan.
-      ...recordedQueues?.length === 0 ? [] : reviewed.warnings,
+      ...queuesFromRecords?.length === 0 ? [] : findings.warnings,
       ...filter.warnings,
     ],
     notes: [
       ...choiceNotes(choice),
-      ...retries.length === 0 ? [] : notesOf(bq, { action: "redrive" }, 0, receivedQueue),
+      ...retries.length === 0 ? [] : notesOf(bq, { action: "redrive" }, 0, queueToReceiveFrom),
     ],
     apply: applyOnce(bq, source, retries.length, (_source, rate, stop) => writer.write(rate, stop)),
   };
@@ -203,6 +205,7 @@ async function findQueuesInRecords(
   if (bq.transport.queues !== undefined) return undefined;
   const states = id === undefined ? ["failed", "waiting"] as const : [];
   const searches = await Promise.all(states.map((state) => searchJobs(bq, state, { signal })));
+  // The list is usable only if the search for failed jobs did not reach its read limit.
   if (searches.length > 0 && !searches[0]!.isCut) {
     return searches.flatMap(({ jobs }) => jobs.flatMap(({ queue }) => queue ?? []));
   }
@@ -256,8 +259,8 @@ async function choiceWarnings(
       `${choice.partsLeft.size} of the failed parts cannot be retried, and stay failed.`,
     );
   }
-  // Find jobs that were retried before and are still waiting, but not for parts. If such a job's
-  // timer still exists, its message may never have been sent.
+  // A retry stores the job's message as a timer until it is sent. So if a retried job is waiting,
+  // but not for parts, and still has its timer, the message may never have been sent.
   const unstarted = [namedJob, ...[...choice.taken.values()].map(({ record }) => record)].filter((
     record,
   ) =>
@@ -278,16 +281,16 @@ async function choiceWarnings(
  * Warns if the plan takes parts without their failed parent. A parent fails with its own error, so
  * a filter for one cause often matches only the parts.
  */
-function parentWarnings({ taken, known }: RetryChoice): string[] {
+function parentWarnings({ taken, known: recordsById }: RetryChoice): string[] {
   const takenIds = new Set([...taken.keys()].map(({ id }) => id));
-  const parentIds = new Set([...takenIds].flatMap((id) => known.get(id)?.parentId ?? []));
-  const omitted = [...parentIds].filter((id) =>
-    !takenIds.has(id) && known.get(id)?.state === "failed"
+  const parentIds = new Set([...takenIds].flatMap((id) => recordsById.get(id)?.parentId ?? []));
+  const omittedParentIds = [...parentIds].filter((id) =>
+    !takenIds.has(id) && recordsById.get(id)?.state === "failed"
   );
-  if (omitted.length === 0) return [];
+  if (omittedParentIds.length === 0) return [];
   return [
-    `The plan has parts without their failed parents (${omitted.length}, such as '${
-      omitted[0]
+    `The plan has parts without their failed parents (${omittedParentIds.length}, such as '${
+      omittedParentIds[0]
     }'). ` +
     "Those stay failed until you retry them too.",
   ];

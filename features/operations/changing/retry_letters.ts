@@ -18,21 +18,23 @@ import { queuesOf } from "../reading/queues.ts";
 /** Maximum number of messages kept in full, as candidates for the plan's sample. */
 const MAX_SAMPLE_CANDIDATES = 50;
 
-/** The summary of a dead letter. */
+/** The summary of a dead letter (_letter_ for short). */
 export interface Letter
   extends Pick<Examined, "id" | "urn" | "bodyDigest" | "homeQueue" | "createdAtMs"> {
-  /** The dead-letter queue that holds it. `position` is its place in that queue, from 1. */
+  /** The dead-letter queue that holds the letter. */
   readonly source: string;
+  /** The letter's position in `source`, counted from 1. */
   readonly position: number;
-  /** The queue on which it failed. */
+  /** The work queue on which the message failed. */
   readonly queue: string;
   readonly failedAtMs: number;
-  /** False if the broker dead-lettered it unchanged, so another failure would look the same. */
+  /** True if it has `dead_letter.failed_at`, which the broker's own dead-lettering does not add. */
   readonly isDated: boolean;
   /** True if it matches the user's id, URN and filter. */
   readonly isWanted: boolean;
-  /** The reason why not even a redrive could send it, if any. */
+  /** Why the letter cannot be sent again, even by a redrive. Undefined if it can. */
   readonly flaw: string | undefined;
+  /** The tag of the consumer group that failed (Kafka, Pulsar), and the broker's message id. */
   readonly stored: { readonly copyFor?: string | undefined; readonly id?: string | undefined };
   /** The full message. Set only for the first few wanted letters. */
   readonly whole: FoundMessage | undefined;
@@ -62,7 +64,7 @@ export class Letters {
       bq.internals.deadLetterQueueOf("a") === bq.internals.deadLetterQueueOf("b");
   }
 
-  /** Adds the dead letters of these work queues or, if undefined, of all that the broker lists. */
+  /** Reads the dead letters of these work queues, or by default of every queue the broker lists. */
   async read(queues: readonly string[] | undefined): Promise<void> {
     const { pairs, mayExist } = await queuesOf(this.#bq, queues, this.#browseOptions.signal);
     for (const { queue, deadLetterQueue } of pairs) {
@@ -87,8 +89,8 @@ export class Letters {
     const { transport, internals: { limits } } = this.#bq;
     // A message may name the exchange that it was published to, instead of the queue where it
     // failed. Unless the dead-letter queue is shared, its name is the more reliable source.
-    const target = this.#hasSharedDlq ? {} : { toQueue: workQueue };
-    const rules = resolveOptions(source, { ...target, select: () => true }, limits);
+    const targetOverride = this.#hasSharedDlq ? {} : { toQueue: workQueue };
+    const rules = resolveOptions(source, { ...targetOverride, select: () => true }, limits);
     const checkTarget = targetCheckOf(transport, source);
     const onUnseen = (count: number): unknown => {
       this.unseen += count;
@@ -99,7 +101,8 @@ export class Letters {
       for (const stored of batch) {
         const message = new Examined(source, stored, limits);
         const { id, urn, bodyDigest, homeQueue, createdAtMs, state } = message;
-        const { to, skipped } = await plan(stored, source, rules, checkTarget);
+        // Ask the redrive planner where it would send the message, or why it would skip it.
+        const { to, skipped: skipReason } = await plan(stored, source, rules, checkTarget);
         const isWanted = this.#isWanted(message);
         const isSampleCandidate = isWanted && this.#wantedCount++ < MAX_SAMPLE_CANDIDATES;
         const letter: Letter = {
@@ -110,11 +113,11 @@ export class Letters {
           createdAtMs,
           source,
           position: ++position,
-          queue: target.toQueue ?? (to || homeQueue),
+          queue: targetOverride.toQueue ?? (to || homeQueue),
           failedAtMs: message.atMs ?? 0,
           isDated: own(own(message.parsed, "dead_letter"), "failed_at") !== undefined,
           isWanted,
-          flaw: state === "ready" ? skipped : state,
+          flaw: state === "ready" ? skipReason : state,
           stored: { copyFor: stored.copyFor, id: stored.id },
           whole: isSampleCandidate ? message.found() : undefined,
         };

@@ -14,14 +14,14 @@ const JOBS_NOTE =
   "Some are jobs. A redrive runs them whatever their state, and they stay failed until they start. " +
   "'bq jobs retry' runs only the failed ones, and makes them waiting at once.";
 
-/** Returns no note if the job records cannot be read, because the redrive works without them. */
+/** Returns the note if a moved message is a job. The note is optional, so lookups may fail. */
 export async function retryNotes(
   bq: BabelQueue,
-  moved: readonly Pick<RedriveItem, "messageId" | "to">[],
+  moves: readonly Pick<RedriveItem, "messageId" | "to">[],
   signal: AbortSignal | undefined,
 ): Promise<string[]> {
-  if (moved.length === 0 || !hasCompanion(bq)) return [];
-  const targets = new Map(moved.map(({ messageId, to }) => [messageId, to]));
-  const jobs = await aside(bq, signal, () => jobsWith(bq, [...targets.keys()]));
-  return jobs?.some(({ id, queue }) => targets.get(id) === queue) ? [JOBS_NOTE] : [];
+  if (moves.length === 0 || !hasCompanion(bq)) return [];
+  const targetById = new Map(moves.map(({ messageId, to }) => [messageId, to]));
+  const jobs = await aside(bq, signal, () => jobsWith(bq, [...targetById.keys()]));
+  return jobs?.some(({ id, queue }) => targetById.get(id) === queue) ? [JOBS_NOTE] : [];
 }

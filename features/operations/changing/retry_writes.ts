@@ -1,8 +1,8 @@
 /**
  * Applies the plan of `planRetryJobs`. For each batch of dead letters, it:
  *
- * 1. Sets each job's status record to `waiting`, and stores its message as a _timer_, which a
- *    worker will send if this process does not.
+ * 1. Sets each job's status record to `waiting`, and stores its message as a _timer_: a scheduled
+ *    message, which a worker will send if this process does not.
  * 2. Publishes the messages, and removes their timers. The message of a job that must first wait
  *    for other jobs normally stays a timer.
  * 3. Removes the dead letters. This comes last, so that after a crash they show what is left to do.
@@ -58,18 +58,18 @@ export class RetryWriter {
   }
 
   /**
-   * Yields the progress of each batch. A _parent_ job waits for other jobs, its _parts_. Parts are
-   * retried first, so that the parent finds them unfinished and waits for them.
+   * Yields the progress of each batch. A _parent_ job waits for other jobs, its _parts_, and has a
+   * `group`. Parts are retried first, so that the parent finds them unfinished and waits for them.
    */
   async *write(rate: number, stop: AbortSignal): AsyncGenerator<Advance> {
-    const { parents = [], others = [] } = Object.groupBy(
+    const { parents = [], others: nonParents = [] } = Object.groupBy(
       this.#retries,
       ({ record, isSpent }) => record?.group && !isSpent ? "parents" : "others",
     );
-    yield* this.#writeAll(others, rate, stop);
+    yield* this.#retryAll(nonParents, rate, stop);
     if (parents.length === 0) return;
-    const blocked = await this.#findBlockedParents(others);
-    yield* this.#writeAll(parents.filter(({ letter }) => !blocked.has(letter.id)), rate, stop);
+    const blockedIds = await this.#findBlockedParents(nonParents);
+    yield* this.#retryAll(parents.filter(({ letter }) => !blockedIds.has(letter.id)), rate, stop);
   }
 
   /**
@@ -81,14 +81,14 @@ export class RetryWriter {
       record?.parentId !== undefined && !isSpent
     );
     const plannedRecords = new Map(parts.map(({ letter, record }) => [letter.id, record]));
-    const parents = new Set<string>();
+    const parentIds = new Set<string>();
     for await (const [id, record] of readRecords(this.#records, [...plannedRecords.keys()])) {
-      if (isSameFailure(record, plannedRecords.get(id))) parents.add(record.parentId!);
+      if (isSameFailure(record, plannedRecords.get(id))) parentIds.add(record.parentId!);
     }
-    return parents;
+    return parentIds;
   }
 
-  async *#writeAll(
+  async *#retryAll(
     retries: readonly Retry[],
     rate: number,
     stop: AbortSignal,
@@ -97,14 +97,14 @@ export class RetryWriter {
       if (stop.aborted) return;
       const source = new Source(this.#bq, queue, stop);
       try {
-        yield* this.#writeQueue(source, queueRetries, rate, stop);
+        yield* this.#retryFromQueue(source, queueRetries, rate, stop);
       } finally {
         await source.close();
       }
     }
   }
 
-  async *#writeQueue(
+  async *#retryFromQueue(
     source: Source,
     retries: readonly Retry[],
     rate: number,
@@ -112,18 +112,19 @@ export class RetryWriter {
   ): AsyncGenerator<Advance> {
     const pendingByDigest = Map.groupBy(retries, ({ letter }) => letter.bodyDigest);
     let remaining = retries.length;
-    let outcome: BatchOutcome = { removable: new Set(), errors: [] };
-    // `decide` does the writes. The loop below reports their result once the batch is settled.
+    let latestOutcome: BatchOutcome = { removable: new Set(), errors: [] };
+    // `passesOver` calls `decide` for each batch, and then removes the deliveries marked "drop".
+    // `decide` also performs the retries, and leaves their result in `latestOutcome` for the loop.
     const decide = async (deliveries: readonly Delivery[]): Promise<Step[]> => {
-      const matched = new Map<Delivery, Retry>();
+      const matches = new Map<Delivery, Retry>();
       for (const delivery of deliveries) {
         const retry = pendingByDigest.get(digest([delivery.body]))?.pop();
-        if (retry !== undefined) matched.set(delivery, retry);
+        if (retry !== undefined) matches.set(delivery, retry);
       }
-      remaining -= matched.size;
-      outcome = await this.#retryBatch(matched);
+      remaining -= matches.size;
+      latestOutcome = await this.#retryBatch(matches);
       return deliveries.map((delivery) =>
-        outcome.removable.has(delivery) ? { delivery, action: "drop" } : { delivery }
+        latestOutcome.removable.has(delivery) ? { delivery, action: "drop" } : { delivery }
       );
     };
     const lastPosition = retries.reduce((last, { letter }) => Math.max(last, letter.position), 0);
@@ -133,6 +134,7 @@ export class RetryWriter {
       rate,
       stop,
       waiting: lastPosition,
+      // Removing many messages in place, among many that stay, costs more than receiving them all.
       inPlace: removesInPlace(source.transport) &&
         !isScattered(remaining, lastPosition - remaining),
       knowsBodies: true,
@@ -140,20 +142,20 @@ export class RetryWriter {
       onWholeQueue: this.#onWholeQueue,
     });
     for await (const batch of batches) {
-      const { removable, errors } = outcome;
+      const { removable, errors } = latestOutcome;
       yield { done: removable.size, failed: errors.length, errors: [...errors, ...batch.errors] };
     }
   }
 
   /** Stores and sends the retries of one batch. Errors are collected, so it never rejects. */
-  async #retryBatch(matched: ReadonlyMap<Delivery, Retry>): Promise<BatchOutcome> {
+  async #retryBatch(matches: ReadonlyMap<Delivery, Retry>): Promise<BatchOutcome> {
     const outcome: BatchOutcome = { removable: new Set(), errors: [] };
     const deadlineMs = this.#records.clock.elapsed() + SEND_WITHIN_MS;
     const toSend: { delivery: Delivery; queue: string; timer: StoredTimer }[] = [];
-    const store = async (delivery: Delivery, retry: Retry): Promise<void> => {
+    const storeRetry = async (delivery: Delivery, retry: Retry): Promise<void> => {
       const { letter: { id, urn, bodyDigest, failedAtMs }, record, queue, isSpent } = retry;
-      const stored = isSpent
-        ? await this.#dropSentTimer(retry)
+      const result = isSpent
+        ? await this.#dropLeftoverTimer(retry)
         : await retryJob(this.#records, this.#groups, {
           id,
           urn,
@@ -161,17 +163,19 @@ export class RetryWriter {
           seen: record,
           message: this.#buildMessage(delivery, retry),
           retried: { digest: bodyDigest, failedAtMs },
-        }, matched);
+        }, matches);
       // If the result is a timer, its message must be sent before the dead letter is removed. If
       // the job has changed since planning, the dead letter stays. Otherwise it can be removed now.
-      if (typeof stored === "object") toSend.push({ delivery, queue, timer: stored });
-      else if (stored !== "changed") outcome.removable.add(delivery);
+      if (typeof result === "object") toSend.push({ delivery, queue, timer: result });
+      else if (result !== "changed") outcome.removable.add(delivery);
     };
     await Promise.all(
-      [...matched].map((entry) => store(...entry).catch((error) => outcome.errors.push(error))),
+      [...matches].map((entry) =>
+        storeRetry(...entry).catch((error) => outcome.errors.push(error))
+      ),
     );
     for (const [queue, entries] of Map.groupBy(toSend, ({ queue }) => queue)) {
-      const errors = await this.#send(queue, entries.map(({ timer }) => timer), deadlineMs);
+      const errors = await this.#sendTimers(queue, entries.map(({ timer }) => timer), deadlineMs);
       for (const [index, { delivery }] of entries.entries()) {
         if (errors[index] === undefined) outcome.removable.add(delivery);
         else outcome.errors.push(errors[index]);
@@ -181,7 +185,7 @@ export class RetryWriter {
   }
 
   /** Publishes timers and removes the confirmed ones. Returns an error or undefined per timer. */
-  async #send(
+  async #sendTimers(
     queue: string,
     timers: readonly StoredTimer[],
     deadlineMs: number,
@@ -189,9 +193,9 @@ export class RetryWriter {
     const { link } = this.#records;
     const messages = timers.map(({ data }) => decodeTimer(data).message);
     const { outcomes } = await publishDue(link.host, queue, messages, deadlineMs);
-    const sent = timers.filter((_, index) => outcomes[index]!.status === "confirmed");
-    const removalError: unknown = sent.length > 0
-      ? await dropTimers(link, sent).catch((error) => error)
+    const sentTimers = timers.filter((_, index) => outcomes[index]!.status === "confirmed");
+    const removalError: unknown = sentTimers.length > 0
+      ? await dropTimers(link, sentTimers).catch((error) => error)
       : undefined;
     return outcomes.map((outcome) => {
       if (outcome.status === "confirmed") return removalError;
@@ -204,7 +208,7 @@ export class RetryWriter {
    * Removes the timer of an earlier retry if the job has started since. A crash between the publish
    * and the timer's removal leaves the timer behind, and it would run the job a second time.
    */
-  async #dropSentTimer({ record }: Retry): Promise<undefined> {
+  async #dropLeftoverTimer({ record }: Retry): Promise<undefined> {
     const timer = record!.attempt > 0 && await this.#records.readTimer(record!.timerId!);
     if (timer) await dropTimers(this.#records.link, [{ ...timer, dueAtMs: 0 }]);
   }
@@ -215,7 +219,8 @@ export class RetryWriter {
   ): Timer["message"] {
     const copy = copyOfDelivery(delivery, queue, this.#bq.transport.forCompanion);
     const { key, timer } = copy;
-    const { [HEADER_REPLAY_BYPASS]: _marker, ...headers } = copy.headers ?? {};
+    const { [HEADER_REPLAY_BYPASS]: _replayMarker, ...headers } = copy.headers ?? {};
+    // A peeked message (`InPlace`) reports a missing key as null, which must not be copied.
     const hasKey = key !== undefined && !(delivery instanceof InPlace && key === null);
     return {
       body: resetForRedrive(delivery.body),

@@ -27,7 +27,7 @@ export type Reviewed = Pick<
   "location" | "warnings" | "noWorkerWarnings" | "consumers" | "statuses" | "groups"
 >;
 
-/** The queue that a message was published to, its group tag and the broker's id for it. */
+/** The queue that a message was published to (`homeQueue`), its group tag and its broker id. */
 interface MessageOrigin extends Pick<Examined, "homeQueue"> {
   readonly stored: { readonly copyFor?: string | undefined; readonly id?: string | undefined };
 }
@@ -37,6 +37,7 @@ export interface ReviewOptions {
   readonly source?: string;
   /** The target queue, if the user named one. */
   readonly toQueue?: string | undefined;
+  /** True to send the messages to every group, not only to the group in which they failed. */
   readonly everyGroup?: boolean | undefined;
   readonly signal: AbortSignal | undefined;
 }
@@ -45,24 +46,25 @@ export interface ReviewOptions {
 export class Review {
   readonly #bq: BabelQueue;
   readonly #options: ReviewOptions;
-  readonly #groups: ReaderGroups | undefined;
+  readonly #consumerGroups: ReaderGroups | undefined;
   readonly #noWorkerWarnings: string[] = [];
   /** For each target, the groups that will read the messages. `undefined` means every group. */
-  readonly #targets: Map<string, Set<string | undefined>> = new Map();
-  /** The queues that the messages came from. */
+  readonly #groupsByTarget: Map<string, Set<string | undefined>> = new Map();
+  /** The queues that the moved messages were originally published to. */
   readonly #homeQueues: Set<string> = new Set();
   /** Targets that are their messages' own dead-letter queues, and so need no consumer. */
   readonly #deadLetterTargets: Set<string> = new Set();
   readonly #countByGroup: Map<string, number> = new Map();
-  /** By foreign group: how many planned messages failed in it, and how many it has read past. */
+  /** The number of planned messages that failed in each foreign group. */
   readonly #foreignCounts: Map<string, number> = new Map();
+  /** How many of those messages each group has already read past on the dead-letter queue. */
   readonly #readPastCounts: Map<string, number> = new Map();
   readonly #readPastTests: Map<string, ((id: string) => boolean) | undefined> = new Map();
   /** Messages that every group will run, because they do not record which group failed. */
   #ungroupedCount = 0;
   /** The number of foreign dead letters so far that the plan leaves on the queue. */
   #foreignStayingCount = 0;
-  /** True if such a dead letter precedes a planned message, and so will be republished. */
+  /** True if such a dead letter precedes a planned message, and `apply` must republish it. */
   #republishesForeign = false;
   /** The number of workers on the source whose in-flight messages the broker does not show. */
   #hiddenWorkers = 0;
@@ -70,12 +72,12 @@ export class Review {
   constructor(bq: BabelQueue, options: ReviewOptions) {
     this.#bq = bq;
     this.#options = options;
-    this.#groups = bq.transport.forTools?.groups;
+    this.#consumerGroups = bq.transport.forTools?.groups;
   }
 
   /** Records a message that the plan imports. */
   addLine({ queue, homeQueue, stored: { copyFor } }: Examined): void {
-    const group = this.#groupOf(copyFor, queue);
+    const group = this.#parseGroupTag(copyFor, queue);
     this.#addTarget(queue, group);
     if (group !== undefined) tally(this.#countByGroup, group);
     if (homeQueue !== "" && this.#bq.internals.deadLetterQueueOf(homeQueue) === queue) {
@@ -86,13 +88,13 @@ export class Review {
   /** Records a message that the plan leaves on its queue. */
   addStaying({ stored: { copyFor }, homeQueue }: MessageOrigin): void {
     if (copyFor === undefined || homeQueue === "") return;
-    const group = this.#groupOf(copyFor, homeQueue);
-    if (group !== undefined && group !== this.#groups!.own) this.#foreignStayingCount++;
+    const group = this.#parseGroupTag(copyFor, homeQueue);
+    if (group !== undefined && group !== this.#consumerGroups!.own) this.#foreignStayingCount++;
   }
 
   /** Records that this many workers may hold messages that the plan could not see. */
-  addUnsure(workers: number): void {
-    this.#hiddenWorkers = workers;
+  addUnsure(workerCount: number): void {
+    this.#hiddenWorkers = workerCount;
   }
 
   /** Records that the plan takes a message. Call this and `addStaying` in queue order. */
@@ -106,13 +108,13 @@ export class Review {
     target: string,
   ): Promise<void> {
     if (homeQueue !== "" && this.#homeQueues.size < MAX_SURVEYED) this.#homeQueues.add(homeQueue);
-    const failedGroup = this.#groupOf(copyFor, target);
+    const failedGroup = this.#parseGroupTag(copyFor, target);
     const group = this.#options.everyGroup ? undefined : failedGroup;
     this.#addTarget(target, group);
-    const goesHome = target === homeQueue || this.#options.toQueue === undefined;
+    const returnsToOriginalQueue = target === homeQueue || this.#options.toQueue === undefined;
     if (group !== undefined) tally(this.#countByGroup, group);
-    else if (goesHome && !this.#options.everyGroup) this.#ungroupedCount++;
-    if (failedGroup === undefined || failedGroup === this.#groups!.own) return;
+    else if (returnsToOriginalQueue && !this.#options.everyGroup) this.#ungroupedCount++;
+    if (failedGroup === undefined || failedGroup === this.#consumerGroups!.own) return;
     tally(this.#foreignCounts, failedGroup);
     if (id !== undefined && (await this.#loadReadPastTest(failedGroup))?.(id)) {
       tally(this.#readPastCounts, failedGroup);
@@ -122,19 +124,18 @@ export class Review {
   /**
    * Queries the broker about the targets, and returns the findings.
    *
-   * @param examined The number of messages that the plan examined.
    * @throws {BabelQueueError} `invalid_option` if this client's settings are certain to differ from
    *   the workers' settings.
    */
-  async result(examined: number): Promise<Reviewed> {
+  async result(examinedCount: number): Promise<Reviewed> {
     const bq = this.#bq;
     const { source, signal } = this.#options;
     const warnings = this.#groupWarnings();
     if (this.#hiddenWorkers > 0) {
       warnings.push(`This plan may be incomplete: ${hiddenText(source!, this.#hiddenWorkers)}.`);
     }
-    const consumers = new Map<string, number | null>();
-    if (source !== undefined && examined === 0) {
+    const consumersByTarget = new Map<string, number | null>();
+    if (source !== undefined && examinedCount === 0) {
       warnings.push(...await whyEmpty(bq, [source], signal && { signal }));
     }
     // A queue name in a message does not prove that the queue is in use. Trust the name only if the
@@ -143,29 +144,29 @@ export class Review {
       bq.internals.deadLetterQueueOf(home) === source
     );
     const survey = new Survey(bq, signal, knownQueues);
-    const targets = [...this.#targets.keys()];
+    const targets = [...this.#groupsByTarget.keys()];
     if (source === undefined && targets.length > 0) {
       await aside(bq, signal, (signal) => bq.connect({ signal }));
     }
     for (const [index, target] of targets.entries()) {
       if (this.#deadLetterTargets.has(target)) {
-        const standing = index < MAX_SURVEYED ? await survey.standingOf(target) : undefined;
-        if (standing?.isMissing) warnings.push(standing.absence!);
-        else if (standing?.absence) warnings.push(...await survey.elsewhere([target]));
+        const existence = index < MAX_SURVEYED ? await survey.standingOf(target) : undefined;
+        if (existence?.isMissing) warnings.push(existence.absence!);
+        else if (existence?.absence) warnings.push(...await survey.elsewhere([target]));
         continue;
       }
-      consumers.set(target, null);
+      consumersByTarget.set(target, null);
       if (index >= MAX_SURVEYED) continue;
-      await this.#refuseOtherLayout(target);
-      consumers.set(target, await this.#checkTarget(survey, target, warnings));
+      await this.#assertSameLayout(target);
+      consumersByTarget.set(target, await this.#checkTarget(survey, target, warnings));
     }
-    const queues = [...consumers.keys()].slice(0, MAX_SURVEYED);
+    const queues = [...consumersByTarget.keys()].slice(0, MAX_SURVEYED);
     if (source !== undefined && this.#options.toQueue === undefined) {
       warnings.push(...await fanOutWarnings(bq, source, queues, signal));
     }
     const readStatuses = (signal: AbortSignal) => statuses(bq, { queues, signal, cheap: true });
-    const rows = queues.length === 0 ? [] : await aside(bq, signal, readStatuses) ?? [];
-    for (const { queue } of rows.filter(({ status }) => status.state === "paused")) {
+    const queueStatuses = queues.length === 0 ? [] : await aside(bq, signal, readStatuses) ?? [];
+    for (const { queue } of queueStatuses.filter(({ status }) => status.state === "paused")) {
       warnings.push(`'${queue}' is paused, so the messages will wait there until it is resumed.`);
     }
     const firstQueue = source ?? targets[0];
@@ -173,28 +174,30 @@ export class Review {
       location: firstQueue === undefined ? locationOf(bq) : await locate(bq, firstQueue),
       warnings: [...new Set(warnings)],
       noWorkerWarnings: this.#noWorkerWarnings,
-      consumers: Object.fromEntries(consumers),
-      statuses: Object.fromEntries(rows.map(({ queue, status }) => [queue, status])),
+      consumers: Object.fromEntries(consumersByTarget),
+      statuses: Object.fromEntries(queueStatuses.map(({ queue, status }) => [queue, status])),
       groups: Object.fromEntries(this.#countByGroup),
     };
   }
 
   #addTarget(target: string, group: string | undefined): void {
-    this.#targets.set(target, (this.#targets.get(target) ?? new Set()).add(group));
+    this.#groupsByTarget.set(target, (this.#groupsByTarget.get(target) ?? new Set()).add(group));
   }
 
   /** Appends a target's warnings, and returns its number of consumers, or null if unknown. */
   async #checkTarget(survey: Survey, target: string, warnings: string[]): Promise<number | null> {
     let total: number | null = 0;
-    for (const group of [...this.#targets.get(target)!].slice(0, MAX_SURVEYED)) {
+    for (const group of [...this.#groupsByTarget.get(target)!].slice(0, MAX_SURVEYED)) {
       const { absence, isMissing, consumers } = await survey.standingOf(target, group);
+      // `absence` is a warning that the broker does not have or list the queue. If that is not
+      // certain, also report where other settings, such as another prefix, would find messages.
       if (absence !== undefined) {
         warnings.push(absence, ...isMissing ? [] : await survey.elsewhere([target]));
         return consumers;
       }
       total = total === null || consumers === null ? null : total + consumers;
       if (consumers !== 0) continue;
-      const { noun, own: ownGroup } = this.#groups ?? {};
+      const { noun, own: ownGroup } = this.#consumerGroups ?? {};
       const groupText = noun === undefined ? "" : ` in the ${noun} '${group ?? ownGroup}'`;
       const hint = group === undefined
         ? await survey.hintFor(target)
@@ -206,25 +209,25 @@ export class Review {
   }
 
   /**
-   * On Redis, a dead-letter queue with another layout or prefix can still be read under its full
-   * key. But its messages would go to a key that its workers never read, so throw in that case.
+   * Throws if the target's workers use another Redis layout or prefix. Their dead-letter queue can
+   * still be read under its full key, but its messages would go to a key that they never read.
    */
-  async #refuseOtherLayout(target: string): Promise<void> {
+  async #assertSameLayout(target: string): Promise<void> {
     const { source = "", toQueue, signal } = this.#options;
     const { transport: { forTools }, internals } = this.#bq;
     if (toQueue !== undefined || !forTools?.settingsBehind) return;
-    const expected = internals.deadLetterQueueOf(target);
-    if (source === expected || !source.endsWith(expected)) return;
-    const settings = await aside(
+    const expectedDlq = internals.deadLetterQueueOf(target);
+    if (source === expectedDlq || !source.endsWith(expectedDlq)) return;
+    const workerSettings = await aside(
       this.#bq,
       signal,
-      () => forTools.settingsBehind!(source, expected),
+      () => forTools.settingsBehind!(source, expectedDlq),
     );
-    if (settings === undefined) return;
+    if (workerSettings === undefined) return;
     throw new BabelQueueError(
       "invalid_option",
       `Cannot send '${source}' to '${target}': its workers have another layout or prefix, and would never ` +
-        `see the messages; use ${settings} in the URL, and the name '${expected}'`,
+        `see the messages; use ${workerSettings} in the URL, and the name '${expectedDlq}'`,
     );
   }
 
@@ -233,22 +236,22 @@ export class Review {
    * default, and a foreign group has already read past one of the planned messages.
    */
   #groupWarnings(): string[] {
-    if (this.#groups === undefined) return [];
-    const { noun, own, isAssumed } = this.#groups;
+    if (this.#consumerGroups === undefined) return [];
+    const { noun, own: ownGroup, isAssumed: isDefaultGroup } = this.#consumerGroups;
     const { source } = this.#options;
-    for (const [group, count] of isAssumed ? this.#readPastCounts : []) {
+    for (const [group, count] of isDefaultGroup ? this.#readPastCounts : []) {
       throw new BabelQueueError(
         "invalid_option",
-        `Cannot send '${source}' again as the default ${noun} '${own}': the ${noun} '${group}' has already taken ` +
+        `Cannot send '${source}' again as the default ${noun} '${ownGroup}': the ${noun} '${group}' has already taken ` +
           `${count} of these messages off it, and they would run twice; use ${noun}=${group} in the URL`,
       );
     }
     const warnings = [...this.#foreignCounts].map(([group, count]) => {
-      const readPast = this.#readPastCounts.get(group);
-      const risk = readPast === undefined
+      const readPastCount = this.#readPastCounts.get(group);
+      const risk = readPastCount === undefined
         ? `They stay on '${source}' for '${group}', so a redrive there would run them twice`
-        : `'${group}' has already taken ${readPast} of them off '${source}', so they may run twice`;
-      return `${count} of the plan failed in the ${noun} '${group}', but this client reads as '${own}'. ${risk}: ` +
+        : `'${group}' has already taken ${readPastCount} of them off '${source}', so they may run twice`;
+      return `${count} of the plan failed in the ${noun} '${group}', but this client reads as '${ownGroup}'. ${risk}: ` +
         `use ${noun}=${group} in the URL.`;
     });
     if (this.#republishesForeign) {
@@ -264,9 +267,9 @@ export class Review {
     return [...warnings, ungroupedWarning];
   }
 
-  #groupOf(tag: string | undefined, target: string): string | undefined {
-    if (tag === undefined || this.#groups === undefined) return undefined;
-    const prefix = this.#groups.markStartOf(target);
+  #parseGroupTag(tag: string | undefined, target: string): string | undefined {
+    if (tag === undefined || this.#consumerGroups === undefined) return undefined;
+    const prefix = this.#consumerGroups.markStartOf(target);
     return tag.startsWith(prefix) ? tag.slice(prefix.length) : undefined;
   }
 
@@ -274,7 +277,7 @@ export class Review {
   async #loadReadPastTest(group: string): Promise<((id: string) => boolean) | undefined> {
     const { source, signal } = this.#options;
     if (!this.#readPastTests.has(group) && this.#readPastTests.size < MAX_SURVEYED) {
-      const query = async () => await this.#groups!.passedBy?.(group, source!);
+      const query = async () => await this.#consumerGroups!.passedBy?.(group, source!);
       this.#readPastTests.set(group, await aside(this.#bq, signal, query));
     }
     return this.#readPastTests.get(group);

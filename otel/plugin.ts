@@ -241,8 +241,8 @@ async function publishInSpan(
   inject(context, headers);
   injectTraceparent(headers, spanContext);
   // A consumer that gets no headers finds the trace by `trace_id`, so set it to the span's trace.
-  // Keep a custom id, or an id that already maps to this trace. Trying `digitsOf` first saves an
-  // await for a UUID, which needs no hashing.
+  // Keep a custom id, or an id that already maps to this trace. Trying `digitsOf` first avoids
+  // an `await` for a UUID, which needs no hashing.
   const keepsTraceId = isCustomTraceId(conventions, traceId) ||
     (digitsOf(traceId) ?? await traceIdOf(traceId)) === spanContext.traceId;
   const traceIdChange = keepsTraceId ? {} : { traceId: uuidOf(spanContext.traceId) };

@@ -14,6 +14,7 @@ const FIRST_ROUND = 1e9;
 /** How many keys may join the head round. Unlimited new keys could keep it from ever finishing. */
 const MAX_KEYS_JOINING_HEAD = 20;
 
+/** Keys whose last round has passed are forgotten once at least this many keys are tracked. */
 const MIN_KEYS_TO_PRUNE = 1_000;
 
 /**
@@ -25,7 +26,7 @@ export class Rounds {
   #head: number = FIRST_ROUND;
   /** How many rounds the head has been seen to advance in total. */
   #roundsPassed = 0;
-  /** The round of each key's last message, on a scale where the head is `#roundsPassed`. */
+  /** The round of each key's last message, counted so that the head's round is `#roundsPassed`. */
   readonly #lastRounds: Map<string | undefined, number> = new Map();
   #newKeysAtHead = 0;
   #pruneAtSize: number = MIN_KEYS_TO_PRUNE;
@@ -41,8 +42,8 @@ export class Rounds {
     if (head !== this.#head) this.#newKeysAtHead = 0;
     this.#head = head ?? FIRST_ROUND;
     if (this.#lastRounds.size < this.#pruneAtSize) return;
-    for (const [key, last] of this.#lastRounds) {
-      if (last < this.#roundsPassed) this.#lastRounds.delete(key);
+    for (const [key, lastRound] of this.#lastRounds) {
+      if (lastRound < this.#roundsPassed) this.#lastRounds.delete(key);
     }
     this.#pruneAtSize = Math.max(MIN_KEYS_TO_PRUNE, 2 * this.#lastRounds.size);
   }
@@ -52,7 +53,10 @@ export class Rounds {
     return Math.max(0, (this.#lastRounds.get(key) ?? -1) + 1 - this.#roundsPassed);
   }
 
-  /** Reserves and returns the round for the key's next message. */
+  /**
+   * Reserves and returns the round for the key's next message: the round after its last waiting
+   * message. A key without one joins the head, or the next round if too many keys have joined.
+   */
   next(key: string | undefined): number {
     const offset = this.takenBy(key) || (++this.#newKeysAtHead > MAX_KEYS_JOINING_HEAD ? 1 : 0);
     this.#lastRounds.set(key, this.#roundsPassed + offset);

@@ -26,13 +26,13 @@ const WAITING_ROUNDS = 8;
 const MIN_TURN_MS = 10;
 
 /**
- * Each skip rewrites an entry, and each start of a quick message needs one skip per slow key. So
- * skips have a budget, which grows with time and with each release. When it is used up, slow keys
- * take their turns as usual.
+ * Skips are limited by a budget, because each skip rewrites an entry, and starting one quick
+ * message takes one skip per slow key. The budget grows with time and with each release. When it is
+ * used up, slow keys take their turns as usual.
  */
 const SKIPS_PER_SECOND = 100;
 const SKIPS_PER_RELEASE = 2;
-const MAX_SAVED_SKIPS = 1_000;
+const MAX_BUDGET = 1_000;
 /** Skipping an entry costs one skip from the budget per this many bytes, rounded up. */
 const BYTES_PER_SKIP = 16_384;
 
@@ -45,8 +45,8 @@ export class Shares {
   #slowKeys: ReadonlyMap<Key, Runs> = new Map();
   #waitingKeyCount = 1;
   #quickestMeanMs: number = MIN_TURN_MS;
-  #budget: number = MAX_SAVED_SKIPS;
-  #judgedAtMs = -Infinity;
+  #skipBudget: number = MAX_BUDGET;
+  #refilledAtMs = -Infinity;
 
   /** @param durations Undefined without the option `fair`, in which case no key is ever slow. */
   constructor(clock: Clock, worker: CompanionWorker, durations: Durations | undefined) {
@@ -55,7 +55,7 @@ export class Shares {
     this.#durations = durations;
   }
 
-  /** True once any run has taken long enough that a key could be slow. */
+  /** True once any handler has run long enough that a key could be slow. */
   get mayDiffer(): boolean {
     return this.#durations?.hasLongRuns === true;
   }
@@ -65,15 +65,15 @@ export class Shares {
   }
 
   /**
-   * Refills the budget, and finds the keys that are slow compared with the quickest waiting key. A
-   * key without room for another message cannot count as the quickest, because it could not use the
-   * slots that slow keys give up.
+   * Refills the budget, and finds the keys that are slow compared with the quickest waiting key. If
+   * the worker has no room for another message of a key, that key cannot count as the quickest,
+   * because it could not use the slots that slow keys give up.
    */
   judge(turns: Turns, room: KeyRoom): void {
     if (!this.mayDiffer) return;
     const nowMs = this.#clock.elapsed();
-    this.#refillBudget((nowMs - this.#judgedAtMs) / 1_000 * SKIPS_PER_SECOND);
-    this.#judgedAtMs = nowMs;
+    this.#refillBudget((nowMs - this.#refilledAtMs) / 1_000 * SKIPS_PER_SECOND);
+    this.#refilledAtMs = nowMs;
     const runsByKey = this.#durations!.of(
       turns.keys(WAITING_ROUNDS),
       this.#worker.deliveries(),
@@ -91,10 +91,10 @@ export class Shares {
     this.#waitingKeyCount = runsByKey.size;
   }
 
-  /** Returns true if a key with `count` messages in the worker must give up the next slot. */
+  /** Returns true if a key that has `count` messages in the worker must give up the next slot. */
   mustYield(key: Key, count: number): boolean {
     const runs = this.#slowKeys.get(key);
-    if (runs === undefined || this.#budget < 1) return false;
+    if (runs === undefined || this.#skipBudget < 1) return false;
     // The share is in messages. `runs.slots` is below 1 if a batch of messages shares a slot.
     const share = this.#worker.options.flow.concurrency / this.#waitingKeyCount / runs.slots;
     if (count >= share) return true;
@@ -102,8 +102,8 @@ export class Shares {
     // Require several slow runs, or one long job among short ones would make the key wait too long.
     if (count === 0 && runs.slowInARow < MIN_RUNS) return false;
     if (count === 0 && this.#hasIdledEnough(share, runs)) return false;
-    // Only a fraction of a slot is left of the share. The slow key gets the slot once the quick
-    // key's turns have added up to the duration of one slow job.
+    // Only a fraction of a slot is left of the share. The slow key gets the slot after skipping
+    // about as many turns as the quickest key needs to fill the duration of one slow job.
     return (this.#skipsInARow.get(key) ?? 0) + 1 < runs.meanMs / this.#quickestMeanMs;
   }
 
@@ -119,9 +119,10 @@ export class Shares {
 
   /** Estimates how many entries will be skipped in the course of releasing `releases` entries. */
   skipsBefore(releases: number): number {
-    const skipping = [...this.#slowKeys.keys()].filter((key) => this.#skipsInARow.has(key)).length;
-    const skips = releases * skipping / Math.max(1, this.#waitingKeyCount - skipping);
-    return Math.max(0, Math.floor(Math.min(skips, this.#budget)));
+    const skippingCount =
+      [...this.#slowKeys.keys()].filter((key) => this.#skipsInARow.has(key)).length;
+    const skips = releases * skippingCount / Math.max(1, this.#waitingKeyCount - skippingCount);
+    return Math.max(0, Math.floor(Math.min(skips, this.#skipBudget)));
   }
 
   skipped(key: Key, bytes: number): void {
@@ -134,17 +135,17 @@ export class Shares {
     this.#refillBudget(SKIPS_PER_RELEASE);
   }
 
-  /** Charges the budget for an entry that is written back to the line. It may go negative. */
+  /** Charges for an entry that is written back to the line. The budget may become negative. */
   spend(bytes: number): void {
-    this.#budget = Math.max(-MAX_SAVED_SKIPS, this.#budget - Math.ceil(bytes / BYTES_PER_SKIP));
+    this.#skipBudget = Math.max(-MAX_BUDGET, this.#skipBudget - Math.ceil(bytes / BYTES_PER_SKIP));
   }
 
   #refillBudget(skips: number): void {
-    this.#budget = Math.min(MAX_SAVED_SKIPS, this.#budget + skips);
+    this.#skipBudget = Math.min(MAX_BUDGET, this.#skipBudget + skips);
   }
 }
 
-/** The mean run time, inflated if there are few runs, so that better evidence wins a near tie. */
+/** The mean run time, inflated if there are few runs, so the key with more runs wins a near tie. */
 function cautiousMeanMs({ meanMs, count }: Runs): number {
   return Math.max(MIN_TURN_MS, meanMs) * (1 + MIN_RUNS / count);
 }

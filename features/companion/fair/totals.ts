@@ -17,6 +17,7 @@ export const MAX_LINE_BYTES = 134_217_728;
 /** The minimum period over which `pace` is measured. */
 const MIN_PACE_PERIOD_MS = 400;
 
+/** The line's current size in messages and in bytes, and a running total of released messages. */
 const COUNTER_NAMES = ["messages", "bytes", "released"] as const;
 type Counts = Record<typeof COUNTER_NAMES[number], number>;
 
@@ -35,13 +36,12 @@ export class Totals {
   readonly #lineHash: string;
   #lastRead: Counts = { messages: 0, bytes: 0, released: 0 };
   #unsent: Counts = { messages: 0, bytes: 0, released: 0 };
-  #lastSample = { released: 0, atMs: -Infinity };
+  #paceSample = { released: 0, atMs: -Infinity };
 
-  /** @param line The name of the line in the store. */
-  constructor(calls: StoreCalls, clock: Clock, line: string) {
+  constructor(calls: StoreCalls, clock: Clock, lineName: string) {
     this.#calls = calls;
     this.#clock = clock;
-    this.#lineHash = hashOf(line);
+    this.#lineHash = hashOf(lineName);
   }
 
   /** True if the line was at a size limit at the last `exchange`. */
@@ -63,13 +63,17 @@ export class Totals {
     this.#unsent.released += entries.length;
   }
 
-  /** Sends this client's changes and reads the totals. `isEmpty` resets the line's size to zero. */
-  async exchange(isEmpty: boolean = false): Promise<void> {
+  /**
+   * Sends this client's changes, reads the totals, and updates `pace`.
+   *
+   * @param isLineEmpty If true, the size counters are removed (`by: null`), and so reset to zero.
+   */
+  async exchange(isLineEmpty: boolean = false): Promise<void> {
     const unsent = this.#unsent;
     this.#unsent = { messages: 0, bytes: 0, released: 0 };
     const changes = COUNTER_NAMES.map((name): CounterChange => ({
       key: `line ${this.#lineHash} ${name}`,
-      by: isEmpty && name !== "released" ? null : unsent[name],
+      by: isLineEmpty && name !== "released" ? null : unsent[name],
     }));
     const nowMs = Math.floor(this.#clock.now());
     const [messages = 0, bytes = 0, released = 0] = await this.#calls.call(
@@ -78,9 +82,9 @@ export class Totals {
     );
     this.#lastRead = { messages, bytes, released };
     const atMs = this.#clock.elapsed();
-    if (atMs - this.#lastSample.atMs < MIN_PACE_PERIOD_MS) return;
-    this.pace = Math.max(0, released - this.#lastSample.released) / (atMs - this.#lastSample.atMs);
-    this.#lastSample = { released, atMs };
+    if (atMs - this.#paceSample.atMs < MIN_PACE_PERIOD_MS) return;
+    this.pace = Math.max(0, released - this.#paceSample.released) / (atMs - this.#paceSample.atMs);
+    this.#paceSample = { released, atMs };
   }
 
   #adjustSize(entries: readonly StoredTimer[], sign: 1 | -1): void {

@@ -15,7 +15,7 @@ export type Key = string | undefined;
 /** How many keys a worker remembers. Beyond that, it forgets the least recently seen key. */
 export const MAX_KEYS = 2_000;
 
-/** Entries added to the size of a round, because each of several workers sees only part of it. */
+/** Added to the estimated size of a round, because each of several workers sees only part of it. */
 const ROUND_SIZE_MARGIN = 4;
 
 /** A key that has had no entry in this many rounds has probably left the line. */
@@ -26,14 +26,14 @@ export class Turns {
   /** A moving average of the number of entries from one turn of a key to its next. */
   roundSize = 1;
   #position = 0;
-  readonly #lastClaimedAt: Map<Key, number> = new BoundedMap(MAX_KEYS);
-  /** The position at which each key was last claimed or moved. */
-  readonly #lastSeenAt: Map<Key, number> = new BoundedMap(MAX_KEYS);
+  readonly #claimPositions: Map<Key, number> = new BoundedMap(MAX_KEYS);
+  /** The position at which each key was last claimed, or last added to the line. */
+  readonly #seenPositions: Map<Key, number> = new BoundedMap(MAX_KEYS);
   #hasAddedDuringClaim = false;
 
   /** Records the keys of messages that this worker has moved into the line. */
   joined(keys: readonly Key[]): void {
-    for (const key of keys) this.#lastSeenAt.set(key, this.#position);
+    for (const key of keys) this.#seenPositions.set(key, this.#position);
     this.#hasAddedDuringClaim = true;
   }
 
@@ -44,30 +44,31 @@ export class Turns {
   /**
    * Records the keys of the claimed entries, and returns the keys that have had no recent turn.
    *
-   * @param isWholeLine True if the claim left no entry waiting. Other keys are then forgotten,
+   * @param isLineDrained True if the claim left no entry waiting. Other keys are then forgotten,
    *   unless this worker has added entries since `beginClaim`.
    */
-  claimed(keys: readonly Key[], isWholeLine: boolean): Key[] {
-    if (isWholeLine && !this.#hasAddedDuringClaim) this.#lastSeenAt.clear();
+  claimed(keys: readonly Key[], isLineDrained: boolean): Key[] {
+    if (isLineDrained && !this.#hasAddedDuringClaim) this.#seenPositions.clear();
     const newKeys: Key[] = [];
     for (const key of keys) {
-      const distance = ++this.#position - (this.#lastClaimedAt.get(key) ?? -Infinity);
+      const distance = ++this.#position - (this.#claimPositions.get(key) ?? -Infinity);
       if (distance > this.#entriesIn(RECENT_ROUNDS) + keys.length) newKeys.push(key);
-      // Cap the distance, because a key's long absence says little about the size of a round.
+      // Cap the distance at two rounds, because a key's long absence says little about the size of
+      // a round. Each sample has a weight of 1/8 in the average.
       if (distance < Infinity) {
         this.roundSize += (Math.min(distance, this.#entriesIn(2)) - this.roundSize) / 8;
       }
-      this.#lastClaimedAt.set(key, this.#position);
+      this.#claimPositions.set(key, this.#position);
     }
-    for (const key of keys) this.#lastSeenAt.set(key, this.#position);
+    for (const key of keys) this.#seenPositions.set(key, this.#position);
     return newKeys;
   }
 
   /** Returns the keys that were seen in the last `rounds` rounds. */
   keys(rounds: number = RECENT_ROUNDS): Key[] {
-    const since = this.#position - this.#entriesIn(rounds);
+    const cutoff = this.#position - this.#entriesIn(rounds);
     const keys: Key[] = [];
-    for (const [key, position] of this.#lastSeenAt) if (position >= since) keys.push(key);
+    for (const [key, position] of this.#seenPositions) if (position >= cutoff) keys.push(key);
     return keys;
   }
 

@@ -28,7 +28,6 @@ export interface Entry {
   readonly isLeaving: boolean;
 }
 
-/** The part of a line to read. */
 export interface LineRange {
   readonly max?: number | undefined;
   /** Starts after the entry with this cursor. */
@@ -38,9 +37,10 @@ export interface LineRange {
 /** Entries sampled to estimate a line's age. The first round has each key's oldest message. */
 const AGE_SAMPLE_SIZE = 20;
 
+/** A cursor names one entry, in the form `line:<dueAtMs>:<id>`. */
 const CURSOR_PATTERN = /^line:(\d+):(.*)$/s;
 
-/** Returns true if the cursor points into a line. */
+/** Returns true if a paging cursor points into a line. */
 export function isLineCursor(cursor: string | undefined): boolean {
   return cursor?.startsWith("line:") === true;
 }
@@ -71,8 +71,8 @@ export async function* linePages(
       after = page.at(-1);
       // A claim moves an entry to the end of the line, where this scan would meet it again. The
       // filter adds each version to the set, and keeps the entry only if the set has grown.
-      const unseen = page.filter(({ version }) => versions.size < versions.add(version).size);
-      if (unseen.length > 0) yield unseen.map((record) => toEntry(record, clock.now()));
+      const newRecords = page.filter(({ version }) => versions.size < versions.add(version).size);
+      if (newRecords.length > 0) yield newRecords.map((record) => toEntry(record, clock.now()));
     }
   } finally {
     eventLoop.close();
@@ -87,8 +87,8 @@ export async function lineHeadOf(source: TimerSource, queue: string): Promise<re
 
 /** Returns how long the oldest of the first few entries has waited, or 0 for an empty line. */
 export async function lineAgeMsOf(source: TimerSource, queue: string): Promise<number> {
-  const [head, nowMs] = [await lineHeadOf(source, queue), source.host.clock.now()];
-  return Math.max(0, ...head.map(({ movedAtMs = nowMs }) => nowMs - movedAtMs));
+  const [sample, nowMs] = [await lineHeadOf(source, queue), source.host.clock.now()];
+  return Math.max(0, ...sample.map(({ movedAtMs = nowMs }) => nowMs - movedAtMs));
 }
 
 /** Converts a stored entry for display. If it cannot be decoded, its raw bytes become the body. */

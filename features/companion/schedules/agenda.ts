@@ -19,17 +19,18 @@ interface Plan {
 }
 
 /**
- * An item moves from `#planned` to `#due`, and is forgotten when its work starts. The work runs in
- * the async context that called `add`, but outside its trace. An empty agenda keeps no timer.
+ * An item waits in `#planned` until its time, then in `#due` for a free slot, and is forgotten when
+ * its work starts. The work runs in the async context that called `add`, but outside that caller's
+ * trace, by way of `within(ROOT)`. An empty agenda keeps no timer.
  */
 export class Agenda<Item> {
   readonly #clock: Clock;
   readonly #work: (item: Item) => Promise<void>;
   readonly #planned: Map<Item, Plan> = new Map();
   readonly #due: Map<Item, Plan> = new Map();
-  #inProgress = 0;
+  #inProgressCount = 0;
   /** Set while `#runLoop` runs. Aborting `end` wakes the loop early. */
-  #sleep: { readonly untilMs: number; readonly end: AbortController } | undefined;
+  #currentSleep: { readonly untilMs: number; readonly end: AbortController } | undefined;
 
   /** @param work Called with each item when it is due. It must not reject. */
   constructor(clock: Clock, work: (item: Item) => Promise<void>) {
@@ -40,44 +41,44 @@ export class Agenda<Item> {
   add(item: Item, atMs: number): void {
     // Register the work now to capture the caller's async context: a promise callback runs in the
     // context that registered it, no matter who resolves the promise.
-    const { promise: started, resolve } = Promise.withResolvers<void>();
-    const finished = started.then(() => within(ROOT, () => this.#work(item)));
+    const { promise: startRequested, resolve } = Promise.withResolvers<void>();
+    const finished = startRequested.then(() => within(ROOT, () => this.#work(item)));
     const start = (): Promise<void> => {
       resolve();
       return finished;
     };
     this.#planned.set(item, { atMs, start });
-    if (this.#sleep === undefined) void within(ROOT, () => this.#runLoop());
-    else if (atMs < this.#sleep.untilMs) this.#sleep.end.abort(null);
+    if (this.#currentSleep === undefined) void within(ROOT, () => this.#runLoop());
+    else if (atMs < this.#currentSleep.untilMs) this.#currentSleep.end.abort(null);
   }
 
   remove(item: Item): void {
     this.#planned.delete(item);
     this.#due.delete(item);
-    if (this.#planned.size === 0) this.#sleep?.end.abort(null);
+    if (this.#planned.size === 0) this.#currentSleep?.end.abort(null);
   }
 
   async #runLoop(): Promise<void> {
     while (this.#planned.size > 0) {
       let untilMs = Infinity;
       for (const { atMs } of this.#planned.values()) untilMs = Math.min(untilMs, atMs);
-      const { end } = this.#sleep = { untilMs, end: new AbortController() };
+      const { end } = this.#currentSleep = { untilMs, end: new AbortController() };
       await sleep(this.#clock, Math.ceil(untilMs - this.#clock.now()), end.signal);
       const nowMs = this.#clock.now();
       for (const [item, plan] of this.#planned) {
         if (plan.atMs <= nowMs && this.#planned.delete(item)) this.#due.set(item, plan);
       }
-      while (this.#due.size > 0 && this.#inProgress < MAX_CONCURRENCY) void this.#drainDue();
+      while (this.#due.size > 0 && this.#inProgressCount < MAX_CONCURRENCY) void this.#drainDue();
     }
-    this.#sleep = undefined;
+    this.#currentSleep = undefined;
   }
 
   async #drainDue(): Promise<void> {
-    this.#inProgress++;
+    this.#inProgressCount++;
     for (const [item, { start }] of this.#due) {
       this.#due.delete(item);
       await start();
     }
-    this.#inProgress--;
+    this.#inProgressCount--;
   }
 }

@@ -41,7 +41,7 @@ import {
 import { type NextTick, nextTickOf, textOf } from "./rule.ts";
 import type { SharedCalls } from "../ticks/shared_calls.ts";
 
-/** The shortest and, roughly, the longest time between periodic reviews. See `#nextReviewMs`. */
+/** The step and, roughly, the longest gap between periodic reviews. See `#nextReviewAtMs`. */
 const REVIEW_STEP_MS = 20_000;
 const MAX_REVIEW_GAP_MS = 1_800_000;
 /** An earlier declaration takes over after this long (three reviews) without a heartbeat. */
@@ -53,7 +53,7 @@ const MAX_DEPLOY_MS = 900_000;
 /** A record that is dated further in the future than this was written with a wrong clock. */
 const MAX_SKEW_MS = 60_000;
 /** A review fails after losing the compare-and-swap this many times in a row. */
-const MAX_TRIES = 20;
+const MAX_SWAP_TRIES = 20;
 
 /** The parts of the companion that schedules use. */
 export interface ScheduleParts {
@@ -74,15 +74,15 @@ export class Declaration {
   readonly #client: ClientInternals;
   readonly #urn: string;
   readonly #contentHash: string;
-  readonly #rule: NextTick;
+  readonly #evaluateRule: NextTick;
   /**
    * The rule's last result, cached because a rule with a time zone is slow to evaluate.
    * Bench line: `ticks that are due together`.
    */
   #cachedTick: { readonly afterMs: number; readonly atMs: number | null } | undefined;
   /**
-   * Ranks the declarations of a name: the latest wins. It is the time of the first review, raised
-   * if necessary to outrank the record that this review found.
+   * When instances declare one name differently, the highest rank wins. The rank is the time of the
+   * first review, raised if necessary to outrank the record that this review found.
    */
   #rankMs: number | undefined;
   #isFirstReview = true;
@@ -106,7 +106,7 @@ export class Declaration {
     this.#parts = parts;
     this.#schedule = { ...schedule, options };
     this.#client = client;
-    this.#rule = nextTickOf(rule);
+    this.#evaluateRule = nextTickOf(rule);
     this.#urn = typeof message === "string" ? message : message?.urn;
     const content = [this.#urn, data, options, client.queue];
     this.#contentHash = hashOf(
@@ -117,13 +117,13 @@ export class Declaration {
   /** Brings the record and the stored tick up to date. Returns the time of the next review. */
   async review(): Promise<number> {
     const { shared, names } = this.#parts;
-    // A rule may change its result, so keep the cached tick only if it is already due.
+    // A user's rule may answer differently later, so keep the cached tick only if it is due.
     if ((this.#cachedTick?.atMs ?? Infinity) > this.#nowMs) this.#cachedTick = undefined;
-    for (let tries = 0; tries < MAX_TRIES; tries++) {
-      const nextMs = await this.#reconcile(await readRecord(shared, names, this.name));
-      if (nextMs === undefined) continue;
+    for (let tries = 0; tries < MAX_SWAP_TRIES; tries++) {
+      const nextReviewAtMs = await this.#reconcile(await readRecord(shared, names, this.name));
+      if (nextReviewAtMs === undefined) continue;
       this.#isFirstReview = false;
-      return nextMs;
+      return nextReviewAtMs;
     }
     const text =
       `Cannot store the schedule '${this.name}': its record keeps changing, or has a later format`;
@@ -134,9 +134,9 @@ export class Declaration {
     return Math.floor(this.#parts.host.clock.now());
   }
 
-  #nextTick(afterMs: number): number | null {
+  #tickAfter(afterMs: number): number | null {
     if (this.#cachedTick?.afterMs !== afterMs) {
-      this.#cachedTick = { afterMs, atMs: this.#rule(afterMs) };
+      this.#cachedTick = { afterMs, atMs: this.#evaluateRule(afterMs) };
     }
     return this.#cachedTick.atMs;
   }
@@ -152,8 +152,8 @@ export class Declaration {
     this.hasEnded ||= record?.ended === true && !this.#isFirstReview;
     if (this.hasEnded) return Infinity;
     if (record === undefined || record.ended) {
-      // Instances that have not noticed the removal, or the loss of the record, may still run a
-      // different declaration. So the record is contested, unless the schedule is entirely new.
+      // Instances that have not noticed the `unschedule`, or the loss of the record, may still run
+      // a different declaration. So mark the record as contested, unless the schedule is new.
       return await this.#storeTick(stored, {
         afterMs: nowMs,
         serial: (record?.serial ?? 0) + 1,
@@ -163,27 +163,28 @@ export class Declaration {
     const { serial, afterMs, lastAtMs, seenAtMs } = record;
     const tickMs = record.nextAtMs ?? Infinity;
     const agrees = record.content === this.#contentHash &&
-      record.nextAtMs === this.#nextTick(afterMs);
+      record.nextAtMs === this.#tickAfter(afterMs);
     if (agrees) this.#disagreesSinceMs = Infinity;
     else this.#recordDisagreement(record, nowMs);
-    if (agrees && this.#isFirstReview && afterMs > nowMs + MAX_SKEW_MS) this.#warnOfFuture(afterMs);
-    // Leave a later declaration alone for as long as its instances seem to be alive.
+    if (agrees && this.#isFirstReview && afterMs > nowMs + MAX_SKEW_MS) this.#warnOfSkew(afterMs);
+    // If the record has a later declaration, leave it alone while its instances seem to be alive.
     const yieldsUntilMs = Math.min(tickMs + TICK_GRACE_MS, seenAtMs + ABANDONED_AFTER_MS);
     if (!agrees && rankMs <= record.declaredAtMs && yieldsUntilMs > nowMs) {
       return Math.min(nowMs + REVIEW_STEP_MS, yieldsUntilMs);
     }
     const contestedAtMs = this.#hasEverDisagreed ? nowMs : record.contestedAtMs;
     if (tickMs <= nowMs) {
-      const afterMs = await this.#coveredUntilMs(record);
+      const coveredUntilMs = await this.#coveredUntilMs(record);
       return await this.#storeTick(stored, {
-        afterMs,
+        afterMs: coveredUntilMs,
         serial: serial + 1,
         lastAtMs: tickMs,
         contestedAtMs,
       });
     }
-    // Even if the record agrees, its rule may be a different one that gave the same tick, or be
-    // missing: release 0.5.0 stores no rule, and gives its ticks an old `created_at`.
+    // A record that agrees may still name another rule that gave the same tick, or no rule: release
+    // 0.5.0 stores none, and gives its ticks an old `created_at`. The first review replaces such a
+    // tick, unless the tick is almost due.
     const isOutdated = this.#isFirstReview && record.rule !== textOf(this.#schedule.rule) &&
       tickMs - nowMs > TICK_GRACE_MS;
     if (!agrees || isOutdated) {
@@ -194,8 +195,7 @@ export class Declaration {
         contestedAtMs,
       });
     }
-    // Only a replaced declaration waits for the heartbeat to stop, so an uncontested record needs
-    // no heartbeat.
+    // Only a losing declaration watches the heartbeat, so an uncontested record needs none.
     const isHeartbeatDue = isContested(record, nowMs) && nowMs - seenAtMs >= REVIEW_STEP_MS / 2;
     if (
       isHeartbeatDue &&
@@ -203,21 +203,21 @@ export class Declaration {
     ) {
       return undefined;
     }
-    return this.#nextReviewMs(record);
+    return this.#nextReviewAtMs(record);
   }
 
   /**
-   * Reviews get rarer as the declaration ages, unless the record is contested, and more frequent as
-   * a tick approaches. Rounding to a common grid lets many schedules share their store calls.
+   * Waits a tenth of the declaration's age (nothing if the record is contested), but at most half
+   * the time to the tick. Rounding up to the next step lets many schedules share their store calls.
    */
-  #nextReviewMs(record: ScheduleRecord): number {
+  #nextReviewAtMs(record: ScheduleRecord): number {
     const [nowMs, tickMs] = [this.#nowMs, record.nextAtMs ?? Infinity];
     const ageBasedWaitMs = isContested(record, nowMs) ? 0 : Math.max(0, nowMs - this.#rankMs!) / 10;
     const waitMs = Math.min(ageBasedWaitMs, (tickMs - nowMs) / 2, MAX_REVIEW_GAP_MS);
     return Math.min(tickMs, (Math.floor((nowMs + waitMs) / REVIEW_STEP_MS) + 1) * REVIEW_STEP_MS);
   }
 
-  #warnOfFuture(afterMs: number): void {
+  #warnOfSkew(afterMs: number): void {
     const message =
       `the schedule '${this.name}' has no tick until ${new Date(afterMs).toJSON()}, ` +
       "because the clock that stored it was ahead of this one; call `unschedule`, and then restart your workers";
@@ -240,15 +240,15 @@ export class Declaration {
   }
 
   /**
-   * Returns the time from which to compute the next tick. Missed ticks are not made up for: a tick
-   * that is released to the broker late covers all ticks that were missed before its release.
+   * Returns the time from which to compute the next tick. Missed ticks are not published later: a
+   * tick that is released to the broker late stands in for all ticks that were missed until then.
    */
   async #coveredUntilMs(record: ScheduleRecord): Promise<number> {
     const { shared, names } = this.#parts;
     const [sinceMs, nowMs] = [Math.max(record.nextAtMs!, record.storedAtMs), this.#nowMs];
-    if ((this.#nextTick(sinceMs) ?? Infinity) > nowMs) return sinceMs;
-    // A swap without timers only checks whether the tick's timer is still there. If it is gone, a
-    // counter has the time of its release.
+    if ((this.#tickAfter(sinceMs) ?? Infinity) > nowMs) return sinceMs;
+    // A swap without timers only checks whether the tick's timer is still stored. If the timer is
+    // gone, the counter under `releaseKey` holds the time of its release to the broker.
     const isStillStored = await shared.swap({ expected: record.timer, timers: [] }, true);
     return isStillStored
       ? nowMs
@@ -256,21 +256,22 @@ export class Declaration {
   }
 
   /**
-   * Stores the first tick after `fields.afterMs`, and returns the same as `#reconcile`. The serial
-   * is part of the timer's id, so reusing the record's serial replaces the waiting tick.
+   * Stores the first tick after `fields.afterMs`, and returns the same as `#reconcile`. The tick's
+   * sequence number, `serial`, is part of its timer's id, so reusing it replaces the waiting tick.
    */
   async #storeTick(
     stored: Stored | undefined,
     fields: Pick<ScheduleRecord, "afterMs" | "serial" | "lastAtMs" | "contestedAtMs">,
   ): Promise<number | undefined> {
     const { names, writer } = this.#parts;
-    const { name, rule, message, data, options: { overlap: requested, ...options } } =
+    const { name, rule, message, data, options: { overlap: overlapOption, ...options } } =
       this.#schedule;
-    const overlap = requested === "skip" ? requested : undefined;
-    const [nextAtMs, nowMs] = [this.#nextTick(fields.afterMs), this.#nowMs];
+    const overlap = overlapOption === "skip" ? overlapOption : undefined;
+    const [nextAtMs, nowMs] = [this.#tickAfter(fields.afterMs), this.#nowMs];
     const id = `${releaseKey(names, name)}#${fields.serial}`;
-    let written: ScheduleRecord | undefined;
-    // The tick is encoded like any publish, with plugins, but is written here instead of sent.
+    let writtenRecord: ScheduleRecord | undefined;
+    // `publishInto` runs the plugins and encodes the tick, then calls this function instead of
+    // sending it. The result "unsent" reports that no tick was stored.
     const write: Parameters<ClientInternals["publishInto"]>[0] = async ({ queue, ...encoded }) => {
       const body = withMeta(encoded.body, DUE_MEMBER, nextAtMs ?? 0);
       const tick = { ...writer.timerOf(queue, { ...encoded, body }, nextAtMs ?? 0, {}), id };
@@ -291,9 +292,9 @@ export class Declaration {
       };
       const ticks = nextAtMs === null ? [] : [tick];
       if (await writeRecord(this.#parts, stored, record, ticks, this.#isFirstReview)) {
-        written = record;
+        writtenRecord = record;
       }
-      return written && nextAtMs !== null ? undefined : "unsent";
+      return writtenRecord && nextAtMs !== null ? undefined : "unsent";
     };
     const messageId = tickId(name, nextAtMs ?? 0);
     const meta = { ...options.meta, ...tickMeta(name, messageId, overlap) };
@@ -305,29 +306,29 @@ export class Declaration {
       nextAtMs ?? nowMs,
     );
     // If the rule has no further tick, nothing has overwritten the waiting tick, so remove it.
-    if (written && nextAtMs === null && fields.serial === stored?.record.serial) {
+    if (writtenRecord && nextAtMs === null && fields.serial === stored?.record.serial) {
       await removeTimers(this.#parts, [stored.record.timer]);
     }
-    return written && this.#nextReviewMs(written);
+    return writtenRecord && this.#nextReviewAtMs(writtenRecord);
   }
 }
 
 /**
- * Writes a record and its tick atomically. Returns false if the record has changed since `before`.
+ * Writes a record and its tick atomically. Returns false if the record is no longer `stored`.
  *
  * @param isFirstReview True for the write that `schedule()` waits for. Even a full store accepts
  *   that write, so that the workers that would drain the store can start.
  */
 export function writeRecord(
   { shared, names, writer }: ScheduleParts,
-  before: Stored | undefined,
+  stored: Stored | undefined,
   record: ScheduleRecord,
   ticks: readonly StoredTimer[] = [],
   isFirstReview: boolean = false,
 ): Promise<boolean> {
   const recordTimer = encodeRecord(names, record, writer.nextId());
   const evenIfFull = isFirstReview || ticks.length === 0;
-  return shared.swap({ expected: before?.as ?? null, timers: [recordTimer, ...ticks] }, evenIfFull);
+  return shared.swap({ expected: stored?.as ?? null, timers: [recordTimer, ...ticks] }, evenIfFull);
 }
 
 /** Removes ticks and records, both of which are stored as timers. */

@@ -7,7 +7,7 @@
  * the record's lease, renews it while the handler runs, and then releases it.
  *
  * A new tick is skipped if the lease is taken, or if the tick was due before the last run ended.
- * Retries, ticks that have started before, and an operator's extra ticks wait for the lease.
+ * Retries, ticks that have started before, and ticks that an operator triggers wait for the lease.
  *
  * @module
  */
@@ -40,17 +40,15 @@ const MAX_UNFINISHED = 1_000;
 /** The record, stored as JSON. Times are Unix times, and a tick is identified by its time. */
 interface LastRun {
   readonly v: 1;
-  /** The lease of the running tick. */
+  /** The lease of the running tick. `token` identifies the delivery that holds it. */
   readonly lease?:
     | { readonly token: string; readonly sinceMs: number; readonly untilMs: number }
     | undefined;
-  /** The tick that took the last lease, but only if that tick had already started before. */
+  /** The tick that took the last lease, if that was a _rerun_: the tick had started before. */
   readonly rerunOf?: number | undefined;
+  /** When the last run ended. A run that failed because a dependency was down does not count. */
   readonly endedAtMs: number;
-  /**
-   * Ticks that started but have not succeeded. Their retries, redeliveries and redrives are not
-   * skipped.
-   */
+  /** Ticks that started but never succeeded. Retries, redeliveries and redrives aren't skipped. */
   readonly unfinished: readonly number[];
 }
 
@@ -92,55 +90,56 @@ export class LastRuns {
     // token lets this delivery recognize that lease as its own.
     const token = this.#leaseTokens.get(active) ?? this.#nextId();
     this.#leaseTokens.set(active, token);
-    const ended = new AbortController();
-    const acquiring = this.#acquireLease(id, token, tick, active, ended.signal);
-    if (!await this.#waitForStore(run, acquiring)) {
-      ended.abort(null);
+    const runEnded = new AbortController();
+    const acquisition = this.#acquireLease(id, token, tick, active, runEnded.signal);
+    if (!await this.#waitForStore(run, acquisition)) {
+      runEnded.abort(null);
       throw new DependencyError(
         `Cannot start the tick of '${tick.name}': the companion's store does not answer`,
       );
     }
-    if (!await acquiring) return SKIPPED;
+    if (!await acquisition) return SKIPPED;
     this.#leaseTokens.delete(active);
-    const renewing = this.#keepRenewing(id, token, run, ended.signal);
+    const renewalLoop = this.#keepRenewing(id, token, run, runEnded.signal);
     const [result] = await Promise.allSettled([promiseOf(handle)]);
-    ended.abort(null);
+    runEnded.abort(null);
     const hasSucceeded = result.status === "fulfilled" && run.reason === undefined;
     const endedAtMs = Math.floor(this.#host.clock.now());
-    // An outage of a dependency fails every new tick in the same way. If those ticks counted as
-    // started, none could be skipped, and they would all run after the outage.
+    // An outage of a dependency fails every new tick in the same way. If those ticks stayed in
+    // `unfinished`, none could be skipped, and they would all run after the outage.
     const failedByOutage = result.status === "rejected" &&
       codeOf(forWorker(result.reason)) === "dependency";
-    const release = (last: LastRun): LastRun => {
-      const isOurs = last.lease?.token === token;
-      const shouldForget = hasSucceeded || (failedByOutage && isOurs && last.rerunOf === undefined);
+    const releaseLease = (record: LastRun): LastRun => {
+      const isOurs = record.lease?.token === token;
+      const shouldForget = hasSucceeded ||
+        (failedByOutage && isOurs && record.rerunOf === undefined);
       return {
-        ...last,
-        lease: isOurs ? undefined : last.lease,
-        endedAtMs: failedByOutage ? last.endedAtMs : Math.max(last.endedAtMs, endedAtMs),
-        unfinished: last.unfinished.filter((atMs) => !shouldForget || atMs !== tick.atMs),
+        ...record,
+        lease: isOurs ? undefined : record.lease,
+        endedAtMs: failedByOutage ? record.endedAtMs : Math.max(record.endedAtMs, endedAtMs),
+        unfinished: record.unfinished.filter((atMs) => !shouldForget || atMs !== tick.atMs),
       };
     };
-    const releasing = renewing.then(() => this.#update(id, release));
-    void releasing.catch(() => this.#retryRelease(id, release));
+    const releasing = renewalLoop.then(() => this.#update(id, releaseLease));
+    void releasing.catch(() => this.#retryRelease(id, releaseLease));
     await this.#waitForStore(run, releasing);
     if (result.status === "rejected") throw result.reason;
   }
 
   /**
-   * Returns true if `answer` settles within half of the handler's remaining time. The limit keeps
-   * an unresponsive store from causing a handler timeout.
+   * Returns true if `storeCall` settles within half of the time left before the handler's timeout.
+   * The limit keeps an unresponsive store from causing that timeout.
    */
-  #waitForStore({ leftMs }: Run, answer: Promise<unknown>): Promise<boolean> {
-    return sleep(this.#host.clock, Math.max(0, leftMs) / 2, answer);
+  #waitForStore({ leftMs }: Run, storeCall: Promise<unknown>): Promise<boolean> {
+    return sleep(this.#host.clock, Math.max(0, leftMs) / 2, storeCall);
   }
 
-  /** A leftover lease makes other ticks skip, so this retries until the lease has expired. */
-  async #retryRelease(id: string, release: (last: LastRun) => LastRun): Promise<void> {
+  /** Retries a failed release until the lease has expired, as the lease makes other ticks skip. */
+  async #retryRelease(id: string, releaseLease: (record: LastRun) => LastRun): Promise<void> {
     const { clock, closing } = this.#host;
     for (const untilMs = clock.elapsed() + LEASE_MS; clock.elapsed() < untilMs;) {
       await sleep(clock, RELEASE_RETRY_MS, closing);
-      if (closing.aborted || await this.#update(id, release).catch(() => false)) return;
+      if (closing.aborted || await this.#update(id, releaseLease).catch(() => false)) return;
     }
   }
 
@@ -150,22 +149,22 @@ export class LastRuns {
     token: string,
     { name, atMs, overlap }: Tick,
     active: ActiveDelivery,
-    ended: AbortSignal,
+    runEnded: AbortSignal,
   ): Promise<boolean> {
     const { attempt } = active.eventFields();
-    return this.#update(id, (last, nowMs) => {
-      if (ended.aborted) return undefined;
-      const { lease, endedAtMs, unfinished } = last;
+    return this.#update(id, (record, nowMs) => {
+      if (runEnded.aborted) return undefined;
+      const { lease, endedAtMs, unfinished } = record;
       // When the lease of a rerun expires, that tick has been interrupted twice. Other ticks then
       // treat the lease as taken for one more period, so that new ticks cannot starve the rerun.
-      const graceMs = (last.rerunOf ?? atMs) === atMs ? 0 : LEASE_MS;
+      const graceMs = (record.rerunOf ?? atMs) === atMs ? 0 : LEASE_MS;
       const isTaken = lease !== undefined && lease.token !== token &&
         lease.untilMs + graceMs > nowMs;
       const maySkip = overlap === "skip" && attempt === 1 && !unfinished.includes(atMs);
       if (maySkip && (isTaken || atMs < endedAtMs)) return undefined;
       if (isTaken) throw deferralError(name, nowMs - lease.sinceMs, lease.untilMs - nowMs);
       return {
-        ...last,
+        ...record,
         lease: { token, sinceMs: nowMs, untilMs: nowMs + LEASE_MS },
         rerunOf: unfinished.includes(atMs) ? atMs : undefined,
         unfinished: [...new Set([...unfinished, atMs])].slice(-MAX_UNFINISHED),
@@ -174,24 +173,25 @@ export class LastRuns {
   }
 
   /**
-   * Renews the lease until the run finishes or is aborted. So an abandoned handler, as after a
-   * timeout, keeps the lease only until it expires. Aborts the run if another tick has the lease.
+   * Renews the lease until the run finishes or is aborted, so a handler that has timed out keeps
+   * the lease only until it expires. Aborts the run if another tick has taken the lease, but not if
+   * the store fails.
    */
   async #keepRenewing(
     id: string,
     token: string,
     run: Run,
-    ended: AbortSignal,
+    runEnded: AbortSignal,
   ): Promise<void> {
-    const { signal, end } = firstOf([ended, run.signal()]);
+    const { signal, end } = firstOf([runEnded, run.signal()]);
     while (true) {
       await sleep(this.#host.clock, RENEW_INTERVAL_MS, signal);
       if (signal.aborted) return end();
-      const mayContinue = await this.#update(id, (last, nowMs) => {
+      const mayContinue = await this.#update(id, (record, nowMs) => {
         // Recreate a missing lease, because the store may have lost its data.
-        const { lease = { token, sinceMs: nowMs } } = last;
+        const { lease = { token, sinceMs: nowMs } } = record;
         return lease.token === token
-          ? { ...last, lease: { ...lease, untilMs: nowMs + LEASE_MS } }
+          ? { ...record, lease: { ...lease, untilMs: nowMs + LEASE_MS } }
           : undefined;
       }).catch(() => true);
       if (mayContinue) continue;
@@ -204,14 +204,14 @@ export class LastRuns {
   /** Applies `edit` in a compare-and-swap loop. Returns false if `edit` returns undefined. */
   async #update(
     id: string,
-    edit: (last: LastRun, nowMs: number) => LastRun | undefined,
+    edit: (record: LastRun, nowMs: number) => LastRun | undefined,
   ): Promise<boolean> {
     const queue = this.#names.runs;
     while (true) {
       const stored = await this.#calls.read(queue, id).catch(throwAsOutage);
-      const last = stored &&
+      const record = stored &&
         orUndefined(() => JSON.parse(new TextDecoder().decode(stored.data)) as LastRun);
-      const next = edit(last?.v === 1 ? last : NEVER_RAN, Math.floor(this.#host.clock.now()));
+      const next = edit(record?.v === 1 ? record : NEVER_RAN, Math.floor(this.#host.clock.now()));
       if (next === undefined) return false;
       const data = new TextEncoder().encode(JSON.stringify(next));
       const timers = [{ id, version: this.#nextId(), queue, dueAtMs: 0, data }];
@@ -222,7 +222,7 @@ export class LastRuns {
   }
 }
 
-/** The jitter keeps a deferred tick from always coming back just after a new tick has started. */
+/** Defers a tick. The jitter keeps it from always coming back just after a new tick has started. */
 function deferralError(name: string, otherRunAgeMs: number, leftMs: number): Error {
   const waitMs = Math.min(LEASE_MS, Math.max(MIN_DEFERRAL_MS, otherRunAgeMs / 10));
   const jitter = (1 + systemRandom()) / 2;

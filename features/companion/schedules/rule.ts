@@ -35,7 +35,7 @@ export function nextTickOf(rule: ScheduleRule): NextTick {
   }
   return (afterMs) => {
     let next: unknown;
-    // When the clocks go back, an hour repeats, and a rule may return a time from its first
+    // When daylight saving time ends, an hour repeats, and a rule may return a time from its first
     // occurrence, which is in the past. Then try from the next full hour, and from an hour later.
     for (
       const fromMs of [afterMs, (Math.floor(afterMs / HOUR_MS) + 1) * HOUR_MS, afterMs + HOUR_MS]
@@ -44,8 +44,8 @@ export function nextTickOf(rule: ScheduleRule): NextTick {
       if (next === null) return null;
       if (next instanceof Date && next.getTime() > fromMs) return next.getTime();
     }
-    const after = new Date(afterMs).toISOString();
-    return refuseOption("rule.nextRun()", next, `null, or a Date after ${after}`);
+    const afterIso = new Date(afterMs).toISOString();
+    return refuseOption("rule.nextRun()", next, `null, or a Date after ${afterIso}`);
   };
 }
 

@@ -33,7 +33,10 @@ const MAX_BACKOFF_MS = 4_000;
 /** Owns the declarations of one client, at most one per name. */
 export class Scheduler {
   readonly #parts: ScheduleParts;
-  /** One shared agenda, or one per declaration on workerd, where a timer dies with its request. */
+  /**
+   * All declarations share one agenda, keyed by `this`. On workerd (Cloudflare Workers), a timer
+   * dies with the request that set it, so each declaration is the key of its own agenda.
+   */
   readonly #agendas: WeakMap<object, Agenda<Declaration>> = new WeakMap();
   readonly #declarations: Map<string, Declaration> = new Map();
   /** The number of consecutive failed reviews. A declaration without failures has no entry. */
@@ -70,10 +73,10 @@ export class Scheduler {
   /** Ends a schedule in every instance. Returns false if there was no such schedule. */
   async unschedule(name: string): Promise<boolean> {
     this.#checkNameAndStore(name);
-    return await this.#serialize(name, () => this.#unschedule(name));
+    return await this.#serialize(name, () => this.#endSchedule(name));
   }
 
-  /** Runs the calls for one name in order, even if the first has to wait for the store. */
+  /** Runs `schedule` and `unschedule` calls for one name in order, even if the store is slow. */
   #serialize<T>(name: string, work: () => Promise<T>): Promise<T> {
     const call: Promise<T> = (this.#lastCalls.get(name)?.then(work, work) ?? work()).finally(() => {
       if (this.#lastCalls.get(name) === call) this.#lastCalls.delete(name);
@@ -82,7 +85,7 @@ export class Scheduler {
     return call;
   }
 
-  async #unschedule(name: string): Promise<boolean> {
+  async #endSchedule(name: string): Promise<boolean> {
     const { shared, names, host: { clock } } = this.#parts;
     for (;;) {
       const stored = await readRecord(shared, names, name);
@@ -94,7 +97,7 @@ export class Scheduler {
       }
       const { record } = stored;
       const declaredAtMs = Math.max(Math.floor(clock.now()), record.declaredAtMs + 1);
-      // Mark the record instead of deleting it, or other instances would take it for lost data.
+      // Mark the record as ended. If it were deleted, other instances would assume data loss.
       if (!await writeRecord(this.#parts, stored, { ...record, declaredAtMs, ended: true })) {
         continue;
       }
@@ -123,20 +126,20 @@ export class Scheduler {
     declaration.hasEnded = true;
     this.#declarations.delete(name);
     this.#failureCounts.delete(declaration);
-    this.#agendaOf(declaration).remove(declaration);
+    this.#getAgenda(declaration).remove(declaration);
   }
 
-  #agendaOf(declaration: Declaration): Agenda<Declaration> {
+  #getAgenda(declaration: Declaration): Agenda<Declaration> {
     const key = isWorkerd() ? declaration : this;
     if (!this.#agendas.has(key)) {
-      this.#agendas.set(key, new Agenda(this.#parts.host.clock, (due) => this.#review(due)));
+      this.#agendas.set(key, new Agenda(this.#parts.host.clock, (due) => this.#runReview(due)));
     }
     return this.#agendas.get(key)!;
   }
 
   #planReview(declaration: Declaration, atMs: number): void {
     if (!declaration.hasEnded && !this.#parts.host.closing.aborted) {
-      this.#agendaOf(declaration).add(declaration, atMs);
+      this.#getAgenda(declaration).add(declaration, atMs);
     } else if (this.#declarations.get(declaration.name) === declaration) {
       this.#stopReviews(declaration.name);
     }
@@ -157,7 +160,7 @@ export class Scheduler {
     }
   }
 
-  async #review(declaration: Declaration): Promise<void> {
+  async #runReview(declaration: Declaration): Promise<void> {
     const { clock, emit, closing } = this.#parts.host;
     try {
       this.#planReview(declaration, await declaration.review());
@@ -180,8 +183,8 @@ export class Scheduler {
   }
 
   /**
-   * Deletes the schedules that ended over a day ago, and the records of their last runs. This reads
-   * all records, so it runs at most once an hour.
+   * Deletes the schedules that ended over a day ago, and their `LastRun` records, whose ids name
+   * the schedule in their first line. This reads all records, so it runs at most once an hour.
    */
   async #purgeEnded(): Promise<void> {
     const { calls, names, host: { clock } } = this.#parts;

@@ -34,16 +34,16 @@ const SQLITE_BUSY = /database is locked|cannot start a transaction within a tran
 export class SqlCalls {
   readonly #db: SqlExecutor;
   readonly #tableName: TableName;
-  readonly #migrates: boolean;
-  #hasTables: boolean;
+  readonly #mayMigrate: boolean;
+  #assumesTablesExist: boolean;
   #migration: Promise<void> | undefined;
 
-  /** @param migrates Whether to create missing tables on the first call. */
-  constructor(db: SqlExecutor, name: TableName, migrates: boolean) {
+  /** @param mayMigrate Whether to create missing tables on the first call. */
+  constructor(db: SqlExecutor, name: TableName, mayMigrate: boolean) {
     this.#db = db;
     this.#tableName = name;
-    this.#migrates = migrates;
-    this.#hasTables = !migrates;
+    this.#mayMigrate = mayMigrate;
+    this.#assumesTablesExist = !mayMigrate;
   }
 
   /** Runs read-only work, without a transaction. */
@@ -81,12 +81,14 @@ export class SqlCalls {
       try {
         if (needsTables) {
           await this.#untilAborted(makeTables(this.#db, this.#tableName), signal);
-        } else if (!this.#hasTables) await this.#migrate(signal);
+        } else if (!this.#assumesTablesExist) await this.#migrate(signal);
         return await attempt();
       } catch (error) {
-        // A pool that routes by tenant reaches several databases, and the first call has created
-        // the tables in only one of them.
-        if (!needsTables && this.#migrates && !hasOneDatabase(this.#db) && isMissingTable(error)) {
+        // A pool that routes by tenant reaches several databases, but the first call created the
+        // tables in only one of them. Create them in this database too, once per call.
+        if (
+          !needsTables && this.#mayMigrate && !hasOneDatabase(this.#db) && isMissingTable(error)
+        ) {
           needsTables = true;
           continue;
         }
@@ -99,10 +101,10 @@ export class SqlCalls {
 
   async #migrate(signal: AbortSignal): Promise<void> {
     try {
-      // On workerd, a migration that another request started may die with that request.
+      // On Cloudflare Workers, a migration that another request started may die with that request.
       if (isWorkerd()) this.#migration = undefined;
       await this.#untilAborted(this.#migration ??= makeTables(this.#db, this.#tableName), signal);
-      this.#hasTables = true;
+      this.#assumesTablesExist = true;
     } finally {
       // Forget the migration after an abort too, because its connection may never answer.
       this.#migration = undefined;
@@ -118,10 +120,10 @@ export class SqlCalls {
       );
     };
     // An aborted transaction rejects with the signal's reason, which does not explain the delay.
-    const explained = work.catch((error) =>
+    const workWithClearError = work.catch((error) =>
       signal.aborted && error === signal.reason ? throwTimeout() : Promise.reject(error)
     );
-    return firstOf(explained, signal, throwTimeout);
+    return firstOf(workWithClearError, signal, throwTimeout);
   }
 }
 

@@ -1,5 +1,5 @@
 /**
- * Recognizes database errors that are caused by the setup, so that waiting cannot fix them.
+ * Recognizes database errors that come from a wrong configuration, which retrying cannot fix.
  *
  * @module
  */
@@ -22,7 +22,8 @@ const SQLITE_SETUP_ERROR = /no such column|has no column|unknown database|readon
 
 /** Returns true if a statement failed because its table does not exist. */
 export function isMissingTable(error: unknown): boolean {
-  return NO_TABLE_CODES.includes(sqlCodeOf(error)) || messageOf(error).includes("no such table");
+  return NO_TABLE_CODES.includes(sqlCodeOf(error)) ||
+    messageOf(error).includes("no such table");
 }
 
 /** Returns true if the database is up, but refused a statement because of how it is set up. */

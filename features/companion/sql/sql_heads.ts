@@ -14,7 +14,7 @@ export const KEY_BYTES = 16;
 
 /** Maximum number of queues, and so of `SELECT`s, in one `UNION ALL` statement. */
 const MAX_UNION_SIZE = 64;
-/** A server keeps every prepared statement, so long unions are padded to a multiple of this. */
+/** Long unions are padded to a multiple of this, as a server keeps every statement it prepares. */
 const UNION_SIZE_STEP = 8;
 /** The key used for padding. No queue has it. */
 const PADDING_KEY: Uint8Array = new Uint8Array(KEY_BYTES);
@@ -37,7 +37,7 @@ export async function nextTimes(
   return rows.map((row) => Number(row?.["due_at"] ?? Infinity));
 }
 
-/** Counts the timers of each queue, up to `max`. */
+/** Returns each queue's earliest due time and number of timers. Counting stops at `max`. */
 export async function countsOf(
   db: SqlRunner,
   table: string,
@@ -45,12 +45,12 @@ export async function countsOf(
   max: number | undefined,
 ): Promise<TimerCount[]> {
   const limit = max === undefined ? "" : ` ORDER BY due_at LIMIT ${max}`;
-  const columns = (key: string): string =>
+  const countQuery = (key: string): string =>
     "COUNT(*) AS timers, MIN(due_at) AS due_at " +
     `FROM (SELECT due_at FROM ${table} WHERE queue_key = ${key}${limit}) AS counted`;
   const rows = db.dialect === "postgres" && max !== undefined && max <= MAX_LATERAL_COUNT
-    ? await selectLateral(db, keys, (key) => `SELECT ${columns(key)}`)
-    : await selectUnion(db, keys, columns("?"));
+    ? await selectLateral(db, keys, (key) => `SELECT ${countQuery(key)}`)
+    : await selectUnion(db, keys, countQuery("?"));
   return rows.map((row) => {
     const count = Number(row!["timers"]);
     if (count === 0) return { count };
@@ -68,11 +68,11 @@ export async function countsOf(
 async function selectLateral(
   db: SqlRunner,
   keys: readonly Uint8Array[],
-  queryOf: (key: string) => string,
+  buildQuery: (key: string) => string,
 ): Promise<(SqlRow | undefined)[]> {
   const packedKeys = new Uint8Array(keys.length * KEY_BYTES);
   for (const [index, key] of keys.entries()) packedKeys.set(key, index * KEY_BYTES);
-  const query = queryOf(`substr(CAST(? AS BYTEA), place, ${KEY_BYTES})`);
+  const query = buildQuery(`substr(CAST(? AS BYTEA), place, ${KEY_BYTES})`);
   const offsets = `generate_series(1, CAST(? AS INTEGER), ${KEY_BYTES}) AS place`;
   const rows = await storeRows(db, `SELECT * FROM ${offsets}, LATERAL (${query}) AS head`, [
     packedKeys.length,
@@ -91,10 +91,10 @@ async function selectUnion(
   const rows: SqlRow[] = [];
   for (let start = 0; start < keys.length; start += MAX_UNION_SIZE) {
     const chunk = keys.slice(start, start + MAX_UNION_SIZE);
-    const length = chunk.length < UNION_SIZE_STEP
+    const paddedLength = chunk.length < UNION_SIZE_STEP
       ? chunk.length
       : Math.ceil(chunk.length / UNION_SIZE_STEP) * UNION_SIZE_STEP;
-    const values = Array.from({ length }, (_, index) => chunk[index] ?? PADDING_KEY);
+    const values = Array.from({ length: paddedLength }, (_, index) => chunk[index] ?? PADDING_KEY);
     const union = values.map((_, i) => `SELECT ${i} AS place, ${columns}`).join(" UNION ALL ");
     rows.push(...(await storeRows(db, `${union} ORDER BY place`, values)).slice(0, chunk.length));
   }

@@ -67,8 +67,8 @@ export class Rows {
   /**
    * Upserts rows, whose ids must be distinct. By default, a row replaces the one with the same id.
    *
-   * @param onConflict The columns whose new value is added to the existing value, or `"keep"` to
-   *   leave an existing row unchanged.
+   * @param onConflict What to do if a row exists. Columns in a list are added to their old values,
+   *   and the others are replaced. `"keep"` leaves the row unchanged.
    */
   async write(
     tx: SqlRunner,
@@ -142,15 +142,14 @@ export class Rows {
   /** Deletes rows, and returns how many of them existed. */
   async delete(tx: SqlRunner, ids: readonly Uint8Array[]): Promise<number> {
     const head = `DELETE ${this.#dialect === "mysql" ? `${this.name} ` : ""}FROM ${this.#hinted}`;
-    let deleted = 0;
+    let deletedCount = 0;
     for (const [where, values] of whereIdIn(ids)) {
-      deleted += await tx.execute(`${head} ${where}`, values);
+      deletedCount += await tx.execute(`${head} ${where}`, values);
     }
-    return deleted;
+    return deletedCount;
   }
 }
 
-/** Returns the ids of rows. */
 export function idsOf(rows: readonly SqlRow[]): Uint8Array[] {
   return rows.map((row) => row["id"] as Uint8Array);
 }

@@ -52,21 +52,21 @@ export class SqlCompanionStore extends SqlTimers implements CompanionStore {
   readonly #nowSecondsSql: string | undefined;
   #purgedAtMs = -Infinity;
 
-  /** @param migrates Whether to create missing tables on the first call. */
-  constructor(db: SqlExecutor, name: TableName, migrates: boolean) {
-    const calls = new SqlCalls(db, name, migrates);
-    const rowsOf = (part: Part): Rows => new Rows(db.dialect, tableText(db.dialect, name, part));
-    super(calls, rowsOf("timers"), db.dialect);
+  constructor(db: SqlExecutor, name: TableName, mayMigrate: boolean) {
+    const calls = new SqlCalls(db, name, mayMigrate);
+    const openTable = (part: Part): Rows => new Rows(db.dialect, tableText(db.dialect, name, part));
+    super(calls, openTable("timers"), db.dialect);
     this.name = DIALECT_NAMES[db.dialect];
     this.#nowSecondsSql = NOW_SECONDS_SQL[db.dialect];
     this.#db = db;
     this.#calls = calls;
-    this.#workers = rowsOf("workers");
-    this.#minutes = rowsOf("minutes");
-    this.#pauses = rowsOf("pauses");
-    this.#counters = rowsOf("counters");
+    this.#workers = openTable("workers");
+    this.#minutes = openTable("minutes");
+    this.#pauses = openTable("pauses");
+    this.#counters = openTable("counters");
   }
 
+  /** Identifies the server, so that callers may share calls. Unknown if a pool may route them. */
   get place(): object | undefined {
     return hasOneDatabase(this.#db) ? this : undefined;
   }
@@ -132,24 +132,24 @@ export class SqlCompanionStore extends SqlTimers implements CompanionStore {
     signal: AbortSignal,
   ): Promise<readonly number[]> {
     const keys = [...new Set(changes.map(({ key }) => key))];
-    const rowOf = (key: string, total: number): NewRow => ({
+    const counterRow = (key: string, total: number): NewRow => ({
       id: bytesOf(key),
       total,
       expires_at: nowMs + KEPT_MS,
     });
     return this.#calls.write(signal, async (tx) => {
       // Only an existing row can be locked, so first create missing counters by adding 0 to each.
-      await this.#counters.write(tx, keys.map((key) => rowOf(key, 0)), ["total"]);
+      await this.#counters.write(tx, keys.map((key) => counterRow(key, 0)), ["total"]);
       const rows = await this.#counters.lock(tx, keys.map(bytesOf), "total", "wait");
       const totals = new Map(rows.map(({ id, total }) => [textOf(id), Number(total)]));
-      const values = changes.map(({ key, by }) => {
+      const totalsAfterEachChange = changes.map(({ key, by }) => {
         totals.set(key, by === null ? 0 : Math.max(0, totals.get(key)! + by));
         return totals.get(key)!;
       });
-      const updatedRows = keys.map((key) => rowOf(key, totals.get(key)!));
+      const updatedRows = keys.map((key) => counterRow(key, totals.get(key)!));
       await this.#counters.write(tx, updatedRows.filter(({ total }) => total !== 0));
       await this.#counters.delete(tx, idsOf(updatedRows.filter(({ total }) => total === 0)));
-      return values;
+      return totalsAfterEachChange;
     });
   }
 

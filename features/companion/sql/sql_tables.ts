@@ -17,22 +17,21 @@ export type Part = "timers" | "workers" | "minutes" | "pauses" | "counters";
 /** The longest table prefix that still leaves room for the name of every index. */
 export const MAX_TABLE_LENGTH = 50;
 
-/** Maximum sizes of a timer's id and of a queue's name. */
-const MAX_ID_BYTES = 1_600;
-const MAX_QUEUE_BYTES = 2_800;
+const MAX_TIMER_ID_BYTES = 1_600;
+const MAX_QUEUE_NAME_BYTES = 2_800;
 
 /** A table's definition. Every table has the primary key `id`. */
 interface Table {
   readonly part: Part;
   readonly columns: string;
-  /** The columns of its secondary index, if it has one. */
+  /** The columns of the table's secondary index, if it has one. */
   readonly indexed?: string;
 }
 
 function tableDefinitions(dialect: SqlDialect): readonly Table[] {
   const blob = { postgres: "BYTEA", mysql: "LONGBLOB", sqlite: "BLOB" }[dialect];
   const bytes = (maxBytes: number): string => dialect === "mysql" ? `VARBINARY(${maxBytes})` : blob;
-  const number = "BIGINT";
+  const bigint = "BIGINT";
   const table = (part: Part, types: Record<string, string>, indexed?: string): Table => ({
     part,
     columns: Object.entries(types).map(([name, type]) => `${name} ${type} NOT NULL`).join(", "),
@@ -40,30 +39,30 @@ function tableDefinitions(dialect: SqlDialect): readonly Table[] {
   });
   return [
     table("timers", {
-      id: bytes(MAX_ID_BYTES),
+      id: bytes(MAX_TIMER_ID_BYTES),
       version: bytes(40),
       queue_key: bytes(16),
-      queue: bytes(MAX_QUEUE_BYTES),
-      due_at: number,
+      queue: bytes(MAX_QUEUE_NAME_BYTES),
+      due_at: bigint,
       claimed: "SMALLINT",
       data: blob,
     }, "queue_key, due_at, id"),
-    table("workers", { id: bytes(40), data: blob, expires_at: number }, "expires_at"),
+    table("workers", { id: bytes(40), data: blob, expires_at: bigint }, "expires_at"),
     table("minutes", {
       id: bytes(40),
-      minute_at: number,
-      handled: number,
-      failed: number,
-      expires_at: number,
+      minute_at: bigint,
+      handled: bigint,
+      failed: bigint,
+      expires_at: bigint,
     }, "expires_at"),
-    table("pauses", { id: bytes(MAX_QUEUE_BYTES), note: blob }),
-    table("counters", { id: bytes(64), total: number, expires_at: number }, "expires_at"),
+    table("pauses", { id: bytes(MAX_QUEUE_NAME_BYTES), note: blob }),
+    table("counters", { id: bytes(64), total: bigint, expires_at: bigint }, "expires_at"),
   ];
 }
 
 /** Returns a table's quoted name, for use in a statement. */
-export function tableText(dialect: SqlDialect, { table, schema }: TableName, part: Part): string {
-  return quotedName(dialect, `${table}_${part}`, schema);
+export function tableText(dialect: SqlDialect, { table, schema }: TableName, suffix: Part): string {
+  return quotedName(dialect, `${table}_${suffix}`, schema);
 }
 
 /** A `CREATE` statement, and the name of the table or index that it creates. */
@@ -72,7 +71,7 @@ interface CreateStatement {
   readonly sql: string;
 }
 
-/** Returns the statements that create the tables and their indexes. */
+/** Returns the `CREATE` statements for all tables and indexes. `base.table` is their prefix. */
 export function creationsOf(dialect: SqlDialect, base: TableName): readonly CreateStatement[] {
   return tableDefinitions(dialect).flatMap(({ part, columns, indexed }) => {
     const [name, table] = [`${base.table}_${part}`, tableText(dialect, base, part)];
@@ -95,17 +94,17 @@ export function creationsOf(dialect: SqlDialect, base: TableName): readonly Crea
  * without the `CREATE` privilege can run it.
  */
 export async function makeTables(db: SqlExecutor, base: TableName): Promise<void> {
-  const creations = creationsOf(db.dialect, base);
+  const statements = creationsOf(db.dialect, base);
   if (db.dialect === "sqlite") {
-    if (await sqliteHasAll(db, base, creations)) return;
+    if (await sqliteHasAll(db, base, statements)) return;
     // Without their own transaction, the statements would join any that the user has open on this
     // connection.
     return await db.transaction(async (tx) => {
-      for (const { sql } of creations) await tx.execute(sql);
+      for (const { sql } of statements) await tx.execute(sql);
     });
   }
   await runMigration(async () => {
-    for (const { name, sql } of creations) {
+    for (const { name, sql } of statements) {
       if (!await relationExists(db, { table: name, schema: base.schema })) await db.execute(sql);
     }
   });
@@ -114,13 +113,13 @@ export async function makeTables(db: SqlExecutor, base: TableName): Promise<void
 async function sqliteHasAll(
   db: SqlExecutor,
   { schema }: TableName,
-  creations: readonly CreateStatement[],
+  statements: readonly CreateStatement[],
 ): Promise<boolean> {
   const catalogue = quotedName("sqlite", "sqlite_master", schema);
   // Ignore a failure: if the schema is not attached, the `CREATE` gives a clearer error.
   const rows = await storeRows(db, `SELECT lower(name) AS name FROM ${catalogue}`).catch(() => []);
   const names = new Set(rows.map((row) => row["name"]));
-  return creations.every(({ name }) => names.has(name.toLowerCase()));
+  return statements.every(({ name }) => names.has(name.toLowerCase()));
 }
 
 async function relationExists(db: SqlExecutor, name: TableName): Promise<boolean> {

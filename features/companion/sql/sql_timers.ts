@@ -3,7 +3,8 @@
  * message, or a record that is stored in the same form. `store.ts` specifies each method.
  *
  * A claim finds due timers through the index `(queue_key, due_at, id)` without a lock, then locks
- * them by primary key and checks them again. It leases them by moving `due_at` to the lease's end.
+ * them by primary key and checks them again. It leases them by moving `due_at` to the lease's end,
+ * and sets `claimed` to 1, which makes `cancel` refuse them.
  *
  * Encoding to UTF-8 replaces lone surrogates, so ids and names pass through `toWellFormed()` before
  * they are compared with stored values.
@@ -28,12 +29,11 @@ import type {
 
 const TIMER_COLUMNS = "version, queue, due_at, data";
 
-/** A position in a queue's sort order. */
-type Position = readonly [dueAtMs: number, id: Uint8Array];
+type SortPosition = readonly [dueAtMs: number, id: Uint8Array];
 
 /** Selects the first `max` timers after the position `from` that are due by `untilMs`. */
 interface Range {
-  readonly from: Position | undefined;
+  readonly from: SortPosition | undefined;
   readonly untilMs: number;
   readonly max: number;
   readonly backwards?: boolean;
@@ -45,7 +45,7 @@ interface Budget {
   bytes: number;
 }
 
-/** The base class of `SqlCompanionStore`. */
+/** The timer methods of `SqlCompanionStore`, which extends this class. */
 export class SqlTimers {
   readonly #calls: SqlCalls;
   readonly #rows: Rows;
@@ -83,11 +83,11 @@ export class SqlTimers {
       // keeping any existing row. The row's version then shows whether this insert won.
       await this.#rows.write(tx, await this.#toRows(inserts), "keep");
       const matchingIds = new Set((await this.#lockUnchanged(tx, expectedVersions)).map(textOf));
-      const applied = expectedVersions.map(({ id }) => matchingIds.has(id.toWellFormed()));
-      const remainingWrites = swaps.filter((_, index) => applied[index])
+      const wasApplied = expectedVersions.map(({ id }) => matchingIds.has(id.toWellFormed()));
+      const remainingWrites = swaps.filter((_, index) => wasApplied[index])
         .flatMap(({ expected, timers }) => timers.slice(expected ? 0 : 1));
       await this.#rows.write(tx, await this.#toRows(remainingWrites));
-      return applied;
+      return wasApplied;
     });
   }
 
@@ -228,31 +228,31 @@ export class SqlTimers {
    * Timers that another transaction has locked are skipped.
    */
   async #lockDue(tx: SqlRunner, queue: string, nowMs: number, budget: Budget): Promise<SqlRow[]> {
-    const taken = new Map<string, SqlRow>();
-    let from: Position | undefined;
+    const acceptedRows = new Map<string, SqlRow>();
+    let from: SortPosition | undefined;
     while (budget.timers > 0 && budget.bytes > 0) {
       const range = { from, untilMs: nowMs, max: budget.timers };
       const page = await this.#readPage(tx, queue, "due_at, LENGTH(data) AS size", range);
       let bytes = 0;
       // Keep a row if the rows before it leave any room, so the last row may exceed the budget.
-      const fitting = page.filter(({ size }) =>
+      const candidates = page.filter(({ size }) =>
         (bytes += Number(size)) - Number(size) < budget.bytes
       );
-      const locked = await this.#rows.lock(tx, idsOf(fitting), TIMER_COLUMNS, "skip");
-      const byId = new Map(locked.map((row) => [textOf(row["id"]), row]));
-      for (const id of idsOf(fitting).map(textOf)) {
+      const lockedRows = await this.#rows.lock(tx, idsOf(candidates), TIMER_COLUMNS, "skip");
+      const byId = new Map(lockedRows.map((row) => [textOf(row["id"]), row]));
+      for (const id of idsOf(candidates).map(textOf)) {
         const row = byId.get(id);
         // The row may have changed or moved to another queue since the read without a lock.
         if (row === undefined || Number(row["due_at"]) > nowMs) continue;
         if (textOf(row["queue"]) !== queue.toWellFormed()) continue;
-        taken.set(id, row);
+        acceptedRows.set(id, row);
         budget.timers--;
         budget.bytes -= (row["data"] as Uint8Array).length;
       }
-      if (page.length < range.max && fitting.length === page.length) break;
-      from = [Number(fitting.at(-1)!["due_at"]), idsOf(fitting).at(-1)!];
+      if (page.length < range.max && candidates.length === page.length) break;
+      from = [Number(candidates.at(-1)!["due_at"]), idsOf(candidates).at(-1)!];
     }
-    return [...taken.values()];
+    return [...acceptedRows.values()];
   }
 
   /** Reads a queue's timers in order, without a lock. */
@@ -273,9 +273,9 @@ export class SqlTimers {
     maxBytes: number,
   ): Promise<readonly SqlRow[]> {
     const [page, values] = await this.#pageQuery(queue, "due_at, LENGTH(data) AS size", range);
-    const before = `SUM(size) OVER (ORDER BY ${sortOrder(range)} ROWS UNBOUNDED PRECEDING) - size`;
-    const summed = `SELECT id AS page_id, ${before} AS bytes_before FROM (${page}) AS sized`;
-    const sql = `SELECT id, ${TIMER_COLUMNS} FROM (${summed}) AS summed ` +
+    const offset = `SUM(size) OVER (ORDER BY ${sortOrder(range)} ROWS UNBOUNDED PRECEDING) - size`;
+    const sumSql = `SELECT id AS page_id, ${offset} AS bytes_before FROM (${page}) AS sized`;
+    const sql = `SELECT id, ${TIMER_COLUMNS} FROM (${sumSql}) AS summed ` +
       `JOIN ${this.#rows.name} ON id = page_id WHERE bytes_before < ? ORDER BY ${sortOrder(range)}`;
     return await storeRows(db, sql, [...values, Math.min(maxBytes, Number.MAX_SAFE_INTEGER)]);
   }
@@ -302,8 +302,8 @@ export class SqlTimers {
       conditions.push("due_at <= ?");
       values.push(untilMs);
     }
-    // To seek among timers with the same due time, MySQL needs the comparison spelled out, while
-    // the other databases need a row comparison.
+    // To seek in the index among timers with the same due time, MySQL needs the comparison spelled
+    // out with `OR`, while the other databases need a row comparison.
     if (from && this.#dialect === "mysql") {
       conditions.push(`(due_at ${operator} ? OR (due_at = ? AND id ${operator} ?))`);
       values.push(from[0], ...from);

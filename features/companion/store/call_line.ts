@@ -9,8 +9,8 @@
  * 2. Otherwise, requests with the same `caller` object share a lane.
  * 3. Any other request is a call of its own, made in its caller's async context.
  *
- * In cases 2 and 3, a semaphore limits the number of concurrent calls. On workerd, case 1 does not
- * apply and there is no semaphore.
+ * In cases 2 and 3, a semaphore limits the number of concurrent calls. On workerd (Cloudflare
+ * Workers), case 1 does not apply and there is no semaphore.
  *
  * @module
  */
@@ -35,11 +35,11 @@ export interface Ticket {
   readonly bytes?: number;
   /** Requests with the same `caller` may share a call on any store. Their ids must be unique. */
   readonly caller?: object | undefined;
-  /** True for a write that even a full store must accept, as a message cannot finish without it. */
+  /** True if even a full store must accept this write, such as the retry of a failed message. */
   readonly evenIfFull?: boolean | undefined;
 }
 
-interface Queued<Request, Answer> extends PromiseWithResolvers<Answer>, Ticket {
+interface Pending<Request, Answer> extends PromiseWithResolvers<Answer>, Ticket {
   readonly request: Request;
 }
 
@@ -59,11 +59,11 @@ export class CallLine<Request, Answer> {
   readonly #clock: Clock;
   readonly #options: LineOptions<Request, Answer>;
   /** The unsent requests, by `place` or else by `caller`. An empty, idle lane is deleted. */
-  readonly #lanes: Map<object, Set<Queued<Request, Answer>>> = new Map();
+  readonly #lanes: Map<object, Set<Pending<Request, Answer>>> = new Map();
   /** For each id, the last pending request that is in no lane. These promises never reject. */
   readonly #lastById: Map<string, Promise<unknown>> = new Map();
   /** The calls that wait for the semaphore, oldest first. */
-  readonly #waiters: Set<PromiseWithResolvers<void>> = new Set();
+  readonly #semaphoreWaiters: Set<PromiseWithResolvers<void>> = new Set();
   #callsInFlight = 0;
 
   constructor(
@@ -78,23 +78,24 @@ export class CallLine<Request, Answer> {
 
   ask(request: Request, ticket: Ticket): Promise<Answer> {
     const { place } = this.#calls;
-    const key = place ?? ticket.caller;
-    if (key === undefined) return this.#sendAlone(request, ticket);
+    const laneKey = place ?? ticket.caller;
+    if (laneKey === undefined) return this.#sendAlone(request, ticket);
     const queued = { ...Promise.withResolvers<Answer>(), ...ticket, request };
-    if (this.#lanes.get(key)?.add(queued) === undefined) {
-      this.#lanes.set(key, new Set([queued]));
-      void this.#drainLane(key, place !== undefined);
+    // The first request of a lane creates the lane, and starts the loop that sends its batches.
+    if (this.#lanes.get(laneKey)?.add(queued) === undefined) {
+      this.#lanes.set(laneKey, new Set([queued]));
+      void this.#drainLane(laneKey, place !== undefined);
     }
     return queued.promise;
   }
 
-  async #drainLane(key: object, isServerKnown: boolean): Promise<void> {
-    const lane = this.#lanes.get(key)!;
+  async #drainLane(laneKey: object, isServerKnown: boolean): Promise<void> {
+    const lane = this.#lanes.get(laneKey)!;
     // Wait for one microtask, so that requests made in the same synchronous run join the batch.
     await undefined;
     // A full store refuses any call that contains a new timer. The `evenIfFull` requests of such a
     // call are then retried without the others.
-    const retries: Queued<Request, Answer>[] = [];
+    const retries: Pending<Request, Answer>[] = [];
     while (lane.size > 0 || retries.length > 0) {
       const batch = retries.length > 0 ? retries.splice(0) : this.#takeBatch(lane);
       const requests = batch.map(({ request }) => request);
@@ -102,7 +103,7 @@ export class CallLine<Request, Answer> {
       const shouldRetry = (ticket: Ticket, error: unknown): boolean =>
         !evenIfFull && ticket.evenIfFull === true && isFullError(error);
       try {
-        const answers = await this.#callOrFailAll(
+        const answers = await this.#callOrRejectWaiters(
           () =>
             isServerKnown
               ? this.#options.call(requests, evenIfFull)
@@ -120,11 +121,11 @@ export class CallLine<Request, Answer> {
         }
       }
     }
-    this.#lanes.delete(key);
+    this.#lanes.delete(laneKey);
   }
 
-  #takeBatch(lane: Set<Queued<Request, Answer>>): Queued<Request, Answer>[] {
-    const [batch, ids] = [[] as Queued<Request, Answer>[], new Set<string>()];
+  #takeBatch(lane: Set<Pending<Request, Answer>>): Pending<Request, Answer>[] {
+    const [batch, ids] = [[] as Pending<Request, Answer>[], new Set<string>()];
     let bytes = 0;
     for (const queued of lane) {
       bytes += queued.bytes ?? 0;
@@ -152,23 +153,23 @@ export class CallLine<Request, Answer> {
     if (this.#callsInFlight < MAX_CONCURRENT_CALLS) this.#callsInFlight++;
     else {
       const permit = Promise.withResolvers<void>();
-      this.#waiters.add(permit);
+      this.#semaphoreWaiters.add(permit);
       await permit.promise;
     }
     try {
-      return await this.#callOrFailAll(
+      return await this.#callOrRejectWaiters(
         () => this.#options.call(requests, evenIfFull),
-        this.#waiters,
+        this.#semaphoreWaiters,
       );
     } finally {
-      const [next] = this.#waiters;
-      if (next && this.#waiters.delete(next)) next.resolve();
+      const [next] = this.#semaphoreWaiters;
+      if (next && this.#semaphoreWaiters.delete(next)) next.resolve();
       else this.#callsInFlight--;
     }
   }
 
-  /** Makes a call. If it fails slowly, also rejects and removes all `waiters` queued after it. */
-  async #callOrFailAll(
+  /** Makes a call. If it fails after `UNRESPONSIVE_MS` or more, also rejects all `waiters`. */
+  async #callOrRejectWaiters(
     call: () => Promise<readonly Answer[]>,
     waiters: Set<{ reject(error: unknown): void }>,
   ): Promise<readonly Answer[]> {

@@ -3,7 +3,7 @@
  * local clock that differs from the store's clock.
  *
  * To detect sharing, each client that stores or releases timers writes its broker's location to the
- * store, as a special worker row that expires after a day. It then compares all such rows.
+ * store's list of workers, as a special row that expires after a day. It then compares those rows.
  *
  * @module
  */
@@ -24,7 +24,7 @@ const MAX_SKEW_MS = 5_000;
 /** The settings that distinguish two brokers on one host. A group, layout or prefix does not. */
 const ID_SETTINGS: readonly string[] = ["database", "master", "vhost", "region", "account"];
 
-/** The stored location. Code that lists workers skips this row, because its `v` is not 1. */
+/** The stored location. Code that lists workers skips it, because the format `v` is not 1. */
 interface LocationRow {
   readonly v: "location";
   readonly scope: string;
@@ -35,14 +35,14 @@ interface LocationRow {
 type Fault = Finding & { readonly check: "companionShared" | "companionClock" };
 
 /**
- * Runs the checks for one client. They bypass `StoreCalls`, which would treat a store that merely
- * refuses a check as being down.
+ * Runs the checks for one client. They call the store directly, because the usual wrapper,
+ * `StoreCalls`, would treat a store that merely refuses a check as being down.
  */
 export class Environment {
   readonly #store: CompanionStore;
   readonly #host: CompanionHost;
   readonly #scope: string;
-  readonly #warned: Once = new Once();
+  readonly #warnedCodes: Once = new Once();
   readonly #closed: AbortController = new AbortController();
   #nextCheckAtMs = -Infinity;
   /** The latest background check. It never rejects. */
@@ -62,7 +62,7 @@ export class Environment {
     const [{ clock }, { signal }] = [this.#host, this.#closed];
     if (clock.elapsed() < this.#nextCheckAtMs || signal.aborted) return;
     this.#nextCheckAtMs = clock.elapsed() + CHECK_INTERVAL_MS;
-    // Ignore a failure: other store calls report an outage, and `doctor` reports a refusal.
+    // Ignore a failure: other calls report an outage, and the `doctor` command reports a refusal.
     this.checking = withTimeout(CALL_TIMEOUT_MS, clock, signal, (timeout) => this.#check(timeout))
       .catch(() => {});
   }
@@ -91,14 +91,14 @@ export class Environment {
         settings: Object.fromEntries(settings),
       };
       const [row, nowMs] = [JSON.stringify(ownLocation), Math.floor(clock.now())];
-      // The store may delete rows that had expired by `nowMs`. Backdate it by a day, because the
-      // rows of dead workers must stay.
+      // A report lets the store delete rows that had expired by `nowMs`. Backdate that time by a
+      // day, because the rows of dead workers must stay.
       const times = { nowMs: nowMs - KEPT_MS, untilMs: nowMs + KEPT_MS };
       const report = { id: hashOf(row), row, ...times, counts: [] };
       await this.#store.report(report, signal);
     }
     for (const { check: code, message, cure } of await this.diagnose(signal)) {
-      if (!this.#warned.first(code)) continue;
+      if (!this.#warnedCodes.first(code)) continue;
       emit({ level: "warn", type: "warning", code, message: `${message} ${cure}` });
     }
   }
@@ -130,7 +130,7 @@ export class Environment {
     const startedAtMs = clock.now();
     // On an older Redis, a restricted user cannot read the time. Assume no skew in that case.
     const storeMs = await this.#store.now?.(signal).catch(() => undefined) ?? startedAtMs;
-    // Only a store time outside the call's duration counts, so that latency is not taken for skew.
+    // The call's latency is not skew, so measure only how far the store's time is outside the call.
     const skewMs = Math.max(storeMs - clock.now(), startedAtMs - storeMs);
     const side = storeMs < startedAtMs ? "ahead of" : "behind";
     return skewMs <= MAX_SKEW_MS ? [] : [{

@@ -25,13 +25,13 @@ type Position = Pick<StoredTimer, "dueAtMs" | "id">;
 export class MemoryCompanionStore implements CompanionStore {
   readonly name = "memory";
   readonly #timersById: Map<string, StoredTimer> = new Map();
-  /** Tracked by object identity, so writing a timer again clears its claimed state. */
-  readonly #claimed: WeakSet<StoredTimer> = new WeakSet();
+  /** The claimed timers, by object identity. Writing a timer again therefore clears its claim. */
+  readonly #claimedTimers: WeakSet<StoredTimer> = new WeakSet();
   /** The same objects as in `#timersById`, sorted by due time and then id. No list is empty. */
   readonly #timersByQueue: Map<string, StoredTimer[]> = new Map();
   readonly #workerRows: Map<string, { readonly row: string; readonly untilMs: number }> = new Map();
-  readonly #minutes: Map<string, Map<number, MinuteCount>> = new Map();
-  readonly #pauses: Map<string, string> = new Map();
+  readonly #minutesByQueue: Map<string, Map<number, MinuteCount>> = new Map();
+  readonly #pauseNotes: Map<string, string> = new Map();
   readonly #counters: Map<string, number> = new Map();
 
   /** The store itself, because every call reaches the same data. */
@@ -69,7 +69,7 @@ export class MemoryCompanionStore implements CompanionStore {
         bytes += timer.data.length;
       }
     }
-    for (const timer of timers) this.#claimed.add(this.#set(timer));
+    for (const timer of timers) this.#claimedTimers.add(this.#set(timer));
     const dueTimes = queues.flatMap((queue) => this.#timersByQueue.get(queue)?.[0]?.dueAtMs ?? []);
     return Promise.resolve({
       timers,
@@ -85,14 +85,14 @@ export class MemoryCompanionStore implements CompanionStore {
   postpone(timers: readonly TimerVersion[], dueAtMs: number): Promise<void> {
     for (const timer of this.#findUnchanged(timers)) {
       const moved = this.#set({ ...timer, dueAtMs });
-      if (this.#claimed.has(timer)) this.#claimed.add(moved);
+      if (this.#claimedTimers.has(timer)) this.#claimedTimers.add(moved);
     }
     return Promise.resolve();
   }
 
   cancel(id: string): Promise<boolean> {
     const timer = this.#timersById.get(id);
-    const canCancel = timer !== undefined && !this.#claimed.has(timer);
+    const canCancel = timer !== undefined && !this.#claimedTimers.has(timer);
     if (canCancel) this.#delete(id);
     return Promise.resolve(canCancel);
   }
@@ -110,7 +110,7 @@ export class MemoryCompanionStore implements CompanionStore {
   ): Promise<readonly StoredTimer[]> {
     const sorted = this.#timersByQueue.get(queue) ?? [];
     const start = after === undefined ? 0 : indexAfter(sorted, after);
-    return Promise.resolve(takeBytes(sorted.slice(start, start + max), maxBytes));
+    return Promise.resolve(takeUpToBytes(sorted.slice(start, start + max), maxBytes));
   }
 
   listBack(
@@ -119,10 +119,11 @@ export class MemoryCompanionStore implements CompanionStore {
   ): Promise<readonly StoredTimer[]> {
     const sorted = this.#timersByQueue.get(queue) ?? [];
     let end = after === undefined ? sorted.length : indexAfter(sorted, after);
-    const last = sorted[end - 1];
-    if (after && last?.id === after.id && last.dueAtMs === after.dueAtMs) end--;
+    const previous = sorted[end - 1];
+    // `indexAfter` is past the timer at `after` itself, which the previous page has returned.
+    if (after && previous?.id === after.id && previous.dueAtMs === after.dueAtMs) end--;
     return Promise.resolve(
-      takeBytes(sorted.slice(Math.max(0, end - max), end).reverse(), maxBytes),
+      takeUpToBytes(sorted.slice(Math.max(0, end - max), end).reverse(), maxBytes),
     );
   }
 
@@ -134,17 +135,17 @@ export class MemoryCompanionStore implements CompanionStore {
     if (row === null) this.#workerRows.delete(id);
     else this.#workerRows.set(id, { row, untilMs });
     for (const { queue, minuteMs, handled, failed } of counts) {
-      const minutes = this.#minutes.get(queue) ?? new Map<number, MinuteCount>();
-      const before = minutes.get(minuteMs) ?? { handled: 0, failed: 0 };
+      const minutes = this.#minutesByQueue.get(queue) ?? new Map<number, MinuteCount>();
+      const previous = minutes.get(minuteMs) ?? { handled: 0, failed: 0 };
       minutes.set(minuteMs, {
         minuteMs,
-        handled: before.handled + handled,
-        failed: before.failed + failed,
+        handled: previous.handled + handled,
+        failed: previous.failed + failed,
       });
-      for (const old of minutes.keys()) if (old < nowMs - KEPT_MS) minutes.delete(old);
-      this.#minutes.set(queue, minutes);
+      for (const minute of minutes.keys()) if (minute < nowMs - KEPT_MS) minutes.delete(minute);
+      this.#minutesByQueue.set(queue, minutes);
     }
-    return Promise.resolve([...this.#pauses.keys()]);
+    return Promise.resolve([...this.#pauseNotes.keys()]);
   }
 
   workers(nowMs: number): Promise<readonly string[]> {
@@ -153,19 +154,19 @@ export class MemoryCompanionStore implements CompanionStore {
   }
 
   minutes(queue: string, sinceMs: number): Promise<readonly MinuteCount[]> {
-    const all = [...this.#minutes.get(queue)?.values() ?? []];
-    const recent = all.filter(({ minuteMs }) => minuteMs >= sinceMs);
+    const counts = [...this.#minutesByQueue.get(queue)?.values() ?? []];
+    const recent = counts.filter(({ minuteMs }) => minuteMs >= sinceMs);
     return Promise.resolve(recent.sort((a, b) => a.minuteMs - b.minuteMs));
   }
 
   setPause(queue: string, note: string | null): Promise<boolean> {
-    const wasPaused = this.#pauses.delete(queue);
-    if (note !== null) this.#pauses.set(queue, note);
+    const wasPaused = this.#pauseNotes.delete(queue);
+    if (note !== null) this.#pauseNotes.set(queue, note);
     return Promise.resolve(wasPaused);
   }
 
   pauses(): Promise<readonly StoredPause[]> {
-    return Promise.resolve([...this.#pauses].map(([queue, note]) => ({ queue, note })));
+    return Promise.resolve([...this.#pauseNotes].map(([queue, note]) => ({ queue, note })));
   }
 
   change(changes: readonly CounterChange[]): Promise<readonly number[]> {
@@ -216,7 +217,7 @@ function indexAfter(sorted: readonly Position[], { dueAtMs, id }: Position): num
 }
 
 /** Returns the timers up to and including the one with which the total size reaches `maxBytes`. */
-function takeBytes(timers: readonly StoredTimer[], maxBytes: number): readonly StoredTimer[] {
+function takeUpToBytes(timers: readonly StoredTimer[], maxBytes: number): readonly StoredTimer[] {
   let bytes = 0;
   return timers.filter(({ data }) => (bytes += data.length) - data.length < maxBytes);
 }

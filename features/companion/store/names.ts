@@ -15,11 +15,11 @@ export class Names {
    * own queues start with it.
    */
   readonly scope: string;
-  readonly #broker: string;
+  readonly #transportName: string;
   readonly #support: CompanionSupport;
 
   constructor({ name, forCompanion = {} }: Transport) {
-    this.#broker = name;
+    this.#transportName = name;
     this.#support = forCompanion;
     this.scope = `${name}:${forCompanion.prefix ?? ""}`;
   }
@@ -29,12 +29,12 @@ export class Names {
     return `all ${this.scope}`;
   }
 
-  /** A pseudo-queue whose timers hold the records of schedules. No worker serves it. */
+  /** A _pseudo-queue_: a name that no worker serves. Its timers hold the records of schedules. */
   get schedules(): string {
     return `schedules ${this.scope}`;
   }
 
-  /** A pseudo-queue for the last run of each schedule whose ticks must not overlap. */
+  /** A pseudo-queue for the last run of each schedule that has `overlap: "skip"`. */
   get runs(): string {
     return `runs ${this.scope}`;
   }
@@ -47,7 +47,7 @@ export class Names {
   /** Returns a queue's full name, which identifies it in the store. */
   of(queue: string): string {
     const fullName = this.#support.fullNameOf?.(queue);
-    return fullName === undefined ? this.scope + queue : `${this.#broker}:${fullName}`;
+    return fullName === undefined ? this.scope + queue : `${this.#transportName}:${fullName}`;
   }
 
   /** Returns the pseudo-queue that holds a fair queue's _line_: its backlog, stored as timers. */
@@ -56,8 +56,8 @@ export class Names {
   }
 
   /**
-   * Returns the queues whose timers a worker of `queue` releases: `queue` itself, and its topic or
-   * address if it has one.
+   * Returns the queues whose due timers a worker of `queue` sends to the broker: `queue` itself,
+   * and the topic or address that feeds it, if that has another name.
    */
   servedBy(queue: string): readonly string[] {
     const source = this.#support.sourceOf?.(queue);

@@ -61,7 +61,7 @@ export interface ClaimedTimers {
 
 /** A summary of one queue's timers. */
 export interface TimerCount {
-  /** The number of timers. */
+  /** The number of timers, including claimed ones. */
   readonly count: number;
   /** The earliest due time. Absent if the queue has no timers. */
   readonly nextDueAtMs?: number | undefined;
@@ -136,9 +136,9 @@ export interface CompanionStore {
    */
   readonly processName?: string | undefined;
   /**
-   * An object that identifies the server that a call made now would reach, for instance the store
-   * itself. Requests from different callers are batched only if they have the same `place`. Omit it
-   * if the caller's async context may choose the server.
+   * Identifies the server that a call made now would reach. A store with one server can use itself.
+   * Requests from different callers are batched only if they have the same `place`. Omit it if the
+   * caller's async context may choose the server, as with a pool that routes by tenant.
    */
   readonly place?: object | undefined;
   /**
@@ -152,7 +152,7 @@ export interface CompanionStore {
   /**
    * Stores timers, whose ids are distinct. Each replaces any timer with the same id, on any queue.
    *
-   * @param evenIfFull True for a write without which a message cannot finish, such as its retry. A
+   * @param evenIfFull True if a message cannot be settled without this write, as with its retry. A
    *   store that refuses new timers because it is low on memory should still accept this write.
    * @throws {PublishUncertainError} if the timers may have been stored. Any other error means that
    *   none was stored.
@@ -178,7 +178,7 @@ export interface CompanionStore {
     ids: readonly string[],
     signal: AbortSignal,
   ): Promise<readonly (Omit<StoredTimer, "dueAtMs"> | undefined)[]>;
-  /** Claims due timers. No other claim gets them until the lease expires. */
+  /** Leases due timers and marks them as claimed. No other claim gets them during the lease. */
   claim(claim: TimerClaim, signal: AbortSignal): Promise<ClaimedTimers>;
   /** Removes timers, except those whose version has changed. */
   remove(timers: readonly TimerVersion[], signal: AbortSignal): Promise<void>;
@@ -200,7 +200,7 @@ export interface CompanionStore {
     signal: AbortSignal,
     max?: number,
   ): Promise<readonly TimerCount[]>;
-  /** Reads up to `max` timers of a queue by due time and then id, starting after `after`. */
+  /** Reads up to `max` timers that follow the position `after`, ordered by due time and id. */
   list(
     queue: string,
     range: {

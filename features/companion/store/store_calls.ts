@@ -24,23 +24,23 @@ const ABORT_GRACE_MS = 1_000;
 /** Any successful call clears the failures that are older than this. */
 const FAILURE_EXPIRY_MS = 60_000;
 
-/** The calls that trigger `onUse`. A read-only tool makes none of them. */
+/** The kinds of call that trigger `onTimerUse`. A read-only tool makes none of them. */
 const TIMER_ACTIONS: readonly string[] = ["store a timer", "store a schedule", "claim due timers"];
 
 /** One client's access to its store. */
 export class StoreCalls {
   /** True if the last call failed, unless the reason was only that the store is full. */
   isDown = false;
-  /** The last uncleared failure of each kind of call, by `action`. `atMs` is by `Clock.elapsed`. */
+  /** The latest ongoing failure of each kind of call, by `action`. `atMs` is by `Clock.elapsed`. */
   readonly #failures: Map<string, { readonly error: Error; readonly atMs: number }> = new Map();
-  readonly #closed: AbortController = new AbortController();
+  readonly #closeController: AbortController = new AbortController();
   readonly #store: CompanionStore;
   readonly #host: CompanionHost;
-  readonly #onUse: (() => void) | undefined;
+  readonly #onTimerUse: (() => void) | undefined;
 
-  /** @param onUse Called after the client has stored a timer or a schedule, or made a claim. */
-  constructor(store: CompanionStore, host: CompanionHost, onUse?: () => void) {
-    this.#onUse = onUse;
+  /** @param onTimerUse Called after the client stores a timer or schedule, or claims timers. */
+  constructor(store: CompanionStore, host: CompanionHost, onTimerUse?: () => void) {
+    this.#onTimerUse = onTimerUse;
     this.#store = store;
     this.#host = host;
   }
@@ -50,12 +50,12 @@ export class StoreCalls {
     return [...this.#failures.values()].at(-1)?.error;
   }
 
-  /** True if the store has `swap`. A custom store written for release 0.4.0 does not. */
+  /** True if the store supports compare-and-swap. A custom store for release 0.4.0 does not. */
   get swaps(): boolean {
     return this.#store.swap !== undefined;
   }
 
-  /** True if the store has `find`. */
+  /** True if the store can look timers (delayed messages) up by id. */
   get finds(): boolean {
     return this.#store.find !== undefined;
   }
@@ -70,7 +70,7 @@ export class StoreCalls {
 
   /** Refuses all further calls, because they would reconnect the store. */
   close(): void {
-    this.#closed.abort(new Error("the client is closed"));
+    this.#closeController.abort(new Error("the client is closed"));
   }
 
   /**
@@ -89,7 +89,9 @@ export class StoreCalls {
     const runWork = (callSignal: AbortSignal): Promise<T> =>
       promiseOf(() => work(this.#store, callSignal));
     try {
-      this.#closed.signal.throwIfAborted();
+      this.#closeController.signal.throwIfAborted();
+      // The inner timeout aborts the store's signal. If the store has still not answered after the
+      // grace period, the outer timeout gives up, and it is unknown whether a write has happened.
       const answer = await withTimeout(
         CALL_TIMEOUT_MS + ABORT_GRACE_MS,
         clock,
@@ -105,6 +107,7 @@ export class StoreCalls {
     } catch (cause) {
       const text = `Cannot ${action} in the companion (${this.#store.name}): ${messageOf(cause)}`;
       const error = new ConnectionError(text, { cause });
+      // A call that was aborted, or cut off by a shutdown, is no evidence of an outage.
       if (!signal?.aborted && !closing.aborted) this.#recordFailure(action, error);
       throw error;
     }
@@ -112,7 +115,7 @@ export class StoreCalls {
 
   #recordSuccess(action: string): void {
     this.isDown = false;
-    if (TIMER_ACTIONS.includes(action)) this.#onUse?.();
+    if (TIMER_ACTIONS.includes(action)) this.#onTimerUse?.();
     // If the failing kind of call works again, the outage is over, so clear every failure.
     const cutoffMs = this.#failures.has(action)
       ? Infinity
@@ -125,11 +128,11 @@ export class StoreCalls {
     this.isDown = !isFullError(error);
     this.#failures.set(action, { error, atMs: this.#host.clock.elapsed() });
     if (!isNewOutage) return;
-    const effect = this.isDown
+    const consequence = this.isDown
       ? "until it answers, timers wait, a publish that needs one fails, and retries fall back to the broker"
       : "until it has room, it refuses new timers, jobs and ticks of schedules";
     const advice = isReadOnly(error.cause) ? `; ${FAILOVER_ADVICE}` : "";
-    const message = `${error.message}; ${effect}${advice}`;
+    const message = `${error.message}; ${consequence}${advice}`;
     this.#host.emit({ level: "warn", type: "warning", code: "companionDown", message });
   }
 }

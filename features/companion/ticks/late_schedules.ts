@@ -16,20 +16,20 @@ import type { StoreCalls } from "../store/store_calls.ts";
 /** Keyed by the queue's name in the store, or by undefined if the transport refuses its name. */
 type LateByQueue = ReadonlyMap<string | undefined, readonly LateSchedule[]>;
 
-/** A shorter gap may be only a restart. */
+/** A tick that is overdue by less than this may only mean that an instance is restarting. */
 const MIN_LATE_MS = 60_000;
 /** A result is cached this long for each full hundred records: five minutes for 10,000. */
 const CACHE_MS_PER_100_RECORDS = 3_000;
 
-/** Shares one read of all records among callers that are known to reach the same server. */
+/** Reads all schedules' records, and shares the result among callers that reach the same server. */
 export class LateSchedules {
   readonly #calls: StoreCalls;
   readonly #names: Names;
   readonly #clock: Clock;
   #cached: Promise<LateByQueue> | undefined;
-  /** The server that `#cached` was read from. See `StoreCalls.place`. */
-  #cachedPlace: object | undefined;
-  /** By `Clock.elapsed`. Infinity during a read, and -Infinity while there is no result. */
+  /** The server that `#cached` came from. See `StoreCalls.place`. */
+  #cachedServer: object | undefined;
+  /** The expiry, by `Clock.elapsed`. Infinity during a read, and -Infinity without a result. */
   #cachedUntilMs = -Infinity;
 
   constructor(calls: StoreCalls, names: Names, clock: Clock) {
@@ -41,9 +41,9 @@ export class LateSchedules {
   /** Returns the late schedules of a queue and its topic, or of all queues, most overdue first. */
   async of(queue: string | undefined): Promise<LateSchedule[]> {
     const { place } = this.#calls;
-    const isSameServer = place !== undefined && place === this.#cachedPlace;
+    const isSameServer = place !== undefined && place === this.#cachedServer;
     if (!isSameServer || this.#clock.elapsed() >= this.#cachedUntilMs) this.#cached = this.#read();
-    this.#cachedPlace = place;
+    this.#cachedServer = place;
     const lateByQueue = await this.#cached!;
     const matches = queue === undefined
       ? [...lateByQueue.values()]
@@ -54,16 +54,16 @@ export class LateSchedules {
   async #read(): Promise<LateByQueue> {
     const nowMs = this.#clock.now();
     this.#cachedUntilMs = Infinity;
-    const stored = await readRecords(this.#calls, this.#names).catch((error) => {
+    const records = await readRecords(this.#calls, this.#names).catch((error) => {
       this.#cachedUntilMs = -Infinity;
       throw error;
     });
     this.#cachedUntilMs = this.#clock.elapsed() +
-      Math.floor(stored.length / 100) * CACHE_MS_PER_100_RECORDS;
-    const late = stored.flatMap(({ record: { name, queue, nextAtMs, ended } }) => {
+      Math.floor(records.length / 100) * CACHE_MS_PER_100_RECORDS;
+    const lateSchedules = records.flatMap(({ record: { name, queue, nextAtMs, ended } }) => {
       const lateMs = nowMs - (nextAtMs ?? Infinity);
       return ended || lateMs < MIN_LATE_MS ? [] : { name, queue, lateMs };
     });
-    return Map.groupBy(late, ({ queue }) => orUndefined(() => this.#names.of(queue)));
+    return Map.groupBy(lateSchedules, ({ queue }) => orUndefined(() => this.#names.of(queue)));
   }
 }

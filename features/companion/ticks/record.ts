@@ -17,7 +17,7 @@ import type { Found, SharedCalls } from "./shared_calls.ts";
 
 /** A recurring schedule. */
 export interface Schedule {
-  /** The schedule's name. */
+  /** The name that identifies the schedule, as passed to `schedule()`. */
   readonly name: string;
   /** The queue that its messages are published to. */
   readonly queue: string;
@@ -32,7 +32,7 @@ export interface Schedule {
   readonly lastAtMs?: number | undefined;
   /** The rule as text, or null if it cannot be shown. Absent if release 0.5.0 stored the tick. */
   readonly rule?: string | null | undefined;
-  /** The schedule's `overlap` option. */
+  /** The schedule's `overlap` option. `"skip"` means that its runs must not overlap. */
   readonly overlap?: "skip" | undefined;
 }
 
@@ -46,8 +46,9 @@ export interface ScheduleRecord extends Schedule {
   readonly afterMs: number;
   /** When the next tick was stored. */
   readonly storedAtMs: number;
-  /** The next tick's sequence number, and its timer. */
+  /** The next tick's sequence number. */
   readonly serial: number;
+  /** Identifies the timer that holds the next tick. */
   readonly timer: TimerVersion;
   /** A hash of the message and its options. */
   readonly content: string;
@@ -56,8 +57,8 @@ export interface ScheduleRecord extends Schedule {
   /** When an instance last confirmed that declaration. */
   readonly seenAtMs: number;
   /**
-   * The time of the last write by an instance that has seen a different declaration, or found the
-   * record lost or ended. Instances with a different declaration may then still be running.
+   * When an instance last wrote the record after finding it declared differently, lost or ended.
+   * Instances with a different declaration may still have been running at that time.
    */
   readonly contestedAtMs?: number | undefined;
   /** Set by `unschedule`. The record stays for a day, so instances can tell this from data loss. */
@@ -75,8 +76,9 @@ const PAGE_SIZE = 500;
 
 /** Returns a tick's `meta.id`: a UUIDv7 derived from its time and the schedule's name. */
 export function tickId(name: string, atMs: number): string {
-  const digits = atMs.toString(16).padStart(12, "0") + hashOf(name);
-  return digits.replace(/(.{8})(.{4}).(.{3}).(.{3})/, "$1-$2-7$3-8$4-");
+  const hexDigits = atMs.toString(16).padStart(12, "0") + hashOf(name);
+  // Group the digits as 8-4-4-4-12, and overwrite two with the UUID's version (7) and variant (8).
+  return hexDigits.replace(/(.{8})(.{4}).(.{3}).(.{3})/, "$1-$2-7$3-8$4-");
 }
 
 /** Returns the key of the counter that records when a schedule's last tick was released. */
@@ -84,14 +86,14 @@ export function releaseKey({ scope }: Names, name: string): string {
   return TICK_ID_PREFIX + hashOf(`${scope} ${name}`);
 }
 
-/** Returns true if a timer holds a tick. */
+/** Returns true if a timer holds a tick, and not an ordinary delayed message. */
 export function isTick({ id }: TimerVersion): boolean {
   return id.startsWith(TICK_ID_PREFIX);
 }
 
 /**
  * Returns the counter changes that record `nowMs` as the release time of the ticks among `timers`.
- * A tick's id is `<releaseKey>#<serial>`. To set a counter, it is removed and then added to.
+ * A tick's id is `<releaseKey>#<serial>`. To set a counter, remove it (`by: null`) and then add.
  */
 export function releasesOf(timers: readonly TimerVersion[], nowMs: number): CounterChange[] {
   const keys = timers.filter(isTick).map(({ id }) => id.split("#")[0]!);
@@ -135,6 +137,7 @@ export async function readAll(calls: StoreCalls, queue: string): Promise<StoredT
   return timers;
 }
 
+/** Returns a list of one record, or an empty list if the data is not a record of format 1. */
 function decodeRecord({ id, version, queue, data }: Found): Stored[] {
   const record = orUndefined(() => JSON.parse(new TextDecoder().decode(data)) as ScheduleRecord);
   return record?.v === 1 ? [{ record, as: { id, version, queue } }] : [];

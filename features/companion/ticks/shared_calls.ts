@@ -1,5 +1,6 @@
 /**
  * Batches the reads and writes of many recurring schedules into few calls to the companion's store.
+ * Each schedule has a _record_, which is stored as a _timer_ (a delayed message). See `record.ts`.
  *
  * @module
  */
@@ -13,22 +14,22 @@ import type { StoreCalls } from "../store/store_calls.ts";
 /** The timer that holds a record, as returned by the store's `find`. */
 export type Found = Omit<StoredTimer, "dueAtMs">;
 
-/** One client's batched calls. They run outside any trace, as one may serve many schedules. */
+/** One client's batched calls. They run outside any trace, as a call may serve many schedules. */
 export class SharedCalls {
-  readonly #reads: CallLine<{ id: string; queue: string }, Found | undefined>;
+  readonly #recordReads: CallLine<{ id: string; queue: string }, Found | undefined>;
   readonly #swaps: CallLine<TimerSwap, boolean>;
   readonly #counterReads: CallLine<string, number>;
 
   constructor(calls: StoreCalls, clock: Clock) {
     const nowMs = (): number => Math.floor(clock.now());
     const createBatcher = <Request, Answer>(
-      call: (requests: Request[], evenIfFull: boolean) => Promise<readonly Answer[]>,
+      sendBatch: (requests: Request[], evenIfFull: boolean) => Promise<readonly Answer[]>,
     ): CallLine<Request, Answer> =>
       new CallLine(calls, clock, {
-        call: (requests, evenIfFull) => within(ROOT, () => call(requests, evenIfFull)),
+        call: (requests, evenIfFull) => within(ROOT, () => sendBatch(requests, evenIfFull)),
         isDistinct: true,
       });
-    this.#reads = createBatcher((requests) =>
+    this.#recordReads = createBatcher((requests) =>
       calls.call(
         "read schedules",
         (store, signal) =>
@@ -56,7 +57,7 @@ export class SharedCalls {
 
   /** Reads the record with this id, which must end in a line feed. */
   read(queue: string, id: string): Promise<Found | undefined> {
-    return this.#reads.ask({ id, queue }, { id });
+    return this.#recordReads.ask({ id, queue }, { id });
   }
 
   /** Compares and swaps, and returns true if the swap was applied. See `CompanionStore.swap`. */
@@ -65,7 +66,7 @@ export class SharedCalls {
     return this.#swaps.ask(swap, { id: (swap.expected ?? swap.timers[0]!).id, bytes, evenIfFull });
   }
 
-  /** Reads a counter. */
+  /** Reads a counter. The store has no plain read, so this adds 0 and returns the result. */
   counter(key: string): Promise<number> {
     return this.#counterReads.ask(key, { id: key });
   }

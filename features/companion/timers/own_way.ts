@@ -10,7 +10,7 @@ import type { Decision } from "../../../runtime/delivery/decide.ts";
 import type { SettlementPolicy } from "../../../transports/kit/policy.ts";
 import type { PublishDelay } from "../../../transports/kit/transport.ts";
 
-/** If the broker cannot delay, a shorter retry delay is spent in the worker, not in a timer. */
+/** If the broker cannot delay, the worker waits out a shorter delay instead of storing a timer. */
 const MIN_TIMER_MS = 100;
 
 /** The broker's retry may be late by a tenth of the delay, but by no more than this. */
@@ -36,7 +36,8 @@ export function keepsPublishDelay(delayMs: number, support: PublishDelay, stepMs
  * Returns true if the broker's own retry or release (a requeue) would arrive on time. A wait in the
  * worker is not good enough: a shutdown cuts it short, and a crash extends it to the whole lease.
  *
- * @param delayMs The requested delay. The `Decision` is what would happen without a companion.
+ * @param delayMs The requested delay. The `Decision` is what the worker would do without a timer.
+ * @param stepMs The granularity of the broker's delays, or 0 if it has none.
  */
 export function keepsRetryDelay(
   delayMs: number,
@@ -45,7 +46,7 @@ export function keepsRetryDelay(
   stepMs: number,
 ): boolean {
   if (settlement.kind !== "retry" && settlement.kind !== "release") return false;
-  // A user who configures Kafka's retry tiers and no delay wants the tiers' fixed delays.
+  // Leave a delay of 0 to the broker: with Kafka's retry tiers, the user then wants their delays.
   if (delayMs === 0 || (delayMs < MIN_TIMER_MS && retryDelay.kind === "local")) return true;
   // `requestedMs` is set only if a limit of the broker or the worker has shortened the delay.
   if (requestedMs !== undefined || delayMs < stepMs) return false;

@@ -13,9 +13,10 @@ import { isTooLargeError } from "../../../transports/kit/rules.ts";
 import type { PublishOutcome } from "../../../transports/kit/transport.ts";
 import type { Timer } from "./timer.ts";
 
-/** The outcomes, in order. With `isOutage`, the broker did not answer: no message is at fault. */
+/** The result of a publish, with one outcome for each message, in order. */
 export interface BatchResult {
   readonly outcomes: readonly PublishOutcome[];
+  /** True if the broker did not answer in time, so that no particular message is at fault. */
   readonly isOutage: boolean;
 }
 
@@ -31,18 +32,19 @@ export async function publishDue(
   messages: readonly Timer["message"][],
   untilMs: number,
 ): Promise<BatchResult> {
-  const batch = await publishBatch(host, queue, messages, untilMs);
-  const [outcomes, lastIndex] = [[...batch.outcomes], messages.length - 1];
+  const batchResult = await publishBatch(host, queue, messages, untilMs);
+  const [outcomes, lastIndex] = [[...batchResult.outcomes], messages.length - 1];
   const tryAlone = async (index: number): Promise<boolean> => {
     outcomes[index] = (await publishBatch(host, queue, [messages[index]!], untilMs)).outcomes[0]!;
     return outcomes[index].status === "confirmed";
   };
-  for (const [index, outcome] of batch.outcomes.entries()) {
+  // "Too large" may describe the whole batch, so give each such message a publish of its own.
+  for (const [index, outcome] of batchResult.outcomes.entries()) {
     if (lastIndex > 0 && outcome.status === "failed" && isTooLargeError(outcome.error)) {
       await tryAlone(index);
     }
   }
-  const isBatchRefused = lastIndex > 0 && !batch.isOutage &&
+  const isBatchRefused = lastIndex > 0 && !batchResult.isOutage &&
     outcomes.every(({ status }) => status === "failed");
   // Try the first and the last message alone, and the rest only if either succeeds. Starting with
   // the first preserves the order in case the broker has only just recovered.
@@ -52,7 +54,7 @@ export async function publishDue(
     }
   }
   if (!host.closing.aborted) reportFailures(host, queue, outcomes);
-  return { ...batch, outcomes };
+  return { ...batchResult, outcomes };
 }
 
 async function publishBatch(

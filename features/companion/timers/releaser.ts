@@ -30,7 +30,7 @@ import { decodeTimer, MAX_POSTPONED_MS, PARKED_AT_MS, type Timer } from "./timer
 import { Unremoved } from "./unremoved.ts";
 import { outdatedAmong, outdating, retryReplaced } from "./versions.ts";
 
-/** The longest wait between two claims, and thus until a timer of another process is noticed. */
+/** The longest wait between claims. It bounds how late another process's timer is noticed. */
 const MAX_POLL_MS = 250;
 /** The shortest wait when nothing more is due, so that timers in close succession share a claim. */
 const MIN_POLL_MS = 10;
@@ -38,8 +38,8 @@ const MIN_POLL_MS = 10;
 const BACKOFF_MS = 1_000;
 
 /**
- * The bounds of one claim. A crash or a failed removal can duplicate a whole claim, so it starts
- * small, and doubles only while there is a backlog and the store is quick.
+ * The bounds of one claim. A crash or a failed removal can duplicate all of a claim's messages, so
+ * the size starts small, and doubles only while there is a backlog and the store is quick.
  */
 const MIN_CLAIM_SIZE = 50;
 const MAX_CLAIM_SIZE = 500;
@@ -60,7 +60,6 @@ const BACKOFF_PER_CALL_MS = 5;
 /** The minimum time between two warnings of the same kind for one queue. */
 const WARNING_INTERVAL_MS = 60_000;
 
-/** A claimed timer in its stored and its decoded form. */
 interface ClaimedTimer {
   readonly stored: StoredTimer;
   readonly timer: Timer;
@@ -71,8 +70,8 @@ export class Releaser {
   /** The number of timers that the broker has confirmed. */
   released = 0;
   /**
-   * The full names of the queues to which a timer was released. A worker that stops at an empty
-   * queue deletes its entry, and receives once more if there was one.
+   * The full names of the queues to which a timer was released. Before a worker stops at an empty
+   * queue, it deletes the queue's entry. If there was an entry, it receives once more instead.
    */
   readonly fed: Set<string> = new Set();
   /** The publish error of each queue whose last release has failed for some timer, by full name. */
@@ -94,32 +93,34 @@ export class Releaser {
   readonly #activeReleases: Map<string, Promise<void>> = new Map();
   /** For each queue whose publishes all failed, the end of its backoff, by `Clock.elapsed`. */
   readonly #backoffUntilMs: Map<string, number> = new Map();
+  /** When each warning was last emitted, by its summary text. */
   readonly #warnedAtMs: Map<string, number> = new Map();
   /** Timers that are published or withdrawn, and that the store has not removed yet. */
   #pendingRemovals: TimerVersion[] = [];
-  /** Updates of the store's version counters, which are written just before those removals. */
+  /** Counter updates that outdate older retries (see `versions.ts`), sent with those removals. */
   #pendingCounterChanges: CounterChange[] = [];
   #claimSize: number = MIN_CLAIM_SIZE;
-  #loop: Promise<void> | undefined;
-  #claiming: Promise<unknown> | undefined;
+  #pollLoop: Promise<void> | undefined;
+  /** The end of the chain of claims, which run one at a time. It never rejects. */
+  #lastClaim: Promise<unknown> | undefined;
   /** Aborted to end the loop's sleep early. */
   #wakeUp: AbortController = new AbortController();
-  /** The time of the next claim, in Unix milliseconds. */
+  /** When the loop's sleep ends, in Unix milliseconds. Infinity while the loop is claiming. */
   #nextClaimAtMs = Infinity;
 
   /**
-   * @param served Returns the queues to serve now, as a map from full name to the transport's name.
+   * @param servedQueues Returns the queues to serve now: each full name, with its plain name.
    * @param hasWorkers Returns true while any worker remains, even one that is shutting down.
    */
   constructor(
     calls: StoreCalls,
     host: CompanionHost,
-    served: () => ReadonlyMap<string, string>,
+    servedQueues: () => ReadonlyMap<string, string>,
     hasWorkers: () => boolean = () => false,
   ) {
     this.#calls = calls;
     this.#host = host;
-    this.#servedQueues = served;
+    this.#servedQueues = servedQueues;
     this.#hasWorkers = hasWorkers;
     this.unremoved = new Unremoved(host.clock);
   }
@@ -127,7 +128,7 @@ export class Releaser {
   /** Claims immediately, and keeps polling while there is a queue to serve. */
   start(): void {
     this.#wakeUp.abort(null);
-    this.#loop ??= outsideTrace(() => this.#run());
+    this.#pollLoop ??= outsideTrace(() => this.#poll());
   }
 
   /** Wakes the loop if a timer that this client has just stored is due before the next claim. */
@@ -144,13 +145,13 @@ export class Releaser {
   /** Claims one batch of due timers, and waits for its release. It never rejects. */
   async releaseDue(): Promise<void> {
     await this.idle();
-    if (!this.#calls.isDown) await this.#claim();
+    if (!this.#calls.isDown) await this.#enqueueClaim();
     await this.idle();
   }
 
   /** Resolves when the claims and releases in progress have finished. It never rejects. */
   async idle(): Promise<void> {
-    await this.#claiming;
+    await this.#lastClaim;
     await Promise.all(this.#activeReleases.values());
   }
 
@@ -161,16 +162,16 @@ export class Releaser {
   async left(): Promise<void> {
     this.#wakeUp.abort(null);
     await this.idle();
-    const served = this.#servedQueues();
+    const servedQueues = this.#servedQueues();
     for (const fullName of this.refusals.keys()) {
-      if (!served.has(fullName)) this.refusals.delete(fullName);
+      if (!servedQueues.has(fullName)) this.refusals.delete(fullName);
     }
     await this.#flushRemovals();
   }
 
-  async #run(): Promise<void> {
+  async #poll(): Promise<void> {
     const { clock } = this.#host;
-    // Yield, so that `start` assigns `#loop` before the end of this method can clear it.
+    // Yield, so that `start` assigns `#pollLoop` before the end of this method can clear it.
     await undefined;
     // A stopping worker serves no queue, but its shutdown can outlast a lease. Keep retrying failed
     // removals until it is gone, or another process would publish those timers again.
@@ -179,20 +180,20 @@ export class Releaser {
       const { signal } = this.#wakeUp;
       this.#nextClaimAtMs = Infinity;
       if (this.onRound && this.#servedQueues().size > 0) this.onRound();
-      const waitMs = await this.#claim();
+      const waitMs = await this.#enqueueClaim();
       this.#nextClaimAtMs = clock.now() + waitMs;
       if (waitMs > 0) await sleep(clock, waitMs, signal);
     }
-    this.#loop = undefined;
+    this.#pollLoop = undefined;
   }
 
-  /** Runs `#claimNow` after any claim in progress. On failure, it resolves with the backoff. */
-  #claim(): Promise<number> {
-    const claiming = Promise.resolve(this.#claiming).then(() => this.#claimNow()).catch(() =>
+  /** Runs `#claimNow` after any claim in progress. If that fails, resolves with `BACKOFF_MS`. */
+  #enqueueClaim(): Promise<number> {
+    const claim = Promise.resolve(this.#lastClaim).then(() => this.#claimNow()).catch(() =>
       BACKOFF_MS
     );
-    this.#claiming = claiming;
-    return claiming;
+    this.#lastClaim = claim;
+    return claim;
   }
 
   /** Claims due timers, and starts their releases. Returns the wait until the next claim. */
@@ -200,16 +201,16 @@ export class Releaser {
     const { clock } = this.#host;
     // Remove published timers first. If their lease has expired, this claim would take them again.
     if (this.#pendingRemovals.length > 0 && !await this.#flushRemovals()) return BACKOFF_MS;
-    const served = this.#servedQueues();
+    const servedQueues = this.#servedQueues();
     const startedAtMs = clock.elapsed();
-    const queues = [...served.keys()].filter((fullName) =>
+    const claimableQueues = [...servedQueues.keys()].filter((fullName) =>
       !this.#activeReleases.has(fullName) &&
       (this.#backoffUntilMs.get(fullName) ?? -Infinity) <= startedAtMs
     );
-    if (queues.length === 0) return MAX_POLL_MS;
+    if (claimableQueues.length === 0) return MAX_POLL_MS;
     const nowMs = Math.floor(clock.now());
     const claim = {
-      queues,
+      queues: claimableQueues,
       nowMs,
       untilMs: nowMs + LEASE_MS,
       max: this.#claimSize,
@@ -219,34 +220,35 @@ export class Releaser {
       "claim due timers",
       (store, signal) => store.claim(claim, signal),
     );
-    // A failed timer is never postponed this far, so none is waiting and the errors are obsolete.
+    // No failed timer is postponed this far, so none can be waiting, and the errors are obsolete.
     if (nextDueAtMs > nowMs + MAX_POSTPONED_MS) {
-      for (const fullName of queues) this.refusals.delete(fullName);
+      for (const fullName of claimableQueues) this.refusals.delete(fullName);
     }
     // A timer that is still due did not fit into this claim.
-    const hasMore = timers.length > 0 && nextDueAtMs <= nowMs;
-    const shouldGrow = hasMore && clock.elapsed() - startedAtMs < SLOW_CALL_MS;
+    const hasBacklog = timers.length > 0 && nextDueAtMs <= nowMs;
+    const shouldGrow = hasBacklog && clock.elapsed() - startedAtMs < SLOW_CALL_MS;
     // Keep the size after an empty claim, because a skipped queue may still have a backlog.
     if (timers.length > 0) {
       this.#claimSize = shouldGrow ? Math.min(MAX_CLAIM_SIZE, 2 * claim.max) : MIN_CLAIM_SIZE;
     }
-    // If these timers fail and are put back, the next claim gets no further than this one did,
-    // unless its size has grown and this one was not cut short by the byte limit.
-    const blocksOthers = hasMore && (this.#claimSize <= claim.max || timers.length < claim.max);
+    // Timers that fail and are put back would fill the next claim too, and so block later timers.
+    // The exception is a claim size that has just grown, if the byte limit did not end this claim.
+    const blocksLaterTimers = hasBacklog &&
+      (this.#claimSize <= claim.max || timers.length < claim.max);
     for (const [fullName, queueTimers] of Map.groupBy(timers, ({ queue }) => queue)) {
       const release = this.#release(
         fullName,
-        served.get(fullName)!,
+        servedQueues.get(fullName)!,
         queueTimers,
         startedAtMs + LEASE_MS - REMOVAL_RESERVE_MS,
-        blocksOthers,
+        blocksLaterTimers,
       );
       this.#activeReleases.set(
         fullName,
-        release.then(() => this.#onReleaseEnded(fullName, hasMore ? -Infinity : nextDueAtMs)),
+        release.then(() => this.#onReleaseEnded(fullName, hasBacklog ? -Infinity : nextDueAtMs)),
       );
     }
-    return hasMore ? 0 : Math.min(MAX_POLL_MS, Math.max(MIN_POLL_MS, nextDueAtMs - clock.now()));
+    return hasBacklog ? 0 : Math.min(MAX_POLL_MS, Math.max(MIN_POLL_MS, nextDueAtMs - clock.now()));
   }
 
   /**
@@ -261,50 +263,50 @@ export class Releaser {
   /**
    * Publishes one queue's claimed timers, then removes, parks or puts back each. It never rejects.
    *
-   * @param blocksOthers True if other due timers cannot be claimed while these remain the earliest.
+   * @param blocksLaterTimers True if no other due timer can be claimed while these stay earliest.
    */
   async #release(
     fullName: string,
     queue: string,
     timers: readonly StoredTimer[],
     publishUntilMs: number,
-    blocksOthers: boolean,
+    blocksLaterTimers: boolean,
   ): Promise<void> {
-    const unsendable = new Map<StoredTimer, Error>();
-    const decoded: ClaimedTimer[] = [];
+    const toPark = new Map<StoredTimer, Error>();
+    const readableTimers: ClaimedTimer[] = [];
     for (const stored of timers) {
-      const timer = readTimer(stored.data);
-      if (timer instanceof Error) unsendable.set(stored, timer);
-      else decoded.push({ stored, timer });
+      const timer = decodeOrError(stored.data);
+      if (timer instanceof Error) toPark.set(stored, timer);
+      else readableTimers.push({ stored, timer });
     }
     // Restore the original order. A claim overwrites the due times in the store, so timers whose
     // lease has expired come back unordered.
-    const due = (await this.#dropOutdatedRetries(decoded)).sort((a, b) =>
+    const dueTimers = (await this.#dropOutdatedRetries(readableTimers)).sort((a, b) =>
       a.timer.dueAtMs - b.timer.dueAtMs
     );
-    const messages = due.map(({ timer }) => timer.message);
+    const messages = dueTimers.map(({ timer }) => timer.message);
     const unblockHandlers = this.unremoved.add(messages);
     const { outcomes, isOutage } = await publishDue(this.#host, queue, messages, publishUntilMs);
     const lastConfirmedIndex = outcomes.findLastIndex(({ status }) => status === "confirmed");
     const toPostpone: ClaimedTimer[] = [];
     const toRestore: ClaimedTimer[] = [];
     let error: Error | undefined;
-    for (const [index, claimed] of due.entries()) {
+    for (const [index, claimedTimer] of dueTimers.entries()) {
       const outcome = outcomes[index]!;
-      if (outcome.status === "confirmed") this.#onConfirmed(fullName, claimed);
-      else if (isTooLargeError(outcome.error)) unsendable.set(claimed.stored, outcome.error);
+      if (outcome.status === "confirmed") this.#onConfirmed(fullName, claimedTimer);
+      else if (isTooLargeError(outcome.error)) toPark.set(claimedTimer.stored, outcome.error);
       else {
         error = outcome.error;
         // A failed timer normally keeps its due time, to preserve the order. Postpone it if the
-        // broker has accepted a later one, or is up and might accept the timers that it blocks.
-        const mustPostpone = index < lastConfirmedIndex || (blocksOthers && !isOutage);
-        if (mustPostpone) toPostpone.push(claimed);
-        else toRestore.push(claimed);
+        // broker has accepted a later timer, or is up and might accept those that this one blocks.
+        const mustPostpone = index < lastConfirmedIndex || (blocksLaterTimers && !isOutage);
+        if (mustPostpone) toPostpone.push(claimedTimer);
+        else toRestore.push(claimedTimer);
       }
     }
     await this.#flushRemovals();
     unblockHandlers();
-    if (unsendable.size > 0) await this.#park(queue, unsendable);
+    if (toPark.size > 0) await this.#park(queue, toPark);
     if (error === undefined) return void this.refusals.delete(fullName);
     this.refusals.set(fullName, error);
     this.#warn(`a due timer of '${queue}' was not released; it stays, and is tried again`, error);
@@ -325,17 +327,17 @@ export class Releaser {
    * Withdraws the delayed retries whose message has since been cancelled, or replaced by a newer
    * version. Returns the other timers.
    */
-  async #dropOutdatedRetries(due: ClaimedTimer[]): Promise<ClaimedTimer[]> {
-    const retries = due.filter(({ timer }) => timer.retryOf).map(({ timer }) => timer);
-    if (retries.length === 0) return due;
+  async #dropOutdatedRetries(dueTimers: ClaimedTimer[]): Promise<ClaimedTimer[]> {
+    const retries = dueTimers.filter(({ timer }) => timer.retryOf).map(({ timer }) => timer);
+    if (retries.length === 0) return dueTimers;
     // If the check fails, release all of them, so that it cannot hold up the queue.
     const outdated = await this.#calls.call(
       "check retries",
       (store, signal) => outdatedAmong(store, retries, this.#host.clock.now(), signal),
     ).catch(() => new Set<Timer>());
-    for (const { stored, timer } of due) if (outdated.has(timer)) this.withdraw(stored);
+    for (const { stored, timer } of dueTimers) if (outdated.has(timer)) this.withdraw(stored);
     for (const retry of outdated) this.#host.emit(retryReplaced(retry));
-    return due.filter(({ timer }) => !outdated.has(timer));
+    return dueTimers.filter(({ timer }) => !outdated.has(timer));
   }
 
   #onConfirmed(
@@ -383,7 +385,7 @@ export class Releaser {
    * Ends the claim on timers whose publish has failed. `toRestore` get their original due time.
    * `toPostpone` are delayed by a quarter of their lateness, so repeated failures back off.
    *
-   * @returns The number of calls that this needs: one for each distinct time.
+   * @returns The number of store calls that this needs: one for each distinct due time.
    */
   async #putBack(
     toPostpone: ClaimedTimer[],
@@ -392,13 +394,13 @@ export class Releaser {
   ): Promise<number> {
     const { clock } = this.#host;
     const nowMs = Math.floor(clock.now());
-    const byTime = Map.groupBy(toRestore, ({ timer }) => Math.min(timer.dueAtMs, nowMs));
+    const timersByDueTime = Map.groupBy(toRestore, ({ timer }) => Math.min(timer.dueAtMs, nowMs));
     if (toPostpone.length > 0) {
       const waitMs = Math.max(MIN_POSTPONED_MS, (nowMs - toPostpone.at(-1)!.timer.dueAtMs) / 4);
-      byTime.set(nowMs + Math.ceil(Math.min(MAX_POSTPONED_MS, waitMs)), toPostpone);
+      timersByDueTime.set(nowMs + Math.ceil(Math.min(MAX_POSTPONED_MS, waitMs)), toPostpone);
     }
     try {
-      for (const [atMs, group] of byTime) {
+      for (const [atMs, group] of timersByDueTime) {
         if (clock.elapsed() >= leaseEndMs) break;
         const timers = group.map(({ stored }) => stored);
         await this.#calls.call(
@@ -409,17 +411,18 @@ export class Releaser {
     } catch {
       // The remaining timers become due again when their lease expires.
     }
-    return byTime.size;
+    return timersByDueTime.size;
   }
 
   /** Parks timers, and warns. If the store fails, they are claimed again after their lease. */
-  async #park(queue: string, unsendable: ReadonlyMap<StoredTimer, Error>): Promise<void> {
-    await Promise.all([...unsendable].map(([{ data }, error]) => {
-      const timer = readTimer(data);
+  async #park(queue: string, errorsByTimer: ReadonlyMap<StoredTimer, Error>): Promise<void> {
+    await Promise.all([...errorsByTimer].map(([{ data }, error]) => {
+      const timer = decodeOrError(data);
       if (timer instanceof Error) return undefined;
+      // The message's id and URN are empty, because they have not been read from the body.
       return this.beforePark?.({ queue: timer.queue, id: "", body: timer.message.body }, "", error);
     }));
-    const timers = [...unsendable.keys()].map((timer) => ({ ...timer, dueAtMs: PARKED_AT_MS }));
+    const timers = [...errorsByTimer.keys()].map((timer) => ({ ...timer, dueAtMs: PARKED_AT_MS }));
     // Prefer `swap` to `postpone`: it also clears the claim, so that the timer can be cancelled.
     const swaps = timers.map((timer) => ({ expected: timer, timers: [timer] }));
     await this.#calls.call<unknown>(
@@ -427,7 +430,7 @@ export class Releaser {
       (store, signal) =>
         store.swap?.(swaps, signal, true) ?? store.postpone(timers, PARKED_AT_MS, signal),
     ).catch(() => {});
-    const [cause] = unsendable.values();
+    const [cause] = errorsByTimer.values();
     this.#warn(`a due timer of '${queue}' is parked, as 'bq timers list' shows`, cause!);
   }
 
@@ -442,7 +445,7 @@ export class Releaser {
   }
 }
 
-function readTimer(data: Uint8Array): Timer | Error {
+function decodeOrError(data: Uint8Array): Timer | Error {
   try {
     return decodeTimer(data);
   } catch (error) {

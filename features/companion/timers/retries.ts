@@ -2,8 +2,8 @@
  * Delays retries and releases (requeues) that the broker cannot delay accurately. The message is
  * replaced by a _copy_, which waits in the companion's store as a _timer_:
  *
- * 1. `decide` computes the settlement twice: under the broker's policy, and under one that allows
- *    any delay. If the first is not good enough, it returns the second and plans a copy.
+ * 1. `decide` computes the settlement twice: under the broker's policy, and under a policy that
+ *    allows any delay. If the first falls short, it returns the second and plans a copy.
  * 2. When the delivery is settled, `write` stores the copy, or publishes it if it has no delay and
  *    need not stay cancelable. Only then does the subscription acknowledge the original.
  * 3. If that write fails, the worker falls back to the decision in the settlement's `instead`.
@@ -48,7 +48,7 @@ export class Retries {
   readonly #plannedCopies: WeakMap<Delivery, Timer["message"]> = new WeakMap();
   /** Copies of cancelable messages, which are stored as timers even without a delay. */
   readonly #cancelableCopies: WeakSet<Timer["message"]> = new WeakSet();
-  #hasWarned = false;
+  #hasWarnedOfFailedCopy = false;
 
   constructor(host: CompanionHost, calls: StoreCalls, writer: TimerWriter) {
     this.#host = host;
@@ -66,39 +66,39 @@ export class Retries {
     };
   }
 
-  /** Returns the policy under which a rate-limited delivery can wait in a timer, if it can. */
+  /** Returns the policy under which a rate-limited delivery can wait in a timer, or undefined. */
   waitingPolicyOf(delivery: Delivery): SettlementPolicy | undefined {
     return !this.#calls.isDown && !delivery.crashes && this.#mayCopy(delivery)
       ? this.#anyDelayPolicy
       : undefined;
   }
 
-  /** Chooses a settlement by calling `decideBy`, and plans a copy if one is needed. */
+  /** Chooses a settlement, and plans a copy if needed. `decideBy` decides under a given policy. */
   decide(
     active: ActiveDelivery,
     outcome: Outcome,
     decideBy: (policy: SettlementPolicy) => Decision,
   ): Decision {
     const { kind } = outcome;
-    const native = decideBy(this.#brokerPolicy);
+    const byBroker = decideBy(this.#brokerPolicy);
     const mayWait = kind === "failed" || kind === "deferred" || kind === "unknown_urn";
-    const isFinal = native.settlement.kind === "ack" ||
-      native.settlement.kind.startsWith("deadLetter");
-    if (!mayWait || isFinal || !this.#mayCopy(active.delivery)) return native;
+    const isFinal = byBroker.settlement.kind === "ack" ||
+      byBroker.settlement.kind.startsWith("deadLetter");
+    if (!mayWait || isFinal || !this.#mayCopy(active.delivery)) return byBroker;
     const { settlement } = decideBy(this.#anyDelayPolicy);
-    if (settlement.kind !== "retry" && settlement.kind !== "release") return native;
-    const isCancelable = this.#staysCancelable(active.delivery, settlement, native);
-    if (!this.#needsCopy(active, outcome, settlement, native, isCancelable)) return native;
+    if (settlement.kind !== "retry" && settlement.kind !== "release") return byBroker;
+    const isCancelable = this.#shouldStayCancelable(active.delivery, settlement, byBroker);
+    if (!this.#needsCopy(active, outcome, settlement, byBroker, isCancelable)) return byBroker;
     const copy = this.#createCopy(active, settlement);
-    const instead = settlement.delayMs > 0 || isCancelable
-      ? this.#decideFallback(native, decideBy)
-      : native;
+    const fallback = settlement.delayMs > 0 || isCancelable
+      ? this.#decideFallback(byBroker, decideBy)
+      : byBroker;
     // A copy without a delay can be published directly, so it does not depend on the store.
     const decision = settlement.delayMs > 0 && this.#calls.isDown
-      ? instead
-      : { settlement: { ...settlement, instead } as TimedSettlement, localDelayMs: 0 };
+      ? fallback
+      : { settlement: { ...settlement, instead: fallback } as TimedSettlement, localDelayMs: 0 };
     if (isCancelable) this.#cancelableCopies.add(copy);
-    if (decision !== native) this.#plannedCopies.set(active.delivery, copy);
+    if (decision !== byBroker) this.#plannedCopies.set(active.delivery, copy);
     return decision;
   }
 
@@ -111,21 +111,21 @@ export class Retries {
     if (settlement.kind !== "retry" && settlement.kind !== "release") return undefined;
     const copy = this.#plannedCopies.get(delivery);
     if (copy === undefined) return undefined;
-    // If this write fails, a broker that can retry takes over. Any other still needs the copy.
+    // If this write fails, the fallback needs the copy again, unless the broker can retry.
     if (this.#brokerPolicy.retry === "possible") this.#plannedCopies.delete(delivery);
     return this.#writeCopy(delivery.queue, copy, settlement.delayMs);
   }
 
   async #writeCopy(queue: string, copy: Timer["message"], delayMs: number): Promise<void> {
     const isTimer = this.#cancelableCopies.delete(copy) || delayMs > 0;
-    const writing = isTimer
+    const pendingOutcome = isTimer
       ? this.#writer.write(queue, copy, this.#host.clock.now() + delayMs, { isCopy: true })
-      : this.#publish(queue, copy);
-    const outcome = await writing;
+      : this.#publishCopy(queue, copy);
+    const outcome = await pendingOutcome;
     if (outcome.status === "confirmed") return;
     const { error } = outcome;
-    if (!isTimer && !this.#hasWarned) {
-      this.#hasWarned = true;
+    if (!isTimer && !this.#hasWarnedOfFailedCopy) {
+      this.#hasWarnedOfFailedCopy = true;
       const message =
         `the copy of a retry on '${queue}' was not written, so it is retried by the broker: ${error.message}`;
       this.#host.emit({ level: "warn", type: "warning", code: "timerFailed", message });
@@ -133,7 +133,7 @@ export class Retries {
     throw new SettleWriteError(error.message, { cause: error });
   }
 
-  async #publish(queue: string, copy: Timer["message"]): Promise<PublishOutcome> {
+  async #publishCopy(queue: string, copy: Timer["message"]): Promise<PublishOutcome> {
     const { clock, transport } = this.#host;
     const message = { ...copy, timer: { ...copy.timer, writeId: this.#writer.nextId() } };
     try {
@@ -150,13 +150,13 @@ export class Retries {
    * without tiers) would redeliver without counting the attempt. In that case the worker waits out
    * the delay itself, and then publishes the copy.
    */
-  #decideFallback(native: Decision, decideBy: (policy: SettlementPolicy) => Decision): Decision {
-    if (this.#brokerPolicy.retry === "possible") return native;
+  #decideFallback(byBroker: Decision, decideBy: (policy: SettlementPolicy) => Decision): Decision {
+    if (this.#brokerPolicy.retry === "possible") return byBroker;
     const local = decideBy({ ...this.#anyDelayPolicy, retryDelay: { kind: "local" } });
-    return { ...local, settlement: { ...local.settlement, instead: native } as TimedSettlement };
+    return { ...local, settlement: { ...local.settlement, instead: byBroker } as TimedSettlement };
   }
 
-  /** A copy is routed by the URN in its body, so a message with another route cannot be copied. */
+  /** A copy is routed by the URN in its body, so a message routed differently cannot be copied. */
   #mayCopy({ queue, route, body }: Delivery): boolean {
     if (this.#support.staysInPlace?.(queue)) return false;
     return route === undefined || route === projectionOf(body)?.urn;
@@ -166,7 +166,7 @@ export class Retries {
     { delivery, turnedAway }: ActiveDelivery,
     outcome: Outcome,
     settlement: DelayedSettlement,
-    native: Decision,
+    byBroker: Decision,
     isCancelable: boolean,
   ): boolean {
     const { returnCounts, brokerCount } = this.#brokerPolicy;
@@ -174,12 +174,14 @@ export class Retries {
     const { delayMs } = settlement;
     if (outcome.kind === "deferred") {
       if (delayMs === 0) return false;
-      // The message is only waiting for a limit, which must not use up the broker's deliveries.
+      // The message is only waiting for a rate limit, or was `turnedAway`, as by an HTTP 429. That
+      // must not use up its deliveries on a broker that counts every requeue (`returnCounts`).
       if ((isA(outcome.error, LimitedError) || turnedAway > 0) && returnCounts) {
         return this.waitingPolicyOf(delivery) !== undefined;
       }
-      // The idempotency claim or lease may belong to a dead worker. A `consume` cannot wait for it
-      // to expire, and a copy would hide that crash, so leave the message with the broker.
+      // A `ClaimedError` means the idempotency claim or lease is taken, maybe by a dead worker.
+      // A `consume` cannot wait for it to expire, and a copy would hide the crash, so leave the
+      // message with the broker. `floor` is the broker's own count of deliveries.
       const mayHaveCrashed = crashes > 0 ||
         (floor > 0 && (returnCounts || brokerCount === "beside"));
       if (mayHaveCrashed && isA(outcome.error, ClaimedError)) return false;
@@ -188,21 +190,21 @@ export class Retries {
     // it is below the body's count, a native retry would not raise the number of attempts.
     if (returnCounts && settlement.kind === "retry" && settlement.attempts > floor + 1) return true;
     return isCancelable ||
-      !keepsRetryDelay(delayMs, native, this.#brokerPolicy, this.#support.delayStepMs ?? 0);
+      !keepsRetryDelay(delayMs, byBroker, this.#brokerPolicy, this.#support.delayStepMs ?? 0);
   }
 
   /**
    * Returns true if a cancelable message should wait in a timer. In the broker, it could no longer
    * be cancelled or replaced by a newer version.
    */
-  #staysCancelable(
+  #shouldStayCancelable(
     { body }: Delivery,
     { kind, delayMs }: DelayedSettlement,
-    { settlement: native }: Decision,
+    { settlement: brokerSettlement }: Decision,
   ): boolean {
-    // A user who configures Kafka's retry tiers and no delay wants the tiers' fixed delays.
-    const brokerDelaysRetry = native.kind === "retry" &&
-      brokerWaitMs(native, this.#brokerPolicy.retryDelay) > 0;
+    // With Kafka's retry tiers and a delay of 0, the user wants the tiers' fixed delays.
+    const brokerDelaysRetry = brokerSettlement.kind === "retry" &&
+      brokerWaitMs(brokerSettlement, this.#brokerPolicy.retryDelay) > 0;
     if (delayMs === 0 && (kind !== "retry" || brokerDelaysRetry)) return false;
     return this.#calls.swaps && !this.#calls.isDown && identityOf(body) !== undefined;
   }
@@ -212,7 +214,7 @@ export class Retries {
     settlement: DelayedSettlement,
   ): Timer["message"] {
     const { queue, body } = delivery;
-    // A copy loses the broker's own delivery count, so write the attempts so far into its body.
+    // A copy loses the broker's own delivery count, so put the total, `reconciled`, in its body.
     const bodyWithAttempts = (): Uint8Array =>
       projectionOf(body)?.attempts === reconciled ? body : reemit(body, { attempts: reconciled });
     return {

@@ -1,7 +1,8 @@
 /**
  * Uses `AsyncLocalStorage` to detect that a handler is republishing its own cancelable message.
- * `TimerWriter` treats that as the message's next run, whereas a publish of the same id from other
- * code in the process supersedes the running version. See `versions.ts`.
+ * Each publish of such a message has a _version_. `TimerWriter` treats the handler's publish as the
+ * message's next run, whereas a publish of the same id from other code supersedes the running
+ * version. See `versions.ts`.
  *
  * @module
  */
@@ -28,31 +29,31 @@ interface Platform {
  * while a cancelable message is being handled, because on Node 22 it slows down every promise.
  */
 // deno-lint-ignore house/purity -- only the key of the platform's context; its values belong to each handler
-let storage: VersionStorage | undefined;
+let versionStorage: VersionStorage | undefined;
 // deno-lint-ignore house/purity -- the number of handlers that need that key
-let runningHandlers = 0;
+let runningHandlerCount = 0;
 
 /** Runs `work` as the handler of the messages with these `meta` objects. */
 export function asHandlerOf<T>(metas: readonly unknown[], work: () => Promise<T>): Promise<T> {
-  if (!metas.some(cancelableVersionIn) || !(storage ??= createStorage())) return work();
+  if (!metas.some(cancelableVersionIn) || !(versionStorage ??= createStorage())) return work();
   const versions = new Map<unknown, string>(
     metas.filter(cancelableVersionIn).map((meta) => [Object(meta).id, cancelableVersionIn(meta)!]),
   );
-  runningHandlers++;
-  return storage.run(versions, () => promiseOf(work)).finally(() => {
+  runningHandlerCount++;
+  return versionStorage.run(versions, () => promiseOf(work)).finally(() => {
     // Timeouts and sockets that the handler created keep its context, so empty that context.
     versions.clear();
     // The next `run` enables the storage again. On workerd, `disable` throws.
-    if (--runningHandlers === 0) orUndefined(() => storage!.disable());
+    if (--runningHandlerCount === 0) orUndefined(() => versionStorage!.disable());
   });
 }
 
 /** Returns a cancelable message's version if called from its handler, and otherwise undefined. */
 export function runningVersionOf(messageId: string): string | undefined {
-  return storage?.getStore()?.get(messageId);
+  return versionStorage?.getStore()?.get(messageId);
 }
 
 function createStorage(): VersionStorage | undefined {
-  const hooks = (globalThis as Platform).process?.getBuiltinModule?.("node:async_hooks");
-  return hooks && new hooks.AsyncLocalStorage();
+  const asyncHooks = (globalThis as Platform).process?.getBuiltinModule?.("node:async_hooks");
+  return asyncHooks && new asyncHooks.AsyncLocalStorage();
 }

@@ -20,13 +20,13 @@ export interface StoredQueue {
 export class StoredQueues {
   readonly #source: TimerSource;
   /** A cache, by name in the store. Null if the name is not a queue of this broker and prefix. */
-  readonly #queuesByName: Map<string, StoredQueue | null> = new Map();
+  readonly #queuesByStoredName: Map<string, StoredQueue | null> = new Map();
 
   constructor(source: TimerSource) {
     this.#source = source;
   }
 
-  /** Lists a queue once for its timers and once for its line. `onlyLines` omits the timers. */
+  /** Lists a queue once for its timers and once for its line, or with `onlyLines` only for that. */
   async list(onlyLines: boolean = false): Promise<StoredQueue[]> {
     const queues: StoredQueue[] = [];
     const storedNames = await this.#source.calls.call(
@@ -34,33 +34,33 @@ export class StoredQueues {
       (store, signal) => store.queues(signal),
     );
     for (const name of storedNames.filter((name) => !onlyLines || name.startsWith("line "))) {
-      if (!this.#queuesByName.has(name)) await this.#resolveName(name);
-      const queue = this.#queuesByName.get(name);
+      if (!this.#queuesByStoredName.has(name)) await this.#resolveName(name);
+      const queue = this.#queuesByStoredName.get(name);
       if (queue) queues.push(queue);
     }
     return queues;
   }
 
   /**
-   * Caches the queue that a name in the store stands for. That name does not show how the transport
-   * spells the queue, so try the spelling in its first timer, and then the name without its prefix.
+   * Caches the queue that a name in the store stands for. The transport may spell the queue
+   * differently, so try the name inside the first timer, then the stored name minus its prefix.
    */
-  async #resolveName(name: string): Promise<void> {
+  async #resolveName(storedName: string): Promise<void> {
     const { calls, names } = this.#source;
-    const [first] = await calls.call(
+    const [firstTimer] = await calls.call(
       "read timers",
-      (store, signal) => store.list(name, { max: 1 }, signal),
+      (store, signal) => store.list(storedName, { max: 1 }, signal),
     );
-    if (first === undefined) return;
-    const isLine = name.startsWith("line ");
-    const fullName = name.replace(/^line /, "");
+    if (firstTimer === undefined) return;
+    const isLine = storedName.startsWith("line ");
+    const fullName = storedName.replace(/^line /, "");
     const spellings = [
-      orUndefined(() => decodeTimer(first.data).queue),
+      orUndefined(() => decodeTimer(firstTimer.data).queue),
       fullName.slice(names.scope.length),
     ];
     const queue = spellings.find((spelling) =>
       spelling && orUndefined(() => names.of(spelling)) === fullName
     );
-    this.#queuesByName.set(name, queue ? { queue, isLine } : null);
+    this.#queuesByStoredName.set(storedName, queue ? { queue, isLine } : null);
   }
 }

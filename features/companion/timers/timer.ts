@@ -17,7 +17,7 @@ import type { Delivery, Outgoing } from "../../../transports/kit/transport.ts";
 export interface Timer {
   /** The queue's name, as the publisher gave it. */
   readonly queue: string;
-  /** The requested time, in Unix milliseconds. A claim moves only the store's own due time. */
+  /** The requested time, in Unix milliseconds. Unlike the store's due time, no claim moves it. */
   readonly dueAtMs: number;
   readonly message: Pick<Outgoing, "body" | "headers" | "key" | "timer">;
   /** The version of a cancelable message. Its retries keep the same version. */
@@ -35,7 +35,9 @@ interface TimerHeader {
   readonly key?: string | null | undefined;
   /** A binary key, in Base64. */
   readonly key_base64?: string | undefined;
+  /** Replaces `meta.id` for a broker that detects duplicates. */
   readonly write_id?: string | undefined;
+  /** Restricts a copy to one consumer group or subscription. */
   readonly copy_for?: string | undefined;
   /** A copy's broker-specific properties, in a form that only its transport reads. */
   readonly properties?: string | undefined;
@@ -50,8 +52,8 @@ export const PARKED_AT_MS = 8.64e15;
 export const MAX_POSTPONED_MS = 30_000;
 
 /**
- * The `meta` member that holds the due time of a message with a long delay. Tools measure its age
- * from then. Unknown members survive retries and dead letters. Contract: C31.
+ * The `meta` member that holds the due time of a message with a long delay, so that tools measure
+ * its age from then. Extra members of `meta` survive retries and dead letters. Contract: C31.
  */
 export const DUE_MEMBER = "bq_due_at";
 
@@ -74,7 +76,6 @@ export function copyOfDelivery(
   };
 }
 
-/** Encodes a timer for the store. */
 export function encodeTimer(
   { queue, dueAtMs, message, messageVersion, retryOf }: Timer,
 ): Uint8Array {
@@ -91,10 +92,10 @@ export function encodeTimer(
     message_version: messageVersion,
     retry_of: retryOf,
   };
-  const line = new TextEncoder().encode(`${JSON.stringify(header)}\n`);
-  const data = new Uint8Array(line.length + body.length);
-  data.set(line);
-  data.set(body, line.length);
+  const headerLine = new TextEncoder().encode(`${JSON.stringify(header)}\n`);
+  const data = new Uint8Array(headerLine.length + body.length);
+  data.set(headerLine);
+  data.set(body, headerLine.length);
   return data;
 }
 

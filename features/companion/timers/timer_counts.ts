@@ -24,7 +24,7 @@ export const MAX_CHEAP_COUNT = 10_000;
 /** A count below this number is always fresh. */
 const MAX_FRESH_COUNT = 100;
 
-/** The cache's lifetime grows by this much for each timer in all cached counts, up to a maximum. */
+/** A cached count lives this long for each timer in all cached counts, up to `MAX_CACHE_MS`. */
 const CACHE_MS_PER_TIMER = 10;
 const MAX_CACHE_MS = 120_000;
 
@@ -62,14 +62,14 @@ export class TimerCounts {
 
   /** Counts all timers of a queue and its topic or address. `nextDueAtMs` ignores parked timers. */
   async timersOf(queue: string): Promise<TimerCount> {
-    const counts = await this.#count(this.#servedNames(queue));
+    const counts = await this.#count(this.#timerQueueNames(queue));
     const nextDueAtMs = earliestDueAtMs(counts);
     return { count: totalCount(counts), ...(nextDueAtMs !== undefined && { nextDueAtMs }) };
   }
 
-  /** Returns the earliest due time of those timers. It is never cached. */
+  /** Returns the earliest due time of the timers that `timersOf` counts. It is never cached. */
   async nextDueAtMs(queue: string): Promise<number | undefined> {
-    return earliestDueAtMs(await this.#countShared(this.#servedNames(queue), 1));
+    return earliestDueAtMs(await this.#countBatched(this.#timerQueueNames(queue), 1));
   }
 
   /**
@@ -78,20 +78,21 @@ export class TimerCounts {
    */
   async of(queue: string, isCheap: boolean = false): Promise<QueueCount> {
     const { place } = this.#calls;
-    const [served, lineName] = [this.#servedNames(queue), this.#names.lineOf(queue)];
-    const names = [lineName, ...served];
-    const [line, ...firstCounts] = isCheap
-      ? await this.#countShared(names, place ? MAX_FRESH_COUNT : MAX_CHEAP_COUNT)
+    const [timerQueueNames, lineName] = [this.#timerQueueNames(queue), this.#names.lineOf(queue)];
+    const names = [lineName, ...timerQueueNames];
+    const [lineCount, ...initialCounts] = isCheap
+      ? await this.#countBatched(names, place ? MAX_FRESH_COUNT : MAX_CHEAP_COUNT)
       : await this.#count(names);
     let isReused = false;
-    const counts = await Promise.all(firstCounts.map(async (firstCount, index) => {
-      const name = served[index]!;
-      if (place === undefined || !firstCount.isLowerBound) {
+    // Replace each count that stopped early with a cached count, or else with a larger recount.
+    const counts = await Promise.all(initialCounts.map(async (initialCount, index) => {
+      const name = timerQueueNames[index]!;
+      if (place === undefined || !initialCount.isLowerBound) {
         this.#cache.delete(name);
-        return firstCount;
+        return initialCount;
       }
       const cached = this.#cache.get(name);
-      if (cached?.place === place && this.#isRecent(cached)) {
+      if (cached?.place === place && this.#isUnexpired(cached)) {
         isReused = true;
         return cached;
       }
@@ -101,7 +102,7 @@ export class TimerCounts {
     }));
     return {
       timers: totalCount(counts),
-      line: totalCount(line!.isLowerBound ? await this.#count([lineName]) : [line!]),
+      line: totalCount(lineCount!.isLowerBound ? await this.#count([lineName]) : [lineCount!]),
       isLowerBound: counts.some(({ isLowerBound }) => isLowerBound),
       isReused,
     };
@@ -112,7 +113,7 @@ export class TimerCounts {
     this.#cache.clear();
   }
 
-  #isRecent({ atMs }: CachedCount): boolean {
+  #isUnexpired({ atMs }: CachedCount): boolean {
     const lifetimeMs = Math.min(
       MAX_CACHE_MS,
       CACHE_MS_PER_TIMER * totalCount([...this.#cache.values()]),
@@ -120,11 +121,11 @@ export class TimerCounts {
     return this.#clock.elapsed() - atMs < lifetimeMs;
   }
 
-  #servedNames(queue: string): string[] {
+  #timerQueueNames(queue: string): string[] {
     return this.#names.servedBy(queue).map((target) => this.#names.of(target));
   }
 
-  #countShared(names: readonly string[], max: number): Promise<readonly TimerCount[]> {
+  #countBatched(names: readonly string[], max: number): Promise<readonly TimerCount[]> {
     if (this.#calls.place === undefined) return this.#count(names, max);
     const batcher = this.#batchers.get(max) ?? new CallLine(this.#calls, this.#clock, {
       call: async (requests: (readonly string[])[]): Promise<(readonly TimerCount[])[]> => {
@@ -139,9 +140,9 @@ export class TimerCounts {
   #count(names: readonly string[], max?: number): Promise<readonly TimerCount[]> {
     return this.#calls.call("count timers", async (store, signal) => {
       if (store.countEach) return await store.countEach(names, signal, max);
-      const count = (name: string): Promise<TimerCount> => store.count(name, signal, max);
+      const countQueue = (name: string): Promise<TimerCount> => store.count(name, signal, max);
       // Count one queue before the others, so that a store that is down gets only one request.
-      return [await count(names[0]!), ...await Promise.all(names.slice(1).map(count))];
+      return [await countQueue(names[0]!), ...await Promise.all(names.slice(1).map(countQueue))];
     });
   }
 }

@@ -34,7 +34,6 @@ interface Write extends VersionWrite {
   readonly signal: AbortSignal | undefined;
 }
 
-/** How a timer is stored. */
 export interface WriteOptions {
   /** The message's `meta.id`, if it is cancelable. */
   readonly cancelId?: string | undefined;
@@ -56,7 +55,7 @@ export class TimerWriter {
   readonly #releaser: Pick<Releaser, "stored" | "withdraw">;
   /** A random string that keeps this writer's ids distinct from those of other processes. */
   readonly #writerId: string = uuid().replaceAll("-", "").slice(-16);
-  #serial = 0;
+  #nextSerial = 0;
   #lastRank = 0;
   readonly #batcher: CallLine<Write, PublishOutcome>;
   /** By `meta.id`, a promise that resolves when a cancelable message's writes have all finished. */
@@ -84,10 +83,10 @@ export class TimerWriter {
 
   /** Returns a unique, increasing id. Timers with equal due times are released in id order. */
   nextId(): string {
-    return this.#writerId + (this.#serial++).toString(36).padStart(8, "0");
+    return this.#writerId + (this.#nextSerial++).toString(36).padStart(8, "0");
   }
 
-  /** Returns a new message version. Its rank follows the clock, and increases with every call. */
+  /** Returns a new message version. Its _rank_, the leading number, follows the clock and grows. */
   nextVersion(): string {
     this.#lastRank = Math.max(this.#lastRank + 1, Math.floor(this.#host.clock.now()) * 1_000);
     return `${this.#lastRank}-${this.#writerId}`;
@@ -97,23 +96,24 @@ export class TimerWriter {
    * Builds a message's timer without storing it. Throws if the broker could never accept it.
    *
    * @param atMs The due time, in Unix milliseconds.
-   * @param parent The running message version, if a handler is republishing its own message.
+   * @param parentVersion The running version, if a handler is republishing its own message.
    */
   timerOf(
     queue: string,
     message: Timer["message"],
     atMs: number,
     { cancelId, isCopy, isNew }: WriteOptions,
-    parent?: string,
+    parentVersion?: string,
   ): StoredTimer {
     const version = this.nextId();
     const dueAtMs = Math.min(Math.ceil(atMs), PARKED_AT_MS - 1);
     // A broker that detects duplicates may already have seen the `meta.id` of a copy or of a
     // republished message, so give it a new id to check.
     const deduplication = (isCopy || cancelId !== undefined) && { writeId: version };
-    const newIdentity = cancelId === undefined
-      ? undefined
-      : { id: cancelId, version: parent ? successorOf(parent, version) : this.nextVersion() };
+    const newIdentity = cancelId === undefined ? undefined : {
+      id: cancelId,
+      version: parentVersion ? successorOf(parentVersion, version) : this.nextVersion(),
+    };
     const identity = isCopy ? identityOf(message.body) : newIdentity;
     const id = identity ? this.#names.timerOf(identity.id) : version;
     let { body } = message;
@@ -138,7 +138,7 @@ export class TimerWriter {
     };
   }
 
-  /** Stores a message until the Unix time `atMs`. It rejects only if `timerOf` throws. */
+  /** Stores a message that is due at the Unix time `atMs`. It rejects only if `timerOf` throws. */
   write(
     queue: string,
     message: Timer["message"],
@@ -146,16 +146,16 @@ export class TimerWriter {
     options: WriteOptions,
   ): Promise<PublishOutcome> {
     const { cancelId } = options;
-    const written = this.#write(queue, message, atMs, options);
+    const outcome = this.#enqueueWrite(queue, message, atMs, options);
     if (cancelId !== undefined) {
-      const pending: Promise<unknown> = Promise.allSettled([this.written(cancelId), written]).then(
+      const allDone: Promise<unknown> = Promise.allSettled([this.written(cancelId), outcome]).then(
         () =>
-          this.#pendingByMessageId.get(cancelId) === pending &&
+          this.#pendingByMessageId.get(cancelId) === allDone &&
           this.#pendingByMessageId.delete(cancelId),
       );
-      this.#pendingByMessageId.set(cancelId, pending);
+      this.#pendingByMessageId.set(cancelId, allDone);
     }
-    return written;
+    return outcome;
   }
 
   /** Resolves when all writes of a cancelable message that have started so far have finished. */
@@ -168,31 +168,31 @@ export class TimerWriter {
     await Promise.allSettled(this.#pendingWrites);
   }
 
-  async #write(
+  async #enqueueWrite(
     queue: string,
     message: Timer["message"],
     atMs: number,
     options: WriteOptions,
   ): Promise<PublishOutcome> {
     const { cancelId, isCopy, signal } = options;
-    const parent = cancelId && runningVersionOf(cancelId);
-    const timer = this.timerOf(queue, message, atMs, options, parent);
+    const parentVersion = cancelId && runningVersionOf(cancelId);
+    const timer = this.timerOf(queue, message, atMs, options, parentVersion);
     const { id, version, data } = timer;
     // `timerOf` makes `id` differ from `version` only for a cancelable message.
     const isCancelableRetry = isCopy === true && id !== version;
-    const put = isCancelableRetry || parent ? putFromHandlers : putNew;
+    const put = isCancelableRetry || parentVersion ? putFromHandlers : putNew;
     const caller = id === version ? options.caller : undefined;
-    const writing = this.#batcher.ask({ timer, parent, put, signal }, {
+    const pendingOutcome = this.#batcher.ask({ timer, parent: parentVersion, put, signal }, {
       id,
       bytes: data.length,
       caller,
       evenIfFull: isCopy,
     });
-    this.#pendingWrites.add(writing);
-    const outcome = await writing.catch(failedOutcome);
-    this.#pendingWrites.delete(writing);
-    // The worker now falls back to a settlement without a timer. The copy may have been stored
-    // after all, so remove it, or the message would arrive twice.
+    this.#pendingWrites.add(pendingOutcome);
+    const outcome = await pendingOutcome.catch(failedOutcome);
+    this.#pendingWrites.delete(pendingOutcome);
+    // After an uncertain write, the worker falls back to a settlement without a timer. The copy may
+    // have been stored after all, so remove it, or the message would arrive twice.
     if (isCopy && outcome.status === "uncertain") {
       for (const candidate of isCancelableRetry ? placesOf(timer) : [timer]) {
         this.#releaser.withdraw(candidate);
@@ -203,6 +203,7 @@ export class TimerWriter {
 
   /** Makes one store call for each `put` function, and skips aborted writes. It never rejects. */
   async #writeAll(writes: readonly Write[], evenIfFull: boolean): Promise<PublishOutcome[]> {
+    // An aborted write is grouped under `undefined`. All writes of a group share one outcome.
     const putFunctions = writes.map(({ put, signal }) => signal?.aborted ? undefined : put);
     const outcomes = new Map<Write["put"] | undefined, PublishOutcome>();
     await Promise.all([...new Set(putFunctions)].map(async (put) => {

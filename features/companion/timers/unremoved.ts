@@ -17,9 +17,10 @@ const MAX_WAIT_MS = 1_000;
 
 const decoder = new TextDecoder();
 
-type HasDelivery = { readonly delivery: Delivery };
+type WithDelivery = { readonly delivery: Delivery };
 
 interface Claim {
+  /** The claim's message bodies as text, by which a delivery is recognized as one of them. */
   readonly bodies: ReadonlySet<string>;
   readonly removed: Promise<void>;
 }
@@ -48,9 +49,9 @@ export class Unremoved {
    * Returns a promise that a delivery or batch must wait for, or undefined if it can start now.
    * After one wait has timed out, the claim is forgotten, so that later deliveries do not wait too.
    */
-  waitOf(run: HasDelivery | readonly HasDelivery[]): Promise<unknown> | undefined {
+  waitOf(batch: WithDelivery | readonly WithDelivery[]): Promise<unknown> | undefined {
     if (this.#claims.size === 0) return undefined;
-    const deliveredBodies = [run].flat().map(({ delivery }) => decoder.decode(delivery.body));
+    const deliveredBodies = [batch].flat().map(({ delivery }) => decoder.decode(delivery.body));
     const claim = [...this.#claims].find(({ bodies }) =>
       deliveredBodies.some((body) => bodies.has(body))
     );

@@ -1,6 +1,7 @@
 /**
- * Writes cancelable messages and their retries to the companion's store for `TimerWriter`.
- * `versions.ts` explains their _versions_, _series_ and _version counter_.
+ * Writes cancelable messages and their retries to the companion's store for `TimerWriter`. Each
+ * publish has a _version_, and the versions that a handler republishes form a _series_. A per-id
+ * _version counter_ marks retries of older versions as _outdated_. See `versions.ts`.
  *
  * A cancelable message waits as a _timer_ whose id is derived from `meta.id`, so that a new version
  * replaces it and a cancel removes it. Its retry should use that id too. But the id may be taken,
@@ -12,9 +13,9 @@
  * 3. Its _own_ id, which is unique. It cannot be looked up, so only the counter can outdate it.
  *
  * A publisher simply overwrites the main id (`putNew`). A handler's write must not overwrite a
- * newer version that arrives concurrently. So `putFromHandlers` reads the _holders_ of the first
- * two ids, chooses a `WritePlan`, and applies it with compare-and-swap. If a holder has changed in
- * the meantime, it starts over.
+ * newer version that arrives concurrently. So `putFromHandlers` reads the _holders_ (the timers now
+ * stored under the first two ids), chooses a `WritePlan`, and applies it with compare-and-swap. If
+ * a holder has changed in the meantime, it starts over.
  *
  * @module
  */
@@ -29,7 +30,6 @@ import { originOf, outdatedAmong, outdating, rankOf, spareIdOf } from "./version
 /** Maximum number of ids that the store's `find` accepts. */
 const MAX_IDS_PER_FIND = 500;
 
-/** A timer to store. */
 export interface VersionWrite {
   readonly timer: StoredTimer;
   /** The running version, if a handler is republishing its own message. */
@@ -41,7 +41,7 @@ export interface VersionCall {
   readonly store: CompanionStore;
   readonly nowMs: number;
   readonly signal: AbortSignal;
-  /** See `CompanionStore.put`. */
+  /** True if a store that is low on memory should still accept the write. */
   readonly evenIfFull?: boolean;
   /** Called for each retry that is dropped. */
   replaced(retry: Timer): void;
@@ -50,7 +50,6 @@ export interface VersionCall {
 /** A stored timer. `held` is its decoded data, or undefined if that is unreadable. */
 type Holder = Omit<StoredTimer, "dueAtMs"> & { readonly held: Timer | undefined };
 
-/** The timers that currently have a message's main id and spare id. */
 type Holders = readonly [main: Holder | undefined, spare: Holder | undefined];
 
 /** What to do for one write, given its holders. */
@@ -64,36 +63,37 @@ interface WritePlan {
 /** Stores new timers. A cancelable message replaces its waiting version and its retries. */
 export async function putNew(writes: readonly VersionWrite[], call: VersionCall): Promise<void> {
   const { store, nowMs, signal, evenIfFull } = call;
+  // The last write to an id wins. Only a cancelable message has an id that is not its `version`.
   const timers = [...new Map(writes.map(({ timer }) => [timer.id, timer])).values()];
-  const cancelable = store.find ? timers.filter(({ id, version }) => id !== version) : [];
-  if (cancelable.length === 0) return await store.put(timers, signal, evenIfFull);
+  const cancelableTimers = store.find ? timers.filter(({ id, version }) => id !== version) : [];
+  if (cancelableTimers.length === 0) return await store.put(timers, signal, evenIfFull);
   // The write may overwrite a waiting retry, which must be reported. So start a read first, but do
   // not await it, so that both take one round trip. It fails if the publisher has no read access.
-  const reading = readHolders(cancelable, call).catch(() => []);
+  const holdersRead = readHolders(cancelableTimers, call).catch(() => []);
   await store.put(timers, signal, evenIfFull);
-  const holdersByTimer = await reading;
-  const retries: Holder[] = [];
-  const changes = cancelable.flatMap(({ id, data }, index) => {
+  const holdersByTimer = await holdersRead;
+  const replacedRetries: Holder[] = [];
+  const counterChanges = cancelableTimers.flatMap(({ id, data }, index) => {
     const version = decodeTimer(data).messageVersion!;
     const holders: readonly (Holder | undefined)[] = holdersByTimer[index] ?? [];
     // With a connection pool, the write can overtake the read, which then finds the new version.
     // What the write replaced is then unknown, so assume that there are retries.
-    const earlier = holders.filter((holder) =>
+    const oldHolders = holders.filter((holder) =>
       originOf(holder?.held?.messageVersion ?? "") !== version
     );
-    retries.push(...earlier.filter(isRetry));
-    const mayHaveRetries = earlier.length < holders.length || earlier.some(isFromHandler);
+    replacedRetries.push(...oldHolders.filter(isRetry));
+    const mayHaveRetries = oldHolders.length < holders.length || oldHolders.some(isFromHandler);
     return mayHaveRetries ? outdating(id, version) : [];
   });
-  if (changes.length === 0) return;
+  if (counterChanges.length === 0) return;
   // The new timers are stored by now, so a failure of these calls must not fail the publish.
   await Promise.allSettled([
-    store.change(changes, nowMs, signal),
-    retries.length > 0 && store.remove(retries, signal),
+    store.change(counterChanges, nowMs, signal),
+    replacedRetries.length > 0 && store.remove(replacedRetries, signal),
   ]);
-  // An entry in a fair queue's backlog (its line) is stored as a retry even if it has never run.
-  // Report such an entry only if it has had an attempt.
-  for (const { held, queue } of retries) {
+  // An entry in a fair queue's backlog (its _line_) is stored as a retry even if it has never run.
+  // Report such an entry as dropped only if it has had an attempt.
+  for (const { held, queue } of replacedRetries) {
     if (!isLine(queue) || projectionOf(held!.message.body)?.attempts) call.replaced(held!);
   }
 }
@@ -111,28 +111,29 @@ export async function putFromHandlers(
       call,
     );
   }
-  const pending = new Map(writes.map((write) => [write, decodeTimer(write.timer.data)]));
-  while (pending.size > 0) {
+  const unsent = new Map(writes.map((write) => [write, decodeTimer(write.timer.data)]));
+  while (unsent.size > 0) {
     signal.throwIfAborted();
     // Two writes to one id would expect the same holder, so each round takes only the first.
-    const byId = Map.groupBy(pending.keys(), ({ timer }) => timer.id);
-    const round = [...byId.values()].map(([first]) => first!);
+    const writesById = Map.groupBy(unsent.keys(), ({ timer }) => timer.id);
+    const roundWrites = [...writesById.values()].map(([first]) => first!);
     // A newer version may be released meanwhile, which sets the counter and then removes its timer.
     // Read the timers before the counters, so that at least one of the reads sees that version.
-    const holders = await readHolders(round.map(({ timer }) => timer), call);
-    const retries = round.flatMap((write) => write.parent ? [] : pending.get(write)!);
+    const holders = await readHolders(roundWrites.map(({ timer }) => timer), call);
+    const retries = roundWrites.flatMap((write) => write.parent ? [] : unsent.get(write)!);
     const outdated = await outdatedAmong(store, retries, nowMs, signal);
-    const plans = round.map((item, i) =>
-      item.parent
-        ? planSuccessor(item.timer, item.parent, holders[i]!, nowMs)
-        : planRetry(item.timer, pending.get(item)!, holders[i]!, outdated.has(pending.get(item)!))
+    const plans = roundWrites.map((write, i) =>
+      write.parent
+        ? planSuccessor(write.timer, write.parent, holders[i]!, nowMs)
+        : planRetry(write.timer, unsent.get(write)!, holders[i]!, outdated.has(unsent.get(write)!))
     );
     const swaps = plans.flatMap(({ swap }) => swap ?? []);
-    const applied = (swaps.length > 0 ? await store.swap(swaps, signal, evenIfFull) : []).values();
+    // The store returns one result for each swap, so only a plan with a swap consumes a result.
+    const results = (swaps.length > 0 ? await store.swap(swaps, signal, evenIfFull) : []).values();
     for (const [index, { swap, replaces }] of plans.entries()) {
       // Another writer has changed the holder since the read, so try again in the next round.
-      if (swap && !applied.next().value) continue;
-      pending.delete(round[index]!);
+      if (swap && !results.next().value) continue;
+      unsent.delete(roundWrites[index]!);
       if (replaces) call.replaced(replaces);
     }
   }
@@ -145,32 +146,32 @@ export function placesOf(retry: StoredTimer): StoredTimer[] {
 
 /**
  * Plans the write of the next version that a handler has published. It takes the main id, unless a
- * publisher's correction is waiting there. A retry that holds the main id moves to its own id if it
- * belongs to the same series, and is dropped otherwise.
+ * publisher's newer version is waiting there. A retry that holds the main id moves to its own id if
+ * it belongs to the same series, and is dropped otherwise.
  */
 function planSuccessor(
   timer: StoredTimer,
-  parent: string,
-  [main]: Holders,
+  parentVersion: string,
+  [mainHolder]: Holders,
   nowMs: number,
 ): WritePlan {
-  const swap = { expected: main ?? null, timers: [timer] };
-  const waitingVersion = main?.held?.messageVersion;
-  const isCorrected = waitingVersion !== undefined && !isFromHandler(main) &&
-    waitingVersion !== originOf(parent);
-  if (isCorrected) return {};
-  if (!isRetry(main)) return { swap };
-  const { held, ...stored } = main;
-  const { messageVersion, dueAtMs } = held!;
+  const swap = { expected: mainHolder ?? null, timers: [timer] };
+  const waitingVersion = mainHolder?.held?.messageVersion;
+  const isSuperseded = waitingVersion !== undefined && !isFromHandler(mainHolder) &&
+    waitingVersion !== originOf(parentVersion);
+  if (isSuperseded) return {};
+  if (!isRetry(mainHolder)) return { swap };
+  const { held: retry, ...stored } = mainHolder;
+  const { messageVersion, dueAtMs } = retry!;
   // A quick handler can run before the timer that delivered its message is removed. That retry has
   // already run, so overwrite it without a warning.
-  if (messageVersion === parent && dueAtMs <= nowMs) return { swap };
-  if (originOf(messageVersion!) !== originOf(parent)) return { swap, replaces: held };
+  if (messageVersion === parentVersion && dueAtMs <= nowMs) return { swap };
+  if (originOf(messageVersion!) !== originOf(parentVersion)) return { swap, replaces: retry };
   return { swap: { ...swap, timers: [timer, withOwnId({ ...stored, dueAtMs })] } };
 }
 
 /**
- * Plans the write of a retry. If its message has since been cancelled or corrected, the retry is
+ * Plans the write of a retry. If its message has since been cancelled or superseded, the retry is
  * dropped. Otherwise it takes the first id that is free, or that holds a retry for the same
  * consumers with the same or an older version.
  */
@@ -181,12 +182,12 @@ function planRetry(
   isOutdated: boolean,
 ): WritePlan {
   const version = retry.messageVersion!;
-  const [main] = holders;
-  if (main !== undefined && main.held?.retryOf === undefined) {
-    const waitingVersion = main.held?.messageVersion ?? "";
+  const [mainHolder] = holders;
+  if (mainHolder !== undefined && mainHolder.held?.retryOf === undefined) {
+    const waitingVersion = mainHolder.held?.messageVersion ?? "";
     // A quick handler can fail before the timer that delivered its message is removed. The retry
     // then replaces that timer.
-    if (waitingVersion === version) return { swap: { expected: main, timers: [timer] } };
+    if (waitingVersion === version) return { swap: { expected: mainHolder, timers: [timer] } };
     isOutdated ||= originOf(waitingVersion) !== originOf(version);
   }
   if (isOutdated) return { replaces: retry };
@@ -194,12 +195,12 @@ function planRetry(
   for (const [index, holder] of holders.entries()) {
     const swap = { expected: holder ?? null, timers: [candidates[index]!] };
     if (holder === undefined) return { swap };
-    const { held, queue } = holder;
+    const { held: heldTimer, queue } = holder;
     // Each failed group or subscription needs its own retry, so never replace another one's.
-    if (!held?.retryOf || queue !== timer.queue) continue;
-    if (held.message.timer?.copyFor !== retry.message.timer?.copyFor) continue;
-    if (held.messageVersion === version) return { swap };
-    if (rankOf(held.messageVersion!) < rankOf(version)) return { swap, replaces: held };
+    if (!heldTimer?.retryOf || queue !== timer.queue) continue;
+    if (heldTimer.message.timer?.copyFor !== retry.message.timer?.copyFor) continue;
+    if (heldTimer.messageVersion === version) return { swap };
+    if (rankOf(heldTimer.messageVersion!) < rankOf(version)) return { swap, replaces: heldTimer };
   }
   return { swap: { expected: null, timers: [withOwnId(timer)] } };
 }

@@ -43,13 +43,14 @@ export function withMeta(body: Uint8Array, name: string, value: string | number)
 }
 
 /**
- * Removes a member from `meta`, which is still open at the end of `head`. The name may also occur
- * in `data` or a nested object, so a match counts only if the text after it completes one object.
+ * Removes a member from `meta`. `head` is a body cut off before the brace that closes `meta`. The
+ * name may also occur in `data` or a nested object, so a match counts only if the text after it
+ * parses as the remaining members of one object.
  */
 function withoutMeta(head: string, name: string): string {
   for (const { 0: field, index } of head.matchAll(new RegExp(`,"${name}":("[\\w-]*"|\\d+)`, "g"))) {
-    const rest = head.slice(index + field.length);
-    if (orUndefined(() => JSON.parse(`{"":0${rest}}`))) return head.slice(0, index) + rest;
+    const tail = head.slice(index + field.length);
+    if (orUndefined(() => JSON.parse(`{"":0${tail}}`))) return head.slice(0, index) + tail;
   }
   return head;
 }
@@ -77,7 +78,7 @@ export function identityOf(body: Uint8Array): { id: string; version: string } | 
   });
 }
 
-/** Returns the changes that set a timer id's version counter, and so outdate all lower ranks. */
+/** Returns the changes that set an id's version counter (remove, then add) to outdate retries. */
 export function outdating(id: string, version: string): CounterChange[] {
   const key = counterKeyOf(id);
   return [{ key, by: null }, { key, by: rankOf(version) }];
@@ -91,10 +92,10 @@ export async function outdatedAmong(
   signal: AbortSignal,
 ): Promise<Set<Timer>> {
   if (retries.length === 0) return new Set();
-  const reads = retries.map(({ retryOf }) => ({ key: counterKeyOf(retryOf!), by: 0 }));
-  const ranks = await store.change(reads, Math.floor(nowMs), signal);
+  const counterReads = retries.map(({ retryOf }) => ({ key: counterKeyOf(retryOf!), by: 0 }));
+  const latestRanks = await store.change(counterReads, Math.floor(nowMs), signal);
   return new Set(
-    retries.filter(({ messageVersion }, index) => ranks[index]! > rankOf(messageVersion!)),
+    retries.filter(({ messageVersion }, index) => latestRanks[index]! > rankOf(messageVersion!)),
   );
 }
 
@@ -122,13 +123,14 @@ export function hasMessageId(timer: StoredTimer): boolean {
   return timer.id !== timer.version && !timer.id.startsWith(SPARE_ID_PREFIX) && !isTick(timer);
 }
 
-/** Returns the next version in a series, for the handler of `parent` to publish. */
-export function successorOf(parent: string, unique: string): string {
-  return `${originOf(parent)}_${unique.slice(-20)}`;
+/** Returns the version for `parent`'s handler to publish: `<first version>_<unique text>`. */
+export function successorOf(parent: string, uniqueText: string): string {
+  return `${originOf(parent)}_${uniqueText.slice(-20)}`;
 }
 
 /** Returns the first version of the series that `version` belongs to. */
 export function originOf(version: string): string {
+  // A series' first version is a rank, a hyphen and the 16-character id of a `TimerWriter`.
   return /^\d+-[^_]{0,16}/.exec(version)?.[0] ?? version;
 }
 

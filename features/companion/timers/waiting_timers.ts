@@ -25,7 +25,7 @@ export interface WaitingTimer extends Peeked {
   readonly cancelable: boolean;
   /** Pass this as `after` to continue with the next timer. */
   readonly cursor: string;
-  /** Why it can never be sent, if so. It stays until it is dropped, cancelled or replaced. */
+  /** Set if it can never be sent, to the reason. It stays until dropped, cancelled or replaced. */
   readonly parked?: string;
 }
 
@@ -56,18 +56,18 @@ export async function* waitingTimers(
   queue: string,
   { max, after: cursor }: { readonly max: number; readonly after: string | undefined },
 ): AsyncGenerator<WaitingTimer, void, void> {
-  const [, startIndex = "0", time, id = ""] = cursor === undefined
+  const [, startQueueIndex = "0", cursorDueAt, id = ""] = cursor === undefined
     ? []
     : CURSOR_PATTERN.exec(cursor) ?? refuseOption("after", cursor, "the cursor of a timer");
-  let after = time === undefined ? undefined : { dueAtMs: Number(time), id };
+  let after = cursorDueAt === undefined ? undefined : { dueAtMs: Number(cursorDueAt), id };
   let remaining = max;
-  for (const [queueIndex, served] of names.servedBy(queue).entries()) {
-    if (queueIndex < Number(startIndex)) continue;
+  for (const [queueIndex, servedQueue] of names.servedBy(queue).entries()) {
+    if (queueIndex < Number(startQueueIndex)) continue;
     for (let hasMore = true; hasMore && remaining > 0;) {
       const range = { max: Math.min(remaining, MAX_TIMERS_PER_PAGE), maxBytes: PAGE_BYTES, after };
       const page = await calls.call(
         "read timers",
-        (store, signal) => store.list(names.of(served), range, signal),
+        (store, signal) => store.list(names.of(servedQueue), range, signal),
       );
       for (const timer of page) yield toWaitingTimer(timer, queueIndex);
       remaining -= page.length;
@@ -96,13 +96,14 @@ export async function overdueMsOf(
         names.servedBy(queue).map((target) => store.list(names.of(target), range, signal)),
       ),
   );
-  const due = pages.flat().filter(({ dueAtMs }) => mayBeDue(dueAtMs));
-  return Math.max(0, ...due.map((timer) => nowMs - toWaitingTimer(timer, 0).dueAtMs));
+  const possiblyDueTimers = pages.flat().filter(({ dueAtMs }) => mayBeDue(dueAtMs));
+  return Math.max(0, ...possiblyDueTimers.map((timer) => nowMs - toWaitingTimer(timer, 0).dueAtMs));
 }
 
 /** Returns true if a queue has a parked timer. */
 export async function hasParkedTimers(source: TimerSource, queue: string): Promise<boolean> {
   const { calls, names } = source;
+  // Parked timers have the latest possible due time, so start listing just before that time.
   const range = {
     max: MAX_TIMERS_PER_PAGE,
     maxBytes: PAGE_BYTES,
@@ -123,7 +124,7 @@ function toWaitingTimer(stored: StoredTimer, queueIndex: number): WaitingTimer {
   const { id, dueAtMs, data } = stored;
   const timer = orUndefined(() => decodeTimer(data));
   const { body = data, headers = NO_HEADERS, key, timer: timerFields } = timer?.message ?? {};
-  // A timer that was scheduled for exactly `PARKED_AT_MS` is not parked.
+  // A timer whose requested time is itself `PARKED_AT_MS` is only waiting, and is not parked.
   const isParked = dueAtMs === PARKED_AT_MS && timer?.dueAtMs !== dueAtMs;
   return {
     body,

@@ -26,7 +26,6 @@ import type { StoreCalls } from "../store/store_calls.ts";
  */
 const MIN_SUSPECT_CRASHES = 2;
 
-/** The counters of one delivery. */
 interface DeliveryCounters {
   /** The solo counter's key. The shared counter's key is the same with `+` in front. */
   readonly key: string;
@@ -41,9 +40,9 @@ export class CrashCounts {
   readonly #calls: StoreCalls;
   readonly #clock: Clock;
   readonly #queue: string;
-  readonly #counters: Map<Delivery, DeliveryCounters> = new Map();
+  readonly #countersByDelivery: Map<Delivery, DeliveryCounters> = new Map();
   /** Changes collected for one microtask, so that deliveries settled together share a call. */
-  #batch: { readonly changes: CounterChange[]; readonly sent: Promise<unknown> } | undefined;
+  #pendingBatch: { readonly changes: CounterChange[]; readonly sent: Promise<unknown> } | undefined;
 
   /** @param queue The queue's name in the store. */
   constructor(calls: StoreCalls, clock: Clock, queue: string) {
@@ -52,7 +51,7 @@ export class CrashCounts {
     this.#queue = queue;
   }
 
-  /** Raises the shared counters of redelivered messages, and sets `crashes`. It never rejects. */
+  /** Raises the shared counters of redeliveries, and sets `crashes` on suspects. Never rejects. */
   async arrived(deliveries: readonly Delivery[]): Promise<void> {
     if (this.#calls.isDown) return;
     const redeliveries = deliveries.filter(({ redelivered }) => redelivered);
@@ -60,21 +59,22 @@ export class CrashCounts {
     const values = await this.#changeCounters(
       keys.flatMap((key) => [{ key: `+${key}`, by: 1 }, { key, by: 0 }]),
     );
-    // A failed call may still have raised the counters, so track these deliveries anyway.
+    // `values` alternates shared and solo counts, and is empty if the call has failed. The counters
+    // may have been raised even then, so track these deliveries anyway.
     for (let i = 0; i < redeliveries.length; i++) {
       const [delivery, key, soloCount] = [redeliveries[i]!, keys[i]!, values[2 * i + 1] ?? 0];
-      // Identical bodies share counters. Do not count this delivery or its twins as crashes.
-      const twins = [...this.#counters.values()].filter((other) => other.key === key);
+      // Identical bodies share counters. Neither this delivery nor an unsettled twin is a crash.
+      const twins = [...this.#countersByDelivery.values()].filter((other) => other.key === key);
       const sharedCrashes = (values[2 * i] ?? 0) - 1 - twins.length;
       const crashes = Math.max(soloCount, sharedCrashes >= MIN_SUSPECT_CRASHES ? 1 : 0);
-      this.#counters.set(delivery, { key, found: soloCount, added: 0 });
+      this.#countersByDelivery.set(delivery, { key, found: soloCount, added: 0 });
       if (crashes > (delivery.crashes ?? 0)) Object.assign(delivery, { crashes });
     }
   }
 
   /** Sets whether a crash from now on counts against this message alone. It never rejects. */
   async runsAlone(delivery: Delivery, isAlone: boolean): Promise<void> {
-    const counters = this.#counters.get(delivery);
+    const counters = this.#countersByDelivery.get(delivery);
     if (counters === undefined || this.isAlone(delivery) === isAlone) return;
     const addedBefore = counters.added;
     // A counter at 0 gets 1 for being a suspect, and 1 for the possible crash.
@@ -84,40 +84,41 @@ export class CrashCounts {
 
   /** Returns true from `runsAlone` until that is undone or the delivery has ended. */
   isAlone(delivery: Delivery): boolean {
-    return (this.#counters.get(delivery)?.added ?? 0) > 0;
+    return (this.#countersByDelivery.get(delivery)?.added ?? 0) > 0;
   }
 
   /**
-   * Removes a delivery's counters after an ack, retry or dead letter, and otherwise lowers them.
+   * Removes a delivery's counters after an ack, retry or dead letter. Otherwise the message will
+   * return, so this only undoes what the delivery has added.
    *
    * @param settlement Undefined if the delivery was lost.
    * @returns A promise for the store's update, or undefined if the delivery was not counted.
    */
   ended(delivery: Delivery, settlement: Settlement | undefined): Promise<unknown> | undefined {
-    const counters = this.#counters.get(delivery);
+    const counters = this.#countersByDelivery.get(delivery);
     if (counters === undefined) return undefined;
     const { key, added } = counters;
-    this.#counters.delete(delivery);
+    this.#countersByDelivery.delete(delivery);
     const shouldRemove = settlement?.kind === "ack" || settlement?.kind === "deadLetter" ||
       settlement?.kind === "retry";
-    this.#batch ??= { changes: [], sent: Promise.resolve().then(() => this.#flushBatch()) };
-    this.#batch.changes.push({ key: `+${key}`, by: shouldRemove ? null : -1 });
+    this.#pendingBatch ??= { changes: [], sent: Promise.resolve().then(() => this.#flushBatch()) };
+    this.#pendingBatch.changes.push({ key: `+${key}`, by: shouldRemove ? null : -1 });
     if (shouldRemove || added > 0) {
-      this.#batch.changes.push({ key, by: shouldRemove ? null : -added });
+      this.#pendingBatch.changes.push({ key, by: shouldRemove ? null : -added });
     }
-    return this.#batch.sent;
+    return this.#pendingBatch.sent;
   }
 
   /** Lowers the counters of the deliveries that were never settled. */
   async close(): Promise<void> {
     await Promise.all(
-      [...this.#counters.keys()].map((delivery) => this.ended(delivery, undefined)),
+      [...this.#countersByDelivery.keys()].map((delivery) => this.ended(delivery, undefined)),
     );
   }
 
   #flushBatch(): Promise<unknown> {
-    const { changes } = this.#batch!;
-    this.#batch = undefined;
+    const { changes } = this.#pendingBatch!;
+    this.#pendingBatch = undefined;
     return this.#changeCounters(changes);
   }
 
@@ -134,10 +135,10 @@ export class CrashCounts {
   }
 
   async #counterKeyOf(body: Uint8Array): Promise<string> {
-    const name = new TextEncoder().encode(`${this.#queue}\n`);
-    const bytes = new Uint8Array(name.length + body.length);
-    bytes.set(name);
-    bytes.set(body, name.length);
+    const queuePrefix = new TextEncoder().encode(`${this.#queue}\n`);
+    const bytes = new Uint8Array(queuePrefix.length + body.length);
+    bytes.set(queuePrefix);
+    bytes.set(body, queuePrefix.length);
     const hash = new Uint8Array(await crypto.subtle.digest("SHA-256", bytes), 0, 16);
     return toHex(hash);
   }

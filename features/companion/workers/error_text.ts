@@ -19,6 +19,7 @@ export function errorText(error: unknown): string {
 /** Returns an error's causes, outermost first, or undefined if it has none. */
 export function causeText(error: unknown): string | undefined {
   const causes: string[] = [];
+  // Use the formatting callback of `causesOf` only to collect each cause's description.
   causesOf(error, (text) => {
     causes.push(redactAndTruncate(text));
     return text;

@@ -26,8 +26,8 @@ const MAX_LISTED_RUNNING = 20;
 
 type QueueMinuteCount = WorkerReport["counts"][number];
 
-/** A joined worker. `handled` and `failed` are its totals when its counts were last collected. */
-interface Member {
+/** A worker's reporting state. `handled` and `failed` are its totals at the last collection. */
+interface WorkerEntry {
   readonly fullName: string;
   readonly runs: RecentRuns;
   handled: number;
@@ -41,15 +41,15 @@ export class Presence {
   readonly #calls: StoreCalls;
   readonly #host: CompanionHost;
   readonly #names: Names;
-  readonly #id: string = uuid();
-  readonly #name: string;
-  readonly #members: Map<CompanionWorker, Member> = new Map();
+  readonly #clientId: string = uuid();
+  readonly #displayName: string;
+  readonly #workers: Map<CompanionWorker, WorkerEntry> = new Map();
   /** Keyed by minute and queue. After a failed report, its counts are put back here. */
   #unsentCounts: Map<string, QueueMinuteCount> = new Map();
   /** The paused queues in the store's last response. They stay paused while the store is down. */
   #pausedQueues: ReadonlySet<string> = new Set();
   #startedAtMs = 0;
-  #stop: AbortController = new AbortController();
+  #stopReporting: AbortController = new AbortController();
   /** The end of the chain of reports, which run one at a time. */
   #lastReport: Promise<void> = Promise.resolve();
   /** The report in that chain that has not started yet, if any. */
@@ -59,25 +59,25 @@ export class Presence {
     this.#calls = calls;
     this.#host = host;
     this.#names = names;
-    this.#name = name ?? this.#id.slice(-8);
+    this.#displayName = name ?? this.#clientId.slice(-8);
   }
 
-  /** Adds a worker. Resolves when it knows whether it is paused, or the store has failed. */
+  /** Adds a worker. Resolves once any pause has been applied to it, or the store has failed. */
   join(worker: CompanionWorker, runs: RecentRuns): Promise<void> {
-    this.#members.set(worker, {
+    this.#workers.set(worker, {
       fullName: this.#names.of(worker.options.queue),
       runs,
       handled: 0,
       failed: 0,
       limitedAtMs: -Infinity,
     });
-    if (this.#members.size === 1) {
+    if (this.#workers.size === 1) {
       this.#startedAtMs = this.#host.clock.now();
-      this.#stop = new AbortController();
-      void outsideTrace(() => this.#reportPeriodically(this.#stop.signal));
+      this.#stopReporting = new AbortController();
+      void outsideTrace(() => this.#reportPeriodically(this.#stopReporting.signal));
     }
-    const reported = this.#requestReport();
-    if (!this.#calls.isDown) return reported;
+    const firstReport = this.#requestReport();
+    if (!this.#calls.isDown) return firstReport;
     this.#applyPauses();
     return Promise.resolve();
   }
@@ -85,16 +85,16 @@ export class Presence {
   /** Removes a worker. Resolves when the store has its final counts, or has failed. */
   async leave(worker: CompanionWorker): Promise<void> {
     this.#collectCounts();
-    this.#members.delete(worker);
+    this.#workers.delete(worker);
     worker.hold(false);
-    if (this.#members.size === 0) this.#stop.abort();
+    if (this.#workers.size === 0) this.#stopReporting.abort();
     if (!this.#calls.isDown) await this.#requestReport();
   }
 
-  async #reportPeriodically(stop: AbortSignal): Promise<void> {
+  async #reportPeriodically(stopSignal: AbortSignal): Promise<void> {
     for (;;) {
-      await sleep(this.#host.clock, REPORT_INTERVAL_MS, stop);
-      if (stop.aborted) return;
+      await sleep(this.#host.clock, REPORT_INTERVAL_MS, stopSignal);
+      if (stopSignal.aborted) return;
       await this.#requestReport();
     }
   }
@@ -114,11 +114,11 @@ export class Presence {
       minuteMs > nowMs - KEPT_MS
     );
     this.#unsentCounts = new Map();
-    const row = this.#members.size === 0 ? null : JSON.stringify(this.#buildRow(nowMs));
+    const row = this.#workers.size === 0 ? null : JSON.stringify(this.#buildRow(nowMs));
     const untilMs = nowMs + ROW_LIFE_MS;
-    // The store may forget rows that expired before the report's `nowMs`. Backdate that by a day to
-    // keep a dead worker's last row, because the messages that it was running may stay in flight.
-    const report = { id: this.#id, row, nowMs: nowMs - KEPT_MS, untilMs, counts };
+    // The store may delete rows that expired before the report's `nowMs`. Backdate that by a day,
+    // to keep a dead worker's last row: the messages that it was running may stay in flight.
+    const report = { id: this.#clientId, row, nowMs: nowMs - KEPT_MS, untilMs, counts };
     try {
       this.#pausedQueues = new Set(
         await this.#calls.call("report a worker", (store, signal) => store.report(report, signal)),
@@ -131,7 +131,7 @@ export class Presence {
 
   #applyPauses(): void {
     const areAllPaused = this.#pausedQueues.has(this.#names.all);
-    for (const [worker, { fullName }] of this.#members) {
+    for (const [worker, { fullName }] of this.#workers) {
       worker.hold(areAllPaused || this.#pausedQueues.has(fullName));
     }
   }
@@ -139,13 +139,14 @@ export class Presence {
   /** Adds the work done since the last collection to the current minute's counts. */
   #collectCounts(): void {
     const minuteMs = Math.floor(this.#host.clock.now() / MINUTE_MS) * MINUTE_MS;
-    for (const [{ counts }, member] of this.#members) {
-      const allFailed = counts.failed + member.runs.unknown;
-      const [handled, failed] = [counts.handled - member.handled, allFailed - member.failed];
-      member.handled = counts.handled;
-      member.failed = allFailed;
+    for (const [{ counts }, entry] of this.#workers) {
+      // `runs.unknown` counts the attempts that failed because their URN has no handler.
+      const totalFailed = counts.failed + entry.runs.unknown;
+      const [handled, failed] = [counts.handled - entry.handled, totalFailed - entry.failed];
+      entry.handled = counts.handled;
+      entry.failed = totalFailed;
       if (handled + failed > 0) {
-        this.#addCount({ queue: member.fullName, minuteMs, handled, failed });
+        this.#addCount({ queue: entry.fullName, minuteMs, handled, failed });
       }
     }
   }
@@ -163,30 +164,31 @@ export class Presence {
   #buildRow(nowMs: number): WorkerRow {
     return {
       v: 1,
-      id: this.#id,
-      name: this.#name,
+      id: this.#clientId,
+      name: this.#displayName,
       scope: this.#names.scope,
       sinceMs: this.#startedAtMs,
       seenAtMs: nowMs,
-      queues: [...this.#members].map(([worker, member]) => this.#describeQueue(worker, member)),
+      queues: [...this.#workers].map(([worker, entry]) => this.#describeQueue(worker, entry)),
     };
   }
 
-  #describeQueue(worker: CompanionWorker, member: Member): WorkerQueue {
-    const { fullName, runs } = member;
+  #describeQueue(worker: CompanionWorker, entry: WorkerEntry): WorkerQueue {
+    const { fullName, runs } = entry;
     const { clock, transport } = this.#host;
     const { queue, state, paused, stalled } = worker.health();
     const { options: { flow: { concurrency, rateLimits } }, counts: { handled, failed } } = worker;
     const { hasStallLimit } = worker.client;
-    if (rateLimits.length > 0 && worker.isLimited()) member.limitedAtMs = clock.elapsed();
+    if (rateLimits.length > 0 && worker.isLimited()) entry.limitedAtMs = clock.elapsed();
+    // `"retryAfter"` is the pause that follows an HTTP 429.
     const pauseLeftMs = paused === "retryAfter" && worker.pauseLeftMs?.();
     const group = transport.forCompanion?.copyFor?.(queue);
     const allRunning = [...worker.deliveries()].filter(({ isAtWork }) => isAtWork);
-    const oldest = allRunning.sort((a, b) => a.startedAtMs - b.startedAtMs).slice(
+    const longestRunning = allRunning.sort((a, b) => a.startedAtMs - b.startedAtMs).slice(
       0,
       MAX_LISTED_RUNNING,
     );
-    const running = oldest.map((active) => {
+    const running = longestRunning.map((active) => {
       const { urn, messageId, attempt } = active.eventFields();
       const unixOffsetMs = clock.now() - clock.elapsed();
       const { progressAtMs } = active.run!;
@@ -215,7 +217,7 @@ export class Presence {
       recent: {
         ...runs.report(allRunning, clock.elapsed(), clock.now()),
         ...(hasStallLimit && { hasStallLimit }),
-        ...(clock.elapsed() - member.limitedAtMs < MINUTE_MS && { isLimited: true }),
+        ...(clock.elapsed() - entry.limitedAtMs < MINUTE_MS && { isLimited: true }),
       },
     };
   }

@@ -54,59 +54,62 @@ interface UrnStats {
 export class RecentRuns {
   /** The number of attempts that failed because their URN has no handler. */
   unknown = 0;
-  /** The last failure. `otherAtMs` is when a different message last failed. */
+  /** The last failure. `otherAtMs` is when a message with a different id last failed. */
   #lastFailure = { messageId: "", atMs: -Infinity, otherAtMs: -Infinity };
-  readonly #byUrn: Map<string, UrnStats> = new Map();
-  readonly #released: ReleasedUrns = new ReleasedUrns();
-  readonly #deferred: ReleasedUrns = new ReleasedUrns();
+  readonly #statsByUrn: Map<string, UrnStats> = new Map();
+  /** The URNs whose messages were requeued because they have no handler. */
+  readonly #releasedUrns: ReleasedUrns = new ReleasedUrns();
+  readonly #deferredUrns: ReleasedUrns = new ReleasedUrns();
   readonly #options: CompanionWorker["client"];
   /** The latest first attempt. It is examined only in `report`, to keep that cost off handlers. */
   #lastFirstAttempt: ActiveDelivery | undefined;
-  #waitedMs: number | undefined;
+  #lastQueueWaitMs: number | undefined;
+  /** Infinity until the first report, so that no decay applies to that report. */
   #reportedAtMs = Infinity;
 
   constructor(options: CompanionWorker["client"]) {
     this.#options = options;
   }
 
-  /** Records the outcome of an attempt. */
   add(active: ActiveDelivery, outcome: Parameters<CompanionLink["ran"]>[2], nowMs: number): void {
-    const { urn, reconciled, messageId } = active.message;
+    const { urn, reconciled: earlierAttempts, messageId } = active.message;
     if (outcome.kind === "deferred") {
       const { error } = outcome;
       // Waiting for a duplicate to finish, or for a limit that the user has set, is not a problem.
       if (isA(error, ClaimedError) || isA(error, LimitedError)) return;
-      return this.#deferred.add(urn, delayOf(error, "deferred") ?? 0, nowMs, messageId);
+      return this.#deferredUrns.add(urn, delayOf(error, "deferred") ?? 0, nowMs, messageId);
     }
     const hasFailed = outcome.kind !== "handled";
-    if (!hasFailed) this.#deferred.delete(urn);
+    if (!hasFailed) this.#deferredUrns.delete(urn);
     if (outcome.kind === "unknown_urn") {
       // With these two strategies, the program expects unknown URNs, so they are not failures.
       const { onUnknownUrn, unknownUrnReleaseDelayMs: delayMs } = this.#options;
       if (onUnknownUrn === "delete") return;
-      if (onUnknownUrn === "release") return this.#released.add(urn, delayMs, nowMs);
+      if (onUnknownUrn === "release") return this.#releasedUrns.add(urn, delayMs, nowMs);
       this.unknown++;
     }
     if (hasFailed) {
-      const last = this.#lastFailure;
+      const previous = this.#lastFailure;
       this.#lastFailure = {
         messageId,
         atMs: nowMs,
-        otherAtMs: messageId && messageId === last.messageId ? last.otherAtMs : last.atMs,
+        otherAtMs: messageId && messageId === previous.messageId
+          ? previous.otherAtMs
+          : previous.atMs,
       };
     }
-    if (reconciled === 0) this.#lastFirstAttempt = active;
-    let stats = this.#byUrn.get(urn);
+    if (earlierAttempts === 0) this.#lastFirstAttempt = active;
+    let stats = this.#statsByUrn.get(urn);
     if (stats === undefined) {
-      if (this.#byUrn.size >= MAX_TRACKED_URNS) return;
+      if (this.#statsByUrn.size >= MAX_TRACKED_URNS) return;
       stats = { longestMs: 0, failures: 0, handled: 0, failed: 0, durationsMs: [] };
-      this.#byUrn.set(urn, stats);
+      this.#statsByUrn.set(urn, stats);
     }
-    const tookMs = nowMs - active.startedAtMs;
+    const durationMs = nowMs - active.startedAtMs;
     if (outcome.kind !== "unknown_urn") {
       const { durationsMs, handled, failed } = stats;
       // `failed` includes unknown-URN attempts, which have no duration. `min` prevents a hole.
-      durationsMs[Math.min(durationsMs.length, (handled + failed) % DURATION_SAMPLES)] = tookMs;
+      durationsMs[Math.min(durationsMs.length, (handled + failed) % DURATION_SAMPLES)] = durationMs;
     }
     if (hasFailed) {
       const message = errorText(outcome.error);
@@ -120,7 +123,7 @@ export class RecentRuns {
       stats.failures++;
       stats.failed++;
     } else {
-      stats.longestMs = Math.max(stats.longestMs, tookMs);
+      stats.longestMs = Math.max(stats.longestMs, durationMs);
       stats.handled++;
       stats.handledAtMs = nowMs;
     }
@@ -133,28 +136,29 @@ export class RecentRuns {
     unixMs: number,
   ): RecentWork {
     const { stallAfterMs } = this.#options;
-    const released = this.#released.report(nowMs, unixMs - nowMs);
-    const deferred = this.#deferred.report(nowMs, unixMs - nowMs);
+    const released = this.#releasedUrns.report(nowMs, unixMs - nowMs);
+    const deferred = this.#deferredUrns.report(nowMs, unixMs - nowMs);
     const decay = 0.5 ** (Math.max(0, nowMs - this.#reportedAtMs) / FAILURE_HALF_LIFE_MS);
     this.#reportedAtMs = nowMs;
-    for (const stats of this.#byUrn.values()) stats.failures *= decay;
+    for (const stats of this.#statsByUrn.values()) stats.failures *= decay;
     if (this.#lastFirstAttempt) {
-      this.#waitedMs = queueWaitMs(this.#lastFirstAttempt, unixMs - nowMs);
+      this.#lastQueueWaitMs = queueWaitMs(this.#lastFirstAttempt, unixMs - nowMs);
     }
     this.#lastFirstAttempt = undefined;
-    const hung = running.filter(({ message, lastActivityAtMs }) =>
+    const hungDeliveries = running.filter(({ message, lastActivityAtMs }) =>
       nowMs - lastActivityAtMs >=
-        Math.max(stallAfterMs, OVERRUN * (this.#byUrn.get(message.urn)?.longestMs ?? 0))
+        Math.max(stallAfterMs, OVERRUN * (this.#statsByUrn.get(message.urn)?.longestMs ?? 0))
     );
     const { messageId, atMs, otherAtMs } = this.#lastFailure;
     return {
+      // The minimum is the weight of one failure after 20 half-lives.
       failures: this.#topUrnsBy("failures", 2 ** -20),
       longestMs: this.#topUrnsBy("longestMs", MIN_LONG_RUN_MS),
       // Count handler slots. The messages of a batch share one call, and so one slot.
-      hung: new Set(hung.map((active) => active.run?.call ?? active)).size,
+      hung: new Set(hungDeliveries.map((active) => active.run?.call ?? active)).size,
       ...(nowMs - atMs < RECENT_MS &&
         { onlyFailing: nowMs - otherAtMs < RECENT_MS ? null : cutText(messageId) }),
-      waitedMs: this.#waitedMs,
+      waitedMs: this.#lastQueueWaitMs,
       urns: this.#describeUrns(unixMs - nowMs),
       ...(released.length > 0 && { released }),
       ...(deferred.length > 0 && { deferred }),
@@ -162,8 +166,8 @@ export class RecentRuns {
   }
 
   #describeUrns(unixOffsetMs: number): UrnWork[] {
-    const all = [...this.#byUrn].map(([urn, stats]) => ({ urn, ...stats })).sort(byTrouble);
-    return all.slice(0, MAX_ROW_URNS).map((
+    const urns = [...this.#statsByUrn].map(([urn, stats]) => ({ urn, ...stats })).sort(byTrouble);
+    return urns.slice(0, MAX_ROW_URNS).map((
       { urn, handled, handledAtMs, failed, durationsMs, lastError },
     ) => ({
       urn: cutText(urn),
@@ -177,7 +181,7 @@ export class RecentRuns {
   }
 
   #topUrnsBy(field: "failures" | "longestMs", minimum: number): [string, number][] {
-    return [...this.#byUrn].filter(([, stats]) => stats[field] >= minimum)
+    return [...this.#statsByUrn].filter(([, stats]) => stats[field] >= minimum)
       .sort(([, a], [, b]) => b[field] - a[field]).slice(0, MAX_RANKED_URNS)
       .map(([urn, stats]) => [cutText(urn), +stats[field].toPrecision(3)]);
   }

@@ -11,10 +11,10 @@ import { cutText, MAX_ROW_URNS, RECENT_MS, type ReleasedUrn } from "./worker_row
 const REDELIVERY_ALLOWANCE_MS = 120_000;
 
 /** One URN's releases, from the first at `sinceMs` to the last at `atMs`. */
-interface Releases {
+interface ReleaseHistory {
   readonly sinceMs: number;
   atMs: number;
-  /** The longest delay. */
+  /** The longest delay that any of these releases has asked for. */
   delayMs: number;
   /** The deferred message's id, or null if there were several. Undefined for an unknown URN. */
   onlyId: string | null | undefined;
@@ -22,36 +22,36 @@ interface Releases {
 
 /** A bounded list of released URNs. Times are by `Clock.elapsed`, until `report` converts them. */
 export class ReleasedUrns {
-  readonly #byUrn: Map<string, Releases> = new Map();
+  readonly #historyByUrn: Map<string, ReleaseHistory> = new Map();
 
   /** Records a release. For a deferral, pass the message's id as `deferredId`. */
   add(urn: string, delayMs: number, nowMs: number, deferredId?: string): void {
-    const releases = this.#byUrn.get(urn);
-    if (releases) {
-      releases.atMs = nowMs;
-      releases.delayMs = Math.max(releases.delayMs, delayMs);
-      if (releases.onlyId !== deferredId) releases.onlyId = null;
-    } else if (this.#byUrn.size < MAX_ROW_URNS) {
-      this.#byUrn.set(urn, { sinceMs: nowMs, atMs: nowMs, delayMs, onlyId: deferredId });
+    const history = this.#historyByUrn.get(urn);
+    if (history) {
+      history.atMs = nowMs;
+      history.delayMs = Math.max(history.delayMs, delayMs);
+      if (history.onlyId !== deferredId) history.onlyId = null;
+    } else if (this.#historyByUrn.size < MAX_ROW_URNS) {
+      this.#historyByUrn.set(urn, { sinceMs: nowMs, atMs: nowMs, delayMs, onlyId: deferredId });
     }
   }
 
   /** Forgets a URN. Called when one of its messages has been handled. */
   delete(urn: string): void {
-    if (this.#byUrn.size > 0) this.#byUrn.delete(urn);
+    if (this.#historyByUrn.size > 0) this.#historyByUrn.delete(urn);
   }
 
-  /** Drops stale URNs, and returns the rest. Adding `offsetMs` converts a time to Unix time. */
-  report(nowMs: number, offsetMs: number): ReleasedUrn[] {
-    for (const [urn, { atMs, delayMs }] of this.#byUrn) {
+  /** Drops stale URNs, and returns the rest. Adding `unixOffsetMs` converts to Unix time. */
+  report(nowMs: number, unixOffsetMs: number): ReleasedUrn[] {
+    for (const [urn, { atMs, delayMs }] of this.#historyByUrn) {
       // Other workers receive the message too, so it may not return to this one for a long time.
-      if (nowMs - atMs > RECENT_MS + 2 * delayMs) this.#byUrn.delete(urn);
+      if (nowMs - atMs > RECENT_MS + 2 * delayMs) this.#historyByUrn.delete(urn);
     }
-    return [...this.#byUrn].map(([urn, { sinceMs, atMs, delayMs, onlyId }]) => ({
+    return [...this.#historyByUrn].map(([urn, { sinceMs, atMs, delayMs, onlyId }]) => ({
       urn: cutText(urn),
-      sinceMs: Math.round(sinceMs + offsetMs),
-      atMs: Math.round(atMs + offsetMs),
-      backByMs: Math.round(atMs + offsetMs + 2 * delayMs + REDELIVERY_ALLOWANCE_MS),
+      sinceMs: Math.round(sinceMs + unixOffsetMs),
+      atMs: Math.round(atMs + unixOffsetMs),
+      backByMs: Math.round(atMs + unixOffsetMs + 2 * delayMs + REDELIVERY_ALLOWANCE_MS),
       ...(onlyId !== undefined &&
         { deferral: { longestMs: delayMs, onlyId: onlyId && cutText(onlyId) } }),
     }));

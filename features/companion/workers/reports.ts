@@ -9,9 +9,10 @@ import { orUndefined } from "../../../core/thrown.ts";
 import type { TimerSource } from "../timers/waiting_timers.ts";
 import { ROW_LIFE_MS, SILENT_MS, type WorkerRow } from "./worker_row.ts";
 
-/** The result of one read. Each list is sorted by name. */
+/** The result of one read. Each list is sorted by the workers' names. */
 export interface Reports {
   readonly all: readonly WorkerRow[];
+  /** The workers whose row has not expired. */
   readonly live: readonly WorkerRow[];
   /** The workers that stopped reporting in the last five minutes, without a clean shutdown. */
   readonly silent: readonly WorkerRow[];
@@ -27,11 +28,11 @@ export async function reportsOf(
   const atMs = Math.floor(source.host.clock.now());
   const all = await rowsAt(source, atMs - withinMs);
   const expiredBy = (ms: number) => (row: WorkerRow): boolean => row.seenAtMs + ROW_LIFE_MS <= ms;
-  const [hasExpired, isForgotten] = [expiredBy(atMs), expiredBy(atMs - SILENT_MS)];
+  const [hasExpired, hasExpiredLongAgo] = [expiredBy(atMs), expiredBy(atMs - SILENT_MS)];
   return {
     all,
     live: all.filter((row) => !hasExpired(row)),
-    silent: all.filter((row) => hasExpired(row) && !isForgotten(row)),
+    silent: all.filter((row) => hasExpired(row) && !hasExpiredLongAgo(row)),
     atMs,
   };
 }

@@ -1,6 +1,6 @@
 /**
  * Defines the _row_: the JSON status report that each consuming client writes to the companion's
- * store, and that operator tools read. It has no payloads, but has error texts, as dead letters do.
+ * store, and that operator tools read. It contains error texts, but never payloads.
  *
  * @module
  */
@@ -23,11 +23,11 @@ export const MAX_ROW_URNS = 20;
 
 /** Statistics on the attempts of one URN, since the reporting workers started. */
 export interface UrnWork {
-  /** The URN. */
+  /** The message type that these statistics cover. */
   readonly urn: string;
-  /** The number of handlers that returned. */
+  /** The number of handler calls that returned. */
   readonly handled: number;
-  /** The number of handlers that threw, plus attempts that failed because the URN had none. */
+  /** The number of handler calls that threw, plus attempts that failed for lack of a handler. */
   readonly failed: number;
   /** The median duration of the last 15 runs. Absent if no handler has run. */
   readonly typicalMs?: number;
@@ -52,7 +52,7 @@ export interface UrnWork {
 
 /** A URN whose messages a worker requeues, because it has no handler or the handler defers them. */
 export interface ReleasedUrn {
-  /** The URN. */
+  /** The type of the requeued messages. */
   readonly urn: string;
   /** The time of the first requeue, in Unix milliseconds. */
   readonly sinceMs: number;
@@ -79,8 +79,8 @@ export function medianOf(values: readonly number[]): number | undefined {
 }
 
 /** Truncates an untrusted string for a row, without leaving a lone surrogate. */
-export function cutText(text: string, max: number = 200): string {
-  return text.slice(0, max).replace(/[\ud800-\udbff]$/, "").toWellFormed();
+export function cutText(text: string, maxLength: number = 200): string {
+  return text.slice(0, maxLength).replace(/[\ud800-\udbff]$/, "").toWellFormed();
 }
 
 /** Statistics on a worker's recent attempts. */
@@ -101,7 +101,7 @@ export interface RecentWork {
   readonly hung: number;
   /** How long the latest first attempt had waited since its message was published or became due. */
   readonly waitedMs?: number | undefined;
-  /** True if the program has set `stallAfterMs`. */
+  /** True if the program has set `stallAfterMs` itself, instead of using the default. */
   readonly hasStallLimit?: boolean | undefined;
   /**
    * True if a rate limit has held back the worker's messages within the last minute.
@@ -123,7 +123,7 @@ export interface RecentWork {
 
 /** A message whose handler is running. */
 export interface RunningMessage {
-  /** The message's URN. */
+  /** The URN that identifies the message's type. */
   readonly urn: string;
   /** The message's `meta.id`. */
   readonly messageId: string;
@@ -141,7 +141,7 @@ export interface RunningMessage {
 export interface WorkerQueue extends Pick<QueueHealth, "queue" | "state" | "paused" | "stalled"> {
   /** The queue's name in the store. */
   readonly fullName: string;
-  /** The consumer group or subscription, with its topic, if the broker has such a thing. */
+  /** The consumer group or subscription, with its topic. Absent if the broker has neither. */
   readonly group?: string;
   /** When the pause after a 429 response ends, in Unix milliseconds. Older releases omit it. */
   readonly pausedUntilMs?: number;
@@ -151,9 +151,9 @@ export interface WorkerQueue extends Pick<QueueHealth, "queue" | "state" | "paus
   readonly runningCount: number;
   /** Up to 20 of those messages, longest-running first. */
   readonly running: readonly RunningMessage[];
-  /** The number of handlers that have returned since the worker started. */
+  /** The number of handler calls that have returned since the worker started. */
   readonly handled: number;
-  /** The number of handlers that have thrown since the worker started. */
+  /** The number of handler calls that have thrown since the worker started. */
   readonly failed: number;
   /** Statistics on recent attempts. Older releases omit it. */
   readonly recent?: RecentWork;

@@ -39,23 +39,24 @@ const MAX_BATCH_SIZE = 64;
  *
  * @param hasFixedTarget Returns true if the caller's async context cannot change where a call goes.
  * @param send Sends two or more writes with distinct keys, and returns their results in order.
- * @param earlyCalls While fewer calls than this are in flight, a claim that joins a batch sends it
- *   without waiting for the turn to end. Small batches help because handlers whose claims share a
- *   call also finish together, and then occupy their slots while they wait for the CPU.
+ * @param maxEarlyCalls While fewer calls than this are in flight, a claim that joins a batch sends
+ *   it before the turn ends. That keeps batches small, which helps because handlers whose claims
+ *   share a call also finish together, and then occupy their slots while they wait for the CPU.
  */
 export function batched<Result>(
   hasFixedTarget: () => boolean,
   send: (writes: readonly Write[]) => Promise<readonly Result[]>,
-  earlyCalls: number = 0,
+  maxEarlyCalls: number = 0,
 ): Batched<Result> {
   let openBatch: Batch<Result> | undefined;
   let callsInFlight = 0;
   const startBatch = (): Batch<Result> => {
     const writes = new Map<string, Write>();
-    const { promise: due, resolve: sendNow } = Promise.withResolvers<void>();
+    const { promise: timeToSend, resolve: sendNow } = Promise.withResolvers<void>();
     void turn().then(sendNow);
-    const results = due.then(async () => {
+    const results = timeToSend.then(async () => {
       if (openBatch?.writes === writes) openBatch = undefined;
+      // A lone write gets no result, which makes its caller send it individually.
       if (writes.size === 1) return [];
       callsInFlight++;
       try {
@@ -75,7 +76,7 @@ export function batched<Result>(
     if (openBatch.writes.has(write.key)) return openBatch.results.then(() => undefined);
     const index = openBatch.writes.size;
     openBatch.writes.set(write.key, write);
-    if (write.token !== null && index > 0 && callsInFlight < earlyCalls) openBatch.sendNow();
+    if (write.token !== null && index > 0 && callsInFlight < maxEarlyCalls) openBatch.sendNow();
     return openBatch.results.then((results) => results[index]);
   };
 }

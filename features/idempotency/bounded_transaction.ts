@@ -17,9 +17,9 @@ import { sleep } from "../../internal/util/time_outs.ts";
 /** The shortest idle timeout. A shorter silence may only mean that the event loop is busy. */
 const MIN_IDLE_MS = 10_000;
 
-/** An operator's idle timeout up to this length is respected. Heartbeats would defeat it. */
+/** An operator's idle timeout of up to this length is respected, by sending no heartbeats. */
 const MAX_OPERATOR_TIMEOUT_MS = 1_800_000;
-const UNIT_MS: Readonly<Record<string, number>> = { ms: 1, s: 1_000, min: 60_000 };
+const MS_PER_UNIT: Readonly<Record<string, number>> = { ms: 1, s: 1_000, min: 60_000 };
 
 /** Caches the result of `hasOperatorTimeout` for each PostgreSQL executor. */
 const operatorTimeoutCache: WeakMap<object, boolean> = new WeakMap();
@@ -53,7 +53,7 @@ export async function boundedTransaction<Client>(
 async function hasOperatorTimeout(db: SqlRunner): Promise<boolean> {
   const [row = {}] = await db.query("SHOW idle_in_transaction_session_timeout");
   const [, amount, unit = "ms"] = /^(\d+)(ms|s|min)?$/.exec(String(Object.values(row)[0])) ?? [];
-  const timeoutMs = Number(amount) * UNIT_MS[unit]!;
+  const timeoutMs = Number(amount) * MS_PER_UNIT[unit]!;
   return timeoutMs > 0 && timeoutMs <= MAX_OPERATOR_TIMEOUT_MS;
 }
 
@@ -67,7 +67,7 @@ async function sendHeartbeats(
   for (;;) {
     await sleep(systemClock, intervalMs, stop);
     if (stop.aborted) return;
-    if (isCopying(tx.client)) continue;
+    if (isCopying(tx.client)) continue; // A statement during a COPY would fail the transaction.
     // Ignore a failure, because the handler's next statement will run into it too.
     await tx.query(heartbeat).catch(() => {});
   }

@@ -38,7 +38,7 @@ export interface Claim {
   readonly leaseMs: number;
   /** True once the handler's transaction has committed the mark. */
   marked: boolean;
-  /** True if the run was aborted during that commit, which does not mean that later work failed. */
+  /** True if the handler was aborted during that commit, which does not mean later work failed. */
   wasAbortedInCommit?: boolean;
   /**
    * Set by `withTransaction`, and then used instead of `store.extend`. It writes a separate _lease
@@ -50,7 +50,7 @@ export interface Claim {
 }
 
 /** The claims that each running delivery holds, one per store. */
-const claims: WeakMap<object, readonly Claim[]> = new WeakMap();
+const heldClaims: WeakMap<object, readonly Claim[]> = new WeakMap();
 
 /** For each delivery, the tokens of claims that may still exist because a store call failed. */
 const unreleasedTokens: WeakMap<object, Map<ClaimingStore, string>> = new WeakMap();
@@ -58,16 +58,16 @@ const unreleasedTokens: WeakMap<object, Map<ClaimingStore, string>> = new WeakMa
 /** Returns the claim that the delivery of `ctx` already holds in `store`, if any. */
 export function claimOf(ctx: HandlerContext, store: ClaimingStore): Claim | undefined {
   const delivery = deliveryOf(ctx);
-  return delivery && claims.get(delivery)?.findLast((claim) => claim.store === store);
+  return delivery && heldClaims.get(delivery)?.findLast((claim) => claim.store === store);
 }
 
 /**
  * Runs `work` under a claim, unless the message has already been handled, and then marks the
- * message. A failure to write the mark is only reported. Contract: C208–C211.
+ * message. A failure to write the mark only goes to `onStoreError`. Contract: C208–C211.
  *
  * @param work Receives the claim, or nothing if the message has no usable id.
- * @param middleware The calling middleware. With it, the message may free its handler slot while
- *   the mark is being written.
+ * @param middleware The calling middleware, if any. Unless user code wraps that middleware, the
+ *   message frees its handler slot while the mark is being written.
  * @throws {ClaimedError} if another delivery of the message holds the claim.
  * @throws {DependencyError} if the store fails or times out on the claim.
  * @throws whatever `work` throws.
@@ -87,14 +87,14 @@ export async function runWithClaim(
   // A message may free its slot before its mark is written. The next message in that slot may be a
   // duplicate, whose claim must not overtake the mark.
   if (options.marking.has(id)) await options.marking.get(id);
-  const result = await acquireClaim(claim, options, delivery ?? ctx);
-  if (result.kind === "done") return void orUndefined(() => onDuplicate(ctx));
-  if (result.kind === "inProgress") {
-    const delayMs = Math.max(1, Math.min(Math.ceil(result.forMs), deferMs));
+  const claimResult = await acquireClaim(claim, options, delivery ?? ctx);
+  if (claimResult.kind === "done") return void orUndefined(() => onDuplicate(ctx));
+  if (claimResult.kind === "inProgress") {
+    const delayMs = Math.max(1, Math.min(Math.ceil(claimResult.forMs), deferMs));
     const message = `Cannot handle message '${id}' now: another delivery has it`;
-    throw new ClaimedError(delayMs, message, { leaseMs, leftMs: result.forMs });
+    throw new ClaimedError(delayMs, message, { leaseMs, leftMs: claimResult.forMs });
   }
-  if (result === CLAIMED_WITH_WARNING && ctx instanceof MessageContext) {
+  if (claimResult === CLAIMED_WITH_WARNING && ctx instanceof MessageContext) {
     ctx.emit({ level: "warn", type: "warning", code: "storeFull", message: FULL_WARNING });
   }
   const tryStoreCall = async (call: () => unknown): Promise<boolean> => {
@@ -107,27 +107,28 @@ export async function runWithClaim(
     }
   };
   const release = (): Promise<boolean> => tryStoreCall(() => store.release(id, claim.token));
-  if (delivery) claims.set(delivery, [...claims.get(delivery) ?? [], claim]);
+  if (delivery) heldClaims.set(delivery, [...heldClaims.get(delivery) ?? [], claim]);
   const stopExtending = Promise.withResolvers<void>();
   void keepExtending(claim, options, ctx, stopExtending.promise);
   const writeMark = async (): Promise<void> => {
     // The handler's effects have happened, so a store error must no longer fail the message.
     if (!claim.marked) {
-      const marking = tryStoreCall(() => store.remember(id, ttlMs));
-      options.marking.set(id, marking);
+      const markWrite = tryStoreCall(() => store.remember(id, ttlMs));
+      options.marking.set(id, markWrite);
       if (middleware && ctx instanceof MessageContext) ctx.leaveSlot(middleware);
-      await marking;
+      await markWrite;
       options.marking.delete(id);
     }
     // Delete the lease row, if an extension wrote one. Releasing does not affect the mark.
     if (claim.extendBeside && await claim.extending) await release();
   };
-  // Set if the mark is postponed. It resolves to true when the mark is due, or false to skip it.
+  // A job may postpone the mark. This resolves to true when the mark is due, or false to skip it.
   let lateMark: Promise<boolean> | undefined;
-  let hasReturned = false;
+  let hasWorkReturned = false;
   try {
     await work(claim);
-    hasReturned = true;
+    hasWorkReturned = true;
+    // `reason` is set if the handler was aborted, in which case it may have skipped some work.
     if (ctx instanceof MessageContext && ctx["~run"].reason) {
       if (!claim.marked) warnOfIgnoredAbort(ctx);
       else if (!claim.wasAbortedInCommit) warnOfFailureAfterMark(ctx);
@@ -137,15 +138,15 @@ export async function runWithClaim(
       ctx.beforeMark(middleware);
     if (writeBeforeMark) lateMark = (await writeBeforeMark)?.later;
   } catch (error) {
-    if (claim.marked && !hasReturned) warnOfFailureAfterMark(ctx);
-    if (!await release()) releaseBeforeNextRun(claim, delivery ?? ctx);
+    if (claim.marked && !hasWorkReturned) warnOfFailureAfterMark(ctx);
+    if (!await release()) recordUnreleasedClaim(claim, delivery ?? ctx);
     throw error;
   } finally {
     if (lateMark === undefined) stopExtending.resolve();
-    if (delivery) claims.set(delivery, claims.get(delivery)!.filter((held) => held !== claim));
+    if (delivery) heldClaims.set(delivery, heldClaims.get(delivery)!.filter((c) => c !== claim));
   }
-  if (lateMark === undefined) return await untimed(ctx, writeMark());
-  // Keep extending the claim until `lateMark` resolves. The mark is written in this async context.
+  if (lateMark === undefined) return await pauseTimeoutDuring(ctx, writeMark());
+  // Keep extending the claim until `lateMark` resolves, then mark in this async context.
   void lateMark.then((isDue) => (stopExtending.resolve(), isDue ? writeMark() : void release()));
 }
 
@@ -153,7 +154,7 @@ export async function runWithClaim(
  * Pauses the handler's timeout during a write. Unlike `ctx.untimed`, this also works inside a
  * user's middleware.
  */
-function untimed(ctx: HandlerContext, write: Promise<void>): Promise<void> {
+function pauseTimeoutDuring(ctx: HandlerContext, write: Promise<void>): Promise<void> {
   return ctx instanceof MessageContext ? ctx["~run"].untimed?.(write) ?? write : write;
 }
 
@@ -174,23 +175,24 @@ async function acquireClaim(
     request = store.claim(id, token, options.leaseMs);
     return await withStoreTimeout(request, options);
   } catch (cause) {
+    // If the store works but rejects this message, the failure must not count as an outage.
     if (isOfTheMessage(cause)) throw cause;
     if (request !== undefined) {
       // The store may have granted the claim, or may still do so after the timeout.
-      releaseBeforeNextRun(claim, delivery);
+      recordUnreleasedClaim(claim, delivery);
       Promise.resolve(request).then(() => store.release(id, token)).catch(() => {});
     }
     throw storeOutageError(`claim message '${id}'`, cause);
   }
 }
 
-function releaseBeforeNextRun({ store, token }: Claim, delivery: object): void {
+function recordUnreleasedClaim({ store, token }: Claim, delivery: object): void {
   unreleasedTokens.set(delivery, (unreleasedTokens.get(delivery) ?? new Map()).set(store, token));
 }
 
 /**
- * Waits up to `storeTimeoutMs` for a store call. The time is counted in steps, and a stall of this
- * process counts as at most two steps, since it is not the store's fault.
+ * Waits up to `storeTimeoutMs` for a store call. The time is counted in steps of `STEP_MS`, so that
+ * a stall of this process, which is not the store's fault, counts as at most two steps.
  */
 async function withStoreTimeout<T>(
   result: MaybePromise<T>,

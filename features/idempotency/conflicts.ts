@@ -2,9 +2,9 @@
  * Repeats the transaction of a `withTransaction` handler after a _conflict_: a serialization
  * failure or a deadlock.
  *
- * A local loop is cheapest, and does not repeat the code around the transaction. But only the
- * worker can decode the message again or wait for a rate limit. When either is needed, a
- * `RerunError` asks the worker to run the whole message again.
+ * Retrying here is cheapest, and does not repeat the code around the transaction. But only the
+ * worker can wait for a rate limit, or decode the message again if the handler's changes to its
+ * data cannot be undone. In those cases, a `RerunError` asks the worker to rerun the whole message.
  *
  * @module
  */
@@ -22,17 +22,17 @@ const MAX_PAUSE_MS = 50;
 /**
  * Runs a transaction, and arranges for it to be repeated after a conflict.
  *
- * @param canRestore True if `transaction` can undo all of the handler's changes to `ctx.data`.
+ * @param canRestoreData True if `transaction` can undo all of the handler's changes to `ctx.data`.
  * @throws {RerunError} if the worker must run the message again.
  */
 export async function runWithConflictRetries(
   ctx: HandlerContext,
-  canRestore: boolean,
+  canRestoreData: boolean,
   transaction: () => Promise<void>,
 ): Promise<void> {
   const run = ctx instanceof MessageContext ? ctx["~run"] : undefined;
   // Without `rerunCount`, as in a hook, there is no way to ask the worker for a rerun.
-  if (run?.rerunCount === undefined || (canRestore && !run.hasRateLimit)) {
+  if (run?.rerunCount === undefined || (canRestoreData && !run.hasRateLimit)) {
     return await againAfterConflict(transaction);
   }
   try {
@@ -41,6 +41,7 @@ export async function runWithConflictRetries(
     const runs = run.rerunCount + 1;
     if (runs >= MAX_RUNS || !isConflict(error)) throw error;
     if (runs > 1) await systemClock.sleep(systemRandom() * Math.min(2 ** runs, MAX_PAUSE_MS));
+    // Record the request, so that the rerun happens even if user code catches the error.
     run.rerun = new RerunError(error);
     throw run.rerun;
   }

@@ -33,7 +33,7 @@ export function snapshotOf(data: unknown): Snapshot {
   const restore = (): void => {
     for (const [date, time] of dateTimes) date.setTime(time);
     for (const [value, copy] of copies) {
-      if (!Object.isExtensible(value)) continue;
+      if (!Object.isExtensible(value)) continue; // A frozen object cannot have changed.
       for (const name of Object.keys(value)) Reflect.deleteProperty(value, name);
       Object.defineProperties(value, Object.getOwnPropertyDescriptors(copy));
     }

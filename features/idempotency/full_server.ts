@@ -1,6 +1,7 @@
 /**
  * Warns once per idempotency store that its Redis server has reached `maxmemory`. The store keeps
- * writing regardless, so that the queues can drain.
+ * writing regardless, so that the queues can drain. The warning is normally emitted with a _claim_,
+ * the lock on a message being handled. `wrap` never claims, so its warning goes to the console.
  *
  * @module
  */
@@ -12,8 +13,8 @@ export const FULL_WARNING: string =
   "maxmemory; set or shorten 'ttlMs' and delete old marks, or give the server more memory";
 
 /**
- * A store cannot emit events. It returns this object for a successful claim, and `claims.ts`
- * recognizes the object by identity and emits the warning.
+ * A store cannot emit events. To warn, it returns this object as the result of a successful claim,
+ * and `claims.ts` recognizes the object by identity and emits the warning.
  */
 export const CLAIMED_WITH_WARNING: ClaimResult = { kind: "claimed" };
 
@@ -31,7 +32,7 @@ export class FullServerWarning {
     return CLAIMED_WITH_WARNING;
   }
 
-  /** Records a write to a full server. Under `wrap`, which never claims, warns on the console. */
+  /** Records a write to a full server. If the store has never claimed, warns on the console. */
   noteFull(): void {
     if (this.#state !== "none") return;
     this.#state = this.#hasClaimed ? "due" : "given";

@@ -61,7 +61,7 @@ const MAX_SKIPPED_CLAIMS = 100;
 // A store has `seen`, `remember` and `forget`. Contract: C207.
 export class InMemoryStore implements ClaimingStore {
   readonly #entries: Map<string, Entry> = new Map();
-  /** Maps a message's id to the keys of its stored versions. See `versions.ts`. */
+  /** Maps a message's id to the keys of its stored versions, which are `<id>@<version>`. */
   readonly #versionKeys: Map<string, Set<string>> = new Map();
   readonly #maxIds: number;
   readonly #clock: Clock;
@@ -95,6 +95,7 @@ export class InMemoryStore implements ClaimingStore {
   /** {@inheritDoc Store.seen} */
   seen(id: string): boolean;
   seen(id: string, scope?: unknown): boolean {
+    // `scope` is an internal argument. With `EXACT`, marks of the id's versions do not count.
     return (scope === EXACT ? [id] : this.#keysWithVersions(id)).some((key) => {
       const entry = this.#getUnexpired(key);
       return entry !== undefined && entry.token === undefined;
@@ -167,16 +168,16 @@ export class InMemoryStore implements ClaimingStore {
     if (keys?.delete(key) && keys.size === 0) this.#versionKeys.delete(messageId);
   }
 
-  /** Deletes the oldest mark or expired claim. If it finds only live claims, deletes the oldest. */
+  /** Deletes the oldest mark or expired claim or, if the search finds none, the oldest claim. */
   #evictOne(): void {
     const nowMs = this.#clock.elapsed();
-    let oldest: string | undefined;
-    let skipped = 0;
+    let oldestId: string | undefined;
+    let skippedClaims = 0;
     for (const [id, { token, untilMs }] of this.#entries) {
-      oldest ??= id;
+      oldestId ??= id;
       if (token === undefined || untilMs <= nowMs) return void this.#delete(id);
-      if (++skipped === MAX_SKIPPED_CLAIMS) break;
+      if (++skippedClaims === MAX_SKIPPED_CLAIMS) break;
     }
-    if (oldest !== undefined) this.#delete(oldest);
+    if (oldestId !== undefined) this.#delete(oldestId);
   }
 }

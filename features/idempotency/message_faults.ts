@@ -22,13 +22,13 @@ const MESSAGE_FAULT_CODES: ReadonlySet<unknown> = new Set([
 ]);
 
 /** The SQLSTATE class for a value whose length, type or encoding does not fit its column. */
-const DATA_EXCEPTION = /^22[0-9A-Z]{3}$/;
+const DATA_EXCEPTION_PATTERN = /^22[0-9A-Z]{3}$/;
 
 /** Returns true if the error means that the store works, but rejects this message or its id. */
 export function isOfTheMessage(error: unknown): boolean {
   const state = orUndefined(() => (error as { sqlState?: unknown }).sqlState) ?? sqlCodeOf(error);
   return MESSAGE_FAULT_CODES.has(sqlCodeOf(error)) ||
-    (typeof state === "string" && DATA_EXCEPTION.test(state)) ||
+    (typeof state === "string" && DATA_EXCEPTION_PATTERN.test(state)) ||
     // In Redis, the key for this id already holds another type of data.
     /\bWRONGTYPE\b/.test(messageOf(error));
 }

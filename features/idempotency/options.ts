@@ -54,8 +54,8 @@ export interface IdempotentOptions {
    */
   readonly onDuplicate?: (ctx: HandlerContext) => void;
   /**
-   * Called when the store fails after the handler has finished, so that the mark was not written or
-   * the claim not released. The message is still settled.
+   * Called when the store fails after the handler has finished, so that the message was not
+   * recorded as handled, or its claim not released. The message is still settled.
    *
    * @default {console.warn}
    */
@@ -74,7 +74,7 @@ export type ResolvedIdempotentOptions = Required<Omit<IdempotentOptions, "clock"
   readonly wait: Wait;
   /** Returns the monotonic time, or always 0 if the clock has only `sleep`. */
   readonly elapsed: () => number;
-  /** The mark writes in flight, by id. */
+  /** The store calls in flight that record a message as handled, by message id. */
   readonly marking: Map<string, Promise<unknown>>;
 };
 
@@ -82,10 +82,10 @@ export type ResolvedIdempotentOptions = Required<Omit<IdempotentOptions, "clock"
 const MAX_DURATION_MS = 3_155_760_000_000;
 const MIN_LEASE_MS = 100;
 
-function durationOfAtLeast(min: number): OptionCheck {
+function durationOfAtLeast(minMs: number): OptionCheck {
   return (name, value) => {
-    if (typeof value !== "number" || !(value >= min && value <= MAX_DURATION_MS)) {
-      refuseOption(name, value, `a number of milliseconds from ${min} to ${MAX_DURATION_MS}`);
+    if (typeof value !== "number" || !(value >= minMs && value <= MAX_DURATION_MS)) {
+      refuseOption(name, value, `a number of milliseconds from ${minMs} to ${MAX_DURATION_MS}`);
     }
   };
 }
@@ -135,10 +135,10 @@ function logStoreError(messageId: string, error: unknown): void {
 export function checkStore(store: unknown, methods: readonly string[]): void {
   const hasMethod = (name: string): boolean =>
     typeof (store as Record<string, unknown> | null | undefined)?.[name] === "function";
-  const missing = methods.filter((name) => !hasMethod(name));
-  if (missing.length === 0) return;
+  const missingMethods = methods.filter((name) => !hasMethod(name));
+  if (missingMethods.length === 0) return;
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot use this store: it has no ${missing.map((name) => `${name}()`).join(", ")}`,
+    `Cannot use this store: it has no ${missingMethods.map((name) => `${name}()`).join(", ")}`,
   );
 }

@@ -1,5 +1,5 @@
 /**
- * The `idempotent` plugin, which runs each message through the protocol in `claims.ts`.
+ * The `idempotent` plugin, which skips duplicate messages. `claims.ts` implements its protocol.
  *
  * @module
  */
@@ -61,17 +61,18 @@ export const CLAIMING_STORE_METHODS: readonly string[] = [
 // Deduplicates by `meta.id`, and claims before the handler runs. Contract: C206–C212, C216.
 export function idempotent(store: ClaimingStore, options: IdempotentOptions = {}): Plugin {
   checkStore(store, CLAIMING_STORE_METHODS);
-  const resolved = resolveOptions(options);
+  const settings = resolveOptions(options);
   const handle: Middleware = ownMiddleware((ctx, next) =>
-    runWithClaim(store, resolved, ctx, () => next(), handle)
+    runWithClaim(store, settings, ctx, () => next(), handle)
   );
   return {
     name: "idempotency",
     handle,
+    // Warns if the plugin is added twice with stores that share claims, which blocks every message.
     ...repeatCheck({
       factory: "idempotent",
       setup: store,
-      watch: (ownStore, earlier, report) => watchRepeat(ownStore, earlier, resolved, report),
+      watch: (newStore, oldStores, report) => watchRepeat(newStore, oldStores, settings, report),
     }),
   };
 }

@@ -14,9 +14,9 @@ import { numberOf, type RedisCommand } from "./redis_client.ts";
 export const CLAIM_PREFIX = "claim:";
 
 /**
- * A Lua function that sets a key even if the server is full, and returns true if it was. A full
- * server refuses only a script's first write, and only if that write needs memory. So after an
- * out-of-memory error, the function makes a `DEL` the first write.
+ * A Lua function that sets a key even if the server has reached `maxmemory`, and returns true in
+ * that case. A full server refuses only a script's first write, and only if that write needs
+ * memory. So after an out-of-memory error, the function makes a `DEL` the first write.
  */
 export const SET_FUNCTION = `
 local function set(key, ...)
@@ -46,11 +46,12 @@ end`;
 export const CLAIM_SCRIPT: string = `${CLAIM_FUNCTION}
 return claim(KEYS[1], ARGV[1], ARGV[2])`;
 
+/** The reply for a write in a batch that raised an error. The caller resends it individually. */
 const WRITE_FAILED = -3;
 
 /**
  * Writes claims and marks. KEYS: one per write. ARGV: for each key, its value and its lifetime in
- * ms ('' for forever). Returns for each key a reply like that of `CLAIM_SCRIPT`, or `WRITE_FAILED`.
+ * ms ('' for forever). Returns for each key a reply as for `CLAIM_SCRIPT`, or `WRITE_FAILED`.
  */
 const BATCH_SCRIPT = `${CLAIM_FUNCTION}
 local function write(key, value, ms)
@@ -71,16 +72,16 @@ for _, key in ipairs(KEYS) do if not redis.call('GET', key) then return 0 end en
 return 1`;
 const PROBE_KEY_COUNT = 32;
 /**
- * Number of marks to skip after a probe. A failed probe is repeated, because the cause may have
- * been an outage or an expired mark rather than sharding.
+ * Number of marks to let pass before a failed probe (see `RedisBatches`) is repeated. It may have
+ * failed because of an outage or an expired mark, rather than sharding.
  */
 const MARKS_BETWEEN_PROBES = 1_000;
 
 /**
- * The `earlyCalls` of `batched`, tuned on the benchmark `typed, and all three` with 10 waiting
- * handlers. More calls cost CPU time and gain nothing.
+ * While fewer calls than this are in flight, claims are sent before the event-loop turn ends. Tuned
+ * on the benchmark `typed, and all three` with 10 waiting handlers: more calls only cost CPU time.
  */
-const EARLY_CALLS = 2;
+const MAX_EARLY_CALLS = 2;
 
 /**
  * Batches a store's writes once all keys are known to be on one server.
@@ -95,7 +96,7 @@ export class RedisBatches {
   readonly #send: RedisCommand;
   readonly #hasOneServer: () => boolean;
   readonly #probeKeys: Set<string> = new Set();
-  #marksToSkip = 0;
+  #marksUntilNextProbe = 0;
 
   constructor(send: RedisCommand, hasOneServer: () => boolean) {
     this.#send = send;
@@ -105,13 +106,13 @@ export class RedisBatches {
   /** Records a mark that was written individually, and probes if it is time. Never rejects. */
   async noteMark(key: string): Promise<void> {
     if (this.add || !this.#hasOneServer()) return;
-    if (this.#marksToSkip-- > 0 || this.#probeKeys.add(key).size < PROBE_KEY_COUNT) return;
+    if (this.#marksUntilNextProbe-- > 0 || this.#probeKeys.add(key).size < PROBE_KEY_COUNT) return;
     const keys = [...this.#probeKeys];
     this.#probeKeys.clear();
-    this.#marksToSkip = MARKS_BETWEEN_PROBES;
+    this.#marksUntilNextProbe = MARKS_BETWEEN_PROBES;
     const reply = await this.#runScript(PROBE_SCRIPT, keys, []).then(numberOf).catch(() => 0);
     if (reply !== 1) return;
-    this.add = batched(this.#hasOneServer, (writes) => this.#writeBatch(writes), EARLY_CALLS);
+    this.add = batched(this.#hasOneServer, (writes) => this.#writeBatch(writes), MAX_EARLY_CALLS);
   }
 
   async #writeBatch(writes: readonly Write[]): Promise<(number | undefined)[]> {

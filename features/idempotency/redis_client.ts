@@ -10,7 +10,7 @@ import { messageOf } from "../../core/thrown.ts";
 import { surviveErrors } from "../../internal/util/client_errors.ts";
 import { type ClientKind, isPlainClient } from "../../internal/util/plain_client.ts";
 
-/** Sends one Redis command. Use it to adapt any other client. */
+/** Sends one Redis command, to adapt any other client. `key` lets a cluster route the command. */
 export type RedisCommand = (args: readonly string[], key: string) => Promise<unknown>;
 
 /** A Redis client for the store: a function, or an instance of one of the supported libraries. */
@@ -31,16 +31,16 @@ type ClientMethods = Record<
 /** Parses an integer reply. Some clients can be configured to return text, bytes or bigints. */
 export function numberOf(reply: unknown): number {
   const value = isBytes(reply) ? new TextDecoder().decode(reply) : reply;
-  const number = value === "" ? NaN : Number(value ?? NaN);
-  if (Number.isInteger(number)) return number;
+  const integer = value === "" ? NaN : Number(value ?? NaN);
+  if (Number.isInteger(integer)) return integer;
   throw new BabelQueueError(
     "connection",
     `Cannot read the reply of Redis: expected a number, got ${typeof reply}`,
   );
 }
 
-/** Members that identify a single-server client. A cluster client has none of these `signs`. */
-const SINGLE_SERVER: ClientKind = {
+/** Recognizes a single-server client by one of its `signs`: members that no cluster client has. */
+const SINGLE_SERVER_CLIENT: ClientKind = {
   methods: ["call", "sendCommand", "send"],
   signs: [
     "silentEmit", // ioredis and iovalkey
@@ -56,7 +56,7 @@ const SINGLE_SERVER: ClientKind = {
  * a wrapper may choose the server by key or by caller.
  */
 export function hasOneServer(client: RedisStoreClient): boolean {
-  return isPlainClient(client, SINGLE_SERVER);
+  return isPlainClient(client, SINGLE_SERVER_CLIENT);
 }
 
 /**
@@ -72,11 +72,12 @@ export function commandOf(client: unknown): RedisCommand {
   >;
   // Look the method up for each command, because a proxy may return the current tenant's method.
   const methods = client as ClientMethods;
+  // ioredis and iovalkey have `callBuffer`, and their `call` takes the arguments one by one.
   if (typeof callBuffer === "function" && typeof call === "function") {
     return async (args) => await methods.call(...args);
   }
   if (typeof call === "function") return async (args, key) => await methods.call(args, key);
-  // Test for `isClosed` without reading it, because that throws on a `@db/redis` pool.
+  // `@db/redis` has `isClosed`. Test for it without reading it, because that throws on a pool.
   if (typeof sendCommand === "function" && "isClosed" in Object(client)) {
     return async ([command, ...args]) => await methods.sendCommand(command, args);
   }

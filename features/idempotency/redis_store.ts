@@ -57,9 +57,9 @@ set(KEYS[1], '1', unpack(ARGV))
 return 1`;
 
 /**
- * The key `<id>@versions` lists up to `MAX_VERSIONS` handled versions of a message (see
- * `versions.ts`), most recently handled first and separated by spaces. Without the list, finding
- * them would mean scanning the database.
+ * Each publish of a cancelable message, and each restart of a job, is a _version_, which is marked
+ * under `<id>@<version>`. To find those without a scan, the key `<id>@versions` lists up to
+ * `MAX_VERSIONS` handled versions, most recently handled first and separated by spaces.
  */
 const VERSIONS_SUFFIX = "@versions";
 const MAX_VERSIONS = 100;
@@ -104,14 +104,14 @@ export function redisStore(
   const send = commandOf(client);
   const { prefix = DEFAULT_PREFIX } = checkOptions(options, { prefix: namePart });
   const batches = new RedisBatches(send, () => hasOneServer(client));
-  const warning = new FullServerWarning();
-  const keyOf = async (id: string): Promise<string> => prefix + await storedId(id, MAX_ID_BYTES);
+  const fullServerWarning = new FullServerWarning();
+  const toKey = async (id: string): Promise<string> => prefix + await storedId(id, MAX_ID_BYTES);
   const runScript = async (script: string, id: string, ...args: string[]): Promise<number> => {
-    const key = await keyOf(id);
+    const key = await toKey(id);
     return numberOf(await send(["EVAL", script, "1", key, ...args], key));
   };
   const readVersionIds = async (id: string): Promise<string[]> => {
-    const key = await keyOf(id + VERSIONS_SUFFIX);
+    const key = await toKey(id + VERSIONS_SUFFIX);
     const list = await send(["GET", key], key) ?? "";
     const text = isBytes(list) ? new TextDecoder().decode(list) : String(list);
     return text.split(" ").map((version) => `${id}@${version}`).filter((versionId) =>
@@ -121,6 +121,7 @@ export function redisStore(
   const store: ClaimingStore = {
     async seen(id, scope?: unknown) {
       if (await runScript(SEEN_SCRIPT, id) === 1) return true;
+      // `scope` is an internal argument. With `EXACT`, marks of the id's versions do not count.
       if (scope === EXACT) return false;
       for (const versionId of await readVersionIds(id)) {
         if (await runScript(SEEN_SCRIPT, versionId) === 1) return true;
@@ -128,54 +129,56 @@ export function redisStore(
       return false;
     },
     async remember(id, ttlMs = 0) {
-      const key = await keyOf(id);
-      const expiry = ttlMs > 0 ? ["PX", wholeMs(ttlMs)] : [];
+      const key = await toKey(id);
+      const expiryArgs = ttlMs > 0 ? ["PX", formatMs(ttlMs)] : [];
       const ms = ttlMs > 0 ? ttlMs : null;
       const reply = batches.add && await batches.add({ key, token: null, ms });
-      if (reply === WRITTEN_WHILE_FULL) warning.noteFull();
+      if (reply === WRITTEN_WHILE_FULL) fullServerWarning.noteFull();
       if (reply === undefined) {
-        await send(["SET", key, "1", ...expiry], key).catch((error) => {
+        // No batch wrote the mark. Use a plain SET, and the script only if the server is full.
+        await send(["SET", key, "1", ...expiryArgs], key).catch((error) => {
           if (!/\bOOM /.test(messageOf(error))) throw error;
-          warning.noteFull();
-          return runScript(MARK_SCRIPT, id, ...expiry);
+          fullServerWarning.noteFull();
+          return runScript(MARK_SCRIPT, id, ...expiryArgs);
         });
         await batches.noteMark(key);
       }
+      // If `id` names a version, add that version to its message's list.
       const messageId = idOfVersion(id);
       if (messageId === undefined) return;
       await runScript(
         ADD_VERSION_SCRIPT,
         messageId + VERSIONS_SUFFIX,
         id.slice(messageId.length + 1),
-        expiry[1] ?? "0",
+        expiryArgs[1] ?? "0",
       );
     },
     async forget(id) {
       const versions = await readVersionIds(id);
       // Delete the keys one at a time, because in a cluster they may be on different nodes.
       for (const target of versions.length > 0 ? [id, ...versions, id + VERSIONS_SUFFIX] : [id]) {
-        const key = await keyOf(target);
+        const key = await toKey(target);
         await send(["DEL", key], key);
       }
     },
     async claim(id, token, leaseMs): Promise<ClaimResult> {
       const reply =
-        (batches.add && await batches.add({ key: await keyOf(id), token, ms: leaseMs })) ??
-          await runScript(CLAIM_SCRIPT, id, CLAIM_PREFIX + token, wholeMs(leaseMs));
-      // See `CLAIM_SCRIPT` for the reply codes.
+        (batches.add && await batches.add({ key: await toKey(id), token, ms: leaseMs })) ??
+          await runScript(CLAIM_SCRIPT, id, CLAIM_PREFIX + token, formatMs(leaseMs));
+      // -2 means claimed, -1 already marked, and 0 or more is the time left on another's claim.
       if (reply === -2 || reply === WRITTEN_WHILE_FULL) {
-        return warning.claimed(reply === WRITTEN_WHILE_FULL);
+        return fullServerWarning.claimed(reply === WRITTEN_WHILE_FULL);
       }
       return reply === -1 ? { kind: "done" } : { kind: "inProgress", forMs: reply };
     },
     extend: async (id, token, leaseMs) =>
-      await runScript(EXTEND_SCRIPT, id, CLAIM_PREFIX + token, wholeMs(leaseMs)) === 1,
+      await runScript(EXTEND_SCRIPT, id, CLAIM_PREFIX + token, formatMs(leaseMs)) === 1,
     release: async (id, token) => void await runScript(RELEASE_SCRIPT, id, CLAIM_PREFIX + token),
   };
   versionedStores.add(store);
   return store;
 }
 
-function wholeMs(ms: number): string {
+function formatMs(ms: number): string {
   return String(Math.ceil(ms));
 }

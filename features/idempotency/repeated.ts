@@ -15,8 +15,8 @@ import type { ResolvedIdempotentOptions } from "./options.ts";
 import type { ClaimingStore } from "./store.ts";
 
 /**
- * Watches for a refused claim. That alone proves nothing, because another worker may hold the
- * claim, so the first refusal triggers a comparison of the stores.
+ * Returns a watcher that reports if `ownStore` shares claims with an earlier plugin's store. It
+ * compares the stores at the first refused claim, since another worker may be the real cause.
  */
 export function watchRepeat(
   ownStore: ClaimingStore,
@@ -28,8 +28,8 @@ export function watchRepeat(
   const compareStores = async (): Promise<void> => {
     hasStartedComparison = true;
     try {
-      for (const other of earlierStores) {
-        if (other === ownStore || await shareClaims(ownStore, other, leaseMs)) {
+      for (const earlierStore of earlierStores) {
+        if (earlierStore === ownStore || await storesShareClaims(ownStore, earlierStore, leaseMs)) {
           return report("each message waits for its own claim, and no handler runs");
         }
       }
@@ -50,17 +50,17 @@ export function watchRepeat(
 }
 
 /** Tests whether two store objects use the same storage, by claiming a random id through both. */
-async function shareClaims(
+async function storesShareClaims(
   store: ClaimingStore,
-  other: ClaimingStore,
+  otherStore: ClaimingStore,
   leaseMs: number,
 ): Promise<boolean> {
   const [id, token, otherToken] = [uuid(), uuid(), uuid()];
   try {
     await store.claim(id, token, leaseMs);
-    return (await other.claim(id, otherToken, leaseMs)).kind === "inProgress";
+    return (await otherStore.claim(id, otherToken, leaseMs)).kind === "inProgress";
   } finally {
     await store.release(id, token);
-    await other.release(id, otherToken);
+    await otherStore.release(id, otherToken);
   }
 }

@@ -16,14 +16,15 @@ import type { Statements } from "./sql_text.ts";
 const TYPE_MISMATCH_CODES: ReadonlySet<unknown> = new Set(["42804", "42883"]);
 
 /**
- * Batches the writes to one table. Unless a write resolves to true, the store sends it again
- * individually, which is harmless. A batch that fails therefore just returns no results.
+ * Batches the writes to one table. A write resolves to true if its batch wrote it. Otherwise the
+ * store resends it individually, which is harmless, so a failed batch just returns no results.
  */
 export class SqlBatches {
   readonly claim: Batched<boolean> = this.#createBatcher((writes) => this.#claimBatch(writes));
   readonly mark: Batched<boolean> = this.#createBatcher((writes) => this.#markBatch(writes));
   readonly #db: SqlRunner;
   readonly #sql: Statements;
+  /** Set by a type mismatch. From then on, every write is sent individually. */
   #hasNonTextIds = false;
 
   constructor(db: SqlRunner, sql: Statements) {
@@ -48,17 +49,17 @@ export class SqlBatches {
     if (this.#db.dialect === "postgres") {
       owners = await this.#queryOwners(
         this.#sql.claimMany(writes.length),
-        this.#bindValues(writes),
+        this.#toParameters(writes),
       );
     } else {
       // Read first to skip existing rows. This INSERT returns no rows, so reread to see who won.
-      const keys = padded(writes).map(({ key }) => key);
-      const existing = await this.#queryOwners(this.#sql.owners(keys.length), keys);
-      const newClaims = writes.filter(({ key }) => !existing.has(key));
+      const keys = padToPowerOfTwo(writes).map(({ key }) => key);
+      const existingRows = await this.#queryOwners(this.#sql.owners(keys.length), keys);
+      const newClaims = writes.filter(({ key }) => !existingRows.has(key));
       if (newClaims.length === 0) return [];
       await this.#db.execute(
-        this.#sql.claimMany(padded(newClaims).length),
-        this.#bindValues(newClaims),
+        this.#sql.claimMany(padToPowerOfTwo(newClaims).length),
+        this.#toParameters(newClaims),
       );
       owners = await this.#queryOwners(this.#sql.owners(keys.length), keys);
     }
@@ -68,37 +69,37 @@ export class SqlBatches {
   /** Skips rows that a transaction has locked, to avoid waiting. SQLite has no row locks. */
   async #markBatch(writes: readonly Write[]): Promise<boolean[]> {
     if (this.#db.dialect === "postgres") {
-      const marked = await this.#queryOwners(
+      const markedRows = await this.#queryOwners(
         this.#sql.rememberMany(writes.length),
-        this.#bindValues(writes),
+        this.#toParameters(writes),
       );
-      return writes.map(({ key }) => marked.has(key));
+      return writes.map(({ key }) => markedRows.has(key));
     }
-    const keys = padded(writes).map(({ key }) => key);
-    const unlocked = this.#db.dialect === "mysql"
+    const keys = padToPowerOfTwo(writes).map(({ key }) => key);
+    const unlockedKeys = this.#db.dialect === "mysql"
       ? await this.#queryOwners(`${this.#sql.owners(keys.length)} FOR UPDATE SKIP LOCKED`, keys)
       : new Set(keys);
-    const writable = writes.filter(({ key }) => unlocked.has(key));
-    if (writable.length > 0) {
+    const unlockedMarks = writes.filter(({ key }) => unlockedKeys.has(key));
+    if (unlockedMarks.length > 0) {
       await this.#db.execute(
-        this.#sql.rememberMany(padded(writable).length),
-        this.#bindValues(writable),
+        this.#sql.rememberMany(padToPowerOfTwo(unlockedMarks).length),
+        this.#toParameters(unlockedMarks),
       );
     }
-    return writes.map(({ key }) => unlocked.has(key));
+    return writes.map(({ key }) => unlockedKeys.has(key));
   }
 
-  /** Runs a query, and maps the id of each row to its claim's token, or to null for a mark. */
+  /** Runs a query, and maps each row's id to its _owner_: the claim's token, or null for a mark. */
   async #queryOwners(sql: string, values: readonly SqlValue[]): Promise<Map<string, unknown>> {
     const rows = await storeRows(this.#db, sql, values);
     return new Map(rows.map((row) => [keyOfRow(row), row["claimed_by"]]));
   }
 
-  #bindValues(writes: readonly Write[]): SqlValue[] {
+  #toParameters(writes: readonly Write[]): SqlValue[] {
     // All workers lock rows in the same order, to avoid deadlocks between batches.
-    const sorted = writes.toSorted((a, b) => a.key < b.key ? -1 : 1);
-    if (this.#db.dialect === "postgres") return [sorted.length, JSON.stringify(sorted)];
-    return padded(sorted).flatMap(({ key, ms, token }) => [key, ms, token]);
+    const sortedWrites = writes.toSorted((a, b) => a.key < b.key ? -1 : 1);
+    if (this.#db.dialect === "postgres") return [sortedWrites.length, JSON.stringify(sortedWrites)];
+    return padToPowerOfTwo(sortedWrites).flatMap(({ key, ms, token }) => [key, ms, token]);
   }
 }
 
@@ -107,8 +108,8 @@ export function keyOfRow({ message_id: key }: Readonly<Record<string, unknown>>)
   return isBytes(key) ? new TextDecoder().decode(key) : String(key);
 }
 
-/** Pads to a power of two by repeating the last write, so that few statements need preparing. */
-function padded(writes: readonly Write[]): Write[] {
+/** Repeats the last write as padding, so that only a few statement sizes need preparing. */
+function padToPowerOfTwo(writes: readonly Write[]): Write[] {
   const length = 2 ** Math.ceil(Math.log2(writes.length));
   return Array.from({ length }, (_, n) => writes[n] ?? writes.at(-1)!);
 }

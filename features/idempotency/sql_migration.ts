@@ -25,37 +25,37 @@ export async function migrate(db: SqlRunner, name: TableName): Promise<void> {
 async function pendingStatements(db: SqlRunner, name: TableName): Promise<readonly string[]> {
   const { dialect } = db;
   const table = quotedName(dialect, name.table, name.schema);
-  const index = expiryIndexOf(name);
-  const create = `CREATE TABLE IF NOT EXISTS ${table}`;
+  const indexName = expiryIndexOf(name);
+  const createTable = `CREATE TABLE IF NOT EXISTS ${table}`;
   switch (dialect) {
     case "postgres": {
       const existingParts = await postgresParts(db, name, "claimed_by");
-      const statements = {
+      const statementByPart = {
         table:
-          `${create} (message_id TEXT PRIMARY KEY, created_at TIMESTAMPTZ NOT NULL DEFAULT now(), ` +
+          `${createTable} (message_id TEXT PRIMARY KEY, created_at TIMESTAMPTZ NOT NULL DEFAULT now(), ` +
           "expires_at TIMESTAMPTZ NULL, claimed_by TEXT NULL)",
         // The Go SDK's table has no column for claims. Such a table exists only on PostgreSQL.
         column: `ALTER TABLE ${table} ADD COLUMN IF NOT EXISTS claimed_by TEXT NULL`,
-        index: `CREATE INDEX IF NOT EXISTS ${index} ON ${table} (expires_at)`,
+        index: `CREATE INDEX IF NOT EXISTS ${indexName} ON ${table} (expires_at)`,
       };
-      return Object.entries(statements).filter(([part]) => !existingParts.has(part))
+      return Object.entries(statementByPart).filter(([part]) => !existingParts.has(part))
         .map(([, sql]) => sql);
     }
     case "mysql": {
       return await mysqlHas(db, name) ? [] : [
         // A binary column keeps ids distinct that differ only in case or by a trailing space.
-        `${create} (message_id VARBINARY(${MAX_ID_BYTES}) NOT NULL PRIMARY KEY, ` +
+        `${createTable} (message_id VARBINARY(${MAX_ID_BYTES}) NOT NULL PRIMARY KEY, ` +
         "created_at DATETIME(3) NOT NULL, expires_at DATETIME(3) NULL, " +
-        `claimed_by VARCHAR(64) NULL, INDEX ${index} (expires_at))`,
+        `claimed_by VARCHAR(64) NULL, INDEX ${indexName} (expires_at))`,
       ];
     }
     case "sqlite":
       // In SQLite, `IF NOT EXISTS` only reads if the object exists, so no check is needed. The
       // schema qualifies the index's name, and not the table after `ON`.
       return [
-        `${create} (message_id TEXT NOT NULL PRIMARY KEY, created_at INTEGER NOT NULL, ` +
+        `${createTable} (message_id TEXT NOT NULL PRIMARY KEY, created_at INTEGER NOT NULL, ` +
         "expires_at INTEGER NULL, claimed_by TEXT NULL)",
-        `CREATE INDEX IF NOT EXISTS ${quotedName(dialect, index, name.schema)} ` +
+        `CREATE INDEX IF NOT EXISTS ${quotedName(dialect, indexName, name.schema)} ` +
         `ON ${quotedName(dialect, name.table)} (expires_at)`,
       ];
   }

@@ -67,9 +67,9 @@ export interface SqlStore<Client = unknown> extends ClaimingStore {
    * @param id The message's `meta.id`.
    * @param token The claim's token.
    * @param leaseMs How long the claim lasts from now, in milliseconds.
-   * @param beside Pass true while a transaction may complete the claim. The claim's row is then
-   *   neither read nor changed: a second row extends the claim until `release`, and the result is
-   *   always true.
+   * @param beside Pass true while a transaction may call `complete` for the claim. The claim's row
+   *   is then neither read nor changed. Instead, a separate row extends the claim until `release`,
+   *   and the result is always true.
    */
   extend(id: string, token: string, leaseMs: number, beside?: boolean): MaybePromise<boolean>;
   /**
@@ -127,26 +127,28 @@ export function sqlStore<Client>(
 
 class TableStore<Client> implements SqlStore<Client> {
   readonly executor: SqlExecutor<Client>;
+  /** The executor, wrapped so that it retries a statement after a conflict, such as a deadlock. */
   readonly #db: SqlRunner;
   readonly #sql: Statements;
-  readonly #name: TableName;
+  readonly #tableName: TableName;
   readonly #batches: SqlBatches;
 
   constructor(executor: SqlExecutor<Client>, name: TableName) {
     this.executor = executor;
     this.#db = retryingConflicts(executor);
-    this.#name = name;
+    this.#tableName = name;
     this.#sql = statementsOf(name, executor.dialect);
     this.#batches = new SqlBatches(executor, this.#sql);
     versionedStores.add(this);
   }
 
   async migrate(): Promise<void> {
-    await migrate(this.executor, this.#name);
+    await migrate(this.executor, this.#tableName);
   }
 
   async seen(id: string, scope?: unknown): Promise<boolean> {
-    if ((await this.#db.query(this.#sql.seen, [await keyOf(id)])).length > 0) return true;
+    if ((await this.#db.query(this.#sql.seen, [await toRowKey(id)])).length > 0) return true;
+    // `scope` is an internal argument. With `EXACT`, marks of the id's versions do not count.
     if (scope === EXACT) return false;
     for (const key of await this.#readVersionKeys(id)) if (await this.seen(key, EXACT)) return true;
     return false;
@@ -154,42 +156,43 @@ class TableStore<Client> implements SqlStore<Client> {
 
   async remember(id: string, ttlMs: number = 0): Promise<void> {
     const hasTtl = ttlMs > 0;
-    const key = await keyOf(id);
+    const key = await toRowKey(id);
     if (await this.#batches.mark({ key, token: null, ms: hasTtl ? ttlMs : null })) return;
     const values = hasTtl ? [key, ttlMs] : [key];
     await this.#db.execute(this.#sql.remember(hasTtl), values);
   }
 
   async forget(id: string): Promise<void> {
-    for (const key of [await keyOf(id), ...await this.#readVersionKeys(id)]) {
+    for (const key of [await toRowKey(id), ...await this.#readVersionKeys(id)]) {
       await this.#db.execute(this.#sql.forget, [key]);
     }
   }
 
-  /** Returns the keys of a message's stored versions. See `versions.ts`. */
+  /** Returns the keys of a message's stored versions, which have the form `<id>@<version>`. */
   async #readVersionKeys(id: string): Promise<string[]> {
-    const stored = await keyOf(id);
+    const storedKey = await toRowKey(id);
     // A version starts with a digit, so its key is in this range. Unlike LIKE, a range can use the
     // primary key under any collation.
-    const rows = await storeRows(this.#db, this.#sql.between, [`${stored}@`, `${stored}@a`])
+    const rows = await storeRows(this.#db, this.#sql.between, [`${storedKey}@`, `${storedKey}@a`])
       // If the column cannot hold such a key, no version can have been stored.
       .catch((error) => isOfTheMessage(error) ? [] : Promise.reject(error));
     return rows.map(keyOfRow).filter((key) => idOfVersion(key) === id);
   }
 
   async claim(id: string, token: string, leaseMs: number): Promise<ClaimResult> {
-    const key = await keyOf(id);
+    const key = await toRowKey(id);
+    // If no batch wrote the claim, insert it individually. If the id has a row, read that row.
     if (await this.#batches.claim({ key, token, ms: leaseMs })) return { kind: "claimed" };
     for (let tries = 1;; tries++) {
-      const changed = await this.#db.execute(this.#sql.claim, [key, leaseMs, token]);
+      const insertedRows = await this.#db.execute(this.#sql.claim, [key, leaseMs, token]);
       // MySQL's row count does not show which claim owns the row.
-      if (changed > 0 && this.executor.dialect !== "mysql") return { kind: "claimed" };
+      if (insertedRows > 0 && this.executor.dialect !== "mysql") return { kind: "claimed" };
       const [row] = await storeRows(this.#db, this.#sql.look, [key]);
       if (row?.["claimed_by"] === token) return { kind: "claimed" };
       if (row !== undefined) {
         const { claimed_by: owner, left_ms: rowLeftMs, lease_ms: leaseLeftMs } = row;
-        // The client does not return columns under their names. Fail, because every message would
-        // otherwise seem to be claimed.
+        // `left_ms` is missing only if the client renames columns. Fail, because every message
+        // would otherwise seem to be claimed. Null means no expiry, or no separate lease row.
         if (rowLeftMs === undefined) throw unreadable(row);
         const forMs = Math.max(Number(rowLeftMs ?? Infinity), Number(leaseLeftMs ?? 0));
         if (forMs > 0) return owner === null ? { kind: "done" } : { kind: "inProgress", forMs };
@@ -206,12 +209,12 @@ class TableStore<Client> implements SqlStore<Client> {
       await this.#db.execute(this.#sql.extendBeside, values);
       return true;
     }
-    const key = await keyOf(id);
+    const key = await toRowKey(id);
     return await this.#db.execute(this.#sql.extend, [leaseMs, key, token]) > 0;
   }
 
   async release(id: string, token: string): Promise<void> {
-    const values = [await keyOf(id), LEASE_PREFIX + token, token];
+    const values = [await toRowKey(id), LEASE_PREFIX + token, token];
     await this.#db.execute(this.#sql.release, values);
   }
 
@@ -221,9 +224,9 @@ class TableStore<Client> implements SqlStore<Client> {
       if (rows.length === 0) return total;
       // Pad to a fixed number of values, so that the database prepares only one statement.
       const keys = Array.from({ length: PURGE_ROWS }, (_, n) => rows[n]?.["message_id"] ?? null);
-      const deleted = await this.#deleteExpired(keys as SqlValue[]);
-      total += deleted;
-      if (rows.length < PURGE_ROWS || deleted === 0) return total;
+      const deletedRows = await this.#deleteExpired(keys as SqlValue[]);
+      total += deletedRows;
+      if (rows.length < PURGE_ROWS || deletedRows === 0) return total;
       // SQLite is synchronous, so yield to let timers and other writers run.
       await systemClock.sleep(1);
     }
@@ -240,20 +243,20 @@ class TableStore<Client> implements SqlStore<Client> {
     ttlMs: number,
   ): Promise<boolean> {
     const hasTtl = ttlMs > 0;
-    const values = [...(hasTtl ? [ttlMs] : []), await keyOf(id), token];
+    const values = [...(hasTtl ? [ttlMs] : []), await toRowKey(id), token];
     const action = `mark message '${id}'`;
     if (typeof tx?.execute !== "function") {
       refuseTransaction(action, "the transaction is neither that of an executor nor a runner");
     }
-    const changed: unknown = await tx.execute(this.#sql.complete(hasTtl), values);
+    const updatedRows: unknown = await tx.execute(this.#sql.complete(hasTtl), values);
     // Without a row count, every claim would seem to be lost, so fail instead.
-    if (typeof changed === "object") {
+    if (typeof updatedRows === "object") {
       refuseTransaction(action, "'execute' of the transaction returns no number of rows");
     }
-    return Number(changed) > 0;
+    return Number(updatedRows) > 0;
   }
 }
 
-function keyOf(id: string): Promise<string> {
+function toRowKey(id: string): Promise<string> {
   return storedId(id, MAX_ID_BYTES);
 }

@@ -44,6 +44,7 @@ const TIME_EXPRESSIONS: Readonly<Record<SqlDialect, TimeExpressions>> = {
     ahead: "DATE_ADD(UTC_TIMESTAMP(3), INTERVAL (? * 1000) MICROSECOND)",
     left: (column) => `TIMESTAMPDIFF(MICROSECOND, UTC_TIMESTAMP(3), ${column}) / 1000`,
   },
+  // SQLite stores Unix milliseconds. 2440587.5 is the Julian day of the Unix epoch.
   sqlite: {
     now: "CAST((julianday('now') - 2440587.5) * 86400000 AS INTEGER)",
     ahead: "CAST((julianday('now') - 2440587.5) * 86400000 + ? AS INTEGER)",
@@ -67,14 +68,17 @@ export interface Statements {
   rememberMany(count: number): string;
   /** Selects `message_id` and `claimed_by`. Values: `count` ids. */
   owners(count: number): string;
-  /** Selects `claimed_by`, `left_ms` (null: forever) and the lease row's `lease_ms`. Values: id. */
+  /**
+   * Selects `claimed_by`, the time until the row expires (`left_ms`, null for never), and the time
+   * until its lease row expires (`lease_ms`, null if there is none). Values: id.
+   */
   readonly look: string;
   /** Returns a row if the id has an unexpired mark. Values: id. */
   readonly seen: string;
   /** Writes a mark, replacing any existing row. Values: id, TTL (if any). */
-  remember(ttl: boolean): string;
+  remember(hasTtl: boolean): string;
   /** Turns a claim into a mark. Values: TTL (if any), id, token. */
-  complete(ttl: boolean): string;
+  complete(hasTtl: boolean): string;
   /** Extends a claim in its own row. Values: lease in ms, id, token. */
   readonly extend: string;
   /** Writes a lease row. Values: the lease row's id, lease in ms, token. */
@@ -93,22 +97,24 @@ export interface Statements {
 
 /** Builds the statements. The columns are the Go SDK's, plus `claimed_by`. Contract: C218. */
 export function statementsOf(name: TableName, dialect: SqlDialect): Statements {
-  const { now, ahead, left } = TIME_EXPRESSIONS[dialect];
+  const { now, ahead: fromNow, left } = TIME_EXPRESSIONS[dialect];
   const isMysql = dialect === "mysql";
   const table = quotedName(dialect, name.table, name.schema);
-  const expiry = (hasTtl: boolean): string => hasTtl ? ahead : "NULL";
+  const expiry = (hasTtl: boolean): string => hasTtl ? fromNow : "NULL";
   const insertInto = `INSERT INTO ${table} (message_id, created_at, expires_at, claimed_by)`;
   const insert = (expires: string, claimedBy: string, count: number = 1): string =>
     `${insertInto} VALUES ${Array(count).fill(`(?, ${now}, ${expires}, ${claimedBy})`).join(", ")}`;
-  // A series of unknown length looks expensive, which makes PostgreSQL plan each call afresh. A
-  // plan cached while the table was small would scan the grown table for every id.
-  const insertJson = `${insertInto} SELECT w.key, ${now}, ${ahead.replace("?", "w.ms")}, w.token ` +
+  // PostgreSQL's batch insert reads the JSON array by index, because a series of unknown length
+  // looks expensive, which makes PostgreSQL plan each call afresh. A plan cached while the table
+  // was small would scan the grown table for every id.
+  const insertJson =
+    `${insertInto} SELECT w.key, ${now}, ${fromNow.replace("?", "w.ms")}, w.token ` +
     "FROM generate_series(0, CAST(? AS integer) - 1) AS n, " +
     "jsonb_to_record(CAST(CAST(? AS text) AS jsonb) -> n) AS w(key text, ms float8, token text)";
   // Converts the id to its column's type, because an index on `char(36)` cannot look up a `text`.
   const typedKey = "(SELECT message_id FROM " +
     `json_populate_record(CAST(NULL AS ${table}), json_build_object('message_id', w.key)))`;
-  const keepExisting = isMysql
+  const keepExistingClause = isMysql
     ? " ON DUPLICATE KEY UPDATE claimed_by = claimed_by"
     : " ON CONFLICT (message_id) DO NOTHING";
   const leaseId = isMysql
@@ -117,19 +123,19 @@ export function statementsOf(name: TableName, dialect: SqlDialect): Statements {
   // A subquery rather than a join, so that every planner looks up the lease row by its key.
   const leaseExpiry = `(SELECT l.expires_at FROM ${table} l WHERE l.message_id = ${leaseId})`;
   // Under `sql_safe_updates`, MySQL needs a LIMIT if it chooses to scan a small table.
-  const limit = (rows: number): string => isMysql ? ` LIMIT ${rows}` : "";
+  const limitOnMysql = (rows: number): string => isMysql ? ` LIMIT ${rows}` : "";
   return {
-    claim: insert(ahead, "?") + keepExisting,
+    claim: insert(fromNow, "?") + keepExistingClause,
     claimMany: (count) =>
       dialect === "postgres"
         ? `${insertJson} WHERE (SELECT 1 FROM ${table} c WHERE c.message_id = ${typedKey}) IS NULL` +
-          `${keepExisting} RETURNING CAST(message_id AS text), claimed_by`
-        : insert(ahead, "?", count) + keepExisting,
+          `${keepExistingClause} RETURNING CAST(message_id AS text), claimed_by`
+        : insert(fromNow, "?", count) + keepExistingClause,
     rememberMany: (count) =>
       dialect === "postgres"
         ? `${insertJson} WHERE (SELECT 1 FROM ${table} c WHERE c.message_id = ${typedKey} FOR UPDATE SKIP LOCKED) = 1` +
-          `${overwrite(dialect)} RETURNING CAST(message_id AS text), claimed_by`
-        : insert(ahead, "?", count) + overwrite(dialect),
+          `${overwriteClause(dialect)} RETURNING CAST(message_id AS text), claimed_by`
+        : insert(fromNow, "?", count) + overwriteClause(dialect),
     owners: (count) =>
       `SELECT message_id, claimed_by FROM ${table} ` +
       `WHERE message_id IN (${Array(count).fill("?").join(", ")})`,
@@ -138,13 +144,13 @@ export function statementsOf(name: TableName, dialect: SqlDialect): Statements {
       `FROM ${table} c WHERE message_id = ?`,
     seen: `SELECT 1 AS found FROM ${table} ` +
       `WHERE message_id = ? AND claimed_by IS NULL AND (expires_at IS NULL OR expires_at > ${now})`,
-    remember: (ttl) => insert(expiry(ttl), "NULL") + overwrite(dialect),
+    remember: (hasTtl) => insert(expiry(hasTtl), "NULL") + overwriteClause(dialect),
     complete: (ttl) =>
       `UPDATE ${table} SET claimed_by = NULL, created_at = ${now}, expires_at = ${expiry(ttl)} ` +
       "WHERE message_id = ? AND claimed_by = ?",
-    extend: `UPDATE ${table} SET expires_at = ${ahead} WHERE message_id = ? AND claimed_by = ?`,
-    extendBeside: insert(ahead, "?") + overwrite(dialect),
-    release: `DELETE FROM ${table} WHERE message_id IN (?, ?) AND claimed_by = ?${limit(2)}`,
+    extend: `UPDATE ${table} SET expires_at = ${fromNow} WHERE message_id = ? AND claimed_by = ?`,
+    extendBeside: insert(fromNow, "?") + overwriteClause(dialect),
+    release: `DELETE FROM ${table} WHERE message_id IN (?, ?) AND claimed_by = ?${limitOnMysql(2)}`,
     forget: `DELETE FROM ${table} WHERE message_id = ?`,
     between: `SELECT message_id FROM ${table} WHERE message_id > ? AND message_id < ?`,
     expired: `SELECT message_id FROM ${table} c WHERE expires_at <= ${now} ` +
@@ -152,12 +158,12 @@ export function statementsOf(name: TableName, dialect: SqlDialect): Statements {
     deleteExpired: (count) =>
       `DELETE FROM ${table} WHERE message_id IN (${Array(count).fill("?").join(", ")}) ` +
       // COALESCE rules out the expiry index, so the key is used however many rows have expired.
-      `AND COALESCE(expires_at <= ${now}, 1 = 0)${limit(count)}`,
+      `AND COALESCE(expires_at <= ${now}, 1 = 0)${limitOnMysql(count)}`,
   };
 }
 
 /** Returns the clause that makes an INSERT replace an existing row. */
-function overwrite(dialect: SqlDialect): string {
+function overwriteClause(dialect: SqlDialect): string {
   const columns = ["created_at", "expires_at", "claimed_by"];
   return dialect === "mysql"
     ? ` ON DUPLICATE KEY UPDATE ${columns.map((name) => `${name} = VALUES(${name})`).join(", ")}`

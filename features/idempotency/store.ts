@@ -14,7 +14,7 @@ import { versionIn } from "../../internal/util/message_version.ts";
 /** A value, or a promise of it. */
 export type MaybePromise<T> = T | Promise<T>;
 
-/** Records which messages have been handled. This is the interface that the contract defines. */
+/** Records which messages have been handled, as the cross-language contract defines it. */
 // A store has `seen`, `remember` and `forget`. Contract: C207.
 export interface Store {
   /**
@@ -84,7 +84,7 @@ export function isUsableId(id: unknown): id is string {
   return typeof id === "string" && !isBlank(id);
 }
 
-/** Returns a message's key in a store. Each version has its own key; see `versions.ts`. */
+/** Returns a message's key in a store: its id, or `<id>@<version>` if `meta` has a version. */
 export function keyOfMessage(id: string, meta: unknown): string {
   const version = versionIn(meta);
   return version === undefined ? id : `${id}@${version}`;
@@ -99,7 +99,7 @@ export async function storedId(id: string, maxBytes: number): Promise<string> {
     // A UTF-16 code unit takes at most three bytes in UTF-8, so most ids need not be encoded.
     if (id.length * 3 <= maxBytes || new TextEncoder().encode(id).length <= maxBytes) return id;
   }
-  const units = Uint16Array.from({ length: id.length }, (_, index) => id.charCodeAt(index));
-  const digest = await crypto.subtle.digest("SHA-256", units);
+  const codeUnits = Uint16Array.from({ length: id.length }, (_, index) => id.charCodeAt(index));
+  const digest = await crypto.subtle.digest("SHA-256", codeUnits);
   return `sha256:${toHex(digest)}`;
 }

@@ -30,10 +30,10 @@ import { warnOfSecondTransaction } from "./warnings.ts";
  * `idle_in_transaction_session_timeout`, and it must then not be retried forever.
  */
 const MAX_CONNECTION_FAULTS = 3;
-const connectionFaults: WeakMap<object, number> = new WeakMap();
+const connectionFaultCounts: WeakMap<object, number> = new WeakMap();
 
 /** For each handler run, the stores in which it has begun a transaction that has not failed. */
-const usedStores: WeakMap<object, Set<object>> = new WeakMap();
+const usedStoresByRun: WeakMap<object, Set<object>> = new WeakMap();
 
 /** Handles one message inside a transaction. What it does through `tx` happens exactly once. */
 export type TransactionHandler<Data = JsonObject, Client = unknown, Context = HandlerContext> = (
@@ -88,7 +88,7 @@ export function withTransaction<
   options: IdempotentOptions = {},
 ): (data: Data, ctx: Context) => unknown {
   checkStore(store, [...CLAIMING_STORE_METHODS, "complete"]);
-  const resolved = resolveOptions(options);
+  const settings = resolveOptions(options);
   return async (data, ctx) => {
     if (Array.isArray(data) && !("messageId" in ctx)) {
       const reason = "it marks one message; use 'handle', or the plugin 'idempotent'";
@@ -97,12 +97,13 @@ export function withTransaction<
         `Cannot use 'withTransaction' for a batch: ${reason}`,
       );
     }
-    // User code may have caught the `RerunError`, and be calling again with the modified data.
+    // After a conflict, a `RerunError` asks the worker to rerun the message with freshly decoded
+    // data. User code may have caught that error, and be calling again with the modified data.
     if (ctx instanceof MessageContext) ctx["~run"].throwIfRerunRequested?.();
     let result: unknown;
-    let hasRun = false;
+    let handlerRan = false;
     const runHandler = async (tx: SqlTransaction<Client>): Promise<void> => {
-      hasRun = true;
+      handlerRan = true;
       result = await handler(data, ctx, tx);
     };
     const work = (claim?: Claim): Promise<void> =>
@@ -110,23 +111,23 @@ export function withTransaction<
         store,
         ctx,
         claim,
-        claim?.leaseMs ?? resolved.leaseMs,
+        claim?.leaseMs ?? settings.leaseMs,
         snapshotOf(data),
         runHandler,
       );
-    const claim = claimOf(ctx, store);
+    const heldClaim = claimOf(ctx, store);
     const storesInUse = storesUsedBy(ctx);
     if (storesInUse.has(store) && isUsableId(ctx.messageId)) warnOfSecondTransaction(ctx);
     storesInUse.add(store);
     try {
-      await (claim === undefined ? runWithClaim(store, resolved, ctx, work) : work(claim));
+      await (heldClaim === undefined ? runWithClaim(store, settings, ctx, work) : work(heldClaim));
     } catch (error) {
       storesInUse.delete(store);
       throw error;
     }
-    // The handler was skipped after this run had written a mark, so two store objects may share one
-    // table. A retry is exempt, because an earlier attempt may have completed this step.
-    if (!hasRun && ctx.attempt === 1 && ctx instanceof MessageContext && ctx["~run"].hasMark) {
+    // The handler was skipped as a duplicate, yet this run has itself written a mark, so two store
+    // objects may share one table. A retry is exempt: an earlier attempt may have committed.
+    if (!handlerRan && ctx.attempt === 1 && ctx instanceof MessageContext && ctx["~run"].hasMark) {
       warnOfSecondTransaction(ctx);
     }
     return result;
@@ -135,8 +136,8 @@ export function withTransaction<
 
 function storesUsedBy(ctx: HandlerContext): Set<object> {
   const run = ctx instanceof MessageContext ? ctx["~run"] : ctx;
-  if (!usedStores.has(run)) usedStores.set(run, new Set());
-  return usedStores.get(run)!;
+  if (!usedStoresByRun.has(run)) usedStoresByRun.set(run, new Set());
+  return usedStoresByRun.get(run)!;
 }
 
 /** Runs the handler and writes the mark in one transaction, which `ctx.signal` can abort. */
@@ -146,7 +147,7 @@ async function runInTransaction<Client>(
   claim: Claim | undefined,
   leaseMs: number,
   snapshot: Snapshot,
-  handle: (tx: SqlTransaction<Client>) => unknown,
+  runHandler: (tx: SqlTransaction<Client>) => unknown,
 ): Promise<void> {
   if (claim !== undefined) {
     // Under REPEATABLE READ, the transaction cannot mark a row that has changed since it began. So
@@ -167,7 +168,7 @@ async function runInTransaction<Client>(
     await boundedTransaction(store.executor, leaseMs, signal, async (tx) => {
       lastTx = tx;
       // Race against the signal here too, because a custom executor may ignore it.
-      await firstOf(promiseOf(async () => await handle(tx)), signal);
+      await firstOf(promiseOf(async () => await runHandler(tx)), signal);
       signal.throwIfAborted();
       if (claim === undefined) return;
       // Write the mark last, so that its row is locked as briefly as possible.
@@ -182,8 +183,9 @@ async function runInTransaction<Client>(
     await runWithConflictRetries(ctx, snapshot.isComplete, tryOnce);
   } catch (error) {
     const isConnectionFault = lastTx?.lost === true || (isReadOnly(error) && !isInstruction(error));
+    // A transaction that could not begin is always an outage. An outage uses no attempt.
     const isOutage = lastTx === undefined ||
-      (isConnectionFault && recordConnectionFault(ctx) <= MAX_CONNECTION_FAULTS);
+      (isConnectionFault && incrementConnectionFaults(ctx) <= MAX_CONNECTION_FAULTS);
     if (signal.aborted || !isOutage) throw error;
     throw storeOutageError(`run the transaction of message '${ctx.messageId}'`, error);
   }
@@ -193,9 +195,9 @@ async function runInTransaction<Client>(
   if (ctx instanceof MessageContext) ctx["~run"].hasMark = true;
 }
 
-function recordConnectionFault(ctx: HandlerContext): number {
+function incrementConnectionFaults(ctx: HandlerContext): number {
   const delivery = deliveryOf(ctx) ?? ctx;
-  const count = (connectionFaults.get(delivery) ?? 0) + 1;
-  connectionFaults.set(delivery, count);
+  const count = (connectionFaultCounts.get(delivery) ?? 0) + 1;
+  connectionFaultCounts.set(delivery, count);
   return count;
 }

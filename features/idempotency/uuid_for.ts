@@ -29,7 +29,7 @@ const URL_NAMESPACE = "6ba7b8119dad11d180b400c04fd430c8";
  * ```
  */
 export async function uuidFor(name: string): Promise<string> {
-  text("name", name);
+  text("name", name); // Throws unless `name` is a non-empty string.
   const namespace = URL_NAMESPACE.match(/../g)!.map((pair) => parseInt(pair, 16));
   const input = new Uint8Array([...namespace, ...encodeUtf8(name)]);
   const bytes = new Uint8Array(await crypto.subtle.digest("SHA-1", input), 0, 16);

@@ -19,6 +19,7 @@ export const versionedStores: WeakSet<Store> = new WeakSet();
 /** Returns the id from a key of the form `<id>@<version>`, or undefined for any other key. */
 export function idOfVersion(key: string): string | undefined {
   const [, id, version] = /^(.*)@([^@]*)$/s.exec(key) ?? [];
+  // An id may itself contain `@`, so the suffix counts only if it is a well-formed version.
   return versionIn({ [VERSION_MEMBER]: version }) && id;
 }
 

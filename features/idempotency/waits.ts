@@ -10,25 +10,25 @@ import { Deadlines } from "../../internal/util/deadlines.ts";
 import { sleep } from "../../internal/util/time_outs.ts";
 
 /** Waits up to `ms` for a promise. Resolves to true if it settled in time, and never rejects. */
-export type Wait = (ms: number, until: Promise<unknown>) => Promise<boolean>;
+export type Wait = (ms: number, awaited: Promise<unknown>) => Promise<boolean>;
 
 /** Creates a {@linkcode Wait} function that measures time on `clock`. */
 export function waitsOn(clock: Clock): Wait {
   // The `clock` option requires only `sleep`. Without `elapsed`, each wait needs its own timer.
-  if (typeof clock.elapsed !== "function") return (ms, until) => sleep(clock, ms, until);
+  if (typeof clock.elapsed !== "function") return (ms, awaited) => sleep(clock, ms, awaited);
   let deadlines = new Deadlines(clock);
   let pendingWaits = 0;
-  return async (ms, until) => {
+  return async (ms, awaited) => {
     const { promise, resolve } = Promise.withResolvers<boolean>();
     pendingWaits++;
     const deadline = deadlines.add(ms, () => resolve(false));
-    until.then(() => resolve(true), () => resolve(true));
-    const isInTime = await promise;
+    awaited.then(() => resolve(true), () => resolve(true));
+    const didSettleInTime = await promise;
     deadlines.remove(deadline);
     if (--pendingWaits === 0) {
       deadlines.close();
       deadlines = new Deadlines(clock);
     }
-    return isInTime;
+    return didSettleInTime;
   };
 }

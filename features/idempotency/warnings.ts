@@ -1,6 +1,6 @@
 /**
- * Warns when a message is marked as handled although some of its work may be unfinished. The mark
- * is kept, because a handler that did finish looks the same, and must not run twice.
+ * Warns when a message is _marked_ (recorded as handled) although some work may be unfinished. The
+ * mark is kept, because a handler that did finish looks the same, and must not run twice.
  *
  * @module
  */
@@ -9,7 +9,7 @@ import { codeOf } from "../../core/thrown.ts";
 import { type HandlerContext, MessageContext } from "../../runtime/api/context.ts";
 import type { WarningCode } from "../../runtime/api/events.ts";
 
-/** The runs that have already warned. A run warns once, even with claims in several stores. */
+/** The handler runs that have already warned. Each warns once, even if it uses several stores. */
 const warnedRuns: WeakSet<object> = new WeakSet();
 
 /** Warns that a handler returned normally after its signal had aborted. */
@@ -38,7 +38,7 @@ export function warnOfSecondTransaction(ctx: HandlerContext): void {
 function warnOncePerRun(ctx: HandlerContext, code: WarningCode, message: string): void {
   if (!(ctx instanceof MessageContext)) return;
   const run = ctx["~run"];
-  // A cancelled job is meant to skip its work.
+  // `run.reason` is why the run was aborted. A cancelled job is meant to skip its work.
   if (warnedRuns.has(run) || (run.reason && codeOf(run.reason) === "job_cancelled")) return;
   warnedRuns.add(run);
   ctx.emit({ level: "warn", type: "warning", code, message });

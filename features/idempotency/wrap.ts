@@ -30,7 +30,7 @@ export interface WrapOptions {
 
 /**
  * Wraps a handler that takes an envelope, so that it skips messages that the store has marked as
- * handled. This is the form of deduplication that the contract defines.
+ * handled. This is the form of deduplication that the cross-language contract defines.
  *
  * Unlike {@linkcode idempotent}, it does not claim messages, so two concurrent deliveries both run
  * the handler. If the store fails, it rejects with that error; a worker then backs off and uses no

@@ -1,6 +1,6 @@
 /**
  * The rate limit store for Redis and Valkey. Each limit is one hash, which one script updates
- * atomically. `window.ts` explains the algorithm and its terms.
+ * atomically. It counts _starts_, or permissions for one message to begin; see `window.ts`.
  *
  * @module
  */
@@ -26,9 +26,9 @@ const DEFAULT_PREFIX = "bq:rate:";
  * The Lua equivalent of `advance` in `window.ts`. It reads only the entries that it needs.
  *
  * KEYS[1] is a hash. The fields numbered `first` to `last` are the entries, each of the form
- * "<end in ms> <starts>". `used` is the sum of their starts, and `paused` is when the pause ends.
- * ARGV holds the `Step`: count, max, perMs, grainMs, pauseMs. The script returns `taken`, `left`
- * and `waitMs`, followed by the number of unused starts if `left` is 0.
+ * "<expiry in ms> <starts>". `used` is the sum of their starts, and `paused` is when a pause ends.
+ * ARGV holds the `Step`: count, max, perMs, grainMs, pauseMs. The script returns the grant's
+ * `taken`, `left` and `waitMs`. If `left` is 0, it adds the starts that remain for after a pause.
  *
  * One HSET makes the whole change. A full server refuses only a script's first write, so an HDEL
  * that deletes nothing goes before the HSET.

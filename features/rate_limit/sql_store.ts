@@ -47,8 +47,7 @@ export interface SqlRateLimitStore extends Required<RateLimitStore> {
    */
   migrate(): Promise<void>;
   /**
-   * Deletes the expired rows of all limits. The store also does this automatically when it adds new
-   * names.
+   * Deletes the expired rows of all limits. The store also purges automatically as it adds rows.
    *
    * @returns The number of deleted rows.
    */
@@ -58,7 +57,7 @@ export interface SqlRateLimitStore extends Required<RateLimitStore> {
 const DEFAULT_TABLE = "babelqueue_rate_limits";
 /** After this many new rows, a store deletes up to {@linkcode PURGE_ROWS} expired rows. */
 const INSERTS_BETWEEN_PURGES = 100;
-/** `expires_at` is rounded up to a multiple of this, so that most writes leave its index alone. */
+/** `expires_at` is rounded up to a multiple of this, so most writes need not update its index. */
 const EXPIRY_GRAIN_MS = 1_000;
 /** Maximum number of tries for an update that keeps losing the race to other writers. */
 const MAX_TRIES = 200;
@@ -99,20 +98,20 @@ export function sqlRateLimitStore(
 
 class WindowTable {
   readonly #db: SqlExecutor;
-  readonly #name: TableName;
+  readonly #tableName: TableName;
   readonly #sql: Statements;
   /** Starts at 1, so that a purge follows the first insert and short-lived processes purge too. */
   #insertsUntilPurge = 1;
 
   constructor(db: SqlExecutor, name: TableName) {
     this.#db = db;
-    this.#name = name;
+    this.#tableName = name;
     this.#sql = statementsOf(name, db.dialect);
   }
 
   migrate(): Promise<void> {
     return runMigration(async () => {
-      for (const sql of await migrationStatements(this.#db, this.#name)) {
+      for (const sql of await migrationStatements(this.#db, this.#tableName)) {
         await this.#db.execute(sql);
       }
     });
@@ -120,9 +119,9 @@ class WindowTable {
 
   async purge(): Promise<number> {
     for (let total = 0;;) {
-      const deleted = await this.#deleteExpired();
-      total += deleted;
-      if (deleted < PURGE_ROWS) return total;
+      const deletedRows = await this.#deleteExpired();
+      total += deletedRows;
+      if (deletedRows < PURGE_ROWS) return total;
       // SQLite is synchronous, so yield to let timers and other writers run.
       await systemClock.sleep(1);
     }
@@ -132,15 +131,15 @@ class WindowTable {
     // Purge first, so that the purge does not delay a start that has already been counted.
     if (this.#insertsUntilPurge <= 0) await this.#deleteExpired();
     for (let tries = 1; tries <= MAX_TRIES; tries++) {
-      const { before, revision, nowMs } = await this.#read(name);
+      const { before: oldWindow, revision, nowMs } = await this.#read(name);
       signal?.throwIfAborted();
-      const { window, grant } = advance(before, step, nowMs);
-      const isUnchanged = grant.taken === 0 && window.pausedUntilMs === before.pausedUntilMs;
-      if (isUnchanged || await this.#tryWrite(name, window, revision)) return grant;
+      const { window: newWindow, grant } = advance(oldWindow, step, nowMs);
+      const isUnchanged = grant.taken === 0 && newWindow.pausedUntilMs === oldWindow.pausedUntilMs;
+      if (isUnchanged || await this.#tryWrite(name, newWindow, revision)) return grant;
       await systemClock.sleep(systemRandom() * Math.min(2 ** tries, MAX_BACKOFF_MS));
     }
     throw new ConnectionError(
-      `Cannot write a rate limit to '${this.#name.table}': ` +
+      `Cannot write a rate limit to '${this.#tableName.table}': ` +
         `its row differed from the one that was read, ${MAX_TRIES} times in a row`,
     );
   }

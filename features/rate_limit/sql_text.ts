@@ -18,7 +18,8 @@ import { MAX_NAME_BYTES } from "./step.ts";
 /** Maximum number of rows that one statement of a purge deletes. */
 export const PURGE_ROWS = 500;
 
-const NOW: Readonly<Record<SqlDialect, string>> = {
+/** The current time in each dialect. 2440587.5 is the Julian day of the Unix epoch. */
+const NOW_MS_SQL: Readonly<Record<SqlDialect, string>> = {
   postgres: "CAST(FLOOR(EXTRACT(EPOCH FROM now()) * 1000) AS BIGINT)",
   mysql: "(TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', UTC_TIMESTAMP(3)) DIV 1000)",
   sqlite: "CAST(ROUND((julianday('now') - 2440587.5) * 86400000) AS INTEGER)",
@@ -26,7 +27,7 @@ const NOW: Readonly<Record<SqlDialect, string>> = {
 
 /** The statements for one table. "Values" lists each statement's parameters in order. */
 export interface Statements {
-  /** Values: name. Always returns one row with `now_ms`. For a new name, the rest is null. */
+  /** Values: name. Always returns one row. For a new name, every column but `now_ms` is null. */
   readonly read: string;
   /**
    * Values: starts, paused_until, expires_at, revision, name. If the name already has a row, MySQL
@@ -42,11 +43,11 @@ export interface Statements {
 /** Builds the statements for a table. */
 export function statementsOf(name: TableName, dialect: SqlDialect): Statements {
   const table = quotedName(dialect, name.table, name.schema);
-  const expired = `expires_at <= ${NOW[dialect]}`;
-  const oldestExpired = `WHERE ${expired} ORDER BY expires_at LIMIT ${PURGE_ROWS}`;
+  const isExpiredSql = `expires_at <= ${NOW_MS_SQL[dialect]}`;
+  const whereOldestExpired = `WHERE ${isExpiredSql} ORDER BY expires_at LIMIT ${PURGE_ROWS}`;
   const isMysql = dialect === "mysql";
   return {
-    read: `SELECT ${NOW[dialect]} AS now_ms, starts, paused_until, revision ` +
+    read: `SELECT ${NOW_MS_SQL[dialect]} AS now_ms, starts, paused_until, revision ` +
       `FROM (SELECT 1 AS one) always LEFT JOIN ${table} ON name = ?`,
     insert: `INSERT INTO ${table} (starts, paused_until, expires_at, revision, name) ` +
       `VALUES (?, ?, ?, ?, ?)${isMysql ? "" : " ON CONFLICT (name) DO NOTHING"}`,
@@ -54,8 +55,8 @@ export function statementsOf(name: TableName, dialect: SqlDialect): Statements {
       "WHERE name = ? AND revision = ?",
     // If a row changes concurrently, PostgreSQL rechecks only the outer condition, so repeat it.
     purge: isMysql
-      ? `DELETE FROM ${table} ${oldestExpired}`
-      : `DELETE FROM ${table} WHERE name IN (SELECT name FROM ${table} ${oldestExpired}) AND ${expired}`,
+      ? `DELETE FROM ${table} ${whereOldestExpired}`
+      : `DELETE FROM ${table} WHERE name IN (SELECT name FROM ${table} ${whereOldestExpired}) AND ${isExpiredSql}`,
   };
 }
 
@@ -69,28 +70,28 @@ export async function migrationStatements(
 ): Promise<readonly string[]> {
   const { dialect } = db;
   const table = quotedName(dialect, name.table, name.schema);
-  const index = expiryIndexOf(name);
-  const create = (nameType: string, indexClause: string = ""): string =>
+  const indexName = expiryIndexOf(name);
+  const createTable = (nameType: string, indexClause: string = ""): string =>
     `CREATE TABLE IF NOT EXISTS ${table} (name ${nameType} NOT NULL PRIMARY KEY, starts TEXT NOT NULL, ` +
     `paused_until BIGINT NOT NULL, expires_at BIGINT NOT NULL, revision VARCHAR(36) NOT NULL${indexClause})`;
   switch (dialect) {
     case "postgres": {
       const existingParts = await postgresParts(db, name, "revision");
       return [
-        ...existingParts.has("table") ? [] : [create("TEXT")],
+        ...existingParts.has("table") ? [] : [createTable("TEXT")],
         ...existingParts.has("index")
           ? []
-          : [`CREATE INDEX IF NOT EXISTS ${index} ON ${table} (expires_at)`],
+          : [`CREATE INDEX IF NOT EXISTS ${indexName} ON ${table} (expires_at)`],
       ];
     }
     case "mysql":
       if (await mysqlHas(db, name)) return [];
       // A binary column keeps names distinct that differ only in case, accents or trailing spaces.
-      return [create(`VARBINARY(${MAX_NAME_BYTES})`, `, INDEX ${index} (expires_at)`)];
+      return [createTable(`VARBINARY(${MAX_NAME_BYTES})`, `, INDEX ${indexName} (expires_at)`)];
     case "sqlite":
       return [
-        create("TEXT"),
-        `CREATE INDEX IF NOT EXISTS ${quotedName(dialect, index, name.schema)} ` +
+        createTable("TEXT"),
+        `CREATE INDEX IF NOT EXISTS ${quotedName(dialect, indexName, name.schema)} ` +
         `ON ${quotedName(dialect, name.table)} (expires_at)`,
       ];
   }

@@ -13,8 +13,8 @@ import { integer, refuseOption } from "../../internal/util/option_checks.ts";
 /** Maximum size of a limit's name. A longer name is stored as its digest. */
 export const MAX_NAME_BYTES = 255;
 /**
- * A window has at most about this many entries. If `max` is larger, starts are grouped, so that
- * each counts for up to a thousandth of `perMs` longer.
+ * A limit stores about this many entries at most, each a group of starts that expire together. If
+ * `max` is larger, start times are rounded up, so a start may count 0.1 % of `perMs` longer.
  */
 const MAX_ENTRIES = 1_000;
 /** Periods and pauses are capped at this (over 300 years), so that times stay exact integers. */
@@ -24,6 +24,7 @@ const MAX_SPAN_MS = 1e13;
 export interface Step {
   /** The number of starts requested. */
   readonly count: number;
+  /** The limit: at most `max` starts in any period of `perMs`. */
   readonly max: number;
   readonly perMs: number;
   /** Start times are rounded up to a multiple of this. Starts at the same time share an entry. */
@@ -32,9 +33,9 @@ export interface Step {
   readonly pauseMs: number;
 }
 
-/** Creates a store from `apply`, which applies a step to the window stored under `name`. */
+/** Creates a store from `applyStep`, which applies a step to the window stored under `name`. */
 export function createStore(
-  apply: (name: string, step: Step, signal?: AbortSignal) => Promise<RateLimitGrant>,
+  applyStep: (name: string, step: Step, signal?: AbortSignal) => Promise<RateLimitGrant>,
 ): Required<RateLimitStore> {
   return {
     async take(name, { count, max, perMs: requestedPerMs, signal }) {
@@ -43,21 +44,22 @@ export function createStore(
       integer(1)("perMs", requestedPerMs);
       const perMs = Math.min(requestedPerMs, MAX_SPAN_MS);
       const grainMs = max > MAX_ENTRIES ? Math.ceil(perMs / MAX_ENTRIES) : 1;
-      const key = await storedName(name);
+      const key = await toStoreKey(name);
       signal?.throwIfAborted();
-      return await apply(key, { count, max, perMs, grainMs, pauseMs: 0 }, signal);
+      return await applyStep(key, { count, max, perMs, grainMs, pauseMs: 0 }, signal);
     },
     async pause(name, forMs) {
       if (typeof forMs !== "number" || !(forMs >= 0)) {
         refuseOption("forMs", forMs, "a number of at least 0");
       }
       const pauseMs = Math.min(Math.ceil(forMs), MAX_SPAN_MS);
-      await apply(await storedName(name), { count: 0, max: 1, perMs: 1, grainMs: 1, pauseMs });
+      // A pause requests no starts, so `max`, `perMs` and `grainMs` are only placeholders.
+      await applyStep(await toStoreKey(name), { count: 0, max: 1, perMs: 1, grainMs: 1, pauseMs });
     },
   };
 }
 
-function storedName(name: string): Promise<string> {
+function toStoreKey(name: string): Promise<string> {
   if (typeof name !== "string") refuseOption("name", name, "a string");
   // Always hash a name that looks like a digest, so that it cannot collide with a real digest.
   return storedId(name, name.startsWith("sha256:") ? 0 : MAX_NAME_BYTES);

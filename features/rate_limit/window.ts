@@ -27,12 +27,12 @@ export interface Window {
  *   so that none expires early.
  */
 export function advance(
-  before: Window,
+  previous: Window,
   { count, max, perMs, grainMs, pauseMs }: Step,
   nowMs: number,
 ): { readonly window: Window; readonly grant: RateLimitGrant } {
-  const entries = before.entries.filter(([endsAtMs]) => endsAtMs > nowMs);
-  const pausedUntilMs = Math.max(before.pausedUntilMs, pauseMs > 0 ? nowMs + 1 + pauseMs : 0);
+  const entries = previous.entries.filter(([endsAtMs]) => endsAtMs > nowMs);
+  const pausedUntilMs = Math.max(previous.pausedUntilMs, pauseMs > 0 ? nowMs + 1 + pauseMs : 0);
   const isPaused = pausedUntilMs > nowMs;
   let used = entries.reduce((sum, [, starts]) => sum + starts, 0);
   const taken = isPaused ? 0 : Math.max(0, Math.min(count, max - used));
@@ -46,7 +46,7 @@ export function advance(
   }
   const window = { entries, pausedUntilMs };
   if (!isPaused && used < max) return { window, grant: { taken, left: max - used, waitMs: 0 } };
-  const unused = max - used;
+  const unused = max - used; // During a pause, the starts that remain for afterwards.
   let freeAtMs = pausedUntilMs;
   // Find when the next start is possible. If `max` was lowered, several entries may have to expire.
   for (const [endsAtMs, starts] of entries) {

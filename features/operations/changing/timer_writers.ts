@@ -47,16 +47,16 @@ export type TimerOptions = Pick<WriterOptions, "where" | "max" | "signal">;
 /** Drops or sends a batch of timers, and returns an error for each timer that failed. */
 type ChangeTimers = (timers: readonly ListedTimer[], source: Source) => Promise<readonly Error[]>;
 
-const CHECKS = { where: LOOK_CHECKS.where, max: maxCount, signal: abortSignal };
+const TIMER_CHECKS = { where: LOOK_CHECKS.where, max: maxCount, signal: abortSignal };
 
 /**
  * Plans to remove timers permanently, including retries, parked timers and unreadable timers. It
  * does not need the broker. A job that waits for a removed timer becomes `failed`.
  *
  * @param bq A client with a companion.
- * @param queue The queue.
+ * @param queue The queue whose timers are removed.
  * @param options Filter, maximum, and a callback that saves the removed timers.
- * @returns The plan.
+ * @returns A plan that changes nothing until you call its `apply`.
  * @throws {BabelQueueError} `unsupported` without a companion; `connection` while the companion is
  *   down.
  */
@@ -65,9 +65,11 @@ export async function planDropTimers(
   queue: string,
   options: TimerOptions & Pick<DropOptions, "keep"> = {},
 ): Promise<Plan> {
-  const { keep, ...checked } = checkOptions(options, { ...CHECKS, keep: callable });
-  return await buildPlan(bq, queue, checked, "drop", async (timers) => {
-    await keep?.(timers.map((timer) => exportLine(examine(bq, timer), bq.transport.name)));
+  const { keep, ...timerOptions } = checkOptions(options, { ...TIMER_CHECKS, keep: callable });
+  return await buildPlan(bq, queue, timerOptions, "drop", async (timers) => {
+    await keep?.(
+      timers.map((timer) => exportLine(toMessage(bq, timer), bq.transport.name)),
+    );
     await dropTimers(await linkOf(bq), timers.map(({ record }) => record));
     return [];
   });
@@ -78,9 +80,9 @@ export async function planDropTimers(
  * worker. If a schedule's tick is not due yet, it stays in place and an extra tick is sent.
  *
  * @param bq A client with a companion.
- * @param queue The queue.
+ * @param queue The queue whose timers are sent.
  * @param options Filter and maximum.
- * @returns The plan.
+ * @returns A plan that changes nothing until you call its `apply`.
  * @throws {BabelQueueError} `unsupported` without a companion; `connection` while the companion is
  *   down.
  */
@@ -91,16 +93,16 @@ export async function planSendTimers(
 ): Promise<Plan> {
   const send: ChangeTimers = async (timers, source) => {
     const nowMs = source.clock.now();
-    const { copied = [], moved } = Object.groupBy(
+    const { copied: futureTicks = [], moved: otherTimers } = Object.groupBy(
       timers,
       ({ isTick, dueAtMs }) => isTick && dueAtMs > nowMs ? "copied" : "moved",
     );
-    const errors = moved
-      ? await sendTimers(await linkOf(bq), moved, source.publish.bind(source))
+    const errors = otherTimers
+      ? await sendTimers(await linkOf(bq), otherTimers, source.publish.bind(source))
       : [];
-    return [...errors, ...await sendExtraTicks(bq, copied, source)];
+    return [...errors, ...await sendExtraTicks(bq, futureTicks, source)];
   };
-  return await buildPlan(bq, queue, checkOptions(options, CHECKS), "now", send);
+  return await buildPlan(bq, queue, checkOptions(options, TIMER_CHECKS), "now", send);
 }
 
 /**
@@ -136,7 +138,7 @@ export async function planRunSchedule(
  * Yields the matching timers as the lines of an export. `planImport` restores their due times.
  *
  * @param bq A client with a companion.
- * @param queue The queue.
+ * @param queue The queue whose timers are exported.
  * @param options Filter and maximum.
  * @returns One line for each timer, without the line break.
  * @throws {BabelQueueError} `unsupported` without a companion; `connection` while the companion is
@@ -147,33 +149,34 @@ export async function* exportTimers(
   queue: string,
   options: TimerOptions = {},
 ): AsyncIterable<string> {
-  const { where, max = Infinity, signal } = checkOptions(options, CHECKS);
+  const { where, max = Infinity, signal } = checkOptions(options, TIMER_CHECKS);
   const selection = selectionOf(where, clientOf(bq).internals.clock.now());
   let remaining = Math.min(max, selection.max);
-  const leftBehind = new LeftBehind();
+  // Warns at the end if the timers depend on job records or schedules, which an export omits.
+  const omittedState = new LeftBehind();
   for await (const timer of scanTimers(bq, queue, signal)) {
-    const message = examine(bq, timer);
+    const message = toMessage(bq, timer);
     if (!selection.matches(message)) continue;
     yield exportLine(message, bq.transport.name);
-    leftBehind.add({ id: message.id, isTick: timer.isTick });
+    omittedState.add({ id: message.id, isTick: timer.isTick });
     if (--remaining === 0) break;
   }
   explainNoMatch(bq, selection);
-  await leftBehind.warn(bq, signal);
+  await omittedState.warn(bq, signal);
 }
 
-function examine(bq: BabelQueue, timer: ListedTimer): Examined {
+function toMessage(bq: BabelQueue, timer: ListedTimer): Examined {
   return new Examined(timer.target, timer, bq.internals.limits);
 }
 
 /** Hashes a timer's id and version to 16 characters, so that a plan can hold a million of them. */
-function versionHashOf({ record: { id, version } }: ListedTimer): string {
+function hashTimer({ record: { id, version } }: ListedTimer): string {
   return digest([encodeUtf8(`${id} ${version}`)]);
 }
 
 /**
- * Yields each of a queue's timers once. When a worker claims a due timer, the timer moves to a
- * later position in the store, where the scan could meet it again, so due timers are tracked.
+ * Yields each of a queue's timers once. A worker that claims a due timer moves it to a later
+ * position in the store, where the scan could read it again, so the scan remembers due timers.
  */
 async function* scanTimers(
   bq: BabelQueue,
@@ -182,17 +185,20 @@ async function* scanTimers(
 ): AsyncGenerator<ListedTimer> {
   plainName("queue", queue);
   const seenDueTimers = new Set<string>();
-  // Side effect: records a due timer. The set grows only if the timer is new.
+  // Also adds a due timer to `seenDueTimers`. If the set grows, the timer had not been seen.
   const isNew = (timer: ListedTimer): boolean =>
     timer.dueAtMs > bq.internals.clock.now() ||
-    seenDueTimers.size < seenDueTimers.add(versionHashOf(timer)).size;
+    seenDueTimers.size < seenDueTimers.add(hashTimer(timer)).size;
   for await (const page of timerPages(await linkOf(bq), queue, isNew)) {
     signal?.throwIfAborted();
     yield* page;
   }
 }
 
-/** Scans `timers` and returns a plan that applies `change` to those that match the filter. */
+/**
+ * Scans `timers` and returns a plan that applies `change` to those that match the filter. The
+ * action `now` sends timers to the broker immediately. A `drop` needs no broker connection.
+ */
 async function buildPlan(
   bq: BabelQueue,
   queue: string,
@@ -204,22 +210,23 @@ async function buildPlan(
   const nowMs = clientOf(bq).internals.clock.now();
   const selection = selectionOf(where, nowMs);
   const review = new Review(bq, { signal });
-  const planned = new Set<string>();
-  const skipped = new Map<string, number>();
-  const targets = new Map<string, number>();
+  const plannedHashes = new Set<string>();
+  const skippedByReason = new Map<string, number>();
+  const countByTarget = new Map<string, number>();
   const sample: FoundMessage[] = [];
   const notes = new Set<string>();
-  let examined = 0;
+  let examinedCount = 0;
   for await (const timer of timers) {
-    const message = examine(bq, timer);
-    examined++;
+    const message = toMessage(bq, timer);
+    examinedCount++;
     if (!selection.matches(message)) continue;
     if (action === "now") {
       if (!isReadable(timer)) {
-        tally(skipped, "unreadable");
+        tally(skippedByReason, "unreadable");
         continue;
       }
-      tally(targets, timer.target);
+      tally(countByTarget, timer.target);
+      // The review checks a timer's target queue as it does for a line of an import.
       review.addLine(message);
     }
     if (timer.dueAtMs <= nowMs && timer.parked === undefined) {
@@ -236,27 +243,27 @@ async function buildPlan(
       notes.add("Some are the next tick of a schedule, which continues with the following tick.");
     }
     if (sample.length < SAMPLE_SIZE) sample.push(message.found());
-    if (planned.add(versionHashOf(timer)).size >= Math.min(max, selection.max)) break;
+    if (plannedHashes.add(hashTimer(timer)).size >= Math.min(max, selection.max)) break;
   }
-  const reviewed = await review.result(examined);
-  const jobs = action === "drop" && planned.size > 0 ? await droppedJobsOf(bq, signal) : {};
+  const reviewFindings = await review.result(examinedCount);
+  const jobs = action === "drop" && plannedHashes.size > 0 ? await droppedJobsOf(bq, signal) : {};
   return {
     action,
     timers: true,
     queue,
-    count: planned.size,
-    examined,
-    skipped: Object.fromEntries(skipped),
-    targets: Object.fromEntries(targets),
+    count: plannedHashes.size,
+    examined: examinedCount,
+    skipped: Object.fromEntries(skippedByReason),
+    targets: Object.fromEntries(countByTarget),
     sample,
-    ...reviewed,
-    warnings: [...reviewed.warnings, ...selection.warnings, ...jobs.warnings ?? []],
+    ...reviewFindings,
+    warnings: [...reviewFindings.warnings, ...selection.warnings, ...jobs.warnings ?? []],
     notes: [...notes, ...jobs.notes ?? []],
     apply: applyOnce(
       bq,
       queue,
-      planned.size,
-      changePlanned(bq, planned, change, jobs),
+      plannedHashes.size,
+      createTimerWrite(bq, plannedHashes, change, jobs),
       action === "now",
     ),
   };
@@ -264,16 +271,16 @@ async function buildPlan(
 
 /**
  * Returns the `Write` that rereads the timers and changes the planned ones, deleting each from
- * `planned`. Every batch comes from a fresh read, so that no batch is stale.
+ * `plannedHashes`. Every batch comes from a fresh read, so that no batch is stale.
  */
-function changePlanned(
+function createTimerWrite(
   bq: BabelQueue,
-  planned: Set<string>,
+  plannedHashes: Set<string>,
   change: ChangeTimers,
   jobs: DroppedJobs,
 ): Write {
   return async function* (source, rate, stop) {
-    const takeIfPlanned = (timer: ListedTimer): boolean => planned.delete(versionHashOf(timer));
+    const takeIfPlanned = (timer: ListedTimer): boolean => plannedHashes.delete(hashTimer(timer));
     for await (
       const batch of timerPages(await linkOf(bq), source.queue, takeIfPlanned, batchSizeOf(rate))
     ) {
@@ -281,7 +288,7 @@ function changePlanned(
       if (batch.length === 0) continue;
       const startMs = source.clock.elapsed();
       const errors = await change(batch, source);
-      const jobErrors = await jobs.end?.(batch.map((timer) => examine(bq, timer))) ?? [];
+      const jobErrors = await jobs.end?.(batch.map((timer) => toMessage(bq, timer))) ?? [];
       const failed = errors.length;
       yield { done: batch.length - failed, failed, errors: [...errors, ...jobErrors] };
       await keepRate(source, rate, batch.length, startMs, stop);

@@ -9,6 +9,9 @@
  * messages. Otherwise it receives the messages, and puts back or republishes those that stay. The
  * rules for moving a message, and the order of the writes, are in `features/redrive/`.
  *
+ * A _ref_ identifies a message by a hash of its body, headers and key. The _companion_ is an
+ * optional store alongside the broker, for job records and _timers_ (delayed messages).
+ *
  * @module
  */
 
@@ -112,9 +115,9 @@ const checkRefList: OptionCheck = (name, value) => {
   for (const ref of value) plainName(name, ref);
 };
 
-const CHECKS = { ...LOOK_CHECKS, max: maxCount, refs: checkRefList };
+const WRITER_CHECKS = { ...LOOK_CHECKS, max: maxCount, refs: checkRefList };
 /** The last three checks are empty because `resolveOptions` validates those options. */
-const MOVE_CHECKS = { ...CHECKS, toQueue: () => {}, bypass: () => {}, everyGroup: () => {} };
+const MOVE_CHECKS = { ...WRITER_CHECKS, toQueue: () => {}, bypass: () => {}, everyGroup: () => {} };
 
 /**
  * Plans to send dead letters back to their queues, by the rules of `redrive`. A poison message is
@@ -123,7 +126,7 @@ const MOVE_CHECKS = { ...CHECKS, toQueue: () => {}, bypass: () => {}, everyGroup
  * @param bq The client.
  * @param queue The dead-letter queue.
  * @param options Filter, maximum, target and replay marker.
- * @returns The plan.
+ * @returns A plan that changes nothing until you call its `apply`.
  * @throws {BabelQueueError} `unsupported` where browsing receives messages and `receive` is not
  *   set.
  */
@@ -132,8 +135,8 @@ export async function planRedrive(
   queue: string,
   options: PlanRedriveOptions = {},
 ): Promise<QueuePlan> {
-  const checked = checkOptions(options, MOVE_CHECKS);
-  return await scanAndPlan(bq, queue, checked, createRedriveWriter(bq, queue, checked));
+  const validOptions = checkOptions(options, MOVE_CHECKS);
+  return await scanAndPlan(bq, queue, validOptions, createRedriveWriter(bq, queue, validOptions));
 }
 
 /**
@@ -141,9 +144,9 @@ export async function planRedrive(
  * message becomes `failed`.
  *
  * @param bq The client.
- * @param queue The queue.
+ * @param queue The queue to remove messages from.
  * @param options Filter, maximum, and a callback that saves the removed messages.
- * @returns The plan.
+ * @returns A plan that changes nothing until you call its `apply`.
  * @throws {BabelQueueError} `unsupported` where browsing receives messages and `receive` is not
  *   set.
  */
@@ -152,13 +155,14 @@ export async function planDrop(
   queue: string,
   options: DropOptions = {},
 ): Promise<QueuePlan> {
-  const checked = checkOptions(options, { ...CHECKS, keep: callable });
-  const selection = selectionOf(checked.where, clientOf(bq).internals.clock.now());
-  const { keep } = checked;
-  return await scanAndPlan(bq, queue, checked, {
+  const validOptions = checkOptions(options, { ...WRITER_CHECKS, keep: callable });
+  const selection = selectionOf(validOptions.where, clientOf(bq).internals.clock.now());
+  const { keep } = validOptions;
+  return await scanAndPlan(bq, queue, validOptions, {
     action: "drop",
     selection,
     keep,
+    // Choosing `undefined` means that the message is dropped.
     choose: () => void 0,
   });
 }
@@ -170,7 +174,7 @@ export async function planDrop(
  * @param bq The client.
  * @param queue The dead-letter queue.
  * @param options The change, its check, and the options of a redrive.
- * @returns The plan.
+ * @returns A plan that changes nothing until you call its `apply`.
  * @throws {BabelQueueError} `invalid_data` when `change` or `check` fails for one message; the
  *   error identifies the message.
  */
@@ -179,16 +183,17 @@ export async function planEdit(
   queue: string,
   options: EditOptions,
 ): Promise<QueuePlan> {
-  const checked = checkOptions(options, { ...MOVE_CHECKS, change: callable, check: callable });
-  callable("change", checked.change);
-  const redrive = createRedriveWriter(bq, queue, checked);
-  return await scanAndPlan(bq, queue, checked, {
-    ...redrive,
+  const validOptions = checkOptions(options, { ...MOVE_CHECKS, change: callable, check: callable });
+  callable("change", validOptions.change);
+  const redriveWriter = createRedriveWriter(bq, queue, validOptions);
+  return await scanAndPlan(bq, queue, validOptions, {
+    ...redriveWriter,
     action: "edit",
     async choose(message) {
-      const choice = await redrive.choose(message);
+      const choice = await redriveWriter.choose(message);
+      // A string is the reason why a redrive skips the message, and an edit skips it too.
       if (typeof choice !== "object") return choice;
-      return { item: choice.item, body: await editBody(bq, message, checked) };
+      return { item: choice.item, body: await editBody(bq, message, validOptions) };
     },
   });
 }
@@ -201,8 +206,8 @@ function createRedriveWriter(bq: BabelQueue, queue: string, options: PlanRedrive
     ...(toQueue !== undefined && { toQueue }),
     ...(bypass !== undefined && { bypass }),
     ...(everyGroup !== undefined && { everyGroup }),
-    // Redrive skips a poison message unless `select` picks it. A filter counts as such a choice.
-    // Contract: C193.
+    // A redrive skips a poison message unless `select` accepts it. With a filter, only matching
+    // messages get that far, so accept them all. Contract: C193.
     ...(!selection.all && { select: () => true }),
   }, limits);
   const checkTarget = targetCheckOf(bq.transport, queue);
@@ -223,20 +228,20 @@ async function editBody(
   message: Examined,
   { change, check }: EditOptions,
 ): Promise<Uint8Array> {
-  const found = message.found();
+  const original = message.found();
   try {
-    const data = await change(found.data ?? {}, found);
+    const data = await change(original.data ?? {}, original);
     if (!isObject(data)) throw new Error("'change' must return an object");
     const body = withData(message.text, data);
     const editedMessage = new Examined(message.queue, { body, headers: {} }, bq.internals.limits);
     if (editedMessage.problem !== null) throw new Error(editedMessage.problem);
-    if (await check?.(found.urn, editedMessage.data!) === false) {
+    if (await check?.(original.urn, editedMessage.data!) === false) {
       throw new Error("'check' refuses its data");
     }
     return body;
   } catch (cause) {
-    const name = found.id === "" ? `ref:${found.ref}` : `'${found.id}'`;
-    const text = `Cannot edit the message ${name}: ${messageOf(cause)}`;
+    const messageLabel = original.id === "" ? `ref:${original.ref}` : `'${original.id}'`;
+    const text = `Cannot edit the message ${messageLabel}: ${messageOf(cause)}`;
     throw new BabelQueueError("invalid_data", text, { cause });
   }
 }
@@ -265,8 +270,8 @@ async function buildPlan(
   const { examined, extent, firstMoves, live, max, review, sample, skipped, targets, unread } =
     scan;
   const { count } = extent;
-  // Run both concurrently, so that an unreachable companion delays the plan once and not twice.
-  const [reviewed, retryAdvice] = await Promise.all([
+  // Both may query the companion. Run them concurrently, so that an outage delays the plan once.
+  const [reviewFindings, retryAdvice] = await Promise.all([
     review.result(examined),
     action === "redrive" ? retryNotes(bq, firstMoves, signal) : [],
   ]);
@@ -274,8 +279,8 @@ async function buildPlan(
   const timerWarnings = dropsByFilter ? await remainingTimers(bq, queue, selection, signal) : [];
   const dropsEveryMatch = action === "drop" && refs === undefined && count < max;
   const delayedWarnings = dropsEveryMatch ? await hiddenDelayedWarnings(bq, queue, signal) : [];
-  const endsJobs = action === "drop" && count > 0 && !isDeadLetterQueue(bq, queue);
-  const jobs = endsJobs ? await droppedJobsOf(bq, signal) : {};
+  const mayFailJobs = action === "drop" && count > 0 && !isDeadLetterQueue(bq, queue);
+  const jobs = mayFailJobs ? await droppedJobsOf(bq, signal) : {};
   const jobNotes = jobs.notes ?? retryAdvice;
   // Removing many scattered dead letters one by one costs more than receiving the whole queue. A
   // drop stays in place even then, because it must work on a server that is too full for writes.
@@ -290,9 +295,9 @@ async function buildPlan(
     skipped: Object.fromEntries(skipped),
     targets: Object.fromEntries(targets),
     sample,
-    ...reviewed,
+    ...reviewFindings,
     warnings: [
-      ...reviewed.warnings,
+      ...reviewFindings.warnings,
       ...selection.warnings,
       ...unread,
       ...timerWarnings,
@@ -329,54 +334,57 @@ function createWrite(
   { refs, onWholeQueue }: WriterOptions,
   jobs: DroppedJobs,
 ): Write {
-  const { count, inLine, waiting, latestMs, bodies } = extent;
+  const { count, inLine, waiting, latestMs, bodies: copiesByDigest } = extent;
   let remaining = count;
   const takeWantedRef = refs && quotaOf(refs);
-  // Side effect: uses up one of the planned copies of the message's ref and body.
+  // Returns true if the plan includes the message. It also counts the message off, so that of
+  // several identical messages, no more are taken than were planned.
   const takeIfPlanned = (message: Examined): boolean => {
     if (!writer.selection.matches(message)) return false;
     // Messages with equal bodies can differ in their headers, and only the ref distinguishes them.
     if (takeWantedRef && inPlace && !takeWantedRef(message)) return false;
-    // A large plan does not remember bodies. Instead, skip messages newer than its newest one.
-    if (bodies === undefined) return (message.atMs ?? -Infinity) <= latestMs;
+    // A very large plan does not record bodies, so it takes any match up to its newest message.
+    if (copiesByDigest === undefined) return (message.atMs ?? -Infinity) <= latestMs;
     const { bodyDigest } = message;
-    const copies = bodies.get(bodyDigest) ?? 0;
-    if (copies > 0) bodies.set(bodyDigest, copies - 1);
+    const copies = copiesByDigest.get(bodyDigest) ?? 0;
+    if (copies > 0) copiesByDigest.set(bodyDigest, copies - 1);
     return copies > 0;
   };
-  const writeOnBroker: Write = async function* (source, rate, stop) {
+  const changeOnBroker: Write = async function* (source, rate, stop) {
     const decide = async (deliveries: readonly Delivery[]): Promise<Step[]> => {
       const steps: Step[] = [];
-      const lines: string[] = [];
+      const exportLines: string[] = [];
       for (const delivery of deliveries) {
         const message = new Examined(source.queue, delivery, bq.internals.limits);
         const choice = remaining > 0 && takeIfPlanned(message)
           ? await writer.choose(message)
           : "notSelected";
+        // A choice is a reason to skip (a string), a move (an object), or undefined for a drop.
+        // A step without an `action` keeps its message on the queue.
         if (typeof choice === "string") {
           steps.push({ delivery });
           continue;
         }
         remaining--;
-        if (writer.keep) lines.push(exportLine(message, bq.transport.name));
-        // A choice is a reason to skip (handled above), a move, or undefined for a drop.
+        if (writer.keep) exportLines.push(exportLine(message, bq.transport.name));
         const action = choice
           ? await moveOf(choice.item, choice.body, source, writer.rules!)
           : "drop";
         steps.push({ delivery, action });
       }
-      if (lines.length > 0) await writer.keep!(lines);
+      if (exportLines.length > 0) await writer.keep!(exportLines);
       return steps;
     };
-    const search = { decide, rate, inPlace, stop, waiting, onWholeQueue, left: () => remaining };
+    const pass = { decide, rate, inPlace, stop, waiting, onWholeQueue, left: () => remaining };
     for await (
-      const batch of passesOver(bq, source, { ...search, knowsBodies: bodies !== undefined })
+      const batch of passesOver(bq, source, { ...pass, knowsBodies: copiesByDigest !== undefined })
     ) {
       const { steps, done, errors, contested, unacknowledged } = batch;
       const chosenCount = steps.filter(({ action }) => action !== undefined).length;
       const failed = errors.length > 0 ? chosenCount - done.size : 0;
-      // Two signs of a competing run or worker: a moved message was already gone, or an
-      // acknowledgement came too late, which leaves the original on the queue alongside its copy.
+      // There are two signs that another operator or a worker is taking the same messages. Either a
+      // moved message was already gone (`contested`), or an acknowledgement came too late, which
+      // leaves the original on the queue alongside its copy.
       const mayHaveCompetitor = contested ||
         (!inPlace && unacknowledged > 0 && errors.length === 0);
       const jobErrors = await jobs.end?.(
@@ -389,15 +397,15 @@ function createWrite(
       yield { done: done.size, failed, errors: allErrors };
     }
   };
-  if (writer.action !== "drop") return writeOnBroker;
+  if (writer.action !== "drop") return changeOnBroker;
   const takes = (message: Examined): boolean => takeIfPlanned(message) && remaining-- > 0;
   const lineDrop = { takes, keep: writer.keep, jobs };
   // A fair queue keeps its backlog, the _line_, in the companion. Workers move messages between
   // the line and the broker in both directions, so read the line before and after the broker.
   return async function* (...args) {
     if (inLine > 0) yield* dropFromLine(bq, { ...lineDrop, max: inLine })(...args);
-    if (remaining > 0) yield* writeOnBroker(...args);
-    // If the companion is down, the messages that may be in its line are reported as missing.
+    if (remaining > 0) yield* changeOnBroker(...args);
+    // The empty `onUnread` ignores a companion outage. Messages not found are reported as missing.
     if (remaining > 0) {
       yield* dropFromLine(bq, { ...lineDrop, max: remaining, onUnread(): void {} })(...args);
     }

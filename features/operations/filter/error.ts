@@ -7,10 +7,7 @@
 import { BabelQueueError } from "../../../core/errors.ts";
 import { visible } from "../../../internal/util/typed_text.ts";
 
-/**
- * A filter has a syntax error. Its code is `invalid_option`; `position` and `length` locate the
- * error in `text`.
- */
+/** A syntax error in a filter, with code `invalid_option`. `position` and `length` locate it. */
 export class FilterError extends BabelQueueError {
   /** @internal */
   static override readonly bqName: string = "FilterError";

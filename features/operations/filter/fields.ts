@@ -7,7 +7,7 @@
 
 import { unicodeEscape } from "../../../core/hex.ts";
 
-/** The part of a message that a term tests; `text` is the whole body, for a bare word. */
+/** The part of a message that a term tests. A word without a field tests `text`, the whole body. */
 export type FilterField =
   | "urn"
   | "id"
@@ -37,7 +37,7 @@ export type FilterOperator = ":" | "=" | "~" | ">" | ">=" | "<" | "<=";
 
 /** One condition of a filter, such as `data.shop:7`. */
 export interface FilterTerm {
-  /** True if the condition is negated. */
+  /** True if the term selects the messages that do not match, as in `-reason:poison`. */
   readonly negated: boolean;
   /** The part of the message to test. */
   readonly field: FilterField;
@@ -60,7 +60,7 @@ export interface Filter {
 /** A filter, as text or parsed. */
 export type Where = string | Filter;
 
-/** The fields that a filter can name. `text` is missing because it is written as a bare word. */
+/** The fields that a filter can name. `text` has no name: a word on its own searches the body. */
 export const FIELDS: readonly FilterField[] = [
   "urn",
   "id",
@@ -93,7 +93,7 @@ export const ALIASES: ReadonlyMap<string, FilterField> = new Map<string, FilterF
 const INSTANT_PATTERN =
   /^(\d{4}-\d\d-\d\d)(?:[T ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(?:Z|UTC|([+-]\d\d)(?::?(\d\d))?))?$/;
 
-/** Matches a time unit of a second or longer. The first letter identifies the unit. */
+/** Regex source for a time unit of a second or longer. The first letter identifies the unit. */
 export const UNIT = "(?:(?:second|sec|minute|min|hour|day|week)s?|[smhdw])";
 
 const UNIT_MS: Readonly<Record<string, number>> = {
@@ -135,10 +135,11 @@ export function durationOf(text: string): number | undefined {
  * @returns Unix milliseconds; undefined if the text is not valid.
  */
 export function instantOf(text: string): number | undefined {
-  const [, day, time = "00:00", hours = "+00", minutes = "00"] = INSTANT_PATTERN.exec(text) ?? [];
+  const [, date, time = "00:00", offsetHours = "+00", offsetMinutes = "00"] =
+    INSTANT_PATTERN.exec(text) ?? [];
   // `Date` rolls 31 February over into March, so check that the date survives a round trip.
-  if (day === undefined || !new Date(day).toJSON()?.startsWith(day)) return undefined;
-  const atMs = Date.parse(`${day}T${time}${hours}:${minutes}`);
+  if (date === undefined || !new Date(date).toJSON()?.startsWith(date)) return undefined;
+  const atMs = Date.parse(`${date}T${time}${offsetHours}:${offsetMinutes}`);
   return Number.isNaN(atMs) ? undefined : atMs;
 }
 
@@ -151,10 +152,11 @@ export function instantOf(text: string): number | undefined {
  */
 export function momentOf(text: string, nowMs: number): number | undefined {
   if (text === "just now") return nowMs;
-  const [, ahead, past] = /^(?:in (.+)|(.+) ago)$/.exec(text) ?? [];
-  const offsetMs = durationOf(ahead ?? past ?? "");
+  const [, futureDuration, pastDuration] = /^(?:in (.+)|(.+) ago)$/.exec(text) ?? [];
+  const offsetMs = durationOf(futureDuration ?? pastDuration ?? "");
+  // The CLI prints an age after a timestamp, as in `… (3h ago)`. Only the timestamp is parsed.
   if (offsetMs === undefined) return instantOf(text.replace(/ \(\w+ ago\)$/, ""));
-  return ahead ? nowMs + offsetMs : nowMs - offsetMs;
+  return futureDuration ? nowMs + offsetMs : nowMs - offsetMs;
 }
 
 /** Parses a JSON number, or returns undefined. An integer beyond the safe range is a `bigint`. */
@@ -169,8 +171,8 @@ export function quoted(value: string): string {
   if (/^[\w.:/@-]+$/.test(value)) return value;
   // Escape invisible characters, and `'` because users paste filters into a shell's single quotes.
   const unsafeCharacters = /['\p{Cc}\p{Cf}\p{Cs}\p{Zl}\p{Zp}]/gu;
-  const text = value.replace(/["\\]/g, "\\$&");
+  const escapedValue = value.replace(/["\\]/g, "\\$&");
   return `"${
-    text.replace(unsafeCharacters, (character) => character.split("").map(unicodeEscape).join(""))
+    escapedValue.replace(unsafeCharacters, (char) => char.split("").map(unicodeEscape).join(""))
   }"`;
 }

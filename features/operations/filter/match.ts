@@ -4,8 +4,8 @@
  *
  * - It warns when a term may fail only because the field is encrypted.
  * - It warns of _slips_: valid terms that probably do not mean what was intended (`slips.ts`).
- * - It throws if a term no longer matches a message that it matched in release 0.3.0, and that
- *   changes the result. In 0.3.0, `cause`, `reason` and `error` had other values for some messages.
+ * - It throws if a filter saved with release 0.3.0 would now treat a message differently, because a
+ *   term stopped matching it. In 0.3.0, `cause`, `reason` and `error` could have other values.
  *
  * @module
  */
@@ -23,7 +23,7 @@ import { below, conditionOf, valuesOf } from "./term.ts";
 export interface Selection {
   /** True if the filter has no terms, so that every message matches. */
   readonly all: boolean;
-  /** Maximum number of matches. Identical copies share a `ref`, but a `ref` selects only one. */
+  /** Maximum number of matches: 1 for a single `ref` (a hash that copies share), else Infinity. */
   readonly max: number;
   /** Warnings about encrypted fields and slips. Each call of `matches` may add or remove some. */
   readonly warnings: ReadonlySet<string>;
@@ -33,7 +33,10 @@ export interface Selection {
   matches(message: Examined): boolean;
 }
 
-/** A bare word usually refers to an error's text, so this is shown only until the first match. */
+/**
+ * Warns that a word searched for in the whole body may be hidden by encryption. The first match
+ * withdraws the warning, because such a word usually refers to an error's text.
+ */
 const ENCRYPTED_TEXT_WARNING =
   "Some fields look encrypted, and a filter sees only their ciphertext. Use an unencrypted field.";
 
@@ -65,34 +68,36 @@ export function selectionOf(where: Where | undefined, nowMs: number): Selection 
     max: terms.some(selectsSingleRef) ? 1 : Infinity,
     matches(message): boolean {
       checkForSlips(message);
-      // Compute two results: the actual one, and one in which terms also keep their 0.3.0 matches.
-      let [matchesNow, matchesWithOldHits] = [true, true];
+      // Also compute the result as if each term still matched what it matched in release 0.3.0.
+      let [matchesNow, matchesWithLegacyValues] = [true, true];
       let changedField: ChangedField | undefined;
       for (const condition of conditions) {
-        const { term, test } = condition;
+        const { term, test: testValue } = condition;
         const { field, negated } = term;
-        const values = valuesOf(term, message, nowMs);
-        const isHit = condition.hits(message, values);
-        const encryptedPath = !isHit && field === "data" && encryptedPathOf(message, term, values);
+        const fieldValues = valuesOf(term, message, nowMs);
+        const termMatches = condition.hits(message, fieldValues);
+        const encryptedPath = !termMatches && field === "data" &&
+          findEncryptedPath(message, term, fieldValues);
         if (encryptedPath) {
           warnings.add(
             `data.${encryptedPath} looks encrypted, and a filter sees only the ciphertext. Use an unencrypted field.`,
           );
         }
-        const mayMissWord = !isHit && field === "text" && !hasMatched &&
+        const mayMissWord = !termMatches && field === "text" && !hasMatched &&
           !warnings.has(ENCRYPTED_TEXT_WARNING);
+        // Splitting the JSON body at its quotes isolates its strings.
         if (mayMissWord && message.text.split('"').some((text) => mayBeCiphertextOf(text, term))) {
           warnings.add(ENCRYPTED_TEXT_WARNING);
         }
-        const wasHitOnlyBefore = !isHit && mayBeLegacyFilter && isChangedField(field) &&
-          test(message.former(field)) &&
-          !values.some(test);
-        if (wasHitOnlyBefore) changedField = field;
-        matchesNow &&= isHit !== negated;
-        matchesWithOldHits &&= (isHit || wasHitOnlyBefore) !== negated;
-        if (!matchesNow && !matchesWithOldHits) return false;
+        const matchesOnlyLegacyValue = !termMatches && mayBeLegacyFilter && isChangedField(field) &&
+          testValue(message.former(field)) &&
+          !fieldValues.some(testValue);
+        if (matchesOnlyLegacyValue) changedField = field;
+        matchesNow &&= termMatches !== negated;
+        matchesWithLegacyValues &&= (termMatches || matchesOnlyLegacyValue) !== negated;
+        if (!matchesNow && !matchesWithLegacyValues) return false;
       }
-      if (matchesNow !== matchesWithOldHits) {
+      if (matchesNow !== matchesWithLegacyValues) {
         throw changedMeaningError(text ?? "", changedField!, message);
       }
       hasMatched ||= matchesNow;
@@ -106,7 +111,7 @@ export function selectionOf(where: Where | undefined, nowMs: number): Selection 
  * Returns the path of the term's field if its value looks encrypted. If the field is missing,
  * checks its ancestors, because an enclosing object may be encrypted as a whole.
  */
-function encryptedPathOf(
+function findEncryptedPath(
   message: Examined,
   term: FilterTerm,
   values: readonly unknown[],
@@ -114,7 +119,7 @@ function encryptedPathOf(
   if (values.some((value) => mayBeCiphertextOf(value, term))) return term.path.join(".");
   if (values.length > 0 || term.path.length <= 1) return undefined;
   const path = term.path.slice(0, -1);
-  return encryptedPathOf(message, { ...term, path }, below(message.data, path));
+  return findEncryptedPath(message, { ...term, path }, below(message.data, path));
 }
 
 /** Returns true if `value` may be the ciphertext of a value that the term searches for. */
@@ -129,11 +134,11 @@ function mayBeCiphertextOf(value: unknown, term: FilterTerm): boolean {
 /** Detects a ciphertext: Base64 of nonce, value and tag, optionally after a key id and a colon. */
 function looksEncrypted(value: unknown): boolean {
   if (typeof value !== "string") return false;
-  const text = value.slice(value.lastIndexOf(":") + 1);
-  if (text.length < 40 || text.length % 4 !== 0) return false;
+  const base64 = value.slice(value.lastIndexOf(":") + 1);
+  if (base64.length < 40 || base64.length % 4 !== 0) return false;
   // About 40 % of random Base64 is upper case. A path has few capitals, and hex has a single case.
-  return /^(?=.*[a-z])[A-Za-z0-9+/]+={0,2}$/.test(text) &&
-    text.replace(/[^A-Z]/g, "").length > text.length / 6;
+  return /^(?=.*[a-z])[A-Za-z0-9+/]+={0,2}$/.test(base64) &&
+    base64.replace(/[^A-Z]/g, "").length > base64.length / 6;
 }
 
 function isChangedField(field: FilterField): field is ChangedField {
@@ -141,20 +146,20 @@ function isChangedField(field: FilterField): field is ChangedField {
 }
 
 /**
- * Creates the error for a term that matched `message` in release 0.3.0 but no longer does. Negated
- * in a drop, such a term would remove a message that it used to spare.
+ * Creates the error for a term that matched `message` in release 0.3.0 but no longer does. If such
+ * a term is negated, a drop would now remove a message that the filter used to exclude.
  */
 function changedMeaningError(text: string, field: ChangedField, message: Examined): FilterError {
   const [oldValue, newValue] = [quoted(message.former(field)), quoted(message[field])];
   const position = Math.max(0, text.search(new RegExp(`\\b${field}[:=~!]`, "i")));
   const oldOnlyAdvice = field === "cause" ? "write 'fingerprint' for 'cause'" : `write -${field}:*`;
-  const why =
+  const explanation =
     `a message that had the ${field} ${oldValue} in 0.3.0 now has ${newValue}, so the filter ` +
     `would select other messages than it did. To match both, write ${field}:${oldValue},${newValue} or ` +
     `a pattern with *; to match only the first, ${oldOnlyAdvice}`;
   const hasCauses = field === "cause" && causesIn(message.error).length > 0;
   const hint = hasCauses ? ". To search what caused the error, write error~ instead" : "";
-  return new FilterError(text, position, field.length, why + hint);
+  return new FilterError(text, position, field.length, explanation + hint);
 }
 
 function selectsSingleRef({ field, negated, operator, values }: FilterTerm): boolean {

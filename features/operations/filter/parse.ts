@@ -42,6 +42,7 @@ const TIME_CONTINUATIONS: readonly string[] = [
   String.raw`(?<=:[\d.]+ )(?:UTC|[+-][\d:]+)`,
   String.raw`ago|\(\w+ ago\)`,
 ];
+/** The unquoted value of `age` or `due`. Unlike other unquoted values, it may contain spaces. */
 const TIME_VALUE: RegExp = new RegExp(
   String.raw`(?:in |just )?\S*(?: +(?:${TIME_CONTINUATIONS.join("|")})(?!\S))*`,
   "y",
@@ -50,8 +51,8 @@ const TIME_VALUE: RegExp = new RegExp(
 const STATES: readonly string[] = ["ready", "delayed", "inFlight", "parked"];
 /** Maps opening to closing quotes. Chat tools and editors turn straight quotes into curly ones. */
 const CLOSING_QUOTES: Readonly<Record<string, string>> = { '"': '"', "'": "'", "“": "”", "‘": "’" };
-/** Other query languages' operators. As bare words they would silently match wrong messages. */
-const CONNECTIVES: ReadonlyMap<string, string> = new Map([
+/** Other query languages' operators, with a hint. As bare words they would silently mismatch. */
+const HINTS_BY_BOOLEAN_OPERATOR: ReadonlyMap<string, string> = new Map([
   ["and", "all terms must match, so leave it out"],
   ["&&", "all terms must match, so leave it out"],
   ["or", "after a colon, a comma lists alternatives, as in reason:failed,poison"],
@@ -63,7 +64,7 @@ const CONNECTIVES: ReadonlyMap<string, string> = new Map([
  * Parses a filter such as `urn:orders:* reason:failed data.shop:7 error~timeout age>1h`.
  *
  * @param text The filter; an empty one matches every message.
- * @returns The filter as data.
+ * @returns The parsed terms, which any `where` option accepts in place of the text.
  * @throws {FilterError} with the position of the error.
  *
  * @example Locate a typo
@@ -91,23 +92,23 @@ class Parser {
 
   terms(): FilterTerm[] {
     const terms: FilterTerm[] = [];
-    for (this.#take(/\s*/y); this.#position < this.#text.length; this.#take(/\s*/y)) {
+    for (this.#consume(/\s*/y); this.#position < this.#text.length; this.#consume(/\s*/y)) {
       terms.push(this.#readTerm());
-      const rest = this.#take(/\S*/y);
-      if (rest.value !== "") this.#fail(rest, "a space must follow the closing quote");
+      const suffix = this.#consume(/\S*/y);
+      if (suffix.value !== "") this.#fail(suffix, "a space must follow the closing quote");
     }
     return terms;
   }
 
   #readTerm(): FilterTerm {
-    const sign = this.#take(/[-!]?/y);
+    const sign = this.#consume(/[-!]?/y);
     const negated = sign.value !== "";
     const phrase = this.#readQuoted();
     if (phrase?.value === "") this.#fail(phrase, "the quotes are empty");
     if (phrase) return { negated, field: "text", path: [], operator: "~", values: [phrase.value] };
-    const name = this.#take(/[^\s.:=~<>!]*/y);
+    const name = this.#consume(/[^\s.:=~<>!]*/y);
     const path = this.#readPath();
-    const operator = this.#take(/(?:!=|!~|==|>=|<=|[:=~<>])?/y);
+    const operator = this.#consume(/(?:!=|!~|==|>=|<=|[:=~<>])?/y);
     if (operator.value === "") {
       // Without an operator this is a bare word, so rewind and read it whole.
       this.#position = name.start;
@@ -126,11 +127,12 @@ class Parser {
       baseOperator,
       field === "age" || field === "due" ? TIME_VALUE : undefined,
     );
-    const names = path.map(({ value }) => value);
+    const pathNames = path.map(({ value }) => value);
     const term = {
       negated: negated !== operator.value.startsWith("!"),
       field,
-      path: field === "header" ? [names.join(".")] : names,
+      // Headers do not nest, so a dot is part of the header's name.
+      path: field === "header" ? [pathNames.join(".")] : pathNames,
       operator: baseOperator,
       values: values.map(({ value }) => value),
     };
@@ -139,9 +141,9 @@ class Parser {
   }
 
   #readBareWord(sign: Token): string {
-    const word = this.#take(/\S*/y);
+    const word = this.#consume(/\S*/y);
     if (word.value === "") this.#fail(sign, `a term must follow '${sign.value}' without a space`);
-    const hint = CONNECTIVES.get(word.value.toLowerCase());
+    const hint = HINTS_BY_BOOLEAN_OPERATOR.get(word.value.toLowerCase());
     if (hint) this.#fail(word, `'${word.value}' is not an operator here; ${hint}`);
     if (/^(data|meta|header)\./.test(word.value)) {
       this.#fail(
@@ -157,16 +159,16 @@ class Parser {
 
   #readPath(): Token[] {
     const path: Token[] = [];
-    while (this.#take(/\.?/y).value !== "") {
-      path.push(this.#readQuoted() ?? this.#take(/[^\s.:=~<>!]*/y));
+    while (this.#consume(/\.?/y).value !== "") {
+      path.push(this.#readQuoted() ?? this.#consume(/[^\s.:=~<>!]*/y));
     }
     return path;
   }
 
   #resolveField(name: Token, operator: Token, path: readonly Token[]): FilterField {
     if (name.value === "") this.#fail(operator, "a field must come before it, without a space");
-    const lower = name.value.toLowerCase();
-    const field = ALIASES.get(lower) ?? FIELDS.find((known) => known === lower);
+    const lowerName = name.value.toLowerCase();
+    const field = ALIASES.get(lowerName) ?? FIELDS.find((fieldName) => fieldName === lowerName);
     if (field === undefined) {
       this.#fail(name, `'${name.value}' is not a field; ${suggestField(name.value)}`);
     }
@@ -184,6 +186,7 @@ class Parser {
     }
     const hasNestedFields = field === "data" || field === "meta" || field === "header";
     if (!hasNestedFields && path[0]) this.#fail(path[0], `'${field}' has no nested fields`);
+    // Without a path, only `~` and `!~` are valid, and they search all of `data` or `meta`.
     if (hasNestedFields && !path[0] && (field === "header" || !operator.value.endsWith("~"))) {
       this.#fail(name, `'${field}' needs a name, as in ${field}.name:value`);
     }
@@ -196,7 +199,7 @@ class Parser {
   ): Token[] {
     const values: Token[] = [];
     do {
-      const value = this.#readQuoted() ?? this.#take(pattern);
+      const value = this.#readQuoted() ?? this.#consume(pattern);
       if (value.start === value.end) {
         this.#fail(value, 'a value must follow without a space; "" is the empty one');
       }
@@ -204,23 +207,23 @@ class Parser {
         this.#fail(value, "a term has one operator, as in attempts>2; or put the value in quotes");
       }
       values.push(value);
-    } while (operator === ":" && this.#take(/,?/y).value !== "");
+    } while (operator === ":" && this.#consume(/,?/y).value !== "");
     return values;
   }
 
-  #checkValue({ field, operator }: FilterTerm, operatorToken: Token, token: Token): void {
-    const { value } = token;
+  #checkValue({ field, operator }: FilterTerm, operatorToken: Token, valueToken: Token): void {
+    const { value } = valueToken;
     const isComparison = /[<>]/.test(operator);
     if (field === "age") {
       if (!isComparison) this.#fail(operatorToken, "'age' takes > or <, as in age>1h");
       if ((durationOf(value) ?? momentOf(value, 0)) !== undefined) return;
-      this.#fail(token, `'${value}' is not a duration; write 30s, 15m, 1h30m, 2d or 1w`);
+      this.#fail(valueToken, `'${value}' is not a duration; write 30s, 15m, 1h30m, 2d or 1w`);
     }
     if (field === "due") {
       if (!isComparison) this.#fail(operatorToken, "'due' takes > or <, as in due<1h");
       if ((durationOf(value) ?? momentOf(value, 0)) !== undefined) return;
       this.#fail(
-        token,
+        valueToken,
         `'${value}' is not a duration or time; write 15m, 2d, 2030-01-31 or, with its zone, 2030-01-31T09:00Z`,
       );
     }
@@ -228,10 +231,10 @@ class Parser {
       this.#fail(operatorToken, `'${field}' is not a number; it takes :, = or ~`);
     }
     if ((isComparison || field === "attempts") && numberOf(value) === undefined) {
-      this.#fail(token, `'${value}' is not a number`);
+      this.#fail(valueToken, `'${value}' is not a number`);
     }
     if (field === "state" && !STATES.includes(value)) {
-      this.#fail(token, `'${value}' is not a state; the states are ${STATES.join(", ")}`);
+      this.#fail(valueToken, `'${value}' is not a state; the states are ${STATES.join(", ")}`);
     }
   }
 
@@ -246,7 +249,8 @@ class Parser {
       if (this.#position >= text.length) {
         this.#fail({ value, start, end: text.length }, "the quote is not closed");
       }
-      const charOrEscape = this.#take(/\\u[0-9a-fA-F]{4}|\\["'\\]|[^]/y).value;
+      const charOrEscape = this.#consume(/\\u[0-9a-fA-F]{4}|\\["'\\]|[^]/y).value;
+      // The length distinguishes `\uXXXX` from a short escape such as `\"` or a single character.
       value += charOrEscape.length > 2
         ? String.fromCharCode(parseInt(charOrEscape.slice(2), 16))
         : charOrEscape.at(-1);
@@ -254,24 +258,24 @@ class Parser {
     return { value, start, end: ++this.#position };
   }
 
-  /** Consumes the text that `pattern` matches here. The pattern must be sticky and must match. */
-  #take(pattern: RegExp): Token {
+  /** Consumes the text that `pattern` matches at `#position`. It must be sticky and must match. */
+  #consume(pattern: RegExp): Token {
     const start = pattern.lastIndex = this.#position;
     const value = pattern.exec(this.#text)![0];
     return { value, start, end: this.#position += value.length };
   }
 
-  #fail({ start, end }: Token, why: string): never {
-    throw new FilterError(this.#text, start, end - start, why);
+  #fail({ start, end }: Token, reason: string): never {
+    throw new FilterError(this.#text, start, end - start, reason);
   }
 }
 
 /** Suggests the field closest to a misspelled name, or else lists all fields. */
 function suggestField(name: string): string {
-  const typed = name.slice(0, 20).toLowerCase();
-  const [closest] = FIELDS.map((field) => ({ field, edits: editDistance(typed, field) }))
+  const typedName = name.slice(0, 20).toLowerCase();
+  const [closest] = FIELDS.map((field) => ({ field, edits: editDistance(typedName, field) }))
     .filter(({ field, edits }) =>
-      edits <= (field.length > 4 ? 2 : 1) || (field.length > 3 && typed.includes(field))
+      edits <= (field.length > 4 ? 2 : 1) || (field.length > 3 && typedName.includes(field))
     )
     .sort((a, b) => a.edits - b.edits);
   if (closest) return `did you mean '${closest.field}'?`;
@@ -284,14 +288,14 @@ function suggestField(name: string): string {
 function editDistance(a: string, b: string): number {
   const rows = [Array.from({ length: b.length + 1 }, (_, j) => j)];
   for (let i = 1; i <= a.length; i++) {
-    const above = rows[i - 1]!;
+    const previousRow = rows[i - 1]!;
     const row = rows[i] = [i];
     for (let j = 1; j <= b.length; j++) {
       const isSwap = i > 1 && j > 1 && a[i - 1] === b[j - 2] && a[i - 2] === b[j - 1];
       row[j] = Math.min(
-        above[j]! + 1,
+        previousRow[j]! + 1,
         row[j - 1]! + 1,
-        above[j - 1]! + (a[i - 1] === b[j - 1] ? 0 : 1),
+        previousRow[j - 1]! + (a[i - 1] === b[j - 1] ? 0 : 1),
         isSwap ? rows[i - 2]![j - 2]! + 1 : Infinity,
       );
     }

@@ -22,45 +22,48 @@ interface Slip {
   isRefutedBy?(message: Examined): boolean;
 }
 
-/** Returns a function to call with each message. It adds to and removes from `warnings`. */
+/** Returns a function to call with each scanned message. It keeps `warnings` up to date. */
 export function createSlipWatcher(
   conditions: readonly Condition[],
   warnings: Set<string>,
   nowMs: number,
 ): (message: Examined) => void {
-  const watched = conditions.map((condition) => ({
+  const slipsByCondition = conditions.map((condition) => ({
     condition,
-    slips: [frameSlips, causeSlips, emptyVariableSlips, listSlips].flatMap((slipsOf) =>
-      slipsOf(condition, nowMs)
-    ),
+    slips: [findStackFrameSlips, findNestedCauseSlips, findEmptyVariableSlips, findLiteralListSlips]
+      .flatMap((findSlips) => findSlips(condition, nowMs)),
   }));
-  const unrefuted = new Set(watched.flatMap(({ slips }) => slips));
-  // A slip is harmless for a message that another term excludes anyway.
-  const isCandidate = (message: Examined): boolean =>
-    watched.every(({ condition, slips }) =>
+  const suspectedSlips = new Set(slipsByCondition.flatMap(({ slips }) => slips));
+  // A slip is harmless if another term excludes the message anyway. So a message counts only if
+  // every term either selects it, or has a slip that affects it.
+  const isRelevant = (message: Examined): boolean =>
+    slipsByCondition.every(({ condition, slips }) =>
       condition.hits(message) !== condition.term.negated ||
       slips.some((slip) => slip.affects(message))
     );
   return (message) => {
-    for (const slip of unrefuted) {
-      if (slip.isRefutedBy?.(message) && isCandidate(message)) {
-        unrefuted.delete(slip);
+    for (const slip of suspectedSlips) {
+      if (slip.isRefutedBy?.(message) && isRelevant(message)) {
+        suspectedSlips.delete(slip);
         warnings.delete(slip.warning);
-      } else if (!warnings.has(slip.warning) && slip.affects(message) && isCandidate(message)) {
+      } else if (!warnings.has(slip.warning) && slip.affects(message) && isRelevant(message)) {
         warnings.add(slip.warning);
       }
     }
   };
 }
 
-/** A plain word such as `timeout` ignores stack frames, whereas its negation searches them. */
-function frameSlips({ term }: Condition, nowMs: number): Slip[] {
-  const positive = conditionOf({ ...term, negated: false }, nowMs);
+/**
+ * A search for a single plain word such as `timeout` ignores the error's stack frames, but the
+ * negated search includes them. Either may surprise the author if the word is only in a frame.
+ */
+function findStackFrameSlips({ term }: Condition, nowMs: number): Slip[] {
+  const unnegatedCondition = conditionOf({ ...term, negated: false }, nowMs);
   return term.values.flatMap((value): Slip[] => {
     const word = plainWordOf(term, value);
     if (word === undefined) return [];
     const affects = (message: Examined): boolean =>
-      isOnlyInFrames(term, word, message) && !positive.hits(message);
+      isOnlyInFrames(term, word, message) && !unnegatedCondition.hits(message);
     if (term.negated) {
       const warning =
         `${formatTerm(term)} also spares messages that have '${word}' only in a stack frame. ` +
@@ -78,12 +81,13 @@ function frameSlips({ term }: Condition, nowMs: number): Slip[] {
 }
 
 /**
- * Listings show an error's nested causes, and `groups` shows them with masks such as `<n>`, so a
- * user may paste that text into a filter. But the field `cause` holds only the error's own masked
- * message, and the field `error` has no masks.
+ * Listings show an error's `Caused by:` chain, and the `groups` operation masks numbers and ids in
+ * it, as in `Order <n>`. A user may paste that text into a filter, where it misses: the field
+ * `cause` holds only the outermost error's masked message, and the field `error` has no masks.
  */
-function causeSlips({ term, hits }: Condition, nowMs: number): Slip[] {
-  const values = (term.negated ? listItemsOf(term) : term.values)
+function findNestedCauseSlips({ term, hits }: Condition, nowMs: number): Slip[] {
+  // Turn each mask, and the ellipsis of a truncated text, into a wildcard.
+  const values = (term.negated ? splitAtCommas(term) : term.values)
     .map((value) => value.replace(/<(?:n|id|email)>|…$/g, "*"));
   const hasMask = term.values.some((value) => /<(?:n|id|email)>/.test(value));
   if (term.field !== "cause" && !(hasMask && ["error", "text"].includes(term.field))) return [];
@@ -96,7 +100,7 @@ function causeSlips({ term, hits }: Condition, nowMs: number): Slip[] {
 }
 
 /** With an empty shell variable, `*$NAME*` becomes `**`, which matches everything. */
-function emptyVariableSlips({ term, hits }: Condition): Slip[] {
+function findEmptyVariableSlips({ term, hits }: Condition): Slip[] {
   if (term.operator !== ":" || !term.values.includes("**")) return [];
   return [{
     warning: `The pattern of ${formatTerm(term)} matches any value. Is a variable empty?`,
@@ -108,7 +112,7 @@ function emptyVariableSlips({ term, hits }: Condition): Slip[] {
  * Splits a term's values at commas, as if they were lists. A comma before a space is part of a
  * sentence and does not split. A lone `*` is left out, because it is a common literal value.
  */
-function listItemsOf({ values }: FilterTerm): string[] {
+function splitAtCommas({ values }: FilterTerm): string[] {
   return values.flatMap((value) => value.split(/,(?! )/)).filter((item) =>
     item !== "" && item !== "*"
   );
@@ -118,20 +122,20 @@ function listItemsOf({ values }: FilterTerm): string[] {
  * Lists, wildcards and short URNs work only after `:`. After `=` or `~` they are literal text, so a
  * negated term such as `data.shop!=7,8` spares nothing.
  */
-function listSlips({ term, hits }: Condition, nowMs: number): Slip[] {
+function findLiteralListSlips({ term, hits }: Condition, nowMs: number): Slip[] {
   const { negated, field, operator } = term;
   if (!negated || (operator !== "=" && operator !== "~")) return [];
-  const values = listItemsOf(term);
-  const takesColon = field !== "text" &&
+  const values = splitAtCommas(term);
+  const allowsColonOperator = field !== "text" &&
     (term.path.length > 0 || !["data", "meta"].includes(field));
   const intendedTerms: FilterTerm[] = operator === "=" || field === "error"
     ? [{ ...term, operator: ":", values }]
     : values.map((value) =>
-      takesColon && value.includes("*")
+      allowsColonOperator && value.includes("*")
         ? { ...term, operator: ":", values: [`*${value}*`.replaceAll("**", "*")] }
         : { ...term, values: [value] }
     );
-  const conditions = intendedTerms.map((intended) => conditionOf(intended, nowMs));
+  const conditions = intendedTerms.map((intendedTerm) => conditionOf(intendedTerm, nowMs));
   return [{
     warning: `${formatTerm(term)} takes its value as one literal text, and so does not spare ` +
       `all that it names. To spare those messages, write ${
@@ -144,9 +148,10 @@ function listSlips({ term, hits }: Condition, nowMs: number): Slip[] {
 /** Formats a term in filter syntax, so that it parses back. */
 function formatTerm({ negated, field, path, operator, values }: FilterTerm): string {
   const sign = negated ? "-" : "";
+  // `quoted` leaves text such as `a.b` bare. Here that could parse as syntax, so force the quotes.
   const formatWord = (text: string): string =>
     /^\w+$/.test(text) ? text : quoted(text).replace(/^[^"].*/, '"$&"');
   if (field === "text") return sign + formatWord(values[0]!);
-  const list = values.map((value) => /^[\w.:/@*-]+$/.test(value) ? value : quoted(value));
-  return sign + [field, ...path.map(formatWord)].join(".") + operator + list.join(",");
+  const items = values.map((value) => /^[\w.:/@*-]+$/.test(value) ? value : quoted(value));
+  return sign + [field, ...path.map(formatWord)].join(".") + operator + items.join(",");
 }

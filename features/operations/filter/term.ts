@@ -25,14 +25,14 @@ export interface Condition {
 
 /** Compiles a term. `nowMs` is the reference time for `age` and `due`. */
 export function conditionOf(term: FilterTerm, nowMs: number): Condition {
-  const alternatives = term.values.map((wanted) => ({
-    test: compileTest(term, wanted, nowMs),
+  const alternatives = term.values.map((termValue) => ({
+    test: compileTest(term, termValue, nowMs),
     // On SQS, Laravel records the original queue as a URL. Only a value with a slash is tested
     // against that URL, because otherwise `queue~eu` would match the region in the host name.
-    isUrl: term.field === "queue" && wanted.includes("/"),
-    // A negated term also searches stack frames, because a saved filter may rely on them to
-    // exclude messages.
-    word: term.negated ? undefined : plainWordOf(term, wanted),
+    isUrl: term.field === "queue" && termValue.includes("/"),
+    // If `word` is set, a match that is only in stack frames does not count. A negated term does
+    // count such matches, because a saved filter may rely on them to exclude messages.
+    word: term.negated ? undefined : plainWordOf(term, termValue),
   }));
   return {
     term,
@@ -49,8 +49,8 @@ export function conditionOf(term: FilterTerm, nowMs: number): Condition {
 /**
  * Returns the value in lower case if it is a _plain word_: a single word or number that is searched
  * for in the error or the body. Stack frames contain such words by chance (`listOnTimeout` contains
- * `timeout`), so a match there counts only for a negated term. Other text, such as `sendMail`, may
- * refer to a frame.
+ * `timeout`), so a match there counts only for a negated term. Returns undefined for other text,
+ * such as `sendMail`, which may be meant to match a frame.
  */
 export function plainWordOf({ field, operator }: FilterTerm, value: string): string | undefined {
   if (field !== "text" && (field !== "error" || operator === "=")) return undefined;
@@ -67,6 +67,7 @@ export function isOnlyInFrames({ field }: FilterTerm, word: string, message: Exa
   const countWordIn = (text: string): number => text.toLowerCase().split(word).length - 1;
   const countInError = countWordIn(error);
   if (countInError === 0 || countWordIn(withoutFrames(error)) > 0) return false;
+  // The body includes the error, so any additional occurrence is outside the frames.
   return field === "error" ||
     countWordIn(unescapeJson(message.text) ?? message.text) <= countInError;
 }
@@ -76,14 +77,14 @@ export function urnTestOf(pattern: string | undefined): (urn: string | undefined
   if (pattern === undefined) return () => true;
   const parts = pattern.split("*");
   return (urn) =>
-    urn !== undefined && urnSpellingsOf(urn).some((spelling) => matchesWildcard(spelling, parts));
+    urn !== undefined && listUrnForms(urn).some((spelling) => matchesWildcard(spelling, parts));
 }
 
 /** Returns the message's values for the term's field. The term matches if any of them does. */
 export function valuesOf(term: FilterTerm, message: Examined, nowMs: number): readonly unknown[] {
   switch (term.field) {
     case "urn":
-      return term.operator === ":" ? urnSpellingsOf(message.urn) : [message.urn];
+      return term.operator === ":" ? listUrnForms(message.urn) : [message.urn];
     case "id":
     case "ref":
     case "reason":
@@ -125,12 +126,12 @@ export function valuesOf(term: FilterTerm, message: Examined, nowMs: number): re
 }
 
 /** Returns a URN and its short forms, such as `babel:orders:created` and `orders:created`. */
-function urnSpellingsOf(urn: string): string[] {
+function listUrnForms(urn: string): string[] {
   if (!urn.startsWith("urn:")) return [urn];
   return [urn, urn.slice(4), urn.slice(urn.indexOf(":", 4) + 1)];
 }
 
-/** Resolves JSON escapes, if there are any. PHP and Python escape `é`, and PHP also `/`. */
+/** Resolves JSON escapes, or returns undefined if none. PHP and Python escape `é`; PHP also `/`. */
 function unescapeJson(json: string): string | undefined {
   if (!json.includes("\\")) return undefined;
   return json.replace(/\\(?:u[0-9a-fA-F]{4}|["\\/bfnrt])/g, (escape) => JSON.parse(`"${escape}"`));
@@ -151,38 +152,39 @@ export function below(root: unknown, path: readonly string[]): unknown[] {
   return values.flatMap((value) => Array.isArray(value) && value.length > 0 ? value : [value]);
 }
 
-function compileTest({ field, operator }: FilterTerm, wanted: string, nowMs: number): ValueTest {
+function compileTest({ field, operator }: FilterTerm, termValue: string, nowMs: number): ValueTest {
   if (operator === "~") {
-    const part = wanted.toLowerCase();
-    return (value) => textOf(value).toLowerCase().includes(part);
+    const substring = termValue.toLowerCase();
+    return (value) => stringifyValue(value).toLowerCase().includes(substring);
   }
   // `due` is compared as a Unix time and `age` as a duration, but each accepts both forms.
-  const wantedNumber = field === "due"
-    ? momentOf(wanted, nowMs) ?? nowMs + durationOf(wanted)!
+  const termNumber = field === "due"
+    ? momentOf(termValue, nowMs) ?? nowMs + durationOf(termValue)!
     : field === "age"
-    ? durationOf(wanted) ?? nowMs - momentOf(wanted, nowMs)!
-    : numberOf(wanted);
+    ? durationOf(termValue) ?? nowMs - momentOf(termValue, nowMs)!
+    : numberOf(termValue);
   if (operator !== ":" && operator !== "=") {
     return (value) => {
       const actual = typeof value === "string" ? numberOf(value) : value;
-      if (!isNumber(actual) || wantedNumber === undefined) return false;
-      if (actual < wantedNumber) return operator[0] === "<";
+      if (!isNumber(actual) || termNumber === undefined) return false;
+      if (actual < termNumber) return operator[0] === "<";
       // If the numbers are equal, only the two-character operators `>=` and `<=` match.
-      return actual > wantedNumber ? operator[0] === ">" : operator.length === 2;
+      return actual > termNumber ? operator[0] === ">" : operator.length === 2;
     };
   }
-  if (operator === ":" && wanted === "*") return (value) => value !== "";
+  // `field:*` tests that the field exists, and a missing text field reads as an empty string.
+  if (operator === ":" && termValue === "*") return (value) => value !== "";
   // An error is a sentence and users type only part of it, so match a substring, ignoring case.
-  if (operator === ":" && field === "error" && wanted !== "") {
-    const parts = `*${wanted}*`.toLowerCase().split("*");
-    return (value) => matchesWildcard(textOf(value).toLowerCase(), parts);
+  if (operator === ":" && field === "error" && termValue !== "") {
+    const parts = `*${termValue}*`.toLowerCase().split("*");
+    return (value) => matchesWildcard(stringifyValue(value).toLowerCase(), parts);
   }
-  const parts = operator === ":" ? wanted.split("*") : [wanted];
+  const parts = operator === ":" ? termValue.split("*") : [termValue];
   // Two comparisons, because `===` is false between a `number` and an equal `bigint`.
   return (value) =>
-    isNumber(value) && wantedNumber !== undefined
-      ? value <= wantedNumber && value >= wantedNumber
-      : matchesWildcard(textOf(value), parts);
+    isNumber(value) && termNumber !== undefined
+      ? value <= termNumber && value >= termNumber
+      : matchesWildcard(stringifyValue(value), parts);
 }
 
 /** Matches a pattern that was split at its `*` wildcards, in one pass without backtracking. */
@@ -203,7 +205,7 @@ function isNumber(value: unknown): value is number | bigint {
   return typeof value === "number" || typeof value === "bigint";
 }
 
-function textOf(value: unknown): string {
+function stringifyValue(value: unknown): string {
   if (typeof value !== "object" || value === null) return String(value);
   return JSON.stringify(value, (_, item) => typeof item === "bigint" ? String(item) : item);
 }

@@ -1,6 +1,6 @@
 /**
  * Reports which rules of the wire contract a message body breaks. The codec does the validation,
- * and this file maps its findings to rule numbers.
+ * and this file maps its findings to the rule numbers of docs/contract/.
  *
  * @module
  */
@@ -16,13 +16,14 @@ export interface EnvelopeFault {
   readonly rule: string;
   /** A description of the problem. It never quotes the body. */
   readonly message: string;
-  /**
-   * `error`: a worker treats the body as a poison message. `warning`: a worker still handles it.
-   */
+  /** For an `error`, a worker treats the body as poison. For a `warning`, it still handles it. */
   readonly level: "error" | "warning";
 }
 
-/** Maps a substring of the validation's `cause` to its rule. Any other cause breaks C44. */
+/**
+ * Maps a substring of the validation's `cause` to the rule that it breaks. The first match wins.
+ * Any other cause breaks C44, the general rule for poison messages.
+ */
 const RULES_BY_CAUSE: readonly (readonly [part: string, rule: string])[] = [
   ["UTF-8", "C66"],
   ["byte order mark", "C1"],
@@ -38,7 +39,7 @@ const WARNING_RULES = { forbiddenKey: "C32", urnAlias: "C27", jobIgnored: "C26" 
 /**
  * Validates a body as a worker does. If several fields have the wrong type, it reports the first.
  *
- * @param body The body.
+ * @param body The message body, as bytes or JSON text.
  * @param limits The workers' limits.
  * @returns The faults, errors first; none for a valid envelope.
  *
@@ -56,11 +57,11 @@ export function checkEnvelope(
   limits?: BodyLimits,
 ): readonly EnvelopeFault[] {
   const bytes = typeof body === "string" ? encodeUtf8(body) : body;
-  const excess = excessOf(bytes, limitsOf(limits, DEFAULT_LIMITS));
-  if (excess !== null) return [{ rule: "C44", message: excess, level: "error" }];
+  const limitViolation = excessOf(bytes, limitsOf(limits, DEFAULT_LIMITS));
+  if (limitViolation !== null) return [{ rule: "C44", message: limitViolation, level: "error" }];
   const reading = readEnvelope(body);
   const validation = reading.validate();
-  const { status, cause, versionSupported, missing, warnings } = validation;
+  const { status, cause, versionSupported, missing: missingFields, warnings } = validation;
   const faults: EnvelopeFault[] = [];
   const addFault = (level: EnvelopeFault["level"], rule: string, message: string): void =>
     void faults.push({ rule, message, level });
@@ -70,10 +71,11 @@ export function checkEnvelope(
   // If no envelope fields could be read, there is nothing more to check.
   if (Object.keys(validation.envelope()).length === 0) return faults;
   if (status === "poison" && reading.urn === "") addFault("error", "C45", "the body has no URN");
+  // The `cause` was reported above, so do not report the field that it names a second time.
   if (!versionSupported && !cause.startsWith("meta.schema_version")) {
     addFault("error", "C47", "meta.schema_version is not 1");
   }
-  for (const name of missing) {
+  for (const name of missingFields) {
     if (!cause.startsWith(`${name} `)) addFault("warning", "C48", `${name} is missing`);
   }
   for (const { code, message } of warnings) addFault("warning", WARNING_RULES[code], message);

@@ -16,7 +16,11 @@ const UUID = /[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}/gi;
 /** A word that contains a digit. It spans punctuation before digits, as in `1.5` or `09:30`. */
 const WORD_WITH_DIGIT = /\b[A-Za-z_]*\d\w*(?:[.:,-]\d\w*)*/g;
 
-/** A status or error code. It is not masked, because it indicates whether a retry can help. */
+/**
+ * A status or error code. It is not masked, because it indicates whether a retry can help. In
+ * order, the patterns match text such as `HTTP 503`, `exit code 137`, `responded with 502`,
+ * `got 500`, a leading `404: `, and a database code such as `ORA-00001`.
+ */
 const STATUS_CODE = new RegExp(
   `(${
     [
@@ -56,19 +60,19 @@ export function foldedFormsOf(error: string): string[] {
 }
 
 function foldErrorWithParams(error: string): string {
-  return fold(error.slice(0, MAX_INPUT_LENGTH).split(STACK_START, 1)[0]!, true);
+  return maskVariableParts(error.slice(0, MAX_INPUT_LENGTH).split(STACK_START, 1)[0]!, true);
 }
 
 /** Folds as release 0.3.0 did, which masked status codes and kept stack frames. */
 export function foldErrorLegacy(error: string): string {
-  return fold(error.slice(0, MAX_INPUT_LENGTH), false);
+  return maskVariableParts(error.slice(0, MAX_INPUT_LENGTH), false);
 }
 
-function fold(text: string, keepsCodes: boolean): string {
+function maskVariableParts(text: string, keepsStatusCodes: boolean): string {
   if (text.includes("@")) text = text.replace(EMAIL, "<email>");
   if (text.includes("-")) text = text.replace(UUID, "<id>");
   // The pattern has one capturing group, so `split` puts the codes at the odd indexes.
-  const parts = (keepsCodes ? text.split(STATUS_CODE) : [text]).map((part, index) =>
+  const parts = (keepsStatusCodes ? text.split(STATUS_CODE) : [text]).map((part, index) =>
     index % 2 === 1 ? part : part.replace(WORD_WITH_DIGIT, maskWord)
   );
   text = parts.join("").replace(/\s{2,}|[^\S ]/g, " ").trim();
@@ -79,8 +83,8 @@ function fold(text: string, keepsCodes: boolean): string {
 
 function maskWord(word: string): string {
   if (/^\d+$/.test(word)) return "<n>";
-  const number = /^\d[\d.:,-]*(ms|s|m|h|[kKMG]i?B)?$/.exec(word);
-  if (number) return `<n>${number[1] ?? ""}`;
+  const numberWithUnit = /^\d[\d.:,-]*(ms|s|m|h|[kKMG]i?B)?$/.exec(word);
+  if (numberWithUnit) return `<n>${numberWithUnit[1] ?? ""}`;
   // Keep a short name such as `S3`, `utf8` or `sha256`, because it distinguishes causes.
   return /^(?:[A-Za-z]{1,6}\d|[a-z]{3,4}(?:16|32|64|128|256|512))$/.test(word) ? word : "<id>";
 }

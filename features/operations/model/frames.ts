@@ -12,6 +12,7 @@
  */
 const FIRST_FRAME =
   /[ \t]+at (?:(?:async |new |get |set )*[^\s(]+(?: \[as \S+\])? ?\(|<anonymous>|.*[^\s\d]\d*:\d+:\d+\)?$).*/;
+/** A later frame, or a line such as Java's `... 12 more`. */
 const NEXT_FRAME = /[ \t]+(?:at |\.\.\. \d+ ).*/;
 
 /** Consecutive frames, each with the line break before it. */

@@ -38,8 +38,8 @@ export function isAmong(
 
 /**
  * Returns the unexpired jobs with these ids. The result is empty if the store has no `find`, or if
- * `find` rejects: a login created only for searching timers may not have the permission, and that
- * must not count as an outage.
+ * `find` rejects. Credentials created only for searching timers may not be allowed to read jobs, so
+ * the error is caught inside `calls.call`, where it does not count as a companion outage.
  */
 export async function jobsWith(
   bq: BabelQueue,
@@ -48,12 +48,12 @@ export async function jobsWith(
   const { calls, names, host: { clock } } = await linkOf(bq);
   const ids = requestedIds.filter((id) => id.length <= MAX_ID_LENGTH);
   if (!calls.finds || ids.length === 0) return [];
-  const stored = await calls.call(
+  const storedEntries = await calls.call(
     "read jobs",
     (store, signal) =>
       store.find!(ids.map((id) => recordIdOf(names.jobs, id)), signal).catch(() => []),
   );
-  return stored.flatMap((entry, index) => {
+  return storedEntries.flatMap((entry, index) => {
     const record = entry && decodeRecord(entry.data);
     if (record === undefined || record.expiresAtMs <= clock.now()) return [];
     return [foundJobOf(ids[index]!, record)];

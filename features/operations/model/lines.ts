@@ -4,7 +4,8 @@
  * docs/reference/operations.md.
  *
  * A line may also carry _native_ properties, which are specific to a broker, such as a priority. A
- * line with `dueAtMs` is a _timer_: a delayed message from the companion's store.
+ * line with `dueAtMs` is a _timer_: a delayed message from the companion, a store alongside the
+ * broker. Only timers have `cancelable`.
  *
  * @module
  */
@@ -40,7 +41,7 @@ export interface Line extends Stored {
  */
 export function exportLine(message: Examined, transport: string): string {
   const { queue, id, urn, state, deadLetter, stored: { body, headers, key, copyFor } } = message;
-  const { dueAtMs, cancelable, parked, properties } = message.stored;
+  const { dueAtMs, cancelable, parked, properties: nativeBase64 } = message.stored;
   // A delayed message is imported as ready, so omit its native properties, which record the delay.
   const value = state === "delayed" ? undefined : toJsonForm(message.stored.original?.native());
   const line = JSON.stringify({
@@ -53,17 +54,14 @@ export function exportLine(message: Examined, transport: string): string {
     headers,
     ...(key !== undefined && key !== null && encodeField("key", key)),
     ...encodeField("body", body),
-    nativeBase64: properties,
+    nativeBase64,
     ...(value !== undefined &&
-      { native: { transport, value, check: nativeChecksumOf(message, value) } }),
+      { native: { transport, value, check: computeNativeChecksum(message, value) } }),
     ...(value !== undefined && copyFor !== undefined && { copyFor }),
   });
   // JSON allows these characters in a string, but terminals interpret them as control codes, and
   // some readers treat them as line breaks.
-  return line.replace(
-    /[\x7f-\x9f\u2028\u2029]/g,
-    unicodeEscape,
-  );
+  return line.replace(/[\x7f-\x9f\u2028\u2029]/g, unicodeEscape);
 }
 
 /**
@@ -86,13 +84,13 @@ export function readLine(
   try {
     line = JSON.parse(text);
   } catch (error) {
-    const column = /position (\d+)/.exec(messageOf(error))?.[1];
-    refuse(`it is not valid JSON${column ? ` at column ${Number(column) + 1}` : ""}`);
+    const errorIndex = /position (\d+)/.exec(messageOf(error))?.[1];
+    refuse(`it is not valid JSON${errorIndex ? ` at column ${Number(errorIndex) + 1}` : ""}`);
   }
   if (!isObject(line)) return refuse("it is not a JSON object");
-  const exported = ("body" in line || "bodyBase64" in line) &&
+  const isExportLine = ("body" in line || "bodyBase64" in line) &&
     !["job", "data", "meta"].some((name) => name in line);
-  if (!exported) {
+  if (!isExportLine) {
     if ("payload" in line && !("job" in line || "urn" in line)) {
       refuse(
         "it is a row of a table, such as Laravel's 'failed_jobs'; import only its column 'payload'",
@@ -101,7 +99,7 @@ export function readLine(
     const fault = checkEnvelope(text, limits).find(({ level }) => level === "error");
     if (fault) refuse(`${fault.message} (${fault.rule})`);
     const queue = isObject(line["meta"]) ? line["meta"]["queue"] : undefined;
-    return { queue, exported, body: encodeUtf8(text), headers: {} };
+    return { queue, exported: isExportLine, body: encodeUtf8(text), headers: {} };
   }
   const headers = line["headers"] ?? {};
   if (!isObject(headers) || Object.values(headers).some((value) => typeof value !== "string")) {
@@ -122,8 +120,8 @@ export function readLine(
   if (isTimer && !(Number.isSafeInteger(dueAtMs) && Number(dueAtMs) >= 0)) {
     refuse("'dueAtMs' must be a time in Unix milliseconds");
   }
-  // `copyFor` restricts a message to one consumer group. Except on a timer, the restriction travels
-  // in the native headers, and this field only lets a plan name the group.
+  // `copyFor` restricts a message to one consumer group. A timer stores the restriction in this
+  // field. Other messages carry it in native headers, so the field only lets a plan name the group.
   const copyFor = isTimer || typeof native === "object" ? line["copyFor"] : undefined;
   return {
     ...stored,
@@ -131,7 +129,7 @@ export function readLine(
     ...(typeof copyFor === "string" && { copyFor }),
     ...(typeof properties === "string" && { properties }),
     queue: line["queue"],
-    exported,
+    exported: isExportLine,
     wasDelayed: line["state"] === "delayed" && !isTimer,
     native,
   };
@@ -160,10 +158,10 @@ export function isCutLine(text: string): boolean {
 
 /**
  * Returns a checksum over the message and its native properties, so that an import can detect an
- * edited line. The properties repeat headers and ids, so restoring them would undo the edit.
+ * edited line. The properties duplicate headers and ids, so restoring them would undo the edit.
  */
-function nativeChecksumOf({ ref }: Examined, value: unknown): string {
-  return digest([encodeUtf8(ref + JSON.stringify(value))]);
+function computeNativeChecksum({ ref }: Examined, nativeJson: unknown): string {
+  return digest([encodeUtf8(ref + JSON.stringify(nativeJson))]);
 }
 
 function readNative(native: unknown, stored: Stored, limits: Required<BodyLimits>): Line["native"] {
@@ -171,7 +169,7 @@ function readNative(native: unknown, stored: Stored, limits: Required<BodyLimits
   const { transport, value, check } = isObject(native) ? native : {} as Record<string, unknown>;
   if (
     typeof transport !== "string" ||
-    check !== nativeChecksumOf(new Examined("", stored, limits), value)
+    check !== computeNativeChecksum(new Examined("", stored, limits), value)
   ) {
     return "edited";
   }

@@ -1,6 +1,6 @@
 /**
  * Describes which broker a client works on: the host, and the settings that decide which messages
- * the client sees. Also has `aside`, which operations use for optional queries.
+ * the client sees. It also has `aside`, a helper that runs a query whose failure can be ignored.
  *
  * @module
  */
@@ -18,8 +18,7 @@ export interface Location extends BrokerLocation {
   readonly text: string;
 }
 
-/** Maximum wait for an optional query. */
-const ASIDE_TIMEOUT_MS = 10_000;
+const QUERY_TIMEOUT_MS = 10_000;
 
 /**
  * Describes the broker that a client works on, without connecting.
@@ -32,6 +31,7 @@ export function locationOf(bq: BabelQueue): Location {
   if (forTools === undefined) return { broker, host: null, settings: {}, text: broker };
   const { host, settings } = forTools.location();
   const { groups } = forTools;
+  // `groups.noun` names the consumer group's setting. `isAssumed` means that no option set it.
   const settingTexts = Object.entries(settings).map(([name, value]) =>
     `${name} ${value || "''"}${groups?.isAssumed && name === groups.noun ? " (the default)" : ""}`
   );
@@ -44,11 +44,12 @@ export function locationOf(bq: BabelQueue): Location {
  * are not in the settings, such as the account on SQS.
  *
  * @param bq A client that is connected.
- * @param queue The queue.
+ * @param queue The queue to locate.
  * @returns Broker, host and settings; only the settings if the broker does not answer.
  */
 export async function locate(bq: BabelQueue, queue: string): Promise<Location> {
   const { forTools } = clientOf(bq).transport;
+  // The transport remembers the answer, and includes it in the location from then on.
   if (forTools?.locate) await aside(bq, undefined, () => forTools.locate!(queue));
   return locationOf(bq);
 }
@@ -66,14 +67,8 @@ export async function aside<T>(
 ): Promise<T | undefined> {
   signal?.throwIfAborted();
   try {
-    const createTimeoutError = (): Error => new Error("no answer came in time");
-    return await withTimeout(
-      ASIDE_TIMEOUT_MS,
-      bq.internals.clock,
-      signal,
-      query,
-      createTimeoutError,
-    );
+    const createError = (): Error => new Error("no answer came in time");
+    return await withTimeout(QUERY_TIMEOUT_MS, bq.internals.clock, signal, query, createError);
   } catch {
     signal?.throwIfAborted();
     return undefined;

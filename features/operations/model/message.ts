@@ -51,13 +51,11 @@ export interface FoundMessage {
   readonly key: string | Uint8Array | null;
   /** Where the broker has cursors, pass this as `after` to continue after this message. */
   readonly cursor: string | undefined;
-  /**
-   * A hash of body, headers and key, as 16 hex digits. The filter `ref:…` finds this message again.
-   */
+  /** A hash of body, headers and key, as 16 hex digits. The filter `ref:…` finds the message. */
   readonly ref: string;
   /** `meta.id`. */
   readonly id: string;
-  /** The URN. */
+  /** The URN that identifies the message's type. */
   readonly urn: string;
   /** `trace_id`. */
   readonly traceId: string;
@@ -77,11 +75,12 @@ export interface FoundMessage {
 export type Stored = Omit<Peeked, "state"> & {
   readonly state?: Peeked["state"];
   readonly undecodable?: boolean;
-  /** The broker's native properties, for a message copied to the companion's store. */
+  /** The broker's native properties, for a message in the _companion_, a store alongside it. */
   readonly properties?: string;
   /** This and the next two fields are set only on a timer: a delayed message in the companion. */
   readonly dueAtMs?: number;
   readonly cancelable?: boolean;
+  /** The reason why workers have stopped trying to send the timer, if they have. */
   readonly parked?: string | undefined;
 };
 
@@ -110,7 +109,7 @@ export class Examined {
     this.#limitViolation = excessOf(stored.body, limits);
     this.text = this.#limitViolation === null ? decodeWindow(stored.body) : "";
     this.parsed = tryParseJson(this.text);
-    this.deadLetter = deadLetterOf(own(this.parsed, "dead_letter")) ?? this.#deadLetterFromBroker();
+    this.deadLetter = toDeadLetter(own(this.parsed, "dead_letter")) ?? this.#deadLetterFromBroker();
   }
 
   get state(): Peeked["state"] {
@@ -137,12 +136,12 @@ export class Examined {
     return timeOrNull(this.#metaField("created_at"));
   }
 
-  /** When the message was due, if it was published through a timer that recorded the time. */
+  /** When a delayed message was due, if its timer recorded that time in `meta`. */
   get wasDueAtMs(): number | null {
     return timeOrNull(this.#metaField(DUE_MEMBER));
   }
 
-  /** The time from which `age` counts. Republishing keeps it, so a peek and a receive agree. */
+  /** The time from which a filter's `age` counts. Republishing the message does not change it. */
   get atMs(): number | null {
     return this.deadLetter?.failedAtMs ?? this.createdAtMs;
   }
@@ -177,9 +176,9 @@ export class Examined {
    * `cause`, and ignored the broker's own dead-letter record.
    */
   former(field: "reason" | "error" | "cause"): string {
-    const record = deadLetterOf(own(this.parsed, "dead_letter"));
-    if (field === "reason") return record?.reason ?? "";
-    const error = record?.error ?? this.stored.parked ?? this.problem ?? "";
+    const deadLetter = toDeadLetter(own(this.parsed, "dead_letter"));
+    if (field === "reason") return deadLetter?.reason ?? "";
+    const error = deadLetter?.error ?? this.stored.parked ?? this.problem ?? "";
     return field === "error" ? error : foldErrorLegacy(error);
   }
 
@@ -215,6 +214,7 @@ export class Examined {
     return digest([this.stored.body]);
   }
 
+  /** A hash of body, headers and key, by which a filter can find this message again. */
   get ref(): string {
     const { body, headers, key } = this.stored;
     const names = Object.keys(headers).sort();
@@ -227,12 +227,12 @@ export class Examined {
   found(): FoundMessage {
     const { body, headers, key = null, cursor, dueAtMs, cancelable, parked } = this.stored;
     const { queue, state, ref, id, urn, traceId, attempts, createdAtMs, data, problem } = this;
-    const stored = { queue, state, body: new Uint8Array(body), headers, key, cursor, ref };
+    const storedFields = { queue, state, body: new Uint8Array(body), headers, key, cursor, ref };
     const { deadLetter } = this;
     const timerFields = cancelable !== undefined &&
       { dueAtMs, cancelable, ...(parked !== undefined && { parked }) };
     return {
-      ...stored,
+      ...storedFields,
       ...timerFields,
       id,
       urn,
@@ -245,6 +245,7 @@ export class Examined {
     };
   }
 
+  /** Returns the broker's own record of the failure, if the broker dead-lettered the message. */
   #deadLetterFromBroker(): FoundDeadLetter | null {
     const cause = this.stored.original?.cause;
     if (cause === undefined) return null;
@@ -270,7 +271,7 @@ function tryParseJson(text: string): unknown {
   }
 }
 
-function deadLetterOf(field: unknown): FoundDeadLetter | null {
+function toDeadLetter(field: unknown): FoundDeadLetter | null {
   if (!isObject(field)) return null;
   return {
     reason: stringOrEmpty(field["reason"]),

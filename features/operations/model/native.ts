@@ -25,10 +25,10 @@ export function toJsonForm(value: unknown): unknown {
 }
 
 /** Reverses {@linkcode toJsonForm}. */
-export function fromJsonForm(form: unknown): unknown {
-  if (Array.isArray(form)) return form.map(fromJsonForm);
-  if (typeof form !== "object" || form === null) return form;
-  const members = Object.entries(form);
+export function fromJsonForm(jsonForm: unknown): unknown {
+  if (Array.isArray(jsonForm)) return jsonForm.map(fromJsonForm);
+  if (typeof jsonForm !== "object" || jsonForm === null) return jsonForm;
+  const members = Object.entries(jsonForm);
   const [tag, text] = members[0] ?? [];
   if (tag === "$bytes") return fromBase64(text);
   if (tag === "$date") return new Date(Number(text));

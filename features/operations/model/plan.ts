@@ -24,9 +24,9 @@ import type { QueueStatus } from "./queue_status.ts";
 
 /** The changes that a write operation will make. Creating a plan changes nothing. */
 export interface Plan {
-  /** The kind of operation; `now` sends timers. */
+  /** The kind of operation. `now` sends timers (delayed messages) without waiting until due. */
   readonly action: "redrive" | "drop" | "edit" | "import" | "now";
-  /** Set if the messages are timers in the companion. */
+  /** Set if the messages are timers, which wait in the companion: a store alongside the broker. */
   readonly timers?: true;
   /** The queue that the plan reads; for an import, the queues that it writes to. */
   readonly queue: string;
@@ -47,20 +47,14 @@ export interface Plan {
    * broker nor a companion reports it.
    */
   readonly consumers: Readonly<Record<string, number | null>>;
-  /**
-   * The status of the first 20 of those targets. A target that could not be counted in time is
-   * omitted.
-   */
+  /** The status of the first 20 targets in `consumers`, except any that were not read in time. */
   readonly statuses: Readonly<Record<string, QueueStatus>>;
   /**
    * On Kafka and Pulsar: the number of planned messages that will run only in the consumer group in
    * which they failed, by group name.
    */
   readonly groups: Readonly<Record<string, number>>;
-  /**
-   * Warnings, as sentences: a target that is missing, paused or not consumed, or the reason why the
-   * plan is empty.
-   */
+  /** Warning sentences: a target is missing, paused or not consumed, or why the plan is empty. */
   readonly warnings: readonly string[];
   /** The first few planned messages, unchanged. An import's sample omits messages over 4 MiB. */
   readonly sample: readonly FoundMessage[];
@@ -113,9 +107,7 @@ export interface Progress {
   readonly failed: number;
 }
 
-/**
- * The result of applying a plan. It is complete if `done` equals `total` and there is no `error`.
- */
+/** The result of `apply`. It is complete if `done` equals `total` and there is no `error`. */
 export interface Report extends Progress {
   /** True if the signal stopped the operation early. */
   readonly stopped: boolean;
@@ -140,7 +132,7 @@ export interface Advance {
 /** Makes a plan's changes, at most `rate` per second, and yields the result of each batch. */
 export type Write = (source: Source, rate: number, stop: AbortSignal) => AsyncIterable<Advance>;
 
-/** Number of messages in the sample of a plan. */
+/** Maximum length of `Plan.sample`. */
 export const SAMPLE_SIZE = 5;
 
 /** Checks a `max` option: a positive integer or `Infinity`. */
@@ -150,7 +142,6 @@ export const maxCount: OptionCheck = (name, value) => {
 
 const APPLY_CHECKS = { rate: messageRate, signal: abortSignal, onProgress: callable };
 
-/** Increments the count for `name`. */
 export function tally(counts: Map<string, number>, name: string): void {
   counts.set(name, (counts.get(name) ?? 0) + 1);
 }
@@ -168,8 +159,9 @@ export function applyOnce(
 ): Plan["apply"] {
   let isApplied = false;
   return async (options = {}) => {
-    const checked = checkOptions(options, APPLY_CHECKS);
-    const { rate = Infinity, signal: stop = new AbortController().signal, onProgress } = checked;
+    const validOptions = checkOptions(options, APPLY_CHECKS);
+    const { rate = Infinity, signal: stopSignal = new AbortController().signal, onProgress } =
+      validOptions;
     if (isApplied) {
       throw new BabelQueueError("invalid_option", "Cannot apply a plan twice: make a new one");
     }
@@ -177,23 +169,23 @@ export function applyOnce(
     const progress = { done: 0, total, failed: 0 };
     if (total === 0) return { ...progress, stopped: false };
     const errors: unknown[] = [];
-    const source = new Source(bq, queue, stop);
+    const source = new Source(bq, queue, stopSignal);
     try {
       if (needsBroker) await source.connect();
-      for await (const batch of write(source, rate, stop)) {
+      for await (const batch of write(source, rate, stopSignal)) {
         progress.done += batch.done;
         progress.failed += batch.failed;
         errors.push(...batch.errors);
         await onProgress?.({ ...progress });
-        if (errors.length > 0 || progress.done >= total || stop.aborted) break;
+        if (errors.length > 0 || progress.done >= total || stopSignal.aborted) break;
       }
     } catch (error) {
       errors.push(error);
     }
     await source.close().catch((error) => errors.push(error));
     // The caller's own abort is reported as `stopped`, not as an error.
-    const failures = errors.filter((error) => !stop.aborted || error !== stop.reason);
-    const stopped = stop.aborted && progress.done < total;
+    const failures = errors.filter((error) => !stopSignal.aborted || error !== stopSignal.reason);
+    const stopped = stopSignal.aborted && progress.done < total;
     if (failures.length > 0) return { ...progress, stopped, error: asError(failures[0]) };
     const missing = stopped ? 0 : total - progress.done;
     return { ...progress, stopped, ...(missing > 0 && { missing }) };

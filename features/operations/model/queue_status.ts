@@ -4,7 +4,11 @@
  * @module
  */
 
-/** The states of a queue. If several apply, the first in this list is reported. */
+/**
+ * The states of a queue. If several apply, the first in this list is reported. `silent` means that
+ * workers stopped reporting without a clean shutdown, and `timersOverdue` that a delayed message is
+ * a minute late. docs/reference/status.md defines each state.
+ */
 export type QueueState =
   | "paused"
   | "silent"
@@ -31,11 +35,11 @@ export interface QueueStatus {
    * itself, a `rateLimit`, or the backlog that these cause.
    */
   readonly planned?: true;
-  /** For a pause after a 429: when the first paused worker resumes, in Unix milliseconds. */
+  /** For a pause after HTTP 429: when the first paused worker resumes, in Unix milliseconds. */
   readonly pausedUntilMs?: number;
   /** The state in words, such as `workers stalled`. */
   readonly label: string;
-  /** The reason, in plain sentences. */
+  /** Why the queue is in this state, in plain sentences. */
   readonly reason: string;
   /** What an operator should do next. Set only if the state needs action. */
   readonly cure?: string;

@@ -23,6 +23,7 @@ export interface LineLook extends LineRange {
 
 /** Returns true if `queue` is named like the dead-letter queue of some queue. */
 export function isDeadLetterQueue({ internals }: BabelQueue, queue: string): boolean {
+  // The dead-letter queue of the empty name is just the suffix.
   const suffix = internals.deadLetterQueueOf("");
   return internals.deadLetterQueueOf(queue.slice(0, -suffix.length)) === queue;
 }
@@ -53,10 +54,11 @@ export async function* entriesOf(
 export async function queuesWithLine(bq: BabelQueue): Promise<string[]> {
   if (bq.internals.companion === undefined) return [];
   const link = await linkOf(bq);
-  const storedQueues = link.calls.isDown
+  // `list(true)` lists only lines, and leaves out the queues' timers.
+  const storedLines = link.calls.isDown
     ? []
     : await new StoredQueues(link).list(true).catch(() => []);
-  return storedQueues.map(({ queue }) => queue);
+  return storedLines.map(({ queue }) => queue);
 }
 
 /** Emits a warning event, for an operation whose result is incomplete. */

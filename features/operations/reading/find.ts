@@ -42,9 +42,9 @@ export type PlaceKind = "timers" | "queue" | "handlers" | "deadLetters";
 
 /** A place that a search has read. */
 export interface SearchedPlace {
-  /** The kind of place. */
+  /** Whether the place is a work queue, a dead-letter queue, the timers or the running handlers. */
   readonly kind: PlaceKind;
-  /** The queue's name. Null for timers and handlers, whose entries cover all searched queues. */
+  /** The queue's name. Null for timers and handlers, where one entry covers all searched queues. */
   readonly queue: string | null;
   /** The number of messages that were read there. */
   readonly examined: number;
@@ -53,11 +53,11 @@ export interface SearchedPlace {
 /** A place that a search skipped, or could read only in part. */
 export interface SearchGap extends Omit<SearchedPlace, "examined"> {
   /**
-   * The cause. `held` means that a consumer has the messages, and `hidden` that the broker or the
-   * worker does not show them.
+   * Why messages may have been missed. `needsReceive`: browsing requires the `receive` option.
+   * `held`: a consumer has the messages. `hidden`: the broker or the worker does not show them.
    */
   readonly reason: "needsReceive" | "noCompanion" | "companionDown" | "held" | "hidden";
-  /** The cause, as a sentence fragment. */
+  /** The same reason as a sentence fragment, for display. */
   readonly text: string;
 }
 
@@ -65,7 +65,7 @@ export interface SearchGap extends Omit<SearchedPlace, "examined"> {
 export interface FoundHandler extends RunningMessage {
   /** The queue that the message came from. */
   readonly queue: string;
-  /** The worker's name. */
+  /** The `name` option of the worker's companion. The default is the host name and process id. */
   readonly worker: string;
 }
 
@@ -133,19 +133,19 @@ const FIND_CHECKS = {
  * @param ids One or more values of `meta.id` or `trace_id`.
  * @param options The queues to search, and whether the search may receive messages.
  * @returns The matches, the places that were searched, and the places that were not.
- * @throws {BabelQueueError} `unsupported` if `queues` is omitted and the broker cannot list them.
+ * @throws {BabelQueueError} `unsupported` if `queues` is omitted and the broker cannot list queues.
  */
 export async function findMessages(
   bq: BabelQueue,
   ids: string | readonly string[],
   options: FindOptions = {},
 ): Promise<FindResult> {
-  const checked = checkOptions(options, FIND_CHECKS);
+  const checkedOptions = checkOptions(options, FIND_CHECKS);
   const wantedIds = new Set([ids].flat());
   for (const id of wantedIds) text("id", id);
-  const matches: Matcher = ({ id, traceId }) => wantedIds.has(id) || wantedIds.has(traceId);
-  const queues = await queuesOf(clientOf(bq), checked.queues, checked.signal);
-  const search = new Search(bq, queues, matches, checked);
+  const isMatch: Matcher = ({ id, traceId }) => wantedIds.has(id) || wantedIds.has(traceId);
+  const queues = await queuesOf(clientOf(bq), checkedOptions.queues, checkedOptions.signal);
+  const search = new Search(bq, queues, isMatch, checkedOptions);
   // Follow the order in which a message normally moves, so that it does not slip past the search.
   await search.timers();
   await search.queues("queue");
@@ -163,7 +163,7 @@ export async function findMessages(
  * @param traceId The `trace_id`.
  * @param options The queues to search.
  * @returns The messages, oldest first.
- * @throws {BabelQueueError} `unsupported` if `queues` is omitted and the broker cannot list them.
+ * @throws {BabelQueueError} `unsupported` if `queues` is omitted and the broker cannot list queues.
  */
 export async function trace(
   bq: BabelQueue,
@@ -171,11 +171,11 @@ export async function trace(
   options: TraceOptions = {},
 ): Promise<readonly FoundMessage[]> {
   const { where: _, ...checks } = LOOK_CHECKS;
-  const checked = checkOptions(options, { ...checks, queues: queueList });
+  const checkedOptions = checkOptions(options, { ...checks, queues: queueList });
   text("traceId", traceId);
-  assertMayLook(bq, "a trace", checked.receive);
-  const queues = await queuesOf(bq, checked.queues, checked.signal);
-  const search = new Search(bq, queues, (message) => message.traceId === traceId, checked);
+  assertMayLook(bq, "a trace", checkedOptions.receive);
+  const queues = await queuesOf(bq, checkedOptions.queues, checkedOptions.signal);
+  const search = new Search(bq, queues, (message) => message.traceId === traceId, checkedOptions);
   await search.queues("queue");
   await search.queues("deadLetters");
   return search.result().messages;
@@ -188,10 +188,10 @@ type SearchSettings = FindOptions & Pick<Look, "onUnseen" | "onUnsure">;
 class Search {
   readonly #bq: BabelQueue;
   readonly #queues: Queues;
-  readonly #matches: Matcher;
+  readonly #isMatch: Matcher;
   readonly #options: SearchSettings;
   readonly #messages: FoundMessage[] = [];
-  readonly #running: FoundHandler[] = [];
+  readonly #runningHandlers: FoundHandler[] = [];
   readonly #searched: SearchedPlace[] = [];
   readonly #gaps: SearchGap[] = [];
   /** Prevents a second scan of a queue, such as a dead-letter queue that several queues share. */
@@ -200,10 +200,10 @@ class Search {
   #examinedCount = 0;
   #isCompanionDown = false;
 
-  constructor(bq: BabelQueue, queues: Queues, matches: Matcher, options: SearchSettings) {
+  constructor(bq: BabelQueue, queues: Queues, isMatch: Matcher, options: SearchSettings) {
     this.#bq = bq;
     this.#queues = queues;
-    this.#matches = matches;
+    this.#isMatch = isMatch;
     this.#options = options;
   }
 
@@ -236,7 +236,7 @@ class Search {
 
   async timers(): Promise<void> {
     const { queues: requestedQueues, signal } = this.#options;
-    await this.#readCompanion("timers", async () => {
+    await this.#searchCompanion("timers", async () => {
       const countBefore = this.#examinedCount;
       const admin = await companionAdmin(this.#bq);
       // Take the names from the companion, since the broker may not list a queue with only timers.
@@ -248,35 +248,35 @@ class Search {
   }
 
   async handlers(): Promise<void> {
-    await this.#readCompanion("handlers", async () => {
+    await this.#searchCompanion("handlers", async () => {
       const admin = await companionAdmin(this.#bq);
       const fullNames = this.#options.queues?.map((queue) => admin.fullNameOf(queue));
       const workers = workersIn(await admin.workers())
         .filter(({ fullName }) => fullNames?.includes(fullName) ?? true);
-      const reported = workers.flatMap(({ queue, name, running }) =>
+      const reportedHandlers = workers.flatMap(({ queue, name, running }) =>
         running.map((message) => ({ ...message, queue, worker: name }))
       );
-      for (const handler of reported) {
-        if (this.#matches({ id: handler.messageId, traceId: handler.traceId ?? "" })) {
-          this.#running.push(handler);
+      for (const handler of reportedHandlers) {
+        if (this.#isMatch({ id: handler.messageId, traceId: handler.traceId ?? "" })) {
+          this.#runningHandlers.push(handler);
         }
       }
-      const addHidden = (count: number, why: string): void => {
+      const addHiddenGap = (count: number, why: string): void => {
         const text = `${count} of them ${why}`;
         if (count > 0) this.#gaps.push({ kind: "handlers", queue: null, reason: "hidden", text });
       };
-      const total = workers.reduce((sum, { runningCount }) => sum + runningCount, 0);
-      addHidden(
-        total - reported.length,
+      const totalRunning = workers.reduce((sum, { runningCount }) => sum + runningCount, 0);
+      addHiddenGap(
+        totalRunning - reportedHandlers.length,
         "are not reported, because a worker lists only its oldest",
       );
-      const untraced = reported.filter(({ traceId }) => traceId === undefined);
-      addHidden(untraced.length, "run in an older worker, which reports no trace id");
-      return reported.length;
+      const withoutTraceId = reportedHandlers.filter(({ traceId }) => traceId === undefined);
+      addHiddenGap(withoutTraceId.length, "run in an older worker, which reports no trace id");
+      return reportedHandlers.length;
     });
   }
 
-  /** Job records are stored as timers, so if those were unreadable, their gap covers jobs too. */
+  /** Finds jobs by id. Their records are stored as timers, so a gap for timers covers jobs too. */
   async jobs(ids: readonly string[]): Promise<void> {
     const { queues: requestedQueues, signal } = this.#options;
     if (!this.#searched.some(({ kind }) => kind === "timers")) return;
@@ -285,10 +285,10 @@ class Search {
   }
 
   result(): FindResult {
-    const timeOf = ({ createdAtMs }: FoundMessage): number => createdAtMs ?? Number.MAX_VALUE;
+    const sortTimeMs = ({ createdAtMs }: FoundMessage): number => createdAtMs ?? Number.MAX_VALUE;
     return {
-      messages: this.#messages.sort((a, b) => timeOf(a) - timeOf(b)),
-      running: this.#running,
+      messages: this.#messages.sort((a, b) => sortTimeMs(a) - sortTimeMs(b)),
+      running: this.#runningHandlers,
       ...(this.#jobs.length > 0 && { jobs: this.#jobs }),
       searched: this.#searched,
       gaps: this.#gaps,
@@ -308,28 +308,28 @@ class Search {
         addGap("held", `a worker or another operator holds about ${count} of the messages`);
         return onUnseen?.(count);
       },
-      onUnsure(workers): unknown {
-        addGap("hidden", hiddenText(queue, workers));
-        return onUnsure?.(workers);
+      onUnsure(workerCount): unknown {
+        addGap("hidden", hiddenText(queue, workerCount));
+        return onUnsure?.(workerCount);
       },
     });
     const { limits } = this.#bq.internals;
     for await (const batch of batches) {
-      for (const stored of batch) this.#examine(new Examined(queue, stored, limits));
+      for (const storedMessage of batch) this.#examine(new Examined(queue, storedMessage, limits));
     }
-    const delayed = kind === "queue" ? await hiddenDelayedOf(this.#bq, queue, signal) : 0;
-    if (delayed > 0) {
-      addGap("hidden", `the broker does not show its delayed messages, ${delayed} now`);
+    const delayedCount = kind === "queue" ? await hiddenDelayedOf(this.#bq, queue, signal) : 0;
+    if (delayedCount > 0) {
+      addGap("hidden", `the broker does not show its delayed messages, ${delayedCount} now`);
     }
   }
 
-  /** Searches the messages that a fair queue keeps in the companion. This receives nothing. */
+  /** Searches a fair queue's backlog, which is in the companion and needs no `receive` option. */
   async #scanFairBacklog(queue: string): Promise<void> {
     if (this.#isCompanionDown) return;
     const onUnread = (text: string): void => {
       this.#isCompanionDown = true;
       this.#gaps.push({ kind: "queue", queue, reason: "companionDown", text });
-      // `trace`, which skips timers, returns no gaps, so it needs a warning instead.
+      // `trace` returns no gaps, so warn instead. It is recognized by not having searched timers.
       if (this.#searched.every(({ kind }) => kind !== "timers")) warn(this.#bq, text);
     };
     const { limits } = this.#bq.internals;
@@ -341,7 +341,7 @@ class Search {
 
   #examine(message: Examined): void {
     this.#options.signal?.throwIfAborted();
-    if (this.#matches(message)) this.#messages.push(message.found());
+    if (this.#isMatch(message)) this.#messages.push(message.found());
     this.#examinedCount++;
     this.#options.onProgress?.(this.#examinedCount, message.queue);
   }
@@ -350,7 +350,7 @@ class Search {
    * Runs `read`, which returns how many messages it examined. If the companion is missing or down,
    * records a gap instead of failing the search.
    */
-  async #readCompanion(kind: PlaceKind, read: () => Promise<number>): Promise<void> {
+  async #searchCompanion(kind: PlaceKind, read: () => Promise<number>): Promise<void> {
     const place = { kind, queue: null };
     if (!hasCompanion(this.#bq)) {
       this.#gaps.push({ ...place, reason: "noCompanion", text: "no companion is set" });

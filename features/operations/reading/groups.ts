@@ -2,8 +2,8 @@
  * Groups dead letters by URN, reason and error, so that an operator can see why they failed.
  *
  * Errors are _folded_ first: ids and numbers are replaced, so that similar errors compare equal.
- * To bound memory, there are at most `MAX_GROUPS` groups. If a queue has more causes than that, the
- * first pass only finds the frequent ones, and a second pass counts them exactly.
+ * To bound memory, there are at most `MAX_GROUPS` groups. If a queue needs more, the first pass
+ * only finds the frequent groups, and a second pass counts them exactly.
  *
  * @module
  */
@@ -19,7 +19,7 @@ import { causesIn } from "../model/frames.ts";
 import { explainNoMatch, type Look, LOOK_CHECKS, scan } from "./look.ts";
 import { Examined, type FoundMessage } from "../model/message.ts";
 
-/** Messages that failed for the same cause. */
+/** Messages that have the same URN, dead-letter reason and normalized error. */
 export interface Group {
   /** The messages' URN, or an empty string if their bodies have none. */
   readonly urn: string;
@@ -68,11 +68,12 @@ export interface GroupsResult {
   readonly examined: number;
   /** The number of messages that match the filter. */
   readonly matched: number;
-  /** The number of matching messages left out of `groups` because there are over 1,000 causes. */
+  /** The number of matching messages that are in no group because of the limit of 1,000 groups. */
   readonly ungrouped: number;
 }
 
-type Tally = { -readonly [Name in Exclude<keyof Group, "filter" | "causes">]: Group[Name] } & {
+/** A `Group` that is still being counted. `causes` maps each "Caused by" line to its count. */
+type GroupTally = { -readonly [Name in Exclude<keyof Group, "filter" | "causes">]: Group[Name] } & {
   readonly causes: Map<string, number>;
 };
 
@@ -100,20 +101,20 @@ export async function groups(
   const { where = "", onProgress, ...browseOptions } = checkOptions(options, checks);
   const { clock, limits } = clientOf(bq).internals;
   const selection = selectionOf(where, clock.now());
-  const tallies = new Map<string, Tally>();
-  /** Reads the queue once and tallies the admitted keys. Returns `[examined, matched]`. */
-  const tallyQueue = async (admits: (key: string) => boolean): Promise<[number, number]> => {
+  const tallies = new Map<string, GroupTally>();
+  /** Reads the queue once, and tallies the matching messages whose group key is accepted. */
+  const tallyQueue = async (acceptsKey: (key: string) => boolean): Promise<[number, number]> => {
     let examined = 0;
     let matched = 0;
     for await (const batch of scan(bq, queue, browseOptions)) {
-      for (const stored of batch) {
-        const message = new Examined(queue, stored, limits);
+      for (const storedMessage of batch) {
+        const message = new Examined(queue, storedMessage, limits);
         if (matched >= selection.max || !selection.matches(message)) continue;
         matched++;
         const { urn, reason, cause } = message;
         // The lengths keep the key unambiguous, whatever characters its parts contain.
         const key = `${urn.length} ${reason.length} ${urn}${reason}${cause}`;
-        if (admits(key)) addTally(tallies, key, message, cause);
+        if (acceptsKey(key)) addToGroup(tallies, key, message, cause);
       }
       examined += batch.length;
       await onProgress?.(examined);
@@ -122,36 +123,36 @@ export async function groups(
   };
 
   // Tally exactly until the groups overflow. From then on, only track which keys are frequent.
-  let frequent: Frequent | undefined;
+  let frequentKeys: Frequent | undefined;
   let [examined, matched] = await tallyQueue((key) => {
-    if (frequent === undefined && (tallies.size < MAX_GROUPS || tallies.has(key))) return true;
-    (frequent ??= new Frequent(tallies)).add(key);
+    if (frequentKeys === undefined && (tallies.size < MAX_GROUPS || tallies.has(key))) return true;
+    (frequentKeys ??= new Frequent(tallies)).add(key);
     return false;
   });
-  if (frequent !== undefined) {
-    // Count the frequent keys from scratch. Other keys fill the spare groups in order of arrival.
-    const { counts } = frequent;
-    let spare = MAX_GROUPS - counts.size;
+  if (frequentKeys !== undefined) {
+    // Count the frequent keys from scratch. Any groups left over go to the first other keys seen.
+    const { counts } = frequentKeys;
+    let spareGroups = MAX_GROUPS - counts.size;
     tallies.clear();
     [examined, matched] = await tallyQueue((key) =>
-      counts.has(key) || tallies.has(key) || spare-- > 0
+      counts.has(key) || tallies.has(key) || spareGroups-- > 0
     );
   }
   explainNoMatch(bq, selection);
-  const prefix = (typeof where === "string" ? where : where.text).trim();
-  const sorted = [...tallies.values()].sort((a, b) => b.count - a.count).map((tally): Group => {
+  const baseFilter = (typeof where === "string" ? where : where.text).trim();
+  const bySize = [...tallies.values()].sort((a, b) => b.count - a.count).map((tally): Group => {
     const { urn, reason, error } = tally;
     const groupTerms = `urn=${quoted(urn)} reason=${quoted(reason)} fingerprint=${quoted(error)}`;
     const { causes, ...group } = tally;
-    const filter = `${prefix} ${groupTerms}`.trimStart();
-    return { ...group, filter, ...(causes.size > 0 && { causes: mostFrequent(causes) }) };
+    const filter = `${baseFilter} ${groupTerms}`.trimStart();
+    return { ...group, filter, ...(causes.size > 0 && { causes: topCauses(causes) }) };
   });
-  const ungrouped = sorted.reduce((rest, { count }) => rest - count, matched);
-  return { groups: sorted, examined, matched, ungrouped };
+  const ungrouped = bySize.reduce((remaining, { count }) => remaining - count, matched);
+  return { groups: bySize, examined, matched, ungrouped };
 }
 
-function addTally(
-  tallies: Map<string, Tally>,
+function addToGroup(
+  tallies: Map<string, GroupTally>,
   key: string,
   message: Examined,
   error: string,
@@ -159,7 +160,7 @@ function addTally(
   const { atMs } = message;
   const tally = tallies.get(key);
   const causes = tally?.causes ?? new Map<string, number>();
-  countCauses(causes, message.error);
+  countCausedByLines(causes, message.error);
   if (tally === undefined) {
     const { urn, reason } = message;
     const times = { firstAtMs: atMs, lastAtMs: atMs };
@@ -172,18 +173,18 @@ function addTally(
   tally.lastAtMs = Math.max(tally.lastAtMs ?? atMs, atMs);
 }
 
-function countCauses(counts: Map<string, number>, error: string): void {
+function countCausedByLines(counts: Map<string, number>, error: string): void {
   if (!error.includes("Caused by: ")) return;
   // Redact before folding, which can change a URL so that its password is no longer recognized.
-  // Redact word by word, because given a sentence, `withoutSecrets` hides everything before an `@`.
-  const redacted = causesIn(error).map((text) => text.replace(/\S+/g, withoutSecrets));
-  for (const cause of new Set(redacted.map(foldError))) {
+  // Redact word by word: given a whole sentence, `withoutSecrets` hides everything before an `@`.
+  const redactedLines = causesIn(error).map((text) => text.replace(/\S+/g, withoutSecrets));
+  for (const cause of new Set(redactedLines.map(foldError))) {
     const count = counts.get(cause) ?? 0;
     if (count > 0 || counts.size < MAX_COUNTED_CAUSES) counts.set(cause, count + 1);
   }
 }
 
-function mostFrequent(counts: ReadonlyMap<string, number>): NonNullable<Group["causes"]> {
+function topCauses(counts: ReadonlyMap<string, number>): NonNullable<Group["causes"]> {
   const causes = [...counts].map(([error, count]) => ({ error, count }));
   return causes.sort((a, b) => b.count - a.count).slice(0, MAX_LISTED_CAUSES);
 }
@@ -192,7 +193,7 @@ function mostFrequent(counts: ReadonlyMap<string, number>): NonNullable<Group["c
 class Frequent {
   readonly counts: Map<string, number>;
 
-  constructor(tallies: ReadonlyMap<string, Tally>) {
+  constructor(tallies: ReadonlyMap<string, GroupTally>) {
     this.counts = new Map([...tallies].map(([key, { count }]) => [key, count]));
   }
 
@@ -200,9 +201,10 @@ class Frequent {
     const { counts } = this;
     const count = counts.get(key) ?? 0;
     if (count > 0 || counts.size < MAX_GROUPS) return void counts.set(key, count + 1);
-    for (const [other, count] of counts) {
-      if (count > 1) counts.set(other, count - 1);
-      else counts.delete(other);
+    // There is no room for the key, so decrement every counter and free those that reach zero.
+    for (const [otherKey, count] of counts) {
+      if (count > 1) counts.set(otherKey, count - 1);
+      else counts.delete(otherKey);
     }
   }
 }

@@ -17,8 +17,8 @@ import { untilAborted } from "./timers.ts";
 import { workersIn } from "./workers.ts";
 
 /**
- * Maximum number of job records read from each end of the store, since a hint is not worth a full
- * scan. Records are ordered by expiry, so finished jobs are at one end and unfinished at the other.
+ * Job records are ordered by expiry, with finished jobs at one end and unfinished at the other.
+ * A hint is not worth a full scan, so at most this many records are read from each end.
  */
 const MAX_RECORDS_PER_END = 1_000;
 
@@ -36,27 +36,28 @@ export async function jobQueueHints(
   named: readonly string[],
   { queues, signal }: Pick<TraceOptions, "queues" | "signal"> = {},
 ): Promise<readonly string[]> {
-  const known = new Set(queues);
-  const unknown = new Set(named.filter((queue) => !known.has(queue)));
-  if (unknown.size === 0) return [];
+  const knownQueues = new Set(queues);
+  const unknownQueues = new Set(named.filter((queue) => !knownQueues.has(queue)));
+  if (unknownQueues.size === 0) return [];
   for await (const queue of queuesInUse(new Records(await linkOf(clientOf(bq))), signal)) {
-    known.add(queue);
-    unknown.delete(queue);
-    if (unknown.size === 0) break;
+    knownQueues.add(queue);
+    unknownQueues.delete(queue);
+    if (unknownQueues.size === 0) break;
   }
-  return Array.from(unknown, (queue) => {
+  return Array.from(unknownQueues, (queue) => {
     const hint = `Found no worker and no job of '${queue}': it is idle, or its name is wrong.`;
-    const similarName = nearest(queue, known);
+    const similarName = nearest(queue, knownQueues);
     return similarName === undefined ? hint : `${hint} The nearest name is '${similarName}'.`;
   });
 }
 
+/** Yields the queues of live workers, then those of sampled job records. Names may repeat. */
 async function* queuesInUse(
   records: Records,
   signal: AbortSignal | undefined,
 ): AsyncGenerator<string> {
-  const rows = await untilAborted(rowsAt(records.link, records.now()), signal);
-  yield* workersIn(rows).map(({ queue }) => queue);
+  const workerReports = await untilAborted(rowsAt(records.link, records.now()), signal);
+  yield* workersIn(workerReports).map(({ queue }) => queue);
   for (const backwards of [false, true]) {
     const scan = new JobScan(records, signal, MAX_RECORDS_PER_END);
     for await (const page of scan.pages({ fromMs: records.now(), untilMs: END_MS, backwards })) {

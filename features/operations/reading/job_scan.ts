@@ -1,8 +1,9 @@
 /**
  * Pages through job records for the operations that list and search jobs.
  *
- * The companion store keeps each record as a timer that is due when the record expires. So records
- * are read in order of expiry, and a record's `dueAtMs` is its expiry, not the time its job runs.
+ * The companion, the store alongside the broker, keeps each job record as a timer that is due when
+ * the record expires. So records are read in order of expiry, and a record's `dueAtMs` is its
+ * expiry, not the time when its job runs.
  *
  * @module
  */
@@ -20,10 +21,10 @@ export const PAGE = 500;
 /** A time later than any record's expiry. */
 export const END_MS: number = Number.MAX_SAFE_INTEGER;
 
-const MAX_RECORDS = 25_000;
-const MAX_BYTES = 16 * 2 ** 20;
+const RECORD_BUDGET = 25_000;
+const BYTE_BUDGET = 16 * 2 ** 20;
 
-/** A cursor: a record's expiry and its job's id. An empty id sorts first within its expiry. */
+/** A cursor: a record's expiry and job id. An empty id precedes all records with that expiry. */
 export interface Position {
   readonly dueAtMs: number;
   readonly id: string;
@@ -44,8 +45,8 @@ export interface Scanned extends Position {
 }
 
 /**
- * Returns the earliest expiry of a running job's record, if its worker is still reporting. While a
- * job runs, the worker keeps renewing the record so that it expires a week ahead.
+ * Returns the earliest expiry that a running job's record can have while its worker is still
+ * reporting. The worker keeps renewing the record to expire `UNFINISHED_MS` (a week) ahead.
  */
 export function renewedFrom(nowMs: number): number {
   return nowMs + UNFINISHED_MS - SILENT_MS;
@@ -58,9 +59,9 @@ export class JobScan {
   readonly #records: Records;
   readonly #signal: AbortSignal | undefined;
   #remainingRecords: number;
-  #remainingBytes: number = MAX_BYTES;
+  #remainingBytes: number = BYTE_BUDGET;
 
-  constructor(records: Records, signal: AbortSignal | undefined, max: number = MAX_RECORDS) {
+  constructor(records: Records, signal: AbortSignal | undefined, max: number = RECORD_BUDGET) {
     this.#records = records;
     this.#signal = signal;
     this.#remainingRecords = max;
@@ -69,17 +70,17 @@ export class JobScan {
   /** Yields the records in `span`, a page at a time, starting after the cursor `after` if given. */
   async *pages(span: Span, after?: Position): AsyncGenerator<readonly Scanned[]> {
     if (span.fromMs >= span.untilMs) return;
-    // SQLite answers synchronously, so without yielding, a long read would never see an abort.
+    // SQLite answers synchronously, so a long read must yield to the event loop to see an abort.
     const eventLoop = new EventLoopYield(this.#records.clock);
     try {
       while (this.#remainingRecords > 0 && this.#remainingBytes > 0) {
         await eventLoop.ifOverdue();
         const page = await untilAborted(this.#readPage(span, after), this.#signal);
-        const inSpan = page.filter(({ dueAtMs }) =>
+        const recordsInSpan = page.filter(({ dueAtMs }) =>
           dueAtMs >= span.fromMs && dueAtMs < span.untilMs
         );
-        yield inSpan;
-        if (page.length === 0 || inSpan.length < page.length) return;
+        yield recordsInSpan;
+        if (page.length === 0 || recordsInSpan.length < page.length) return;
         after = page.at(-1);
       }
       this.isCut = true;
@@ -89,26 +90,26 @@ export class JobScan {
   }
 
   #readPage(span: Span, after: Position | undefined): Promise<readonly Scanned[]> {
-    const queue = this.#records.link.names.jobs;
-    const prefix = recordIdOf(queue, "");
+    const recordQueue = this.#records.link.names.jobs;
+    const idPrefix = recordIdOf(recordQueue, "");
     return this.#records.call("read jobs", async (store, signal) => {
       const backwards = span.backwards === true && store.listBack !== undefined;
-      // A cursor from an earlier request may now lie before the span, among expired records.
+      // Ignore a forward cursor that now lies before the span, among records that have expired.
       const { dueAtMs, id } = after && (backwards || after.dueAtMs >= span.fromMs)
         ? after
         : { dueAtMs: backwards ? span.untilMs : span.fromMs, id: "" };
       const range = {
         max: Math.min(PAGE, this.#remainingRecords),
         maxBytes: Math.min(PAGE_BYTES, this.#remainingBytes),
-        after: { dueAtMs, id: prefix + id },
+        after: { dueAtMs, id: idPrefix + id },
       };
       const page = backwards
-        ? await store.listBack!(queue, range, signal)
-        : await store.list(queue, range, signal);
+        ? await store.listBack!(recordQueue, range, signal)
+        : await store.list(recordQueue, range, signal);
       this.#remainingRecords -= page.length;
       this.#remainingBytes -= page.reduce((sum, { data }) => sum + data.length, 0);
       return page.map(({ dueAtMs, id, data }) => (
-        { dueAtMs, id: id.slice(prefix.length), record: decodeRecord(data), backwards }
+        { dueAtMs, id: id.slice(idPrefix.length), record: decodeRecord(data), backwards }
       ));
     });
   }

@@ -1,10 +1,10 @@
 /**
  * Works out when waiting jobs are due, for job listings.
  *
- * A waiting job's record normally expires `UNFINISHED_MS` after the time that the publisher
- * requested, so the expiry reveals that time. But an operator may have sent the job early, so the
- * requested time holds only while the job's _timer_, its delayed message in the companion store,
- * still exists.
+ * A waiting job's record normally expires `UNFINISHED_MS` after the time for which the job was
+ * published, so the expiry reveals this _requested time_. But an operator may have sent the job
+ * early, so the time is trusted only while the job's _timer_, its delayed message in the companion
+ * store, still exists.
  *
  * @module
  */
@@ -29,7 +29,7 @@ interface DelayedJob {
 const MAX_TIMERS_PER_PAGE = 100;
 /** Maximum number of store calls per queue when searching for timers whose ids are unknown. */
 const MAX_PAGES_PER_QUEUE = 100;
-/** A delay starts when its timer is written, which may be this long after the job's record. */
+/** A timer may be written this long after its job's record, and is then due that much later. */
 const MAX_WRITE_GAP_MS = 30_000;
 
 /**
@@ -38,8 +38,9 @@ const MAX_WRITE_GAP_MS = 30_000;
  */
 export function waitsSince(record: JobRecord, nowMs: number): number {
   const requestedAtMs = requestedAt(record);
-  const hasKnownEnd = record.parentId === undefined && requestedAtMs <= nowMs;
-  return hasKnownEnd ? Math.max(requestedAtMs, record.updatedAtMs) : record.updatedAtMs;
+  // The requested time of a part is only an upper bound, so it cannot be used here.
+  const isDelayEndKnown = record.parentId === undefined && requestedAtMs <= nowMs;
+  return isDelayEndKnown ? Math.max(requestedAtMs, record.updatedAtMs) : record.updatedAtMs;
 }
 
 /** Returns the due time of each job that is still delayed, keyed by job id. */
@@ -73,28 +74,28 @@ export async function dueTimesOf(
 }
 
 /**
- * Returns the time for which a job was published. For a part (a child job), this is only an upper
- * bound, because its record lasts as long as its parent's.
+ * Returns the time for which a job was published. A parent job stores it in `group`. For a part (a
+ * child job), the result is only an upper bound, because its record lasts as long as its parent's.
  */
 function requestedAt({ group, expiresAtMs }: JobRecord): number {
   return group?.notBeforeMs ?? expiresAtMs - UNFINISHED_MS;
 }
 
 /**
- * Returns true if the broker may be holding this delay instead of the companion. `delayMs` is only
- * approximate, because it is the difference between two separate clock readings.
+ * Returns true if the broker, rather than the companion, may be delaying the message. `delayMs` is
+ * the difference of two clock readings, so it need only be within a second of a fixed delay tier.
  */
 function brokerMayDelay({ link }: Records, queue: string, delayMs: number): boolean {
   const { capabilities, forCompanion } = link.host.transport;
-  const support = forCompanion?.publishDelayOf?.(queue) ?? capabilities.publishDelay;
-  if (support.kind === "tiers") {
-    return support.tiersMs.some((tierMs) => Math.abs(tierMs - delayMs) < 1_000);
+  const delaySupport = forCompanion?.publishDelayOf?.(queue) ?? capabilities.publishDelay;
+  if (delaySupport.kind === "tiers") {
+    return delaySupport.tiersMs.some((tierMs) => Math.abs(tierMs - delayMs) < 1_000);
   }
-  return support.kind === "native" && delayMs <= (support.maxMs ?? Infinity);
+  return delaySupport.kind === "native" && delayMs <= (delaySupport.maxMs ?? Infinity);
 }
 
-function tryDecodeTimer(stored: Pick<StoredTimer, "data"> | undefined): Timer | undefined {
-  return stored && orUndefined(() => decodeTimer(stored.data));
+function tryDecodeTimer(storedTimer: Pick<StoredTimer, "data"> | undefined): Timer | undefined {
+  return storedTimer && orUndefined(() => decodeTimer(storedTimer.data));
 }
 
 /**
@@ -109,11 +110,11 @@ async function* findTimersById(
   for (let start = 0; start < jobs.length; start += MAX_TIMERS_PER_PAGE) {
     const page = jobs.slice(start, start + MAX_TIMERS_PER_PAGE);
     const ids = page.map(({ record }) => record.timerId!);
-    const stored = await untilAborted(
+    const storedTimers = await untilAborted(
       records.call("read timers", (store, signal) => store.find!(ids, signal).catch(() => [])),
       signal,
     );
-    for (const [index, job] of page.entries()) yield [job, tryDecodeTimer(stored[index])];
+    for (const [index, job] of page.entries()) yield [job, tryDecodeTimer(storedTimers[index])];
   }
 }
 
@@ -130,13 +131,14 @@ async function* idsWithoutTimer(
 ): AsyncGenerator<string> {
   const fullName = records.link.names.of(queue);
   const seenMessageIds = new Set<string | undefined>();
-  let after = { dueAtMs: 0, id: "" };
+  let cursor = { dueAtMs: 0, id: "" };
   let remainingPages = MAX_PAGES_PER_QUEUE;
   for (const { id, atMs } of jobs.toSorted((a, b) => a.atMs - b.atMs)) {
-    if (after.dueAtMs < atMs) after = { dueAtMs: atMs, id: "" };
-    while (!seenMessageIds.has(id) && after.dueAtMs <= atMs + MAX_WRITE_GAP_MS) {
+    // The cursor is shared by all jobs and only moves forward, so that no timer is read twice.
+    if (cursor.dueAtMs < atMs) cursor = { dueAtMs: atMs, id: "" };
+    while (!seenMessageIds.has(id) && cursor.dueAtMs <= atMs + MAX_WRITE_GAP_MS) {
       if (remainingPages-- === 0) return;
-      const range = { max: MAX_TIMERS_PER_PAGE, maxBytes: PAGE_BYTES, after };
+      const range = { max: MAX_TIMERS_PER_PAGE, maxBytes: PAGE_BYTES, after: cursor };
       const page = await untilAborted(
         records.call("read timers", (store, signal) => store.list(fullName, range, signal)),
         signal,
@@ -144,7 +146,7 @@ async function* idsWithoutTimer(
       for (const timer of page.map(tryDecodeTimer)) {
         seenMessageIds.add(timer && projectionOf(timer.message.body)?.messageId);
       }
-      after = page.at(-1) ?? { dueAtMs: Infinity, id: "" };
+      cursor = page.at(-1) ?? { dueAtMs: Infinity, id: "" };
     }
     if (!seenMessageIds.has(id)) yield id;
   }

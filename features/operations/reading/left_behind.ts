@@ -10,7 +10,7 @@ import { jobsWith } from "../model/job_records.ts";
 import { aside } from "../model/location.ts";
 import { warn } from "./backlog.ts";
 
-/** Only this many of the first exported messages are checked for a job record. */
+/** Maximum number of exported messages that are checked for a job record. Later ones are not. */
 const MAX_JOB_LOOKUPS = 500;
 
 const REMEDY = "to move a queue, keep the companion, or copy the whole store";
@@ -21,20 +21,20 @@ const SCHEDULE_TEXT = "the export has the next tick of a schedule, but not the s
 
 /** Tracks whether the messages of one export depend on state that stays in the companion. */
 export class LeftBehind {
-  readonly #ids: Set<string> = new Set();
+  readonly #possibleJobIds: Set<string> = new Set();
   #hasTick = false;
 
-  /** Records an exported message. A _tick_ is a message that a schedule publishes. */
+  /** Records an exported message. A _tick_ is the message for one run of a schedule. */
   add({ id, isTick }: { readonly id: string; readonly isTick?: boolean | undefined }): void {
     if (isTick) this.#hasTick = true;
-    else if (this.#ids.size < MAX_JOB_LOOKUPS) this.#ids.add(id);
+    else if (this.#possibleJobIds.size < MAX_JOB_LOOKUPS) this.#possibleJobIds.add(id);
   }
 
   /** Emits the warnings. An export works without the companion, so a failed lookup is ignored. */
   async warn(bq: BabelQueue, signal: AbortSignal | undefined): Promise<void> {
     if (this.#hasTick) warn(bq, SCHEDULE_TEXT);
-    if (this.#ids.size === 0 || bq.internals.companion === undefined) return;
-    const jobs = await aside(bq, signal, () => jobsWith(bq, [...this.#ids]));
+    if (this.#possibleJobIds.size === 0 || bq.internals.companion === undefined) return;
+    const jobs = await aside(bq, signal, () => jobsWith(bq, [...this.#possibleJobIds]));
     if (jobs?.length) warn(bq, JOB_TEXT);
   }
 }

@@ -89,18 +89,18 @@ export const LOOK_CHECKS: Readonly<Record<keyof Look, OptionCheck>> = {
   onWholeQueue: callable,
 };
 
-/** The options of a scan, including which part of the queue it reads. */
+/** The options of a scan. `after` is the cursor of the message after which the scan starts. */
 export interface Range extends Omit<Look, "where"> {
   /** Maximum number of messages to read. */
   readonly max?: number | undefined;
   readonly after?: string | undefined;
-  /** Set if the caller will probably stop before the end of the queue. */
+  /** Set if the caller will probably stop early, so that requeueing may replace republishing. */
   readonly few?: Few | undefined;
   /** Called if the scan saw fewer messages than it first counted. Others may have removed them. */
   readonly onShort?: (() => void) | undefined;
 }
 
-/** Batch size for a peek without side effects. A batch's timeout costs as much as ten messages. */
+/** For a peek without side effects. Large, as a batch's timeout costs as much as ten messages. */
 const PEEK_BATCH_SIZE = 250;
 
 /**
@@ -150,17 +150,17 @@ export function assertMayLook(bq: BabelQueue, subject: string, receive: boolean 
   throw new BabelQueueError("unsupported", message);
 }
 
-/** Returns true if browsing skips messages that other consumers hold, but a count reveals them. */
+/** Returns true if browsing skips messages that consumers hold, although the broker counts them. */
 export function mayMissHeld({ capabilities, forLooks }: Transport): boolean {
   const { peek, peekReceives, size } = capabilities;
   return size && (!peek || peekReceives === true || forLooks?.peekHidesInFlight === true);
 }
 
 /** Returns a sentence fragment on why browsing may be incomplete while workers are running. */
-export function hiddenText(queue: string, workers: number): string {
-  const who = workers === 1
+export function hiddenText(queue: string, workerCount: number): string {
+  const who = workerCount === 1
     ? `the worker of '${queue}' holds`
-    : `the ${workers} workers of '${queue}' hold`;
+    : `the ${workerCount} workers of '${queue}' hold`;
   return `the broker does not show what ${who}`;
 }
 
@@ -203,13 +203,13 @@ export async function* scan(
   range: Range & Pick<LineLook, "onUnread">,
 ): AsyncGenerator<readonly Stored[]> {
   const { signal, onUnread = (text) => warn(bq, text) } = range;
-  const after = isLineCursor(range.after) ? range.after : undefined;
+  const backlogCursor = isLineCursor(range.after) ? range.after : undefined;
   let max = range.max ?? Infinity;
-  for await (const batch of after === undefined ? scanBroker(bq, queue, range) : []) {
+  for await (const batch of backlogCursor === undefined ? scanBroker(bq, queue, range) : []) {
     max -= batch.length;
     yield batch;
   }
-  for await (const page of entriesOf(bq, queue, { signal, max, after, onUnread })) {
+  for await (const page of entriesOf(bq, queue, { signal, max, after: backlogCursor, onUnread })) {
     yield page.map(({ message }) => message);
   }
 }
@@ -233,24 +233,24 @@ export async function* scanBroker(
   const source = new Source(bq, queue, signal);
   try {
     await source.connect();
-    await source.takeTurn();
-    const workers = onUnsure ? await hiddenWorkersOf(bq, source, signal) : 0;
-    if (workers > 0) await onUnsure!(workers);
+    await source.takeTurn(); // Waits for a lock against other operators, if the broker needs one.
+    const workerCount = onUnsure ? await hiddenWorkersOf(bq, source, signal) : 0;
+    if (workerCount > 0) await onUnsure!(workerCount);
     const mustCount = after === undefined &&
       (onShort || (onUnseen && mayMissHeld(bq.transport)));
-    const expected = mustCount ? await countExpected(source) : 0;
+    const expectedCount = mustCount ? await countExpected(source) : 0;
     const few = mayHold(bq, queue) ? range.few : undefined;
-    let seen = 0;
+    let seenCount = 0;
     for await (const batch of readBatches(source, { ...range, few }, signal)) {
-      seen += batch.length;
+      seenCount += batch.length;
       yield batch;
     }
     signal.throwIfAborted();
-    if (seen >= Math.min(expected, max)) return;
+    if (seenCount >= Math.min(expectedCount, max)) return;
     onShort?.();
     // Count again, so that messages that were removed during the scan are not reported as held.
-    const unseen = Math.min(expected, await countExpected(source)) - seen;
-    if (unseen > 0) await onUnseen?.(unseen);
+    const unseenCount = Math.min(expectedCount, await countExpected(source)) - seenCount;
+    if (unseenCount > 0) await onUnseen?.(unseenCount);
   } finally {
     await source.close();
   }
@@ -266,6 +266,7 @@ async function* readBatches(
   const length = size ? (await source.size()).ready : undefined;
   // Do not subscribe to an empty queue: if the queue does not exist, that would create it.
   if (length === 0) return;
+  // Without `peek`, run a redrive pass that moves nothing: it receives and puts back each message.
   const pass = { decide: leaveAll, max, rate: Infinity, inPlace: false, keepsOrder: true, stop };
   for await (const { steps, errors } of batchesOf(source, { ...pass, length, few, onWholeQueue })) {
     if (errors.length > 0) throw errors[0];
@@ -296,9 +297,9 @@ export async function* matching(
 }
 
 /**
- * Emits the filter's warnings after a search that found nothing, for example that a field looked
- * encrypted. A checksum looks like ciphertext too, so any match suppresses the warnings. A cursor
- * (`after`) implies a match on an earlier page.
+ * Emits the filter's warnings, such as that a field looked encrypted, if the search found nothing.
+ * They are suppressed after any match, because they can be false alarms: a checksum also looks like
+ * ciphertext. A cursor (`after`) implies a match on an earlier page.
  */
 export function explainNoMatch(bq: BabelQueue, selection: Selection, after?: string): void {
   if (selection.hasMatched() || after !== undefined) return;

@@ -11,7 +11,7 @@ import { firstOf, withTimeout } from "../../../internal/util/time_outs.ts";
 import { queuesWithLine } from "./backlog.ts";
 import { clientOf } from "../model/client_of.ts";
 
-/** A work queue and its dead-letter queue. */
+/** The names of a work queue and of the queue that receives its dead letters. */
 export interface Pair {
   readonly queue: string;
   readonly deadLetterQueue: string;
@@ -36,10 +36,11 @@ export const queueList: OptionCheck = (name, value) => {
 };
 
 /**
- * Connects, and returns the requested queues. By default these are, sorted by name, the queues that
- * the broker lists and the fair queues that have a backlog in the companion store.
+ * Connects, and returns the requested queues. The default is every queue that the broker lists or
+ * that has a fair-queue backlog in the companion store, sorted by name. With `cheap`, the broker's
+ * list may be out of date.
  *
- * @throws {BabelQueueError} `unsupported` if `requested` is undefined and the broker has no list.
+ * @throws {BabelQueueError} `unsupported` if `requested` is omitted and queues cannot be listed.
  */
 export async function queuesOf(
   bq: BabelQueue,
@@ -49,10 +50,10 @@ export async function queuesOf(
 ): Promise<Queues> {
   const { transport, internals: { deadLetterQueueOf, connected } } = clientOf(bq);
   if (requested === undefined && transport.queues === undefined) {
-    const why = transport.name === "rabbitmq"
+    const explanation = transport.name === "rabbitmq"
       ? "needs 'managementUrl' (management_url= in the URL) to do it; set that, or"
       : "has no way to do it;";
-    const message = `Cannot list the queues: '${transport.name}' ${why} name them`;
+    const message = `Cannot list the queues: '${transport.name}' ${explanation} name them`;
     throw new BabelQueueError("unsupported", message);
   }
   signal?.throwIfAborted();
@@ -67,10 +68,10 @@ export async function queuesOf(
       ),
   );
   if (requested === undefined) {
-    const backlogged = queuesWithLine(bq);
-    for (const queue of await (signal ? firstOf(backlogged, signal) : backlogged)) names.add(queue);
+    const fairQueues = queuesWithLine(bq);
+    for (const queue of await (signal ? firstOf(fairQueues, signal) : fairQueues)) names.add(queue);
   }
-  const workQueues = requested ? [...names] : workQueuesOf(names, deadLetterQueueOf);
+  const workQueues = requested ? [...names] : toWorkQueues(names, deadLetterQueueOf);
   return {
     pairs: workQueues.map((queue) => ({
       queue,
@@ -99,8 +100,8 @@ export async function callTransport<T>(
   return await withTimeout(CALL_TIMEOUT_MS, bq.internals.clock, signal, call, abortReason);
 }
 
-/** Returns the work queues behind `names`, mapping each dead-letter queue to its work queue. */
-function workQueuesOf(names: Set<string>, deadLetterQueueOf: (queue: string) => string): string[] {
+/** Returns the sorted work queues, replacing each dead-letter queue with its work queue. */
+function toWorkQueues(names: Set<string>, deadLetterQueueOf: (queue: string) => string): string[] {
   const [dlqA, dlqB] = [deadLetterQueueOf("a"), deadLetterQueueOf("b")];
   // The `deadLetterQueue` option gives all queues the same dead-letter queue. Leave that queue
   // out, unless it is the only one.
@@ -115,10 +116,11 @@ export function ownerOf(
   name: string,
   deadLetterQueueOf: (queue: string) => string,
 ): string | undefined {
-  const example = deadLetterQueueOf("a");
+  // Infer the naming rule from two made-up queue names.
+  const exampleDlq = deadLetterQueueOf("a");
   // With the `deadLetterQueue` option, all queues share one dead-letter queue, which has no owner.
-  if (example === deadLetterQueueOf("b")) return undefined;
-  const suffix = example.slice(1);
+  if (exampleDlq === deadLetterQueueOf("b")) return undefined;
+  const suffix = exampleDlq.slice(1);
   // The suffix is not always last: on SQS, it comes before `.fifo`.
   const suffixStart = name.lastIndexOf(suffix);
   const queue = name.slice(0, suffixStart) + name.slice(suffixStart + suffix.length);

@@ -51,8 +51,8 @@ const CHECKS = { ...LOOK_CHECKS, max: maxCount, after: text };
 /** Maximum number of times that an export scans a queue while others are taking its messages. */
 const MAX_EXPORT_PASSES = 3;
 /**
- * Bounds an export's memory on a broker with `peekReadsInTurn` (Redis), where a queue can hold
- * millions of messages. Past this many, the export stops tracking them and scans only once.
+ * Bounds an export's memory on Redis (`peekReadsInTurn`), where a queue can hold millions of
+ * messages. Past this many, the export stops remembering what it has yielded and scans only once.
  */
 const MAX_TRACKED_MESSAGES = 100_000;
 
@@ -60,7 +60,7 @@ const MAX_TRACKED_MESSAGES = 100_000;
  * Yields the messages of a queue that match a filter, in queue order.
  *
  * @param bq The client.
- * @param queue The queue, which may be a dead-letter queue.
+ * @param queue A work queue or a dead-letter queue.
  * @param options The filter, the maximum number of matches, and a cursor.
  * @returns The matching messages.
  * @throws {BabelQueueError} `unsupported` if browsing would receive messages and `receive` is not
@@ -86,7 +86,7 @@ export async function* search(
  * while its workers are paused, because they move messages between the broker and the companion.
  *
  * @param bq The client.
- * @param queue The queue.
+ * @param queue A work queue or a dead-letter queue.
  * @param options As for {@linkcode search}.
  * @returns One line for each message, without the line break.
  * @throws {BabelQueueError} `lease_lost` after the last line, if messages are missing and
@@ -100,39 +100,42 @@ export async function* exportMessages(
   const { where, onUnseen, onUnsure, max = Infinity, ...range } = checkOptions(options, CHECKS);
   const { transport, internals: { clock } } = clientOf(bq);
   const selection = selectionOf(where, clock.now());
-  const readsInTurn = transport.forLooks?.peekReadsInTurn === true;
-  const checksForMissing = readsInTurn || mayMissHeld(transport);
-  // Lines yielded so far, by `ref`. It is a count because identical messages share a `ref`.
+  // Reading each message state in a separate step can miss a message that changes state.
+  const readsInSteps = transport.forLooks?.peekReadsInTurn === true;
+  const mayMissMessages = readsInSteps || mayMissHeld(transport);
+  // Counts the yielded lines by `ref`, a hash of the message that identical messages share.
   // Undefined if there will be no second pass.
-  let exported = checksForMissing ? new Map<string, number>() : undefined;
+  let copiesByRef = mayMissMessages ? new Map<string, number>() : undefined;
   let remaining = Math.min(max, selection.max);
-  let unseen = 0;
+  let unseenCount = 0;
   const leftBehind = new LeftBehind();
-  const warnUnsure = (workers: number): void =>
+  const warnMayBeIncomplete = (workers: number): void =>
     warn(bq, `the export may be incomplete: ${hiddenText(queue, workers)}`);
   for (let pass = 1; pass <= MAX_EXPORT_PASSES; pass++) {
-    const toSkip = new Map(exported);
-    let [isShort, added] = [false, 0];
-    unseen = 0;
-    const onShort = (): void => void (isShort = true);
+    const copiesToSkip = new Map(copiesByRef);
+    let [sawTooFew, addedCount] = [false, 0];
+    unseenCount = 0;
+    const onShort = (): void => void (sawTooFew = true);
     const scanOptions = {
       ...range,
       max,
-      ...(checksForMissing && { onShort, onUnseen: (count: number) => unseen = count }),
-      ...(pass === 1 && { onUnsure: onUnsure ?? warnUnsure }),
+      ...(mayMissMessages && { onShort, onUnseen: (count: number) => unseenCount = count }),
+      ...(pass === 1 && { onUnsure: onUnsure ?? warnMayBeIncomplete }),
     };
     for await (const message of matching(bq, queue, selection, scanOptions)) {
-      if (exported !== undefined) {
+      if (copiesByRef !== undefined) {
         const { ref } = message;
-        const copies = toSkip.get(ref) ?? 0;
+        const copies = copiesToSkip.get(ref) ?? 0;
         if (copies > 0) {
-          toSkip.set(ref, copies - 1);
+          copiesToSkip.set(ref, copies - 1);
           continue;
         }
-        tally(exported, ref);
-        if (readsInTurn && pass === 1 && exported.size > MAX_TRACKED_MESSAGES) exported = undefined;
+        tally(copiesByRef, ref);
+        if (readsInSteps && pass === 1 && copiesByRef.size > MAX_TRACKED_MESSAGES) {
+          copiesByRef = undefined;
+        }
       }
-      added++;
+      addedCount++;
       leftBehind.add(message);
       yield exportLine(message, transport.name);
       if (--remaining === 0) return await leftBehind.warn(bq, range.signal);
@@ -141,16 +144,16 @@ export async function* exportMessages(
       explainNoMatch(bq, selection, range.after);
       await warnAboutDelayed(bq, queue, range.signal);
     }
-    if (!isShort) return await leftBehind.warn(bq, range.signal);
-    if (exported === undefined) break;
-    // The last pass still found messages that the earlier ones missed, so assume that it may have
-    // missed as many itself.
-    if (pass === MAX_EXPORT_PASSES && !readsInTurn) unseen ||= added;
+    if (!sawTooFew) return await leftBehind.warn(bq, range.signal);
+    if (copiesByRef === undefined) break;
+    // If even the last pass found new messages, assume that as many may still be missing.
+    if (pass === MAX_EXPORT_PASSES && !readsInSteps) unseenCount ||= addedCount;
   }
   await leftBehind.warn(bq, range.signal);
-  if (unseen === 0) return;
-  if (onUnseen) return void await onUnseen(unseen);
-  const why = `a worker or another operator holds about ${unseen} of its messages; export it again`;
+  if (unseenCount === 0) return;
+  if (onUnseen) return void await onUnseen(unseenCount);
+  const why =
+    `a worker or another operator holds about ${unseenCount} of its messages; export it again`;
   throw new BabelQueueError("lease_lost", `Cannot export all of '${queue}': ${why}`);
 }
 
@@ -160,9 +163,9 @@ async function warnAboutDelayed(
   queue: string,
   signal: AbortSignal | undefined,
 ): Promise<void> {
-  const warnOmitted = (count: number | undefined, where: string): void => {
+  const warnOmitted = (count: number | undefined, location: string): void => {
     if (count) {
-      warn(bq, `the export omits the delayed messages of '${queue}' ${where}: ${count} now`);
+      warn(bq, `the export omits the delayed messages of '${queue}' ${location}: ${count} now`);
     }
   };
   warnOmitted(await hiddenDelayedOf(bq, queue, signal), "that the broker does not show");

@@ -46,7 +46,7 @@ export interface CountOptions extends StatsOptions {
 
 /** The counts of one work queue. */
 export interface QueueStats {
-  /** The queue's name. */
+  /** The work queue's name. */
   readonly queue: string;
   /**
    * Messages waiting to be received. Includes a fair queue's backlog in the companion, unless
@@ -55,7 +55,7 @@ export interface QueueStats {
   readonly ready: number;
   /** Messages waiting for their delay to end. */
   readonly delayed: number;
-  /** The part of `delayed` in the companion. Null if the companion is down, absent without one. */
+  /** The share of `delayed` in the companion. Null if the companion is down, absent without one. */
   readonly timers?: number | null;
   /** Messages that have been received but not yet settled. */
   readonly inFlight: number;
@@ -69,8 +69,8 @@ export interface QueueStats {
    */
   readonly oldestAgeMs: number | null;
   /**
-   * The counts that the broker cannot report. Each of them covers only what this client sees, which
-   * is usually 0.
+   * Names the counts that the broker cannot report. Such a count covers only the messages that this
+   * client sees, so it is usually 0.
    */
   readonly unknown?: NonNullable<QueueSize["unknown"]>;
   /** With `cheap`, explains which count is omitted or is only a lower bound, and why. */
@@ -87,7 +87,7 @@ export interface QueueStats {
 /** Maximum number of work queues counted concurrently. */
 const CONCURRENCY = 8;
 
-const EMPTY: QueueSize = { ready: 0, delayed: 0, inFlight: 0 };
+const EMPTY_SIZE: QueueSize = { ready: 0, delayed: 0, inFlight: 0 };
 
 /**
  * Counts the messages and dead letters of each queue. It never receives a message.
@@ -95,7 +95,7 @@ const EMPTY: QueueSize = { ready: 0, delayed: 0, inFlight: 0 };
  * @param bq The client.
  * @param options The queues to count.
  * @returns One entry per work queue, in the order of `queues`, or else sorted by name.
- * @throws {BabelQueueError} `unsupported` if `queues` is omitted and the broker cannot list them.
+ * @throws {BabelQueueError} `unsupported` if `queues` is omitted and the broker cannot list queues.
  */
 export async function stats(
   bq: BabelQueue,
@@ -106,7 +106,7 @@ export async function stats(
   return await countPairs(bq, (await queuesOf(bq, queues, signal, cheap)).pairs, signal, cheap);
 }
 
-/** Counts each work queue together with its dead-letter queue. */
+/** Counts each work queue and its dead-letter queue. An `unlisted` work queue counts as empty. */
 export async function countPairs(
   bq: BabelQueue,
   pairs: readonly Pair[],
@@ -128,6 +128,7 @@ export async function countPairs(
   return rows;
 }
 
+/** Counts one queue. With `gaps`, the result also has `unknown` and `missing` where they apply. */
 type Counter = (queue: string, gaps: boolean) => Promise<QueueSize>;
 
 /**
@@ -151,9 +152,9 @@ async function countPair(bq: BabelQueue, pair: Pair, countMessages: Counter): Pr
   const { queue, deadLetterQueue, unlisted } = pair;
   const dlq = await countMessages(deadLetterQueue, false).catch(() => undefined);
   const deadLetters = dlq ? dlq.ready + dlq.delayed - (dlq.timers ?? 0) + dlq.inFlight : null;
-  const empty = { queue, ...EMPTY, deadLetterQueue, deadLetters, oldestAgeMs: null };
+  const emptyStats = { queue, ...EMPTY_SIZE, deadLetterQueue, deadLetters, oldestAgeMs: null };
   try {
-    const size = unlisted ? EMPTY : await countMessages(queue, true);
+    const size = unlisted ? EMPTY_SIZE : await countMessages(queue, true);
     const {
       ready,
       delayed,
@@ -163,10 +164,10 @@ async function countPair(bq: BabelQueue, pair: Pair, countMessages: Counter): Pr
       missing,
       limitation = dlq?.limitation,
     } = size;
-    // A user may be allowed to count messages but not to read them. Then only the age is missing.
+    // `oldestAgeMs` is null, not an error, if the user may count messages but not read them.
     const oldestAgeMs = ready > 0 ? await oldestAge(bq, queue, typeof timers === "number") : null;
     return {
-      ...empty,
+      ...emptyStats,
       ready,
       delayed,
       inFlight,
@@ -177,37 +178,37 @@ async function countPair(bq: BabelQueue, pair: Pair, countMessages: Counter): Pr
       ...(missing && { missing }),
     };
   } catch (error) {
-    return { ...empty, unknown: ["ready", "delayed", "inFlight"], error: asError(error) };
+    return { ...emptyStats, unknown: ["ready", "delayed", "inFlight"], error: asError(error) };
   }
 }
 
-/** Returns the greatest age at the head of the broker's queue or fair backlog. Never rejects. */
+/** Returns the age of the older head message: in the broker or the fair backlog. Never rejects. */
 async function oldestAge(
   bq: BabelQueue,
   queue: string,
   includeBacklog: boolean,
 ): Promise<number | null> {
   const [brokerAgeMs, backlogHead] = await Promise.all([
-    firstReadyAge(bq, queue).catch(() => null),
+    peekFirstReadyAgeMs(bq, queue).catch(() => null),
     includeBacklog ? linkOf(bq).then((link) => lineHeadOf(link, queue)).catch(() => []) : [],
   ]);
-  const ages = [brokerAgeMs, ...backlogHead.map(({ message }) => ageOf(bq, queue, message))]
+  const ages = [brokerAgeMs, ...backlogHead.map(({ message }) => messageAgeMs(bq, queue, message))]
     .filter((ms) => ms !== null);
   return ages.length > 0 ? Math.max(...ages) : null;
 }
 
-async function firstReadyAge(bq: BabelQueue, queue: string): Promise<number | null> {
+async function peekFirstReadyAgeMs(bq: BabelQueue, queue: string): Promise<number | null> {
   if (lookCost(bq) !== undefined) return null;
-  // Some brokers list delayed and leased messages among the ready ones. After the broker's
-  // messages, `peek` continues with the companion's, which are not wanted here.
+  // Some brokers list delayed and leased messages among the ready ones, so peek at several. Stop
+  // where `peek` continues with the companion's timers (`dueAtMs`) or fair backlog (a line cursor).
   for await (const peeked of bq.peek(queue, { max: 100 })) {
     if (peeked.dueAtMs !== undefined || isLineCursor(peeked.cursor)) break;
-    if (peeked.state === "ready") return ageOf(bq, queue, peeked);
+    if (peeked.state === "ready") return messageAgeMs(bq, queue, peeked);
   }
   return null;
 }
 
-function ageOf(
+function messageAgeMs(
   { internals: { clock, limits } }: BabelQueue,
   queue: string,
   peeked: Peeked,

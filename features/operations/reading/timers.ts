@@ -22,14 +22,14 @@ import { maxCount } from "../model/plan.ts";
 import type { SearchOptions } from "./search.ts";
 import { type CountOptions, countPairs, type QueueStats, stats } from "./stats.ts";
 
-/** The warning about timers that a drop leaves behind stops counting at this number. */
+/** Maximum number of matching timers that `remainingTimers` counts per queue. */
 const MAX_COUNTED_TIMERS = 1_000;
 
 /** The counts of one work queue, with details about its timers. */
 export interface TimedQueueStats extends QueueStats {
-  /** When the earliest timer is due, in Unix milliseconds. Absent if none, or if all are parked. */
+  /** When the next timer is due, in Unix milliseconds. Absent if none, or if all are parked. */
   readonly nextDueAtMs?: number;
-  /** The error that caused `timers` to be null. */
+  /** Why the companion could not be read, if it could not. */
   readonly timersError?: Error;
 }
 
@@ -39,7 +39,7 @@ export interface FoundTimer extends FoundMessage {
   readonly dueAtMs: number;
   /** True if the message can be cancelled by passing its id to `cancel`. */
   readonly cancelable: boolean;
-  /** If workers have stopped trying to send the message, the reason why. */
+  /** Why the timer is parked. Present only if workers have stopped trying to send the message. */
   readonly parked?: string;
 }
 
@@ -85,11 +85,12 @@ export async function countWithTimers(
   if (!hasCompanion(bq)) return rows;
   const { queues, cheap, signal } = options;
   try {
+    // A null count means that the companion has just failed, so report that error without retrying.
     const failure = rows.some(({ timers }) => timers === null) && bq.health().companion?.error;
     if (failure) throw failure;
     const all = queues
       ? rows
-      : await untilAborted(withUnlisted(bq, rows, cheap, readReports), signal);
+      : await untilAborted(addUnlistedQueues(bq, rows, cheap, readReports), signal);
     return await untilAborted(Promise.all(all.map((row) => withTimers(bq, row, cheap))), signal);
   } catch (error) {
     signal?.throwIfAborted();
@@ -141,7 +142,7 @@ export async function* scanTimers(
     max: Math.min(max, Number.MAX_SAFE_INTEGER),
     ...(after !== undefined && { after }),
   };
-  // SQLite answers synchronously, so without yielding, a long search would never see an abort.
+  // SQLite answers synchronously, so a long search must yield to the event loop to see an abort.
   const eventLoop = new EventLoopYield(clock);
   try {
     for await (const timer of (await companionAdmin(bq)).timers(queue, range)) {
@@ -155,8 +156,8 @@ export async function* scanTimers(
 }
 
 /**
- * Returns warnings about timers that match a drop's filter, since the drop does not remove them.
- * For a dead-letter queue, the timers of the queues that feed it are checked too.
+ * Returns warnings for a plan that drops messages by filter, because matching timers survive the
+ * drop. For a dead-letter queue, the timers of the queues that feed it are checked too.
  */
 export async function remainingTimers(
   bq: BabelQueue,
@@ -193,7 +194,7 @@ export async function remainingTimers(
     ["Matching timers may remain: the companion could not be searched to its end."];
 }
 
-/** Lists the queues with timers (`timed`), and those with a worker, pause or late schedule. */
+/** Lists the queues with timers (`timed`), and with a worker, pause or late schedule (`used`). */
 export async function companionQueues(
   bq: BabelQueue,
   readReports: () => Promise<Reports> = () => linkOf(bq).then(reportsOf),
@@ -210,7 +211,7 @@ export async function companionQueues(
 }
 
 /** Adds rows for the queues that only the companion knows about, and sorts all rows by name. */
-async function withUnlisted(
+async function addUnlistedQueues(
   bq: BabelQueue,
   rows: readonly QueueStats[],
   cheap: boolean | undefined,
@@ -231,6 +232,7 @@ async function withUnlisted(
   return [...rows, ...extraRows].sort((a, b) => a.queue < b.queue ? -1 : 1);
 }
 
+/** Adds `nextDueAtMs` to a row, and its timer count if that is still missing. */
 async function withTimers(
   bq: BabelQueue,
   row: QueueStats,
@@ -239,10 +241,10 @@ async function withTimers(
   if (row.timers === 0) return row;
   const link = await linkOf(bq);
   // The timers of a queue that the broker does not list have not been counted yet.
-  const counted = row.timers === undefined
+  const countedRow = row.timers === undefined
     ? { ...row, ...await link.size(row.queue, row, cheap) }
     : row;
-  if (counted.timers === null) throw link.error;
+  if (countedRow.timers === null) throw link.error;
   const nextDueAtMs = await link.counts.nextDueAtMs(row.queue);
-  return { ...counted, ...(nextDueAtMs !== undefined && { nextDueAtMs }) };
+  return { ...countedRow, ...(nextDueAtMs !== undefined && { nextDueAtMs }) };
 }

@@ -28,7 +28,7 @@ export interface FoundWorker
 
 /** The workers, pause and recent activity of one queue. */
 export interface QueueWork {
-  /** The queue's name. */
+  /** The work queue's name. */
   readonly queue: string;
   /** The queue's own pause, or else the pause of all queues. Null if neither is in effect. */
   readonly pause: Pause | null;
@@ -93,16 +93,17 @@ export async function readWorkforce(
   { queues, lastMinutes }: Omit<WorkersOptions, "signal">,
 ): Promise<Workforce> {
   const [reports, admin] = await Promise.all([pendingReports, companionAdmin(bq)]);
-  const [pauses, timed] = await Promise.all([admin.pauses(), queues ? [] : admin.queues()]);
+  const [pauses, timerQueues] = await Promise.all([admin.pauses(), queues ? [] : admin.queues()]);
   const [live, silent] = [workersIn(reports.live), workersIn(reports.silent)];
-  const names = queues ??
-    [...timed, ...[...pauses, ...live, ...silent].flatMap((entry) => entry.queue ?? [])].sort();
+  const queueNames = queues ??
+    [...timerQueues, ...[...pauses, ...live, ...silent].flatMap((entry) => entry.queue ?? [])]
+      .sort();
   const liveByQueue = Map.groupBy(live, ({ fullName }) => fullName);
   const silentByQueue = Map.groupBy(silent, ({ fullName }) => fullName);
   const pauseOfAll = pauses.find(({ queue }) => queue === null) ?? null;
   // Key by canonical name, so that two spellings of the same queue produce one entry.
-  const byFullName = new Map(names.map((queue) => [admin.fullNameOf(queue), queue]));
-  const work = [...byFullName].map(async ([fullName, queue]): Promise<QueueWork> => ({
+  const byFullName = new Map(queueNames.map((queue) => [admin.fullNameOf(queue), queue]));
+  const entries = [...byFullName].map(async ([fullName, queue]): Promise<QueueWork> => ({
     queue,
     pause:
       pauses.find((pause) => pause.queue !== null && admin.fullNameOf(pause.queue) === fullName) ??
@@ -111,7 +112,7 @@ export async function readWorkforce(
     ...(silentByQueue.has(fullName) && { silent: silentByQueue.get(fullName)! }),
     minutes: lastMinutes === 0 ? [] : await admin.minutes(queue, lastMinutes),
   }));
-  return { pauseOfAll, queues: await Promise.all(work) };
+  return { pauseOfAll, queues: await Promise.all(entries) };
 }
 
 /** Flattens worker reports into one entry per process and queue. */
@@ -145,7 +146,7 @@ export function barsOf(
   for (const { minuteMs, handled, failed } of minutes) {
     // A worker's clock may be ahead of ours, so minutes in the future go into the last bar.
     const bar = bars[Math.min(count - 1, Math.floor((minuteMs - startMs) / barMs))];
-    if (bar === undefined) continue;
+    if (bar === undefined) continue; // The minute is older than the first bar.
     bar.handled += handled;
     bar.failed += failed;
   }

@@ -12,20 +12,21 @@ import type { FoundWorker } from "../reading/workers.ts";
 export const CRASH_WINDOW_MS = 1_800_000;
 
 /** This many successive crashes count as a loop. */
-const MIN_CRASHES = 3;
+const MIN_CRASHES_IN_LOOP = 3;
 
-/** Returns the crashed workers, latest first, or an empty list unless a loop is still going on. */
+/** Returns the crashed workers, latest first, if a crash loop is ongoing, or else an empty list. */
 export function crashLoopOf(workers: readonly FoundWorker[], nowMs: number): FoundWorker[] {
-  const crashed = workers.filter(({ seenAtMs }) => seenAtMs + ROW_LIFE_MS <= nowMs)
+  const crashedWorkers = workers.filter(({ seenAtMs }) => seenAtMs + ROW_LIFE_MS <= nowMs)
     .sort((a, b) => a.seenAtMs - b.seenAtMs);
   // A lost machine or an abrupt deploy kills many workers together, which should count once. So a
-  // crash counts only if the worker started after the previous counted crash.
+  // crash counts only if the worker started (`sinceMs`) after the previous counted crash.
   const crashTimes: number[] = [];
-  for (const { sinceMs, seenAtMs } of crashed) {
+  for (const { sinceMs, seenAtMs } of crashedWorkers) {
     if (sinceMs > (crashTimes.at(-1) ?? -Infinity)) crashTimes.push(seenAtMs);
   }
-  if (crashTimes.length < MIN_CRASHES) return [];
+  if (crashTimes.length < MIN_CRASHES_IN_LOOP) return [];
   const meanGapMs = (crashTimes.at(-1)! - crashTimes[0]!) / (crashTimes.length - 1);
-  const isOver = nowMs - crashed.at(-1)!.seenAtMs > Math.max(SILENT_MS, 2 * meanGapMs);
-  return isOver ? [] : crashed.reverse();
+  // The loop is over after `SILENT_MS` without a crash, or twice the mean gap if that is longer.
+  const isLoopOver = nowMs - crashedWorkers.at(-1)!.seenAtMs > Math.max(SILENT_MS, 2 * meanGapMs);
+  return isLoopOver ? [] : crashedWorkers.reverse();
 }

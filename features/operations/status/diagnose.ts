@@ -2,8 +2,8 @@
  * Runs the checks behind `bq doctor`, which look for anything that loses or stalls messages.
  *
  * It checks the connection, then the broker's setup (through the transport), then the companion
- * store if there is one, and finally each queue's status. A check that cannot run becomes a warning
- * marked `unchecked`.
+ * (the store alongside the broker) if there is one, and finally each queue's status. A check that
+ * cannot run becomes a warning marked `unchecked`. A finding's `cure` is the operator's next step.
  *
  * @module
  */
@@ -24,7 +24,7 @@ import { type QueueWithStatus, statuses } from "./status.ts";
 import { companionQueues, hasCompanion } from "../reading/timers.ts";
 
 const CONNECT_TIMEOUT_MS = 10_000;
-/** The `check` name for each state that has its own. Other states are reported as "status". */
+/** Queue states that are reported under their own `check` name, instead of "status". */
 const CHECK_BY_STATE: Partial<Record<QueueState, string>> = {
   fallingBehind: "backlog",
   timersOverdue: "timersOverdue",
@@ -47,15 +47,15 @@ export async function diagnose(
 ): Promise<readonly Finding[]> {
   const { queues, signal } = checkOptions(options, { queues: queueList, signal: abortSignal });
   const { transport, internals: { queue, maxAttempts } } = clientOf(bq);
-  const connection = await tryConnect(bq, signal);
+  const connection = await checkConnection(bq, signal);
   const findings = [connection];
   if (connection.level !== "ok") return findings;
-  // Creates a `catch` handler that records a check as not run. A broker that has no way to list its
-  // queues is not worth a warning.
+  // Creates a `catch` handler that records a check as not run and returns an empty result. A broker
+  // that has no way to list its queues is not worth a warning.
   const onError = (check: string, cure: string) => (error: unknown): [] => {
     signal?.throwIfAborted();
-    const unsupported = error instanceof BabelQueueError && error.code === "unsupported";
-    if (!unsupported || check !== "queues") {
+    const isUnsupported = error instanceof BabelQueueError && error.code === "unsupported";
+    if (!isUnsupported || check !== "queues") {
       findings.push({ level: "warning", check, message: toSentence(error), cure, unchecked: true });
     }
     return [];
@@ -63,7 +63,7 @@ export async function diagnose(
   let pairs: readonly Pair[] = await queuesOf(bq, queues, signal)
     .then(({ pairs }) => pairs, onError("queues", "Name the queues, or let this user list them."));
   if (queues === undefined && hasCompanion(bq)) {
-    // Ignore a failure here, because `companionFindings` reports it below.
+    // Add queues that only the companion knows. If it is down, `checkCompanion` reports that below.
     const stored = await companionQueues(bq).catch(() => undefined);
     const listed = new Set(pairs.flatMap((pair) => [pair.queue, pair.deadLetterQueue]));
     const unlisted = [...stored?.used ?? [], ...stored?.timed ?? []].filter((name) =>
@@ -80,23 +80,23 @@ export async function diagnose(
       signal,
       (signal) => transport.diagnose!({ queues: queueNames, maxAttempts, signal }),
     ).catch(onError("broker", "Run the checks with a user who may read the broker's settings."));
-    // The transport is unaware of the companion, which keeps the retries that `lateRetries` warns
-    // about out of the broker.
+    // `lateRetries` warns about retries that wait in the broker. A companion stores those retries
+    // itself, but the transport does not know about the companion.
     findings.push(
       ...brokerFindings.filter(({ check }) => check !== "lateRetries" || !hasCompanion(bq)),
     );
   }
   if (bq.internals.companion !== undefined) {
-    const storeFindings = await companionFindings(bq, pairs)
+    const storeFindings = await checkCompanion(bq, pairs)
       .catch(onError("companion", "Check that the store of the companion runs."));
     findings.push(...storeFindings);
   }
   if (!transport.capabilities.size) return findings;
   const rows = await statuses(bq, { queues: pairs.map(({ queue }) => queue), signal });
-  return [...findings, ...rows.flatMap((row) => queueFindings(row, hasCompanion(bq)))];
+  return [...findings, ...rows.flatMap((row) => checkQueue(row, hasCompanion(bq)))];
 }
 
-async function companionFindings(bq: BabelQueue, pairs: readonly Pair[]): Promise<Finding[]> {
+async function checkCompanion(bq: BabelQueue, pairs: readonly Pair[]): Promise<Finding[]> {
   const [admin, link] = [await companionAdmin(bq), await linkOf(bq)];
   const findings = [...await admin.diagnose()];
   for (const { queue } of pairs) {
@@ -112,7 +112,7 @@ async function companionFindings(bq: BabelQueue, pairs: readonly Pair[]): Promis
   return findings;
 }
 
-async function tryConnect(bq: BabelQueue, stop: AbortSignal | undefined): Promise<Finding> {
+async function checkConnection(bq: BabelQueue, stop: AbortSignal | undefined): Promise<Finding> {
   const { name } = bq.transport;
   try {
     const { clock } = bq.internals;
@@ -131,7 +131,7 @@ async function tryConnect(bq: BabelQueue, stop: AbortSignal | undefined): Promis
   }
 }
 
-function queueFindings(stats: QueueWithStatus, canSeeWorkers: boolean): Finding[] {
+function checkQueue(stats: QueueWithStatus, canSeeWorkers: boolean): Finding[] {
   const { queue, deadLetterQueue, deadLetters, error, status, further } = stats;
   const findings: Finding[] = [];
   const warn = (check: string, message: string, cure: string): void =>
@@ -162,24 +162,24 @@ function queueFindings(stats: QueueWithStatus, canSeeWorkers: boolean): Finding[
   // A missing queue needs no finding here, because the transport's checks report it.
   if (error || stats.missing || status.cure) return findings;
   const message = `${status.label}. ${status.reason}`;
-  const unchecked = (message: string, cure: string): Finding[] => [
+  const withUncheckedStatus = (message: string, cure: string): Finding[] => [
     ...findings,
     { level: "warning", check: "status", queue, message, cure, unchecked: true },
   ];
   if (stats.timersError) {
-    return unchecked(message, "Check that the store of the companion runs.");
+    return withUncheckedStatus(message, "Check that the store of the companion runs.");
   }
   // Without worker reports, a queue can be declared healthy only if it is known to be empty.
-  const mayHoldWork = stats.delayed > 0 || stats.unknown !== undefined;
-  if (status.state === "unknown" || (!canSeeWorkers && mayHoldWork)) {
-    return unchecked(
+  const mayHaveMessages = stats.delayed > 0 || stats.unknown !== undefined;
+  if (status.state === "unknown" || (!canSeeWorkers && mayHaveMessages)) {
+    return withUncheckedStatus(
       `Not checked: whether the workers of '${queue}' run, hang or fail. Status: ${message}`,
       "Give the workers and this tool the same companion, or watch the workers' metrics.",
     );
   }
   if (findings.length > 0) return findings;
-  const counts = `'${queue}' has ${stats.ready} ready messages, and no dead letter was found.`;
-  return [{ level: "ok", check: "queue", queue, message: `${counts} Status: ${message}` }];
+  const summary = `'${queue}' has ${stats.ready} ready messages, and no dead letter was found.`;
+  return [{ level: "ok", check: "queue", queue, message: `${summary} Status: ${message}` }];
 }
 
 function toSentence(error: unknown): string {

@@ -14,7 +14,7 @@ export const RECENT_MINUTES: number = RECENT_MS / 60_000;
 
 const MINUTE_MS = 60_000;
 /** The number of attempts needed for a meaningful failure rate. */
-const ENOUGH_ATTEMPTS = 40;
+const MIN_ATTEMPTS_FOR_RATE = 40;
 
 /** How many handlers returned (`handled`) and how many threw (`failed`). */
 export type Attempts = Pick<MinuteCount, "handled" | "failed">;
@@ -23,8 +23,8 @@ export type Attempts = Pick<MinuteCount, "handled" | "failed">;
 export function perMinuteOf(minutes: readonly MinuteCount[], nowMs: number): Attempts {
   const spanMs = MINUTE_MS + nowMs % MINUTE_MS;
   const { handled, failed } = attemptsOf(minutes, nowMs, 0);
-  const mean = (count: number): number => Math.round(10 * count * MINUTE_MS / spanMs) / 10;
-  return { handled: mean(handled), failed: mean(failed) };
+  const toRate = (count: number): number => Math.round(10 * count * MINUTE_MS / spanMs) / 10;
+  return { handled: toRate(handled), failed: toRate(failed) };
 }
 
 /**
@@ -34,7 +34,7 @@ export function perMinuteOf(minutes: readonly MinuteCount[], nowMs: number): Att
 export function attemptsOf(
   minutes: readonly MinuteCount[],
   nowMs: number,
-  minAttempts: number = ENOUGH_ATTEMPTS,
+  minAttempts: number = MIN_ATTEMPTS_FOR_RATE,
 ): Attempts {
   const sum = { handled: 0, failed: 0 };
   for (const { minuteMs, handled, failed } of minutes.toReversed()) {
@@ -49,13 +49,14 @@ export function attemptsOf(
 
 /** Returns true if all recent failures are attempts of the same message. */
 export function isOneMessageFailing(workers: readonly FoundWorker[]): boolean {
-  // `undefined` means no failures. `null` means several messages, or a worker too old to report it.
-  const ids = new Set(workers.map(({ recent }) => recent ? recent.onlyFailing : null));
-  ids.delete(undefined);
-  return ids.size === 1 && !ids.has(null);
+  // `onlyFailing` is the id of a worker's only failing message, or undefined if nothing has failed.
+  // Null means that several messages have failed, or that the worker's release does not report it.
+  const failingIds = new Set(workers.map(({ recent }) => recent ? recent.onlyFailing : null));
+  failingIds.delete(undefined);
+  return failingIds.size === 1 && !failingIds.has(null);
 }
 
-/** Returns the URN that has failed most often lately. Workers of 0.5.0 do not report this. */
+/** Returns the URN (message type) that has failed most lately. Release 0.5.0 reports no URNs. */
 export function mostFailingUrn(workers: readonly FoundWorker[]): string | undefined {
   const weightByUrn = new Map<string, number>();
   for (const [urn, weight] of workers.flatMap(({ recent }) => recent?.failures ?? [])) {
@@ -81,8 +82,9 @@ export function runsLongJobs(
   { running, recent, seenAtMs }: FoundWorker,
   workers: readonly FoundWorker[],
 ): boolean {
-  // A job that is usually long counts even if it has just started, because the reported stall
-  // clears up to a second later.
+  // Consider the jobs that have gone half a minute without progress, and those whose URN is usually
+  // slow. The latter count even if they have just started, because a stall can still be reported
+  // for up to a second after it has cleared.
   const longJobs = running
     .map(({ urn, sinceMs, progressAtMs }) => ({ urn, forMs: seenAtMs - (progressAtMs ?? sinceMs) }))
     .filter(({ urn, forMs }) => forMs >= MINUTE_MS / 2 || maxRunMs(workers, urn) > MINUTE_MS);
@@ -99,8 +101,8 @@ export function showsProgress({ running, seenAtMs }: FoundWorker): boolean {
 }
 
 /**
- * Estimates the backlog's age for a broker that cannot report it, from how long the messages that
- * the workers started last had waited.
+ * Estimates the backlog's age for a broker that cannot report it. Each worker reports how long its
+ * latest first attempt had waited in the queue, and the estimate is the median.
  */
 export function sampledAgeMs(workers: readonly FoundWorker[]): number | null {
   return medianOf(workers.flatMap(({ recent }) => recent?.waitedMs ?? [])) ?? null;

@@ -61,7 +61,7 @@ export interface QueueWithStatus extends TimedQueueStats {
 /** Everything that is known about one queue. */
 interface Facts {
   readonly counts: TimedQueueStats;
-  /** Undefined if there is no companion or it is down. */
+  /** The queue's workers, pause and activity. Undefined if the companion is missing or down. */
   readonly work: QueueWork | undefined;
   /**
    * Workers that died during a handler in the last day. Looked up only if messages are still in
@@ -77,24 +77,24 @@ interface Facts {
 }
 
 /** A queue is falling behind once its first ready message is this old. */
-const BACKLOG_MS = 900_000;
-/** The lower threshold that applies if the workers cannot start all ready messages right away. */
-const BUSY_BACKLOG_MS = 60_000;
-/** Fewer ready messages than this, or than the handler slots, may just be returning retries. */
-const MIN_BACKLOG = 10;
-/** A queue is failing if it reaches both limits. With no successes, half the failures suffice. */
+const BACKLOG_AGE_MS = 900_000;
+/** Replaces `BACKLOG_AGE_MS` if the workers cannot start all ready messages right away. */
+const BUSY_BACKLOG_AGE_MS = 60_000;
+/** A backlog below this size, or below the number of handler slots, may be only retries now due. */
+const MIN_BACKLOG_SIZE = 10;
+/** A queue is failing if it reaches both minimums. With no successes, half the count suffices. */
 const MIN_FAILURE_RATE = 0.25;
 const MIN_FAILURES = 10;
 /** A timer this late is overdue. It allows for the 15 s by which a crash can delay a timer. */
-const OVERDUE_MS = 60_000;
-/** Once a URN has had no handler for this long, a rolling deploy no longer explains it. */
+const TIMER_OVERDUE_AFTER_MS = 60_000;
+/** Once a URN (message type) has had no handler for this long, no rolling deploy explains it. */
 const UNHANDLED_MS = 900_000;
-/** Once a URN has only been deferred for this long, what it waits for is unlikely to come. */
+/** Once a URN's messages have only been deferred this long, what they await is unlikely to come. */
 const DEFERRED_MS = 1_800_000;
 
 const STALL_CURE =
   "'bq workers' shows what they run. Read their logs, and give handlers a timeout.";
-const LIMIT_CURE = "Raise the 'rateLimit' if you can, or wait.";
+const RATE_LIMIT_CURE = "Raise the 'rateLimit' if you can, or wait.";
 
 const LABELS: Readonly<Record<QueueState, string>> = {
   paused: "paused",
@@ -130,7 +130,7 @@ const STALL_TEXTS: Readonly<Record<StallReason, string>> = {
  * @param options The queues to report on.
  * @returns One entry per work queue. If the companion is down, the call does not reject, and a
  *   queue with no other sign of trouble is `unknown`.
- * @throws {BabelQueueError} `unsupported` if `queues` is omitted and the broker cannot list them.
+ * @throws {BabelQueueError} `unsupported` if `queues` is omitted and the broker cannot list queues.
  */
 export async function statuses(
   bq: BabelQueue,
@@ -165,8 +165,8 @@ async function readFacts(
     lastMinutes: RECENT_MINUTES,
   });
   const byFullName = new Map(workforce.queues.map((work) => [admin.fullNameOf(work.queue), work]));
-  const { all, atMs: readAtMs } = await readReports();
-  const recentByQueue = Map.groupBy(workersIn(all), ({ fullName }) => fullName);
+  const { all: recentReports, atMs: readAtMs } = await readReports();
+  const recentWorkersByQueue = Map.groupBy(workersIn(recentReports), ({ fullName }) => fullName);
   let lastDayWorkers: Promise<FoundWorker[]> | undefined;
   return await Promise.all(rows.map(async (counts) => {
     const { queue, nextDueAtMs = Infinity } = counts;
@@ -175,14 +175,14 @@ async function readFacts(
     const overdueMs = nextDueAtMs <= nowMs + MAX_POSTPONED_MS ? await link.overdueMs(queue) : 0;
     const fullName = admin.fullNameOf(queue);
     const work = byFullName.get(fullName);
-    const isOrphaned = counts.inFlight > 0 && work?.workers.length === 0;
-    const pastWorkers = isOrphaned
+    const hasOrphanedMessages = counts.inFlight > 0 && work?.workers.length === 0;
+    const pastWorkers = hasOrphanedMessages
       ? await (lastDayWorkers ??= rowsAt(link, Math.floor(nowMs) - KEPT_MS).then(workersIn))
       : [];
     const dead = pastWorkers.filter((worker) =>
       worker.fullName === fullName && worker.runningCount > 0
     );
-    const crashed = crashLoopOf(recentByQueue.get(fullName) ?? [], readAtMs);
+    const crashed = crashLoopOf(recentWorkersByQueue.get(fullName) ?? [], readAtMs);
     return { counts, work, dead, crashed, overdueMs, late, nowMs };
   }));
 }
@@ -195,8 +195,9 @@ async function readFacts(
 function withStatus(facts: Facts): QueueWithStatus {
   const { counts, work, nowMs } = facts;
   const stall = detectStall(facts);
-  const stuck = stall && !stall.planned ? stall : detectHang(facts) ?? stall;
-  const causes = [detectPause(facts), detectNoWorkers(facts), stuck].flatMap((cause) =>
+  // A hang outranks a planned stall (a rate limit), but not an unplanned one.
+  const stallOrHang = stall && !stall.planned ? stall : detectHang(facts) ?? stall;
+  const causes = [detectPause(facts), detectNoWorkers(facts), stallOrHang].flatMap((cause) =>
     cause ?? []
   );
   const effects = [detectOverdueTimers(facts), detectBacklog(facts, causes)].flatMap((effect) =>
@@ -221,60 +222,61 @@ function withStatus(facts: Facts): QueueWithStatus {
   };
 }
 
-function statusOf(state: QueueState, reason: string, cure?: string): QueueStatus {
+function createStatus(state: QueueState, reason: string, cure?: string): QueueStatus {
   return { state, label: LABELS[state], reason, ...(cure !== undefined && { cure }) };
 }
 
 function detectPause({ work, nowMs }: Facts): QueueStatus | undefined {
   if (work?.pause) {
     const cure = `End the pause with 'bq resume ${work.pause.queue ?? "--all"}'.`;
-    return { ...statusOf("paused", pauseReason(work.pause, nowMs), cure), planned: true };
+    return { ...createStatus("paused", describePause(work.pause, nowMs), cure), planned: true };
   }
   const selfPause = work?.workers[0]?.paused;
   if (selfPause === undefined || !work!.workers.every((worker) => worker.paused)) return undefined;
   const reason = `Every worker has paused, because ${STALL_TEXTS[selfPause]}.`;
-  const status = statusOf("paused", reason, "Read the logs of the workers.");
+  const status = createStatus("paused", reason, "Read the logs of the workers.");
   return work!.workers.every((worker) => worker.paused === "manual")
     ? { ...status, planned: true }
-    : { ...status, ...pauseEnd(work!.workers) };
+    : { ...status, ...earliestPauseEnd(work!.workers) };
 }
 
 /** Each worker pauses after its own HTTP 429, so work resumes when the earliest pause ends. */
-function pauseEnd(workers: readonly FoundWorker[]): Pick<QueueStatus, "pausedUntilMs"> {
+function earliestPauseEnd(workers: readonly FoundWorker[]): Pick<QueueStatus, "pausedUntilMs"> {
   const ends = workers.flatMap(({ pausedUntilMs }) => pausedUntilMs ?? []);
   return ends.length > 0 ? { pausedUntilMs: Math.min(...ends) } : {};
 }
 
-function pauseReason({ queue, by, sinceMs, reason }: Pause, nowMs: number): string {
-  const what = queue === null ? "all queues" : "it";
-  const when = `${ageText(nowMs - sinceMs)} ago`;
-  return `${by ?? "An operator"} paused ${what} ${when}${reason ? `: ${reason}` : "."}`;
+function describePause({ queue, by, sinceMs, reason }: Pause, nowMs: number): string {
+  const target = queue === null ? "all queues" : "it";
+  const when = `${formatAge(nowMs - sinceMs)} ago`;
+  return `${by ?? "An operator"} paused ${target} ${when}${reason ? `: ${reason}` : "."}`;
 }
 
 function detectNoWorkers(
   { counts: { ready, inFlight }, work, dead = [], nowMs }: Facts,
 ): QueueStatus | undefined {
   if (work === undefined || work.workers.length > 0) return undefined;
-  const silent = work.silent ?? dead;
-  if (silent.length > 0) {
-    const forMs = nowMs - Math.max(...silent.map(({ seenAtMs }) => seenAtMs));
-    return statusOf(
+  // `silent` covers only the last five minutes. For older crashes, fall back on `dead`.
+  const silentWorkers = work.silent ?? dead;
+  if (silentWorkers.length > 0) {
+    const forMs = nowMs - Math.max(...silentWorkers.map(({ seenAtMs }) => seenAtMs));
+    return createStatus(
       "silent",
-      `No worker has reported for ${ageText(forMs)}: ${namesOf(silent)}.`,
+      `No worker has reported for ${formatAge(forMs)}: ${formatNames(silentWorkers)}.`,
       "Check whether they were killed, block their event loop, or cannot reach the companion.",
     );
   }
   // Messages in flight may belong to a worker that does not use the companion.
   if (ready === 0 || inFlight > 0) return undefined;
-  return statusOf(
+  return createStatus(
     "noWorker",
-    `${waitingText(ready)}, and no worker reports to the companion.`,
+    `${formatWaiting(ready)}, and no worker reports to the companion.`,
     "Start a worker. Workers without this companion, such as those of other SDKs, are not visible.",
   );
 }
 
 function detectStall({ work, nowMs }: Facts): QueueStatus | undefined {
-  const stuck = work?.workers.filter((worker) => {
+  const stalledWorkers = work?.workers.filter((worker) => {
     const reason = worker.stalled?.reason;
     if (reason === "handlersBusy" || reason === "blocked") {
       return !runsLongJobs(worker, work.workers);
@@ -282,20 +284,20 @@ function detectStall({ work, nowMs }: Facts): QueueStatus | undefined {
     // A manual pause and waiting for a batch to fill are both at the user's request.
     return reason !== undefined && reason !== "manual" && reason !== "batch";
   });
-  if (!stuck?.length) return undefined;
-  const unplanned = stuck.filter((worker) => worker.stalled!.reason !== "rateLimit");
-  const culprits = unplanned.length > 0 ? unplanned : stuck;
+  if (!stalledWorkers?.length) return undefined;
+  const unplannedStalls = stalledWorkers.filter((worker) => worker.stalled!.reason !== "rateLimit");
+  const culprits = unplannedStalls.length > 0 ? unplannedStalls : stalledWorkers;
   const { reason, sinceMs } = culprits[0]!.stalled!;
   const share = `${culprits.length} of ${pluralize(work!.workers.length, "worker")}`;
-  const text = `Stalled for ${ageText(nowMs - sinceMs)} in ${share} (${namesOf(culprits)}): ${
+  const text = `Stalled for ${formatAge(nowMs - sinceMs)} in ${share} (${formatNames(culprits)}): ${
     STALL_TEXTS[reason]
   }.`;
-  return unplanned.length > 0
+  return unplannedStalls.length > 0
     ? {
-      ...statusOf("stalled", text, STALL_CURE),
-      ...(reason === "retryAfter" && pauseEnd(culprits)),
+      ...createStatus("stalled", text, STALL_CURE),
+      ...(reason === "retryAfter" && earliestPauseEnd(culprits)),
     }
-    : { ...statusOf("stalled", text, LIMIT_CURE), planned: true };
+    : { ...createStatus("stalled", text, RATE_LIMIT_CURE), planned: true };
 }
 
 /**
@@ -310,9 +312,10 @@ function detectHang({ work }: Facts): QueueStatus | undefined {
   );
   const [hung, slots] = [stuck.reduce((sum, { recent }) => sum + recent!.hung, 0), slotsOf(live)];
   if (2 * hung <= slots) return undefined;
-  const reason = `${hung} of ${pluralize(slots, "handler")} seem to hang (${namesOf(stuck)}): ` +
+  const reason =
+    `${hung} of ${pluralize(slots, "handler")} seem to hang (${formatNames(stuck)}): ` +
     "they run far longer than any that has finished.";
-  return statusOf("stalled", reason, STALL_CURE);
+  return createStatus("stalled", reason, STALL_CURE);
 }
 
 function detectFailing(
@@ -324,6 +327,7 @@ function detectFailing(
   if (failed < (handled > 0 ? MIN_FAILURES : MIN_FAILURES / 2) || failureRate < MIN_FAILURE_RATE) {
     return undefined;
   }
+  // One bad message that is retried over and over does not make the queue failing.
   if (isOneMessageFailing(work!.workers)) return undefined;
   const urn = mostFailingUrn(work!.workers);
   return {
@@ -342,16 +346,16 @@ function detectCrashLoop(
   { crashed = [], nowMs }: Facts,
   state: QueueState,
 ): QueueStatus | undefined {
-  const [last] = crashed;
-  if (last === undefined) return undefined;
-  const urn = last.running[0]?.urn;
+  const [latestCrash] = crashed;
+  if (latestCrash === undefined) return undefined;
+  const urn = latestCrash.running[0]?.urn;
   return {
     state,
     condition: "failing",
     label: "workers crashing",
     reason: `${pluralize(crashed.length, "worker")} ended without a clean stop in the last ${
-      ageText(nowMs - crashed.at(-1)!.seenAtMs)
-    }. The last was ${last.name}${urn ? `, which ran '${urn}'` : ""}.`,
+      formatAge(nowMs - crashed.at(-1)!.seenAtMs)
+    }. The last was ${latestCrash.name}${urn ? `, which ran '${urn}'` : ""}.`,
     cure: "Read their last logs and exit codes, and check their memory limit and liveness probe.",
   };
 }
@@ -377,55 +381,59 @@ function urnProblem(
   state: QueueState,
   urns: readonly { readonly urn: string; readonly forMs: number }[],
   minDurationMs: number,
-  describe: (what: string) => Pick<QueueStatus, "label" | "reason" | "cure">,
+  describe: (urnAndDuration: string) => Pick<QueueStatus, "label" | "reason" | "cure">,
 ): QueueStatus | undefined {
   const [first, ...others] = urns.filter(({ forMs }) => forMs >= minDurationMs);
   if (first === undefined) return undefined;
-  const texts = describe(`'${first.urn}' for ${ageText(first.forMs)}`);
+  const texts = describe(`'${first.urn}' for ${formatAge(first.forMs)}`);
   const more = others.length > 0 ? ` So it is with ${pluralize(others.length, "other URN")}.` : "";
   return { state, condition: "failing", ...texts, reason: texts.reason + more };
 }
 
 function detectOverdueTimers({ overdueMs }: Facts): QueueStatus | undefined {
-  if (overdueMs < OVERDUE_MS) return undefined;
-  return statusOf(
+  if (overdueMs < TIMER_OVERDUE_AFTER_MS) return undefined;
+  return createStatus(
     "timersOverdue",
-    `The oldest timer is ${ageText(overdueMs)} overdue.`,
+    `The oldest timer is ${formatAge(overdueMs)} overdue.`,
     "Give its workers this companion and check their warnings, or start 'bq timers run'.",
   );
 }
 
+/**
+ * Detects that the first ready message has waited too long. The age limit is lower if the workers
+ * are busy, unless a pause or a rate limit explains the wait.
+ */
 function detectBacklog(
   { counts, work }: Facts,
   causes: readonly QueueStatus[],
 ): QueueStatus | undefined {
   const { ready, inFlight, oldestAgeMs } = counts;
   const live = work?.workers ?? [];
-  const isLarge = ready >= Math.max(MIN_BACKLOG, slotsOf(live));
+  const isLargeBacklog = ready >= Math.max(MIN_BACKLOG_SIZE, slotsOf(live));
   const isPaused = causes.some(({ state, planned }) => planned && state === "paused");
-  const isLimited = live.length > 0 && causes.every(({ planned }) => planned) &&
+  const isRateLimited = live.length > 0 && causes.every(({ planned }) => planned) &&
     live.every((worker) => worker.recent?.isLimited);
-  const isPlanned = isPaused || isLimited;
+  const isPlanned = isPaused || isRateLimited;
   const isBusy = !isPlanned && live.length > 0 &&
-    (isLarge || live.every((worker) => worker.runningCount >= worker.concurrency));
-  const ageMs = oldestAgeMs ?? (isLarge ? sampledAgeMs(live) : null);
+    (isLargeBacklog || live.every((worker) => worker.runningCount >= worker.concurrency));
+  const ageMs = oldestAgeMs ?? (isLargeBacklog ? sampledAgeMs(live) : null);
   // If the backlog is short, its first message may just be waiting for one long job to finish.
-  const urns = new Set(live.flatMap(({ running }) => running.map(({ urn }) => urn)));
-  const busyAgeMs = Math.max(
-    BUSY_BACKLOG_MS,
-    ...isLarge ? [] : [...urns].map((urn) => maxRunMs(live, urn)),
-    !isLarge && live.some(showsProgress) ? BACKLOG_MS : 0,
+  const runningUrns = new Set(live.flatMap(({ running }) => running.map(({ urn }) => urn)));
+  const busyLimitMs = Math.max(
+    BUSY_BACKLOG_AGE_MS,
+    ...isLargeBacklog ? [] : [...runningUrns].map((urn) => maxRunMs(live, urn)),
+    !isLargeBacklog && live.some(showsProgress) ? BACKLOG_AGE_MS : 0,
   );
-  if (ageMs === null || ageMs < Math.min(BACKLOG_MS, isBusy ? busyAgeMs : Infinity)) {
+  if (ageMs === null || ageMs < Math.min(BACKLOG_AGE_MS, isBusy ? busyLimitMs : Infinity)) {
     return undefined;
   }
-  const status = statusOf(
+  const status = createStatus(
     "fallingBehind",
-    `${waitingText(ready)}, and the first is ${ageText(ageMs)} old.`,
+    `${formatWaiting(ready)}, and the first is ${formatAge(ageMs)} old.`,
     isPaused
       ? "End the pause when you can."
-      : isLimited
-      ? LIMIT_CURE
+      : isRateLimited
+      ? RATE_LIMIT_CURE
       : causes.length > 0
       ? "Mend the other problem of this queue first."
       : isBusy || inFlight > 0
@@ -439,12 +447,12 @@ function detectLateSchedule({ late }: Facts, state: QueueState): QueueStatus | u
   if (!late?.length) return undefined;
   const subject = late.length === 1
     ? `The schedule '${late[0]!.name}' is`
-    : `${pluralize(late.length, "schedule")} (${namesOf(late)}) are up to`;
+    : `${pluralize(late.length, "schedule")} (${formatNames(late)}) are up to`;
   return {
     state,
     condition: "scheduleLate",
     label: "schedule late",
-    reason: `${subject} ${ageText(late[0]!.lateMs)} late: no instance has stored the next tick.`,
+    reason: `${subject} ${formatAge(late[0]!.lateMs)} late: no instance has stored the next tick.`,
     cure: "Declare each schedule in a process that stays up, or end it with 'bq schedules remove'.",
   };
 }
@@ -452,40 +460,40 @@ function detectLateSchedule({ late }: Facts, state: QueueState): QueueStatus | u
 /** Returns the status of a queue with no detected problem: working, idle or unknown. */
 function fallbackStatus({ counts, work }: Facts): QueueStatus {
   const { ready, delayed, inFlight, unknown, error, missing, timersError } = counts;
-  if (error) return statusOf("unknown", "The queue cannot be counted.");
-  if (missing) return statusOf("unknown", "This queue does not exist.");
-  if (timersError) return statusOf("unknown", "The companion does not answer.");
+  if (error) return createStatus("unknown", "The queue cannot be counted.");
+  if (missing) return createStatus("unknown", "This queue does not exist.");
+  if (timersError) return createStatus("unknown", "The companion does not answer.");
   const live = work?.workers ?? [];
   const running = live.reduce((sum, { runningCount }) => sum + runningCount, 0);
   const isEmpty = ready + inFlight + running === 0;
   if (live.length > 0) {
-    const silent = work!.silent ? ` Silent: ${namesOf(work!.silent)}.` : "";
+    const silentSentence = work!.silent ? ` Silent: ${formatNames(work!.silent)}.` : "";
     const reason = `${pluralize(live.length, "worker")}, ${pluralize(running, "running handler")}.`;
-    return statusOf(isEmpty ? "idle" : "working", reason + silent);
+    return createStatus(isEmpty ? "idle" : "working", reason + silentSentence);
   }
   const noWorkerText = work
     ? "No worker reports to the companion."
     : "Workers are visible only with a companion.";
-  if (!isEmpty || unknown?.includes("ready")) return statusOf("unknown", noWorkerText);
+  if (!isEmpty || unknown?.includes("ready")) return createStatus("unknown", noWorkerText);
   const waiting = delayed > 0
-    ? `${waitingText(delayed)} for a retry or a delay.`
+    ? `${formatWaiting(delayed)} for a retry or a delay.`
     : unknown?.includes("delayed")
     ? "No message is ready."
     : "No message waits.";
-  return statusOf("idle", `${waiting} ${noWorkerText}`);
+  return createStatus("idle", `${waiting} ${noWorkerText}`);
 }
 
 function slotsOf(workers: readonly FoundWorker[]): number {
   return workers.reduce((sum, { concurrency }) => sum + concurrency, 0);
 }
 
-function namesOf(items: readonly Pick<FoundWorker, "name">[]): string {
+function formatNames(items: readonly Pick<FoundWorker, "name">[]): string {
   const names = items.slice(0, 3).map(({ name }) => name).join(", ");
   return items.length > 3 ? `${names} and ${items.length - 3} more` : names;
 }
 
-function waitingText(ready: number): string {
-  return `${pluralize(ready, "message")} ${ready === 1 ? "waits" : "wait"}`;
+function formatWaiting(count: number): string {
+  return `${pluralize(count, "message")} ${count === 1 ? "waits" : "wait"}`;
 }
 
 function pluralize(count: number, noun: string): string {
@@ -493,7 +501,7 @@ function pluralize(count: number, noun: string): string {
 }
 
 /** Formats a duration in the largest unit that fits at least twice, such as "90 minutes". */
-function ageText(ms: number): string {
+function formatAge(ms: number): string {
   const units = [["day", 86_400_000], ["hour", 3_600_000], ["minute", 60_000]] as const;
   const [unit, size] = units.find(([, size]) => ms >= 2 * size) ?? ["second", 1_000];
   return pluralize(Math.floor(Math.max(0, ms) / size), unit);

@@ -1,6 +1,6 @@
 /**
- * Checks whether queues exist and how many consumers they have. A plan uses this to warn about the
- * queues that it would write to, and `whyEmpty` to explain an empty result.
+ * Checks whether queues exist and how many consumers they have. Operations that move messages use
+ * this to warn about their target queues, and `whyEmpty` uses it to explain an empty result.
  *
  * @module
  */
@@ -21,7 +21,7 @@ export const MAX_SURVEYED = 20;
 
 /** What is known about a queue's existence and consumers. */
 export interface Standing {
-  /** If the broker does not have or list the queue, a sentence saying so, with any similar name. */
+  /** A sentence for the user, if the broker does not have or list the queue. May suggest a name. */
   readonly absence: string | undefined;
   /** True if the broker confirms that the queue does not exist, rather than just not listing it. */
   readonly isMissing?: true;
@@ -40,19 +40,19 @@ export class Survey {
   #listedNames: Promise<readonly string[] | undefined> | undefined;
   #workers: Promise<readonly FoundWorker[]> | undefined;
 
-  /** @param known Queue names known to be in use, in case the broker does not list them all. */
-  constructor(bq: BabelQueue, signal: AbortSignal | undefined, known: readonly string[] = []) {
+  /** @param knownNames Queues known to be in use, in case the broker does not list them all. */
+  constructor(bq: BabelQueue, signal: AbortSignal | undefined, knownNames: readonly string[] = []) {
     this.#bq = bq;
     this.#signal = signal;
-    this.#knownNames = known;
+    this.#knownNames = knownNames;
   }
 
   /** Checks one queue. If the broker has consumer groups, `group` selects the one to count. */
   async standingOf(queue: string, group?: string): Promise<Standing> {
     const { forTools } = this.#bq.transport;
-    const use = forTools?.useOf && await this.#tryQuery(() => forTools.useOf!(queue, group));
-    const consumers = use?.consumers ?? await this.#countWorkers(queue);
-    const exists = use?.exists ?? (consumers ? true : await this.#checkExists(queue));
+    const usage = forTools?.useOf && await this.#tryQuery(() => forTools.useOf!(queue, group));
+    const consumers = usage?.consumers ?? await this.#countWorkers(queue);
+    const exists = usage?.exists ?? (consumers ? true : await this.#checkExists(queue));
     if (exists === false) {
       const absence = `'${queue}' does not exist.${await this.hintFor(queue)}`;
       return { absence, isMissing: true, consumers: 0 };
@@ -79,7 +79,7 @@ export class Survey {
       ["The broker did not report whether other settings would find messages; 'bq doctor' checks more."];
   }
 
-  /** Returns undefined if the queue seems empty or cannot be checked, since it may still exist. */
+  /** Returns whether the queue exists, or undefined if it seems empty or cannot be checked. */
   async #checkExists(queue: string): Promise<boolean | undefined> {
     const { transport } = this.#bq;
     const { size: canCount, peek, peekReceives } = transport.capabilities;
@@ -96,9 +96,9 @@ export class Survey {
     if (!hasCompanion(this.#bq)) return null;
     return await this.#tryQuery(async () => {
       const admin = await companionAdmin(this.#bq);
-      const name = admin.fullNameOf(queue);
+      const wantedFullName = admin.fullNameOf(queue);
       const workers = await (this.#workers ??= admin.workers().then(workersIn));
-      return workers.filter(({ fullName }) => fullName === name).length;
+      return workers.filter(({ fullName }) => fullName === wantedFullName).length;
     }) ?? null;
   }
 
@@ -132,10 +132,10 @@ export async function whyEmpty(
   queueList("queues", queues);
   await clientOf(bq).connect(signal && { signal });
   const survey = new Survey(bq, signal);
-  const surveyed = queues.slice(0, MAX_SURVEYED);
-  const causes = [...await survey.elsewhere(surveyed)];
+  const queuesToCheck = queues.slice(0, MAX_SURVEYED);
+  const causes = [...await survey.elsewhere(queuesToCheck)];
   if (causes.length > 0) return causes;
-  for (const queue of surveyed) {
+  for (const queue of queuesToCheck) {
     const { absence, isMissing } = await survey.standingOf(queue);
     if (absence === undefined) continue;
     // An unlisted queue may simply be empty, so mention it only if there is a similar name.

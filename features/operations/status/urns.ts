@@ -20,8 +20,8 @@ const MAX_URNS = 50;
 
 /** Returns one entry per URN, latest failure first. Workers up to release 0.6.0 report no URNs. */
 export function urnsOf(workers: readonly FoundWorker[]): UrnWork[] {
-  const reports = workers.flatMap(({ recent }) => recent?.urns ?? []).sort(byTrouble);
-  return [...Map.groupBy(reports, ({ urn }) => urn)].map(([urn, entries]): UrnWork => {
+  const urnReports = workers.flatMap(({ recent }) => recent?.urns ?? []).sort(byTrouble);
+  return [...Map.groupBy(urnReports, ({ urn }) => urn)].map(([urn, entries]): UrnWork => {
     const typicalMs = medianOf(entries.flatMap(({ typicalMs }) => typicalMs ?? []));
     const { lastError } = entries[0]!;
     return {
@@ -35,22 +35,23 @@ export function urnsOf(workers: readonly FoundWorker[]): UrnWork[] {
 }
 
 /**
- * Returns the URNs that are still being released and that no worker handles, with how long that has
- * lasted, longest duration first.
+ * Returns the URNs that are still being released and that no worker handles, longest first.
+ * Releases count as ongoing until `backByMs`, the time by which the message should have come back.
  */
 export function unhandledUrns(
   workers: readonly FoundWorker[],
   nowMs: number,
 ): { readonly urn: string; readonly forMs: number }[] {
   // During a deploy, old workers release URNs that new workers do handle, which is not a problem.
+  // A `typicalMs` proves that a handler has run, whether or not it succeeded.
   const handledUrns = new Set(
     workers.flatMap(({ recent, running }) =>
       [...recent?.urns?.filter(({ typicalMs }) => typicalMs !== undefined) ?? [], ...running]
         .map(({ urn }) => urn)
     ),
   );
-  const reports = workers.flatMap(({ recent }) => recent?.released ?? []);
-  return [...Map.groupBy(reports, ({ urn }) => urn)]
+  const releaseReports = workers.flatMap(({ recent }) => recent?.released ?? []);
+  return [...Map.groupBy(releaseReports, ({ urn }) => urn)]
     .filter(([urn, entries]) =>
       !handledUrns.has(urn) && entries.some(({ backByMs }) => backByMs > nowMs)
     )
@@ -67,21 +68,22 @@ export function deferredUrns(
   workers: readonly FoundWorker[],
   nowMs: number,
 ): { readonly urn: string; readonly forMs: number }[] {
-  const urnWork = Map.groupBy(
+  const statsByUrn = Map.groupBy(
     workers.flatMap(({ recent }) => recent?.urns ?? []),
     ({ urn }) => urn,
   );
-  const reports = workers.flatMap(({ recent }) => recent?.deferred ?? []);
-  return [...Map.groupBy(reports, ({ urn }) => urn)].flatMap(([urn, entries]) => {
-    const ids = new Set(entries.map(({ deferral }) => deferral?.onlyId));
-    const isSingleMessage = ids.size === 1 && !ids.has(null);
+  const deferralReports = workers.flatMap(({ recent }) => recent?.deferred ?? []);
+  return [...Map.groupBy(deferralReports, ({ urn }) => urn)].flatMap(([urn, entries]) => {
+    // `onlyId` is the id of a worker's only deferred message, or null if it has deferred several.
+    const deferredIds = new Set(entries.map(({ deferral }) => deferral?.onlyId));
+    const isSingleMessage = deferredIds.size === 1 && !deferredIds.has(null);
     if (isSingleMessage || entries.every(({ backByMs }) => backByMs <= nowMs)) return [];
     // A worker of release 0.7.0 does not report when it last succeeded, so assume just now.
-    const successes = urnWork.get(urn)?.filter(({ handled }) => handled > 0) ?? [];
-    const handledAtMs = Math.max(...successes.map(({ handledAtMs }) => handledAtMs ?? nowMs));
-    const forMs = Math.min(releaseSpanMs(entries), nowMs - handledAtMs);
-    const longestMs = Math.max(...entries.map(({ deferral }) => deferral?.longestMs ?? 0));
-    return forMs >= 2 * longestMs ? [{ urn, forMs }] : [];
+    const successes = statsByUrn.get(urn)?.filter(({ handled }) => handled > 0) ?? [];
+    const lastSuccessMs = Math.max(...successes.map(({ handledAtMs }) => handledAtMs ?? nowMs));
+    const forMs = Math.min(releaseSpanMs(entries), nowMs - lastSuccessMs);
+    const longestDeferralMs = Math.max(...entries.map(({ deferral }) => deferral?.longestMs ?? 0));
+    return forMs >= 2 * longestDeferralMs ? [{ urn, forMs }] : [];
   }).sort((a, b) => b.forMs - a.forMs);
 }
 

@@ -45,7 +45,7 @@ const MAX_BUFFERED_EVENTS = 500;
 export class Parent {
   readonly #port: Port<ToThread, FromThread>;
   readonly #clients: Set<BabelQueue> = new Set();
-  /** `#events` and `#firstStarts` buffer what has happened since the last report. */
+  /** `#events` and `#firstStarts` (first attempts of messages) are buffered for the next report. */
   #events: BabelQueueEvent[] = [];
   #firstStarts: FirstStart[] = [];
   #cancelReportTimer: () => void = () => {};
@@ -61,6 +61,7 @@ export class Parent {
   listen(stop: AbortController, force: AbortController): () => void {
     let isListening = true;
     this.#port.on("message", (message) => {
+      // Only a query has a `queue`. Every other message is a stop request.
       if ("queue" in message) return void this.#answerQuery(message);
       if (!isListening) return;
       stop.abort();
@@ -86,10 +87,10 @@ export class Parent {
         return next();
       },
       event: (event) => {
-        const count = this.#events.push(event);
-        if (count >= MAX_BUFFERED_EVENTS || !FREQUENT_EVENTS.includes(event.type)) {
+        const bufferedCount = this.#events.push(event);
+        if (bufferedCount >= MAX_BUFFERED_EVENTS || !FREQUENT_EVENTS.includes(event.type)) {
           this.#sendReport();
-        } else if (count === 1) this.#scheduleReport(BATCH_DELAY_MS);
+        } else if (bufferedCount === 1) this.#scheduleReport(BATCH_DELAY_MS);
       },
     });
   }
@@ -117,9 +118,12 @@ export class Parent {
     this.#scheduleReport(IDLE_REPORT_INTERVAL_MS);
   }
 
-  /** Uses the client that consumes the queue or dead-letters to it, or else the first client. */
+  /**
+   * Answers with the client that consumes the queue or dead-letters to it, or else the first
+   * client. Timer and schedule queries go to the client's companion store, if it has one.
+   */
   async #answerQuery(
-    { is, id, queue, options }: Extract<ToThread, { queue: string }>,
+    { is: queryType, id, queue, options }: Extract<ToThread, { queue: string }>,
   ): Promise<void> {
     const clients = [...this.#clients];
     const usesQueue = (client: BabelQueue): boolean =>
@@ -128,17 +132,18 @@ export class Parent {
       );
     const client = clients.find(usesQueue) ?? clients[0];
     if (client === undefined) return;
-    const result = is === "size"
+    const pendingResult = queryType === "size"
       ? client.size(queue, options)
       : client.internals.companion?.then((link): unknown =>
-        is === "late"
+        queryType === "late"
           ? (link as CompanionLink).lateSchedules(queue)
           : (link as CompanionLink).overdueMs(queue, (options as { ofLine?: boolean }).ofLine)
       );
-    const answer = await Promise.resolve(result).then(
+    const answer = await Promise.resolve(pendingResult).then(
       (size) => ({ size }),
       (error) => ({ error: serializeError(error) }),
     );
+    // The reply has the type "size" and the field `size`, whatever the query was.
     this.#port.postMessage({ is: "size", id, ...answer });
   }
 }

@@ -42,17 +42,19 @@ export function joinedHealth(
       `thread ${index + 1}: ${reason}`
     );
   });
+  // A companion is a client's optional store for timers and schedules. Report a failing one first.
   const companions = healths.flatMap(({ companion }) => companion ?? []);
-  const queues = Map.groupBy(healths.flatMap(({ queues }) => queues), ({ queue }) => queue);
+  const reportsByQueue = Map.groupBy(healths.flatMap(({ queues }) => queues), ({ queue }) => queue);
   return {
     ok: reasons.length === 0 && !isStopping,
     reasons: isStopping && reasons.length === 0 ? ["the threads are stopping"] : reasons,
+    // A client that has closed is no longer `alive`, which is expected during a stop.
     alive: !haveAllEnded && healths.every(({ alive }) => alive || isStopping),
     state,
     connected: healths.length > 0 && healths.every(({ connected }) => connected),
     ...(companions.length > 0 &&
       { companion: companions.find(({ error }) => error) ?? companions[0]! }),
-    queues: [...queues.values()].map(combineQueueHealth),
+    queues: [...reportsByQueue.values()].map(combineQueueHealth),
   };
 }
 
@@ -63,19 +65,20 @@ function combineQueueHealth(
   const sums = Object.fromEntries(
     SUMMED_FIELDS.map((name) => [name, reports.reduce((sum, report) => sum + report[name], 0)]),
   );
-  const [stalled] = reports.flatMap(({ stalled }) => stalled ?? []).sort((a, b) =>
+  const [oldestStall] = reports.flatMap(({ stalled }) => stalled ?? []).sort((a, b) =>
     a.sinceMs - b.sinceMs
   );
-  const paused = reports.find((report) => report.paused)?.paused;
+  const pauseReason = reports.find((report) => report.paused)?.paused;
   const pollTimes = reports.flatMap(({ lastPollAtMs }) => lastPollAtMs ?? []);
   return {
     queue: reports[0]!.queue,
     state: STATE_PRECEDENCE.find((state) => reports.some((report) => report.state === state))!,
-    ...(paused && { paused }),
-    ...(stalled && { stalled }),
+    ...(pauseReason && { paused: pauseReason }),
+    ...(oldestStall && { stalled: oldestStall }),
     lastPollAtMs: pollTimes.length > 0 ? Math.max(...pollTimes) : null,
     lastError: reports.find(({ lastError }) => lastError)?.lastError ?? null,
     ...sums as Record<typeof SUMMED_FIELDS[number], number>,
+    // `held` is the deprecated name of `delayedLocally`.
     held: sums["delayedLocally"]!,
   };
 }

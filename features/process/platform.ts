@@ -7,7 +7,6 @@
 
 type SignalMethod = (signal: string, listener: () => void) => void;
 
-/** Adds and removes listeners for operating system signals. */
 export interface ProcessSignals {
   /** The two signals that request a stop. Deno on Windows has no SIGTERM, and uses SIGBREAK. */
   readonly names: readonly string[];
@@ -52,12 +51,10 @@ interface Globals {
   };
 }
 
-/** Returns the global `process`, if the platform has it. */
 export function globalProcess(): Globals["process"] {
   return (globalThis as Globals).process;
 }
 
-/** Returns `node:worker_threads`, if the platform has it. */
 export function workerThreads(): WorkerThreads | undefined {
   return globalProcess()?.getBuiltinModule?.("node:worker_threads") as WorkerThreads | undefined;
 }
@@ -91,8 +88,8 @@ export function processSignals(): ProcessSignals {
 }
 
 /** Sets a timeout that does not keep the process alive. Returns a function that cancels it. */
-export function setUnrefTimeout(ms: number, callback: () => void): () => void {
-  const timer: unknown = setTimeout(callback, ms);
+export function setUnrefTimeout(delayMs: number, callback: () => void): () => void {
+  const timer: unknown = setTimeout(callback, delayMs);
   const { Deno: deno } = globalThis as { readonly Deno?: { unrefTimer(id: number): void } };
   if (typeof timer === "number") deno?.unrefTimer(timer);
   else (timer as { unref(): void }).unref();

@@ -56,16 +56,16 @@ export function shutdownSignal(): ShutdownSignals {
   const [stop, force] = [new AbortController(), new AbortController()];
   const parent = parentOfThread();
   if (parent !== undefined) {
-    // `run` calls the `ON_RUN` hook with its client, which can then be reported to the parent.
-    const signal = Object.assign(stop.signal, {
+    // `run` passes its client to the signal's `ON_RUN` hook, so the thread can report on it.
+    const stopSignal = Object.assign(stop.signal, {
       [ON_RUN]: (client: BabelQueue) => parent.watch(client),
     });
-    return { stop: signal, force: force.signal, dispose: parent.listen(stop, force) };
+    return { stop: stopSignal, force: force.signal, dispose: parent.listen(stop, force) };
   }
-  const clients: Set<HealthSource> = new Set();
-  const platform = processSignals();
+  const healthSources: Set<HealthSource> = new Set();
+  const osSignals = processSignals();
   let lastSignalAtMs = -Infinity;
-  const listeners = platform.names.map((name) => (): void => {
+  const listeners = osSignals.names.map((name) => (): void => {
     if (systemClock.elapsed() - lastSignalAtMs < DUPLICATE_SIGNAL_MS) return;
     lastSignalAtMs = systemClock.elapsed();
     if (stop.signal.aborted) {
@@ -75,23 +75,23 @@ export function shutdownSignal(): ShutdownSignals {
       return force.abort();
     }
     stop.abort();
-    if (name === "SIGINT") printInFlightMessages(clients);
+    if (name === "SIGINT") printInFlightMessages(healthSources);
   });
   const dispose = (): void =>
-    platform.names.forEach((name, index) => platform.remove(name, listeners[index]!));
-  platform.names.forEach((name, index) => platform.add(name, listeners[index]!));
+    osSignals.names.forEach((name, index) => osSignals.remove(name, listeners[index]!));
+  osSignals.names.forEach((name, index) => osSignals.add(name, listeners[index]!));
   warnOfHotReload();
-  const signal = Object.assign(stop.signal, {
-    [ON_RUN]: (client: HealthSource) => clients.add(client),
+  const stopSignal = Object.assign(stop.signal, {
+    [ON_RUN]: (client: HealthSource) => healthSources.add(client),
   });
-  return { stop: signal, force: force.signal, dispose };
+  return { stop: stopSignal, force: force.signal, dispose };
 }
 
-/** What the signal stops: a client, or the threads of `runThreads`. */
+/** What the `stop` signal was passed to: a client, or the threads of `runThreads`. */
 type HealthSource = Pick<BabelQueue, "health">;
 
-function printInFlightMessages(clients: ReadonlySet<HealthSource>): void {
-  const busyQueues = [...clients].flatMap((client) => client.health().queues).filter((
+function printInFlightMessages(healthSources: ReadonlySet<HealthSource>): void {
+  const busyQueues = [...healthSources].flatMap((client) => client.health().queues).filter((
     { inFlight },
   ) => inFlight > 0);
   if (busyQueues.length === 0) return;

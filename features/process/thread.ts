@@ -61,7 +61,6 @@ export interface ThreadSetup {
   readonly force: AbortSignal;
   /** How long after `stop` the thread is terminated if it is still running. */
   readonly stopTimeoutMs: number;
-  /** Called with each report from the thread. */
   reported(report: Report): void;
   /** Called when the thread has crashed and will be restarted after `backOffMs`. */
   died(error: Error, backOffMs: number): void;
@@ -70,9 +69,9 @@ export interface ThreadSetup {
 }
 
 /**
- * One thread of `runThreads`, across restarts. Each start creates a new native thread. Before the
- * first start, during backoff and after the end, `#native` and `report` are `undefined` and no
- * queries are pending.
+ * One thread of `runThreads`, across restarts. Each start creates a new _native thread_, a `Worker`
+ * of `node:worker_threads`. Before the first start, during backoff and after the end,
+ * `#native` and `report` are `undefined` and no queries are pending.
  */
 export class Thread {
   /** The latest report from the current native thread. */
@@ -100,7 +99,7 @@ export class Thread {
   async run(): Promise<void> {
     const { stop } = this.#setup;
     try {
-      for (let failures = 1; !stop.aborted; failures++) {
+      for (let crashCount = 1; !stop.aborted; crashCount++) {
         const startedAtMs = systemClock.elapsed();
         const crash = await this.#runOnce();
         if (crash === undefined) return;
@@ -111,8 +110,8 @@ export class Thread {
         ) {
           throw error;
         }
-        if (systemClock.elapsed() - startedAtMs >= BACKOFF_RESET_MS) failures = 1;
-        const waitMs = Math.ceil(backOffMs(failures, systemRandom()));
+        if (systemClock.elapsed() - startedAtMs >= BACKOFF_RESET_MS) crashCount = 1;
+        const waitMs = Math.ceil(backOffMs(crashCount, systemRandom()));
         this.#setup.died(error, waitMs);
         await sleep(systemClock, waitMs, stop);
       }
@@ -124,7 +123,7 @@ export class Thread {
   /**
    * Asks a client in the thread for a queue's size, the age of its oldest overdue timer
    * (`"overdue"`), or its late schedules (`"late"`). With the option `ofLine`, `"overdue"` measures
-   * the backlog of a fair queue instead. The thread must be running.
+   * the age of a fair queue's backlog instead. The thread must be running.
    */
   size(queue: string, options: object, is: "size" | "overdue" | "late" = "size"): Promise<unknown> {
     const [id, query] = [this.#nextQueryId++, Promise.withResolvers<unknown>()];
@@ -145,15 +144,16 @@ export class Thread {
       FromThread,
       ToThread
     >;
-    const { promise: ended, resolve: end } = Promise.withResolvers<SentError | undefined>();
+    const { promise: outcome, resolve: end } = Promise.withResolvers<SentError | undefined>();
     const timerCancellers: (() => void)[] = [];
-    const terminateAfter = (ms: number, reportsTimeout: boolean): void =>
-      void timerCancellers.push(setUnrefTimeout(ms, () => {
-        if (reportsTimeout) this.#setup.timedOut();
+    // Resolving `outcome` makes the code at the end of this method terminate the native thread.
+    const terminateAfter = (delayMs: number, isTimeout: boolean): void =>
+      void timerCancellers.push(setUnrefTimeout(delayMs, () => {
+        if (isTimeout) this.#setup.timedOut();
         end(undefined);
       }));
-    let [isListening, isLoaded, isEnding] = [false, false, false];
-    // The module may not be listening yet when the stop comes, so this also runs on "listening".
+    let [isListening, hasTopLevelFinished, isExitGraceRunning] = [false, false, false];
+    // A stop may come before the module listens for it, so this also runs on "listening".
     const forwardStop = (): void => {
       if (isListening && stop.aborted) native.postMessage({ is: force.aborted ? "force" : "stop" });
     };
@@ -163,8 +163,8 @@ export class Thread {
       const hasActiveClient = this.report?.healths.some(({ state }) =>
         state === "working" || state === "stopping"
       );
-      if (isEnding || !stop.aborted || !isLoaded || hasActiveClient) return;
-      isEnding = true;
+      if (isExitGraceRunning || !stop.aborted || !hasTopLevelFinished || hasActiveClient) return;
+      isExitGraceRunning = true;
       terminateAfter(EXIT_GRACE_MS, false);
     };
     const onStop =
@@ -183,12 +183,12 @@ export class Thread {
       if (native !== this.#native) return;
       if (message.is === "failed") return end(message.error);
       isListening ||= message.is === "listening";
-      isLoaded ||= message.is === "loaded";
+      hasTopLevelFinished ||= message.is === "loaded";
       if (message.is === "listening") forwardStop();
       this.#handleMessage(message);
       terminateIfDone();
     });
-    const cause = await ended;
+    const crash = await outcome;
     this.#native = this.report = undefined;
     stop.removeEventListener("abort", onStop);
     force.removeEventListener("abort", onForce);
@@ -200,7 +200,7 @@ export class Thread {
     // A CPU-bound thread may never respond to `terminate`, and must not keep the process alive.
     native.unref();
     void Promise.resolve(native.terminate()).catch(() => {});
-    return cause;
+    return crash;
   }
 
   #handleMessage(message: FromThread): void {

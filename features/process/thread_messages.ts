@@ -24,6 +24,7 @@ export interface SentError {
   readonly message: string;
   readonly stack: string | undefined;
   readonly code: string | undefined;
+  /** True if a retry cannot succeed, so the thread is not restarted. */
   readonly fatal: boolean;
 }
 
@@ -44,7 +45,6 @@ export interface Report {
   readonly deadLetterQueues: Readonly<Record<string, string>>;
 }
 
-/** A message from a thread to its parent. */
 export type FromThread =
   | { readonly is: "listening" | "loaded" }
   | { readonly is: "failed"; readonly error: SentError }
@@ -56,7 +56,6 @@ export type FromThread =
     readonly error?: SentError;
   };
 
-/** A message from the parent to a thread. */
 export type ToThread =
   | { readonly is: "stop" | "force" }
   | {
@@ -85,18 +84,18 @@ export function serializeError(thrown: unknown): SentError {
 
 /** Rebuilds an `Error` from its plain data. The original class is not restored. */
 export function deserializeError(
-  { message, ...members }: SentError,
+  { message, ...otherFields }: SentError,
 ): Error & Pick<SentError, "code" | "fatal"> {
-  return Object.assign(new Error(message), members, { stack: members.stack ?? message });
+  return Object.assign(new Error(message), otherFields, { stack: otherFields.stack ?? message });
 }
 
 /** Returns a copy of `value` with `convert` applied to its `error` and `lastError`, if set. */
 function convertErrorFields<T extends object>(value: T, convert: (error: never) => unknown): T {
-  const errors = ["error", "lastError"].flatMap((name) => {
+  const convertedEntries = ["error", "lastError"].flatMap((name) => {
     const error = (value as Record<string, unknown>)[name];
     return error === undefined || error === null ? [] : [[name, convert(error as never)]];
   });
-  return { ...value, ...Object.fromEntries(errors) };
+  return { ...value, ...Object.fromEntries(convertedEntries) };
 }
 
 /** Applies `convert` to the errors in a report, before sending or after receiving it. */

@@ -1,7 +1,7 @@
 /**
  * Runs a worker module on several threads. Each `Thread` supervises one of them. This module shares
- * the stop signals among them, and combines their health and events so that `monitor` can treat the
- * group as one client.
+ * the stop signals among them, and combines their health and events so that `monitor`, which serves
+ * health probes and metrics, can treat the group as one client.
  *
  * @module
  */
@@ -131,7 +131,7 @@ export function runThreads(module: URL | string, options: ThreadsOptions = {}): 
     throw new BabelQueueError("unsupported", "Cannot run threads: this platform has none");
   }
   const {
-    threads: count = globalThis.navigator?.hardwareConcurrency ?? 1,
+    threads: threadCount = globalThis.navigator?.hardwareConcurrency ?? 1,
     stopTimeoutMs = 35_000,
     onEvent,
   } = checked;
@@ -139,17 +139,19 @@ export function runThreads(module: URL | string, options: ThreadsOptions = {}): 
   const stopController = new AbortController();
   const force = firstOf([checked.forceSignal, processSignals?.force]);
   const stop = firstOf([checked.signal, processSignals?.stop, stopController.signal, force.signal]);
-  const plugins: Plugin[] = [];
-  const emit = (event: BabelQueueEvent, thread: number): void => {
-    for (const plugin of plugins) orUndefined(() => plugin.event?.(event));
-    orUndefined(() => onEvent?.(event, thread));
+  // The plugins that `monitor` installs on the stand-in client.
+  const monitorPlugins: Plugin[] = [];
+  const emit = (event: BabelQueueEvent, threadNumber: number): void => {
+    // `orUndefined` swallows a listener's error, so that the other listeners still run.
+    for (const plugin of monitorPlugins) orUndefined(() => plugin.event?.(event));
+    orUndefined(() => onEvent?.(event, threadNumber));
   };
-  // Threads print their own warnings. This is for the events that arise in the parent.
-  const warn = (event: BabelQueueEvent, thread: number): void => {
+  // For events that arise in the parent. The threads print their own warnings.
+  const warnAndEmit = (event: BabelQueueEvent, threadNumber: number): void => {
     if (onEvent === undefined) console.warn(describeEvent(event));
-    emit(event, thread);
+    emit(event, threadNumber);
   };
-  const threads = Array.from({ length: count }, (_, index) =>
+  const threads = Array.from({ length: threadCount }, (_, index) =>
     new Thread({
       platform,
       module: String(module),
@@ -158,7 +160,7 @@ export function runThreads(module: URL | string, options: ThreadsOptions = {}): 
       stopTimeoutMs,
       reported({ events, starts }): void {
         // Replay the thread's handler starts and events for the metrics plugin of `monitor`.
-        for (const plugin of plugins) {
+        for (const plugin of monitorPlugins) {
           for (const start of starts) {
             plugin.handle?.(fakeHandlerContext(start), () => Promise.resolve());
           }
@@ -168,12 +170,12 @@ export function runThreads(module: URL | string, options: ThreadsOptions = {}): 
         }
       },
       died: (error, backOffMs) =>
-        warn(
+        warnAndEmit(
           { level: "error", type: "threadDied", thread: index + 1, error, backOffMs },
           index + 1,
         ),
       timedOut: () =>
-        warn({
+        warnAndEmit({
           level: "error",
           type: "shutdownTimedOut",
           unfinished: countInFlight(threads[index]!.report),
@@ -184,20 +186,23 @@ export function runThreads(module: URL | string, options: ThreadsOptions = {}): 
     firstFailure ??= { error };
     stopController.abort();
   };
-  const ended = Promise.all(threads.map((thread) => thread.run().catch(onFatalError))).then(() => {
-    for (const { end } of [stop, force]) end();
-    processSignals?.dispose();
-    if (firstFailure) throw firstFailure.error;
-  });
+  const allThreadsEnded = Promise.all(threads.map((thread) => thread.run().catch(onFatalError)))
+    .then(() => {
+      // Remove the listeners that `firstOf` added to the source signals.
+      for (const { end } of [stop, force]) end();
+      processSignals?.dispose();
+      if (firstFailure) throw firstFailure.error;
+    });
   const health = (): ReportedHealth => joinedHealth(threads, stop.signal.aborted);
+  // Let a `shutdownSignal` print the threads' in-flight messages after Ctrl-C.
   announceRun(checked.signal ?? processSignals?.stop, { health });
-  return Object.assign(ended, {
+  return Object.assign(allThreadsEnded, {
     health,
     stop(): Promise<void> {
       stopController.abort();
-      return ended;
+      return allThreadsEnded;
     },
-    watched: createClientStandIn(threads, health, plugins, warn),
+    watched: createClientStandIn(threads, health, monitorPlugins, warnAndEmit),
   });
 }
 
@@ -221,14 +226,14 @@ function fakeHandlerContext({ queue, waitedMs }: Report["starts"][number]): Hand
 function createClientStandIn(
   threads: readonly Thread[],
   health: () => ReportedHealth,
-  plugins: Plugin[],
-  warn: (event: BabelQueueEvent, thread: number) => void,
+  monitorPlugins: Plugin[],
+  warnAndEmit: (event: BabelQueueEvent, threadNumber: number) => void,
 ): object {
   const runningThread = (): Thread | undefined =>
     threads.find(({ report }) => report !== undefined);
   return {
     health,
-    use: (plugin: Plugin) => plugins.push(plugin),
+    use: (plugin: Plugin) => monitorPlugins.push(plugin),
     size: (queue: string, options: object = {}) =>
       runningThread()?.size(queue, options) ??
         Promise.reject(new Error("Cannot count a queue: no thread is running")),
@@ -236,7 +241,7 @@ function createClientStandIn(
     internals: {
       clock: systemClock,
       emit: (event: BabelQueueEvent) =>
-        warn(event, threads.indexOf(runningThread() ?? threads[0]!) + 1),
+        warnAndEmit(event, threads.indexOf(runningThread() ?? threads[0]!) + 1),
       companion: {
         overdueMs: (queue: string, ofLine?: boolean) =>
           runningThread()?.size(queue, { ofLine }, "overdue"),

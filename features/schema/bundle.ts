@@ -16,15 +16,16 @@ import { subschemasOf } from "./subschemas.ts";
  *
  * A `$ref` is left unchanged if its file does not exist or is in another format.
  *
- * @param findFile Resolves an address relative to the file `from`. Returns `undefined` if there is
- *   no such file.
+ * @param findFile Resolves a `$ref`'s file path relative to the file that contains the `$ref`.
+ *   Returns `undefined` if there is no such file.
  */
 export function bundle(
   rootPath: string,
-  findFile: (from: string, address: string) => string | undefined,
+  findFile: (referringPath: string, address: string) => string | undefined,
   readSchema: (path: string) => JsonSchema,
 ): JsonSchema {
   const root = readSchema(rootPath);
+  // The root is not embedded, so it has no name. Both loops also visit the entries that they add.
   const files = new Map([[rootPath, { schema: root, name: "" }]]);
   for (const [path, { schema }] of files) {
     const references = new References(schema);
@@ -33,22 +34,23 @@ export function bundle(
       for (const inner of subschemasOf(subschema)) subschemas.add(inner.schema);
       const reference = subschema["$ref"];
       if (typeof reference !== "string" || references.resolve(subschema, reference)) continue;
+      // Match `path` or `path#/pointer`. The path may not contain a colon, which excludes URLs.
       const [, address, pointer = ""] = /^([^#:]+)(?:#(\/.*)?)?$/s.exec(reference) ?? [];
       const targetPath = address &&
         findFile(path, orUndefined(() => decodeURIComponent(address)) ?? address);
       if (!targetPath) continue;
       if (!files.has(targetPath)) {
         // Other tools also follow references into YAML, so only a bad `.json` file is an error.
-        const loaded = /\.json$/i.test(targetPath)
+        const targetSchema = /\.json$/i.test(targetPath)
           ? readSchema(targetPath)
           : orUndefined(() => readSchema(targetPath));
-        if (loaded === undefined) continue;
-        files.set(targetPath, { schema: loaded, name: `file${files.size}` });
+        if (targetSchema === undefined) continue;
+        files.set(targetPath, { schema: targetSchema, name: `file${files.size}` });
       }
-      const file = files.get(targetPath)!;
-      // Give the file an `$id`, so that its own pointers (`#/…`) stay relative to that file.
-      const { $id: id } = Object.assign(file.schema, {
-        $id: file.schema["$id"] ?? (file.name || "file0"),
+      const targetFile = files.get(targetPath)!;
+      // An `$id` keeps the file's own pointers (`#/…`) relative to that file. The root is `file0`.
+      const { $id: id } = Object.assign(targetFile.schema, {
+        $id: targetFile.schema["$id"] ?? (targetFile.name || "file0"),
       });
       Object.assign(subschema, { $ref: `${String(id).replace(/#$/, "")}#${pointer}` });
     }

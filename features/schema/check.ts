@@ -9,7 +9,7 @@ import { type JsonSchema, validateSchema } from "./json_schema.ts";
 import { lookUp, type SchemaProvider } from "./provider.ts";
 import { uncheckedWarning } from "./unchecked.ts";
 
-/** Maximum number of warnings from one {@linkcode Checker}. */
+/** Maximum number of warnings from one {@linkcode Checker}, which keeps each text in memory. */
 const MAX_WARNINGS = 1_000;
 
 /** Validates payloads, and warns once per schema about rules that the validator ignores. */
@@ -52,7 +52,7 @@ export class Checker {
   }
 }
 
-const checkers: WeakMap<SchemaProvider, Checker> = new WeakMap();
+const checkersByProvider: WeakMap<SchemaProvider, Checker> = new WeakMap();
 
 /**
  * Checks data against the schema of its URN. If the schema has rules that the validator ignores, it
@@ -64,14 +64,14 @@ const checkers: WeakMap<SchemaProvider, Checker> = new WeakMap();
  * @returns The first violation as `<path>: <reason>`, or `null` if the data is valid or the URN has
  *   no schema.
  */
-// The contract defines three helpers: `check`, `validate` and `wrap`. Contract: C287.
+// The specification shared by all SDKs defines `check`, `validate` and `wrap`. Contract: C287.
 export async function check(
   provider: SchemaProvider,
   urn: string,
   data: unknown,
 ): Promise<string | null> {
-  if (!checkers.has(provider)) checkers.set(provider, new Checker(provider));
-  return await checkers.get(provider)!.check(urn, data);
+  if (!checkersByProvider.has(provider)) checkersByProvider.set(provider, new Checker(provider));
+  return await checkersByProvider.get(provider)!.check(urn, data);
 }
 
 /**

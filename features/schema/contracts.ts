@@ -40,7 +40,7 @@ export function contractsModule(schemas: Readonly<Record<string, JsonSchema>>): 
   const urnsByName = new Map<string, string>();
   const declarations = Object.entries(schemas).map(([urn, rawSchema]) => {
     const schema = schemaOf(rawSchema, `'${urn}'`);
-    const name = identifierFor(urn);
+    const name = urnToIdentifier(urn);
     const conflictingUrn = urnsByName.get(name);
     if (name === "" || conflictingUrn !== undefined) {
       throw new BabelQueueError(
@@ -75,7 +75,7 @@ ${declarations.join("\n")}`;
 }
 
 /** Turns `urn:babel:orders:created` into `OrdersCreated`. Returns `""` if there are no words. */
-function identifierFor(urn: string): string {
+function urnToIdentifier(urn: string): string {
   const words = urn.replace(/^urn:[^:]*:/i, "").match(/[A-Za-z0-9]+/g) ?? [];
   const name = words.map((word) => word.charAt(0).toUpperCase() + word.slice(1)).join("");
   return /^[A-Za-z]/.test(name) ? name : name && `Message${name}`;
@@ -86,16 +86,16 @@ function renderType(schema: unknown, indent: string): string {
   if (!isObject(schema)) return "unknown";
   if (Object.hasOwn(schema, "const")) return renderLiteralUnion([schema["const"]]);
   if (Array.isArray(schema["enum"])) return renderLiteralUnion(schema["enum"]);
-  const types = new Set(typesOf(schema).map((name) => renderNamedType(name, schema, indent)));
+  const types = new Set(typesOf(schema).map((name) => renderSingleType(name, schema, indent)));
   return [...types].join(" | ") || "unknown";
 }
 
-function renderNamedType(name: TypeName, schema: JsonSchema, indent: string): string {
-  switch (name) {
+function renderSingleType(typeName: TypeName, schema: JsonSchema, indent: string): string {
+  switch (typeName) {
     case "string":
     case "boolean":
     case "null":
-      return name;
+      return typeName;
     case "integer":
     case "number":
       return "number";
@@ -125,16 +125,16 @@ function parenthesize(type: string): string {
 
 function renderObjectType(schema: JsonSchema, indent: string): string {
   const properties = isObject(schema["properties"]) ? schema["properties"] : {};
-  const required = new Set(Array.isArray(schema["required"]) ? schema["required"] : []);
+  const requiredNames = new Set(Array.isArray(schema["required"]) ? schema["required"] : []);
   const innerIndent = `${indent}  `;
-  const names = new Set([...Object.keys(properties), ...required]);
-  const lines = [...names].filter((name) => typeof name === "string").map((name) => {
+  const fieldNames = new Set([...Object.keys(properties), ...requiredNames]);
+  const lines = [...fieldNames].filter((name) => typeof name === "string").map((name) => {
     const fieldSchema = Object.hasOwn(properties, name) ? properties[name] : undefined;
-    const optional = required.has(name) ? "" : "?";
+    const optionalSuffix = requiredNames.has(name) ? "" : "?";
     const key = /^[A-Za-z_$][\w$]*$/.test(name) ? name : JSON.stringify(name);
-    return `${renderFieldDoc(fieldSchema, innerIndent)}${innerIndent}readonly ${key}${optional}: ${
-      renderType(fieldSchema, innerIndent)
-    };\n`;
+    return `${
+      renderFieldDoc(fieldSchema, innerIndent)
+    }${innerIndent}readonly ${key}${optionalSuffix}: ${renderType(fieldSchema, innerIndent)};\n`;
   });
   if (schema["additionalProperties"] !== false) {
     lines.push(`${innerIndent}readonly [name: string]: unknown;\n`);
@@ -145,12 +145,13 @@ function renderObjectType(schema: JsonSchema, indent: string): string {
 function renderFieldDoc(schema: unknown, indent: string): string {
   if (!isObject(schema)) return "";
   const { description } = schema;
-  const mark = markOf(schema);
-  const texts = [
+  // `markOf` returns the category of personal data, `""` if it has none, or `null` for other data.
+  const category = markOf(schema);
+  const sentences = [
     typeof description === "string" ? description : "",
-    mark === null ? "" : `Personal${mark && ` (${mark})`}: encrypted by \`gdpr\`.`,
+    category === null ? "" : `Personal${category && ` (${category})`}: encrypted by \`gdpr\`.`,
   ].filter((text) => text !== "");
-  return texts.length === 0 ? "" : `${indent}/** ${escapeComment(texts.join(" "))} */\n`;
+  return sentences.length === 0 ? "" : `${indent}/** ${escapeComment(sentences.join(" "))} */\n`;
 }
 
 /** Makes text safe for a one-line comment. A zero-width space splits any comment terminator. */

@@ -62,9 +62,9 @@ export function directoryProvider(path: string): RegistryProvider {
   return registerUrns({
     urns,
     schemaFor(urn: string) {
-      const cached = cache.get(urn);
+      const cachedSchema = cache.get(urn);
       const file = filesByUrn.get(urn);
-      if (cached !== undefined || file === undefined) return cached;
+      if (cachedSchema !== undefined || file === undefined) return cachedSchema;
       const schema = readBundledSchema(
         resolve(folder, file),
         (filePath) => `'${urn}' in '${filePath}'`,
@@ -93,8 +93,8 @@ export function schemaFile(path: string): JsonSchema {
 function readBundledSchema(path: string, describeFile: (path: string) => string): JsonSchema {
   const fs = loadBuiltin<FileSystem>("node:fs", path);
   const { dirname, resolve } = loadBuiltin<PathModule>("node:path", path);
-  const findFile = (from: string, address: string): string | undefined => {
-    const candidate = resolve(dirname(from), address);
+  const findFile = (referringPath: string, address: string): string | undefined => {
+    const candidate = resolve(dirname(referringPath), address);
     // Deno throws for a path that the program may not read.
     return orUndefined(() => fs.existsSync(candidate)) ? candidate : undefined;
   };
@@ -111,24 +111,25 @@ function readBundledSchema(path: string, describeFile: (path: string) => string)
 
 /** Reads and validates `registry.json`. Returns the relative path of each URN's schema file. */
 function readRegistry(fs: FileSystem, path: string): ReadonlyMap<string, string> {
-  const name = `the registry '${path}'`;
-  const fail: (why: string) => never = (why) => refuse(name, why);
-  const text = readText(fs, path, name);
+  const label = `the registry '${path}'`;
+  const fail: (why: string) => never = (why) => refuse(label, why);
+  const text = readText(fs, path, label);
   const registry = readJsonFile(text, fail);
-  const schemas = isObject(registry) ? registry["schemas"] : undefined;
-  if (!Array.isArray(schemas)) fail("its field 'schemas' is not an array");
+  const entries = isObject(registry) ? registry["schemas"] : undefined;
+  if (!Array.isArray(entries)) fail("its field 'schemas' is not an array");
   const filesByUrn = new Map<string, string>();
-  for (const [index, entry] of schemas.entries()) {
+  for (const [index, entry] of entries.entries()) {
     const location = `schemas[${index}]`;
-    const { urn, schema, ...otherFields } = isObject(entry) ? entry : {} as JsonSchema;
-    if (typeof urn !== "string" || typeof schema !== "string" || schema === "") {
+    const { urn, schema: schemaPath, ...otherFields } = isObject(entry) ? entry : {} as JsonSchema;
+    if (typeof urn !== "string" || typeof schemaPath !== "string" || schemaPath === "") {
       const keys = Object.keys(otherFields).map((key) => `'${key}'`).join(", ");
       fail(`${location} needs a string for both 'urn' and 'schema'${keys && `; it has ${keys}`}`);
     }
-    const typo = describeUrnTypo(urn) ?? (slipOf(schema) && `the path ${slipOf(schema)}`);
+    // `slipOf` describes a stray character, such as a trailing space or a line break.
+    const typo = describeUrnTypo(urn) ?? (slipOf(schemaPath) && `the path ${slipOf(schemaPath)}`);
     if (typo !== undefined) fail(`in ${location}, ${typo}`);
     // Normalize the path, so that a registry written on Windows works everywhere.
-    const file = schema.replaceAll("\\", "/").replace(/^\.\//, "");
+    const file = schemaPath.replaceAll("\\", "/").replace(/^\.\//, "");
     const firstFile = filesByUrn.get(urn) ?? file;
     if (firstFile !== file) {
       fail(`${location} lists '${urn}' again, with '${file}' in place of '${firstFile}'`);
@@ -141,27 +142,27 @@ function readRegistry(fs: FileSystem, path: string): ReadonlyMap<string, string>
   return filesByUrn;
 }
 
-function readText(fs: FileSystem, path: string, name: string): string {
+function readText(fs: FileSystem, path: string, label: string): string {
   let bytes: Uint8Array;
   try {
     bytes = fs.readFileSync(path);
   } catch (cause) {
-    throw new BabelQueueError("invalid_option", `Cannot read ${name}: ${messageOf(cause)}`, {
+    throw new BabelQueueError("invalid_option", `Cannot read ${label}: ${messageOf(cause)}`, {
       cause,
     });
   }
-  return readTextFile(bytes, (why) => refuse(name, why));
+  return readTextFile(bytes, (why) => refuse(label, why));
 }
 
 /** Loads a Node module without an `import`, which would break platforms that do not have it. */
-function loadBuiltin<T>(name: string, path: string): T {
+function loadBuiltin<T>(specifier: string, pathForError: string): T {
   const { process } = globalThis as {
     process?: { getBuiltinModule?(name: string): T | undefined };
   };
-  const builtin = process?.getBuiltinModule?.(name);
+  const builtin = process?.getBuiltinModule?.(specifier);
   if (builtin !== undefined) return builtin;
   throw new BabelQueueError(
     "unsupported",
-    `Cannot read the registry '${path}': this platform has no files; use mapProvider`,
+    `Cannot read the registry '${pathForError}': this platform has no files; use mapProvider`,
   );
 }

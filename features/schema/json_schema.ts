@@ -11,7 +11,7 @@
  * `const`, `minLength`, `maxLength`, `minimum`. All others are ignored, including `$ref`, `pattern`
  * and combinators such as `anyOf`. The `schema` plugin warns about them.
  */
-// No other keyword may have an effect. Contract: C278.
+// The contract forbids any other keyword to have an effect. Contract: C278.
 export type JsonSchema = { readonly [keyword: string]: unknown };
 
 /** The reason why data does not satisfy a schema. */
@@ -57,8 +57,8 @@ export function validateSchema(schema: JsonSchema, value: unknown, path = ""): s
   if (Object.hasOwn(schema, "const") && !deepEqual(schema["const"], value)) {
     return violation(path, "wrong_const");
   }
-  const allowed = schema["enum"];
-  if (Array.isArray(allowed) && !allowed.some((item) => deepEqual(item, value))) {
+  const enumValues = schema["enum"];
+  if (Array.isArray(enumValues) && !enumValues.some((item) => deepEqual(item, value))) {
     return violation(path, "not_in_enum");
   }
   const types = typesOf(schema);
@@ -117,14 +117,14 @@ function validateObject(
   }
   const properties = isObject(schema["properties"]) ? schema["properties"] : {};
   const forbidsAdditional = schema["additionalProperties"] === false;
-  for (const [name, item] of Object.entries(value)) {
+  for (const [name, fieldValue] of Object.entries(value)) {
     if (!Object.hasOwn(properties, name)) {
       if (forbidsAdditional) return violation(memberPath(path, name), "additional_not_allowed");
       continue;
     }
     const fieldSchema = properties[name];
     const fieldViolation = isObject(fieldSchema)
-      ? validateSchema(fieldSchema, item, memberPath(path, name))
+      ? validateSchema(fieldSchema, fieldValue, memberPath(path, name))
       : null;
     if (fieldViolation !== null) return fieldViolation;
   }
@@ -132,10 +132,10 @@ function validateObject(
 }
 
 function validateArray(schema: JsonSchema, value: readonly unknown[], path: string): string | null {
-  const items = schema["items"];
-  if (!isObject(items)) return null;
+  const itemSchema = schema["items"];
+  if (!isObject(itemSchema)) return null;
   for (const [index, item] of value.entries()) {
-    const itemViolation = validateSchema(items, item, `${path}[${index}]`);
+    const itemViolation = validateSchema(itemSchema, item, `${path}[${index}]`);
     if (itemViolation !== null) return itemViolation;
   }
   return null;
@@ -182,12 +182,7 @@ function isNumeric(value: unknown): value is number | bigint {
   return typeof value === "number" || typeof value === "bigint";
 }
 
-/**
- * Checks whether a value is an object other than an array.
- *
- * @param value The value to test.
- * @returns `false` for arrays, `null`, functions and primitives.
- */
+/** Returns true for an object other than an array. `null` and functions do not count. */
 export function isObject(value: unknown): value is Readonly<Record<string, unknown>> {
   return typeof value === "object" && value !== null && !Array.isArray(value);
 }

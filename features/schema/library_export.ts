@@ -7,9 +7,9 @@
  * - The _strict_ export throws for anything that JSON Schema cannot express, such as a date.
  * - The _lenient_ export omits such parts, and can find more marks.
  *
- * If the strict export succeeds, it decides what is encrypted. Workers on release 0.10 know only
- * its marks, and would mistake the ciphertext of any other field for the value. Marks that only the
- * lenient export finds are then reported as a warning.
+ * If the strict export succeeds, it decides what is encrypted, because workers on release 0.10 know
+ * only its marks and would mistake the ciphertext of any other field for the value. Marks that only
+ * the lenient export finds are then reported as a warning. If it fails, the lenient export is used.
  *
  * @module
  */
@@ -26,7 +26,7 @@ import { exportZod, forgetsMarks } from "./zod_export.ts";
 export interface LibraryExport {
   /** The library's export of the schema's input, plus the marks found on its output. */
   readonly exported: unknown;
-  /** The lenient export, if it marks the same fields. Other SDKs may find more of its marks. */
+  /** The lenient export, if it marks no further fields. Other SDKs may find more of its marks. */
   readonly equivalent?: JsonSchema | undefined;
   /** Warning text that describes the marks that encrypt nothing, and how to fix them. */
   readonly loss?: string | undefined;
@@ -57,17 +57,17 @@ export function exportWithMarks(schema: StandardSchema): LibraryExport {
     const advice = MISSING_CONVERTER_ADVICE.get(vendor) ?? "";
     throw new Error(`${vendor} offers no Standard JSON Schema${advice}`);
   }
-  if (!hasLenientExport(vendor)) return { exported: strictExport(converter, vendor) };
-  const loss = forgetsMarks(schema) ? OLD_ZOD_WARNING : undefined;
-  const exported = orUndefined(() => strictExport(converter, vendor));
-  if (!isObject(exported)) {
-    return { exported: lenientExport(converter, vendor, checkOpaqueTypes), loss };
+  if (!hasLenientExport(vendor)) return { exported: exportStrictly(converter, vendor) };
+  const oldZodWarning = forgetsMarks(schema) ? OLD_ZOD_WARNING : undefined;
+  const strictSchema = orUndefined(() => exportStrictly(converter, vendor));
+  if (!isObject(strictSchema)) {
+    return { exported: exportLeniently(converter, vendor, checkOpaqueTypes), loss: oldZodWarning };
   }
-  const lenient = orUndefined(() => lenientExport(converter, vendor, checkOpaqueTypes));
-  const lostPaths = markedPaths(lenient ?? {}, markedPaths(exported));
+  const lenientSchema = orUndefined(() => exportLeniently(converter, vendor, checkOpaqueTypes));
+  const lostPaths = markedPaths(lenientSchema ?? {}, markedPaths(strictSchema));
   return lostPaths.size === 0
-    ? { exported, equivalent: lenient, loss }
-    : { exported, loss: loss ?? describeLostMarks(lostPaths, vendor) };
+    ? { exported: strictSchema, equivalent: lenientSchema, loss: oldZodWarning }
+    : { exported: strictSchema, loss: oldZodWarning ?? describeLostMarks(lostPaths, vendor) };
 }
 
 /** Returns true if a schema is known to have a mark, even if its export fails. Never throws. */
@@ -76,9 +76,10 @@ export function isMarked(schema: StandardSchema): boolean {
     const { vendor } = schema["~standard"];
     const converter = converterOf(schema);
     if (converter === undefined) return vendor === "valibot" && containsMark(schema);
+    // Skip `checkOpaqueTypes`, because a rejected type would hide the marks that were found.
     const exported = hasLenientExport(vendor)
-      ? lenientExport(converter, vendor, (input) => input)
-      : strictExport(converter, vendor);
+      ? exportLeniently(converter, vendor, (input) => input)
+      : exportStrictly(converter, vendor);
     return isObject(exported) && hasMarks(exported);
   }) ?? false;
 }
@@ -92,21 +93,22 @@ function hasLenientExport(vendor: string): vendor is "zod" | "valibot" {
   return vendor === "zod" || vendor === "valibot";
 }
 
-function strictExport(converter: Converter, vendor: string): unknown {
+/** Exports the input and adds the output's marks. Also used for libraries with no lenient mode. */
+function exportStrictly(converter: Converter, vendor: string): unknown {
   if (vendor === "zod") return exportZod(converter, "strict");
   const input = converter.input({ target: TARGET_DRAFT });
   // Without `errorMode`, valibot rejects the whole output if one pipe ends in a transform.
-  const options = {
+  const outputOptions = {
     target: TARGET_DRAFT,
     ...(vendor === "valibot" && { libraryOptions: { errorMode: "ignore" } }),
   };
-  const output = orUndefined(() => converter.output(options));
+  const output = orUndefined(() => converter.output(outputOptions));
   return isObject(input) && isObject(output)
     ? withMarks(input, marksToCarry(() => input, output))
     : input;
 }
 
-function lenientExport(
+function exportLeniently(
   converter: Converter,
   vendor: "zod" | "valibot",
   checkInput: (input: JsonSchema) => JsonSchema,

@@ -5,6 +5,8 @@
  * - A _fault_, such as a misspelt mark, could leave personal data unencrypted in this library.
  * - A _foreign mark_ works here, but the BabelQueue SDKs of other languages handle it differently.
  *
+ * A _step_ is an edge of the `MarkGraph`: it leads from a schema to one of its subschemas.
+ *
  * @module
  */
 
@@ -19,7 +21,10 @@ export interface MarkFault {
   readonly text: string;
 }
 
-/** Set next to a mark that was carried from a transformed field to the root. Names that field. */
+/**
+ * If a transform makes a marked field impossible to locate in the published data, its mark may be
+ * moved to the root. This keyword then holds the field's path, for the error message.
+ */
 export const CARRIED_FROM = "x-bq-carried-from";
 
 /** Keywords whose values are plain data, or schemas that apply only where they are referenced. */
@@ -36,20 +41,21 @@ export function markFaults(graph: MarkGraph): MarkFault[] {
   const faults: MarkFault[] = [];
   const rootSchemas = graph.together([graph.root]);
   if (rootSchemas.some((schema) => markOf(schema) !== null)) {
-    const field = rootSchemas.map((schema) => schema[CARRIED_FROM]).find(Boolean);
-    const moveAdvice = field ? `: move the mark of '${field}' before its transform` : "";
+    const fieldPath = rootSchemas.map((schema) => schema[CARRIED_FROM]).find(Boolean);
+    const moveAdvice = fieldPath ? `: move the mark of '${fieldPath}' before its transform` : "";
     const text =
       `the root is marked, and cannot be encrypted; mark the fields as they are published${moveAdvice}`;
     faults.push({ kind: "root", text });
   }
   // Breadth-first search: the loop also visits the entries that it adds.
-  const paths = new Map([[graph.root, ""]]);
-  for (const [schema, path] of paths) {
+  const pathsBySchema = new Map([[graph.root, ""]]);
+  for (const [schema, path] of pathsBySchema) {
     if (markOf(schema) !== null && !rootSchemas.includes(schema)) continue;
     faults.push(...faultsAt(graph, schema, `at '${path || "<root>"}'`));
     for (const step of graph.steps(schema)) {
-      if (step.target === "nothing" || paths.has(step.schema)) continue;
-      paths.set(step.schema, pathBelow(path, step));
+      // The target `"nothing"` means that the subschema describes no value, as under `not`.
+      if (step.target === "nothing" || pathsBySchema.has(step.schema)) continue;
+      pathsBySchema.set(step.schema, pathBelow(path, step));
     }
   }
   return faults;
@@ -67,7 +73,7 @@ function* faultsAt(graph: MarkGraph, schema: JsonSchema, location: string): Gene
   for (const [keyword, value] of Object.entries(schema)) {
     if (
       ineffectiveKeywords.includes(keyword) ||
-      (!UNSEARCHED_KEYWORDS.includes(keyword) && hidesMark(graph, value))
+      (!UNSEARCHED_KEYWORDS.includes(keyword) && containsStrayMark(graph, value))
     ) {
       const text =
         `a mark '${MARK}' ${location} is inside '${keyword}', where it encrypts nothing; ` +
@@ -89,13 +95,13 @@ function* faultsAt(graph: MarkGraph, schema: JsonSchema, location: string): Gene
   }
 }
 
-/** Returns true if a keyword's value contains a mark outside all the schemas in `graph`. */
-function hidesMark(graph: MarkGraph, value: unknown): boolean {
-  const values = new Set([value]);
-  for (const inner of values) {
-    if (typeof inner !== "object" || inner === null || graph.has(inner)) continue;
-    if (markOf(inner as JsonSchema) !== null) return true;
-    for (const member of Object.values(inner)) values.add(member);
+/** Returns true if a keyword's value has a mark on an object that is not a schema of `graph`. */
+function containsStrayMark(graph: MarkGraph, value: unknown): boolean {
+  const nestedValues = new Set([value]);
+  for (const nestedValue of nestedValues) {
+    if (typeof nestedValue !== "object" || nestedValue === null || graph.has(nestedValue)) continue;
+    if (markOf(nestedValue as JsonSchema) !== null) return true;
+    for (const member of Object.values(nestedValue)) nestedValues.add(member);
   }
   return false;
 }
@@ -105,18 +111,18 @@ function resemblesMark(keyword: string, value: unknown): boolean {
   if (!value) return false;
   const letters = keyword.toLowerCase().replace(/[^a-z]/g, "");
   if (value === true && ["xgdpr", "gdpr", "xsensitive"].includes(letters)) return true;
-  const name = letters.replace(/^x/, "");
-  return name.startsWith("gdprsens") || isWithinEdits(2, name, "gdprsensitive");
+  const bareName = letters.replace(/^x/, "");
+  return bareName.startsWith("gdprsens") || isWithinEdits(2, bareName, "gdprsensitive");
 }
 
-/** Returns true if at most `edits` insertions, deletions or substitutions turn `a` into `b`. */
-function isWithinEdits(edits: number, a: string, b: string): boolean {
-  if (Math.abs(a.length - b.length) > edits) return false;
+/** Returns true if at most `maxEdits` insertions, deletions or substitutions turn `a` into `b`. */
+function isWithinEdits(maxEdits: number, a: string, b: string): boolean {
+  if (Math.abs(a.length - b.length) > maxEdits) return false;
   if (a === "" || b === "") return true;
   const [restA, restB] = [a.slice(1), b.slice(1)];
-  if (a[0] === b[0]) return isWithinEdits(edits, restA, restB);
-  return isWithinEdits(edits - 1, restA, restB) || isWithinEdits(edits - 1, a, restB) ||
-    isWithinEdits(edits - 1, restA, b);
+  if (a[0] === b[0]) return isWithinEdits(maxEdits, restA, restB);
+  return isWithinEdits(maxEdits - 1, restA, restB) || isWithinEdits(maxEdits - 1, a, restB) ||
+    isWithinEdits(maxEdits - 1, restA, b);
 }
 
 /** A mark that is reached only through a keyword that other SDKs do not follow, such as `$ref`. */
@@ -165,6 +171,7 @@ export function foreignMarks(graph: MarkGraph): ForeignMark[] {
     }
     if (lastStep === undefined || markOf(schema) === null) return true;
     portablePaths.add(path);
+    // See the kind `clear`. A step without a name enters an array, so two in a row are nested.
     const isMissedByPath = steps.some(({ key }, index) =>
       typeof key === "string"
         ? key.includes(".") || key.endsWith("[]") || (key === "" && index === 0)
@@ -173,8 +180,8 @@ export function foreignMarks(graph: MarkGraph): ForeignMark[] {
     if (isBelowMark || isMissedByPath) marks.push({ path, kind: isBelowMark ? "below" : "clear" });
     return true;
   });
-  // Then search on from those points, skipping paths that other SDKs already see as marked. The
-  // loop also visits the entries that it adds.
+  // Then search below those stopping points for marks, skipping paths that other SDKs already see
+  // as marked. The loop also visits the entries that it adds.
   for (const [schema, mark] of unfollowed) {
     const { path } = mark;
     if (portablePaths.has(path)) continue;

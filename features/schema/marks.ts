@@ -28,7 +28,7 @@ export function isPortable({ keyword, target }: Subschema): boolean {
   return target === "member" || (keyword === "items" && target === "items");
 }
 
-/** After this many visits, {@linkcode MarkGraph.list} stops re-entering schemas. */
+/** After this many visits, {@linkcode MarkGraph.list} no longer enters a schema a second time. */
 const MAX_VISITS = 10_000;
 
 /**
@@ -39,41 +39,41 @@ const MAX_VISITS = 10_000;
 export class MarkGraph {
   readonly root: JsonSchema;
   readonly references: References;
-  readonly #steps: Map<JsonSchema, readonly Subschema[]> = new Map();
+  readonly #stepsBySchema: Map<JsonSchema, readonly Subschema[]> = new Map();
   readonly #propertyNames: Set<unknown> = new Set();
-  readonly #leadingToMark: Set<JsonSchema> = new Set();
+  readonly #schemasLeadingToMark: Set<JsonSchema> = new Set();
 
   constructor(root: JsonSchema) {
     this.root = root;
     this.references = new References(root);
     // Breadth-first search: the loop also visits the keys that it adds.
-    const parents = new Map<JsonSchema, JsonSchema[]>([[root, []]]);
-    for (const schema of parents.keys()) {
+    const parentsBySchema = new Map<JsonSchema, JsonSchema[]>([[root, []]]);
+    for (const schema of parentsBySchema.keys()) {
       const steps = subschemasOf(schema).filter(({ target }) => target !== "definition");
       for (const keyword of REFERENCES) {
         const reference = schema[keyword];
         if (typeof reference !== "string") continue;
-        for (const inner of this.references.resolve(schema, reference) ?? []) {
-          steps.push({ keyword, key: undefined, target: "self", schema: inner });
+        for (const referencedSchema of this.references.resolve(schema, reference) ?? []) {
+          steps.push({ keyword, key: undefined, target: "self", schema: referencedSchema });
         }
       }
-      this.#steps.set(schema, steps);
-      if (markOf(schema) !== null) this.#leadingToMark.add(schema);
-      for (const { schema: inner, target, key } of steps) {
+      this.#stepsBySchema.set(schema, steps);
+      if (markOf(schema) !== null) this.#schemasLeadingToMark.add(schema);
+      for (const { schema: child, target, key } of steps) {
         if (target === "member") this.#propertyNames.add(key);
-        if (!parents.has(inner)) parents.set(inner, []);
-        parents.get(inner)!.push(schema);
+        if (!parentsBySchema.has(child)) parentsBySchema.set(child, []);
+        parentsBySchema.get(child)!.push(schema);
       }
     }
-    // The set now has the marked schemas. Add all their ancestors.
-    for (const schema of this.#leadingToMark) {
-      for (const parent of parents.get(schema)!) this.#leadingToMark.add(parent);
+    // So far the set holds only the marked schemas. Add all their ancestors.
+    for (const schema of this.#schemasLeadingToMark) {
+      for (const parent of parentsBySchema.get(schema)!) this.#schemasLeadingToMark.add(parent);
     }
   }
 
   /** Returns true if `schema` is reachable from the root. */
   has(schema: object): boolean {
-    return this.#steps.has(schema as JsonSchema);
+    return this.#stepsBySchema.has(schema as JsonSchema);
   }
 
   /** Returns true if any `properties` in the graph declares this name. */
@@ -83,26 +83,26 @@ export class MarkGraph {
 
   /** Returns true if `schema`, or any schema reachable from it, is marked. */
   leadsToMark(schema: JsonSchema): boolean {
-    return this.#leadingToMark.has(schema);
+    return this.#schemasLeadingToMark.has(schema);
   }
 
   /** Returns the steps to the subschemas that apply to `schema`'s value or to parts of it. */
   steps(schema: JsonSchema): readonly Subschema[] {
-    return this.#steps.get(schema) ?? [];
+    return this.#stepsBySchema.get(schema) ?? [];
   }
 
   /**
    * Returns `schemas` plus all schemas that describe the same value, such as the branches of an
-   * `anyOf` or the target of a `$ref`. Takes only the steps that `follow` accepts.
+   * `anyOf` or the target of a `$ref`. Takes only the steps that `shouldFollow` accepts.
    */
   together(
     schemas: Iterable<JsonSchema>,
-    follow: (step: Subschema) => boolean = () => true,
+    shouldFollow: (step: Subschema) => boolean = () => true,
   ): JsonSchema[] {
     const sameValueSchemas = new Set(schemas);
     for (const schema of sameValueSchemas) {
       for (const step of this.steps(schema)) {
-        if (step.target === "self" && follow(step)) sameValueSchemas.add(step.schema);
+        if (step.target === "self" && shouldFollow(step)) sameValueSchemas.add(step.schema);
       }
     }
     return [...sameValueSchemas];
@@ -132,18 +132,18 @@ export class MarkGraph {
    * other already have too many paths to list.
    */
   list(visit: Parameters<MarkGraph["walk"]>[0]): void {
-    const entered = new Set<JsonSchema>();
-    let visits = 0;
+    const enteredSchemas = new Set<JsonSchema>();
+    let visitCount = 0;
     this.walk((schema, path, steps) => {
       const shouldEnter = visit(schema, path, steps) &&
-        (++visits <= MAX_VISITS || !entered.has(schema));
-      if (shouldEnter) entered.add(schema);
+        (++visitCount <= MAX_VISITS || !enteredSchemas.has(schema));
+      if (shouldEnter) enteredSchemas.add(schema);
       return shouldEnter;
     });
   }
 }
 
-/** Returns true when a schema marks anything. */
+/** Returns true if a schema, or any subschema that it uses, is marked. */
 export function hasMarks(schema: JsonSchema): boolean {
   return new MarkGraph(schema).leadsToMark(schema);
 }

@@ -24,21 +24,23 @@ export const OPAQUE_TAG = "x-bq-opaque";
  */
 export function checkOpaqueTypes(exported: JsonSchema): JsonSchema {
   const graph = new MarkGraph(exported);
-  const paths = new Map([[exported, ""]]);
-  for (const [field, path] of paths) {
+  // Breadth-first search: the loop also visits the entries that it adds.
+  const pathsByField = new Map([[exported, ""]]);
+  for (const [field, path] of pathsByField) {
+    // The field's schema and all others that describe the same value, such as `anyOf` branches.
     const alternatives = graph.together([field]);
     if (alternatives.some((schema) => markOf(schema) !== null)) continue;
     // The alternatives that the author has not declared free of personal data with a `false` mark.
-    const undecided = field[MARK] === false
+    const unreviewed = field[MARK] === false
       ? []
       : graph.together([field], ({ schema }) => schema[MARK] !== false);
     for (const schema of alternatives) {
       const type = schema[OPAQUE_TAG];
-      const isHarmless = type === undefined || (type === "custom" && !undecided.includes(schema));
+      const isHarmless = type === undefined || (type === "custom" && !unreviewed.includes(schema));
       if (!isHarmless) throw new Error(describeOpaqueType(String(type), path));
       for (const step of graph.steps(schema)) {
-        if (step.target === "self" || paths.has(step.schema)) continue;
-        paths.set(step.schema, pathBelow(path, step));
+        if (step.target === "self" || pathsByField.has(step.schema)) continue;
+        pathsByField.set(step.schema, pathBelow(path, step));
       }
     }
   }

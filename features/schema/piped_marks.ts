@@ -20,7 +20,6 @@ export type Converter = Readonly<
   >
 >;
 
-/** The JSON Schema version to export. */
 export const TARGET_DRAFT = "draft-07";
 
 /** Appends the results of {@linkcode marksToCarry} to a schema's `allOf`. */
@@ -33,15 +32,15 @@ export function withMarks(schema: JsonSchema, marks: readonly JsonSchema[]): Jso
  * Returns a minimal schema for each mark that `output` has and `input` does not.
  *
  * If the input declares the same field, the mark goes on that field. Otherwise the pipe converts
- * the value in an unknown way, so the whole input is marked. The whole input is also marked if the
- * field is in a recursive schema, or is nested by anything other than `properties` and `items`.
+ * the value in an unknown way, so the whole input is marked. The same happens if the field is in a
+ * recursive schema, or is nested by anything other than `properties` and `items`.
  *
- * @param input Exports the input. Called only if `output` has a mark, valid or not.
- * @param isRoot True if the pipe is the whole payload. A mark on the root is rejected later, so it
- *   records its original field for the error message.
+ * @param exportInput Called only if `output` has a mark, valid or not.
+ * @param isRoot True if the pipe is the whole payload. A mark on the root is rejected later, so the
+ *   original field's path is recorded next to it for the error message.
  */
 export function marksToCarry(
-  input: () => JsonSchema,
+  exportInput: () => JsonSchema,
   output: JsonSchema,
   isRoot: boolean = true,
 ): JsonSchema[] {
@@ -50,32 +49,33 @@ export function marksToCarry(
     kind === "misspelt" || kind === "misplaced"
   );
   if (!outputGraph.leadsToMark(output) && faults.length === 0) return [];
-  const inputGraph = new MarkGraph(input());
-  const [inputPaths, markedPaths, recursivePaths] = [
+  const inputGraph = new MarkGraph(exportInput());
+  const [inputPaths, markedInputPaths, recursiveInputPaths] = [
     new Set<string>(),
     new Set<string>(),
     new Set<string>(),
   ];
   inputGraph.walk((schema, path, steps) => {
     inputPaths.add(path);
-    if (markOf(schema) !== null) markedPaths.add(path);
-    if (recursesAt(inputGraph, steps)) recursivePaths.add(path);
-    return !markedPaths.has(path);
+    if (markOf(schema) !== null) markedInputPaths.add(path);
+    if (endsAtRecursion(inputGraph, steps)) recursiveInputPaths.add(path);
+    return !markedInputPaths.has(path);
   });
   // If the output has a misspelt or misplaced mark, mark the whole input.
-  const marks: JsonSchema[] = faults.length > 0 ? [{ [MARK]: true }] : [];
+  const carriedMarks: JsonSchema[] = faults.length > 0 ? [{ [MARK]: true }] : [];
   let hasRecursion = false;
   outputGraph.walk((schema, path, steps) => {
-    if (markedPaths.has(path) || !outputGraph.leadsToMark(schema)) return false;
-    const recurses = recursesAt(outputGraph, steps);
-    hasRecursion ||= recurses;
-    if (recurses && recursivePaths.has(path) && markOf(schema) === null) return false;
-    if (markOf(schema) === null && !recurses) return true;
+    if (markedInputPaths.has(path) || !outputGraph.leadsToMark(schema)) return false;
+    const isRecursive = endsAtRecursion(outputGraph, steps);
+    hasRecursion ||= isRecursive;
+    if (isRecursive && recursiveInputPaths.has(path) && markOf(schema) === null) return false;
+    if (markOf(schema) === null && !isRecursive) return true;
     const mark: JsonSchema = { [MARK]: schema[MARK] || true };
+    // Keep the steps that enter a field or an item, and drop those such as `anyOf` or `$ref`.
     const dataSteps = steps.filter(({ target }) => target !== "self");
-    const canMarkSameField = !recurses && inputPaths.has(path) && dataSteps.every(isPortable);
+    const canMarkSameField = !isRecursive && inputPaths.has(path) && dataSteps.every(isPortable);
     // Rebuild the path around the mark: `a[]` becomes `{ properties: { a: { items: mark } } }`.
-    marks.push(
+    carriedMarks.push(
       (canMarkSameField ? dataSteps : []).reduceRight(
         (inner, { key }) => key === undefined ? { items: inner } : { properties: { [key]: inner } },
         isRoot && !canMarkSameField ? { ...mark, [CARRIED_FROM]: path } : mark,
@@ -84,11 +84,11 @@ export function marksToCarry(
     return false;
   });
   // A mark on one path would miss the deeper levels of a recursive schema, so mark the whole input.
-  return hasRecursion && marks.length > 0 ? [{ [MARK]: true }] : marks;
+  return hasRecursion && carriedMarks.length > 0 ? [{ [MARK]: true }] : carriedMarks;
 }
 
 /** Returns true if the schema that `steps` lead to refers back to itself or to an ancestor. */
-function recursesAt(graph: MarkGraph, steps: readonly Subschema[]): boolean {
+function endsAtRecursion(graph: MarkGraph, steps: readonly Subschema[]): boolean {
   const route = [graph.root, ...steps.map(({ schema }) => schema)];
   return graph.steps(route.at(-1)!).some(({ schema }) => route.includes(schema));
 }

@@ -20,35 +20,37 @@ export function plainSchema(exported: JsonSchema): JsonSchema {
   const graph = new MarkGraph(exported);
   const recursiveNames = new Map<JsonSchema, string>();
 
-  /** @param expanding The reference targets that are currently being inlined. */
-  const simplify = (original: JsonSchema, expanding: readonly JsonSchema[]): JsonSchema => {
-    const { definitions: _old, $defs: _new, ...withoutDefs } = original;
+  /** @param openTargets The reference targets being inlined. A repeat means recursion. */
+  const simplify = (original: JsonSchema, openTargets: readonly JsonSchema[]): JsonSchema => {
+    const { definitions: _definitions, $defs: _defs, ...withoutDefs } = original;
     const { $ref: reference, ...withoutRef } = withoutDefs;
     const targets = typeof reference === "string"
       ? graph.references.resolve(original, reference)
       : undefined;
     let simplified = mapSubschemas(
       targets ? withoutRef : withoutDefs,
-      ({ schema }) => simplify(schema, expanding),
+      ({ schema }) => simplify(schema, openTargets),
     );
     const { allOf, ...withoutAllOf } = simplified;
+    // An `allOf` with one entry is only a wrapper, so merge the entry into its parent.
     if (Array.isArray(allOf) && allOf.length === 1 && isObject(allOf[0])) {
       simplified = merge(allOf[0], withoutAllOf);
     }
-    if (targets === undefined) return withMarkOfAlternative(simplified);
-    const inlined = targets.map((target) => {
-      if (!expanding.includes(target)) return simplify(target, [...expanding, target]);
+    if (targets === undefined) return hoistBranchMark(simplified);
+    const expansions = targets.map((target) => {
+      if (!openTargets.includes(target)) return simplify(target, [...openTargets, target]);
       if (!graph.leadsToMark(target)) return {};
       if (!recursiveNames.has(target)) {
         recursiveNames.set(target, `recursive${recursiveNames.size + 1}`);
       }
       return { $ref: `#/definitions/${recursiveNames.get(target)}` };
     });
-    return withMarkOfAlternative(inlined.reduce((outer, inner) => merge(inner, outer), simplified));
+    return hoistBranchMark(expansions.reduce((outer, inner) => merge(inner, outer), simplified));
   };
 
   const root = simplify(exported, []);
   const definitions: Record<string, JsonSchema> = {};
+  // The loop also visits the recursive targets that `simplify` finds meanwhile.
   for (const [target, name] of recursiveNames) definitions[name] = simplify(target, [target]);
   return recursiveNames.size === 0 ? root : { ...root, definitions };
 }
@@ -74,9 +76,10 @@ function mayContainMark(schema: JsonSchema): boolean {
     subschemasOf(schema).some((inner) => mayContainMark(inner.schema));
 }
 
-function withMarkOfAlternative(schema: JsonSchema): JsonSchema {
+/** Copies the mark of an `anyOf`, `oneOf` or `allOf` branch to a schema that has none. */
+function hoistBranchMark(schema: JsonSchema): JsonSchema {
   if (markOf(schema) !== null) return schema;
-  const marked = ["anyOf", "oneOf", "allOf"].flatMap((keyword) => schema[keyword])
-    .filter(isObject).find((alternative) => markOf(alternative) !== null);
-  return marked === undefined ? schema : { ...schema, [MARK]: marked[MARK] };
+  const markedBranch = ["anyOf", "oneOf", "allOf"].flatMap((keyword) => schema[keyword])
+    .filter(isObject).find((branch) => markOf(branch) !== null);
+  return markedBranch === undefined ? schema : { ...schema, [MARK]: markedBranch[MARK] };
 }

@@ -62,7 +62,8 @@ export function schema(
     onWarning: callable,
   });
   const checker = new Checker(provider, onWarning);
-  // Warn at startup rather than at the first message. Only built-in providers list URNs here.
+  // Warn at startup rather than at the first message. `urnsOf` lists the URNs of built-in providers
+  // only, whose `schemaFor` is synchronous.
   for (const urn of urnsOf(provider)) {
     try {
       checker.inspect(urn, provider.schemaFor(urn) as JsonSchema);
@@ -76,7 +77,7 @@ export function schema(
       const violation = await checker.check(urn, data);
       if (violation !== null) throw new InvalidPayloadError(urn, violation);
     },
-    // Turns a provider's error into a `DependencyError`, which costs the message no attempt.
+    // If the provider failed, rethrow as a `DependencyError`, so that no attempt is used up.
     handle: ownMiddleware((_ctx, next) =>
       next().catch((error) => {
         throw forWorker(error);

@@ -13,7 +13,7 @@ import { MARK } from "./marks.ts";
 import { outage } from "../../runtime/delivery/outage.ts";
 
 /** Provides the schema of each URN. */
-// The contract requires only `schemaFor`. Contract: C288.
+// The specification shared by all SDKs requires only `schemaFor`. Contract: C288.
 export interface SchemaProvider {
   /** The URNs that have a schema, if the provider can list them. */
   readonly urns?: readonly string[];
@@ -50,6 +50,7 @@ export interface SchemaProvider {
 export function mapProvider(
   schemas: Readonly<Record<string, JsonSchema | string>>,
 ): SchemaProvider {
+  // Reject an iterable such as a `Map`, whose entries `Object.entries` would not see.
   if (!isObject(schemas) || Symbol.iterator in schemas) {
     refuse("the schemas", "they must be a plain object with a schema for each URN");
   }
@@ -82,12 +83,12 @@ export function urnsOf(provider: SchemaProvider): readonly string[] {
 
 /** Describes a typo, such as a stray space, that would keep a URN from matching any message. */
 export function describeUrnTypo(urn: string): string | undefined {
-  const innerSpace = /^urn:.*[\s\u200b-\u200f\u2060]/is.test(urn) ? "has a space" : undefined;
-  const typo = urn === "" ? "is empty" : slipOf(urn) ?? innerSpace;
+  // The ranges are invisible characters. `slipOf` finds stray characters, but allows inner spaces.
+  const innerSpaceTypo = /^urn:.*[\s\u200b-\u200f\u2060]/is.test(urn) ? "has a space" : undefined;
+  const typo = urn === "" ? "is empty" : slipOf(urn) ?? innerSpaceTypo;
   return typo && `the URN '${visible(urn)}' ${typo}`;
 }
 
-/** Throws `invalid_option`. */
 export function refuse(what: string, why: string): never {
   throw new BabelQueueError("invalid_option", `Cannot use ${what}: ${why}`);
 }
@@ -95,12 +96,12 @@ export function refuse(what: string, why: string): never {
 /**
  * Parses a schema if it is JSON text, and rejects common mistakes, such as passing a zod schema.
  *
- * @param name How to refer to the schema in an error message.
- * @throws {BabelQueueError} `invalid_option` if it is not a JSON object, is a validator, or has
- *   lost an encryption mark to a duplicate key.
+ * @param label How to refer to the schema in an error message.
+ * @throws {BabelQueueError} `invalid_option` if the schema is not a JSON object, is a validator or
+ *   a message definition, or has lost an encryption mark to a duplicate key.
  */
-export function schemaOf(schema: unknown, name: string): JsonSchema {
-  const fail: (why: string) => never = (why) => refuse(`the schema of ${name}`, why);
+export function schemaOf(schema: unknown, label: string): JsonSchema {
+  const fail: (why: string) => never = (why) => refuse(`the schema of ${label}`, why);
   const parsed = typeof schema === "string" ? readJsonFile(schema, fail) : schema;
   if (!isObject(parsed)) fail("it is not a JSON object");
   if (isValidator(parsed) || isValidator(parsed["schema"])) {
@@ -126,12 +127,12 @@ function isValidator(value: unknown): boolean {
 }
 
 /**
- * Returns true if the key `name` occurs more often in the JSON `text` than in its parsed `value`.
- * This detects duplicate keys, of which parsing keeps only the last.
+ * Returns true if `key` occurs more often in the JSON `text` than in its `parsed` value. This
+ * detects duplicate keys, of which parsing keeps only the last.
  */
-export function hasLostKey(name: string, text: string, value: unknown): boolean {
-  const count = (json: string): number => json.split(`"${name}"`).length;
-  return count(text) > count(JSON.stringify(value));
+export function hasLostKey(key: string, text: string, parsed: unknown): boolean {
+  const countOccurrences = (json: string): number => json.split(`"${key}"`).length;
+  return countOccurrences(text) > countOccurrences(JSON.stringify(parsed));
 }
 
 /**

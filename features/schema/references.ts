@@ -22,16 +22,18 @@ export class References {
   readonly #schemasByName: Map<string, JsonSchema[]> = new Map();
 
   constructor(root: JsonSchema) {
+    // `schema:/` is a placeholder base URI, so that `URL` can resolve relative addresses.
     this.#root = { schema: root, base: "schema:/" };
     // Breadth-first search: the loop also visits the entries that it adds.
-    const outerResources = new Map([[root, this.#root]]);
-    for (const [schema, outer] of outerResources) {
+    const enclosingResources = new Map([[root, this.#root]]);
+    for (const [schema, enclosing] of enclosingResources) {
       const { $id: id, $anchor, $dynamicAnchor } = schema;
-      let resource = outer;
+      let resource = enclosing;
       if (typeof id === "string") {
         const name = id.replace(/#$/, "");
-        if (!id.startsWith("#")) resource = { schema, base: toAbsolute(name, outer.base) };
-        for (const alias of new Set([name, toAbsolute(name, outer.base)])) {
+        // An `$id` that starts with `#` is an anchor, and does not begin a new resource.
+        if (!id.startsWith("#")) resource = { schema, base: toAbsolute(name, enclosing.base) };
+        for (const alias of new Set([name, toAbsolute(name, enclosing.base)])) {
           this.#addName(alias, schema);
         }
       }
@@ -40,7 +42,7 @@ export class References {
       }
       this.#resourcesBySchema.set(schema, resource);
       for (const { schema: inner } of subschemasOf(schema)) {
-        if (!outerResources.has(inner)) outerResources.set(inner, resource);
+        if (!enclosingResources.has(inner)) enclosingResources.set(inner, resource);
       }
     }
   }
@@ -48,14 +50,14 @@ export class References {
   /**
    * Finds the target of a reference.
    *
-   * @param from The schema that contains the reference.
+   * @param referrer The schema that contains the reference.
    * @param reference The reference, such as `#/$defs/address`.
    * @returns The target schemas, or `undefined` if there is no target in this schema. The list has
    *   several entries if an `$id` or anchor is duplicated, and none if the target is a boolean.
    */
-  resolve(from: JsonSchema, reference: string): readonly JsonSchema[] | undefined {
+  resolve(referrer: JsonSchema, reference: string): readonly JsonSchema[] | undefined {
     const [address = "", fragment = ""] = reference.split(/#(.*)/s);
-    const resource = this.#resourcesBySchema.get(from) ?? this.#root;
+    const resource = this.#resourcesBySchema.get(referrer) ?? this.#root;
     const documents = address === ""
       ? [resource.schema]
       : this.#schemasByName.get(toAbsolute(address, resource.base)) ??
@@ -82,8 +84,9 @@ function toAbsolute(address: string, base: string): string {
 
 function resolvePointer(document: JsonSchema, pointer: string): unknown {
   let current: unknown = document;
-  for (const part of pointer.split("/").slice(1)) {
-    const name = (orUndefined(() => decodeURIComponent(part)) ?? part)
+  for (const segment of pointer.split("/").slice(1)) {
+    // A JSON pointer escapes `/` as `~1`, and `~` as `~0`.
+    const name = (orUndefined(() => decodeURIComponent(segment)) ?? segment)
       .replaceAll("~1", "/").replaceAll("~0", "~");
     if (typeof current !== "object" || current === null || !Object.hasOwn(current, name)) {
       return undefined;

@@ -79,7 +79,7 @@ export function standardSchema<Data>(
     typeof title === "string" ? `'${title}'` : "a definition",
   );
   if (warning !== undefined) onWarning(warning);
-  const copy = (): Record<string, unknown> => structuredClone(parsed) as Record<string, unknown>;
+  const clone = (): Record<string, unknown> => structuredClone(parsed) as Record<string, unknown>;
   return {
     "~standard": {
       version: 1,
@@ -90,7 +90,7 @@ export function standardSchema<Data>(
         const [path = "", message = ""] = splitViolation(violation);
         return { issues: [{ message, path: path === "<root>" ? [] : [path] }] };
       },
-      jsonSchema: { input: copy, output: copy },
+      jsonSchema: { input: clone, output: clone },
     },
   };
 }
@@ -132,10 +132,10 @@ function splitViolation(violation: string): readonly string[] {
  * ```
  */
 export function jsonSchemaOf(definition: MessageDefinition<unknown, unknown>): JsonSchema {
-  const forms = exportDefinition(definition);
-  const portable = forms.find((schema) => findUnfollowedMark(schema) === undefined);
-  if (portable !== undefined) return portable;
-  const { path, keyword, atRoot } = findUnfollowedMark(forms[0])!;
+  const candidates = exportDefinition(definition);
+  const portableSchema = candidates.find((schema) => findUnfollowedMark(schema) === undefined);
+  if (portableSchema !== undefined) return portableSchema;
+  const { path, keyword, atRoot } = findUnfollowedMark(candidates[0])!;
   refuseExport(
     definition.urn,
     `a mark '${MARK}' at '${path}' is behind '${keyword}', where other SDKs do not find it; ` +
@@ -145,6 +145,7 @@ export function jsonSchemaOf(definition: MessageDefinition<unknown, unknown>): J
   );
 }
 
+/** Finds a mark that is under a keyword that other SDKs do not follow, such as `anyOf`. */
 function findUnfollowedMark(schema: JsonSchema): UnfollowedMark | undefined {
   return foreignMarks(new MarkGraph(schema)).find((mark) => mark.kind === "unfollowed");
 }
@@ -160,7 +161,10 @@ function refuseExport(urn: string, why: string): never {
   throw new BabelQueueError("invalid_option", `Cannot export the schema of '${urn}': ${why}`);
 }
 
-/** Returns a definition's JSON Schema, followed by any other form that marks the same fields. */
+/**
+ * Returns a definition's JSON Schema, possibly followed by a second export that marks no further
+ * fields, but may put its marks where other SDKs find them.
+ */
 function exportDefinition(
   definition: MessageDefinition<unknown, unknown>,
 ): [JsonSchema, ...JsonSchema[]] {
@@ -181,20 +185,20 @@ function exportDefinition(
       { cause },
     );
   }
-  const { exported, equivalent, loss } = result;
+  const { exported, equivalent, loss: lostMarksWarning } = result;
   if (!isObject(exported)) {
     throw new BabelQueueError(
       "unsupported",
       `Cannot export the schema of '${urn}': the exported value is not a JSON Schema`,
     );
   }
-  // The remaining kinds of fault matter only to a program that encrypts.
+  // A marked root or an unresolved reference matters only to a program that encrypts.
   for (const { kind, text } of markFaults(new MarkGraph(exported))) {
     if (kind === "misspelt" || kind === "misplaced") refuseExport(urn, text);
   }
-  const plain = plainSchema(exported);
-  if (loss !== undefined) lostMarkWarnings.set(plain, loss);
-  return equivalent === undefined ? [plain] : [plain, plainSchema(equivalent)];
+  const simplified = plainSchema(exported);
+  if (lostMarksWarning !== undefined) lostMarkWarnings.set(simplified, lostMarksWarning);
+  return equivalent === undefined ? [simplified] : [simplified, plainSchema(equivalent)];
 }
 
 /**
@@ -227,16 +231,16 @@ function exportDefinition(
 export function definitionProvider(
   definitions: readonly MessageDefinition<unknown, unknown>[],
 ): SchemaProvider {
-  const schemas = new Map<string, JsonSchema>();
+  const schemasByUrn = new Map<string, JsonSchema>();
   for (const definition of definitions) {
     const [schema] = exportDefinition(definition);
     const { urn } = definition;
-    if (JSON.stringify(schemas.get(urn) ?? schema) !== JSON.stringify(schema)) {
+    if (JSON.stringify(schemasByUrn.get(urn) ?? schema) !== JSON.stringify(schema)) {
       refuseExport(urn, "another definition has this URN and another schema");
     }
-    schemas.set(urn, schema);
+    schemasByUrn.set(urn, schema);
   }
-  return mapProvider(Object.fromEntries(schemas));
+  return mapProvider(Object.fromEntries(schemasByUrn));
 }
 
 /** Wraps a list of definitions in a provider. Returns any other value unchanged. */
@@ -261,16 +265,16 @@ export function registryFiles(
   definitions: readonly MessageDefinition<unknown, unknown>[],
 ): ReadonlyMap<string, string> {
   const files = new Map<string, string>();
-  const schemas: { urn: string; schema: string }[] = [];
+  const registryEntries: { urn: string; schema: string }[] = [];
   for (const definition of definitions) {
     const exported = jsonSchemaOf(definition);
     const { urn } = definition;
-    const schema = `${urn.replaceAll(/[^A-Za-z0-9_-]+/g, ".")}.json`;
-    if (files.has(schema)) refuseExport(urn, `another one is in '${schema}' already`);
-    files.set(schema, formatJsonFile(exported));
-    schemas.push({ urn, schema });
+    const fileName = `${urn.replaceAll(/[^A-Za-z0-9_-]+/g, ".")}.json`;
+    if (files.has(fileName)) refuseExport(urn, `another one is in '${fileName}' already`);
+    files.set(fileName, formatJsonFile(exported));
+    registryEntries.push({ urn, schema: fileName });
   }
-  return new Map([["registry.json", formatJsonFile({ schemas })], ...files]);
+  return new Map([["registry.json", formatJsonFile({ schemas: registryEntries })], ...files]);
 }
 
 function formatJsonFile(value: unknown): string {

@@ -88,28 +88,29 @@ export function subschemasOf(schema: JsonSchema): Subschema[] {
     if (SCHEMA_MAP_KEYWORDS.includes(keyword)) {
       if (isObject(value)) { for (const [name, inner] of Object.entries(value)) add(name, inner); }
     } else if (Array.isArray(value)) {
+      // In a list under `items` or `prefixItems`, each schema describes one position of a tuple.
       value.forEach((inner, index) => add(index, inner, target === "items" ? "item" : target));
     } else add(undefined, value);
   }
   return subschemas;
 }
 
-/** Returns a copy of `schema` in which each direct subschema is replaced by the result of `map`. */
+/** Returns a copy of `schema` with each direct subschema replaced by the result of `transform`. */
 export function mapSubschemas(
   schema: JsonSchema,
-  map: (inner: Subschema) => JsonSchema,
+  transform: (inner: Subschema) => JsonSchema,
 ): Record<string, unknown> {
   const copy: Record<string, unknown> = { ...schema };
-  for (const inner of subschemasOf(schema)) {
-    const { keyword, key } = inner;
-    const original = schema[keyword] as object;
-    if (key === undefined) copy[keyword] = map(inner);
+  for (const subschema of subschemasOf(schema)) {
+    const { keyword, key } = subschema;
+    const container = schema[keyword] as object;
+    if (key === undefined) copy[keyword] = transform(subschema);
     else {
       // Copy the keyword's array or object before the first write, to leave `schema` unchanged.
-      if (copy[keyword] === original) {
-        copy[keyword] = Array.isArray(original) ? [...original] : { ...original };
+      if (copy[keyword] === container) {
+        copy[keyword] = Array.isArray(container) ? [...container] : { ...container };
       }
-      (copy[keyword] as Record<string | number, unknown>)[key] = map(inner);
+      (copy[keyword] as Record<string | number, unknown>)[key] = transform(subschema);
     }
   }
   return copy;

@@ -21,7 +21,7 @@ const ANNOTATIONS: readonly string[] = [
 ];
 
 /** The conditions under which the validator checks a keyword. */
-interface Rule {
+interface KeywordRule {
   /** The schema's `type` must include one of these. Absent if the keyword needs no `type`. */
   readonly types?: readonly unknown[];
   /** Returns true if the value is valid for this keyword. */
@@ -33,7 +33,7 @@ interface Rule {
 const isNumber = (value: unknown): boolean => typeof value === "number";
 const isSchema = (value: unknown): boolean => isObject(value) || value === true;
 
-const RULES: ReadonlyMap<string, Rule> = new Map<string, Rule>([
+const RULES: ReadonlyMap<string, KeywordRule> = new Map<string, KeywordRule>([
   ["type", {
     takes: (value) =>
       isTypeName(value) || Array.isArray(value) && value.length > 0 && value.every(isTypeName),
@@ -62,26 +62,26 @@ const RULES: ReadonlyMap<string, Rule> = new Map<string, Rule>([
   ["minimum", { types: ["integer", "number"], takes: isNumber, wanted: "a number" }],
 ]);
 
-/** Maximum number of rules listed in one warning. */
-const MAX_LISTED_RULES = 20;
+const MAX_RULES_PER_WARNING = 20;
 
 /**
  * Returns a warning with a JSON pointer to each rule that the validator ignores, or `undefined` if
  * there are none.
  *
- * @param name How to refer to the schema in the warning.
+ * @param label How to refer to the schema in the warning.
  */
-export function uncheckedWarning(schema: JsonSchema, name: string): string | undefined {
+export function uncheckedWarning(schema: JsonSchema, label: string): string | undefined {
   const findings: string[] = [];
+  // Breadth-first search: the loop also visits the entries that it adds.
   const pointers = new Map([[schema, "#"]]);
-  for (const [current, pointer] of pointers) {
-    for (const [keyword, value] of Object.entries(current)) {
-      const why = whyUnchecked(current, keyword, value);
-      if (why !== undefined) findings.push(`${pointer}/${escape(keyword)} ${why}`);
+  for (const [subschema, pointer] of pointers) {
+    for (const [keyword, value] of Object.entries(subschema)) {
+      const reason = whyUnchecked(subschema, keyword, value);
+      if (reason !== undefined) findings.push(`${pointer}/${escape(keyword)} ${reason}`);
     }
-    for (const { keyword, key, schema: inner } of subschemasOf(current)) {
-      // Do not descend into a keyword that is already reported as a whole.
-      if (!RULES.has(keyword) || Array.isArray(current[keyword]) || pointers.has(inner)) continue;
+    for (const { keyword, key, schema: inner } of subschemasOf(subschema)) {
+      // An unsupported keyword or a tuple is already reported as a whole, so do not descend.
+      if (!RULES.has(keyword) || Array.isArray(subschema[keyword]) || pointers.has(inner)) continue;
       pointers.set(
         inner,
         `${pointer}/${keyword}${key === undefined ? "" : `/${escape(`${key}`)}`}`,
@@ -89,12 +89,12 @@ export function uncheckedWarning(schema: JsonSchema, name: string): string | und
     }
   }
   if (findings.length === 0) return undefined;
-  const more = findings.length > MAX_LISTED_RULES
-    ? `; and ${findings.length - MAX_LISTED_RULES} more`
+  const overflowSuffix = findings.length > MAX_RULES_PER_WARNING
+    ? `; and ${findings.length - MAX_RULES_PER_WARNING} more`
     : "";
-  return `The schema of ${name} has rules that are not checked: ${
-    findings.slice(0, MAX_LISTED_RULES).join("; ")
-  }${more}`;
+  return `The schema of ${label} has rules that are not checked: ${
+    findings.slice(0, MAX_RULES_PER_WARNING).join("; ")
+  }${overflowSuffix}`;
 }
 
 function whyUnchecked(schema: JsonSchema, keyword: string, value: unknown): string | undefined {
@@ -104,14 +104,15 @@ function whyUnchecked(schema: JsonSchema, keyword: string, value: unknown): stri
   const rule = RULES.get(keyword);
   if (rule === undefined) return "is not supported";
   if (!rule.takes(value)) {
-    const actual = typeof value === "string" ? ` is "${value}" and` : "";
-    return `${actual} must be ${rule.wanted}`.trimStart();
+    const actualValueClause = typeof value === "string" ? ` is "${value}" and` : "";
+    return `${actualValueClause} must be ${rule.wanted}`.trimStart();
   }
   const { types } = rule;
   if (types === undefined || typesOf(schema).some((type) => types.includes(type))) return undefined;
   return `needs the type ${types.join(" or ")} beside it`;
 }
 
+/** Returns true for a rule that is not worth a warning, although the validator ignores it. */
 function isTrivialRule(keyword: string, value: unknown): boolean {
   // zod emits this bound for every integer.
   if (keyword === "maximum") return value === Number.MAX_SAFE_INTEGER;

@@ -11,13 +11,13 @@ import { MARK, markOf } from "./marks.ts";
 import { OPAQUE_TAG } from "./opaque_types.ts";
 import { type Converter, marksToCarry, TARGET_DRAFT, withMarks } from "./piped_marks.ts";
 
-/** The argument of the converter's `overrideAction`. */
+/** What the converter passes to `overrideAction` for each action of a pipe, such as `v.regex`. */
 interface ActionContext {
   readonly valibotAction: { readonly metadata?: JsonSchema; readonly requirement?: unknown };
   readonly jsonSchema: Record<string, unknown>;
 }
 
-/** The argument of the converter's `overrideSchema`. */
+/** What the converter passes to `overrideSchema`. `errors` is set if it cannot convert the type. */
 interface SchemaContext {
   readonly valibotSchema: { readonly type: string };
   readonly jsonSchema: Record<string, unknown>;
@@ -35,6 +35,7 @@ export function exportValibot(converter: Converter): JsonSchema {
   const overrideSchema = (context: SchemaContext): JsonSchema => {
     const { jsonSchema, valibotSchema } = context;
     const defaultValue = jsonSchema["default"];
+    // JSON has neither dates nor bigints.
     if (defaultValue instanceof Date || typeof defaultValue === "bigint") {
       delete jsonSchema["default"];
     }
@@ -63,11 +64,11 @@ export function withLaterMarks(converter: Converter, input: JsonSchema): JsonSch
 
 /** Returns true if a valibot schema contains a mark anywhere. Cannot see inside `v.lazy`. */
 export function containsMark(schema: object): boolean {
-  const parts = new Set<unknown>([schema]);
-  for (const part of parts) {
-    if (typeof part !== "object" || part === null) continue;
-    if (markOf(part as JsonSchema) !== null) return true;
-    for (const inner of Object.values(part)) parts.add(inner);
+  const nestedValues = new Set<unknown>([schema]);
+  for (const value of nestedValues) {
+    if (typeof value !== "object" || value === null) continue;
+    if (markOf(value as JsonSchema) !== null) return true;
+    for (const inner of Object.values(value)) nestedValues.add(inner);
   }
   return false;
 }
@@ -76,10 +77,10 @@ function isOpaque({ valibotSchema, errors }: SchemaContext): boolean {
   return errors !== undefined && !HARMLESS_TYPES.includes(valibotSchema.type);
 }
 
-/** Always returns a schema, which makes the converter accept even unsupported actions. */
+/** Corrects an action's export. Returning a schema makes the converter accept any action. */
 function overrideAction({ valibotAction, jsonSchema }: ActionContext): JsonSchema {
   const { metadata, requirement } = valibotAction;
-  // Before 1.8, the converter drops metadata keys that it does not know.
+  // Before version 1.8, the converter drops metadata keys that it does not know.
   if (metadata?.[MARK] !== undefined) jsonSchema[MARK] = metadata[MARK];
   // JSON Schema patterns have no flags, and without its flags the pattern would reject valid data.
   const hasFlags = requirement instanceof RegExp && requirement.flags.replace("u", "") !== "";
@@ -88,18 +89,18 @@ function overrideAction({ valibotAction, jsonSchema }: ActionContext): JsonSchem
 }
 
 /**
- * Merges a result of `marksToCarry` into the field itself where possible. The fallback is `allOf`,
- * which the SDKs of other languages do not follow.
+ * Merges `markTree`, a result of `marksToCarry`, into the field itself where possible. The
+ * fallback is `allOf`, which the SDKs of other languages do not follow.
  */
-function withMarkInPlace(schema: JsonSchema, mark: JsonSchema): JsonSchema {
-  if (MARK in mark) return { ...schema, ...mark };
+function withMarkInPlace(schema: JsonSchema, markTree: JsonSchema): JsonSchema {
+  if (MARK in markTree) return { ...schema, ...markTree };
   const { items, properties } = schema;
-  if (isObject(mark["items"]) && isObject(items)) {
-    return { ...schema, items: withMarkInPlace(items, mark["items"]) };
+  if (isObject(markTree["items"]) && isObject(items)) {
+    return { ...schema, items: withMarkInPlace(items, markTree["items"]) };
   }
-  const [markedProperty] = Object.entries<JsonSchema>(Object(mark["properties"]));
-  if (markedProperty === undefined || !isObject(properties)) return withMarks(schema, [mark]);
-  const [name, inner] = markedProperty;
-  const field = withMarkInPlace(Object(properties[name]), inner);
-  return { ...schema, properties: { ...properties, [name]: field } };
+  const [markedProperty] = Object.entries<JsonSchema>(Object(markTree["properties"]));
+  if (markedProperty === undefined || !isObject(properties)) return withMarks(schema, [markTree]);
+  const [name, fieldMark] = markedProperty;
+  const markedField = withMarkInPlace(Object(properties[name]), fieldMark);
+  return { ...schema, properties: { ...properties, [name]: markedField } };
 }

@@ -16,6 +16,7 @@ interface ZodSchema {
     readonly version?: { readonly major: number; readonly minor: number };
     readonly def: {
       readonly type: string;
+      /** For a pipe, the schemas of its two sides. */
       readonly in: ZodSchema;
       readonly out: ZodSchema;
       readonly keyType?: ZodSchema;
@@ -48,18 +49,18 @@ export function exportZod(
   mode: "strict" | "lenient",
   ancestors: readonly ZodSchema[] = [],
 ): JsonSchema {
-  const override = (
+  const adjustSubschema = (
     context: { zodSchema: ZodSchema; jsonSchema: Record<string, unknown>; path: unknown[] },
   ): void => {
     const { zodSchema, jsonSchema } = context;
     const def = zodSchema._zod?.def;
     if (def === undefined || ancestors.includes(zodSchema)) return;
-    const exportPart = (schema: ZodSchema): JsonSchema =>
+    const exportNested = (schema: ZodSchema): JsonSchema =>
       exportZod(converterOf(schema), mode, [...ancestors, zodSchema]);
     // Skip `z.preprocess` (a pipe that starts with a transform): zod already exports its output.
     if (def.type === "pipe" && def.in._zod?.def.type !== "transform") {
       const isRoot = ancestors.length === 0 && context.path.length === 0;
-      const marks = marksToCarry(() => exportPart(def.in), exportPart(def.out), isRoot);
+      const marks = marksToCarry(() => exportNested(def.in), exportNested(def.out), isRoot);
       Object.assign(jsonSchema, withMarks(jsonSchema, marks));
     }
     if (mode === "strict") return;
@@ -69,14 +70,14 @@ export function exportZod(
     // A recursive call only collects marks. Instead of tagging a map or set, it marks the whole
     // collection if the keys or values have a mark.
     if (ancestors.length === 0) jsonSchema[OPAQUE_TAG] = def.type;
-    else if ([def.keyType, def.valueType].some((inner) => inner && hasMarks(exportPart(inner)))) {
+    else if ([def.keyType, def.valueType].some((inner) => inner && hasMarks(exportNested(inner)))) {
       jsonSchema[MARK] ||= true;
     }
   };
-  // A pipe's output need not be JSON, so recursive calls never throw for it. The option cannot be a
-  // function, because zod 4.2 and 4.3 treat a function as "any".
+  // A pipe's output need not be JSON, so recursive calls export what JSON Schema cannot express as
+  // "any". The option cannot be a function, because zod 4.2 and 4.3 treat a function as "any".
   const unrepresentable = mode === "strict" && ancestors.length === 0 ? "throw" : "any";
-  const libraryOptions = { override, unrepresentable };
+  const libraryOptions = { override: adjustSubschema, unrepresentable };
   return converter.input({ target: TARGET_DRAFT, libraryOptions }) as JsonSchema;
 }
 

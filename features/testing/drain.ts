@@ -68,7 +68,7 @@ export interface DrainOptions {
 export async function drain(bq: BabelQueue, options: DrainOptions = {}): Promise<ConsumeResult> {
   const events = bq.events();
   const errors: unknown[] = [];
-  const collecting = (async () => {
+  const errorCollection = (async () => {
     for await (const event of events) {
       const isForDrainedQueue = options.queue === undefined || !("queue" in event) ||
         event.queue === options.queue;
@@ -82,7 +82,7 @@ export async function drain(bq: BabelQueue, options: DrainOptions = {}): Promise
     await systemClock.sleep(0);
   } finally {
     await events.return?.();
-    await collecting;
+    await errorCollection;
   }
   if (errors.length === 1) throw errors[0];
   if (errors.length > 1) {
@@ -93,8 +93,9 @@ export async function drain(bq: BabelQueue, options: DrainOptions = {}): Promise
 }
 
 /**
- * Consumes the queues round-robin, and adds up the outcomes. A handler may publish to a queue that
- * was already consumed, so the passes continue until no queue needs another one.
+ * Consumes the queues round-robin, and adds up the outcomes. A _pass_ consumes the ready messages
+ * of one queue. A handler may publish to a queue that was already consumed, so the passes continue
+ * until no queue needs another one.
  */
 async function consumeAll(bq: BabelQueue, drainOptions: DrainOptions): Promise<ConsumeResult> {
   const { untilEmpty = false, ...options } = drainOptions;
@@ -107,23 +108,25 @@ async function consumeAll(bq: BabelQueue, drainOptions: DrainOptions): Promise<C
   /** The queues to skip, because another pass could run a retry before its backoff has elapsed. */
   const queuesInBackoff = new Set<string>();
   let queue = queues[0]!;
-  for (let pass = 1;; pass++) {
+  // `cursor`, modulo the number of queues, is the index of the queue for the next pass.
+  for (let cursor = 1;; cursor++) {
     // A handler that ran may have published to any other queue. With `untilEmpty`, its own queue
     // needs another pass too: a worker with a free slot can find the queue empty while a handler is
     // still running and has yet to publish.
     if (lastPass.handled + lastPass.failed > 0) drainedInARow = untilEmpty ? 0 : 1;
     else drainedInARow++;
     if (untilEmpty && mayHaveRequeuedEarly(bq, lastPass)) queuesInBackoff.add(queue);
-    while (drainedInARow < queues.length && queuesInBackoff.has(queues[pass % queues.length]!)) {
+    while (drainedInARow < queues.length && queuesInBackoff.has(queues[cursor % queues.length]!)) {
       drainedInARow++;
-      pass++;
+      cursor++;
     }
     if (drainedInARow >= queues.length) break;
+    // `failed` is left out, because a failed delivery also counts as retried, dropped and so on.
     const { handled, retried, deadLettered, dropped, released, returned } = counts;
-    const received = handled + retried + deadLettered + dropped + released + returned;
-    const maxMessages = (options.maxMessages ?? Infinity) - received;
+    const receivedCount = handled + retried + deadLettered + dropped + released + returned;
+    const maxMessages = (options.maxMessages ?? Infinity) - receivedCount;
     if (maxMessages <= 0) break;
-    queue = queues[pass % queues.length]!;
+    queue = queues[cursor % queues.length]!;
     lastPass = await consumeReady(bq, { queue, ...(maxMessages < Infinity && { maxMessages }) });
     for (const outcome of Object.keys(counts) as (keyof ConsumeResult)[]) {
       counts[outcome] += lastPass[outcome];
@@ -133,8 +136,8 @@ async function consumeAll(bq: BabelQueue, drainOptions: DrainOptions): Promise<C
 }
 
 /**
- * If the broker cannot delay messages, a retry waits out its backoff in the worker. The worker
- * requeues the message when it stops, so the message is ready early and another pass would run it.
+ * Returns true if a pass may have made a retry ready before its backoff has elapsed. If the broker
+ * cannot delay messages, the retry waits in the worker, which requeues it when the pass finishes.
  */
 function mayHaveRequeuedEarly(bq: BabelQueue, { retried, released }: ConsumeResult): boolean {
   return bq.transport.policy.retryDelay.kind === "local" && retried + released > 0;
@@ -142,14 +145,14 @@ function mayHaveRequeuedEarly(bq: BabelQueue, { retried, released }: ConsumeResu
 
 /**
  * Returns the client's queue, followed by the queues that its handlers' message definitions name
- * and that no worker reads yet. A topic counts as read if one of its subscriptions is read.
+ * and that no worker reads yet. A topic counts as read if a queue that it feeds is read.
  */
 function queuesToDrain(bq: BabelQueue): string[] {
   const { internals, transport } = bq;
-  const alreadyRead = [internals.queue, ...bq.health().queues.map(({ queue }) => queue)]
+  const readQueues = [internals.queue, ...bq.health().queues.map(({ queue }) => queue)]
     .flatMap((queue) => [queue, transport.forCompanion?.sourceOf?.(queue)]);
-  const unread = internals.definedQueues?.().filter((queue) => !alreadyRead.includes(queue));
-  return [internals.queue, ...new Set(unread)];
+  const extraQueues = internals.definedQueues?.().filter((queue) => !readQueues.includes(queue));
+  return [internals.queue, ...new Set(extraQueues)];
 }
 
 /**
@@ -159,16 +162,16 @@ function queuesToDrain(bq: BabelQueue): string[] {
  */
 async function consumeReady(bq: BabelQueue, options: DrainOptions): Promise<ConsumeResult> {
   const { internals } = bq;
-  const consuming = bq.consume({ ...options, waitMs: 0 });
-  if (internals.clock === systemClock && !timersAreFake()) return await consuming;
+  const pendingCounts = bq.consume({ ...options, waitMs: 0 });
+  if (internals.clock === systemClock && !timersAreFake()) return await pendingCounts;
   let hasFinished = false;
   const markFinished = (): void => void (hasFinished = true);
-  consuming.then(markFinished, markFinished);
+  pendingCounts.then(markFinished, markFinished);
   while (true) {
     await systemClock.sleep(0);
     // A spy or a tracer also replaces `setTimeout`, but its timers still fire.
     const isTimeRunning = !hasFinished && internals.clock === systemClock && await timersRun();
-    if (hasFinished) return await consuming;
+    if (hasFinished) return await pendingCounts;
     if (!isTimeRunning) internals.endIfWaiting(options.queue ?? internals.queue);
   }
 }

@@ -83,20 +83,20 @@ export function fakeClock(startMs: number = 1_760_000_000_000): FakeClock {
     sleep(ms: number, signal?: AbortSignal): Promise<void> {
       return new Promise((resolve) => {
         if (signal?.aborted) return resolve();
-        // `Clock.sleep` must not resolve before the next turn of the event loop.
+        // `Clock.sleep` must not resolve before the next event-loop turn, even for 0 ms or NaN.
         if (!(ms > 0)) {
           pendingYields++;
           return resolve(turn().finally(() => pendingYields--));
         }
-        const end = (): void => {
+        const wake = (): void => {
           sleepers.splice(sleepers.indexOf(sleeper), 1);
-          signal?.removeEventListener("abort", end);
+          signal?.removeEventListener("abort", wake);
           resolve();
         };
-        const sleeper: Sleeper = { dueMs: nowMs + ms, end };
+        const sleeper: Sleeper = { dueMs: nowMs + ms, end: wake };
         const firstLaterIndex = sleepers.findIndex((other) => other.dueMs > sleeper.dueMs);
         sleepers.splice(firstLaterIndex < 0 ? sleepers.length : firstLaterIndex, 0, sleeper);
-        signal?.addEventListener("abort", end, { once: true });
+        signal?.addEventListener("abort", wake, { once: true });
       });
     },
     async advance(ms: number): Promise<void> {
@@ -109,7 +109,8 @@ export function fakeClock(startMs: number = 1_760_000_000_000): FakeClock {
       // Let real 0 ms timers fire. This happens only here and at the end, because waiting for a
       // real timer after every sleep would be too slow.
       await systemClock.sleep(0);
-      // That timer can fire before a `sleep(0)` resolves, and its caller may then sleep again.
+      // A pending `sleep(0)` may outlast that timer. Its caller may then start a longer sleep,
+      // which the loop below must see, so let the caller run first.
       if (pendingYields > 0) await runPendingWork();
       for (let next = sleepers[0]; next && next.dueMs <= targetMs; next = sleepers[0]) {
         nowMs = Math.max(nowMs, next.dueMs);

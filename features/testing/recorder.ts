@@ -25,7 +25,7 @@ export interface WaitForOptions {
 
 /** Records every event. Pass it as `onEvent`. */
 export interface Recorder {
-  /** Records the event. */
+  /** Appends the event to `events`, and resolves the `waitFor` calls that it matches. */
   (event: BabelQueueEvent): void;
   /** Every event so far, oldest first. */
   readonly events: readonly BabelQueueEvent[];
@@ -74,26 +74,27 @@ export interface Recorder {
  */
 export function recorder(): Recorder {
   const events: BabelQueueEvent[] = [];
-  const watchers: Set<(event: BabelQueueEvent) => void> = new Set();
+  /** One listener for each pending `waitFor` call. */
+  const listeners: Set<(event: BabelQueueEvent) => void> = new Set();
 
   const record = (event: BabelQueueEvent): void => {
     events.push(event);
-    for (const watch of watchers) watch(event);
+    for (const listener of listeners) listener(event);
   };
   const waitFor = async (
     typeOrPredicate: EventType | ((event: BabelQueueEvent) => boolean),
     { timeoutMs = 30_000 }: WaitForOptions = {},
   ): Promise<BabelQueueEvent> => {
-    const accepts = typeof typeOrPredicate === "function"
+    const isMatch = typeof typeOrPredicate === "function"
       ? typeOrPredicate
       : (event: BabelQueueEvent): boolean => event.type === typeOrPredicate;
-    let match = events.find(accepts);
+    let match = events.find(isMatch);
     if (match !== undefined) return match;
     const stopWaiting = new AbortController();
-    const watch = (event: BabelQueueEvent): void => {
+    const listener = (event: BabelQueueEvent): void => {
       if (stopWaiting.signal.aborted) return;
       try {
-        if (!accepts(event)) return;
+        if (!isMatch(event)) return;
         match = event;
         stopWaiting.abort();
       } catch (error) {
@@ -102,20 +103,20 @@ export function recorder(): Recorder {
         stopWaiting.abort({ error });
       }
     };
-    watchers.add(watch);
+    listeners.add(listener);
     await systemClock.sleep(timeoutMs, stopWaiting.signal);
-    watchers.delete(watch);
+    listeners.delete(listener);
     if (match !== undefined) return match;
     if (stopWaiting.signal.aborted) throw (stopWaiting.signal.reason as { error: unknown }).error;
-    const name = typeof typeOrPredicate === "function"
+    const eventDescription = typeof typeOrPredicate === "function"
       ? "the event waited for"
       : `an event '${typeOrPredicate}'`;
-    const last = events.slice(-20).map((event) => `\n  ${describeEvent(event)}`).join("");
+    const latestEvents = events.slice(-20).map((event) => `\n  ${describeEvent(event)}`).join("");
     throw new Error(
-      `Cannot see ${name} within ${timeoutMs} ms; of ${events.length} events the last ones:${last}`,
+      `Cannot see ${eventDescription} within ${timeoutMs} ms; of ${events.length} events the last ones:${latestEvents}`,
     );
   };
-  const of = <Type extends EventType>(type: Type): EventOf<Type>[] =>
+  const ofType = <Type extends EventType>(type: Type): EventOf<Type>[] =>
     events.filter((event): event is EventOf<Type> => event.type === type);
-  return Object.assign(record, { events, of, waitFor: waitFor as Recorder["waitFor"] });
+  return Object.assign(record, { events, of: ofType, waitFor: waitFor as Recorder["waitFor"] });
 }

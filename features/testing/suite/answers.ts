@@ -18,16 +18,16 @@ export type Expect = (condition: boolean, expectation: string) => void;
  * Maximum number of consecutive receives that may come back empty within a millisecond although
  * they were asked to wait. A transport that never waits would put the worker in a busy loop.
  */
-const MAX_EARLY_RECEIVES = 100;
+const MAX_EARLY_RETURNS = 100;
 
 /**
  * Adds checks to a transport's `publish` and to its subscriptions. A transport that implements the
  * deprecated interface is also adapted to the current one.
  */
 export function withCheckedAnswers(transport: Transport, expect: Expect): Transport {
-  const adapted = consumingSide(transport);
+  const adaptedTransport = consumingSide(transport);
   return overriding(transport, {
-    policy: adapted.policy,
+    policy: adaptedTransport.policy,
     async publish(queue, messages, options) {
       const outcomes = await transport.publish(queue, messages, options);
       expect(outcomes?.length === messages.length, "publish() gives one outcome for each message");
@@ -41,7 +41,7 @@ export function withCheckedAnswers(transport: Transport, expect: Expect): Transp
       return outcomes;
     },
     async subscribe(queue, options) {
-      const subscription = await adapted.subscribe(queue, options);
+      const subscription = await adaptedTransport.subscribe(queue, options);
       expect(subscription?.maxConcurrentReceives >= 1, "maxConcurrentReceives is at least 1");
       return withSubscriptionChecks(subscription, expect);
     },
@@ -49,24 +49,25 @@ export function withCheckedAnswers(transport: Transport, expect: Expect): Transp
 }
 
 function withSubscriptionChecks(subscription: Subscription, expect: Expect): Subscription {
-  const received = new WeakSet<Delivery>();
-  let earlyReceives = 0;
+  /** Every delivery so far, to detect a transport that returns the same object twice. */
+  const seenDeliveries = new WeakSet<Delivery>();
+  let earlyReturnsInARow = 0;
   return overriding(subscription, {
     async receive(max, waitMs) {
       const startMs = systemClock.elapsed();
-      const receiving = subscription.receive(max, waitMs);
-      expect(receiving instanceof Promise, "receive() gives a promise");
-      const deliveries = await receiving;
+      const pendingReceive = subscription.receive(max, waitMs);
+      expect(pendingReceive instanceof Promise, "receive() gives a promise");
+      const deliveries = await pendingReceive;
       expect(Array.isArray(deliveries), "receive() gives an array");
       for (const delivery of deliveries) {
         expect(isDelivery(delivery), "a delivery has body, headers, counting and a valid lease");
-        expect(!received.has(delivery), "receive() gives a new object for each delivery");
-        received.add(delivery);
+        expect(!seenDeliveries.has(delivery), "receive() gives a new object for each delivery");
+        seenDeliveries.add(delivery);
       }
       const hasReturnedEarly = deliveries.length === 0 && waitMs > 0 &&
         systemClock.elapsed() - startMs < 1;
-      earlyReceives = hasReturnedEarly ? earlyReceives + 1 : 0;
-      expect(earlyReceives <= MAX_EARLY_RECEIVES, "receive() waits while the queue is empty");
+      earlyReturnsInARow = hasReturnedEarly ? earlyReturnsInARow + 1 : 0;
+      expect(earlyReturnsInARow <= MAX_EARLY_RETURNS, "receive() waits while the queue is empty");
       return deliveries;
     },
     settle(batch) {
@@ -84,9 +85,9 @@ function withSubscriptionChecks(subscription: Subscription, expect: Expect): Sub
     },
     ...(subscription.extend && {
       async extend(delivery: Delivery) {
-        const untilMs = await subscription.extend!(delivery);
-        expect(untilMs === null || Number.isFinite(untilMs), "extend() gives a time or null");
-        return untilMs;
+        const expiryMs = await subscription.extend!(delivery);
+        expect(expiryMs === null || Number.isFinite(expiryMs), "extend() gives a time or null");
+        return expiryMs;
       },
     }),
   });
@@ -99,7 +100,7 @@ function isDelivery(delivery: Delivery | undefined): boolean {
     typeof leaseUntilMs === "number" && !Number.isNaN(leaseUntilMs);
 }
 
-/** Returns a proxy for `target` in which `methods` take precedence. `this` remains `target`. */
+/** Returns a proxy for `target` in which `methods` take precedence. Calls bind to `target`. */
 export function overriding<T extends object>(target: T, methods: Partial<T>): T {
   return new Proxy(methods as T, {
     get(_, name) {

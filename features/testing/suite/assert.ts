@@ -1,6 +1,5 @@
 /**
- * Assertions for the transport suite. It has its own so that it can run on platforms that do not
- * have `node:assert`.
+ * Assertions for the transport suite, which must also run on platforms without `node:assert`.
  *
  * @module
  */
@@ -44,14 +43,15 @@ function isDeepEqual(left: unknown, right: unknown): boolean {
   }
   if (typeof left !== "object" || typeof right !== "object" || !left || !right) return false;
   if (Array.isArray(left) !== Array.isArray(right)) return false;
-  const names = Object.keys(left);
-  return names.length === Object.keys(right).length &&
-    names.every((name) =>
-      Object.hasOwn(right, name) &&
-      isDeepEqual((left as Record<string, unknown>)[name], (right as Record<string, unknown>)[name])
+  const leftKeys = Object.keys(left);
+  return leftKeys.length === Object.keys(right).length &&
+    leftKeys.every((key) =>
+      Object.hasOwn(right, key) &&
+      isDeepEqual((left as Record<string, unknown>)[key], (right as Record<string, unknown>)[key])
     );
 }
 
+/** Formats a value for an error message, and truncates it if it is long. */
 function formatValue(value: unknown): string {
   if (isBytes(value)) {
     return `${value.length} bytes '${new TextDecoder().decode(value.subarray(0, 500))}'`;

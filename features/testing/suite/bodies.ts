@@ -13,7 +13,6 @@ export const TRACEPARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331
 const encoder = new TextEncoder();
 const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
 
-/** Encodes a string as UTF-8. */
 export function bytes(text: string): Uint8Array {
   return encoder.encode(text);
 }
@@ -32,6 +31,7 @@ export interface BodyParts {
   readonly attempts?: number;
   /** JSON text of additional top-level fields, each followed by a comma. */
   readonly extra?: string;
+  /** The value of `meta.schema_version`. */
   readonly version?: number;
 }
 

@@ -29,7 +29,7 @@ async function publishWithDistinctKeys({ bq }: Client, count: number): Promise<s
   return await bq.publishMany(items);
 }
 
-/** Hashes an id and an attempt to a number from 0 to 99, as a repeatable random choice. */
+/** Returns a pseudo-random number from 0 to 99 that is always the same for an id and an attempt. */
 function rollPercent(id: string, attempt: number): number {
   let hash = attempt * 40_503;
   for (const character of id) hash = (hash * 31 + character.charCodeAt(0)) % 65_521;
@@ -37,7 +37,7 @@ function rollPercent(id: string, attempt: number): number {
 }
 
 /** Receives and acknowledges at least `count` messages from the queues, and returns their ids. */
-async function takeIds(
+async function receiveAndAckIds(
   fixture: Fixture,
   queues: readonly string[],
   count: number,
@@ -67,22 +67,22 @@ export const concurrencyTests: readonly SuiteTest[] = [
     async run(fixture) {
       const { concurrency } = fixture.features;
       const client = fixture.client({ deadLetter: true });
-      let running = 0;
+      let runningCount = 0;
       let peakRunning = 0;
       const allStarted = new AbortController();
       client.bq.handle(URN, async () => {
-        peakRunning = Math.max(peakRunning, ++running);
-        if (running === concurrency) allStarted.abort();
+        peakRunning = Math.max(peakRunning, ++runningCount);
+        if (runningCount === concurrency) allStarted.abort();
         // Block until `concurrency` handlers are running, so that timing cannot affect the peak.
         await systemClock.sleep(TIMEOUT_MS, allStarted.signal);
         await simulateWork(20);
-        running--;
+        runningCount--;
       });
       const count = 8 * concurrency;
       await publishWithDistinctKeys(client, count);
-      const work = fixture.work(client, { concurrency });
+      const worker = fixture.work(client, { concurrency });
       await waitForCount("messages are handled", count, () => client.seen.of("handled").length);
-      await work.stop();
+      await worker.stop();
       equal(peakRunning, concurrency, "the most handlers at a time");
     },
   },
@@ -90,24 +90,24 @@ export const concurrencyTests: readonly SuiteTest[] = [
     title: "two workers share a queue, and no message is handled twice",
     async run(fixture) {
       const count = 60;
-      const handled: [string, string][] = [];
-      const workers = ["first", "second"].map((name) => {
+      const workerAndIdPairs: [string, string][] = [];
+      const clients = ["first", "second"].map((name) => {
         const client = fixture.client({ deadLetter: true });
         client.bq.handle(URN, async (_, ctx) => {
-          handled.push([name, ctx.messageId]);
+          workerAndIdPairs.push([name, ctx.messageId]);
           await simulateWork(5);
         });
         return client;
       });
-      const runs = workers.map((client) => fixture.work(client));
+      const workers = clients.map((client) => fixture.work(client));
       await eventually(
         "both workers poll",
-        () => workers.every(({ bq }) => bq.health().queues[0]?.lastPollAtMs != null),
+        () => clients.every(({ bq }) => bq.health().queues[0]?.lastPollAtMs != null),
       );
       const ids = await publishWithDistinctKeys(fixture.client(), count);
-      await waitForCount("messages are handled", count, () => handled.length);
-      for (const run of runs) await run.stop();
-      equal(handled.map(([, id]) => id).sort(), ids.sort(), "what was handled");
+      await waitForCount("messages are handled", count, () => workerAndIdPairs.length);
+      for (const worker of workers) await worker.stop();
+      equal(workerAndIdPairs.map(([, id]) => id).sort(), ids.sort(), "what was handled");
       await fixture.expectEmpty();
     },
   },
@@ -116,25 +116,25 @@ export const concurrencyTests: readonly SuiteTest[] = [
     async run(fixture) {
       const count = 500;
       const maxAttempts = fixture.attempts(3);
-      const handled: string[] = [];
+      const handledIds: string[] = [];
       const client = fixture.client({ deadLetter: true, maxAttempts });
       client.bq.handle(URN, async (_, ctx) => {
         const roll = rollPercent(ctx.messageId, ctx.attempt);
         // About 40% of attempts fail: half immediately, and half after an `await`.
         if (roll < 20) await Promise.resolve();
         if (roll < 40) throw new Error(`fails at attempt ${ctx.attempt}`);
-        handled.push(ctx.messageId);
+        handledIds.push(ctx.messageId);
       });
       const ids = await publishWithDistinctKeys(client, count);
-      const work = fixture.work(client, { concurrency: fixture.features.concurrency });
+      const worker = fixture.work(client, { concurrency: fixture.features.concurrency });
       const countFinished = (): number =>
         client.seen.of("handled").length + client.seen.of("deadLettered").length;
       // Stop halfway, so that some messages are still queued and others are in flight.
       await waitForCount("messages have ended", count / 2, countFinished);
-      await work.stop();
+      await worker.stop();
       const queues = [fixture.queue, fixture.deadLetterQueue];
-      const unhandledIds = await takeIds(fixture, queues, count - handled.length);
-      equal([...handled, ...unhandledIds].sort(), ids.sort(), "handled, dead-lettered and left");
+      const unhandledIds = await receiveAndAckIds(fixture, queues, count - handledIds.length);
+      equal([...handledIds, ...unhandledIds].sort(), ids.sort(), "handled, dead-lettered and left");
       for (const queue of queues) await fixture.expectEmpty(queue);
     },
   },

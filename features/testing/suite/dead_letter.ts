@@ -12,7 +12,10 @@ import type { SuiteTest } from "./test_function.ts";
 import { type Client, eventually, type Fixture } from "./fixture.ts";
 import type { BabelQueueOptions } from "../../../runtime/api/options.ts";
 
-/** Creates a client whose handler always throws, and publishes one message for it. */
+/**
+ * Creates a client whose handler always throws, and publishes one message for it. Parsing and
+ * re-encoding that body would change its bytes, so a test can tell whether a record preserves them.
+ */
 async function setUpFailingClient(fixture: Fixture, options: BabelQueueOptions): Promise<Client> {
   const client = fixture.client(options);
   client.bq.handle(URN, () => {
@@ -35,14 +38,14 @@ export const deadLetterTests: readonly SuiteTest[] = [
       const maxAttempts = fixture.attempts(2);
       const startMs = systemClock.now();
       const client = await setUpFailingClient(fixture, { deadLetter: true, maxAttempts });
-      const work = fixture.work(client);
+      const worker = fixture.work(client);
       const event = await client.seen.waitFor("deadLettered");
-      await work.stop();
+      await worker.stop();
       equal(event.deadLetterQueue, fixture.deadLetterQueue, "the queue that the event names");
 
       const [record] = await fixture.takeOff(fixture.deadLetterQueue, 1);
-      const written = text(record!.body);
-      const { dead_letter, meta } = JSON.parse(written);
+      const recordJson = text(record!.body);
+      const { dead_letter, meta } = JSON.parse(recordJson);
       const { failed_at, ...details } = dead_letter;
       equal(details, {
         reason: "failed",
@@ -61,8 +64,8 @@ export const deadLetterTests: readonly SuiteTest[] = [
         attempts: maxAttempts,
       });
       // The record is the original body with the new count, and `dead_letter` as its last field.
-      const deadLetterSuffix = written.slice(written.indexOf(',"dead_letter":'));
-      equal(written, expectedEnvelope.slice(0, -1) + deadLetterSuffix, "the record");
+      const deadLetterSuffix = recordJson.slice(recordJson.indexOf(',"dead_letter":'));
+      equal(recordJson, expectedEnvelope.slice(0, -1) + deadLetterSuffix, "the record");
       await fixture.expectEmpty();
     },
   },
@@ -70,13 +73,14 @@ export const deadLetterTests: readonly SuiteTest[] = [
     title: "without dead-lettering a message that failed for good is dropped with an event",
     async run(fixture) {
       const client = await setUpFailingClient(fixture, { deadLetter: false, maxAttempts: 1 });
-      const work = fixture.work(client);
+      const worker = fixture.work(client);
+      // With dead-lettering off, some brokers still use their own (`native`) dead-letter queue.
       if (fixture.policy.exhaustedOff === "native") {
         equal((await client.seen.waitFor("deadLettered")).reason, "native", "the reason");
       } else {
         equal((await client.seen.waitFor("dropped")).reason, "failed", "the reason");
       }
-      await work.stop();
+      await worker.stop();
       await fixture.expectEmpty();
       await fixture.expectEmpty(fixture.deadLetterQueue);
     },
@@ -89,9 +93,9 @@ export const deadLetterTests: readonly SuiteTest[] = [
         deadLetter: deadLetterQueue,
         maxAttempts: 1,
       });
-      const work = fixture.work(client);
+      const worker = fixture.work(client);
       equal((await client.seen.waitFor("deadLettered")).deadLetterQueue, deadLetterQueue, "it");
-      await work.stop();
+      await worker.stop();
       const [record] = await fixture.takeOff(deadLetterQueue, 1);
       equal(JSON.parse(text(record!.body)).dead_letter.reason, "failed", "the reason");
       await fixture.expectEmpty(fixture.deadLetterQueue);
@@ -101,9 +105,9 @@ export const deadLetterTests: readonly SuiteTest[] = [
     title: "a record on the dead-letter queue is itself a message that can be handled",
     async run(fixture) {
       const client = await setUpFailingClient(fixture, { deadLetter: true, maxAttempts: 1 });
-      const work = fixture.work(client);
+      const worker = fixture.work(client);
       await client.seen.waitFor("deadLettered");
-      await work.stop();
+      await worker.stop();
       const deadLetterClient = fixture.client({
         queue: fixture.deadLetterQueue,
         maxAttempts: 5,
@@ -113,9 +117,9 @@ export const deadLetterTests: readonly SuiteTest[] = [
       deadLetterClient.bq.handle(URN, (_, ctx) => {
         reason = ctx.envelope.dead_letter?.reason;
       });
-      const deadLetterWork = fixture.work(deadLetterClient);
+      const deadLetterWorker = fixture.work(deadLetterClient);
       await deadLetterClient.seen.waitFor("handled");
-      await deadLetterWork.stop();
+      await deadLetterWorker.stop();
       equal(reason, "failed", "the reason that the handler sees");
     },
   },
@@ -125,12 +129,12 @@ export const deadLetterTests: readonly SuiteTest[] = [
     async run(fixture) {
       const client = await setUpFailingClient(fixture, { deadLetter: true, maxAttempts: 1 });
       await fixture.harness.failWrites?.(true);
-      const work = fixture.work(client);
+      const worker = fixture.work(client);
       await client.seen.waitFor("writeFailed");
       equal(client.seen.of("deadLettered").length, 0, "the number of records");
       await fixture.harness.failWrites?.(false);
       await client.seen.waitFor("deadLettered");
-      await work.stop();
+      await worker.stop();
       equal((await fixture.takeOff(fixture.deadLetterQueue, 1)).length, 1, "the number of records");
       await fixture.expectEmpty();
     },
@@ -140,18 +144,18 @@ export const deadLetterTests: readonly SuiteTest[] = [
     needs: "failWrites",
     async run(fixture) {
       const client = await setUpFailingClient(fixture, { deadLetter: true, maxAttempts: 1 });
-      let handled = 0;
+      let handledCount = 0;
       client.bq.handle(`${URN}:other`, () => {
-        handled++;
+        handledCount++;
       });
       await fixture.harness.failWrites?.(true);
-      const work = fixture.work(client, { concurrency: fixture.features.concurrency });
+      const worker = fixture.work(client, { concurrency: fixture.features.concurrency });
       await client.seen.waitFor("writeFailed");
       for (let n = 0; n < 5; n++) await client.bq.publish(`${URN}:other`, {}, { key: `key-${n}` });
-      await eventually("5 other messages are handled", () => handled === 5);
+      await eventually("5 other messages are handled", () => handledCount === 5);
       await fixture.harness.failWrites?.(false);
       await client.seen.waitFor("deadLettered");
-      await work.stop();
+      await worker.stop();
     },
   },
 ];

@@ -35,7 +35,7 @@ export const CONTEXT: TransportContext = {
   emit: () => {},
 };
 
-/** Simulates a handler's work, so that handlers overlap. Nothing has to finish within `ms`. */
+/** Sleeps to simulate a handler's work, or to let other tasks run. `ms` is not a deadline. */
 export function simulateWork(ms: number): Promise<void> {
   return systemClock.sleep(ms);
 }
@@ -50,7 +50,7 @@ export interface Client {
 export interface Work {
   /** Stops the worker gracefully, and waits until it has stopped. */
   stop(): Promise<void>;
-  /** The promise that `run` returned. */
+  /** The promise that `BabelQueue.run` returned. It settles when the worker has stopped. */
   readonly ended: Promise<void>;
 }
 
@@ -70,10 +70,11 @@ export class Fixture {
   readonly queue: string;
   readonly capabilities: Capabilities;
   readonly policy: SettlementPolicy;
+  /** Functions that release what the test created, in order of creation. */
   readonly #cleanups: (() => unknown)[] = [];
   /**
-   * The first rule of the `Transport` interface that a return value violated. A worker catches the
-   * resulting error and continues, so the violation is kept for `checkAnswers` to report.
+   * The first rule of the `Transport` interface that a transport's return value broke. A worker
+   * catches the resulting error and continues, so the rule is kept for `checkAnswers` to report.
    */
   #firstViolation: string | undefined;
 
@@ -81,9 +82,9 @@ export class Fixture {
     this.harness = harness;
     this.features = features;
     this.queue = queue;
-    const probe = this.transport();
-    this.capabilities = probe.capabilities;
-    this.policy = probe.policy;
+    const sampleTransport = this.transport();
+    this.capabilities = sampleTransport.capabilities;
+    this.policy = sampleTransport.policy;
   }
 
   /** The dead-letter queue of the test's queue. */
@@ -96,12 +97,12 @@ export class Fixture {
     return this.policy.retry === "possible" ? desired : 1;
   }
 
-  /** A delay that is long enough not to be rounded away by the broker's clock. */
+  /** A delay of 2.5 ticks of the broker's clock, so that rounding cannot reduce it to nothing. */
   get delayMs(): number {
     return Math.ceil(2.5 * this.features.clockMs);
   }
 
-  /** Creates an unopened transport whose return values are checked. */
+  /** Creates an unopened transport that throws if it returns a value that its interface forbids. */
   transport(options?: HarnessTransportOptions): Transport {
     const transport = withCheckedAnswers(this.harness.transport(options), (isMet, expectation) => {
       if (!isMet) this.#firstViolation ??= expectation;
@@ -111,7 +112,6 @@ export class Fixture {
     return transport;
   }
 
-  /** Creates a transport and opens it. */
   async open(options?: HarnessTransportOptions): Promise<Transport> {
     const transport = this.transport(options);
     await transport.open(CONTEXT);
@@ -120,25 +120,25 @@ export class Fixture {
 
   /** Creates a client for the test's queue, by default on a new transport. */
   client(options: BabelQueueOptions = {}, transport: Transport = this.transport()): Client {
-    const seen = recorder();
+    const eventRecorder = recorder();
     const bq = new BabelQueue(transport, {
       queue: this.queue,
       pollTimeoutMs: 200,
-      onEvent: seen,
+      onEvent: eventRecorder,
       ...options,
     });
     this.#cleanups.push(() => bq.close());
-    return { bq, seen };
+    return { bq, seen: eventRecorder };
   }
 
-  /** Starts a worker on the client. */
+  /** Starts a worker on the client, and returns without waiting for the worker to connect. */
   work({ bq }: Client, options: RunOptions = {}): Work {
-    const stopping = new AbortController();
-    const ended = bq.run({ signal: stopping.signal, ...options });
+    const stopController = new AbortController();
+    const ended = bq.run({ signal: stopController.signal, ...options });
     // A test may await `ended` much later. An unhandled rejection must not crash the process first.
     ended.catch(() => {});
     const stop = (): Promise<void> => {
-      stopping.abort();
+      stopController.abort();
       return ended;
     };
     this.#cleanups.push(stop);
@@ -160,18 +160,18 @@ export class Fixture {
     });
     this.#cleanups.push(() => subscription.close(), () => receiving.abort());
     const take = async (count: number): Promise<Delivery[]> => {
-      const taken: Delivery[] = [];
+      const received: Delivery[] = [];
       let deadlineMs = systemClock.elapsed() + TIMEOUT_MS;
-      while (taken.length < count) {
-        const deliveries = await subscription.receive(count - taken.length, 500);
-        taken.push(...deliveries);
+      while (received.length < count) {
+        const deliveries = await subscription.receive(count - received.length, 500);
+        received.push(...deliveries);
         if (deliveries.length > 0) deadlineMs = systemClock.elapsed() + TIMEOUT_MS;
         check(
           systemClock.elapsed() < deadlineMs,
-          `${count} messages come from '${queue}' within ${TIMEOUT_MS} ms; ${taken.length} came`,
+          `${count} messages come from '${queue}' within ${TIMEOUT_MS} ms; ${received.length} came`,
         );
       }
-      return taken;
+      return received;
     };
     return { subscription, receiving, take };
   }
@@ -179,16 +179,16 @@ export class Fixture {
   /** Receives and acknowledges `count` messages, and returns their raw deliveries. */
   async takeOff(queue: string, count: number): Promise<Delivery[]> {
     const { subscription, take } = await this.read(queue);
-    const taken: Delivery[] = [];
-    while (taken.length < count) {
+    const acknowledged: Delivery[] = [];
+    while (acknowledged.length < count) {
       const [delivery] = await take(1);
       // Acknowledge each message immediately, because a broker that preserves order delivers the
       // next message of a key or partition only then.
       await settleOne(subscription, delivery!, { kind: "ack" });
-      taken.push(delivery!);
+      acknowledged.push(delivery!);
     }
     await subscription.close();
-    return taken;
+    return acknowledged;
   }
 
   /** Fails if the queue delivers a message within `quietMs`. */
@@ -249,10 +249,10 @@ export async function waitForCount(
   target: number,
   getCount: () => number | Promise<number>,
 ): Promise<void> {
-  for (let current = await getCount(); current < target;) {
-    const previous = current;
-    const expectation = `more than ${previous} of ${target} ${description}`;
-    await eventually(expectation, async () => (current = await getCount()) > previous);
+  for (let count = await getCount(); count < target;) {
+    const previousCount = count;
+    const expectation = `more than ${previousCount} of ${target} ${description}`;
+    await eventually(expectation, async () => (count = await getCount()) > previousCount);
   }
 }
 
@@ -262,14 +262,15 @@ export async function within<T>(
   operation: string,
   timeoutMs: number = TIMEOUT_MS,
 ): Promise<T> {
-  const done = new AbortController();
-  const timeout = systemClock.sleep(timeoutMs, done.signal).then(() => {
-    check(done.signal.aborted, `${operation} ends within ${timeoutMs} ms`);
+  const cancelTimeout = new AbortController();
+  // An abort resolves the sleep early, so the check fails only if the whole timeout has elapsed.
+  const timeout = systemClock.sleep(timeoutMs, cancelTimeout.signal).then(() => {
+    check(cancelTimeout.signal.aborted, `${operation} ends within ${timeoutMs} ms`);
   });
   try {
     await Promise.race([promise, timeout]);
     return await promise;
   } finally {
-    done.abort();
+    cancelTimeout.abort();
   }
 }

@@ -21,8 +21,8 @@ function publishWithKeys({ bq }: Client, keys: readonly string[]): Promise<strin
 }
 
 /**
- * Registers a handler, and returns an array that collects the context of each run. The first run
- * blocks until `unblock` aborts.
+ * Registers a handler, and returns an array that collects the context of each _run_ (handler call).
+ * The first run blocks until `unblock` aborts. By default, it does not block.
  */
 function recordRuns({ bq }: Client, unblock: AbortSignal = AbortSignal.abort()): HandlerContext[] {
   const runs: HandlerContext[] = [];
@@ -73,10 +73,10 @@ export const flowTests: readonly SuiteTest[] = [
         await waitForHandled(client, ids.length);
         runsAfterPause = runs.splice(1);
       } else {
-        const other = fixture.client({ deadLetter: true });
-        runsAfterPause = recordRuns(other);
-        fixture.work(other);
-        await waitForHandled(other, ids.length - 1);
+        const secondClient = fixture.client({ deadLetter: true });
+        runsAfterPause = recordRuns(secondClient);
+        fixture.work(secondClient);
+        await waitForHandled(secondClient, ids.length - 1);
         equal(runs.length, 1, "the number of runs in the paused worker");
       }
       equal(sortedIds([...runs, ...runsAfterPause]), ids.sort(), "what was handled");
@@ -96,7 +96,7 @@ export const flowTests: readonly SuiteTest[] = [
       const unblock = new AbortController();
       const runs = recordRuns(client, unblock.signal);
       const ids = await publishWithKeys(client, ["first"]);
-      const work = fixture.work(client, { concurrency });
+      const worker = fixture.work(client, { concurrency });
       await eventually("the handler has begun", () => runs.length === 1);
       client.bq.pause();
       ids.push(...await publishWithKeys(client, KEYS));
@@ -109,7 +109,7 @@ export const flowTests: readonly SuiteTest[] = [
       if (concurrency > 1 && fixture.capabilities.order !== "key") await waitForHandled(client, 1);
       unblock.abort();
       await waitForHandled(client, ids.length);
-      await work.stop();
+      await worker.stop();
       equal(sortedIds(runs), ids.sort(), "what was handled");
       equal(client.seen.of("leaseLost").length, 0, "the number of lost leases");
     },
@@ -121,19 +121,20 @@ export const flowTests: readonly SuiteTest[] = [
       const circuitBreaker = { window: 1, openMs: 1, maxOpenMs: 1 };
       const retry = { maxLocalDelayMs: 10 };
       const client = fixture.client({ deadLetter: true, maxAttempts, circuitBreaker, retry });
-      // The first failure opens the circuit. The later ones are probes, the trial runs that test
-      // whether it can close. If failed probes counted as attempts, two would exhaust a message.
-      // If the broker orders by key, a message's second failed probe can count, so only one fails.
-      const failures = fixture.capabilities.order === "key" ? 2 : 3;
-      let calls = 0;
+      // The first failure opens the circuit. Later failures are _probes_: trial runs that test
+      // whether it can close. A failed probe must not use an attempt, or two would dead-letter a
+      // message. If the broker orders by key, a second failed probe can count, so only one fails.
+      const failingCallCount = fixture.capabilities.order === "key" ? 2 : 3;
+      let callCount = 0;
       client.bq.handle(URN, () => {
-        if (++calls <= failures) throw new Error("the service is down");
+        if (++callCount <= failingCallCount) throw new Error("the service is down");
       });
       const ids = await publishWithKeys(client, KEYS.slice(0, 3));
-      const work = fixture.work(client);
+      const worker = fixture.work(client);
+      // Without retries, the failure that opens the circuit dead-letters its message.
       const expectedDeadLetters = maxAttempts === 1 ? 1 : 0;
       await waitForHandled(client, ids.length - expectedDeadLetters);
-      await work.stop();
+      await worker.stop();
       const { seen } = client;
       equal(seen.of("deadLettered").length, expectedDeadLetters, "the number of dead letters");
       equal(
@@ -150,14 +151,14 @@ export const flowTests: readonly SuiteTest[] = [
     async run(fixture) {
       const maxSize = Math.min(2, fixture.features.concurrency);
       const client = fixture.client({ deadLetter: true });
-      const sizes: number[] = [];
+      const batchSizes: number[] = [];
       // The wait is so long that only a full batch starts, so its size is independent of timing.
       const options = { maxSize, maxWaitMs: 2 * TIMEOUT_MS };
-      client.bq.handleBatch(URN, (items) => void sizes.push(items.length), options);
+      client.bq.handleBatch(URN, (items) => void batchSizes.push(items.length), options);
       await publishWithKeys(client, KEYS);
       fixture.work(client);
       await waitForHandled(client, maxSize);
-      equal(sizes[0], maxSize, "the size of the first batch");
+      equal(batchSizes[0], maxSize, "the size of the first batch");
     },
   },
   {
@@ -168,24 +169,24 @@ export const flowTests: readonly SuiteTest[] = [
       const keys = ["a", "b", "a", "a", "b", "a", "b", "b"];
       const ids = await publishWithKeys(client, keys);
       const failingId = ids[2]!;
-      const attempts: number[] = [];
+      const failedAttempts: number[] = [];
       const runs: HandlerContext[] = [];
       client.bq.handleBatch(URN, (items) => {
         for (const { ctx, fail } of items) {
           if (ctx.messageId !== failingId) runs.push(ctx);
           else {
-            attempts.push(ctx.attempt);
+            failedAttempts.push(ctx.attempt);
             fail(new Error("this item fails"));
           }
         }
       }, { maxSize: 3, maxWaitMs: 10 });
       const { order, keys: carriesKeys } = fixture.capabilities;
       const concurrency = order === "queue" ? 1 : fixture.features.concurrency;
-      const work = fixture.work(client, { concurrency });
+      const worker = fixture.work(client, { concurrency });
       await client.seen.waitFor("deadLettered");
       await waitForHandled(client, ids.length - 1);
-      await work.stop();
-      equal(attempts, [1, 2].slice(0, maxAttempts), "the attempts of the failing item");
+      await worker.stop();
+      equal(failedAttempts, [1, 2].slice(0, maxAttempts), "the attempts of the failing item");
       equal(sortedIds(client.seen.of("deadLettered")), [failingId], "what was dead-lettered");
       equal(sortedIds(runs), ids.filter((id) => id !== failingId).sort(), "what was handled");
       const keyOf = (id: string): string => keys[ids.indexOf(id)]!;
@@ -202,17 +203,18 @@ export const flowTests: readonly SuiteTest[] = [
   {
     title: "flow: with a limit by key, a free key passes a busy one",
     async run(fixture) {
-      const max = Math.min(2, fixture.features.concurrency);
+      const maxConcurrency = Math.min(2, fixture.features.concurrency);
       const client = fixture.client({ deadLetter: true });
       const unblock = new AbortController();
       const runs = recordRuns(client, unblock.signal);
       const busyIds = await publishWithKeys(client, ["busy", "busy", "busy"]);
       fixture.work(client, {
-        concurrency: { max, perKey: 1, key: ({ data }) => data["key"] },
+        concurrency: { max: maxConcurrency, perKey: 1, key: ({ data }) => data["key"] },
       });
       await eventually("the handler has begun", () => runs.length === 1);
       const freeIds = await publishWithKeys(client, KEYS);
-      if (max > 1) await waitForHandled(client, 1);
+      // One handler is blocked on "busy". With a second slot, another key must get through.
+      if (maxConcurrency > 1) await waitForHandled(client, 1);
       equal(runs.filter(({ key }) => key === "busy").length, 1, "the runs of the busy key");
       unblock.abort();
       await waitForHandled(client, busyIds.length + freeIds.length);

@@ -28,9 +28,9 @@ export const gateTests: readonly SuiteTest[] = [
     needs: "versionGate",
     async run(fixture) {
       const client = await setUpGatedMessage(fixture, { deadLetter: true });
-      const work = fixture.work(client);
+      const worker = fixture.work(client);
       equal((await client.seen.waitFor("deadLettered")).reason, "gated", "the reason");
-      await work.stop();
+      await worker.stop();
       equal(client.seen.of("gated").map(({ version }) => version), ["2"], "the versions");
       equal(client.seen.of("poison").length, 0, "the number of bodies that were read");
       const [record] = await fixture.takeOff(fixture.deadLetterQueue, 1);
@@ -44,7 +44,9 @@ export const gateTests: readonly SuiteTest[] = [
     needs: "versionGate",
     async run(fixture) {
       const client = await setUpGatedMessage(fixture, { deadLetter: false });
-      const work = fixture.work(client);
+      const worker = fixture.work(client);
+      // With dead-lettering off, the message goes to the broker's own dead-letter queue (`native`),
+      // is left unsettled (`leave`), or is dropped.
       switch (fixture.policy.gatedOff) {
         case "native":
           equal((await client.seen.waitFor("deadLettered")).reason, "native", "the reason");
@@ -55,7 +57,7 @@ export const gateTests: readonly SuiteTest[] = [
         default:
           equal((await client.seen.waitFor("dropped")).reason, "gated", "the reason");
       }
-      await work.stop();
+      await worker.stop();
       await fixture.expectEmpty(fixture.deadLetterQueue);
     },
   },
@@ -66,9 +68,9 @@ export const gateTests: readonly SuiteTest[] = [
       const client = fixture.client({ deadLetter: true });
       client.bq.handle(URN, () => {});
       await fixture.harness.publishVersion?.(fixture.queue, bytes(envelope(fixture.queue)), "1");
-      const work = fixture.work(client);
+      const worker = fixture.work(client);
       await client.seen.waitFor("handled");
-      await work.stop();
+      await worker.stop();
       equal(client.seen.of("gated").length, 0, "the number of messages that were gated");
     },
   },

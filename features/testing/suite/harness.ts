@@ -16,9 +16,7 @@ export type TestFunction = (name: string, fn: () => Promise<void>) => unknown;
 
 /** The settings that the suite requests for a new transport. */
 export interface HarnessTransportOptions {
-  /**
-   * The lease duration. If the broker has leases, use the nearest value that it supports.
-   */
+  /** The lease duration. If the broker has leases, use the nearest value that it supports. */
   readonly leaseMs?: number;
 }
 
@@ -44,8 +42,8 @@ export interface TransportHarness {
   /** Restarts the broker, keeping its stored data. Required by the `restartBroker` feature. */
   restartBroker?(): Promise<void>;
   /**
-   * While `on` is true, fails the writes that precede an acknowledgement, such as the publish of a
-   * dead letter. Required by the `failWrites` feature.
+   * While `on` is true, makes the writes that precede an acknowledgement fail, such as the publish
+   * of a dead letter. Required by the `failWrites` feature.
    */
   failWrites?(on: boolean): void | Promise<void>;
   /** Expires the leases of a queue's in-flight messages. Required by the `expireLease` feature. */
@@ -54,7 +52,7 @@ export interface TransportHarness {
   close?(): void | Promise<void>;
 }
 
-/** What the harness supports, and the broker's limits that `capabilities` and `policy` omit. */
+/** What the harness supports, and broker limits that the transport itself does not declare. */
 export interface SuiteFeatures {
   /**
    * Enables the tests that need {@linkcode TransportHarness.restartBroker}.
@@ -138,7 +136,6 @@ export interface SuiteFeatures {
 /** Features with every default filled in. */
 export type ResolvedFeatures = Required<SuiteFeatures>;
 
-/** The default value of each feature. */
 export const FEATURES: ResolvedFeatures = {
   restartBroker: false,
   failWrites: false,

@@ -1,6 +1,6 @@
 /**
  * Transport suite tests for headers, which travel outside the body. A transport without the
- * `headers` capability must drop them.
+ * `headers` capability must drop them. Every transport drops a header with an empty name or value.
  *
  * @module
  */
@@ -45,7 +45,7 @@ export const headerTests: readonly SuiteTest[] = [
     title: "a message that goes on from another broker keeps its headers, under its own",
     async run(fixture) {
       const body = bytes(envelope(fixture.queue));
-      const from: Delivery = {
+      const source: Delivery = {
         queue: "elsewhere",
         body,
         headers: { traceparent: "another", tenant: "7" },
@@ -53,14 +53,15 @@ export const headerTests: readonly SuiteTest[] = [
         counting: {},
       };
       const transport = await fixture.open();
-      await transport.publish(fixture.queue, [{ body, from }]);
+      // A message inherits the headers of the delivery in `from`. Its own headers take precedence.
+      await transport.publish(fixture.queue, [{ body, from: source }]);
       await transport.publish(fixture.queue, [{
         body,
-        from,
+        from: source,
         headers: { traceparent: TRACEPARENT },
       }]);
       const deliveries = await fixture.takeOff(fixture.queue, 2);
-      const expected = [from.headers, { ...from.headers, traceparent: TRACEPARENT }]
+      const expected = [source.headers, { ...source.headers, traceparent: TRACEPARENT }]
         .map((headers) => fixture.capabilities.headers ? headers : {});
       const byTraceparent = (a: HeaderCarrier, b: HeaderCarrier): number =>
         `${a["traceparent"]}`.localeCompare(`${b["traceparent"]}`);
@@ -76,28 +77,28 @@ export const headerTests: readonly SuiteTest[] = [
       "headers, the replay marker too, stay with a message that is retried, and no handler changes them",
     async run(fixture) {
       const client = fixture.client({ deadLetter: true });
-      const observed: [Record<string, string>, boolean][] = [];
+      const runs: [Record<string, string>, boolean][] = [];
       const effects: number[] = [];
       client.bq.handle(URN, async (_, ctx) => {
         // The headers are frozen, so these changes must have no effect.
         Reflect.set(ctx.headers, "added", "by the handler");
         Reflect.deleteProperty(ctx.headers, REPLAY_HEADER);
-        observed.push([{ ...ctx.headers }, ctx.replay]);
+        runs.push([{ ...ctx.headers }, ctx.replay]);
         await ctx.effect(() => effects.push(ctx.attempt));
-        if (observed.length === 1 && fixture.policy.retry === "possible") {
+        if (runs.length === 1 && fixture.policy.retry === "possible") {
           throw new Error("fails once");
         }
       });
       const headers = { traceparent: TRACEPARENT, [REPLAY_HEADER]: "1" };
       await client.bq.publish(URN, {}, { headers });
-      const work = fixture.work(client);
+      const worker = fixture.work(client);
       await client.seen.waitFor("handled");
-      await work.stop();
+      await worker.stop();
       const carriesHeaders = fixture.capabilities.headers;
       const expected = [carriesHeaders ? headers : {}, carriesHeaders];
-      equal(observed, observed.map(() => expected), "headers and replay of each delivery");
-      equal(observed.length, fixture.attempts(2), "the number of deliveries");
-      equal(effects.length, carriesHeaders ? 0 : observed.length, "the number of effects that ran");
+      equal(runs, runs.map(() => expected), "headers and replay of each delivery");
+      equal(runs.length, fixture.attempts(2), "the number of deliveries");
+      equal(effects.length, carriesHeaders ? 0 : runs.length, "the number of effects that ran");
     },
   },
   {
@@ -110,9 +111,9 @@ export const headerTests: readonly SuiteTest[] = [
       const headers = { traceparent: TRACEPARENT, [REPLAY_HEADER]: "1" };
       await client.bq.publish(URN, {}, { headers });
       await client.bq.publishRaw(fixture.queue, bytes("not json"), { headers });
-      const work = fixture.work(client);
+      const worker = fixture.work(client);
       await client.seen.waitFor(() => client.seen.of("deadLettered").length === 2);
-      await work.stop();
+      await worker.stop();
       const expected = fixture.capabilities.headers ? { traceparent: TRACEPARENT } : {};
       for (const record of await fixture.takeOff(fixture.deadLetterQueue, 2)) {
         equal(record.headers, expected, "the headers of the record");
@@ -131,9 +132,9 @@ export const headerTests: readonly SuiteTest[] = [
         traceId: "trace-7",
         headers: { traceparent: TRACEPARENT, [REPLAY_HEADER]: "1" },
       });
-      const work = fixture.work(client);
+      const worker = fixture.work(client);
       await client.seen.waitFor("handled");
-      await work.stop();
+      await worker.stop();
       const [followUp] = await fixture.takeOff(nextQueue, 1);
       equal(JSON.parse(text(followUp!.body)).trace_id, "trace-7", "its trace_id");
       equal(followUp!.headers, {}, "its headers");

@@ -52,19 +52,19 @@ export const inspectTests: readonly SuiteTest[] = [
       const bodies = Array.from({ length: 3 }, () => bytes(envelope(fixture.queue)));
       const headers = { tenant: "7" };
       await transport.publish(fixture.queue, bodies.map((body) => ({ body, headers })));
-      let peeked: Peeked[] = [];
+      let peekedMessages: Peeked[] = [];
       await eventually("3 messages can be seen", async () => {
-        peeked = await Array.fromAsync(transport.peek!(fixture.queue));
-        return peeked.length === 3;
+        peekedMessages = await Array.fromAsync(transport.peek!(fixture.queue));
+        return peekedMessages.length === 3;
       });
       const expectedBodies = bodies.map(text).sort();
-      equal(peeked.map(({ body }) => text(body)).sort(), expectedBodies, "the bodies");
-      for (const message of peeked) {
+      equal(peekedMessages.map(({ body }) => text(body)).sort(), expectedBodies, "the bodies");
+      for (const message of peekedMessages) {
         equal(message.state, "ready", "the state of a message that waits");
         equal(message.headers, fixture.capabilities.headers ? headers : {}, "the headers");
       }
-      const limited = await Array.fromAsync(transport.peek!(fixture.queue, { max: 2 }));
-      check(limited.length === 2, "no more than 2 messages are shown when 2 were asked for");
+      const firstTwo = await Array.fromAsync(transport.peek!(fixture.queue, { max: 2 }));
+      check(firstTwo.length === 2, "no more than 2 messages are shown when 2 were asked for");
       const deliveries = await fixture.takeOff(fixture.queue, 3);
       equal(
         deliveries.map(({ body }) => text(body)).sort(),

@@ -13,7 +13,7 @@ import type { SuiteTest } from "./test_function.ts";
 import { eventually, type Fixture, TIMEOUT_MS } from "./fixture.ts";
 import { settleOne } from "../settle_one.ts";
 
-/** A worker extends a lease halfway through, so a lease this long survives a 3 s stall. */
+/** Workers extend a lease halfway through, so this lease survives a 3 s stall of the process. */
 const MIN_SAFE_LEASE_MS = 8_000;
 
 /** The wait before a test extends a lease. It must exceed any rounding of the expiry time. */
@@ -47,25 +47,26 @@ export const leaseTests: readonly SuiteTest[] = [
       const attempts: number[] = [];
       client.bq.handle(URN, async (_, ctx) => {
         attempts.push(ctx.attempt);
+        // Run past the original expiry, so that only an extension can keep the message.
         await systemClock.sleep(leaseMs + fixture.features.leaseMs / 2, ctx.signal);
         check(!ctx.signal.aborted, "the lease is not lost");
       });
       await client.bq.publish(URN, {});
-      const other = fixture.client({ deadLetter: true }, fixture.transport({ leaseMs }));
+      const secondClient = fixture.client({ deadLetter: true }, fixture.transport({ leaseMs }));
       let hasSeenMarker = false;
-      other.bq.handle(URN, ({ marker }, ctx) => {
+      secondClient.bq.handle(URN, ({ marker }, ctx) => {
         if (marker === true) hasSeenMarker = true;
         else attempts.push(ctx.attempt);
       });
-      const work = fixture.work(client, { concurrency: fixture.features.concurrency });
+      const worker = fixture.work(client, { concurrency: fixture.features.concurrency });
       await eventually("the first worker has it", () => attempts.length === 1);
-      const otherWork = fixture.work(other);
+      const secondWorker = fixture.work(secondClient);
       await client.seen.waitFor("handled");
-      await work.stop();
-      // The marker shows that the other worker does receive from this queue.
+      await worker.stop();
+      // Send a marker message, to prove that the second worker can receive from this queue.
       await client.bq.publish(URN, { marker: true });
       await eventually("the other worker gets a later message", () => hasSeenMarker);
-      await otherWork.stop();
+      await secondWorker.stop();
       equal(attempts, [1], "the deliveries");
       await fixture.expectEmpty();
     },
@@ -80,8 +81,8 @@ export const leaseTests: readonly SuiteTest[] = [
       if (subscription.extend === undefined) return;
       check(fixture.capabilities.leases, "only a transport with leases extends them");
       await systemClock.sleep(WAIT_BEFORE_EXTEND_MS);
-      const untilMs = await subscription.extend(delivery!);
-      check(untilMs !== null && untilMs >= delivery!.leaseUntilMs!, "the lease ends later");
+      const newEndMs = await subscription.extend(delivery!);
+      check(newEndMs !== null && newEndMs >= delivery!.leaseUntilMs!, "the lease ends later");
       await settleOne(subscription, delivery!, { kind: "ack" });
       equal(await subscription.extend(delivery!), null, "the lease of a settled delivery");
     },
@@ -92,46 +93,47 @@ export const leaseTests: readonly SuiteTest[] = [
       const { leaseMs, quietMs, recoveryCounts } = fixture.features;
       const id = crypto.randomUUID();
       const body = bytes(envelope(fixture.queue, { id }));
-      const slowTransport = await fixture.open({ leaseMs });
-      await slowTransport.publish(fixture.queue, [{ body }]);
-      const slowReader = await fixture.read(fixture.queue, { transport: slowTransport });
-      const [firstDelivery] = await slowReader.take(1);
-      const nextTransport = await fixture.open({ leaseMs: TIMEOUT_MS });
-      const nextReader = await fixture.read(fixture.queue, { transport: nextTransport });
+      const firstTransport = await fixture.open({ leaseMs });
+      await firstTransport.publish(fixture.queue, [{ body }]);
+      const firstReader = await fixture.read(fixture.queue, { transport: firstTransport });
+      const [firstDelivery] = await firstReader.take(1);
+      const secondTransport = await fixture.open({ leaseMs: TIMEOUT_MS });
+      const secondReader = await fixture.read(fixture.queue, { transport: secondTransport });
       if (fixture.capabilities.leases) {
-        const [redelivery] = await nextReader.take(1);
+        const [redelivery] = await secondReader.take(1);
+        // On some brokers, recovering an expired message increases `attempts` in its body.
         const attempts = recoveryCounts ? 1 : 0;
         const expectedBody = envelope(fixture.queue, { id, attempts });
         equal(text(redelivery!.body), expectedBody, "the body that comes again");
         equal(
-          await slowReader.subscription.extend?.(firstDelivery!) ?? null,
+          await firstReader.subscription.extend?.(firstDelivery!) ?? null,
           null,
           "the lease that has ended",
         );
         equal(
-          await settleOne(slowReader.subscription, firstDelivery!, { kind: "ack" }),
+          await settleOne(firstReader.subscription, firstDelivery!, { kind: "ack" }),
           "expired",
           "the late answer",
         );
         equal(
-          await settleOne(nextReader.subscription, redelivery!, { kind: "ack" }),
+          await settleOne(secondReader.subscription, redelivery!, { kind: "ack" }),
           "settled",
           "the answer",
         );
       } else {
         equal(
-          (await nextReader.subscription.receive(1, quietMs)).length,
+          (await secondReader.subscription.receive(1, quietMs)).length,
           0,
           "what the other one gets",
         );
         equal(
-          await settleOne(slowReader.subscription, firstDelivery!, { kind: "ack" }),
+          await settleOne(firstReader.subscription, firstDelivery!, { kind: "ack" }),
           "settled",
           "the answer",
         );
       }
-      await nextReader.subscription.close();
-      await slowReader.subscription.close();
+      await secondReader.subscription.close();
+      await firstReader.subscription.close();
       await fixture.expectEmpty();
     },
   },
@@ -150,10 +152,10 @@ export const leaseTests: readonly SuiteTest[] = [
         abortedPerRun.push(ctx.signal.aborted);
       });
       await client.bq.publish(URN, {});
-      const work = fixture.work(client);
+      const worker = fixture.work(client);
       await client.seen.waitFor("leaseLost");
       await eventually("the message is handled again", () => abortedPerRun.length >= 2);
-      await work.stop();
+      await worker.stop();
       equal(abortedPerRun, [true, false], "whether the signal of each delivery was aborted");
       equal(client.seen.of("handled").length, 1, "the number of deliveries that count as handled");
       await fixture.expectEmpty();

@@ -13,25 +13,24 @@ import { CONTEXT, type Fixture, simulateWork, within } from "./fixture.ts";
 import type { SuiteTest } from "./test_function.ts";
 
 /** Large enough that a transport with batch limits, such as Kafka, must split the publish. */
-const LARGE_PUBLISH_COUNT = 1_200;
+const LARGE_PUBLISH_SIZE = 1_200;
 /** Long enough to publish that many messages to a slow server. */
 const LARGE_PUBLISH_TIMEOUT_MS = 120_000;
-/** The number of messages in the publish that a test interrupts. */
-const INTERRUPTED_COUNT = 20;
+const INTERRUPTED_PUBLISH_SIZE = 20;
 
 /**
- * Builds messages whose `data.n` counts up from `first`. If the broker orders by key, they all get
- * the same key.
+ * Builds messages whose `data.n` counts up from `firstNumber`. If the broker orders by key, they
+ * all get the same key, so that they keep their order.
  */
-function numberedMessages(
+function buildMessages(
   fixture: Fixture,
   transport: Transport,
   count: number,
-  first = 0,
+  firstNumber = 0,
 ): Outgoing[] {
   const keyOption = transport.capabilities.order === "key" ? { key: "one" } : {};
   return Array.from({ length: count }, (_, index) => {
-    const parts = { id: crypto.randomUUID(), data: `{"n":${first + index}}` };
+    const parts = { id: crypto.randomUUID(), data: `{"n":${firstNumber + index}}` };
     return { body: bytes(envelope(fixture.queue, parts)), ...keyOption };
   });
 }
@@ -42,21 +41,22 @@ function numberedMessages(
  */
 async function checkInterruptedPublish(
   fixture: Fixture,
-  interrupt: (transport: Transport, deadline: AbortController) => unknown,
+  interrupt: (transport: Transport, aborter: AbortController) => unknown,
 ): Promise<void> {
   const transport = await fixture.open();
-  const deadline = new AbortController();
-  const messages = numberedMessages(fixture, transport, INTERRUPTED_COUNT);
+  const aborter = new AbortController();
+  const messages = buildMessages(fixture, transport, INTERRUPTED_PUBLISH_SIZE);
   // `publish` rejects only if nothing was sent, so a rejection means that every message failed.
-  const publishing = transport.publish(fixture.queue, messages, { signal: deadline.signal })
+  const pendingOutcomes = transport.publish(fixture.queue, messages, { signal: aborter.signal })
     .catch((error: Error) => messages.map((): PublishOutcome => ({ status: "failed", error })));
+  // Yield for one event-loop turn, so that the publish has started when it is interrupted.
   await simulateWork(0);
-  await interrupt(transport, deadline);
-  const statuses = (await within(publishing, "publish()")).map(({ status }) => status);
+  await interrupt(transport, aborter);
+  const statuses = (await within(pendingOutcomes, "publish()")).map(({ status }) => status);
   if (transport.capabilities.order !== "none" && statuses.includes("failed")) {
-    const fromFirstFailure = statuses.slice(statuses.indexOf("failed"));
+    const statusesFromFirstFailure = statuses.slice(statuses.indexOf("failed"));
     check(
-      !fromFirstFailure.includes("confirmed"),
+      !statusesFromFirstFailure.includes("confirmed"),
       "no message overtakes a failed one of its ordering unit",
     );
   }
@@ -65,16 +65,16 @@ async function checkInterruptedPublish(
   const otherTransport = await fixture.open();
   await otherTransport.publish(
     fixture.queue,
-    numberedMessages(fixture, otherTransport, 1, INTERRUPTED_COUNT),
+    buildMessages(fixture, otherTransport, 1, INTERRUPTED_PUBLISH_SIZE),
   );
-  const expected = new Set([...statuses.keys()].filter((n) => statuses[n] === "confirmed"));
-  expected.add(INTERRUPTED_COUNT);
+  const awaitedNumbers = new Set([...statuses.keys()].filter((n) => statuses[n] === "confirmed"));
+  awaitedNumbers.add(INTERRUPTED_PUBLISH_SIZE);
   const { subscription, take } = await fixture.read(fixture.queue, { transport: otherTransport });
-  while (expected.size > 0) {
+  while (awaitedNumbers.size > 0) {
     const [delivery] = await take(1);
     const { n } = JSON.parse(text(delivery!.body)).data;
     check(statuses[n] !== "failed", "a message that has failed never arrives");
-    expected.delete(n);
+    awaitedNumbers.delete(n);
     await settleOne(subscription, delivery!, { kind: "ack" });
   }
 }
@@ -92,10 +92,10 @@ export const lifeCycleTests: readonly SuiteTest[] = [
     title: "a close() during open() leaves the transport closed",
     async run(fixture) {
       const transport = fixture.transport();
-      const opening = transport.open(CONTEXT).catch(() => {});
-      await within(Promise.all([transport.close(), opening]), "open() and close()");
+      const pendingOpen = transport.open(CONTEXT).catch(() => {});
+      await within(Promise.all([transport.close(), pendingOpen]), "open() and close()");
       await rejects(
-        transport.publish(fixture.queue, numberedMessages(fixture, transport, 1)),
+        transport.publish(fixture.queue, buildMessages(fixture, transport, 1)),
         "publish()",
       );
     },
@@ -118,12 +118,12 @@ export const lifeCycleTests: readonly SuiteTest[] = [
     title: "the signal of a second close() ends the first, and an unsettled message stays",
     async run(fixture) {
       const transport = await fixture.open({ leaseMs: fixture.features.leaseMs });
-      await transport.publish(fixture.queue, numberedMessages(fixture, transport, 1));
+      await transport.publish(fixture.queue, buildMessages(fixture, transport, 1));
       const { subscription, take } = await fixture.read(fixture.queue, { transport });
       await take(1);
       const pendingReceive = subscription.receive(1, 600_000).catch(() => []);
-      const closes = [transport.close(), transport.close({ signal: AbortSignal.abort() })];
-      await within(Promise.all([...closes, pendingReceive]), "both calls of close()");
+      const pendingCloses = [transport.close(), transport.close({ signal: AbortSignal.abort() })];
+      await within(Promise.all([...pendingCloses, pendingReceive]), "both calls of close()");
       await fixture.takeOff(fixture.queue, 1);
     },
   },
@@ -131,18 +131,18 @@ export const lifeCycleTests: readonly SuiteTest[] = [
     title: "a call that is larger than the publish window is confirmed whole",
     async run(fixture) {
       const transport = await fixture.open();
-      const messages = numberedMessages(fixture, transport, LARGE_PUBLISH_COUNT);
-      const publishing = transport.publish(fixture.queue, messages);
-      const outcomes = await within(publishing, "publish()", LARGE_PUBLISH_TIMEOUT_MS);
+      const messages = buildMessages(fixture, transport, LARGE_PUBLISH_SIZE);
+      const pendingOutcomes = transport.publish(fixture.queue, messages);
+      const outcomes = await within(pendingOutcomes, "publish()", LARGE_PUBLISH_TIMEOUT_MS);
       equal(outcomes.filter(({ status }) => status !== "confirmed"), [], "what was not confirmed");
       if (transport.capabilities.order === "none") return;
-      const [first] = await fixture.takeOff(fixture.queue, 1);
-      equal(first!.body, messages[0]!.body, "the first message");
+      const [firstDelivery] = await fixture.takeOff(fixture.queue, 1);
+      equal(firstDelivery!.body, messages[0]!.body, "the first message");
     },
   },
   {
     title: "a publish that is aborted midway has true outcomes",
-    run: (fixture) => checkInterruptedPublish(fixture, (_, deadline) => deadline.abort()),
+    run: (fixture) => checkInterruptedPublish(fixture, (_, aborter) => aborter.abort()),
   },
   {
     title: "a publish that a close() interrupts has true outcomes",

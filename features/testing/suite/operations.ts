@@ -15,7 +15,7 @@ function peek(transport: Transport, queue: string, options?: PeekOptions): Promi
   return Array.fromAsync(transport.peek!(queue, options));
 }
 
-function bodiesOf(messages: readonly { readonly body: Uint8Array }[]): string[] {
+function toTexts(messages: readonly { readonly body: Uint8Array }[]): string[] {
   return messages.map(({ body }) => text(body));
 }
 
@@ -38,8 +38,8 @@ async function publishAndPeek(
   return peeked;
 }
 
-function createEnvelopes(fixture: Fixture, length: number): string[] {
-  return Array.from({ length }, () => envelope(fixture.queue));
+function createEnvelopes(fixture: Fixture, count: number): string[] {
+  return Array.from({ length: count }, () => envelope(fixture.queue));
 }
 
 /** Returns the queue names, or undefined if the transport or the broker does not allow listing. */
@@ -66,19 +66,19 @@ export const operationsTests: readonly SuiteTest[] = [
       equal(new Set(ids).size, ids.length, "the number of different ids");
       if (peeked[0]!.cursor === undefined) return;
       for (const readCount of [2, 4]) {
-        const rest = await peek(transport, fixture.queue, {
+        const afterCursor = await peek(transport, fixture.queue, {
           after: peeked[readCount - 1]!.cursor!,
         });
         equal(
-          bodiesOf(rest).sort(),
-          bodiesOf(peeked.slice(readCount)).sort(),
+          toTexts(afterCursor).sort(),
+          toTexts(peeked.slice(readCount)).sort(),
           `what follows ${readCount} messages`,
         );
       }
-      const refusal = await peek(transport, fixture.queue, { after: "no cursor" }).catch((error) =>
-        error
+      const cursorError = await peek(transport, fixture.queue, { after: "no cursor" }).catch(
+        (error) => error,
       );
-      equal(refusal.code, "invalid_option", "the answer to a text that is no cursor");
+      equal(cursorError.code, "invalid_option", "the answer to a text that is no cursor");
     },
   },
   {
@@ -88,6 +88,7 @@ export const operationsTests: readonly SuiteTest[] = [
       if (await listQueues(transport) === undefined) return;
       const { queue } = fixture;
       const missingQueue = `${queue}-absent`;
+      // Inspecting a missing queue may fail, but must not create the queue.
       await transport.size?.(missingQueue).catch(() => {});
       if (fixture.capabilities.peek) await peek(transport, missingQueue).catch(() => {});
       await transport.diagnose?.({
@@ -100,10 +101,10 @@ export const operationsTests: readonly SuiteTest[] = [
         "the queue is listed",
         async () => (names = (await listQueues(transport))!).includes(queue),
       );
-      const related = names.filter((name) =>
+      const namesWithPrefix = names.filter((name) =>
         name.startsWith(queue) && name !== fixture.deadLetterQueue
       );
-      equal(related, [queue], "the names that begin with that of the queue");
+      equal(namesWithPrefix, [queue], "the names that begin with that of the queue");
     },
   },
   {
@@ -130,8 +131,8 @@ export const operationsTests: readonly SuiteTest[] = [
         [false],
         "the answer for one that has a twin",
       );
-      equal(bodiesOf(await peek(transport, fixture.queue)), [twin, second, fourth], "what is left");
-      const receivedBodies = bodiesOf(await fixture.takeOff(fixture.queue, 3));
+      equal(toTexts(await peek(transport, fixture.queue)), [twin, second, fourth], "what is left");
+      const receivedBodies = toTexts(await fixture.takeOff(fixture.queue, 3));
       equal(receivedBodies.sort(), [twin, second, fourth].sort(), "what can still be received");
       equal(
         await transport.remove(fixture.queue, [peeked[0]!]),
@@ -145,7 +146,7 @@ export const operationsTests: readonly SuiteTest[] = [
     async run(fixture) {
       const transport = await fixture.open();
       if (transport.remove === undefined) return;
-      const allBodies = bodiesOf(
+      const allBodies = toTexts(
         await publishAndPeek(fixture, transport, createEnvelopes(fixture, 120)),
       );
       const peekedBodies: string[] = [];
@@ -155,8 +156,8 @@ export const operationsTests: readonly SuiteTest[] = [
         equal(await transport.remove(fixture.queue, [message]), [true], "the answer");
       }
       equal(peekedBodies, allBodies, "what the peek has shown");
-      const kept = allBodies.filter((_, index) => index % 3 === 0);
-      equal(bodiesOf(await peek(transport, fixture.queue)), kept, "what is left");
+      const keptBodies = allBodies.filter((_, index) => index % 3 === 0);
+      equal(toTexts(await peek(transport, fixture.queue)), keptBodies, "what is left");
     },
   },
   {
@@ -172,11 +173,12 @@ export const operationsTests: readonly SuiteTest[] = [
         maxAttempts: 3,
       });
       check(findings.length > 0, "there is a finding, also for a check that has passed");
+      // A finding is the result of one check. Its `cure` tells the operator how to fix the problem.
       for (const { level, check: name, message, cure } of findings) {
         check(name !== "" && message !== "", "a finding has a name and a message");
         check(level === "ok" || Boolean(cure), `'${message}' has a cure`);
       }
-      equal(bodiesOf(await fixture.takeOff(queue, 1)), [body], "what can still be received");
+      equal(toTexts(await fixture.takeOff(queue, 1)), [body], "what can still be received");
     },
   },
 ];

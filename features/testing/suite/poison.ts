@@ -17,29 +17,32 @@ import type { BabelQueueOptions } from "../../../runtime/api/options.ts";
 /** The number of deliveries that a poison message gets if its route is `retry`. */
 const MAX_ATTEMPTS = 2;
 
-/** Returns invalid bodies. The JSON objects among them keep their shape in a dead letter. */
+/** Returns invalid bodies. Those that are JSON objects keep their shape in a dead letter. */
 function poisonBodies(fixture: Fixture): Uint8Array[] {
-  const valid = envelope(fixture.queue);
+  const validBody = envelope(fixture.queue);
   const bodies = [
     "not json",
     "[1,2]",
     '{"x":1}',
     '{"x" : 1, "dead_letter":{}}',
-    valid.slice(0, -1),
-    valid.replace('"attempts":0', '"attempts":1.0'),
-    valid.replace('"attempts":0', '"attempts":"0"'),
-    valid.replace('"data":{}', '"data":{"n":1e400}'),
-    valid.replace('"data":{}', '"data":[]'),
-    valid.replace(URN, " "),
+    validBody.slice(0, -1),
+    // `attempts` must be written as an integer, and a number in `data` must be a finite double.
+    validBody.replace('"attempts":0', '"attempts":1.0'),
+    validBody.replace('"attempts":0', '"attempts":"0"'),
+    validBody.replace('"data":{}', '"data":{"n":1e400}'),
+    validBody.replace('"data":{}', '"data":[]'),
+    validBody.replace(URN, " "),
     envelope(fixture.queue, { version: 2 }),
   ].map(bytes);
+  // Braces around bytes that are not valid UTF-8.
   if (fixture.features.binaryBodies) bodies.push(Uint8Array.of(0x7b, 0xff, 0x00, 0x7d));
   return bodies;
 }
 
 /**
  * Returns the expected route. `onUnknownUrn: "delete"` takes precedence if the policy allows it,
- * then dead-lettering, and then the broker's default. Contract: C152–C154.
+ * then dead-lettering, and then the policy's route for when dead-lettering is off (`poison.off`).
+ * Contract: C152–C154.
  */
 function expectedRoute(fixture: Fixture, options: BabelQueueOptions): OffRoute {
   const { poison } = fixture.policy;
@@ -50,7 +53,7 @@ function expectedRoute(fixture: Fixture, options: BabelQueueOptions): OffRoute {
 
 /** Checks that the dead-letter queue has one dead letter for each body. */
 async function expectDeadLetters(fixture: Fixture, bodies: readonly Uint8Array[]): Promise<void> {
-  const unmatched = new Map(bodies.map((body) => [storedContent(body), body]));
+  const unmatchedBodies = new Map(bodies.map((body) => [toStoredText(body), body]));
   for (const { body } of await fixture.takeOff(fixture.deadLetterQueue, bodies.length)) {
     const record = text(body);
     const { raw, raw_encoding, dead_letter } = JSON.parse(record);
@@ -59,12 +62,12 @@ async function expectDeadLetters(fixture: Fixture, bodies: readonly Uint8Array[]
     equal(raw_encoding === undefined || raw_encoding === "base64", true, "a known raw_encoding");
     // A dead letter either wraps the body in `raw`, or is the body with `dead_letter` appended.
     const content = raw ?? record.slice(0, record.lastIndexOf(',"dead_letter":')) + "}";
-    check(unmatched.delete(content), `the record holds one of the bodies, once: ${record}`);
+    check(unmatchedBodies.delete(content), `the record holds one of the bodies, once: ${record}`);
   }
 }
 
 /** Returns a body as a dead letter stores it: as text, or as base64 if it is not valid UTF-8. */
-function storedContent(body: Uint8Array): string {
+function toStoredText(body: Uint8Array): string {
   const decoded = text(body);
   return decoded.includes("\ufffd") ? btoa(String.fromCharCode(...body)) : decoded;
 }
@@ -90,24 +93,24 @@ function poisonTest(title: string, options: BabelQueueOptions): SuiteTest {
     async run(fixture) {
       const route = expectedRoute(fixture, options);
       const client = fixture.client({ maxAttempts: MAX_ATTEMPTS, ...options });
-      let handled = 0;
+      let handledCount = 0;
       client.bq.handle(URN, () => {
-        handled++;
+        handledCount++;
       });
       const bodies = poisonBodies(fixture);
       for (const body of bodies) await inject(client.bq, fixture.queue, body);
       await client.bq.publish(URN, {});
-      const work = fixture.work(client);
+      const worker = fixture.work(client);
       await eventually(
         `every poison message ends as '${route}' and the good one is handled`,
-        () => hasSettledAll(client, route, bodies.length) && handled > 0,
+        () => hasSettledAll(client, route, bodies.length) && handledCount > 0,
       );
-      await work.stop();
-      equal(handled, 1, "the number of messages that met the handler");
+      await worker.stop();
+      equal(handledCount, 1, "the number of messages that met the handler");
       equal(client.seen.of("unknown_urn").length, 0, "the number of unknown URNs");
-      const deliveries = route === "retry" ? MAX_ATTEMPTS : 1;
+      const attempts = route === "retry" ? MAX_ATTEMPTS : 1;
       if (route !== "leave") {
-        equal(client.seen.of("poison").length, deliveries * bodies.length, "the poison deliveries");
+        equal(client.seen.of("poison").length, attempts * bodies.length, "the poison deliveries");
         await fixture.expectEmpty();
       }
       if (route === "deadLetter") await expectDeadLetters(fixture, bodies);

@@ -27,16 +27,16 @@ async function observeOrder(fixture: Fixture, count: number, key?: string): Prom
   client.bq.handle(URN, ({ n }) => {
     handledNumbers.push(Number(n));
   });
-  const options = key === undefined ? {} : { key };
+  const keyOption = key === undefined ? {} : { key };
   const items = Array.from(
     { length: count },
-    (_, n) => ({ message: URN, data: { n }, ...options }),
+    (_, n) => ({ message: URN, data: { n }, ...keyOption }),
   );
   await client.bq.publishMany(items.slice(0, count / 2));
-  for (const { data } of items.slice(count / 2)) await client.bq.publish(URN, data, options);
-  const work = fixture.work(client);
+  for (const { data } of items.slice(count / 2)) await client.bq.publish(URN, data, keyOption);
+  const worker = fixture.work(client);
   await waitForCount("messages are handled", count, () => handledNumbers.length);
-  await work.stop();
+  await worker.stop();
   return handledNumbers;
 }
 
@@ -61,6 +61,7 @@ export const publishTests: readonly SuiteTest[] = [
     title: "a body arrives byte for byte",
     async run(fixture) {
       const { bq } = fixture.client();
+      // Parsing and re-encoding this JSON would change its numbers, escapes and whitespace.
       const body = bytes(envelope(fixture.queue, {
         data: '{"n":12345678901234567890,"r":1.0,"s":"\\u00e9\\/","e":{},"w": [ 1 ]}',
         extra: '"extra_top":{"b":1,"a":2},',
@@ -86,9 +87,9 @@ export const publishTests: readonly SuiteTest[] = [
         fixture.queue,
         bytes(envelope(fixture.queue, { data: `{"s":"${filler}"}` })),
       );
-      const work = fixture.work(client);
+      const worker = fixture.work(client);
       await client.seen.waitFor("handled");
-      await work.stop();
+      await worker.stop();
       check(receivedText === filler, "the handler gets the whole text");
     },
   },
@@ -97,13 +98,13 @@ export const publishTests: readonly SuiteTest[] = [
     async run(fixture) {
       const { bq } = fixture.client();
       const body = Uint8Array.from({ length: 512 }, (_, index) => index & 0xff);
-      const sending = bq.publishRaw(fixture.queue, body);
+      const pendingPublish = bq.publishRaw(fixture.queue, body);
       if (!fixture.features.binaryBodies) {
-        const error = await rejects(sending, "a publish of bytes that are no text");
+        const error = await rejects(pendingPublish, "a publish of bytes that are no text");
         check(error instanceof BabelQueueError, "the error is a BabelQueueError");
         return await fixture.expectEmpty();
       }
-      await sending;
+      await pendingPublish;
       const [delivery] = await fixture.takeOff(fixture.queue, 1);
       equal(delivery!.body, body, "the body");
     },
@@ -142,8 +143,8 @@ export const publishTests: readonly SuiteTest[] = [
       const ids = await bq.publishMany(items);
       const deliveries = await fixture.takeOff(fixture.queue, 5);
       const messages = deliveries.map(({ body }) => JSON.parse(text(body)));
-      const byNumber = messages.sort((left, right) => left.data.n - right.data.n);
-      equal(byNumber.map((message) => message.meta.id), ids, "the ids");
+      const sortedMessages = messages.sort((left, right) => left.data.n - right.data.n);
+      equal(sortedMessages.map((message) => message.meta.id), ids, "the ids");
     },
   },
   {
@@ -161,27 +162,27 @@ export const publishTests: readonly SuiteTest[] = [
       const key = "one";
       const { subscription, take } = await fixture.read();
       await bq.connect();
-      // The two messages below must overtake this long delay, however slow the machine is.
+      // The two messages below must overtake this long-delayed one, however slow the machine is.
       if (publishDelay.kind === "native") {
         await bq.publish(URN, { name: "last" }, { key, delayMs: 300_000 });
       }
-      const sentMs = systemClock.elapsed();
+      const sentAtMs = systemClock.elapsed();
       await bq.publish(URN, { name: "delayed" }, { key, delayMs });
       await bq.publish(URN, { name: "ready" }, { key });
-      // Tiers are fixed delays, which may all be short, so the long delay above is not available.
-      // Instead, "ready" must arrive first if it was published before the delay could elapse.
+      // A broker with _tiers_ offers only fixed delays, which may all be short. There, "ready" must
+      // overtake "delayed", but only if it was published before the delay could have elapsed.
       const mustOvertake = publishDelay.kind === "tiers" &&
-        systemClock.elapsed() - sentMs < minWaitMs;
-      const names: string[] = [];
+        systemClock.elapsed() - sentAtMs < minWaitMs;
+      const arrivedNames: string[] = [];
       let waitedMs = 0;
-      while (names.length < 2) {
+      while (arrivedNames.length < 2) {
         const [delivery] = await take(1);
-        names.push(JSON.parse(text(delivery!.body)).data.name);
-        if (names.at(-1) === "delayed") waitedMs = systemClock.elapsed() - sentMs;
+        arrivedNames.push(JSON.parse(text(delivery!.body)).data.name);
+        if (arrivedNames.at(-1) === "delayed") waitedMs = systemClock.elapsed() - sentAtMs;
         await settleOne(subscription, delivery!, { kind: "ack" });
       }
-      equal(names.toSorted(), ["delayed", "ready"], "the messages");
-      if (mustOvertake) equal(names[0], "ready", "the first message");
+      equal(arrivedNames.toSorted(), ["delayed", "ready"], "the messages");
+      if (mustOvertake) equal(arrivedNames[0], "ready", "the first message");
       check(waitedMs >= minWaitMs, `${minWaitMs} ms pass; ${waitedMs} ms passed`);
     },
   },
@@ -190,13 +191,13 @@ export const publishTests: readonly SuiteTest[] = [
     async run(fixture) {
       const { publishDelay } = fixture.capabilities;
       const { bq } = fixture.client();
-      const maxMs = publishDelay.kind === "native"
+      const maxDelayMs = publishDelay.kind === "native"
         ? publishDelay.maxMs
         : publishDelay.kind === "tiers"
         ? publishDelay.tiersMs.at(-1)
         : 0;
       // If there is no maximum, test a negative delay instead.
-      const invalidDelayMs = maxMs === undefined ? -1 : maxMs + 1;
+      const invalidDelayMs = maxDelayMs === undefined ? -1 : maxDelayMs + 1;
       const error = await rejects(
         bq.publish(URN, {}, { delayMs: invalidDelayMs }),
         `a publish with a delay of ${invalidDelayMs} ms`,

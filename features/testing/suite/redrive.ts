@@ -1,12 +1,12 @@
 /**
  * Transport suite tests for _redrive_, which sends dead letters (_records_) back to their queue.
  *
- * - A record that is skipped is _restored_: it stays on the dead-letter queue with all its headers,
- *   and the run does not visit it again. A record is acknowledged only after it was published or
- *   restored. Contract: C185–C187, C196.
+ * - A record that a redrive skips is _restored_: it stays on the dead-letter queue with all its
+ *   headers, and that redrive does not visit it again. A record is acknowledged only after it was
+ *   published or restored. Contract: C185–C187, C196.
  * - A redriven message starts its count of attempts again. Contract: C186, C198.
- * - A redriven message has the replay marker, a header that sets `ctx.replay`, only if the run sets
- *   `bypass` and the broker carries headers. Contract: C191, C196.
+ * - A redriven message has the _replay marker_, a header that sets `ctx.replay`, only if the option
+ *   `bypass` is set and the broker carries headers. Contract: C191, C196.
  *
  * @module
  */
@@ -24,6 +24,7 @@ function messageBody({ queue }: Fixture, id: string, attempts = 0): string {
   return envelope(queue, { id, data: NON_ROUND_TRIP_DATA, extra: '"extra_top":[],', attempts });
 }
 
+/** Returns the body of a message that failed three times, with `dead_letter` as its last field. */
 function deadLetterBody(fixture: Fixture, id: string): string {
   const failure = { reason: "failed", failed_at: 1, original_queue: fixture.queue, attempts: 3 };
   return `${messageBody(fixture, id, 3).slice(0, -1)},"dead_letter":${JSON.stringify(failure)}}`;
@@ -44,6 +45,7 @@ export const redriveTests: readonly SuiteTest[] = [
     title: "redrive starts the count again, and its signed marker verifies on each delivery",
     async run(fixture) {
       const maxAttempts = fixture.attempts(2);
+      // `redrive` signs the replay marker with these keys, and `replayGuard` verifies it.
       const keys = { k1: crypto.getRandomValues(new Uint8Array(32)) };
       const client = fixture.client({ deadLetter: true, maxAttempts });
       const calls: unknown[] = [];
@@ -52,24 +54,24 @@ export const redriveTests: readonly SuiteTest[] = [
         throw new Error("no stock");
       });
       const id = await client.bq.publish(URN, {});
-      const firstWork = fixture.work(client);
+      const firstWorker = fixture.work(client);
       await client.seen.waitFor("deadLettered");
       // Stop the worker first. On Kafka, a redrive rebalances the consumer group, which may repeat
       // a running worker's delivery.
-      await firstWork.stop();
+      await firstWorker.stop();
       const { items } = await redrive(client.bq, fixture.deadLetterQueue, { bypass: { keys } });
-      const { headers } = fixture.capabilities;
-      const moved = items.map((item) => [item.messageId, item.to, item.redriven, item.bypassed]);
-      equal(moved, [[id, fixture.queue, true, headers]], "the items");
-      const work = fixture.work(client);
+      const { headers: carriesHeaders } = fixture.capabilities;
+      const results = items.map((item) => [item.messageId, item.to, item.redriven, item.bypassed]);
+      equal(results, [[id, fixture.queue, true, carriesHeaders]], "the items");
+      const secondWorker = fixture.work(client);
       await eventually("a second record", () => client.seen.of("deadLettered").length === 2);
-      await work.stop();
+      await secondWorker.stop();
 
       const expectedCalls = (replay: boolean): unknown[] =>
         Array.from({ length: maxAttempts }, (_, index) => [index + 1, replay]);
       equal(
         calls,
-        [...expectedCalls(false), ...expectedCalls(headers)],
+        [...expectedCalls(false), ...expectedCalls(carriesHeaders)],
         "attempt and replay of each delivery",
       );
       const [secondRecord] = await fixture.takeOff(fixture.deadLetterQueue, 1);
@@ -104,19 +106,19 @@ export const redriveTests: readonly SuiteTest[] = [
           "the items",
         );
       }
-      const [moved] = await fixture.takeOff(fixture.queue, 1);
+      const [movedMessage] = await fixture.takeOff(fixture.queue, 1);
       equal(
-        [text(moved!.body), moved!.headers],
+        [text(movedMessage!.body), movedMessage!.headers],
         [messageBody(fixture, "moves"), traceHeaders],
         "the message",
       );
-      const restored = await fixture.takeOff(deadLetterQueue, skippedBodies.length);
+      const records = await fixture.takeOff(deadLetterQueue, skippedBodies.length);
       equal(
-        restored.map(({ body }) => text(body)).sort(),
+        records.map(({ body }) => text(body)).sort(),
         skippedBodies.sort(),
         "the restored bodies",
       );
-      for (const { headers } of restored) equal(headers, headersWithMarker, "the restored headers");
+      for (const { headers } of records) equal(headers, headersWithMarker, "the restored headers");
       await Promise.all([fixture.expectEmpty(), fixture.expectEmpty(deadLetterQueue)]);
     },
   },
@@ -140,8 +142,8 @@ export const redriveTests: readonly SuiteTest[] = [
       const results = await Promise.all(
         transports.map((transport) => redrive(transport, fixture.deadLetterQueue, { rate: 50 })),
       );
-      const reported = results.flatMap(({ items }) => items.map(({ messageId }) => messageId));
-      equal(reported.sort(), ids, "the ids that the runs report");
+      const reportedIds = results.flatMap(({ items }) => items.map(({ messageId }) => messageId));
+      equal(reportedIds.sort(), ids, "the ids that the runs report");
       const moved = await fixture.takeOff(fixture.queue, ids.length);
       equal(moved.map(({ body }) => JSON.parse(text(body)).meta.id).sort(), ids, "the moved ids");
       await Promise.all([fixture.expectEmpty(), fixture.expectEmpty(fixture.deadLetterQueue)]);

@@ -35,22 +35,23 @@ export const restartTests: readonly SuiteTest[] = [
     title: "a worker goes on after the broker was restarted, and nothing confirmed is lost",
     needs: "restartBroker",
     async run(fixture) {
+      // The restart may cause redeliveries, so this test checks for loss but not for duplicates.
       const client = fixture.client({ deadLetter: true, maxAttempts: 100 });
-      const handled: Set<string> = new Set();
+      const handledIds: Set<string> = new Set();
       client.bq.handle(URN, async (_, ctx) => {
         await simulateWork(20);
-        handled.add(ctx.messageId);
+        handledIds.add(ctx.messageId);
       });
       const ids = await client.bq.publishMany(
         Array.from({ length: 20 }, (_, n) => ({ message: URN, data: { n }, key: `key-${n}` })),
       );
-      const work = fixture.work(client, { concurrency: fixture.features.concurrency });
-      await eventually("some are handled", () => handled.size >= 3);
+      const worker = fixture.work(client, { concurrency: fixture.features.concurrency });
+      await eventually("some are handled", () => handledIds.size >= 3);
       await fixture.harness.restartBroker?.();
       for (let n = 0; n < 5; n++) ids.push(await publishUntilConfirmed(fixture, client));
-      const areAllHandled = (): boolean => ids.every((id) => handled.has(id));
+      const areAllHandled = (): boolean => ids.every((id) => handledIds.has(id));
       await eventually("all are handled", areAllHandled, RESTART_TIMEOUT_MS);
-      await work.stop();
+      await worker.stop();
     },
   },
   {
@@ -63,17 +64,17 @@ export const restartTests: readonly SuiteTest[] = [
       client.bq.handle(URN, async (_, ctx) => {
         startedRuns++;
         if (startedRuns > 1) return;
-        const { signal, end } = firstOf([unblock.signal, ctx.signal]);
-        await systemClock.sleep(MAX_BLOCK_MS, signal).finally(end);
+        const { signal, end: removeAbortListeners } = firstOf([unblock.signal, ctx.signal]);
+        await systemClock.sleep(MAX_BLOCK_MS, signal).finally(removeAbortListeners);
         throw new Error("the broker went away meanwhile");
       });
       await client.bq.publish(URN, {});
-      const work = fixture.work(client);
+      const worker = fixture.work(client);
       await eventually("the handler has begun", () => startedRuns === 1);
       await fixture.harness.restartBroker?.();
       unblock.abort();
       await client.seen.waitFor("handled", { timeoutMs: RESTART_TIMEOUT_MS });
-      await work.stop();
+      await worker.stop();
     },
   },
 ];

@@ -1,6 +1,6 @@
 /**
- * Transport suite tests for retries and deferrals: how attempts are counted, and how long a message
- * waits before it is redelivered.
+ * Transport suite tests for how attempts are counted, and how long a message waits before it is
+ * redelivered. A _deferral_ (`DeferError`) postpones a message without counting as a failure.
  *
  * @module
  */
@@ -22,28 +22,28 @@ function minRetryWaitMs({ policy, delayMs, features }: Fixture): number {
 }
 
 /**
- * Runs a message whose first delivery throws `error`, with a backoff of `baseMs`. Returns each
- * delivery's `ctx.attempt`, and the time between the first two deliveries.
+ * Publishes a message whose handler throws `error` once and then succeeds. `baseMs` is the backoff.
+ * Returns each delivery's `ctx.attempt`, and the time between the first two deliveries.
  */
-async function failOnce(
+async function runWithOneFailure(
   fixture: Fixture,
   baseMs: number,
   error: Error,
 ): Promise<{ attempts: number[]; waitedMs: number }> {
   const client = fixture.client({ deadLetter: true, retry: { baseMs } });
   const attempts: number[] = [];
-  const timesMs: number[] = [];
+  const deliveryTimesMs: number[] = [];
   client.bq.handle(URN, (_, ctx) => {
     attempts.push(ctx.attempt);
-    timesMs.push(systemClock.elapsed());
+    deliveryTimesMs.push(systemClock.elapsed());
     if (attempts.length === 1) throw error;
   });
   await client.bq.publish(URN, {});
-  const work = fixture.work(client);
+  const worker = fixture.work(client);
   await client.seen.waitFor("handled");
-  await work.stop();
+  await worker.stop();
   await fixture.expectEmpty();
-  return { attempts, waitedMs: timesMs[1]! - timesMs[0]! };
+  return { attempts, waitedMs: deliveryTimesMs[1]! - deliveryTimesMs[0]! };
 }
 
 export const retryTests: readonly SuiteTest[] = [
@@ -58,9 +58,9 @@ export const retryTests: readonly SuiteTest[] = [
         throw new Error("fails always");
       });
       await client.bq.publish(URN, {});
-      const work = fixture.work(client);
+      const worker = fixture.work(client);
       const { attempt, reason } = await client.seen.waitFor("deadLettered");
-      await work.stop();
+      await worker.stop();
       equal(attempts, [1, 2, 3].slice(0, maxAttempts), "ctx.attempt of the deliveries");
       equal(attempt, maxAttempts, "the attempt at which it was dead-lettered");
       equal(reason, "failed", "the reason");
@@ -71,7 +71,7 @@ export const retryTests: readonly SuiteTest[] = [
   {
     title: "a message that failed once is handled the second time, and is gone",
     async run(fixture) {
-      const { attempts } = await failOnce(fixture, 0, new Error("fails once"));
+      const { attempts } = await runWithOneFailure(fixture, 0, new Error("fails once"));
       equal(attempts, [1, fixture.attempts(2)], "ctx.attempt of the deliveries");
       await fixture.expectEmpty(fixture.deadLetterQueue);
     },
@@ -79,7 +79,7 @@ export const retryTests: readonly SuiteTest[] = [
   {
     title: "the wait before a retry passes",
     async run(fixture) {
-      const { attempts, waitedMs } = await failOnce(
+      const { attempts, waitedMs } = await runWithOneFailure(
         fixture,
         fixture.delayMs,
         new Error("fails once"),
@@ -92,7 +92,7 @@ export const retryTests: readonly SuiteTest[] = [
   {
     title: "the wait that a handler asks for passes",
     async run(fixture) {
-      const { attempts, waitedMs } = await failOnce(
+      const { attempts, waitedMs } = await runWithOneFailure(
         fixture,
         0,
         new RetryAfterError(fixture.delayMs),
@@ -106,16 +106,16 @@ export const retryTests: readonly SuiteTest[] = [
     title: "a message whose handler rules out another attempt is dead-lettered at the first",
     async run(fixture) {
       const client = fixture.client({ deadLetter: true, maxAttempts: 3 });
-      let calls = 0;
+      let callCount = 0;
       client.bq.handle(URN, () => {
-        calls++;
+        callCount++;
         throw new NonRetriableError("never again");
       });
       await client.bq.publish(URN, {});
-      const work = fixture.work(client);
+      const worker = fixture.work(client);
       await client.seen.waitFor("deadLettered");
-      await work.stop();
-      equal(calls, 1, "the number of deliveries");
+      await worker.stop();
+      equal(callCount, 1, "the number of deliveries");
       const [record] = await fixture.takeOff(fixture.deadLetterQueue, 1);
       const { attempts, dead_letter } = JSON.parse(text(record!.body));
       equal(attempts, 1, "attempts");
@@ -128,21 +128,21 @@ export const retryTests: readonly SuiteTest[] = [
     async run(fixture) {
       const client = fixture.client({ deadLetter: true, maxAttempts: 100 });
       const attemptsInBodies: number[] = [];
-      const timesMs: number[] = [];
+      const deliveryTimesMs: number[] = [];
       client.bq.handle(URN, (_, ctx) => {
         attemptsInBodies.push(ctx.envelope.attempts);
-        timesMs.push(systemClock.elapsed());
+        deliveryTimesMs.push(systemClock.elapsed());
         if (attemptsInBodies.length < 3) throw new DeferError(fixture.delayMs, "not yet");
       });
       await client.bq.publish(URN, {});
-      const work = fixture.work(client);
+      const worker = fixture.work(client);
       await client.seen.waitFor("handled");
-      await work.stop();
+      await worker.stop();
       equal(attemptsInBodies, [0, 0, 0], "attempts in the bodies");
       equal(client.seen.of("deferred").length, 2, "the number of deferrals");
       equal(client.seen.of("failed").length, 0, "the number of failures");
       const minWaitMs = minRetryWaitMs(fixture);
-      const waitedMs = timesMs[1]! - timesMs[0]!;
+      const waitedMs = deliveryTimesMs[1]! - deliveryTimesMs[0]!;
       check(
         waitedMs >= minWaitMs,
         `${minWaitMs} ms pass before it comes again; ${waitedMs} ms passed`,
@@ -160,9 +160,9 @@ export const retryTests: readonly SuiteTest[] = [
         throw new Error("fails always");
       });
       await client.bq.publishRaw(fixture.queue, bytes(envelope(fixture.queue, { attempts: 2 })));
-      const work = fixture.work(client);
+      const worker = fixture.work(client);
       await client.seen.waitFor("deadLettered");
-      await work.stop();
+      await worker.stop();
       equal(attempts, [3], "ctx.attempt of the deliveries");
     },
   },

@@ -1,6 +1,7 @@
 /**
- * Transport suite tests for `Subscription.settle`, which acknowledges, retries, requeues (`return`)
- * or dead-letters a delivery. They use the subscription directly, without a worker.
+ * Transport suite tests for `Subscription.settle`, which acknowledges, retries, requeues (`return`
+ * or `release`) or dead-letters a delivery. They use the subscription directly, without a worker. A
+ * _record_ is the body that is written to the dead-letter queue.
  *
  * @module
  */
@@ -17,6 +18,7 @@ async function publishAndReceive(
   fixture: Fixture,
 ): Promise<Reader & { body: Uint8Array; delivery: Delivery }> {
   const transport = await fixture.open();
+  // The number is 2^53 + 1, so it changes if a transport parses and re-encodes the body.
   const body = bytes(envelope(fixture.queue, { data: '{"n":9007199254740993}' }));
   await transport.publish(fixture.queue, [{ body }]);
   const reader = await fixture.read(fixture.queue, { transport });
@@ -85,11 +87,11 @@ export const settleTests: readonly SuiteTest[] = [
       const { subscription, delivery, take } = await publishAndReceive(fixture);
       const transport = await fixture.open();
       await transport.publish(fixture.queue, [{ body: bytes(envelope(fixture.queue)) }]);
-      const settling = settleOne(subscription, delivery, { kind: "ack" });
-      const taking = take(1);
-      equal(await settling, "settled", "the answer");
-      const [next] = await taking;
-      equal(await settleOne(subscription, next!, { kind: "ack" }), "settled", "the next answer");
+      const pendingAck = settleOne(subscription, delivery, { kind: "ack" });
+      const pendingReceive = take(1);
+      equal(await pendingAck, "settled", "the answer");
+      const [second] = await pendingReceive;
+      equal(await settleOne(subscription, second!, { kind: "ack" }), "settled", "the next answer");
     },
   },
   {
@@ -105,8 +107,8 @@ export const settleTests: readonly SuiteTest[] = [
         reason: "poison",
       });
       await subscription.close();
-      const [written] = await fixture.takeOff(queue, 1);
-      equal(text(written!.body), text(record), "the record");
+      const [deadLetter] = await fixture.takeOff(queue, 1);
+      equal(text(deadLetter!.body), text(record), "the record");
       await fixture.expectEmpty();
     },
   },
@@ -128,6 +130,7 @@ export const settleTests: readonly SuiteTest[] = [
       const { delivery } = await publishAndReceive(fixture);
       equal(Object.getPrototypeOf(delivery.headers), null, "the prototype of its headers");
       equal(Object.keys(delivery.headers), [], "its foreign headers");
+      // A transport can report earlier deliveries in three ways. `floor` is the broker's own count.
       const { replaces, floor, beside } = delivery.counting;
       equal(Math.max(replaces ?? 0, floor ?? 0, beside ?? 0), 0, "its earlier deliveries");
       if (!fixture.capabilities.nativeCount) {

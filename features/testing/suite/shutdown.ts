@@ -57,11 +57,11 @@ export const shutdownTests: readonly SuiteTest[] = [
         finishedRuns++;
       });
       await client.bq.publish(URN, {});
-      const work = fixture.work(client);
+      const worker = fixture.work(client);
       await eventually("the handler has begun", () => startedRuns === 1);
-      const stopping = work.stop();
+      const pendingStop = worker.stop();
       unblock.abort();
-      await within(stopping, "run()");
+      await within(pendingStop, "run()");
       equal(finishedRuns, 1, "the number of handlers that ended");
       await fixture.expectEmpty();
     },
@@ -70,9 +70,9 @@ export const shutdownTests: readonly SuiteTest[] = [
     title: "past the deadline a message is returned unchanged, and the late result is ignored",
     async run(fixture) {
       const { client, body, signals } = await setUpStuckHandler(fixture, 500);
-      const work = fixture.work(client);
+      const worker = fixture.work(client);
       await eventually("the handler has begun", () => signals.length === 1);
-      await within(work.stop(), "run()");
+      await within(worker.stop(), "run()");
       check(signals[0]!.aborted, "the deadline aborts the handler");
       await client.bq.close();
       const [redelivery] = await fixture.takeOff(fixture.queue, 1);
@@ -84,11 +84,11 @@ export const shutdownTests: readonly SuiteTest[] = [
     title: "a forced stop does not wait for handlers",
     async run(fixture) {
       const { client, body, signals } = await setUpStuckHandler(fixture, 600_000);
-      const force = new AbortController();
-      const work = fixture.work(client, { forceSignal: force.signal });
+      const forceStop = new AbortController();
+      const worker = fixture.work(client, { forceSignal: forceStop.signal });
       await eventually("the handler has begun", () => signals.length === 1);
-      force.abort();
-      await within(work.ended, "run()");
+      forceStop.abort();
+      await within(worker.ended, "run()");
       await within(client.bq.close(), "close()");
       const [redelivery] = await fixture.takeOff(fixture.queue, 1);
       equal(redelivery!.body, body, "the body that comes again");
@@ -106,12 +106,12 @@ export const shutdownTests: readonly SuiteTest[] = [
         await simulateWork(50);
       });
       await client.bq.publish(URN, {});
-      const work = fixture.work(client);
+      const worker = fixture.work(client);
       await eventually("the handler has begun", () => startedRuns === 1);
-      const closing = client.bq.close();
+      const pendingClose = client.bq.close();
       unblock.abort();
-      await within(closing, "close()");
-      await within(work.ended, "run()");
+      await within(pendingClose, "close()");
+      await within(worker.ended, "run()");
       equal(client.seen.of("handled").length, 1, "the number of messages handled");
       await fixture.expectEmpty();
     },
@@ -121,6 +121,7 @@ export const shutdownTests: readonly SuiteTest[] = [
     async run(fixture) {
       const client = fixture.client({ deadLetter: true, pollTimeoutMs: 600_000 });
       let hasCalledReceive = false;
+      // This plugin detects when the worker calls `receive`, so that the stop interrupts that call.
       client.bq.use({
         name: "watch",
         subscription: (inner) =>
@@ -132,38 +133,38 @@ export const shutdownTests: readonly SuiteTest[] = [
           }),
       });
       client.bq.handle(URN, () => {});
-      const work = fixture.work(client);
+      const worker = fixture.work(client);
       await eventually("the worker receives", () => hasCalledReceive);
       await systemClock.sleep(IDLE_MS);
-      await within(work.stop(), "run()");
+      await within(worker.stop(), "run()");
     },
   },
   {
     title: "a worker that is stopped and one that takes over handle every message, none twice",
     async run(fixture) {
       const count = 50;
-      const handled: string[] = [];
+      const handledIds: string[] = [];
       const createClient = (): Client => {
         const client = fixture.client({ deadLetter: true });
         client.bq.handle(URN, async (_, ctx) => {
           await simulateWork(2);
-          handled.push(ctx.messageId);
+          handledIds.push(ctx.messageId);
         });
         return client;
       };
-      const first = createClient();
-      const ids = await first.bq.publishMany(
+      const firstClient = createClient();
+      const ids = await firstClient.bq.publishMany(
         Array.from({ length: count }, (_, n) => ({ message: URN, data: { n }, key: `key-${n}` })),
       );
-      const firstWork = fixture.work(first, { concurrency: fixture.features.concurrency });
-      await eventually("some are handled", () => handled.length >= 10);
-      await firstWork.stop();
-      await first.bq.close();
-      const second = createClient();
-      const secondWork = fixture.work(second, { concurrency: fixture.features.concurrency });
-      await waitForCount("messages are handled", count, () => handled.length);
-      await secondWork.stop();
-      equal(handled.sort(), ids.sort(), "what was handled");
+      const firstWorker = fixture.work(firstClient, { concurrency: fixture.features.concurrency });
+      await eventually("some are handled", () => handledIds.length >= 10);
+      await firstWorker.stop();
+      await firstClient.bq.close();
+      const nextClient = createClient();
+      const nextWorker = fixture.work(nextClient, { concurrency: fixture.features.concurrency });
+      await waitForCount("messages are handled", count, () => handledIds.length);
+      await nextWorker.stop();
+      equal(handledIds.sort(), ids.sort(), "what was handled");
       await fixture.expectEmpty();
     },
   },

@@ -108,11 +108,11 @@ export const subscriptionTests: readonly SuiteTest[] = [
       const { subscription, receiving, take } = await fixture.read(fixture.queue, {
         transport: await fixture.open({ leaseMs: fixture.features.leaseMs }),
       });
-      const taken = await take(1);
+      const firstDeliveries = await take(1);
       receiving.abort();
-      await settleOne(subscription, taken[0]!, { kind: "ack" });
+      await settleOne(subscription, firstDeliveries[0]!, { kind: "ack" });
       await subscription.close();
-      const ackedId = sortedIds(taken)[0];
+      const ackedId = sortedIds(firstDeliveries)[0];
       const remaining = await fixture.takeOff(fixture.queue, 9);
       equal(
         sortedIds(remaining),
@@ -136,18 +136,19 @@ export const subscriptionTests: readonly SuiteTest[] = [
       await publishMessages(fixture, 3);
       const transport = await fixture.open();
       const { subscription } = await fixture.read(fixture.queue, { snapshot: true, transport });
-      let received = 0;
+      let receivedCount = 0;
       for (;;) {
         const deliveries = await within(subscription.receive(1, TIMEOUT_MS), "receive()");
         if (deliveries.length === 0) break;
-        received += deliveries.length;
-        check(received <= 3, "a snapshot of 3 messages gives no more than 3");
+        receivedCount += deliveries.length;
+        check(receivedCount <= 3, "a snapshot of 3 messages gives no more than 3");
+        // Republish each message to the same queue. The snapshot must not deliver these copies.
         for (const delivery of deliveries) {
           await transport.publish(fixture.queue, [{ body: delivery.body, from: delivery }]);
           await settleOne(subscription, delivery, { kind: "ack" });
         }
       }
-      equal(received, 3, "the number of messages received");
+      equal(receivedCount, 3, "the number of messages received");
       await subscription.close();
       equal(
         (await fixture.takeOff(fixture.queue, 3)).length,

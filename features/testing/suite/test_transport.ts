@@ -124,19 +124,20 @@ export function testTransport(
   make: () => DeprecatedHarness | Promise<DeprecatedHarness>,
   features: SuiteFeatures = {},
 ): void {
-  const resolved: ResolvedFeatures = { ...FEATURES, ...features };
+  const resolvedFeatures: ResolvedFeatures = { ...FEATURES, ...features };
   const titles = new Set(TESTS.map(({ title }) => title));
-  for (const title of Object.keys(resolved.skip)) {
+  for (const title of Object.keys(resolvedFeatures.skip)) {
     if (titles.has(title)) continue;
     throw new RangeError(`Cannot skip '${title}' of '${name}': the suite has no such test`);
   }
   for (const { title, needs, run } of TESTS) {
-    if (Object.hasOwn(resolved.skip, title)) continue;
-    if (needs !== undefined && !resolved[needs]) continue;
-    test(`${name}: ${title}`, () => runInFixture(make, resolved, run));
+    if (Object.hasOwn(resolvedFeatures.skip, title)) continue;
+    if (needs !== undefined && !resolvedFeatures[needs]) continue;
+    test(`${name}: ${title}`, () => runInFixture(make, resolvedFeatures, run));
   }
 }
 
+/** Runs one test with a new harness and queue, and cleans up whether it passes or fails. */
 async function runInFixture(
   createHarness: () => DeprecatedHarness | Promise<DeprecatedHarness>,
   features: ResolvedFeatures,
@@ -148,8 +149,8 @@ async function runInFixture(
   try {
     await run(fixture);
   } catch (error) {
-    // The test's error is more useful than any cleanup errors that it caused. An invalid return
-    // value from the transport takes precedence over both.
+    // Report the most useful error: an invalid return value from the transport (`checkAnswers`), or
+    // else the test's error. Cleanup errors are ignored, because the failure may have caused them.
     await fixture.close().catch(() => {});
     fixture.checkAnswers();
     throw error;

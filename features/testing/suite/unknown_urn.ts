@@ -16,9 +16,9 @@ export const unknownUrnTests: readonly SuiteTest[] = [
       const maxAttempts = fixture.attempts(2);
       const client = fixture.client({ deadLetter: true, maxAttempts });
       await client.bq.publish(URN, {});
-      const work = fixture.work(client);
+      const worker = fixture.work(client);
       equal((await client.seen.waitFor("deadLettered")).reason, "unknown_urn", "the reason");
-      await work.stop();
+      await worker.stop();
       equal(client.seen.of("unknown_urn").length, maxAttempts, "the number of deliveries");
       const [record] = await fixture.takeOff(fixture.deadLetterQueue, 1);
       const { attempts, dead_letter } = JSON.parse(text(record!.body));
@@ -34,9 +34,9 @@ export const unknownUrnTests: readonly SuiteTest[] = [
     async run(fixture) {
       const client = fixture.client({ deadLetter: true, onUnknownUrn: "delete" });
       await client.bq.publish(URN, {});
-      const work = fixture.work(client);
+      const worker = fixture.work(client);
       equal((await client.seen.waitFor("dropped")).reason, "unknown_urn", "the reason");
-      await work.stop();
+      await worker.stop();
       await fixture.expectEmpty();
       await fixture.expectEmpty(fixture.deadLetterQueue);
     },
@@ -44,27 +44,28 @@ export const unknownUrnTests: readonly SuiteTest[] = [
   {
     title: "an unknown URN under 'release' is handled by the worker that knows it",
     async run(fixture) {
-      const withoutHandler = fixture.client({
+      const clientWithoutHandler = fixture.client({
         deadLetter: true,
         maxAttempts: 100,
         onUnknownUrn: "release",
         unknownUrnReleaseDelayMs: 200,
       });
-      const id = await withoutHandler.bq.publish(URN, { n: 1 });
-      const firstWork = fixture.work(withoutHandler);
-      await withoutHandler.seen.waitFor("unknown_urn");
-      await firstWork.stop();
-      const withHandler = fixture.client({ deadLetter: true, maxAttempts: 100 });
-      const handled: [string, number][] = [];
-      withHandler.bq.handle(URN, (_, ctx) => {
-        handled.push([ctx.messageId, ctx.envelope.attempts]);
+      const id = await clientWithoutHandler.bq.publish(URN, { n: 1 });
+      const firstWorker = fixture.work(clientWithoutHandler);
+      await clientWithoutHandler.seen.waitFor("unknown_urn");
+      await firstWorker.stop();
+      const clientWithHandler = fixture.client({ deadLetter: true, maxAttempts: 100 });
+      const idAndAttemptsPairs: [string, number][] = [];
+      clientWithHandler.bq.handle(URN, (_, ctx) => {
+        idAndAttemptsPairs.push([ctx.messageId, ctx.envelope.attempts]);
       });
-      const secondWork = fixture.work(withHandler);
-      await withHandler.seen.waitFor("handled");
-      await secondWork.stop();
-      equal(handled.map(([messageId]) => messageId), [id], "what was handled");
+      const secondWorker = fixture.work(clientWithHandler);
+      await clientWithHandler.seen.waitFor("handled");
+      await secondWorker.stop();
+      equal(idAndAttemptsPairs.map(([messageId]) => messageId), [id], "what was handled");
+      // Unless releases are `unbounded`, each one uses an attempt, as a failure does.
       if (fixture.policy.release === "unbounded") {
-        equal(handled[0]![1], 0, "attempts in the body, which a release does not count");
+        equal(idAndAttemptsPairs[0]![1], 0, "attempts in the body, which a release does not count");
       }
       await fixture.expectEmpty();
       await fixture.expectEmpty(fixture.deadLetterQueue);
@@ -75,9 +76,9 @@ export const unknownUrnTests: readonly SuiteTest[] = [
     async run(fixture) {
       const client = fixture.client({ onUnknownUrn: "dead_letter" });
       await client.bq.publish(URN, {});
-      const work = fixture.work(client);
+      const worker = fixture.work(client);
       await client.seen.waitFor("deadLettered");
-      await work.stop();
+      await worker.stop();
       const [record] = await fixture.takeOff(fixture.deadLetterQueue, 1);
       const { attempts, dead_letter } = JSON.parse(text(record!.body));
       equal(attempts, 0, "attempts");
@@ -93,9 +94,9 @@ export const unknownUrnTests: readonly SuiteTest[] = [
     async run(fixture) {
       const client = fixture.client({ onUnknownUrn: "dead_letter", deadLetter: { queue: null } });
       await client.bq.publish(URN, {});
-      const work = fixture.work(client);
+      const worker = fixture.work(client);
       equal((await client.seen.waitFor("dropped")).reason, "unknown_urn", "the reason");
-      await work.stop();
+      await worker.stop();
       await fixture.expectEmpty();
       await fixture.expectEmpty(fixture.deadLetterQueue);
     },
@@ -106,9 +107,9 @@ export const unknownUrnTests: readonly SuiteTest[] = [
       const client = fixture.client({ onUnknownUrn: "delete", deadLetter: true });
       const names = ["constructor", "__proto__", "toString"];
       for (const name of names) await client.bq.publish(name, {});
-      const work = fixture.work(client);
+      const worker = fixture.work(client);
       await client.seen.waitFor(() => client.seen.of("dropped").length === names.length);
-      await work.stop();
+      await worker.stop();
       const unknownUrns = client.seen.of("unknown_urn").map(({ urn }) => urn);
       equal(unknownUrns.sort(), names.sort(), "the unknown URNs");
     },

@@ -15,7 +15,8 @@ import { assertCanDelay, cancelableRefusal } from "../../transports/kit/rules.ts
 import type { Transport } from "../../transports/kit/transport.ts";
 
 const warn = (message: string): void => console.warn(`BabelQueue: ${message}`);
-const notPortable = /* @__PURE__ */ warnOnceEach(warn);
+/** Warns once per kind of payload value that is not portable, such as a typed array. */
+const warnNotPortable = /* @__PURE__ */ warnOnceEach(warn);
 
 /**
  * Publishes one message and waits for the broker's confirmation. It writes the same bytes as
@@ -23,7 +24,7 @@ const notPortable = /* @__PURE__ */ warnOnceEach(warn);
  * Warnings go to `console.warn`.
  *
  * @param transport A new transport. This call opens and closes it.
- * @param urn The URN of the message.
+ * @param urn The URN that names the message's type.
  * @param data The payload, a JSON object.
  * @param options As for `BabelQueue.publish`. `queue` defaults to `default`, and `timeoutMs` to
  *   30,000.
@@ -55,13 +56,13 @@ export async function publishOnce(
     ...checkedOptions,
     queue,
     nowMs: clock.now(),
-    notPortable,
+    notPortable: warnNotPortable,
   });
   const message = {
     body,
     delayMs: delayOf(checkedOptions, clock),
     headers: sanitizeHeaders(headers),
-    canonical: true,
+    canonical: true, // Tells the transport that this library encoded the body.
     ...(key !== undefined && { key }),
   } as const;
   if (message.delayMs > 0) assertCanDelay(queue, message.delayMs, transport);

@@ -69,7 +69,7 @@ export class BabelPublisher implements AsyncDisposable {
    * supports only the broker's native delays.
    *
    * @param transport The broker. `close` disconnects it.
-   * @param options The options that differ from the defaults.
+   * @param options The default queue, the event listener and the shutdown timeout.
    * @throws {BabelQueueError} `invalid_option` for an invalid option.
    */
   constructor(transport: Transport, options: BabelPublisherOptions = {}) {
@@ -113,7 +113,7 @@ export class BabelPublisher implements AsyncDisposable {
   /**
    * Publishes several messages. If one of them is invalid, none is sent.
    *
-   * @param items The messages.
+   * @param items Each message's URN or definition, with its payload.
    * @param options Timeout and signal for the whole call.
    * @returns The `meta.id` of each message.
    * @throws {PublishManyError} if some messages were not confirmed; `results` has each outcome.
@@ -133,16 +133,16 @@ export class BabelPublisher implements AsyncDisposable {
    * @throws {BabelQueueError} `invalid_option` for a plugin that would have no effect here.
    */
   use(plugin: Plugin): this {
-    const added = pluginOf(plugin);
-    if (!added.check && !added.publish && !added.event) {
-      refuseOption("plugin", added.name, "one with 'check', 'publish' or 'event'");
+    const hooks = pluginOf(plugin);
+    if (!hooks.check && !hooks.publish && !hooks.event) {
+      refuseOption("plugin", hooks.name, "one with 'check', 'publish' or 'event'");
     }
-    attachPlugin(added, { transport: this.#transportName, emit: (event) => this.#hub.emit(event) });
-    // If a built-in plugin is added twice, a watcher warns when the repetition does harm.
-    const watcher = watcherFor(added, this.#plugins, (event) => this.#hub.emit(event));
+    attachPlugin(hooks, { transport: this.#transportName, emit: (event) => this.#hub.emit(event) });
+    // Adding a built-in plugin twice can do harm. The watcher is a plugin that warns if it does.
+    const watcher = watcherFor(hooks, this.#plugins, (event) => this.#hub.emit(event));
     if (watcher !== undefined) this.#publisher.use(watcher);
-    if (added.event) this.#hub.observe((event) => added.event!(event), isOwnObserver(added.event));
-    this.#publisher.use(added);
+    if (hooks.event) this.#hub.observe((event) => hooks.event!(event), isOwnObserver(hooks.event));
+    this.#publisher.use(hooks);
     return this;
   }
 
@@ -161,17 +161,17 @@ export class BabelPublisher implements AsyncDisposable {
 
   async #close(): Promise<void> {
     const deadlineMs = systemClock.elapsed() + this.#shutdownTimeoutMs;
-    const finishing = this.#publisher.finish(this.#shutdownTimeoutMs);
-    if (finishing) await finishing;
+    const pendingPublishes = this.#publisher.finish(this.#shutdownTimeoutMs);
+    if (pendingPublishes) await pendingPublishes;
     const remainingMs = Math.max(0, deadlineMs - systemClock.elapsed());
-    const abort = new AbortController();
-    const closing = this.#connection.close(abort.signal, remainingMs);
-    const closedInTime = await sleep(systemClock, remainingMs, closing);
-    abort.abort();
+    const closeController = new AbortController();
+    const disconnection = this.#connection.close(closeController.signal, remainingMs);
+    const closedInTime = await sleep(systemClock, remainingMs, disconnection);
+    closeController.abort();
     this.#publisher.close();
     this.#deadlines.close();
     if (!closedInTime) this.#hub.emit({ level: "error", type: "shutdownTimedOut", unfinished: 0 });
     this.#hub.close();
-    if (closedInTime) await closing;
+    if (closedInTime) await disconnection; // Rethrows any failure, which `sleep` has ignored.
   }
 }

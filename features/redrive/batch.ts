@@ -1,9 +1,10 @@
 /**
- * Runs a _pass_: one walk over a queue, in batches, for `redrive` and for the operations. The
- * caller decides whether each message is moved to another queue, dropped, or stays.
+ * Runs a _pass_: one walk over a queue, in batches, for `redrive` and for the operator commands in
+ * `features/operations`. The caller decides whether each message is moved, is dropped, or stays.
  *
  * - A _receiving_ pass receives every message. A message that stays is _restored_: a verbatim copy
- *   is published to the end of the same queue. `head.ts` avoids that for short passes.
+ *   is published to the end of the same queue. A short pass can avoid that by _holding_ such
+ *   messages unacknowledged until it ends (see `head.ts`).
  * - An _in-place_ pass peeks, and removes only the messages that it moves or drops.
  *
  * A moved or restored message is acknowledged only after the broker has confirmed its copy, so a
@@ -31,15 +32,16 @@ export const MAX_BATCH_SIZE = 100;
 const BATCHES_PER_SECOND = 10;
 
 /** Threshold of `isScattered`. Each in-place removal must walk past the messages that stay. */
-const MAX_SCATTERED = 4_000;
+const MAX_SCATTERED_REMOVALS = 4_000;
 
 /** An instruction to reset a dead letter and publish it to the queue `to`. */
 export interface Move {
   readonly to: string;
   /** The dead letter's body before the reset. */
   readonly body: Uint8Array;
-  /** The replay marker, or `""` for none. */
+  /** The replay marker, a header that makes the handler skip its side effects. `""` for none. */
   readonly marker: string;
+  /** On Kafka and Pulsar, sends the message to every group, not only the one where it failed. */
   readonly everyGroup?: boolean | undefined;
 }
 
@@ -54,8 +56,9 @@ export interface Pass<S extends Step> extends Staying {
   /** Returns a step for each delivery. If it rejects, the whole batch is left unchanged. */
   decide(deliveries: readonly Delivery[]): Promise<readonly S[]>;
   /**
-   * True if `decide` itself publishes messages. A stop then waits for `decide`, so that the
-   * originals are still removed. Otherwise it does not, because a user's `select` may never return.
+   * True if `decide` itself publishes messages. When `stop` aborts, the pass then waits for
+   * `decide`, so that the originals are still removed. Otherwise the pass abandons `decide`,
+   * because it may be waiting for a user's `select` filter that never returns.
    */
   readonly decideWrites?: boolean | undefined;
   /** Maximum number of messages moved or dropped per second. */
@@ -65,7 +68,7 @@ export interface Pass<S extends Step> extends Staying {
   /**
    * If true, the messages that stay keep their order. Once the pass has restored a message on an
    * ordered queue, it must also restore all the later ones, even beyond `max` or after the caller
-   * stops iterating. `few` can waive this.
+   * stops iterating. On a long queue, the `few` option can lift this requirement.
    */
   readonly keepsOrder?: boolean | undefined;
   readonly stop: AbortSignal;
@@ -76,10 +79,12 @@ export interface BatchResult<S extends Step> {
   readonly steps: readonly S[];
   /** The deliveries that were dropped, or whose target queue confirmed the copy. */
   readonly done: ReadonlySet<Delivery>;
+  /** The number of deliveries whose acknowledgement failed or came too late. */
   readonly unacknowledged: number;
   /**
-   * True if a moved message was already gone when an in-place pass tried to remove it. No lease
-   * separates two in-place runs, so the second must end its pass, having repeated at most a batch.
+   * True if a moved message was already gone when an in-place pass tried to remove it. Peeking
+   * takes no lease, so a concurrent run may be moving the same messages. The caller must then end
+   * the pass, which limits the duplicates to one batch.
    */
   readonly contested: boolean;
   /** The first error of each operation that failed, such as a publish or an acknowledgement. */
@@ -126,9 +131,9 @@ export async function* batchesOf<S extends Step>(
   }
 }
 
-/** Returns true if removing `taken` messages in place costs more than one receiving pass. */
-export function isScattered(taken: number, staying: number): boolean {
-  return taken > MAX_SCATTERED && staying > 2 * MAX_SCATTERED;
+/** Returns true if removing messages in place costs more than one receiving pass. */
+export function isScattered(removedCount: number, stayingCount: number): boolean {
+  return removedCount > MAX_SCATTERED_REMOVALS && stayingCount > 2 * MAX_SCATTERED_REMOVALS;
 }
 
 /** A `decide` function that leaves every message on its queue. */
@@ -154,7 +159,7 @@ export function batchSizeOf(rate: number): number {
   return Math.min(MAX_BATCH_SIZE, Math.ceil(rate / BATCHES_PER_SECOND));
 }
 
-/** Sleeps until `count` messages, begun at `startMs`, no longer exceed `rate` per second. */
+/** Throttles to `rate` messages per second, given `count` messages processed since `startMs`. */
 export async function keepRate(
   { clock }: Source,
   rate: number,
@@ -167,8 +172,8 @@ export async function keepRate(
 }
 
 /**
- * Creates the move for a planned item. It gets a replay marker only if the transport carries
- * headers. Contract: C191, C202.
+ * Creates the move for a dead letter whose target `plan` has chosen. The move gets a replay marker
+ * only if the transport carries headers. Contract: C191, C202.
  */
 export async function moveOf(
   item: RedriveItem,
@@ -191,7 +196,7 @@ async function moveBatch<S extends Step>(
   const errors: unknown[] = [];
   // The originals that may be acknowledged, because their copy is confirmed or they are dropped.
   const removable = new Set<Delivery>();
-  const publish = async (queue: string, messages: readonly Outgoing[]): Promise<void> => {
+  const publishCopies = async (queue: string, messages: readonly Outgoing[]): Promise<void> => {
     if (messages.length === 0) return;
     const outcomes = await source.publish(queue, messages);
     outcomes.forEach(({ status }, index) =>
@@ -211,13 +216,14 @@ async function moveBatch<S extends Step>(
     return entries.filter((_, index) => results[index] !== "settled");
   };
 
-  const passed = head.came(deliveries);
-  const examined = deliveries.filter((delivery) => !passed.includes(delivery));
+  // `head` may pick messages that are at the broker's delivery limit, to be restored unexamined.
+  const passedOver = head.came(deliveries);
+  const examined = deliveries.filter((delivery) => !passedOver.includes(delivery));
   let toSettle = deliveries;
   let steps: readonly S[] = [];
   try {
-    const deciding = decideBatch(source, examined, pass);
-    steps = await (pass.decideWrites ? deciding : firstOf(deciding, pass.stop));
+    const decision = decideBatch(source, examined, pass);
+    steps = await (pass.decideWrites ? decision : firstOf(decision, pass.stop));
   } catch (error) {
     errors.push(error);
   }
@@ -226,7 +232,7 @@ async function moveBatch<S extends Step>(
   );
   const movesByTarget = Map.groupBy(moves, ({ to }) => to);
   await Promise.all(
-    [...movesByTarget].map(([queue, group]) => publish(queue, group.map(toRedrivenCopy))),
+    [...movesByTarget].map(([queue, group]) => publishCopies(queue, group.map(toRedrivenCopy))),
   );
   const moved = new Set(removable);
   const dropped = steps.filter(({ action }) => action === "drop").map(({ delivery }) => delivery);
@@ -234,8 +240,10 @@ async function moveBatch<S extends Step>(
   if (!pass.inPlace) {
     const staying = steps.map(({ delivery }) => delivery)
       .filter((delivery) => !removable.has(delivery) && !source.lost.has(delivery));
-    const toRestore = await head.keep(staying, passed).catch((error) => (errors.push(error), []));
-    await publish(source.queue, toRestore.map(toVerbatimCopy));
+    const toRestore = await head.keep(staying, passedOver).catch((
+      error,
+    ) => (errors.push(error), []));
+    await publishCopies(source.queue, toRestore.map(toVerbatimCopy));
     // When `head` stops holding, it also hands back the deliveries of earlier batches.
     const fromEarlierBatches = toRestore.filter((delivery) => !deliveries.includes(delivery));
     toSettle = [...fromEarlierBatches, ...deliveries.filter((delivery) => !head.holds(delivery))];

@@ -1,7 +1,7 @@
 /**
  * Warns when a redrive can make another service run a message twice. On Kafka and Pulsar, several
  * groups can share a dead-letter topic, and each has its own position there. A dead letter's
- * `copyFor` mark, `<topic>/<group>`, names the group in which it failed.
+ * `copyFor` tag, `<topic>/<group>`, names the group in which it failed.
  *
  * @module
  */
@@ -20,7 +20,7 @@ export class GroupWarnings {
     this.#source = source;
   }
 
-  /** Warns once for each other group whose dead letters the run moves. */
+  /** Records a move to `target`. Warns once for each other group whose dead letters are moved. */
   noteMoved({ copyFor }: Delivery, target: string): void {
     const source = this.#source;
     const groups = source.transport.forTools?.groups;
@@ -35,16 +35,16 @@ export class GroupWarnings {
   }
 
   /**
-   * Warns once if the run skips a dead letter of another group, because it then republishes the
-   * letter to every group. Acknowledging it without a copy would be wrong: an operator who reads
-   * as a separate group would not find it in a later run.
+   * Warns once if the run skips a dead letter of another group. A skipped message is republished
+   * to the dead-letter topic, where every group sees the copy. The copy is needed nevertheless, or
+   * an operator who reads as a separate group would not find the message in a later run.
    */
   noteSkipped({ copyFor }: Delivery): void {
     const source = this.#source;
     const groups = source.transport.forTools?.groups;
     if (groups === undefined || copyFor === undefined || this.#hasWarnedOfSkipped) return;
     const { noun, own: ownGroup } = groups;
-    // A skipped message has no target, so only the end of its mark can be compared.
+    // A skipped message has no target, so only the group at the end of its tag can be compared.
     if (copyFor.endsWith(`/${ownGroup}`)) return;
     this.#hasWarnedOfSkipped = true;
     source.warn(

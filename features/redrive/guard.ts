@@ -33,8 +33,8 @@ export interface ReplayGuardOptions {
  * Creates a plugin that verifies replay markers before any other plugin or handler sees the
  * message. The worker emits `replayVerified` or `replayUnverified` for each marked delivery.
  *
- * @param options Policy and keys.
- * @returns The plugin.
+ * @param options The policy for unverified markers, and the keys to verify with.
+ * @returns A plugin to pass to `bq.use`.
  * @throws {BabelQueueError} `invalid_option` for an unknown policy, or a missing or short key.
  *
  * @example An unsigned marker does not suppress the mail
@@ -60,6 +60,7 @@ export function replayGuard(options: ReplayGuardOptions): Plugin {
   // `MarkerKeys` validates `keys`, because an ordinary option error would print the secret.
   const checks = { policy: oneOf("off", "warn", "require"), keys: () => {} };
   const { policy = "require", keys } = checkOptions(options, checks);
+  // The `replay` hook returns true to honor the marker, that is, to skip the handler's effects.
   if (policy === "off") return { name, replay: () => true };
   const keyRing = new MarkerKeys(keys, "verify");
   return {
@@ -67,15 +68,15 @@ export function replayGuard(options: ReplayGuardOptions): Plugin {
     async replay(ctx, client) {
       const { queue, urn, messageId, attempt } = ctx;
       const subject = { queue, urn, messageId, attempt };
-      const fields = { messageId, traceId: ctx.traceIdIsNew ? "" : ctx.traceId, queue };
+      const signedFields = { messageId, traceId: ctx.traceIdIsNew ? "" : ctx.traceId, queue };
       const marker = ctx.headers[HEADER_REPLAY_BYPASS]!;
-      const result = await keyRing.verify(marker, client.clock.now(), fields);
-      if ("keyId" in result) {
-        client.emit({ level: "info", type: "replayVerified", ...result, ...subject });
+      const verdict = await keyRing.verify(marker, client.clock.now(), signedFields);
+      if ("keyId" in verdict) {
+        client.emit({ level: "info", type: "replayVerified", ...verdict, ...subject });
         return true;
       }
       const effects = policy === "require" ? "run" : "skipped";
-      client.emit({ level: "warn", type: "replayUnverified", ...result, effects, ...subject });
+      client.emit({ level: "warn", type: "replayUnverified", ...verdict, effects, ...subject });
       return effects === "skipped";
     },
   };
@@ -86,7 +87,7 @@ export function replayGuard(options: ReplayGuardOptions): Plugin {
  * untrusted input. It ignores case, and also removes `bq_replay_bypass`, the name on Artemis.
  *
  * @param headers An object, or pairs such as the `Headers` of a request.
- * @returns The other headers.
+ * @returns A plain object with all other headers.
  *
  * @example Forward the headers of a request
  * ```ts

@@ -1,5 +1,6 @@
 /**
- * Decides what a receiving pass over a queue (see `batch.ts`) does with the messages that stay.
+ * Decides what a _pass_ (one walk over a queue, see `batch.ts`) does with the messages that it has
+ * received but neither moves nor drops. These messages are said to _stay_.
  *
  * Normally they are _restored_: republished to the end of the queue. On an ordered queue, the pass
  * may then have to republish all the other messages too, to keep their order. So a pass that needs
@@ -17,13 +18,16 @@ const MAX_HELD_BYTES = 8 * MAX_BATCH_BYTES;
 /** Brokers take back messages that are held too long, so a pass stops holding after this time. */
 const MAX_HELD_MS = 60_000;
 
-/** Options for a pass that will probably end near the head of a dead-letter queue. */
+/** Options for a pass that will probably need only the first few messages of its queue. */
 export interface Few {
   /** The number of messages after which the pass expects to end. */
   readonly expected: number;
   /** If true, the pass may end in the middle of a long queue even after restoring messages. */
   readonly mayReorder: boolean;
-  /** True if any messages will do. The pass may then pass over messages that it cannot requeue. */
+  /**
+   * True if the caller does not care which messages it gets. On a long queue, the pass may then
+   * _pass over_ messages at the broker's delivery limit: it restores them without examining them.
+   */
   readonly takesAny?: boolean | undefined;
 }
 
@@ -41,29 +45,29 @@ export interface Staying {
 
 /**
  * The messages that one pass holds at the head of the queue. For each batch, the pass calls `came`
- * and then `keep`. Holding stops permanently at a limit on count, bytes or time, or at a message
- * that has no deliveries left. The held messages are then restored, and so is every later message
- * that stays.
+ * and then `keep`. Holding stops permanently when it exceeds a limit on count, bytes or time, or
+ * when a message to hold is at the broker's delivery limit. The held messages are then restored,
+ * and so is every later message that stays.
  */
 export class Head {
   /** The number of messages chosen for restoring so far. */
   #restoredCount = 0;
-  /** How many messages of the latest batch were passed over: restored without being examined. */
+  /** The number of messages in the latest batch that were passed over. */
   passed = 0;
   #receivedCount = 0;
   readonly #source: Source;
-  readonly #pass: Staying;
+  readonly #options: Staying;
   readonly #startMs: number;
   readonly #held: Delivery[] = [];
   #heldBytes = 0;
   #isHolding: boolean;
   #hasAnnouncedWholeQueue = false;
 
-  constructor(source: Source, pass: Staying) {
+  constructor(source: Source, options: Staying) {
     this.#source = source;
-    this.#pass = pass;
+    this.#options = options;
     this.#startMs = source.clock.elapsed();
-    this.#isHolding = pass.few !== undefined;
+    this.#isHolding = options.few !== undefined;
   }
 
   /** True if the pass must also restore the rest of the queue to keep its order. */
@@ -73,7 +77,7 @@ export class Head {
 
   /** True if the pass may change the queue's order rather than republish a long queue in full. */
   get #mayReorder(): boolean {
-    const { few, length = 0 } = this.#pass;
+    const { few, length = 0 } = this.#options;
     return few !== undefined && length > MAX_HELD &&
       (few.mayReorder || (few.takesAny === true && this.#isHolding));
   }
@@ -81,7 +85,7 @@ export class Head {
   /** Counts a received batch, and returns the messages to pass over. */
   came(deliveries: readonly Delivery[]): Delivery[] {
     this.#receivedCount += deliveries.length;
-    const mayPassOver = this.#pass.few?.takesAny && this.#mayReorder &&
+    const mayPassOver = this.#options.few?.takesAny && this.#mayReorder &&
       this.#receivedCount <= MAX_HELD;
     const passedOver = mayPassOver ? deliveries.filter(isAtDeliveryLimit) : [];
     this.passed = passedOver.length;
@@ -96,7 +100,7 @@ export class Head {
   /**
    * Takes over a batch's messages that stay, and holds them if possible.
    *
-   * @returns The messages to restore now, in queue order.
+   * @returns The messages to restore now, in queue order, except any that the broker took back.
    */
   async keep(staying: readonly Delivery[], passedOver: readonly Delivery[]): Promise<Delivery[]> {
     this.#held.push(...staying);
@@ -107,8 +111,8 @@ export class Head {
     const restoreCount = passedOver.length + (this.#isHolding ? 0 : this.#held.length);
     this.#restoredCount += restoreCount;
     if (restoreCount > 0) await this.#announceWholeQueue();
-    const released = this.#isHolding ? [] : this.#held.splice(0);
-    return [...passedOver, ...released].filter((delivery) => !this.#source.lost.has(delivery));
+    const noLongerHeld = this.#isHolding ? [] : this.#held.splice(0);
+    return [...passedOver, ...noLongerHeld].filter((delivery) => !this.#source.lost.has(delivery));
   }
 
   /** Requeues the held messages, and warns if the pass has changed the queue's order. */
@@ -117,8 +121,8 @@ export class Head {
     // If this fails, closing the subscription requeues them anyway.
     await source.settle(this.#held.splice(0), "return");
     if (this.#restoredCount === 0 || !this.#mayReorder) return;
-    if (this.#receivedCount >= this.#pass.length!) return;
-    const whoIsAffected = this.#pass.few?.takesAny
+    if (this.#receivedCount >= this.#options.length!) return;
+    const whoIsAffected = this.#options.few?.takesAny
       ? "this redrive takes"
       : "the next command meets";
     source.warn(
@@ -128,9 +132,9 @@ export class Head {
     );
   }
 
-  /** Calls `onWholeQueue` the first time that the pass looks set to republish the whole queue. */
+  /** Calls `onWholeQueue` once, as soon as the pass is likely to republish the whole queue. */
   async #announceWholeQueue(): Promise<void> {
-    const { max, length, onWholeQueue } = this.#pass;
+    const { max, length, onWholeQueue } = this.#options;
     const mayReachEnd = max === Infinity && (!this.#mayReorder || this.#receivedCount > MAX_HELD);
     if (this.#hasAnnouncedWholeQueue || length === undefined || !(this.needsRest || mayReachEnd)) {
       return;

@@ -1,6 +1,6 @@
 /**
  * Finds the queue that a dead letter came from when another SDK or the broker dead-lettered it.
- * The name that they record is not always that of a queue with workers.
+ * The recorded name may be a URL, or may belong to a helper queue that no worker reads.
  *
  * @module
  */
@@ -10,28 +10,28 @@ const SQS_QUEUE_URL = /^https?:\/\/.+\/(?:\d+|queue)\/([\w.-]+)$/;
 /** A delay queue of Symfony Messenger: `delay_<exchange>_<routing key>_<milliseconds>_retry`. */
 const SYMFONY_DELAY_QUEUE = /^delay_(.*_.*)_\d+_(?:retry|delay)$/s;
 
-/** Returns the queue's name from `original_queue`. On SQS, Laravel records a URL there. */
-export function queueNameOf(recorded: string): string {
-  return SQS_QUEUE_URL.exec(recorded)?.[1] ?? recorded;
+/** Extracts the queue's name from `original_queue`, where Laravel on SQS records a URL. */
+export function queueNameOf(nameOrUrl: string): string {
+  return SQS_QUEUE_URL.exec(nameOrUrl)?.[1] ?? nameOrUrl;
 }
 
 /**
- * Returns the queue for a message that the broker dead-lettered, or null if it is unknown. The
- * broker records the last queue that the message was in, but that may be a delay, retry or
- * dead-letter queue, which no worker reads.
+ * Returns the queue in which to retry a message that the broker dead-lettered, or null if that is
+ * unknown. The broker records the last queue that the message was in, but that may be a delay,
+ * retry or dead-letter queue, which no worker reads.
  *
  * @param lastQueue The queue that the broker recorded.
- * @param metaQueue The envelope's `meta.queue`.
+ * @param metaQueue The envelope's `meta.queue`, which the producer wrote.
  */
 export function homeOf(lastQueue: string | undefined, metaQueue: string | null): string | null {
   if (lastQueue === undefined || lastQueue === metaQueue) return metaQueue;
-  const route = SYMFONY_DELAY_QUEUE.exec(lastQueue)?.[1];
-  if (route !== undefined) {
-    return metaQueue !== null && leadsTo(route, metaQueue) ? metaQueue : null;
+  const symfonyRoute = SYMFONY_DELAY_QUEUE.exec(lastQueue)?.[1];
+  if (symfonyRoute !== undefined) {
+    return metaQueue !== null && routeLeadsTo(symfonyRoute, metaQueue) ? metaQueue : null;
   }
-  const isSideQueue = metaQueue !== null && lastQueue.startsWith(metaQueue) &&
+  const isHelperOfMetaQueue = metaQueue !== null && lastQueue.startsWith(metaQueue) &&
     /^[.-](dlq|dead|delay\.|retry)/.test(lastQueue.slice(metaQueue.length));
-  return isSideQueue ? metaQueue : lastQueue;
+  return isHelperOfMetaQueue ? metaQueue : lastQueue;
 }
 
 /**
@@ -39,7 +39,7 @@ export function homeOf(lastQueue: string | undefined, metaQueue: string | null):
  * key is the queue that failed, and a plain delay has none. Names may themselves contain `_`, so
  * `shop_back_orders` is ambiguous and does not match `orders`.
  */
-function leadsTo(route: string, queue: string): boolean {
+function routeLeadsTo(route: string, queue: string): boolean {
   return route === `${queue}_${queue}` || route === `${queue}_` ||
     route.slice(route.indexOf("_") + 1) === queue;
 }

@@ -28,8 +28,9 @@ export interface SignedFields {
 }
 
 const VERSION = "v1";
-const KEY_ID = /^[\w-]{1,64}$/;
-const MARKER = /^v1\.([\w-]{1,64})\.(\d{1,16})\.([A-Za-z0-9+/]{43}=)$/;
+const KEY_ID_PATTERN = /^[\w-]{1,64}$/;
+/** Captures the key id, the expiry and the signature, which is 32 bytes in base64. */
+const MARKER_PATTERN = /^v1\.([\w-]{1,64})\.(\d{1,16})\.([A-Za-z0-9+/]{43}=)$/;
 const MIN_KEY_BYTES = 32;
 
 /** A validated key ring that signs and verifies markers. */
@@ -49,7 +50,6 @@ export class MarkerKeys {
     );
   }
 
-  /** The ids of all keys. */
   get ids(): string[] {
     return [...this.#keys.keys()];
   }
@@ -57,7 +57,7 @@ export class MarkerKeys {
   /** Creates a marker that expires at `expiresAtMs`, a Unix time. */
   async sign(keyId: string, expiresAtMs: number, fields: SignedFields): Promise<string> {
     const expiry = String(Math.ceil(expiresAtMs));
-    const signature = await signHmac(this.#keys.get(keyId)!, signedBytes(keyId, expiry, fields));
+    const signature = await signHmac(this.#keys.get(keyId)!, bytesToSign(keyId, expiry, fields));
     return [VERSION, keyId, expiry, toBase64Text(signature)].join(".");
   }
 
@@ -67,20 +67,20 @@ export class MarkerKeys {
     nowMs: number,
     fields: SignedFields,
   ): Promise<{ readonly keyId: string } | { readonly problem: ReplayProblem }> {
-    const match = MARKER.exec(marker);
+    const match = MARKER_PATTERN.exec(marker);
     if (match === null) return { problem: "unsigned" };
     const [, keyId = "", expiry = "", signature = ""] = match;
     const key = this.#keys.get(keyId);
     if (key === undefined) return { problem: "unknownKey" };
-    if (!await verifyHmac(key, signedBytes(keyId, expiry, fields), fromBase64(signature)!)) {
+    if (!await verifyHmac(key, bytesToSign(keyId, expiry, fields), fromBase64(signature)!)) {
       return { problem: "badSignature" };
     }
     return nowMs < Number(expiry) ? { keyId } : { problem: "expired" };
   }
 }
 
-/** Encodes each field as a netstring, so that no character can be shifted into another field. */
-function signedBytes(keyId: string, expiry: string, fields: SignedFields): Uint8Array<ArrayBuffer> {
+/** Encodes each field as a netstring (`<length>:<value>,`), so no text can move between fields. */
+function bytesToSign(keyId: string, expiry: string, fields: SignedFields): Uint8Array<ArrayBuffer> {
   const values = [VERSION, keyId, expiry, fields.messageId, fields.traceId, fields.queue];
   return encodeUtf8(values.map((value) => `${encodeUtf8(value).length}:${value},`).join(""));
 }
@@ -89,7 +89,7 @@ function parseKey(id: string, key: ReplayKey): Uint8Array<ArrayBuffer> {
   const refuse = (reason: string): never => {
     throw new BabelQueueError("invalid_option", `Cannot use the replay key '${id}': ${reason}`);
   };
-  if (!KEY_ID.test(id)) refuse("an id has 1 to 64 letters, digits, '-' or '_'");
+  if (!KEY_ID_PATTERN.test(id)) refuse("an id has 1 to 64 letters, digits, '-' or '_'");
   const bytes = typeof key === "string" ? readKey(key, refuse) : key;
   if (!isBytes(bytes)) return refuse("it must be bytes or base64");
   if (bytes.length < MIN_KEY_BYTES) {

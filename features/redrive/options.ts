@@ -1,6 +1,6 @@
 /**
- * Defines and validates the options of a redrive. The contract requires `toQueue`, `max`, `dryRun`,
- * `select` and `bypass`. Contract: C183.
+ * Defines and validates the options of a redrive. The contract that all BabelQueue SDKs share
+ * requires `toQueue`, `max`, `dryRun`, `select` and `bypass`. Contract: C183.
  *
  * @module
  */
@@ -143,7 +143,7 @@ export const messageRate: OptionCheck = (name, value) => {
   refuseOption(name, value, "a number of messages per second, above 0");
 };
 
-const CHECKS: Readonly<Record<keyof RedriveOptions, OptionCheck>> = {
+const OPTION_CHECKS: Readonly<Record<keyof RedriveOptions, OptionCheck>> = {
   toQueue: plainName,
   everyGroup: flag,
   max: integer(0),
@@ -172,10 +172,10 @@ export function resolveOptions(
   defaultLimits: Required<BodyLimits> = DEFAULT_LIMITS,
 ): ResolvedOptions {
   assertQueueName(queue);
-  const options = checkOptions(userOptions, CHECKS);
+  const options = checkOptions(userOptions, OPTION_CHECKS);
   const { toQueue, max, rate = Infinity, maxItems = DEFAULT_MAX_ITEMS, bypass = false } = options;
-  // With `toQueue`, the source's name may contain stray characters such as a line break, so that
-  // messages can be rescued from a misnamed queue.
+  // With `toQueue`, the dead-letter queue's name may contain stray characters such as a line break,
+  // so that messages can be rescued from a misnamed queue.
   if (toQueue === undefined) plainName("deadLetterQueue", queue);
   if (toQueue === queue) refuseOption("toQueue", toQueue, "a queue other than the source");
   const limits = limitsOf(options.limits, defaultLimits);
@@ -191,10 +191,11 @@ export function resolveOptions(
 
 function createMarkerFactory(bypass: boolean | SignedBypassOptions): ResolvedOptions["marker"] {
   if (typeof bypass === "boolean") return bypass ? () => "1" : undefined;
+  // `MarkerKeys` validates `keys`, because an ordinary option error would print the secret.
   const checks = { keys: () => {}, current: text, ttlMs: duration(1) };
   const { keys, current, ttlMs = DEFAULT_TTL_MS } = checkOptions(bypass, checks, "bypass.");
   const keyRing = new MarkerKeys(keys, "sign");
   const keyId = current ?? (keyRing.ids.length === 1 ? keyRing.ids[0] : undefined);
-  oneOf(...keyRing.ids)("bypass.current", keyId);
+  oneOf(...keyRing.ids)("bypass.current", keyId); // Throws unless `keyId` is in the ring.
   return (fields, nowMs) => keyRing.sign(keyId!, nowMs + ttlMs, fields);
 }

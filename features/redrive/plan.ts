@@ -1,7 +1,8 @@
 /**
- * Decides which queue a dead letter is redriven to, or why it is skipped. It is skipped if no
- * worker would dispatch it, if it is poison that `select` has not chosen, if `select` rejects it,
- * or if it has no usable target. Contract: C186, C192, C193, C197.
+ * Decides which queue a dead letter is redriven to, or why it is skipped. It is skipped if a worker
+ * could not read it, if the user's `select` filter rejects it, or if it has no usable target. A
+ * _poison_ message (one recorded as an invalid envelope) is also skipped, unless it is in fact
+ * valid and `select` chooses it. Contract: C186, C192, C193, C197.
  *
  * @module
  */
@@ -19,7 +20,8 @@ import type { TargetCheck } from "./targets.ts";
 import { excessOf } from "../../core/limits.ts";
 
 /**
- * Plans one message. Unless the item has `skipped`, the caller should publish it to `item.to`.
+ * Plans one message of the dead-letter queue `from`. Unless the result has `skipped`, the caller
+ * should publish the message to the result's `to`.
  *
  * @throws the error of `select`.
  */
@@ -30,20 +32,21 @@ export async function plan(
   checkTarget: TargetCheck,
 ): Promise<RedriveItem> {
   const isTooLarge = excessOf(message.body, limits) !== null;
-  const reading = readEnvelope(isTooLarge ? "" : message.body);
-  const body = reading.validate();
+  // An oversized body must not be parsed, so an empty one stands in for it.
+  const reader = readEnvelope(isTooLarge ? "" : message.body);
+  const body = reader.validate();
   const isReadable = body.status === "ok" && body.versionSupported && !message.undecodable &&
     versionGate(message.schemaVersion) === "pass";
   const stored = isReadable ? body.envelope() : {};
-  const record = (stored["dead_letter"] ?? {}) as Partial<DeadLetter>;
+  const deadLetter = (stored["dead_letter"] ?? {}) as Partial<DeadLetter>;
   // A worker's `dead_letter` field takes precedence over the broker's cause. It is the more recent
   // of the two, because a copy does not keep the broker's cause.
   const brokerCause = stored["dead_letter"] ? undefined : message.original?.cause;
   const item: RedriveItem = {
-    messageId: isReadable ? reading.messageId : "",
-    traceId: isReadable ? reading.traceId ?? "" : "",
-    urn: isReadable ? reading.urn : "",
-    reason: nonBlank(record.reason) ?? brokerCause?.reason ?? "",
+    messageId: isReadable ? reader.messageId : "",
+    traceId: isReadable ? reader.traceId ?? "" : "",
+    urn: isReadable ? reader.urn : "",
+    reason: nonBlank(deadLetter.reason) ?? brokerCause?.reason ?? "",
     from,
     to: "",
     redriven: false,
@@ -52,23 +55,23 @@ export async function plan(
   const skip = (skipped: SkipReason): RedriveItem => ({ ...item, skipped });
   if (!isReadable) return skip(isTooLarge ? "tooLarge" : "unreadable");
   if (item.reason === "poison" && !(select && EnvelopeCodec.accepts(stored))) return skip("poison");
-  const recordedQueue = nonBlank(record.original_queue);
+  const recordedQueue = nonBlank(deadLetter.original_queue);
   const to = toQueue ??
     (recordedQueue
       ? queueNameOf(recordedQueue)
-      : homeOf(nonBlank(brokerCause?.queue), reading.metaQueue));
+      : homeOf(nonBlank(brokerCause?.queue), reader.metaQueue));
   if (select) {
     // Fill in `data` and `meta`, so that one foreign message without them cannot make every
     // filter throw.
     const envelope = { ...stored, data: body.data ?? {}, meta: body.meta } as unknown as Envelope;
-    if (!await select(envelope, record)) return skip("notSelected");
+    if (!await select(envelope, deadLetter)) return skip("notSelected");
   }
   if (to === null || to === from) return skip("noTarget");
-  // The message may merely have expired in a temporary queue. See `targets.ts`.
-  const hasOnlyExpiredThere = brokerCause?.reason === "expired" && to !== reading.metaQueue;
-  const target = toQueue ?? await checkTarget(to, hasOnlyExpiredThere);
-  if (target === null) return skip("noTarget");
-  return { ...(dryRun ? skip("dryRun") : item), to: target };
+  // A message that expired outside `meta.queue` may have been in a temporary queue (`targets.ts`).
+  const mayBeTemporaryQueue = brokerCause?.reason === "expired" && to !== reader.metaQueue;
+  const checkedTarget = toQueue ?? await checkTarget(to, mayBeTemporaryQueue);
+  if (checkedTarget === null) return skip("noTarget");
+  return { ...(dryRun ? skip("dryRun") : item), to: checkedTarget };
 }
 
 function nonBlank(value: unknown): string | undefined {

@@ -1,7 +1,8 @@
 /**
  * Implements `redrive`, which sends dead letters back to their queues. It reads the dead-letter
  * queue through `source.ts`, chooses each message's target in `plan.ts`, and moves the messages in
- * `batch.ts`. This file chooses how to read the queue, and collects the result.
+ * `batch.ts`. This file chooses how to read the queue, and collects the result. One walk over the
+ * queue is a _pass_, which either receives every message, or peeks and removes some _in place_.
  *
  * @module
  */
@@ -26,8 +27,7 @@ import { RedriveError, type RedriveItem, type RedriveResult } from "./result.ts"
 import { isReady, removesInPlace, Source } from "./source.ts";
 import { targetCheckOf } from "./targets.ts";
 
-/** The finished messages of one batch. */
-interface Batch extends Omit<BatchResult<Step>, "steps" | "done" | "contested"> {
+interface FinishedBatch extends Omit<BatchResult<Step>, "steps" | "done" | "contested"> {
   readonly items: readonly RedriveItem[];
   /** True if the redrive starts over after this batch, and so sees the skipped messages again. */
   readonly restarts?: boolean;
@@ -42,8 +42,8 @@ interface Batch extends Omit<BatchResult<Step>, "steps" | "done" | "contested"> 
  * @param on A client or a transport. A transport that is not open yet is opened and then closed, so
  *   pass the client if the transport belongs to one.
  * @param deadLetterQueue The queue to read, for instance `orders.dlq`.
- * @param options Target, filter, dry run, replay marker, rate.
- * @returns The counts and the first items.
+ * @param options Which messages to move, where to, and how fast.
+ * @returns The counts, and the outcomes of the first `maxItems` messages.
  * @throws {RedriveError} if a failure stops the redrive early; `result` has the progress so far.
  * @throws {BabelQueueError} `invalid_option`, before any message is touched.
  *
@@ -70,16 +70,16 @@ export async function redrive(
   options: RedriveOptions = {},
 ): Promise<RedriveResult> {
   const limits = (on as Partial<BabelQueue> | null)?.internals?.limits;
-  const resolved = resolveOptions(deadLetterQueue, options, limits);
-  const { signal: stop = new AbortController().signal, maxItems, onProgress } = resolved;
+  const settings = resolveOptions(deadLetterQueue, options, limits);
+  const { signal: stop = new AbortController().signal, maxItems, onProgress } = settings;
   const source = new Source(on, deadLetterQueue, stop);
   const counts = { redriven: 0, skipped: 0, unacknowledged: 0 };
   let items: RedriveItem[] = [];
   const errors: unknown[] = [];
   try {
     await source.connect();
-    await lockQueue(source, resolved, stop);
-    for await (const batch of redriveBatches(source, resolved, stop)) {
+    await lockQueue(source, settings, stop);
+    for await (const batch of redriveBatches(source, settings, stop)) {
       errors.push(...batch.errors);
       counts.unacknowledged += batch.unacknowledged;
       // Count the whole batch first, so that the result is right when `onProgress` throws.
@@ -113,8 +113,8 @@ export async function redrive(
 }
 
 /**
- * Locks the queue, if the broker needs that, because other operators would miss the skipped
- * messages that this redrive holds. If locking fails, a redrive without `select` or `dryRun`
+ * Locks the queue, if the broker needs that. Otherwise other operators would miss the skipped
+ * messages that this redrive has received. If locking fails, a redrive without `select` or `dryRun`
  * continues with a warning, because it can safely share the messages with a second redrive.
  */
 async function lockQueue(
@@ -134,11 +134,12 @@ async function lockQueue(
   }
 }
 
+/** Performs the redrive, and yields each batch's outcome. A dry run only peeks, if it can. */
 async function* redriveBatches(
   source: Source,
   options: ResolvedOptions,
   stop: AbortSignal,
-): AsyncGenerator<Batch> {
+): AsyncGenerator<FinishedBatch> {
   const { queue, transport } = source;
   const { dryRun, max, rate } = options;
   const checkTarget = targetCheckOf(transport, queue);

@@ -34,13 +34,13 @@ export interface RedriveItem {
   readonly messageId: string;
   /** The envelope's `trace_id`. */
   readonly traceId: string;
-  /** The message's URN. */
+  /** The URN that names the message's type. */
   readonly urn: string;
   /** Why the message was dead-lettered: `dead_letter.reason`, or else the broker's reason. */
   readonly reason: string;
-  /** The dead-letter queue. */
+  /** The dead-letter queue that the message was read from. */
   readonly from: string;
-  /** The target queue. */
+  /** The target queue. Empty if the message was skipped before a target was chosen. */
   readonly to: string;
   /** True when the target queue confirmed the message. */
   readonly redriven: boolean;
@@ -79,7 +79,7 @@ export class RedriveError extends BabelQueueError {
   readonly result: RedriveResult;
 
   /**
-   * Creates the error.
+   * Creates an error whose message gives the counts so far and lists every failure.
    *
    * @param queue The dead-letter queue.
    * @param result The result up to the failure.

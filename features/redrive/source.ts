@@ -1,11 +1,11 @@
 /**
- * Gives a redrive or an operation access to the queue that it reads, usually a dead-letter queue.
- * Every broker call that the run waits for has a timeout.
+ * Gives a _run_ (one redrive or operator command) access to the queue that it reads, usually a
+ * dead-letter queue. Every broker call that the run waits for has a timeout.
  *
  * A run must end even if messages keep arriving, including those that it republishes itself. So
  * `batches` receives from a _snapshot_: a subscription that delivers only the messages that were in
  * the queue when it began. If the transport has no snapshots, the queue's initial length bounds the
- * run. `inPlace` does not subscribe, and stops at `max` or else at that length.
+ * run. `inPlace` peeks instead of subscribing, and stops at `max` or else at that length.
  *
  * @module
  */
@@ -37,7 +37,7 @@ const RECEIVE_TIMEOUT_MS = 60_000;
 /** Timeout of any broker call. A Kafka group may first have to wait for a dead member. */
 const CALL_TIMEOUT_MS = 90_000;
 /** Without a snapshot, a queue that delivers nothing for this long counts as empty. */
-const QUIET_MS = 3_000;
+const IDLE_TIMEOUT_MS = 3_000;
 /** A peeked batch ends at this size, so that large messages do not exhaust memory. */
 export const MAX_BATCH_BYTES = 4_194_304;
 
@@ -84,15 +84,16 @@ export class Source {
   readonly #client: BabelQueue | undefined;
   readonly #stop: AbortSignal;
   /** The latest subscribe call. It may resolve after the run has stopped waiting for it. */
-  #subscribing: Promise<Subscription> | undefined;
+  #subscribeCall: Promise<Subscription> | undefined;
   #subscription: Subscription | undefined;
   #releaseLock: (() => Promise<void>) | undefined;
   #ownsTransport = false;
 
-  /** @param stop Aborts receiving and the calls that precede it. Writes and settlements finish. */
-  constructor(on: BabelQueue | Transport, queue: string, stop: AbortSignal) {
-    this.#client = (on as Partial<BabelQueue> | null)?.internals && on as BabelQueue;
-    this.transport = this.#client?.transport ?? on as Transport;
+  /** @param stop Aborts receiving and the steps before it, but not publishes or settlements. */
+  constructor(clientOrTransport: BabelQueue | Transport, queue: string, stop: AbortSignal) {
+    this.#client = (clientOrTransport as Partial<BabelQueue> | null)?.internals &&
+      clientOrTransport as BabelQueue;
+    this.transport = this.#client?.transport ?? clientOrTransport as Transport;
     if (typeof this.transport?.subscribe !== "function") {
       const message =
         `Cannot redrive '${queue}': the first argument is neither a client nor a transport`;
@@ -133,15 +134,15 @@ export class Source {
   async takeTurn(): Promise<void> {
     const { forLooks } = this.transport;
     if (forLooks?.takeTurn === undefined) return;
-    let locking: Promise<() => Promise<void>> | undefined;
+    let lockRequest: Promise<() => Promise<void>> | undefined;
     try {
       this.#releaseLock = await this.#callUntilStopped(
         "wait for other operators",
-        (signal) => locking = forLooks.takeTurn!(this.queue, signal),
+        (signal) => lockRequest = forLooks.takeTurn!(this.queue, signal),
       );
     } catch (error) {
-      // The lock may still be granted after the wait has failed, and must not block others then.
-      locking?.then((release) => release()).catch(() => {});
+      // The lock may still be granted after the wait has failed. Release it if that happens.
+      lockRequest?.then((release) => release()).catch(() => {});
       throw error;
     }
   }
@@ -162,13 +163,13 @@ export class Source {
       max: Math.min(max, Number.MAX_SAFE_INTEGER),
       ...(after !== undefined && { after }),
     };
-    const messages = this.transport.peek!(this.queue, options)[Symbol.asyncIterator]();
+    const iterator = this.transport.peek!(this.queue, options)[Symbol.asyncIterator]();
     const eventLoop = new EventLoopYield(this.clock);
     let isExhausted = false;
     const nextBatch = async (): Promise<Peeked[]> => {
       const batch: Peeked[] = [];
       for (let bytes = 0; !isExhausted && batch.length < batchSize && bytes < MAX_BATCH_BYTES;) {
-        const { done, value } = await messages.next();
+        const { done, value } = await iterator.next();
         if (done) isExhausted = true;
         else {
           batch.push(value);
@@ -184,9 +185,9 @@ export class Source {
       }
     } finally {
       eventLoop.close();
-      // After a timeout, `return` hangs too. Ignore its outcome, so that the timeout is reported.
-      const closing = promiseOf(async () => await messages.return?.()).catch(() => {});
-      // If peeking receives the messages, they must be requeued before the next step needs them.
+      // After a timeout, `iterator.return` hangs too. Ignore its outcome, to report the timeout.
+      const closing = promiseOf(async () => await iterator.return?.()).catch(() => {});
+      // Some transports peek by receiving. Let them requeue the messages before the run continues.
       if (this.transport.capabilities.peekReceives) {
         await this.#call("requeue the messages", () => closing).catch(() => {});
       }
@@ -200,9 +201,9 @@ export class Source {
     let remaining = max < Infinity ? max : (await this.size()).ready;
     if (remaining === 0) return;
     for await (const batch of this.peek(batchSize, Infinity)) {
-      const waiting = batch.filter(isReady).slice(0, remaining);
-      if (waiting.length > 0) yield waiting.map((peeked) => new InPlace(this.queue, peeked));
-      if ((remaining -= waiting.length) === 0) return;
+      const ready = batch.filter(isReady).slice(0, remaining);
+      if (ready.length > 0) yield ready.map((peeked) => new InPlace(this.queue, peeked));
+      if ((remaining -= ready.length) === 0) return;
     }
   }
 
@@ -210,16 +211,17 @@ export class Source {
    * Receives up to `max` of the messages that are ready now, in batches. A message that the run
    * republishes to this queue is not received a second time. Contract: C185.
    *
-   * @param mayExceedMax If true, continues past `max` on an ordered queue, starting a new batch.
-   * @param wanted Limits the size of the next batch, unless it returns 0 or less.
+   * @param mayExceedMax If true, continues past `max` on an ordered queue, starting a new batch, so
+   *   that the caller can republish the remaining messages and keep their order.
+   * @param demand Limits the size of the next batch, unless it returns 0 or less.
    */
   async *batches(
     batchSize: number,
     max: number,
     mayExceedMax: boolean,
-    wanted: () => number,
+    demand: () => number,
   ): AsyncGenerator<readonly Delivery[]> {
-    // An earlier pass has used up its snapshot, so its subscription cannot be reused.
+    // A subscription from an earlier call has used up its snapshot, so it cannot be reused.
     const previous = this.#subscription;
     if (previous) await this.#call("close", (signal) => previous.close({ signal }));
     // `Infinity` means that a snapshot bounds the run, so no count is needed.
@@ -235,13 +237,13 @@ export class Source {
       for await (const batch of this.peek(batchSize, mayExceedMax ? Infinity : max)) {
         readyCount += batch.filter(isReady).length;
       }
-      waitMs = QUIET_MS;
+      waitMs = IDLE_TIMEOUT_MS;
       await this.#subscribe(Math.min(batchSize, max), false);
     }
     const limit = mayExceedMax && this.isOrdered ? readyCount : Math.min(readyCount, max);
     for (let receivedCount = 0; receivedCount < limit && !this.#stop.aborted;) {
       const startMs = this.clock.elapsed();
-      const count = Math.min(batchSize, limit - receivedCount, wanted() > 0 ? wanted() : batchSize);
+      const count = Math.min(batchSize, limit - receivedCount, demand() > 0 ? demand() : batchSize);
       const batch = await this.#call("receive", () => this.#subscription!.receive(count, waitMs));
       if (batch.length === 0) {
         if (this.clock.elapsed() - startMs >= RECEIVE_TIMEOUT_MS) {
@@ -249,7 +251,7 @@ export class Source {
         }
         if (readyCount === Infinity || this.#stop.aborted) return;
         return this.warn(
-          `this run ends after ${receivedCount} of ${limit} messages of '${this.queue}', because none arrived for ${QUIET_MS} ms; ` +
+          `this run ends after ${receivedCount} of ${limit} messages of '${this.queue}', because none arrived for ${IDLE_TIMEOUT_MS} ms; ` +
             "unless another receiver has the rest, run it again",
         );
       }
@@ -267,8 +269,8 @@ export class Source {
   }
 
   /**
-   * Settles deliveries, and returns the result or error of each. `InPlace` messages need no
-   * requeue, so a `return` of such messages does nothing and gives an empty array.
+   * Acknowledges (`ack`) or requeues (`return`) deliveries, and returns the result or error of
+   * each. `InPlace` messages never left the queue, so requeueing them gives an empty array.
    */
   async settle(
     deliveries: readonly Delivery[],
@@ -288,7 +290,7 @@ export class Source {
   /** Closes the subscription and releases the lock. Closes the transport if `connect` opened it. */
   async close(): Promise<void> {
     // A subscribe call that resolves after the run has ended must not leave a subscription open.
-    if (!this.#subscription) this.#subscribing?.then((late) => late.close()).catch(() => {});
+    if (!this.#subscription) this.#subscribeCall?.then((late) => late.close()).catch(() => {});
     await this.#call("close", async (signal) => {
       try {
         await this.#subscription?.close({ signal });
@@ -299,6 +301,7 @@ export class Source {
     });
   }
 
+  /** Removes peeked messages. One that is already gone counts as `expired`, like a lost lease. */
   #remove(messages: readonly InPlace[]): Promise<(SettleResult | Error)[]> {
     const peeked = messages.map((message) => message.peeked);
     return this.#call("remove", () => this.transport.remove!(this.queue, peeked)).then(
@@ -312,11 +315,11 @@ export class Source {
     const options = { prefetch, snapshot, receiving: this.#stop, lost };
     this.#subscription = await this.#callUntilStopped(
       "subscribe",
-      () => this.#subscribing = consumingSide(this.transport).subscribe(this.queue, options),
+      () => this.#subscribeCall = consumingSide(this.transport).subscribe(this.queue, options),
     );
   }
 
-  /** Like `#call`, but the stop signal interrupts the call, which then rejects with its reason. */
+  /** Like `#call`, but also rejects with the stop signal's reason when that aborts. */
   #callUntilStopped<T>(action: string, call: (signal: AbortSignal) => Promise<T>): Promise<T> {
     this.#stop.throwIfAborted();
     return this.#call(action, call, this.#stop);

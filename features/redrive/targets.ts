@@ -5,45 +5,48 @@
  * - It is not a work queue, but the exchange that the message was published to, or a temporary
  *   queue in which the message expired. Such a dead letter is skipped.
  * - Another SDK recorded the topic with Kafka's prefix, or without Pulsar's namespace. Such a dead
- *   letter goes to the _owner_: the queue that the dead-letter queue is named after.
+ *   letter goes to the dead-letter queue's _owner_, such as `orders` for `orders.dlq`.
  *
  * @module
  */
 
 import type { Transport } from "../../transports/kit/transport.ts";
 
-/** Resolves to the queue for a dead letter that names `target`, or to null to skip it. */
-export type TargetCheck = (target: string, hasOnlyExpiredThere: boolean) => Promise<string | null>;
+/**
+ * Resolves to the queue for a dead letter that names `target`, or to null to skip it.
+ * `mayBeTemporaryQueue` is true if the message expired in `target`, which is not its `meta.queue`.
+ */
+export type TargetCheck = (target: string, mayBeTemporaryQueue: boolean) => Promise<string | null>;
 
 /**
- * Creates the check for the dead-letter queue `from`. It queries the broker once per name. If the
- * broker cannot answer, the target is accepted unchanged.
+ * Creates the check for one dead-letter queue. It queries the broker once per name. If the broker
+ * cannot answer, the target is accepted unchanged.
  */
-export function targetCheckOf({ forTools }: Transport, from: string): TargetCheck {
-  const owner = /^(.+)[.-](?:dlq|dead)$/s.exec(from)?.[1];
-  const cache = new Map<string, Promise<boolean | undefined>>();
+export function targetCheckOf({ forTools }: Transport, deadLetterQueue: string): TargetCheck {
+  const owner = /^(.+)[.-](?:dlq|dead)$/s.exec(deadLetterQueue)?.[1];
+  const existsCache = new Map<string, Promise<boolean | undefined>>();
   const queryExists = async (queue: string): Promise<boolean> =>
     (await forTools!.useOf!(queue)).exists;
   const exists = (queue: string): Promise<boolean | undefined> => {
     // The user may not have permission for this query. `undefined` then means unknown.
-    if (!cache.has(queue)) cache.set(queue, queryExists(queue).catch(() => undefined));
-    return cache.get(queue)!;
+    if (!existsCache.has(queue)) existsCache.set(queue, queryExists(queue).catch(() => undefined));
+    return existsCache.get(queue)!;
   };
   const onlyOwnerExists = async (target: string): Promise<boolean> =>
     owner !== undefined && target !== owner &&
     await exists(target) === false && await exists(owner) === true;
 
-  return async (target, hasOnlyExpiredThere) => {
+  return async (target, mayBeTemporaryQueue) => {
     if (forTools?.useOf === undefined) return target;
     // Brokers with consumer groups have no exchanges, so only the spelling can be wrong.
     if (forTools.groups !== undefined) {
       const mayMeanOwner = owner !== undefined && target.endsWith(withoutNamespace(owner));
       return mayMeanOwner && await onlyOwnerExists(target) ? owner : target;
     }
-    const isStray = hasOnlyExpiredThere
+    const isNotWorkQueue = mayBeTemporaryQueue
       ? await exists(target) === false
       : await onlyOwnerExists(target);
-    return isStray ? null : target;
+    return isNotWorkQueue ? null : target;
   };
 }
 

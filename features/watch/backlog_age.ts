@@ -3,10 +3,11 @@
  *
  * Most brokers cannot show their first message without delivering it, and after a delay, a retry or
  * a redrive, its `created_at` is far too early. So the estimate uses _readings_ of the queue's
- * depth. A queue delivers its oldest messages first, so the N messages of a reading are gone after
- * N more deliveries, or once a message published after the reading has started. The age counts from
- * the oldest reading that deliveries have not used up, or from the latest publish time of a message
- * that has started, whichever is later.
+ * depth. A queue delivers its oldest messages first, so the age counts from the later of:
+ *
+ * - The oldest reading that still has messages waiting. A reading of N messages has none left after
+ *   N more deliveries.
+ * - The latest publish time of a message whose handler has started. Older messages are gone.
  *
  * @module
  */
@@ -14,21 +15,21 @@
 import type { Clock } from "../../core/clock.ts";
 
 /** To bound memory, readings are merged if their gap is at most this fraction of their age. */
-const PRECISION = 0.01;
+const MAX_MERGE_GAP_RATIO = 0.01;
 
 /** A reading of the queue's depth, some of whose messages may still be waiting. */
 interface Reading {
   /** When the reading was taken, by `Clock.elapsed`. */
   readonly atMs: number;
-  /** The value of `#deliveries` at which all the reading's messages are gone. */
+  /** The value of `#deliveryCount` at which all the reading's messages are gone. */
   readonly goneAt: number;
 }
 
 /** Tracks one queue. The estimate can be too high if other workers take most of the messages. */
 export class BacklogAge {
   readonly #clock: Clock;
-  #deliveries = 0;
-  /** The latest publish time of any message that has started, by `Clock.elapsed`. */
+  #deliveryCount = 0;
+  /** The latest publish time of any message whose handler has started, by `Clock.elapsed`. */
   #newestPublishMs = -Infinity;
   /** Oldest first. */
   #readings: Reading[] = [];
@@ -39,7 +40,7 @@ export class BacklogAge {
 
   /** Records a delivery, whatever its outcome. */
   delivered(): void {
-    this.#deliveries++;
+    this.#deliveryCount++;
   }
 
   /** Records that a handler started on a message that was published `ageMs` ago. */
@@ -50,24 +51,24 @@ export class BacklogAge {
     }
   }
 
-  /** Records a reading of `ready` messages, and returns the backlog's age in milliseconds. */
-  counted(ready: number): number {
+  /** Records a reading of the queue's depth, and returns the backlog's age in milliseconds. */
+  counted(readyCount: number): number {
     const nowMs = this.#clock.elapsed();
-    const goneAt = this.#deliveries + ready;
-    const readings: Reading[] = [];
+    const goneAt = this.#deliveryCount + readyCount;
+    const keptReadings: Reading[] = [];
     for (const reading of [...this.#readings, { atMs: nowMs, goneAt }]) {
       // An earlier reading cannot have more messages left than the queue has now.
       const cappedGoneAt = Math.min(reading.goneAt, goneAt);
-      if (cappedGoneAt <= this.#deliveries) continue;
-      const previous = readings.at(-1);
+      if (cappedGoneAt <= this.#deliveryCount) continue;
+      const previous = keptReadings.at(-1);
       const shouldMerge = previous &&
-        reading.atMs - previous.atMs <= PRECISION * (nowMs - reading.atMs);
-      readings.push({
-        atMs: shouldMerge ? readings.pop()!.atMs : reading.atMs,
+        reading.atMs - previous.atMs <= MAX_MERGE_GAP_RATIO * (nowMs - reading.atMs);
+      keptReadings.push({
+        atMs: shouldMerge ? keptReadings.pop()!.atMs : reading.atMs,
         goneAt: cappedGoneAt,
       });
     }
-    this.#readings = readings;
-    return nowMs - Math.max(readings[0]?.atMs ?? nowMs, this.#newestPublishMs);
+    this.#readings = keptReadings;
+    return nowMs - Math.max(keptReadings[0]?.atMs ?? nowMs, this.#newestPublishMs);
   }
 }

@@ -20,12 +20,12 @@ const CACHE_TTL_MS = 5_000;
 /** How long a scrape waits for the queries. Prometheus allows the whole scrape ten seconds. */
 const SCRAPE_WAIT_MS = 3_000;
 
-/** One round of queries. The arrays fill up as the responses arrive. */
+/** One round of queries, with an array of samples per metric. Each fills up as responses arrive. */
 interface Round {
-  readonly samples: Sample[];
-  readonly ages: Sample[];
-  readonly overdue: Sample[];
-  readonly late: Sample[];
+  readonly samples: Sample[]; // bq_queue_depth
+  readonly ages: Sample[]; // bq_backlog_age_seconds
+  readonly overdue: Sample[]; // bq_timer_overdue_seconds
+  readonly late: Sample[]; // bq_schedule_late_seconds
   readonly done: Promise<unknown>;
   /** Undefined while the round is in progress. */
   endedAtMs?: number;
@@ -37,13 +37,13 @@ interface Round {
  */
 export class Depths {
   readonly #bq: BabelQueue;
-  readonly #ageOf: (queue: string) => BacklogAge;
-  readonly #warned: Once = new Once();
+  readonly #getBacklogAge: (queue: string) => BacklogAge;
+  readonly #warnedLimitations: Once = new Once();
   #lastRound: Round | undefined;
 
-  constructor(bq: BabelQueue, ageOf: (queue: string) => BacklogAge) {
+  constructor(bq: BabelQueue, getBacklogAge: (queue: string) => BacklogAge) {
     this.#bq = bq;
-    this.#ageOf = ageOf;
+    this.#getBacklogAge = getBacklogAge;
   }
 
   /** Returns the samples of the current round, which may be incomplete if the broker is slow. */
@@ -65,7 +65,7 @@ export class Depths {
     // A SQL companion may reuse its count if there are many timers. That is normal, so do not warn.
     const limitation = notes?.split("; ").filter((note) => note !== REUSED_COUNT).join("; ");
     if (!limitation) return size;
-    if (this.#warned.first(limitation)) {
+    if (this.#warnedLimitations.first(limitation)) {
       const message = `bq_queue_depth is not exact: ${limitation}`;
       this.#bq.internals.emit({ level: "warn", type: "warning", code: "depthLimited", message });
     }
@@ -73,8 +73,8 @@ export class Depths {
   }
 
   /**
-   * Returns the age of a fair queue's backlog in the companion. A fair queue starts new messages
-   * before old ones, so `BacklogAge` cannot estimate it.
+   * Returns the age of the backlog that a fair queue keeps in the companion. A fair queue can start
+   * new messages before old ones, so `BacklogAge` cannot estimate its age.
    */
   async #fairBacklogAgeMs(queue: string, { ready, timers }: QueueSize): Promise<number> {
     if (ready === 0 || typeof timers !== "number") return 0;
@@ -88,9 +88,10 @@ export class Depths {
     const ages: Sample[] = [];
     const overdue: Sample[] = [];
     const timerQueries = queues.map(async (queue) => {
-      const ms = await (await bq.internals.companion as CompanionLink | undefined)?.overdueMs(
-        queue,
-      );
+      const ms = await (await bq.internals.companion as CompanionLink | undefined)
+        ?.overdueMs(
+          queue,
+        );
       if (ms !== undefined) overdue.push([{ queue }, ms / 1_000]);
     });
     const late: Sample[] = [];
@@ -104,14 +105,14 @@ export class Depths {
         for (const state of ["ready", "delayed", "inFlight"] as const) {
           // While the companion is down, the number of delayed messages is unknown.
           if (state === "delayed" && size.timers === null) continue;
-          // Even if the broker's own delays are not counted, the timers give a lower bound.
+          // The companion's timers are a lower bound, even if the broker's delays are not counted.
           const isLowerBound = state === "delayed" && size.limitation && size.timers !== undefined;
           if (isLowerBound || !size.unknown?.includes(state)) {
             samples.push([{ queue, state }, size[state]]);
           }
         }
         if (size.unknown?.includes("ready")) return;
-        const estimatedAgeMs = this.#ageOf(queue).counted(size.ready);
+        const estimatedAgeMs = this.#getBacklogAge(queue).counted(size.ready);
         ages.push([
           { queue },
           Math.max(estimatedAgeMs, await this.#fairBacklogAgeMs(queue, size)) / 1_000,

@@ -39,7 +39,7 @@ const ROUTINE_EVENTS: readonly string[] = ["handled", "outboxPublished", "outbox
  *
  * @param logger The logger. It may have `log` instead of `info`, as the NestJS logger does.
  * @param options The lowest level to log.
- * @returns The listener.
+ * @returns A function to pass as the client's `onEvent` option.
  * @throws {BabelQueueError} `invalid_option` if the logger has no method for one of the levels.
  *
  * @example Log to the console
@@ -71,7 +71,7 @@ export function logEvents(
     const level = ROUTINE_EVENTS.includes(event.type) ? "debug" : event.level;
     if (LEVELS.indexOf(level) < LEVELS.indexOf(minLevel)) return;
     methods[methodNameFor(level)]!(
-      ...buildArguments(describeEvent(event), fieldsOf(event), event) as never[],
+      ...buildArguments(describeEvent(event), toLogFields(event), event) as never[],
     );
   };
 }
@@ -86,9 +86,10 @@ function detectCallingConvention(
   logger: object,
 ): (line: string, fields: Fields, event: BabelQueueEvent) => unknown[] {
   if (Symbol.for("pino.serializers") in logger) return (line, fields) => [fields, line];
-  // LogTape treats `{name}` in a message as a placeholder, so escape the braces.
+  // `getChild` identifies LogTape, which treats `{name}` as a placeholder, so double the braces.
   if ("getChild" in logger) return (line, fields) => [line.replace(/[{}]/g, "$&$&"), fields];
-  // The console has no structured fields, and treats `%c` in its first argument as a format.
+  // `groupCollapsed` identifies the console. It has no structured fields, and would treat `%c` in
+  // its first argument as a format, so the line goes in the second.
   if ("groupCollapsed" in logger) {
     return (
       line,
@@ -103,7 +104,7 @@ function detectCallingConvention(
 }
 
 /** Omits `level` and `message`: loggers reserve those names, and the log line already has both. */
-function fieldsOf(event: BabelQueueEvent): Fields {
+function toLogFields(event: BabelQueueEvent): Fields {
   const { level: _level, message: _message, ...untruncated } = event as Fields & BabelQueueEvent;
   const fields = truncateFields(untruncated);
   if (!("error" in event)) return fields;

@@ -13,10 +13,10 @@ import { OutboxMetrics } from "./outbox_metrics.ts";
 import { Counter, Histogram, LabelValues } from "./prometheus.ts";
 import { PublishFailures } from "./publish_failures.ts";
 
-/** The event types that each counter counts. The type becomes the label's value. */
-const OUTCOMES = ["handled", "failed", "deferred", "unknown_urn", "poison", "gated"];
-const SETTLEMENTS = ["retried", "released", "returned", "left", "deadLettered", "dropped"];
-const PROBLEMS = [
+// The event types that each of three counters counts. The type becomes the label's value.
+const OUTCOME_EVENTS = ["handled", "failed", "deferred", "unknown_urn", "poison", "gated"];
+const SETTLEMENT_EVENTS = ["retried", "released", "returned", "left", "deadLettered", "dropped"];
+const PROBLEM_EVENTS = [
   "receiveFailed",
   "dependencyFailed",
   "leaseLost",
@@ -100,6 +100,7 @@ export class WorkerMetrics implements Plugin {
     return next();
   };
 
+  /** Updates the metrics. `ownObserver` exempts the hook from the throttling of `publishFailed`. */
   readonly event: (event: BabelQueueEvent) => void = ownObserver((event) => {
     if (event.type === "started") return event.queues.forEach((queue) => this.startAtZero(queue));
     if (event.type === "threadDied") return this.#threadDeaths.add({});
@@ -107,17 +108,18 @@ export class WorkerMetrics implements Plugin {
     if ("table" in event) return this.#outbox.event(event);
     if (!("queue" in event)) return;
     const { type } = event;
-    if (OUTCOMES.includes(type) || type === "tickSkipped") {
+    // A scheduled message that was skipped has no outcome event, but it has left the backlog too.
+    if (OUTCOME_EVENTS.includes(type) || type === "tickSkipped") {
       this.#backlogAges.get(event.queue)?.delivered();
     }
     const queue = this.#queueLabels.of(event.queue);
-    if (SETTLEMENTS.includes(type)) this.#settlements.add({ queue, settlement: type });
-    else if (PROBLEMS.includes(type)) this.#problems.add({ queue, problem: type });
+    if (SETTLEMENT_EVENTS.includes(type)) this.#settlements.add({ queue, settlement: type });
+    else if (PROBLEM_EVENTS.includes(type)) this.#problems.add({ queue, problem: type });
     else if ("durationMs" in event) {
       const urn = this.#urnLabels.of(event.urn);
       this.#outcomes.add({ queue, urn, outcome: type });
       this.#handlerTime.observe({ queue, urn }, event.durationMs / 1_000);
-    } else if (OUTCOMES.includes(type)) {
+    } else if (OUTCOME_EVENTS.includes(type)) {
       // Any producer can invent a URN, so only URNs that have a handler become label values.
       const urn = event.type === "deferred" ? this.#urnLabels.of(event.urn) : "";
       this.#outcomes.add({ queue, urn, outcome: type });
@@ -148,10 +150,10 @@ export class WorkerMetrics implements Plugin {
    * `bq_deliveries_total` is left out, because every URN on every queue would be too many series.
    * PromQL queries on that counter must allow for the missing 0.
    */
-  startAtZero(name: string): void {
-    this.mayPublishTo(name);
-    const queue = this.#queueLabels.of(name);
-    for (const settlement of SETTLEMENTS) this.#settlements.add({ queue, settlement }, 0);
-    for (const problem of PROBLEMS) this.#problems.add({ queue, problem }, 0);
+  startAtZero(queueName: string): void {
+    this.mayPublishTo(queueName);
+    const queue = this.#queueLabels.of(queueName);
+    for (const settlement of SETTLEMENT_EVENTS) this.#settlements.add({ queue, settlement }, 0);
+    for (const problem of PROBLEM_EVENTS) this.#problems.add({ queue, problem }, 0);
   }
 }

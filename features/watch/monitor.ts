@@ -72,6 +72,7 @@ export function monitor(
   source: BabelQueue | { readonly watched: object },
   options: MonitorOptions = {},
 ): (request: Request) => Promise<Response> {
+  // For `runThreads`, `watched` stands in for a client, with only the members that `monitor` needs.
   const bq = "watched" in source ? source.watched as BabelQueue : source;
   const checks = { queues: checkQueueNames, maxStallMs: duration(1), relays: checkRelays };
   const { queues, maxStallMs = Infinity, relays = [] } = checkOptions(options, checks);
@@ -84,7 +85,7 @@ export function monitor(
   const startTime: Sample = [{}, clock.now() / 1_000];
   bq.use({ name: metrics.name, handle: metrics.handle, event: metrics.event });
   for (const { queue } of bq.health().queues) metrics.startAtZero(queue);
-  // The threads of `runThreads` have no default queue.
+  // Start the failed-publish counters at 0. The threads of `runThreads` have no default queue.
   for (const queue of [bq.internals.queue ?? [], queues ?? []].flat()) metrics.mayPublishTo(queue);
 
   async function scrape(): Promise<string> {
@@ -97,7 +98,7 @@ export function monitor(
     const stalls = workers.flatMap(({ queue, stalled }): Sample[] =>
       stalled ? [[{ queue, reason: stalled.reason }, (clock.now() - stalled.sinceMs) / 1_000]] : []
     );
-    const depth = await depths.samples([...new Set(queues ?? workers.map(({ queue }) => queue))]);
+    const round = await depths.samples([...new Set(queues ?? workers.map(({ queue }) => queue))]);
     return metricText("bq_ok", "gauge", "1 while the client is healthy.", [[{}, Number(ok)]]) +
       metricText("bq_connected", "gauge", "1 while it is connected.", [[{}, Number(connected)]]) +
       metricText("bq_start_time_seconds", "gauge", "Unix time of the start.", [startTime]) +
@@ -122,24 +123,24 @@ export function monitor(
         stalls,
       ) +
       metricText("bq_paused", "gauge", "1 while a queue is paused.", pauses) +
-      metricText("bq_queue_depth", "gauge", "Messages on the broker, by state.", depth.samples) +
+      metricText("bq_queue_depth", "gauge", "Messages on the broker, by state.", round.samples) +
       metricText(
         "bq_backlog_age_seconds",
         "gauge",
         "Time for which the oldest ready message has been seen to wait.",
-        depth.ages,
+        round.ages,
       ) +
       metricText(
         "bq_timer_overdue_seconds",
         "gauge",
         "Age of the oldest overdue timer.",
-        depth.overdue,
+        round.overdue,
       ) +
       metricText(
         "bq_schedule_late_seconds",
         "gauge",
         "Longest time for which a schedule has had no next tick.",
-        depth.late,
+        round.late,
       ) +
       metrics.text();
   }

@@ -18,7 +18,7 @@ type BacklogReport = Extract<BabelQueueEvent, { type: "outboxBacklog" }> & {
 /** Keeps the latest report for each outbox table. It never queries a database. */
 export class OutboxMetrics {
   readonly #clock: Clock;
-  readonly #backlogs: Map<string, BacklogReport> = new Map();
+  readonly #reportByTable: Map<string, BacklogReport> = new Map();
   readonly #published: Counter = new Counter(
     "bq_outbox_published_total",
     "Rows that a relay has published.",
@@ -31,13 +31,14 @@ export class OutboxMetrics {
   event(event: BabelQueueEvent): void {
     if (event.type === "outboxPublished") this.#published.add({ table: event.table }, event.count);
     if (event.type !== "outboxBacklog") return;
-    this.#backlogs.set(event.table, { ...event, atMs: this.#clock.elapsed() });
+    this.#reportByTable.set(event.table, { ...event, atMs: this.#clock.elapsed() });
+    // Start the counter at 0, because PromQL's `increase()` misses a series' first value.
     this.#published.add({ table: event.table }, 0);
   }
 
   text(): string {
     const cutoffMs = this.#clock.elapsed() - REPORT_TTL_MS;
-    const backlogs = [...this.#backlogs.values()].filter(({ atMs }) => atMs >= cutoffMs);
+    const backlogs = [...this.#reportByTable.values()].filter(({ atMs }) => atMs >= cutoffMs);
     const rows = backlogs.flatMap(({ table, pending, parked }): Sample[] => [
       [{ table, state: "pending" }, pending],
       [{ table, state: "parked" }, parked],

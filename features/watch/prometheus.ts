@@ -26,15 +26,15 @@ export function metricText(
   return formatHeader(name, type, help) + lines.join("");
 }
 
-/** Limits the number and the length of one label's values. */
+/** Limits the length and the number of one label's values, since each value creates a series. */
 export class LabelValues {
-  readonly #known: Set<string> = new Set();
+  readonly #knownValues: Set<string> = new Set();
 
   /** Registers a value and returns its label. Once the limit is reached, new values get `other`. */
   of(value: string): string {
     const label = shortened(value, MAX_MESSAGE);
-    if (this.#known.size < MAX_LABEL_VALUES) this.#known.add(label);
-    return this.#known.has(label) ? label : "other";
+    if (this.#knownValues.size < MAX_LABEL_VALUES) this.#knownValues.add(label);
+    return this.#knownValues.has(label) ? label : "other";
   }
 }
 
@@ -60,7 +60,7 @@ export class Counter {
 
 interface HistogramSeries {
   readonly labels: Labels;
-  /** For each bound, the number of values at or below it. The counts are cumulative. */
+  /** For each bucket, the number of values at or below its upper bound. */
   readonly counts: number[];
   sum: number;
 }
@@ -69,17 +69,17 @@ interface HistogramSeries {
 export class Histogram {
   readonly #name: string;
   readonly #help: string;
-  readonly #bounds: readonly number[];
+  readonly #upperBounds: readonly number[];
   readonly #series: Map<string, HistogramSeries> = new Map();
 
   constructor(name: string, help: string, bounds: readonly number[]) {
     this.#name = name;
     this.#help = help;
-    this.#bounds = [...bounds, Infinity];
+    this.#upperBounds = [...bounds, Infinity];
   }
 
   observe(labels: Labels, value: number): void {
-    const bounds = this.#bounds;
+    const bounds = this.#upperBounds;
     const createSeries = (): HistogramSeries => ({ labels, counts: bounds.map(() => 0), sum: 0 });
     const series = getOrCreateSeries(this.#series, labels, createSeries);
     series.sum += value;
@@ -91,7 +91,7 @@ export class Histogram {
   text(): string {
     const name = this.#name;
     const lines = [...this.#series.values()].flatMap(({ labels, counts, sum }) => [
-      ...this.#bounds.map((bound, index) =>
+      ...this.#upperBounds.map((bound, index) =>
         formatSample(
           `${name}_bucket`,
           { ...labels, le: bound === Infinity ? "+Inf" : `${bound}` },
@@ -105,7 +105,7 @@ export class Histogram {
   }
 }
 
-/** The key contains only the labels' values, so callers must always list labels in one order. */
+/** Series are keyed by their labels' values alone, so callers must list labels in a fixed order. */
 function getOrCreateSeries<Series>(
   byKey: Map<string, Series>,
   labels: Labels,

@@ -28,6 +28,7 @@ export async function readBody(
 /** Returns true if the body starts with `[`, ignoring a byte order mark and whitespace. */
 export function isBatch(body: Uint8Array): boolean {
   const hasByteOrderMark = body[0] === 0xef && body[1] === 0xbb && body[2] === 0xbf;
+  // Bytes up to 0x20 (space) are treated as whitespace, and 0x5b is `[`.
   return body.subarray(hasByteOrderMark ? 3 : 0).find((byte) => byte > 0x20) === 0x5b;
 }
 
@@ -45,18 +46,20 @@ export function splitBody(body: Uint8Array, httpHeaders: Headers): PushedMessage
   });
   if (!isBatch(body)) return [{ body, headers }];
   const text = decodeUtf8(body);
-  // Refuse the request. Treating the batch as one poison message would doom its valid messages too.
+  // Refuse the whole request. If it became one poison message, its valid messages would fail too.
   if (text === null) throw new TypeError("it is not UTF-8");
-  let end = 0;
+  let itemEnd = 0;
   return (JSON.parse(text) as unknown[]).map((item, index) => {
     if (typeof item !== "object" || item === null || Array.isArray(item)) {
       throw new TypeError(`item ${index} is not an object`);
     }
-    const start = text.indexOf("{", end);
-    end = endOfContainer(text, start, Infinity);
+    // Every item is an object, so the next `{` after the previous item starts this one.
+    const itemStart = text.indexOf("{", itemEnd);
+    itemEnd = endOfContainer(text, itemStart, Infinity);
+    // An envelope has its URN in `job` or `urn`, and a wrapper has neither field.
     const isWrapped = "body" in item && !("job" in item) && !("urn" in item);
     return isWrapped
       ? checkMessage({ headers, ...item as PushedMessage }, index)
-      : { body: text.slice(start, end), headers };
+      : { body: text.slice(itemStart, itemEnd), headers };
   });
 }

@@ -101,8 +101,8 @@ export interface PushOptions {
   readonly concurrency?: number;
   /**
    * Timeout of the whole call. Messages that are unfinished by then get `retry`. The signals of
-   * running handlers abort earlier, by a tenth of the timeout or one second, whichever is less. At
-   * that point, a last attempt that has had half of the time fails as if its handler had timed out.
+   * running handlers abort earlier, by a tenth of the timeout or one second, whichever is less. If
+   * a message's last attempt has had half of the time by then, it fails as a handler timeout.
    *
    * @default {no limit}
    */
@@ -191,7 +191,7 @@ export async function receiveMessages(
   return await receivePushed(bq, messages, options, () => {});
 }
 
-/** Like {@linkcode receiveMessages}. `onRejected` gets a cause that is safe to show the sender. */
+/** Like {@linkcode receiveMessages}, but tells `onRejected` a cause that the sender may see. */
 export async function receivePushed(
   bq: BabelQueue,
   messages: readonly PushedMessage[],
@@ -201,11 +201,12 @@ export async function receivePushed(
   const checks = { ...PUSH_CHECKS, ordered: flag, keepReplay: flag, onWaited: callable };
   const { onWaited, ...pushOptions } = checkOptions(options, checks);
   if (!Array.isArray(messages)) refuseOption("messages", messages, "an array");
+  // Throws if a client option, such as `concurrency.fair`, cannot work with pushed messages.
   bq.internals.assertPushable?.();
-  const checked = Array.from(messages, checkMessage);
+  const pushed = Array.from(messages, checkMessage);
   // A message that the worker does not settle stays with the sender.
-  const results: PushResult[] = checked.map(() => RETRY_NOW);
-  if (checked.length === 0) return results;
+  const results: PushResult[] = pushed.map(() => RETRY_NOW);
+  if (pushed.length === 0) return results;
   const { timeoutMs = Infinity } = pushOptions;
   const { clock } = bq.internals;
   // Handlers are aborted `graceMs` before the timeout. Three quarters of that time are for
@@ -214,58 +215,58 @@ export async function receivePushed(
   const hookMs = graceMs * 0.75;
   const abortAtMs = clock.elapsed() + timeoutMs - graceMs;
   const forceStop = new AbortController();
-  // If the handlers never wait for I/O, no timer can fire. So each settle also checks the clock.
+  // If the handlers never wait for I/O, no timer can fire. So each settlement checks the clock too.
   const abortIfLate = (): void => {
     if (clock.elapsed() >= abortAtMs) forceStop.abort();
   };
-  // Both sets hold indexes. `onlyWaited` is for `onWaited`: the messages that the worker has not
-  // received, or has postponed without a failure. Any other settlement counts as `attempted`.
-  const onlyWaited = new Set(checked.keys());
-  const attempted = new Set<number>();
-  const consuming = bq.internals.consumeFrom({
-    policy: pushPolicy(bq.transport.policy, checked),
+  // `waitedIndexes` is for `onWaited`: the messages that the worker has not received, or has
+  // postponed without a failure. Any other settlement adds the message to `triedIndexes`.
+  const waitedIndexes = new Set(pushed.keys());
+  const triedIndexes = new Set<number>();
+  const workerRun = bq.internals.consumeFrom({
+    policy: createPushPolicy(bq.transport.policy, pushed),
     subscribe: (queue, { lost }) => {
-      const deliveries = checked.map((message) => toDelivery(queue, message, pushOptions));
-      const list = createListSubscription(bq, checked, deliveries, lost, results, onRejected);
+      const deliveries = pushed.map((message) => toDelivery(queue, message, pushOptions));
+      const inner = createListSubscription(bq, pushed, deliveries, lost, results, onRejected);
       return Promise.resolve({
-        ...list,
+        ...inner,
         async receive(max, waitMs) {
-          const received = await list.receive(max, waitMs);
-          for (const delivery of received) onlyWaited.delete(deliveries.indexOf(delivery));
+          const received = await inner.receive(max, waitMs);
+          for (const delivery of received) waitedIndexes.delete(deliveries.indexOf(delivery));
           return received;
         },
         settle(batch) {
           for (const { delivery, settlement } of batch) {
             const index = deliveries.indexOf(delivery);
-            // A `return` is not always a mere wait. It also follows an aborted handler, or a dead
-            // letter that could not be written.
+            // A `return` (requeue) does not always mean that the message only waited. It also
+            // follows an aborted handler, or a dead letter that could not be written.
             const isWait = settlement.kind === "return"
-              ? settlement.unstarted || !(forceStop.signal.aborted || attempted.has(index))
+              ? settlement.unstarted || !(forceStop.signal.aborted || triedIndexes.has(index))
               : settlement.kind === "release";
-            (isWait ? onlyWaited : attempted).add(index);
+            (isWait ? waitedIndexes : triedIndexes).add(index);
           }
-          const settled = list.settle(batch);
+          const settleResults = inner.settle(batch);
           abortIfLate();
-          return settled;
+          return settleResults;
         },
       });
     },
-  }, { ...pushOptions, maxMessages: checked.length, forceSignal: forceStop.signal, hookMs });
+  }, { ...pushOptions, maxMessages: pushed.length, forceSignal: forceStop.signal, hookMs });
   let blockedMs = 0;
-  if (timeoutMs === Infinity) blockedMs = await consuming;
+  if (timeoutMs === Infinity) blockedMs = await workerRun;
   else {
-    if (!await sleep(clock, timeoutMs - graceMs, consuming)) forceStop.abort();
-    if (await sleep(clock, graceMs, consuming)) blockedMs = await consuming;
+    if (!await sleep(clock, timeoutMs - graceMs, workerRun)) forceStop.abort();
+    if (await sleep(clock, graceMs, workerRun)) blockedMs = await workerRun;
   }
-  for (const index of onlyWaited) if (results[index]!.status === "retry") onWaited?.(index);
+  for (const index of waitedIndexes) if (results[index]!.status === "retry") onWaited?.(index);
   // A pause or a rate limit blocks the queue for `blockedMs`. An earlier redelivery would only be
   // turned away again, and the sender counts every delivery.
-  const paced = results.map((result): PushResult =>
+  const delayedResults = results.map((result): PushResult =>
     result.status === "retry" && result.delayMs < blockedMs
       ? { status: "retry", delayMs: blockedMs }
       : result
   );
-  return pushOptions.ordered === false ? paced : enforceKeyOrder(checked, paced);
+  return pushOptions.ordered === false ? delayedResults : enforceKeyOrder(pushed, delayedResults);
 }
 
 /**
@@ -296,22 +297,23 @@ export function checkMessage(message: PushedMessage, index: number): PushedMessa
 }
 
 /**
- * Returns the worker's settlement policy. The sender delays retries and keeps rejected messages,
- * while the client's broker determines the dead-letter queue's name.
+ * Returns the worker's settlement policy, in which `native` means that the sender does the work: it
+ * delays retries and keeps rejected messages. The client's broker names the dead-letter queue.
  */
-function pushPolicy(
-  broker: SettlementPolicy,
+function createPushPolicy(
+  brokerPolicy: SettlementPolicy,
   messages: readonly PushedMessage[],
 ): SettlementPolicy {
   return {
     broker: "webhook",
-    deadLetterQueue: (queue, suffix) => broker.deadLetterQueue(queue, suffix),
+    deadLetterQueue: (queue, suffix) => brokerPolicy.deadLetterQueue(queue, suffix),
     originalQueue: "meta",
-    // The `queue` option may be only a label, to which a redrive could not publish. So the broker's
-    // rule applies only if the messages really came from that queue, as Lambda's records can show.
+    // A dead letter records the queue to redrive it to. The `queue` option may be only a label,
+    // to which a redrive could not publish. So the broker's rule applies only if the messages
+    // really came from that queue, as Lambda's records can show.
     originalQueueOf: (queue) =>
       messages.every(({ from }) => from?.queue === queue)
-        ? broker.originalQueueOf?.(queue) ?? broker.originalQueue
+        ? brokerPolicy.originalQueueOf?.(queue) ?? brokerPolicy.originalQueue
         : undefined,
     retry: "possible",
     retryDelay: { kind: "native" },
@@ -337,7 +339,7 @@ function toDelivery(queue: string, message: PushedMessage, options: ReceiveOptio
     ...(key !== undefined && { key }),
     ...(key !== undefined && options.ordered !== false && { orderingUnit: key }),
     ...(schemaVersion !== undefined && { schemaVersion }),
-    counting: { floor: attempt - 1 },
+    counting: { floor: attempt - 1 }, // The number of earlier deliveries, by the sender's count.
   };
 }
 
@@ -350,19 +352,19 @@ function createListSubscription(
   results: PushResult[],
   onRejected: (index: number, cause: string) => void,
 ): Subscription {
-  const indexes = new Map(deliveries.map((delivery, index) => [delivery, index]));
+  const indexByDelivery = new Map(deliveries.map((delivery, index) => [delivery, index]));
   const unreceived = new Set(deliveries);
   const unsettled = new Set(deliveries);
   /**
-   * When a message stays with the sender, gives `result` to the later unsettled messages of its
-   * key, so that they are not redelivered first. Any that the worker has received are marked lost.
+   * When a message stays with the sender, gives `result` to the later unsettled messages with its
+   * key, so that they cannot overtake it. Any that the worker has received are reported as lost.
    */
   const blockKey = (index: number, result: PushResult): void => {
     const { orderingUnit } = deliveries[index]!;
     if (orderingUnit === undefined) return;
     for (const later of deliveries.slice(index + 1)) {
       if (later.orderingUnit !== orderingUnit || !unsettled.delete(later)) continue;
-      results[indexes.get(later)!] = result;
+      results[indexByDelivery.get(later)!] = result;
       if (!unreceived.delete(later)) lost(later, new Error("an earlier message of its key failed"));
     }
   };
@@ -381,7 +383,7 @@ function createListSubscription(
     settle: (batch) =>
       batch.map(async (entry) => {
         const { delivery, settlement } = entry;
-        const index = indexes.get(delivery)!;
+        const index = indexByDelivery.get(delivery)!;
         unsettled.delete(delivery);
         const result = results[index] = await applySettlement(bq, entry, messages[index]!.from);
         if (result.status === "retry") blockKey(index, result);
@@ -404,6 +406,7 @@ function describeRejection(
   if (reason === "poison") return description;
   if (reason === "unsupported schema version") return reason;
   const { urn } = readEnvelope(body);
+  // The error is available only as text, so compare it with the messages of the two safe errors.
   const isMessageFault = description.startsWith(new InvalidPayloadError(urn, "").message) ||
     description === new UnknownUrnError(urn, queue).message;
   return isMessageFault ? description : `its handler failed (${reason})`;
@@ -433,13 +436,13 @@ async function applySettlement(
 
 async function publishDeadLetter(
   bq: BabelQueue,
-  { queue: recordOf, body: receivedBody, headers, key }: Delivery,
+  { queue: failedQueue, body: receivedBody, headers, key }: Delivery,
   queue: string,
   body: Uint8Array,
   from: Delivery | undefined,
 ): Promise<void> {
   const record = {
-    recordOf,
+    recordOf: failedQueue,
     ...(body === receivedBody && { verbatim: true as const }),
     ...(from && { from }),
   };

@@ -73,7 +73,7 @@ export interface WebhookOptions extends PushOptions {
   readonly maxBodyBytes?: number;
 }
 
-const CHECKS: Readonly<Record<keyof WebhookOptions, OptionCheck>> = {
+const OPTION_CHECKS: Readonly<Record<keyof WebhookOptions, OptionCheck>> = {
   ...PUSH_CHECKS,
   // These two are required, so `receiveWebhook` validates them itself, even if they are absent.
   secret: () => {},
@@ -118,7 +118,7 @@ export async function receiveWebhook(
   options: WebhookOptions,
 ): Promise<Response> {
   const { secret, replayCache, toleranceMs = 300_000, maxBodyBytes = 4_194_304, ...pushOptions } =
-    checkOptions(options, CHECKS);
+    checkOptions(options, OPTION_CHECKS);
   const keys = readSecrets(secret);
   if (typeof replayCache?.claim !== "function") {
     refuseOption("replayCache", replayCache, "a store of @bq/core/idempotency");
@@ -145,18 +145,18 @@ export async function receiveWebhook(
   if (skewMs > toleranceMs) {
     return refuse(401, `the timestamp is ${skewMs} ms off, limit ${toleranceMs} ms`);
   }
-  // A timestamp is valid for twice `toleranceMs`. The extra tolerance covers clock skew between
-  // servers.
+  // A timestamp is accepted for `toleranceMs` on either side, so the cache must remember the
+  // request for twice that time. The third `toleranceMs` covers clock skew between servers.
   const ttlMs = Math.ceil(3 * toleranceMs);
   const claim = await replayCache.claim(`webhook:${signed.id}.${signed.timestamp}`, uuid(), ttlMs);
   if (claim.kind !== "claimed") return refuse(409, "it was received before; sign each try again");
 
-  // A batch is parsed as a whole, so limit it here. The worker then applies the client's limits to
-  // each message.
+  // A batch is parsed as a whole, so limit its number of JSON values first. The worker then applies
+  // the client's limits to each message.
   const maxValues = Math.max(bq.internals.limits.maxValues, DEFAULT_LIMITS.maxValues);
   const limits = { maxBytes: maxBodyBytes, maxValues, maxNesting: Infinity };
-  const excess = isBatch(body) ? excessOf(body, limits) : null;
-  if (excess !== null) return refuse(413, excess);
+  const limitError = isBatch(body) ? excessOf(body, limits) : null;
+  if (limitError !== null) return refuse(413, limitError);
 
   let messages: PushedMessage[];
   try {
@@ -164,28 +164,28 @@ export async function receiveWebhook(
   } catch (error) {
     return refuse(400, `the batch is malformed: ${messageOf(error)}`);
   }
-  const causes: string[] = [];
+  const rejectionCauses: string[] = [];
   const results = await receivePushed(
     bq,
     messages,
     pushOptions,
-    (index, cause) => causes[index] = cause,
+    (index, cause) => rejectionCauses[index] = cause,
   );
-  return respond(bq, results, causes);
+  return toResponse(bq, results, rejectionCauses);
 }
 
 function refuse(status: number, reason: string, headers: Record<string, string> = {}): Response {
   return Response.json({ error: `Cannot accept the request: ${reason}` }, { status, headers });
 }
 
-/** A sender that reads only the status must not lose messages, so 200 means all are finished. */
-function respond(
+/** A sender may read only the status, so it is 200 only if every message is finished. */
+function toResponse(
   bq: BabelQueue,
   pushResults: readonly PushResult[],
-  causes: readonly string[],
+  rejectionCauses: readonly string[],
 ): Response {
   const results = pushResults.map((result, index) =>
-    result.status === "rejected" ? { ...result, cause: causes[index] } : result
+    result.status === "rejected" ? { ...result, cause: rejectionCauses[index] } : result
   );
   const retries = results.filter((result) => result.status === "retry");
   if (retries.length === 0) {
@@ -196,11 +196,11 @@ function respond(
   // as a replay.
   const waitMs = retries.reduce((max, { delayMs }) => Math.max(max, delayMs), 1_000);
   const headers = { "retry-after": String(Math.ceil(waitMs / 1_000)) };
-  return Response.json({ results, error: closedClientError(bq) }, { status: 503, headers });
+  return Response.json({ results, error: explainIfClosed(bq) }, { status: 503, headers });
 }
 
 /** A closed client runs no handler and emits no event, so only the response can explain the 503. */
-function closedClientError(bq: BabelQueue): string | undefined {
+function explainIfClosed(bq: BabelQueue): string | undefined {
   const { state } = bq.health();
   if (state !== "closed" && state !== "stopping") return undefined;
   return `Cannot handle all messages: the receiver's client is ${state}; ` +

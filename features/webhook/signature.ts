@@ -50,8 +50,8 @@ export interface Signed {
 const MIN_SECRET_BYTES = 24;
 /** Each signature costs an HMAC of the body, so entries beyond this number are ignored. */
 const MAX_SIGNATURES = 8;
-/** Excludes `.`, which would let one signed text be split into a different id, time and body. */
-const VALID_ID = /^[!-\-/-~]{1,255}$/;
+/** Visible ASCII except `.`, so that the signed text splits into id, time and body in one way. */
+const ID_PATTERN = /^[!-\-/-~]{1,255}$/;
 const VERSION_PREFIX = "v1,";
 
 /**
@@ -59,7 +59,7 @@ const VERSION_PREFIX = "v1,";
  * accepts a signature only once.
  *
  * @param body The body, exactly as you send it.
- * @param options The secret.
+ * @param options The secret, and optionally the request's id and time.
  * @returns The headers `webhook-id`, `webhook-timestamp` and `webhook-signature`.
  * @throws {BabelQueueError} `invalid_option`; the message never contains the secret.
  *
@@ -78,9 +78,9 @@ export async function signWebhook(
   options: SignWebhookOptions,
 ): Promise<Record<string, string>> {
   const { secret, id = uuid(), nowMs = systemClock.now() } = checkOptions(options, {
-    secret: () => {},
+    secret: () => {}, // Validated by `readSecrets`, whose errors never print a secret.
     id: (name, value) => {
-      if (typeof value !== "string" || !VALID_ID.test(value)) {
+      if (typeof value !== "string" || !ID_PATTERN.test(value)) {
         refuseOption(name, value, "1 to 255 visible ASCII characters, without a dot");
       }
     },
@@ -90,7 +90,7 @@ export async function signWebhook(
     refuseOption("body", body, "a string or a Uint8Array, exactly as you send it");
   }
   const timestamp = String(Math.floor(nowMs / 1_000));
-  const content = signedContent(id, timestamp, typeof body === "string" ? encodeUtf8(body) : body);
+  const content = bytesToSign(id, timestamp, typeof body === "string" ? encodeUtf8(body) : body);
   const signatures = await Promise.all(readSecrets(secret).map((key) => signHmac(key, content)));
   return {
     "webhook-id": id,
@@ -128,8 +128,8 @@ export function readSigned(headers: Headers): Signed | undefined {
     .filter((entry) => entry.startsWith(VERSION_PREFIX))
     .map((entry) => fromBase64(entry.slice(VERSION_PREFIX.length)))
     .filter((bytes) => bytes !== null);
-  const isComplete = VALID_ID.test(id) && /^\d{1,15}$/.test(timestamp) && signatures.length > 0;
-  return isComplete ? { id, timestamp, signatures } : undefined;
+  const isValid = ID_PATTERN.test(id) && /^\d{1,15}$/.test(timestamp) && signatures.length > 0;
+  return isValid ? { id, timestamp, signatures } : undefined;
 }
 
 /** Returns true if any of the signatures was created with any of the keys. */
@@ -138,14 +138,14 @@ export async function verify(
   body: Uint8Array,
   keys: readonly Bytes[],
 ): Promise<boolean> {
-  const content = signedContent(id, timestamp, body);
+  const content = bytesToSign(id, timestamp, body);
   for (const key of keys) {
     for (const signature of signatures) if (await verifyHmac(key, content, signature)) return true;
   }
   return false;
 }
 
-function signedContent(id: string, timestamp: string, body: Uint8Array): Bytes {
+function bytesToSign(id: string, timestamp: string, body: Uint8Array): Bytes {
   const prefix = encodeUtf8(`${id}.${timestamp}.`);
   const content = new Uint8Array(prefix.length + body.length);
   content.set(prefix);

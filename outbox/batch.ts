@@ -26,7 +26,7 @@ import {
 import type { OutboxClaim, OutboxFailure, OutboxRecord } from "./store.ts";
 import type { SharedTimer } from "./shared_timer.ts";
 
-/** The rows that a relay has claimed, with the time of the claim. */
+/** The rows that a relay has _claimed_: leased, so that no other relay gets them for `leaseMs`. */
 export interface Batch extends OutboxClaim {
   /** When the claim was requested, by `Clock.elapsed`. The lease is counted from this time. */
   readonly sinceMs: number;
@@ -34,25 +34,25 @@ export interface Batch extends OutboxClaim {
 
 /** The results of a batch so far. The relay removes each row from its list when it marks it. */
 export interface Outcome {
-  /** The token of the claim. */
+  /** Identifies the claim, so that the store updates only rows that this relay still owns. */
   readonly token: string;
   /** Ids of the rows that the broker has confirmed. */
   readonly published: string[];
-  /** Rows to retry later or to park. */
+  /** Rows to retry after a delay, or to park. */
   readonly failed: OutboxFailure[];
   /**
-   * Ids of the rows to release unchanged. They were not sent, met an outage, or failed together
-   * with other rows and were not resent.
+   * Ids of the rows to release unchanged, without counting an attempt. They were never sent, were
+   * sent during an outage, or failed together with other rows and were not resent alone.
    */
   readonly untried: string[];
-  /** Set if the batch met an outage of the broker. */
+  /** Set if a publish failed because of a broker outage. */
   outage?: Error;
   /** Set if `markFinishedRows` rejected while the batch was still in flight. */
   markError?: Error;
 }
 
 /** A row that the broker did not confirm. */
-interface Unconfirmed {
+interface UnconfirmedRow {
   readonly record: OutboxRecord;
   readonly error: Error;
   /** True if the message may have reached the broker anyway. */
@@ -61,11 +61,11 @@ interface Unconfirmed {
 }
 
 /** Publishes rows of one queue, and returns those that were not confirmed. */
-type Send = (rows: readonly OutboxRecord[]) => Promise<Unconfirmed[]>;
+type SendRows = (rows: readonly OutboxRecord[]) => Promise<UnconfirmedRow[]>;
 
 /**
- * When this many consecutive rows fail although each was sent alone, their queue is taken to be the
- * cause. The last of these tries uses the smallest row, to rule out size as the cause.
+ * After this many resent rows fail in a row, the fault is assumed to lie with their queue. The last
+ * of these resends uses the smallest row, to rule out message size as the cause.
  */
 const FAILURES_TO_BLAME_QUEUE = 3;
 /** Delay before a row is retried after an uncertain publish. */
@@ -97,9 +97,10 @@ export class BatchPublisher {
    * together without breaking their order. Each queue gets its own call to the transport, so that a
    * slow queue does not delay the results of the others.
    *
-   * @param markFinishedRows Called periodically while rows are in flight, until it rejects.
-   * @param stop The stop signals of the run. A relay that is stopping sends nothing more.
-   * @returns The results that `markFinishedRows` has not removed.
+   * @param markFinishedRows Removes the finished rows from the outcome and records them in the
+   *   store. Called periodically while rows are in flight, until it rejects.
+   * @param stop The relay's shutdown signals. A relay that is stopping sends nothing more.
+   * @returns The results that the caller still has to mark.
    */
   async publish(
     { token, records, sinceMs }: Batch,
@@ -107,16 +108,16 @@ export class BatchPublisher {
     stop?: RelayStop,
   ): Promise<Outcome> {
     const outcome: Outcome = { token, published: [], failed: [], untried: [] };
-    const publishable = records.filter((record) => this.#acceptOrPark(record, outcome));
+    const publishableRows = records.filter((record) => this.#validateOrPark(record, outcome));
     const { leaseMs, timeoutMs } = this.#options;
     // Do not send if the lease could expire before the broker answers.
     const maySend = (): boolean =>
       !stop?.stopping.aborted && this.#client.clock.elapsed() < sinceMs + leaseMs - timeoutMs;
-    if (publishable.length === 0 || !maySend()) {
-      return { ...outcome, untried: publishable.map(({ id }) => id) };
+    if (publishableRows.length === 0 || !maySend()) {
+      return { ...outcome, untried: publishableRows.map(({ id }) => id) };
     }
-    const send: Send = (rows) => this.#sendToQueue(rows, outcome, stop?.leavesBroker);
-    const allSent = this.#sendAll(publishable, outcome, send, maySend);
+    const send: SendRows = (rows) => this.#sendToQueue(rows, outcome, stop?.leavesBroker);
+    const allSent = this.#sendAll(publishableRows, outcome, send, maySend);
     try {
       while (!await this.#timer.settledWithin(allSent, MARK_INTERVAL_MS)) {
         await markFinishedRows(outcome);
@@ -131,12 +132,12 @@ export class BatchPublisher {
   /**
    * Sends the rows of each queue together. One bad row can fail the others, because a broker may
    * refuse the whole request, or close the channel or the connection. If it is unclear which row
-   * was the cause, the failed rows are resent one at a time, while nothing else is in flight.
+   * was the cause, the failed rows are _suspects_: each is resent with nothing else in flight.
    */
   async #sendAll(
     rows: readonly OutboxRecord[],
     outcome: Outcome,
-    send: Send,
+    send: SendRows,
     maySend: () => boolean,
   ): Promise<void> {
     const { clock } = this.#client;
@@ -147,20 +148,20 @@ export class BatchPublisher {
       const failures = await send(queueRows);
       const isCauseUnclear = failures.some(({ uncertain }) => uncertain) ||
         failures.filter(({ kind }) => kind !== "outage").length > 1;
-      // If the queue was slow to answer, it would be just as slow for each single row.
+      // Skip resending if the queue was slow to answer, because each resend would be just as slow.
       if (isCauseUnclear && rows.length > 1 && clock.elapsed() - startMs < timeoutMs / 2) {
         return failures;
       }
       for (const failure of failures) this.#recordFailure(failure, outcome);
       return [];
     }));
-    const deadlineMs = clock.elapsed() + timeoutMs;
+    const resendDeadlineMs = clock.elapsed() + timeoutMs;
     for (const suspects of suspectsByQueue) {
       await this.#resendIndividually(
         suspects,
         outcome,
         send,
-        () => maySend() && clock.elapsed() < deadlineMs,
+        () => maySend() && clock.elapsed() < resendDeadlineMs,
       );
     }
   }
@@ -170,12 +171,13 @@ export class BatchPublisher {
    * here for a failure that it shared with other rows.
    */
   async #resendIndividually(
-    suspects: Unconfirmed[],
+    suspects: UnconfirmedRow[],
     outcome: Outcome,
-    send: Send,
+    send: SendRows,
     maySend: () => boolean,
   ): Promise<void> {
-    const unanswered: Unconfirmed[] = [];
+    // Rows whose resend was uncertain. Whether they are at fault depends on the next resends.
+    const uncertainResends: UnconfirmedRow[] = [];
     let failureStreak = 0;
     while (suspects.length > 0 && maySend()) {
       const suspect = suspects.splice(
@@ -187,20 +189,21 @@ export class BatchPublisher {
         this.#recordFailure(suspect, outcome);
         continue;
       }
-      const [soloFailure] = await send([suspect.record]);
-      failureStreak = soloFailure === undefined ? 0 : failureStreak + 1;
-      if (soloFailure === undefined) {
-        // The queue works, so any row that got no answer twice is itself the cause.
-        for (const row of unanswered.splice(0)) {
+      const [resendFailure] = await send([suspect.record]);
+      failureStreak = resendFailure === undefined ? 0 : failureStreak + 1;
+      if (resendFailure === undefined) {
+        // This row was confirmed, so the queue works and the uncertain rows are at fault.
+        for (const row of uncertainResends.splice(0)) {
           this.#recordFailure({ ...row, kind: "refused" }, outcome);
         }
-      } else if (soloFailure.uncertain) unanswered.push(soloFailure);
+      } else if (resendFailure.uncertain) uncertainResends.push(resendFailure);
       else {
-        this.#recordFailure(soloFailure, outcome);
-        if (soloFailure.kind === "outage") break;
+        this.#recordFailure(resendFailure, outcome);
+        if (resendFailure.kind === "outage") break;
       }
     }
-    for (const failure of [...unanswered, ...suspects]) {
+    // No fault was proven for the remaining rows, so they are not charged an attempt.
+    for (const failure of [...uncertainResends, ...suspects]) {
       if (failure.kind === "outage") this.#recordFailure(failure, outcome);
       else outcome.untried.push(failure.record.id);
     }
@@ -211,7 +214,7 @@ export class BatchPublisher {
     rows: readonly OutboxRecord[],
     outcome: Outcome,
     signal: AbortSignal | undefined,
-  ): Promise<Unconfirmed[]> {
+  ): Promise<UnconfirmedRow[]> {
     const { timeoutMs } = this.#options;
     const options = { timeoutMs, ...(signal && { signal }) };
     const results = await this.#client.sendEncoded(rows.map(messageOfRow), options).catch(asError);
@@ -220,8 +223,8 @@ export class BatchPublisher {
     if (results instanceof Error) {
       return rows.map((record) => ({ record, error: results, uncertain: false, kind: "outage" }));
     }
-    const connected = this.#client.connected();
-    const failures: Unconfirmed[] = [];
+    const isConnected = this.#client.connected();
+    const failures: UnconfirmedRow[] = [];
     let oldestMs = 0;
     rows.forEach((record, index) => {
       const result = results[index]!;
@@ -233,7 +236,7 @@ export class BatchPublisher {
       const { error } = result;
       const uncertain = result.status === "uncertain";
       // If the relay cancelled the publish in order to stop, the broker has not refused the row.
-      const kind = uncertain || signal?.aborted ? "outage" : failureKind(error, connected);
+      const kind = uncertain || signal?.aborted ? "outage" : failureKind(error, isConnected);
       failures.push({ record, error, uncertain, kind });
     });
     const [table, count] = [this.#table, rows.length - failures.length];
@@ -243,13 +246,13 @@ export class BatchPublisher {
     return failures;
   }
 
-  /** Returns true if a row is publishable. Otherwise parks the row and returns false. */
-  #acceptOrPark(record: OutboxRecord, outcome: Outcome): boolean {
-    const flaw = whyUnpublishable(record);
-    if (flaw === undefined) return true;
+  /** Returns true if a row is well-formed. Otherwise parks the row and returns false. */
+  #validateOrPark(record: OutboxRecord, outcome: Outcome): boolean {
+    const reason = whyUnpublishable(record);
+    if (reason === undefined) return true;
     const error = new BabelQueueError(
       "invalid_envelope",
-      `Cannot publish row ${record.id} of '${this.#table}': ${flaw}`,
+      `Cannot publish row ${record.id} of '${this.#table}': ${reason}`,
     );
     this.#park(record, error, outcome);
     return false;
@@ -269,13 +272,13 @@ export class BatchPublisher {
     });
   }
 
-  #shouldPark({ record, kind }: Unconfirmed): boolean {
+  #shouldPark({ record, kind }: UnconfirmedRow): boolean {
     return kind === "final" ||
       (kind === "refused" && record.attempts + 1 >= this.#options.maxAttempts);
   }
 
   /** Adds an unconfirmed row to `outcome`, to be released, retried later or parked. */
-  #recordFailure(failure: Unconfirmed, outcome: Outcome): void {
+  #recordFailure(failure: UnconfirmedRow, outcome: Outcome): void {
     const { record, error, uncertain, kind } = failure;
     const { backoffStepMs, backoffCapMs } = this.#options;
     const counted = kind !== "outage";
@@ -284,6 +287,7 @@ export class BatchPublisher {
       outcome.untried.push(record.id);
       return;
     }
+    // An uncertain publish also makes the relay back off, but a definite outage's error wins.
     if (!counted) outcome.outage ??= error;
     if (this.#shouldPark(failure)) return this.#park(record, error, outcome);
     const attempts = record.attempts + Number(counted);
@@ -306,7 +310,7 @@ export class BatchPublisher {
 }
 
 /** Returns the index of the row with the shortest body. */
-function indexOfSmallest(failures: readonly Unconfirmed[]): number {
+function indexOfSmallest(failures: readonly UnconfirmedRow[]): number {
   const sizes = failures.map(({ record }) => record.body.length);
-  return sizes.indexOf(sizes.reduce((least, size) => Math.min(least, size)));
+  return sizes.indexOf(sizes.reduce((smallest, size) => Math.min(smallest, size)));
 }

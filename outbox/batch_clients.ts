@@ -39,7 +39,7 @@ type RunStatement = (
   values: SqlValue[],
 ) => Promise<{ rows: SqlRow[]; changed: number }>;
 
-const RUN_BY_CLIENT: Readonly<Record<BatchClientName, RunStatement>> = {
+const RUN_STATEMENT_BY_CLIENT: Readonly<Record<BatchClientName, RunStatement>> = {
   async D1(client, sql, values) {
     const { results, meta } = await (client as D1Client).prepare(sql).bind(...values).all();
     return { rows: results, changed: meta.changes };
@@ -55,7 +55,10 @@ const RUN_BY_CLIENT: Readonly<Record<BatchClientName, RunStatement>> = {
   },
 };
 
-/** Identifies a batch client by its methods. Anything with a `dialect` is a runner instead. */
+/**
+ * Recognises a batch client by its methods. Returns undefined for any other value, including a
+ * `SqlRunner`, which is identified by its `dialect` property.
+ */
 export function batchClientName(
   dialect: SqlDialect,
   candidate: unknown,
@@ -65,14 +68,14 @@ export function batchClientName(
     names.every((name) => typeof client[name] === "function");
   if (client["dialect"] !== undefined) return undefined;
   if (dialect === "postgres") {
-    // Neon's client is a template tag. So are `postgres` and `Bun.sql`, to which users may add
-    // methods, so rule those out by `begin` and `savepoint`.
-    const isOtherTag = typeof candidate === "function" && !hasMethods("begin") &&
+    // Neon's client is a template tag function. So are the `postgres` and `Bun.sql` clients, and
+    // users may add methods to them, so exclude those two by their `begin` or `savepoint` method.
+    const mayBeNeonTag = typeof candidate === "function" && !hasMethods("begin") &&
       !hasMethods("savepoint");
-    return isOtherTag && hasMethods("query", "unsafe", "transaction") ? "Neon" : undefined;
+    return mayBeNeonTag && hasMethods("query", "unsafe", "transaction") ? "Neon" : undefined;
   }
   if (dialect !== "sqlite" || !hasMethods("batch")) return undefined;
-  // A synchronous database may have `batch` too, but only D1 has sessions.
+  // A synchronous SQLite driver may also have `prepare` and `batch`, but only D1 has sessions.
   if (hasMethods("prepare")) {
     return hasMethods("withSession") || hasMethods("getBookmark") ? "D1" : undefined;
   }
@@ -83,7 +86,7 @@ export function batchClientName(
 export function batchClientRunner(dialect: SqlDialect, client: unknown): SqlRunner | undefined {
   const name = batchClientName(dialect, client);
   if (name === undefined) return undefined;
-  const run = RUN_BY_CLIENT[name];
+  const run = RUN_STATEMENT_BY_CLIENT[name];
   return {
     dialect,
     query: async (sql, values = []) => (await run(client, sql, [...values])).rows,

@@ -7,6 +7,9 @@
  * and not waiting for an older row with the same queue and key. Each statement reads a bounded
  * number of rows, whatever the size of the table and however stale the planner's statistics.
  *
+ * A _parked_ row is one that a relay has given up on. With `parkedStopsKey`, it still blocks later
+ * rows of its key.
+ *
  * @module
  */
 
@@ -32,17 +35,19 @@ import type { ClaimedRow, SweepSteps, Window } from "./sweep.ts";
 /** On MySQL, two relays can select the same candidates. The loser then tries again. */
 const MAX_CLAIM_TRIES = 3;
 
-/** A claimed row with its content. */
 export interface ClaimedRecord extends ClaimedRow {
   readonly record: OutboxRecord;
 }
 
-/** The parameters of one claim. */
 export interface ClaimRequest {
+  /** Unique to this claim, and stored in `claimed_by`. */
   readonly token: string;
   readonly limit: number;
   readonly leaseMs: number;
-  /** PostgreSQL only: SQL that marks rows as published, to run within the first claim statement. */
+  /**
+   * PostgreSQL only: SQL that marks earlier rows as published. To save a round trip, it runs inside
+   * the first claim statement, as the common table expression `marked_rows`.
+   */
   readonly marking: string | undefined;
 }
 
@@ -50,35 +55,35 @@ export interface ClaimRequest {
  * Index hints, each `""` if there is none. Without hints, MySQL and SQLite choose an index by
  * statistics, which are out of date after a burst of writes.
  */
-interface Hints {
-  /** For the index of pending rows by id. */
+interface IndexHints {
+  /** Hint for the index of pending rows, ordered by id. */
   readonly due: string;
-  /** For the index by queue and key. */
+  /** Hint for the index on queue and key. */
   readonly key: string;
   /** True if the key index includes `status`, so that retained published rows need not be read. */
   readonly keyHasStatus: boolean;
 }
 
-const NO_HINTS: Hints = { due: "", key: "", keyHasStatus: false };
+const NO_HINTS: IndexHints = { due: "", key: "", keyHasStatus: false };
 
 /** Runs the claim statements for one table. */
 export class Claims {
   readonly #db: SqlRunner;
   readonly #dialect: Dialect;
-  readonly #name: TableName;
+  readonly #table: TableName;
   readonly #parkedStopsKey: boolean;
   /** SQL condition: the row is pending, not leased and not in backoff. It ignores key order. */
   readonly #isDueSql: string;
-  #hints: Hints = NO_HINTS;
-  /** True once the client is checked and `#hints` is loaded. Any error resets it. */
+  #hints: IndexHints = NO_HINTS;
+  /** True once the client's row format is checked and `#hints` is loaded. Any error resets it. */
   #isPrepared = false;
   /** True if the last claim filled its batch, so the next claim will probably find rows too. */
   #wasLastClaimFull = false;
 
-  constructor(db: SqlRunner, name: TableName, parkedStopsKey: boolean) {
+  constructor(db: SqlRunner, tableName: TableName, parkedStopsKey: boolean) {
     this.#db = db;
     this.#dialect = DIALECTS[db.dialect];
-    this.#name = name;
+    this.#table = tableName;
     this.#parkedStopsKey = parkedStopsKey;
     const { now } = this.#dialect;
     this.#isDueSql = `status = 'pending' AND (claimed_until IS NULL OR claimed_until <= ${now}) ` +
@@ -87,25 +92,25 @@ export class Claims {
 
   /** Returns the queries that `Sweep` calls, possibly several times, to carry out one claim. */
   steps(request: ClaimRequest): SweepSteps<ClaimedRecord> {
-    let { marking } = request;
+    let { marking: markSql } = request;
     return {
-      claim: async (window, ids, withNext) => {
-        const rows = await this.#withHints(() =>
+      claim: async (window, ids, withNextId) => {
+        const rows = await this.#prepareAndRun(() =>
           this.#db.dialect === "mysql"
-            ? this.#claimByToken(request, window, ids, withNext)
-            : this.#claimInOneStatement({ ...request, marking }, window, ids, withNext)
+            ? this.#claimByToken(request, window, ids, withNextId)
+            : this.#claimInOneStatement({ ...request, marking: markSql }, window, ids, withNextId)
         );
-        marking = undefined;
+        markSql = undefined;
         this.#wasLastClaimFull = rows.length === request.limit;
-        return rows.map(toClaimed).sort((a, b) => compareIds(a.id, b.id));
+        return rows.map(toClaimedRecord).sort((a, b) => compareIds(a.id, b.id));
       },
-      measure: (window, margin) => this.#withHints(() => this.#measure(window, margin)),
+      measure: (window, margin) => this.#prepareAndRun(() => this.#measureWindow(window, margin)),
     };
   }
 
   /** Runs an UPDATE or DELETE by id, restricted to pending rows. Returns how many it changed. */
   changePending(buildSql: (prefixes: ChangePrefixes) => string): Promise<number> {
-    return this.#withHints(() =>
+    return this.#prepareAndRun(() =>
       this.#db.execute(
         `${
           buildSql(changePrefixes(this.#db.dialect, this.#tableForIdLookup()))
@@ -119,15 +124,15 @@ export class Claims {
    * scans a table that was small when it was last analysed.
    */
   #tableForIdLookup(alias: string = ""): string {
-    return this.#name.quoted + alias + (this.#db.dialect === "sqlite" ? this.#hints.due : "");
+    return this.#table.quoted + alias + (this.#db.dialect === "sqlite" ? this.#hints.due : "");
   }
 
   /** Runs a statement. On first use and after an error, checks the client and loads hints first. */
-  async #withHints<T>(statement: () => Promise<T>): Promise<T> {
+  async #prepareAndRun<T>(statement: () => Promise<T>): Promise<T> {
     try {
       if (!this.#isPrepared) {
         await checkRowFormat(this.#db);
-        this.#hints = await loadHints(this.#db, this.#name);
+        this.#hints = await loadHints(this.#db, this.#table);
         this.#isPrepared = true;
       }
       return await statement();
@@ -137,7 +142,8 @@ export class Claims {
     }
   }
 
-  async #measure(
+  /** Returns the window's row count, and the id just before its last `margin` rows. */
+  async #measureWindow(
     window: Window,
     margin: number,
   ): Promise<{ id: string; rows: number } | undefined> {
@@ -154,30 +160,30 @@ export class Claims {
     request: ClaimRequest,
     window: Window,
     ids: readonly string[],
-    withNext: boolean,
+    withNextId: boolean,
   ): Promise<readonly SqlRow[]> {
-    const { marking, limit } = request;
+    const { marking: markSql, limit } = request;
     // A statement does not see its own changes, so exclude the rows that it marks as published.
-    const excludeMarked = marking === undefined
+    const excludeMarkedSql = markSql === undefined
       ? ""
       : " AND id NOT IN (SELECT id FROM marked_rows)";
-    const candidates = this.#candidatesSql(window, ids, limit, excludeMarked);
+    const candidatesSql = this.#candidatesSql(window, ids, limit, excludeMarkedSql);
     // On SQLite, an UPDATE takes the write lock even if it matches no row, which can fail the
     // writes of other connections. So check with a read first, unless rows are likely.
     if (this.#db.dialect === "sqlite" && !this.#wasLastClaimFull) {
-      const probe = await storeRows(this.#db, this.#candidatesSql(window, ids, 1, ""));
-      if (probe.length === 0) return [];
+      const probeRows = await storeRows(this.#db, this.#candidatesSql(window, ids, 1, ""));
+      if (probeRows.length === 0) return [];
     }
     // With ARRAY, PostgreSQL selects the candidates once. A join could rerun the subquery and get
     // different rows.
     const inCandidates = this.#db.dialect === "postgres"
-      ? `= ANY(ARRAY(${withinByteLimit(`${candidates} FOR UPDATE OF o SKIP LOCKED`)}))`
-      : `IN (${withinByteLimit(candidates)})`;
+      ? `= ANY(ARRAY(${withinByteLimit(`${candidatesSql} FOR UPDATE OF o SKIP LOCKED`)}))`
+      : `IN (${withinByteLimit(candidatesSql)})`;
     return await storeRows(
       this.#db,
-      (marking === undefined ? "" : `WITH marked_rows AS (${marking} RETURNING id) `) +
+      (markSql === undefined ? "" : `WITH marked_rows AS (${markSql} RETURNING id) `) +
         `${this.#leaseSql(request)} WHERE status = 'pending' AND id ${inCandidates} ` +
-        `RETURNING ${this.#columns(withNext)}`,
+        `RETURNING ${this.#selectList(withNextId)}`,
     );
   }
 
@@ -190,22 +196,22 @@ export class Claims {
     request: ClaimRequest,
     window: Window,
     ids: readonly string[],
-    withNext: boolean,
+    withNextId: boolean,
   ): Promise<readonly SqlRow[]> {
     const { among, text } = this.#dialect;
     for (let tries = 1;; tries++) {
-      const candidates = this.#candidatesSql(window, ids, request.limit, "");
-      const chosen = await storeRows(this.#db, withinByteLimit(candidates));
-      if (chosen.length === 0) return [];
-      const isChosenSql = among(chosen.map((row) => String(row["id"])));
+      const candidatesSql = this.#candidatesSql(window, ids, request.limit, "");
+      const candidateRows = await storeRows(this.#db, withinByteLimit(candidatesSql));
+      if (candidateRows.length === 0) return [];
+      const isCandidateSql = among(candidateRows.map((row) => String(row["id"])));
       const leasedCount = await this.#db.execute(
-        `${this.#leaseSql(request)} WHERE ${isChosenSql} AND ${this.#isDueSql}`,
+        `${this.#leaseSql(request)} WHERE ${isCandidateSql} AND ${this.#isDueSql}`,
       );
       if (leasedCount === 0 && tries < MAX_CLAIM_TRIES) continue;
       return await storeRows(
         this.#db,
-        `SELECT ${this.#columns(withNext)} FROM ${this.#name.quoted} FORCE INDEX (PRIMARY) ` +
-          `WHERE ${isChosenSql} AND claimed_by = ${text(request.token)}`,
+        `SELECT ${this.#selectList(withNextId)} FROM ${this.#table.quoted} FORCE INDEX (PRIMARY) ` +
+          `WHERE ${isCandidateSql} AND claimed_by = ${text(request.token)}`,
       );
     }
   }
@@ -216,112 +222,114 @@ export class Claims {
       `SET claimed_by = ${text(token)}, claimed_until = ${now} + ${ms(leaseMs)}`;
   }
 
-  /** Returns the columns of a claimed row. `next_id` is the next pending row of the same key. */
-  #columns(withNext: boolean): string {
+  /** Returns the select list for a claimed row. `next_id` is the next pending row of its key. */
+  #selectList(withNextId: boolean): string {
     const columns = `${recordColumns(this.#dialect)}, ${this.#dialect.size} AS size`;
-    if (!withNext) return columns;
-    const row = this.#name.quotedTable;
-    const next = this.#firstOfKeySql(row, this.#dialect.id, false, ` AND id > ${row}.id`);
-    return `${columns}, CASE WHEN message_key IS NOT NULL THEN ${next} END AS next_id`;
+    if (!withNextId) return columns;
+    const alias = this.#table.quotedTable;
+    const nextIdSql = this.#firstOfKeySql(alias, this.#dialect.id, false, ` AND id > ${alias}.id`);
+    return `${columns}, CASE WHEN message_key IS NOT NULL THEN ${nextIdSql} END AS next_id`;
   }
 
-  #windowSql(columns: string, { after, width }: Window, excludeMarked: string): string {
-    const select = `SELECT ${columns} FROM ${this.#name.quoted}${this.#hints.due} ` +
-      `WHERE status = 'pending' AND id > ${after}${excludeMarked}`;
+  #windowSql(columns: string, { after, width }: Window, excludeMarkedSql: string): string {
+    const select = `SELECT ${columns} FROM ${this.#table.quoted}${this.#hints.due} ` +
+      `WHERE status = 'pending' AND id > ${after}${excludeMarkedSql}`;
     return firstRows(this.#db.dialect, select, width);
   }
 
   /**
-   * Returns a query for the ids and sizes of the claimable rows, oldest first. A row with a key
-   * must be the oldest of that key, counting rows that are already claimed. So only one relay works
-   * on a key at a time, whichever rows the other relays see.
+   * Returns a query for the ids and sizes of the candidates, oldest first. A row with a key must be
+   * the oldest of that key, counting leased rows, so that only one relay works on a key at a time.
+   *
+   * In the SQL, `c` is a shortlist of ids from `window` and `ids`, and `o` is the outbox row
+   * being tested. PostgreSQL gets the shortlist as an array.
    */
   #candidatesSql(
     window: Window,
     ids: readonly string[],
     limit: number,
-    excludeMarked: string,
+    excludeMarkedSql: string,
   ): string {
-    const table = this.#name.quoted;
+    const table = this.#table.quoted;
     const columns = "id, queue, message_key, status, claimed_until, available_at";
     // The oldest due row of each key in the window. Each row without a key is a group of its own.
-    const firstPerKey =
-      `SELECT min(id) AS first_id FROM ${this.#windowSql(columns, window, excludeMarked)} ` +
+    const firstPerKeySql =
+      `SELECT min(id) AS first_id FROM ${this.#windowSql(columns, window, excludeMarkedSql)} ` +
       `WHERE ${this.#isDueSql} GROUP BY queue, message_key, CASE WHEN message_key IS NULL THEN id END`;
-    const withIds = `${firstPerKey} UNION SELECT id FROM ${this.#tableForIdLookup()} ` +
+    const shortlist = `${firstPerKeySql} UNION SELECT id FROM ${this.#tableForIdLookup()} ` +
       `WHERE status = 'pending' AND id IN (${idList(ids)})`;
-    const source = {
-      postgres: `${table} o WHERE id = ANY(ARRAY(${firstPerKey})::bigint[] || '{${
+    const fromAndWhereSql = {
+      postgres: `${table} o WHERE id = ANY(ARRAY(${firstPerKeySql})::bigint[] || '{${
         idList(ids)
       }}'::bigint[])`,
-      mysql: `(${withIds}) c STRAIGHT_JOIN ${table} o FORCE INDEX (PRIMARY) WHERE id = first_id`,
-      sqlite: `(${withIds}) c CROSS JOIN ${this.#tableForIdLookup(" o")} WHERE id = first_id`,
+      mysql: `(${shortlist}) c STRAIGHT_JOIN ${table} o FORCE INDEX (PRIMARY) WHERE id = first_id`,
+      sqlite: `(${shortlist}) c CROSS JOIN ${this.#tableForIdLookup(" o")} WHERE id = first_id`,
     }[this.#db.dialect];
-    const oldestOfKey = this.#firstOfKeySql(
+    const oldestOfKeySql = this.#firstOfKeySql(
       "o",
       "id",
       this.#parkedStopsKey,
-      ` AND id <= o.id${excludeMarked}`,
+      ` AND id <= o.id${excludeMarkedSql}`,
     );
     // The window already excludes the marked rows. Each subquery takes time to plan, so repeat the
     // exclusion only if `ids` adds rows from outside the window.
-    return `SELECT id, ${this.#dialect.size} AS size FROM ${source} ` +
-      `AND ${this.#isDueSql}${ids.length > 0 ? excludeMarked : ""} ` +
-      `AND (message_key IS NULL OR id = ${oldestOfKey}) ORDER BY id LIMIT ${limit}`;
+    return `SELECT id, ${this.#dialect.size} AS size FROM ${fromAndWhereSql} ` +
+      `AND ${this.#isDueSql}${ids.length > 0 ? excludeMarkedSql : ""} ` +
+      `AND (message_key IS NULL OR id = ${oldestOfKeySql}) ORDER BY id LIMIT ${limit}`;
   }
 
-  /** Returns a subquery for the first unpublished row with the same queue and key as `row`. */
-  #firstOfKeySql(row: string, column: string, includeParked: boolean, condition: string): string {
+  /** Returns a subquery for `column` of the first unpublished row with `alias`'s queue and key. */
+  #firstOfKeySql(alias: string, column: string, includeParked: boolean, condition: string): string {
     const { key: hint, keyHasStatus } = this.#hints;
     // If most rows share one key, PostgreSQL would serve `=` by walking the ids, and read every row
     // for a rare key. With a range, only the key index returns rows in the required order.
     const sameKey = this.#db.dialect === "postgres"
-      ? `BETWEEN ${row}.message_key AND ${row}.message_key`
-      : `= ${row}.message_key`;
+      ? `BETWEEN ${alias}.message_key AND ${alias}.message_key`
+      : `= ${alias}.message_key`;
     // Deliberately roundabout: with a plain `status = 'pending'`, MariaDB sorts all rows of the
     // key, and PostgreSQL may choose the other index.
-    const status = "status <> 'published' AND status IN ('pending', 'parked')" +
+    const statusCondition = "status <> 'published' AND status IN ('pending', 'parked')" +
       (includeParked ? "" : " AND status <> 'parked'");
-    return `(SELECT ${column} AS found_id FROM ${this.#name.quoted} same_key${hint} ` +
-      `WHERE queue = ${row}.queue AND message_key ${sameKey} AND ${status}${condition} ` +
+    return `(SELECT ${column} AS found_id FROM ${this.#table.quoted} same_key${hint} ` +
+      `WHERE queue = ${alias}.queue AND message_key ${sameKey} AND ${statusCondition}${condition} ` +
       `ORDER BY queue, message_key, ${keyHasStatus ? "status, " : ""}id LIMIT 1)`;
   }
 }
 
 /** Wraps a query for candidates so that it stops after the row that reaches `MAX_BATCH_BYTES`. */
-function withinByteLimit(candidates: string): string {
+function withinByteLimit(candidatesSql: string): string {
   const bytesBefore = "sum(size) OVER (ORDER BY id ROWS UNBOUNDED PRECEDING) - size";
-  return `SELECT id FROM (SELECT id, ${bytesBefore} AS bytes_before FROM (${candidates}) sized) summed ` +
+  return `SELECT id FROM (SELECT id, ${bytesBefore} AS bytes_before FROM (${candidatesSql}) sized) summed ` +
     `WHERE bytes_before < ${MAX_BATCH_BYTES}`;
 }
 
-function toClaimed(row: SqlRow): ClaimedRecord {
+function toClaimedRecord(row: SqlRow): ClaimedRecord {
   const record = toRecord(row);
   return { id: record.id, nextId: row["next_id"]?.toString(), bytes: Number(row["size"]), record };
 }
 
-/** Hints only at indexes that exist, because a migration tool may have omitted or renamed them. */
-async function loadHints(db: SqlRunner, name: TableName): Promise<Hints> {
+/** Builds hints only for indexes that exist: a migration tool may have omitted or renamed some. */
+async function loadHints(db: SqlRunner, tableName: TableName): Promise<IndexHints> {
   if (db.dialect === "postgres") return NO_HINTS;
   if (db.dialect === "sqlite") {
-    const names = await indexNames(db, name);
-    const hint = (index: string): string =>
+    const names = await indexNames(db, tableName);
+    const hintByName = (index: string): string =>
       names.has(index.toLowerCase()) ? ` INDEXED BY ${index}` : "";
     return {
-      due: hint(`${name.table}_due`),
-      key: hint(`${name.table}_order`),
+      due: hintByName(`${tableName.table}_due`),
+      key: hintByName(`${tableName.table}_order`),
       keyHasStatus: false,
     };
   }
-  const indexes = [...await mysqlIndexes(db, name)];
-  const hint = (wantedColumns: string): string => {
+  const indexes = [...await mysqlIndexes(db, tableName)];
+  const hintByColumns = (wantedColumns: string): string => {
     const [index] = indexes.find(([, columns]) => columns === wantedColumns) ?? [];
     return index === undefined ? "" : ` FORCE INDEX (\`${index.replaceAll("`", "``")}\`)`;
   };
-  const withStatus = hint("queue,message_key,status,id");
+  const keyAndStatusHint = hintByColumns("queue,message_key,status,id");
   return {
-    due: hint("status,id"),
-    key: withStatus || hint("queue,message_key,id"),
-    keyHasStatus: withStatus !== "",
+    due: hintByColumns("status,id"),
+    key: keyAndStatusHint || hintByColumns("queue,message_key,id"),
+    keyHasStatus: keyAndStatusHint !== "",
   };
 }

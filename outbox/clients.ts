@@ -1,8 +1,7 @@
 /**
  * Adapts the database client or transaction that a user passes to the outbox. The driver is
- * recognised by its methods, and wrapped in a `SqlRunner`, the common interface for running
- * statements. A PostgreSQL client may also provide a `Listen` function, with which writes wake a
- * relay.
+ * recognised by its methods, and wrapped in a `SqlRunner`, the common interface for running SQL.
+ * For PostgreSQL, it also builds a `Listen` function, which wakes the relay when rows are written.
  *
  * @module
  */
@@ -27,8 +26,8 @@ import { batchClientName } from "./batch_clients.ts";
 /** Calls `wake` for notifications on a PostgreSQL channel. Resolves when it stops listening. */
 export type Listen = (channel: string, wake: () => void, signal: AbortSignal) => Promise<void>;
 
-/** The members by which drivers are recognised. */
-interface Shape {
+/** The members by which drivers are recognised. Only a `SqlRunner` has `dialect`. */
+interface DriverShape {
   readonly dialect?: unknown;
   readonly query?: unknown;
   readonly execute?: unknown;
@@ -47,7 +46,7 @@ interface Shape {
  *   or is a client of D1, Neon or libSQL.
  */
 export function runnerOf(dialect: SqlDialect, client: unknown): SqlRunner {
-  const shape = shapeOf(client);
+  const shape = toDriverShape(client);
   const isFunction = (member: unknown): boolean => typeof member === "function";
   if (shape.dialect === dialect && isFunction(shape.query) && isFunction(shape.execute)) {
     return client as SqlRunner;
@@ -79,9 +78,9 @@ export function runnerOf(dialect: SqlDialect, client: unknown): SqlRunner {
   );
 }
 
-function shapeOf(value: unknown): Shape {
+function toDriverShape(value: unknown): DriverShape {
   const hasMembers = (typeof value === "object" && value !== null) || typeof value === "function";
-  return hasMembers ? value as Shape : {};
+  return hasMembers ? value as DriverShape : {};
 }
 
 /** The listening API of the `postgres` package. */
@@ -101,26 +100,27 @@ interface PgListener extends PgConnection {
 
 /** Returns the `Listen` function for a PostgreSQL client, or undefined if it cannot listen. */
 export function listenerOf(client: unknown): Listen | undefined {
-  const { unsafe, listen, connect, totalCount, options } = shapeOf(client);
+  const { unsafe, listen, connect, totalCount, options } = toDriverShape(client);
   if (typeof unsafe === "function" && typeof listen === "function") {
     return (channel, wake, signal) =>
-      listenPostgres(client as PostgresListener, channel, wake, signal);
+      listenWithPostgresJs(client as PostgresListener, channel, wake, signal);
   }
-  // A `pg` pool needs at least two connections: listening occupies one, and queries need another.
+  // `totalCount` identifies a `pg` pool. Listening occupies one of its connections, so a pool that
+  // is limited to one would have none left for queries.
   if (
     typeof connect === "function" && typeof totalCount === "number" && Number(options?.max) !== 1
   ) {
     const pool = client as { connect(): Promise<PgListener> };
-    return (channel, wake, signal) => listenPg(pool, channel, wake, signal);
+    return (channel, wake, signal) => listenWithPgPool(pool, channel, wake, signal);
   }
   return undefined;
 }
 
 /**
- * The `postgres` package reconnects by itself, and reports each time that it starts to listen. That
- * wakes the relay too, because a notification may have been missed in between.
+ * Listens through the `postgres` package, which reconnects by itself. `wake` is also passed as the
+ * callback for each (re)connection, because a notification may have been missed while disconnected.
  */
-async function listenPostgres(
+async function listenWithPostgresJs(
   client: PostgresListener,
   channel: string,
   wake: () => void,
@@ -133,7 +133,7 @@ async function listenPostgres(
 }
 
 /** Listens on a connection from a `pg` pool, and destroys that connection afterwards. */
-async function listenPg(
+async function listenWithPgPool(
   pool: { connect(): Promise<PgListener> },
   channel: string,
   wake: () => void,
@@ -147,7 +147,7 @@ async function listenPg(
     });
     client.on("notification", wake);
     await client.query(`LISTEN "${channel}"`, []);
-    wake();
+    wake(); // Rows may have been written before LISTEN took effect.
     await Promise.race([connectionLost, whenAborted(signal)]);
   } finally {
     orUndefined(() => client.release(true));

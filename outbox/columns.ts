@@ -37,20 +37,20 @@ export interface DetailColumns {
 export function toColumns(queue: string, details: OutboxDetails): DetailColumns {
   const { key, headers, delayMs } = details;
   const isBinary = isBytes(key);
-  if (isBinary && key.length > MAX_INDEXED_LENGTH) refuseTooLong(queue, "key", key.length, "bytes");
-  const keyText = isBinary ? toBase64Text(key) : key ?? null;
-  for (const [field, text] of [["queue", queue], ["key", keyText ?? ""]] as const) {
-    if (text.length > MAX_INDEXED_LENGTH) refuseTooLong(queue, field, text.length, "characters");
+  if (isBinary && key.length > MAX_INDEXED_LENGTH) throwTooLong(queue, "key", key.length, "bytes");
+  const encodedKey = isBinary ? toBase64Text(key) : key ?? null;
+  for (const [field, text] of [["queue", queue], ["key", encodedKey ?? ""]] as const) {
+    if (text.length > MAX_INDEXED_LENGTH) throwTooLong(queue, field, text.length, "characters");
   }
   return {
-    key: keyText,
+    key: encodedKey,
     keyType: key === undefined ? null : key === null ? "null" : isBinary ? "bytes" : "text",
     headers: headers === undefined ? null : JSON.stringify(headers),
     delayMs: delayMs === undefined || delayMs <= 0 ? null : Math.ceil(delayMs),
   };
 }
 
-function refuseTooLong(queue: string, field: string, length: number, unit: string): never {
+function throwTooLong(queue: string, field: string, length: number, unit: string): never {
   throw new BabelQueueError(
     "unsupported",
     `Cannot write to the outbox for '${queue.slice(0, 80)}': the ${field} has ${length} ${unit}, ` +
@@ -60,7 +60,7 @@ function refuseTooLong(queue: string, field: string, length: number, unit: strin
 
 /**
  * Converts a database row to a record. If the key or the headers cannot be decoded, the record has
- * the reason in `broken`, so that the relay can park the row (set it aside).
+ * the reason in `broken`, so that the relay can park the row (keep it, but stop trying it).
  */
 export function toRecord(row: SqlRow): OutboxRecord {
   const id = String(row["id"]);
@@ -82,6 +82,7 @@ export function errorText(error: string): string {
   return error.slice(0, MAX_ERROR_LENGTH).replaceAll("\0", " ");
 }
 
+/** Decodes the key according to `key_type`, whose values `DetailColumns.keyType` lists. */
 function readKey(row: SqlRow): Pick<OutboxDetails, "key"> {
   const key = row["message_key"] as string | null;
   switch (row["key_type"]) {
@@ -99,6 +100,7 @@ function readKey(row: SqlRow): Pick<OutboxDetails, "key"> {
 
 function readHeaders(value: unknown): Pick<OutboxDetails, "headers"> {
   if (value === null || value === undefined || value === "") return {};
+  // An object means that the client has already parsed the JSON.
   const headers: unknown = typeof value === "object" && !isBytes(value)
     ? value
     : JSON.parse(readText(value));

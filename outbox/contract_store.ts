@@ -1,7 +1,8 @@
 /**
- * Lets `OutboxRelay` use the minimal `OutboxStore` that the wire contract defines. Such a store has
- * no leases, backoff or parking (giving up on a row), so this adapter tracks them in memory. Other
- * processes cannot see that state, so only one relay may use the store at a time.
+ * Lets `OutboxRelay` use the minimal `OutboxStore` that the wire contract (the specification shared
+ * by all SDKs) defines. Such a store has no leases, backoff or parking (giving up on a row), so
+ * this adapter tracks them in memory. Other processes cannot see that state, so only one relay may
+ * use the store at a time, and claims need no token.
  *
  * @module
  */
@@ -21,7 +22,7 @@ import type {
 
 /** Maximum number of due times kept. A failing row that is forgotten is retried immediately. */
 const MAX_TRACKED_ROWS = 100_000;
-/** A claim that finds no due row stops enlarging its fetch once it has asked for this many. */
+/** A claim doubles its fetch size until it finds a due row, or until it has reached this size. */
 const MAX_SEARCHED_ROWS = 100_000;
 
 /** Adds in-memory leases to an `OutboxStore`. */
@@ -31,7 +32,7 @@ export class ContractStore implements LeasingOutboxStore {
   readonly #clock: Clock;
   /** When each leased or failed row is due again, by `Clock.elapsed`. `Infinity` means parked. */
   readonly #dueAtMs: Map<string, number> = new BoundedMap(MAX_TRACKED_ROWS);
-  /** Number of rows in the last fetch that were not due. */
+  /** Leased, delayed or parked rows in the last fetch. The next fetch asks for that many extra. */
   #notDueCount = 0;
   /**
    * Row limit of the next claim. `fetchUnpublished` takes a row count but no byte limit, so this is
@@ -51,24 +52,24 @@ export class ContractStore implements LeasingOutboxStore {
     return this.#store.save(encoded, queue, details);
   }
 
-  async claim(requested: number, leaseMs: number): Promise<OutboxClaim> {
-    const limit = Math.min(requested, this.#maxRows);
+  async claim(requestedLimit: number, leaseMs: number): Promise<OutboxClaim> {
+    const limit = Math.min(requestedLimit, this.#maxRows);
     // The store may lock the rows that it returns, so fetch extra rows only to get past rows that
     // cannot be claimed yet.
     for (let fetchSize = limit + this.#notDueCount;; fetchSize *= 2) {
       const pendingFetch = { endMs: this.#clock.elapsed() + leaseMs, marked: new Set<string>() };
       this.#pendingFetches.add(pendingFetch);
       try {
-        const fetched = await this.#store.fetchUnpublished(fetchSize, { firstOfKey: true });
+        const rows = await this.#store.fetchUnpublished(fetchSize, { firstOfKey: true });
         // The store may have read a row just before it was marked as published. Do not resend it.
-        const unpublished = pendingFetch.marked.size === 0
-          ? fetched
-          : fetched.filter(({ id }) => !pendingFetch.marked.has(id));
-        const records = this.#lease(unpublished, limit, leaseMs);
-        if (records.length > 0 || fetched.length < fetchSize || fetchSize >= MAX_SEARCHED_ROWS) {
+        const unpublishedRows = pendingFetch.marked.size === 0
+          ? rows
+          : rows.filter(({ id }) => !pendingFetch.marked.has(id));
+        const records = this.#leaseDueRows(unpublishedRows, limit, leaseMs);
+        if (records.length > 0 || rows.length < fetchSize || fetchSize >= MAX_SEARCHED_ROWS) {
           const totalLength = records.reduce((sum, { body }) => sum + (body?.length ?? 0), 0);
           this.#maxRows = nextRowLimit(records.length, totalLength);
-          return { token: "", records, isCut: limit < requested && records.length === limit };
+          return { token: "", records, isCut: limit < requestedLimit && records.length === limit };
         }
       } finally {
         this.#pendingFetches.delete(pendingFetch);
@@ -76,20 +77,20 @@ export class ContractStore implements LeasingOutboxStore {
     }
   }
 
-  /** Leases up to `limit` due rows, each the oldest of its key. Also updates `#notDueCount`. */
-  #lease(fetched: readonly OutboxRecord[], limit: number, leaseMs: number): OutboxRecord[] {
+  /** Leases up to `limit` due rows, each the first of its queue and key. Sets `#notDueCount`. */
+  #leaseDueRows(rows: readonly OutboxRecord[], limit: number, leaseMs: number): OutboxRecord[] {
     const nowMs = this.#clock.elapsed();
     const records: OutboxRecord[] = [];
-    const blockedUnits: Set<string> = new Set();
+    const seenKeys: Set<string> = new Set();
     this.#notDueCount = 0;
-    for (const record of fetched) {
-      const unit = orderingUnitOf(record);
+    for (const record of rows) {
+      const orderKey = orderingUnitOf(record);
       if ((this.#dueAtMs.get(record.id) ?? 0) > nowMs) this.#notDueCount++;
-      else if (!(unit !== undefined && blockedUnits.has(unit)) && records.length < limit) {
+      else if (!(orderKey !== undefined && seenKeys.has(orderKey)) && records.length < limit) {
         records.push(record);
         this.#dueAtMs.set(record.id, nowMs + leaseMs);
       }
-      if (unit !== undefined) blockedUnits.add(unit);
+      if (orderKey !== undefined) seenKeys.add(orderKey);
     }
     return records;
   }

@@ -11,23 +11,23 @@ import { toColumns } from "./columns.ts";
 import { DIALECTS } from "./statements.ts";
 import type { OutboxDetails, OutboxStatement } from "./store.ts";
 
-/** The columns that a write sets. */
+/** The columns that the INSERT sets, in the order of the expressions from `newRow`. */
 export const WRITTEN_COLUMNS =
   "queue, body, status, attempts, created_at, message_key, key_type, headers, deliver_at";
 
 /** Returns a SQL expression for each of `WRITTEN_COLUMNS`, and the values of the placeholders. */
 export function newRow(
-  kind: SqlDialect,
-  encoded: string,
+  dialect: SqlDialect,
+  encodedEnvelope: string,
   queue: string,
   details: OutboxDetails,
 ): { expressions: string; values: OutboxStatement["params"] } {
   const { key, keyType, headers, delayMs } = toColumns(queue, details);
-  const { now, stamp } = DIALECTS[kind];
+  const { now, stamp } = DIALECTS[dialect];
   const deliverAt = delayMs === null ? "NULL" : `${now} + ?`;
   return {
     expressions: `?, ?, 'pending', 0, ${stamp}, ?, ?, ?, ${deliverAt}`,
-    values: [queue, encoded, key, keyType, headers, ...(delayMs === null ? [] : [delayMs])],
+    values: [queue, encodedEnvelope, key, keyType, headers, ...(delayMs === null ? [] : [delayMs])],
   };
 }
 
@@ -42,14 +42,14 @@ export function withNotify(insert: string, channel: string): string {
     `SELECT ${DIALECTS.postgres.id} AS id, pg_notify('${channel}', '')::text FROM written`;
 }
 
-/** Returns a statement with the database's own placeholders, and split up for a template tag. */
+/** Converts SQL with `?` placeholders to the database's own syntax, and to template tag strings. */
 export function statementTexts(
-  kind: SqlDialect,
+  dialect: SqlDialect,
   sql: string,
 ): Pick<OutboxStatement, "sql" | "strings"> {
   const parts = splitAtPlaceholders(sql);
   return {
-    sql: kind === "postgres" ? numbered(sql) : sql,
+    sql: dialect === "postgres" ? numbered(sql) : sql,
     strings: Object.assign([...parts], { raw: parts }),
   };
 }

@@ -22,10 +22,13 @@ interface Row {
 
 /** An outbox store that keeps its rows in memory, for tests and demos. */
 export class InMemoryOutboxStore implements OutboxStore {
-  readonly #rows: Map<string, Row> = new Map();
-  readonly #pending: Set<Row> = new Set();
-  /** Pending rows that no older row of their key blocks, in the order they unblocked or failed. */
-  readonly #unblocked: Set<Row> = new Set();
+  readonly #rowsById: Map<string, Row> = new Map();
+  readonly #pendingRows: Set<Row> = new Set();
+  /**
+   * The rows that `firstOfKey` returns: pending rows with no older pending row of the same queue
+   * and key. A row is added at the end when it becomes unblocked, and again when it fails.
+   */
+  readonly #unblockedRows: Set<Row> = new Set();
   /** The newest row of each queue and key that has pending rows. */
   readonly #newestByKey: Map<string, Row> = new Map();
 
@@ -38,15 +41,15 @@ export class InMemoryOutboxStore implements OutboxStore {
    * @returns `ob-1`, `ob-2`, …
    */
   save(encoded: string, queue: string, details: OutboxDetails = {}): Promise<string> {
-    const id = `ob-${this.#rows.size + 1}`;
+    const id = `ob-${this.#rowsById.size + 1}`;
     const row: Row = { id, body: encoded, queue, details, attempts: 0, error: "" };
-    this.#rows.set(id, row);
-    this.#pending.add(row);
-    const unit = orderingUnitOf({ queue, ...details });
-    const previous = unit === undefined ? undefined : this.#newestByKey.get(unit);
-    if (previous === undefined) this.#unblocked.add(row);
-    else previous.next = row;
-    if (unit !== undefined) this.#newestByKey.set(unit, row);
+    this.#rowsById.set(id, row);
+    this.#pendingRows.add(row);
+    const orderingKey = orderingUnitOf({ queue, ...details });
+    const previousRow = orderingKey === undefined ? undefined : this.#newestByKey.get(orderingKey);
+    if (previousRow === undefined) this.#unblockedRows.add(row);
+    else previousRow.next = row;
+    if (orderingKey !== undefined) this.#newestByKey.set(orderingKey, row);
     return Promise.resolve(id);
   }
 
@@ -63,7 +66,7 @@ export class InMemoryOutboxStore implements OutboxStore {
     options: { readonly firstOfKey?: boolean } = {},
   ): Promise<readonly OutboxRecord[]> {
     const records: OutboxRecord[] = [];
-    const rows = options.firstOfKey ? this.#unblocked : this.#pending;
+    const rows = options.firstOfKey ? this.#unblockedRows : this.#pendingRows;
     for (const { id, body, queue, attempts, details } of rows) {
       if (records.length >= limit) break;
       records.push({ id, body, queue, attempts, ...details });
@@ -78,12 +81,12 @@ export class InMemoryOutboxStore implements OutboxStore {
    */
   markPublished(ids: readonly string[]): Promise<void> {
     for (const id of ids) {
-      const row = this.#rows.get(id);
-      if (!row || !this.#pending.delete(row) || !this.#unblocked.delete(row)) continue;
+      const row = this.#rowsById.get(id);
+      if (!row || !this.#pendingRows.delete(row) || !this.#unblockedRows.delete(row)) continue;
       // The row was the oldest of its key, so unblock the next row that is still pending.
       let { next } = row;
-      while (next && !this.#pending.has(next)) next = next.next;
-      if (next) this.#unblocked.add(next);
+      while (next && !this.#pendingRows.has(next)) next = next.next;
+      if (next) this.#unblockedRows.add(next);
       else this.#newestByKey.delete(orderingUnitOf({ queue: row.queue, ...row.details }) ?? "");
     }
     return Promise.resolve();
@@ -96,19 +99,19 @@ export class InMemoryOutboxStore implements OutboxStore {
    * @param error The reason for the failure.
    */
   markFailed(id: string, error: string): Promise<void> {
-    const row = this.#rows.get(id);
+    const row = this.#rowsById.get(id);
     if (row) {
       row.attempts++;
       row.error = error;
       // Move the row to the end, so that a relay need not reread it ahead of all the other rows.
-      if (this.#unblocked.delete(row)) this.#unblocked.add(row);
+      if (this.#unblockedRows.delete(row)) this.#unblockedRows.add(row);
     }
     return Promise.resolve();
   }
 
   /** Returns the number of pending rows. */
   pendingCount(): number {
-    return this.#pending.size;
+    return this.#pendingRows.size;
   }
 
   /**
@@ -118,7 +121,7 @@ export class InMemoryOutboxStore implements OutboxStore {
    * @returns The count, or 0 for an unknown row.
    */
   attemptsOf(id: string): number {
-    return this.#rows.get(id)?.attempts ?? 0;
+    return this.#rowsById.get(id)?.attempts ?? 0;
   }
 
   /**
@@ -128,6 +131,6 @@ export class InMemoryOutboxStore implements OutboxStore {
    * @returns The error, or `""` if there is none.
    */
   lastErrorOf(id: string): string {
-    return this.#rows.get(id)?.error ?? "";
+    return this.#rowsById.get(id)?.error ?? "";
   }
 }

@@ -1,6 +1,6 @@
 /**
  * Delays the rejection of `outbox.publish` until its _neighbours_ have settled: the other publishes
- * that were started in the same tick.
+ * that were started in the same _tick_ (synchronous run of code).
  *
  * Under `Promise.all`, the first error makes the caller roll back. A neighbour that is still
  * waiting for a plugin would write its row after the rollback, and that row would commit on its
@@ -36,11 +36,11 @@ export class Neighbours {
     // A plugin may publish from inside this call. Keep that nested publish out of the group, or it
     // would wait for the outer publish.
     this.#currentTick = undefined;
-    const published = publish();
+    const publishPromise = publish();
     this.#currentTick = tick;
-    tick.publishes.push(published);
+    tick.publishes.push(publishPromise);
     try {
-      return await published;
+      return await publishPromise;
     } catch (error) {
       tick.ended ??= sleep(clock, MAX_WAIT_MS, Promise.allSettled(tick.publishes));
       await tick.ended;

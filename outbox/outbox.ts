@@ -43,7 +43,8 @@ import type {
 export class Outbox {
   readonly #bq: BabelQueue;
   readonly #store: OutboxWriterStore;
-  readonly #warned: Once = new Once();
+  readonly #lateWriteWarning: Once = new Once();
+  /** Delays the error of a publish until the publishes that started with it have settled. */
   readonly #neighbours: Neighbours = new Neighbours();
 
   /**
@@ -99,7 +100,7 @@ export class Outbox {
   ): Promise<string> {
     let hasSaveStarted = false;
     let reservation: OutboxReservation | undefined;
-    const published = this.#bq.internals.publishInto(
+    const messageIdPromise = this.#bq.internals.publishInto(
       async ({ body, queue, key, headers, delayMs }) => {
         hasSaveStarted = true;
         const details = { key, headers, delayMs };
@@ -110,16 +111,16 @@ export class Outbox {
       options,
     );
     // If the save has not started, a schema or plugin may still be running. A synchronous SQLite
-    // transaction would end before the save, so reserve the row now. Errors can be ignored here:
-    // `save` rejects an invalid transaction, and `publishInto` an invalid option.
+    // transaction would end before the save, so reserve a placeholder row for `save` to fill in.
+    // Ignore errors: `save` rejects an invalid transaction, and `publishInto` an invalid option.
     if (!hasSaveStarted) {
-      reservation = orUndefined(() => this.#reserve(transaction, message, options));
+      reservation = orUndefined(() => this.#reserveRow(transaction, message, options));
     }
-    if (reservation === undefined) return await published;
+    if (reservation === undefined) return await messageIdPromise;
     try {
-      return await published;
+      return await messageIdPromise;
     } finally {
-      // If an unused reservation cannot be deleted, it remains in the table as a parked row.
+      // If an unused placeholder cannot be deleted, it stays as a parked row, which relays skip.
       await reservation.end().catch(() => {});
       if (reservation.late) this.#warnOfLateWrite();
     }
@@ -141,17 +142,18 @@ export class Outbox {
     data: NoInfer<Input>,
     options?: PublishOptions,
   ): Promise<OutboxStatement> {
-    const statementOfRow = this.#store.statementOfRow?.bind(this.#store);
-    if (statementOfRow === undefined) {
+    const buildStatement = this.#store.statementOfRow?.bind(this.#store);
+    if (buildStatement === undefined) {
       throw new BabelQueueError(
         "unsupported",
         "Cannot make a statement: the store has no SQL; use postgresStore, mysqlStore or sqliteStore",
       );
     }
+    // Plugins decide how often the callback runs, so check afterwards that it ran exactly once.
     const statements: Omit<OutboxStatement, "id">[] = [];
     const id = await this.#bq.internals.publishInto(
       ({ body, queue, ...details }) => {
-        statements.push(statementOfRow(decoder.decode(body), queue, definedDetails(details)));
+        statements.push(buildStatement(decoder.decode(body), queue, omitUndefined(details)));
         return Promise.resolve();
       },
       message as MessageDefinition<unknown, unknown>,
@@ -165,7 +167,7 @@ export class Outbox {
     );
   }
 
-  #reserve(
+  #reserveRow(
     transaction: unknown,
     message: unknown,
     options: PublishOptions = {},
@@ -175,7 +177,7 @@ export class Outbox {
   }
 
   #warnOfLateWrite(): void {
-    if (!this.#warned.first()) return;
+    if (!this.#lateWriteWarning.first()) return;
     this.#bq.internals.emit({
       level: "warn",
       type: "warning",
@@ -212,11 +214,11 @@ export class Outbox {
     details: AllowUndefined<OutboxDetails>,
     transaction: unknown,
   ): Promise<string> {
-    return this.#store.save(encoded, queue, definedDetails(details), transaction);
+    return this.#store.save(encoded, queue, omitUndefined(details), transaction);
   }
 }
 
-function definedDetails({ key, headers, delayMs }: AllowUndefined<OutboxDetails>): OutboxDetails {
+function omitUndefined({ key, headers, delayMs }: AllowUndefined<OutboxDetails>): OutboxDetails {
   return {
     ...(key === undefined ? {} : { key }),
     ...(headers === undefined ? {} : { headers }),

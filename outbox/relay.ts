@@ -10,9 +10,9 @@
  * `flush` and `drain` take these steps one after another. `run` overlaps them: it claims the next
  * batch while it publishes a full one, and marks published rows together with a later claim.
  *
- * Two flags tell the relay that more rows may be due although a claim came back short. With
- * `isCut`, its rows have reached a byte limit. With `more`, it is empty because the store is still
- * searching, and the next claim continues the search.
+ * A claim can return fewer rows than requested although more are due. The store then sets a flag:
+ * `isCut` if the rows reached a byte limit, or `more` if the claim is empty because the search is
+ * unfinished, in which case the next claim resumes it.
  *
  * An _outage_ is a failure of the broker as a whole, which does not count against any row.
  *
@@ -63,14 +63,14 @@ export interface OutboxRelayHealth {
   readonly reasons: readonly string[];
 }
 
-/** The counts for one claim, and the broker outage that it met, if any. */
+/** The counts for one batch, and the error of a broker outage during that batch, if any. */
 interface BatchResult extends Omit<OutboxRelayResult, "attempted"> {
   readonly outage: Error | undefined;
 }
 
-/** By default, `drain` repeats until done, up to this many full batches of rows. Contract: C231. */
-const MAX_BATCHES = 10_000;
-/** Maximum purge steps per `drain`, because a platform may limit the queries per invocation. */
+/** By default, `drain` stops after this many full batches' worth of rows. Contract: C231. */
+const MAX_DRAIN_BATCHES = 10_000;
+/** Maximum chunks that `drain` purges, because a platform may limit the queries per invocation. */
 const MAX_PURGE_STEPS = 10;
 /** Maximum number of tries to mark the last published rows when `run` stops. */
 const MAX_MARK_TRIES = 3;
@@ -105,17 +105,17 @@ const MAX_MARK_TRIES = 3;
 export class OutboxRelay {
   readonly #client: ClientInternals;
   readonly #untimedStore: RelayStore;
-  /** The store, with `databaseTimeoutMs` on each call. */
+  /** The same store, with a timeout of `databaseTimeoutMs` on each call. */
   readonly #store: RelayStore;
   readonly #options: ResolvedRelayOptions;
   readonly #batchPublisher: BatchPublisher;
   readonly #timer: SharedTimer;
-  /** Rows that are published and not yet marked. */
+  /** Rows that the broker has confirmed, but that the store still lists as pending. */
   readonly #unmarkedIds: string[] = [];
   /** The stop signals of the current `run`, or undefined if there is none. */
-  #stop: RelayStop | undefined;
+  #stopSignals: RelayStop | undefined;
   /** Why the last claim failed, or undefined if it succeeded. */
-  #claimProblem: string | undefined;
+  #unhealthyReason: string | undefined;
 
   /**
    * Creates a relay, which publishes the committed rows of an outbox once you call `run` or
@@ -148,7 +148,7 @@ export class OutboxRelay {
     }
     this.#timer = new SharedTimer(clock);
     this.#untimedStore = leasingStore;
-    this.#store = this.#timedStore();
+    this.#store = this.#createTimedStore();
     this.#batchPublisher = new BatchPublisher(
       bq.internals,
       this.#store.table,
@@ -170,12 +170,12 @@ export class OutboxRelay {
    */
   async run(options: OutboxRunOptions = {}): Promise<void> {
     const signals = checkOptions(options, { signal: abortSignal, forceSignal: abortSignal });
-    if (this.#stop !== undefined) {
+    if (this.#stopSignals !== undefined) {
       throw new BabelQueueError("invalid_option", "Cannot run the relay: it is already running");
     }
     const stop = relayStop(this.#client, signals);
-    this.#stop = stop;
-    this.#claimProblem = "the database has not answered yet";
+    this.#stopSignals = stop;
+    this.#unhealthyReason = "the database has not answered yet";
     const waker = new Waker(this.#client.clock);
     const backgroundTasks = outsideTrace(
       () => [
@@ -184,11 +184,12 @@ export class OutboxRelay {
       ],
     );
     try {
-      // The loop must not join the caller's trace. Its queries share a timer, which is cheaper.
+      // The loop must not join the caller's trace. `reuseDuring` keeps one timer alive for all of
+      // the loop's timeouts, which is cheaper than a timer for each.
       await outsideTrace(() => this.#timer.reuseDuring(this.#relayUntilStopped(waker, stop)));
     } finally {
       await stop.abortAndAwait(Promise.all(backgroundTasks));
-      this.#stop = undefined;
+      this.#stopSignals = undefined;
     }
   }
 
@@ -199,8 +200,8 @@ export class OutboxRelay {
    * @returns The state as of the last claim.
    */
   health(): OutboxRelayHealth {
-    const problem = this.#stop?.stopping.aborted === false
-      ? this.#claimProblem
+    const problem = this.#stopSignals?.stopping.aborted === false
+      ? this.#unhealthyReason
       : "it is not running";
     if (problem === undefined) return { ok: true, reasons: [] };
     return { ok: false, reasons: [`the relay of '${this.#store.table}': ${problem}`] };
@@ -219,8 +220,8 @@ export class OutboxRelay {
     let published = 0;
     let failed = 0;
     for (let rowsLeft = this.#options.batchSize; rowsLeft > 0;) {
-      const batch = await this.#claimDue(rowsLeft);
-      const result = await this.#publishBatch(batch);
+      const batch = await this.#claimUntilSearchEnds(rowsLeft);
+      const result = await this.#publishAndMark(batch);
       published += result.published;
       failed += result.failed;
       if (result.outage !== undefined && published === 0) throw result.outage;
@@ -231,7 +232,7 @@ export class OutboxRelay {
   }
 
   /** Publishes a batch and marks its rows. Adds the ids of failed rows to `failedIds`. */
-  async #publishBatch(batch: Batch, failedIds?: Set<string>): Promise<BatchResult> {
+  async #publishAndMark(batch: Batch, failedIds?: Set<string>): Promise<BatchResult> {
     let published = 0;
     let failed = 0;
     // The publisher may call this before the batch is done. Each call takes its rows out of
@@ -242,7 +243,7 @@ export class OutboxRelay {
       if (ids.length > 0) await this.#store.published(ids);
       failed += outcome.failed.length;
       for (const { id } of outcome.failed) failedIds?.add(id);
-      await this.#markUnpublished(outcome);
+      await this.#markFailedAndRelease(outcome);
     };
     const outcome = await this.#batchPublisher.publish(batch, markFinishedRows);
     await markFinishedRows(outcome);
@@ -265,35 +266,35 @@ export class OutboxRelay {
     let published = 0;
     let failed = 0;
     const failedIds: Set<string> = new Set();
-    const held: Batch[] = [];
+    const heldBatches: Batch[] = [];
     // After a batch has published nothing, failed rows that are due again are _held_: left claimed
     // but not sent. Otherwise they would be claimed ahead of the later rows forever.
-    let holdsFailedRows = false;
+    let shouldHoldFailedRows = false;
     try {
       // Large rows split one batch into several claims (`isCut`), so the budget is counted in rows.
       // With batches of 100, a claim that is cut at 30 rows is followed by one for the other 70.
-      for (let rowsLeft = (maxPasses || MAX_BATCHES) * batchSize; rowsLeft > 0;) {
+      for (let rowsLeft = (maxPasses || MAX_DRAIN_BATCHES) * batchSize; rowsLeft > 0;) {
         const rowsLeftInBatch = rowsLeft % batchSize || batchSize;
         const limit = maxPasses === 0 ? batchSize : rowsLeftInBatch;
-        const batch = await this.#claimDue(limit);
+        const batch = await this.#claimUntilSearchEnds(limit);
         const { hold, send = [] } = Object.groupBy(
           batch.records,
-          ({ id }) => holdsFailedRows && failedIds.has(id) ? "hold" : "send",
+          ({ id }) => shouldHoldFailedRows && failedIds.has(id) ? "hold" : "send",
         );
-        if (hold !== undefined) held.push({ ...batch, records: hold });
-        const result = await this.#publishBatch({ ...batch, records: send }, failedIds);
+        if (hold !== undefined) heldBatches.push({ ...batch, records: hold });
+        const result = await this.#publishAndMark({ ...batch, records: send }, failedIds);
         if (result.outage !== undefined && result.published === 0) throw result.outage;
         published += result.published;
         failed += result.failed;
         if (result.published + result.failed === 0 && hold === undefined) break;
-        holdsFailedRows ||= result.published === 0;
+        shouldHoldFailedRows ||= result.published === 0;
         // With `maxPasses`, a claim that was not cut ends its batch, however few rows it had.
         rowsLeft -= maxPasses === 0 || batch.isCut ? batch.records.length : limit;
       }
     } finally {
-      await Promise.all(held.map((batch) => this.#release(batch)));
+      await Promise.all(heldBatches.map((batch) => this.#release(batch)));
     }
-    // `run` purges at this interval, so 0 turns purging off.
+    // A `backlogIntervalMs` of 0 turns purging off for `drain`, as it does for `run`.
     if (maxPasses === 0 && this.#options.backlogIntervalMs > 0) {
       await this.#purge((steps) => steps < MAX_PURGE_STEPS)
         .catch((error) => this.#reportBlocked(asError(error), 0));
@@ -312,40 +313,42 @@ export class OutboxRelay {
     const { batchSize, pollIntervalMs } = this.#options;
     const store = this.#storeForClaims(signal);
     let failureStreak = 0;
-    let idleMs = pollIntervalMs;
+    let idleSleepMs = pollIntervalMs;
     let nextClaim: Promise<Batch> | undefined;
     let fatalError: Error | undefined;
     while (!signal.aborted && fatalError === undefined) {
       let failure: Error | undefined;
-      const earlyClaim = nextClaim;
+      const prefetchedClaim = nextClaim;
       nextClaim = undefined;
       try {
-        // Armed before the claim, so that a row written during the claim ends the sleep too.
+        // Arm before claiming, so that a row written during the claim still interrupts the sleep.
         const sleepUnlessWoken = waker.arm();
-        const batch = await (earlyClaim ?? this.#claim(store, batchSize, true));
+        const batch = await (prefetchedClaim ?? this.#claim(store, batchSize, true));
         const isStoreStillSearching = batch.more;
         if (isStoreStillSearching) await turn();
         else if (batch.records.length === 0) {
-          // An early claim ran while the previous batch still blocked the later rows of its keys.
-          // Those may be due now, so sleep only after a fresh claim has found nothing.
-          if (earlyClaim === undefined) {
-            await sleepUnlessWoken(Math.min(idleMs, pollIntervalMs), signal);
-            idleMs *= 2;
+          // A prefetched claim ran while the previous batch still blocked the later rows of its
+          // keys. Those may be due now, so sleep only after a fresh claim has found nothing.
+          if (prefetchedClaim === undefined) {
+            await sleepUnlessWoken(Math.min(idleSleepMs, pollIntervalMs), signal);
+            idleSleepMs *= 2;
           }
         } else {
-          idleMs = WAKE_INTERVAL_MS;
+          // Notifications are throttled, so a write may go unannounced. Poll again soon after
+          // finding rows, and double the delay after each empty poll, up to `pollIntervalMs`.
+          idleSleepMs = WAKE_INTERVAL_MS;
           if (batch.records.length === batchSize) {
-            nextClaim = awaitedLater(this.#claim(store, batchSize, true));
-            // Yield the event loop so that the client can send its query, and the database claims
-            // while the relay publishes. Without this, the relay has 0.6 of the throughput of a
-            // hand-written loop (bench line: `relay / bare loop`, in `bench/outbox/`).
+            nextClaim = suppressUnhandledRejection(this.#claim(store, batchSize, true));
+            // Yield the event loop so that the claim query is sent, and runs while the relay
+            // publishes. Without this, the relay reaches only 60% of the throughput of a
+            // hand-written loop (`relay / bare loop` in `bench/outbox/`).
             await turn().then(turn);
           }
           const outcome = await this.#batchPublisher.publish(batch, this.#markFinishedRows, stop);
           failure = outcome.outage ?? outcome.markError;
           this.#unmarkedIds.push(...outcome.published);
-          await this.#markUnpublished(outcome);
-          // Mark now, because the next claim, which would do it, comes only after a backoff.
+          await this.#markFailedAndRelease(outcome);
+          // The next claim normally marks these rows, but after a failure it waits for a backoff.
           if (failure !== undefined) await this.#markPublished();
         }
       } catch (error) {
@@ -355,9 +358,9 @@ export class OutboxRelay {
       if (failure === undefined || signal.aborted) continue;
       if (isFatal(failure)) fatalError = failure;
       else {
-        // Read-only suggests a failover, and the next try may reach the new primary.
-        const maxMs = isReadOnly(failure) ? MAX_READ_ONLY_WAIT_MS : undefined;
-        const waitMs = backOffMs(failureStreak, this.#client.random(), maxMs);
+        // A read-only database suggests a failover. Retry sooner, to reach the new primary.
+        const maxWaitMs = isReadOnly(failure) ? MAX_READ_ONLY_WAIT_MS : undefined;
+        const waitMs = backOffMs(failureStreak, this.#client.random(), maxWaitMs);
         this.#reportBlocked(failure, waitMs);
         await this.#client.backOff(waitMs, signal);
       }
@@ -369,23 +372,23 @@ export class OutboxRelay {
 
   /**
    * Returns a store that keeps waiting for a claim after its timeout, as long as enough of the
-   * lease is left to publish. A second claim could be as slow. And if the store has reserved rows
-   * for the first, the second would get later rows and publish them out of order.
+   * lease is left to publish. Retrying would not help: the retry could be just as slow, and if the
+   * first claim has reserved rows, the retry would get later rows and publish them out of order.
    */
   #storeForClaims(signal: AbortSignal): RelayStore {
     const { leaseMs, timeoutMs: publishTimeoutMs } = this.#options;
-    return this.#timedStore((error, waitedMs) => {
+    return this.#createTimedStore((error, waitedMs) => {
       if (signal.aborted || waitedMs >= leaseMs - publishTimeoutMs) return false;
-      this.#claimProblem = messageOf(error);
+      this.#unhealthyReason = messageOf(error);
       this.#reportBlocked(error, 0);
       return true;
     });
   }
 
-  #timedStore(keepWaiting?: KeepWaiting): RelayStore {
+  #createTimedStore(keepWaiting?: KeepWaiting): RelayStore {
     const { databaseTimeoutMs } = this.#options;
-    const abandoned = (): AbortSignal | undefined => this.#stop?.forcedStopTimedOut;
-    return timedStore(this.#untimedStore, databaseTimeoutMs, this.#timer, abandoned, keepWaiting);
+    const getSignal = (): AbortSignal | undefined => this.#stopSignals?.forcedStopTimedOut;
+    return timedStore(this.#untimedStore, databaseTimeoutMs, this.#timer, getSignal, keepWaiting);
   }
 
   async #release({ token, records }: Batch): Promise<void> {
@@ -394,7 +397,7 @@ export class OutboxRelay {
   }
 
   /** Claims until the store has finished searching, so an empty batch means that no row is due. */
-  async #claimDue(limit: number): Promise<Batch> {
+  async #claimUntilSearchEnds(limit: number): Promise<Batch> {
     for (;; await turn()) {
       const batch = await this.#claim(this.#store, limit, false);
       if (!batch.more) return batch;
@@ -410,10 +413,10 @@ export class OutboxRelay {
   async #claim(store: RelayStore, limit: number, maySkipBlocked: boolean): Promise<Batch> {
     try {
       const batch = await this.#markAndClaim(store, limit, maySkipBlocked);
-      this.#claimProblem = undefined;
+      this.#unhealthyReason = undefined;
       return batch;
     } catch (error) {
-      this.#claimProblem = messageOf(error);
+      this.#unhealthyReason = messageOf(error);
       throw error;
     }
   }
@@ -425,29 +428,29 @@ export class OutboxRelay {
   async #markAndClaim(store: RelayStore, limit: number, maySkipBlocked: boolean): Promise<Batch> {
     const sinceMs = this.#client.clock.elapsed();
     const { leaseMs } = this.#options;
-    const published = this.#unmarkedIds.splice(0);
+    const publishedIds = this.#unmarkedIds.splice(0);
     try {
-      if (published.length > 0 && store.markAndClaim !== undefined) {
-        const claim = await store.markAndClaim(published, limit, leaseMs, maySkipBlocked);
+      if (publishedIds.length > 0 && store.markAndClaim !== undefined) {
+        const claim = await store.markAndClaim(publishedIds, limit, leaseMs, maySkipBlocked);
         return { ...claim, sinceMs };
       }
-      if (published.length > 0) await store.published(published);
+      if (publishedIds.length > 0) await store.published(publishedIds);
     } catch (error) {
-      this.#unmarkedIds.unshift(...published);
+      this.#unmarkedIds.unshift(...publishedIds);
       throw error;
     }
     return { ...await store.claim(limit, leaseMs, maySkipBlocked), sinceMs };
   }
 
-  /** Marks every row whose result is known, including those of the previous batch. */
+  /** Marks every row whose result is known so far. `run` calls it while a batch is in flight. */
   readonly #markFinishedRows = async (outcome: Outcome): Promise<void> => {
     this.#unmarkedIds.push(...outcome.published.splice(0));
     await this.#markPublished();
-    await this.#markUnpublished(outcome);
+    await this.#markFailedAndRelease(outcome);
   };
 
   /** Records the failed rows in the store, and releases the untried rows. */
-  async #markUnpublished({ token, failed, untried }: Outcome): Promise<void> {
+  async #markFailedAndRelease({ token, failed, untried }: Outcome): Promise<void> {
     if (failed.length > 0) await this.#store.failed(token, failed.splice(0));
     if (untried.length > 0) await this.#store.release(token, untried.splice(0));
   }
@@ -464,9 +467,7 @@ export class OutboxRelay {
     }
   }
 
-  /**
-   * Marks the last rows of a run, with a few tries: any that stay unmarked will be published twice.
-   */
+  /** Marks the last rows of a run. It retries, because unmarked rows will be published twice. */
   async #markBeforeExit(): Promise<void> {
     const { clock } = this.#client;
     const deadlineMs = clock.elapsed() + this.#options.databaseTimeoutMs;
@@ -477,7 +478,7 @@ export class OutboxRelay {
         const waitMs = backOffMs(tries, this.#client.random());
         this.#reportBlocked(asError(error), waitMs);
         if (tries === MAX_MARK_TRIES || clock.elapsed() + waitMs >= deadlineMs) return;
-        await sleep(clock, waitMs, this.#stop?.forcedStopTimedOut);
+        await sleep(clock, waitMs, this.#stopSignals?.forcedStopTimedOut);
       }
     }
   }
@@ -492,9 +493,9 @@ export class OutboxRelay {
    * only adds latency.
    */
   async #listenForWrites(waker: Waker, signal: AbortSignal): Promise<void> {
-    for (let failures = 1; this.#store.listen !== undefined && !signal.aborted; failures++) {
+    for (let attempt = 1; this.#store.listen !== undefined && !signal.aborted; attempt++) {
       await this.#store.listen(waker.wake, signal).catch(() => {});
-      await sleep(this.#client.clock, backOffMs(failures, this.#client.random()), signal);
+      await sleep(this.#client.clock, backOffMs(attempt, this.#client.random()), signal);
     }
   }
 
@@ -525,7 +526,7 @@ function isFatal(error: Error): boolean {
 }
 
 /** Prevents an unhandled rejection; the caller awaits the promise later. */
-function awaitedLater<T>(promise: Promise<T>): Promise<T> {
+function suppressUnhandledRejection<T>(promise: Promise<T>): Promise<T> {
   promise.catch(() => {});
   return promise;
 }

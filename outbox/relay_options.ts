@@ -96,7 +96,6 @@ export interface OutboxRunOptions {
   readonly forceSignal?: AbortSignal;
 }
 
-/** The options with their defaults filled in. */
 export type ResolvedRelayOptions = Required<OutboxRelayOptions>;
 
 const DEFAULTS: ResolvedRelayOptions = {
@@ -111,7 +110,7 @@ const DEFAULTS: ResolvedRelayOptions = {
   backlogIntervalMs: 30_000,
 };
 
-const CHECKS: Readonly<Record<keyof ResolvedRelayOptions, OptionCheck>> = {
+const OPTION_CHECKS: Readonly<Record<keyof ResolvedRelayOptions, OptionCheck>> = {
   batchSize: integer(1),
   pollIntervalMs: duration(1),
   timeoutMs: duration(1),
@@ -129,7 +128,7 @@ const CHECKS: Readonly<Record<keyof ResolvedRelayOptions, OptionCheck>> = {
  * @throws {BabelQueueError} `invalid_option`, with the option, its value and the limit.
  */
 export function resolveRelayOptions(userOptions: OutboxRelayOptions): ResolvedRelayOptions {
-  const options = { ...DEFAULTS, ...checkOptions(userOptions, CHECKS) };
+  const options = { ...DEFAULTS, ...checkOptions(userOptions, OPTION_CHECKS) };
   if (options.leaseMs < 2 * options.timeoutMs) {
     throw new BabelQueueError(
       "invalid_option",

@@ -11,10 +11,10 @@ import type { OutboxRunOptions } from "./relay_options.ts";
 
 /** How often a stopping relay checks that the broker is still connected. */
 const CONNECTION_CHECK_MS = 1_000;
-/** Time limit of a forced stop. The transport has the first second to report what it has sent. */
+/** Time limit of a forced stop. The transport may use the first second to report what it sent. */
 const FORCED_STOP_MS = 2_000;
 
-/** The stop signals of one run, one for each stage. */
+/** The abort signals of one call to `run`, one for each stage of the shutdown. */
 export interface RelayStop {
   /** Aborts when the relay must start no more batches. */
   readonly stopping: AbortSignal;
@@ -29,45 +29,47 @@ export interface RelayStop {
   abortAndAwait(backgroundTasks: Promise<unknown>): Promise<void>;
 }
 
-/** Creates the stop signals for one run. The caller must finish with `abortAndAwait`. */
+/** Creates the signals. The caller must call `abortAndAwait` once its relay loop has exited. */
 export function relayStop(
   { clock, connected }: ClientInternals,
   { signal, forceSignal }: OutboxRunOptions,
 ): RelayStop {
-  const loopDone = new AbortController();
-  const allDone = new AbortController();
+  const relayLoopExited = new AbortController();
+  const shutdownComplete = new AbortController();
   const brokerDown = new AbortController();
-  const forcedTimeout = new AbortController();
-  const stopping = firstOf([signal, forceSignal, loopDone.signal]);
-  const leavesBroker = firstOf([forceSignal, brokerDown.signal]);
-  const forcedOrDone = firstOf([forceSignal, allDone.signal]);
+  const forcedStopTimeout = new AbortController();
+  // `firstOf` combines signals: the result aborts when any of them does, and `end` unsubscribes it.
+  const stopping = firstOf([signal, forceSignal, relayLoopExited.signal]);
+  const abandonBroker = firstOf([forceSignal, brokerDown.signal]);
+  const forcedOrComplete = firstOf([forceSignal, shutdownComplete.signal]);
 
+  /** While the last batch is finishing, aborts `brokerDown` if the broker is disconnected. */
   async function watchBroker(): Promise<void> {
     await whenAborted(stopping.signal);
-    while (!loopDone.signal.aborted) {
-      await sleep(clock, CONNECTION_CHECK_MS, loopDone.signal);
+    while (!relayLoopExited.signal.aborted) {
+      await sleep(clock, CONNECTION_CHECK_MS, relayLoopExited.signal);
       if (!connected()) return brokerDown.abort();
     }
   }
 
-  async function limitForcedStop(): Promise<void> {
-    await whenAborted(forcedOrDone.signal);
-    if (allDone.signal.aborted) return;
-    await sleep(clock, FORCED_STOP_MS, allDone.signal);
-    forcedTimeout.abort();
+  async function enforceForcedStopTimeout(): Promise<void> {
+    await whenAborted(forcedOrComplete.signal);
+    if (shutdownComplete.signal.aborted) return;
+    await sleep(clock, FORCED_STOP_MS, shutdownComplete.signal);
+    forcedStopTimeout.abort();
   }
 
-  const watchers = Promise.all([watchBroker(), limitForcedStop()]);
+  const watchers = Promise.all([watchBroker(), enforceForcedStopTimeout()]);
   return {
     stopping: stopping.signal,
-    leavesBroker: leavesBroker.signal,
-    forcedStopTimedOut: forceSignal && forcedTimeout.signal,
+    leavesBroker: abandonBroker.signal,
+    forcedStopTimedOut: forceSignal && forcedStopTimeout.signal,
     async abortAndAwait(backgroundTasks): Promise<void> {
-      loopDone.abort();
+      relayLoopExited.abort();
       await backgroundTasks;
-      allDone.abort();
+      shutdownComplete.abort();
       await watchers;
-      for (const { end } of [stopping, leavesBroker, forcedOrDone]) end();
+      for (const { end } of [stopping, abandonBroker, forcedOrComplete]) end();
     },
   };
 }

@@ -34,7 +34,8 @@ export function mayBeSynchronous(transaction: unknown): boolean {
   const shape: SqliteShape = Object(transaction);
   // A driver's own database may be in a synchronous transaction, unless it reports having none.
   if (typeof shape.prepare === "function") return !reportsNoTransaction(shape);
-  // This library's executor and its transactions wait for promises. Any other runner might not.
+  // This library's executor (`transaction`) and its transactions (`client`) wait for promises.
+  // Any other runner might not.
   return shape.client === undefined && shape.transaction === undefined;
 }
 
@@ -48,10 +49,10 @@ export class Reservation implements OutboxReservation {
   readonly #db: SqlRunner;
   readonly #transaction: SqliteShape;
   readonly #table: string;
-  /** Identifies the placeholder, because SQLite reuses its id for another row after a rollback. */
+  /** Stored in `claimed_by`. The id alone is not enough: SQLite reuses it after a rollback. */
   readonly #token: string = uuid();
-  readonly #id: Promise<string>;
-  /** True once `fill` has run its UPDATE, which changes nothing after a rollback. */
+  readonly #insertedId: Promise<string>;
+  /** True once `fill` has run its UPDATE, even if the placeholder had been rolled back. */
   #hasFillCompleted = false;
 
   constructor(
@@ -64,31 +65,32 @@ export class Reservation implements OutboxReservation {
     this.#transaction = Object(transaction);
     this.#table = table;
     const { id, stamp } = DIALECTS.sqlite;
-    this.#id = storeRows(
+    this.#insertedId = storeRows(
       db,
       `INSERT INTO ${table} (queue, message_key, body, status, attempts, created_at, last_error, claimed_by) ` +
         `VALUES (?, ?, '', 'parked', 0, ${stamp}, ?, ?) RETURNING ${id} AS id`,
       [...queueAndKey, PLACEHOLDER_ERROR, this.#token],
     ).then(([row]) => String(row?.["id"]));
-    this.#id.catch(() => {});
+    this.#insertedId.catch(() => {}); // `fill` or `end` receives the error later.
   }
 
   /** Writes the message into the placeholder, unless it was rolled back. Returns the row's id. */
   async fill(columns: string, expressions: string, values: readonly SqlValue[]): Promise<string> {
-    const id = await this.#id;
-    const changed = await this.#db.execute(
+    const id = await this.#insertedId;
+    const updatedCount = await this.#db.execute(
       `UPDATE ${this.#table} SET (${columns}, last_error, claimed_by) = (${expressions}, NULL, NULL) ` +
         "WHERE id = ? AND claimed_by = ?",
       [...values, id, this.#token],
     );
     this.#hasFillCompleted = true;
-    this.late = changed > 0 && reportsNoTransaction(this.#transaction);
+    this.late = updatedCount > 0 && reportsNoTransaction(this.#transaction);
     return id;
   }
 
+  /** Deletes the placeholder, unless `fill` has completed. */
   async end(): Promise<void> {
     if (this.#hasFillCompleted) return;
-    const values = [await this.#id, this.#token];
+    const values = [await this.#insertedId, this.#token];
     await this.#db.execute(`DELETE FROM ${this.#table} WHERE id = ? AND claimed_by = ?`, values);
   }
 }

@@ -45,7 +45,7 @@ export function orderingUnitOf(
 }
 
 /** Error codes for which a retry cannot succeed. */
-const FINAL_CODES: readonly string[] = ["unsupported", "invalid_option"];
+const NON_RETRYABLE_CODES: readonly string[] = ["unsupported", "invalid_option"];
 /** Error codes that mean that the broker was not reached. */
 const OUTAGE_CODES: readonly string[] = ["connection", "closed"];
 /** Maximum number of errors to inspect in a chain of `cause`s. */
@@ -61,28 +61,28 @@ export type FailureKind = "final" | "refused" | "outage";
 /** Classifies a failed publish. `isConnected` is whether the broker's connection is still up. */
 export function failureKind(error: unknown, isConnected: boolean): FailureKind {
   if (!isConnected || refusesAll(error)) return "outage";
-  for (const cause of causesOf(error)) {
+  for (const cause of errorChain(error)) {
     const code: unknown = sqlCodeOf(cause);
-    // The broker is up but rejects this publish, for example because the queue is missing. Other
-    // queues may work.
+    // Despite its code, a fatal `connection` error here means that the broker is up but rejects
+    // this publish, for example because the queue is missing. Other queues may work.
     if (code === "connection" && (cause as { fatal?: unknown }).fatal === true) return "refused";
     if (typeof code === "string" && OUTAGE_CODES.includes(code)) return "outage";
-    if (typeof code === "string" && FINAL_CODES.includes(code)) return "final";
+    if (typeof code === "string" && NON_RETRYABLE_CODES.includes(code)) return "final";
   }
   return "refused";
 }
 
 /**
  * Returns true if the broker would refuse every row in the same way, for example because a token
- * has expired. An HTTP transport has no login step that would reveal this, so it sets `refusesAll`
- * on the cause of its error.
+ * has expired. An HTTP transport has no login step at which this would fail, so it flags such an
+ * error by setting `refusesAll` on its cause.
  */
 export function refusesAll(error: unknown): boolean {
-  return causesOf(error).some((cause) => orUndefined(() => Object(cause).refusesAll) === true);
+  return errorChain(error).some((cause) => orUndefined(() => Object(cause).refusesAll) === true);
 }
 
 /** Returns an error and its causes, the outermost first. */
-function causesOf(error: unknown): unknown[] {
+function errorChain(error: unknown): unknown[] {
   const causes: unknown[] = [];
   for (let current = error; current !== undefined && causes.length < MAX_CAUSES;) {
     causes.push(current);

@@ -1,6 +1,6 @@
 /**
- * Defines and migrates the outbox table. It has the columns of the wire contract's example table,
- * plus this library's columns for keys, headers, delays, backoff and leases.
+ * Defines and migrates the outbox table. It has the columns of the example table in the wire
+ * contract (the specification shared by all SDKs), plus this library's own columns.
  *
  * @module
  */
@@ -109,8 +109,11 @@ const CONTRACT_COLUMNS: Readonly<Record<SqlDialect, Columns>> = {
   ],
 };
 
-/** Columns that another SDK's table does not have. All are nullable, so its inserts still work. */
-const EXTRA_COLUMNS: Columns = [
+/**
+ * Columns for keys, headers, delays (`deliver_at`), backoff (`available_at`) and leases, with times
+ * in Unix milliseconds. All are nullable, so that the inserts of another SDK still work.
+ */
+const LIBRARY_COLUMNS: Columns = [
   ["message_key", "VARCHAR(255) NULL"],
   ["key_type", "VARCHAR(5) NULL"],
   ["headers", "TEXT NULL"],
@@ -121,8 +124,8 @@ const EXTRA_COLUMNS: Columns = [
 ];
 
 /**
- * Each index has a name suffix, a definition for MySQL, and a partial definition for PostgreSQL and
- * SQLite, which leaves out published rows.
+ * Each entry is a name suffix, a definition for MySQL, and a partial one for PostgreSQL and SQLite,
+ * which omits published rows. `due` finds pending rows, and `order` finds the oldest row of a key.
  */
 const INDEXES = [
   ["due", "(status, id)", "(id) WHERE status = 'pending'"],
@@ -162,7 +165,7 @@ export function outboxSchema(
   options: OutboxTableOptions = {},
 ): [create: string, ...more: string[]] {
   const name = resolveTableName(dialect, options);
-  const lines = [...CONTRACT_COLUMNS[dialect], ...EXTRA_COLUMNS].map(([column, type]) =>
+  const lines = [...CONTRACT_COLUMNS[dialect], ...LIBRARY_COLUMNS].map(([column, type]) =>
     `  ${column} ${type}`
   );
   if (dialect === "mysql") {
@@ -176,11 +179,11 @@ export function outboxSchema(
     : dialect === "postgres"
     ? " WITH (fillfactor = 50)"
     : "";
-  const create = `CREATE TABLE IF NOT EXISTS ${name.quoted} (\n${
+  const createTableSql = `CREATE TABLE IF NOT EXISTS ${name.quoted} (\n${
     lines.join(",\n")
   }\n)${tableOptions}`;
   return [
-    create,
+    createTableSql,
     ...(dialect === "mysql" ? [] : INDEXES.map((index) => createIndexSql(dialect, name, index))),
   ];
 }
@@ -188,16 +191,16 @@ export function outboxSchema(
 function createIndexSql(
   dialect: SqlDialect,
   { schema, table, quoted, quotedTable }: TableName,
-  [suffix, plain, partial]: readonly [string, string, string],
+  [suffix, mysqlDefinition, partialDefinition]: readonly [string, string, string],
 ): string {
   const name = `${table}_${suffix}`;
-  if (dialect === "mysql") return `CREATE INDEX ${name} ON ${quoted} ${plain}`;
+  if (dialect === "mysql") return `CREATE INDEX ${name} ON ${quoted} ${mysqlDefinition}`;
   // In SQLite, the schema qualifies the index name instead of the table name.
-  const qualifiesIndex = dialect === "sqlite" && schema !== undefined;
-  const [index, target] = qualifiesIndex
+  const shouldQualifyIndexName = dialect === "sqlite" && schema !== undefined;
+  const [index, target] = shouldQualifyIndexName
     ? [quotedName(dialect, name, schema), quotedTable]
     : [name, quoted];
-  return `CREATE INDEX IF NOT EXISTS ${index} ON ${target} ${partial}`;
+  return `CREATE INDEX IF NOT EXISTS ${index} ON ${target} ${partialDefinition}`;
 }
 
 /**
@@ -217,7 +220,7 @@ async function createMissing(runner: SqlRunner, name: TableName): Promise<void> 
     if (dialect !== "mysql") await runner.execute(createIndexSql(dialect, name, PARKED_INDEX));
     columns = await columnNames(runner, name);
   }
-  for (const [column, type] of EXTRA_COLUMNS) {
+  for (const [column, type] of LIBRARY_COLUMNS) {
     if (!columns.has(column)) {
       await runner.execute(`ALTER TABLE ${name.quoted} ADD COLUMN ${column} ${type}`);
     }

@@ -1,6 +1,6 @@
 /**
- * Runs all timeouts of an outbox relay on one timer, which is cheaper than a timer for each (bench
- * line: `relay / bare loop`).
+ * Runs all timeouts of an outbox relay on one timer, which is cheaper than a timer for each. The
+ * benchmark is `relay / bare loop` in `bench/outbox/`.
  *
  * @module
  */
@@ -13,7 +13,7 @@ export class SharedTimer {
   readonly #clock: Clock;
   #deadlines: Deadlines;
   /** The number of `reuseDuring` calls in progress. */
-  #userCount = 0;
+  #activeCallCount = 0;
 
   constructor(clock: Clock) {
     this.#clock = clock;
@@ -22,11 +22,11 @@ export class SharedTimer {
 
   /** Keeps the timer alive until `work` settles, so that consecutive timeouts can reuse it. */
   async reuseDuring<T>(work: Promise<T>): Promise<T> {
-    this.#userCount++;
+    this.#activeCallCount++;
     try {
       return await work;
     } finally {
-      if (--this.#userCount === 0) {
+      if (--this.#activeCallCount === 0) {
         this.#deadlines.close();
         this.#deadlines = new Deadlines(this.#clock);
       }

@@ -76,7 +76,7 @@ export interface SqlOutboxOptions extends OutboxTableOptions {
   readonly notify?: boolean;
 }
 
-const CHECKS = {
+const OPTION_CHECKS = {
   table: text,
   schema: text,
   keepPublishedMs: duration(0),
@@ -94,21 +94,23 @@ const CHUNK_ROWS = 1_000;
 export class SqlOutboxStore implements LeasingOutboxStore {
   /** Name of the table. */
   readonly table: string;
-  /** Calls `wake` after a write. Absent if the client or the database cannot notify. */
+  /** Calls `wake` after a write. Absent if notifications are unsupported or turned off. */
   readonly listen?: (wake: () => void, signal: AbortSignal) => Promise<void>;
-  readonly #kind: SqlDialect;
+  readonly #dialectName: SqlDialect;
   readonly #dialect: Dialect;
-  readonly #name: TableName;
+  readonly #tableName: TableName;
   readonly #prefixes: ChangePrefixes;
+  /** Undefined for a store that only writes, since each write is given its own transaction. */
   readonly #runner: SqlRunner | undefined;
-  readonly #keepMs: number;
-  readonly #notify: boolean;
+  readonly #retentionMs: number;
+  readonly #isNotifyEnabled: boolean;
   readonly #parkedStopsKey: boolean;
+  /** Remembers where in the table the next claim should search. */
   readonly #sweep: Sweep = new Sweep();
   #cachedClaims: Claims | undefined;
   /** Id of the last row that `purge` has read, or `"0"` to start from the oldest row. */
   #purgeCursor = "0";
-  #notifiedAtMs = -Infinity;
+  #lastNotifyMs = -Infinity;
   /**
    * Row limit of the next claim. It is lowered after a batch of large rows, because MySQL and
    * SQLite must read each candidate's body to get its size.
@@ -132,40 +134,40 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   ) {
     const { keepPublishedMs = 0, parkedStopsKey = true, notify = true } = checkOptions(
       options,
-      CHECKS,
+      OPTION_CHECKS,
     );
     if (runner !== undefined && runner.dialect !== kind) {
       refuseOption("client", runner.dialect, `a client of ${kind}`);
     }
-    this.#kind = kind;
+    this.#dialectName = kind;
     this.#dialect = DIALECTS[kind];
-    this.#name = resolveTableName(kind, options);
+    this.#tableName = resolveTableName(kind, options);
     this.#runner = runner;
-    this.#keepMs = keepPublishedMs;
-    this.#notify = notify && kind === "postgres";
+    this.#retentionMs = keepPublishedMs;
+    this.#isNotifyEnabled = notify && kind === "postgres";
     this.#parkedStopsKey = parkedStopsKey;
-    this.table = this.#name.full;
-    this.#prefixes = changePrefixes(kind, this.#name.quoted);
-    if (listen !== undefined && this.#notify) {
+    this.table = this.#tableName.full;
+    this.#prefixes = changePrefixes(kind, this.#tableName.quoted);
+    if (listen !== undefined && this.#isNotifyEnabled) {
       this.listen = (wake, signal) => listen(this.#channel, wake, signal);
     }
   }
 
   /** The channel on which a write notifies relays. PostgreSQL allows 63 characters. */
   get #channel(): string {
-    return this.#name.full.replace(".", "_").toLowerCase().slice(0, 63);
+    return this.#tableName.full.replace(".", "_").toLowerCase().slice(0, 63);
   }
 
   get #claims(): Claims {
-    return this.#cachedClaims ??= new Claims(this.#db, this.#name, this.#parkedStopsKey);
+    return this.#cachedClaims ??= new Claims(this.#db, this.#tableName, this.#parkedStopsKey);
   }
 
-  /** The client, with retries after a deadlock or a serialization failure. */
+  /** The runner, with retries after a deadlock or a serialization failure. */
   get #db(): SqlRunner {
-    return retryingConflicts(this.#client);
+    return retryingConflicts(this.#requiredRunner);
   }
 
-  get #client(): SqlRunner {
+  get #requiredRunner(): SqlRunner {
     if (this.#runner !== undefined) return this.#runner;
     throw new BabelQueueError(
       "invalid_option",
@@ -182,8 +184,8 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   async migrate(client?: unknown): Promise<void> {
     const runner = client === undefined
       ? this.#db
-      : batchClientRunner(this.#kind, client) ?? runnerOf(this.#kind, client);
-    await migrate(runner, this.#name);
+      : batchClientRunner(this.#dialectName, client) ?? runnerOf(this.#dialectName, client);
+    await migrate(runner, this.#tableName);
   }
 
   /**
@@ -203,25 +205,26 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     details: OutboxDetails = {},
     transaction?: unknown,
   ): Promise<string> {
-    const runner = transaction instanceof Reservation
+    const target = transaction instanceof Reservation
       ? transaction
-      : runnerOf(this.#kind, transaction);
-    const { expressions, values } = newRow(this.#kind, encoded, queue, details);
-    if (runner instanceof Reservation) {
-      return await runner.fill(WRITTEN_COLUMNS, expressions, values);
+      : runnerOf(this.#dialectName, transaction);
+    const { expressions, values } = newRow(this.#dialectName, encoded, queue, details);
+    if (target instanceof Reservation) {
+      return await target.fill(WRITTEN_COLUMNS, expressions, values);
     }
-    const insert = insertInto(this.#name.quoted, expressions);
-    if (this.#kind === "mysql") {
-      await runner.execute(insert, values);
-      return String((await storeRows(runner, "SELECT LAST_INSERT_ID() AS id"))[0]?.["id"]);
+    const insert = insertInto(this.#tableName.quoted, expressions);
+    if (this.#dialectName === "mysql") {
+      await target.execute(insert, values);
+      return String((await storeRows(target, "SELECT LAST_INSERT_ID() AS id"))[0]?.["id"]);
     }
+    // Throttle NOTIFY, because PostgreSQL commits that include one wait for each other.
     const nowMs = systemClock.elapsed();
-    const shouldNotify = this.#notify && nowMs - this.#notifiedAtMs >= WAKE_INTERVAL_MS;
-    if (shouldNotify) this.#notifiedAtMs = nowMs;
+    const shouldNotify = this.#isNotifyEnabled && nowMs - this.#lastNotifyMs >= WAKE_INTERVAL_MS;
+    if (shouldNotify) this.#lastNotifyMs = nowMs;
     const sql = shouldNotify
       ? withNotify(insert, this.#channel)
       : `${insert} RETURNING ${this.#dialect.id} AS id`;
-    return String((await storeRows(runner, sql, values))[0]?.["id"]);
+    return String((await storeRows(target, sql, values))[0]?.["id"]);
   }
 
   /**
@@ -237,11 +240,11 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     queue: string,
     details: OutboxDetails,
   ): Omit<OutboxStatement, "id"> {
-    const { expressions, values } = newRow(this.#kind, encoded, queue, details);
-    const insert = insertInto(this.#name.quoted, expressions);
+    const { expressions, values } = newRow(this.#dialectName, encoded, queue, details);
+    const insert = insertInto(this.#tableName.quoted, expressions);
     // The store cannot know when the statement will run, so it cannot throttle the notification.
-    const sql = this.#notify ? withNotify(insert, this.#channel) : insert;
-    return { ...statementTexts(this.#kind, sql), params: values };
+    const sql = this.#isNotifyEnabled ? withNotify(insert, this.#channel) : insert;
+    return { ...statementTexts(this.#dialectName, sql), params: values };
   }
 
   /**
@@ -260,10 +263,10 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     queue: string,
     details: OutboxDetails,
   ): OutboxReservation | undefined {
-    if (this.#kind !== "sqlite" || !mayBeSynchronous(transaction)) return undefined;
+    if (this.#dialectName !== "sqlite" || !mayBeSynchronous(transaction)) return undefined;
     const { key } = toColumns(queue, details);
-    const runner = runnerOf(this.#kind, transaction);
-    return new Reservation(runner, transaction, this.#name.quoted, [queue, key]);
+    const runner = runnerOf(this.#dialectName, transaction);
+    return new Reservation(runner, transaction, this.#tableName.quoted, [queue, key]);
   }
 
   /**
@@ -295,19 +298,20 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   ): Promise<OutboxClaim> {
     integer(1)("limit", limit);
     const token = uuid();
-    const marking = this.#kind === "postgres" && ids.length > 0
+    // PostgreSQL marks the rows inside the claim statement. Other databases mark them first.
+    const markSql = this.#dialectName === "postgres" && ids.length > 0
       ? this.#markPublishedSql(ids)
       : undefined;
-    if (marking === undefined) await this.published(ids);
+    if (markSql === undefined) await this.published(ids);
     else this.#sweep.ended(ids);
     const rowLimit = Math.min(limit, this.#maxRows);
-    const steps = this.#claims.steps({ token, limit: rowLimit, leaseMs, marking });
-    const claimed = await this.#sweep.next(rowLimit, quick, steps);
-    if (claimed === undefined) return { token, records: [], more: true };
-    const isAtByteLimit = totalBodyBytes(claimed) >= MAX_BATCH_BYTES;
-    this.#maxRows = isAtByteLimit ? 2 * claimed.length : Infinity;
-    const isCut = claimed.length < limit && (isAtByteLimit || claimed.length === rowLimit);
-    return { token, records: claimed.map(({ record }) => record), ...(isCut && { isCut }) };
+    const queries = this.#claims.steps({ token, limit: rowLimit, leaseMs, marking: markSql });
+    const claimedRows = await this.#sweep.next(rowLimit, quick, queries);
+    if (claimedRows === undefined) return { token, records: [], more: true };
+    const isAtByteLimit = totalBodyBytes(claimedRows) >= MAX_BATCH_BYTES;
+    this.#maxRows = isAtByteLimit ? 2 * claimedRows.length : Infinity;
+    const isCut = claimedRows.length < limit && (isAtByteLimit || claimedRows.length === rowLimit);
+    return { token, records: claimedRows.map(({ record }) => record), ...(isCut && { isCut }) };
   }
 
   /**
@@ -317,9 +321,9 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    */
   async published(ids: readonly string[]): Promise<void> {
     if (ids.length === 0) return;
-    // SQLite is only sure to avoid a table scan for pending rows, so try those first. The second
-    // statement covers rows in another state, which are rare.
-    const markedCount = this.#kind === "sqlite"
+    // On SQLite, only a statement restricted to pending rows is sure to avoid a table scan, so try
+    // that first. The unrestricted statement covers the rare rows that are in another state.
+    const markedCount = this.#dialectName === "sqlite"
       ? await this.#claims.changePending((prefixes) => this.#markPublishedSql(ids, prefixes))
       : 0;
     if (markedCount < ids.length) await this.#db.execute(this.#markPublishedSql(ids));
@@ -328,7 +332,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
 
   #markPublishedSql(ids: readonly string[], prefixes: ChangePrefixes = this.#prefixes): string {
     const { stamp, among } = this.#dialect;
-    return this.#keepMs === 0
+    return this.#retentionMs === 0
       ? `${prefixes.delete} ${among(ids)}`
       : `${prefixes.update} SET status = 'published', published_at = ${stamp}, ` +
         `claimed_by = NULL, claimed_until = NULL WHERE ${among(ids)}`;
@@ -342,22 +346,22 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    */
   async failed(token: string, failures: readonly OutboxFailure[]): Promise<void> {
     const { now, stamp } = this.#dialect;
-    const identicalFailures = Map.groupBy(
+    const failureGroups = Map.groupBy(
       failures,
       ({ error, counted, retryInMs }) => JSON.stringify([error, counted, retryInMs]),
     );
-    for (const rows of identicalFailures.values()) {
-      const { error, counted, retryInMs } = rows[0]!;
+    for (const group of failureGroups.values()) {
+      const { error, counted, retryInMs } = group[0]!;
       const setOutcome = retryInMs === null
         ? "status = 'parked', available_at = NULL"
         : `available_at = ${now} + ${ms(retryInMs)}`;
       const addAttempt = counted ? ", attempts = attempts + 1" : "";
-      const reason = this.#dialect.text(errorText(error));
-      const ids = rows.map(({ id }) => id);
+      const errorLiteral = this.#dialect.text(errorText(error));
+      const ids = group.map(({ id }) => id);
       await this.#updateClaimed(
         token,
         ids,
-        `last_error = ${reason}, failed_at = ${stamp}${addAttempt}, ${setOutcome}`,
+        `last_error = ${errorLiteral}, failed_at = ${stamp}${addAttempt}, ${setOutcome}`,
       );
       if (retryInMs === null) this.#sweep.ended(ids);
       else this.#sweep.released(ids, retryInMs);
@@ -372,7 +376,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    */
   async release(token: string, ids: readonly string[]): Promise<void> {
     if (ids.length === 0) return;
-    await this.#updateClaimed(token, ids, "status = status");
+    await this.#updateClaimed(token, ids, "status = status"); // Changes nothing except the lease.
     this.#sweep.released(ids, 0);
   }
 
@@ -393,13 +397,13 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   async backlog(): Promise<OutboxBacklog> {
     // Count each status separately, because a single condition would not use their partial indexes.
     const countColumns = ["pending", "parked"].map((status) =>
-      `(SELECT count(*) FROM ${this.#name.quoted} WHERE status = '${status}') AS ${status}`
+      `(SELECT count(*) FROM ${this.#tableName.quoted} WHERE status = '${status}') AS ${status}`
     );
     const [counts] = await storeRows(this.#db, `SELECT ${countColumns.join(", ")}`);
     const countOf = (status: string): number => Number(counts?.[status] ?? 0);
     const [oldest] = await storeRows(
       this.#db,
-      `SELECT ${this.#dialect.age} AS age_ms FROM ${this.#name.quoted} WHERE status = 'pending' ORDER BY id LIMIT 1`,
+      `SELECT ${this.#dialect.age} AS age_ms FROM ${this.#tableName.quoted} WHERE status = 'pending' ORDER BY id LIMIT 1`,
     );
     const oldestMs = Math.max(0, Number(oldest?.["age_ms"] ?? 0));
     return { pending: countOf("pending"), parked: countOf("parked"), oldestMs };
@@ -410,32 +414,34 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    * ago. Returns true if more may be left.
    */
   async purge(): Promise<boolean> {
-    if (this.#keepMs === 0) return false;
+    if (this.#retentionMs === 0) return false;
     const { id, older, among } = this.#dialect;
-    const expired = `status = 'published' AND ${older("published_at", ms(this.#keepMs))}`;
-    const young = `NOT (${older("created_at", ms(this.#keepMs))})`;
+    const isExpired = `status = 'published' AND ${older("published_at", ms(this.#retentionMs))}`;
+    const isRecent = `NOT (${older("created_at", ms(this.#retentionMs))})`;
     const rows = await this.#readChunk(
-      `${id} AS row_id, CASE WHEN ${expired} THEN 'expired' WHEN ${young} THEN 'young' END AS state`,
+      `${id} AS row_id, CASE WHEN ${isExpired} THEN 'expired' WHEN ${isRecent} THEN 'young' END AS state`,
       `id > ${this.#purgeCursor}`,
     );
-    const ids = rows.filter((row) => row["state"] === "expired").map(idOf);
+    const ids = rows.filter((row) => row["state"] === "expired").map(readRowId);
     if (ids.length > 0) {
       // The range keeps SQLite from scanning beyond this chunk, whatever its statistics say.
       const range = `id BETWEEN ${ids[0]} AND ${ids.at(-1)}`;
-      await this.#db.execute(`${this.#prefixes.delete} ${among(ids)} AND ${range} AND ${expired}`);
+      await this.#db.execute(
+        `${this.#prefixes.delete} ${among(ids)} AND ${range} AND ${isExpired}`,
+      );
     }
-    // Once a whole chunk is too young to have expired, stop: the rows after it are younger still.
+    // If every row of a chunk is too recent to have expired, stop: later rows are newer still.
     const hasMore = rows.length === CHUNK_ROWS && rows.some((row) => row["state"] !== "young");
-    this.#purgeCursor = hasMore ? idOf(rows.at(-1)!) : "0";
+    this.#purgeCursor = hasMore ? readRowId(rows.at(-1)!) : "0";
     return hasMore;
   }
 
   /** Reads the oldest `CHUNK_ROWS` rows that meet a condition. */
   #readChunk(columns: string, condition: string): Promise<readonly SqlRow[]> {
     const select = "SELECT id, status, created_at, published_at " +
-      `FROM ${this.#name.quoted} WHERE ${condition}`;
-    const rows = firstRows(this.#kind, select, CHUNK_ROWS);
-    return storeRows(this.#db, `SELECT ${columns} FROM ${rows} ORDER BY id`);
+      `FROM ${this.#tableName.quoted} WHERE ${condition}`;
+    const chunkSql = firstRows(this.#dialectName, select, CHUNK_ROWS);
+    return storeRows(this.#db, `SELECT ${columns} FROM ${chunkSql} ORDER BY id`);
   }
 
   /**
@@ -447,7 +453,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   async parked(limit: number = 100): Promise<(OutboxRecord & { readonly lastError: string })[]> {
     const rows = await storeRows(
       this.#db,
-      `SELECT ${recordColumns(this.#dialect)}, last_error FROM ${this.#name.quoted} o ` +
+      `SELECT ${recordColumns(this.#dialect)}, last_error FROM ${this.#tableName.quoted} o ` +
         "WHERE status = 'parked' ORDER BY o.id LIMIT ?",
       [limit],
     );
@@ -461,17 +467,17 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    * @returns The number of rows that were unparked.
    */
   async unpark(ids?: readonly string[]): Promise<number> {
-    const change =
+    const updatePrefix =
       `${this.#prefixes.update} SET status = 'pending', attempts = 0, available_at = NULL WHERE`;
-    if (ids !== undefined) return await this.#changeParked(change, ids);
-    for (let count = 0, after = "0";;) {
+    if (ids !== undefined) return await this.#changeParked(updatePrefix, ids);
+    for (let count = 0, afterId = "0";;) {
       const rows = await this.#readChunk(
         `${this.#dialect.id} AS row_id`,
-        `status = 'parked' AND id > ${after}`,
+        `status = 'parked' AND id > ${afterId}`,
       );
-      count += await this.#changeParked(change, rows.map(idOf));
+      count += await this.#changeParked(updatePrefix, rows.map(readRowId));
       if (rows.length < CHUNK_ROWS) return count;
-      after = idOf(rows.at(-1)!);
+      afterId = readRowId(rows.at(-1)!);
     }
   }
 
@@ -486,20 +492,20 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     return await this.#changeParked(this.#prefixes.delete, ids);
   }
 
-  async #changeParked(change: string, ids: readonly string[]): Promise<number> {
-    // Do not retry conflicts on MySQL. The caller may have begun a transaction, which a deadlock
-    // ends there, so the retried statement would be committed on its own.
-    const db = this.#kind === "mysql" ? this.#client : this.#db;
+  async #changeParked(statementPrefix: string, ids: readonly string[]): Promise<number> {
+    // Do not retry conflicts on MySQL. If the caller has begun a transaction, a deadlock rolls it
+    // back, and the retried statement would then be committed on its own.
+    const db = this.#dialectName === "mysql" ? this.#requiredRunner : this.#db;
     let count = 0;
     for (let offset = 0; offset < ids.length; offset += CHUNK_ROWS) {
       const inChunk = this.#dialect.among(ids.slice(offset, offset + CHUNK_ROWS));
-      count += await db.execute(`${change} ${inChunk} AND status = 'parked'`);
+      count += await db.execute(`${statementPrefix} ${inChunk} AND status = 'parked'`);
       this.#sweep.rewind();
     }
     return count;
   }
 }
 
-function idOf(row: SqlRow): string {
+function readRowId(row: SqlRow): string {
   return String(row["row_id"]);
 }

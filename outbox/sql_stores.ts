@@ -61,14 +61,15 @@ function createStore(
   options?: SqlOutboxOptions,
 ): SqlOutboxStore {
   if (client === undefined) return new SqlOutboxStore(dialect, undefined, undefined, options);
+  // D1, Neon and libSQL need their own adapter, and do not support notifications.
   const batchRunner = batchClientRunner(dialect, client);
   if (batchRunner !== undefined) {
     return new SqlOutboxStore(dialect, batchRunner, undefined, options);
   }
   const plainRunner = runnerOf(dialect, client);
-  const isDriverClient = plainRunner !== client;
-  // Executors of the same SQLite database wait for each other's transactions, so using one keeps
-  // the relay's statements out of the application's `executor.transaction()`.
+  const isDriverClient = plainRunner !== client; // `runnerOf` returns a runner unchanged.
+  // An executor is a runner that can also start transactions. Executors of one SQLite database wait
+  // for each other, which keeps the relay's statements out of the application's transactions.
   const runner: SqlRunner = isDriverClient && dialect === "sqlite"
     ? sqliteExecutor(client as SqliteDatabase)
     : plainRunner;

@@ -33,15 +33,15 @@ export interface Dialect {
   text(value: string): string;
 }
 
-/** Joins ids for inlining, and drops any that are not all digits. An empty list becomes `-1`. */
+/** Joins ids for inlining, and drops any that are not all digits. If none is left, returns `-1`. */
 export function idList(ids: readonly string[]): string {
   return ids.filter((id) => /^\d+$/.test(id)).join(",") || "-1";
 }
 
-const inList = (ids: readonly string[]): string => `id IN (${idList(ids)})`;
+const idInListSql = (ids: readonly string[]): string => `id IN (${idList(ids)})`;
 
 /** Hex-encodes a literal. That avoids escaping, whose rules depend on the server's settings. */
-function hex(value: string): string {
+function toUtf8Hex(value: string): string {
   return toHex(encodeUtf8(value));
 }
 
@@ -59,7 +59,7 @@ export const DIALECTS: Readonly<Record<SqlDialect, Dialect>> = {
     text: (value) =>
       /^[\w-]*$/.test(value)
         ? `'${value}'`
-        : `convert_from(decode('${hex(value)}', 'hex'), 'UTF8')`,
+        : `convert_from(decode('${toUtf8Hex(value)}', 'hex'), 'UTF8')`,
   },
   mysql: {
     now: "(TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(3)) DIV 1000)",
@@ -68,17 +68,18 @@ export const DIALECTS: Readonly<Record<SqlDialect, Dialect>> = {
     older: (column, ms) => `${column} < UTC_TIMESTAMP(3) - INTERVAL ${ms * 1_000} MICROSECOND`,
     id: "CAST(id AS CHAR)",
     size: "COALESCE(LENGTH(body), 0)",
-    among: inList,
-    text: (value) => `_utf8mb4 X'${hex(value)}'`,
+    among: idInListSql,
+    text: (value) => `_utf8mb4 X'${toUtf8Hex(value)}'`,
   },
   sqlite: {
+    // 2440587.5 is the Julian day of the Unix epoch, and a day has 86400000 ms.
     now: "CAST((julianday('now') - 2440587.5) * 86400000 AS INTEGER)",
     stamp: "strftime('%Y-%m-%dT%H:%M:%fZ', 'now')",
     age: "CAST((julianday('now') - julianday(created_at)) * 86400000 AS INTEGER)",
     older: (column, ms) => `julianday(${column}) < julianday('now') - ${ms} / 86400000.0`,
     id: "CAST(id AS TEXT)",
     size: "COALESCE(length(CAST(body AS BLOB)), 0)",
-    among: inList,
+    among: idInListSql,
     text: (value) => `'${value.replaceAll("'", "''")}'`,
   },
 };
@@ -87,21 +88,20 @@ export const DIALECTS: Readonly<Record<SqlDialect, Dialect>> = {
 export type ChangePrefixes = Readonly<Record<"update" | "delete", string>>;
 
 /**
- * Returns the prefixes for statements that change rows by id. MySQL needs an index hint, or it
- * scans a small table. The scan waits for the row of every open transaction, and `sql_safe_updates`
- * rejects it.
+ * Returns the prefixes for statements that change rows by id. Without an index hint, MySQL scans a
+ * small table. Such a scan blocks on every uncommitted row, and `sql_safe_updates` rejects it.
  */
 export function changePrefixes(kind: SqlDialect, table: string): ChangePrefixes {
   if (kind !== "mysql") return { update: `UPDATE ${table}`, delete: `DELETE FROM ${table} WHERE` };
-  const hinted = `${table} FORCE INDEX (PRIMARY)`;
+  const hintedTable = `${table} FORCE INDEX (PRIMARY)`;
   // Only the multi-table form of DELETE accepts a hint. Under `sql_safe_updates`, MariaDB rejects
-  // that form even by primary key, so turn the setting off. MySQL accepts the form, and reads this
-  // prefix as a comment.
+  // that form even by primary key, so turn the setting off. Only MariaDB runs a `/*M!` comment.
+  // MySQL ignores the comment, and accepts the form anyway.
   const disableSafeUpdates = "/*M! SET STATEMENT sql_safe_updates = 0 FOR */";
   // The condition on `status` is needed: a DELETE that reads only the id scans despite the hint.
   return {
-    update: `UPDATE ${hinted}`,
-    delete: `${disableSafeUpdates} DELETE ${table} FROM ${hinted} WHERE status <> '' AND`,
+    update: `UPDATE ${hintedTable}`,
+    delete: `${disableSafeUpdates} DELETE ${table} FROM ${hintedTable} WHERE status <> '' AND`,
   };
 }
 

@@ -1,7 +1,7 @@
 /**
  * The interfaces of an outbox store. `Outbox` writes through `OutboxWriterStore`. `OutboxRelay`
- * reads through either `OutboxStore`, the minimal interface of the wire contract, or
- * `LeasingOutboxStore`, which lets several relays share a table.
+ * reads through either `OutboxStore`, the minimal interface of the wire contract (the specification
+ * shared by all SDKs), or `LeasingOutboxStore`, which lets several relays share a table.
  *
  * A row is _pending_ until it is published, or _parked_: kept, but no longer tried.
  *
@@ -13,7 +13,7 @@
 export interface OutboxDetails {
   /** The message's key, as in the publish options. */
   readonly key?: string | Uint8Array | null;
-  /** The message's headers. */
+  /** Transport headers, which are stored and sent separately from the body. */
   readonly headers?: Readonly<Record<string, string>>;
   /** Delay before the first delivery. In a row read from a store, this is the remaining delay. */
   readonly delayMs?: number;
@@ -150,7 +150,7 @@ export interface OutboxFailure {
   readonly retryInMs: number | null;
 }
 
-/** The backlog of a store. */
+/** Counts of the rows that have not been published. */
 export interface OutboxBacklog {
   /** Number of rows that are waiting to be published. */
   readonly pending: number;

@@ -5,11 +5,12 @@
  * in backoff. To avoid rereading all of them on every claim:
  *
  * 1. A claim reads only a _window_: a limited number of pending rows after a _cursor_.
- * 2. If claims keep coming back short, the search _scans_: it widens the window and moves the
- *    cursor past the rows that it could not claim.
+ * 2. If claims keep returning partial batches, the search _scans_: it widens the window and moves
+ *    the cursor past the rows that it could not claim.
  * 3. Rows that this store frees are claimed by id, even if the cursor has passed them. These are
  *    released rows, and the _successor_ (next row with the same queue and key) of a finished row.
- * 4. Other skipped rows are found when the cursor _rewinds_ to the oldest row.
+ * 4. Other skipped rows are found when the cursor _rewinds_ to the oldest row. Rereading them is
+ *    costly, so the more rows the cursor has skipped, the longer it waits before it rewinds.
  *
  * @module
  */
@@ -19,22 +20,22 @@ import { MAX_BATCH_BYTES } from "./batch_bytes.ts";
 import { compareIds } from "./columns.ts";
 
 /** A normal window spans three batches, because one may be in flight and one still being marked. */
-const WINDOW_FACTOR = 3;
+const BATCHES_PER_WINDOW = 3;
 /** During a scan, the window grows by this factor each time that it fails to fill a batch. */
 const SCAN_GROWTH_FACTOR = 4;
 const MAX_WINDOW_WIDTH = 10_000;
-/** Maximum number of windows that one claim searches. */
-const MAX_WINDOWS = 10;
+/** Maximum number of windows that one claim searches before it reports an unfinished search. */
+const MAX_WINDOWS_PER_CLAIM = 10;
 /**
  * Once a scan has reached the last row, this many claims must pass before a partial batch starts
  * another scan. An empty claim starts one regardless.
  */
 const CLAIMS_BETWEEN_SCANS = 8;
-/** The budget for rereading skipped rows, per claim and per millisecond between claims. */
-const REREAD_PER_CLAIM = 100;
-const REREAD_PER_MS = 20;
+/** How much of `#rereadDebt` is paid off per claim, and per millisecond between claims. */
+const REREAD_ROWS_PER_CLAIM = 100;
+const REREAD_ROWS_PER_MS = 20;
 /** Limits how many rows in backoff, and how many successors, are remembered. */
-const MAX_REMEMBERED = 10_000;
+const MAX_REMEMBERED_ROWS = 10_000;
 
 /** Stands in for the id of a successor that was not looked up. */
 const UNKNOWN_SUCCESSOR = "";
@@ -45,7 +46,6 @@ export interface Window {
   readonly width: number;
 }
 
-/** What the search needs to know about a claimed row. */
 export interface ClaimedRow {
   readonly id: string;
   /** Id of the row's successor. Undefined if it has none, or if it was not looked up. */
@@ -74,7 +74,7 @@ export class Sweep {
   #cursor = "0";
   /** Width of the next window during a scan, or 0 when not scanning. */
   #scanWidth = 0;
-  /** Skipped rows that the reread budget has yet to cover. At 0 or less, the cursor rewinds. */
+  /** Grows with each skipped row, and shrinks with claims and time. At 0, the cursor rewinds. */
   #rereadDebt = 0;
   #lastClaimMs = 0;
   /** True if no claim has completed since the search started from the oldest row. */
@@ -84,33 +84,33 @@ export class Sweep {
   /** Maps the id of each claimed row to the id of its successor. */
   readonly #successors: Map<string, string> = new Map();
   /** False until the cursor first moves. Before that, windows find successors without a lookup. */
-  #looksUpSuccessors = false;
+  #shouldLookUpSuccessors = false;
   /** True if a row with an unknown successor has finished. The cursor may be past the successor. */
   #mayHaveMissedRow = false;
-  /** Maps the id of each row that this store has freed to its due time, by `Clock.elapsed`. */
+  /** Maps the id of each freed row to its due time by `Clock.elapsed`, or to 0 if it is due now. */
   readonly #freed: Map<string, number> = new Map();
 
   /**
    * Claims up to `limit` rows from the first window that has a claimable row.
    *
-   * @param quick If true, an empty result is returned without rechecking rows before the cursor.
+   * @param maySkipBlocked If true, may return empty without rechecking rows before the cursor.
    * @returns The rows, or undefined if none was found and the search is still unfinished.
    */
   async next<T extends ClaimedRow>(
     limit: number,
-    quick: boolean,
-    steps: SweepSteps<T>,
+    maySkipBlocked: boolean,
+    queries: SweepSteps<T>,
   ): Promise<T[] | undefined> {
     if (this.#mayHaveMissedRow) this.rewind();
     if (this.#scanWidth === 0) {
-      this.#rereadDebt -= REREAD_PER_CLAIM +
-        (systemClock.elapsed() - this.#lastClaimMs) * REREAD_PER_MS;
+      this.#rereadDebt -= REREAD_ROWS_PER_CLAIM +
+        (systemClock.elapsed() - this.#lastClaimMs) * REREAD_ROWS_PER_MS;
       if (this.#rereadDebt <= 0) this.rewind();
     }
-    for (let windows = 0; windows < MAX_WINDOWS; windows++) {
-      const claimed = await this.#claimFromWindow(limit, steps, windows > 0);
+    for (let windowCount = 0; windowCount < MAX_WINDOWS_PER_CLAIM; windowCount++) {
+      const claimed = await this.#claimFromWindow(limit, queries, windowCount > 0);
       if (claimed.length === 0 && this.#scanWidth > 0) continue;
-      if (claimed.length > 0 || quick || this.#isScanFromOldestRow) {
+      if (claimed.length > 0 || maySkipBlocked || this.#isScanFromOldestRow) {
         this.#isScanFromOldestRow = false;
         this.#lastClaimMs = systemClock.elapsed();
         return claimed;
@@ -145,32 +145,33 @@ export class Sweep {
     const dueMs = waitMs === 0 ? 0 : systemClock.elapsed() + waitMs + 1;
     for (const id of ids) {
       this.#successors.delete(id);
-      if (waitMs === 0 || this.#freed.size < MAX_REMEMBERED) this.#freed.set(id, dueMs);
+      if (waitMs === 0 || this.#freed.size < MAX_REMEMBERED_ROWS) this.#freed.set(id, dueMs);
     }
   }
 
   /** Claims from one window, moves the cursor, and decides whether the next window is a scan. */
   async #claimFromWindow<T extends ClaimedRow>(
     limit: number,
-    steps: SweepSteps<T>,
+    queries: SweepSteps<T>,
     previousWasEmpty: boolean,
   ): Promise<T[]> {
-    const baseWidth = Math.max(limit, Math.min(MAX_WINDOW_WIDTH, limit * WINDOW_FACTOR));
+    const baseWidth = Math.max(limit, Math.min(MAX_WINDOW_WIDTH, limit * BATCHES_PER_WINDOW));
     const isScanning = this.#scanWidth > 0;
     const window = { after: this.#cursor, width: Math.max(baseWidth, this.#scanWidth) };
     // Measure before claiming, so that the cursor never passes a row that the claim has not seen.
     // The cursor stays `baseWidth` rows short of the window's end, because transactions can commit
     // out of id order.
-    const scanEnd = isScanning ? await steps.measure(window, baseWidth) : undefined;
-    this.#looksUpSuccessors ||= scanEnd !== undefined;
-    // If only that margin is left, the previous window has just covered it.
+    const scanEnd = isScanning ? await queries.measure(window, baseWidth) : undefined;
+    this.#shouldLookUpSuccessors ||= scanEnd !== undefined;
+    // If no more than those last rows are left, the previous window has just searched them.
     const isWindowAlreadyClaimed = previousWasEmpty && isScanning && scanEnd === undefined;
     const claimed = isWindowAlreadyClaimed
       ? []
-      : await this.#claimWithFreedRows(limit, steps, window);
-    // A concurrent claim has moved the cursor.
+      : await this.#claimWithFreedRows(limit, queries, window);
+    // If a concurrent claim has moved the cursor, leave the search state to that claim.
     if (window.after !== this.#cursor) return claimed;
-    const isBatchFull = claimed.length === limit || totalBodyBytes(claimed) >= MAX_BATCH_BYTES;
+    const isBatchFull = claimed.length === limit ||
+      totalBodyBytes(claimed) >= MAX_BATCH_BYTES;
     if (scanEnd !== undefined) {
       // A full batch may have left claimable rows in the window, so do not pass its last row.
       this.#advanceCursor(
@@ -180,6 +181,8 @@ export class Sweep {
         scanEnd.rows,
       );
     }
+    // A scan continues while its windows are full, because more rows may follow. Otherwise a scan
+    // starts after an empty claim, or when the countdown between scans has run out.
     const shouldCheckLaterRows = isScanning
       ? scanEnd?.rows === window.width
       : claimed.length === 0 || this.#claimsUntilScan-- <= 0;
@@ -190,30 +193,30 @@ export class Sweep {
     return claimed;
   }
 
-  /** Moves the cursor forward to `id`, and adds the skipped rows (at most `rows`) to the debt. */
-  #advanceCursor(id: string, rows: number): void {
+  /** Moves the cursor forward to `id`. Adds the id gap, at most `windowRows`, to `#rereadDebt`. */
+  #advanceCursor(id: string, windowRows: number): void {
     if (compareIds(id, this.#cursor) <= 0) return;
-    this.#rereadDebt += Math.min(rows, Number(id) - Number(this.#cursor));
+    this.#rereadDebt += Math.min(windowRows, Number(id) - Number(this.#cursor));
     this.#cursor = id;
   }
 
   /** Claims from a window and from the freed rows that are due, and remembers the successors. */
   async #claimWithFreedRows<T extends ClaimedRow>(
     limit: number,
-    steps: SweepSteps<T>,
+    queries: SweepSteps<T>,
     window: Window,
   ): Promise<T[]> {
     const nowMs = systemClock.elapsed();
     const freedIds: string[] = [];
     for (const [id, dueMs] of this.#freed) if (dueMs <= nowMs && freedIds.push(id) === limit) break;
-    const withNext = this.#looksUpSuccessors;
-    const claimed = await steps.claim(window, freedIds, withNext);
+    const withNext = this.#shouldLookUpSuccessors;
+    const claimed = await queries.claim(window, freedIds, withNext);
     // If the byte limit cut the batch short, the freed rows after its last row are still free.
     const cutoff = totalBodyBytes(claimed) >= MAX_BATCH_BYTES ? claimed.at(-1) : undefined;
     for (const id of freedIds) {
       if (!cutoff || compareIds(id, cutoff.id) <= 0) this.#freed.delete(id);
     }
-    if (this.#successors.size > MAX_REMEMBERED + 2 * limit) this.#successors.clear();
+    if (this.#successors.size > MAX_REMEMBERED_ROWS + 2 * limit) this.#successors.clear();
     for (const { id, nextId } of claimed) {
       if (nextId !== undefined || !withNext) this.#successors.set(id, nextId ?? UNKNOWN_SUCCESSOR);
     }

@@ -40,7 +40,7 @@ export type AesKey = Uint8Array | string | CryptoKey;
 
 const NONCE_BYTES = 12;
 const TAG_BYTES = 16;
-const KEY_BYTES: readonly number[] = [16, 24, 32];
+const VALID_KEY_LENGTHS: readonly number[] = [16, 24, 32];
 
 /**
  * An AES-GCM cipher. A ciphertext is the base64 of a random nonce (12 bytes), the encrypted bytes
@@ -88,56 +88,57 @@ export class AesGcmCipher implements Cipher {
    * @throws {DecryptError} if it was encrypted with another key, or has been modified.
    */
   decrypt(ciphertext: string): Promise<Uint8Array<ArrayBuffer>> {
-    return decryptWith([this.#key], ciphertext, "it was written with another key");
+    return decryptWithAnyKey([this.#key], ciphertext, "it was written with another key");
   }
 }
 
 /** One AES-GCM key. Raw bytes are imported into WebCrypto on first use. */
 class GcmKey {
   readonly #material: Uint8Array<ArrayBuffer> | CryptoKey;
+  /** Delivers the results of concurrent calls together, so that their messages stay in a batch. */
   readonly #waves: Waves = new Waves();
-  #importing: Promise<CryptoKey> | undefined;
-  /** The result of `#importing`, cached to save an await for every field. */
-  #key: CryptoKey | undefined;
+  #importPromise: Promise<CryptoKey> | undefined;
+  /** The usable key. Unset until raw bytes are imported. Caching it saves an await per field. */
+  #cryptoKey: CryptoKey | undefined;
 
   constructor(key: AesKey) {
     this.#material = toKeyMaterial(key);
-    if (!isBytes(this.#material)) this.#key = this.#material;
+    if (!isBytes(this.#material)) this.#cryptoKey = this.#material;
   }
 
   async encrypt(plaintext: Uint8Array<ArrayBuffer>): Promise<string> {
     const iv = crypto.getRandomValues(new Uint8Array(NONCE_BYTES));
-    const key = this.#key ?? await this.#import();
-    const sealed = await this.#waves.join(
+    const key = this.#cryptoKey ?? await this.#importKey();
+    const encryptedWithTag = await this.#waves.join(
       crypto.subtle.encrypt({ name: "AES-GCM", iv }, key, plaintext),
     );
-    const bytes = new Uint8Array(NONCE_BYTES + sealed.byteLength);
+    const bytes = new Uint8Array(NONCE_BYTES + encryptedWithTag.byteLength);
     bytes.set(iv);
-    bytes.set(new Uint8Array(sealed), NONCE_BYTES);
+    bytes.set(new Uint8Array(encryptedWithTag), NONCE_BYTES);
     return toBase64Text(bytes);
   }
 
   /** Decrypts bytes that are laid out as nonce, encrypted bytes, tag. */
   open(bytes: Uint8Array<ArrayBuffer>): Promise<ArrayBuffer> {
-    if (this.#key === undefined) return this.#import().then(() => this.open(bytes));
+    if (this.#cryptoKey === undefined) return this.#importKey().then(() => this.open(bytes));
     const iv = bytes.subarray(0, NONCE_BYTES);
-    const sealed = bytes.subarray(NONCE_BYTES);
-    return this.#waves.join(crypto.subtle.decrypt({ name: "AES-GCM", iv }, this.#key, sealed));
+    const data = bytes.subarray(NONCE_BYTES);
+    return this.#waves.join(crypto.subtle.decrypt({ name: "AES-GCM", iv }, this.#cryptoKey, data));
   }
 
-  async #import(): Promise<CryptoKey> {
+  async #importKey(): Promise<CryptoKey> {
     const usages: ("encrypt" | "decrypt")[] = ["encrypt", "decrypt"];
     const material = this.#material as Uint8Array<ArrayBuffer>;
-    this.#importing ??= crypto.subtle.importKey("raw", material, "AES-GCM", false, usages);
-    return this.#key = await this.#importing;
+    this.#importPromise ??= crypto.subtle.importKey("raw", material, "AES-GCM", false, usages);
+    return this.#cryptoKey = await this.#importPromise;
   }
 }
 
 /**
- * Decrypts with the first key that fits. It tries our layout with every key before it tries PHP's,
- * so that our own values never pay for the fallback.
+ * Tries each key until one decrypts the value. Our layout is tried with every key before PHP's, so
+ * that our own values never pay for the fallback. `noKeyReason` goes into the error if all fail.
  */
-async function decryptWith(
+async function decryptWithAnyKey(
   keys: readonly GcmKey[],
   ciphertext: string,
   noKeyReason: string,
@@ -154,10 +155,10 @@ async function decryptWith(
   }
   let cause: unknown;
   for (const isPhpLayout of [false, true]) {
-    const ordered = isPhpLayout ? withTagAtEnd(bytes) : bytes;
+    const tagLastBytes = isPhpLayout ? withTagAtEnd(bytes) : bytes;
     for (const key of keys) {
       try {
-        return new Uint8Array(await key.open(ordered));
+        return new Uint8Array(await key.open(tagLastBytes));
       } catch (error) {
         // Pure hex is also valid base64, but is probably an unencrypted token or hash. The chance
         // that a real ciphertext has only hex digits is below 10^-18.
@@ -174,9 +175,9 @@ async function decryptWith(
 /** Converts PHP's layout (nonce, tag, encrypted bytes) to ours (nonce, encrypted bytes, tag). */
 function withTagAtEnd(bytes: Uint8Array<ArrayBuffer>): Uint8Array<ArrayBuffer> {
   const tagEnd = NONCE_BYTES + TAG_BYTES;
-  const moved = new Uint8Array(bytes).copyWithin(NONCE_BYTES, tagEnd);
-  moved.set(bytes.subarray(NONCE_BYTES, tagEnd), bytes.length - TAG_BYTES);
-  return moved;
+  const reordered = new Uint8Array(bytes).copyWithin(NONCE_BYTES, tagEnd);
+  reordered.set(bytes.subarray(NONCE_BYTES, tagEnd), bytes.length - TAG_BYTES);
+  return reordered;
 }
 
 /** Options for {@linkcode keyRing}. */
@@ -227,11 +228,11 @@ export function keyRing({ current, keys }: KeyRingOptions): Cipher {
   const orderedKeys = [currentKey, ...[...keysByName.values()].filter((key) => key !== currentKey)];
   return {
     encrypt: (plaintext) => currentKey.encrypt(plaintext),
-    decrypt: (ciphertext) => decryptWith(orderedKeys, ciphertext, "no key of the ring fits"),
+    decrypt: (ciphertext) => decryptWithAnyKey(orderedKeys, ciphertext, "no key of the ring fits"),
   };
 }
 
-/** Makes a key's name safe for an error message, since it is easy to pass the key by mistake. */
+/** Hides secrets in a key's name for an error message, as a user may pass the key as its name. */
 function printableName(name: unknown): string {
   return typeof name === "object" ? "***" : withoutSecrets(String(name));
 }
@@ -248,7 +249,7 @@ function createNamedKey(name: string, key: AesKey): GcmKey {
 
 function refuseKey(reason: string): never {
   throw new InvalidKeySizeError(
-    `Cannot use a key: ${reason}; AES-GCM takes ${KEY_BYTES.join(", ")} bytes`,
+    `Cannot use a key: ${reason}; AES-GCM takes ${VALID_KEY_LENGTHS.join(", ")} bytes`,
   );
 }
 
@@ -272,7 +273,7 @@ function decodeKey(key: string): Uint8Array<ArrayBuffer> {
 function toKeyMaterial(key: AesKey): Uint8Array<ArrayBuffer> | CryptoKey {
   if (typeof key === "string" || isBytes(key)) {
     const bytes = typeof key === "string" ? decodeKey(key) : new Uint8Array(key);
-    if (KEY_BYTES.includes(bytes.length)) return bytes;
+    if (VALID_KEY_LENGTHS.includes(bytes.length)) return bytes;
     // A likely mistake: reading a key file without an encoding returns the bytes of its text.
     const isText = typeof key !== "string" && /^[\s!-~]+$/.test(new TextDecoder().decode(bytes));
     refuseKey(`it has ${bytes.length} bytes${isText ? " that are text, so pass a string" : ""}`);

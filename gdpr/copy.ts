@@ -11,8 +11,8 @@ import { orUndefined } from "../core/thrown.ts";
 const MAX_DEPTH = 64;
 
 /**
- * Returns a deep copy. `structuredClone` is slow, so it is only the fallback for data that has more
- * than plain objects and arrays.
+ * Returns a deep copy. `structuredClone` is slow, so it is only the fallback for data that contains
+ * other kinds of objects than plain objects and arrays.
  */
 export function copyOf<T extends object>(data: T): T {
   return orUndefined(() => copyPlainData(data, 0) as T) ?? structuredClone(data);
@@ -21,6 +21,7 @@ export function copyOf<T extends object>(data: T): T {
 /** Copies plain objects and arrays. Throws on any other object, or at `MAX_DEPTH`. */
 function copyPlainData(value: unknown, depth: number): unknown {
   if (value === null || (typeof value !== "object" && typeof value !== "function")) return value;
+  // At `MAX_DEPTH` this is `false`, which matches neither prototype and so leads to the throw.
   const prototype: unknown = depth < MAX_DEPTH && Object.getPrototypeOf(value);
   if (prototype === Array.prototype) {
     return (value as unknown[]).map((item) => copyPlainData(item, depth + 1));

@@ -16,8 +16,8 @@ import { REDACTED } from "./quotes.ts";
 import { redact } from "./redact.ts";
 
 /**
- * Matches the end of a valibot or arktype message, which quotes the invalid value. zod puts only
- * the value's type there, which the lookahead excludes.
+ * Matches the end of a valibot or arktype message, which quotes the invalid value: `received "x"`
+ * or `(was "x")`. zod puts only the value's type there, which the lookahead excludes.
  */
 const RECEIVED_VALUE =
   /( received |\(was )(?!(?:string|number|boolean|bigint|null|undefined|array|object)$).*/is;
@@ -31,6 +31,7 @@ export function createErrorCleaner(marks: Marks, { values, recall }: Opened): Er
       return thrown;
     }
     const error = redactReceivedValue(forWorker(thrown), values);
+    // Field names that the schema declares are not personal. Other keys of a value may be.
     lastCleaned = {
       error: redact(error, [...recall(), ...extraValues], (name) => marks.graph.declares(name)),
     };
@@ -40,14 +41,14 @@ export function createErrorCleaner(marks: Marks, { values, recall }: Opened): Er
 }
 
 /**
- * Redacts the received value in a validation error about a marked field. A validator may quote the
- * value after transforming it, so a search for the original value would miss it.
+ * Redacts the received value in a validation error about a field that the schema marks as personal.
+ * A validator may quote the value after transforming it, so a search for the original would fail.
  */
-function redactReceivedValue(error: unknown, values: readonly MarkedValue[]): unknown {
+function redactReceivedValue(error: unknown, markedFields: readonly MarkedValue[]): unknown {
   if (!isA(error, InvalidPayloadError) || !RECEIVED_VALUE.test(error.violation)) return error;
   const { urn, violation } = error;
-  const isAboutMarkedField = values.some((value) => {
-    const path = keysOf(value).join(".");
+  const isAboutMarkedField = markedFields.some((field) => {
+    const path = keysOf(field).join(".");
     return violation.startsWith(`${path}:`) || violation.startsWith(`${path}.`);
   });
   if (!isAboutMarkedField) return error;

@@ -14,10 +14,11 @@ import { forWorker, isInstruction, outage } from "../runtime/delivery/outage.ts"
 import type { Cipher } from "./cipher.ts";
 import { redact } from "./redact.ts";
 
+/** Completes "Cannot …" in the message of an outage's `DependencyError`. */
 const OUTAGE_ACTION = "use the key service";
 
 /** Error codes, names, HTTP statuses and messages that indicate an unreachable or busy service. */
-const UNREACHABLE =
+const OUTAGE_PATTERN =
   /\b(ECONN\w+|ETIMEDOUT|ENOTFOUND|EAI_AGAIN|E\w+UNREACH|EPIPE|TimeoutError|ThrottlingException|fetch failed|error sending request)\b|^(429|503)$/m;
 
 /** Maximum number of errors examined along a `cause` chain. */
@@ -50,7 +51,7 @@ export class OutageAwareCipher {
     };
   }
 
-  /** Rejects with the cipher's error, without the plaintext, and tagged if it is an outage. */
+  /** If the cipher fails, redacts the plaintext from its error, and tags the error if an outage. */
   async #encrypt(plaintext: Uint8Array<ArrayBuffer>): Promise<string> {
     try {
       return await this.#cipher.encrypt(plaintext);
@@ -58,13 +59,13 @@ export class OutageAwareCipher {
       const error = redact(thrown, [
         orUndefined(() => JSON.parse(new TextDecoder().decode(plaintext))),
       ]);
-      const isOutage = isUnreachable(thrown) ||
+      const isOutage = indicatesOutage(thrown) ||
         !await succeeds(() => this.#cipher.encrypt(probeBytes()));
       throw isOutage ? outage(error, OUTAGE_ACTION) : error;
     }
   }
 
-  /** Rejects with a `DependencyError` during an outage. */
+  /** Tries at most twice. Rejects with a `DependencyError` during an outage. */
   async #decrypt(ciphertext: string, checkHealth: () => Promise<boolean>): Promise<Uint8Array> {
     for (let isFirstTry = true;; isFirstTry = false) {
       try {
@@ -72,8 +73,9 @@ export class OutageAwareCipher {
         this.#lastGoodCiphertext = ciphertext;
         return plaintext;
       } catch (error) {
+        // These errors are conclusive: the value is bad, or the error tells the worker what to do.
         if (codeOf(error) === "decrypt_failed" || isInstruction(error)) throw error;
-        if (isUnreachable(error) || (isFirstTry && !await checkHealth())) {
+        if (indicatesOutage(error) || (isFirstTry && !await checkHealth())) {
           throw forWorker(outage(error, OUTAGE_ACTION));
         }
         // The service may have recovered between the error and the health check, so retry once.
@@ -107,11 +109,11 @@ async function succeeds(call: () => unknown): Promise<boolean> {
  * Returns true if the error or one of its causes shows an outage. Such errors skip the health
  * check, which a cipher that caches keys would pass even while its service is down.
  */
-function isUnreachable(error: unknown): boolean {
+function indicatesOutage(error: unknown): boolean {
   let link = error as { cause?: unknown; status?: unknown; statusCode?: unknown } | undefined;
   for (let depth = 0; link && depth < MAX_CAUSES; depth++, link = link.cause as typeof link) {
-    const signs = [codeOf(link), typeNameOf(link), messageOf(link), link.status ?? link.statusCode];
-    if (signs.some((sign) => UNREACHABLE.test(String(sign)))) return true;
+    const clues = [codeOf(link), typeNameOf(link), messageOf(link), link.status ?? link.statusCode];
+    if (clues.some((clue) => OUTAGE_PATTERN.test(String(clue)))) return true;
   }
   return false;
 }

@@ -38,6 +38,7 @@ export interface MarkedValue {
   readonly key: string | number;
   /** The reference to `holder`, or `undefined` if `holder` is the payload itself. */
   readonly parent: MarkedValue | undefined;
+  /** What the schema says about this position. */
   readonly place: Place;
 }
 
@@ -90,9 +91,9 @@ export function refuseFaults([fault]: readonly MarkFault[], action: string): voi
 }
 
 /**
- * Returns a payload's marked values, in the payload's order. Schema and data are walked together,
- * which also reaches nested arrays and names that contain dots. A field is skipped if it is absent,
- * or its shape differs from the schema's. Contract: C260, C267, C268.
+ * Returns a payload's marked values, in the payload's order. Walking schema and data together also
+ * reaches nested arrays and names that contain dots. A field is skipped if it is absent, or if its
+ * type differs from the schema's. Contract: C260, C267, C268.
  *
  * @param root The place of the whole payload, or `undefined` if the schema marks nothing.
  * @param includeNested Whether to also search inside marked objects and arrays.
@@ -106,24 +107,25 @@ export function markedValues(
   includeNested = false,
   onUnmarked?: (member: MarkedValue) => void,
 ): MarkedValue[] {
-  const values: MarkedValue[] = [];
+  const matches: MarkedValue[] = [];
+  // `outer` is the place of `value`, and `place` is the place of one of its fields or items.
   const descend = (outer: Place, value: unknown, depth: number, parent?: MarkedValue): void => {
     if (typeof value !== "object" || value === null) return;
-    if (depth === MAX_NESTING) refuseNesting();
+    if (depth === MAX_NESTING) throwTooDeep();
     const holder = value as MarkedValue["holder"];
     if (typeof holder["toJSON"] === "function") refuseHiddenFields(outer, holder, parent);
     for (const key of Array.isArray(value) ? value.keys() : Object.keys(value)) {
       const place = typeof key === "number" ? outer.item(key) : outer.member(key);
       if (place === undefined || holder[key] === undefined) continue;
       const member = { holder, key, parent, place };
-      const countBefore = values.length;
-      if (place.marked) values.push(member);
+      const countBefore = matches.length;
+      if (place.marked) matches.push(member);
       if (!place.marked || includeNested) descend(place, holder[key], depth + 1, member);
-      if (values.length === countBefore) onUnmarked?.(member);
+      if (matches.length === countBefore) onUnmarked?.(member);
     }
   };
   if (root !== undefined) descend(root, data, 0);
-  return values;
+  return matches;
 }
 
 /**
@@ -154,12 +156,12 @@ export function checkNesting(value: unknown, seen: Set<object> = new Set(), dept
   if (typeof value !== "object" || value === null || ArrayBuffer.isView(value) || seen.has(value)) {
     return;
   }
-  if (depth === MAX_NESTING) refuseNesting();
+  if (depth === MAX_NESTING) throwTooDeep();
   seen.add(value);
-  for (const inner of Object.values(value)) checkNesting(inner, seen, depth + 1);
+  for (const child of Object.values(value)) checkNesting(child, seen, depth + 1);
 }
 
-function refuseNesting(): never {
+function throwTooDeep(): never {
   throw new BabelQueueError(
     "invalid_data",
     `Cannot read the personal data of a payload: it nests deeper than ${MAX_NESTING} levels`,

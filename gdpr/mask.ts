@@ -52,7 +52,7 @@ export function mask(data: unknown, schema: MarkedSchema): unknown {
   // happen on the original, because the clone has no `toJSON`.
   markedValues(root, data);
   const copy: unknown = structuredClone(data);
-  for (const value of markedValues(root, copy)) replace(value, maskValue(valueOf(value)));
+  for (const field of markedValues(root, copy)) replace(field, maskValue(valueOf(field)));
   return copy;
 }
 
@@ -85,12 +85,14 @@ export function audit(schema: MarkedSchema, names: RegExp = PERSONAL_NAMES): str
   const namePattern = new RegExp(names.source, names.flags.replace(/[gy]/g, ""));
   const [personalPaths, markedPaths] = [new Set<string>(), new Set<string>()];
   graph.list((subschema, path, steps) => {
-    const applicable = graph.together([subschema]);
-    if (applicable.some((candidate) => markOf(candidate) !== null)) markedPaths.add(path);
+    // A mark may be on any schema that describes the same value, such as the target of a `$ref`.
+    const fieldSchemas = graph.together([subschema]);
+    if (fieldSchemas.some((candidate) => markOf(candidate) !== null)) markedPaths.add(path);
     const lastStep = steps.at(-1);
     const hasPersonalName = lastStep?.target === "member" &&
       namePattern.test(lastStep.key as string);
-    if (hasPersonalName && !applicable.some(isContainer)) personalPaths.add(path);
+    if (hasPersonalName && !fieldSchemas.some(isContainer)) personalPaths.add(path);
+    // Descend only into unmarked fields, because a mark covers everything below it.
     return !markedPaths.has(path);
   });
   return [...personalPaths].filter((path) => !markedPaths.has(path)).sort();

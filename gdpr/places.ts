@@ -28,6 +28,7 @@ export class Marks {
   /** The place of the whole payload, or `undefined` if the schema marks nothing. */
   readonly root: Place | undefined;
   readonly #schemaIds: Map<JsonSchema, number> = new Map();
+  /** Every place so far, keyed by the ids of its schemas and of its portable schema. */
   readonly #places: Map<string, Place> = new Map();
 
   constructor(schema: JsonSchema) {
@@ -43,19 +44,21 @@ export class Marks {
    * @param portableCandidate The subschema that other SDKs find at this position, if any.
    */
   placeOf(schemas: readonly JsonSchema[], portableCandidate: unknown): Place | undefined {
-    const relevant = this.graph.together(schemas).filter((schema) =>
+    const markingSchemas = this.graph.together(schemas).filter((schema) =>
       this.graph.leadsToMark(schema)
     );
-    if (relevant.length === 0) return undefined;
-    const portable = relevant.find((schema) => schema === portableCandidate);
-    const key = `${relevant.map((schema) => this.#idOf(schema)).sort()} ${
-      portable && this.#idOf(portable)
+    if (markingSchemas.length === 0) return undefined;
+    const portableSchema = markingSchemas.find((schema) => schema === portableCandidate);
+    const key = `${markingSchemas.map((schema) => this.#getOrAssignId(schema)).sort()} ${
+      portableSchema && this.#getOrAssignId(portableSchema)
     }`;
-    if (!this.#places.has(key)) this.#places.set(key, new Place(this, relevant, portable));
+    if (!this.#places.has(key)) {
+      this.#places.set(key, new Place(this, markingSchemas, portableSchema));
+    }
     return this.#places.get(key);
   }
 
-  #idOf(schema: JsonSchema): number {
+  #getOrAssignId(schema: JsonSchema): number {
     if (!this.#schemaIds.has(schema)) this.#schemaIds.set(schema, this.#schemaIds.size);
     return this.#schemaIds.get(schema)!;
   }
@@ -72,11 +75,12 @@ export class Place {
   readonly portable: boolean;
   readonly #marks: Marks;
   readonly #portableSchema: JsonSchema | undefined;
+  /** The subschemas of the fields that `properties` declares. */
   readonly #schemasByName: Map<string, JsonSchema[]> = new Map();
   /** Rules for fields that are matched by a pattern, or by not being declared. */
   readonly #memberRules: Rule<string>[] = [];
   readonly #itemRules: Rule<number>[] = [];
-  /** All items from this index on have the same place. */
+  /** The number of leading items that may each have their own place. Later items share one. */
   #tupleLength = 0;
   /** The cache of child places. An `undefined` entry means that the child leads to no mark. */
   readonly #children: Map<string | number, Place | undefined> = new Map();
@@ -95,28 +99,28 @@ export class Place {
 
   /** Returns the place of a field, or `undefined` if no mark is at or below it. */
   member(name: string): Place | undefined {
-    const declared = this.#schemasByName.get(name);
-    if (declared === undefined && this.#memberRules.length === 0) return undefined;
-    const matches = this.#memberRules.map(([, covers]) => covers(name));
+    const declaredSchemas = this.#schemasByName.get(name);
+    if (declaredSchemas === undefined && this.#memberRules.length === 0) return undefined;
+    const ruleMatches = this.#memberRules.map(([, covers]) => covers(name));
     // Undeclared names are cached by the rules that they match, so that a record's arbitrary keys
     // cannot grow the cache.
-    return this.#cachedChild(declared ? `.${name}` : matches.join(), () => {
-      const covering = this.#memberRules.filter((_, index) => matches[index]).map(([schema]) =>
-        schema
-      );
+    return this.#cachedChild(declaredSchemas ? `.${name}` : ruleMatches.join(), () => {
+      const ruleSchemas = this.#memberRules.filter((_, index) => ruleMatches[index]).map((
+        [schema],
+      ) => schema);
       const properties = this.#portableSchema?.["properties"];
-      const portable = declared && isObject(properties) ? properties[name] : undefined;
-      return this.#marks.placeOf([...declared ?? [], ...covering], portable);
+      const portableSchema = declaredSchemas && isObject(properties) ? properties[name] : undefined;
+      return this.#marks.placeOf([...declaredSchemas ?? [], ...ruleSchemas], portableSchema);
     });
   }
 
   /** Returns the place of an array item, or `undefined` if no mark is at or below it. */
   item(index: number): Place | undefined {
     return this.#cachedChild(Math.min(index, this.#tupleLength), () => {
-      const covering = this.#itemRules.filter(([, covers]) => covers(index)).map(([schema]) =>
+      const ruleSchemas = this.#itemRules.filter(([, covers]) => covers(index)).map(([schema]) =>
         schema
       );
-      return this.#marks.placeOf(covering, this.#portableSchema?.["items"]);
+      return this.#marks.placeOf(ruleSchemas, this.#portableSchema?.["items"]);
     });
   }
 
@@ -125,8 +129,8 @@ export class Place {
     return this.#children.get(key);
   }
 
-  /** Records which fields or items a subschema of `outer` applies to. */
-  #addSubschema(outer: JsonSchema, { keyword, key, target, schema }: Subschema): void {
+  /** Records which fields or items a subschema of `parentSchema` applies to. */
+  #addSubschema(parentSchema: JsonSchema, { keyword, key, target, schema }: Subschema): void {
     if (target === "member") {
       this.#schemasByName.set(key as string, [
         ...this.#schemasByName.get(key as string) ?? [],
@@ -138,18 +142,18 @@ export class Place {
       const pattern = tryCompile(key as string, "s");
       this.#memberRules.push([schema, (name) => pattern?.test(name) ?? true]);
     } else if (target === "otherMembers") {
-      // `additionalProperties` sees only the names that `outer` itself declares, whereas
-      // `unevaluatedProperties` also sees those behind `allOf` and references.
+      // `additionalProperties` sees only the names that `parentSchema` itself declares, whereas
+      // `unevaluatedProperties` also sees those declared through `allOf` and references.
       const declaringSchemas = keyword === "additionalProperties"
-        ? [outer]
-        : this.#marks.graph.together([outer], alwaysApplies);
-      const isDeclared = declaredBy(declaringSchemas);
+        ? [parentSchema]
+        : this.#marks.graph.together([parentSchema], alwaysApplies);
+      const isDeclared = createDeclaredNameTest(declaringSchemas);
       this.#memberRules.push([schema, (name) => !isDeclared(name)]);
     } else if (target === "item") {
       this.#tupleLength = Math.max(this.#tupleLength, key as number + 1);
       this.#itemRules.push([schema, (index) => index === key]);
     } else if (target === "items" || target === "otherItems") {
-      const tuple = [outer["items"], outer["prefixItems"]].find(Array.isArray);
+      const tuple = [parentSchema["items"], parentSchema["prefixItems"]].find(Array.isArray);
       const firstIndex = target === "items" ? 0 : tuple?.length ?? 0;
       this.#tupleLength = Math.max(this.#tupleLength, firstIndex);
       this.#itemRules.push([schema, (index) => index >= firstIndex]);
@@ -162,11 +166,11 @@ function alwaysApplies({ keyword }: Subschema): boolean {
 }
 
 /** Returns a predicate for the names that `properties` or `patternProperties` declare. */
-function declaredBy(schemas: readonly JsonSchema[]): (name: string) => boolean {
-  const keysOf = (keyword: string): string[] =>
+function createDeclaredNameTest(schemas: readonly JsonSchema[]): (name: string) => boolean {
+  const keysUnder = (keyword: string): string[] =>
     schemas.map((schema) => schema[keyword]).filter(isObject).flatMap(Object.keys);
-  const names = new Set(keysOf("properties"));
-  const patterns = keysOf("patternProperties").map((source) => tryCompile(source, ""));
+  const names = new Set(keysUnder("properties"));
+  const patterns = keysUnder("patternProperties").map((source) => tryCompile(source, ""));
   return (name) => names.has(name) || patterns.some((pattern) => pattern?.test(name));
 }
 

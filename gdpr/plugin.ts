@@ -48,9 +48,7 @@ export interface GdprOptions<Schemas = SchemaProvider>
   extends Pick<UnprotectOptions, "acceptClear"> {
   /** A schema provider, or a list of definitions. A URN's schema marks the fields to encrypt. */
   readonly schemas: Schemas;
-  /**
-   * Encrypts and decrypts the marked fields: an `AesGcmCipher`, a `keyRing`, or your own cipher.
-   */
+  /** Encrypts and decrypts the marked fields: an `AesGcmCipher`, a `keyRing`, or your own. */
   readonly cipher: Cipher;
   /**
    * If false, the plugin only decrypts, and publishes unencrypted. Use this as the first step of a
@@ -113,9 +111,9 @@ export interface GdprOptions<Schemas = SchemaProvider>
 export function gdpr(
   options: GdprOptions<SchemaProvider | readonly MessageDefinition<unknown, unknown>[]>,
 ): Plugin {
-  const schemas = providerOf(options?.schemas);
+  const schemaProvider = providerOf(options?.schemas);
   const cipher = options?.cipher;
-  if (typeof schemas?.schemaFor !== "function" || typeof cipher?.encrypt !== "function") {
+  if (typeof schemaProvider?.schemaFor !== "function" || typeof cipher?.encrypt !== "function") {
     throw new BabelQueueError(
       "invalid_option",
       "Cannot make the gdpr plugin: it needs 'schemas' with schemaFor() or as a list of definitions, " +
@@ -123,28 +121,29 @@ export function gdpr(
     );
   }
   const { acceptClear, encrypt = true, onWarning = console.warn } = checkOptions(options, {
+    // These two options were checked above.
     schemas: () => {},
     cipher: () => {},
     acceptClear: acceptClearCheck,
     encrypt: flag,
     onWarning: callable,
   });
-  // A cipher may call a remote key service. After an error, this wrapper tests it with a good
-  // value, to tell an outage from a bad message. The fields of one message share that test.
+  // A cipher may call a remote key service. After an error, this wrapper tests the cipher with a
+  // known good value, to tell an outage from a bad message. A message's fields share that test.
   const outageAwareCipher = new OutageAwareCipher(cipher);
   const marksBySchema = new WeakMap<MarkedSchema, Marks>();
-  const warned = new Once();
+  const warnOnce = new Once();
   const unusedMarks = new UnusedMarks(onWarning);
 
   /** Returns the marks of a URN's schema, if there is one, and warns once about their problems. */
   const loadMarks = async (urn: string): Promise<Marks | undefined> => {
-    const schema = await lookUp(schemas, urn);
+    const schema = await lookUp(schemaProvider, urn);
     if (schema === undefined) return undefined;
     // A definition's schema library may drop marks when it exports a JSON Schema.
     unusedMarks.warnIfExportLostMarks(urn, schema);
     if (!marksBySchema.has(schema)) marksBySchema.set(schema, new Marks(schema));
     const marks = marksBySchema.get(schema)!;
-    if ((marks.root || marks.faults.length > 0) && warned.first(`schema ${urn}`)) {
+    if ((marks.root || marks.faults.length > 0) && warnOnce.first(`schema ${urn}`)) {
       for (const { text } of marks.faults) onWarning(`In the schema of '${urn}', ${text}`);
       for (const mark of foreignMarks(marks.graph)) onWarning(foreignMarkWarning(urn, mark));
     }
@@ -156,7 +155,7 @@ export function gdpr(
     const { queue, urn, messageId, attempt } = ctx;
     const subject = { queue, urn, messageId, attempt };
     if (clear.length > 0) {
-      const level = warned.first(`clear ${urn}`) ? "warn" : "info";
+      const level = warnOnce.first(`clear ${urn}`) ? "warn" : "info";
       ctx.emit({
         level,
         type: "clearAccepted",
@@ -165,7 +164,7 @@ export function gdpr(
         ...subject,
       });
     }
-    if (rounded && warned.first(`rounded ${urn}`)) {
+    if (rounded && warnOnce.first(`rounded ${urn}`)) {
       const message = "an encrypted field holds integers beyond 2^53, which are rounded; " +
         "the handler option 'bigint' keeps them exact";
       ctx.emit({ level: "warn", type: "warning", code: "inexactIntegers", message, subject });
@@ -178,10 +177,10 @@ export function gdpr(
   ): Promise<void> => {
     const marks = await loadMarks(ctx.urn);
     // Our schema may misspell a mark that is correct in the producer's copy. The handler would then
-    // get ciphertext. The message is not at fault, so throw the error that costs it no attempt.
-    const misspelt = marks?.faults.find(({ kind }) => kind === "misspelt");
-    if (misspelt) {
-      throw new DependencyError(`Cannot decrypt '${ctx.urn}': in its schema, ${misspelt.text}`);
+    // get ciphertext. The message is not at fault, and a `DependencyError` costs it no attempt.
+    const misspeltMark = marks?.faults.find(({ kind }) => kind === "misspelt");
+    if (misspeltMark) {
+      throw new DependencyError(`Cannot decrypt '${ctx.urn}': in its schema, ${misspeltMark.text}`);
     }
     if (marks?.root === undefined) unusedMarks.warnIfHandlerGetsCiphertext(ctx);
     if (marks?.root === undefined || !isObject(ctx.data)) return await next();
@@ -190,27 +189,27 @@ export function gdpr(
     // Decrypt a copy, so that `ctx.envelope.data` stays encrypted.
     const data = copyOf(ctx.data);
     const limits = workerCtx?.limits ?? DEFAULT_LIMITS;
-    const opened = await open(data, marks, outageAwareCipher.forMessage(), limits, {
+    const decryption = await open(data, marks, outageAwareCipher.forMessage(), limits, {
       acceptClear,
       bigint: workerCtx?.bigint,
     });
-    if (opened.values.length > 0) {
-      if (workerCtx !== undefined) reportDecryption(workerCtx, opened);
-      const hasDecrypted = opened.values.length > opened.clear.length;
+    if (decryption.values.length > 0) {
+      if (workerCtx !== undefined) reportDecryption(workerCtx, decryption);
+      const hasDecrypted = decryption.values.length > decryption.clear.length;
       // The keys for concurrency and rate limits were computed from the encrypted payload. Warn if
       // the plaintext gives other keys.
       if (hasDecrypted) workerCtx?.checkKeys(data);
       // Keep the decrypted values out of later errors. The command-line tool's context has
       // `cleanErrors` too, so this does not use `workerCtx`.
       (ctx as Partial<Pick<MessageContext, "cleanErrors">>).cleanErrors?.(
-        createErrorCleaner(marks, opened),
+        createErrorCleaner(marks, decryption),
       );
     }
-    const run = workerCtx?.["~run"] as { call?: object; plaintext?: object } | undefined;
-    if (run?.call === undefined) return await next(data);
-    // `run.call` is set for a batch handler, which may modify its data and then throw. The message
-    // is then rerun alone, so keep an unmodified copy of the plaintext for that.
-    run.plaintext = data;
+    const runState = workerCtx?.["~run"] as { call?: object; plaintext?: object } | undefined;
+    if (runState?.call === undefined) return await next(data);
+    // `runState.call` is set for a batch handler, which may modify its data and then throw. The
+    // worker then reruns the message alone, so keep an unmodified copy of the plaintext for that.
+    runState.plaintext = data;
     await next(copyOf(data));
   };
 
@@ -224,7 +223,7 @@ export function gdpr(
       data,
       marks,
       outageAwareCipher.forMessage(),
-      (member) => unusedMarks.warnIfShapeHidesMark(message.urn, member, marks),
+      (field) => unusedMarks.warnIfShapeHidesMark(message.urn, field, marks),
     );
     return await next({ data });
   };
@@ -246,17 +245,14 @@ export function gdpr(
     // `ownMiddleware` tells the worker that this is the library's code, and not the user's.
     handle: ownMiddleware((ctx, next) =>
       decryptAndHandle(ctx, next).catch((error) => {
-        // An outage of the key service or the schema provider becomes a `DependencyError`, which
-        // costs the message no attempt.
+        // Turn an outage of the key service or the schema provider into a `DependencyError`.
         throw forWorker(error);
       })
     ),
   };
 }
 
-/**
- * Explains why other SDKs mishandle a mark, and how to fix the schema. Contract: C257, C267, C268.
- */
+/** Explains why other SDKs mishandle a mark, and how to fix it. Contract: C257, C267, C268. */
 function foreignMarkWarning(urn: string, mark: ForeignMark): string {
   const { path } = mark;
   switch (mark.kind) {

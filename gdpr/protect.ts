@@ -58,7 +58,7 @@ export const acceptClearCheck: OptionCheck = (name, value) => {
  * Maximum number of concurrent cipher calls for one payload. Each call uses memory until it
  * finishes, and a key service has a quota.
  */
-const MAX_IN_FLIGHT = 64;
+const MAX_CONCURRENT_CALLS = 64;
 
 /**
  * Any authenticated ciphertext contains a 16-byte tag, which takes at least 22 characters in base64
@@ -76,7 +76,7 @@ const decoder = /* @__PURE__ */ new TextDecoder("utf-8", { fatal: true });
  *
  * @param data The payload.
  * @param schema The JSON Schema of the message's URN. Without a schema, nothing is encrypted.
- * @param cipher The cipher.
+ * @param cipher Encrypts each value. Without a cipher, nothing is encrypted.
  * @throws {BabelQueueError} `invalid_option` for a mark that cannot be applied; `invalid_data` for
  *   a value that JSON cannot carry, or that nests deeper than an envelope may.
  *
@@ -107,7 +107,10 @@ export async function protect(
   await seal(data, marks, cipher);
 }
 
-/** Encrypts the marked fields of `data`, in place. For `onUnmarked`, see `markedValues`. */
+/**
+ * Encrypts the marked fields of `data`, in place. `onUnmarked` is called for each field that could
+ * contain marked values, but has none.
+ */
 export async function seal(
   data: unknown,
   marks: Marks,
@@ -116,7 +119,7 @@ export async function seal(
 ): Promise<void> {
   await replaceAll(
     markedValues(marks.root, data, false, onUnmarked),
-    (value) => cipher.encrypt(encoder.encode(jsonOf(value))),
+    (field) => cipher.encrypt(encoder.encode(serializeField(field))),
   );
 }
 
@@ -126,7 +129,7 @@ export async function seal(
  *
  * @param data The payload.
  * @param schema The JSON Schema of the message's URN. Without a schema, nothing is decrypted.
- * @param cipher The cipher.
+ * @param cipher Decrypts each value. Without a cipher, nothing is decrypted.
  * @param options How to handle unencrypted values and large integers.
  * @throws {DecryptError} if a field cannot be decrypted. It names the path, but never the value.
  */
@@ -168,28 +171,30 @@ export async function open(
 ): Promise<Opened> {
   // Search inside marked objects too. Such an object may arrive unencrypted but with encrypted
   // fields, if it was published when only those fields were marked.
-  const values = markedValues(marks.root, data, true);
+  const fields = markedValues(marks.root, data, true);
   const decryptedJson = new Map<MarkedValue, string>();
   const checkLimits = createLimitCheck(limits);
-  let rounded = false;
+  let wasRounded = false;
   const parse = (json: string): unknown => {
+    // The quick test looks for delimiters around a number, so the brackets let it find a bare one.
     if (!mayHoldLongInteger(`[${json}]`) || !holdsLongInteger(json)) return JSON.parse(json);
-    rounded ||= bigint === false;
+    wasRounded ||= bigint === false;
     return bigint === false ? JSON.parse(json) : parseExactly(json, bigint === undefined);
   };
-  await replaceAll(values.filter((value) => typeof valueOf(value) === "string"), async (value) => {
+  await replaceAll(fields.filter((value) => typeof valueOf(value) === "string"), async (value) => {
     const text = valueOf(value) as string;
     if (typeof acceptClear === "function" && acceptClear(text)) return text;
     let plaintext: Uint8Array;
     try {
       plaintext = await cipher.decrypt(text);
     } catch (cause) {
+      // An error that tells the worker what to do, such as an outage, must reach it unchanged.
       if (isInstruction(cause)) throw cause;
       const looksClear = cause instanceof MalformedCiphertextError || !ENCODED_TAG.test(text);
       // By default, accept clear text only in a field that some producers might leave unencrypted.
       if (looksClear && (acceptClear ?? !isEncryptedEverywhere(value))) return text;
       const hint = looksClear ? "; if it was sent in clear, set the option 'acceptClear'" : "";
-      throwDecryptError(value, reasonOf(cause) + hint, { cause });
+      throwDecryptError(value, describeCipherError(cause) + hint, { cause });
     }
     checkLimits(value, plaintext);
     try {
@@ -201,45 +206,48 @@ export async function open(
       throwDecryptError(value, "what was encrypted is no JSON");
     }
   });
-  const outermost = values.filter((value) => !isInsideMarked(value));
-  const clear = outermost.filter((value) => !decryptedJson.has(value));
-  // Only an error needs `recall`, so decrypted values are kept as JSON text and parsed again on
-  // demand. That takes far less memory than a copy. Clear values have no such text.
-  const clearCopies = clear.map((value) => structuredClone(valueOf(value)));
+  const outermostFields = fields.filter((value) => !isInsideMarked(value));
+  const clearFields = outermostFields.filter((value) => !decryptedJson.has(value));
+  // The plaintexts are needed again only to redact an error, so keep them as JSON text, which takes
+  // far less memory than a copy. Clear values have no such text, and must be copied.
+  const clearCopies = clearFields.map((value) => structuredClone(valueOf(value)));
   const recall = (): unknown[] => [...clearCopies, ...Array.from(decryptedJson.values(), parse)];
-  return { values: outermost, clear, recall, rounded };
+  return { values: outermostFields, clear: clearFields, recall, rounded: wasRounded };
 }
 
 /**
- * Creates the check that each plaintext of a payload must pass before it is parsed. When the
- * message body was checked against the limits, each ciphertext counted as just one string.
+ * Creates the check that each plaintext of a payload must pass before it is parsed. The earlier
+ * check of the message body is not enough, because it counted each ciphertext as one string.
  */
 function createLimitCheck(
   { maxValues, maxNesting }: Required<BodyLimits>,
-): (value: MarkedValue, plaintext: Uint8Array) => void {
+): (field: MarkedValue, plaintext: Uint8Array) => void {
   let remainingValues = maxValues;
-  return (value, plaintext) => {
+  return (field, plaintext) => {
     const { values, nesting } = measure(plaintext, remainingValues, maxNesting);
     if ((remainingValues -= values) < 0) {
       throwDecryptError(
-        value,
+        field,
         `the encrypted members have more than ${maxValues} values, which is limits.maxValues`,
       );
     }
     // The 1 is the envelope, which counts as the first level.
-    if (nesting > 0 && 1 + keysOf(value).length + nesting > maxNesting) {
-      throwDecryptError(value, `in its envelope it nests deeper than ${maxNesting} levels`);
+    if (nesting > 0 && 1 + keysOf(field).length + nesting > maxNesting) {
+      throwDecryptError(field, `in its envelope it nests deeper than ${maxNesting} levels`);
     }
   };
 }
 
-function throwDecryptError(value: MarkedValue, reason: string, options?: ErrorOptions): never {
-  throw new DecryptError(`Cannot decrypt '${pathOf(value)}': ${reason}`, options);
+function throwDecryptError(field: MarkedValue, reason: string, options?: ErrorOptions): never {
+  throw new DecryptError(`Cannot decrypt '${pathOf(field)}': ${reason}`, options);
 }
 
-/** Returns true if the contract and every release of this library encrypt this value separately. */
-function isEncryptedEverywhere(value: MarkedValue): boolean {
-  return value.place.portable && !isInsideMarked(value);
+/**
+ * Returns true if the SDKs of other languages and every release of this library encrypt this field
+ * as a value of its own. `portable` means that the other SDKs find its mark.
+ */
+function isEncryptedEverywhere(field: MarkedValue): boolean {
+  return field.place.portable && !isInsideMarked(field);
 }
 
 function isInsideMarked({ parent }: MarkedValue): boolean {
@@ -251,33 +259,33 @@ function isInsideMarked({ parent }: MarkedValue): boolean {
  * calls, and waits for the calls in flight before it throws.
  */
 async function replaceAll(
-  values: readonly MarkedValue[],
-  transform: (value: MarkedValue) => unknown,
+  fields: readonly MarkedValue[],
+  transform: (field: MarkedValue) => unknown,
 ): Promise<void> {
-  const results: unknown[] = new Array(values.length);
+  const results: unknown[] = new Array(fields.length);
   const failures: unknown[] = [];
   let nextIndex = 0;
   const processRemaining = async (): Promise<void> => {
     try {
-      while (nextIndex < values.length && failures.length === 0) {
+      while (nextIndex < fields.length && failures.length === 0) {
         const index = nextIndex++;
-        results[index] = await transform(values[index]!);
+        results[index] = await transform(fields[index]!);
       }
     } catch (error) {
       failures.push(error);
     }
   };
-  await Promise.all(values.slice(0, MAX_IN_FLIGHT).map(processRemaining));
+  await Promise.all(fields.slice(0, MAX_CONCURRENT_CALLS).map(processRemaining));
   // Prefer an outage error, because other fields' failures prove nothing during an outage.
   if (failures.length > 0) {
     throw failures.find((error) => codeOf(error) === "dependency") ?? failures[0];
   }
-  values.forEach((value, index) => replace(value, results[index]));
+  fields.forEach((field, index) => replace(field, results[index]));
 }
 
 /** Serializes a value as the envelope codec would. */
-function jsonOf(value: MarkedValue): string {
-  const clearValue = valueOf(value);
+function serializeField(field: MarkedValue): string {
+  const clearValue = valueOf(field);
   // Drop the codec's error, because it would name fields inside the personal value.
   const json = typeof clearValue === "string"
     ? JSON.stringify(clearValue)
@@ -286,13 +294,13 @@ function jsonOf(value: MarkedValue): string {
   throw new BabelQueueError(
     "invalid_data",
     `Cannot encrypt '${
-      pathOf(value)
+      pathOf(field)
     }': it holds what JSON cannot carry, such as NaN, a Map or a cycle`,
   );
 }
 
 /** Extracts the reason from our own cipher errors. Any other message could contain anything. */
-function reasonOf(cause: unknown): string {
+function describeCipherError(cause: unknown): string {
   const isOurError = cause instanceof DecryptError || cause instanceof MalformedCiphertextError;
   if (!isOurError) return "the cipher refused it";
   return cause.message.replace(/^Cannot decrypt a value: /, "");

@@ -13,12 +13,12 @@ import { orUndefined } from "../core/thrown.ts";
 /** The replacement for a personal value. */
 export const REDACTED = "[redacted]";
 
-/** A match of this length counts as a quote, because parsers and databases truncate values. */
+/** Matching this many characters of a value is enough, as parsers and databases truncate values. */
 const FRAGMENT_LENGTH = 8;
 /** A value that is shorter than this matches only as a whole word. */
-const MIN_INFIX_LENGTH = 4;
+const MIN_IN_WORD_LENGTH = 4;
 
-/** Two adjacent characters of one word. Only ASCII counts: other scripts may not use spaces. */
+/** Two adjacent characters of one word. Only ASCII counts, as other scripts may not use spaces. */
 const SAME_WORD = /^([a-z]{2}|\d{2})$/;
 
 /** A case-insensitive search of fixed texts. `add` every value, then call `removeFrom`. */
@@ -35,20 +35,20 @@ export class Quotes {
 
   /** Searches the texts for a value, both as it is and in JSON, URL and form encoding. */
   add(value: string): void {
-    const forms = [
+    const encodings = [
       value.trim(),
       JSON.stringify(value).slice(1, -1),
       orUndefined(() => encodeURIComponent(value)),
       orUndefined(() => encodeURI(value)),
       new URLSearchParams({ "": value }).toString().slice("=".length),
     ];
-    for (const form of new Set(forms)) {
-      if (!form?.trim()) continue;
-      const length = Math.min(form.length, FRAGMENT_LENGTH);
+    for (const encoded of new Set(encodings)) {
+      if (!encoded?.trim()) continue;
+      const length = Math.min(encoded.length, FRAGMENT_LENGTH);
       const textFragments = this.#fragmentsOfLength(length);
-      const text = foldCase(form);
-      for (let start = 0; start + length <= text.length; start++) {
-        const fragment = text.slice(start, start + length);
+      const foldedValue = foldCase(encoded);
+      for (let start = 0; start + length <= foldedValue.length; start++) {
+        const fragment = foldedValue.slice(start, start + length);
         if (!textFragments.has(fragment) || fragment.trim() === "") continue;
         this.#matches.set(length, (this.#matches.get(length) ?? new Set<string>()).add(fragment));
       }
@@ -57,19 +57,20 @@ export class Quotes {
 
   /** Replaces each quote with `REDACTED`. `text` must be one of the texts, or a part of one. */
   removeFrom(text: string): string {
-    const lower = foldCase(text);
+    const foldedText = foldCase(text);
     const isInsideWord = (index: number): boolean =>
-      SAME_WORD.test(lower.charAt(index - 1) + lower.charAt(index));
+      SAME_WORD.test(foldedText.charAt(index - 1) + foldedText.charAt(index));
     const isQuoted = new Uint8Array(text.length);
     for (const [length, fragments] of this.#matches) {
       for (let start = 0; start + length <= text.length; start++) {
-        if (!fragments.has(lower.slice(start, start + length))) continue;
-        if (length < MIN_INFIX_LENGTH && (isInsideWord(start) || isInsideWord(start + length))) {
+        if (!fragments.has(foldedText.slice(start, start + length))) continue;
+        if (length < MIN_IN_WORD_LENGTH && (isInsideWord(start) || isInsideWord(start + length))) {
           continue;
         }
         isQuoted.fill(1, start, start + length);
       }
     }
+    // Replace each run of quoted characters with a single `REDACTED`.
     let result = "";
     for (let index = 0; index < text.length; index++) {
       if (!isQuoted[index]) result += text[index];

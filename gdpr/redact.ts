@@ -38,16 +38,16 @@ export function redact(
   const texts = new Set<string>();
   new EditingCopier((text) => (texts.add(text), text)).copy(thrown, 0);
   const quotes = new Quotes(texts);
-  const pending = [...values];
-  while (pending.length > 0) {
-    const value = pending.pop();
+  const unvisitedValues = [...values];
+  while (unvisitedValues.length > 0) {
+    const value = unvisitedValues.pop();
     if (value === null || value === undefined) continue;
     if (typeof value !== "object") quotes.add(String(value));
-    else if (Array.isArray(value)) value.forEach((inner) => pending.push(inner));
+    else if (Array.isArray(value)) value.forEach((item) => unvisitedValues.push(item));
     else {
-      for (const [name, inner] of Object.entries(value)) {
+      for (const [name, fieldValue] of Object.entries(value)) {
         if (!isPublic(name)) quotes.add(name);
-        pending.push(inner);
+        unvisitedValues.push(fieldValue);
       }
     }
   }
@@ -77,13 +77,14 @@ class EditingCopier {
     }
     if (typeof value !== "object" || value === null) return value;
     if (this.#copies.has(value)) return this.#copies.get(value);
+    // `copy` is falsy if a limit is reached, or if reading the object throws.
     const copy = depth < MAX_DEPTH && this.#valueCount < MAX_VALUES &&
       orUndefined(() => this.#copyObject(value, depth + 1));
     this.changed ||= !copy;
     return copy || REDACTED;
   }
 
-  /** Edits a string, truncated to the remaining budget and to an eighth of the total budget. */
+  /** Edits a string, truncated to the unused part of `MAX_CHARACTERS` and to an eighth of it. */
   #copyText(text: string): string {
     const truncated = text.slice(0, Math.max(MAX_CHARACTERS - this.#characterCount, 0)).slice(
       0,
@@ -103,7 +104,7 @@ class EditingCopier {
         : String(value.toJSON());
       return this.#copyText(text) === text ? value : REDACTED;
     }
-    // Most of these do not expose their contents as properties, so copy them all as arrays.
+    // Most collections do not expose their contents as properties, so copy them all as arrays.
     const isCollection = [Array, Map, Set, Headers, URLSearchParams].some((type) =>
       value instanceof type
     );
@@ -111,12 +112,12 @@ class EditingCopier {
     this.#copies.set(value, copy);
     const members = Object.entries(isCollection ? Array.from(value as unknown[]) : value);
     if (value instanceof Request || value instanceof Response) members.push(["url", value.url]);
-    for (const [name, inner] of members) {
+    for (const [name, member] of members) {
       if (this.#valueCount++ >= MAX_VALUES) {
         this.changed = true;
         break;
       }
-      define(copy, isCollection ? name : this.#copyText(name), this.copy(inner, depth), true);
+      setOwn(copy, isCollection ? name : this.#copyText(name), this.copy(member, depth), true);
     }
     return copy;
   }
@@ -124,7 +125,7 @@ class EditingCopier {
   #copyError(error: Error, depth: number): Error {
     const copy: Error = Object.setPrototypeOf(new Error(), Object.getPrototypeOf(error));
     this.#copies.set(error, copy);
-    // The worker acts on these properties, and they come from the program and not from the payload.
+    // Do not redact the properties that the worker acts on. The program sets them, not the payload.
     const verbatimNames = isInstruction(error) || error instanceof BabelQueueError
       ? ["name", "code", "delayMs"]
       : ["name"];
@@ -142,7 +143,7 @@ class EditingCopier {
         : name === "stack" && typeof value === "string"
         ? this.#copyStack(value, String(error.message), copy.message)
         : this.copy(value, depth);
-      define(copy, name, edited, Object.prototype.propertyIsEnumerable.call(error, name));
+      setOwn(copy, name, edited, Object.prototype.propertyIsEnumerable.call(error, name));
     }
     return copy;
   }
@@ -175,6 +176,6 @@ function inheritedGetterNames(error: Error): string[] {
   return names;
 }
 
-function define(target: object, name: string, value: unknown, enumerable: boolean): void {
+function setOwn(target: object, name: string, value: unknown, enumerable: boolean): void {
   Object.defineProperty(target, name, { value, enumerable, writable: true, configurable: true });
 }

@@ -22,12 +22,12 @@ export interface GdprSetup {
 
 /** Returns hooks that call `report` on a second encryption, or when a second decryption fails. */
 export function watchRepeat(
-  current: GdprSetup,
+  setup: GdprSetup,
   earlier: readonly GdprSetup[],
   report: ReportHarm,
 ): Watcher {
-  const isAlreadyEncrypted = createOverlapTest(current, earlier.filter(({ encrypt }) => encrypt));
-  const isAlreadyDecrypted = createOverlapTest(current, earlier);
+  const isAlreadyEncrypted = createOverlapTest(setup, earlier.filter(({ encrypt }) => encrypt));
+  const isAlreadyDecrypted = createOverlapTest(setup, earlier);
   const publish: Watcher["publish"] = async ({ urn, data }, next) => {
     if (await isAlreadyEncrypted(urn, data)) {
       report(`it encrypts '${urn}' twice, and a worker with one gives its handler ciphertext`);
@@ -42,38 +42,38 @@ export function watchRepeat(
       throw error;
     })
   );
-  return { ...(current.encrypt && { publish }), handle };
+  return { ...(setup.encrypt && { publish }), handle };
 }
 
 /**
- * Creates a predicate that is true if a payload has a field that both `current` and one of `others`
- * mark, and `current` can decrypt it. That shows that the two plugins use the same key.
+ * Creates a predicate that is true if `setup` and one of `others` mark the same field of a
+ * payload, and `setup` can decrypt that field. That shows that the two plugins use the same key.
  */
 function createOverlapTest(
-  current: GdprSetup,
+  setup: GdprSetup,
   others: readonly GdprSetup[],
 ): (urn: string, data: unknown) => Promise<boolean> {
   // The cipher may call a key service that has a quota, so it is tried only once for each URN.
   const resultsByUrn = new Map<string, Promise<boolean>>();
-  const test = async (urn: string, data: unknown): Promise<boolean> => {
+  const checkOverlap = async (urn: string, data: unknown): Promise<boolean> => {
     const otherValues = await Promise.all(others.map((other) => other.findMarkedValues(urn, data)));
     const otherPaths = new Set(otherValues.flat().map(pathOf));
-    const sharedValue = (await current.findMarkedValues(urn, data)).find((value) =>
+    const sharedValue = (await setup.findMarkedValues(urn, data)).find((value) =>
       otherPaths.has(pathOf(value))
     );
-    const text = sharedValue && valueOf(sharedValue);
-    if (typeof text !== "string") return false;
-    if (!resultsByUrn.has(urn)) resultsByUrn.set(urn, canDecrypt(current.cipher, text));
+    const ciphertext = sharedValue && valueOf(sharedValue);
+    if (typeof ciphertext !== "string") return false;
+    if (!resultsByUrn.has(urn)) resultsByUrn.set(urn, canDecrypt(setup.cipher, ciphertext));
     return await resultsByUrn.get(urn)!;
   };
   // Ignore a failing schema provider here, because the plugin itself reports it.
-  return (urn, data) => resultsByUrn.get(urn) ?? test(urn, data).catch(() => false);
+  return (urn, data) => resultsByUrn.get(urn) ?? checkOverlap(urn, data).catch(() => false);
 }
 
-async function canDecrypt(cipher: Cipher, text: string): Promise<boolean> {
+async function canDecrypt(cipher: Cipher, ciphertext: string): Promise<boolean> {
   try {
     // A cipher without authentication accepts a wrong key, but its output is then not valid JSON.
-    JSON.parse(new TextDecoder().decode(await cipher.decrypt(text)));
+    JSON.parse(new TextDecoder().decode(await cipher.decrypt(ciphertext)));
     return true;
   } catch {
     return false;

@@ -12,9 +12,9 @@ import type { MarkGraph } from "../features/schema/marks.ts";
 import type { Subschema } from "../features/schema/subschemas.ts";
 import { keysOf, type MarkedValue, valueOf } from "./marks.ts";
 
-/** Returns a value's JSON type, or `undefined` if it is falsy, `true` or empty: not personal. */
-export function shapeOf(member: MarkedValue): string | undefined {
-  const value = valueOf(member);
+/** Returns a field's JSON type. A falsy, `true` or empty value is not personal, and has none. */
+export function shapeOf(field: MarkedValue): string | undefined {
+  const value = valueOf(field);
   if (!value || value === true) return undefined;
   if (typeof value !== "object") return typeof value === "string" ? "string" : "number";
   if (Object.keys(value).length === 0) return undefined;
@@ -22,21 +22,21 @@ export function shapeOf(member: MarkedValue): string | undefined {
 }
 
 /** Returns true if the schema declares types for the field, and `shape` is not among them. */
-export function isUndeclaredShape(shape: string, member: MarkedValue, graph: MarkGraph): boolean {
+export function isUndeclaredShape(shape: string, field: MarkedValue, graph: MarkGraph): boolean {
   // Follow the field's path from the root, collecting every subschema that may describe it.
   let schemas = graph.together([graph.root]);
-  for (const key of keysOf(member)) {
+  for (const key of keysOf(field)) {
     const steps = schemas.flatMap((schema) => graph.steps(schema));
     schemas = graph.together(
-      steps.filter((step) => mayCover(step, key)).map(({ schema }) => schema),
+      steps.filter((step) => mayDescribe(step, key)).map(({ schema }) => schema),
     );
   }
-  const types = schemas.flatMap((schema) => schema["type"] ?? []);
-  return types.length > 0 &&
-    !types.some((type) => (type === "integer" ? "number" : type) === shape);
+  const declaredTypes = schemas.flatMap((schema) => schema["type"] ?? []);
+  return declaredTypes.length > 0 &&
+    !declaredTypes.some((type) => (type === "integer" ? "number" : type) === shape);
 }
 
-/** Returns true if a subschema may describe the field or item `name`. Patterns are not tested. */
-function mayCover({ target, key }: Subschema, name: string | number): boolean {
+/** Returns true if a subschema may describe the field or item `name`. Patterns always count. */
+function mayDescribe({ target, key }: Subschema, name: string | number): boolean {
   return target === "member" || target === "item" ? key === name : target !== "self";
 }

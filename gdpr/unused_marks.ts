@@ -34,9 +34,11 @@ const ROLLOUT_ADVICE: string =
 /** Issues these warnings for one plugin, each at most once per URN. */
 export class UnusedMarks {
   readonly #onWarning: (message: string) => void;
-  readonly #warned: Once = new Once();
+  readonly #warnOnce: Once = new Once();
   readonly #isMarkedBySchema: WeakMap<StandardSchema, boolean> = new WeakMap();
+  /** The starting point for finding a definition's marked fields, or `undefined` if it has none. */
   readonly #rootsByDefinition: WeakMap<object, Place | undefined> = new WeakMap();
+  /** For each position in a schema, the pairs of JSON type and URN that have been checked. */
   readonly #checkedShapes: WeakMap<Place, Set<string>> = new WeakMap();
 
   constructor(onWarning: (message: string) => void) {
@@ -45,9 +47,9 @@ export class UnusedMarks {
 
   /** Warns if a definition's schema library dropped marks when it exported this JSON Schema. */
   warnIfExportLostMarks(urn: string, schema: JsonSchema): void {
-    const loss = lostMarksOf(schema);
-    if (loss === undefined || !this.#warned.first(urn)) return;
-    void this.#warn(`In the schema of '${urn}', ${loss}. ${ROLLOUT_ADVICE}`);
+    const lossDescription = lostMarksOf(schema);
+    if (lossDescription === undefined || !this.#warnOnce.first(urn)) return;
+    void this.#warn(`In the schema of '${urn}', ${lossDescription}. ${ROLLOUT_ADVICE}`);
   }
 
   /** Warns if a message's definition has marks. Called when the plugin has no schema for it. */
@@ -58,7 +60,7 @@ export class UnusedMarks {
     const { schema } = origin.definition;
     if (!this.#isMarkedBySchema.has(schema)) this.#isMarkedBySchema.set(schema, isMarked(schema));
     if (!this.#isMarkedBySchema.get(schema)) return;
-    if (hasSeveralGdprPlugins(origin) || !this.#warned.first(urn)) return;
+    if (hasSeveralGdprPlugins(origin) || !this.#warnOnce.first(urn)) return;
     void this.#warn(
       `The marked fields of '${urn}' are published unencrypted, because gdpr() has no schema for it. ` +
         `Add its definition to 'schemas'. ${ROLLOUT_ADVICE}`,
@@ -71,28 +73,31 @@ export class UnusedMarks {
     if (origin === undefined) return;
     const { definition } = origin;
     if (!this.#rootsByDefinition.has(definition)) {
-      this.#rootsByDefinition.set(definition, rootPlaceOf(definition));
+      this.#rootsByDefinition.set(definition, compileRootPlace(definition));
     }
     const root = this.#rootsByDefinition.get(definition);
     if (root === undefined || hasSeveralGdprPlugins(origin)) return;
-    const encrypted = orUndefined(() => markedValues(root, ctx.data).find(looksEncrypted));
-    if (encrypted === undefined || !this.#warned.first(`handler ${ctx.urn}`)) return;
+    const field = orUndefined(() => markedValues(root, ctx.data).find(looksEncrypted));
+    if (field === undefined || !this.#warnOnce.first(`handler ${ctx.urn}`)) return;
     void this.#warn(
-      `The handler of '${ctx.urn}' gets ciphertext in '${pathOf(encrypted)}', because gdpr() ` +
+      `The handler of '${ctx.urn}' gets ciphertext in '${pathOf(field)}', because gdpr() ` +
         "knows no marks for it. Add its definition to 'schemas'",
     );
   }
 
-  /** Warns if a published field has a type to which the marks on its contents do not apply. */
-  warnIfShapeHidesMark(urn: string, member: MarkedValue, { graph }: Marks): void {
-    const shape = shapeOf(member);
-    const checkedShapes = this.#checkedShapes.get(member.place) ?? new Set();
+  /**
+   * Warns if a published field escapes its marks because it has an undeclared JSON type (_shape_),
+   * such as a single object where the schema marks the items of an array.
+   */
+  warnIfShapeHidesMark(urn: string, field: MarkedValue, { graph }: Marks): void {
+    const shape = shapeOf(field);
+    const checkedShapes = this.#checkedShapes.get(field.place) ?? new Set();
     if (shape === undefined || checkedShapes.has(`${shape} ${urn}`)) return;
-    this.#checkedShapes.set(member.place, checkedShapes.add(`${shape} ${urn}`));
-    if (!isUndeclaredShape(shape, member, graph) || !this.#warned.first(`shape ${urn}`)) return;
+    this.#checkedShapes.set(field.place, checkedShapes.add(`${shape} ${urn}`));
+    if (!isUndeclaredShape(shape, field, graph) || !this.#warnOnce.first(`shape ${urn}`)) return;
     void this.#warn(
       `The field '${
-        pathOf(member)
+        pathOf(field)
       }' of '${urn}' is published unencrypted, because its marks do not ` +
         `apply to the type '${shape}'. If the schema converts it, as z.preprocess does, ` +
         "publish the converted value",
@@ -114,7 +119,7 @@ function hasSeveralGdprPlugins({ plugins }: PublishOrigin): boolean {
 }
 
 /** Returns the root place of a definition's schema, if it has marks and exports to JSON Schema. */
-function rootPlaceOf(definition: PublishOrigin["definition"]): Place | undefined {
+function compileRootPlace(definition: PublishOrigin["definition"]): Place | undefined {
   return orUndefined(() =>
     new Marks(definitionProvider([definition]).schemaFor(definition.urn) as JsonSchema).root
   );
@@ -124,8 +129,8 @@ function rootPlaceOf(definition: PublishOrigin["definition"]): Place | undefined
  * Returns true for base64 that is long enough for a nonce, a value and a tag, optionally after a
  * key id and a colon. Both letter cases must occur, which rules out a hex digest.
  */
-function looksEncrypted(member: MarkedValue): boolean {
-  const value = valueOf(member);
+function looksEncrypted(field: MarkedValue): boolean {
+  const value = valueOf(field);
   if (typeof value !== "string") return false;
   const text = value.slice(value.lastIndexOf(":") + 1);
   return text.length % 4 === 0 && /^(?=.*[a-z])(?=.*[A-Z])[A-Za-z0-9+/]{38,}={0,2}$/.test(text);

@@ -11,7 +11,7 @@
  * finishes, so that a stream of later calls cannot delay it forever.
  */
 export class Waves {
-  /** The wave that new calls join. `ends` has a callback to settle each call that has finished. */
+  /** The wave that new calls join. `ends` has one callback per finished call, to settle it. */
   #openWave: { running: number; readonly ends: (() => void)[] } | undefined;
 
   /** Settles with the call's own result or error, once every call of its wave has finished. */

@@ -34,7 +34,7 @@ export interface SpanContext {
   readonly isRemote?: boolean;
 }
 
-/** The value of an attribute. */
+/** The subset of OpenTelemetry's attribute types that this library records. */
 export type AttributeValue = string | number | boolean;
 /** Attributes of a span or a measurement. */
 export type Attributes = Record<string, AttributeValue>;
@@ -43,19 +43,19 @@ export type Attributes = Record<string, AttributeValue>;
 export interface Span {
   /** Returns the span's ids and flags. */
   spanContext(): SpanContext;
-  /** Sets one attribute. */
+  /** Sets an attribute, replacing any earlier value. */
   setAttribute(name: string, value: AttributeValue): unknown;
-  /** Records an error. */
+  /** Adds the error to the span as an event, without changing the span's status. */
   recordException(error: Error | string): void;
   /** Sets the status. The code 2 means an error. */
   setStatus(status: { code: number; message?: string }): unknown;
-  /** Ends the span. */
+  /** Ends the span, so that it can be exported. */
   end(): void;
 }
 
-/** Starts spans. */
+/** The source of spans. A tracer from `@opentelemetry/api` satisfies this type. */
 export interface Tracer {
-  /** Starts a span. */
+  /** Starts a span whose parent is the active span of `context`. */
   startSpan(name: string, options?: SpanOptions, context?: Context): Span;
 }
 
@@ -71,21 +71,21 @@ export interface SpanOptions {
   startTime?: number;
 }
 
-/** A counter instrument. */
+/** An instrument that reports the sum of the values added to it. */
 export interface Counter {
   /** Adds to the count. */
   add(value: number, attributes?: Attributes): void;
 }
 
-/** A histogram instrument. */
+/** An instrument that reports the distribution of the recorded values. */
 export interface Histogram {
   /** Records a value. */
   record(value: number, attributes?: Attributes): void;
 }
 
-/** Creates instruments. */
+/** The source of metric instruments. A meter from `@opentelemetry/api` satisfies this type. */
 export interface Meter {
-  /** Creates a counter. */
+  /** Creates a counter that only increases. */
   createCounter(name: string, options?: InstrumentOptions): Counter;
   /** Creates a counter that can also decrease. */
   createUpDownCounter(name: string, options?: InstrumentOptions): Counter;
@@ -99,7 +99,7 @@ export interface InstrumentOptions {
   description?: string;
   /** The unit, in UCUM notation, such as `s`. */
   unit?: string;
-  /** Hints for the provider. */
+  /** The histogram bucket boundaries to suggest to the provider. */
   advice?: { explicitBucketBoundaries?: number[] };
 }
 
@@ -117,6 +117,7 @@ interface Providers extends ContextRegistry {
 export const providers: () => Providers = registry;
 /** The context key of the active span. The API creates the same symbol from this name. */
 const SPAN_KEY = Symbol.for("OpenTelemetry Context Key SPAN");
+/** The instrumentation scope, which names this library as the source of its spans and metrics. */
 const SCOPE_NAME = "@bq/core";
 
 /** Returns true if a tracer provider or a meter provider is registered. */
@@ -150,16 +151,16 @@ export function withoutSpan(context: Context): Context {
   return context.deleteValue(SPAN_KEY);
 }
 
-/** A span that only carries a span context, and records nothing. */
+/** Only carries a span context. The other methods of OpenTelemetry's `Span` record nothing. */
 class RemoteSpan implements Span {
-  readonly #context: SpanContext;
+  readonly #spanContext: SpanContext;
 
   constructor(context: SpanContext) {
-    this.#context = context;
+    this.#spanContext = context;
   }
 
   spanContext(): SpanContext {
-    return this.#context;
+    return this.#spanContext;
   }
   setAttribute(): this {
     return this;

@@ -49,6 +49,7 @@ export interface MessageFacts {
   /** The message id, set only once the broker has confirmed the publish. */
   readonly confirmedId?: string;
   readonly traceId?: string;
+  /** The envelope's `meta.schema_version`. */
   readonly version?: number | undefined;
   /** The envelope's `attempts` field. */
   readonly attempts?: number;
@@ -59,7 +60,10 @@ export interface MessageFacts {
 /** An operation type of OpenTelemetry's semantic conventions for messaging. */
 type Operation = "send" | "process" | "settle";
 
-/** Where an attribute gets its value. `verb` is the operation, but with `publish` for `send`. */
+/**
+ * Where an attribute gets its value: a fact about the message, the option `system` or
+ * `consumerGroup`, or the operation. `verb` is the operation too, but with `publish` for `send`.
+ */
 type ValueSource = keyof MessageFacts | "system" | "group" | "operation" | "verb";
 /** Maps each attribute name to the source of its value. */
 type AttributeSources = Readonly<Record<string, ValueSource>>;
@@ -69,7 +73,7 @@ interface ContractTable {
   readonly schemaUrl?: string;
   /** The value of `messaging.system`, by transport name. */
   readonly systems: Readonly<Record<string, string>>;
-  /** The two words of a span's name. */
+  /** The sources of the two words of a span's name, as in `send orders`. */
   readonly spanName: readonly [ValueSource, ValueSource];
   /** The attributes of a producer span. */
   readonly send: AttributeSources;
@@ -81,12 +85,13 @@ interface ContractTable {
   readonly redeliveries?: string;
   /** The name of the counter for scheduled retries, if there is one. */
   readonly retried?: string;
+  /** The name of the counter for dead-lettered messages. */
   readonly deadLettered: string;
   /** The operation reported by the counters of events, such as retries and dead letters. */
   readonly settle: Operation;
   /** True if the dead-letter counter has the reason as an attribute. */
   readonly hasDeadLetterReason: boolean;
-  /** True if the attribute is omitted for a blank queue, id or trace id. */
+  /** True if an attribute is omitted when its value is blank, such as a missing queue or id. */
   readonly omitsBlank: boolean;
   /** True if `error.type` is the error's code, where it has one, instead of its class name. */
   readonly prefersErrorCode: boolean;
@@ -97,7 +102,7 @@ interface ContractTable {
   readonly keepsTextIds: boolean;
 }
 
-const LABELS_1_8: AttributeSources = {
+const METRIC_ATTRIBUTES_1_8: AttributeSources = {
   "messaging.system": "system",
   "messaging.operation.name": "verb",
   "messaging.operation.type": "operation",
@@ -105,20 +110,20 @@ const LABELS_1_8: AttributeSources = {
   "messaging.babelqueue.queue": "queue",
 };
 
-const SEND_1_8: AttributeSources = {
-  ...LABELS_1_8,
+const SEND_ATTRIBUTES_1_8: AttributeSources = {
+  ...METRIC_ATTRIBUTES_1_8,
   "messaging.operation": "verb",
   "messaging.message.id": "confirmedId",
 };
 
-const LABELS_1_9: AttributeSources = {
+const METRIC_ATTRIBUTES_1_9: AttributeSources = {
   "messaging.system": "system",
   "messaging.operation.name": "operation",
   "messaging.destination.name": "destination",
 };
 
-const SEND_1_9: AttributeSources = {
-  ...LABELS_1_9,
+const SEND_ATTRIBUTES_1_9: AttributeSources = {
+  ...METRIC_ATTRIBUTES_1_9,
   "messaging.operation.type": "operation",
   "messaging.operation": "verb",
   "messaging.message.id": "id",
@@ -128,20 +133,20 @@ const SEND_1_9: AttributeSources = {
 };
 
 // The contract specifies the spans and metrics of each version. Contract: C238, C239, C239a, C239b.
-const TABLES: Readonly<Record<NonNullable<ShapeOptions["contract"]>, ContractTable>> = {
+const TABLES_BY_VERSION: Readonly<Record<NonNullable<ShapeOptions["contract"]>, ContractTable>> = {
   "1.8": {
     systems: {},
     spanName: ["verb", "urn"],
-    send: SEND_1_8,
+    send: SEND_ATTRIBUTES_1_8,
     process: {
-      ...SEND_1_8,
+      ...SEND_ATTRIBUTES_1_8,
       "messaging.message.id": "id",
       "messaging.destination.name": "destination",
       "messaging.message.conversation_id": "traceId",
       "messaging.consumer.group.name": "group",
       "messaging.babelqueue.attempts": "attempts",
     },
-    labels: LABELS_1_8,
+    labels: METRIC_ATTRIBUTES_1_8,
     retried: "messaging.babelqueue.retried",
     deadLettered: "messaging.babelqueue.dead_lettered",
     settle: "settle",
@@ -162,14 +167,14 @@ const TABLES: Readonly<Record<NonNullable<ShapeOptions["contract"]>, ContractTab
       "sqs": "aws_sqs",
     },
     spanName: ["operation", "destination"],
-    send: SEND_1_9,
+    send: SEND_ATTRIBUTES_1_9,
     process: {
-      ...SEND_1_9,
+      ...SEND_ATTRIBUTES_1_9,
       "messaging.consumer.group.name": "group",
       "messaging.babelqueue.attempts": "allAttempts",
       "babelqueue.attempts": "allAttempts",
     },
-    labels: LABELS_1_9,
+    labels: METRIC_ATTRIBUTES_1_9,
     redeliveries: "babelqueue.retries",
     deadLettered: "babelqueue.dlq.messages",
     settle: "process",
@@ -181,37 +186,38 @@ const TABLES: Readonly<Record<NonNullable<ShapeOptions["contract"]>, ContractTab
 };
 
 const GENERIC_SYSTEM = "babelqueue";
+/** OpenTelemetry's `SpanKind.PRODUCER` and `SpanKind.CONSUMER`. */
 const SPAN_KINDS = { send: 3, process: 4 } as const;
 
 /** Builds span names and attributes according to one version of the contract. */
 export class Conventions {
   readonly table: ContractTable;
   readonly #options: ShapeOptions;
-  /** The attached clients' system, or `GENERIC_SYSTEM` if they differ. Unset until one attaches. */
-  #systemOfClients: string | undefined;
+  /** The system that all added transports share, or else `GENERIC_SYSTEM`. Unset before any. */
+  #detectedSystem: string | undefined;
 
   /** @throws {BabelQueueError} `invalid_option` for an unknown contract or a non-string name. */
   constructor(options: ShapeOptions) {
     const { contract = "1.8", system, consumerGroup } = options;
-    oneOf("contract", contract, ...Object.keys(TABLES));
+    oneOf("contract", contract, ...Object.keys(TABLES_BY_VERSION));
     if (system) text("system", system);
     if (consumerGroup) text("consumerGroup", consumerGroup);
-    this.table = TABLES[contract];
+    this.table = TABLES_BY_VERSION[contract];
     this.#options = options;
   }
 
   /** The value of the attribute `messaging.system`. */
   get system(): string {
-    return this.#options.system || (this.#systemOfClients ?? GENERIC_SYSTEM);
+    return this.#options.system || (this.#detectedSystem ?? GENERIC_SYSTEM);
   }
 
   /**
    * Derives `system` from a client's transport. If one plugin serves clients of different brokers,
    * it reports the generic system instead.
    */
-  addTransport(name: string): void {
-    const system = this.table.systems[name] ?? GENERIC_SYSTEM;
-    this.#systemOfClients = (this.#systemOfClients ?? system) === system ? system : GENERIC_SYSTEM;
+  addTransport(transportName: string): void {
+    const system = this.table.systems[transportName] ?? GENERIC_SYSTEM;
+    this.#detectedSystem = (this.#detectedSystem ?? system) === system ? system : GENERIC_SYSTEM;
   }
 
   /** Returns the name and the options with which to start a span. */

@@ -28,7 +28,7 @@ export interface PublishSpanOptions extends Omit<ShapeOptions, "consumerGroup"> 
   readonly queue?: string;
   /**
    * The `trace_id` to use if the span has no valid trace id. With contract `"1.9"`, a value that is
-   * not a UUID is used in any case.
+   * not a UUID is used even if the span has one.
    */
   readonly traceId?: string;
 }
@@ -51,7 +51,7 @@ export function wrapHandler<R>(
 ): (envelope: Envelope) => Promise<R> {
   const conventions = new Conventions(names);
   return async (envelope) => {
-    const messageHeaders = typeof headers === "function" ? headers() : headers;
+    const headerMap = typeof headers === "function" ? headers() : headers;
     const { trace_id } = envelope;
     const attempts = envelope.attempts ?? 0;
     const traceId = typeof trace_id === "string" && !isBlank(trace_id) ? trace_id : "";
@@ -63,13 +63,9 @@ export function wrapHandler<R>(
       attempts,
       allAttempts: attempts,
     });
+    // The parent must come from the message, and not from the code that calls the handler.
     const base = withoutSpan(activeContext());
-    const parent = await chooseParentContext(messageHeaders, traceId, {
-      tracer,
-      name,
-      options,
-      base,
-    });
+    const parent = await chooseParentContext(headerMap, traceId, { tracer, name, options, base });
     const span = tracer.startSpan(name, options, parent);
     return await runAndEndSpan(
       conventions,
@@ -97,11 +93,11 @@ export async function publish<R>(
   send: (envelope: Envelope) => R | Promise<R>,
   options: PublishSpanOptions = {},
 ): Promise<R> {
-  const active = activeContext();
+  const callerContext = activeContext();
   const conventions = new Conventions(options);
   const facts = { urn, destination: checkedQueue(options.queue), version: SCHEMA_VERSION };
   const spanSpec = conventions.span("send", facts);
-  const span = tracer.startSpan(spanSpec.name, spanSpec.options, active);
+  const span = tracer.startSpan(spanSpec.name, spanSpec.options, callerContext);
   return await runAndEndSpan(conventions, span, async () => {
     const spanContext = span.spanContext();
     const keepsCallerTraceId = !isValid(spanContext) ||
@@ -114,7 +110,8 @@ export async function publish<R>(
     });
     const { id } = envelope.meta;
     conventions.addIds(span, { id, traceId: envelope.trace_id });
-    const result = await within(withSpan(active, span), async () => await send(envelope));
+    const result = await within(withSpan(callerContext, span), async () => await send(envelope));
+    // Contract 1.8 shows the message id only once the message has been sent.
     conventions.addIds(span, { confirmedId: id });
     return result;
   });
@@ -133,12 +130,12 @@ export function isDeferred(error: unknown): boolean {
   return codeOf(error) === "deferred";
 }
 
-/** Records the error on the span, and sets the span's status to ERROR. */
+/** Records the error on the span, and sets the span's status to ERROR, whose code is 2. */
 export function recordFailure(conventions: Conventions, span: Span, error: unknown): void {
-  const recorded = truncateError(asError(error));
-  span.recordException(recorded);
+  const truncatedError = truncateError(asError(error));
+  span.recordException(truncatedError);
   span.setAttribute("error.type", conventions.errorType(error));
-  span.setStatus({ code: 2, message: recorded.message });
+  span.setStatus({ code: 2, message: truncatedError.message });
 }
 
 /**
@@ -147,24 +144,24 @@ export function recordFailure(conventions: Conventions, span: Span, error: unkno
  */
 function truncateError(error: Error): Error {
   const code = codeOf(error);
-  const truncated = {
+  const truncatedFields = {
     name: typeNameOf(error),
     message: shortened(messageOf(error), MAX_MESSAGE),
     stack: stackOf(error, MAX_MESSAGE),
     code: typeof code === "string" ? shortened(code, MAX_NAME) : code,
   };
-  const isUnchanged = Object.entries(truncated).every(([name, value]) =>
+  const isUnchanged = Object.entries(truncatedFields).every(([name, value]) =>
     orUndefined(() => Reflect.get(error, name)) === value
   );
-  return isUnchanged ? error : Object.assign(new Error(), truncated);
+  return isUnchanged ? error : Object.assign(new Error(), truncatedFields);
 }
 
 /**
  * Calls `run` and then ends the span. An error is recorded and rethrown, but a deferral does not
  * count as a failure. Contract: C240.
  *
- * @param message The message, if `run` publishes one. If it turns out to be `unsent`, the span is
- *   never ended, so that it is never exported.
+ * @param message The message, if `run` publishes one. It becomes `unsent` if another instance has
+ *   already stored the same tick of a schedule. The span is then never ended, so never exported.
  */
 export async function runAndEndSpan<T>(
   conventions: Conventions,

@@ -33,11 +33,11 @@ const ZERO_SPAN_ID = "0".repeat(16);
 export async function traceIdOf(traceId: string): Promise<string> {
   const digits = digitsOf(traceId);
   if (digits !== undefined) return digits;
-  const hash = (await sha256(traceId)).slice(0, 32);
+  const hash = (await sha256Hex(traceId)).slice(0, 32);
   return hash === ZERO_TRACE_ID ? `${ZERO_TRACE_ID.slice(1)}1` : hash;
 }
 
-/** Returns the trace id for a UUID-like `trace_id`, or `undefined` if it has to be hashed. */
+/** Returns the 32 hex digits of a UUID-like `trace_id`, or `undefined` if it has to be hashed. */
 export function digitsOf(traceId: string): string | undefined {
   const digits = traceId.replaceAll("-", "").toLowerCase();
   return /^[0-9a-f]{32}$/.test(digits) && digits !== ZERO_TRACE_ID ? digits : undefined;
@@ -65,11 +65,11 @@ export function uuidOf(otelTraceId: string): string {
  */
 // The original text is hashed, so two spellings of a UUID give different ids. Contract: C243, C322.
 export async function spanIdOf(traceId: string): Promise<string> {
-  const id = (await sha256(`babelqueue-span:${traceId}`)).slice(0, 16);
+  const id = (await sha256Hex(`babelqueue-span:${traceId}`)).slice(0, 16);
   return id === ZERO_SPAN_ID ? `${ZERO_SPAN_ID.slice(1)}1` : id;
 }
 
-async function sha256(text: string): Promise<string> {
+async function sha256Hex(text: string): Promise<string> {
   const hash = await crypto.subtle.digest("SHA-256", new TextEncoder().encode(text));
   return toHex(hash);
 }

@@ -8,26 +8,26 @@
 import { MAX_MESSAGE, shortened } from "../core/shorten.ts";
 
 /** The label for all values beyond the limit, as in OpenTelemetry's semantic conventions. */
-const OTHER = "_OTHER";
+const OVERFLOW_LABEL = "_OTHER";
 
-/** Gives the first `max` values of an attribute their own label. Later values share `_OTHER`. */
+/** Lets the first `max` distinct values of an attribute through. Later values become `_OTHER`. */
 export class Labels {
-  readonly #known: Set<string> = new Set();
-  readonly #max: number;
+  readonly #labels: Set<string> = new Set();
+  readonly #maxLabels: number;
 
   constructor(max: number) {
-    this.#max = max;
+    this.#maxLabels = max;
   }
 
-  /** Registers the value if there is room, and returns its label. */
+  /** Registers the value if the limit allows, and returns its label: the value, or `_OTHER`. */
   add(value: string): string {
-    if (this.#known.size < this.#max) this.#known.add(shortened(value, MAX_MESSAGE));
+    if (this.#labels.size < this.#maxLabels) this.#labels.add(shortened(value, MAX_MESSAGE));
     return this.of(value);
   }
 
   /** Returns the value's label without registering it: `_OTHER` unless it is already known. */
   of(value: string): string {
     const label = shortened(value, MAX_MESSAGE);
-    return this.#known.has(label) ? label : OTHER;
+    return this.#labels.has(label) ? label : OVERFLOW_LABEL;
   }
 }

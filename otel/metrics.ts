@@ -36,23 +36,23 @@ const HANDLER_BUCKETS_SECONDS = [
 const LAG_BUCKETS_SECONDS = [...BUCKETS_SECONDS, 30, 60, 300, 900, 3_600, 14_400, 86_400];
 
 /**
- * Maximum number of URNs, of queues published to, and of `meta.queue` values that get their own
- * time series. The queues that a worker consumes are not limited.
+ * Maximum number of values that get their own time series. URNs, queues published to and
+ * `meta.queue` values are each limited separately. The queues that a worker consumes are unlimited.
  */
 const MAX_DISTINCT_NAMES = 1_000;
 const MAX_ERROR_TYPES = 100;
 
 /** Records a client's metrics. */
 export interface Instruments {
-  /** Calls `send`, and counts the message as sent or failed. */
+  /** Calls `send`, and counts the message as sent or failed, unless it proves to be `unsent`. */
   measurePublish(message: PublishContext, send: () => Promise<string>): Promise<string>;
-  /** Calls `work`, and records the delivery, its lag and the handler's duration. */
+  /** Calls `work`, and records the delivery, the message's age (lag) and the handler's duration. */
   measureHandler(ctx: HandlerContext, clock: Clock, work: () => Promise<void>): Promise<void>;
   /** Updates the metrics for a client event, if there are any for its type. */
   count(event: BabelQueueEvent): void;
 }
 
-/** Lists the counted events as `[type, counter name, description]`. No name means no counter. */
+/** Lists `[event type, counter name, description]`. A counter without a name is not created. */
 function countedEvents(
   { table }: Conventions,
 ): [BabelQueueEvent["type"], string | undefined, string][] {
@@ -79,36 +79,36 @@ function countedEvents(
 
 /** Creates the counters and histograms, and returns the methods that record to them. */
 export function createInstruments(meter: Meter, conventions: Conventions): Instruments {
-  const sent = meter.createCounter("messaging.client.sent.messages", {
+  const sentCounter = meter.createCounter("messaging.client.sent.messages", {
     description: "Messages that a publish sent or failed to send",
     unit: "{message}",
   });
-  const consumed = meter.createCounter("messaging.client.consumed.messages", {
+  const consumedCounter = meter.createCounter("messaging.client.consumed.messages", {
     description: "Deliveries given to a handler",
     unit: "{message}",
   });
-  const duration = meter.createHistogram("messaging.process.duration", {
+  const durationHistogram = meter.createHistogram("messaging.process.duration", {
     description: "Time that a handler took",
     unit: "s",
     advice: { explicitBucketBoundaries: HANDLER_BUCKETS_SECONDS },
   });
-  const inFlight = meter.createUpDownCounter("messaging.babelqueue.in_flight", {
+  const inFlightCounter = meter.createUpDownCounter("messaging.babelqueue.in_flight", {
     description: "Running handlers",
     unit: "{message}",
   });
-  const lag = meter.createHistogram("messaging.babelqueue.lag", {
+  const lagHistogram = meter.createHistogram("messaging.babelqueue.lag", {
     description: "Age of a message at its first delivery",
     unit: "s",
     advice: { explicitBucketBoundaries: LAG_BUCKETS_SECONDS },
   });
   const { table } = conventions;
-  const createCounter = (name: string | undefined, description: string): Counter | undefined =>
+  const counterIfNamed = (name: string | undefined, description: string): Counter | undefined =>
     name === undefined ? undefined : meter.createCounter(name, { description, unit: "{message}" });
-  const redeliveries = createCounter(table.redeliveries, "Deliveries after a failed attempt");
+  const redeliveryCounter = counterIfNamed(table.redeliveries, "Deliveries after a failed attempt");
   const countersByEvent = new Map(
     countedEvents(conventions).map((
       [type, name, description],
-    ) => [type, createCounter(name, description)]),
+    ) => [type, counterIfNamed(name, description)]),
   );
   const [publishedUrns, handledUrns] = [
     new Labels(MAX_DISTINCT_NAMES),
@@ -125,10 +125,10 @@ export function createInstruments(meter: Meter, conventions: Conventions): Instr
       const attributes = conventions.labels("send", { urn, queue, destination: queue });
       try {
         const id = await send();
-        if (!message.unsent) sent.add(1, attributes);
+        if (!message.unsent) sentCounter.add(1, attributes);
         return id;
       } catch (error) {
-        sent.add(1, { ...attributes, "error.type": errorTypeLabel(error) });
+        sentCounter.add(1, { ...attributes, "error.type": errorTypeLabel(error) });
         throw error;
       }
     },
@@ -145,36 +145,37 @@ export function createInstruments(meter: Meter, conventions: Conventions): Instr
       const startedMs = clock.elapsed();
       const createdAtMs: unknown = ctx.attempt === 1 ? ctx.envelope.meta["created_at"] : undefined;
       const ageMs = typeof createdAtMs === "number" ? clock.now() - createdAtMs : undefined;
-      consumed.add(1, attributes);
-      if (ctx.attempt > 1) redeliveries?.add(1, attributes);
-      inFlight.add(1, attributes);
+      consumedCounter.add(1, attributes);
+      if (ctx.attempt > 1) redeliveryCounter?.add(1, attributes);
+      inFlightCounter.add(1, attributes);
       let errorAttributes: Attributes = {};
-      let repeatsAttempt = false;
+      let willRepeatAttempt = false;
       try {
         await work();
       } catch (error) {
-        repeatsAttempt = isDeferred(error) || codeOf(forWorker(error)) === "dependency";
+        willRepeatAttempt = isDeferred(error) || codeOf(forWorker(error)) === "dependency";
         if (!isDeferred(error)) errorAttributes = { "error.type": errorTypeLabel(error) };
         throw error;
       } finally {
-        inFlight.add(-1, attributes);
+        inFlightCounter.add(-1, attributes);
         // After a deferral or a dependency's outage, the message runs again as its first attempt.
         // Skip the lag in that case, so that it is not recorded twice.
-        if (ageMs !== undefined && !repeatsAttempt) {
-          lag.record(Math.max(0, ageMs) / 1_000, attributes);
+        if (ageMs !== undefined && !willRepeatAttempt) {
+          lagHistogram.record(Math.max(0, ageMs) / 1_000, attributes);
         }
-        duration.record((clock.elapsed() - startedMs) / 1_000, {
+        durationHistogram.record((clock.elapsed() - startedMs) / 1_000, {
           ...attributes,
           ...errorAttributes,
         });
       }
     },
     count(event) {
+      // Only outbox events have a `table`.
       if ("table" in event) {
         (recordOutboxEvent ??= createOutboxRecorder(meter, conventions.system))(event);
       }
-      // Only a URN that has a handler can fail, so it is safe to register. Other events may name
-      // any URN that a producer chose, which must not create a time series.
+      // Only a URN that has a handler can fail, so failed URNs are few enough to register. Other
+      // events may name any URN that a producer chose, and must not create a time series for it.
       if (event.type === "failed") handledUrns.add(event.urn);
       const counter = countersByEvent.get(event.type);
       if (counter === undefined || !("urn" in event)) return;

@@ -34,15 +34,16 @@ export function createOutboxRecorder(
       description,
       unit,
     });
-  const published = createCounter("published", "Rows of an outbox that were published");
-  const failed = createCounter(
+  const publishedCounter = createCounter("published", "Rows of an outbox that were published");
+  const failedCounter = createCounter(
     "failed",
     "Publishes of rows of an outbox that were refused or uncertain",
   );
-  const parked = createCounter("parked", "Rows of an outbox that are not tried any more");
-  const pendingRows = createGauge("pending", "Rows of an outbox that are pending", "{row}");
-  const parkedRows = createGauge("parked_rows", "Rows of an outbox that are parked", "{row}");
-  const oldestAge = createGauge(
+  // A row is _parked_ when the relay has given up on publishing it.
+  const parkedCounter = createCounter("parked", "Rows of an outbox that are not tried any more");
+  const pendingGauge = createGauge("pending", "Rows of an outbox that are pending", "{row}");
+  const parkedGauge = createGauge("parked_rows", "Rows of an outbox that are parked", "{row}");
+  const oldestAgeGauge = createGauge(
     "oldest_age",
     "How long the oldest row of an outbox has waited",
     "s",
@@ -53,14 +54,14 @@ export function createOutboxRecorder(
       "messaging.system": system,
       "messaging.babelqueue.outbox": event.table,
     };
-    if (event.type === "outboxPublished") published.add(event.count, attributes);
-    else if (event.type === "outboxParked") parked.add(1, attributes);
+    if (event.type === "outboxPublished") publishedCounter.add(event.count, attributes);
+    else if (event.type === "outboxParked") parkedCounter.add(1, attributes);
     else if (event.type === "outboxFailed") {
-      failed.add(1, { ...attributes, "messaging.babelqueue.uncertain": event.uncertain });
+      failedCounter.add(1, { ...attributes, "messaging.babelqueue.uncertain": event.uncertain });
     } else if (event.type === "outboxBacklog") {
-      pendingRows?.record(event.pending, attributes);
-      parkedRows?.record(event.parked, attributes);
-      oldestAge?.record(event.oldestMs / 1_000, attributes);
+      pendingGauge?.record(event.pending, attributes);
+      parkedGauge?.record(event.parked, attributes);
+      oldestAgeGauge?.record(event.oldestMs / 1_000, attributes);
     }
   };
 }

@@ -26,7 +26,7 @@ export interface PendingSpan {
 
 /** The sampler of OpenTelemetry's JavaScript SDK, which the public API does not expose. */
 interface Sampler {
-  shouldSample(context: Context, traceId: string, ...span: unknown[]): { decision: number };
+  shouldSample(context: Context, traceId: string, ...spanDetails: unknown[]): { decision: number };
 }
 
 const SAMPLED_FLAG = 1;
@@ -48,22 +48,22 @@ export async function standInProducerSpanOf(traceId: string): Promise<SpanContex
 }
 
 /**
- * Returns the context in which to start a handler's span. It has the producer's span, a stand-in,
- * or no span. Contract: C249, C250.
+ * Returns the context in which to start a handler's span. The context's active span is the
+ * producer's span, a stand-in, or absent. Contract: C249, C250.
  *
  * @param traceId The message's `trace_id`, or `""` if it has none.
  */
 export async function chooseParentContext(
   headers: Readonly<Record<string, string>>,
   traceId: string,
-  span: PendingSpan,
+  pendingSpan: PendingSpan,
 ): Promise<Context> {
   const producerSpan = producerSpanOf(headers);
-  if (producerSpan !== null) return withRemoteSpan(span.base, producerSpan);
+  if (producerSpan !== null) return withRemoteSpan(pendingSpan.base, producerSpan);
   const standIn = await standInProducerSpanOf(traceId);
-  if (standIn === null) return span.base;
-  const traceFlags = isSampledAsRoot(span, standIn.traceId) ? SAMPLED_FLAG : 0;
-  return withRemoteSpan(span.base, { ...standIn, traceFlags });
+  if (standIn === null) return pendingSpan.base;
+  const traceFlags = isSampledAsRoot(pendingSpan, standIn.traceId) ? SAMPLED_FLAG : 0;
+  return withRemoteSpan(pendingSpan.base, { ...standIn, traceFlags });
 }
 
 /**
@@ -74,12 +74,13 @@ function isSampledAsRoot({ tracer, name, options, base }: PendingSpan, traceId: 
   // Prefer to call the SDK's private sampler, because it accepts the real trace id. A ratio-based
   // sampler then decides as it does in every other service of the trace.
   const decision = orUndefined(() => {
-    const proxy = tracer as { _getTracer?(): unknown };
-    const { _sampler } = (proxy._getTracer?.() ?? tracer) as { _sampler?: Sampler };
+    // The API may hand out a proxy, whose `_getTracer` returns the SDK's tracer.
+    const proxyTracer = tracer as { _getTracer?(): unknown };
+    const { _sampler } = (proxyTracer._getTracer?.() ?? tracer) as { _sampler?: Sampler };
     return _sampler?.shouldSample(base, traceId, name, options.kind, options.attributes, [])
       .decision;
   });
   if (decision !== undefined) return decision === RECORD_AND_SAMPLED;
-  // With any other tracer, start a root span and read its flag. It never ends, so is not exported.
+  // With any other tracer, start a root span and read its flag. An unended span is never exported.
   return (tracer.startSpan(name, options, base).spanContext().traceFlags & SAMPLED_FLAG) !== 0;
 }

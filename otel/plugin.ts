@@ -125,15 +125,14 @@ export function otel(options: OtelOptions = {}): Plugin {
   // Remembers each handler's span, as the parent of the span that settles its message.
   const handlerSpans = detail === "all" ? new ProcessSpans() : undefined;
   let instruments: Instruments | undefined;
-  /**
-   * Creates the instruments on first use, because a provider may be registered after the plugin.
-   */
+  /** Creates the instruments lazily, because a provider may be registered after the plugin. */
   const currentInstruments = (): Instruments | undefined => {
     if (instruments !== undefined) return instruments;
     const meter = options.meter ?? registeredMeter(schemaUrl);
     if (meter !== undefined) instruments = createInstruments(meter, conventions);
     return instruments;
   };
+  /** Emits a client event. Unset until the plugin is attached to a client. */
   let emit: ClientInternals["emit"] | undefined;
   const warnedTraceIds = new Set<string>();
   /**
@@ -188,13 +187,13 @@ export function otel(options: OtelOptions = {}): Plugin {
       if (tracer !== undefined) warnIfHashed(ctx);
       // A handler may ignore its timeout and never finish, so end the span and the measurement as
       // soon as the handler's signal aborts.
-      let handlerResult: Promise<void> | undefined;
+      let handlerPromise: Promise<void> | undefined;
       const runUntilAborted = (): Promise<void> => {
-        handlerResult = next();
-        // A worker's context can do this without the cost of creating an `AbortSignal`.
+        handlerPromise = next();
+        // `untilAborted` runs the same race without the cost of creating an `AbortSignal`.
         return ctx instanceof MessageContext
-          ? ctx.untilAborted(handlerResult)
-          : firstOf(handlerResult, ctx.signal);
+          ? ctx.untilAborted(handlerPromise)
+          : firstOf(handlerPromise, ctx.signal);
       };
       const work = tracer === undefined
         ? runUntilAborted
@@ -202,14 +201,14 @@ export function otel(options: OtelOptions = {}): Plugin {
       try {
         await (metrics === undefined ? work() : metrics.measureHandler(ctx, systemClock, work));
       } catch (error) {
-        if (!ctx.signal.aborted || handlerResult === undefined) throw error;
-        // The abort is for the span and the metrics only. Outer plugins get the handler's result.
-        await handlerResult;
+        if (!ctx.signal.aborted || handlerPromise === undefined) throw error;
+        // The abort only ends the span and the measurement. Outer plugins wait for the handler.
+        await handlerPromise;
       }
     }),
     ...(handlerSpans && {
-      subscription: (inner, queue) =>
-        withSubscriptionSpans(conventions, inner, queue, handlerSpans, currentTracer),
+      subscription: (subscription, queue) =>
+        withSubscriptionSpans(conventions, subscription, queue, handlerSpans, currentTracer),
     }),
     event: (event) => currentInstruments()?.count(event),
   };
@@ -225,20 +224,21 @@ async function publishInSpan(
   message: PublishContext,
   next: (changed?: PublishChange) => Promise<string>,
 ): Promise<string> {
-  const active = activeContext();
+  const callerContext = activeContext();
   const { urn, queue, messageId: id, traceId } = message;
   const facts = { urn, queue, destination: queue, id, traceId, version: SCHEMA_VERSION };
   const { name, options } = conventions.span("send", facts);
-  const span = tracer.startSpan(name, options, active);
+  const span = tracer.startSpan(name, options, callerContext);
   const spanContext = span.spanContext();
   // A no-op tracer returns a span without valid ids, so there is no trace to propagate.
   if (!isValid(spanContext)) {
     span.end();
     return await next();
   }
-  const context = withSpan(active, span);
+  const publishContext = withSpan(callerContext, span);
+  // `inject` adds the headers of the user's propagators, such as `baggage`.
   const headers: Record<string, string> = { ...message.headers };
-  inject(context, headers);
+  inject(publishContext, headers);
   injectTraceparent(headers, spanContext);
   // A consumer that gets no headers finds the trace by `trace_id`, so set it to the span's trace.
   // Keep a custom id, or an id that already maps to this trace. Trying `digitsOf` first avoids
@@ -250,7 +250,7 @@ async function publishInSpan(
   // `message` is passed so that the span is discarded if the publish proves needless (`unsent`), as
   // when another instance has already stored the same tick of a schedule.
   return await runAndEndSpan(conventions, span, async () => {
-    const confirmedId = await within(context, () => next({ headers, ...traceIdChange }));
+    const confirmedId = await within(publishContext, () => next({ headers, ...traceIdChange }));
     // Contract 1.8 shows the message id only once the broker has confirmed the publish.
     conventions.addIds(span, { confirmedId });
     return confirmedId;
@@ -272,7 +272,8 @@ async function handleInSpan(
   const { headers, urn, queue, messageId: id, envelope: { meta, attempts } } = ctx;
   // If the message had no `trace_id`, the worker has generated one, which identifies no producer.
   const traceId = ctx.traceIdIsNew ? "" : ctx.traceId;
-  // Start from `ROOT`, because the active context belongs to the code that called `run()`.
+  // Start from the empty context, because the active one belongs to the code that started the
+  // worker. `extract` adds what the user's propagators read from the headers, such as baggage.
   const base = withoutSpan(extract(ROOT, headers));
   const { destination, version } = factsOfMeta(meta);
   const facts = {
@@ -288,16 +289,16 @@ async function handleInSpan(
     allAttempts: ctx.attempt - 1,
   };
   const { name, options } = conventions.span("process", facts);
-  let parent = base;
+  let parentContext = base;
   if (relation === "parent") {
-    // Without a `traceparent` the parent is a stand-in, and the tracer decides if it is sampled.
-    parent = await chooseParentContext(headers, traceId, { tracer, name, options, base });
+    // Without a `traceparent`, the parent is a stand-in span whose ids derive from `trace_id`.
+    parentContext = await chooseParentContext(headers, traceId, { tracer, name, options, base });
   } else {
-    // Without a `traceparent`, link to a stand-in span whose ids are derived from `trace_id`.
+    // Without a `traceparent`, link to the stand-in span.
     const producerSpan = producerSpanOf(headers) ?? await standInProducerSpanOf(traceId);
     if (producerSpan !== null) options.links = [{ context: producerSpan }];
   }
-  const span = tracer.startSpan(name, options, parent);
+  const span = tracer.startSpan(name, options, parentContext);
   handlerSpans?.started(ctx, span);
-  await runAndEndSpan(conventions, span, () => within(withSpan(parent, span), next));
+  await runAndEndSpan(conventions, span, () => within(withSpan(parentContext, span), next));
 }

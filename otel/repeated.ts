@@ -19,15 +19,15 @@ export interface OtelSetup {
 
 /** Returns hooks that call `report` when a publish or a handler is about to be recorded twice. */
 export function watchRepeat(
-  current: OtelSetup,
-  earlier: readonly OtelSetup[],
+  setup: OtelSetup,
+  earlierSetups: readonly OtelSetup[],
   report: ReportHarm,
 ): Watcher {
-  const sameContract = earlier.filter(({ schemaUrl }) => schemaUrl === current.schemaUrl);
+  const sameContractSetups = earlierSetups.filter(({ schemaUrl }) => schemaUrl === setup.schemaUrl);
   const checkAndContinue = <T>(next: () => T): T => {
-    const earlierTargets = sameContract.flatMap((other) => other.targets());
+    const earlierTargets = sameContractSetups.flatMap((other) => other.targets());
     if (
-      current.targets().some((target) => target !== undefined && earlierTargets.includes(target))
+      setup.targets().some((target) => target !== undefined && earlierTargets.includes(target))
     ) {
       report("each message is traced or counted twice");
     }

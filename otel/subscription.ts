@@ -29,7 +29,7 @@ const CLIENT_SPAN_KIND = 2;
 export class ProcessSpans {
   readonly #spans: WeakMap<Delivery, SpanContext> = new WeakMap();
 
-  /** Records the span in which a handler runs. */
+  /** Remembers `span` as the handler span of the delivery that `ctx` belongs to. */
   started(ctx: HandlerContext, span: Span): void {
     const delivery = deliveryOf(ctx);
     if (delivery !== undefined) this.#spans.set(delivery, span.spanContext());
@@ -62,15 +62,15 @@ export function withSubscriptionSpans(
     receiveBatchSize: subscription.receiveBatchSize,
     receive(max, waitMs) {
       const startedMs = systemClock.now();
-      const receiving = subscription.receive(max, waitMs);
+      const pendingReceive = subscription.receive(max, waitMs);
       const onReceiveFinished = (deliveries: readonly Delivery[], error?: unknown): void => {
         const tracer = currentTracer();
         if (tracer !== undefined && (deliveries.length > 0 || error !== undefined)) {
           recordReceiveSpan(conventions, tracer, queue, startedMs, deliveries, error);
         }
       };
-      receiving.then(onReceiveFinished, (error) => onReceiveFinished([], asError(error)));
-      return receiving;
+      pendingReceive.then(onReceiveFinished, (error) => onReceiveFinished([], asError(error)));
+      return pendingReceive;
     },
     settle(batch) {
       const tracer = currentTracer();
@@ -78,8 +78,8 @@ export function withSubscriptionSpans(
       const settleSpans = batch.map(({ delivery, settlement }) => {
         const attributes = commonAttributes(conventions, "settle", queue);
         attributes["messaging.babelqueue.settlement"] = settlement.kind;
-        const parent = handlerSpans.of(delivery);
-        const context = parent === null ? ROOT : withRemoteSpan(ROOT, parent);
+        const parentSpan = handlerSpans.of(delivery);
+        const context = parentSpan === null ? ROOT : withRemoteSpan(ROOT, parentSpan);
         return tracer.startSpan(`settle ${queue}`, { kind: CLIENT_SPAN_KIND, attributes }, context);
       });
       let results: readonly Promise<SettleResult>[];
@@ -103,8 +103,8 @@ export function withSubscriptionSpans(
 }
 
 /**
- * Records a finished receive as a backdated span that links to the messages' producer spans. The
- * span cannot start earlier, because a receive that returns nothing should have no span.
+ * Records a finished receive as a span that links to the messages' producer spans. The span is
+ * created afterwards and backdated, because a receive that returns nothing should have no span.
  */
 function recordReceiveSpan(
   conventions: Conventions,

@@ -11,7 +11,8 @@ import { parseTracestate } from "./tracestate.ts";
 import { activeContext, type Context, extract } from "../internal/util/trace_context.ts";
 
 /** `version-traceId-spanId-flags`. Versions after `00` may append further fields. */
-const TRACEPARENT = /^\s?([0-9a-f]{2})-([0-9a-f]{32})-([0-9a-f]{16})-([0-9a-f]{2})(-.*)?\s?$/;
+const TRACEPARENT_PATTERN =
+  /^\s?([0-9a-f]{2})-([0-9a-f]{32})-([0-9a-f]{16})-([0-9a-f]{2})(-.*)?\s?$/;
 
 /**
  * Parses a `traceparent` header.
@@ -33,7 +34,7 @@ const TRACEPARENT = /^\s?([0-9a-f]{2})-([0-9a-f]{32})-([0-9a-f]{16})-([0-9a-f]{2
 // An invalid header counts as absent. Contract: C248.
 export function parseTraceparent(text: string | null | undefined): SpanContext | null {
   const [, version, traceId = "", spanId = "", flags = "", extraFields] =
-    TRACEPARENT.exec(text ?? "") ?? [];
+    TRACEPARENT_PATTERN.exec(text ?? "") ?? [];
   if (
     version === undefined || version === "ff" || (version === "00" && extraFields !== undefined)
   ) {
@@ -50,8 +51,8 @@ export function isValid({ traceId, spanId }: SpanContext): boolean {
 }
 
 /**
- * Writes a span's `traceparent` header, and its `tracestate` if it has one. If it has none, the
- * valid entries of an existing `tracestate` header are kept.
+ * Writes a span's `traceparent` and `tracestate` headers. If the span has no trace state, the valid
+ * entries of an existing `tracestate` header are kept.
  *
  * @param headers The headers to modify in place. They are unchanged if the span context is invalid.
  * @param context The span context.
@@ -61,9 +62,9 @@ export function injectTraceparent(headers: Record<string, string>, context: Span
   if (!isValid(context)) return;
   const flags = (context.traceFlags & 0xff).toString(16).padStart(2, "0");
   headers[HEADER_TRACEPARENT] = `00-${context.traceId}-${context.spanId}-${flags}`;
-  const state = parseTracestate(context.traceState?.serialize() || headers[HEADER_TRACESTATE]);
-  if (state === undefined) delete headers[HEADER_TRACESTATE];
-  else headers[HEADER_TRACESTATE] = state.serialize();
+  const traceState = parseTracestate(context.traceState?.serialize() || headers[HEADER_TRACESTATE]);
+  if (traceState === undefined) delete headers[HEADER_TRACESTATE];
+  else headers[HEADER_TRACESTATE] = traceState.serialize();
 }
 
 /**

@@ -14,10 +14,10 @@ const VALID_KEY =
 const VALID_VALUE = /^[ -+\--<>-~]{0,255}[!-+\--<>-~]$/;
 const MAX_MEMBERS = 32;
 /** The header length that the standard requires every system to propagate. */
-const MAX_LENGTH = 512;
+const MAX_HEADER_LENGTH = 512;
 /** When the header is too long, members longer than this are dropped first. */
 const LONG_MEMBER_LENGTH = 128;
-/** Room for 32 valid members of maximum length. A longer header is ignored without parsing. */
+/** A longer header is ignored. A valid member, with separators, fits in 520 characters. */
 const MAX_INPUT_LENGTH = MAX_MEMBERS * 520;
 
 type Member = readonly [key: string, value: string];
@@ -48,7 +48,7 @@ class Members implements TraceState {
         this.#members.set(key, value);
       }
     }
-    while (this.serialize().length > MAX_LENGTH) {
+    while (this.serialize().length > MAX_HEADER_LENGTH) {
       const entries = [...this.#members];
       const lastLongMember = entries.findLast((member) =>
         member.join("=").length > LONG_MEMBER_LENGTH
@@ -61,6 +61,7 @@ class Members implements TraceState {
     return this.#members.get(key);
   }
 
+  /** Puts the member first, as the standard requires, which also overrides the key's old value. */
   set(key: string, value: string): TraceState {
     return new Members([[key, value], ...this.#members]);
   }

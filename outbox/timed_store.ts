@@ -14,8 +14,8 @@ import type { SharedTimer } from "./shared_timer.ts";
 export type RelayStore = Omit<LeasingOutboxStore, "save">;
 
 /**
- * Called each time that a call's timeout expires. Returns true to wait for another timeout.
- * `waitedMs` is the sum of the call's timeouts so far.
+ * Called whenever a store call times out. Returns true to wait for another `timeoutMs`, or false to
+ * reject the call with `error`. `waitedMs` is the sum of the call's timeouts so far.
  */
 export type KeepWaiting = (error: Error, waitedMs: number) => boolean;
 
@@ -37,7 +37,7 @@ export function timedStore(
 ): RelayStore {
   const { table } = store;
 
-  /** Runs one store call. `onLateResult` receives a result that arrives after we have given up. */
+  /** Runs one store call. `onLateResult` gets a result that arrives after a timeout or abort. */
   async function callWithTimeout<T>(
     verb: string,
     call: () => Promise<T>,
@@ -45,7 +45,7 @@ export function timedStore(
   ): Promise<T> {
     const response = promiseOf(call);
     const abandonSignal = getAbandonSignal();
-    const outcome = abandonSignal === undefined
+    const responseOrAbandon = abandonSignal === undefined
       ? response
       : firstOf(response, abandonSignal, () => {
         response.then(onLateResult).catch(() => {});
@@ -55,7 +55,7 @@ export function timedStore(
       });
     for (
       let waitedMs = timeoutMs;
-      !await timer.settledWithin(outcome, timeoutMs);
+      !await timer.settledWithin(responseOrAbandon, timeoutMs);
       waitedMs += timeoutMs
     ) {
       const error = new ConnectionError(
@@ -66,14 +66,14 @@ export function timedStore(
       response.then(onLateResult).catch(() => {});
       throw error;
     }
-    return outcome;
+    return responseOrAbandon;
   }
 
-  /** Frees the rows of a claim that arrived too late, which would otherwise wait out the lease. */
+  /** Releases a late claim's rows, which would otherwise stay locked until their lease expires. */
   const releaseLateClaim = ({ token, records }: OutboxClaim): Promise<void> =>
     store.release(token, records.map(({ id }) => id));
 
-  const wrapped: RelayStore = {
+  const wrappedStore: RelayStore = {
     table,
     claim: (...args) => callWithTimeout("claim", () => store.claim(...args), releaseLateClaim),
     published: (ids) => callWithTimeout("mark", () => store.published(ids)),
@@ -81,18 +81,18 @@ export function timedStore(
     release: (...args) => callWithTimeout("release", () => store.release(...args)),
   };
   if (store.markAndClaim) {
-    wrapped.markAndClaim = (...args) =>
+    wrappedStore.markAndClaim = (...args) =>
       callWithTimeout("claim", () => store.markAndClaim!(...args), releaseLateClaim);
   }
-  if (store.backlog) wrapped.backlog = () => callWithTimeout("count", () => store.backlog!());
-  if (store.purge) wrapped.purge = () => callWithTimeout("purge", () => store.purge!());
+  if (store.backlog) wrappedStore.backlog = () => callWithTimeout("count", () => store.backlog!());
+  if (store.purge) wrappedStore.purge = () => callWithTimeout("purge", () => store.purge!());
   if (store.listen) {
-    wrapped.listen = async (wake, signal) => {
+    wrappedStore.listen = async (wake, signal) => {
       const listening = store.listen!(wake, signal);
-      // `listen` runs until `signal` aborts, so its timeout starts only then.
+      // `listen` runs until `signal` aborts, so the timeout limits only how long it takes to stop.
       await firstOf(listening, signal).catch(() => {});
       await timer.settledWithin(firstOf(listening, getAbandonSignal()), timeoutMs);
     };
   }
-  return wrapped;
+  return wrappedStore;
 }

@@ -8,9 +8,9 @@ import type { Clock } from "../core/clock.ts";
 import { firstOf, sleep } from "../internal/util/time_outs.ts";
 
 /**
- * Minimum interval between two notifications from one store, because PostgreSQL commits that
- * include a NOTIFY wait for each other (see bench/outbox/outbox.bench.ts). A relay that has found
- * rows polls again after this interval, and then less and less often.
+ * Minimum interval between two notifications from one store, because PostgreSQL serializes commits
+ * that include a NOTIFY (see bench/outbox/outbox.bench.ts). A relay that has found rows polls again
+ * after this interval, and then less and less often.
  */
 export const WAKE_INTERVAL_MS = 10;
 
@@ -24,7 +24,7 @@ export class Waker {
     this.#clock = clock;
   }
 
-  /** Interrupts the sleep that is currently armed. */
+  /** Interrupts the sleep that `arm` last prepared, whether or not it has begun. */
   readonly wake = (): void => this.#wakeController.abort();
 
   /**
@@ -37,9 +37,9 @@ export class Waker {
     if (this.#wakeController.signal.aborted) this.#wakeController = new AbortController();
     const { signal: wakeSignal } = this.#wakeController;
     return async (ms, signal) => {
-      const interrupt = firstOf([wakeSignal, signal]);
-      await sleep(this.#clock, ms, interrupt.signal);
-      interrupt.end();
+      const wakeOrAbort = firstOf([wakeSignal, signal]);
+      await sleep(this.#clock, ms, wakeOrAbort.signal);
+      wakeOrAbort.end();
     };
   }
 }

@@ -19,7 +19,7 @@ export type RedisReply =
   | null
   | readonly RedisReply[];
 
-/** Called when the client connects, or disconnects with an error. */
+/** Called with `up` true when the client connects, and with `up` false when it disconnects. */
 export type ConnectionListener = (up: boolean, error?: Error) => void;
 
 /**
@@ -58,8 +58,8 @@ export interface RedisClient {
    */
   reconnect?(cause: Error): void;
   /**
-   * Drops the connection and reconnects. The transport calls it only when the server is no longer
-   * the master, or when the client stays disconnected for 10 seconds.
+   * Drops the connection and reconnects, if the client has no `reconnect`. The transport calls it
+   * only when the server is no longer the master, or the client stays disconnected for 10 seconds.
    *
    * @param cause The reason.
    */
@@ -89,7 +89,7 @@ export interface RedisClient {
   onConnection?(listener: ConnectionListener): () => void;
 }
 
-/** A Lua script, ready to be sent to the server. */
+/** A Lua script. It is sent by its `sha`, or by its `source` if the server has not cached it. */
 export interface Script {
   /** The script's file name, without the extension. */
   readonly name: string;
@@ -119,7 +119,6 @@ export interface PlainCommand {
   readonly key: string;
 }
 
-/** A script call or a plain command. */
 export type Command = ScriptCall | PlainCommand;
 
 const encoder: TextEncoder = new TextEncoder();
@@ -144,7 +143,7 @@ export function replyText(reply: RedisReply | undefined): string {
 
 /** A client that the transport created, as opposed to one that the user passed in. */
 export interface OwnClient extends RedisClient {
-  /** Like `call`, but resolves only once `minReplicas` replicas have the write. */
+  /** Like `call`, but waits until the write is on as many replicas as `minReplicas` requires. */
   store(args: readonly RedisArgument[], key: string, source?: string): Promise<RedisReply>;
 }
 
@@ -154,16 +153,17 @@ export interface ClientWatcher {
   leave(cause: Error): void;
   /** One master of a cluster is unavailable. The other masters can still be used. */
   outage(cause: Error): void;
-  /** The outage is over. */
+  /** The outage that was reported to `outage` is over. */
   recovered(): void;
 }
 
-/** A factory for the transport's own clients. */
+/** Creates the clients that the transport owns. */
 export interface OwnClients {
   /**
    * Creates the client for one connection attempt. The caller must call its `connect`, if any.
    *
-   * @param watcher Absent for a blocking client, which has no command timeout.
+   * @param watcher Absent if the client is for blocking commands. Such a client also has no command
+   *   timeout.
    */
   make(signal: AbortSignal, watcher?: ClientWatcher): Promise<OwnClient>;
   /** Closes every connection and stops all background work. */

@@ -9,8 +9,8 @@
  * - The _user's_ client reconnects by itself, so a dial only waits for that, and then probes the
  *   server. The transport never closes this client.
  *
- * A connection can be useless while its socket is open, so there are three further checks. With
- * the user's client, the first needs its `reconnect` method, and the second that or `redial`.
+ * A connection can be useless even though its socket is open, so there are three further checks.
+ * On the user's client, check 1 needs a `reconnect` method, and check 2 `reconnect` or `redial`.
  *
  * 1. `ReplyWatchdog` reconnects if pending commands get no reply.
  * 2. If an error or a periodic check shows that a failover has demoted the server, the connection
@@ -59,20 +59,17 @@ import { ReplyWatchdog } from "./clients/reply_watchdog.ts";
 
 /** Timeout of one dial, including its probe. */
 export const DIAL_TIMEOUT_MS = 5_000;
-/** The dial timeout for the user's client, which reconnects with its own backoff. */
+/** Longer, because the user's client reconnects with its own backoff. */
 const USER_DIAL_TIMEOUT_MS = 10_000;
-/** How long `close` waits for the sockets to close. */
 const CLOSE_TIMEOUT_MS = 500;
 /** How long a draining connection waits for its pending replies. */
 const DRAIN_TIMEOUT_MS = 2_000;
-/** How often to check that the server is still the master. */
 const ROLE_CHECK_INTERVAL_MS = 2_500;
 /** How often to read `connected` on a user's client that emits no connection events. */
 const STATE_POLL_INTERVAL_MS = 250;
-/** After this long without a reply, `afterProbe` probes the connection. */
-const PROBE_AFTER_MS = 10_000;
-
-/** How long reconnects may fail on the login before that is fatal, unless credentials rotate. */
+/** After this long without a reply, the connection is probed before the next write. */
+const SILENCE_BEFORE_PROBE_MS = 10_000;
+/** A login that is refused for this long is fatal, unless a function supplies the credentials. */
 const LOGIN_REFUSAL_TIMEOUT_MS = 30_000;
 
 const CLOSED_MESSAGE = "the connection is closed";
@@ -85,24 +82,23 @@ export type ClientSource =
 
 /** The transport's main connection. It also dials the extra clients that blocking commands need. */
 export class BrokerConnection {
-  /** Optional script keys that the server's ACL has refused. Later calls leave them out. */
+  /** Keys that the server's ACL has refused. Scripts that can run without them leave them out. */
   readonly forbiddenKeys: Set<string> = new Set();
   readonly #source: ClientSource;
   readonly #context: Omit<TransportContext, "bytes">;
   readonly #watchdog: ReplyWatchdog | undefined;
   readonly #closed: AbortSignal;
   readonly #closingClients: Map<RedisClient, Promise<unknown>> = new Map();
-  readonly #supervised: SupervisedConnection<RedisClient>;
-  /** True from when the user's client ends until the user reconnects it. No dial runs meanwhile. */
+  readonly #supervisor: SupervisedConnection<RedisClient>;
+  /** True from when the user's client closes for good until the user reconnects it. Stops dials. */
   #isSuspended = false;
-  #isCheckingRole = false;
+  #isRoleCheckLoopRunning = false;
   /** True if the user's client has `connected` but no events, and nothing is polling it yet. */
   #needsPoller: boolean;
-  /** The number of commands that await a reply. */
-  #pendingReplies = 0;
+  #pendingReplyCount = 0;
   /** The client that is being drained before a reconnect. It gets no new commands. */
   #drainingClient: RedisClient | undefined;
-  #stopListening: (() => void) | undefined;
+  #stopListeningToUserClient: (() => void) | undefined;
   /** The state in the last event from the user's client; undefined before its first event. */
   #isUserClientUp: boolean | undefined;
   /** True once the server has refused `INFO`. It logs each refusal, so `INFO` is not sent again. */
@@ -130,13 +126,15 @@ export class BrokerConnection {
     this.#source = source;
     this.#context = context;
     this.#closed = closed;
-    this.#needsPoller = user?.connected !== undefined && user.onConnection === undefined;
+    this.#needsPoller = user?.connected !== undefined &&
+      user.onConnection === undefined;
     this.#loginRefusals = new Refusals(clock, LOGIN_REFUSAL_TIMEOUT_MS);
-    this.#supervised = new SupervisedConnection<RedisClient>({
+    this.#supervisor = new SupervisedConnection<RedisClient>({
       clock,
       random: () => context.random(),
       dialTimeoutMs: user ? USER_DIAL_TIMEOUT_MS : DIAL_TIMEOUT_MS,
-      dial: (signal, lost) => user ? this.#awaitUserClient(user, signal) : this.dial(signal, lost),
+      dial: (signal, onLost) =>
+        user ? this.#awaitUserClient(user, signal) : this.dial(signal, onLost),
       destroy: (client) => void (user ?? this.destroy(client)),
       // The first dial must not be reported as an event, so `open` starts watching only after it.
       emit: () => {},
@@ -146,14 +144,14 @@ export class BrokerConnection {
         clock,
         closed,
         (cause) => this.#reconnect(cause),
-        () => this.#supervised.current?.bytesRead,
+        () => this.#supervisor.current?.bytesRead,
       );
     }
   }
 
   /** True if a command would be sent immediately. */
   get up(): boolean {
-    const client = this.#supervised.current;
+    const client = this.#supervisor.current;
     return client !== undefined && client !== this.#drainingClient && client.connected !== false;
   }
 
@@ -170,10 +168,10 @@ export class BrokerConnection {
 
   /** Connects for the first time. If this rejects, the caller must call `close`. */
   async open(signal: AbortSignal): Promise<void> {
-    await firstOf(this.#supervised.open(), signal);
+    await firstOf(this.#supervisor.open(), signal);
     this.#lastAliveAtMs = this.#context.clock.now();
-    this.#supervised.watch((event) => event && this.#onSupervisorEvent(event));
-    this.#stopListening = this.#source.user?.onConnection?.((up, error) =>
+    this.#supervisor.watch((event) => event && this.#onSupervisorEvent(event));
+    this.#stopListeningToUserClient = this.#source.user?.onConnection?.((up, error) =>
       this.#onUserClientChange(up, error)
     );
     void this.#checkRolePeriodically();
@@ -183,19 +181,19 @@ export class BrokerConnection {
    * Creates a client, connects it and probes the server. The caller must pass the client to
    * `destroy` when it is done.
    *
-   * @param lost Called if the main connection is lost. Absent for a blocking connection.
+   * @param onLost Called if the main connection is lost. Absent for a blocking connection.
    */
-  async dial(signal: AbortSignal, lost?: (cause: Error) => void): Promise<RedisClient> {
+  async dial(signal: AbortSignal, onLost?: (cause: Error) => void): Promise<RedisClient> {
     const { user, own } = this.#source;
-    // The watcher must exist before its client does, so it finds the client through this holder.
-    const holder: { client?: RedisClient } = {};
-    const watcher = lost && this.#createWatcher(holder, lost);
-    const client = holder.client = user ? user.duplicate!() : await own.make(signal, watcher);
+    // The watcher must exist before its client does, so it finds the client through `clientRef`.
+    const clientRef: { client?: RedisClient } = {};
+    const watcher = onLost && this.#createWatcher(clientRef, onLost);
+    const client = clientRef.client = user ? user.duplicate!() : await own.make(signal, watcher);
     const destroy = (): void => this.destroy(client);
     signal.addEventListener("abort", destroy, { once: true });
     try {
       signal.throwIfAborted();
-      client.onConnection?.((up, error) => up || lost?.(error ?? new Error(CLOSED_MESSAGE)));
+      client.onConnection?.((up, error) => up || onLost?.(error ?? new Error(CLOSED_MESSAGE)));
       await client.connect?.();
       if (this.#canReconnect) await this.#assertMaster(client);
       return client;
@@ -216,7 +214,7 @@ export class BrokerConnection {
 
   /** Calls `watcher` after every state change. Returns a function that unregisters it. */
   watch(watcher: () => void): () => void {
-    return this.#supervised.watch(watcher);
+    return this.#supervisor.watch(watcher);
   }
 
   /** Drains the connection and reconnects if the error shows that the server is not the master. */
@@ -224,15 +222,16 @@ export class BrokerConnection {
     if (errorKindOf(error) === "redial") void this.#drainAndReconnect(error);
   }
 
-  /** Resolves when the connection is up, the user's client has ended, or the signal aborts. */
+  /** Resolves when the connection is up, the user's client closes for good, or `signal` aborts. */
   ready(signal: AbortSignal): Promise<void> {
     if (this.#needsPoller) void this.#pollUserClient();
-    return this.#supervised.until(() => this.up || this.#hasUserClientEnded, signal);
+    return this.#supervisor.until(() => this.up || this.#hasUserClientEnded, signal);
   }
 
   /**
    * Sends a command.
    *
+   * @param key Selects the node in a cluster.
    * @param script For an `EVALSHA`: the script to send with `EVAL` if the server has not cached it.
    *   Contract: R9.
    * @param awaitsReplicas If true, resolves only once `minReplicas` replicas have the write.
@@ -250,8 +249,8 @@ export class BrokerConnection {
   }
 
   /**
-   * Settles `caller` directly, even after a fallback to `EVAL`, instead of chaining promises.
-   * Callers therefore get their replies in the order in which the server sent them.
+   * Sends a command for `call`. It settles `caller` directly instead of chaining promises, even
+   * after a fallback to `EVAL`, so that callers get their replies in the server's order.
    */
   #dispatch(
     args: readonly RedisArgument[],
@@ -261,11 +260,11 @@ export class BrokerConnection {
     caller: Omit<PromiseWithResolvers<RedisReply>, "promise">,
   ): void {
     if (!this.up) return caller.reject(this.unavailableError());
-    const client = this.#supervised.current!;
+    const client = this.#supervisor.current!;
     const reply = awaitsReplicas && this.#source.own !== undefined
       ? (client as OwnClient).store(args, key!, script?.source)
       : callClient(client, args, key, script?.source);
-    this.#pendingReplies++;
+    this.#pendingReplyCount++;
     this.#watchdog?.sent(args);
     if (this.#needsPoller) void this.#pollUserClient();
     const sentAtMs = this.#context.clock.now();
@@ -284,26 +283,26 @@ export class BrokerConnection {
           caller,
         );
       }
-      // A token has expired. The command did not run, and a new dial may get a new token.
+      // An expired token causes this refusal. The command did not run, and the next dial asks the
+      // credentials function for a new token.
       const isLoginExpired = this.#source.rotates && isLoginRefused(error) &&
         errorKindOf(error) !== "lost";
       // Redis closes the connection after an oversized command. A publish that followed on this
       // connection would get no reply, so its outcome would be uncertain.
       const serverWillClose = this.#source.user === undefined && isTooLarge(error);
       const mustReconnect = isLoginExpired || serverWillClose || errorKindOf(error) === "redial";
-      if (mustReconnect && client === this.#supervised.current) void this.#drainAndReconnect(error);
+      if (mustReconnect && client === this.#supervisor.current) void this.#drainAndReconnect(error);
       caller.reject(isLoginExpired ? this.unavailableError() : error);
     });
   }
 
-  /** The prefix that the client adds to every key. */
   get keyPrefix(): string {
-    return this.#supervised.current?.keyPrefix ?? "";
+    return this.#supervisor.current?.keyPrefix ?? "";
   }
 
   /** Returns the servers that hold keys: the masters of a cluster, or else the one server. */
   async servers(): Promise<readonly Pick<RedisClient, "call">[]> {
-    const client = this.#supervised.current;
+    const client = this.#supervisor.current;
     if (client?.cluster !== true) return [{ call: (args) => this.call(args) }];
     if (client.masters !== undefined) return await client.masters();
     throw new BabelQueueError(
@@ -313,8 +312,8 @@ export class BrokerConnection {
   }
 
   /** Runs a script. If the ACL refuses a key and the last key is optional, retries without it. */
-  run(requested: ScriptCall): Promise<RedisReply> {
-    const call = this.permitted(requested);
+  run(requestedCall: ScriptCall): Promise<RedisReply> {
+    const call = this.permitted(requestedCall);
     const reply = this.call(commandOf(call), call.keys[0], call.script);
     if (!call.lastKeyIsOptional) return reply;
     // If any key is forbidden, Redis rejects the call before the script starts, without naming the
@@ -333,7 +332,6 @@ export class BrokerConnection {
     return isForbidden ? withoutLastKey(call) : call;
   }
 
-  /** Sends a script call or a plain command. */
   send(command: Command): Promise<RedisReply> {
     return "script" in command ? this.run(command) : this.call(command.command, command.key);
   }
@@ -355,7 +353,7 @@ export class BrokerConnection {
   afterProbe(key: string | undefined, send: () => Promise<RedisReply>): Promise<RedisReply> {
     if (
       this.#pendingProbe === undefined &&
-      this.#context.clock.now() - this.#lastAliveAtMs > PROBE_AFTER_MS
+      this.#context.clock.now() - this.#lastAliveAtMs > SILENCE_BEFORE_PROBE_MS
     ) {
       this.#pendingProbe = this.call(["ECHO", "role"], key).catch(() => {});
       void this.#pendingProbe.then(() => this.#pendingProbe = undefined);
@@ -382,8 +380,8 @@ export class BrokerConnection {
 
   /** Closes the clients that `dial` created, and stops listening to the user's client. */
   async close(): Promise<void> {
-    this.#stopListening?.();
-    this.#supervised.close();
+    this.#stopListeningToUserClient?.();
+    this.#supervisor.close();
     const { own } = this.#source;
     if (own === undefined && this.#closingClients.size === 0) return;
     const closing = Promise.all([...this.#closingClients.values(), own?.close()]);
@@ -401,8 +399,8 @@ export class BrokerConnection {
 
   #onCommandSettled(args: readonly RedisArgument[]): void {
     this.#watchdog?.answered(args);
-    if (--this.#pendingReplies === 0 && this.#drainingClient !== undefined) {
-      this.#supervised.notify();
+    if (--this.#pendingReplyCount === 0 && this.#drainingClient !== undefined) {
+      this.#supervisor.notify();
     }
   }
 
@@ -413,29 +411,30 @@ export class BrokerConnection {
    */
   async #drainAndReconnect(cause: Error): Promise<void> {
     if (!this.up || !this.#canReconnect) return;
-    const client = this.#drainingClient = this.#supervised.current;
+    const client = this.#drainingClient = this.#supervisor.current;
     this.#lastError = cause;
     const isDrainedOrReplaced = (): boolean =>
-      this.#pendingReplies === 0 || client !== this.#supervised.current;
+      this.#pendingReplyCount === 0 || client !== this.#supervisor.current;
     await withTimeout(
       DRAIN_TIMEOUT_MS,
       this.#context.clock,
       this.#closed,
-      (signal) => this.#supervised.until(isDrainedOrReplaced, signal),
+      (signal) => this.#supervisor.until(isDrainedOrReplaced, signal),
     );
-    if (client === this.#supervised.current) this.#reconnect(cause);
+    if (client === this.#supervisor.current) this.#reconnect(cause);
     this.#drainingClient = undefined;
-    this.#supervised.notify();
+    this.#supervisor.notify();
   }
 
+  /** Creates the listener through which an own client reports failovers and cluster outages. */
   #createWatcher(
-    holder: { readonly client?: RedisClient },
-    lost: (cause: Error) => void,
+    clientRef: { readonly client?: RedisClient },
+    onLost: (cause: Error) => void,
   ): ClientWatcher {
     const isCurrent = (): boolean =>
-      holder.client !== undefined && holder.client === this.#supervised.current;
+      clientRef.client !== undefined && clientRef.client === this.#supervisor.current;
     return {
-      leave: (cause) => void (isCurrent() ? this.#drainAndReconnect(cause) : lost(cause)),
+      leave: (cause) => void (isCurrent() ? this.#drainAndReconnect(cause) : onLost(cause)),
       outage: (cause) => void (isCurrent() && this.#reportState(cause)),
       recovered: () => void (isCurrent() && this.#reportState(undefined)),
     };
@@ -450,20 +449,21 @@ export class BrokerConnection {
 
   #reconnect(cause: Error): void {
     const { user } = this.#source;
-    if (user === undefined) this.#supervised.drop(cause);
+    if (user === undefined) this.#supervisor.drop(cause);
     else (user.reconnect ?? user.redial)?.call(user, cause);
     // If the client has no events, polling could miss a quick reconnect, so report the loss now.
-    if (user?.connected === false && !user.onConnection && this.#pendingReplies > 0) {
+    if (user?.connected === false && !user.onConnection && this.#pendingReplyCount > 0) {
       this.#reportState(cause);
     }
   }
 
   /** The dial for the user's client: waits until it is connected, and probes it. */
   async #awaitUserClient(client: RedisClient, signal: AbortSignal): Promise<RedisClient> {
+    // Until the client's first event, it may never have been connected, so connect it here.
     if (this.#isUserClientUp === undefined) await client.connect?.();
-    else await this.#supervised.until(() => this.#isUserClientUp!, signal);
+    else await this.#supervisor.until(() => this.#isUserClientUp!, signal);
     signal.throwIfAborted();
-    await assertBytes(client);
+    await assertBinarySafe(client);
     return client;
   }
 
@@ -473,18 +473,18 @@ export class BrokerConnection {
     this.#lastError = up ? undefined : error ?? this.#lastError;
     if (up && this.#isSuspended) {
       this.#isSuspended = false;
-      this.#supervised.start();
+      this.#supervisor.start();
     }
     if (up) {
       // Dial now, without waiting for the backoff. If the probe fails, the supervisor dials again.
-      this.#supervised.open().catch(() => {});
+      this.#supervisor.open().catch(() => {});
       void this.#checkRolePeriodically();
-    } else this.#supervised.drop(error ?? new Error(CLOSED_MESSAGE));
+    } else this.#supervisor.drop(error ?? new Error(CLOSED_MESSAGE));
     if (this.#hasUserClientEnded) {
       this.#isSuspended = true;
-      this.#supervised.suspend();
+      this.#supervisor.suspend();
     }
-    this.#supervised.notify();
+    this.#supervisor.notify();
   }
 
   /** Polls and reports the state of the user's client while it is down or has commands pending. */
@@ -494,14 +494,15 @@ export class BrokerConnection {
       await this.#context.clock.sleep(STATE_POLL_INTERVAL_MS, this.#closed);
       if (this.#closed.aborted) return;
       this.#reportState(this.up ? undefined : this.unavailableError());
-      this.#supervised.notify();
-    } while (!this.#hasUserClientEnded && (this.#pendingReplies > 0 || !this.up));
+      this.#supervisor.notify();
+    } while (!this.#hasUserClientEnded && (this.#pendingReplyCount > 0 || !this.up));
     this.#needsPoller = true;
   }
 
+  /** Records the supervisor's events: the connection is `up`, is `lost`, or a dial has failed. */
   #onSupervisorEvent(event: ConnectionStateEvent): void {
     this.#hasLoginRefusalPersisted = event.code === "dialFailed" &&
-      this.#failedOnLogin(event.error) && this.#loginRefusals.record("login");
+      this.#isLoginFailure(event.error) && this.#loginRefusals.record("login");
     if (event.code === "up") {
       this.#loginRefusals.forget("login");
       this.#lastError = undefined;
@@ -521,27 +522,28 @@ export class BrokerConnection {
    * Returns true if a dial failed on the login. The user's client reports that in an event, which
    * sets `#lastError`, while the dial that waits for the client merely times out.
    */
-  #failedOnLogin(dialError: Error): boolean {
+  #isLoginFailure(dialError: Error): boolean {
     return isLoginRefused(this.#source.user ? this.#lastError ?? dialError : dialError);
   }
 
-  /** A failover can demote a master and leave its connections open, unnoticed by an idle worker. */
+  /** A failover can demote a master but leave it connected. An idle worker would not notice. */
   async #checkRolePeriodically(): Promise<void> {
-    if (this.#isCheckingRole || !this.#canReconnect) return;
-    this.#isCheckingRole = true;
+    if (this.#isRoleCheckLoopRunning || !this.#canReconnect) return;
+    this.#isRoleCheckLoopRunning = true;
     const signal = this.#closed;
     while (!signal.aborted && !this.#hasUserClientEnded) {
       await this.#context.clock.sleep(ROLE_CHECK_INTERVAL_MS, signal);
-      const cluster = this.#supervised.current?.cluster === true;
+      const cluster = this.#supervisor.current?.cluster === true;
       if (!this.up) continue;
       await this.#assertMaster({ cluster, call: (args) => this.call(args) })
         .catch((error) => this.leaveIfReplica(error));
     }
-    this.#isCheckingRole = false;
+    this.#isRoleCheckLoopRunning = false;
   }
 
   /**
-   * Probes the server, and checks its role unless it is a cluster or refuses `INFO`.
+   * Probes the server, and checks its role unless it is a cluster or refuses `INFO`. In those cases
+   * the probe is an `ECHO`, whose reply is ignored.
    *
    * @throws {ConnectionError} if the server is a read-only replica.
    */
@@ -565,13 +567,8 @@ export class BrokerConnection {
 
 const INVALID_UTF8: readonly number[] = [0xff, 0x00, 0xfe, 0x80, 0x0a, 0x0d];
 
-/**
- * Checks that the client returns bytes unchanged.
- *
- * @throws {BabelQueueError} `invalid_option` if the client converts bytes to text, which would
- *   silently corrupt message bodies.
- */
-async function assertBytes(client: RedisClient): Promise<void> {
+/** Throws `invalid_option` if the client turns bytes into text, silently corrupting bodies. */
+async function assertBinarySafe(client: RedisClient): Promise<void> {
   const sent = Uint8Array.from(INVALID_UTF8);
   const reply = await client.call(["ECHO", sent]);
   const echoed = isBytes(reply) ? [...reply] : null;

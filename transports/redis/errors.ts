@@ -39,8 +39,8 @@ const FATAL_REPLY =
 /** Error replies that reject the login. The server did not run the command. */
 const LOGIN_REFUSED = /\b(NOAUTH|WRONGPASS)\b|invalid password|no password is set/;
 
-/** Advice that is added to a native error text. */
-const HINTS: readonly (readonly [answer: RegExp, hint: string])[] = [
+/** The advice that `withAdvice` appends to a native error text. The first matching pattern wins. */
+const ADVICE_BY_PATTERN: readonly (readonly [answer: RegExp, hint: string])[] = [
   [/^MOVED\b/, "the server is part of a Redis Cluster, which needs the option 'cluster'"],
   [
     /^CROSSSLOT\b/,
@@ -78,8 +78,7 @@ const HINTS: readonly (readonly [answer: RegExp, hint: string])[] = [
 
 /** Matches what precedes an error code: nothing, or a prefix added by Redis 6.2 or a client. */
 const BEFORE_ERROR_CODE = "(?:^-?|: -?|Error: )";
-/** Returns a pattern that matches any of the error codes. */
-const anyErrorCode = (...codes: string[]): RegExp =>
+const errorCodePattern = (...codes: string[]): RegExp =>
   new RegExp(`${BEFORE_ERROR_CODE}(?:${codes.join("|")})\\b`);
 
 /**
@@ -111,11 +110,11 @@ const CLUSTER_GAVE_UP = /Too many Cluster redirections/;
 const KINDS_BY_PATTERN: readonly (readonly [answer: RegExp, kind: ErrorKind])[] = [
   [CLUSTER_GAVE_UP, "moving"],
   [/non local key in a cluster node/, "moving"],
-  [anyErrorCode("TRYAGAIN", "ASK", "CLUSTERDOWN"), "moving"],
-  [anyErrorCode("READONLY", "UNBLOCKED", "LOADING", "MASTERDOWN"), "redial"],
+  [errorCodePattern("TRYAGAIN", "ASK", "CLUSTERDOWN"), "moving"],
+  [errorCodePattern("READONLY", "UNBLOCKED", "LOADING", "MASTERDOWN"), "redial"],
   [/the server is a replica/, "redial"],
-  [anyErrorCode("OOM"), "full"],
-  [anyErrorCode("MISCONF", "BUSY", "NOREPLICAS"), "later"],
+  [errorCodePattern("OOM"), "full"],
+  [errorCodePattern("MISCONF", "BUSY", "NOREPLICAS"), "later"],
   [/max number of clients reached/, "later"],
   [FATAL_REPLY, "fatal"],
 ];
@@ -148,7 +147,6 @@ export function isAnswer(error: unknown): boolean {
   return !("code" in error) && /^[A-Z][A-Z0-9]+(?: |$)/.test(error.message);
 }
 
-/** The kinds that the transport retries. */
 const TRANSIENT_KINDS: readonly ErrorKind[] = ["redial", "moving", "later", "lost", "unsent"];
 
 /** Returns true if the failure is temporary, so that a retry may succeed. */
@@ -157,16 +155,17 @@ export function isTransient(error: unknown): boolean {
 }
 
 /**
- * Returns true if a settlement that a script refused should be retried while its lease lasts. When
- * the server is out of memory, only acknowledgements are retried. A settlement that writes a
- * message fails instead, so that the worker can decide what to do.
+ * Returns true if a settlement (acknowledging or requeuing a message) that a script refused should
+ * be retried while the worker still holds the message's lease. When the server is out of memory, a
+ * settlement that writes a message fails instead, so that the worker can decide what to do. Only
+ * acknowledgements are retried then.
  */
-export function settlesLater(text: string, writesMessage: boolean): boolean {
-  const kind = errorKindOfText(text);
+export function settlesLater(errorText: string, writesMessage: boolean): boolean {
+  const kind = errorKindOfText(errorText);
   return TRANSIENT_KINDS.includes(kind) || (kind === "full" && !writesMessage);
 }
 
-/** Returns true if the client resent the command by itself. An unanswered try may have run. */
+/** Returns true if the client resent the command by itself, so an earlier attempt may have run. */
 export function wasRepeated(error: unknown): boolean {
   return CLUSTER_GAVE_UP.test(messageOf(error));
 }
@@ -192,20 +191,23 @@ export function isUnknownScript(error: unknown): boolean {
 /**
  * Wraps a native error in a `ConnectionError`, unless it already is one.
  *
- * @param doing The operation that failed, such as `receive from 'orders'`.
+ * @param action What failed, such as `receive from 'orders'`.
  */
-export function connectionError(doing: string, error: unknown): ConnectionError {
+export function connectionError(action: string, error: unknown): ConnectionError {
   if (error instanceof ConnectionError) return error;
   const nativeText = messageOf(error);
   const fatal = errorKindOfText(nativeText) === "fatal";
-  return new ConnectionError(`Cannot ${doing}: ${withAdvice(nativeText)}`, { cause: error, fatal });
+  return new ConnectionError(`Cannot ${action}: ${withAdvice(nativeText)}`, {
+    cause: error,
+    fatal,
+  });
 }
 
 /** Rewords a native error text if it would mislead, and appends advice if there is any. */
 export function withAdvice(nativeText: string): string {
-  const hint = HINTS.find(([pattern]) => pattern.test(nativeText))?.[1];
+  const advice = ADVICE_BY_PATTERN.find(([pattern]) => pattern.test(nativeText))?.[1];
   const text = REWORDINGS.find(([pattern]) => pattern.test(nativeText))?.[1] ?? nativeText;
-  return hint === undefined ? text : `${text}; ${hint}`;
+  return advice === undefined ? text : `${text}; ${advice}`;
 }
 
 /** Returns true if the server's ACL forbids one of the command's keys. */
@@ -213,7 +215,6 @@ export function isKeyRefused(error: unknown): boolean {
   return /^NOPERM .*\bkeys?\b/.test(messageOf(error));
 }
 
-/** Returns true if the server rejected the login. */
 export function isLoginRefused(error: unknown): boolean {
   return LOGIN_REFUSED.test(messageOf(error));
 }

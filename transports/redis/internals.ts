@@ -6,6 +6,7 @@
  * @module
  */
 
+/** The members that this file reads from a client. All but `_keyPrefix` belong to ioredis. */
 interface ClientInternals {
   readonly isCluster?: boolean;
   readonly nodes?: unknown;
@@ -32,7 +33,7 @@ type CommandClass = new (name: string, args: unknown[]) => { args?: unknown };
 /** Sends a command and resolves with its reply as bytes. */
 export type Call = (name: string, args: unknown[]) => Promise<unknown>;
 
-/** Returns true for a `Cluster`. If the flag is missing, checks for the documented `nodes()`. */
+/** Returns true for an ioredis `Cluster`. Falls back on the documented `nodes` method. */
 export function isCluster(client: ClientInternals): boolean {
   return client.isCluster ?? typeof client.nodes === "function";
 }
@@ -44,15 +45,18 @@ export function keyPrefixOf(client: ClientInternals): string {
 
 /**
  * Returns true if the client has a `keyPrefix` but does not apply it to the transport's commands.
- * node-redis never prefixes raw commands. A client that `overlooksKeys` does not prefix them
- * either, unless it uses auto-pipelining, where command names are sent in lower case.
+ * node-redis never prefixes raw commands. Nor does a client that cannot find a command's keys (see
+ * `overlooksKeys`), unless it uses auto-pipelining, where command names are sent in lower case.
  */
 export function losesKeyPrefix(client: ClientInternals): boolean {
   if (client._keyPrefix?.length) return true;
   return Boolean(client.options?.keyPrefix) && !hasAutoPipelining(client) && overlooksKeys(client);
 }
 
-/** Returns true for iovalkey and ioredis before 5.9, which find no keys in upper-case commands. */
+/**
+ * Returns true if the client cannot tell which arguments are keys when a command's name is in upper
+ * case. That applies to iovalkey, and to ioredis before 5.9.
+ */
 export function overlooksKeys(client: ClientInternals): boolean {
   // This pipeline is never sent. It only shows how the client builds a command.
   const pipeline = client.pipeline?.();
@@ -60,12 +64,10 @@ export function overlooksKeys(client: ClientInternals): boolean {
   return pipeline?._queue?.[0]?.getKeys?.().length === 0;
 }
 
-/** Returns true if the client batches its commands into pipelines automatically. */
 export function hasAutoPipelining(client: ClientInternals): boolean {
   return Boolean(client.options?.enableAutoPipelining);
 }
 
-/** Returns the number of bytes that the client's socket has received. */
 export function bytesReadOf(client: ClientInternals): number | undefined {
   return client.stream?.bytesRead;
 }
@@ -100,6 +102,7 @@ export function releasingCall(
   if (options.keyPrefix || options.enableAutoPipelining || options.showFriendlyErrorStack) {
     return undefined;
   }
+  // Build a throwaway command to check that this version keeps the arguments in `args`.
   if (!Array.isArray(new Command("PING", []).args)) return undefined;
   return (name, args) => {
     const command = new Command(name, args);

@@ -3,8 +3,8 @@
  *
  * - `legacy`: a list element has no room for headers, so a message with headers is wrapped in a
  *   JSON _frame_, `{"__bq_frame":1,"headers":{…},"body":"…"}`. Other messages are stored _bare_.
- * - `zset`: an in-flight message is a _member_ of a sorted set, usually with `attempts` incremented
- *   in its body. `lowered` recovers the original body.
+ * - `zset`: an in-flight message is a _member_ of a sorted set, usually with the `attempts` field
+ *   of its JSON body incremented. `lowered` undoes that increment.
  *
  * The functions do no I/O and use only web-standard APIs.
  *
@@ -19,9 +19,7 @@ import {
   sanitizeHeaders,
 } from "@bq/core/transport";
 
-/** The parts of a list element. */
 export interface Unframed {
-  /** The body, byte for byte. */
   readonly body: Uint8Array;
   /** The headers; empty for a bare body. */
   readonly headers: Readonly<Record<string, string>>;
@@ -34,7 +32,10 @@ const SKIP_BY_BYTE = /* @__PURE__ */ Uint8Array.from(
   { length: 256 },
   (_, byte) => FRAME_KEY.length - 1 - FRAME_KEY.lastIndexOf(byte, -2),
 );
-/** A larger body, such as an oversized message's dead letter, is framed off the heap, as bytes. */
+/**
+ * A larger body, such as an oversized message's dead letter, is escaped as bytes instead of being
+ * decoded, so that no huge string is created on the JavaScript heap.
+ */
 const MAX_DECODED_BYTES = 4_194_304;
 
 /**
@@ -45,12 +46,12 @@ export function frame(
   body: Uint8Array,
   headers: Readonly<Record<string, string>> | undefined,
 ): Uint8Array {
-  const sanitized = sanitizeHeaders(headers);
-  if (Object.keys(sanitized).length === 0) return body;
+  const safeHeaders = sanitizeHeaders(headers);
+  if (Object.keys(safeHeaders).length === 0) return body;
   if (body.length > MAX_DECODED_BYTES) {
-    const parts = escapedParts(body);
-    const head = `{"__bq_frame":1,"headers":${JSON.stringify(sanitized)},"body":"`;
-    return parts === null ? body : joinParts([head, ...parts, '"}']);
+    const escapedBody = escapedParts(body);
+    const framePrefix = `{"__bq_frame":1,"headers":${JSON.stringify(safeHeaders)},"body":"`;
+    return escapedBody === null ? body : joinParts([framePrefix, ...escapedBody, '"}']);
   }
   let text: string;
   try {
@@ -59,7 +60,7 @@ export function frame(
     return body;
   }
   return new TextEncoder().encode(
-    JSON.stringify({ __bq_frame: 1, headers: sanitized, body: text }),
+    JSON.stringify({ __bq_frame: 1, headers: safeHeaders, body: text }),
   );
 }
 
@@ -73,7 +74,7 @@ export function unframe(stored: Uint8Array): Unframed {
 }
 
 function parseFrame(stored: Uint8Array): Unframed | null {
-  // A frame holds its body as one string, so JSON with this many values is not a frame.
+  // A frame holds its body as one string, so JSON that exceeds the limit on values is not a frame.
   if (hasTooManyValues(stored)) return null;
   let parsed: { __bq_frame?: unknown; headers?: unknown; body?: unknown };
   try {
@@ -93,23 +94,23 @@ function parseFrame(stored: Uint8Array): Unframed | null {
 /** Searches for `FRAME_KEY` with the Boyer-Moore-Horspool algorithm. */
 function containsFrameKey(bytes: Uint8Array): boolean {
   for (let end = FRAME_KEY.length - 1; end < bytes.length; end += SKIP_BY_BYTE[bytes[end]!]!) {
-    let matched = 0;
+    let matchedBytes = 0;
     while (
-      matched < FRAME_KEY.length &&
-      bytes[end - matched] === FRAME_KEY[FRAME_KEY.length - 1 - matched]
-    ) matched++;
-    if (matched === FRAME_KEY.length) return true;
+      matchedBytes < FRAME_KEY.length &&
+      bytes[end - matchedBytes] === FRAME_KEY[FRAME_KEY.length - 1 - matchedBytes]
+    ) matchedBytes++;
+    if (matchedBytes === FRAME_KEY.length) return true;
   }
   return false;
 }
 
-const ZERO = 0x30;
-const NINE = 0x39;
+const DIGIT_ZERO = 0x30;
+const DIGIT_NINE = 0x39;
 
 const ATTEMPTS_KEY = ',"attempts":';
 const CLOSE_BRACE = 0x7d;
 
-/** Returns true if a body ends in `,"attempts":N}`, like every envelope from our codec. */
+/** Returns true if a body ends in `,"attempts":N}`, like every body that this library encodes. */
 export function endsInCount(body: Uint8Array): boolean {
   const lastIndex = body.length - 1;
   let digitsStart = lastIndex;
@@ -128,11 +129,12 @@ export function endsInCount(body: Uint8Array): boolean {
  * @param member Must end in `"attempts":N}` with N of at least 1. The caller must own the bytes.
  */
 export function lowered(member: Uint8Array): Uint8Array {
+  // Subtract 1 from the digits before the closing brace, borrowing from the left at each 0.
   let index = member.length - 2;
-  for (; member[index] === ZERO; index--) member[index] = NINE;
+  for (; member[index] === DIGIT_ZERO; index--) member[index] = DIGIT_NINE;
   member[index]!--;
   // A borrow can leave a leading zero, which must be removed: 100 becomes 099, and then 99.
-  const hasLeadingZero = member[index] === ZERO && index < member.length - 2 &&
+  const hasLeadingZero = member[index] === DIGIT_ZERO && index < member.length - 2 &&
     !isDigit(member[index - 1]);
   if (!hasLeadingZero) return member;
   const shortened = new Uint8Array(member.length - 1);
@@ -142,5 +144,5 @@ export function lowered(member: Uint8Array): Uint8Array {
 }
 
 function isDigit(byte: number | undefined): boolean {
-  return byte !== undefined && byte >= ZERO && byte <= NINE;
+  return byte !== undefined && byte >= DIGIT_ZERO && byte <= DIGIT_NINE;
 }

@@ -195,7 +195,7 @@ export interface RedisOptions extends DeprecatedOptions {
 
 /** The validated options, merged with those in the URL, and with defaults filled in. */
 export interface ResolvedOptions {
-  /** The `url` option; undefined if the user did not set it. */
+  /** Undefined if the user set no `url`. `server` then comes from the default URL. */
   readonly url: string | undefined;
   readonly server: ServerOptions;
   readonly client: RedisClientLike | undefined;
@@ -222,7 +222,7 @@ const checkObject: OptionCheck = (name, value) => {
 
 const OPTION_CHECKS: Record<Exclude<keyof RedisOptions, keyof DeprecatedOptions>, OptionCheck> = {
   url: text,
-  client: () => {},
+  client: () => {}, // Validated later, by `adapted`.
   cluster: (name, value) => {
     if (!Array.isArray(value) || value.length === 0) refuseOption(name, value, "a list of URLs");
     for (const [index, node] of (value as unknown[]).entries()) text(`${name}[${index}]`, node);
@@ -290,9 +290,9 @@ export function resolveOptions(userOptions: RedisOptions): ResolvedOptions {
     );
   }
   const isOption = (name: string): boolean => Object.hasOwn(OPTION_CHECKS, name);
-  const url = readUrl(options.url ?? "redis://localhost:6379/0", "url", isOption);
+  const parsedUrl = readUrl(options.url ?? "redis://localhost:6379/0", "url", isOption);
   const nodes = options.cluster?.map((node, index) => readUrl(node, `cluster[${index}]`, isOption));
-  const { server, fromQuery } = url;
+  const { server, fromQuery } = parsedUrl;
   checkOptions(fromQuery, OPTION_CHECKS, "url.");
   const merged: RedisOptions = { ...fromQuery, ...options };
   const layout = merged.layout ?? "legacy";
@@ -303,7 +303,7 @@ export function resolveOptions(userOptions: RedisOptions): ResolvedOptions {
     server,
     client: merged.client,
     cluster: nodes?.map((node) => node.server),
-    unusedKeys: [...new Set((nodes ?? [url]).flatMap(({ unused }) => unused))],
+    unusedKeys: [...new Set((nodes ?? [parsedUrl]).flatMap(({ unused }) => unused))],
     clientOptions: merged.clientOptions ?? {},
     credentials: merged.credentials,
     credentialsRefreshMs,
@@ -319,13 +319,13 @@ export function resolveOptions(userOptions: RedisOptions): ResolvedOptions {
 }
 
 function refuseConflictingServers(options: RedisOptions): void {
-  const serverOptions = (["url", "client", "cluster"] as const)
+  const serverOptionNames = (["url", "client", "cluster"] as const)
     .filter((name) => options[name] !== undefined);
-  if (serverOptions.length > 1) {
+  if (serverOptionNames.length > 1) {
     throw new BabelQueueError(
       "invalid_option",
       `Cannot use the options ${
-        serverOptions.map((name) => `'${name}'`).join(" and ")
+        serverOptionNames.map((name) => `'${name}'`).join(" and ")
       } together: ` +
         "each of them says where the server is",
     );
@@ -334,10 +334,10 @@ function refuseConflictingServers(options: RedisOptions): void {
 
 /** Throws if an option is set that only the other layout uses. */
 function refuseOtherLayoutOptions(options: RedisOptions, layout: "legacy" | "zset"): void {
-  const inapplicable = layout === "zset"
+  const otherLayoutOptionNames = layout === "zset"
     ? ["processingSuffix"] as const
     : ["prefix", "reserve"] as const;
-  const name = inapplicable.find((candidate) => options[candidate] !== undefined);
+  const name = otherLayoutOptionNames.find((candidate) => options[candidate] !== undefined);
   if (name === undefined) return;
   const advice = name === "prefix" ? "; to prefix every key, set 'clientOptions.keyPrefix'" : "";
   throw new BabelQueueError(

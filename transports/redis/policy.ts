@@ -1,6 +1,7 @@
 /**
  * Describes Redis to the broker-independent code: how a worker retries, requeues and dead-letters
- * messages in each storage layout, and what the companion (the store for timers) must know.
+ * messages in each storage layout, and the settings of the companion, which stores timers
+ * (scheduled messages).
  *
  * @module
  */
@@ -27,7 +28,7 @@ export interface RedisPolicyOptions {
  * @returns The frozen policy.
  * @internal Exported for the packages of this library.
  */
-// Contract: the tables in docs/contract/redis.md, R50, R76, R78.
+// The values come from the tables in docs/contract/redis.md. Contract: R50, R76, R78.
 export function redisPolicy(options: RedisPolicyOptions): SettlementPolicy {
   const isZset = options.layout === "zset";
   return Object.freeze({
@@ -37,12 +38,16 @@ export function redisPolicy(options: RedisPolicyOptions): SettlementPolicy {
     retry: "possible",
     retryDelay: Object.freeze({ kind: isZset ? "native" : "local" }),
     release: "unbounded",
+    // `off` and `optedOut` are the two ways in which dead-lettering can be disabled.
     poison: Object.freeze({ deletable: false, off: "deadLetter", optedOut: "deadLetter" }),
-    exhaustedOff: "drop",
+    exhaustedOff: "drop", // Applies after the last attempt, if dead-lettering is off.
     writeFailed: Object.freeze({ kind: "leave", localDelayMs: 0 }),
+    // Requeuing a message that has not started keeps its position, and uses no attempt.
     returnsInPlace: true,
     maxLookAhead: 1_000,
     shutdown: "return",
+    // On `zset`, a script counts each delivery by incrementing `attempts` in the JSON body. So a
+    // body is poison if it has no `attempts`, or any part that the script could not re-encode.
     brokerCount: isZset ? "body" : "none",
     missingAttempts: isZset ? "poison" : "dispatch",
     poisonBeyondData: isZset,
@@ -50,14 +55,15 @@ export function redisPolicy(options: RedisPolicyOptions): SettlementPolicy {
 }
 
 /**
- * Returns the companion's settings for this transport. With the default prefix, both layouts share
- * their timers, so that switching layouts does not strand any.
+ * Returns the companion's settings for this transport. Timers are kept apart by prefix. The default
+ * prefix counts as none, so that both layouts share their timers, and a switch strands none.
  */
 export function companionSupport(
   { layout, prefix }: RedisPolicyOptions & { readonly prefix: string },
 ): CompanionSupport {
   return {
     prefix: prefix === "queues:" ? "" : prefix,
+    // `zset` delays messages in whole seconds, so a shorter delay needs a timer.
     ...(layout === "zset" && { delayStepMs: 1_000 }),
   };
 }

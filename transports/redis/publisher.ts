@@ -4,7 +4,7 @@
  * 1. A `PublishWindow` collects the messages published to a queue in one tick into a _batch_. Each
  *    message is _pending_ until it gets an outcome, at the latest at its deadline: confirmed,
  *    failed (not stored) or uncertain (possibly stored).
- * 2. `nextGroup` takes a _group_ from the batch: as many pending messages as fit in one command.
+ * 2. `selectNextGroup` picks a _group_: as many of the pending messages as fit in one command.
  * 3. The _layout_ builds that command. It knows how a queue is stored in Redis keys: as Laravel
  *    does it (`zset`), or in plain lists (`legacy`).
  * 4. `sendGroup` sends the command. After a temporary refusal, its messages stay pending, and
@@ -56,6 +56,7 @@ const CONFIRMED: PublishOutcome = Object.freeze({ status: "confirmed" });
 
 type Batch = readonly PendingPublish<Outgoing>[];
 
+/** `sent` is true if the server may have the messages. `error` is its last temporary refusal. */
 type SendState = { readonly sent: boolean; readonly error?: Error };
 const SENT: SendState = { sent: true };
 const UNSENT: SendState = { sent: false };
@@ -64,7 +65,7 @@ const UNSENT: SendState = { sent: false };
 export interface PublishConnection {
   /** True if a command can be sent now. */
   readonly up: boolean;
-  /** The number of disconnects of a client that may then resend commands by itself. */
+  /** How often the client has disconnected. After that, it may resend commands by itself. */
   readonly interruptions?: number;
   /** Sends a publish command, and resolves when the write is confirmed. */
   store(command: Command): Promise<unknown>;
@@ -78,21 +79,21 @@ export interface PublishConnection {
  * Creates a transport's publish function. In the benchmark "publish, 50 in flight", batching makes
  * it three to four times as fast as sending one command per message.
  *
- * @param closed Aborted when the transport closes.
+ * @param closedSignal Aborted when the transport closes.
  */
 export function publisherOf(
   layout: PublishLayout,
   connection: PublishConnection,
   context: TransportContext,
-  closed: AbortSignal,
+  closedSignal: AbortSignal,
 ): PublishFunction {
   const { clock } = context;
 
-  /** Messages that an earlier try may have stored. They are never reported as failed. */
+  /** Messages that an earlier attempt may have stored. They are never reported as failed. */
   const possiblyStored = new WeakSet<PendingPublish<Outgoing>>();
   let hasWarnedOfHeaders = false;
 
-  /** Sets what the window reports on a timeout: uncertain if `sent`, else failed with `error`. */
+  /** Sets the outcome if the messages time out: uncertain if `sent`, else failed with `error`. */
   function setSendState(batch: Batch, { sent, error }: SendState): void {
     for (const pending of batch) {
       pending.sent = sent || possiblyStored.has(pending);
@@ -114,7 +115,7 @@ export function publisherOf(
    * about an _uncountable_ body: one that the script cannot update.
    */
   function warnOfUncountable(queue: string, { body }: Outgoing): void {
-    // Bodies that this library encodes end in `,"attempts":N}`, which saves parsing them.
+    // A body that ends in `,"attempts":N}`, as this library's do, is accepted without parsing it.
     if (endsInCount(body) || queuesWarnedOfUncountable.has(queue)) return;
     const fault = countFaultOf(body, queue);
     if (fault === undefined) return;
@@ -134,7 +135,7 @@ export function publisherOf(
     group: Batch,
     fallbackCommand?: PublishCommand,
   ): Promise<void> {
-    const { interruptions } = connection;
+    const { interruptions: interruptionsBeforeSend } = connection;
     setSendState(group, SENT);
     try {
       const messages = group.map(({ message }) => message);
@@ -149,77 +150,77 @@ export function publisherOf(
       await connection.store(command);
       for (const pending of group) pending.end(CONFIRMED);
     } catch (error) {
-      const doing = `publish to '${queue}'`;
-      // Some clients resend a command by themselves, and report only the error of the last try.
-      const mayHaveRun = wasRepeated(error) || interruptions !== connection.interruptions;
+      const action = `publish to '${queue}'`;
+      // Some clients resend a command by themselves, and report only the last attempt's error.
+      const mayHaveRun = wasRepeated(error) || interruptionsBeforeSend !== connection.interruptions;
       if (mayHaveRun) {
         for (const pending of group) possiblyStored.add(pending);
       }
 
       if (isTemporaryRefusal(error)) {
-        setSendState(group, { sent: false, error: connectionError(doing, error) });
-        return await clock.sleep(RETRY_INTERVAL_MS, closed);
+        setSendState(group, { sent: false, error: connectionError(action, error) });
+        return await clock.sleep(RETRY_INTERVAL_MS, closedSignal);
       }
 
-      const outcome = rejectedOutcome(doing, error);
+      const outcome = classifyFailure(action, error);
       // A message with `timer` is not new: it has waited in the _companion_, the library's store
       // for scheduled messages. Once due, it must reach the workers even if the server is out of
       // memory. `publishDue` builds a script that such a server still accepts.
       const { publishDue } = layout.queue(queue);
-      const mayBypassOom = publishDue && !fallbackCommand && errorKindOf(error) === "full";
-      const { due = [], refused = [] } = Object.groupBy(
+      const canBypassOom = publishDue && !fallbackCommand && errorKindOf(error) === "full";
+      const { due: dueMessages = [], refused: refusedMessages = [] } = Object.groupBy(
         group,
-        ({ message }) => mayBypassOom && message.timer && !isDelayed(message) ? "due" : "refused",
+        ({ message }) => canBypassOom && message.timer && !isDelayed(message) ? "due" : "refused",
       );
-      for (const pending of refused) {
-        pending.end(possiblyStored.has(pending) ? uncertainOutcome(doing, error) : outcome);
+      for (const pending of refusedMessages) {
+        pending.end(possiblyStored.has(pending) ? uncertainOutcome(action, error) : outcome);
       }
-      const pendingDue = due.filter(({ ended }) => !ended);
-      if (pendingDue.length === 0) return;
-      await sendGroup(queue, pendingDue, publishDue!(pendingDue.map(({ message }) => message)));
+      const dueToSend = dueMessages.filter(({ ended }) => !ended);
+      if (dueToSend.length === 0) return;
+      await sendGroup(queue, dueToSend, publishDue!(dueToSend.map(({ message }) => message)));
     }
   }
 
   /** Waits until the connection is back, or until every message in the batch has an outcome. */
-  async function awaitConnection(batch: Batch, ended: Promise<void>): Promise<void> {
+  async function awaitConnection(batch: Batch, allEnded: Promise<void>): Promise<void> {
     const error = connection.unavailableError();
     if (error.fatal) throw error;
-    // Clear any earlier refusal, so that a timeout reports the lost connection (see `obstacleOf`).
+    // Clear any earlier refusal, so that a timeout reports the lost connection instead.
     setSendState(batch, UNSENT);
-    const batchEnded = new AbortController();
-    void ended.then(() => batchEnded.abort());
-    await connection.ready(batchEnded.signal);
+    const stopWaiting = new AbortController();
+    void allEnded.then(() => stopWaiting.abort());
+    await connection.ready(stopWaiting.signal);
   }
 
   const window = new PublishWindow<Outgoing>({
-    closed,
+    closed: closedSignal,
     // Without limits, the window never splits the messages of one publish call. `send` sends their
     // groups one after the other, so a later group cannot overtake one that is retried.
     limits: { maxItems: Infinity, maxOpen: Infinity },
     // The whole queue is one ordering unit. If a message is not confirmed, the messages from the
     // same publish call that have not been sent yet fail too.
     unitOf: () => "the whole queue",
-    async send(queue, batch, ended) {
+    async send(queue, batch, allEnded) {
       for (
         let remaining = batch;
         remaining.length > 0;
         remaining = remaining.filter((pending) => !pending.ended)
       ) {
         await (connection.up
-          ? sendGroup(queue, nextGroup(remaining))
-          : awaitConnection(remaining, ended));
+          ? sendGroup(queue, selectNextGroup(remaining))
+          : awaitConnection(remaining, allEnded));
       }
     },
+    // Explains why a message that timed out was never sent.
     obstacleOf: () => connection.up ? undefined : connection.unavailableError(),
-    outcomeOf(doing, error, sent) {
-      if (sent) return uncertainOutcome(doing, error);
+    outcomeOf(action, error, sent) {
+      if (sent) return uncertainOutcome(action, error);
       if (error instanceof ConnectionError) return { status: "failed", error };
-      return failedOutcome(doing, error);
+      return failedOutcome(action, error);
     },
   });
   return (queue, messages, signal) => {
-    // Headers that cannot be stored do not fail the publish. Contract: R5
-    // (`docs/contract/redis.md`).
+    // Headers that cannot be stored do not fail the publish. Contract: R5.
     if (!layout.capabilities.headers && !hasWarnedOfHeaders && messages.some(hasHeaders)) {
       warnOfDroppedHeaders(queue, "because the zset layout never stores headers");
     }
@@ -232,22 +233,22 @@ export function publisherOf(
 }
 
 /** Selects the messages for the next command. Delayed ones go only after all immediate ones. */
-function nextGroup(remaining: Batch): Batch {
-  const immediate = remaining.filter(({ message }) => !isDelayed(message));
-  const candidates = immediate.length > 0 ? immediate : remaining;
-  let bytes = 0;
-  const end = candidates.findIndex(({ message }, index) => {
-    bytes += message.body.length;
-    return index > 0 && (index === MAX_GROUP_MESSAGES || bytes > MAX_GROUP_BYTES);
+function selectNextGroup(remaining: Batch): Batch {
+  const immediateMessages = remaining.filter(({ message }) => !isDelayed(message));
+  const candidates = immediateMessages.length > 0 ? immediateMessages : remaining;
+  let groupBytes = 0;
+  const firstExcludedIndex = candidates.findIndex(({ message }, index) => {
+    groupBytes += message.body.length;
+    return index > 0 && (index === MAX_GROUP_MESSAGES || groupBytes > MAX_GROUP_BYTES);
   });
-  return end < 0 ? candidates : candidates.slice(0, end);
+  return firstExcludedIndex < 0 ? candidates : candidates.slice(0, firstExcludedIndex);
 }
 
 /** Returns the outcome of a failed command. If no reply arrived, the server may have run it. */
-function rejectedOutcome(doing: string, cause: unknown): PublishOutcome {
-  if (!isAnswer(cause)) return uncertainOutcome(doing, cause);
-  if (isTooLarge(cause)) return tooLargeOutcome(doing, messageOf(cause), cause);
-  const error = connectionError(doing, cause);
+function classifyFailure(action: string, cause: unknown): PublishOutcome {
+  if (!isAnswer(cause)) return uncertainOutcome(action, cause);
+  if (isTooLarge(cause)) return tooLargeOutcome(action, messageOf(cause), cause);
+  const error = connectionError(action, cause);
   if (error.fatal) return { status: "failed", error };
-  return failedOutcome(doing, cause, withAdvice(messageOf(cause)));
+  return failedOutcome(action, cause, withAdvice(messageOf(cause)));
 }

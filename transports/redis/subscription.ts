@@ -10,8 +10,7 @@
  * A _layout_ defines the keys and builds the commands. On an empty queue, a receive blocks on a
  * second connection, or polls if it cannot have one. How it blocks depends on the layout:
  *
- * - On `zset`, Laravel's layout, publishers push wake-up tokens to a list, and `TokenWait` pops
- *   one.
+ * - On `zset`, Laravel's layout, publishers push wake-up tokens to a list that `TokenWait` pops.
  * - On `legacy` there is no such list, so `HeadWait` watches the head of the ready list.
  *
  * An expired lease counts as a crash. Crash counts are kept in another sorted set, under hashes
@@ -59,14 +58,13 @@ const MIN_CONCURRENT_RECEIVES = 2;
 /** The moving average of the body size spans roughly this many batches. */
 const AVERAGED_BATCHES = 4;
 /** For this long after an empty receive, the next receive may assume that the queue is empty. */
-const STILL_EMPTY_MS = 100;
+const ASSUME_EMPTY_MS = 100;
 /**
  * How long the book keeps a delivery after its lease has expired. Redis accepts a settlement or an
  * extension until a reserve has requeued the job, so a late one can still prevent a duplicate run.
  */
 const LEASE_GRACE_MS = 60_000;
 
-/** The dependencies and settings of a `RedisSource`. */
 export interface SourceSetup {
   readonly book: Book<Lease>;
   readonly layout: QueueLayout;
@@ -86,20 +84,21 @@ export interface SourceSetup {
   warnIfMarksForbidden(): void;
 }
 
-/** Returns true for a worker with one handler slot, or with ordered keys. */
+/** Returns true if jobs must arrive in order: the worker has one handler slot, or ordered keys. */
 function needsOrder({ ordersKeys, concurrency, batchSize = 1 }: SubscribeOptions): boolean {
   // `concurrency` counts messages here, and one handler takes `batchSize` of them.
   const hasOneHandler = concurrency === batchSize;
   return ordersKeys === true || hasOneHandler;
 }
 
-/** One subscription to a Redis queue. */
+/** The Redis side of one subscription. The core calls it to receive and settle jobs. */
 export class RedisSource implements Source<Lease> {
   /** Grows while receives come back full, and resets on an empty queue to save commands. */
   maxConcurrentReceives: number = MIN_CONCURRENT_RECEIVES;
   readonly maxDeliveries: number | undefined;
   /**
-   * True forbids prefetch: on `zset` with `maxAttempts: 1`, a crash would fail all waiting jobs.
+   * If true, the worker must not prefetch. On `zset` a reserve uses an attempt, so with
+   * `maxAttempts: 1` a crash would fail every prefetched job.
    */
   readonly fixedWindow: boolean | undefined;
   readonly extend?: (lease: Lease) => Promise<number | null>;
@@ -107,10 +106,10 @@ export class RedisSource implements Source<Lease> {
   /** Sends the settlements and the reserve of one tick as a single script call. */
   readonly #scriptCalls: FusedCalls;
   readonly #settler: Settler;
-  /** The receives that found nothing. They share one `#blockOrSleep` at a time. */
+  /** The receives that are waiting for jobs. Only one `#blockOrSleep` runs for all of them. */
   readonly #idleReceives: Idle<Reserved>;
   readonly #blockingWait: TokenWait | HeadWait | undefined;
-  /** `#blockingWait` again, if it is a `HeadWait`. */
+  /** The same object as `#blockingWait` if that is a `HeadWait`, for its additional members. */
   readonly #headWait: HeadWait | undefined;
   /** The marks of the suspects for which `runsAlone` has counted a crash in advance. */
   readonly #marksOfSoloRuns: WeakSet<CrashMarks> = new WeakSet();
@@ -125,20 +124,20 @@ export class RedisSource implements Source<Lease> {
     this.maxDeliveries = setup.maxDeliveries;
     this.fixedWindow = layout.fixedWindow;
     if (leases) this.extend = (lease) => this.#extend(lease);
-    const calls = new FusedCalls(layout, connection, clock);
-    this.#scriptCalls = calls;
-    this.#settler = new Settler({ book, layout, connection, clock, calls });
-    const { wakeKey: key } = layout;
-    if (key !== undefined && connection.canBlock) {
+    const scriptCalls = new FusedCalls(layout, connection, clock);
+    this.#scriptCalls = scriptCalls;
+    this.#settler = new Settler({ book, layout, connection, clock, calls: scriptCalls });
+    const { wakeKey } = layout;
+    if (wakeKey !== undefined && connection.canBlock) {
       const [uniqueSuffix] = new UniqueTokens(context.bytes).take(1);
       this.#blockingWait = new TokenWait({
         ...setup,
-        key,
+        key: wakeKey,
         // The wait also blocks on this private list, so that a push to it can end the wait.
-        cancelKey: `${key}:${uniqueSuffix}`,
-        // Pipelining a reserve after the blocking command saves a round trip. That needs leases,
-        // which recover the jobs if the reply is lost. It can also reorder jobs, because the reply
-        // may overtake one on the main connection.
+        cancelKey: `${wakeKey}:${uniqueSuffix}`,
+        // Pipelining a reserve after the blocking command saves a round trip. It needs leases,
+        // which recover the jobs if the reply is lost. It can also reorder jobs, because its reply
+        // may overtake an earlier reserve's reply on the main connection.
         reserve: leases && !needsOrder(book.options)
           ? (max, extraLeaseMs) =>
             // `permitted` drops the key of the crash marks if the server's ACL forbids it.
@@ -146,13 +145,13 @@ export class RedisSource implements Source<Lease> {
               layout.settleAndReserve(max, /* settlements */ [], clock.now(), extraLeaseMs),
             )
           : undefined,
-        requeue: (jobs) => book.track(calls.requeue(jobs)),
+        requeue: (jobs) => book.track(scriptCalls.requeue(jobs)),
       });
     } else if (connection.canBlock) {
       this.#headWait = new HeadWait({
         ...setup,
         key: layout.places.ready,
-        reserve: (max) => calls.reserve(max),
+        reserve: (max) => scriptCalls.reserve(max),
       });
       this.#blockingWait = this.#headWait;
     }
@@ -165,38 +164,40 @@ export class RedisSource implements Source<Lease> {
   }
 
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
-    const { book, context: { clock }, batchSize, poll, connection } = this.#setup;
+    const { book, context: { clock }, batchSize, poll: pollBackoff, connection } = this.#setup;
     const { stopped, options: { snapshot } } = book;
     const maxJobs = Math.min(max, batchSize);
     const deadlineMs = clock.elapsed() + waitMs;
     // If the last receive has just found nothing, skip the first reserve. `HeadWait` immediately
     // notices any job that has arrived since.
-    let isKnownEmpty = waitMs > 0 && !snapshot && this.#headWait?.watching === true &&
-      clock.elapsed() - this.#lastEmptyAtMs < STILL_EMPTY_MS;
+    let skipsReserve = waitMs > 0 && !snapshot && this.#headWait?.watching === true &&
+      clock.elapsed() - this.#lastEmptyAtMs < ASSUME_EMPTY_MS;
     try {
       while (!stopped.aborted) {
         if (!connection.up) throw connection.unavailableError();
-        let jobs: readonly Reserved[] = isKnownEmpty
+        let jobs: readonly Reserved[] = skipsReserve
           ? []
           : await this.#scriptCalls.reserve(maxJobs);
         if (!snapshot) this.#setup.warnIfMarksForbidden();
         if (jobs.length === 0) {
           this.maxConcurrentReceives = MIN_CONCURRENT_RECEIVES;
-          if (!isKnownEmpty && (snapshot || stopped.aborted || clock.elapsed() >= deadlineMs)) {
+          // Give up only after a real reserve. A snapshot never waits for new jobs.
+          if (!skipsReserve && (snapshot || stopped.aborted || clock.elapsed() >= deadlineMs)) {
             break;
           }
           jobs = await this.#idleReceives.wait(deadlineMs, maxJobs);
         }
         if (jobs.length === 0) {
-          // A wait may return without having reserved, so reserve again even if the time is up.
+          // An idle wait may end without having tried to reserve, so reserve once more, even if the
+          // deadline has passed.
           if (!stopped.aborted) this.#setup.onEmpty();
-          isKnownEmpty = false;
+          skipsReserve = false;
           continue;
         }
-        poll.reset();
+        pollBackoff.reset();
         this.#headWait?.reset();
         this.#lastEmptyAtMs = -Infinity;
-        // A full result suggests that the queue has more for the next idle receive.
+        // A full batch suggests that the queue has more jobs, so wake a waiting receive.
         if (jobs.length === maxJobs) this.#idleReceives.wake();
         return this.#deliver(jobs, maxJobs);
       }
@@ -210,20 +211,20 @@ export class RedisSource implements Source<Lease> {
 
   settle({ handle }: BookEntry<Lease>, settlement: SourceSettlement): Promise<SettleResult> {
     const { marks } = handle.reserved;
-    // `runsAlone` has counted a crash in advance, under the member's mark. If the reserve left the
-    // job's bytes unchanged, the two marks are equal, so the next worker would read that count as
-    // soon as the job is requeued. Undo the count before settling.
+    // Before a suspect runs, `runsAlone` counts a crash under its member's mark. If the reserve
+    // left the job's bytes unchanged, that is also its value's mark, so the next worker would read
+    // the count as soon as the job is requeued. Undo the count before settling.
     if (marks && marks.ofMember === marks.ofValue && this.#marksOfSoloRuns.has(marks)) {
-      this.#markAlone(marks, false).catch(() => {});
+      this.#setSoloCrashCounted(marks, false).catch(() => {});
     }
-    // A shutdown requeues the job of a handler that it interrupts. Settled as `UNSTARTED`, the job
-    // goes to the head of the queue, and so stays ahead of later jobs with the same key.
+    // A shutdown requeues (`return`) the job of an interrupted handler. Settled as `UNSTARTED`,
+    // the job goes to the head of the queue, and so stays ahead of later jobs with the same key.
     const keepsPosition = settlement.kind === "return" && this.#setup.book.options.ordersKeys;
-    const settled = this.#settler.settle(handle, keepsPosition ? UNSTARTED : settlement);
+    const outcome = this.#settler.settle(handle, keepsPosition ? UNSTARTED : settlement);
     if (settlement.kind === "retry" || settlement.kind === "release") {
-      if (settlement.delayMs <= 0) settled.then(() => this.#promoteDueMessages()).catch(() => {});
+      if (settlement.delayMs <= 0) outcome.then(() => this.#promoteDueMessages()).catch(() => {});
     }
-    return marks === undefined ? settled : this.#clearMarks(settled, marks, settlement);
+    return marks === undefined ? outcome : this.#clearMarks(outcome, marks, settlement);
   }
 
   /**
@@ -237,7 +238,7 @@ export class RedisSource implements Source<Lease> {
     if (marks === undefined) return;
     if (isAlone) this.#marksOfSoloRuns.add(marks);
     else this.#marksOfSoloRuns.delete(marks);
-    await this.#markAlone(marks, isAlone);
+    await this.#setSoloCrashCounted(marks, isAlone);
   }
 
   /**
@@ -263,15 +264,16 @@ export class RedisSource implements Source<Lease> {
     return this.#blockingWait?.cancel();
   }
 
-  /** Rejects the script calls in flight. There are some only if closing has passed its deadline. */
+  /** Rejects the script calls still in flight, which exist only if closing has timed out. */
   close(): void {
     this.#scriptCalls.rejectAll(this.#setup.book.ended.reason);
     this.#blockingWait?.close();
   }
 
   /**
-   * On `zset`, even a retry without a delay goes to the set of delayed jobs, which wakes no idle
-   * receive. Every reserve first moves due jobs to the ready list, so this reserves zero jobs.
+   * Moves due jobs to the ready list if a receive is waiting. On `zset`, even a retry without a
+   * delay goes to the set of delayed jobs, which wakes no receive. Every reserve starts by moving
+   * due jobs, so reserving zero jobs does just that.
    */
   async #promoteDueMessages(): Promise<void> {
     const { layout, book } = this.#setup;
@@ -280,7 +282,7 @@ export class RedisSource implements Source<Lease> {
     if (isNeeded) await this.#scriptCalls.reserve(0);
   }
 
-  async #markAlone(marks: CrashMarks, isAlone: boolean): Promise<void> {
+  async #setSoloCrashCounted(marks: CrashMarks, isAlone: boolean): Promise<void> {
     const { connection, layout, book } = this.#setup;
     await firstOf(connection.send(markAlone(layout.crashesKey, marks, isAlone)), book.ended);
   }
@@ -290,12 +292,12 @@ export class RedisSource implements Source<Lease> {
    * an empty queue removes all marks.
    */
   async #clearMarks(
-    settled: Promise<SettleResult>,
+    outcome: Promise<SettleResult>,
     marks: CrashMarks,
     settlement: SourceSettlement,
   ): Promise<SettleResult> {
     const { connection, layout, book } = this.#setup;
-    const result = await settled;
+    const result = await outcome;
     const clearCommand = result === "settled" &&
       clearMarks(layout.crashesKey, marks, settlement, this.#marksOfSoloRuns.has(marks));
     if (clearCommand) await firstOf(connection.send(clearCommand), book.ended).catch(() => {});
@@ -305,16 +307,17 @@ export class RedisSource implements Source<Lease> {
   /** Enters reserved jobs in the book, and adapts the size and concurrency of later receives. */
   #deliver(jobs: readonly Reserved[], maxJobs: number): readonly Delivery[] {
     const { book, context: { clock } } = this.#setup;
-    // The offset converts a lease's expiry from Unix time to the monotonic clock.
-    const offsetMs = clock.elapsed() - clock.now();
+    // Lease expiries are in Unix time, but `untilMs` uses the monotonic clock.
+    const unixToElapsedMs = clock.elapsed() - clock.now();
     const bytes = jobs.reduce((sum, { member }) => sum + member.length, 0);
-    this.#averageBodyBytes += (bytes / jobs.length - this.#averageBodyBytes) / AVERAGED_BATCHES;
+    this.#averageBodyBytes += (bytes / jobs.length - this.#averageBodyBytes) /
+      AVERAGED_BATCHES;
     const isFullBatch = jobs.length === maxJobs || bytes >= MAX_BATCH_BYTES / 2;
     if (isFullBatch && this.maxConcurrentReceives < MAX_CONCURRENT_RECEIVES) {
       this.maxConcurrentReceives++;
     }
     return jobs.map((reserved) =>
-      book.enter(reserved.delivery, { reserved, untilMs: reserved.endsAtMs + offsetMs })
+      book.enter(reserved.delivery, { reserved, untilMs: reserved.endsAtMs + unixToElapsedMs })
     );
   }
 
@@ -323,12 +326,12 @@ export class RedisSource implements Source<Lease> {
     max: number,
     signal: AbortSignal,
   ): Promise<readonly Reserved[]> {
-    const { poll, context: { clock } } = this.#setup;
+    const { poll: pollBackoff, context: { clock } } = this.#setup;
     // The server may forbid the command with which `HeadWait` blocks.
     if (this.#blockingWait !== undefined && this.#headWait?.usable !== false) {
       return await this.#blockingWait.wait(waitMs, max, signal);
     }
-    await clock.sleep(Math.min(waitMs, poll.next()), signal);
+    await clock.sleep(Math.min(waitMs, pollBackoff.next()), signal);
     return [];
   }
 
@@ -337,7 +340,8 @@ export class RedisSource implements Source<Lease> {
     const { layout, connection, book, context: { clock } } = this.#setup;
     try {
       const reply = await connection.run(layout.extend(lease.reserved, clock.now()));
-      // With its option `stringNumbers`, ioredis returns an integer as text.
+      // The reply is the new expiry in seconds, or 0 if the lease is gone. It is compared as text,
+      // because with the option `stringNumbers`, ioredis returns integers as text.
       if (replyText(reply) === "0") return null;
       const endsAtMs = scoreOf(replyText(reply)) * 1_000;
       lease.untilMs = endsAtMs - clock.now() + clock.elapsed();

@@ -114,59 +114,60 @@ export function redis(
     ? { ...Object(more), client: options }
     : urlAndOptions(options, more);
   refuseUrlParts(mergedOptions, "redis");
-  const resolved = resolveOptions(withOptionsOfUrl(mergedOptions));
-  const userClient = resolved.client === undefined ? undefined : adapted(resolved.client);
-  // The source of random bytes comes with the context, so `open` assigns it.
+  const config = resolveOptions(withOptionsOfUrl(mergedOptions));
+  const userClient = config.client === undefined ? undefined : adapted(config.client);
+  // `legacy` needs random bytes, but their source comes with the context, so `open` assigns it.
   let randomBytes: TransportContext["bytes"];
-  const zset = zsetLayout(resolved);
-  const legacy = legacyLayout({ ...resolved, bytes: (length) => randomBytes(length) });
-  const [layout, otherLayout] = resolved.layout === "zset" ? [zset, legacy] : [legacy, zset];
+  const zset = zsetLayout(config);
+  const legacy = legacyLayout({ ...config, bytes: (length) => randomBytes(length) });
+  const [layout, otherLayout] = config.layout === "zset" ? [zset, legacy] : [legacy, zset];
   // With an empty prefix, both layouts use the same key for the ready list.
-  const sharesReadyList = resolved.prefix === "";
-  const otherLayoutSettings = otherLayout === zset
-    ? `layout 'zset' and prefix '${resolved.prefix}'`
+  const sharesReadyList = config.prefix === "";
+  const otherLayoutDescription = otherLayout === zset
+    ? `layout 'zset' and prefix '${config.prefix}'`
     : "layout 'legacy'";
-  const isCluster = resolved.cluster !== undefined || userClient?.cluster === true;
+  const isCluster = config.cluster !== undefined || userClient?.cluster === true;
   const layoutOf = memoizePerQueue((name) => {
     assertQueueName(name);
     const queueLayout = layout.queue(name);
     if (isCluster) assertOneSlot(name, queueLayout.keys);
     return queueLayout;
   });
-  const pollBackoffOf = memoizePerQueue(() => new PollBackOff());
+  const getPollBackoff = memoizePerQueue(() => new PollBackOff());
   const driver: Driver<OpenState, Lease> = {
     name: "redis",
     title: "Redis",
     capabilities: layout.capabilities,
     policy: layout.policy,
-    checkName: layoutOf,
+    checkName: layoutOf, // Throws if the name is invalid.
     forCompanion: {
-      ...companionSupport(resolved),
-      ownCompanion: () => Promise.resolve(resolved).then(ownCompanion),
+      ...companionSupport(config),
+      ownCompanion: () => Promise.resolve(config).then(ownCompanion),
     },
     async open(context, signals) {
       randomBytes = (length) => context.bytes(length);
-      const connection = await connect(resolved, userClient, context, signals);
+      const connection = await connect(config, userClient, context, signals);
       return {
         connection,
         context,
         publish: publisherOf({ ...layout, queue: layoutOf }, connection, context, signals.closed),
         checks: new ServerChecks(connection, context),
-        lists: new KeptLists(connection, resolved, context.clock),
+        lists: new KeptLists(connection, config, context.clock),
         browserOf: memoizePerQueue((name) =>
           new Browser(name, connection, layoutOf(name), layout.unpack)
         ),
       };
     },
     publish: ({ publish }, queue, messages, signal) => publish(queue, messages, signal),
+    // The `book` has the subscription's queue and options, and tracks its unsettled deliveries.
     async listen({ connection, context, checks }, book) {
       const { queue, options: { snapshot } } = book;
       const queueLayout = layoutOf(queue);
       // A snapshot is a tool's one-off read of the queue. Only workers run the startup checks.
       if (!snapshot) void checks.checkEviction(queueLayout);
-      if (!snapshot && resolved.minReplicas === 0) void checks.checkReplicas(queueLayout);
+      if (!snapshot && config.minReplicas === 0) void checks.checkReplicas(queueLayout);
       if (!snapshot && !sharesReadyList) {
-        void checks.checkLayout(queue, otherLayout.queue(queue), otherLayoutSettings);
+        void checks.checkLayout(queue, otherLayout.queue(queue), otherLayoutDescription);
       }
       return new RedisSource({
         book,
@@ -174,38 +175,40 @@ export function redis(
         connection,
         context,
         leases: layout.capabilities.leases,
-        batchSize: resolved.batchSize,
-        poll: pollBackoffOf(queue),
+        batchSize: config.batchSize,
+        poll: getPollBackoff(queue),
         maxDeliveries: snapshot
-          ? await explainFailure(
+          ? await withConnectionError(
             `subscribe to '${queue}'`,
             snapshotSize(connection, queueLayout, context.clock),
           )
           : undefined,
-        onEmpty: () => void checks.checkPrefix(queue, zsetKeys(queue, resolved.prefix).ready),
+        onEmpty: () => void checks.checkPrefix(queue, zsetKeys(queue, config.prefix).ready),
         warnIfMarksForbidden: () => checks.checkMarks(queueLayout),
       });
     },
-    admin: createAdmin(resolved, layoutOf),
+    admin: createAdmin(config, layoutOf),
     close: ({ connection }) => connection.close(),
   };
-  return defineTransport(driver, (use) => ({
+  // The callback adds Redis's own members. `requireOpen` returns the state of the open transport.
+  return defineTransport(driver, (requireOpen) => ({
+    // `peek` reads each message state separately, so it can miss a message that changes state.
     forLooks: { peekReadsInTurn: true as const },
-    forTools: toolSupport(resolved, () => use("inspect the server")),
+    forTools: toolSupport(config, () => requireOpen("inspect the server")),
     async requeueUnexpiring(queue: string): Promise<number> {
-      const doing = `requeue '${queue}'`;
-      const { connection } = use(doing, queue);
-      return await explainFailure(doing, requeueUnexpiring(connection, layoutOf(queue)));
+      const action = `requeue '${queue}'`;
+      const { connection } = requireOpen(action, queue);
+      return await withConnectionError(action, requeueUnexpiring(connection, layoutOf(queue)));
     },
     async moveFromOtherLayout(queue: string): Promise<LayoutMove> {
-      const doing = `move '${queue}' from the other layout`;
-      const openState = use(doing, queue);
+      const action = `move '${queue}' from the other layout`;
+      const openState = requireOpen(action, queue);
       if (sharesReadyList) return { moved: 0, left: 0 };
       // Like a snapshot, the move reserves messages without incrementing their `attempts`.
-      const source = otherLayout.queue(queue, /* snapshot */ true);
-      return await explainFailure(
-        doing,
-        moveMessages(openState, queue, source, resolved.layout === "zset"),
+      const sourceLayout = otherLayout.queue(queue, /* snapshot */ true);
+      return await withConnectionError(
+        action,
+        moveMessages(openState, queue, sourceLayout, config.layout === "zset"),
       );
     },
   })) as RedisTransport;
@@ -224,13 +227,13 @@ interface OpenState {
 function createAdmin(options: ResolvedOptions, layoutOf: Layout["queue"]): DriverAdmin<OpenState> {
   return {
     size: ({ connection }, queue) =>
-      explainFailure(`count '${queue}'`, sizeOf(connection, layoutOf(queue))),
+      withConnectionError(`count '${queue}'`, sizeOf(connection, layoutOf(queue))),
     peek: ({ browserOf }, queue, peekOptions) => browserOf(queue).peek(peekOptions),
     remove: ({ browserOf, context }, queue, messages) =>
       browserOf(queue).remove(messages, /* tombstone */ context.bytes(16)),
-    async *queues({ lists }, signal, cheap) {
+    async *queues({ lists }, signal, allowCached) {
       try {
-        for (const { queue } of await lists.queues("own", signal, cheap)) yield queue;
+        for (const { queue } of await lists.queues("own", signal, allowCached)) yield queue;
       } catch (error) {
         if (error instanceof BabelQueueError || signal?.aborted) throw error;
         throw connectionError("list the queues", error);
@@ -242,11 +245,10 @@ function createAdmin(options: ResolvedOptions, layoutOf: Layout["queue"]): Drive
 }
 
 /** Converts a rejection of `work` to a `ConnectionError` that names the failed operation. */
-function explainFailure<T>(doing: string, work: Promise<T>): Promise<T> {
-  return work.catch((error) => Promise.reject(connectionError(doing, error)));
+function withConnectionError<T>(action: string, work: Promise<T>): Promise<T> {
+  return work.catch((error) => Promise.reject(connectionError(action, error)));
 }
 
-/** Memoizes `create`, so that each queue's value is created once, on first use. */
 function memoizePerQueue<T>(create: (queue: string) => T): (queue: string) => T {
   const values = new Map<string, T>();
   return (queue) => {
@@ -258,7 +260,7 @@ function memoizePerQueue<T>(create: (queue: string) => T): (queue: string) => T 
 /**
  * Creates a transport for the `bq` command. It accepts the same URLs as {@linkcode redis}.
  *
- * @param url The URL.
+ * @param url A `redis://` or `rediss://` URL, with any options in its query.
  * @returns The transport, not yet connected.
  * @throws {BabelQueueError} `invalid_option`. The message never contains a password.
  * @internal Exported for the packages of this library.

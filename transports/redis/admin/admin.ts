@@ -47,25 +47,25 @@ export async function snapshotSize(
   layout: QueueLayout,
   clock: Clock,
 ): Promise<number> {
-  const initial = await sizeOf(connection, layout);
-  let { ready } = initial;
+  const initialSize = await sizeOf(connection, layout);
+  let { ready: readyBefore } = initialSize;
   // Reserving zero jobs only moves due messages, a limited number per call, so repeat it until the
   // ready list stops growing. Concurrent publishes could keep it growing forever, so also stop once
   // it has grown by as many messages as were delayed or in flight.
-  let maxStillToMove = initial.delayed + initial.inFlight;
+  let maxStillToMove = initialSize.delayed + initialSize.inFlight;
   for (;;) {
     await connection.run(layout.settleAndReserve(0, [], clock.now()));
     const readyNow = (await sizeOf(connection, layout)).ready;
-    maxStillToMove -= readyNow - ready;
-    if (readyNow <= ready || maxStillToMove <= 0) return readyNow;
-    ready = readyNow;
+    maxStillToMove -= readyNow - readyBefore;
+    if (readyNow <= readyBefore || maxStillToMove <= 0) return readyNow;
+    readyBefore = readyNow;
   }
 }
 
 /** Laravel's key prefixes if `REDIS_PREFIX` and `APP_NAME` are unset. Newer versions use dashes. */
 const LARAVEL_PREFIXES: readonly string[] = ["laravel_database_", "laravel-database-"];
 
-/** Returns a fault if the server's ACL has refused the key in which workers count crashes. */
+/** Returns a problem to report if the ACL has refused the key in which workers count crashes. */
 export function unmarkedFaults(connection: BrokerConnection, { crashesKey }: QueueLayout): Fault[] {
   if (!connection.forbiddenKeys.has(crashesKey)) return [];
   return [{
@@ -87,9 +87,9 @@ export class ServerChecks {
     this.#context = context;
   }
 
-  /** Warns if the server may evict any key. Does nothing if the ACL forbids `INFO`. */
+  /** Warns if the eviction policy may delete any key. Does nothing if the ACL forbids `INFO`. */
   async checkEviction({ keys }: QueueLayout): Promise<void> {
-    if (!this.#claimCheck("eviction")) return;
+    if (!this.#startOnce("eviction")) return;
     const info = await this.#tryCommand(["INFO", "memory"], keys[0]);
     for (const { message, cure } of evictionFaults(info ?? "")) {
       this.#warn("eviction", `${message}: ${cure}`);
@@ -98,7 +98,7 @@ export class ServerChecks {
 
   /** Warns if the server has replicas. Call it only if publishes do not wait for them. */
   async checkReplicas({ keys }: QueueLayout): Promise<void> {
-    if (!this.#claimCheck("replicas")) return;
+    if (!this.#startOnce("replicas")) return;
     const info = await this.#tryCommand(["INFO", "replication"], keys[0]);
     if (!/^connected_slaves:[1-9]/m.test(info ?? "")) return;
     this.#warn(
@@ -116,11 +116,11 @@ export class ServerChecks {
    * @param settings The options that a worker would need to see those messages, as text.
    */
   async checkLayout(queue: string, otherLayout: QueueLayout, settings: string): Promise<void> {
-    if (!this.#claimCheck(`layout ${queue}`)) return;
+    if (!this.#startOnce(`layout ${queue}`)) return;
     for (const key of Object.values(otherLayout.places)) {
       if (key === null) continue;
-      // Only `legacy` has no `wakeKey`. Its key names are so plain that another program may use
-      // them, so check the contents too.
+      // A layout without `wakeKey` is `legacy`. Its key names are so plain that another program may
+      // use them, so check the contents too.
       const hasMessages = otherLayout.wakeKey === undefined
         ? await holdsMessages(this.#connection, key, "list").catch(() => false)
         : await this.#tryCommand(["EXISTS", key], key) === "1";
@@ -137,14 +137,14 @@ export class ServerChecks {
   /**
    * Warns if a queue that appears empty has messages under one of Laravel's default prefixes.
    *
-   * @param zsetReady The key of the queue's ready list in the zset layout, without that prefix.
+   * @param zsetReadyKey The key of the queue's ready list in the zset layout, without that prefix.
    */
-  async checkPrefix(queue: string, zsetReady: string): Promise<void> {
-    if (!this.#claimCheck(`prefix ${queue}`)) return;
-    for (const laravelReady of LARAVEL_PREFIXES.map((prefix) => prefix + zsetReady)) {
-      for (const key of [laravelReady, `${laravelReady}:delayed`]) {
+  async checkPrefix(queue: string, zsetReadyKey: string): Promise<void> {
+    if (!this.#startOnce(`prefix ${queue}`)) return;
+    for (const laravelReadyKey of LARAVEL_PREFIXES.map((prefix) => prefix + zsetReadyKey)) {
+      for (const key of [laravelReadyKey, `${laravelReadyKey}:delayed`]) {
         if (await this.#tryCommand(["EXISTS", key], key) !== "1") continue;
-        const prefix = laravelReady.slice(0, laravelReady.length - queue.length);
+        const prefix = laravelReadyKey.slice(0, laravelReadyKey.length - queue.length);
         return this.#warn(
           "foreignPrefix",
           `'${queue}' is empty, and '${key}' holds messages: Laravel's keys have the prefix ` +
@@ -157,14 +157,14 @@ export class ServerChecks {
   /** Warns if the worker is running without crash counts, because the ACL forbids their key. */
   checkMarks(layout: QueueLayout): void {
     for (const { message, cure } of unmarkedFaults(this.#connection, layout)) {
-      if (this.#claimCheck(`marks ${layout.crashesKey}`)) {
+      if (this.#startOnce(`marks ${layout.crashesKey}`)) {
         this.#warn("promiseLimited", `${message}: ${cure}`, "redisCrashMarks");
       }
     }
   }
 
-  /** Records that a check has run, and returns true only the first time. */
-  #claimCheck(checkId: string): boolean {
+  /** Records that a check has started. Returns true only the first time, so that it runs once. */
+  #startOnce(checkId: string): boolean {
     return !this.#startedChecks.has(checkId) && this.#startedChecks.add(checkId) !== undefined;
   }
 
@@ -193,15 +193,16 @@ export async function requeueUnexpiring(
     moved = Number(await connection.run(layout.requeue(REQUEUE_BATCH_SIZE)));
     total += moved;
   }
+  // Only `legacy` has `values`: its in-flight messages may have no lease entry at all.
   return layout.values === undefined
     ? total
     : total + await requeueUntrackedValues(connection, layout.places.inFlight, layout.values);
 }
 
 /**
- * Requeues the values in the legacy layout's processing list that have no entry in the sorted set
- * of deadlines. Some other SDKs write no such entries. If several values are equal, each entry
- * accounts for only one of them.
+ * Requeues the messages (_values_) in the legacy layout's processing list that have no entry in the
+ * sorted set of lease deadlines. Some other SDKs write no such entries. If several values are
+ * equal, each entry accounts for only one of them.
  */
 async function requeueUntrackedValues(
   connection: BrokerConnection,
@@ -215,13 +216,13 @@ async function requeueUntrackedValues(
     );
     return (reply as readonly RedisReply[]).map(bytesOf);
   };
-  const entriesByValue = new Map<string, number>();
+  const leaseCountByValue = new Map<string, number>();
   for (let start = 0;; start += VALUES_PER_PAGE) {
     const members = await readPage("ZRANGE", deadlines, start);
     for (const member of members) {
       // A member is a token of 32 hex digits, a colon, and the value.
-      const value = latin1(member.subarray(33));
-      entriesByValue.set(value, (entriesByValue.get(value) ?? 0) + 1);
+      const value = toMapKey(member.subarray(33));
+      leaseCountByValue.set(value, (leaseCountByValue.get(value) ?? 0) + 1);
     }
     if (members.length < VALUES_PER_PAGE) break;
   }
@@ -229,10 +230,10 @@ async function requeueUntrackedValues(
   for (let start = 0;;) {
     const page = await readPage("LRANGE", processingKey, start);
     const untracked = page.filter((value) => {
-      const text = latin1(value);
-      const entries = entriesByValue.get(text) ?? 0;
-      if (entries > 0) entriesByValue.set(text, entries - 1);
-      return entries === 0;
+      const mapKey = toMapKey(value);
+      const leaseCount = leaseCountByValue.get(mapKey) ?? 0;
+      if (leaseCount > 0) leaseCountByValue.set(mapKey, leaseCount - 1);
+      return leaseCount === 0;
     });
     const moved = untracked.length === 0 ? 0 : Number(await connection.run(requeue(untracked)));
     total += moved;
@@ -243,6 +244,6 @@ async function requeueUntrackedValues(
 }
 
 /** Maps each byte to one character, so that any bytes can serve as a `Map` key. */
-function latin1(bytes: Uint8Array): string {
+function toMapKey(bytes: Uint8Array): string {
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString("latin1");
 }

@@ -26,7 +26,7 @@ import { Trail } from "./trail.ts";
 const FIRST_PAGE_SIZE = 16;
 /**
  * The page size doubles while pages are smaller than this, because Redis walks the list to find
- * each page. Measured in `bench/operations`.
+ * each page, which makes many small pages slow. Measured in `bench/operations`.
  */
 const TARGET_PAGE_BYTES = 262_144;
 /** How far back a peek searches for an anchor that has moved, in pages, on successive tries. */
@@ -49,7 +49,7 @@ interface Revision {
   next?: Revision;
 }
 
-/** An index into the ready list, which is valid for the revision in `moment`. */
+/** An index into the ready list. `moment` is the revision in which the index is valid. */
 interface Position {
   index: number;
   moment: Revision;
@@ -60,6 +60,7 @@ interface Origin extends Position {
   readonly browser: Browser;
   /** True once the server has answered a removal. A retry could remove an identical message. */
   tried: boolean;
+  /** The list element, byte for byte, including any headers. */
   readonly stored: Uint8Array;
 }
 
@@ -100,7 +101,6 @@ interface Page {
   readonly overlaps?: boolean;
 }
 
-/** Peeks at one queue and removes from it. */
 export class Browser {
   readonly #queue: string;
   readonly #connection: BrokerConnection;
@@ -124,15 +124,15 @@ export class Browser {
 
   /** Lists messages: ready, then delayed, then in flight. */
   async *peek({ max = 100, after }: PeekOptions): AsyncGenerator<Peeked> {
-    const [firstStateIndex = 0, cursorIndex = -1] = after === undefined
+    const [firstStateIndex = 0, lastYieldedIndex = -1] = after === undefined
       ? []
       : readCursor(this.#queue, after, CURSOR_PATTERN).map(Number);
     let remaining = max;
     for (const [stateIndex, state] of STATES.entries()) {
       const key = this.#layout.places[state];
       if (key === null || stateIndex < firstStateIndex) continue;
-      const index = stateIndex === firstStateIndex ? cursorIndex + 1 : 0;
-      let anchor: Anchor = { index, moment: this.#revision, stored: undefined };
+      const startIndex = stateIndex === firstStateIndex ? lastYieldedIndex + 1 : 0;
+      let anchor: Anchor = { index: startIndex, moment: this.#revision, stored: undefined };
       const trail = new Trail();
       for (let pageSize = FIRST_PAGE_SIZE; remaining > 0;) {
         const count = Math.min(pageSize, remaining);
@@ -142,21 +142,22 @@ export class Browser {
             : { start: anchor.index, members: await this.#readRange(key, anchor.index, count + 1) };
           return { ...page, moment: this.#revision };
         });
-        const nextMember = members.length > count ? members.pop() : undefined;
-        // One extra byte per message limits the page size even if all messages are empty.
-        let bytes = pageSize;
+        const nextMember = members.length > count ? members.pop() : undefined; // The next anchor.
+        // Start at one byte per message, so that the page stops growing even if all are empty.
+        let pageBytes = pageSize;
         if (overlaps) trail.rewind();
         for (let i = 0; i < members.length; i++) {
           const member = members[i]!;
-          bytes += member.length;
+          pageBytes += member.length;
           // `add` records the message, and returns false if it was yielded before stepping back.
           if (state === "ready" && !trail.add(member)) continue;
           const { body, headers } = this.#unpack(member);
           const peeked = { body, headers, state, cursor: `${stateIndex}_${start + i}` };
           if (state === "ready") {
-            // `member` is a view that would keep its whole page in memory, so keep a copy. `body`
-            // is such a copy, unless `#unpack` had to separate it from headers.
+            // `member` is a view that would retain its whole page, so keep a copy for `remove`.
+            // `body` already is one, unless `#unpack` had to separate it from headers.
             const stored = body.length === member.length ? body : new Uint8Array(member);
+            // This attaches the origin to `peeked`, and creates no new object.
             new Placed(peeked, { browser: this, index: start + i, moment, tried: false, stored });
           }
           remaining--;
@@ -164,7 +165,7 @@ export class Browser {
         }
         if (nextMember === undefined) break;
         anchor = { index: start + count, moment, stored: nextMember };
-        if (bytes < TARGET_PAGE_BYTES) pageSize *= 2;
+        if (pageBytes < TARGET_PAGE_BYTES) pageSize *= 2;
       }
     }
   }
@@ -185,7 +186,7 @@ export class Browser {
         `Cannot remove from '${this.#queue}': a message is not an object that peek() of this transport gave for it`,
       );
     });
-    const removed = new Set<Origin | undefined>();
+    const removedOrigins = new Set<Origin | undefined>();
     const pending = [...new Set(origins)].filter((origin) => origin !== undefined);
     while (pending.length > 0) {
       await this.#withLock("remove from", async () => {
@@ -194,14 +195,14 @@ export class Browser {
         const indexes = batch.length === 0 ? [] : await this.#removeBatch(batch, tombstone);
         for (const [i, index] of indexes.entries()) {
           batch[i]!.tried = true;
-          if (index >= 0) removed.add(batch[i]);
+          if (index >= 0) removedOrigins.add(batch[i]);
         }
         // The script limits its running time, so it may have handled only the start of the batch.
         pending.unshift(...batch.slice(indexes.length));
       });
     }
     // `delete` is true only once, so a message that was passed twice is reported as removed once.
-    return origins.map((origin) => removed.delete(origin));
+    return origins.map((origin) => removedOrigins.delete(origin));
   }
 
   /**
@@ -221,7 +222,10 @@ export class Browser {
     return indexes;
   }
 
-  /** Reads a page of ready messages from the anchor's current index, or from before that. */
+  /**
+   * Reads a page of ready messages that starts at the anchor. If the anchor has moved, searches
+   * for it nearby, and then in the whole list. Failing that, it returns an overlapping page.
+   */
   async #readFromAnchor(
     anchor: Anchor,
     trail: Trail,
@@ -229,29 +233,33 @@ export class Browser {
     triesLeft: number = 8,
   ): Promise<Page> {
     const { ready } = this.#layout.places;
-    const { index, stored } = updatePosition(anchor);
+    const { index, stored: anchorBytes } = updatePosition(anchor);
     const members = await this.#readRange(ready, index, count);
-    if (stored === undefined || bytesEqual(members[0], stored)) return { start: index, members };
+    if (anchorBytes === undefined || bytesEqual(members[0], anchorBytes)) {
+      return { start: index, members };
+    }
     // Workers shift messages towards the head. `LPOS` walks the whole list, so search nearby first.
-    for (const pages of LOOKBACK_PAGES) {
-      const start = Math.max(0, index - Math.ceil(pages * count));
+    for (const lookbackPages of LOOKBACK_PAGES) {
+      const start = Math.max(0, index - Math.ceil(lookbackPages * count));
       const nearby = await this.#readRange(ready, start, index - start + count);
       // A message that the peek has yielded exactly once is taken to precede the anchor.
       const beginsBeforeAnchor = start === 0 || trail.hasOnce(nearby[0]);
       if (!beginsBeforeAnchor) continue;
       const [offset, secondMatch] = nearby.flatMap((member, i) =>
-        bytesEqual(member, stored) ? i : []
+        bytesEqual(member, anchorBytes) ? i : []
       );
       // If the anchor is gone, an identical message later in the list must not be mistaken for it.
-      // So the match must be unique, no later than `index`, and preceded only by yielded messages.
+      // So the match must be unique, at or before `index`, and follow only yielded messages.
       const isAnchor = offset !== undefined && secondMatch === undefined &&
         start + offset <= index && trail.hasAll(nearby.slice(0, offset));
-      if (isAnchor) return { start: start + offset, members: nearby.slice(offset, offset + count) };
+      if (isAnchor) {
+        return { start: start + offset, members: nearby.slice(offset, offset + count) };
+      }
       // A peek that resumed from a cursor has no trail for earlier messages, so it needs `LPOS`.
       if (offset !== undefined && start + offset < index) break;
       return await this.#readOverlappingPage(index, trail, count);
     }
-    const matches = (await this.#callArray(["LPOS", ready, stored, "COUNT", "0"], ready))
+    const matches = (await this.#callForArray(["LPOS", ready, anchorBytes, "COUNT", "0"], ready))
       .map(Number);
     // With several matches, any could be the anchor. With one, check it again, because the list may
     // shift once more before the next read.
@@ -281,12 +289,12 @@ export class Browser {
   }
 
   async #readRange(key: string, start: number, count: number): Promise<Uint8Array[]> {
-    return (await this.#callArray(this.#layout.page(key, start, start + count - 1), key)).map(
+    return (await this.#callForArray(this.#layout.page(key, start, start + count - 1), key)).map(
       bytesOf,
     );
   }
 
-  async #callArray(
+  async #callForArray(
     command: readonly RedisArgument[],
     key: string,
   ): Promise<readonly RedisReply[]> {
@@ -306,12 +314,12 @@ export class Browser {
 /** Updates a position in place to the current revision, and returns it. */
 function updatePosition<T extends Position>(position: T): T {
   for (; position.moment.next !== undefined; position.moment = position.moment.next) {
-    const removed = position.moment.removed!;
+    const removedIndexes = position.moment.removed!;
     // Binary search for the number of removed indexes below the position.
     let removedBefore = 0;
-    for (let high = removed.length; removedBefore < high;) {
+    for (let high = removedIndexes.length; removedBefore < high;) {
       const middle = (removedBefore + high) >>> 1;
-      if (removed[middle]! < position.index) removedBefore = middle + 1;
+      if (removedIndexes[middle]! < position.index) removedBefore = middle + 1;
       else high = middle;
     }
     position.index -= removedBefore;

@@ -1,6 +1,8 @@
 /**
  * Implements the transport's `diagnose`: read-only checks for anything on a Redis server that could
- * lose or stall messages. Each check returns _faults_, which `runCheck` turns into findings.
+ * lose or stall messages. Each check returns _faults_: problems, each with advice in `cure`.
+ * `runCheck` turns them into findings. It reports the check's `ok` text if there are no faults, and
+ * its `needs` text if the check itself fails.
  *
  * @module
  */
@@ -39,7 +41,6 @@ const WORKER_COMMANDS = [
 const GRANT_ADVICE =
   "give the user +@read +@write +@scripting on the keys of the queue and of its dead-letter queue";
 
-/** The dependencies of the checks. */
 export interface DiagnoseSetup {
   readonly connection: BrokerConnection;
   readonly options: ResolvedOptions;
@@ -50,8 +51,8 @@ export interface DiagnoseSetup {
 /** Checks the server, or each master of a cluster, and then each queue. */
 export async function diagnose(setup: DiagnoseSetup, request: DiagnoseOptions): Promise<Finding[]> {
   const { connection, clock, layoutOf } = setup;
-  // Builds a check that runs a command on every server, and reports identical faults only once.
-  const checkEachServer =
+  // The check runs a command on every server, and reports identical faults only once.
+  const createPerServerCheck =
     (command: readonly string[], findFaults: (reply: RedisReply, sentAtMs: number) => Fault[]) =>
     async () => {
       const faults = new Map<string, Fault>();
@@ -73,9 +74,9 @@ export async function diagnose(setup: DiagnoseSetup, request: DiagnoseOptions): 
     }, "queues"),
     ...await runCheck(
       { check: "clock", ok: "the clocks of the server and of this machine agree", needs },
-      checkEachServer(["INFO", "server"], (info, sentAtMs) => {
-        const micros = /^server_time_usec:(\d+)/m.exec(replyText(info))?.[1];
-        return skewFaults(Number(micros) / 1_000, sentAtMs, clock.now());
+      createPerServerCheck(["INFO", "server"], (info, sentAtMs) => {
+        const serverTimeMicros = /^server_time_usec:(\d+)/m.exec(replyText(info))?.[1];
+        return skewFaults(Number(serverTimeMicros) / 1_000, sentAtMs, clock.now());
       }),
     ),
     ...await runCheck(
@@ -84,12 +85,12 @@ export async function diagnose(setup: DiagnoseSetup, request: DiagnoseOptions): 
         ok: "no messages wait in another layout or under another prefix",
         needs: "give the user +scan",
       },
-      () => layoutFaults(setup, request),
+      () => checkLayout(setup, request),
     ),
   ];
   for (const { queue, deadLetterQueue } of request.queues) {
     request.signal?.throwIfAborted();
-    const ok = `'${queue}' and '${deadLetterQueue}' can be used`;
+    const usableMessage = `'${queue}' and '${deadLetterQueue}' can be used`;
     findings.push(
       ...await runCheck(
         {
@@ -99,16 +100,16 @@ export async function diagnose(setup: DiagnoseSetup, request: DiagnoseOptions): 
           needs: "give the user +pttl",
         },
         async () => [
-          ...await expiryFaults(connection, layoutOf(queue)),
-          ...await expiryFaults(connection, layoutOf(deadLetterQueue)),
+          ...await checkExpiry(connection, layoutOf(queue)),
+          ...await checkExpiry(connection, layoutOf(deadLetterQueue)),
         ],
       ),
       ...await runCheck(
-        { check: "permissions", queue, ok, needs: GRANT_ADVICE, failure: "error" },
+        { check: "permissions", queue, ok: usableMessage, needs: GRANT_ADVICE, failure: "error" },
         async () => [
-          ...await accessFaults(connection, layoutOf(queue)),
-          ...await accessFaults(connection, layoutOf(deadLetterQueue)),
-          ...await versionFaults(setup, layoutOf(queue)),
+          ...await checkAccess(connection, layoutOf(queue)),
+          ...await checkAccess(connection, layoutOf(deadLetterQueue)),
+          ...await checkVersion(setup, layoutOf(queue)),
           ...unmarkedFaults(connection, layoutOf(queue)),
         ],
       ),
@@ -122,7 +123,7 @@ export async function diagnose(setup: DiagnoseSetup, request: DiagnoseOptions): 
  * Reports keys that have a time to live. The transport sets none on keys that hold messages, but
  * another program may. A `volatile-*` eviction policy can then evict the key as well.
  */
-async function expiryFaults(connection: BrokerConnection, layout: QueueLayout): Promise<Fault[]> {
+async function checkExpiry(connection: BrokerConnection, layout: QueueLayout): Promise<Fault[]> {
   const faults: Fault[] = [];
   for (const key of layout.keys.filter((key) => key !== layout.crashesKey)) {
     const ttlMs = Number(await connection.call(["PTTL", key], key));
@@ -137,10 +138,10 @@ async function expiryFaults(connection: BrokerConnection, layout: QueueLayout): 
 }
 
 /**
- * Reports a server that is too old for the legacy layout. `INFO` may be forbidden, so this tries
- * `LMOVE` itself. Without arguments the command moves nothing.
+ * Reports a server that is too old for the legacy layout, which needs `LMOVE`. `INFO` may be
+ * forbidden, so this sends `LMOVE` itself, without arguments, and reads the error.
  */
-async function versionFaults(
+async function checkVersion(
   { connection, options }: DiagnoseSetup,
   layout: QueueLayout,
 ): Promise<Fault[]> {
@@ -155,7 +156,7 @@ async function versionFaults(
 }
 
 /** Reports queue keys of the wrong type, and worker commands that the server's ACL forbids. */
-async function accessFaults(connection: BrokerConnection, layout: QueueLayout): Promise<Fault[]> {
+async function checkAccess(connection: BrokerConnection, layout: QueueLayout): Promise<Fault[]> {
   try {
     await sizeOf(connection, layout);
   } catch (error) {
@@ -166,6 +167,7 @@ async function accessFaults(connection: BrokerConnection, layout: QueueLayout): 
       cure: "use another name or prefix for the queue",
     }];
   }
+  // The script asks the ACL about each command without running it. Before Redis 7 it returns null.
   const call = {
     script: FORBIDDEN,
     keys: layout.keys,
@@ -173,11 +175,11 @@ async function accessFaults(connection: BrokerConnection, layout: QueueLayout): 
     args: WORKER_COMMANDS,
   };
   const reply = await connection.run(call);
-  const refused = (reply as readonly RedisReply[] | null ?? []).map(replyText);
-  if (refused.length === 0) return [];
+  const forbiddenCommands = (reply as readonly RedisReply[] | null ?? []).map(replyText);
+  if (forbiddenCommands.length === 0) return [];
   return [{
     level: "error",
-    message: `the user may not run ${refused.join(", ")}`,
+    message: `the user may not run ${forbiddenCommands.join(", ")}`,
     cure: GRANT_ADVICE,
   }];
 }
@@ -187,26 +189,27 @@ async function accessFaults(connection: BrokerConnection, layout: QueueLayout): 
  * another prefix. Only the requested queues are reported, unless the configured layout and prefix
  * have no messages at all. Then every queue is reported.
  */
-async function layoutFaults(
+async function checkLayout(
   { connection, options }: DiagnoseSetup,
   { queues, signal }: DiagnoseOptions,
 ): Promise<Fault[]> {
-  const stored = await Array.fromAsync(storedQueues(connection, options, "all", signal));
-  const requested = new Set(queues.map(({ queue }) => queue));
-  const hasOwnQueue = stored.some(({ own }) => own);
-  return stored.flatMap(({ queue: name, prefix: knownPrefix, own }): Fault[] => {
-    // If the listing could not tell where the prefix ends, try splitting at a requested queue name.
+  const allQueues = await Array.fromAsync(storedQueues(connection, options, "all", signal));
+  const requestedQueues = new Set(queues.map(({ queue }) => queue));
+  const hasOwnQueue = allQueues.some(({ own: isOwn }) => isOwn);
+  return allQueues.flatMap(({ queue: name, prefix: knownPrefix, own: isOwn }): Fault[] => {
+    // An empty prefix means the listing could not tell where the prefix ends. If the name ends
+    // in a requested queue's name, take the part before that as the prefix.
     const queue = knownPrefix === ""
-      ? [...requested].find((candidate) => name.endsWith(candidate)) ?? name
+      ? [...requestedQueues].find((candidate) => name.endsWith(candidate)) ?? name
       : name;
     const prefix = knownPrefix === "" ? name.slice(0, -queue.length) : knownPrefix;
-    if (own || (hasOwnQueue && !requested.has(queue))) return [];
+    if (isOwn || (hasOwnQueue && !requestedQueues.has(queue))) return [];
     const location = prefix === undefined
       ? "the legacy layout"
       : `the zset layout with the prefix '${prefix}'`;
     const query = prefix === undefined ? "layout=legacy" : `layout=zset&prefix=${prefix}`;
     return [{
-      level: requested.has(queue) ? "error" : "warning",
+      level: requestedQueues.has(queue) ? "error" : "warning",
       message:
         `'${queue}' has messages in ${location}, which workers with these settings never see`,
       cure: `use the same layout and prefix in all services; these messages need ${query}`,

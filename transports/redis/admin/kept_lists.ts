@@ -13,6 +13,7 @@ import { type StoredQueue, storedQueues } from "./listing.ts";
 
 /** A list is cached only if it took more `SCAN` calls than this. */
 const MAX_CHEAP_SCANS = 10;
+/** The more `SCAN` calls a list took, the longer it is cached. */
 const TTL_MS_PER_SCAN = 500;
 const MAX_TTL_MS = 60_000;
 

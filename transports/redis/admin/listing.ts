@@ -6,7 +6,7 @@
  * - `zset`: the list `<prefix><queue>`, the sorted sets `…:delayed` and `…:reserved`, and
  *   `…:notify`, a list of tokens that wake up idle workers.
  *
- * To exclude other programs' lists, a key counts only if `holdsMessages` accepts it.
+ * Other programs keep lists too, so a key counts only if its contents look like messages.
  *
  * @module
  */
@@ -26,7 +26,6 @@ const LARAVEL_PREFIX = /^.*?queues:(?=.)/s;
 
 type KeyType = "list" | "zset";
 
-/** A queue, and the layout that it is stored in. */
 export interface StoredQueue {
   readonly queue: string;
   /** The zset prefix, or `""` if the key does not reveal it. Undefined in the legacy layout. */
@@ -38,7 +37,7 @@ export interface StoredQueue {
 /**
  * Yields each queue that has at least one message, without duplicates.
  *
- * @param scope `all` also includes queues in the other layout and under other prefixes.
+ * @param scope `own` lists only the configured layout and prefix. `all` includes the others too.
  * @param onScan Called after each `SCAN` call.
  */
 export async function* storedQueues(
@@ -48,24 +47,24 @@ export async function* storedQueues(
   signal: AbortSignal | undefined,
   onScan?: () => void,
 ): AsyncGenerator<StoredQueue> {
-  if (scope === "own") await refuseSingleClusterNode(connection);
-  const seen = new Set<string>();
+  if (scope === "own") await assertNotSingleClusterNode(connection);
+  const yieldedQueues = new Set<string>();
   const prefix = scope === "own" && options.layout === "zset" ? options.prefix : "";
   for (const types of planScanPasses(options, scope)) {
     for await (const keys of scanKeys(connection, prefix, types, signal)) {
       onScan?.();
       const queuesPerKey = await Promise.all(keys.map(async (key) => {
         for (const type of types) {
-          const stored = await inferQueue(connection, options, key, type);
-          if (stored === undefined || (scope === "own" && !stored.own)) continue;
-          if (await holdsMessages(connection, key, type)) return [stored];
+          const storedQueue = await inferQueue(connection, options, key, type);
+          if (storedQueue === undefined || (scope === "own" && !storedQueue.own)) continue;
+          if (await holdsMessages(connection, key, type)) return [storedQueue];
         }
         return [];
       }));
-      for (const stored of queuesPerKey.flat()) {
-        const identity = JSON.stringify(stored);
-        if (!seen.has(identity)) yield stored;
-        seen.add(identity);
+      for (const storedQueue of queuesPerKey.flat()) {
+        const queueId = JSON.stringify(storedQueue);
+        if (!yieldedQueues.has(queueId)) yield storedQueue;
+        yieldedQueues.add(queueId);
       }
     }
   }
@@ -84,11 +83,11 @@ function planScanPasses({ layout, prefix }: ResolvedOptions, scope: "own" | "all
 
 /**
  * Throws if the client is connected to just one node of a larger cluster, where `SCAN` would
- * succeed but miss the other nodes' keys. Does nothing if the ACL forbids the commands for this.
+ * succeed but miss the other nodes' keys. Does nothing if the ACL forbids `INFO` or `CLUSTER INFO`.
  */
-async function refuseSingleClusterNode(connection: BrokerConnection): Promise<void> {
-  const [server, ...others] = await connection.servers();
-  if (server === undefined || others.length > 0) return;
+async function assertNotSingleClusterNode(connection: BrokerConnection): Promise<void> {
+  const [server, ...otherServers] = await connection.servers();
+  if (server === undefined || otherServers.length > 0) return;
   const info = await server.call(["INFO", "cluster"]).then(replyText, () => "");
   if (!/^cluster_enabled:1/m.test(info)) return;
   const clusterInfo = await server.call(["CLUSTER", "INFO"]).then(replyText, () => "");
@@ -133,7 +132,8 @@ async function inferQueue(
   if (layout === "zset" && readyKey.startsWith(prefix) && readyKey !== prefix) {
     return { queue: readyKey.slice(prefix.length), prefix, own: true };
   }
-  // Only the zset layout has sorted sets of messages, and wake-up tokens.
+  // Only the zset layout has sorted sets of messages, or wake-up tokens. The check above did not
+  // match, so the queue belongs to another configuration.
   if (type === "zset" || await hasTokens(connection, key)) {
     const laravelPrefix = LARAVEL_PREFIX.exec(readyKey)?.[0] ?? "";
     return { queue: readyKey.slice(laravelPrefix.length), prefix: laravelPrefix, own: false };
@@ -144,8 +144,10 @@ async function inferQueue(
 
 /** Returns true if a ready list has a list of wake-up tokens, which only the zset layout keeps. */
 export async function hasTokens(connection: BrokerConnection, readyKey: string): Promise<boolean> {
-  const notify = `${readyKey}:notify`;
-  return Number(await connection.call(["EXISTS", notify], notify).catch(emptyIfUnreadable)) === 1;
+  const tokensKey = `${readyKey}:notify`;
+  return Number(
+    await connection.call(["EXISTS", tokensKey], tokensKey).catch(emptyIfUnreadable),
+  ) === 1;
 }
 
 /**
@@ -170,7 +172,8 @@ export async function holdsMessages(
 function looksLikeEnvelope(body: Uint8Array): boolean {
   const bytes = Buffer.from(body.buffer, body.byteOffset, body.length);
   const has = (name: string): boolean => bytes.includes(`"${name}"`);
-  return has("dead_letter") || ((has("job") || has("urn")) && has("data") && has("meta"));
+  return has("dead_letter") ||
+    ((has("job") || has("urn")) && has("data") && has("meta"));
 }
 
 /**

@@ -11,7 +11,7 @@ import type { BrokerConnection } from "../connection.ts";
 import { FusedCalls } from "../receiving/fused_calls.ts";
 import type { QueueLayout } from "../layouts/layout.ts";
 
-/** The number of messages moved at a time, and so the most that a crash can duplicate. */
+/** The number of messages moved at a time. A crash can duplicate at most this many. */
 const BATCH_SIZE = 100;
 
 /** The result of a move between the layouts. */
@@ -22,7 +22,6 @@ export interface LayoutMove {
   readonly left: number;
 }
 
-/** The dependencies of `moveMessages`, taken from the open transport. */
 export interface MoveSetup {
   readonly connection: BrokerConnection;
   readonly context: { readonly clock: Clock };
@@ -30,20 +29,20 @@ export interface MoveSetup {
 }
 
 /**
- * Republishes the ready messages of `source` in order. It reserves them in batches, and
- * acknowledges each only once its copy is confirmed. If a copy is not confirmed, its original is
- * requeued and the move rejects.
+ * Republishes the ready messages of `sourceLayout` in order. It reserves them in batches, as a
+ * worker does, and acknowledges each only once its copy is confirmed. If a copy is not confirmed,
+ * its original is requeued and the move rejects.
  *
  * @param needsAttempts True when moving to `zset`, where a message without `attempts` would not
- *   run. The copy of such an envelope gets `"attempts":0`.
+ *   run. `countFaultOf` then supplies a repaired (`mended`) body with `"attempts":0`.
  */
 export async function moveMessages(
   { connection, context: { clock }, publish }: MoveSetup,
   queue: string,
-  source: QueueLayout,
+  sourceLayout: QueueLayout,
   needsAttempts: boolean,
 ): Promise<LayoutMove> {
-  const calls = new FusedCalls(source, connection, clock);
+  const calls = new FusedCalls(sourceLayout, connection, clock);
   let moved = 0;
   for (
     let jobs = await calls.reserve(BATCH_SIZE);
@@ -58,14 +57,16 @@ export async function moveMessages(
       await calls.requeue(jobs);
       throw error;
     });
-    const copied = jobs.filter((_, index) => outcomes[index]!.status === "confirmed");
+    const copiedJobs = jobs.filter((_, index) => outcomes[index]!.status === "confirmed");
     await Promise.all([
-      calls.requeue(jobs.filter((job) => !copied.includes(job))),
-      ...copied.map((job) => calls.settle(source.settle(job, { kind: "ack" }, clock.now()))),
+      calls.requeue(jobs.filter((job) => !copiedJobs.includes(job))),
+      ...copiedJobs.map((job) =>
+        calls.settle(sourceLayout.settle(job, { kind: "ack" }, clock.now()))
+      ),
     ]);
     for (const outcome of outcomes) if (outcome.status !== "confirmed") throw outcome.error;
-    moved += copied.length;
+    moved += copiedJobs.length;
   }
-  const { delayed, inFlight } = await sizeOf(connection, source);
+  const { delayed, inFlight } = await sizeOf(connection, sourceLayout);
   return { moved, left: delayed + inFlight };
 }

@@ -1,6 +1,7 @@
 /**
  * Implements `ToolSupport` for Redis, so that tools such as the CLI can show the server in use,
- * and point to messages that are stored in another key layout, prefix or database.
+ * and point to messages that are stored in another key layout, prefix or database. There are two
+ * layouts: `legacy` keys a queue by its bare name, and `zset` (Laravel's) adds a prefix.
  *
  * @module
  */
@@ -12,40 +13,41 @@ import type { KeptLists } from "./kept_lists.ts";
 import { hasTokens, type StoredQueue } from "./listing.ts";
 import type { ResolvedOptions } from "../options.ts";
 
-/** Creates the `ToolSupport`. `getParts` returns the parts of the connected transport. */
+/** @param getParts Returns the transport's connection and its cache of queue lists. */
 export function toolSupport(
   options: ResolvedOptions,
   getParts: () => { readonly connection: BrokerConnection; readonly lists: KeptLists },
 ): ToolSupport {
   return {
-    location: () => locationOf(options),
+    location: () => describeLocation(options),
     async elsewhere(queues, signal) {
       const hints = new Set<string>();
       let hasNoQueues = true;
       // `true` allows a cached list of queues.
-      for (const stored of await getParts().lists.queues("all", signal, true)) {
+      for (const storedQueue of await getParts().lists.queues("all", signal, true)) {
         hasNoQueues = false;
         // Also search for the dead-letter queue, because it is often all that is left of a queue.
-        const wanted = queues.flatMap((queue) => [queue, `${queue}.dlq`]);
-        for (const queue of wanted.length > 0 ? wanted : [stored.queue]) {
-          const query = urlQueryToReach(stored, queue);
-          if (query) {
+        const namesToFind = queues.flatMap((queue) => [queue, `${queue}.dlq`]);
+        for (const queue of namesToFind.length > 0 ? namesToFind : [storedQueue.queue]) {
+          const urlQuery = urlQueryToReach(storedQueue, queue);
+          if (urlQuery) {
             hints.add(
-              `'${queue}' has messages in another layout or under another prefix: use ${query}.`,
+              `'${queue}' has messages in another layout or under another prefix: use ${urlQuery}.`,
             );
           }
         }
       }
-      return hasNoQueues ? await databaseHints(getParts().connection, options) : [...hints];
+      return hasNoQueues ? await emptyDbHints(getParts().connection, options) : [...hints];
     },
-    async settingsBehind(name, queue) {
-      const prefix = name.slice(0, -queue.length);
+    // Returns the URL query that makes the queue `storedName` reachable as `queue`, if any.
+    async settingsBehind(storedName, queue) {
+      const prefix = storedName.slice(0, -queue.length);
       const isLegacy = options.layout === "legacy";
       // The prefix belongs to the zset layout if it ends in Laravel's `queues:`. In the legacy
       // layout there is a second sign: the list has wake-up tokens, which only zset queues keep.
       if (
         !prefix.endsWith("queues:") &&
-        !(isLegacy && await hasTokens(getParts().connection, name))
+        !(isLegacy && await hasTokens(getParts().connection, storedName))
       ) {
         return undefined;
       }
@@ -54,16 +56,19 @@ export function toolSupport(
   };
 }
 
-/** Merges the connection settings. The URL takes precedence over `clientOptions`. */
-function settingsOf({ server, clientOptions }: ResolvedOptions): Readonly<Record<string, unknown>> {
+/** Merges the connection settings. The URL (`server`) takes precedence over `clientOptions`. */
+function allSettings(
+  { server, clientOptions }: ResolvedOptions,
+): Readonly<Record<string, unknown>> {
   return { ...clientOptions, ...server };
 }
 
-function locationOf(options: ResolvedOptions): BrokerLocation {
+/** Describes the server and the key layout. The host is null if the user passed in a client. */
+function describeLocation(options: ResolvedOptions): BrokerLocation {
   const { client, cluster, layout, prefix } = options;
   const layoutSettings = { layout, ...(layout === "zset" && { prefix }) };
   if (client !== undefined) return { host: null, settings: layoutSettings };
-  const server = settingsOf(options);
+  const server = allSettings(options);
   const { db = 0, keyPrefix, sentinels, name } = server;
   const nodes = (cluster ?? sentinels ?? [server]) as readonly Readonly<Record<string, unknown>>[];
   return {
@@ -97,7 +102,7 @@ function urlQueryToReach(
 }
 
 /** Returns a hint if the selected database is empty while others on the server have keys. */
-async function databaseHints(
+async function emptyDbHints(
   connection: BrokerConnection,
   options: ResolvedOptions,
 ): Promise<string[]> {
@@ -105,8 +110,8 @@ async function databaseHints(
   if (options.client !== undefined || options.cluster !== undefined) return [];
   // Skip the hint if the Redis user may not run `INFO`.
   const info = await server!.call(["INFO", "keyspace"]).then(replyText, () => "");
-  const usedDbs = [...info.matchAll(/^db(\d+):/gm)].map(([, number]) => number);
-  const { db = 0 } = settingsOf(options);
+  const usedDbs = [...info.matchAll(/^db(\d+):/gm)].map(([, dbNumber]) => dbNumber);
+  const { db = 0 } = allSettings(options);
   if (usedDbs.length === 0 || usedDbs.includes(`${db}`)) return [];
   return [`The database ${db} is empty; these databases have keys: ${usedDbs.join(", ")}.`];
 }

@@ -9,22 +9,22 @@
 /** Keeps an 8-byte fingerprint of each message, in list order. */
 export class Trail {
   readonly #fingerprints: number[] = [];
-  /** While known messages are being reread, the index from which to search for the next one. */
+  /** Set from `rewind` until a new message is added: where `add` starts to search for a repeat. */
   #rereadIndex: number | undefined;
 
-  /** Returns true if exactly one message in the trail has this value. */
-  hasOnce(member: Uint8Array | undefined): boolean {
-    if (member === undefined) return false;
-    const fingerprint = fingerprintOf(member);
-    const first = this.#fingerprints.indexOf(fingerprint);
-    return first >= 0 && first === this.#fingerprints.lastIndexOf(fingerprint);
+  /** Returns true if exactly one message in the trail has these bytes. */
+  hasOnce(message: Uint8Array | undefined): boolean {
+    if (message === undefined) return false;
+    const fingerprint = hashMessage(message);
+    const firstIndex = this.#fingerprints.indexOf(fingerprint);
+    return firstIndex >= 0 && firstIndex === this.#fingerprints.lastIndexOf(fingerprint);
   }
 
-  /** Returns true if the trail has all `members` in this order, possibly with others between. */
-  hasAll(members: readonly Uint8Array[]): boolean {
+  /** Returns true if the trail has all `messages` in this order, possibly with others between. */
+  hasAll(messages: readonly Uint8Array[]): boolean {
     let index = this.#fingerprints.length;
-    return members.toReversed().every((member) => {
-      index = index > 0 ? this.#fingerprints.lastIndexOf(fingerprintOf(member), index - 1) : -1;
+    return messages.toReversed().every((message) => {
+      index = index > 0 ? this.#fingerprints.lastIndexOf(hashMessage(message), index - 1) : -1;
       return index >= 0;
     });
   }
@@ -35,8 +35,8 @@ export class Trail {
   }
 
   /** Adds the list's next message. Returns false, and adds nothing, if it is only being reread. */
-  add(member: Uint8Array): boolean {
-    const fingerprint = fingerprintOf(member);
+  add(message: Uint8Array): boolean {
+    const fingerprint = hashMessage(message);
     const knownIndex = this.#rereadIndex === undefined
       ? -1
       : this.#fingerprints.indexOf(fingerprint, this.#rereadIndex);
@@ -46,8 +46,8 @@ export class Trail {
   }
 }
 
-/** Computes a 53-bit hash. It runs on every peeked message, so it reads four bytes at a time. */
-function fingerprintOf(bytes: Uint8Array): number {
+/** Hashes to 53 bits, to fit a number. Reads four bytes at a time, as it runs on every message. */
+function hashMessage(bytes: Uint8Array): number {
   const { length } = bytes;
   let [high, low] = [0x811c9dc5 ^ length, 0x9e3779b9 | 0];
   for (let i = 0; i < length; i += 4) {

@@ -34,7 +34,7 @@ export function adapted(client: unknown): AdaptedClient {
     typeof (client as Record<string, unknown>)[name] === "function";
   if (hasMethod("callBuffer")) return ioredisClient(client as IoredisLike);
   if (hasMethod("withTypeMapping")) return nodeRedisClient(client as NodeRedisLike);
-  // node-redis 4 has sendCommand() too, but no close().
+  // The check for `close` tells `@db/redis` from node-redis 4, which also has `sendCommand`.
   if (hasMethod("sendCommand") && hasMethod("close")) {
     return denoRedisClient(client as DenoRedisLike);
   }

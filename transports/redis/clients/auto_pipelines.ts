@@ -11,8 +11,9 @@ import { type Call, hasAutoPipelining, isCluster, overlooksKeys } from "../inter
 /** Returns a replacement for `callBuffer`, or undefined if the client does not auto-pipeline. */
 export function autoPipelinedCall(client: object): Call | undefined {
   if (!hasAutoPipelining(client)) return undefined;
-  // The `Cluster` of iovalkey and of ioredis before 5.9 mistakes a script's hash for its key. The
-  // script would join another node's pipeline, and fail along with the application's commands.
+  // The `Cluster` of iovalkey and of ioredis before 5.9 mistakes a script's hash for its key, and
+  // would add the script to the wrong node's pipeline. The application's commands in that pipeline
+  // would fail too, so with these clients each command gets a pipeline of its own.
   const needsOwnPipeline = isCluster(client) && overlooksKeys(client);
   return (name, args) => {
     const method = `${name.toLowerCase()}Buffer`;

@@ -47,14 +47,14 @@ export interface BunRedisLike {
  */
 export class BunClients implements OwnClients {
   declare readonly cluster?: never;
-  readonly #original: BunRedisLike;
+  readonly #userClient: BunRedisLike;
 
-  constructor(original: BunRedisLike) {
-    this.#original = original;
+  constructor(userClient: BunRedisLike) {
+    this.#userClient = userClient;
   }
 
   async make(): Promise<OwnClient> {
-    return new BunClient(await this.#original.duplicate());
+    return new BunClient(await this.#userClient.duplicate());
   }
 
   async close(): Promise<void> {}
@@ -63,17 +63,17 @@ export class BunClients implements OwnClients {
 class BunClient implements OwnClient {
   readonly #client: BunRedisLike;
   #listener: ConnectionListener | undefined;
-  /** The most that Bun's buffers can hold if no bytes have arrived since `bytesRead` was read. */
+  /** `bufferedAmount` when `bytesRead` was last read, plus the size of the commands sent since. */
   #maxExpectedBuffered = 0;
   #bytesRead = 0;
-  /** Never waits for replicas, because `minReplicas` cannot be combined with `client`. */
+  /** A plain `call`: waiting for replicas (`minReplicas`) is not offered with a user's client. */
   readonly store: OwnClient["store"] = this.call;
 
   constructor(client: BunRedisLike) {
     this.#client = client;
   }
 
-  /** An estimate: growth of Bun's buffers counts as received, unless sent commands explain it. */
+  /** Bun has no byte counter, so buffer growth that sent commands do not explain counts as read. */
   get bytesRead(): number {
     const buffered = this.#client.bufferedAmount ?? 0;
     this.#bytesRead += Math.max(0, buffered - this.#maxExpectedBuffered);
@@ -84,22 +84,22 @@ class BunClient implements OwnClient {
   async connect(): Promise<void> {
     const connecting = this.#client.connect();
     // If the login is refused, Bun passes the reason only to a pending command, so send one.
-    const probe = this.#client.send("ECHO", ["role"] as never[]).catch((error) => error);
-    await connecting.catch(async (error) => Promise.reject(await probe ?? error));
+    const probeResult = this.#client.send("ECHO", ["role"] as never[]).catch((error) => error);
+    await connecting.catch(async (error) => Promise.reject(await probeResult ?? error));
     // Bun selects the database after `connect` has resolved, and disconnects if that is refused.
-    const error = await probe;
+    const error = await probeResult;
     if (!this.#client.connected && error instanceof Error) throw error;
   }
 
   async call(args: readonly RedisArgument[], _key?: string, source?: string): Promise<RedisReply> {
     const wrappedCommand = wrapCommand(args, source);
-    const [command, ...rest] = wrappedCommand ?? args;
-    for (const word of wrappedCommand ?? args) {
-      this.#maxExpectedBuffered += Buffer.byteLength(word) + MAX_FRAMING_BYTES;
+    const [command, ...commandArgs] = wrappedCommand ?? args;
+    for (const argument of wrappedCommand ?? args) {
+      this.#maxExpectedBuffered += Buffer.byteLength(argument) + MAX_FRAMING_BYTES;
     }
     try {
       if (!this.#client.connected) throw new UnsentError("the connection is closed");
-      const reply = await this.#client.send(command as string, rest as never[]);
+      const reply = await this.#client.send(command as string, commandArgs as never[]);
       return toRedisReply(reply, wrappedCommand ? "latin1" : "utf8");
     } catch (cause) {
       // Bun sets `code` on every error, so `isAnswer` would mistake an error reply from the server
@@ -121,7 +121,7 @@ class BunClient implements OwnClient {
   }
 }
 
-/** Wraps a script so that its reply survives UTF-8 decoding. ASCII strings are only scanned. */
+/** Wraps a script so that its reply survives UTF-8 decoding. ASCII strings pass unchanged. */
 function wrapScript(source: RedisArgument): string {
   return String.raw`local function run() ${source}
 end
@@ -146,16 +146,17 @@ const WRAPPED_SHAS: Record<string, string> = {};
 
 /** Rewrites a command that can return a message as a wrapped script. Undefined for all others. */
 function wrapCommand(args: readonly RedisArgument[], source?: string): RedisArgument[] | undefined {
-  const [command, first, ...rest] = args as [string, RedisArgument, ...RedisArgument[]];
-  if (command === "EVAL") return [command, wrapScript(first), ...rest];
+  const [command, firstArg, ...otherArgs] = args as [string, RedisArgument, ...RedisArgument[]];
+  if (command === "EVAL") return [command, wrapScript(firstArg), ...otherArgs];
   if (command === "LRANGE" || command === "ZRANGE") {
-    return ["EVAL", wrapScript("return redis.pcall(unpack(ARGV))"), "1", first, ...args];
+    return ["EVAL", wrapScript("return redis.pcall(unpack(ARGV))"), "1", firstArg, ...args];
   }
+  // Only `EVALSHA` comes with a script's `source`. Its first argument is the script's SHA-1.
   if (source === undefined) return undefined;
   return [
     command,
-    WRAPPED_SHAS[first as string] ??= Bun.SHA1.hash(wrapScript(source), "hex"),
-    ...rest,
+    WRAPPED_SHAS[firstArg as string] ??= Bun.SHA1.hash(wrapScript(source), "hex"),
+    ...otherArgs,
   ];
 }
 

@@ -29,10 +29,11 @@ import { type Address, addressText, distinct, type ServerClient } from "./server
 /** Maximum attempts for a command that nodes redirect, or refuse while its slot migrates. */
 const MAX_TRIES = 16;
 /** The pause after `TRYAGAIN`, and the initial pause between checks for a new master. */
-const PAUSE_MS = 100;
-/** The longest pause between checks for a new master. */
-const MAX_PAUSE_MS = 500;
+const RETRY_PAUSE_MS = 100;
+/** The longest pause between checks for a new master, and the longest wait for their probes. */
+const MAX_RECOVERY_PAUSE_MS = 500;
 const CONNECT_TIMEOUT_MS = 5_000;
+/** Captures the kind, host and port of a redirect. An empty host means the replying node's host. */
 const REDIRECT = /^(MOVED|ASK) \d+ (.*):(\d+)$/;
 
 /** The settings and dependencies of a {@linkcode ClusterClient}. */
@@ -40,14 +41,14 @@ export interface ClusterSetup {
   /** The nodes that the user configured. */
   readonly seeds: readonly Address[];
   /**
-   * The masters and replicas that the cluster last reported. All of a transport's clients share
-   * this object, because the seeds may go down.
+   * The masters and replicas that the cluster last reported, for use if the seeds go down. All of a
+   * transport's clients share this object.
    */
   readonly known: { members: readonly Address[] };
   readonly keyPrefix: string;
   readonly clock: Clock;
+  /** Notified of outages. Undefined for a client that runs blocking commands. */
   readonly watcher: ClientWatcher | undefined;
-  /** Connects to a node. */
   dial(address: Address, signal: AbortSignal): Promise<ServerClient>;
 }
 
@@ -64,7 +65,7 @@ export class ClusterClient implements OwnClient {
   readonly #outages: Map<number, Error> = new Map();
   /** The slot map: the master's address, indexed by slot. */
   #slotOwners: (Address | undefined)[] = [];
-  /** Makes each load of the slot map start at the next node, because any node may be cut off. */
+  /** Rotates the node that is queried first for the slot map, because any node may be cut off. */
   #slotLoadCount = 0;
   #slotLoad: Promise<void> | undefined;
   #isRecovering = false;
@@ -84,11 +85,11 @@ export class ClusterClient implements OwnClient {
   }
 
   call(args: readonly RedisArgument[], key?: string): Promise<RedisReply> {
-    return key === undefined ? this.#callAnyNode(args) : this.#route(args, key, false);
+    return key === undefined ? this.#callAnyNode(args) : this.#sendToSlotOwner(args, key, false);
   }
 
   store(args: readonly RedisArgument[], key: string): Promise<RedisReply> {
-    return this.#route(args, key, true);
+    return this.#sendToSlotOwner(args, key, true);
   }
 
   /** Rejects if any master is unreachable, because results from the others would be incomplete. */
@@ -111,62 +112,67 @@ export class ClusterClient implements OwnClient {
   async #callAnyNode(args: readonly RedisArgument[]): Promise<RedisReply> {
     if (this.#openNodes.size === 0) await this.#loadSlots();
     const [node] = this.#openNodes;
-    if (node === undefined) throw unsentError(new Error("no node of the cluster is connected"));
+    if (node === undefined) throw toUnsentError(new Error("no node of the cluster is connected"));
     return await node.call(args);
   }
 
-  /** @param isStore True for a write from `store`, which waits for `minReplicas` replicas. */
-  async #route(args: readonly RedisArgument[], key: string, isStore: boolean): Promise<RedisReply> {
+  /** Follows redirects. With `waitsForReplicas`, waits until `minReplicas` have the write. */
+  async #sendToSlotOwner(
+    args: readonly RedisArgument[],
+    key: string,
+    waitsForReplicas: boolean,
+  ): Promise<RedisReply> {
     const slot = slotOf(this.keyPrefix + key);
-    // After an `ASK` redirect, the node that is importing the slot.
-    let importer: Address | undefined;
+    // Set after an `ASK` redirect. That node accepts the command only right after `ASKING`.
+    let importingNode: Address | undefined;
     for (let tries = 1;; tries++) {
-      const outage = this.#outages.get(slot);
-      if (outage !== undefined) throw unsentError(outage);
-      const address = importer ?? this.#slotOwners[slot];
+      const outageError = this.#outages.get(slot);
+      if (outageError !== undefined) throw toUnsentError(outageError);
+      const address = importingNode ?? this.#slotOwners[slot];
       const node = await this.#connectionTo(address).catch((error) => {
         this.#recordOutage(slot, error);
-        throw unsentError(error);
+        throw toUnsentError(error);
       });
       const send = (): Promise<RedisReply> => {
-        if (importer !== undefined) node.call(["ASKING"]).catch(() => {});
+        if (importingNode !== undefined) node.call(["ASKING"]).catch(() => {});
         return node.call(args);
       };
       try {
-        return await (isStore ? node.replicated(send) : send());
+        return await (waitsForReplicas ? node.replicated(send) : send());
       } catch (error) {
-        const text = isAnswer(error) ? messageOf(error) : "";
-        const [, redirect, host, port] = REDIRECT.exec(text) ?? [];
-        if (!node.connected || text.startsWith("CLUSTERDOWN")) this.#recordOutage(slot, error);
-        // `UnsentError` means that the replica check failed, so the master may have been replaced.
+        const answer = isAnswer(error) ? messageOf(error) : "";
+        const [, redirect, host, port] = REDIRECT.exec(answer) ?? [];
+        if (!node.connected || answer.startsWith("CLUSTERDOWN")) this.#recordOutage(slot, error);
+        // An `UnsentError` here means that the check for replicas before the write failed. Like
+        // `MOVED`, that suggests that the master may have been replaced.
         else if (redirect === "MOVED" || error instanceof UnsentError) {
-          this.#refreshSlots();
+          this.#loadSlotsInBackground();
         }
-        if (redirect === undefined && !text.startsWith("TRYAGAIN")) throw error;
-        if (tries === MAX_TRIES) throw unsentError(asError(error));
+        if (redirect === undefined && !answer.startsWith("TRYAGAIN")) throw error;
+        if (tries === MAX_TRIES) throw toUnsentError(asError(error));
         const target = redirect ? { host: host || address!.host, port: Number(port) } : undefined;
-        importer = redirect === "ASK" ? target : undefined;
+        importingNode = redirect === "ASK" ? target : undefined;
         if (redirect === "MOVED") this.#slotOwners[slot] = target;
         // Pause after `TRYAGAIN` or repeated redirects. Two nodes may briefly point to each other.
         if (redirect === undefined || tries > 2) {
-          await this.#setup.clock.sleep(PAUSE_MS, this.#closing.signal);
+          await this.#setup.clock.sleep(RETRY_PAUSE_MS, this.#closing.signal);
         }
       }
     }
   }
 
-  /** Returns a node's connection, opening it if needed. Calls for one node resolve in order. */
+  /** Opens a node's connection if needed. Callers share one promise, so they resume in order. */
   #connectionTo(address: Address | undefined): Promise<ServerClient> {
     if (address === undefined) return Promise.reject(new Error("no master serves the slot"));
-    const name = addressText(address);
-    let connection = this.#connections.get(name);
+    const hostAndPort = addressText(address);
+    let connection = this.#connections.get(hostAndPort);
     if (connection === undefined) {
-      this.#connections.set(name, connection = this.#dial(address));
+      this.#connections.set(hostAndPort, connection = this.#dial(address));
       void connection.then(
         (node) => node.untilEnded().then(() => this.#openNodes.delete(node)),
         () => {},
       )
-        .then(() => this.#connections.delete(name));
+        .then(() => this.#connections.delete(hostAndPort));
     }
     return connection;
   }
@@ -189,7 +195,7 @@ export class ClusterClient implements OwnClient {
     return node;
   }
 
-  #refreshSlots(): void {
+  #loadSlotsInBackground(): void {
     this.#loadSlots().catch(() => {});
   }
 
@@ -201,10 +207,10 @@ export class ClusterClient implements OwnClient {
     const { seeds, known, clock } = this.#setup;
     const addresses = distinct([...seeds, ...known.members]);
     const startIndex = this.#slotLoadCount++ % addresses.length;
-    const nodes = [...addresses.slice(startIndex), ...addresses.slice(0, startIndex)];
+    const rotatedAddresses = [...addresses.slice(startIndex), ...addresses.slice(0, startIndex)];
     const queryNode = async (address: Address): Promise<SlotRange[]> =>
       parseRanges(await (await this.#connectionTo(address)).call(["CLUSTER", "SLOTS"]), address);
-    const ranges = await firstAnswer(nodes, queryNode, clock, this.#closing.signal);
+    const ranges = await firstAnswer(rotatedAddresses, queryNode, clock, this.#closing.signal);
     this.#slotOwners = new Array(SLOTS);
     for (const { from, to, nodes } of ranges) this.#slotOwners.fill(nodes[0], from, to + 1);
     known.members = distinct(ranges.flatMap(({ nodes }) => nodes));
@@ -231,10 +237,10 @@ export class ClusterClient implements OwnClient {
       } catch (error) {
         return this.#listener?.(false, asError(error));
       }
-      const probes = [...this.#outages.keys()].map((slot) => this.#probe(slot));
-      await sleep(clock, MAX_PAUSE_MS, Promise.all(probes));
+      const probes = [...this.#outages.keys()].map((slot) => this.#probeSlotOwner(slot));
+      await sleep(clock, MAX_RECOVERY_PAUSE_MS, Promise.all(probes));
       if (this.#outages.size > 0) {
-        await clock.sleep(Math.min(MAX_PAUSE_MS, round * PAUSE_MS), signal);
+        await clock.sleep(Math.min(MAX_RECOVERY_PAUSE_MS, round * RETRY_PAUSE_MS), signal);
       }
       if (signal.aborted) return;
     }
@@ -242,8 +248,8 @@ export class ClusterClient implements OwnClient {
     watcher?.recovered();
   }
 
-  /** Clears the slot's outage if its master answers, unless it says that the cluster is down. */
-  async #probe(slot: number): Promise<void> {
+  /** Clears the slot's outage if its master answers and does not report the cluster as down. */
+  async #probeSlotOwner(slot: number): Promise<void> {
     try {
       const node = await this.#connectionTo(this.#slotOwners[slot]);
       // If the Redis user may not run `CLUSTER INFO`, the next command will show the state instead.
@@ -265,16 +271,16 @@ interface SlotRange {
 }
 
 /** Parses a `CLUSTER SLOTS` reply. A node with an empty host is on the host that was queried. */
-function parseRanges(reply: RedisReply, queried: Address): SlotRange[] {
+function parseRanges(reply: RedisReply, queriedNode: Address): SlotRange[] {
   const ranges = (reply as readonly (readonly RedisReply[])[]).map(([from, to, ...nodes]) => ({
     from: Number(from),
     to: Number(to),
     nodes: (nodes as readonly (readonly RedisReply[])[]).map(([host, port]) => ({
-      host: replyText(host) || queried.host,
+      host: replyText(host) || queriedNode.host,
       port: Number(port),
     })),
   }));
-  if (ranges.length === 0) throw new Error(`the node ${addressText(queried)} knows no slots`);
+  if (ranges.length === 0) throw new Error(`the node ${addressText(queriedNode)} knows no slots`);
   return ranges;
 }
 
@@ -282,7 +288,7 @@ function parseRanges(reply: RedisReply, queried: Address): SlotRange[] {
  * Wraps the reason why a command was not run. The text of a `MOVED` error is replaced, because
  * `connectionError` would advise setting the `cluster` option, which is already set.
  */
-function unsentError(cause: Error): UnsentError {
+function toUnsentError(cause: Error): UnsentError {
   const reason = /^MOVED\b/.test(cause.message)
     ? new Error("the slot has no stable master")
     : cause;

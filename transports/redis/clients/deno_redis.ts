@@ -40,9 +40,9 @@ function isClosed(client: DenoRedisLike, resultIfPooled: boolean = false): boole
  * repeats that command until it succeeds, even after an error reply, while other commands wait.
  */
 export function denoRedisClient(client: DenoRedisLike): RedisClient {
-  let hasEnded = false;
-  let pendingCommands = 0;
-  // True from when the client is seen to be closed with a command pending, until one settles.
+  let hasGivenUp = false;
+  let pendingCommandCount = 0;
+  // Set when the client is seen to be closed while a command is pending. Cleared when one settles.
   let isInterrupted = false;
   // True during a reconnect that the transport requested, but not during the client's own.
   let isReconnecting = false;
@@ -51,40 +51,40 @@ export function denoRedisClient(client: DenoRedisLike): RedisClient {
     if (isClosed(client, true)) return;
     isReconnecting = true;
     client.close();
-    void client.connect!().catch(() => hasEnded = true).then(() => isReconnecting = false);
+    void client.connect!().catch(() => hasGivenUp = true).then(() => isReconnecting = false);
   }
   return {
     ...client.connect && { reconnect },
     get ended(): boolean {
       // `isClosed` is also true during a reconnect, so only a failed command or connect sets
-      // `hasEnded`. The flag is cleared here if the client has been connected again.
-      return hasEnded &&= isClosed(client);
+      // `hasGivenUp`. Reading this getter clears the flag if the client has been connected again.
+      return hasGivenUp &&= isClosed(client);
     },
     get connected(): boolean {
-      // Only a command can reveal whether a closed client has given up. So the client counts as
-      // interrupted only while a command is pending. Otherwise the transport would never send one.
-      isInterrupted ||= pendingCommands > 0 && isClosed(client);
+      // Only a command can reveal whether a closed client has given up, and the transport sends
+      // commands only while `connected`. So a closed client with none pending counts as connected.
+      isInterrupted ||= pendingCommandCount > 0 && isClosed(client);
       return !isReconnecting && !isInterrupted && !this.ended;
     },
-    async call(originalArgs, _key, source): Promise<RedisReply> {
+    async call(originalArgs, _key, scriptSource): Promise<RedisReply> {
       // Always use `EVAL`. After Redis restarts, the client would repeat an `EVALSHA` and get
       // `NOSCRIPT` forever.
-      const [command, ...args] = source === undefined
+      const [command, ...args] = scriptSource === undefined
         ? originalArgs
-        : ["EVAL", source, ...originalArgs.slice(2)];
-      pendingCommands++;
+        : ["EVAL", scriptSource, ...originalArgs.slice(2)];
+      pendingCommandCount++;
       try {
         const options = { returnUint8Arrays: true } as const;
         return await client.sendCommand(command as string, args, options) as RedisReply;
       } catch (cause) {
-        const text = messageOf(cause);
+        const message = messageOf(cause);
         // For an error reply, the message is the raw protocol line, including its leading "-".
-        if (text.startsWith("-")) throw new Error(text.slice(1).trimEnd(), { cause });
-        hasEnded = !isReconnecting && isClosed(client);
+        if (message.startsWith("-")) throw new Error(message.slice(1).trimEnd(), { cause });
+        hasGivenUp = !isReconnecting && isClosed(client);
         // The client's `EOFError` has no message.
         throw (cause as Error).message ? cause : new Error("the connection is closed", { cause });
       } finally {
-        pendingCommands--;
+        pendingCommandCount--;
         isInterrupted = false;
       }
     },

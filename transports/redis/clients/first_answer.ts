@@ -16,7 +16,7 @@ const STAGGER_MS = 500;
  * when the previous one fails or is slow. Earlier requests stay in the race.
  *
  * @param signal Once it aborts, no more servers are queried.
- * @throws If all fail: an error that suggests a wrong setting, or else the first server's error.
+ * @throws If every request fails: a login or TLS error if there is one, or else the first error.
  */
 export async function firstAnswer<Server, Answer>(
   servers: readonly Server[],

@@ -49,7 +49,7 @@ export const BLOCKING = {
   // Queue commands until the connection is ready.
   enableOfflineQueue: true,
   retryStrategy: (): null => null,
-  // After this long, ioredis tries the next Sentinel.
+  // If a Sentinel has not answered after this many milliseconds, ioredis tries the next one.
   sentinelCommandTimeout: 1_000,
   sentinelRetryStrategy: (): null => null,
   maxRetriesPerRequest: 0,
@@ -82,7 +82,7 @@ export class Ioredis implements RedisClient {
   readonly #call: Call;
   #lastError: Error | undefined;
 
-  /** @param call Replaces `callBuffer`. */
+  /** @param call Sends commands in place of the client's `callBuffer`. */
   constructor(client: IoredisLike, call?: Call) {
     this.#call = call ?? autoPipelinedCall(client) ??
       ((name, args) => client.callBuffer(name, ...args as never[]));
@@ -112,8 +112,8 @@ export class Ioredis implements RedisClient {
   }
 
   call(args: readonly RedisArgument[]): Promise<RedisReply> {
-    const [command, ...rest] = args;
-    return this.#call(command as string, rest.map(writable)) as Promise<RedisReply>;
+    const [command, ...commandArgs] = args;
+    return this.#call(command as string, commandArgs.map(writable)) as Promise<RedisReply>;
   }
 
   async connect(): Promise<void> {
@@ -122,6 +122,7 @@ export class Ioredis implements RedisClient {
     // Without an error listener, ioredis prints every failed connection attempt.
     this.client.on("error", this.failed);
     try {
+      // `wait` is the state of a `lazyConnect` client that has not been told to connect yet.
       if (status === "wait") await this.client.connect();
       else await this.#waitUntilReady();
       // If the server refuses `SELECT`, ioredis carries on with database 0, so fail instead.
@@ -139,7 +140,7 @@ export class Ioredis implements RedisClient {
   }
 
   duplicate(): RedisClient {
-    const copy = this.cluster
+    const blockingClient = this.cluster
       ? this.client.duplicate([], {
         lazyConnect: true,
         enableOfflineQueue: true,
@@ -151,8 +152,8 @@ export class Ioredis implements RedisClient {
         },
       })
       : this.client.duplicate(BLOCKING);
-    (copy as IoredisLike).on("error", () => {});
-    return new Ioredis(copy as IoredisLike);
+    (blockingClient as IoredisLike).on("error", () => {});
+    return new Ioredis(blockingClient as IoredisLike);
   }
 
   onConnection(listener: ConnectionListener): () => void {
@@ -197,7 +198,7 @@ export class Ioredis implements RedisClient {
   }
 }
 
-/** The user's client for a single server. After `redial`, its own retry strategy reconnects it. */
+/** Adapts a user's client that is not a `Cluster`. Its retry strategy reconnects after `redial`. */
 class SingleServer extends Ioredis {
   redial(cause: Error): void {
     if (this.ended) return;

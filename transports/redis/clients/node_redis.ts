@@ -42,11 +42,11 @@ export interface NodeRedisLike {
 }
 
 /** The type byte of a bulk string in the Redis protocol: `$`. */
-const BLOB_STRING = 0x24;
+const BULK_STRING_TYPE = 0x24;
 
 /** Requests strings as bytes. Created once, because the client compares it by identity. */
 const REPLY_AS_BYTES: NodeRedisCommandOptions = Object.freeze({
-  typeMapping: Object.freeze({ [BLOB_STRING]: Buffer }),
+  typeMapping: Object.freeze({ [BULK_STRING_TYPE]: Buffer }),
 });
 
 /**
@@ -57,8 +57,8 @@ const REPLY_AS_BYTES: NodeRedisCommandOptions = Object.freeze({
  * @returns The adapted client.
  */
 export function nodeRedisClient(client: NodeRedisLike): RedisClient {
-  // An `error` event without a listener crashes the process, and a companion store adds its
-  // listener only when it is first used.
+  // An `error` event without a listener crashes the process. A companion store (which holds delayed
+  // messages) adds its listener only on first use, so an open client needs one until then.
   if (client.isOpen && Object(client).listenerCount?.("error") === 0) client.on("error", () => {});
   return new NodeRedis(client);
 }
@@ -69,7 +69,7 @@ class NodeRedis implements RedisClient {
   readonly cluster: boolean;
   readonly #client: NodeRedisLike;
   #lastError: Error | undefined;
-  #connecting: Promise<unknown> | undefined;
+  #pendingConnect: Promise<unknown> | undefined;
 
   constructor(client: NodeRedisLike) {
     this.#client = client;
@@ -103,17 +103,17 @@ class NodeRedis implements RedisClient {
   async connect(): Promise<void> {
     if (this.#client.isOpen) return;
     try {
-      await (this.#connecting = this.#client.connect());
+      await (this.#pendingConnect = this.#client.connect());
     } finally {
-      this.#connecting = undefined;
+      this.#pendingConnect = undefined;
     }
   }
 
   duplicate(): RedisClient {
-    const copy = this.#client.duplicate() as NodeRedisLike;
+    const blockingClient = this.#client.duplicate() as NodeRedisLike;
     // Without a listener, a connection error would crash the process.
-    copy.on("error", () => {});
-    return new NodeRedis(copy);
+    blockingClient.on("error", () => {});
+    return new NodeRedis(blockingClient);
   }
 
   onConnection(listener: ConnectionListener): () => void {
@@ -134,10 +134,10 @@ class NodeRedis implements RedisClient {
 
   async close(): Promise<void> {
     if (this.#client.isOpen) this.#client.destroy();
-    if (!this.cluster || this.#connecting === undefined) return;
+    if (!this.cluster || this.#pendingConnect === undefined) return;
     // A cluster that is destroyed while discovering its nodes still connects to them, and would
     // reconnect forever. So destroy it again once `connect` has settled.
-    await this.#connecting.catch(() => {});
+    await this.#pendingConnect.catch(() => {});
     this.#client.destroy();
   }
 }

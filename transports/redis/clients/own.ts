@@ -31,14 +31,14 @@ export type OwnSetup = Pick<
   "server" | "cluster" | "clientOptions" | "credentials" | "credentialsRefreshMs" | "minReplicas"
 >;
 
-/** Adds `protocol`, which ioredis 5's types omit, as a user's type check may read this file. */
+/** Adds `protocol`, because a user may type-check this file against ioredis 5, which omits it. */
 type RedisOptions = IoredisOptions & { protocol?: 2 | 3 | undefined };
 type Context = Pick<TransportContext, "clock" | "emit">;
 type IoredisModule = Pick<typeof import("ioredis"), "Command" | "Redis">;
 
 const CONNECT_TIMEOUT_MS = 10_000;
 /** The default of `sentinelMaxConnections` in ioredis. */
-const MAX_SENTINELS = 10;
+const DEFAULT_MAX_SENTINELS = 10;
 
 const DEFAULT_OPTIONS: RedisOptions = {
   connectTimeout: CONNECT_TIMEOUT_MS,
@@ -53,7 +53,7 @@ const DEFAULT_OPTIONS: RedisOptions = {
   protocol: 2,
 };
 
-/** Options that the user cannot override. */
+/** Options that the user cannot override. The transport decides when to connect and reconnect. */
 const FIXED_OPTIONS: RedisOptions = {
   retryStrategy: (): null => null,
   sentinelRetryStrategy: (): null => null,
@@ -123,12 +123,13 @@ class Clients implements OwnClients {
     const options = { ...this.#options, ...timeoutOverride };
     if (this.#sentinels === undefined) return await this.#logIn(options, signal);
     let master: ServerClient | undefined = undefined;
-    // Called when the master is being replaced. `distrust` makes pending writes wait for a replica.
-    const leave = watcher && ((cause: Error): void => {
+    // Called when a failover is replacing the master. The failover may erase writes in flight, so
+    // `distrust` makes them wait for a replica. `watcher.leave` then stops new writes.
+    const leaveMaster = watcher && ((cause: Error): void => {
       master?.distrust();
       watcher.leave(cause);
     });
-    const { host, port } = await this.#sentinels.master(signal, leave);
+    const { host, port } = await this.#sentinels.master(signal, leaveMaster);
     const tls = options.enableTLSForSentinelMode ? options.tls : undefined;
     master = await this.#logIn({ ...options, sentinels: undefined, host, port, tls }, signal);
     return master;
@@ -145,6 +146,7 @@ class Clients implements OwnClients {
     watcher: ClientWatcher | undefined,
   ): ClusterClient {
     const clientOptions = this.#setup.clientOptions as RedisOptions;
+    // All nodes share one TLS setting and one key prefix, so drop those from each seed's URL.
     const seeds = urls.map(({ tls: _, keyPrefix: __, ...url }) => addressOf(url));
     // Discovered nodes have no URL, so the first URL supplies the default login and TLS setting.
     const { username, password, tls } = urls[0]!;
@@ -206,7 +208,7 @@ class Clients implements OwnClients {
       commandTimeout: options.sentinelCommandTimeout,
       enableReadyCheck: false,
     });
-    const { failoverDetector = true, sentinelMaxConnections = MAX_SENTINELS } = options;
+    const { failoverDetector = true, sentinelMaxConnections = DEFAULT_MAX_SENTINELS } = options;
     return new Sentinels({
       seeds: sentinels.map((sentinel) => addressOf(sentinel, 26379)),
       name,
@@ -222,6 +224,7 @@ class Clients implements OwnClients {
     });
   }
 
+  /** Opens a connection, with the login from the `credentials` option if that is set. */
   async #logIn(options: object, signal: AbortSignal): Promise<ServerClient> {
     const { credentials } = this.#setup;
     const login = credentials && await askCredentials(credentials, signal);
@@ -229,6 +232,7 @@ class Clients implements OwnClients {
     return await this.#connect({ ...options, ...loginOptions }, login && { ...login }, signal);
   }
 
+  /** @param login The login from `credentials` that is in `options`. It is kept for renewal. */
   async #connect(
     options: object,
     login: Credentials | undefined,

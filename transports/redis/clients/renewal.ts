@@ -24,13 +24,14 @@ export interface RenewalSetup {
   /** Every open connection. */
   readonly servers: ReadonlySet<ServerClient>;
   readonly context: Pick<TransportContext, "clock" | "emit">;
+  /** Aborts when the transport's clients are closed. */
   readonly closed: AbortSignal;
 }
 
 /** Renews logins until `closed` aborts. Consecutive failures produce only one warning. */
 export async function renewLogins(setup: RenewalSetup): Promise<void> {
   const { credentials, intervalMs, servers, context, closed } = setup;
-  const renew = async (signal: AbortSignal): Promise<void> => {
+  const renewAll = async (signal: AbortSignal): Promise<void> => {
     // List the connections before requesting credentials. A connection that opens during the
     // request may log in with a newer token, which must not be replaced by this one.
     const connectedServers = [...servers].filter(({ connected }) => connected);
@@ -45,7 +46,7 @@ export async function renewLogins(setup: RenewalSetup): Promise<void> {
     await context.clock.sleep(pauseMs, closed);
     if (closed.aborted) return;
     try {
-      await withTimeout(RENEWAL_TIMEOUT_MS, context.clock, closed, renew, timeoutError);
+      await withTimeout(RENEWAL_TIMEOUT_MS, context.clock, closed, renewAll, timeoutError);
       isFailing = false;
     } catch (error) {
       if (isFailing || closed.aborted) continue;

@@ -9,17 +9,17 @@ import { type Clock, messageOf } from "@bq/core/transport";
 import type { RedisClient, RedisReply } from "../client.ts";
 import { isAnswer, UncertainError, UnsentError } from "../errors.ts";
 
-/** The timeout of one `WAIT`. It is short, because later commands on the connection wait too. */
+/** The timeout of one `WAIT`. It is short, because `WAIT` blocks the connection's next commands. */
 const WAIT_TIMEOUT_MS = 100;
 /** How long to keep repeating `WAIT` after a write. */
 const REPLICA_TIMEOUT_MS = 5_000;
 
-/** `WAIT` covers only writes made on the same connection, so the client must never reconnect. */
+/** Waits for replicas. `WAIT` covers only its own connection, so the client must not reconnect. */
 export class ReplicaWait {
   readonly #client: Pick<RedisClient, "call">;
   readonly #minReplicas: number;
   readonly #clock: Clock;
-  /** True if the last `WAIT` found enough replicas. If not, they are checked before a write. */
+  /** True if the last `WAIT` found enough replicas. While false, a `WAIT` precedes each write. */
   #hadEnoughReplicas = false;
   /** Resolves when the last `WAIT` that was sent has finished. Only one is in flight at a time. */
   #lastWait: Promise<unknown> = Promise.resolve();
@@ -39,7 +39,7 @@ export class ReplicaWait {
    * @throws {UncertainError} if only the master is known to have the write.
    */
   async confirmed(write: () => Promise<RedisReply>): Promise<RedisReply> {
-    if (!this.#hadEnoughReplicas) await this.#assertReplicas();
+    if (!this.#hadEnoughReplicas) await this.#assertEnoughReplicas();
     const reply = await write();
     await this.caughtUp();
     return reply;
@@ -65,12 +65,13 @@ export class ReplicaWait {
     }
   }
 
-  async #assertReplicas(): Promise<void> {
+  async #assertEnoughReplicas(): Promise<void> {
     let count: number;
     try {
       count = await this.#countReplicas();
     } catch (cause) {
-      // The server has become a replica. Send the write anyway: its refusal shows where to go next.
+      // The server has become a replica. Send the write anyway, because the error that it gets
+      // makes the caller reconnect or follow a redirect.
       if (/replica instances|^UNBLOCKED/.test(messageOf(cause))) return;
       if (isAnswer(cause)) throw cause;
       throw new UnsentError(`Cannot reach Redis: ${messageOf(cause)}`, { cause });

@@ -14,7 +14,7 @@ import type { RedisArgument } from "../client.ts";
 const REPLY_TIMEOUT_MS = 10_000;
 const CHECKS_PER_TIMEOUT = 4;
 const CHECK_INTERVAL_MS = REPLY_TIMEOUT_MS / CHECKS_PER_TIMEOUT;
-/** A socket does not show upload progress, so a command gets an extra check per this many bytes. */
+/** An upload looks like silence, so a command is allowed one extra check per this many bytes. */
 const BYTES_PER_EXTRA_CHECK = 100_000;
 /**
  * If a client does not count received bytes, a large reply looks like silence and may time out on
@@ -27,9 +27,9 @@ export class ReplyWatchdog {
   readonly #clock: Clock;
   readonly #onSilence: (cause: Error) => void;
   readonly #stopSignal: AbortSignal;
-  readonly #bytesRead: () => number | undefined;
+  readonly #getBytesRead: () => number | undefined;
   /** The number of extra checks for each large pending command, oldest first. */
-  readonly #extraChecks: Map<readonly RedisArgument[], number> = new Map();
+  readonly #extraChecksByCommand: Map<readonly RedisArgument[], number> = new Map();
   /** When the recent timeouts occurred. Recorded only if the client does not count its bytes. */
   #timeoutsAtMs: number[] = [];
   #pendingCount = 0;
@@ -37,8 +37,7 @@ export class ReplyWatchdog {
   #isWatching = false;
 
   /**
-   * @param stopSignal Stops the checks.
-   * @param onSilence Called when the connection is considered broken.
+   * @param onSilence Called when the connection has been silent for too long.
    * @param bytesRead See `RedisClient.bytesRead`. Without it, only complete replies are progress.
    */
   constructor(
@@ -50,7 +49,7 @@ export class ReplyWatchdog {
     this.#clock = clock;
     this.#stopSignal = stopSignal;
     this.#onSilence = onSilence;
-    this.#bytesRead = bytesRead;
+    this.#getBytesRead = bytesRead;
   }
 
   /** Records that a command was sent, and starts the checks if they are not running. */
@@ -58,7 +57,7 @@ export class ReplyWatchdog {
     let bytes = 0;
     for (const argument of args) bytes += argument.length;
     if (bytes >= BYTES_PER_EXTRA_CHECK) {
-      this.#extraChecks.set(args, Math.floor(bytes / BYTES_PER_EXTRA_CHECK));
+      this.#extraChecksByCommand.set(args, Math.floor(bytes / BYTES_PER_EXTRA_CHECK));
     }
     this.#pendingCount++;
     if (!this.#isWatching) void this.#watchWhilePending();
@@ -66,7 +65,7 @@ export class ReplyWatchdog {
 
   /** Records that a command resolved or rejected. Pass the same array as to `sent`. */
   answered(args?: readonly RedisArgument[]): void {
-    if (this.#extraChecks.size > 0 && args) this.#extraChecks.delete(args);
+    if (this.#extraChecksByCommand.size > 0 && args) this.#extraChecksByCommand.delete(args);
     this.#pendingCount--;
     this.#answerCount++;
   }
@@ -76,16 +75,16 @@ export class ReplyWatchdog {
     this.#isWatching = true;
     let silentChecks = 0;
     while (this.#pendingCount > 0 && !signal.aborted) {
-      const [answersBefore, bytesBefore] = [this.#answerCount, this.#bytesRead()];
+      const [answersBefore, bytesBefore] = [this.#answerCount, this.#getBytesRead()];
       await this.#clock.sleep(CHECK_INTERVAL_MS, signal);
-      const isSilent = answersBefore === this.#answerCount && bytesBefore === this.#bytesRead();
+      const isSilent = answersBefore === this.#answerCount && bytesBefore === this.#getBytesRead();
       silentChecks = isSilent && this.#pendingCount > 0 ? silentChecks + 1 : 0;
       const nowMs = this.#clock.elapsed();
       this.#timeoutsAtMs = this.#timeoutsAtMs.filter((atMs) => nowMs - atMs < TIMEOUT_MEMORY_MS);
       // Only the oldest large command counts. Redis answers in order, so later commands cannot
       // delay the next reply.
       const maxSilentChecks = CHECKS_PER_TIMEOUT * 2 ** this.#timeoutsAtMs.length +
-        (this.#extraChecks.values().next().value ?? 0);
+        (this.#extraChecksByCommand.values().next().value ?? 0);
       if (silentChecks < maxSilentChecks || signal.aborted) continue;
       silentChecks = 0;
       if (bytesBefore === undefined) this.#timeoutsAtMs.push(nowMs);

@@ -26,10 +26,10 @@ import { firstAnswer } from "./first_answer.ts";
 import { type Address, addressText, distinct, type ServerClient } from "./server.ts";
 
 /** Published by a Sentinel that has won the vote to run a failover. */
-const FAILOVER_BEGUN = "+elected-leader";
+const BEGIN_EVENT = "+elected-leader";
 /** After one of these events, the Sentinel that published it reports the new master. */
-const MASTER_SWITCHED: readonly string[] = ["+failover-state-reconf-slaves", "+switch-master"];
-const FAILOVER_ABORTED: readonly string[] = [
+const SWITCH_EVENTS: readonly string[] = ["+failover-state-reconf-slaves", "+switch-master"];
+const ABORT_EVENTS: readonly string[] = [
   "-failover-abort-no-good-slave",
   "-failover-abort-slave-timeout",
 ];
@@ -49,10 +49,10 @@ export interface SentinelsSetup {
   /** Maximum number of Sentinels to follow. 0 also turns polling off. */
   readonly maxFollowed: number;
   readonly context: Pick<TransportContext, "clock" | "emit">;
+  /** Aborts when the transport's clients are closed. */
   readonly closed: AbortSignal;
-  /** Applies `natMap` to an address that a Sentinel reports. */
+  /** Applies the ioredis option `natMap` to an address that a Sentinel reports. */
   translate(address: Address): Address;
-  /** Connects to a Sentinel. */
   dial(address: Address, signal: AbortSignal): Promise<ServerClient>;
 }
 
@@ -61,21 +61,21 @@ export class Sentinels {
   readonly #setup: SentinelsSetup;
   /** Connections for queries, by `host:port`. Subscriptions have separate connections. */
   readonly #connections: Map<string, Promise<ServerClient>> = new Map();
-  readonly #followed: Set<string> = new Set();
-  #discovered: readonly Address[] = [];
+  readonly #followedAddresses: Set<string> = new Set();
+  #otherSentinels: readonly Address[] = [];
   /**
    * The Sentinel to query first: the last one that announced a master or answered. The others learn
    * of a failover later.
    */
-  #preferred: Address | undefined;
+  #firstToQuery: Address | undefined;
   /** Counts failover events, to detect that a query's answer may be outdated. */
-  #eventCount = 0;
-  /** Set while a failover is in progress. */
-  #failover: PromiseWithResolvers<void> | undefined;
+  #failoverEventCount = 0;
+  /** Set while a failover is in progress. Resolves at the next failover event, or on timeout. */
+  #pendingFailover: PromiseWithResolvers<void> | undefined;
   /** The master that the main connection uses. */
   #masterInUse: { readonly address: Address; leave(cause: Error): void } | undefined;
   #isPolling = false;
-  readonly #warned: Once = new Once();
+  readonly #followWarning: Once = new Once();
 
   constructor(setup: SentinelsSetup) {
     this.#setup = setup;
@@ -89,24 +89,24 @@ export class Sentinels {
    */
   async master(signal: AbortSignal, leave?: (cause: Error) => void): Promise<Address> {
     for (;;) {
-      if (this.#failover !== undefined) await firstOf(this.#failover.promise, signal);
+      if (this.#pendingFailover !== undefined) await firstOf(this.#pendingFailover.promise, signal);
       const address = await this.#queryMaster(signal);
       if (address === undefined) continue;
       if (leave === undefined) return address;
       this.#masterInUse = { address, leave };
-      if (!this.#isPolling) void this.#poll();
-      void this.#discover();
+      if (!this.#isPolling) void this.#pollUntilClosed();
+      void this.#discoverSentinels();
       return address;
     }
   }
 
-  /** Returns undefined if a failover event arrived during the query. */
+  /** Returns undefined if a failover event during the query may have made the answer outdated. */
   async #queryMaster(signal: AbortSignal): Promise<Address | undefined> {
     const { name, context: { clock }, translate } = this.#setup;
-    const eventCountBefore = this.#eventCount;
+    const eventCountBefore = this.#failoverEventCount;
     const query = async (sentinel: Address): Promise<[sentinel: Address, master: Address]> => {
       try {
-        const reply = await this.#call(sentinel, "GET-MASTER-ADDR-BY-NAME");
+        const reply = await this.#sendCommand(sentinel, "GET-MASTER-ADDR-BY-NAME");
         if (!Array.isArray(reply)) {
           throw new Error(`it knows no master '${name}'; check 'clientOptions.name'`);
         }
@@ -119,16 +119,16 @@ export class Sentinels {
       }
     };
     const [sentinel, master] = await firstAnswer(this.#knownSentinels(), query, clock, signal);
-    if (eventCountBefore !== this.#eventCount) return undefined;
-    this.#preferred = sentinel;
+    if (eventCountBefore !== this.#failoverEventCount) return undefined;
+    this.#firstToQuery = sentinel;
     return master;
   }
 
   #knownSentinels(): Address[] {
-    return distinct([this.#preferred ?? [], this.#setup.seeds, this.#discovered].flat());
+    return distinct([this.#firstToQuery ?? [], this.#setup.seeds, this.#otherSentinels].flat());
   }
 
-  async #call(sentinel: Address, subcommand: string): Promise<RedisReply> {
+  async #sendCommand(sentinel: Address, subcommand: string): Promise<RedisReply> {
     const key = addressText(sentinel);
     let connection = this.#connections.get(key);
     if (connection === undefined) {
@@ -151,21 +151,22 @@ export class Sentinels {
   }
 
   /** Finds and follows the other Sentinels, because any of them may lead a failover. */
-  async #discover(): Promise<void> {
+  async #discoverSentinels(): Promise<void> {
     const { discovers, translate } = this.#setup;
     this.#followAll();
     if (!discovers) return;
-    const reply = await this.#call(this.#preferred!, "SENTINELS").catch(() => null);
+    const reply = await this.#sendCommand(this.#firstToQuery!, "SENTINELS").catch(() => null);
     if (!Array.isArray(reply)) return;
-    this.#discovered = reply.map((fields: readonly RedisReply[]) => {
-      const texts = fields.map(replyText);
-      const field = (name: string): string => texts[texts.indexOf(name) + 1] ?? "";
-      return translate({ host: field("ip"), port: Number(field("port")) });
+    // Each Sentinel is described by a flat list of alternating field names and values.
+    this.#otherSentinels = reply.map((fields: readonly RedisReply[]) => {
+      const words = fields.map(replyText);
+      const readField = (name: string): string => words[words.indexOf(name) + 1] ?? "";
+      return translate({ host: readField("ip"), port: Number(readField("port")) });
     });
     this.#followAll();
   }
 
-  async #poll(): Promise<void> {
+  async #pollUntilClosed(): Promise<void> {
     const { context: { clock }, closed, maxFollowed } = this.#setup;
     this.#isPolling = true;
     while (maxFollowed > 0) {
@@ -178,60 +179,60 @@ export class Sentinels {
 
   /** Leaves the master if the Sentinels report a different one. Stays if none answers. */
   async #leaveIfMasterChanged(): Promise<void> {
-    const inUse = this.#masterInUse;
+    const masterInUse = this.#masterInUse;
     const master = await this.#queryMaster(this.#setup.closed).catch(() => undefined);
-    if (inUse === undefined || master === undefined) return;
-    if (addressText(master) === addressText(inUse.address)) return;
-    inUse.leave(new Error(`the Sentinels report another master, ${addressText(master)}`));
+    if (masterInUse === undefined || master === undefined) return;
+    if (addressText(master) === addressText(masterInUse.address)) return;
+    masterInUse.leave(new Error(`the Sentinels report another master, ${addressText(master)}`));
   }
 
   #followAll(): void {
     for (const sentinel of this.#knownSentinels().slice(0, this.#setup.maxFollowed)) {
-      if (!this.#followed.has(addressText(sentinel))) void this.#follow(sentinel);
+      if (!this.#followedAddresses.has(addressText(sentinel))) void this.#follow(sentinel);
     }
   }
 
   /** Subscribes to a Sentinel's events until the connection closes. The next poll reconnects. */
   async #follow(sentinel: Address): Promise<void> {
-    this.#followed.add(addressText(sentinel));
+    this.#followedAddresses.add(addressText(sentinel));
     const client = await this.#dial(sentinel).catch(() => undefined);
     try {
       await client?.subscribe(
-        [FAILOVER_BEGUN, ...MASTER_SWITCHED, ...FAILOVER_ABORTED],
+        [BEGIN_EVENT, ...SWITCH_EVENTS, ...ABORT_EVENTS],
         (channel, message) => this.#onFailoverEvent(sentinel, channel, message),
       );
       await client?.untilEnded();
     } catch (error) {
       await client?.close();
-      // The Sentinel logs every refused subscription. Stay in `#followed`, so as not to try again.
+      // The Sentinel logs each refused subscription, so keep it marked as followed and never retry.
       if (isAnswer(error)) return this.#warnCannotFollow(sentinel, error);
     }
-    this.#followed.delete(addressText(sentinel));
+    this.#followedAddresses.delete(addressText(sentinel));
   }
 
   #onFailoverEvent(sentinel: Address, channel: string, message: string): void {
     const { name, context: { clock }, closed } = this.#setup;
-    // Ignore events about other masters that the same Sentinels monitor.
+    // Ignore events about other masters. `+switch-master` alone omits the leading word "master".
     if (!message.startsWith(channel === "+switch-master" ? `${name} ` : `master ${name} `)) return;
-    this.#eventCount++;
-    this.#failover?.resolve();
-    this.#failover = undefined;
-    if (channel === FAILOVER_BEGUN) {
-      const failover = this.#failover = Promise.withResolvers<void>();
+    this.#failoverEventCount++;
+    this.#pendingFailover?.resolve();
+    this.#pendingFailover = undefined;
+    if (channel === BEGIN_EVENT) {
+      const failover = this.#pendingFailover = Promise.withResolvers<void>();
       const finishedOrClosed = firstOf(failover.promise, closed, () => {});
       void sleep(clock, FAILOVER_TIMEOUT_MS, finishedOrClosed).then(() => {
-        if (this.#failover === failover) this.#failover = undefined;
+        if (this.#pendingFailover === failover) this.#pendingFailover = undefined;
         failover.resolve();
       });
       this.#masterInUse?.leave(new Error(`a Sentinel has begun a failover of '${name}'`));
-    } else if (MASTER_SWITCHED.includes(channel)) {
-      this.#preferred = sentinel;
+    } else if (SWITCH_EVENTS.includes(channel)) {
+      this.#firstToQuery = sentinel;
       void this.#leaveIfMasterChanged();
     }
   }
 
   #warnCannotFollow(sentinel: Address, error: unknown): void {
-    if (!this.#warned.first()) return;
+    if (!this.#followWarning.first()) return;
     this.#setup.context.emit({
       type: "warning",
       code: "setting",

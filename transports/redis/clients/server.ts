@@ -14,13 +14,11 @@ import { ReplyWatchdog } from "./reply_watchdog.ts";
 import { Ioredis } from "./ioredis.ts";
 import { ReplicaWait } from "./replica_wait.ts";
 
-/** Where a server listens. */
 export interface Address {
   readonly host: string;
   readonly port: number;
 }
 
-/** Returns `host:port`. */
 export function addressText({ host, port }: Address): string {
   return `${host}:${port}`;
 }
@@ -33,7 +31,7 @@ export function distinct(addresses: readonly Address[]): Address[] {
 /** The settings and dependencies of a {@linkcode ServerClient}. */
 export interface ServerSetup {
   readonly redis: Redis;
-  /** Replaces `callBuffer`. */
+  /** Sends commands in place of the client's `callBuffer`. */
   readonly call: Call | undefined;
   readonly clock: Clock;
   readonly minReplicas: number;
@@ -44,6 +42,7 @@ export interface ServerSetup {
 /** Never reconnects and never resends, so each command runs at most once. */
 export class ServerClient extends Ioredis implements OwnClient {
   readonly #redis: Redis;
+  /** Undefined if `minReplicas` is 0. */
   readonly #replicaWait: ReplicaWait | undefined;
   readonly #clock: Clock;
   #login: Credentials | undefined;
@@ -89,6 +88,7 @@ export class ServerClient extends Ioredis implements OwnClient {
     return reply;
   }
 
+  /** Sends a command now, or queues it if an `AUTH` is waiting in `#sendWhenIdle`. */
   #sendOrDefer(args: readonly RedisArgument[]): Promise<RedisReply> {
     if (this.#login === undefined) return super.call(args);
     const deferredSends = this.#deferredSends;
@@ -158,6 +158,7 @@ export class ServerClient extends Ioredis implements OwnClient {
   async #sendWhenIdle(args: readonly RedisArgument[]): Promise<RedisReply> {
     const deferredSends: (() => void)[] = this.#deferredSends = [];
     try {
+      // An error reply counts as an answer. Only a connection error cancels the command.
       await this.#lastReply?.catch((error) => isAnswer(error) || Promise.reject(error));
       return this.#lastReply = super.call(args);
     } finally {

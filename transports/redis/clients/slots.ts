@@ -13,13 +13,13 @@ import { BabelQueueError } from "@bq/core/transport";
  * @throws {BabelQueueError} `invalid_option`, with advice to use a hash tag.
  */
 export function assertOneSlot(queue: string, keys: readonly string[]): void {
-  const [first = "", ...others] = keys;
-  const slot = slotOf(first);
-  const keyInOtherSlot = others.find((key) => slotOf(key) !== slot);
+  const [firstKey = "", ...otherKeys] = keys;
+  const slot = slotOf(firstKey);
+  const keyInOtherSlot = otherKeys.find((key) => slotOf(key) !== slot);
   if (keyInOtherSlot === undefined) return;
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot use queue '${queue}' on a Redis Cluster: key '${first}' is in slot ${slot}, ` +
+    `Cannot use queue '${queue}' on a Redis Cluster: key '${firstKey}' is in slot ${slot}, ` +
       `'${keyInOtherSlot}' in slot ${
         slotOf(keyInOtherSlot)
       }; a hash tag keeps them together: name the queue '{${queue}}'`,
@@ -31,12 +31,12 @@ const POLYNOMIAL = 0x1021;
 /** Number of slots in a Redis Cluster. */
 export const SLOTS = 16_384;
 
-/** Returns the hash tag of a key, or the whole key if it has none. */
+/** Returns a key's hash tag, the text in its first `{…}`, or the whole key if there is none. */
 function hashTagOf(key: string): string {
-  const open = key.indexOf("{");
-  if (open < 0) return key;
-  const close = key.indexOf("}", open + 1);
-  return close > open + 1 ? key.slice(open + 1, close) : key;
+  const openIndex = key.indexOf("{");
+  if (openIndex < 0) return key;
+  const closeIndex = key.indexOf("}", openIndex + 1);
+  return closeIndex > openIndex + 1 ? key.slice(openIndex + 1, closeIndex) : key;
 }
 
 /** Returns a key's slot: the CRC-16 of its hash tag, modulo the number of slots. */

@@ -30,8 +30,8 @@ export interface RedisCompanionOptions extends
     | "minReplicas"
   > {
   /**
-   * The prefix of every key. Unless it contains a hash tag, the whole prefix is used as the tag. In
-   * a URL, set it as `key_prefix`.
+   * The prefix of every key. Unless it contains a Redis Cluster hash tag such as `{shop}`, the
+   * whole prefix is used as the tag. In a URL, set it as `key_prefix`.
    *
    * @default {"bq:companion"}
    */
@@ -39,17 +39,17 @@ export interface RedisCompanionOptions extends
 }
 
 /** Accepts any value, for options that `resolveOptions` or `defineCompanion` checks. */
-const checkedLater: OptionCheck = () => {};
+const skipCheck: OptionCheck = () => {};
 
 const OPTION_CHECKS: Record<keyof RedisCompanionOptions, OptionCheck> = {
-  url: checkedLater,
-  client: checkedLater,
-  cluster: checkedLater,
-  clientOptions: checkedLater,
-  credentials: checkedLater,
-  credentialsRefreshMs: checkedLater,
-  minReplicas: checkedLater,
-  name: checkedLater,
+  url: skipCheck,
+  client: skipCheck,
+  cluster: skipCheck,
+  clientOptions: skipCheck,
+  credentials: skipCheck,
+  credentialsRefreshMs: skipCheck,
+  minReplicas: skipCheck,
+  name: skipCheck,
   keyPrefix: checkKeyPrefix,
 };
 
@@ -84,21 +84,21 @@ export function redisCompanion(
 /** Validates {@linkcode redisCompanion}'s arguments, and returns the store and the process name. */
 export function storeOf(
   server: string | RedisClientLike | RedisCompanionOptions,
-  more?: Omit<RedisCompanionOptions, "url" | "client">,
+  extraOptions?: Omit<RedisCompanionOptions, "url" | "client">,
 ): { store: RedisCompanionStore; name: string | undefined } {
   const argumentOptions = isClient(server)
-    ? { ...checkOptions(more ?? {}, OPTION_CHECKS), client: server }
-    : urlAndOptions<RedisCompanionOptions>(server, more);
+    ? { ...checkOptions(extraOptions ?? {}, OPTION_CHECKS), client: server }
+    : urlAndOptions<RedisCompanionOptions>(server, extraOptions);
   refuseUrlParts(argumentOptions, "redisCompanion");
   const mergedOptions = withUrlKeys<RedisCompanionOptions>(argumentOptions, {
     key_prefix: (keyPrefix) => ({ keyPrefix }),
   });
   const { name, keyPrefix = KEY_PREFIX, ...options } = checkOptions(mergedOptions, OPTION_CHECKS);
-  const resolved = resolveOptions(withOptionsOfUrl(options));
+  const resolvedOptions = resolveOptions(withOptionsOfUrl(options));
   // `adapted` throws for an unusable client. Fail now, rather than when the first timer is stored.
-  if (resolved.client !== undefined) adapted(resolved.client);
+  if (resolvedOptions.client !== undefined) adapted(resolvedOptions.client);
   // `true` makes the store report warnings about its connection and server.
-  return { store: new RedisCompanionStore(resolved, keyPrefix, true), name };
+  return { store: new RedisCompanionStore(resolvedOptions, keyPrefix, true), name };
 }
 
 /** Creates the companion for `companion: true`, which uses the transport's own server. */

@@ -14,7 +14,7 @@ import { bytesOf, type RedisReply, replyText } from "../client.ts";
 /** The key prefix for `companion: true`, and the default for `redisCompanion`. */
 export const KEY_PREFIX = "bq:companion";
 
-/** Validates the `keyPrefix` option. */
+/** Accepts a `keyPrefix` that has no braces, or whose first braces enclose a hash tag. */
 export function checkKeyPrefix(name: string, value: unknown): void {
   plainName(name, value);
   if (!/^[^{}]+$|^[^{}]*\{[^{}]+\}/.test(value as string)) {
@@ -38,9 +38,9 @@ export interface CompanionKeys {
   readonly pauses: string;
   /** A sorted set of a queue's timer ids, scored by due time. */
   due(queue: string): string;
-  /** A sorted set of a queue's message counts, as `minute handled failed`, scored by minute. */
+  /** A sorted set of a queue's per-minute counts, as `<minute> <handled> <failed>`, by minute. */
   minutes(queue: string): string;
-  /** A string that holds an integer. */
+  /** A string key that holds the integer value of the counter with this name. */
   counter(key: string): string;
 }
 
@@ -65,11 +65,11 @@ const encoder: TextEncoder = /* @__PURE__ */ new TextEncoder();
 
 /** Returns a record's head: `[queue, version]`, or just `[queue]` if the version equals the id. */
 export function headOf({ id, version, queue }: TimerVersion): string {
-  const name = queue.toWellFormed();
-  return `${JSON.stringify(version === id ? [name] : [name, version])}\n`;
+  const queueName = queue.toWellFormed();
+  return `${JSON.stringify(version === id ? [queueName] : [queueName, version])}\n`;
 }
 
-/** Encodes a timer as a record. */
+/** Encodes a timer as a record: its head, then its data. */
 export function recordOf(timer: StoredTimer): Uint8Array {
   const head = encoder.encode(headOf(timer));
   const record = new Uint8Array(head.length + timer.data.length);

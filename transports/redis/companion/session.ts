@@ -30,8 +30,8 @@ import type { ResolvedOptions } from "../options.ts";
 const RETRY_DELAY_MS = 200;
 
 /**
- * Sends scripts only while the connection is up, so that none stays queued inside a client after
- * its signal has aborted. Once open, `#connection` is never replaced: it reconnects by itself.
+ * Sends scripts only while the connection is up, so that no client queues one and sends it after
+ * the caller has given up. Once open, `#connection` is never replaced: it reconnects by itself.
  */
 export class Session {
   readonly #options: ResolvedOptions;
@@ -39,14 +39,11 @@ export class Session {
   readonly #closing: AbortController = new AbortController();
   readonly #routingKey: string;
   #connection: BrokerConnection | undefined;
-  #opening: Promise<void> | undefined;
+  #pendingOpen: Promise<void> | undefined;
   /** Why the last attempt to open the connection failed. Cleared on success. */
   #openError: Error | undefined;
 
-  /**
-   * @param routingKey Any of the companion's keys. In a cluster, it selects the node.
-   * @param emit Receives the connection's events.
-   */
+  /** @param routingKey Any of the companion's keys. In a cluster, it selects the node. */
   constructor(options: ResolvedOptions, routingKey: string, emit: TransportContext["emit"]) {
     this.#options = options;
     this.#routingKey = routingKey;
@@ -65,11 +62,12 @@ export class Session {
    * @throws {PublishUncertainError} if such a write failed, but may have been applied.
    */
   async run(call: ScriptCall, signal: AbortSignal, mustConfirm: boolean): Promise<RedisReply> {
-    const { signal: callSignal, end } = firstOf([signal, this.#closing.signal]);
+    const { signal: callSignal, end: detachSignals } = firstOf([signal, this.#closing.signal]);
     try {
       for (let lastRefusal: unknown;; await sleep(systemClock, RETRY_DELAY_MS, callSignal)) {
         const connection = await this.#waitForConnection(callSignal, lastRefusal);
         try {
+          // Both paths first probe a connection that has long been idle, as it may have died.
           const reply = mustConfirm
             ? connection.store(call)
             : connection.afterProbe(this.#routingKey, () => {
@@ -89,7 +87,7 @@ export class Session {
         }
       }
     } finally {
-      end();
+      detachSignals();
     }
   }
 
@@ -102,14 +100,14 @@ export class Session {
   /** Rejects pending calls and closes the connection. */
   async close(): Promise<void> {
     this.#closing.abort(new ConnectionError("the companion is closed"));
-    await this.#opening;
+    await this.#pendingOpen;
     await this.#connection?.close();
   }
 
   /** @param lastRefusal The previous attempt's error, which is reported if the signal aborts. */
   async #waitForConnection(signal: AbortSignal, lastRefusal: unknown): Promise<BrokerConnection> {
     while (this.#connection === undefined && !signal.aborted) {
-      await firstOf(this.#opening ??= this.#open(), signal, () => {});
+      await firstOf(this.#pendingOpen ??= this.#open(), signal, () => {});
       if (this.#openError === undefined) continue;
       if (!isRetryable(this.#openError)) throw this.#openError;
       await sleep(systemClock, RETRY_DELAY_MS, signal);
@@ -140,7 +138,7 @@ export class Session {
     } catch (error) {
       this.#openError = asError(error);
     }
-    this.#opening = undefined;
+    this.#pendingOpen = undefined;
   }
 
   async #warnOfEviction(connection: BrokerConnection): Promise<void> {
@@ -148,8 +146,8 @@ export class Session {
       replyText,
       () => "",
     );
-    for (const { message, cure } of evictionFaults(info, "all timers")) {
-      this.#context.emit({ type: "warning", code: "eviction", message: `${message}: ${cure}` });
+    for (const { message, cure: advice } of evictionFaults(info, "all timers")) {
+      this.#context.emit({ type: "warning", code: "eviction", message: `${message}: ${advice}` });
     }
   }
 }
@@ -159,7 +157,10 @@ function isRetryable(error: Error): boolean {
   return error instanceof ConnectionError ? !error.fatal : !(error instanceof BabelQueueError);
 }
 
-/** `PARTLY` is how `put.lua` marks an error that occurred after it had begun to write. */
+/**
+ * Returns true if a failed write may have been applied: its reply was lost, the client resent it,
+ * or `put.lua` failed after it had begun to write, which it marks with `PARTLY`.
+ */
 function mayHaveRun(error: unknown): boolean {
   return errorKindOf(error) === "lost" || wasRepeated(error) || /^PARTLY /.test(messageOf(error));
 }

@@ -33,7 +33,7 @@ import {
 import { type CompanionKeys, companionKeys, headOf, recordOf, timerOf } from "./keys.ts";
 import * as scripts from "./lua/scripts.ts";
 
-/** How much longer than `KEPT_MS` the keys for minute counts, counters and worker rows live. */
+/** Keys for minute counts, counters and worker rows expire this long after `KEPT_MS` (one day). */
 const GRACE_MS = 60_000;
 
 /** Stores a companion's data under one key prefix. Subclasses send the scripts over TCP or HTTP. */
@@ -47,8 +47,6 @@ export abstract class ScriptStore implements CompanionStore {
   }
 
   /**
-   * Runs a script.
-   *
    * @param mustConfirm True for a write whose caller must know whether it was applied.
    * @throws {PublishUncertainError} if such a write failed, but may have been applied.
    */
@@ -68,6 +66,7 @@ export abstract class ScriptStore implements CompanionStore {
     signal: AbortSignal,
     evenIfFull?: boolean,
   ): Promise<void> {
+    // "0" is the number of swap conditions.
     await this.#put(["0"], timers, signal, evenIfFull);
   }
 
@@ -76,14 +75,15 @@ export abstract class ScriptStore implements CompanionStore {
     signal: AbortSignal,
     evenIfFull?: boolean,
   ): Promise<readonly boolean[]> {
+    // Per swap: the id to check, its expected head ("" if it must not exist), and its timer count.
     const conditions = swaps.flatMap(({ expected, timers }) => [
       (expected ?? timers[0]!).id,
       expected ? headOf(expected) : "",
       `${timers.length}`,
     ]);
     const timers = swaps.flatMap(({ timers }) => timers);
-    const applied = await this.#put([`${swaps.length}`, ...conditions], timers, signal, evenIfFull);
-    return [...replyText(applied)].map((flag) => flag === "1");
+    const flags = await this.#put([`${swaps.length}`, ...conditions], timers, signal, evenIfFull);
+    return [...replyText(flags)].map((flag) => flag === "1");
   }
 
   async find(
@@ -103,31 +103,31 @@ export abstract class ScriptStore implements CompanionStore {
     signal: AbortSignal,
     evenIfFull: boolean | undefined,
   ): Promise<RedisReply> {
-    const { queues, numberOf } = numberQueues(timers);
-    const args = timers.flatMap((timer) => [
+    const { queues, numberOf: queueNumberOf } = indexQueues(timers);
+    const timerArgs = timers.flatMap((timer) => [
       timer.id,
-      numberOf(timer),
+      queueNumberOf(timer),
       `${timer.dueAtMs}`,
       recordOf(timer),
     ]);
     return this.#runAddingMissingQueues(scripts.PUT, queues, [
       evenIfFull ? "1" : "0",
       ...conditions,
-      ...args,
+      ...timerArgs,
     ], signal);
   }
 
   async claim(claim: TimerClaim, signal: AbortSignal): Promise<ClaimedTimers> {
     const { queues, nowMs, untilMs, max, maxBytes } = claim;
     const args = [nowMs, untilMs, max, maxBytes].map(String);
-    const call = this.#timerCall(scripts.CLAIM, queues, args);
-    const [nextAt, ...idsAndRecords] = await this.#runList(call, signal);
+    const call = this.#buildTimerCall(scripts.CLAIM, queues, args);
+    const [nextDueAt, ...idsAndRecords] = await this.#runList(call, signal);
     const timers = chunk(idsAndRecords, 2).map(([id, record]) =>
       timerOf(replyText(id), untilMs, record)
     );
     return {
       timers,
-      ...(replyText(nextAt) !== "" && { nextDueAtMs: Number(replyText(nextAt)) }),
+      ...(replyText(nextDueAt) !== "" && { nextDueAtMs: Number(replyText(nextDueAt)) }),
     };
   }
 
@@ -149,9 +149,9 @@ export abstract class ScriptStore implements CompanionStore {
 
   async countEach(queues: readonly string[], signal: AbortSignal): Promise<readonly TimerCount[]> {
     const call = { script: scripts.COUNT, keys: queues.map(this.keys.due), args: [] };
-    return chunk(await this.#runList(call, signal), 2).map(([count, nextAt]) => ({
+    return chunk(await this.#runList(call, signal), 2).map(([count, nextDueAt]) => ({
       count: Number(count),
-      ...(Number(count) > 0 && { nextDueAtMs: Number(replyText(nextAt)) }),
+      ...(Number(count) > 0 && { nextDueAtMs: Number(replyText(nextDueAt)) }),
     }));
   }
 
@@ -179,6 +179,7 @@ export abstract class ScriptStore implements CompanionStore {
   ): Promise<readonly StoredTimer[]> {
     const keys = [this.keys.timers, this.keys.due(queue)];
     const args = [
+      // A negative limit makes the script read backwards.
       `${isReversed ? -max : max}`,
       `${maxBytes}`,
       ...(after ? [`${after.dueAtMs}`, after.id] : []),
@@ -229,8 +230,8 @@ export abstract class ScriptStore implements CompanionStore {
   }
 
   async pauses(signal: AbortSignal): Promise<readonly StoredPause[]> {
-    const texts = await this.#readKey(this.keys.pauses, ["HGETALL"], signal);
-    return chunk(texts, 2).map(([queue, note]) => ({ queue: queue!, note: note! }));
+    const queuesAndNotes = await this.#readKey(this.keys.pauses, ["HGETALL"], signal);
+    return chunk(queuesAndNotes, 2).map(([queue, note]) => ({ queue: queue!, note: note! }));
   }
 
   async change(
@@ -250,12 +251,12 @@ export abstract class ScriptStore implements CompanionStore {
     newDueAt: string,
     signal: AbortSignal,
   ): Promise<void> {
-    const { queues, numberOf } = numberQueues(timers);
+    const { queues, numberOf: queueNumberOf } = indexQueues(timers);
     const args = [
       newDueAt,
-      ...timers.flatMap((timer) => [timer.id, numberOf(timer), headOf(timer)]),
+      ...timers.flatMap((timer) => [timer.id, queueNumberOf(timer), headOf(timer)]),
     ];
-    await this.run(this.#timerCall(scripts.SETTLE, queues, args), signal);
+    await this.run(this.#buildTimerCall(scripts.SETTLE, queues, args), signal);
   }
 
   /**
@@ -270,14 +271,14 @@ export abstract class ScriptStore implements CompanionStore {
     signal: AbortSignal,
   ): Promise<RedisReply> {
     for (;;) {
-      const reply = await this.run(this.#timerCall(script, queues, args), signal, true);
+      const reply = await this.run(this.#buildTimerCall(script, queues, args), signal, true);
       if (!Array.isArray(reply)) return reply;
       queues = [...queues, ...new Set(reply.map(replyText))];
     }
   }
 
   /** Builds a call with the leading keys and arguments that `lua/parts/lines.lua` expects. */
-  #timerCall(
+  #buildTimerCall(
     script: Script,
     queues: readonly string[],
     args: readonly RedisArgument[],
@@ -291,9 +292,8 @@ export abstract class ScriptStore implements CompanionStore {
   }
 
   async #readKey(key: string, args: readonly string[], signal: AbortSignal): Promise<string[]> {
-    return (await this.#runList({ script: scripts.READ, keys: [key], args }, signal)).map(
-      replyText,
-    );
+    return (await this.#runList({ script: scripts.READ, keys: [key], args }, signal))
+      .map(replyText);
   }
 
   #runList(call: ScriptCall, signal: AbortSignal): Promise<readonly RedisReply[]> {
@@ -302,12 +302,12 @@ export abstract class ScriptStore implements CompanionStore {
 }
 
 /** Lists the timers' distinct queues. Scripts refer to a queue by its 1-based index in the list. */
-function numberQueues(
+function indexQueues(
   timers: readonly TimerVersion[],
 ): { queues: string[]; numberOf(timer: TimerVersion): string } {
   const queues = [...new Set(timers.map(({ queue }) => queue))];
-  const numbers = new Map(queues.map((queue, index) => [queue, `${index + 1}`]));
-  return { queues, numberOf: ({ queue }) => numbers.get(queue)! };
+  const numberByQueue = new Map(queues.map((queue, index) => [queue, `${index + 1}`]));
+  return { queues, numberOf: ({ queue }) => numberByQueue.get(queue)! };
 }
 
 function chunk<T>(items: readonly T[], size: number): (readonly T[])[] {

@@ -14,8 +14,9 @@ import { Session } from "./session.ts";
 import { ScriptStore } from "./store.ts";
 
 /**
- * Identifies the unwrapped clients of the supported libraries. A cluster client qualifies too: all
- * of a companion's keys share one hash tag, so they are on one server.
+ * Recognizes a _plain_ client: one that comes straight from a supported library, with no wrapper.
+ * `signs` are members that a library defines but a wrapper would not need. A cluster client counts
+ * as plain too, because a companion's keys share one hash tag and so are on one server.
  */
 const PLAIN_CLIENTS: ClientKind = {
   methods: ["callBuffer", "sendCommand", "send"],
@@ -31,26 +32,29 @@ const PLAIN_CLIENTS: ClientKind = {
 export class RedisCompanionStore extends ScriptStore {
   readonly #options: ResolvedOptions;
   readonly #reportsWarnings: boolean;
-  readonly #listeners: Set<(warning: StoreWarning) => void> = new Set();
-  readonly #warned: Once = new Once();
+  readonly #warningListeners: Set<(warning: StoreWarning) => void> = new Set();
+  readonly #settingWarnings: Once = new Once();
   #session: Session | undefined;
 
-  /** @param reportsWarnings False if a transport with the same server and settings warns. */
+  /** @param reportsWarnings False if a transport already warns about this server and settings. */
   constructor(options: ResolvedOptions, keyPrefix: string, reportsWarnings: boolean) {
     super(keyPrefix);
     this.#options = options;
     this.#reportsWarnings = reportsWarnings;
   }
 
-  /** Undefined for a wrapped client, which may send each caller's commands to another server. */
+  /**
+   * Identifies the server, so that requests from different callers can be batched. Undefined for a
+   * wrapped client, which may send each caller's commands to a different server.
+   */
   get place(): object | undefined {
     const { client } = this.#options;
     return client === undefined || isPlainClient(client, PLAIN_CLIENTS) ? this : undefined;
   }
 
   onWarning(listener: (warning: StoreWarning) => void): () => void {
-    if (this.#reportsWarnings) this.#listeners.add(listener);
-    return () => void this.#listeners.delete(listener);
+    if (this.#reportsWarnings) this.#warningListeners.add(listener);
+    return () => void this.#warningListeners.delete(listener);
   }
 
   async diagnose(signal: AbortSignal): Promise<readonly Finding[]> {
@@ -79,9 +83,9 @@ export class RedisCompanionStore extends ScriptStore {
     return this.#session ??= new Session(this.#options, this.keys.timers, (event) => {
       if (event.type !== "warning") return;
       // While the server is down, every attempt to connect repeats the same setting warnings.
-      if (event.code === "setting" && !this.#warned.first(event.message)) return;
+      if (event.code === "setting" && !this.#settingWarnings.first(event.message)) return;
       const warning = { code: event.code, message: `the companion (Redis): ${event.message}` };
-      for (const listener of this.#listeners) listener(warning);
+      for (const listener of this.#warningListeners) listener(warning);
     });
   }
 }

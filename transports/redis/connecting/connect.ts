@@ -44,12 +44,13 @@ export async function connect(
       "about 10 s of confirmed publishes: set its option 'failoverDetector'";
     context.emit({ type: "warning", code: "setting", message });
   }
-  const source = userClient === undefined
+  // Bun's adapter is a factory of duplicates, so the transport treats them as clients of its own.
+  const clientSource = userClient === undefined
     ? await createOwnClientSource(options, context)
     : userClient instanceof BunClients
     ? { own: userClient, rotates: false }
     : { user: userClient };
-  const connection = new BrokerConnection(source, context, closed);
+  const connection = new BrokerConnection(clientSource, context, closed);
   try {
     await connection.open(signal);
     return connection;

@@ -15,7 +15,7 @@ type Settings = Readonly<Record<string, unknown>>;
 
 const URL_ADVICE = "set it in the option 'url', as in redis://user:password@host:6379/3";
 const TLS_ADVICE = "use a rediss:// URL, and 'clientOptions.tls' for certificates";
-const DRAIN_ADVICE = "that changes the keys, so let the queues and timers drain first";
+const DRAIN_FIRST_ADVICE = "that changes the keys, so let the queues and timers drain first";
 
 /** Returns the warning messages for all settings that have no effect. */
 export function ignoredSettings(options: ResolvedOptions): string[] {
@@ -31,7 +31,7 @@ export function ignoredSettings(options: ResolvedOptions): string[] {
     ...cluster
       ? ignoredWithCluster(clientOptions, cluster)
       : ignoredWithUrl(clientOptions, server, url === undefined),
-    ...foreignOptions(clientOptions, {
+    ...ignoredByIoredis(clientOptions, {
       db: 0,
       port: 6379,
       ...clientOptions,
@@ -39,9 +39,9 @@ export function ignoredSettings(options: ResolvedOptions): string[] {
       url,
     }),
   ];
-  // On a cluster, `tls: null` does not turn off the URL's TLS.
-  const tls = cluster ? clientOptions["tls"] ?? undefined : clientOptions["tls"];
-  if (firstServer["tls"] && tls !== undefined && !tls) {
+  // A falsy `clientOptions.tls` turns off the URL's TLS, except for `null` on a cluster.
+  const tlsOverride = cluster ? clientOptions["tls"] ?? undefined : clientOptions["tls"];
+  if (firstServer["tls"] && tlsOverride !== undefined && !tlsOverride) {
     warnings.push(
       "the connection has no TLS, because 'clientOptions.tls' turns off that of the URL: " +
         "leave the option out",
@@ -59,7 +59,7 @@ function ignoredWithClient(clientOptions: Settings, client: object): string[] {
   if (losesKeyPrefix(client)) {
     warnings.push(
       "the given client does not apply its 'keyPrefix' to this library's keys: " +
-        `give 'url' and 'clientOptions.keyPrefix' instead; ${DRAIN_ADVICE}`,
+        `give 'url' and 'clientOptions.keyPrefix' instead; ${DRAIN_FIRST_ADVICE}`,
     );
   }
   return warnings;
@@ -70,12 +70,13 @@ function ignoredWithUrl(
   server: ServerOptions,
   isDefaultUrl: boolean,
 ): string[] {
-  // With Sentinels or a Unix socket, ioredis itself uses neither host nor port.
-  const exempt = clientOptions["sentinels"] || clientOptions["path"]
+  // `clientOptions.tls` overrides the URL, so it does have an effect. With Sentinels or a Unix
+  // socket, ioredis itself uses neither host nor port.
+  const exemptNames = clientOptions["sentinels"] || clientOptions["path"]
     ? ["tls", "host", "port"]
     : ["tls"];
   const names = Object.keys(server)
-    .filter((name) => !exempt.includes(name) && conflicts(clientOptions[name], server[name]));
+    .filter((name) => !exemptNames.includes(name) && conflicts(clientOptions[name], server[name]));
   const urlLabel = isDefaultUrl ? "the default URL, redis://localhost:6379/0" : "the URL";
   return noEffectWarning(names, `beside ${urlLabel}: ${URL_ADVICE}`);
 }
@@ -85,7 +86,7 @@ function ignoredWithCluster(clientOptions: Settings, nodes: readonly ServerOptio
     nodes.every((node) => conflicts(clientOptions[name], { port: 6379, ...node }[name]))
   );
   const warnings = noEffectWarning(names, "on a cluster: set it in the URLs of the nodes");
-  const prefixAdvice = `set 'clientOptions.keyPrefix'; ${DRAIN_ADVICE}`;
+  const prefixAdvice = `set 'clientOptions.keyPrefix'; ${DRAIN_FIRST_ADVICE}`;
   if (nodes.some((node) => conflicts(node["keyPrefix"], clientOptions["keyPrefix"]))) {
     warnings.push(`'keyPrefix' has no effect in the URL of a cluster: ${prefixAdvice}`);
   }
@@ -100,26 +101,26 @@ function ignoredWithCluster(clientOptions: Settings, nodes: readonly ServerOptio
 
 /**
  * Warns about BullMQ and node-redis options that ioredis does not know. Such an option is harmless
- * if it matches `used`, the settings that are in effect.
+ * if it matches the settings that are in effect anyway.
  */
-function foreignOptions(clientOptions: Settings, used: Settings): string[] {
+function ignoredByIoredis(clientOptions: Settings, inEffect: Settings): string[] {
   const socket: Settings = Object(clientOptions["socket"]);
-  const hasTls = Boolean(used["tls"]);
+  const hasTls = Boolean(inEffect["tls"]);
   const hasRedisOptions = Object.values(clientOptions["redisOptions"] ?? {}).some(Boolean);
   const rows: readonly (readonly [name: string, value: unknown, used: unknown, cure: string])[] = [
-    ["url", clientOptions["url"], used["url"], URL_ADVICE],
-    ["database", clientOptions["database"], used["db"], URL_ADVICE],
-    ["socket.host", socket["host"], used["host"], URL_ADVICE],
-    ["socket.port", socket["port"], used["port"], URL_ADVICE],
+    ["url", clientOptions["url"], inEffect["url"], URL_ADVICE],
+    ["database", clientOptions["database"], inEffect["db"], URL_ADVICE],
+    ["socket.host", socket["host"], inEffect["host"], URL_ADVICE],
+    ["socket.port", socket["port"], inEffect["port"], URL_ADVICE],
     ["socket.tls", socket["tls"], hasTls, TLS_ADVICE],
     ["ssl", clientOptions["ssl"], hasTls, TLS_ADVICE],
-    ["ca", clientOptions["ca"], Object(used["tls"]).ca, TLS_ADVICE],
-    ["socket.path", socket["path"], used["path"], "set 'clientOptions.path'"],
+    ["ca", clientOptions["ca"], Object(inEffect["tls"]).ca, TLS_ADVICE],
+    ["socket.path", socket["path"], inEffect["path"], "set 'clientOptions.path'"],
     [
       "prefix",
       clientOptions["prefix"],
-      used["keyPrefix"],
-      `set 'clientOptions.keyPrefix'; ${DRAIN_ADVICE}`,
+      inEffect["keyPrefix"],
+      `set 'clientOptions.keyPrefix'; ${DRAIN_FIRST_ADVICE}`,
     ],
     [
       "redisOptions",
@@ -128,15 +129,15 @@ function foreignOptions(clientOptions: Settings, used: Settings): string[] {
       "move its fields, such as 'tls', into 'clientOptions'",
     ],
   ];
-  return rows.flatMap(([name, value, inUse, advice]) =>
-    conflicts(value, inUse) ? noEffectWarning([name], `in ioredis: ${advice}`) : []
+  return rows.flatMap(([name, value, actual, advice]) =>
+    conflicts(value, actual) ? noEffectWarning([name], `in ioredis: ${advice}`) : []
   );
 }
 
-/** True if `value` is set and is not `used`. A number may be a string from the environment. */
-function conflicts(value: unknown, used: unknown): boolean {
+/** True if `value` is set and differs. Scalars compare as text, since env variables are strings. */
+function conflicts(value: unknown, actual: unknown): boolean {
   if (!value && value !== 0) return false;
-  return typeof value === "object" ? value !== used : String(value) !== String(used);
+  return typeof value === "object" ? value !== actual : String(value) !== String(actual);
 }
 
 function noEffectWarning(names: readonly string[], reason: string): string[] {

@@ -20,7 +20,7 @@ import { connectionError, isLoginRefused, SentinelError } from "../errors.ts";
 import type { ResolvedOptions } from "../options.ts";
 
 /** Errors seen when only one side uses TLS. Redis often just closes the connection, or hangs. */
-const TLS_MISMATCH =
+const TLS_MISMATCH_SYMPTOMS =
   /before secure TLS|handshake|ECONNRESET|EPIPE|connection is closed|RESP type 21|no answer|timeout/i;
 /** How long `speaksPlainText` waits for a reply. */
 const PROBE_TIMEOUT_MS = 1_000;
@@ -32,7 +32,7 @@ interface Peer {
   readonly tls: boolean;
   /** The name of the option that configures TLS for this server. */
   readonly option: string;
-  /** Advice on how to turn TLS on, and how to turn it off. */
+  /** Advice on how to turn TLS on, and off. `off` is used only if `address` is known. */
   readonly on: string;
   readonly off: string;
 }
@@ -45,26 +45,26 @@ export async function openError(
 ): Promise<ConnectionError> {
   const detail = messageOf(cause).trim();
   const tlsProblem = tlsFailure(asError(cause));
-  if (tlsProblem === undefined && !TLS_MISMATCH.test(detail)) {
+  if (tlsProblem === undefined && !TLS_MISMATCH_SYMPTOMS.test(detail)) {
     const error = connectionError("connect to Redis", cause);
     const sentinelRefusedLogin = cause instanceof SentinelError && isLoginRefused(cause);
     return sentinelRefusedLogin
       ? new ConnectionError(error.message, { cause, fatal: true })
       : error;
   }
-  const { address, tls, option, on, off } = failedPeer(cause, options);
+  const { address, tls, option, on: enableAdvice, off: disableAdvice } = failedPeer(cause, options);
   let hint: string;
   if (tlsProblem === "certificate") {
     hint = `a certificate is not trusted: give the server's authority as '${option}.ca', ` +
       "and check 'servername', 'cert' and 'key' there";
-  } else if (!tls) hint = `if this port needs TLS, ${on}`;
+  } else if (!tls) hint = `if this port needs TLS, ${enableAdvice}`;
   else if (address !== undefined && await speaksPlainText(address, clock)) {
-    hint = `this port does not speak TLS, ${off}`;
+    hint = `this port does not speak TLS, ${disableAdvice}`;
   } else {
     hint = "check host and port, and whether the server asks for a client certificate " +
       `('cert' and 'key' in '${option}')`;
   }
-  // A match of `TLS_MISMATCH` alone is not fatal, because a restarting server fails the same way.
+  // The symptoms alone are not fatal, because a restarting server fails the same way.
   const fatal = tlsProblem !== undefined;
   return new ConnectionError(`Cannot connect to Redis: ${detail}; ${hint}`, { cause, fatal });
 }

@@ -1,9 +1,10 @@
 -- Claims due timers, and sets their due time to the end of the lease.
--- ARGV    after those of parts/lines.lua: now, end of the lease, maximum timers, maximum data bytes
+-- ARGV    after the arguments of parts/lines.lua: now, lease end, max timers, max data bytes
 -- Returns the earliest due time after the claim or '', then the id and record of each timer.
 
 --@include parts/lines.lua
 
+-- `left` and `room` are how many more timers, and how many more data bytes, may be claimed.
 local now, lease = ARGV[first], ARGV[first + 1]
 local left, room = tonumber(ARGV[first + 2]), tonumber(ARGV[first + 3])
 local reply = { '' }
@@ -29,6 +30,7 @@ for i = 4, #KEYS do
       reply[#reply + 1] = id
       reply[#reply + 1] = record
       left = left - 1
+      -- Count only the data, which follows the record's first line.
       room = room - #record + string.find(record, '\n', 1, true)
     else
       -- The id has no record, because the server has evicted the hash of timers.

@@ -33,6 +33,7 @@ if ARGV[3] then
     end
   end
 end
+-- The page spans the ranks `low` to `last`. ARGV[1] is negative when reading backwards.
 local last = math.min(low + ARGV[1], size) - 1
 if back then
   low, last = math.max(last + 1, 0), low - 1

@@ -1,6 +1,6 @@
 -- Returns the server's time in Unix milliseconds.
--- KEYS    1 a key with an expiry. On Redis 7 and later, its expiry time minus its TTL gives the
---         current time, even if the Redis user may not run TIME.
+-- KEYS    1 a key that may have an expiry. If it does, then on Redis 7 and later its expiry time
+--         minus its TTL gives the current time, even if the Redis user may not run TIME.
 
 local ends = redis.pcall('PEXPIRETIME', KEYS[1])
 if type(ends) == 'number' and ends > 0 then

@@ -13,6 +13,7 @@
 --@include parts/queue_of.lua
 
 -- Check the conditions. From here on, a timer is identified by the index of its id in ARGV.
+-- `held` collects each condition's result, and `skipped` marks the timers whose condition failed.
 local start = first + 2 + 3 * ARGV[first + 1]
 local held, skipped, place = {}, {}, start
 for at = first + 2, start - 1, 3 do
@@ -25,7 +26,8 @@ for at = first + 2, start - 1, 3 do
   end
 end
 
--- Find the queue that each timer is in now (`before`), and the undeclared queues (`needed`).
+-- Find the timers to store (`written`), the queue that each id is in now (`before`), and which of
+-- those queues have no key in KEYS (`needed`).
 local before, needed, written = {}, {}, {}
 for at = start, #ARGV, 4 do
   if not skipped[at] then

@@ -9,8 +9,9 @@ local rows, ends = KEYS[1], KEYS[2]
 local id, life = ARGV[1], ARGV[6]
 
 -- At maxmemory, Redis refuses a script's write only if it is the first one and needs memory.
--- So start with a write that needs none, and workers still learn of pauses on a full server.
+-- So start with a write that needs none. Then workers still learn of pauses on a full server.
 redis.call('ZREM', ends, id)
+-- Also remove up to 100 expired rows.
 for _, expired in ipairs(redis.call('ZRANGEBYSCORE', ends, '-inf', ARGV[4], 'LIMIT', 0, 100)) do
   redis.call('HDEL', rows, expired)
   redis.call('ZREM', ends, expired)
@@ -24,6 +25,7 @@ else
   redis.call('PEXPIRE', ends, life)
 end
 
+-- Add each count to its minute's member, '<minute> <handled> <failed>'. `at` is its index in ARGV.
 for i = 4, #KEYS do
   local minutes, at = KEYS[i], 3 * i - 5
   local minute = ARGV[at]

@@ -17,7 +17,7 @@ export interface RabbitProperties {
   readonly contentType?: string | undefined;
   /** Encoding of the body. */
   readonly contentEncoding?: string | undefined;
-  /** The header table. */
+  /** Application headers, and headers that the broker adds, such as `x-death`. */
   readonly headers?: RabbitHeaders | undefined;
   /** 2 makes the message persistent, so that it survives a broker restart. */
   readonly deliveryMode?: number | undefined;
@@ -29,11 +29,11 @@ export interface RabbitProperties {
   readonly replyTo?: string | undefined;
   /** Time to live in milliseconds, as a string. */
   readonly expiration?: string | undefined;
-  /** The message's id. */
+  /** An id that the publisher chooses; the transport puts the envelope's message id here. */
   readonly messageId?: string | undefined;
   /** Unix time in seconds. */
   readonly timestamp?: number | undefined;
-  /** Type of the message; the transport puts the URN here. */
+  /** The message type; the transport puts the URN here, such as `urn:babel:orders:created`. */
   readonly type?: string | undefined;
   /** The user who published the message. The broker verifies it. */
   readonly userId?: string | undefined;
@@ -43,7 +43,7 @@ export interface RabbitProperties {
 
 /** A message that the broker delivered, or returned to its publisher as unroutable. */
 export interface RabbitMessage {
-  /** The body. */
+  /** The body's raw bytes. */
   readonly content: Uint8Array;
   /** Delivery metadata. Only a returned message has `replyCode` and `replyText`. */
   readonly fields: {
@@ -67,7 +67,7 @@ export interface RabbitMessage {
  */
 export type RabbitListener = { listen(...values: readonly unknown[]): void }["listen"];
 
-/** An object that emits events. */
+/** The part of Node's `EventEmitter` that the transport needs of connections and channels. */
 export interface RabbitEmitter {
   /** Adds a listener. */
   on(event: string, listener: RabbitListener): unknown;
@@ -81,17 +81,17 @@ export interface RabbitQueueState {
   readonly messageCount: number;
 }
 
-/** A channel for receiving. */
+/** A channel without publisher confirms, for declaring queues and receiving messages. */
 export interface RabbitChannel extends RabbitEmitter {
-  /** Declares a queue. */
+  /** Creates a queue if it is missing. Rejects if the queue exists with other settings. */
   assertQueue(queue: string, options: object): Promise<RabbitQueueState>;
   /** Returns the state of a queue. If the queue does not exist, the broker closes the channel. */
   checkQueue(queue: string): Promise<RabbitQueueState>;
   /** Deletes a queue. */
   deleteQueue?(queue: string): Promise<unknown>;
-  /** Declares an exchange. */
+  /** Creates an exchange if it is missing. Rejects if the exchange exists with other settings. */
   assertExchange(exchange: string, type: string, options: object): Promise<unknown>;
-  /** Checks that an exchange exists. */
+  /** Checks that an exchange exists. If it does not, the broker closes the channel. */
   checkExchange(exchange: string): Promise<unknown>;
   /** Binds a queue to an exchange. */
   bindQueue(queue: string, exchange: string, key: string): Promise<unknown>;
@@ -102,13 +102,13 @@ export interface RabbitChannel extends RabbitEmitter {
     queue: string,
     received: (message: RabbitMessage | null) => void,
   ): Promise<{ readonly consumerTag: string }>;
-  /** Cancels a consumer. */
+  /** Stops a consumer. Messages that it has already received stay unacknowledged. */
   cancel(consumerTag: string): Promise<unknown>;
   /** Fetches one message, or resolves to false if the queue is empty. */
   get(queue: string): Promise<RabbitMessage | false>;
-  /** Acknowledges a message. */
+  /** Acknowledges a message and, if `upTo` is true, all earlier deliveries on this channel. */
   ack(message: RabbitMessage, upTo?: boolean): void;
-  /** Rejects or requeues a message. */
+  /** Requeues a message, or rejects it if `requeue` is false. `upTo` works as in `ack`. */
   nack(message: RabbitMessage, upTo?: boolean, requeue?: boolean): void;
   /** Closes the channel; the broker requeues its unacknowledged messages. */
   close(): Promise<void>;
@@ -143,7 +143,7 @@ export interface RabbitConnection extends RabbitEmitter {
   createChannel(): Promise<RabbitChannel>;
   /** Opens a channel with publisher confirms. */
   createConfirmChannel(): Promise<RabbitConfirmChannel>;
-  /** Disconnects. */
+  /** Closes the connection and all its channels. */
   close(): Promise<void>;
   /** Waits for the first connect. Present only on a connection that reconnects by itself. */
   waitForConnect?(): Promise<unknown>;

@@ -1,5 +1,6 @@
 /**
- * Keeps the deprecated types and options of `@bq/rabbitmq` working.
+ * Declares the deprecated types and options of `@bq/rabbitmq`, and translates those options to
+ * their replacements before `resolveOptions` validates them.
  *
  * @module
  */
@@ -8,12 +9,12 @@ import { checkOptions, flag, plainName, refuseOption, respellOptions } from "@bq
 import type { RabbitConnection } from "./client.ts";
 
 /**
- * Socket options.
+ * Additional socket options, which are passed on to amqplib.
  *
  * @deprecated Use `RabbitmqClientOptions`.
  */
 export interface ConnectionOptions {
-  /** Any socket option. */
+  /** A socket option, such as `ca` or `servername`. */
   readonly [option: string]: unknown;
 }
 
@@ -46,7 +47,7 @@ export interface DeprecatedOptions {
    */
   readonly socket?: ConnectionOptions;
   /**
-   * How the transport prepares a queue before its first use.
+   * How queues are prepared: false does nothing, `"passive"` checks, and an object declares them.
    *
    * @deprecated Use `queues: "leave"`, `queues: "passive"` or `arguments`.
    */
@@ -77,6 +78,7 @@ export function currentOptions<Options extends DeprecatedOptions>(options: Optio
         refuseOption(name, value, "false, 'passive' or an object");
       }
       // Any object, even `{}`, means "always declare work queues", so `arguments` must be set.
+      // The empty check only admits the key. Its value is validated later, as a current option.
       return { arguments: {}, ...checkOptions(value, { arguments: () => {} }, `${name}.`) };
     },
     delayExchange(name, exchange) {

@@ -55,7 +55,7 @@ export interface BrokerConnectionOptions {
   readonly dialTimeoutMs: number;
   /** Host and port, for the message of a timeout error. */
   readonly peer: string;
-  /** The user's existing connection. The transport neither dials nor closes it. */
+  /** The user's connection (the `client` option), which the transport neither dials nor closes. */
   readonly given?: RabbitConnection | undefined;
   readonly clock: Clock;
   /** Returns a random number for jitter, at least 0 and below 1. */
@@ -83,19 +83,19 @@ export class BrokerConnection {
   readonly #supervised: SupervisedConnection<RabbitConnection>;
   /** Lost connections whose sockets will be destroyed after the next dial, or by `close`. */
   readonly #lostConnections: Set<RabbitConnection> = new Set();
-  /** The pending check of the user's connection, which concurrent calls of `open` share. */
-  #opening: Promise<void> | undefined;
+  /** The pending `#adoptUserConnection`, which concurrent calls of `open` share. */
+  #pendingAdoption: Promise<void> | undefined;
   /** The latest connection error. It is cleared when the connection comes up. */
   #lastError: Error | undefined;
   #blockedReason: string | undefined;
-  /** True if the latest failure is one that retrying cannot fix. Cleared on a connect. */
+  /** True if retrying cannot fix the latest failure, so calls fail immediately until a connect. */
   #isFatal = false;
-  /** True if any background redial since the last loss failed fatally. */
+  /** True if any redial since the last loss failed fatally. Later redials then wait the longest. */
   #hadFatalRedial = false;
   /** True once the user's recovering connection has stopped reconnecting for good. */
   #hasRecoveryStopped = false;
   #hasEverConnected = false;
-  /** The connection that `close` is closing gracefully, which `#destroy` must leave alone. */
+  /** The connection that `close` is closing gracefully, so that its socket must stay open. */
   #closing: RabbitConnection | undefined;
   #removeListeners: () => void = () => {};
 
@@ -141,7 +141,7 @@ export class BrokerConnection {
    * that the channel is closed, so such an error is replaced with the connection's own error.
    *
    * As a side effect, if the error shows that the user's recovering connection has stopped for
-   * good, the connection is marked as lost.
+   * good, the connection is dropped and `lost` becomes true.
    */
   explain(error: unknown): unknown {
     if (this.connection !== undefined && this.#isRecoveryOver(error)) {
@@ -167,10 +167,10 @@ export class BrokerConnection {
     const { given: userConnection } = this.#options;
     if (userConnection !== undefined) {
       if (this.#isFatal) throw this.outageError;
-      this.#opening ??= this.#adoptUserConnection(userConnection).finally(() =>
-        this.#opening = undefined
+      this.#pendingAdoption ??= this.#adoptUserConnection(userConnection).finally(() =>
+        this.#pendingAdoption = undefined
       );
-      return await this.#opening;
+      return await this.#pendingAdoption;
     }
     try {
       await this.#supervised.open();
@@ -230,6 +230,7 @@ export class BrokerConnection {
     this.#lostConnections.clear();
   }
 
+  /** Spares a connection that is closing or was lost, because its socket is destroyed later. */
   #destroy(connection: RabbitConnection): void {
     if (connection !== this.#closing && !this.#lostConnections.has(connection)) cut(connection);
   }
@@ -259,9 +260,9 @@ export class BrokerConnection {
   /**
    * Classifies a dial error. Some errors that are normally fatal count as temporary:
    *
-   * - Virtual host, TLS and protocol errors, if the connection has been up before. A wrong setting
-   *   would have failed the first dial. It is now more likely that the virtual host is starting,
-   *   or that a load balancer answers while the broker is down. A certificate can also be renewed.
+   * - Virtual host, TLS and protocol errors, if the connection has been up before, because a wrong
+   *   setting would have failed the first dial. More likely, the virtual host is starting, a load
+   *   balancer answers while the broker is down, or a certificate can still be renewed.
    * - A refused login, if the next dial fetches fresh credentials.
    */
   #classifyDialError(error: Error): ConnectionError {
@@ -295,7 +296,7 @@ export class BrokerConnection {
     this.#addListeners(userConnection, (error) => this.#onUserConnectionLost(error));
   }
 
-  /** A recovering connection does not recover from a failed first connect, so that is final. */
+  /** A recovering connection never retries a failed first connect, so such a failure is final. */
   async #awaitFirstConnect(connected: Promise<unknown>): Promise<void> {
     try {
       await connected;
@@ -322,6 +323,7 @@ export class BrokerConnection {
     );
   }
 
+  /** Moves the listeners to `connection`. `notify` runs the callbacks registered with `watch`. */
   #addListeners(connection: RabbitConnection, onClose: (error?: Error) => void): void {
     const onError = (error: Error): void => void (this.#lastError = asError(error));
     const onBlocked = (reason: string): void => {

@@ -16,10 +16,11 @@ interface ErrorRule {
   readonly hint?: string;
 }
 
-const REFUSED_LOGIN = /Login was refused|login refused|user '.*' can only connect via localhost/i;
+const REFUSED_LOGIN_PATTERN =
+  /Login was refused|login refused|user '.*' can only connect via localhost/i;
 
 /** Matches the broker's errors for a queue whose node or process is not running. */
-const QUEUE_DOWN =
+const QUEUE_DOWN_PATTERN =
   /home node '|is down or inaccessible|stopped by supervisor|has crashed|failed to perform operation/;
 
 /**
@@ -27,7 +28,7 @@ const QUEUE_DOWN =
  * needs no rule, because it is reported through the connection's `close` event.
  */
 const ERROR_RULES: readonly ErrorRule[] = [
-  // Temporary: the queue is in exclusive use, the broker is starting, or a limit is reached.
+  // Temporary: exclusive use of the queue, a virtual host that is down, or a resource limit.
   {
     error: /in exclusive use|RESOURCE[-_]LOCKED/,
     fatal: false,
@@ -41,9 +42,9 @@ const ERROR_RULES: readonly ErrorRule[] = [
   },
   // A TLS connection broke, or the peer had an internal error. The next connection may work.
   { error: /ERR_SSL_\w*(UNEXPECTED_EOF|BAD_RECORD_MAC|INTERNAL_ERROR)/, fatal: false },
-  // Fatal.
+  // Fatal: the settings, the permissions or the broker's setup must change.
   {
-    error: REFUSED_LOGIN,
+    error: REFUSED_LOGIN_PATTERN,
     fatal: true,
     hint: "user and password belong in the URL, amqp://user:password@host, or in 'credentials'; " +
       "'guest' may connect from the broker's own host only",
@@ -91,8 +92,8 @@ const ERROR_RULES: readonly ErrorRule[] = [
     hint: "under Deno the client needs --allow-net",
   },
   { error: /ERR_SSL/, fatal: true },
-  { error: QUEUE_DOWN, fatal: false, hint: "the queue exists, and its node may be down" },
-  // Often caused by a wrong setting, but mostly treated as temporary.
+  { error: QUEUE_DOWN_PATTERN, fatal: false, hint: "the queue exists, and its node may be down" },
+  // Network errors, which may be an outage or a wrong address. Only a wrong protocol is fatal.
   {
     error: /^PermissionDenied:|\b(EPERM|EACCES)\b/,
     fatal: false,
@@ -117,7 +118,7 @@ const ERROR_RULES: readonly ErrorRule[] = [
   },
 ];
 
-/** The hint for each kind of TLS failure. All are fatal until the first successful connect. */
+/** Hints for TLS failures. `BrokerConnection` keeps these fatal only until it first connects. */
 const TLS_HINTS = {
   certificate:
     "the certificate is not trusted: give its authority as 'clientOptions.ca', or the right name as 'clientOptions.servername'",
@@ -137,7 +138,7 @@ export function isMissingQueue(error: unknown): boolean {
 
 /** Returns true if a queue exists but is unreachable. The broker reports that as a 404 too. */
 export function isQueueDown(error: unknown): boolean {
-  return codeOf(error) === 404 && QUEUE_DOWN.test(asError(error).message);
+  return codeOf(error) === 404 && QUEUE_DOWN_PATTERN.test(asError(error).message);
 }
 
 /** Creates an error like the one that the broker eventually sends for an unreachable queue. */
@@ -151,8 +152,8 @@ export function isDisabledType(error: unknown): boolean {
 }
 
 /** Returns true if an error message says that the broker refused the login. */
-export function isRefusedLogin(text: string): boolean {
-  return REFUSED_LOGIN.test(text);
+export function isRefusedLogin(errorMessage: string): boolean {
+  return REFUSED_LOGIN_PATTERN.test(errorMessage);
 }
 
 /** If a declaration conflicts with an existing queue, returns the argument that differs. */
@@ -178,8 +179,7 @@ export function sizeLimitOf(error: Error | undefined): number | undefined {
  * Wraps an error in a `ConnectionError` that says whether it is fatal, and adds a hint if there is
  * one. An existing `ConnectionError` is returned unchanged.
  *
- * @param action The action that failed, for instance `receive from 'orders'`.
- * @param error The error from amqplib, the socket or the broker.
+ * @param action Completes the phrase "Cannot …", for instance `receive from 'orders'`.
  */
 export function connectionError(action: string, error: unknown): ConnectionError {
   if (error instanceof ConnectionError) return error;

@@ -34,24 +34,25 @@ export function cut(connection: RabbitConnection): void {
 
 /**
  * Destroys the socket once it has received nothing for two heartbeat intervals. On its own, amqplib
- * can take three intervals to notice.
+ * can take three intervals to notice. Does nothing if heartbeats are off or the socket is hidden.
  *
  * @returns A function that reports whether the process was frozen for more than an interval, as on
  *   a serverless platform. It returns true only once for each freeze.
  */
 export function watchHeartbeats(connection: RabbitConnection): () => boolean {
-  const { stream, heartbeat } = innerConnectionOf(connection);
-  if (!heartbeat || !stream?.bytesRead) return () => false;
-  const closed = new AbortController();
-  stream.once?.("close", () => closed.abort());
+  const { stream, heartbeat: heartbeatSeconds } = innerConnectionOf(connection);
+  if (!heartbeatSeconds || !stream?.bytesRead) return () => false;
+  const socketClosed = new AbortController();
+  stream.once?.("close", () => socketClosed.abort());
   // Use wall-clock time, because it keeps advancing while the machine is suspended.
   let lastAwakeAtMs = systemClock.now();
-  const wasFrozen = (): boolean => systemClock.now() - lastAwakeAtMs > 1_000 * heartbeat;
-  void untilSilent(systemClock, 2_000 * heartbeat, () => {
-    // This runs periodically. After a freeze, keep the old time until the freeze is reported.
+  const wasFrozen = (): boolean => systemClock.now() - lastAwakeAtMs > 1_000 * heartbeatSeconds;
+  void untilSilent(systemClock, 2_000 * heartbeatSeconds, () => {
+    // `untilSilent` polls this callback, so a long gap between calls means a freeze. The old time
+    // is then kept until the function returned below has reported the freeze.
     if (!wasFrozen()) lastAwakeAtMs = systemClock.now();
     return stream.bytesRead!;
-  }, closed.signal).then((isSilent) =>
+  }, socketClosed.signal).then((isSilent) =>
     isSilent && stream.destroy?.(new Error("Heartbeat timeout"))
   );
   return () => {
@@ -74,18 +75,19 @@ export interface Transactions {
   commit(): Promise<unknown>;
 }
 
-/** AMQP method ids, as `class << 16 | method`. The id of each reply is one higher. */
+/** AMQP method ids, as `class << 16 | method`; `tx` is class 90. A reply's id is one higher. */
 const TX_SELECT = 90 << 16 | 10;
 const TX_COMMIT = 90 << 16 | 20;
 
 /** Returns a channel's transaction methods, or undefined if amqplib cannot send a method by id. */
 export function transactionsOf(channel: RabbitChannel): Transactions | undefined {
   const { rpc } = channel as {
-    rpc?(method: number, fields: object, answer: number): Promise<unknown>;
+    rpc?(methodId: number, fields: object, replyId: number): Promise<unknown>;
   };
   if (typeof rpc !== "function") return undefined;
-  const call = (method: number): Promise<unknown> => rpc.call(channel, method, {}, method + 1);
-  return { select: () => call(TX_SELECT), commit: () => call(TX_COMMIT) };
+  const sendMethod = (methodId: number): Promise<unknown> =>
+    rpc.call(channel, methodId, {}, methodId + 1);
+  return { select: () => sendMethod(TX_SELECT), commit: () => sendMethod(TX_COMMIT) };
 }
 
 /** Returns true if the broker nacked a publish. After other errors, the outcome is uncertain. */
@@ -98,7 +100,7 @@ export function isClosedChannelError(error: unknown): boolean {
   return asError(error).name === "IllegalOperationError";
 }
 
-/** Returns true if an error says only that the channel is closed, and not why. */
+/** Like `isClosedChannelError`, but also true for a call that was pending when a channel closed. */
 export function isChannelGone(error: unknown): boolean {
   return isClosedChannelError(error) ||
     /^channel (ended|closed|closing)/i.test(asError(error).message);

@@ -1,8 +1,8 @@
 /**
  * Builds the AMQP properties of outgoing messages, and converts incoming messages to deliveries.
  *
- * The wire contract, whose rules `Contract:` cites, copies some fields of the JSON body into
- * properties and headers. Those fields are the body's _projection_. Headers come in three kinds:
+ * The BabelQueue wire contract, whose rules `Contract:` cites, repeats some fields of the JSON body
+ * in properties and headers. Those fields are the body's _projection_. Headers come in three kinds:
  *
  * - _Contract headers_ hold the projection and the delay.
  * - _Broker headers_ mean something to RabbitMQ, and are normally removed before a republish.
@@ -42,14 +42,15 @@ const CONTRACT_HEADERS: ReadonlySet<string> = /* @__PURE__ */ new Set([
  * kept `x-death`, and a delay queue then sent it to a queue listed there, the broker would drop it
  * as a dead-letter cycle.
  *
- * Two of our own headers are treated alike: `bq-deliveries` carries the broker's delivery count
- * over to a copy, and `bq-routed-to` carries the route, and is set again on each copy.
+ * Two of this library's headers match too, because a copy must not inherit their old values:
+ * `bq-deliveries` (the original's delivery count) and `bq-routed-to` (see `routed_to.ts`).
  */
-const BROKER_HEADERS =
+const BROKER_HEADER_PATTERN =
   /^(CC|BCC|x-death|x-(first|last)-death-.*|x-delivery-count|x-acquired-count|bq-(deliveries|routed-to))$/;
 
 /** The headers in which the broker records why it has dead-lettered a message. */
-const DEATH_HEADERS = /^x-(death$|(first|last)-death-)/;
+const DEATH_HEADER_PATTERN = /^x-(death$|(first|last)-death-)/;
+/** A _delay queue_ holds delayed messages until they expire into their work queue. */
 const DELAY_QUEUE_SUFFIX = /\.delay\.[0-9]+$/;
 
 /** Maximum length of a string property (an AMQP short string), in UTF-8 bytes. */
@@ -63,15 +64,15 @@ export function isContractHeader(name: string): boolean {
 
 /** Returns true for a header name that belongs to neither the contract nor the broker. */
 export function isForeign(name: string): boolean {
-  return name !== "" && !CONTRACT_HEADERS.has(name) && !BROKER_HEADERS.test(name);
+  return name !== "" && !CONTRACT_HEADERS.has(name) && !BROKER_HEADER_PATTERN.test(name);
 }
 
-function foreignHeaders(headers: RabbitHeaders | undefined): Record<string, unknown> {
-  const foreign: Record<string, unknown> = Object.create(null);
+function pickForeignHeaders(headers: RabbitHeaders | undefined): Record<string, unknown> {
+  const foreignHeaders: Record<string, unknown> = Object.create(null);
   for (const name of Object.keys(headers ?? {})) {
-    if (isForeign(name)) foreign[name] = headers![name];
+    if (isForeign(name)) foreignHeaders[name] = headers![name];
   }
-  return foreign;
+  return foreignHeaders;
 }
 
 /**
@@ -79,17 +80,17 @@ function foreignHeaders(headers: RabbitHeaders | undefined): Record<string, unkn
  * have no string form and are left out, though a copy of the message still carries them.
  */
 export function textHeaders(headers: RabbitHeaders | undefined): HeaderCarrier {
-  let texts: Record<string, string> | undefined;
+  let stringHeaders: Record<string, string> | undefined;
   for (const name in headers) {
-    const value = textOf(headers[name]);
+    const value = stringifyHeaderValue(headers[name]);
     if (value === "" || !isForeign(name)) continue;
-    texts ??= Object.create(null) as Record<string, string>;
-    texts[name] = value;
+    stringHeaders ??= Object.create(null) as Record<string, string>;
+    stringHeaders[name] = value;
   }
-  return texts === undefined ? NO_HEADERS : Object.freeze(texts);
+  return stringHeaders === undefined ? NO_HEADERS : Object.freeze(stringHeaders);
 }
 
-function textOf(value: unknown): string {
+function stringifyHeaderValue(value: unknown): string {
   switch (typeof value) {
     case "string":
       return value;
@@ -134,8 +135,8 @@ export function attemptsOf(headers: RabbitHeaders | undefined): number | undefin
 }
 
 /**
- * A cache of header tables for new messages that have no foreign headers, keyed by their values.
- * amqplib uses each table as the prototype of another object, which is slow the first time.
+ * Caches the header tables of new messages that have no foreign headers. Sharing a table is faster,
+ * because amqplib makes it the prototype of another object, which is slow the first time.
  */
 export type KnownHeaders = Map<string, RabbitHeaders>;
 
@@ -148,21 +149,21 @@ const MAX_CACHED_TABLES = 32;
  * projection. Integers in headers stay integers. Contract: Q1, Q2, Q4, G4, G5.
  *
  * @param extraHeaders Foreign headers. Contract headers take precedence over them.
- * @param canonical True if this library encoded the body.
+ * @param isCanonical True if this library encoded the body.
  */
 export function newProperties(
   body: Uint8Array,
   extraHeaders: RabbitHeaders | undefined,
   headerCache: KnownHeaders,
-  canonical: boolean = false,
+  isCanonical: boolean = false,
 ): RabbitProperties {
-  const projection = projectionOf(body, canonical);
+  const projection = projectionOf(body, isCanonical);
   const isCacheable = projection !== null && (extraHeaders === undefined || isEmpty(extraHeaders));
   return projectedProperties(
     projection,
     isCacheable
       ? cachedContractHeaders(projection, headerCache)
-      : allHeaders(projection, extraHeaders),
+      : mergeHeaders(projection, extraHeaders),
   );
 }
 
@@ -182,20 +183,19 @@ function cachedContractHeaders(projection: Projection, headerCache: KnownHeaders
   return headers;
 }
 
-function allHeaders(
+function mergeHeaders(
   projection: Projection | null,
   extraHeaders: RabbitHeaders | undefined,
 ): RabbitHeaders {
-  const headers = foreignHeaders(extraHeaders);
+  const headers = pickForeignHeaders(extraHeaders);
   return projection === null ? headers : Object.assign(headers, contractHeaders(projection));
 }
 
 /**
- * Builds the properties of a copy that retries or releases a message on the same queue. The
+ * Builds the properties of a copy for a retry or a release (a requeue for another consumer). The
  * original's properties override the projection, and its foreign headers are kept, so only the
  * attempt count changes. Contract: Q8, Q11, G9a, G50.
  *
- * @param body The copy's body.
  * @param attempts The new `x-attempts`, or undefined to keep the original's.
  * @param user The connection's user. The broker refuses any other `user_id`.
  */
@@ -207,13 +207,13 @@ export function copyProperties(
 ): RabbitProperties {
   const projection = projectionOf(body);
   const originalHeaders = properties.headers ?? {};
-  const headers = foreignHeaders(originalHeaders);
+  const headers = pickForeignHeaders(originalHeaders);
   for (const name of ["x-schema-version", "x-source-lang"]) {
     if (Object.hasOwn(originalHeaders, name)) headers[name] = originalHeaders[name];
   }
   if (projection !== null) Object.assign(headers, contractHeaders(projection));
-  const count = attempts ?? attemptsOf(originalHeaders);
-  if (count !== undefined) headers["x-attempts"] = count;
+  const attemptCount = attempts ?? attemptsOf(originalHeaders);
+  if (attemptCount !== undefined) headers["x-attempts"] = attemptCount;
   return {
     ...projectedProperties(projection, headers),
     ...inheritedProperties(properties, user),
@@ -223,8 +223,8 @@ export function copyProperties(
 
 /**
  * Builds the properties of a dead-letter record. The record's full projection overrides the
- * original's properties. The record never expires, and keeps every foreign header except the replay
- * marker. Contract: Q14, G9a.
+ * original's properties. The record never expires, and keeps every foreign header except the one
+ * that marks a replayed message. Contract: Q14, G9a.
  */
 export function recordProperties(
   { properties }: RabbitMessage,
@@ -232,9 +232,10 @@ export function recordProperties(
 ): RabbitProperties {
   const projection = projectionOf(record);
   // The cast is safe, because `recordHeaders` looks only at header names.
-  const foreign = foreignHeaders(properties.headers) as Record<string, string>;
-  const headers: Record<string, unknown> = { ...recordHeaders(foreign) };
+  const foreignHeaders = pickForeignHeaders(properties.headers) as Record<string, string>;
+  const headers: Record<string, unknown> = { ...recordHeaders(foreignHeaders) };
   const headerAttempts = attemptsOf(properties.headers);
+  // With no count from the body (`null`), `reconcile` only clamps the header to the valid range.
   const clampedAttempts = reconcile(
     null,
     headerAttempts === undefined ? {} : { beside: headerAttempts },
@@ -242,7 +243,7 @@ export function recordProperties(
   if (projection === null) {
     if (headerAttempts !== undefined) headers["x-attempts"] = clampedAttempts;
   } else {
-    // For a poison (invalid) body, use the header and ignore its `attempts`. Contract: Q11, G14.
+    // If the body is poison (invalid), the header overrides its `attempts`. Contract: Q11, G14.
     const attempts = reason === "poison" ? clampedAttempts : projection.attempts;
     Object.assign(headers, contractHeaders({ ...projection, attempts }));
   }
@@ -263,17 +264,17 @@ export function continuedProperties(
   extraHeaders: RabbitHeaders | undefined,
   user: string | undefined,
 ): RabbitProperties {
-  const foreign = { ...foreignHeaders(properties.headers), ...extraHeaders };
-  for (const name in extraHeaders) if (extraHeaders[name] === "") delete foreign[name];
-  const projected = withoutUndefined(newProperties(body, foreign, new Map()));
+  const foreignHeaders = { ...pickForeignHeaders(properties.headers), ...extraHeaders };
+  for (const name in extraHeaders) if (extraHeaders[name] === "") delete foreignHeaders[name];
+  const projected = withoutUndefined(newProperties(body, foreignHeaders, new Map()));
   return { ...inheritedProperties(properties, user), ...projected };
 }
 
 /**
- * Builds the properties of a message that is put back with its body unchanged. They are those of
- * `returnedProperties`, but the message becomes persistent, and keeps its `x-death` headers as if
- * it had stayed on its queue. Those headers are dropped if they only record a wait in a delay
- * queue, which is not a failure.
+ * Builds the properties of a message that is put back on a queue with its body unchanged. Unlike
+ * `returnedProperties`, this makes the message persistent, and keeps its `x-death` headers as if it
+ * had never left. Those headers are dropped if they only record a wait in a delay queue, which is
+ * not a failure.
  */
 export function verbatimProperties(
   { properties }: Pick<RabbitMessage, "properties">,
@@ -281,8 +282,10 @@ export function verbatimProperties(
 ): RabbitProperties {
   const copy = { ...returnedProperties(properties, user), deliveryMode: 2 };
   if (deathOf(properties.headers) === undefined) return copy;
-  const deaths = Object.entries(properties.headers!).filter(([name]) => DEATH_HEADERS.test(name));
-  return { ...copy, headers: { ...copy.headers, ...Object.fromEntries(deaths) } };
+  const deathHeaders = Object.entries(properties.headers!).filter(([name]) =>
+    DEATH_HEADER_PATTERN.test(name)
+  );
+  return { ...copy, headers: { ...copy.headers, ...Object.fromEntries(deathHeaders) } };
 }
 
 /** Returns the latest entry of `x-death` that is not about a delay queue. */
@@ -310,7 +313,9 @@ export function returnedProperties(
 }
 
 function withoutBrokerHeaders({ headers = {} }: RabbitProperties): RabbitHeaders {
-  return Object.fromEntries(Object.entries(headers).filter(([name]) => !BROKER_HEADERS.test(name)));
+  return Object.fromEntries(
+    Object.entries(headers).filter(([name]) => !BROKER_HEADER_PATTERN.test(name)),
+  );
 }
 
 function projectedProperties(
@@ -340,6 +345,7 @@ function contractHeaders({ attempts, schemaVersion, lang }: Projection): RabbitH
 /**
  * Returns the properties that a republished message inherits from the original. `deliveryMode` is
  * not among them, because the contract makes messages persistent. Contract: Q1.
+ * `userId` is kept only if it equals `user`, because the broker refuses any other.
  */
 function inheritedProperties(
   properties: RabbitProperties,
@@ -385,7 +391,7 @@ function expirationBeforeDelay(headers: RabbitHeaders | undefined): string | und
 /** Returns `value` if it fits in a string property, or undefined if it is empty or too long. */
 function asShortString(value: string | null | undefined): string | undefined {
   if (value === undefined || value === null || value === "") return undefined;
-  // A UTF-16 code unit takes at most three bytes in UTF-8, so a short value needs no encoding.
+  // A UTF-16 code unit takes at most three bytes in UTF-8, so a short value need not be measured.
   if (value.length * 3 <= MAX_PROPERTY_BYTES) return value;
   return encoder.encode(value).length <= MAX_PROPERTY_BYTES ? value : undefined;
 }
@@ -419,9 +425,9 @@ export function headerFallbacksOf(properties: RabbitProperties): readonly Rabbit
   const stringHeaders = headers.filter(([name, value]) =>
     isContractHeader(name) || typeof value === "string"
   );
-  return [stringHeaders, essentialHeaders].map((kept) => ({
+  return [stringHeaders, essentialHeaders].map((keptHeaders) => ({
     ...properties,
-    headers: Object.fromEntries(kept),
+    headers: Object.fromEntries(keptHeaders),
   }));
 }
 

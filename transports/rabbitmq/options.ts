@@ -181,6 +181,7 @@ export interface ResolvedOptions {
     | { readonly arguments: Readonly<Record<string, unknown>> }
     | undefined;
   readonly delayExchange: string | undefined;
+  /** True if publishes may be delayed through delay queues (`delay: "queues"`). */
   readonly delayQueues: boolean;
   /** The management API's URL up to `/api`, and the login from that URL, if it had one. */
   readonly management: { readonly base: string; readonly login?: Login } | undefined;
@@ -216,31 +217,31 @@ const NUMERIC_QUERY_KEYS: ReadonlySet<string> = /* @__PURE__ */ new Set([
  * Query keys that are accepted but ignored, so that a URL can be shared with other clients. They
  * come from RabbitMQ's URI specification, pika, aio-pika and the PHP clients.
  */
-const IGNORED_QUERY_KEYS =
+const IGNORED_KEY_PATTERN =
   /^((cacert|cert|key|ca)file|ca(path|data|cert)|password|verify|no_verify_ssl|fail_if_no_peer_cert|server_name_indication|auth(_mechanism)?|sasl_method|(channel|frame)_max|(\w+_)?timeout|(ssl|tcp)_\w+|connection_(attempts|name)|retry_delay|client_properties|backpressure_detection|heartbeat_interval|reconnect_interval|fail_fast|name|keepalive|lazy|persist(ed|ent))$/;
 
 /** Returns the URL's query keys that have no effect. */
 export function unusedKeysOf({ url }: ResolvedOptions): string[] {
-  return [...url.query.keys()].filter((key) => IGNORED_QUERY_KEYS.test(key));
+  return [...url.query.keys()].filter((key) => IGNORED_KEY_PATTERN.test(key));
 }
 
-/** The socket options which show that the user expects TLS. */
-const TLS_KEYS =
+/** Matches the names of socket options that only make sense with TLS. */
+const TLS_OPTION_PATTERN =
   /^(ca|cert|key|pfx|passphrase|servername|rejectUnauthorized|checkServerIdentity|minVersion|ciphers|secureContext|tls|ssl)$/;
 
 /** Returns a warning if TLS options are set with `amqp://`. Only the scheme turns TLS on. */
 export function ignoredTlsOf({ url, clientOptions }: ResolvedOptions): string | undefined {
   if (url.scheme === "amqps") return undefined;
-  const names = Object.entries(clientOptions)
-    .filter(([key, value]) => TLS_KEYS.test(key) && value && value.length !== 0)
+  const ignoredOptions = Object.entries(clientOptions)
+    .filter(([key, value]) => TLS_OPTION_PATTERN.test(key) && value && value.length !== 0)
     .map(([key]) => `'clientOptions.${key}'`);
-  if (names.length === 0) return undefined;
-  return `the connection is not encrypted, because amqp:// ignores ${names.join(", ")}; ` +
+  if (ignoredOptions.length === 0) return undefined;
+  return `the connection is not encrypted, because amqp:// ignores ${ignoredOptions.join(", ")}; ` +
     "for TLS, use a URL with amqps://";
 }
 
 /** Parses one or more URLs, in an array or comma-separated, into one URL with all their hosts. */
-function readUrl(urlOrUrls: string | readonly string[], option: string): BrokerUrl {
+function parseClusterUrl(urlOrUrls: string | readonly string[], option: string): BrokerUrl {
   const form = "amqp://user:password@host:port/vhost";
   const refuse = (reason: string): never => {
     throw new BabelQueueError("invalid_option", `Cannot use option '${option}': ${reason}`);
@@ -248,21 +249,21 @@ function readUrl(urlOrUrls: string | readonly string[], option: string): BrokerU
   const urls = [urlOrUrls].flat().flatMap((url) => url.split(/,\s*(?=amqps?:\/\/)/i)).map((url) =>
     readBrokerUrl(url, { option, form, schemes: ["amqp", "amqps"], manyHosts: true })
   );
-  const first = urls[0] ?? refuse("its list is empty");
-  const withoutHosts = ({ scheme, username, password, path, query }: BrokerUrl): string =>
+  const firstUrl = urls[0] ?? refuse("its list is empty");
+  const serializeWithoutHosts = ({ scheme, username, password, path, query }: BrokerUrl): string =>
     JSON.stringify([scheme, username, password, path || "/", [...query].sort()]);
-  if (urls.some((url) => withoutHosts(url) !== withoutHosts(first))) {
+  if (urls.some((url) => serializeWithoutHosts(url) !== serializeWithoutHosts(firstUrl))) {
     refuse("its URLs are the nodes of one cluster, so they may differ only in host and port");
   }
-  const [host, ...otherHosts] = urls.flatMap(({ hosts }) => hosts);
-  if (otherHosts.length > 0 && [host!, ...otherHosts].some(({ host }) => host === "")) {
+  const [firstHost, ...otherHosts] = urls.flatMap(({ hosts }) => hosts);
+  if (otherHosts.length > 0 && [firstHost!, ...otherHosts].some(({ host }) => host === "")) {
     refuse("its list of hosts has an empty entry");
   }
-  return { ...first, hosts: [host!, ...otherHosts] };
+  return { ...firstUrl, hosts: [firstHost!, ...otherHosts] };
 }
 
 /** Parses the management API's URL. Its errors never reveal the login. */
-function readManagementUrl(managementUrl: string): NonNullable<ResolvedOptions["management"]> {
+function parseManagementUrl(managementUrl: string): NonNullable<ResolvedOptions["management"]> {
   const option = "managementUrl";
   const form = "http://host:15672";
   const url = readBrokerUrl(managementUrl, { option, form, schemes: ["http", "https"] });
@@ -272,21 +273,21 @@ function readManagementUrl(managementUrl: string): NonNullable<ResolvedOptions["
   }
   const { origin, pathname } = new URL(managementUrl);
   const base = origin + pathname.replace(/(\/api)?\/*$/, "");
-  return { base, ...((url.username || url.password) && { login: urlLogin(url) }) };
+  return { base, ...((url.username || url.password) && { login: loginFromUrl(url) }) };
 }
 
 const OPTION_CHECKS: Record<Exclude<keyof RabbitmqOptions, keyof DeprecatedOptions>, OptionCheck> =
   {
     url: (name, value) => {
       for (const url of Array.isArray(value) ? value : [value]) text(name, url);
-      for (const [key, queryValue] of readUrl(value as string | string[], name).query) {
+      for (const [key, queryValue] of parseClusterUrl(value as string | string[], name).query) {
         if (Object.hasOwn(OPTION_CHECKS, key)) {
           refuseOption(`${name} ${key}`, queryValue, "given as an option, not in the URL");
         }
         if (NUMERIC_QUERY_KEYS.has(key) && !/^[0-9]+$/.test(queryValue)) {
           refuseOption(`${name} ${key}`, queryValue, "a whole number");
         }
-        if (!NUMERIC_QUERY_KEYS.has(key) && key !== "locale" && !IGNORED_QUERY_KEYS.test(key)) {
+        if (!NUMERIC_QUERY_KEYS.has(key) && key !== "locale" && !IGNORED_KEY_PATTERN.test(key)) {
           throw new BabelQueueError(
             "invalid_option",
             `Cannot use option '${name}': its query has the unknown key '${key}'; the keys are ` +
@@ -309,6 +310,7 @@ const OPTION_CHECKS: Record<Exclude<keyof RabbitmqOptions, keyof DeprecatedOptio
     heartbeatMs: (name, value) => {
       integer(0)(name, value);
       const ms = value as number;
+      // AMQP sends the interval as a 16-bit number of seconds.
       if (ms % 1_000 !== 0 || ms > 65_535_000) {
         refuseOption(name, value, "whole seconds, in milliseconds, up to 65535000");
       }
@@ -370,7 +372,7 @@ export function resolveOptions(userOptions: RabbitmqOptions): ResolvedOptions {
   }
   const defaultLogin = options.credentials === undefined ? "guest:guest@" : "";
   return {
-    url: readUrl(options.url ?? `amqp://${defaultLogin}localhost:5672`, "url"),
+    url: parseClusterUrl(options.url ?? `amqp://${defaultLogin}localhost:5672`, "url"),
     client: options.client,
     credentials: options.credentials,
     clientOptions: options.clientOptions ?? {},
@@ -379,16 +381,16 @@ export function resolveOptions(userOptions: RabbitmqOptions): ResolvedOptions {
     maxUnconfirmed: options.maxUnconfirmed ?? 1_000,
     receive: options.receive ?? "consume",
     pollIntervalMs: options.pollIntervalMs ?? 1_000,
-    declare: declarationOf(queues, options.arguments),
+    declare: resolveDeclareMode(queues, options.arguments),
     delayExchange: typeof delay === "object" ? delay.exchange : undefined,
     delayQueues: delay === "queues",
     management: options.managementUrl === undefined
       ? undefined
-      : readManagementUrl(options.managementUrl),
+      : parseManagementUrl(options.managementUrl),
   };
 }
 
-function declarationOf(
+function resolveDeclareMode(
   queues: "declare" | "passive" | "leave",
   queueArguments: Readonly<Record<string, unknown>> | undefined,
 ): ResolvedOptions["declare"] {
@@ -399,16 +401,16 @@ function declarationOf(
 
 function refuseIfBothSet(
   options: RabbitmqOptions,
-  first: keyof RabbitmqOptions,
-  second: keyof RabbitmqOptions,
+  firstOption: keyof RabbitmqOptions,
+  secondOption: keyof RabbitmqOptions,
   reason: string,
 ): void {
-  if ([options[first], options[second]].some((value) => value === undefined)) {
+  if ([options[firstOption], options[secondOption]].some((value) => value === undefined)) {
     return;
   }
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot use the options '${first}' and '${second}' together: ${reason}`,
+    `Cannot use the options '${firstOption}' and '${secondOption}' together: ${reason}`,
   );
 }
 
@@ -418,7 +420,7 @@ export interface Login {
   readonly password: string;
 }
 
-/** The address of one node. */
+/** The address of one node of a RabbitMQ cluster. */
 export interface Node {
   readonly hostname: string;
   readonly port: number;
@@ -430,7 +432,7 @@ export interface Target extends Login, Node {
   readonly [option: string]: unknown;
 }
 
-const GUEST: Login = { username: "guest", password: "guest" };
+const GUEST_LOGIN: Login = { username: "guest", password: "guest" };
 
 /** Returns the nodes that the URL lists, with the default host and port filled in. */
 export function nodesOf({ url }: ResolvedOptions): Node[] {
@@ -445,7 +447,10 @@ export function peerOf({ hostname, port }: Node): string {
   return `${hostname}:${port}`;
 }
 
-/** Builds what amqplib connects to. Given the URL itself, it would decode some parts as Latin-1. */
+/**
+ * Builds the argument of amqplib's `connect`. The URL is not passed as a string, because amqplib
+ * would decode some of its parts as Latin-1.
+ */
 export function targetOf(options: ResolvedOptions, node: Node, login: Login): Target {
   const { url, heartbeatMs } = options;
   return {
@@ -462,13 +467,13 @@ export function targetOf(options: ResolvedOptions, node: Node, login: Login): Ta
 /** Returns the login from the `credentials` option, or else from the URL, or else `guest`. */
 export async function loginOf(options: ResolvedOptions, signal: AbortSignal): Promise<Login> {
   const { credentials, url } = options;
-  if (credentials === undefined) return urlLogin(url);
-  const { username = GUEST.username, password } = await askCredentials(credentials, signal);
+  if (credentials === undefined) return loginFromUrl(url);
+  const { username = GUEST_LOGIN.username, password } = await askCredentials(credentials, signal);
   return { username, password };
 }
 
-function urlLogin({ username = "", password = "" }: ResolvedOptions["url"]): Login {
-  return username === "" && password === "" ? GUEST : { username, password };
+function loginFromUrl({ username = "", password = "" }: ResolvedOptions["url"]): Login {
+  return username === "" && password === "" ? GUEST_LOGIN : { username, password };
 }
 
 /**
@@ -480,6 +485,6 @@ export function userOf(options: ResolvedOptions): string | undefined {
   if (client !== undefined || clientOptions.credentials) return undefined;
   if (typeof credentials === "function") return undefined;
   return credentials === undefined
-    ? urlLogin(url).username
-    : credentials.username ?? GUEST.username;
+    ? loginFromUrl(url).username
+    : credentials.username ?? GUEST_LOGIN.username;
 }

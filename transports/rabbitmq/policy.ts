@@ -1,6 +1,6 @@
 /**
  * Defines RabbitMQ's settlement policy: the rules from which the worker decides how to retry,
- * requeue, dead-letter or drop a message on this broker.
+ * requeue, dead-letter or drop a message on this broker. `SettlementPolicy` documents each field.
  *
  * @module
  */
@@ -14,7 +14,7 @@ import { delayFor, MAX_DELAY_MS } from "./publishing/delays.ts";
  */
 const MAX_UNSETTLED_MS = 900_000;
 
-/** Maximum number of messages that a worker prefetches, beyond those that its handlers run. */
+/** Maximum number of messages that a worker prefetches, in addition to those being handled. */
 const MAX_PREFETCH = 1_000;
 
 /**
@@ -38,7 +38,8 @@ export interface RabbitmqPolicyOptions {
    */
   readonly delayExchange?: boolean;
   /**
-   * True if a worker may prefetch messages.
+   * True if a worker may prefetch messages, and adjust how many. Each adjustment replaces the
+   * consumer, which would hand a queue with a single active consumer to another worker.
    *
    * @default {true}
    */
@@ -48,10 +49,11 @@ export interface RabbitmqPolicyOptions {
 /**
  * Returns RabbitMQ's settlement policy.
  *
- * A retry publishes a copy and waits for its confirm, and a delayed copy waits in a delay queue. If
- * a copy or a dead letter cannot be published, the worker keeps the delivery and tries again,
- * because a requeue raises the delivery count on a quorum queue. A poison message that is not
- * dead-lettered is republished byte for byte, and its attempts are counted in `x-attempts`.
+ * A retry publishes a copy of the message, and acknowledges the original once the copy is
+ * confirmed. If a copy or a dead letter cannot be published, the worker keeps the delivery and
+ * tries again, because a requeue raises the delivery count on a quorum queue. A poison (invalid)
+ * message that is not dead-lettered is republished byte for byte, with its attempts counted in the
+ * header `x-attempts`.
  *
  * @param options How the broker delays messages, and whether the worker may prefetch.
  * @returns The frozen policy.
@@ -64,7 +66,7 @@ export function rabbitmqPolicy(
   return Object.freeze({
     broker: "rabbitmq",
     deadLetterQueue: (queue: string, suffix: string = ".dlq"): string => queue + suffix,
-    originalQueue: "meta",
+    originalQueue: "meta", // A dead letter names the envelope's `meta.queue` as its origin.
     retry: "possible",
     retryDelay: Object.freeze(
       !brokerDelays
@@ -73,9 +75,10 @@ export function rabbitmqPolicy(
         ? { kind: "native", maxMs: MAX_DELAY_MS }
         : { kind: "native", maxMs: MAX_DELAY_MS, waitsMs: delayFor },
     ),
-    release: "unbounded",
+    release: "unbounded", // A message that has no handler may be requeued any number of times.
+    // `off` and `optedOut` are the two ways in which dead-lettering can be disabled.
     poison: Object.freeze({ deletable: true, off: "retry", optedOut: "retry" }),
-    exhaustedOff: "drop",
+    exhaustedOff: "drop", // Applies after the last attempt, if dead-lettering is off.
     writeFailed: Object.freeze({
       kind: "again",
       localDelayMs: 1_000,
@@ -83,10 +86,10 @@ export function rabbitmqPolicy(
       forMs: MAX_UNSETTLED_MS,
     }),
     maxHoldMs: MAX_UNSETTLED_MS,
-    returnsInPlace: true,
+    returnsInPlace: true, // Requeueing an unstarted message keeps its position and its attempts.
     ...(looksAhead && { maxLookAhead: MAX_PREFETCH }),
-    shutdown: "return",
-    brokerCount: "beside",
-    missingAttempts: "dispatch",
+    shutdown: "return", // Unfinished messages are requeued.
+    brokerCount: "beside", // The broker counts deliveries outside the body.
+    missingAttempts: "dispatch", // A body without `attempts` still goes to its handler.
   });
 }

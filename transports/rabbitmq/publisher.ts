@@ -6,13 +6,13 @@
  * _uncertain_ if the broker may have it. A deadline can end an entry at any time.
  *
  * Entries wait in one FIFO list. `#pump` takes the first, _prepares_ (declares or checks) its
- * queue and sends it. `#onAnswer` turns the broker's confirm or nack into the outcome. In two
+ * queue and sends it. `#onSendResult` turns the broker's confirm or nack into the outcome. In two
  * cases, messages are sent one at a time:
  *
  * - RabbitMQ does not announce its size limit, and closes the channel if a body exceeds it. So a
  *   size is _unproven_ until the broker has accepted a body that large, and such a body goes alone.
- * - A new quorum queue nacks messages until it has a leader. Its first message is resent until
- *   then, and later messages are _parked_ so that they cannot overtake it.
+ * - A new quorum queue is _starting_, and nacks messages, until it has a leader. Its first message
+ *   is resent until then, and later messages are _parked_ so that they cannot overtake it.
  *
  * A message has three addresses. `place` is the queue and delay that the caller wants. `routingKey`
  * names that queue, or the _delay queue_ in which the message waits first. `target` is the routing
@@ -50,7 +50,7 @@ const MAX_UNCONFIRMED_BYTES = 16 * 1_048_576;
 /** A body size that every broker is expected to accept. */
 const ASSUMED_SAFE_BYTES = 4_096;
 
-/** `#unsent` drops the entries before its head once there are this many. */
+/** `#unsent` is compacted once this many entries have been taken from it. */
 const COMPACT_AFTER_ENTRIES = 4_096;
 
 /** A publish fails once this many connections have been lost while its queue was being prepared. */
@@ -59,7 +59,7 @@ const MAX_FAILED_PREPARATIONS = 5;
 /** How long to wait before resending the first message to a quorum queue that is starting. */
 const STARTING_QUEUE_RETRY_MS = 50;
 
-const REFUSED_REASON = "the broker refused it: the queue may be full, or have no leader";
+const NACK_REASON = "the broker refused it: the queue may be full, or have no leader";
 
 const QUEUE_SILENT_REASON =
   "the broker did not confirm it, and its queue gives no answer: its node may be down";
@@ -90,16 +90,14 @@ export class Publisher {
   /** Entries that were sent and await the broker's answer, even if their deadline has passed. */
   readonly #unconfirmed: Set<Entry> = new Set();
   #unconfirmedBytes = 0;
-  /** For each quorum queue that may be starting: the entry being tried, then the parked entries. */
-  readonly #parked: Map<string, Entry[]> = new Map();
-  /**
-   * A body up to this size never counts as unproven. It shrinks if an error reveals a lower limit.
-   */
+  /** By `target`, for each queue that may be starting: the entry in flight, then those parked. */
+  readonly #parkedByTarget: Map<string, Entry[]> = new Map();
+  /** A body up to this size is never unproven. Lowered if an error reveals a smaller limit. */
   #assumedSafeBytes = ASSUMED_SAFE_BYTES;
   /** The largest body size known to fit on this channel. The next channel's limit may differ. */
   #provenBytes = 0;
   /** The in-flight entry whose size is unproven. */
-  #sizeTrialEntry: Entry | undefined;
+  #unprovenEntry: Entry | undefined;
   #channel: RabbitConfirmChannel | undefined;
   /** Why the broker closed the channel. */
   #channelError: Error | undefined;
@@ -116,12 +114,12 @@ export class Publisher {
       closed: setup.closed,
       // The window needs no per-queue limits, because this class limits the shared channel.
       limits: { maxItems: Infinity, maxOpen: Infinity },
-      // All messages share one ordering unit, whose name does not matter. So when one fails, the
-      // unsent rest of its call fails too, and cannot overtake it.
+      // The window keeps order within a _unit_. All messages share one, with an arbitrary name, so
+      // that when a message fails, the unsent messages of its call fail too and cannot overtake it.
       unitOf: () => "the whole queue",
-      send: (_, batch, ended) => this.#enqueue(batch, ended),
-      obstacleOf: (queue) => this.#obstacleOf(queue),
-      outcomeOf,
+      send: (_, batch, allEnded) => this.#enqueue(batch, allEnded),
+      obstacleOf: (queue) => this.#explainUnsent(queue),
+      outcomeOf: toOutcome,
     });
   }
 
@@ -132,9 +130,9 @@ export class Publisher {
   }
 
   /**
-   * Called when a publish has timed out. If it went to a delay queue that has not confirmed it,
-   * later messages with that delay use another delay queue, because a quorum queue that has lost
-   * its majority neither confirms nor nacks.
+   * Called when a publish has timed out. A quorum queue that has lost its majority neither confirms
+   * nor nacks. So if the publish went to a delay queue that has not confirmed it, later messages
+   * with that delay use another delay queue.
    *
    * @returns False if the delay queue is not to blame, in which case nothing changes.
    */
@@ -182,7 +180,7 @@ export class Publisher {
   }
 
   /** Returns the reason why a message could not be sent, for the error at its deadline. */
-  #obstacleOf(queue: string): Error | undefined {
+  #explainUnsent(queue: string): Error | undefined {
     const { broker, closed } = this.#setup;
     if (closed.aborted) return undefined;
     const timeoutError = (reason: string): Error => new Error(`its time is over: ${reason}`);
@@ -190,11 +188,11 @@ export class Publisher {
       return timeoutError(`the broker blocks publishes, ${broker.blocked}`);
     }
     if (broker.connection === undefined) return timeoutError(broker.outageError.message);
-    const firstMessages = [...this.#parked.values()].map(([first]) => first!.message);
-    const isRefused = firstMessages.some(({ place, wasRefusedAtStart }) =>
+    const firstMessages = [...this.#parkedByTarget.values()].map(([first]) => first!.message);
+    const wasNacked = firstMessages.some(({ place, wasRefusedAtStart }) =>
       wasRefusedAtStart && place.queue === queue
     );
-    return isRefused ? timeoutError(REFUSED_REASON) : undefined;
+    return wasNacked ? timeoutError(NACK_REASON) : undefined;
   }
 
   /** Returns the next entry to send. As a side effect, it may compact `#unsent`. */
@@ -208,13 +206,13 @@ export class Publisher {
   }
 
   /**
-   * Returns true if too much is unconfirmed, or if this entry or the one in flight must be sent
-   * alone because its size is unproven. For the latter, entries past their deadline are ignored.
+   * Returns true if an entry must wait, because the unconfirmed messages are at their limit or a
+   * body of unproven size must be in flight alone. The latter rule ignores entries that have ended.
    */
   #mustAwaitConfirms({ message: { body } }: Entry): boolean {
     const unconfirmed = this.#unconfirmed;
     if (unconfirmed.size === 0) return false;
-    if (this.#sizeTrialEntry?.ended === false) return true;
+    if (this.#unprovenEntry?.ended === false) return true;
     if (this.#hasUnprovenSize(body) && [...unconfirmed].some(({ ended }) => !ended)) return true;
     return unconfirmed.size >= this.#setup.maxUnconfirmed ||
       this.#unconfirmedBytes + body.length > MAX_UNCONFIRMED_BYTES;
@@ -237,11 +235,11 @@ export class Publisher {
       await queues.prepare(message.place);
       if (this.#channel === undefined) this.#adoptChannel(await connection.createConfirmChannel());
     } catch (error) {
-      const failure = connectionError(operationOf(entry), broker.explain(error));
+      const failure = connectionError(describeOperation(entry), broker.explain(error));
       // If the connection was lost, the entry waits for the next one. Any other error fails it.
       const mayRetry = connection !== broker.connection &&
         ++message.failedPreparations < MAX_FAILED_PREPARATIONS;
-      if (failure.fatal || broker.lost || !mayRetry) fail(entry, failure);
+      if (failure.fatal || broker.lost || !mayRetry) failEntry(entry, failure);
     }
   }
 
@@ -264,13 +262,13 @@ export class Publisher {
     if (this.#setup.closed.aborted) this.close();
   }
 
-  /** A queue that may be starting gets one message at a time, so that resending keeps the order. */
+  /** Sends an entry, or parks it if its queue may be starting and is still on an earlier entry. */
   #sendOrPark(channel: RabbitConfirmChannel, entry: Entry): void {
     const { queues } = this.#setup;
     const { message } = entry;
     const target = message.target = queues.targetOf(message.routingKey);
-    const parked = this.#parked.get(target);
-    if (parked !== undefined) return void parked.push(entry);
+    const parkedEntries = this.#parkedByTarget.get(target);
+    if (parkedEntries !== undefined) return void parkedEntries.push(entry);
     try {
       this.#send(channel, entry, message.properties);
     } catch (error) {
@@ -278,15 +276,15 @@ export class Publisher {
       else this.#sendWithFewerHeaders(channel, entry, asError(error));
     }
     if (entry.sent && message.exchange === "" && queues.mayBeStarting(target)) {
-      this.#parked.set(target, [entry]);
+      this.#parkedByTarget.set(target, [entry]);
     }
   }
 
   /** Moves a queue's parked entries to the front of `#unsent`. */
   #unpark(target: string): void {
-    this.#unsent = this.#parked.get(target)!.concat(this.#unsent.slice(this.#headIndex));
+    this.#unsent = this.#parkedByTarget.get(target)!.concat(this.#unsent.slice(this.#headIndex));
     this.#headIndex = 0;
-    this.#parked.delete(target);
+    this.#parkedByTarget.delete(target);
     this.#wakePump();
     void this.#pump();
   }
@@ -298,7 +296,7 @@ export class Publisher {
     const options = { ...properties, mandatory: exchange === "" };
     const onConfirmOrError = (error: Error | null): void => {
       if (error !== null && isNack(error) && exchange === "") void this.#onNack(entry, error);
-      else this.#onAnswer(entry, error);
+      else this.#onSendResult(entry, error);
     };
     if (traceScope === undefined) {
       channel.publish(exchange, target, content, options, onConfirmOrError);
@@ -312,18 +310,18 @@ export class Publisher {
       );
     }
     entry.sent = true;
-    if (this.#hasUnprovenSize(body)) this.#sizeTrialEntry = entry;
+    if (this.#hasUnprovenSize(body)) this.#unprovenEntry = entry;
     this.#unconfirmed.add(entry);
     this.#unconfirmedBytes += body.length;
   }
 
   /**
-   * Handles a channel that has closed before its `close` event has fired. The entry is sent first
-   * on the next channel, unless this was already its second try.
+   * Called if a send finds the channel closed before its `close` event has fired. Puts the entry
+   * back at the head of `#unsent` for the next channel, or fails it if this was its second try.
    */
   #deferToNextChannel(entry: Entry): void {
     this.#channel = undefined;
-    if (entry.message.isSecondTry) return fail(entry, new Error("no channel"));
+    if (entry.message.isSecondTry) return failEntry(entry, new Error("no channel"));
     entry.message.isSecondTry = true;
     this.#unsent[--this.#headIndex] = entry;
   }
@@ -349,7 +347,7 @@ export class Publisher {
       }
     }
     const failsAlone = true; // Later messages of the same call are still sent.
-    entry.end(failedOutcome(operationOf(entry), lastError), failsAlone);
+    entry.end(failedOutcome(describeOperation(entry), lastError), failsAlone);
   }
 
   /**
@@ -367,7 +365,7 @@ export class Publisher {
 
   /**
    * The broker nacks a message if its queue is full, but also if the queue went down, perhaps after
-   * storing the message. So query the queue: if it does not respond, the outcome is uncertain.
+   * storing the message. So query the queue, and if it does not respond, report `uncertain`.
    */
   async #onNack(entry: Entry, error: Error): Promise<void> {
     const { queues } = this.#setup;
@@ -375,64 +373,65 @@ export class Publisher {
     if (!await queues.answers(target)) {
       // Make the next message with this delay choose another delay queue.
       if (place.delayMs) queues.forget(routingKey);
-      entry.end(uncertainOutcome(operationOf(entry), new Error(QUEUE_SILENT_REASON)));
+      entry.end(uncertainOutcome(describeOperation(entry), new Error(QUEUE_SILENT_REASON)));
     }
-    this.#onAnswer(entry, error);
+    this.#onSendResult(entry, error); // Also needed for an ended entry, to update the bookkeeping.
   }
 
   /** Handles the result of a send. `error` is null on a confirm, and set on a nack or a close. */
-  #onAnswer(entry: Entry, error: Error | null): void {
+  #onSendResult(entry: Entry, error: Error | null): void {
     const { exchange, target, body, unroutedReason } = entry.message;
     const { queues, context, closed } = this.#setup;
     this.#unconfirmed.delete(entry);
     this.#unconfirmedBytes -= body.length;
     queues.answered(target); // Undoes `avoidDelayQueueOf`.
     this.#wakePump();
-    const isRefused = error !== null && isNack(error);
-    if (this.#sizeTrialEntry === entry) this.#sizeTrialEntry = undefined;
-    if (error === null || isRefused) this.#provenBytes = Math.max(this.#provenBytes, body.length);
-    const headsParkedList = this.#parked.get(target)?.[0] === entry;
+    const wasNacked = error !== null && isNack(error);
+    if (this.#unprovenEntry === entry) this.#unprovenEntry = undefined;
+    // Even a nack proves the size, because an oversized body would have closed the channel.
+    if (error === null || wasNacked) this.#provenBytes = Math.max(this.#provenBytes, body.length);
+    const isFirstParked = this.#parkedByTarget.get(target)?.[0] === entry;
     // The queue may not have a leader yet, so resend the entry after a short wait.
-    if (headsParkedList && isRefused && !entry.ended && queues.mayBeStarting(target)) {
+    if (isFirstParked && wasNacked && !entry.ended && queues.mayBeStarting(target)) {
       entry.sent = false;
       entry.message.wasRefusedAtStart = true;
       return void sleep(context.clock, STARTING_QUEUE_RETRY_MS, closed).then(() =>
         this.#unpark(target)
       );
     }
-    if (unroutedReason !== undefined) this.#retryUnrouted(entry, unroutedReason, headsParkedList);
+    if (unroutedReason !== undefined) this.#retryUnrouted(entry, unroutedReason, isFirstParked);
     else if (error === null) {
       if (exchange === "") queues.started(target); // Later messages need not be parked.
       entry.end({ status: "confirmed" });
-    } else if (isRefused) fail(entry, markFull(new Error(REFUSED_REASON)));
+    } else if (wasNacked) failEntry(entry, markFull(new Error(NACK_REASON)));
     else entry.end(this.#outcomeAfterClose(entry));
-    // This also puts the entry itself back in `#unsent`. `#pump` resends it if it was unroutable,
-    // and skips it if it has ended.
-    if (headsParkedList) this.#unpark(target);
+    // The parked list includes this entry. `#pump` resends the entry if it was unroutable, and
+    // skips it if it has ended.
+    if (isFirstParked) this.#unpark(target);
   }
 
   /** Returns the outcome of an entry whose channel closed before the broker answered. */
   #outcomeAfterClose(entry: Entry): PublishOutcome {
     const { length } = entry.message.body;
     const cause = this.#channelError ?? this.#setup.broker.outageError;
-    const limit = sizeLimitOf(this.#channelError) ?? Infinity;
+    const maxBytes = sizeLimitOf(this.#channelError) ?? Infinity;
     // If several messages were unconfirmed, the broker does not say which one it refused. So the
     // outcome is uncertain, unless this entry is known to have caused the error.
-    if (length <= limit) {
-      return outcomeOf(operationOf(entry), cause, this.#channelErrorCulprit !== entry);
+    if (length <= maxBytes) {
+      return toOutcome(describeOperation(entry), cause, this.#channelErrorCulprit !== entry);
     }
     const reason =
-      `its size of ${length} bytes is larger than the broker's max_message_size of ${limit} bytes`;
-    return tooLargeOutcome(operationOf(entry), reason, cause);
+      `its size of ${length} bytes is larger than the broker's max_message_size of ${maxBytes} bytes`;
+    return tooLargeOutcome(describeOperation(entry), reason, cause);
   }
 
-  /** The entry's queue was deleted after it was prepared, so prepare it again and resend, once. */
+  /** Resends a returned entry once. Its queue may have been deleted, so it is prepared again. */
   #retryUnrouted(entry: Entry, reason: string, isInParkedList: boolean): void {
     const { message } = entry;
     message.unroutedReason = undefined;
     this.#setup.queues.forget(message.routingKey);
     this.#setup.queues.forget(message.place.queue);
-    if (message.isSecondTry || entry.ended) return fail(entry, new Error(reason));
+    if (message.isSecondTry || entry.ended) return failEntry(entry, new Error(reason));
     message.isSecondTry = true;
     entry.sent = false;
     if (isInParkedList) return;
@@ -444,16 +443,16 @@ export class Publisher {
   }
 }
 
-function operationOf({ message }: Entry): string {
+function describeOperation({ message }: Entry): string {
   return `publish to '${message.place.queue}'`;
 }
 
-function fail(entry: Entry, cause: Error): void {
-  entry.end(outcomeOf(operationOf(entry), cause, false));
+function failEntry(entry: Entry, cause: Error): void {
+  entry.end(toOutcome(describeOperation(entry), cause, false));
 }
 
-/** Passes a fatal error on unwrapped, so that the caller can see that retrying will not help. */
-function outcomeOf(operation: string, cause: unknown, mayHaveArrived: boolean): PublishOutcome {
+/** A fatal error is not wrapped, so that the caller can see that retrying will not help. */
+function toOutcome(operation: string, cause: unknown, mayHaveArrived: boolean): PublishOutcome {
   if (mayHaveArrived) return uncertainOutcome(operation, cause);
   if (cause instanceof ConnectionError && cause.fatal) return { status: "failed", error: cause };
   return failedOutcome(operation, cause);

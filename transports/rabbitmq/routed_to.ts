@@ -27,39 +27,41 @@ export function routedToOf(
 ): string | undefined {
   const deaths = headers?.["x-death"];
   if (!Array.isArray(deaths)) {
-    return isRouted(queue, fields.exchange, fields.routingKey, headers)
+    return isRoutedByExchange(queue, fields.exchange, fields.routingKey, headers)
       ? queue
       : carriedRoutedTo(headers);
   }
   // The broker has dead-lettered the message, so `fields` names the dead-letter exchange. The last
-  // (oldest) entry of `x-death` has the original route. Ignore it if the message expired: that
-  // queue may exist only to delay messages, and a redrive to it would reach every service again.
+  // (oldest) entry of `x-death` has the original route. Ignore that route if the message expired,
+  // because its queue may exist only to delay messages, and a redrive to such a queue would fan out
+  // to every service again. `Object()` makes a missing or malformed entry safe to destructure.
   const { queue: firstQueue, exchange, reason, "routing-keys": routingKeys } = Object(
     deaths.at(-1),
   );
   const wasRouted = typeof firstQueue === "string" && reason !== "expired" &&
-    isRouted(firstQueue, exchange, routingKeys?.[0], headers);
+    isRoutedByExchange(firstQueue, exchange, routingKeys?.[0], headers);
   return wasRouted ? firstQueue : carriedRoutedTo(headers);
 }
 
 /**
- * Returns `target` if an exchange first routed the message there, and the broker then dead-lettered
- * it. Unlike `routedToOf`, this accepts a queue in which the message expired, because a redrive to
- * `target` shows that it is a work queue.
+ * Returns `targetQueue` if a redrive is returning the message to its routed queue, from which the
+ * broker dead-lettered it, or else undefined. Unlike `routedToOf`, this accepts a queue in which
+ * the message expired, because the redrive shows that it is a work queue.
  */
 export function routedToIfReturning(
-  target: string,
+  targetQueue: string,
   { properties: { headers } }: RabbitMessage,
 ): string | undefined {
   const deaths = headers?.["x-death"];
   if (!Array.isArray(deaths)) return undefined;
   const { queue, exchange, "routing-keys": routingKeys } = Object(deaths.at(-1));
-  return queue === target && isRouted(target, exchange, routingKeys?.[0], headers)
-    ? target
+  return queue === targetQueue &&
+      isRoutedByExchange(targetQueue, exchange, routingKeys?.[0], headers)
+    ? targetQueue
     : undefined;
 }
 
-/** Reads the header `bq-routed-to`. */
+/** Returns the routed queue that a copy carries in `bq-routed-to`, if any. */
 export function carriedRoutedTo(headers: RabbitHeaders | undefined): string | undefined {
   return nonBlankString(headers?.[HEADER_ROUTED_TO]);
 }
@@ -73,8 +75,8 @@ export function withRoutedTo(
   return { ...properties, headers: { ...properties.headers, [HEADER_ROUTED_TO]: routedTo } };
 }
 
-/** Returns true if a route to `queue` used a named exchange for more than just a delay. */
-function isRouted(
+/** Returns true if a named exchange chose `queue`, and did not merely delay the message. */
+function isRoutedByExchange(
   queue: string,
   exchange: unknown,
   routingKey: unknown,

@@ -84,8 +84,8 @@ import { routedToOf, withRoutedTo } from "./routed_to.ts";
  */
 const MAX_LOCAL_DELAY_MS = 30_000;
 
-/** Timeout for publishing the copy after such a local delay. */
-const WRITE_TIMEOUT_MS = 25_000;
+/** Timeout for publishing a retry's copy after it has waited in this process. */
+const DELAYED_PUBLISH_TIMEOUT_MS = 25_000;
 
 /**
  * After a stop, buffered messages are held for up to this long, so that the worker can requeue its
@@ -118,17 +118,18 @@ export interface SourceSetup {
   readonly byteLimit: { isKnown: boolean };
 }
 
-/** A replacement that awaits its confirm. Aborting `withdrawn` gives up on it. */
+/** A replacement (copy or record) that awaits its confirm. Aborting `withdrawn` gives up on it. */
 interface PendingReplacement {
   readonly copy: Publication;
   readonly withdrawn: AbortController;
   readonly outcome: Promise<PublishOutcome>;
 }
 
-/** The RabbitMQ side of a subscription to one queue. */
+/** Receives from one queue. Each delivery's handle, `Arrived`, is its message and its channel. */
 export class RabbitmqSource implements Source<Arrived> {
   readonly consumer: Consumer;
   readonly maxDeliveries: number | undefined;
+  /** Sets the prefetch limit. Absent if the limit is fixed, or if the consumer polls. */
   declare readonly resize?: (window: number) => void;
   /**
    * Tracks the unsettled deliveries. Its `stopped` signal aborts when receiving stops, and `ended`
@@ -137,25 +138,28 @@ export class RabbitmqSource implements Source<Arrived> {
   readonly #book: Book<Arrived>;
   readonly #pendingReplacements: WeakMap<Arrived, PendingReplacement> = new WeakMap();
   readonly #setup: SourceSetup;
-  readonly #user: string | undefined;
+  /** The login's user name, if known. A copy may keep `user_id` only if it equals this. */
+  readonly #username: string | undefined;
   /**
    * The delivery counts at which a message is requeued as a copy (`copied`), runs alone
    * (`suspect`), and is dead-lettered by the worker (`last`). `limit` is the broker's own limit.
    */
   readonly #thresholds: CountThresholds;
+  /** Detects that the queue may be too full to take a delayed copy when it is due. */
   readonly #lengthLimit: LengthLimit;
   readonly #hasFixedPrefetch: boolean;
   /** Cuts short the wait of `BUFFER_HOLD_MS` after a stop. */
   readonly #bufferHoldAbort: AbortController = new AbortController();
   /** Set by `stop`. Resolves when the buffered messages have been requeued. */
   #bufferRequeued: Promise<void> | undefined;
+  /** True if the worker has settled a message with `return` since the last `flush`. */
   #hasReturnsSinceFlush = false;
   /** The number of messages left unacknowledged, for the broker to requeue on channel close. */
   #requeueOnCloseCount = 0;
   #hasReceived = false;
   /** True if the latest message received was a redelivery from a quorum queue. */
   #lastWasQuorumRedelivery = false;
-  readonly #warned: Once = new Once();
+  readonly #emittedWarnings: Once = new Once();
 
   /**
    * @param maxDeliveries For a snapshot, the number of messages in the queue at its start.
@@ -174,7 +178,7 @@ export class RabbitmqSource implements Source<Arrived> {
     this.#book = book;
     this.maxDeliveries = maxDeliveries;
     this.#hasFixedPrefetch = hasFixedPrefetch;
-    this.#user = userOf(options);
+    this.#username = userOf(options);
     this.#lengthLimit = new LengthLimit(book.queue, {
       options,
       queues: receiving.queues,
@@ -182,9 +186,9 @@ export class RabbitmqSource implements Source<Arrived> {
       clock: context.clock,
       onByteLimit: ({ message, cure: remedy }) => {
         setup.byteLimit.isKnown = true;
-        // `countsCrashes` means that there is a companion. Now that the limit is known, the
-        // companion holds the delayed retries, so the user needs no warning.
-        if (book.options.countsCrashes || !this.#warned.first("byteLimit")) return;
+        // If there is a companion (`countsCrashes`), it holds the delayed retries from now on, so
+        // the user needs no warning.
+        if (book.options.countsCrashes || !this.#emittedWarnings.first("byteLimit")) return;
         context.emit({ type: "warning", code: "delayFallback", message: `${message}; ${remedy}` });
       },
     });
@@ -212,8 +216,8 @@ export class RabbitmqSource implements Source<Arrived> {
 
   /**
    * True if the worker must not prefetch. With one handler, users expect messages in queue order,
-   * but a quorum queue redelivers in the order of the requeues. If A and B await redelivery, and A
-   * is prefetched and requeued, B comes first. So prefetch stays off until the redeliveries end.
+   * but a quorum queue redelivers in the order of the requeues: if A and B await redelivery, and A
+   * is prefetched and requeued, B overtakes A. So prefetch stays off until the redeliveries end.
    */
   get fixedWindow(): boolean {
     return this.#hasFixedPrefetch ||
@@ -233,15 +237,15 @@ export class RabbitmqSource implements Source<Arrived> {
         if (this.#book.options.snapshot) {
           // A tool that only peeks at a message requeues it, which raises its count. Tell the tool
           // how many more peeks are safe, and attach the native properties for an export.
-          const { routedTo, ...rest } = delivery;
-          delivery = { ...rest, deliveriesLeft: this.#peeksLeftOf(arrived.message) };
+          const { routedTo, ...withoutRoutedTo } = delivery;
+          delivery = { ...withoutRoutedTo, deliveriesLeft: this.#countSafePeeks(arrived.message) };
           // `routedTo` is the queue to which an exchange routed the message. Drop it if it names
           // this queue, because a message that a tool moves out no longer belongs here. This queue
           // may even be a dead-letter queue that another client fills through an exchange.
           if (routedTo !== undefined && routedTo !== delivery.queue) {
             delivery = { ...delivery, routedTo };
           }
-          withOriginal(delivery, originalOf(arrived.message, this.#user, routedTo));
+          withOriginal(delivery, originalOf(arrived.message, this.#username, routedTo));
         }
         return this.#book.enter(delivery, arrived);
       });
@@ -267,7 +271,7 @@ export class RabbitmqSource implements Source<Arrived> {
         );
       case "retry": {
         const { body, attempts, delayMs } = settlement;
-        const properties = copyProperties(message, body, attempts, this.#user);
+        const properties = copyProperties(message, body, attempts, this.#username);
         return this.#replaceAndAck(entry, settlement, {
           place: { queue, delayMs },
           body,
@@ -278,7 +282,7 @@ export class RabbitmqSource implements Source<Arrived> {
         const { delayMs } = settlement;
         const properties = this.#withCarriedCount(
           message,
-          copyProperties(message, body, undefined, this.#user),
+          copyProperties(message, body, undefined, this.#username),
         );
         return this.#replaceAndAck(entry, settlement, {
           place: { queue, delayMs },
@@ -317,7 +321,8 @@ export class RabbitmqSource implements Source<Arrived> {
     const { message, consumerChannel } = arrived;
     const { stopped, ended } = this.#book;
     this.#pendingReplacements.get(arrived)?.withdrawn.abort();
-    const needsCopy = asCopy || mustReturnAsCopy(this.#totalCountOf(message), this.#thresholds);
+    const needsCopy = asCopy ||
+      mustReturnAsCopy(this.#totalDeliveryCount(message), this.#thresholds);
     if (!needsCopy) return consumerChannel.nack(message);
     // Wait until the consumer is cancelled, or the copy could be delivered here again.
     if (stopped.aborted) await firstOf(this.consumer.untilArrivalsEnd(), ended, () => {});
@@ -326,8 +331,8 @@ export class RabbitmqSource implements Source<Arrived> {
   }
 
   /**
-   * Called before a suspect runs. A crash would raise the count of every message that is
-   * unacknowledged on this channel, so the settlements of the others must reach the broker first.
+   * Called before a suspect runs. If it crashes the worker, the count rises for every message that
+   * is unacknowledged on this channel. So wait until the other messages' settlements are sent.
    */
   async runsAlone({ handle: { consumerChannel } }: BookEntry<Arrived>): Promise<void> {
     if (this.#book.stopped.aborted) await this.requeueBuffer();
@@ -376,7 +381,7 @@ export class RabbitmqSource implements Source<Arrived> {
   /**
    * With the `fair` option, the worker moves the queue's backlog into the companion, to schedule it
    * fairly across keys. It never moves a redelivered message, since that would hide the broker's
-   * count. A `basic.nack` would mark excess prefetch as redelivered, so it is requeued as a copy.
+   * count. A nack would flag a surplus prefetched message as redelivered, so a copy is used.
    */
   #needsCopyForFairness({ message }: Arrived): boolean {
     const { options: { fair = false }, stopped } = this.#book;
@@ -390,7 +395,7 @@ export class RabbitmqSource implements Source<Arrived> {
    */
   #shouldRequeueOnClose(message: RabbitMessage): boolean {
     return this.#book.options.snapshot === true && this.#thresholds.limit === Infinity &&
-      this.#peeksLeftOf(message) > 0 &&
+      this.#countSafePeeks(message) > 0 &&
       brokerVersionOf(this.#setup.receiving.broker.connection)?.startsWith("3.") === true;
   }
 
@@ -398,10 +403,10 @@ export class RabbitmqSource implements Source<Arrived> {
    * Builds a delivery, and translates a quorum queue's delivery count for the worker. It also
    * updates `#lastWasQuorumRedelivery`, and may emit warnings.
    *
-   * A lost connection raises the count just as a crash does, so `crashes` is an estimate: absent
-   * below `suspect`, then 1, and the whole count once the message must be dead-lettered, shortly
-   * before the broker's limit. `deliveriesLeft` is how many more deliveries the message can afford.
-   * Contract: Q16.
+   * `deliveriesLeft` is how many more deliveries the message can afford. `crashes` is an estimate,
+   * because a lost connection raises the count just as a crash does. It is absent below the
+   * `suspect` threshold and 1 from there on. Once the message must be dead-lettered, shortly before
+   * the broker's limit, it is at least the whole count. Contract: Q16.
    */
   #buildDelivery(message: RabbitMessage): Delivery {
     const { queue, options: { maxAttempts = 0, deadLetterQueue } } = this.#book;
@@ -415,39 +420,42 @@ export class RabbitmqSource implements Source<Arrived> {
       this.#setup.guaranteeWarnings.firstMessage(queue, isUncountedRedelivery, this.#book.options);
     }
     if (!this.#wasDeliveredBefore(message)) return baseDelivery;
-    const count = this.#totalCountOf(message);
-    const { limit, suspect, last } = this.#thresholds;
+    const count = this.#totalDeliveryCount(message);
+    const { limit: brokerLimit, suspect: suspectAt, last: deadLetterAt } = this.#thresholds;
     // A classic queue flags a redelivery, but does not count it.
     if (!this.#lastWasQuorumRedelivery && count === 0) {
       return { ...baseDelivery, redelivered: true };
     }
     this.#warnOfQuorumOrder();
     // The broker's limit applies only to its own count, not to the count carried over by a copy.
-    const deliveriesLeft = Math.max(0, limit - brokerCountOf(message));
+    const deliveriesLeft = Math.max(0, brokerLimit - brokerCountOf(message));
     const redelivery: Delivery = { ...baseDelivery, redelivered: true, deliveriesLeft };
-    if (count < suspect) return redelivery;
+    if (count < suspectAt) return redelivery;
     const suspectDelivery = { ...redelivery, crashes: 1 };
     if (deadLetterQueue !== undefined) {
-      if (count < last) {
-        // Only the deliveries before `last` can still run a handler.
-        return { ...suspectDelivery, deliveriesLeft: Math.min(deliveriesLeft, last - 1 - count) };
+      if (count < deadLetterAt) {
+        // Only the deliveries before `deadLetterAt` can still run a handler.
+        return {
+          ...suspectDelivery,
+          deliveriesLeft: Math.min(deliveriesLeft, deadLetterAt - 1 - count),
+        };
       }
       // `floor` is a lower bound on the attempts used. Raising it to `maxAttempts` makes the worker
       // dead-letter the message. The `onFinalFailure` hook may crash too, and runs only if a
-      // delivery is left. So report one delivery left at `last`, and none after that.
+      // delivery is left. So report one delivery left at `deadLetterAt`, and none after that.
       const floor = Math.max(count, maxAttempts);
-      const cappedLeft = Math.min(deliveriesLeft, count === last ? 1 : 0);
+      const cappedDeliveriesLeft = Math.min(deliveriesLeft, count === deadLetterAt ? 1 : 0);
       const counting = { ...suspectDelivery.counting, floor };
-      return { ...suspectDelivery, crashes: floor, counting, deliveriesLeft: cappedLeft };
+      return { ...suspectDelivery, crashes: floor, counting, deliveriesLeft: cappedDeliveriesLeft };
     }
     // Without a dead-letter queue, the message is left to the broker, whose policy may have a
     // higher limit or a dead-letter exchange.
-    if (count < last || limit === Infinity) return suspectDelivery;
+    if (count < deadLetterAt || brokerLimit === Infinity) return suspectDelivery;
     const { messageId = "" } = message.properties;
-    const text = `message '${messageId}' of '${queue}' was delivered ${count} times and never ` +
+    const warning = `message '${messageId}' of '${queue}' was delivered ${count} times and never ` +
       "settled; at its delivery limit a quorum queue deletes it, unless it has a dead-letter " +
       "exchange; set 'deadLetter' to keep it as a dead letter";
-    this.#setup.context.emit({ type: "warning", code: "deliveryLimit", message: text });
+    this.#setup.context.emit({ type: "warning", code: "deliveryLimit", message: warning });
     return suspectDelivery;
   }
 
@@ -456,13 +464,13 @@ export class RabbitmqSource implements Source<Arrived> {
    * 4.3, a requeue does not count towards the limit. But a second requeue still moves the message
    * after the other requeued messages, so requeues are counted there too.
    */
-  #peeksLeftOf(message: RabbitMessage): number {
-    const count = Math.max(this.#totalCountOf(message), acquiredCountOf(message));
+  #countSafePeeks(message: RabbitMessage): number {
+    const count = Math.max(this.#totalDeliveryCount(message), acquiredCountOf(message));
     return safePeeksLeft(count, this.#thresholds);
   }
 
   /** Returns the broker's count of earlier deliveries, plus the count in a copy's header. */
-  #totalCountOf(message: RabbitMessage): number {
+  #totalDeliveryCount(message: RabbitMessage): number {
     return brokerCountOf(message) + (carriedCountOf(message, this.#thresholds) ?? 0);
   }
 
@@ -471,12 +479,12 @@ export class RabbitmqSource implements Source<Arrived> {
    * With a companion, the copy of any other redelivered message carries 0. That marks it as
    * previously delivered, so that its crashes are looked up in the companion.
    */
-  #withCarriedCount(message: RabbitMessage, copy: RabbitProperties): RabbitProperties {
-    const count = this.#totalCountOf(message);
-    if (count >= this.#thresholds.suspect) return withCountHeader(copy, count);
+  #withCarriedCount(message: RabbitMessage, properties: RabbitProperties): RabbitProperties {
+    const count = this.#totalDeliveryCount(message);
+    if (count >= this.#thresholds.suspect) return withCountHeader(properties, count);
     return this.#book.options.countsCrashes && this.#wasDeliveredBefore(message)
-      ? withCountHeader(copy, 0)
-      : copy;
+      ? withCountHeader(properties, 0)
+      : properties;
   }
 
   #wasDeliveredBefore(message: RabbitMessage): boolean {
@@ -494,10 +502,10 @@ export class RabbitmqSource implements Source<Arrived> {
     draft: Draft,
   ): Promise<SettleResult> {
     const { handle: arrived, handle: { consumerChannel, message } } = entry;
-    const write = (deadline: AbortSignal) =>
+    const publishReplacement = (deadline: AbortSignal) =>
       this.#publishOrDelayLocally(settlement, draft, arrived, deadline);
-    const isStillHeld = await this.#book.write(entry, draft.place.queue, write);
-    return isStillHeld && consumerChannel.ack(message) ? "settled" : "expired";
+    const isStillUnsettled = await this.#book.write(entry, draft.place.queue, publishReplacement);
+    return isStillUnsettled && consumerChannel.ack(message) ? "settled" : "expired";
   }
 
   /**
@@ -513,7 +521,7 @@ export class RabbitmqSource implements Source<Arrived> {
     let pending = this.#pendingReplacements.get(arrived);
     if (pending === undefined) {
       const withdrawn = new AbortController();
-      const copy = this.#publicationOf(draft, arrived);
+      const copy = this.#buildPublication(draft, arrived);
       pending = { copy, withdrawn, outcome: this.#publishOnce(copy, arrived, withdrawn.signal) };
       this.#pendingReplacements.set(arrived, pending);
     }
@@ -542,8 +550,8 @@ export class RabbitmqSource implements Source<Arrived> {
     deadline: AbortSignal,
   ): Promise<readonly PublishOutcome[]> {
     const { queue, delayMs = 0 } = draft.place;
-    // A nearly full queue may have no room when the copy is due. Throwing the refusal makes the
-    // worker hold the message instead, which is not possible after a stop or with a copy in flight.
+    // A nearly full queue may have no room when the copy is due. Throwing makes the worker keep the
+    // message instead. That is not possible after a stop, or while an earlier copy is in flight.
     if (delayMs > 0 && !this.#book.stopped.aborted && !this.#pendingReplacements.has(arrived)) {
       const refusal = await this.#lengthLimit.refusalOf(arrived, settlement);
       if (refusal !== undefined && !this.#book.stopped.aborted) throw refusal;
@@ -556,9 +564,9 @@ export class RabbitmqSource implements Source<Arrived> {
     const { signal, end } = firstOf([arrived.consumerChannel.dead, this.#book.stopped]);
     await sleep(clock, Math.min(delayMs, MAX_LOCAL_DELAY_MS), signal).finally(end);
     // The local delay may have outlasted `deadline`, so this publish gets its own timeout.
-    const copy = this.#publicationOf({ ...draft, place: { queue } }, arrived);
-    const write = (deadline: AbortSignal) => this.#publishOnce(copy, arrived, deadline);
-    return [await withTimeout(WRITE_TIMEOUT_MS, clock, this.#book.ended, write)];
+    const copy = this.#buildPublication({ ...draft, place: { queue } }, arrived);
+    const publishCopy = (deadline: AbortSignal) => this.#publishOnce(copy, arrived, deadline);
+    return [await withTimeout(DELAYED_PUBLISH_TIMEOUT_MS, clock, this.#book.ended, publishCopy)];
   }
 
   /**
@@ -570,12 +578,12 @@ export class RabbitmqSource implements Source<Arrived> {
     const { clock, random } = this.#setup.context;
     const properties = this.#withCarriedCount(
       message,
-      returnedProperties(message.properties, this.#user),
+      returnedProperties(message.properties, this.#username),
     );
     const draft = { place: { queue: this.#book.queue }, body: message.content, properties };
     for (let failures = 1; !deadline.aborted; failures++) {
       const outcome = await this.#publishOnce(
-        this.#publicationOf(draft, arrived),
+        this.#buildPublication(draft, arrived),
         arrived,
         deadline,
       );
@@ -589,7 +597,7 @@ export class RabbitmqSource implements Source<Arrived> {
     return false;
   }
 
-  #publicationOf(draft: Draft, { message }: Arrived): Publication {
+  #buildPublication(draft: Draft, { message }: Arrived): Publication {
     const properties = withRoutedTo(draft.properties, routedToOf(this.#book.queue, message));
     const inheritsHeaders = true;
     const { delayExchange } = this.#setup.options;
@@ -608,20 +616,21 @@ export class RabbitmqSource implements Source<Arrived> {
     return outcome!;
   }
 
+  /** If the worker promises an order per key, warns that a quorum queue may break it. */
   #warnOfQuorumOrder(): void {
     const { queue, options: { ordersKeys } } = this.#book;
     if (ordersKeys) this.#setup.guaranteeWarnings.quorumOrder(queue, this.#thresholds.copied);
   }
 
   #warnOfLocalDelay(error: NoDelayError): void {
-    if (!this.#warned.first("delayFallback")) return;
+    if (!this.#emittedWarnings.first("delayFallback")) return;
     const message = `retries of '${this.#book.queue}' wait in the worker, for at most ` +
       `${MAX_LOCAL_DELAY_MS} ms: ${error.message}`;
     this.#setup.context.emit({ type: "warning", code: "delayFallback", message });
   }
 
   #warnOfRefusedCopy(error: Error): void {
-    if (!this.#warned.first("returnRefused")) return;
+    if (!this.#emittedWarnings.first("returnRefused")) return;
     const message = `a message of '${this.#book.queue}' cannot be requeued as a copy, which ` +
       `would avoid raising its delivery count; the worker tries again: ${error.message}`;
     this.#setup.context.emit({ type: "warning", code: "returnRefused", message });

@@ -8,7 +8,7 @@
 
 import { type Fault, type Finding, notChecked, runCheck } from "@bq/core/transport";
 
-/** Reads a section of `INFO` on each server that holds data. */
+/** Returns the text of one `INFO` section from each server that holds data. */
 export type ReadInfo = (section: string) => Promise<readonly string[]>;
 
 /** A server counts as nearly full from this share of its `maxmemory`. */
@@ -20,55 +20,57 @@ const MANUAL_CHECK_ADVICE = "check the documentation or the console of the servi
  * Runs the eviction, memory and persistence checks. The memory check is omitted unless a server
  * reports a `maxmemory`.
  *
- * @param storedData `timers` for a companion's server, whose checks have their own names.
+ * @param storedData `queues` for the transport's server, or `timers` for the companion's server.
  */
 export async function checkServer(
   readInfo: ReadInfo,
   storedData: "queues" | "timers",
 ): Promise<Finding[]> {
-  const [eviction, memory, persistence] = storedData === "queues"
+  const [evictionCheck, memoryCheck, persistenceCheck] = storedData === "queues"
     ? ["eviction", "memory", "persistence"] as const
     : ["companionEviction", "companionMemory", "companionPersistence"] as const;
-  // Several servers may have the same fault, so duplicate messages are dropped.
-  const onEachServer =
+  // Builds the function that `runCheck` calls. A fault that several servers share is reported once.
+  const checkAllServers =
     (infos: Promise<readonly string[]>, findFaults: (info: string) => Fault[]) => async () => {
       const faults = (await infos).flatMap(findFaults);
       return [...new Map(faults.map((fault) => [fault.message, fault])).values()];
     };
-  const needs = "give the user +info";
+  const aclAdvice = "give the user +info";
   const memoryInfos = readInfo("memory");
-  const hasLimit = (await memoryInfos.catch(() => [])).some((info) =>
+  // A failed `INFO` is ignored here, because the eviction check awaits it again and reports it.
+  const hasMemoryLimit = (await memoryInfos.catch(() => [])).some((info) =>
     infoNumber(info, "maxmemory") > 0
   );
   return [
     ...await runCheck(
-      { check: eviction, ok: `the server evicts no ${storedData}`, needs },
-      onEachServer(
+      { check: evictionCheck, ok: `the server evicts no ${storedData}`, needs: aclAdvice },
+      checkAllServers(
         memoryInfos,
-        (info) => policyFaults(info, storedData === "queues" ? "whole queues" : "all timers"),
+        (info) => findPolicyFaults(info, storedData === "queues" ? "whole queues" : "all timers"),
       ),
     ),
-    ...hasLimit
+    ...hasMemoryLimit
       ? await runCheck(
         {
-          check: memory,
+          check: memoryCheck,
           ok: `the server uses less than ${NEARLY_FULL_PERCENT} % of its maxmemory`,
-          needs,
+          needs: aclAdvice,
         },
-        onEachServer(memoryInfos, memoryFaults),
+        checkAllServers(memoryInfos, findMemoryFaults),
       )
       : [],
     ...await runCheck(
-      { check: persistence, ok: "the server writes an append-only file", needs },
-      onEachServer(
+      { check: persistenceCheck, ok: "the server writes an append-only file", needs: aclAdvice },
+      checkAllServers(
         readInfo("persistence"),
-        (info) => persistenceFaults(info, storedData === "queues" ? "messages" : storedData),
+        (info) => findPersistenceFaults(info, storedData === "queues" ? "messages" : storedData),
       ),
     ),
   ];
 }
 
-function policyFaults(info: string, dataAtRisk: string): Fault[] {
+/** Like `evictionFaults`, but also warns if the policy is missing or unknown. */
+function findPolicyFaults(info: string, dataAtRisk: string): Fault[] {
   const policy = /^maxmemory_policy:(\S+)/m.exec(info)?.[1];
   if (/^(noeviction$|volatile-|allkeys-)/.test(policy ?? "")) {
     return evictionFaults(info, dataAtRisk);
@@ -84,15 +86,15 @@ function policyFaults(info: string, dataAtRisk: string): Fault[] {
   ];
 }
 
-function memoryFaults(info: string): Fault[] {
-  const limit = infoNumber(info, "maxmemory");
-  if (limit === 0) return [];
+function findMemoryFaults(info: string): Fault[] {
+  const limitBytes = infoNumber(info, "maxmemory");
+  if (limitBytes === 0) return [];
   // Replication and append-only file buffers do not count towards the limit.
-  const used = infoNumber(info, "used_memory") - infoNumber(info, "mem_not_counted_for_evict");
-  const percent = Math.floor(100 * used / limit);
-  if (percent < NEARLY_FULL_PERCENT) return [];
+  const usedBytes = infoNumber(info, "used_memory") - infoNumber(info, "mem_not_counted_for_evict");
+  const usedPercent = Math.floor(100 * usedBytes / limitBytes);
+  if (usedPercent < NEARLY_FULL_PERCENT) return [];
   const neverEvicts = /^maxmemory_policy:noeviction/m.test(info);
-  const isFull = neverEvicts && used >= limit;
+  const isFull = neverEvicts && usedBytes >= limitBytes;
   const effect = isFull
     ? "so it refuses publishes"
     : `and at the limit it ${
@@ -100,8 +102,8 @@ function memoryFaults(info: string): Fault[] {
     }`;
   return [{
     level: isFull ? "error" : "warning",
-    message: `the server is ${isFull ? "full" : "nearly full"}: it uses ${percent} % of its ` +
-      `maxmemory of ${limit} bytes, ${effect}`,
+    message: `the server is ${isFull ? "full" : "nearly full"}: it uses ${usedPercent} % of its ` +
+      `maxmemory of ${limitBytes} bytes, ${effect}`,
     cure: "raise 'maxmemory', run more workers, drop dead letters, " +
       "or keep the results of jobs ('keepMs') and idempotency marks ('ttlMs') for less time",
   }];
@@ -112,7 +114,7 @@ function infoNumber(info: string, field: string): number {
   return Number(new RegExp(`^${field}:(\\d+)`, "m").exec(info)?.[1] ?? 0);
 }
 
-function persistenceFaults(info: string, dataAtRisk: string): Fault[] {
+function findPersistenceFaults(info: string, dataAtRisk: string): Fault[] {
   if (/^(aof_last_write|rdb_last_bgsave)_status:err/m.test(info)) {
     const message = "the server's last write to its disk has failed, so it may refuse all writes";
     return [{

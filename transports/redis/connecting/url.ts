@@ -25,10 +25,10 @@ export interface QueryOptions {
   readonly migrationBatchSize?: number;
 }
 
-/** A parsed Redis URL. */
 export interface RedisUrl {
   /** The server's address, login and connection settings, as ioredis options. */
   readonly server: ServerOptions;
+  /** The transport options that the query sets. */
   readonly fromQuery: QueryOptions;
   /** Query keys that are accepted but have no effect. */
   readonly unused: readonly string[];
@@ -69,45 +69,46 @@ const OTHER_CLIENT_KEYS: readonly RegExp[] = [
 /**
  * Parses a Redis URL.
  *
- * @param option The option that the URL came from, such as `url` or `cluster[0]`. Errors name it.
- * @param isOption Recognizes the transport's option names, which get a more helpful error.
+ * @param optionName The option that supplied the URL, such as `url` or `cluster[0]`, for errors.
+ * @param isTransportOption Recognizes options that cannot go in a URL, so the error can say so.
  * @throws {BabelQueueError} `invalid_option` for a non-numeric path or an unknown query key.
  */
 export function readUrl(
-  text: string,
-  option: string,
-  isOption: (name: string) => boolean,
+  urlText: string,
+  optionName: string,
+  isTransportOption: (name: string) => boolean,
 ): RedisUrl {
   const form = "redis://user:password@host:port/db";
-  const url = readBrokerUrl(text, { option, form, schemes: ["redis", "rediss"] });
+  const url = readBrokerUrl(urlText, { option: optionName, form, schemes: ["redis", "rediss"] });
   const { path = "", query } = url;
   if (!/^[0-9]*$/.test(path)) {
     refuseOption(
-      `${option} path`,
+      `${optionName} path`,
       `/${path}`,
       "a database number; the queue is an option of BabelQueue, not of the URL",
     );
   }
-  const fromQuery = queryOptions(query, option);
+  const fromQuery = parseTransportOptions(query, optionName);
   const clientOptions: Record<string, string | number | boolean> = {};
-  const unused: string[] = [];
+  const unusedKeys: string[] = [];
   for (const [key, value] of query) {
-    const name = `${option} ${key}`;
+    const label = `${optionName} ${key}`;
     if (TRANSPORT_KEYS.includes(key)) {
       // A cluster node's URL cannot configure the transport, and only the zset layout has a prefix.
-      if (option !== "url" || (key === "prefix" && !fromQuery.layout)) unused.push(key);
+      if (optionName !== "url" || (key === "prefix" && !fromQuery.layout)) unusedKeys.push(key);
     } else if (CLIENT_STRING_KEYS.test(key)) clientOptions[key] = value;
     else if (CLIENT_NUMBER_KEYS.test(key)) {
-      if (!/^[0-9]*$/.test(value)) refuseOption(name, value, "a whole number");
+      if (!/^[0-9]*$/.test(value)) refuseOption(label, value, "a whole number");
       if (value !== "") clientOptions[key] = Number(value);
     } else if (CLIENT_BOOLEAN_KEYS.test(key)) {
-      clientOptions[key] = value !== "" && parseBoolean(name, value);
-    } else if (OTHER_CLIENT_KEYS.some((pattern) => pattern.test(key))) unused.push(key);
-    else if (isOption(key)) refuseOption(name, value, "given as an option, not in the URL");
-    else {
+      clientOptions[key] = value !== "" && parseBoolean(label, value);
+    } else if (OTHER_CLIENT_KEYS.some((pattern) => pattern.test(key))) unusedKeys.push(key);
+    else if (isTransportOption(key)) {
+      refuseOption(label, value, "given as an option, not in the URL");
+    } else {
       throw new BabelQueueError(
         "invalid_option",
-        `Cannot use option '${option}': its query has the unknown key '${key}'; the keys are laravel, ` +
+        `Cannot use option '${optionName}': its query has the unknown key '${key}'; the keys are laravel, ` +
           "prefix, retry_after, migration_batch_size and the options of ioredis; " +
           "it also takes layout, cluster, min_replicas and processing_suffix",
       );
@@ -115,21 +116,23 @@ export function readUrl(
   }
   // The URL's own scheme, login, host, port and database override the same settings in its query.
   const server = { ...clientOptions, ...toServerOptions(url) };
-  const overridden = Object.keys(clientOptions).filter((key) =>
+  const overriddenKeys = Object.keys(clientOptions).filter((key) =>
     clientOptions[key] && clientOptions[key] !== server[key]
   );
-  return { server, fromQuery, unused: [...unused, ...overridden] };
+  return { server, fromQuery, unused: [...unusedKeys, ...overriddenKeys] };
 }
 
-function queryOptions(query: BrokerUrl["query"], option: string): QueryOptions {
+function parseTransportOptions(query: BrokerUrl["query"], optionName: string): QueryOptions {
   const [prefix, retryAfter, batchSize] = ["prefix", "retry_after", "migration_batch_size"]
     .map((key) => query.get(key));
+  // The zset layout is Laravel's way of storing a queue, so either `laravel` key selects it.
   const isZset = ["laravel", "laravel_compat"]
-    .map((key) => parseBoolean(`${option} laravel`, query.get(key) ?? "0")).includes(true);
+    .map((key) => parseBoolean(`${optionName} laravel`, query.get(key) ?? "0")).includes(true);
   return {
     ...(isZset ? { layout: "zset" } : {}),
     ...(prefix === undefined || !isZset ? {} : { prefix }),
     ...(retryAfter === undefined ? {} : { retryAfterMs: parseRetryAfter(retryAfter) }),
+    // `Number("")` is 0, so an empty value is turned into NaN, which validation rejects later.
     ...(batchSize === undefined ? {} : { migrationBatchSize: Number(batchSize || NaN) }),
   };
 }

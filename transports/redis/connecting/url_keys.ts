@@ -9,12 +9,13 @@ import { optionsOfUrl, type UrlKeys, urlSwitch, withUrlKeys } from "@bq/core/tra
 import type { RedisOptions } from "../options.ts";
 import { readUrl, TRANSPORT_KEYS } from "./url.ts";
 
-/** Maps keys to no option, so that `optionsOfUrl` only removes them from the URL. */
+/** Each key yields no option, so passing this table to `optionsOfUrl` only strips the keys. */
 const KEYS_TO_STRIP: UrlKeys<object> = Object.fromEntries(
   TRANSPORT_KEYS.map((key) => [key, () => ({})]),
 );
 
-const QUERY_KEYS: UrlKeys<RedisOptions & { readonly clustered?: boolean }> = {
+/** Converts each query key to an option. `clustered` is only a flag for `withOptionsOfUrl`. */
+const OPTION_PARSERS: UrlKeys<RedisOptions & { readonly clustered?: boolean }> = {
   layout: (layout) => ({ layout: layout as "zset" }),
   prefix: (prefix) => ({ prefix }),
   processing_suffix: (processingSuffix) => ({ processingSuffix }),
@@ -24,16 +25,16 @@ const QUERY_KEYS: UrlKeys<RedisOptions & { readonly clustered?: boolean }> = {
 
 /** Merges the options from the URL's query into `userOptions`, which take precedence. */
 export function withOptionsOfUrl(userOptions: RedisOptions): RedisOptions {
-  const options = withUrlKeys<RedisOptions & { readonly clustered?: boolean }>(
+  const mergedOptions = withUrlKeys<RedisOptions & { readonly clustered?: boolean }>(
     userOptions,
-    QUERY_KEYS,
+    OPTION_PARSERS,
   );
-  if (options === userOptions) return userOptions;
-  const { clustered, ...rest } = options;
-  if (!clustered || rest.cluster !== undefined) return rest;
-  // With `cluster=1` the URL becomes the address of a node. A node's URL cannot configure the
-  // transport, so move those settings from its query to the options.
-  const { url, ...withoutUrl } = rest;
+  if (mergedOptions === userOptions) return userOptions;
+  const { clustered, ...redisOptions } = mergedOptions;
+  if (!clustered || redisOptions.cluster !== undefined) return redisOptions;
+  // With `cluster=1`, the URL becomes the address of a cluster node. Keys such as `retry_after` are
+  // ignored in a node's URL, so move them from its query to the options.
+  const { url, ...optionsWithoutUrl } = redisOptions;
   const { fromQuery } = readUrl(url!, "url", () => false);
-  return { ...fromQuery, ...withoutUrl, cluster: [optionsOfUrl(url!, KEYS_TO_STRIP).url] };
+  return { ...fromQuery, ...optionsWithoutUrl, cluster: [optionsOfUrl(url!, KEYS_TO_STRIP).url] };
 }

@@ -11,11 +11,11 @@ const URL_PARTS: readonly string[] = ["host", "port", "username", "password", "d
 
 /** Throws if `options` has a URL part. The error quotes no values, because they may be secret. */
 export function refuseUrlParts(options: unknown, factory: "redis" | "redisCompanion"): void {
-  const name = Object.keys(Object(options)).find((key) => URL_PARTS.includes(key));
-  if (name === undefined) return;
+  const misplacedOption = Object.keys(Object(options)).find((key) => URL_PARTS.includes(key));
+  if (misplacedOption === undefined) return;
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot set option '${name}': it belongs in the URL, as in ${factory}("redis://localhost:6379") or ` +
+    `Cannot set option '${misplacedOption}': it belongs in the URL, as in ${factory}("redis://localhost:6379") or ` +
       `${factory}("redis://user:password@host:6379/0")`,
   );
 }

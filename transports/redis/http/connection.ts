@@ -19,7 +19,7 @@ import { failureOf, type HttpAnswer, post } from "./request.ts";
 
 const REQUEST_TIMEOUT_MS = 30_000;
 const MAX_BACK_OFF_MS = 2_000;
-const utf8: TextDecoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+const STRICT_UTF8_DECODER: TextDecoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
 /**
  * Decodes a command argument to a string, because a JSON request cannot carry arbitrary bytes.
@@ -27,7 +27,7 @@ const utf8: TextDecoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: tru
  * @throws {TypeError} for invalid UTF-8.
  */
 export function argumentText(argument: RedisArgument): string {
-  return typeof argument === "string" ? argument : utf8.decode(argument);
+  return typeof argument === "string" ? argument : STRICT_UTF8_DECODER.decode(argument);
 }
 
 /**
@@ -40,16 +40,16 @@ export function argumentText(argument: RedisArgument): string {
 export class HttpConnection implements PublishConnection {
   readonly #options: RedisHttpOptions;
   readonly #context: TransportContext;
-  readonly #closing: AbortSignal;
+  readonly #closeSignal: AbortSignal;
   #consecutiveBackoffs = 0;
   /** End of the current backoff, by `Clock.elapsed`. */
   #downUntilMs = -Infinity;
   #downReason = "";
 
-  constructor(options: RedisHttpOptions, context: TransportContext, closing: AbortSignal) {
+  constructor(options: RedisHttpOptions, context: TransportContext, closeSignal: AbortSignal) {
     this.#options = options;
     this.#context = context;
-    this.#closing = closing;
+    this.#closeSignal = closeSignal;
   }
 
   get up(): boolean {
@@ -65,6 +65,7 @@ export class HttpConnection implements PublishConnection {
     await clock.sleep(Math.max(0, this.#downUntilMs - clock.elapsed()), signal);
   }
 
+  /** Sends a publish command, and resolves when Redis has confirmed the write. */
   async store(command: Command): Promise<RedisReply> {
     // Use `EVAL`: the script is short, and an `EVALSHA` cache miss would cost a second request.
     const args = "script" in command
@@ -74,10 +75,10 @@ export class HttpConnection implements PublishConnection {
     return await withTimeout(
       REQUEST_TIMEOUT_MS,
       this.#context.clock,
-      this.#closing,
+      this.#closeSignal,
       async (signal) => {
-        const answer = await post(this.#options.url, await this.#getToken(signal), body, signal);
-        return this.#countOrThrow(answer);
+        const response = await post(this.#options.url, await this.#getToken(signal), body, signal);
+        return this.#readConfirmation(response);
       },
     );
   }
@@ -91,14 +92,14 @@ export class HttpConnection implements PublishConnection {
     }
   }
 
-  #countOrThrow(answer: HttpAnswer): number {
-    const { status, result, text } = answer;
-    // Every publish command returns a count, so any other result is not a confirmation.
+  #readConfirmation(response: HttpAnswer): number {
+    const { status, result, text } = response;
+    // Every publish command returns a count, so only a number confirms the write.
     if (status === 200 && typeof result === "number") {
       this.#consecutiveBackoffs = 0;
       return result;
     }
-    throw status === 429 ? this.#backOff(text) : failureOf(answer);
+    throw status === 429 ? this.#backOff(text) : failureOf(response);
   }
 
   /** Starts a backoff unless one is already running, and returns the error to throw. */

@@ -55,6 +55,7 @@ export function resolveHttpOptions(
 ): Required<RedisHttpOptions> {
   const options = checkOptions(userOptions, {
     ...extraChecks,
+    // These two are validated below, with errors that do not quote their values.
     url: () => {},
     credentials: () => {},
     layout: oneOf("legacy", "zset"),
@@ -76,11 +77,11 @@ export function resolveHttpOptions(
   return { layout: "legacy", prefix: "queues:", ...options, url };
 }
 
-/** Extracts and validates the token. `fetch` would leak an invalid token in its error message. */
+/** Returns the trimmed token. It is validated here, as `fetch` would quote an invalid one. */
 export function tokenOf(credentials: unknown): string {
   const { token } = Object(credentials);
-  const trimmed = typeof token === "string" ? unwrap(token) : "";
-  if (/^[!-~]+$/.test(trimmed)) return trimmed;
+  const trimmedToken = typeof token === "string" ? unwrap(token) : "";
+  if (/^[!-~]+$/.test(trimmedToken)) return trimmedToken;
   throw new BabelQueueError(
     "invalid_option",
     "Cannot use 'credentials': { token } is needed, of visible ASCII characters",

@@ -12,11 +12,12 @@ import { isKeyRefused, isLoginRefused } from "../errors.ts";
 const QUOTA_EXCEEDED =
   /\b(requests?|bandwidth) limit exceeded|quota exceeded|database has been (suspended|temporarily)/i;
 /** The error for a token that may not run the publish commands, such as a read-only token. */
-const CANNOT_PUBLISH = /^NOPERM .* '(rpush|eval)' command/i;
+const PUBLISH_FORBIDDEN = /^NOPERM .* '(rpush|eval)' command/i;
 
 /** The parsed response of the HTTP service. */
 export interface HttpAnswer {
   readonly status: number;
+  /** The command's reply, with strings in Base64, or undefined if the response has none. */
   readonly result: unknown;
   readonly hasError: boolean;
   /** The error message with the token masked, or the HTTP status if there is no message. */
@@ -35,14 +36,14 @@ export async function post(
     "content-type": "application/json",
     "upstash-encoding": "base64",
   };
-  const request = { method: "POST", headers, body, redirect: "manual", signal } as const;
-  const response = await fetch(url, request).catch((cause) => {
+  const requestInit = { method: "POST", headers, body, redirect: "manual", signal } as const;
+  const response = await fetch(url, requestInit).catch((cause) => {
     throw new ConnectionError(`no answer: ${messageOf(cause)}`, { cause });
   });
   const { status } = response;
   const { result, error } = Object(await response.json().catch(() => {}));
-  const text = typeof error === "string" ? maskToken(error, token) : `HTTP status ${status}`;
-  return { status, result, hasError: error !== undefined, text };
+  const errorText = typeof error === "string" ? maskToken(error, token) : `HTTP status ${status}`;
+  return { status, result, hasError: error !== undefined, text: errorText };
 }
 
 /**
@@ -66,10 +67,10 @@ export function failureOf({ status, hasError, text }: HttpAnswer): Error {
   const message = isDenied
     ? `DENIED by HTTP status ${status}: check the token in 'credentials'`
     : text;
-  // `refusesAll` tells the outbox that every publish would fail. The outbox then waits, instead of
-  // counting the refusal against each row.
+  // `refusesAll` tells the outbox that every publish would fail, so it waits instead of counting a
+  // failure against each row. A denial of one key is excluded, because other queues may still work.
   const refusesAll = isDenied
     ? !isKeyRefused(text)
-    : isLoginRefused(text) || CANNOT_PUBLISH.test(text) || QUOTA_EXCEEDED.test(text);
+    : isLoginRefused(text) || PUBLISH_FORBIDDEN.test(text) || QUOTA_EXCEEDED.test(text);
   return Object.assign(new Error(message), { name: "ReplyError", refusesAll });
 }

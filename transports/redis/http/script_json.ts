@@ -1,7 +1,7 @@
 /**
  * Encodes the companion's Lua script calls as JSON, and decodes their replies, for
- * `HttpCompanionStore`. JSON cannot carry arbitrary bytes. If any argument is not UTF-8, all are
- * therefore sent as one character per byte. The strings in a reply arrive in Base64.
+ * `HttpCompanionStore`. JSON cannot carry arbitrary bytes. So if any argument is not UTF-8, every
+ * argument is sent as one character per byte (Latin-1). The strings in a reply arrive in Base64.
  *
  * @module
  */
@@ -17,7 +17,7 @@ import {
 import { argumentText } from "./connection.ts";
 
 /**
- * A Lua prelude that undoes `characterPerByte`. The characters U+0080 to U+00FF reach Redis as two
+ * A Lua prelude that undoes `toLatin1String`. The characters U+0080 to U+00FF reach Redis as two
  * UTF-8 bytes, starting with 194 or 195. The prelude turns each pair back into one byte.
  */
 const RESTORE_BYTES_LUA = `for i = 1, #ARGV do
@@ -34,12 +34,12 @@ export function toEvalCommand({ script, keys, args }: ScriptCall): string[] {
   try {
     return buildEval(script.source, args.map(argumentText));
   } catch {
-    // A raw message body may not be valid UTF-8. That must not fail the call's other timers.
-    return buildEval(RESTORE_BYTES_LUA + script.source, args.map(characterPerByte));
+    // A raw message body is not valid UTF-8. Throwing would also fail the call's other timers.
+    return buildEval(RESTORE_BYTES_LUA + script.source, args.map(toLatin1String));
   }
 }
 
-function characterPerByte(argument: RedisArgument): string {
+function toLatin1String(argument: RedisArgument): string {
   return Array.from(bytesOf(argument), (byte) => String.fromCharCode(byte)).join("");
 }
 
@@ -58,8 +58,8 @@ function decodeResult(result: unknown): RedisReply {
   if (Array.isArray(result)) return result.map(decodeResult);
   if (result === null || result === "OK" || typeof result === "number") return result;
   if (typeof result !== "string") throw new TypeError("not a reply");
-  const text = atob(result);
-  return new Uint8Array(text.length).map((_, index) => text.charCodeAt(index));
+  const binaryString = atob(result);
+  return new Uint8Array(binaryString.length).map((_, index) => binaryString.charCodeAt(index));
 }
 
 /**
@@ -67,22 +67,23 @@ function decodeResult(result: unknown): RedisReply {
  * be mistaken for a stored timer, or for a job that does not exist.
  */
 function hasExpectedShape({ script, keys, args }: ScriptCall, reply: RedisReply): boolean {
-  // `put` and `cancel` take three fixed keys, then one key per queue. Their arguments start with
-  // the names of those queues. They may reply with a list of other queues whose keys they need.
+  // `put` and `cancel` take three fixed keys, then one key per queue, and their arguments start
+  // with those queues' names. If a timer is in a queue whose key was not passed, the script replies
+  // with the names of the missing queues instead.
   const queueCount = keys.length - 3;
   const isMissingQueue = (item: RedisReply): boolean =>
     (isBytes(item) || item === "OK") &&
     !args.slice(0, queueCount).includes(replyText(item));
-  const asksForQueues = (): boolean =>
+  const listsMissingQueues = (): boolean =>
     Array.isArray(reply) && reply.length > 0 && reply.every(isMissingQueue);
   switch (script.name) {
     case "put": {
-      // The normal reply has one character per condition.
+      // A condition is a compare-and-swap check. The normal reply has one character for each.
       const conditionCount = Number(args[queueCount + 1]);
-      return isBytes(reply) ? reply.length === conditionCount : asksForQueues();
+      return isBytes(reply) ? reply.length === conditionCount : listsMissingQueues();
     }
     case "cancel":
-      return typeof reply === "number" || asksForQueues();
+      return typeof reply === "number" || listsMissingQueues();
     case "now":
     case "pause":
     case "settle":

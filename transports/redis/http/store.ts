@@ -37,16 +37,16 @@ export class HttpCompanionStore extends ScriptStore {
   }
 
   /**
-   * Calls with the same `place` may be batched. That is unsafe with a `credentials` function: it
-   * may pick a token per tenant, and a gateway may pick the database by token.
+   * Identifies the server, so that calls to the same one can be batched. It is undefined with a
+   * `credentials` function, whose token may vary by tenant and select another database.
    */
   get place(): object | undefined {
     return typeof this.#options.credentials === "function" ? undefined : this;
   }
 
   /**
-   * Runs a script. Until the signal aborts, it retries after temporary failures in which the script
-   * is known not to have run, such as throttling.
+   * Runs a script. If a temporary failure such as throttling kept the script from running, this
+   * retries until the signal aborts.
    *
    * @param mustConfirm True for a write whose caller must know whether it was applied.
    * @throws {PublishUncertainError} if such a write failed, but may have been applied.
@@ -57,9 +57,9 @@ export class HttpCompanionStore extends ScriptStore {
     mustConfirm: boolean = false,
   ): Promise<RedisReply> {
     let lastFailure: unknown = "the wait was ended";
-    for (let tries = 1; !signal.aborted; tries++) {
+    for (let attempt = 1; !signal.aborted; attempt++) {
       try {
-        return await this.#request(call, signal);
+        return await this.#sendOnce(call, signal);
       } catch (error) {
         if (mustConfirm && mayHaveRun(error)) {
           throw new PublishUncertainError(messageOf(error), { cause: error });
@@ -68,24 +68,24 @@ export class HttpCompanionStore extends ScriptStore {
         if (!isTemporaryRefusal(error)) throw connectionError("use Redis", error);
         lastFailure = error;
       }
-      await sleep(systemClock, backOffMs(tries, systemRandom(), MAX_BACK_OFF_MS), signal);
+      await sleep(systemClock, backOffMs(attempt, systemRandom(), MAX_BACK_OFF_MS), signal);
     }
     throw connectionError("use Redis", lastFailure);
   }
 
-  async #request(call: ScriptCall, signal: AbortSignal): Promise<RedisReply> {
+  async #sendOnce(call: ScriptCall, signal: AbortSignal): Promise<RedisReply> {
     const token = await firstOf(this.#getToken(signal), signal, () => {
       throw new UnsentError("'credentials' has not answered");
     });
-    const answer = await post(
+    const response = await post(
       this.#options.url,
       token,
       JSON.stringify(toEvalCommand(call)),
       signal,
     );
-    const { status, result, text } = answer;
+    const { status, result, text } = response;
     if (status === 429) throw new UnsentError(`the HTTP service throttles requests: ${text}`);
-    if (status !== 200 || result === undefined) throw failureOf(answer);
+    if (status !== 200 || result === undefined) throw failureOf(response);
     const reply = replyOf(call, result);
     if (reply !== undefined) return reply;
     throw new ConnectionError("the HTTP service's result is not the reply of Redis in Base64");

@@ -47,9 +47,9 @@ export function redisHttp(
   options: string | RedisHttpOptions,
   more?: Omit<RedisHttpOptions, "url"> | number,
 ): Transport {
-  const resolved = resolveHttpOptions(urlAndOptions<RedisHttpOptions>(options, more));
-  const layout = resolved.layout === "zset"
-    ? zsetPublishLayout(resolved.prefix, false)
+  const resolvedOptions = resolveHttpOptions(urlAndOptions<RedisHttpOptions>(options, more));
+  const layout = resolvedOptions.layout === "zset"
+    ? zsetPublishLayout(resolvedOptions.prefix, false)
     : legacyPublishLayout(false);
   const { capabilities, policy } = layout;
   const description = {
@@ -57,23 +57,24 @@ export function redisHttp(
     subpath: "@bq/redis/http",
     capabilities,
     policy,
-    forCompanion: companionSupport(resolved),
+    forCompanion: companionSupport(resolvedOptions),
   };
-  return publishOnlyTransport(description, (context, closing) => {
-    const connection = new HttpConnection(resolved, context, closing);
-    const publish = publisherOf(layout, connection, context, closing);
+  return publishOnlyTransport(description, (context, closeSignal) => {
+    const connection = new HttpConnection(resolvedOptions, context, closeSignal);
+    const publish = publisherOf(layout, connection, context, closeSignal);
     return async (queue, messages, signal) => {
       assertQueueName(queue);
       refuseDelays(queue, messages, capabilities.publishDelay);
       // Publish only the UTF-8 bodies, then merge their outcomes with the refusals in input order.
       const refusals = messages.map((message) => refuseIfNotUtf8(queue, message));
-      const sendable = messages.filter((_, index) => refusals[index] === undefined);
-      const outcomes = (await publish(queue, sendable, signal)).values();
-      return refusals.map((refusal) => refusal ?? outcomes.next().value!);
+      const utf8Messages = messages.filter((_, index) => refusals[index] === undefined);
+      const sentOutcomes = (await publish(queue, utf8Messages, signal)).values();
+      return refusals.map((refusal) => refusal ?? sentOutcomes.next().value!);
     };
   });
 }
 
+/** Returns a failed outcome if the body is not UTF-8. It decodes the body only to find that out. */
 function refuseIfNotUtf8(queue: string, { body }: Outgoing): PublishOutcome | undefined {
   try {
     return void argumentText(body);

@@ -28,10 +28,7 @@ import {
   type ScriptCall,
 } from "../client.ts";
 
-/**
- * A reserved message. Its member is always taken from the script's reply, never rebuilt from the
- * parsed message. Contract: R18.
- */
+/** A reserved job. Its member comes from the script's reply and is never rebuilt. Contract: R18. */
 export interface Reserved {
   readonly delivery: Delivery;
   /** End of the lease, in Unix milliseconds; Infinity without a lease. */
@@ -45,8 +42,8 @@ export interface Reserved {
 /** A reservation's _marks_: the hashes under which `lua/parts/crashes.lua` counts its crashes. */
 export interface CrashMarks {
   /**
-   * 0 after a first crash, which any message in that worker may have caused. From the second crash
-   * on it is 1, plus the number of crashes while the message ran alone.
+   * 0 after the first crash, which any message in that worker may have caused. The second crash
+   * makes it 1. After that, only a crash while the worker ran no other message adds 1.
    */
   readonly count: number;
   /** The hash of the stored value, under which `count` is recorded. */
@@ -93,13 +90,13 @@ export interface QueueLayout {
    * Builds a call that applies `settles`, _migrates_ due and expired jobs to the ready list, and
    * reserves up to `max` jobs. A `max` of 0 skips the last step, and -1 the last two.
    *
-   * @param withinMs Added to the lease, for a call that is pipelined after a blocking command.
+   * @param extraLeaseMs Covers the wait of a blocking command that is pipelined before this call.
    */
   settleAndReserve(
     max: number,
     settles: readonly SettlePart[],
     nowMs: number,
-    withinMs?: number,
+    extraLeaseMs?: number,
   ): WorkCall;
   /** Encodes a settlement for `settleAndReserve`. */
   settle(
@@ -108,9 +105,9 @@ export interface QueueLayout {
     nowMs: number,
   ): SettlePart;
   /**
-   * Acknowledges a large member by removing it with a plain command, because Lua would copy it
-   * again. This gains about 7 % on Bun in the benchmark "zset, 50 handlers / BullMQ, 64 KB", which
-   * Bun needs to keep up with BullMQ. Contract: R40.
+   * Acknowledges a large member with a plain command, because a Lua script would copy it again.
+   * This gains about 7 % on Bun in the benchmark "zset, 50 handlers / BullMQ, 64 KB", where Bun
+   * would otherwise trail BullMQ. Contract: R40.
    */
   acknowledge?(reserved: Reserved): PlainCommand;
   /** Writes a dead-letter record and removes the reservation. */
@@ -127,7 +124,7 @@ export interface QueueLayout {
     readonly inFlight: string;
   };
   /** Builds the command that reads a range of entries from one of `places`. */
-  page(place: string, start: number, stop: number): readonly RedisArgument[];
+  page(key: string, start: number, stop: number): readonly RedisArgument[];
   /** Requeues up to `max` messages whose lease never expires, for an operator. Contract: R79. */
   requeue(max: number): ScriptCall;
   /** Present on the legacy layout, where other SDKs may leave values in flight with no deadline. */
@@ -151,7 +148,7 @@ export interface PublishLayout {
 
 /** A complete layout, for both publishing and consuming. */
 export interface Layout extends PublishLayout {
-  /** A `snapshot` (a tool's subscription) reserves messages unchanged, so a crash alters none. */
+  /** A `snapshot` (a tool's one-off read) reserves jobs unchanged, so a crash alters none. */
   queue(name: string, snapshot?: boolean, maxAttempts?: number): QueueLayout;
   /** Splits a stored element into body and headers. */
   unpack(stored: Uint8Array): {
@@ -160,7 +157,6 @@ export interface Layout extends PublishLayout {
   };
 }
 
-/** Options that both layouts share. */
 export interface LayoutOptions {
   /** Length of a lease, in whole seconds, or null if leases never expire. */
   readonly retryAfter: number | null;
@@ -179,15 +175,15 @@ export function hasHeaders(message: Outgoing): boolean {
   return Object.keys(outgoingHeaders(message) ?? {}).length > 0;
 }
 
-/** The parsed reply of the work script. */
+/** The parsed reply of the work script. Its Lua source lists the letters in `kinds`. */
 export interface WorkReply {
   /** One character per settlement: `1` done, `0` the reservation was gone, `e` failed. */
   readonly settles: string;
   /** Why reserving failed, or `""` if it succeeded. */
   readonly problem: string;
-  /** One letter per job, then ` index:count:ofValue:ofMember` for each job with crash marks. */
+  /** One letter per job, then ` index:count:ofValue:ofMember` for each job with `CrashMarks`. */
   readonly kinds: string;
-  /** The reserved values, in job order. A zset job of kind `c` has two. */
+  /** The reserved values, in job order. A zset job of kind `c` (re-encoded) also has its member. */
   readonly bodies: readonly Uint8Array[];
   /** One error message per failed settlement. */
   readonly errors: readonly string[];
@@ -195,18 +191,19 @@ export interface WorkReply {
 
 /** Parses the work script's reply: `[settles, problem, kinds, ...bodies, ...errors]`. */
 export function readWork(reply: RedisReply): WorkReply {
-  const parts = reply as readonly RedisReply[];
-  const settles = replyText(parts[0]);
-  const kinds = replyText(parts[2]);
-  let errorsStart = parts.length;
+  const elements = reply as readonly RedisReply[];
+  const settles = replyText(elements[0]);
+  const kinds = replyText(elements[2]);
+  // The reply ends with one error message per failed settlement, so count back to the first.
+  let errorsStart = elements.length;
   for (let i = 0; i < settles.length; i++) if (settles[i] === "e") errorsStart--;
   const bodies: Uint8Array[] = [];
   const errors: string[] = [];
-  for (let i = 3; i < parts.length; i++) {
-    if (i < errorsStart) bodies.push(bytesOf(parts[i]));
-    else errors.push(replyText(parts[i]));
+  for (let i = 3; i < elements.length; i++) {
+    if (i < errorsStart) bodies.push(bytesOf(elements[i]));
+    else errors.push(replyText(elements[i]));
   }
-  return { settles, problem: replyText(parts[1]), kinds, bodies, errors };
+  return { settles, problem: replyText(elements[1]), kinds, bodies, errors };
 }
 
 /**
@@ -216,10 +213,10 @@ export function readWork(reply: RedisReply): WorkReply {
  * @param buildJobs Builds the reservations, given one letter per job.
  */
 export function withMarks(kinds: string, buildJobs: (kinds: string) => Reserved[]): Reserved[] {
-  const [letters = "", ...marks] = kinds.split(" ");
+  const [letters = "", ...encodedMarks] = kinds.split(" ");
   const jobs = buildJobs(letters);
-  for (const mark of marks) {
-    const [indexText, countText, ofValue = "", ofMember = ""] = mark.split(":");
+  for (const encodedMark of encodedMarks) {
+    const [indexText, countText, ofValue = "", ofMember = ""] = encodedMark.split(":");
     const [index, count] = [Number(indexText), Number(countText)];
     const delivery = { ...jobs[index]!.delivery, ...(count > 0 && { crashes: count }) };
     jobs[index] = { ...jobs[index]!, delivery, marks: { count, ofValue, ofMember } };
@@ -227,13 +224,13 @@ export function withMarks(kinds: string, buildJobs: (kinds: string) => Reserved[
   return jobs;
 }
 
-/** Appends settlements to `args`: one string with all their kinds, then each one's arguments. */
+/** Appends settlements to `args`: one string of their kinds, then each member and its `rest`. */
 export function appendSettles(
   args: RedisArgument[],
-  parts: readonly SettlePart[],
+  settlements: readonly SettlePart[],
 ): RedisArgument[] {
-  args.push(parts.reduce((kinds, { kind }) => kinds + kind, ""));
-  for (const { reserved, rest } of parts) {
+  args.push(settlements.reduce((kinds, { kind }) => kinds + kind, ""));
+  for (const { reserved, rest } of settlements) {
     args.push(reserved.member);
     for (const argument of rest) args.push(argument);
   }

@@ -58,7 +58,7 @@ export interface LegacyKeys {
  *
  * @param queue Logical name of the queue.
  * @param processingSuffix Suffix of the processing list.
- * @returns The names.
+ * @returns The keys of its ready list, processing list and deadlines.
  */
 // The key names are fixed by the layout. Contract: R60.
 export function legacyKeys(queue: string, processingSuffix: string = ":processing"): LegacyKeys {
@@ -67,7 +67,7 @@ export function legacyKeys(queue: string, processingSuffix: string = ":processin
 }
 
 export interface LegacyOptions extends LayoutOptions {
-  /** Suffix of the processing list. */
+  /** Appended to the queue's name to form the key of the processing list. */
   readonly processingSuffix: string;
   /** Returns random bytes that are suitable for unique tokens. */
   bytes(length: number): Uint8Array;
@@ -86,8 +86,7 @@ export function legacyLayout(options: LegacyOptions): Layout {
   };
 }
 
-/** Creates the publishing half of the legacy layout. */
-export function legacyPublishLayout(leases: boolean): PublishLayout {
+export function legacyPublishLayout(hasLeases: boolean): PublishLayout {
   const capabilities: Capabilities = Object.freeze({
     headers: true,
     publishDelay: Object.freeze({
@@ -99,7 +98,7 @@ export function legacyPublishLayout(leases: boolean): PublishLayout {
     keys: false,
     nativeCount: false,
     versionGate: false,
-    leases,
+    leases: hasLeases,
     peek: true,
     size: true,
   });
@@ -114,14 +113,14 @@ function toListElement(message: Outgoing): Uint8Array {
   return frame(message.body, outgoingHeaders(message));
 }
 
-function createPublish(ready: string): QueueLayout["publish"] {
+function createPublish(readyKey: string): QueueLayout["publish"] {
   return (messages) => {
     const elements = messages.map(toListElement);
-    // `frame` returns the body itself if it cannot wrap it.
+    // `frame` returns the body itself if it is not UTF-8, in which case the headers are lost.
     const dropsHeaders = messages.some((message, index) =>
       elements[index] === message.body && hasHeaders(message)
     );
-    return { key: ready, command: ["RPUSH", ready, ...argumentsOf(elements)], dropsHeaders };
+    return { key: readyKey, command: ["RPUSH", readyKey, ...argumentsOf(elements)], dropsHeaders };
   };
 }
 
@@ -132,13 +131,14 @@ function legacyQueue(name: string, options: LegacyOptions, tokenPool: UniqueToke
   const keys = [ready, processing, deadlines, crashesKey];
   const sweepLimit = String(options.migrationBatchSize);
   const maxBytes = String(MAX_BATCH_BYTES);
-  let returnCount = 0;
+  // Numbers the messages that return to the head of the ready list, so that they keep their order.
+  let nextReturnOrder = 0;
 
   return {
     keys,
     crashesKey,
     places: { ready, delayed: null, inFlight: processing },
-    page: (place, start, stop) => ["LRANGE", place, `${start}`, `${stop}`],
+    page: (key, start, stop) => ["LRANGE", key, `${start}`, `${stop}`],
 
     publish: createPublish(ready),
 
@@ -148,15 +148,15 @@ function legacyQueue(name: string, options: LegacyOptions, tokenPool: UniqueToke
       args: argumentsOf(messages.map(toListElement)),
     }),
 
-    settleAndReserve(max, settles, nowMs, withinMs = 0): WorkCall {
-      const now = secondsOf(nowMs);
+    settleAndReserve(max, settles, nowMs, extraLeaseMs = 0): WorkCall {
+      const nowSeconds = secondsOf(nowMs);
       // The Redis deadline is the end of the lease. `lua/legacy_work.lua` stores it.
-      const deadline = secondsOf(nowMs + withinMs) + (retryAfter ?? Infinity);
+      const deadlineSeconds = secondsOf(nowMs + extraLeaseMs) + (retryAfter ?? Infinity);
       const tokens = tokenPool.take(Math.max(0, max));
       const fixedArgs = [
         String(max),
-        String(now),
-        scoreText(deadline),
+        String(nowSeconds),
+        scoreText(deadlineSeconds),
         sweepLimit,
         maxBytes,
         tokens.join(""),
@@ -166,23 +166,25 @@ function legacyQueue(name: string, options: LegacyOptions, tokenPool: UniqueToke
         keys,
         lastKeyIsOptional: true,
         args: appendSettles(fixedArgs, settles),
-        reserved(stored, kinds) {
-          tokenPool.keepUnused(tokens.slice(stored.length));
+        reserved(storedElements, kinds) {
+          tokenPool.keepUnused(tokens.slice(storedElements.length));
           return withMarks(
             kinds,
             () =>
-              copiesOf(stored).map((element, index) =>
-                toReservation(name, element, tokens[index]!, deadline * 1_000)
+              copiesOf(storedElements).map((element, index) =>
+                toReservation(name, element, tokens[index]!, deadlineSeconds * 1_000)
               ),
           );
         },
       };
     },
 
+    // The script's codes: `a` acknowledges, `h` returns to the head, `u` requeues unchanged, and
+    // `r` requeues with a new value.
     settle(reserved, settlement) {
       if (settlement.kind === "ack") return { reserved, kind: "a", rest: [] };
       if (settlement.kind === "return" && settlement.unstarted) {
-        return { reserved, kind: "h", rest: [], place: returnCount++ };
+        return { reserved, kind: "h", rest: [], place: nextReturnOrder++ };
       }
       // The script requeues the stored element unchanged, with its frame. Contract: R43, R83.
       if (settlement.kind !== "retry") return { reserved, kind: "u", rest: [] };
@@ -199,11 +201,12 @@ function legacyQueue(name: string, options: LegacyOptions, tokenPool: UniqueToke
     },
 
     extend(reserved, nowMs) {
-      const deadline = secondsOf(nowMs) + (retryAfter ?? Infinity);
-      const args = [reserved.member, scoreText(deadline)];
+      const deadlineSeconds = secondsOf(nowMs) + (retryAfter ?? Infinity);
+      const args = [reserved.member, scoreText(deadlineSeconds)];
       return { script: EXTEND, keys: [deadlines], args };
     },
 
+    // This script takes every key except the last, `crashesKey`.
     requeue: (max) => ({ script: LEGACY_REQUEUE, keys: keys.slice(0, -1), args: [String(max)] }),
 
     values: {
@@ -226,7 +229,6 @@ function toReservation(queue: string, element: Copy, token: string, endsAtMs: nu
   return { delivery: { queue, body, headers, counting: NOT_COUNTED, ...lease }, endsAtMs, member };
 }
 
-/** Prepends an ASCII string to bytes. */
 function prependAscii(text: string, bytes: Uint8Array): Uint8Array {
   const result = new Uint8Array(text.length + bytes.length);
   for (let i = 0; i < text.length; i++) result[i] = text.charCodeAt(i);
@@ -244,30 +246,30 @@ const HEX_BY_BYTE: readonly string[] = /* @__PURE__ */ Array.from(
 /** Generates random hexadecimal tokens, one per reservation. */
 export class UniqueTokens {
   readonly #randomBytes: (length: number) => Uint8Array;
-  #unused: string[] = [];
+  #unusedTokens: string[] = [];
 
-  /** @param bytes Returns random bytes that are suitable for unique tokens. */
-  constructor(bytes: (length: number) => Uint8Array) {
-    this.#randomBytes = bytes;
+  /** @param randomBytes Must be suitable for unique tokens. */
+  constructor(randomBytes: (length: number) => Uint8Array) {
+    this.#randomBytes = randomBytes;
   }
 
-  /** Returns `count` unused tokens. */
+  /** Returns `count` tokens: first any that `keepUnused` took back, then new ones. */
   take(count: number): string[] {
-    const taken = this.#unused.splice(0, count);
-    const missing = count - taken.length;
-    if (missing > 0) {
-      const random = this.#randomBytes(TOKEN_BYTES * missing);
-      for (let i = 0; i < missing; i++) {
+    const tokens = this.#unusedTokens.splice(0, count);
+    const missingCount = count - tokens.length;
+    if (missingCount > 0) {
+      const random = this.#randomBytes(TOKEN_BYTES * missingCount);
+      for (let i = 0; i < missingCount; i++) {
         let token = "";
         for (let j = 0; j < TOKEN_BYTES; j++) token += HEX_BY_BYTE[random[i * TOKEN_BYTES + j]!];
-        taken.push(token);
+        tokens.push(token);
       }
     }
-    return taken;
+    return tokens;
   }
 
   /** Takes back tokens that the server did not use, so that empty polls need no new tokens. */
   keepUnused(tokens: readonly string[]): void {
-    this.#unused.unshift(...tokens);
+    this.#unusedTokens.unshift(...tokens);
   }
 }

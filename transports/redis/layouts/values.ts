@@ -1,7 +1,7 @@
 /**
  * Converts message bytes to strings where that loses nothing, because ioredis encodes a command
- * faster when all of its arguments are strings. Both layouts use this for the bodies that they
- * publish, and for the reserved values that they later send back to settle them.
+ * faster when all of its arguments are strings. Both queue layouts use this for the bodies that
+ * they publish, and for received values, which go back to Redis to identify the message to settle.
  *
  * @module
  */

@@ -57,7 +57,7 @@ export interface ZsetKeys {
  *
  * @param queue Logical name of the queue.
  * @param prefix Prefix of every key.
- * @returns The names.
+ * @returns The keys of its ready list, its two sorted sets and its list of wake-up tokens.
  */
 // The key names are fixed by the layout, and hash tags are left alone. Contract: R1, R3.
 export function zsetKeys(queue: string, prefix: string = "queues:"): ZsetKeys {
@@ -84,14 +84,14 @@ export interface ZsetOptions extends LayoutOptions {
 export function zsetLayout(options: ZsetOptions): Layout {
   return {
     ...zsetPublishLayout(options.prefix, options.retryAfter !== null),
+    // A snapshot is a tool's one-off read, so it reserves in `keep` mode, which uses no attempt.
     queue: (name, snapshot, maxAttempts) =>
       zsetQueue(name, options, snapshot ? "keep" : options.reserve, maxAttempts),
     unpack: (stored) => ({ body: new Uint8Array(stored), headers: NO_HEADERS }),
   };
 }
 
-/** Creates the publishing half of the zset layout. */
-export function zsetPublishLayout(prefix: string, leases: boolean): PublishLayout {
+export function zsetPublishLayout(prefix: string, hasLeases: boolean): PublishLayout {
   const capabilities: Capabilities = Object.freeze({
     headers: false,
     publishDelay: Object.freeze({ kind: "native" }),
@@ -99,7 +99,7 @@ export function zsetPublishLayout(prefix: string, leases: boolean): PublishLayou
     keys: false,
     nativeCount: false,
     versionGate: false,
-    leases,
+    leases: hasLeases,
     peek: true,
     size: true,
   });
@@ -112,6 +112,7 @@ export function zsetPublishLayout(prefix: string, leases: boolean): PublishLayou
 
 function createPublish({ ready, delayed, notify }: ZsetKeys): QueueLayout["publish"] {
   return (messages, nowMs): Command => {
+    // Either all of the messages are delayed or none is, so the first one decides.
     if (!isDelayed(messages[0]!)) {
       const args = argumentsOf(messages.map(({ body }) => body));
       return { script: ZSET_PUSH, keys: [ready, notify], args };
@@ -130,30 +131,32 @@ function zsetQueue(
   maxAttempts: number | undefined,
 ): QueueLayout {
   const { prefix, retryAfter } = options;
-  const { ready, delayed, reserved, notify } = zsetKeys(name, prefix);
-  const crashesKey = `${reserved}:crashes`;
-  // The scratch key exists only while the script runs.
-  const keys = [ready, reserved, notify, delayed, `${reserved}:scratch`, crashesKey];
+  const { ready, delayed, reserved: reservedKey, notify } = zsetKeys(name, prefix);
+  const crashesKey = `${reservedKey}:crashes`;
+  // The script edits large jobs in the scratch key, which exists only while the script runs.
+  const keys = [ready, reservedKey, notify, delayed, `${reservedKey}:scratch`, crashesKey];
   const migrationLimit = String(options.migrationBatchSize);
-  const recoversExpired = retryAfter === null ? "0" : "1";
+  const requeueExpiredFlag = retryAfter === null ? "0" : "1";
   const maxBytes = String(MAX_BATCH_BYTES);
   const attemptLimit = String(maxAttempts ?? "");
-  let returnCount = 0;
+  // Numbers the jobs that return to the head of the ready list, so that they keep their order.
+  let returnOrder = 0;
 
   return {
     keys,
     crashesKey,
+    // Disables prefetch, because a crash would use up each prefetched job's only attempt.
     fixedWindow: maxAttempts === 1 && retryAfter !== null,
     wakeKey: notify,
-    places: { ready, delayed, inFlight: reserved },
-    page: (place, start, stop) => [
-      place === ready ? "LRANGE" : "ZRANGE",
-      place,
+    places: { ready, delayed, inFlight: reservedKey },
+    page: (key, start, stop) => [
+      key === ready ? "LRANGE" : "ZRANGE",
+      key,
       `${start}`,
       `${stop}`,
     ],
 
-    publish: createPublish({ ready, delayed, reserved, notify }),
+    publish: createPublish({ ready, delayed, reserved: reservedKey, notify }),
 
     publishDue: (messages) => ({
       script: PUSH_DUE,
@@ -161,16 +164,16 @@ function zsetQueue(
       args: argumentsOf(messages.map(({ body }) => body)),
     }),
 
-    settleAndReserve(max, settles, nowMs, withinMs = 0): WorkCall {
-      const now = secondsOf(nowMs);
+    settleAndReserve(max, settles, nowMs, extraLeaseMs = 0): WorkCall {
+      const nowSeconds = secondsOf(nowMs);
       // The Redis deadline is the end of the lease. `lua/zset_work.lua` stores it.
-      const deadline = secondsOf(nowMs + withinMs) + (retryAfter ?? Infinity);
+      const deadline = secondsOf(nowMs + extraLeaseMs) + (retryAfter ?? Infinity);
       const fixedArgs = [
         String(max),
-        String(now),
+        String(nowSeconds),
         scoreText(deadline),
         migrationLimit,
-        recoversExpired,
+        requeueExpiredFlag,
         maxBytes,
         reserveMode,
         attemptLimit,
@@ -185,14 +188,15 @@ function zsetQueue(
       };
     },
 
-    // A retry writes its new body. A release or return writes the original job rather than the
-    // member, which cjson may have altered. The job goes through the delayed set even with no
-    // delay, except that an unstarted job returns to the ready list's head. Contract: R42, R43.
+    // The script's codes: `a` acknowledges, `h` returns an unstarted job to the ready list's head,
+    // and `r` requeues through the delayed set, even with no delay. A retry writes its new body. A
+    // release or return writes the original job, as cjson (Redis's JSON library) may have altered
+    // the member. Contract: R42, R43.
     settle(reservation, settlement, nowMs) {
       const { delivery } = reservation;
       if (settlement.kind === "ack") return { reserved: reservation, kind: "a", rest: [] };
       if (settlement.kind === "return" && settlement.unstarted) {
-        return { reserved: reservation, kind: "h", rest: [delivery.body], place: returnCount++ };
+        return { reserved: reservation, kind: "h", rest: [delivery.body], place: returnOrder++ };
       }
       const score = delayedScore(nowMs, settlement.kind === "return" ? 0 : settlement.delayMs);
       const payload = settlement.kind === "retry" ? settlement.body : delivery.body;
@@ -200,15 +204,15 @@ function zsetQueue(
     },
 
     acknowledge: (reservation) => ({
-      command: ["ZREM", reserved, reservation.member],
-      key: reserved,
+      command: ["ZREM", reservedKey, reservation.member],
+      key: reservedKey,
     }),
 
     deadLetter(reservation, { record, queue }) {
       const deadLetterKeys = zsetKeys(queue, prefix);
       return {
         script: ZSET_DEAD_LETTER,
-        keys: [reserved, deadLetterKeys.ready, deadLetterKeys.notify],
+        keys: [reservedKey, deadLetterKeys.ready, deadLetterKeys.notify],
         args: [reservation.member, record],
       };
     },
@@ -216,12 +220,12 @@ function zsetQueue(
     extend(reservation, nowMs) {
       const deadline = secondsOf(nowMs) + (retryAfter ?? Infinity);
       const args = [reservation.member, scoreText(deadline)];
-      return { script: EXTEND, keys: [reserved], args };
+      return { script: EXTEND, keys: [reservedKey], args };
     },
 
     requeue: (max) => ({
       script: ZSET_REQUEUE,
-      keys: [ready, reserved, notify],
+      keys: [ready, reservedKey, notify],
       args: [String(max)],
     }),
   };
@@ -230,9 +234,9 @@ function zsetQueue(
 /**
  * Builds the reservations from a reply. Each job's letter in `kinds` says what `bodies` has for it:
  *
- * - `s` (spliced): only the member. Lowering its `attempts` restores the job.
+ * - `s` (spliced): only the member. `lowered` restores the job by decrementing its `attempts`.
  * - `c` (re-encoded by cjson): the job, then the member.
- * - `k` (kept unchanged) or `p` (poison): one value, which is both the job and the member.
+ * - `k` (kept unchanged) or `p` (poison, or undecodable): one value, both the job and the member.
  */
 function toReservations(
   queue: string,

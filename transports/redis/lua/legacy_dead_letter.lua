@@ -1,6 +1,6 @@
 -- Dead-letters a reserved message on the legacy layout. Contract: R75, R76.
 -- KEYS    1 processing list, 2 deadlines zset, 3 dead-letter list
--- ARGV    1 the reservation's member (a 32-character token, ':' and the stored value)
+-- ARGV    1 the reservation's member: a 32-character token, ':' and, from byte 34, the stored value
 --         2 the dead-letter record
 -- Returns 1, or 0 if the reservation is gone, in which case nothing is written.
 -- Atomic  If the record cannot be written, the reservation is restored and the error is returned.

@@ -15,7 +15,7 @@
 -- Returns { settles, problem, kinds, raw…, error… }
 --         settles: one character per settlement: '1' done, '0' reservation gone, 'e' failed
 --         problem: why nothing was reserved, or ''
---         kinds: one 'l' per job, followed by the crash marks (see parts/crashes.lua)
+--         kinds: the letter 'l' once per job, followed by the crash marks (see parts/crashes.lua)
 --         error: one message per failed settlement
 -- Atomic  A failed settlement changes nothing. A job leaves the ready list, enters the processing
 --         list and gets its deadline in one step. Contract: R64–R69, R73, R74.
@@ -39,6 +39,7 @@ local function nearer_end(raw)
   return type(at) == 'number' and '1' or '-1'
 end
 
+-- The result of `nearer_end` for this call's first acknowledgement, reused for the others.
 local from_end
 
 local function acknowledge(member)
@@ -61,6 +62,7 @@ local settles, errors = '', {}
 if ARGV[7] ~= '' then
 --@include parts/settle.lua
 
+  -- Applies one settlement. Returns 1, 0 if the reservation is gone, or an error reply.
   local function run(kind, member, value)
     if kind == 'a' then
       return acknowledge(member)
@@ -122,6 +124,7 @@ local function sweep(now, batch)
           error(answer)
         end
         note_crash(member, raw)
+        -- `answer` is how many values `requeue` searched. Assume that they have this member's size.
         searched = searched + (answer + 1) * #member
         if searched > SEARCHED and batch ~= '-1' then
           return true
@@ -141,6 +144,7 @@ local function reserve()
   if count == 0 then
     return
   end
+  -- The arguments of ZADD: each job's deadline, then its member.
   local members = {}
   for i = 1, count do
     members[2 * i - 1] = ARGV[3]

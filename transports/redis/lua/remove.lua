@@ -11,6 +11,7 @@
 --@include parts/failed.lua
 
 local ready, mark = KEYS[1], ARGV[1]
+-- `found` is the reply. `taken` maps each index to remove to its value, and has `count` entries.
 local found, taken, count, shift, searches = {}, {}, 0, 0, 0
 local low, high = math.huge, -1
 -- `walked` estimates the cost of the lookups. Redis walks to an index from the list's nearer end.
@@ -23,8 +24,8 @@ for i = 2, #ARGV, 2 do
       break
     end
     searches = searches + 1
-    -- Workers have shifted the list, so search it. Among equal values, take the nearest. `shift`
-    -- then applies the same offset to the next message.
+    -- The message is not at the expected index, so search the list. Among equal values, take the
+    -- nearest. `shift` records how far it has moved, because the next message probably moved too.
     local expected = index
     index = -1
     for _, at in ipairs(redis.call('LPOS', ready, value, 'COUNT', 0)) do
@@ -49,6 +50,7 @@ end
 
 -- An out-of-memory server accepts this no-op write, and after it the script's other writes too.
 redis.call('LTRIM', ready, 0, -1)
+-- LREM stops at the last marker, so start from the end of the list that makes the search shorter.
 local fromHead = high < length - low
 for index in pairs(taken) do
   redis.call('LSET', ready, index, mark)

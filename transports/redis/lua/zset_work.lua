@@ -35,6 +35,8 @@ local settles, errors = '', {}
 if ARGV[9] ~= '' then
 --@include parts/settle.lua
 
+  -- Applies one settlement. `first` is the job for 'h'. For 'r', it is the score, and `second` is
+  -- the payload. Returns 1, 0 if the reservation is gone, or an error reply.
   local function run(kind, member, first, second)
     if kind == 'a' then
       return redis.pcall('ZREM', reserved, member)
@@ -76,10 +78,10 @@ end
 
 --@include parts/crashes.lua
 
--- Chooses how to build a job's member. A job that was in a crash but has not been blamed for it may
--- only have been waiting in the worker, and the next worker may also crash before running it. So if
--- the job has one attempt left, it is reserved unchanged ('keep') and does not lose that attempt.
--- If it has none left, this sets `counts[i]` to 1, which makes it a suspect immediately (see
+-- Chooses how to build a job's member. A job with a crash count of 0 or 1 was in a crash, but may
+-- only have been waiting in that worker, and the next worker may also crash before running it. So
+-- if the job has one attempt left, it is reserved unchanged ('keep') to save that attempt. If it
+-- has none left, this sets `counts[i]` to 1, so that the worker runs it alone (see
 -- parts/crashes.lua). Contract: R98.
 local function mode_of(job, counts, i)
   if not counts[i] or counts[i] > 1 then
@@ -129,6 +131,7 @@ local function reserve()
   if count == 0 then
     return
   end
+  -- `members` holds the arguments of ZADD: each job's deadline, then its member.
   local kinds, members = {}, {}
   for i = 1, count do
     local job = jobs[i]

@@ -19,10 +19,10 @@ import { type BrokerConnection, DIAL_TIMEOUT_MS } from "../connection.ts";
 import { ReplyWatchdog } from "../clients/reply_watchdog.ts";
 
 export interface BlockingSetup {
-  /** The subscription's queue, and the signal that aborts when it must stop waiting for Redis. */
+  /** The subscription's state. `ended` aborts when the subscription must stop waiting for Redis. */
   readonly book: Pick<Book<unknown>, "queue" | "ended">;
   readonly context: TransportContext;
-  /** The main connection. */
+  /** The worker's main connection, which also dials the second one. */
   readonly connection: BrokerConnection;
 }
 
@@ -37,25 +37,25 @@ export function timeoutSeconds(ms: number): string {
  */
 export class BlockingConnection {
   readonly #setup: BlockingSetup;
-  readonly #supervised: SupervisedConnection<RedisClient>;
+  readonly #supervisor: SupervisedConnection<RedisClient>;
   readonly #watchdog: ReplyWatchdog;
-  readonly #stopListening: () => void;
+  readonly #stopWatchingMainConnection: () => void;
   #hasStarted = false;
   /** Ends the pending `connect` or `result` early. Only one of them may be pending at a time. */
-  #interrupt: () => void = () => {};
+  #interruptWait: () => void = () => {};
   /** Number of failed dials and waits since the last successful wait. */
-  #failures = 0;
+  #consecutiveFailures = 0;
 
   constructor(setup: BlockingSetup) {
     const { book, connection, context } = setup;
     this.#setup = setup;
-    this.#supervised = new SupervisedConnection<RedisClient>({
+    this.#supervisor = new SupervisedConnection<RedisClient>({
       clock: context.clock,
       random: () => context.random(),
       dialTimeoutMs: DIAL_TIMEOUT_MS,
       // Failed waits also lengthen the backoff: a server may accept dials but refuse the command.
-      reconnectDelayMs: (dials, random) =>
-        reconnectDelayMs(Math.max(dials, this.#failures), random),
+      reconnectDelayMs: (failedDials, random) =>
+        reconnectDelayMs(Math.max(failedDials, this.#consecutiveFailures), random),
       dial: async (signal) => {
         await connection.ready(signal);
         if (!connection.up) throw connection.unavailableError();
@@ -63,33 +63,35 @@ export class BlockingConnection {
       },
       destroy: (client) => connection.destroy(client),
       emit: (event) => {
+        // A failure counts only while the main connection is up. Any event ends the pending wait.
         if (event.code !== "up" && connection.up) this.#recordFailure(event.error);
-        this.#interrupt();
+        this.#interruptWait();
       },
     });
     this.#watchdog = new ReplyWatchdog(
       context.clock,
       book.ended,
-      (cause) => this.#supervised.drop(cause),
+      (cause) => this.#supervisor.drop(cause),
       () => this.current?.bytesRead,
     );
     // Both connections go to the same server, so drop this one whenever the main one is lost.
-    this.#stopListening = connection.watch(() => {
-      if (!connection.up) this.#supervised.drop(connection.unavailableError());
+    this.#stopWatchingMainConnection = connection.watch(() => {
+      if (!connection.up) this.#supervisor.drop(connection.unavailableError());
     });
   }
 
   /** The connected client, or undefined while the connection is down. */
   get current(): RedisClient | undefined {
-    return this.#supervised.current;
+    return this.#supervisor.current;
   }
 
   /** Starts dialing if necessary, and waits up to `ms` for the connection's state to change. */
   async connect(ms: number, signal: AbortSignal): Promise<void> {
-    if (!this.#hasStarted) this.#supervised.start();
+    if (!this.#hasStarted) this.#supervisor.start();
     this.#hasStarted = true;
     await sleep(this.#setup.context.clock, ms, firstOf(this.#nextInterrupt(), signal));
-    this.#interrupt();
+    // Resolve the interrupt promise, so that `firstOf` removes its listener from `signal`.
+    this.#interruptWait();
   }
 
   /**
@@ -102,10 +104,10 @@ export class BlockingConnection {
     this.#watchdog.sent();
     try {
       const result = await Promise.race([command, this.#nextInterrupt()]);
-      if (this.current === client) this.#failures = 0;
+      if (this.current === client) this.#consecutiveFailures = 0;
       return result;
     } catch (error) {
-      this.#supervised.drop(asError(error));
+      this.#supervisor.drop(asError(error));
       return undefined;
     } finally {
       this.#watchdog.answered();
@@ -114,28 +116,28 @@ export class BlockingConnection {
 
   /** Disconnects, and ends the current wait. */
   close(): void {
-    this.#stopListening();
-    this.#supervised.close();
-    this.#interrupt();
+    this.#stopWatchingMainConnection();
+    this.#supervisor.close();
+    this.#interruptWait();
   }
 
-  /** Warns that the worker has fallen back to polling. `until` completes "polls … until". */
-  warn(error: Error, until: string): void {
+  /** Warns that the worker has fallen back to polling, and says when it will stop polling. */
+  warn(error: Error, recoveryCondition: string): void {
     const { context, book: { queue } } = this.#setup;
     context.emit({
       type: "warning",
       code: "wakeConnectionFailed",
       message: `Cannot wait for messages of '${queue}' on a second connection: ` +
-        `${error.message}; the worker polls every 1000 ms until ${until}`,
+        `${error.message}; the worker polls every 1000 ms until ${recoveryCondition}`,
     });
   }
 
   #nextInterrupt(): Promise<undefined> {
-    return new Promise((resolve) => this.#interrupt = () => resolve(undefined));
+    return new Promise((resolve) => this.#interruptWait = () => resolve(undefined));
   }
 
   /** Warns on the second consecutive failure, because one failure is normal during a restart. */
   #recordFailure(error: Error): void {
-    if (++this.#failures === 2) this.warn(error, "it reconnects");
+    if (++this.#consecutiveFailures === 2) this.warn(error, "it reconnects");
   }
 }

@@ -14,8 +14,9 @@ import type { CrashMarks } from "../layouts/layout.ts";
 import { MARK_ALONE } from "../lua/scripts.ts";
 
 /**
- * Builds the command that sets the count which applies if this lease expires. With `isAlone`, the
- * count is one higher, because a crash while a message runs alone can be blamed on that message.
+ * Builds the command that records, in advance, the crash count that applies if this lease expires.
+ * That is at least 1. With `isAlone` it is one higher, because if the worker runs no other message,
+ * a crash can be blamed on this one.
  */
 export function markAlone(
   key: string,
@@ -28,8 +29,9 @@ export function markAlone(
 }
 
 /**
- * Builds the command, if any, that removes marks after a settlement. A message that is requeued
- * unchanged keeps its count, and loses only the mark that `markAlone` wrote.
+ * Builds the command, if any, that removes marks after a settlement. A `+` mark holds the count for
+ * the next crash. A message that is requeued unchanged keeps its count, so it loses only the member
+ * mark that `markAlone` wrote, unless that hash is also the mark of its value.
  */
 export function clearMarks(
   key: string,

@@ -20,31 +20,31 @@ export const UNSTARTED: Extract<Settlement, { kind: "return" }> = {
 };
 
 /** A settlement or reserve whose caller is waiting for the result. */
-interface Pending<Request, Answer> {
+interface PendingRequest<Request, Result> {
   readonly request: Request;
-  resolve(answer: Answer): void;
+  resolve(result: Result): void;
   reject(error: unknown): void;
 }
 
 /** Everything that one script call carries. */
-interface Call {
-  readonly settles: readonly Pending<SettlePart, SettleResult>[];
+interface CombinedCall {
+  readonly settles: readonly PendingRequest<SettlePart, SettleResult>[];
   /** `request` is the maximum number of jobs to reserve. */
-  readonly reserve?: Pending<number, Reserved[]> | undefined;
+  readonly reserve?: PendingRequest<number, Reserved[]> | undefined;
 }
 
 /**
  * Sends the script calls of one subscription. A settlement is queued until a microtask flushes it,
- * unless a reserve comes first and takes it along. Nothing is retried here, and a failure rejects
- * with the native Redis error.
+ * unless an earlier reserve includes it in its call. Nothing is retried here, and a failure rejects
+ * with the Redis client's own error.
  */
 export class FusedCalls {
   readonly #layout: QueueLayout;
   readonly #connection: BrokerConnection;
   readonly #clock: Clock;
-  readonly #callsInFlight: Set<Call> = new Set();
+  readonly #callsInFlight: Set<CombinedCall> = new Set();
   readonly #batchYield: BatchYield = new BatchYield();
-  readonly #queuedSettles: Pending<SettlePart, SettleResult>[] = [];
+  readonly #queuedSettles: PendingRequest<SettlePart, SettleResult>[] = [];
   #reservesInFlight = 0;
 
   constructor(layout: QueueLayout, connection: BrokerConnection, clock: Clock) {
@@ -87,8 +87,9 @@ export class FusedCalls {
     );
   }
 
-  async #send(reserve: Call["reserve"]): Promise<void> {
-    // Each job returned to the head lands in front of the previous one, so send them in reverse.
+  async #send(reserve: CombinedCall["reserve"]): Promise<void> {
+    // Each job returned to the head lands in front of the previous one, so send them in reverse
+    // order of `place`. Other settlements have no `place`, and go last.
     this.#queuedSettles.sort(({ request: a }, { request: b }) => (b.place ?? -1) - (a.place ?? -1));
     const settles = this.#queuedSettles.splice(0, MAX_SETTLEMENTS_PER_CALL);
     const call = { settles, reserve };
@@ -99,13 +100,14 @@ export class FusedCalls {
       // A maximum of -1 makes the script only settle.
       const work = this.#layout.settleAndReserve(reserve?.request ?? -1, parts, this.#clock.now());
       const reply = readWork(await this.#connection.run(work));
+      // The reply has one code per settlement: `1` done, `0` the reservation was gone, `e` failed.
       let errorIndex = 0;
       settles.forEach((settle, i) => {
         if (reply.settles[i] === "e") {
-          settle.reject(this.#noteRefusal(reply.errors[errorIndex++] ?? ""));
+          settle.reject(this.#handleRefusal(reply.errors[errorIndex++] ?? ""));
         } else settle.resolve(reply.settles[i] === "1" ? "settled" : "expired");
       });
-      if (reply.problem !== "") throw this.#noteRefusal(reply.problem);
+      if (reply.problem !== "") throw this.#handleRefusal(reply.problem);
       if (reserve === undefined) return;
       const jobs = work.reserved(reply.bodies, reply.kinds);
       const nextTurn = jobs.length > 0
@@ -124,15 +126,14 @@ export class FusedCalls {
   }
 
   /** Wraps an error from the script, and reconnects if the server is no longer the master. */
-  #noteRefusal(text: string): ScriptRefusal {
+  #handleRefusal(text: string): ScriptRefusal {
     const refusal = new ScriptRefusal(text);
     this.#connection.leaveIfReplica(refusal);
     return refusal;
   }
 }
 
-/** Rejects every part of a call that is still pending. */
-function rejectCall({ settles, reserve }: Call, error: unknown): void {
+function rejectCall({ settles, reserve }: CombinedCall, error: unknown): void {
   reserve?.reject(error);
   for (const settle of settles) settle.reject(error);
 }
@@ -143,7 +144,7 @@ function rejectCall({ settles, reserve }: Call, error: unknown): void {
  * the benchmark `zset, 50 handlers` at 0.3 KB, this gains 23 % on Bun and Node and 9 % on Deno.
  */
 class BatchYield {
-  readonly #waiting: (() => void)[] = [];
+  readonly #waitingBatches: (() => void)[] = [];
   #isTurnTaken = false;
 
   /**
@@ -152,7 +153,7 @@ class BatchYield {
    * @param expectsMore True if another batch may arrive in this turn, and should then wait.
    */
   next(expectsMore: boolean): Promise<void> | undefined {
-    if (this.#isTurnTaken) return new Promise((resolve) => this.#waiting.push(resolve));
+    if (this.#isTurnTaken) return new Promise((resolve) => this.#waitingBatches.push(resolve));
     if (expectsMore) this.#takeTurn();
     return undefined;
   }
@@ -161,10 +162,10 @@ class BatchYield {
     this.#isTurnTaken = true;
     // deno-lint-ignore house/time -- this yields to the event loop; a timer would take a millisecond
     setImmediate(() => {
-      const next = this.#waiting.shift();
-      if (next === undefined) this.#isTurnTaken = false;
+      const releaseNextBatch = this.#waitingBatches.shift();
+      if (releaseNextBatch === undefined) this.#isTurnTaken = false;
       else {
-        next();
+        releaseNextBatch();
         this.#takeTurn();
       }
     });

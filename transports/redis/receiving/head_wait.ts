@@ -13,20 +13,20 @@ import type { PollBackOff } from "./idle_wait.ts";
 import type { Reserved } from "../layouts/layout.ts";
 
 /**
- * Maximum duration of one wait. Each wait is followed by a reserve, which also sweeps expired
- * leases. An idle worker thus sends two commands in this time, the same as a polling worker.
+ * Maximum duration of one wait. After each wait, the worker tries to reserve (take) jobs, which
+ * also recovers expired leases. That is two commands in this time, the same as a polling worker.
  */
 const MAX_WAIT_MS = 2_000;
 /** The first and the longest backoff after a wake-up that yielded no job. */
 const INITIAL_BACKOFF_MS = 5;
 const MAX_BACKOFF_MS = 1_000;
-/** A large head lengthens the backoff, to at least one millisecond per this many bytes. */
+/** A wake-up transfers the first message, so back off at least 1 ms per this many of its bytes. */
 const BYTES_PER_BACKOFF_MS = 1_000;
 /** Errors which mean that the server will never run the command for this user. */
 const COMMAND_FORBIDDEN = /\bNOPERM\b|unknown command|unsupported command/i;
 
 export interface HeadWaitSetup extends BlockingSetup {
-  /** The ready list. */
+  /** The key of the ready list, which holds the waiting messages. */
   readonly key: string;
   /** The polling interval to use while the second connection is down. */
   readonly poll: PollBackOff;
@@ -73,10 +73,10 @@ export class HeadWait {
    * @param signal Aborts a sleep, but not a blocking command.
    */
   async wait(ms: number, max: number, signal: AbortSignal): Promise<readonly Reserved[]> {
-    const { context: { clock }, poll, reserve } = this.#setup;
+    const { context: { clock }, poll: pollBackoff, reserve } = this.#setup;
     const endMs = clock.elapsed() + Math.min(ms, MAX_WAIT_MS);
     if (this.#blocking.current === undefined) {
-      await this.#blocking.connect(Math.min(ms, poll.next()), signal);
+      await this.#blocking.connect(Math.min(ms, pollBackoff.next()), signal);
     }
     for (;;) {
       const backoffMs = Math.min(this.#backoffUntilMs, endMs) - clock.elapsed();
@@ -93,9 +93,10 @@ export class HeadWait {
       // command failed, or that the connection was lost or closed.
       if (head === null) this.reset();
       if (head === null || head === undefined || signal.aborted) return [];
-      // An error can be ignored here, because the caller's next reserve reports it.
+      // A failed reserve ends the wait silently, because the caller's next reserve reports it.
       const jobs = await reserve(max).catch(() => undefined);
       if (jobs === undefined || jobs.length > 0) return jobs ?? [];
+      // The wake-up yielded no job, as when another worker has reserved the message first.
       this.#backOff(bytesOf(head).length);
     }
   }
@@ -116,13 +117,13 @@ export class HeadWait {
     this.#blocking.close();
   }
 
-  #backOff(copiedBytes: number): void {
-    const ms = Math.min(
+  #backOff(headBytes: number): void {
+    const backoffMs = Math.min(
       MAX_BACKOFF_MS,
-      Math.max(this.#nextBackoffMs, copiedBytes / BYTES_PER_BACKOFF_MS),
+      Math.max(this.#nextBackoffMs, headBytes / BYTES_PER_BACKOFF_MS),
     );
-    this.#backoffUntilMs = this.#setup.context.clock.elapsed() + ms;
-    this.#nextBackoffMs = 2 * ms;
+    this.#backoffUntilMs = this.#setup.context.clock.elapsed() + backoffMs;
+    this.#nextBackoffMs = 2 * backoffMs;
   }
 
   /** Resolves with the list's head, or with null after the timeout or if `BLMOVE` is forbidden. */

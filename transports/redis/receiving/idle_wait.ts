@@ -24,8 +24,8 @@ export type Pause<T> = (ms: number, max: number, signal: AbortSignal) => Promise
  * Makes the idle receives of one subscription share one _pause_ (a blocking command or a sleep).
  *
  * The oldest receive leaves `#waiters` and runs the pause, which lasts at most until the earliest
- * deadline of any waiter. That receive gets the result, and a full batch also wakes the next
- * receive. The oldest remaining waiter then runs the next pause.
+ * deadline of any waiter. That receive gets the result. A full batch suggests more messages, so it
+ * also wakes the next receive. The oldest remaining waiter then runs the next pause.
  */
 export class Idle<T> {
   readonly #pause: Pause<T>;
@@ -80,9 +80,9 @@ export class Idle<T> {
       const nowMs = this.#clock.elapsed();
       const untilMs = Math.min(oldest.untilMs, ...this.#waiters.map((waiter) => waiter.untilMs));
       const { max, resolve } = oldest;
-      const received = untilMs > nowMs ? await this.#pause(untilMs - nowMs, max, signal) : [];
-      resolve(received);
-      if (received.length === max) this.#wakeNextWaiter();
+      const items = untilMs > nowMs ? await this.#pause(untilMs - nowMs, max, signal) : [];
+      resolve(items);
+      if (items.length === max) this.#wakeNextWaiter();
       const afterPauseMs = this.#clock.elapsed();
       for (const expired of this.#waiters.filter((waiter) => waiter.untilMs <= afterPauseMs)) {
         this.#waiters.splice(this.#waiters.indexOf(expired), 1);

@@ -30,14 +30,14 @@ import {
 import type { FusedCalls } from "./fused_calls.ts";
 import type { QueueLayout, Reserved } from "../layouts/layout.ts";
 
-/** On `zset`, a member this large is acknowledged with a plain command, to avoid a copy in Lua. */
-const LARGE_MEMBER_BYTES = 16_384;
+/** From this size, the zset layout acknowledges with a plain command, to avoid a copy in Lua. */
+const MIN_PLAIN_ACK_BYTES = 16_384;
 /** Delay before a retry when the whole call failed. */
 const RETRY_INTERVAL_MS = 50;
 /** Delay before a retry when a command inside the script was temporarily refused. */
-const REFUSED_INTERVAL_MS = 250;
+const REFUSAL_RETRY_INTERVAL_MS = 250;
 /** The server settings that limit the size of a value. */
-const SIZE_SETTINGS: readonly string[] = ["proto-max-bulk-len", "client-query-buffer-limit"];
+const SIZE_LIMIT_SETTINGS: readonly string[] = ["proto-max-bulk-len", "client-query-buffer-limit"];
 /** The lowest value that those settings can have. A smaller dead letter needs no size check. */
 const MIN_SIZE_LIMIT_BYTES = 1_048_576;
 
@@ -58,13 +58,14 @@ export interface SettlerSetup {
 }
 
 /**
- * Applies settlements. A script writes the requeued copy or the dead letter and removes the
- * reservation atomically, so the two-step `book.write` is never needed.
+ * Applies settlements. One script atomically writes the requeued copy or the dead letter, and
+ * removes the reservation (the record that the message is in flight). So Redis never needs
+ * `book.write`, which is for brokers that do this in two steps.
  */
 export class Settler {
   readonly #setup: SettlerSetup;
   /** Settlements that fail together share one delay, so that their retries are batched again. */
-  #sharedDelay: Promise<void> | undefined;
+  #sharedRetryDelay: Promise<void> | undefined;
 
   constructor(setup: SettlerSetup) {
     this.#setup = setup;
@@ -75,23 +76,24 @@ export class Settler {
     if (settlement.kind === "deadLetter") return this.#deadLetter(lease, settlement);
     const { book, layout, calls, clock } = this.#setup;
     const { reserved } = lease;
-    const writesCopy = settlement.kind !== "ack";
-    const plainAck = !writesCopy && reserved.member.length >= LARGE_MEMBER_BYTES &&
+    const requeuesMessage = settlement.kind !== "ack";
+    const plainAckCommand = !requeuesMessage && reserved.member.length >= MIN_PLAIN_ACK_BYTES &&
       layout.acknowledge?.(reserved);
-    const part = layout.settle(reserved, settlement, clock.now());
+    const encodedSettlement = layout.settle(reserved, settlement, clock.now());
     const send = (): Promise<SettleResult> =>
-      plainAck ? this.#sendAlone(plainAck) : calls.settle(part);
+      plainAckCommand ? this.#sendUnbatched(plainAckCommand) : calls.settle(encodedSettlement);
     return send().catch(async (firstError) => {
       try {
-        return await this.#retry(lease, send, firstError, writesCopy);
+        return await this.#retry(lease, send, firstError, requeuesMessage);
       } catch (error) {
         book.ended.throwIfAborted();
-        if (!writesCopy || !(error instanceof ScriptRefusal)) {
+        if (!requeuesMessage || !(error instanceof ScriptRefusal)) {
           throw connectionError(
-            `${writesCopy ? "settle" : "acknowledge"} a message of '${book.queue}'`,
+            `${requeuesMessage ? "settle" : "acknowledge"} a message of '${book.queue}'`,
             error,
           );
         }
+        // The refused requeue changed nothing, so track the delivery as unsettled again.
         book.enter(reserved.delivery, lease);
         const refusal = new SettleWriteError(
           `Cannot requeue a message to '${book.queue}': ${error.message}`,
@@ -106,15 +108,15 @@ export class Settler {
     settlement: Extract<Settlement, { kind: "deadLetter" }>,
   ): Promise<SettleResult> {
     const { book, layout, connection } = this.#setup;
-    const { queue, record: { length } } = settlement;
+    const { queue, record: { length: recordBytes } } = settlement;
     const send = (): Promise<SettleResult> =>
-      this.#sendAlone(layout.deadLetter(lease.reserved, settlement));
-    let sizeProblem: string | undefined;
+      this.#sendUnbatched(layout.deadLetter(lease.reserved, settlement));
+    let sizeLimitMessage: string | undefined;
     try {
-      if (length > MIN_SIZE_LIMIT_BYTES) {
-        sizeProblem = await firstOf(findExceededLimit(connection, length), book.ended);
+      if (recordBytes > MIN_SIZE_LIMIT_BYTES) {
+        sizeLimitMessage = await firstOf(findExceededLimit(connection, recordBytes), book.ended);
       }
-      if (sizeProblem !== undefined) throw new Error(sizeProblem);
+      if (sizeLimitMessage !== undefined) throw new Error(sizeLimitMessage);
       return await send().catch((error) => this.#retry(lease, send, error, /* writesCopy */ true));
     } catch (cause) {
       book.enter(lease.reserved.delivery, lease);
@@ -125,14 +127,14 @@ export class Settler {
         `Cannot write a dead letter to '${queue}': ${messageOf(cause)}${hint}`,
         {
           cause,
-          tooLarge: sizeProblem !== undefined || isTooLarge(cause),
+          tooLarge: sizeLimitMessage !== undefined || isTooLarge(cause),
         },
       );
     }
   }
 
-  /** Sends a command by itself, rather than batched with other settlements. */
-  async #sendAlone(command: Command): Promise<SettleResult> {
+  /** Sends a command outside any batch. It replies 1, or 0 if the reservation was already gone. */
+  async #sendUnbatched(command: Command): Promise<SettleResult> {
     const { connection, book } = this.#setup;
     const reply = await firstOf(connection.send(command), book.ended);
     return Number(reply) === 1 ? "settled" : "expired";
@@ -145,29 +147,29 @@ export class Settler {
   async #retry(
     lease: Lease,
     send: () => Promise<SettleResult>,
-    error: unknown,
+    lastError: unknown,
     writesCopy: boolean,
   ): Promise<SettleResult> {
     const { book, clock } = this.#setup;
     let mayHaveSettled = false;
     for (;;) {
-      const isRefusal = error instanceof ScriptRefusal;
-      const isFatal = error instanceof ConnectionError && error.fatal;
+      const isRefusal = lastError instanceof ScriptRefusal;
+      const isFatal = lastError instanceof ConnectionError && lastError.fatal;
       const isTemporary = isRefusal
-        ? settlesLater(messageOf(error), writesCopy)
-        : isTransient(error) && !isFatal;
-      const waitMs = isRefusal ? REFUSED_INTERVAL_MS : RETRY_INTERVAL_MS;
-      if (!isTemporary || clock.elapsed() + waitMs >= lease.untilMs) throw error;
-      mayHaveSettled ||= errorKindOf(error) === "lost";
-      await (this.#sharedDelay ??= this.#waitBeforeRetry(waitMs));
-      if (book.ended.aborted || clock.elapsed() >= lease.untilMs) throw error;
+        ? settlesLater(messageOf(lastError), writesCopy)
+        : isTransient(lastError) && !isFatal;
+      const waitMs = isRefusal ? REFUSAL_RETRY_INTERVAL_MS : RETRY_INTERVAL_MS;
+      if (!isTemporary || clock.elapsed() + waitMs >= lease.untilMs) throw lastError;
+      mayHaveSettled ||= errorKindOf(lastError) === "lost";
+      await (this.#sharedRetryDelay ??= this.#waitBeforeRetry(waitMs));
+      if (book.ended.aborted || clock.elapsed() >= lease.untilMs) throw lastError;
       try {
         const result = await send();
         // The lease has not expired, so if the reservation is gone, the earlier try whose reply was
         // lost must have settled it.
         return mayHaveSettled ? "settled" : result;
       } catch (nextError) {
-        error = nextError;
+        lastError = nextError;
       }
     }
   }
@@ -176,7 +178,7 @@ export class Settler {
     const { book, clock, connection } = this.#setup;
     await clock.sleep(ms, book.ended);
     await connection.ready(book.ended);
-    this.#sharedDelay = undefined;
+    this.#sharedRetryDelay = undefined;
   }
 }
 
@@ -189,7 +191,7 @@ async function findExceededLimit(
   connection: BrokerConnection,
   bytes: number,
 ): Promise<string | undefined> {
-  for (const setting of SIZE_SETTINGS) {
+  for (const setting of SIZE_LIMIT_SETTINGS) {
     const reply = await connection.call(["CONFIG", "GET", setting]).catch(() => null);
     const limit = Array.isArray(reply) && reply.length === 2
       ? Number(replyText(reply[1] as RedisReply))

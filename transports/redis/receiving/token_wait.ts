@@ -25,9 +25,10 @@ export interface TokenWaitSetup extends BlockingSetup {
   /** A list that only this subscription uses. Pushing to it ends the wait. */
   readonly cancelKey: string;
   /**
-   * Builds the call that reserves up to `max` jobs after a wait of up to `withinMs`. It is
-   * undefined where order must be preserved. It is also undefined without leases, because a job
-   * whose reply was lost would then stay reserved forever.
+   * Builds the script call that _reserves_ (takes and leases) up to `max` jobs, after a wait of up
+   * to `withinMs`. It is undefined if order must be preserved, because its reply could overtake one
+   * on the main connection. It is also undefined without leases, because a job whose reply was lost
+   * would then stay reserved forever.
    */
   readonly reserve: ((max: number, withinMs: number) => WorkCall) | undefined;
   /** Requeues jobs that arrived after the wait ended. */
@@ -81,13 +82,13 @@ export class TokenWait {
     const { connection, key, cancelKey, reserve, context: { clock } } = this.#setup;
     const pending = this.#pendingWait;
     if (pending !== undefined && reserve !== undefined) {
-      const pushed = connection.call(["RPUSH", cancelKey, "1"], key).catch((error) => {
+      const push = connection.call(["RPUSH", cancelKey, "1"], key).catch((error) => {
         // A server that is out of memory refuses the push. `BLPOP` then ends at its own timeout.
         if (errorKindOf(error) !== "full") throw error;
       });
       void connection.call(["EXPIRE", cancelKey, CANCEL_KEY_TTL_SECONDS], key).catch(() => {});
-      // Wait for the blocking command to return, unless the push fails for any other reason.
-      await sleep(clock, CANCEL_TIMEOUT_MS, Promise.race([pending, pushed.then(() => pending)]));
+      // Wait for `BLPOP` to return, or for the push to fail, which would leave it blocked.
+      await sleep(clock, CANCEL_TIMEOUT_MS, Promise.race([pending, push.then(() => pending)]));
     }
     if (this.#pendingWait !== undefined) this.close();
   }
@@ -102,24 +103,25 @@ export class TokenWait {
     blockMs: number,
     max: number,
   ): Promise<readonly Reserved[]> {
-    const { key, cancelKey, reserve, requeue } = this.#setup;
+    const { key, cancelKey, reserve: buildReserveCall, requeue } = this.#setup;
     const popReply = callClient(client, ["BLPOP", key, cancelKey, timeoutSeconds(blockMs)], key);
-    if (reserve === undefined) {
+    if (buildReserveCall === undefined) {
       await popReply;
       return [];
     }
-    const call = reserve(max, blockMs);
-    const reserveReply = callClient(client, commandOf(call), key, call.script.source);
+    const reserveCall = buildReserveCall(max, blockMs);
+    const reserveReply = callClient(client, commandOf(reserveCall), key, reserveCall.script.source);
     // The server runs the reserve even when BLPOP fails.
     const [popResult, reserveResult] = await Promise.allSettled([popReply, reserveReply]);
     const jobs = reserveResult.status === "fulfilled"
-      ? readReservedJobs(call, reserveResult.value)
+      ? readReservedJobs(reserveCall, reserveResult.value)
       : [];
     if (this.#blocking.current !== client) {
       // The connection was dropped, so no receive waits for these jobs.
       if (jobs.length > 0) requeue(jobs);
       return [];
     }
+    // Report a failed `BLPOP` only if there are no jobs, which throwing would leave reserved.
     if (jobs.length === 0 && popResult.status === "rejected") throw popResult.reason;
     return jobs;
   }

@@ -1,6 +1,7 @@
 -- Counts crashes, in order to find a message that keeps killing its worker. An expired lease counts
 -- as a crash. After two crashes a message is a suspect, which workers run alone so that another
--- crash can be blamed on it. The zset `crashes` holds three kinds of mark:
+-- crash can be blamed on it. A message's `value` is its entry in the ready list, and its `member`
+-- is its entry in the zset of leases. The zset `crashes` holds three kinds of mark:
 --
 --   sha1(value)     A suspect. The score is 1 plus the number of crashes while it ran alone.
 --   '+'sha1(value)  A value that has been in a crash. The score is its count after the next crash.
@@ -35,7 +36,7 @@ local function note_crash(member, value)
 end
 
 -- Returns the crash counts by job index: nil with no crash, 0 after one, and otherwise the score.
--- If there are no jobs and `leases` holds no reservations, it also deletes all marks.
+-- If there are no jobs and the zset `leases` is empty, the marks are stale, so it deletes them all.
 local function counts_of(jobs, count, leases)
   local counts = {}
   local size = crashes and redis.pcall('ZCARD', crashes)

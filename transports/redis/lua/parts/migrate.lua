@@ -1,7 +1,7 @@
 -- Moves a sorted set's due members to the ready list, with one wake-up token each. Contract: R12.
 -- To keep the server responsive, it moves at most `batch` members and about a megabyte, unless
--- `batch` is -1. Each page is moved as a whole. The optional callback `moved(member, value)` is
--- called for each member; here the requeued value is the member itself.
+-- `batch` is -1. Each page moves entirely or not at all. The optional `moved(member, value)` is
+-- called with each member and the value that was requeued for it, which here are the same.
 -- needs: ready, notify, failed, pages
 local function migrate(from, now, batch, moved)
   -- Usually nothing is due, and ZCOUNT is the cheapest check.

@@ -1,9 +1,10 @@
 -- Approximate limit on the bytes that one bounded call of `pages` moves.
 local MOVED = 1048576
 
--- Passes a sorted set's due members to `move`, page by page. `move` must remove them, and may
--- return true to stop. The call is bounded by `batch` members and about `MOVED` bytes, unless
--- `batch` is -1. Members may be large, so a bounded call starts with a page of one and doubles it.
+-- Passes the members of the sorted set `from` that are due by `now` to `move`, page by page. `move`
+-- must remove them, and may return true to stop. Unless `batch` is -1, the call is bounded by
+-- `batch` members and about `MOVED` bytes. Members may be large, so a bounded call starts with a
+-- page of one member and doubles the size, up to 100.
 local function pages(from, now, batch, move)
   local left = tonumber(batch)
   local bounded = left >= 0

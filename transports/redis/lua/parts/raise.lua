@@ -27,8 +27,8 @@ local function exchanged(job, keep, rest)
   return member or string.sub(job, 1, keep) .. rest
 end
 
--- Raises a job's `attempts` by one. Returns the result, which is the reservation's member, and a
--- letter that says how it was built. Contract: R15, R36.
+-- Raises a job's `attempts` by one. Returns the result, which is stored as the job's member of the
+-- reserved zset, and a letter that says how it was built. Contract: R15, R36.
 --   's' In 'splice' mode, if the job ends in `,"attempts":N}`, only those digits are replaced.
 --   'c' Any other job is decoded and re-encoded with cjson.
 --   'p' A job that cjson rejects, or whose `attempts` is not a number, is poison and is unchanged.
@@ -46,6 +46,7 @@ local function raise(job, mode)
     then
       return exchanged(job, #job - 2, string.char(digit + 1, 125)), 's'
     end
+    -- Up to 15 digits, which a Lua number holds exactly. With the key and brace, that is 28 bytes.
     local digits = string.match(string.sub(job, -28), ',"attempts":([1-9]%d*)}$')
     if digits and #digits < 16 then
       return exchanged(job, #job - 1 - #digits, string.format('%.0f}', digits + 1)), 's'

@@ -1,5 +1,6 @@
--- Moves one value from the processing list to the tail of the ready list, if it is there. Returns
--- how many values were searched. It pushes before removing, so a refused command loses nothing.
+-- Moves the value `raw` from the processing list to the tail of the ready list, if it is there.
+-- Returns how many values the search passed, so that the caller can limit its work. It pushes
+-- before removing, so a refused command loses nothing.
 -- needs: failed
 local function requeue(ready, processing, raw)
   local at = redis.call('LPOS', processing, raw)

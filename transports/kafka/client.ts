@@ -32,7 +32,7 @@ export interface OutgoingRecord {
   readonly value: Uint8Array | null;
   /** The key, or null if the record has none. An empty key is different from null. */
   readonly key: Uint8Array | null;
-  /** The headers. */
+  /** The headers in wire order, including any with a repeated name. */
   readonly headers: RecordHeaders;
   /** The creation time, in Unix milliseconds. A topic with `LogAppendTime` replaces it. */
   readonly timestampMs: number;
@@ -40,7 +40,7 @@ export interface OutgoingRecord {
 
 /** A record that was read from a topic. */
 export interface IncomingRecord extends OutgoingRecord {
-  /** The number of the record's partition. */
+  /** The index of the record's partition, starting at 0. */
   readonly partition: number;
   /** The record's offset in the partition. */
   readonly offset: bigint;
@@ -48,15 +48,15 @@ export interface IncomingRecord extends OutgoingRecord {
 
 /** A partition of a topic. */
 export interface TopicPartition {
-  /** The topic. */
+  /** The topic's full name, including the prefix. */
   readonly topic: string;
-  /** The partition number. */
+  /** The partition's index, starting at 0. */
   readonly partition: number;
 }
 
 /** A partition and an offset in it. */
 export interface PartitionOffset extends TopicPartition {
-  /** The offset of the next record. */
+  /** The offset of the next record to read. In a commit, it is the last handled offset plus 1. */
   readonly offset: bigint;
 }
 
@@ -80,8 +80,8 @@ export interface ConsumerEvents {
    * Called when the member has joined or rejoined the group, with all the partitions that it owns
    * from then on. A changed `memberId` means that it was out of the group since the previous call.
    *
-   * @returns The offsets at which to resume the partitions that the member already owned. The
-   *   others start at the group's committed offset.
+   * @returns The offsets at which to resume the partitions that the member already owned. Newly
+   *   assigned partitions start at the group's committed offset.
    */
   assigned(
     memberId: string,
@@ -141,7 +141,7 @@ export interface ConsumerEvents {
 
 /** Settings of a consumer. */
 export interface ConsumerSetup {
-  /** The consumer group. */
+  /** The id of the consumer group to join. */
   readonly groupId: string;
   /** The full names of the topics to subscribe to, including the prefix. */
   readonly topics: readonly string[];
@@ -164,7 +164,7 @@ export interface ConsumerSetup {
   readonly offsetRetentionMs?: number | undefined;
   /** The clock for the consumer's waits and timeouts. */
   readonly clock: Clock;
-  /** The consumer's callbacks. */
+  /** The callbacks to which the consumer reports assignments, records and failures. */
   readonly events: ConsumerEvents;
 }
 
@@ -183,7 +183,7 @@ export interface KafkaConsumer {
 
 /** The range of offsets in a partition. */
 export interface PartitionRange {
-  /** The partition number. */
+  /** The partition's index, starting at 0. */
   readonly partition: number;
   /** The offset of the partition's first record. */
   readonly low: bigint;
@@ -261,13 +261,11 @@ export interface KafkaClient {
    * Writes records with `acks=all`, in order within a partition. The transport sends one batch per
    * topic at a time. If the promise rejects, any of the records may have been written, unless the
    * error shows that the broker refused them, or lists the records that were not written.
-   *
-   * @param options Options of the write.
    */
   send(records: readonly OutgoingRecord[], options?: WriteOptions): Promise<void>;
   /** Creates a consumer in a group, without starting it. */
   consumer(setup: ConsumerSetup): KafkaConsumer;
-  /** Opens a reader that joins no group. Without this method the transport has no `peek`. */
+  /** Opens a reader that joins no group. Without it the transport cannot `peek` at a queue. */
   reader?(): Promise<KafkaReader>;
   /**
    * Lists all topics that the user may see. Without this method the transport cannot list queues.
@@ -284,8 +282,9 @@ export interface KafkaClient {
   committed(groupId: string, topic: string): Promise<ReadonlyMap<number, bigint>>;
   /**
    * Returns a group's commits on a topic, with their metadata. A client with this method must also
-   * write the metadata when it commits. Without it a worker cannot count crashes, or record for the
-   * next owner which records above the committed offset are settled.
+   * write the metadata when it commits. Workers use the metadata to count crashes, and to list for
+   * a partition's next owner the records that are already handled beyond the committed offset.
+   * Without this method they can do neither.
    */
   commits?(groupId: string, topic: string): Promise<readonly PartitionCommit[]>;
   /**
@@ -312,9 +311,8 @@ export interface KafkaClient {
    */
   createTopics(topics: readonly NewTopic[]): Promise<void>;
   /**
-   * Disconnects; nothing is sent until {@linkcode connect} is called again.
-   *
-   * @param options `signal` stops waiting for the disconnect.
+   * Disconnects, and sends nothing until {@linkcode connect} is called again. Aborting `signal`
+   * stops the wait for the disconnect.
    */
   close(options?: SignalOptions): Promise<void>;
 }

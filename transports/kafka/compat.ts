@@ -13,13 +13,13 @@ import type { KafkaClient } from "./client.ts";
 import { type KafkaOptions, type TopicOptions, type TopicSize, URL_KEYS } from "./options.ts";
 
 export {
-  /** @deprecated The transport chooses the tier itself. */
+  /** @deprecated The transport chooses the retry topic for a delay itself. */
   chooseDelayTier as delayTier,
-  /** @deprecated The transport chooses the tier itself. */
+  /** @deprecated The transport chooses the retry topic for an attempt itself. */
   chooseRetryTier as retryTier,
-  /** @deprecated The transport chooses the tier itself. */
+  /** @deprecated The transport chooses among its retry topics itself. */
   type Tier,
-  /** @deprecated The re-injector finds the work topic itself. */
+  /** @deprecated The transport finds the queue that a retry topic belongs to itself. */
   workTopicOf,
 } from "./tiers/choose_tier.ts";
 
@@ -37,26 +37,31 @@ export interface ConnectionOptions {
  * Merges the arguments of `kafka()` or another entry point into one options object. Settings in the
  * URL's query become options, and the deprecated `connection` becomes `clientOptions`.
  *
- * @param first A URL, or the options.
- * @param more The options that follow a URL. A number, as from `urls.map(kafka)`, is ignored.
+ * @param extraOptions The options that follow a URL. A number is ignored, because
+ *   `urls.map(kafka)` passes the array index here.
  */
 export function currentOptions<Options extends KafkaOptions>(
-  first: string | Options,
-  more?: Omit<Options, "url"> | number,
+  urlOrOptions: string | Options,
+  extraOptions?: Omit<Options, "url"> | number,
 ): Options {
   // `ssl` stays in the URL's query, where `resolveBroker` reads it.
-  const input = withUrlKeys<KafkaOptions>(urlAndOptions(first, more), URL_KEYS, ["ssl"]) as Options;
-  const { client, connection, url } = Object(input) as KafkaOptions;
-  const translated = respellOptions(input, {
+  const mergedOptions = withUrlKeys<KafkaOptions>(
+    urlAndOptions(urlOrOptions, extraOptions),
+    URL_KEYS,
+    ["ssl"],
+  ) as Options;
+  const { client, connection, url } = Object(mergedOptions) as KafkaOptions;
+  const modernOptions = respellOptions(mergedOptions, {
     connection(name, value) {
       if (typeof value !== "object" || value === null) refuseOption(name, value, "an object");
+      // `connection` is ignored with `client`, whereas `clientOptions` would be rejected with it.
       return client === undefined ? { clientOptions: value } : {};
     },
   });
-  // `connection.sasl` overrides a login in the URL, but `clientOptions.sasl` conflicts with one. So
-  // remove `user:password@` from the URL.
-  if (connection?.["sasl"] === undefined || typeof url !== "string") return translated;
-  return Object.assign(translated, { url: url.replace(/(?<=^kafka:\/\/)[^@/?#]*@/, "") });
+  // The deprecated `connection.sasl` overrides a login in the URL, but its translation,
+  // `clientOptions.sasl`, is rejected together with one. So remove `user:password@` from the URL.
+  if (connection?.["sasl"] === undefined || typeof url !== "string") return modernOptions;
+  return Object.assign(modernOptions, { url: url.replace(/(?<=^kafka:\/\/)[^@/?#]*@/, "") });
 }
 
 function isClient(value: unknown): value is KafkaClient {
@@ -69,7 +74,7 @@ function isClient(value: unknown): value is KafkaClient {
  *
  * @param options A URL, or the options of `kafka()`. The connection settings, `prefix` and
  *   `retryTiersMs` are used.
- * @param queues The queue names.
+ * @param queues The queue names, without the prefix.
  * @param size The number of partitions and replicas of each new topic.
  * @throws {BabelQueueError} `invalid_option` if a name is not a valid topic name.
  * @throws {ConnectionError} if the broker refuses, or does not report the topics within 30 s.
@@ -109,10 +114,10 @@ export async function createTopics(
 /**
  * Checks the topics of queues. It reports missing topics, and settings that would cut a delay short
  * or lose a record. Compaction is checked on every topic. The timestamp type and the retention are
- * checked on the queue's own topic and its retry tiers.
+ * checked on the queue's own topic and its retry tiers, the topics on which retries wait.
  *
  * @param options A URL, or the options of `kafka()`.
- * @param queues The queue names.
+ * @param queues The queue names, without the prefix.
  * @param needs Pass `deadLetter: false` if the queues need no dead-letter topic.
  * @returns The problems found, or an empty array.
  * @throws {BabelQueueError} `invalid_option` if a name is not a valid topic name.

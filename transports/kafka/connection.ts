@@ -5,6 +5,7 @@
  * backoff once the connection is reported _lost_. A Kafka client, however, keeps a socket to each
  * broker and replaces broken sockets itself. So a dial here only checks, through the same client,
  * that some broker answers. A loss closes no sockets, because the other brokers may still work.
+ * After a failed request, a _probe_ repeats that check to decide whether the connection is lost.
  *
  * @module
  */
@@ -56,14 +57,14 @@ const DIAL_TIMEOUT_MS = 25_000;
 const CLOSE_TIMEOUT_MS = 5_000;
 
 /** The number of connections that share each client. The last to close also closes the client. */
-const connectionCounts: WeakMap<KafkaClient, number> = new WeakMap();
+const connectionCountByClient: WeakMap<KafkaClient, number> = new WeakMap();
 
 /** The clock, the random source for backoff jitter, and the event emitter. */
 export type ConnectionContext = Pick<TransportContext, "clock" | "random" | "emit">;
 
 /** A client and its connection state: up, or lost and redialled until a broker answers. */
 export class BrokerConnection {
-  /** The client. It can be called even while the connection is lost. */
+  /** May be called even while the connection is lost, because it replaces its own sockets. */
   readonly client: KafkaClient;
   readonly #supervised: SupervisedConnection<KafkaClient>;
   readonly #clock: ConnectionContext["clock"];
@@ -71,7 +72,7 @@ export class BrokerConnection {
   /** Set while a probe is in progress. Aborted if the connection is lost or closed meanwhile. */
   #activeProbe: AbortController | undefined;
 
-  /** Creates a connection on the user's client, or on a new kafkajs client. It does not dial. */
+  /** Wraps the user's client, or else a new kafkajs client, in a connection. It does not dial. */
   static async create(
     options: ResolvedBroker,
     context: ConnectionContext,
@@ -89,12 +90,13 @@ export class BrokerConnection {
   private constructor(client: KafkaClient, context: ConnectionContext) {
     this.client = client;
     this.#clock = context.clock;
-    connectionCounts.set(client, (connectionCounts.get(client) ?? 0) + 1);
+    connectionCountByClient.set(client, (connectionCountByClient.get(client) ?? 0) + 1);
     this.#supervised = new SupervisedConnection({
       clock: context.clock,
       random: () => context.random(),
       dialTimeoutMs: DIAL_TIMEOUT_MS,
       dial: () => client.connect().then(() => client),
+      // Called when the connection is lost or closed. It cancels any probe, but closes no socket.
       destroy: () => this.#activeProbe?.abort(),
       emit(event) {
         if (event.code === "up") context.emit({ type: "connected" });
@@ -125,18 +127,18 @@ export class BrokerConnection {
   async probe(cause: Error): Promise<void> {
     if (this.#activeProbe !== undefined || this.#supervised.current === undefined) return;
     const { signal } = this.#activeProbe = new AbortController();
-    const awaitAnswer = (timeoutSignal: AbortSignal) =>
+    const pingCluster = (timeoutSignal: AbortSignal) =>
       firstOf(this.client.connect(), timeoutSignal);
-    await withTimeout(DIAL_TIMEOUT_MS, this.#clock, signal, awaitAnswer).catch(() => {
+    await withTimeout(DIAL_TIMEOUT_MS, this.#clock, signal, pingCluster).catch(() => {
       if (!signal.aborted) this.lost(cause);
     });
     this.#activeProbe = undefined;
   }
 
   /**
-   * Awaits `work`, and starts a probe if it fails with a non-fatal connection error. If the probe
-   * finds no broker, the connection is marked as lost, so its recovery emits `connected` and ends
-   * any backoff early. Without the probe, the outage and the recovery could go unnoticed.
+   * Awaits `work`, and starts a probe if it fails with a non-fatal connection error. If no broker
+   * answers, the connection is marked as lost, and its recovery then emits `connected` and
+   * interrupts `backOff`. Without the probe, the outage and the recovery could go unnoticed.
    */
   async probeOnFailure<T>(work: Promise<T>): Promise<T> {
     try {
@@ -151,9 +153,9 @@ export class BrokerConnection {
   async backOff(ms: number, signal: AbortSignal): Promise<void> {
     const reconnected = new AbortController();
     const unwatch = this.#supervised.watch((event) => event?.code === "up" && reconnected.abort());
-    const interrupt = firstOf([signal, reconnected.signal]);
-    await this.#clock.sleep(ms, interrupt.signal);
-    interrupt.end();
+    const abortOrReconnect = firstOf([signal, reconnected.signal]);
+    await this.#clock.sleep(ms, abortOrReconnect.signal);
+    abortOrReconnect.end();
     unwatch();
   }
 
@@ -169,8 +171,8 @@ export class BrokerConnection {
   async close(options: SignalOptions): Promise<void> {
     this.#removeSilenceListener?.();
     this.#supervised.close();
-    const remainingConnections = connectionCounts.get(this.client)! - 1;
-    connectionCounts.set(this.client, remainingConnections);
+    const remainingConnections = connectionCountByClient.get(this.client)! - 1;
+    connectionCountByClient.set(this.client, remainingConnections);
     if (remainingConnections === 0) {
       await firstOf(this.client.close(options), options.signal, () => {});
     }

@@ -103,29 +103,29 @@ const UNKNOWN_TOPIC_ERRORS: ReadonlySet<string> = new Set(["UNKNOWN_TOPIC_OR_PAR
 const NO_COMMON_ASSIGNER_ERRORS: ReadonlySet<string> = new Set(["INCONSISTENT_GROUP_PROTOCOL"]);
 
 /**
- * Plain kafkajs offers only its own assigner. This transport does not offer that assigner, because
- * a group leader that uses it assigns only the topics that the leader itself subscribes to.
+ * Advice for a member that shares no partition assigner with its group. Plain kafkajs offers only
+ * its own assigner, which this transport does not offer, because a group leader that uses it
+ * assigns only the topics that the leader itself subscribes to.
  */
 const ASSIGNER_HINT =
   "; every member of the group must offer the assigner 'range' or 'roundrobin'. Plain kafkajs, " +
   "as in the official Node SDK, does not: give those consumers the 'partitionAssigners' of " +
   "docs/reference/other-languages.md#a-kafka-group-with-kafkajs";
 
-/** Maximum number of levels of nested causes that are inspected. */
 const MAX_CAUSE_DEPTH = 8;
 
 /** Returns the innermost non-empty error message, because clients wrap the broker's error. */
 export function textOf(error: unknown): string {
-  let text = messageOf(error);
-  for (const { message } of causeChain(error)) if (message !== "") text = message;
-  return text;
+  let innermostMessage = messageOf(error);
+  for (const { message } of listCauses(error)) if (message !== "") innermostMessage = message;
+  return innermostMessage;
 }
 
 /** Returns true if the error shows that the broker refused the write, or that it was never sent. */
 export function provesNothingWritten(error: unknown): boolean {
   return hasProtocolError(error, WRITE_REFUSED_ERRORS) || isUnknownTopic(error) ||
     isNoLeader(error) || isProducerStartFailure(error) ||
-    // kafkajs does not have the compression codec, so it failed before sending.
+    // kafkajs throws this before sending, if it does not have the compression codec.
     hasErrorNamed(error, "KafkaJSNotImplemented");
 }
 
@@ -136,7 +136,7 @@ export function isRefusedCode(code: number | undefined): boolean {
 
 /** Returns true if a write failed because the client could not start a producer. */
 export function isProducerStartFailure(error: unknown): boolean {
-  return causeChain(error).some((cause) => cause instanceof UnsentError);
+  return listCauses(error).some((cause) => cause instanceof UnsentError);
 }
 
 /**
@@ -147,19 +147,17 @@ export function mayBeWrittenDespite(error: unknown): boolean {
   return error instanceof InDoubtError || isLeaderLost(error);
 }
 
-/** Returns true if the broker refused a record because of its size. */
 export function isTooLarge(error: unknown): boolean {
   return hasProtocolError(error, TOO_LARGE_ERRORS);
 }
 
-/** Returns true if a write failed because a partition has no leader. */
 export function isNoLeader(error: unknown): boolean {
-  return causeChain(error).some((cause) => cause instanceof NoLeaderError) || isLeaderLost(error);
+  return listCauses(error).some((cause) => cause instanceof NoLeaderError) || isLeaderLost(error);
 }
 
 /** Returns true if a partition lost its leader during a write. The record may have been stored. */
 function isLeaderLost(error: unknown): boolean {
-  return causeChain(error).some((cause) =>
+  return listCauses(error).some((cause) =>
     cause instanceof NoLeaderError
       ? cause.mayBeWritten
       // @platformatic/kafka throws this if the leader disappears after the client has looked it up.
@@ -194,11 +192,10 @@ export function isTemporary(error: unknown): boolean {
     isUnknownTopic(error);
 }
 
-/** Returns true if the error says that a topic does not exist. */
 export function isUnknownTopic(error: unknown): boolean {
   return hasProtocolError(error, UNKNOWN_TOPIC_ERRORS) ||
     // @platformatic/kafka drops the protocol error name, and keeps only a message.
-    causeChain(error).some(({ code, message }) =>
+    listCauses(error).some(({ code, message }) =>
       code === "PLT_KFK_USER" && message.startsWith("Unknown topic")
     );
 }
@@ -207,25 +204,25 @@ export function isUnknownTopic(error: unknown): boolean {
  * Wraps a client or broker error in a `ConnectionError`, with advice for common mistakes. The
  * result is `fatal` if a retry cannot help. A `ConnectionError` is returned unchanged.
  *
- * @param doing The action that failed, for example `receive from 'orders'`.
+ * @param action What failed, for example `receive from 'orders'`.
  */
-export function connectionError(doing: string, error: unknown): ConnectionError {
+export function connectionError(action: string, error: unknown): ConnectionError {
   if (error instanceof ConnectionError) return error;
-  const handshakeError = toTlsError(doing, error);
+  const handshakeError = toTlsError(action, error);
   if (handshakeError !== undefined) return handshakeError;
-  const lacksPermission = causeChain(error).some(isDeniedByDeno);
-  const refusingBroker = lacksPermission ? undefined : findRefusingBroker(error);
-  if (refusingBroker !== undefined) {
+  const isNetworkDenied = listCauses(error).some(isDeniedByDeno);
+  const refusedAddress = isNetworkDenied ? undefined : findRefusedAddress(error);
+  if (refusedAddress !== undefined) {
     return new ConnectionError(
-      `Cannot ${doing}: ${refusingBroker} refused the connection; does a broker listen there?`,
+      `Cannot ${action}: ${refusedAddress} refused the connection; does a broker listen there?`,
       { cause: error },
     );
   }
-  const fatal = lacksPermission || hasProtocolError(error, FATAL_ERRORS) ||
-    causeChain(error).some(isRefusedLogin) ||
-    causeChain(error).some(({ code }) => code === "PLT_KFK_AUTHENTICATION");
+  const fatal = isNetworkDenied || hasProtocolError(error, FATAL_ERRORS) ||
+    listCauses(error).some(isLoginRejected) ||
+    listCauses(error).some(({ code }) => code === "PLT_KFK_AUTHENTICATION");
   const hint = hasProtocolError(error, NO_COMMON_ASSIGNER_ERRORS) ? ASSIGNER_HINT : "";
-  return new ConnectionError(`Cannot ${doing}: ${textOf(error)}${hint}`, { cause: error, fatal });
+  return new ConnectionError(`Cannot ${action}: ${textOf(error)}${hint}`, { cause: error, fatal });
 }
 
 /** Returns true if a client adapter rejected an option, which a retry cannot fix. */
@@ -233,7 +230,6 @@ export function isRefusedOption(error: unknown): boolean {
   return error instanceof BabelQueueError && error.code === "invalid_option";
 }
 
-/** Advice for each kind of TLS failure. */
 const TLS_HINTS = {
   certificate:
     "the certificate is not trusted: give its authority as 'ca', or its name as 'servername', " +
@@ -243,21 +239,21 @@ const TLS_HINTS = {
 
 /** Returns true if the error comes from a failed TLS handshake. */
 export function isTlsFailure(error: unknown): boolean {
-  return causeChain(error).some((cause) => tlsFailure(cause) !== undefined);
+  return listCauses(error).some((cause) => tlsFailure(cause) !== undefined);
 }
 
 /** Returns the `ConnectionError` for a failed TLS handshake, or undefined for any other failure. */
-function toTlsError(doing: string, cause: unknown): ConnectionError | undefined {
-  for (const error of causeChain(cause)) {
-    const text = `Cannot ${doing}: ${error.message}`;
-    const failure = tlsFailure(error);
-    if (failure !== undefined) {
-      return new ConnectionError(`${text}; ${TLS_HINTS[failure]}`, { cause, fatal: true });
+function toTlsError(action: string, cause: unknown): ConnectionError | undefined {
+  for (const error of listCauses(cause)) {
+    const message = `Cannot ${action}: ${error.message}`;
+    const failureKind = tlsFailure(error);
+    if (failureKind !== undefined) {
+      return new ConnectionError(`${message}; ${TLS_HINTS[failureKind]}`, { cause, fatal: true });
     }
     // A port without TLS closes the socket during the handshake. But so does a broker that is
     // shutting down, so this error is not fatal.
     if (error.message.includes("before secure TLS connection")) {
-      return new ConnectionError(`${text}; does the port speak TLS?`, { cause });
+      return new ConnectionError(`${message}; does the port speak TLS?`, { cause });
     }
   }
   return undefined;
@@ -267,7 +263,7 @@ function toTlsError(doing: string, cause: unknown): ConnectionError | undefined 
  * Returns true if the broker rejected a kafkajs login. kafkajs uses the same error class when the
  * connection merely breaks during the login, so those cases are excluded by their message.
  */
-function isRefusedLogin({ name, message }: ClientError): boolean {
+function isLoginRejected({ name, message }: ClientError): boolean {
   return name === "KafkaJSSASLAuthenticationError" &&
     !/failed: (Closed connection|Connection (error|timeout)|Not connected|Request .* timed out)/
       .test(message);
@@ -277,11 +273,12 @@ function isRefusedLogin({ name, message }: ClientError): boolean {
  * Returns the address of the broker that refused a TCP connection, or `"the broker"` if the error
  * does not name it. Returns undefined if no connection was refused.
  */
-function findRefusingBroker(error: unknown): string | undefined {
-  const causes = causeChain(error);
+function findRefusedAddress(error: unknown): string | undefined {
+  const causes = listCauses(error);
   if (!causes.some(({ code }) => code === "ECONNREFUSED")) return undefined;
   for (const { broker, message } of causes) {
     if (typeof broker === "string") return broker;
+    // Otherwise search the message for an IPv4 `address:port`, or for a `host:port`.
     const [, address] = /\b((?:\d+\.){3}\d+:\d+)\b/.exec(message) ??
       /Connection to (\S+:\d+) failed/.exec(message) ?? [];
     if (address !== undefined) return address;
@@ -304,17 +301,18 @@ interface ClientError {
   readonly type?: string;
   /** Set by `@platformatic/kafka`: the protocol error name. */
   readonly apiId?: string;
+  /** A system code such as `ECONNREFUSED`, or a `PLT_KFK_` code of `@platformatic/kafka`. */
   readonly code?: string;
 }
 
 /** Lists an error and its nested `cause` and `errors`, breadth first. Skips non-`Error` values. */
-function causeChain(error: unknown): ClientError[] {
+function listCauses(error: unknown): ClientError[] {
   const causes: ClientError[] = [];
-  let level: unknown[] = [error];
-  for (let depth = 0; depth < MAX_CAUSE_DEPTH && level.length > 0; depth++) {
-    const errors = level.filter((value) => value instanceof Error);
+  let valuesAtDepth: unknown[] = [error];
+  for (let depth = 0; depth < MAX_CAUSE_DEPTH && valuesAtDepth.length > 0; depth++) {
+    const errors = valuesAtDepth.filter((value) => value instanceof Error);
     causes.push(...errors as unknown as ClientError[]);
-    level = errors.flatMap((parent) => [
+    valuesAtDepth = errors.flatMap((parent) => [
       (parent as Error).cause,
       ...((parent as { errors?: unknown[] }).errors ?? []),
     ]);
@@ -323,13 +321,13 @@ function causeChain(error: unknown): ClientError[] {
 }
 
 function hasProtocolError(error: unknown, errorNames: ReadonlySet<string>): boolean {
-  return causeChain(error).some(({ type, apiId }) =>
+  return listCauses(error).some(({ type, apiId }) =>
     errorNames.has(type ?? "") || errorNames.has(apiId ?? "")
   );
 }
 
 function hasErrorNamed(error: unknown, name: string): boolean {
-  return causeChain(error).some((cause) => cause.name === name);
+  return listCauses(error).some((cause) => cause.name === name);
 }
 
 const DEFAULT_READY_TIMEOUT_MS = 15_000;
@@ -373,11 +371,11 @@ export class NoLeaderError extends BabelQueueError {
   /** True if the leader was lost during a write, so that the record may have been stored. */
   readonly mayBeWritten: boolean;
 
-  /** @param doing The action that failed, for example `write to`. */
-  constructor(doing: string, { topic, partition }: TopicPartition, mayBeWritten = false) {
+  /** @param action What failed, for example `write to`. */
+  constructor(action: string, { topic, partition }: TopicPartition, mayBeWritten = false) {
     super(
       "publish_failed",
-      `Cannot ${doing} partition ${partition} of '${topic}': it has no leader`,
+      `Cannot ${action} partition ${partition} of '${topic}': it has no leader`,
     );
     this.mayBeWritten = mayBeWritten;
   }
@@ -400,7 +398,7 @@ export class InDoubtError extends Error {
   }
 }
 
-/** Returns true if the Kafka user is missing an ACL. */
+/** Returns true if the broker denied the request because the Kafka user is missing an ACL. */
 export function isNotAuthorized(error: unknown): boolean {
   return hasProtocolError(error, AUTHORIZATION_ERRORS);
 }
@@ -417,7 +415,7 @@ export const CREATE_TOPIC_ADVICE: string =
 
 /** Some records of a batch failed, and the others were written. */
 export class PartialWriteError extends Error {
-  /** The records that failed, each with its error, which shows whether it may have been stored. */
+  /** Maps each failed record to its error. The error shows whether the record may be stored. */
   readonly left: ReadonlyMap<OutgoingRecord, unknown>;
 
   constructor(unwritten: ReadonlyMap<OutgoingRecord, unknown>) {

@@ -67,10 +67,10 @@ const encoder = new TextEncoder();
 
 /**
  * Builds the record that publishes a message. A new message gets its envelope's creation time as
- * the timestamp, while copies and delayed messages get the current time.
- * Contract: K1–K3, K6, K24, K51, K56.
+ * the timestamp, while copies and delayed messages get the current time. A _copy_ is a message that
+ * is derived from the delivery `message.from`, as in a redrive. Contract: K1–K3, K6, K24, K51, K56.
  *
- * @param source The record behind `message.from`, if this transport received it.
+ * @param source The record of the delivery `message.from`, if this transport received it.
  * @throws {BabelQueueError} `unsupported` if no tier is long enough for the message's delay.
  */
 export function publishRecord(
@@ -79,8 +79,8 @@ export function publishRecord(
   context: Place,
 ): OutgoingRecord {
   const { topic, nowMs } = context;
-  const key = keyOf(message, source);
-  // An import restores the exported headers exactly.
+  const key = chooseKey(message, source);
+  // `native` is set when an exported message is imported. Its headers are restored exactly.
   if (message.native !== undefined) {
     const { headers, hasValue } = message.native as ExportedMetadata;
     const encodedHeaders = headers.map(([name, value]) =>
@@ -97,29 +97,28 @@ export function publishRecord(
   if (message.verbatim && source !== undefined) {
     return {
       topic,
-      value: valueOf(message.body, source),
+      value: restoreNullValue(message.body, source),
       key,
       headers: source.headers,
       timestampMs: nowMs,
     };
   }
   const projection = projectionOf(message.body, message.canonical);
-  const contract = projection === null ? [] : contractHeaders(projection);
-  const foreign = mergeForeignHeaders(message, source);
-  const headers = foreign.length === 0 ? contract : [...contract, ...foreign];
+  const envelopeHeaders = projection === null ? [] : contractHeaders(projection);
+  const userHeaders = mergeForeignHeaders(message, source);
+  const headers = userHeaders.length === 0 ? envelopeHeaders : [...envelopeHeaders, ...userHeaders];
   const { delayMs = 0, timer } = message;
   if (timer !== undefined) {
-    // The message has waited as a timer in the companion, an external store for delayed messages.
-    // Use the current time: with its creation time, the topic's retention could delete it
-    // immediately.
-    const groupHeader = timer.copyFor === undefined
+    // The message has waited in the companion, an external store for delayed messages. Its creation
+    // time may be so old that the topic's retention would delete it immediately, so use `nowMs`.
+    const copyForHeaders = timer.copyFor === undefined
       ? []
       : [[HEADER.copyFor, timer.copyFor] as const];
     return {
       topic,
       value: message.body,
       key,
-      headers: [...headers, ...groupHeader],
+      headers: [...headers, ...copyForHeaders],
       timestampMs: nowMs,
     };
   }
@@ -133,16 +132,17 @@ export function publishRecord(
       timestampMs: nowMs,
     };
   }
-  const failedGroup = source && !message.everyGroup && firstHeader(source.headers, HEADER.copyFor);
+  const inheritedCopyFor = source && !message.everyGroup &&
+    firstHeader(source.headers, HEADER.copyFor);
   // Unless `everyGroup` is set, a redriven dead letter runs only in the consumer group in which it
   // failed. So it keeps the header that names that group, provided that it returns to the same
   // topic. Contract: K23a.
-  if (failedGroup && failedGroup.startsWith(`${topic}/`)) {
-    const withGroup = [...headers, [HEADER.copyFor, failedGroup] as const];
-    return { topic, value: message.body, key, headers: withGroup, timestampMs: nowMs };
+  if (inheritedCopyFor && inheritedCopyFor.startsWith(`${topic}/`)) {
+    const headersWithCopyFor = [...headers, [HEADER.copyFor, inheritedCopyFor] as const];
+    return { topic, value: message.body, key, headers: headersWithCopyFor, timestampMs: nowMs };
   }
   const createdAtMs = message.from === undefined ? projection?.createdAtMs : null;
-  return { topic, value: message.body, key, headers, timestampMs: timestampOf(createdAtMs, nowMs) };
+  return { topic, value: message.body, key, headers, timestampMs: timeOrNow(createdAtMs, nowMs) };
 }
 
 /**
@@ -162,10 +162,11 @@ export function retryRecord(
   const workTopic = firstHeader(source.headers, HEADER.originalTopic) || context.topic;
   return {
     topic: retryTopic(workTopic, tier.number),
-    value: valueOf(body, source),
+    value: restoreNullValue(body, source),
     key: source.key,
     headers: [
-      // Consumers trust the header over the body, so set it even if the body cannot hold the count.
+      // Consumers trust the attempts header over the body, so set the header even if the count
+      // could not be written into the body.
       ...without(contractHeadersForCopy(body, source), HEADER.attempts),
       [HEADER.attempts, `${attempts}`],
       ...rawForeignHeaders(source.headers),
@@ -182,36 +183,40 @@ export function retryRecord(
  *
  * @param settlement The dead letter's body (`record`), and the reason for it.
  * @param topic The dead-letter topic.
- * @param failedGroup The `bq-copy-for` value of the group in which it failed. Contract: K23a.
+ * @param copyFor The `bq-copy-for` value of the group in which the message failed. Contract: K23a.
  */
 export function deadLetterRecord(
   source: Source,
   settlement: Pick<Extract<Settlement, { kind: "deadLetter" }>, "record" | "reason">,
   topic: string,
   context: Pick<Place, "topic" | "nowMs">,
-  failedGroup: string,
+  copyFor: string,
 ): OutgoingRecord {
-  const { reason, record } = settlement;
-  // If a retry or a dead letter was too large for the broker, the worker falls back to the original
-  // bytes. That record must not grow, so it gets no new headers either.
-  const keepsOriginalHeaders = reason === "gated" || reason === "poison" || record === source.value;
-  // A dead letter must not carry the replay marker header, which `recordHeaders` removes.
-  const inbound = foreignHeaders(source.headers);
-  const kept = recordHeaders(inbound);
-  const droppedNames = Object.keys(inbound).filter((name) => !Object.hasOwn(kept, name));
+  const { reason, record: deadLetterBody } = settlement;
+  // If a retry or a dead letter was too large for the broker, the worker dead-letters the original
+  // value instead. That record must not grow, so it gets no new headers either.
+  const keepsOriginalHeaders = reason === "gated" || reason === "poison" ||
+    deadLetterBody === source.value;
+  // `recordHeaders` removes the header that marks a replay. A dead letter must not carry it, so
+  // that a later redrive runs the handler's side effects.
+  const receivedHeaders = foreignHeaders(source.headers);
+  const allowedHeaders = recordHeaders(receivedHeaders);
+  const droppedNames = Object.keys(receivedHeaders).filter((name) =>
+    !Object.hasOwn(allowedHeaders, name)
+  );
   const workTopic = firstHeader(source.headers, HEADER.originalTopic) || context.topic;
-  const contract = keepsOriginalHeaders
+  const deadLetterHeaders = keepsOriginalHeaders
     ? without(source.headers, HEADER.delay, HEADER.copyFor).filter(([name]) => isContract(name))
     : [
       ...contractHeadersForCopy(settlement.record, source),
       [HEADER.originalTopic, workTopic] as const,
-      [HEADER.copyFor, failedGroup] as const,
+      [HEADER.copyFor, copyFor] as const,
     ];
   return {
     topic,
-    value: valueOf(settlement.record, source),
+    value: restoreNullValue(settlement.record, source),
     key: source.key,
-    headers: [...contract, ...without(rawForeignHeaders(source.headers), ...droppedNames)],
+    headers: [...deadLetterHeaders, ...without(rawForeignHeaders(source.headers), ...droppedNames)],
     timestampMs: context.nowMs,
   };
 }
@@ -229,19 +234,20 @@ export function forwardRecord(source: Source, nowMs: number): OutgoingRecord {
 }
 
 /** Returns the message's own key. If none was given, a copy inherits the key of its source. */
-function keyOf({ key, from }: Outgoing, source: Source | undefined): Uint8Array | null {
+function chooseKey({ key, from }: Outgoing, source: Source | undefined): Uint8Array | null {
   if (key === undefined) return from === undefined ? null : source?.key ?? null;
   return typeof key === "string" ? encoder.encode(key) : key;
 }
 
 /** A null value is delivered as an empty body. This turns that body back into null for a copy. */
-function valueOf(body: Uint8Array, source: Source): Uint8Array | null {
+function restoreNullValue(body: Uint8Array, source: Source): Uint8Array | null {
   return source.value === null && body.length === 0 ? null : body;
 }
 
 /**
  * Returns the foreign headers to publish. The source's headers keep their exact bytes and their
- * duplicates. A header of the message replaces those of that name, or removes them if it is empty.
+ * duplicates. A header in `message.headers` replaces all the source's headers of the same name, or
+ * removes them if its value is empty.
  */
 function mergeForeignHeaders(message: Outgoing, source: Source | undefined): RecordHeaders {
   const overrides = message.headers ?? {};
@@ -255,7 +261,7 @@ function mergeForeignHeaders(message: Outgoing, source: Source | undefined): Rec
   ];
 }
 
-/** Returns the contract headers for `body`, or the source's if `body` cannot be decoded. */
+/** Projects `body` to contract headers. If `body` cannot be decoded, reuses the source's. */
 function contractHeadersForCopy(body: Uint8Array, source: Source): RecordHeaders {
   const projection = projectionOf(body);
   if (projection !== null) return contractHeaders(projection);
@@ -266,7 +272,7 @@ function tierHeaders(delayMs: number, workTopic: string): RecordHeaders {
   return headersOf({ [HEADER.delay]: `${delayMs}`, [HEADER.originalTopic]: workTopic });
 }
 
-function timestampOf(createdAtMs: number | null | undefined, nowMs: number): number {
+function timeOrNow(createdAtMs: number | null | undefined, nowMs: number): number {
   const isValid = createdAtMs != null && Number.isSafeInteger(createdAtMs) && createdAtMs >= 0;
   return isValid ? createdAtMs : nowMs;
 }
@@ -293,7 +299,7 @@ const TIER_HEADERS: ReadonlySet<string> = new Set([HEADER.delay, HEADER.original
 const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
 
 /** Decodes a header value. Bytes that are not valid UTF-8 become U+FFFD. */
-function headerText(value: Uint8Array | string): string {
+function decodeHeaderValue(value: Uint8Array | string): string {
   if (typeof value === "string") return value;
   // Fast path: on nearly every record, the schema version and the attempt count are one digit.
   return value.length === 1 && value[0]! < 128
@@ -308,7 +314,7 @@ function headerText(value: Uint8Array | string): string {
  */
 export function firstHeader(headers: RecordHeaders, name: string): string | null | undefined {
   for (const header of headers) {
-    if (header[0] === name) return header[1] === null ? null : headerText(header[1]);
+    if (header[0] === name) return header[1] === null ? null : decodeHeaderValue(header[1]);
   }
   return undefined;
 }
@@ -322,7 +328,7 @@ export function foreignHeaders(headers: RecordHeaders): HeaderCarrier {
     if (name === "" || CONTRACT_HEADERS.has(name) || name in foreign || emptyNames?.has(name)) {
       continue;
     }
-    const text = value === null ? "" : headerText(value);
+    const text = value === null ? "" : decodeHeaderValue(value);
     if (text !== "") foreign[name] = text;
     // An empty header is omitted, but still hides later headers of the same name. Contract: K4.
     else (emptyNames ??= new Set()).add(name);
@@ -330,7 +336,6 @@ export function foreignHeaders(headers: RecordHeaders): HeaderCarrier {
   return Object.freeze(foreign);
 }
 
-/** Returns true if `name` is the name of a contract header. */
 export function isContract(name: string): boolean {
   return CONTRACT_HEADERS.has(name);
 }
@@ -345,7 +350,6 @@ export function withoutTierHeaders(headers: RecordHeaders): RecordHeaders {
   return headers.filter(([name]) => !TIER_HEADERS.has(name));
 }
 
-/** Removes every header that has one of the given names. */
 export function without(headers: RecordHeaders, ...names: readonly string[]): RecordHeaders {
   return headers.filter(([name]) => !names.includes(name));
 }
@@ -383,6 +387,7 @@ export function deliveryOf(queue: string, record: IncomingRecord): Delivery {
     queue,
     body: value ?? EMPTY_BODY,
     headers: foreignHeaders(headers),
+    // `counting` gives the worker the attempt count that the header carries.
     counting: kafkaCounting(firstHeader(headers, HEADER.attempts)),
     ...(version == null ? {} : { schemaVersion: version }),
     ...(value === null ? { undecodable: true } : {}),
@@ -390,19 +395,17 @@ export function deliveryOf(queue: string, record: IncomingRecord): Delivery {
 }
 
 /**
- * Parses the `bq-attempts` header. A valid count replaces the count in the body, even if it is
- * lower. Contract: K5, K12.
- *
- * @param header The header's value as received, in bytes or as text.
- * @returns The count, or `{}` if the value is not a decimal integer. A negative count becomes 0.
+ * Parses the `bq-attempts` header, given as bytes or as text. A valid count `replaces` the count in
+ * the body, even if it is lower, and a negative count becomes 0. Returns `{}` if the value is not a
+ * decimal integer. Contract: K5, K12.
  */
 export function kafkaCounting(header: unknown): Counting {
-  const count = readCount(isBytes(header) ? decodeCountText(header) : header);
+  const count = readCount(isBytes(header) ? decodeCountHeader(header) : header);
   return count === null ? {} : { replaces: count };
 }
 
 /** Decodes a count. Non-ASCII bytes never become digits, and input over 64 bytes becomes "". */
-function decodeCountText(bytes: Uint8Array): string {
+function decodeCountHeader(bytes: Uint8Array): string {
   return bytes.length > 64 ? "" : String.fromCharCode(...bytes);
 }
 
@@ -419,13 +422,13 @@ const TOPIC_NAME_RULE =
  */
 export function topicOf(prefix: string, queue: string): string {
   const topic = prefix + queue;
-  if (queue !== "" && isTopicName(topic)) return topic;
-  // Describes a stray quote, space or invisible character in the name, if there is one.
-  const strayCharacter = slipOf(topic);
+  if (queue !== "" && isValidTopicName(topic)) return topic;
+  // `slipOf` describes a stray quote, space or invisible character in the name, if there is one.
+  const typoDescription = slipOf(topic);
   throw new BabelQueueError(
     "invalid_option",
     `Cannot use queue '${queue}'${prefix === "" ? "" : ` with the prefix '${prefix}'`}: ${
-      strayCharacter === undefined ? "" : `it ${strayCharacter}; `
+      typoDescription === undefined ? "" : `it ${typoDescription}; `
     }${TOPIC_NAME_RULE}`,
   );
 }
@@ -437,12 +440,13 @@ export function topicOf(prefix: string, queue: string): string {
  * @throws {BabelQueueError} `invalid_option` if `topic` is not a valid topic name.
  */
 export function relatedTopic(queue: string, topic: string): string {
-  if (isTopicName(topic)) return topic;
-  const text = `Cannot use queue '${queue}', whose topic '${topic}' has ${topic.length} characters`;
-  throw new BabelQueueError("invalid_option", `${text}: ${TOPIC_NAME_RULE}`);
+  if (isValidTopicName(topic)) return topic;
+  const message =
+    `Cannot use queue '${queue}', whose topic '${topic}' has ${topic.length} characters`;
+  throw new BabelQueueError("invalid_option", `${message}: ${TOPIC_NAME_RULE}`);
 }
 
-function isTopicName(topic: string): boolean {
+function isValidTopicName(topic: string): boolean {
   return topic !== "." && topic !== ".." && topic.length <= MAX_NAME &&
     /^[a-zA-Z0-9._-]+$/.test(topic);
 }

@@ -131,8 +131,8 @@ export interface BrokerOptions extends GroupOptions {
   readonly prefix?: string;
   /**
    * The delay of each retry tier `<topic>.retry.<n>`, in milliseconds. Without tiers, retries and
-   * delays need a `companion`. The delays must increase, and must be the same in every program that
-   * uses the topics.
+   * delays need a `companion`, an external store in which messages wait. The delays must increase,
+   * and must be the same in every program that uses the topics.
    *
    * @default {[]}
    */
@@ -159,7 +159,7 @@ export interface BrokerOptions extends GroupOptions {
 /** Options of {@linkcode kafka}. */
 export interface KafkaOptions extends BrokerOptions {
   /**
-   * The consumer group.
+   * The id of the consumer group that workers join. Workers in one group share the partitions.
    *
    * @default {"babelqueue"}
    */
@@ -167,8 +167,8 @@ export interface KafkaOptions extends BrokerOptions {
   readonly groupId?: string;
   /**
    * When a worker commits offsets. With `background`, the next record does not wait for the commit.
-   * One commit is in flight at a time, and covers all records settled so far. After a crash, the
-   * records that were settled during that commit are redelivered, at most 1,000 per partition. With
+   * One commit is in flight at a time, and covers all records handled so far. After a crash, the
+   * records that were handled during that commit are redelivered, at most 1,000 per partition. With
    * `each`, every record waits until the previous record is committed.
    *
    * @default {"background"}
@@ -182,7 +182,7 @@ export interface KafkaOptions extends BrokerOptions {
    *
    * @default {"partition"}
    */
-  // In either mode, no commit passes an unsettled record. Contract: K11.
+  // In either mode, the committed offset never moves past an unsettled record. Contract: K11.
   readonly order?: "partition" | "key";
   /**
    * Runs the re-injector for a queue's retry tiers in this process while the worker consumes the
@@ -232,7 +232,7 @@ const checkObject: OptionCheck = (name, value) => {
   if (typeof value !== "object" || value === null) refuseOption(name, value, "an object");
 };
 
-/** Maps each key of the URL's query to the option that it sets. `readUrl` handles the key `ssl`. */
+/** Maps each key of the URL's query to the option that it sets. `parseUrl` handles `ssl`. */
 export const URL_KEYS: UrlKeys<KafkaOptions> = {
   sasl: (mechanism) => ({ saslMechanism: mechanism as "plain" }),
   group: (groupId) => ({ groupId }),
@@ -304,7 +304,7 @@ export function resolveBroker(options: BrokerOptions): ResolvedBroker {
       `Cannot use the options '${name}' and 'client' together: a ready client has its own`,
     );
   }
-  const { login, ...address } = readUrl(options.url ?? "kafka://localhost:9092");
+  const { login: urlLogin, ...urlOptions } = parseUrl(options.url ?? "kafka://localhost:9092");
   const { sessionTimeoutMs = 30_000, heartbeatIntervalMs = 3_000 } = options;
   if (heartbeatIntervalMs >= sessionTimeoutMs) {
     refuseOption(
@@ -324,10 +324,10 @@ export function resolveBroker(options: BrokerOptions): ResolvedBroker {
   }
   return {
     client: options.client,
-    clientOptions: { ...address, ...options.clientOptions },
-    credentials: credentialsOf(options, login),
-    unusedLogin: options.credentials === undefined ? undefined : login,
-    tlsWarning: tlsWarningOf(address, options.clientOptions),
+    clientOptions: { ...urlOptions, ...options.clientOptions },
+    credentials: resolveCredentials(options, urlLogin),
+    unusedLogin: options.credentials === undefined ? undefined : urlLogin,
+    tlsWarning: findTlsWarning(urlOptions, options.clientOptions),
     saslMechanism: options.saslMechanism ?? "plain",
     prefix: options.prefix ?? "",
     tiersMs: Object.freeze([...options.retryTiersMs ?? []]),
@@ -343,15 +343,15 @@ export function resolveBroker(options: BrokerOptions): ResolvedBroker {
 
 /**
  * Returns a warning if `clientOptions` disables the TLS that the URL asks for, or sets `tls` where
- * kafkajs expects `ssl`. Such a program may be running successfully against a plaintext port, so
- * the transport neither turns TLS on nor rejects the options.
+ * kafkajs expects `ssl`. A program with either mistake may be running successfully against a
+ * plaintext port, so the transport neither turns TLS on nor rejects the options.
  */
-function tlsWarningOf(
-  fromUrl: KafkaClientOptions,
+function findTlsWarning(
+  urlOptions: KafkaClientOptions,
   clientOptions: KafkaClientOptions | undefined,
 ): string | undefined {
-  const { ssl, tls }: KafkaClientOptions & { tls?: unknown } = { ...fromUrl, ...clientOptions };
-  if (fromUrl.ssl && !ssl) {
+  const { ssl, tls }: KafkaClientOptions & { tls?: unknown } = { ...urlOptions, ...clientOptions };
+  if (urlOptions.ssl && !ssl) {
     return "the connection has no TLS, because 'clientOptions.ssl' turns off that of the URL, " +
       "even when it is undefined: leave the option out, or set it to true";
   }
@@ -361,7 +361,7 @@ function tlsWarningOf(
 }
 
 /** Returns `credentials`, or else the URL's login. Throws if the other SASL options conflict. */
-function credentialsOf(
+function resolveCredentials(
   { credentials, clientOptions, saslMechanism }: BrokerOptions,
   urlLogin: Credentials | undefined,
 ): CredentialsOption | undefined {
@@ -384,7 +384,7 @@ function credentialsOf(
 }
 
 /** Parses the brokers, the `ssl` switch and the login from a URL. */
-function readUrl(url: string): KafkaClientOptions & { readonly login?: Credentials } {
+function parseUrl(url: string): KafkaClientOptions & { readonly login?: Credentials } {
   const { username, password = "", hosts, path = "", query } = readBrokerUrl(url, {
     form: "kafka://user:password@host:port,host:port",
     schemes: ["kafka"],

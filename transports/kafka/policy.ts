@@ -16,7 +16,7 @@ import { chooseRetryTier } from "./tiers/choose_tier.ts";
 export interface KafkaPolicyOptions {
   /** True if retry tiers, the topics on which retries wait for a fixed delay, are configured. */
   readonly tiers: boolean;
-  /** The delay of each tier, which events report as the delay of a retry. */
+  /** The delay of each tier. Events report the chosen tier's delay as the delay of a retry. */
   readonly tiersMs?: readonly number[];
 }
 
@@ -35,6 +35,7 @@ export function kafkaPolicy(options: KafkaPolicyOptions): SettlementPolicy {
   return Object.freeze({
     broker: "kafka",
     deadLetterQueue: (queue: string, suffix: string = ".dlq"): string => queue + suffix,
+    // A dead letter names the queue that it was received from, not the envelope's `meta.queue`.
     originalQueue: "received",
     retry: options.tiers ? "possible" : "impossible",
     ...(options.tiers ? {} : {
@@ -47,16 +48,23 @@ export function kafkaPolicy(options: KafkaPolicyOptions): SettlementPolicy {
       waitsMs: (attempts: number) =>
         tiersMs.length === 0 ? 0 : chooseRetryTier(tiersMs, attempts - 1).delayMs,
     }),
+    // Releasing a message that has no handler uses an attempt, as a failure does.
     release: "counted",
+    // An invalid envelope is _poison_. `off` applies when dead-lettering is off, and `optedOut`
+    // when `onUnknownUrn` asks for a dead letter but there is no dead-letter queue.
     poison: Object.freeze({
       deletable: true,
       off: options.tiers ? "retry" : "drop",
       optedOut: "drop",
     }),
+    // With dead-lettering off, drop a message that has an unsupported schema version (_gated_) or
+    // has used all its attempts.
     gatedOff: "drop",
     exhaustedOff: "drop",
+    // To `return` a message is to requeue it. If it has not run, it keeps its position.
     writeFailed: Object.freeze({ kind: "return", localDelayMs: 1_000 }),
     returnsInPlace: true,
+    // A paused worker stays subscribed, because leaving the group would cause a rebalance.
     staysWhenPaused: true,
     shutdown: "return",
     brokerCount: "none",

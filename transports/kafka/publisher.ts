@@ -2,10 +2,10 @@
  * Publishes records to Kafka in order, for the transport and for the _re-injector_, which moves
  * delayed records from the retry topics back to their queue when they are due.
  *
- * A `PublishWindow` groups writes into batches, and _ends_ each write by its deadline with one
- * outcome: confirmed, failed (not stored) or uncertain (possibly stored). Each topic has one batch
- * in flight at a time, and the writes that arrive meanwhile form the next batch. This preserves
- * their order, and under load it lets one request carry many records.
+ * A `PublishWindow` groups writes into batches, and _ends_ each write, that is, gives it its final
+ * outcome by its deadline: confirmed, failed (not stored) or uncertain (possibly stored). Each
+ * topic has one batch in flight at a time, and the writes that arrive meanwhile form the next
+ * batch. This preserves their order, and under load it lets one request carry many records.
  *
  * A partition without a leader must not block its whole topic. So its writes are _deferred_: they
  * move to an in-memory _retry queue_ for their topic and key. Later writes with that key join the
@@ -65,47 +65,47 @@ interface Write {
    */
   readonly isCopy: boolean;
   /**
-   * The deadline for waiting for a leader, by `Clock.elapsed`. It is set when the wait begins.
-   * `-Infinity` makes the write fail without waiting.
+   * The time, by `Clock.elapsed`, at which the write stops waiting for its partition to get a
+   * leader. It is set when the wait begins. `-Infinity` makes the write fail without waiting.
    */
   leaderUntilMs?: number;
   /** True if an earlier attempt may have been stored. Any later failure is then uncertain. */
   mayBeWritten?: boolean;
 }
 
-type Pending = PendingPublish<Write>;
+/** A `Write`, in the field `message`, with the state that the window tracks until it ends. */
+type PendingWrite = PendingPublish<Write>;
 
 /** Batches and sends the writes of one transport or one standalone re-injector. */
 export class Publisher {
   readonly #client: KafkaClient;
   readonly #clock: Clock;
-  readonly #options: WriteOptions;
-  readonly #closed: AbortController = new AbortController();
+  readonly #writeOptions: WriteOptions;
+  readonly #closeController: AbortController = new AbortController();
   readonly #window: PublishWindow<Write>;
-  /** The deferred writes, by `orderingKeyOf`. Each `Batcher` sends one batch at a time. */
-  readonly #retryQueues: Map<string, Batcher<Pending>> = new Map();
+  /** The deferred writes, by `toOrderingKey`. Each `Batcher` sends one batch at a time. */
+  readonly #retryQueues: Map<string, Batcher<PendingWrite>> = new Map();
 
   constructor(client: KafkaClient, clock: Clock, options: WriteOptions) {
     this.#client = client;
     this.#clock = clock;
-    this.#options = options;
+    this.#writeOptions = options;
     this.#window = new PublishWindow<Write>({
-      closed: this.#closed.signal,
+      closed: this.#closeController.signal,
       limits: BATCH_LIMITS,
-      bytesOf,
+      bytesOf: estimateWriteBytes,
       // Batch by topic, not by queue, because a queue's records also go to its retry topics.
       laneOf: ({ records }) => records[0]!.topic,
       // If a write is not confirmed, the unsent writes of the same `publish` call, topic and key
       // fail too, so that they cannot overtake it. Records without a key are not ordered this way.
-      unitOf: (write) => write.records[0]!.key === null ? undefined : orderingKeyOf(write),
+      unitOf: (write) => write.records[0]!.key === null ? undefined : toOrderingKey(write),
       send: (_, batch) => this.#sendOrDefer(batch),
     });
   }
 
   /**
-   * Writes records in order, and returns an outcome for each record.
-   *
-   * @param isCopy True for copies of received records, which are compressed if they are too large.
+   * Writes records in order, and returns an outcome for each record. Set `isCopy` for copies of
+   * received records, so that they are compressed if they are too large.
    */
   publish(
     queue: string,
@@ -131,47 +131,53 @@ export class Publisher {
   /** Waits for the pending publishes until `signal` aborts, and then ends any that remain. */
   async close(signal: AbortSignal): Promise<void> {
     await firstOf(this.#window.drained(), signal, () => {});
-    this.#closed.abort();
-  }
-
-  /** Sends a topic's batch. A write whose key has a retry queue joins it, to stay in order. */
-  async #sendOrDefer(batch: readonly Pending[]): Promise<void> {
-    const sendable = this.#retryQueues.size === 0 ? batch : batch.filter((pending) => {
-      const hasRetryQueue = this.#retryQueues.has(orderingKeyOf(pending.message));
-      if (hasRetryQueue) this.#defer(pending);
-      return !hasRetryQueue;
-    });
-    for (const pending of await this.#attemptWrites(sendable)) this.#defer(pending);
+    this.#closeController.abort();
   }
 
   /**
-   * Sends writes in one request and ends them, resending individually where that may help. Returns
-   * the writes that are still pending because they must wait for a leader.
+   * Sends a topic's batch, and defers the writes that must wait for a leader. A write whose key
+   * already has a retry queue is deferred unsent, so that it cannot overtake the writes there.
    */
-  async #attemptWrites(writes: readonly Pending[], options = this.#options): Promise<Pending[]> {
+  async #sendOrDefer(batch: readonly PendingWrite[]): Promise<void> {
+    const writesToSend = this.#retryQueues.size === 0 ? batch : batch.filter((pending) => {
+      const hasRetryQueue = this.#retryQueues.has(toOrderingKey(pending.message));
+      if (hasRetryQueue) this.#defer(pending);
+      return !hasRetryQueue;
+    });
+    for (const pending of await this.#attemptWrites(writesToSend)) this.#defer(pending);
+  }
+
+  /**
+   * Sends writes in one request, and ends each with its outcome. A refused write is resent alone or
+   * compressed if that may help. Returns the writes that stay pending to wait for a leader.
+   */
+  async #attemptWrites(
+    writes: readonly PendingWrite[],
+    options = this.#writeOptions,
+  ): Promise<PendingWrite[]> {
     const batch = writes.filter(({ ended }) => !ended);
     if (batch.length === 0) return [];
     for (const pending of batch) pending.sent = true;
-    const failures = new Map<Pending, unknown>();
+    const errorByWrite = new Map<PendingWrite, unknown>();
     const startMs = this.#clock.elapsed();
     try {
       await this.#client.send(batch.flatMap(({ message }) => message.records), options);
     } catch (error) {
       // A partial failure lists the unwritten records, each with its own cause. Any other error
       // applies to every record.
-      const unwritten = error instanceof PartialWriteError ? error.left : undefined;
+      const errorByRecord = error instanceof PartialWriteError ? error.left : undefined;
       for (const pending of batch) {
         const failedRecord = pending.message.records.find((record) =>
-          unwritten?.has(record) ?? true
+          errorByRecord?.has(record) ?? true
         );
         if (failedRecord !== undefined) {
-          failures.set(pending, unwritten?.get(failedRecord) ?? error);
+          errorByWrite.set(pending, errorByRecord?.get(failedRecord) ?? error);
         }
       }
     }
-    for (const pending of batch) if (!failures.has(pending)) pending.end(CONFIRMED);
-    const leaderless: Pending[] = [];
-    for (const [pending, cause] of failures) {
+    for (const pending of batch) if (!errorByWrite.has(pending)) pending.end(CONFIRMED);
+    const writesAwaitingLeader: PendingWrite[] = [];
+    for (const [pending, cause] of errorByWrite) {
       const write = pending.message;
       write.mayBeWritten ||= mayBeWrittenDespite(cause);
       // Before its first write, the client requests a producer id from an arbitrary broker. If that
@@ -179,39 +185,39 @@ export class Publisher {
       const hasNoProducerYet = isProducerStartFailure(cause) &&
         !connectionError("write", cause).fatal;
       if (hasNoProducerYet) write.leaderUntilMs ??= startMs + LEADER_TIMEOUT_MS;
-      const mayWait = hasNoProducerYet || isNoLeader(cause);
+      const canWaitingHelp = hasNoProducerYet || isNoLeader(cause);
       if (batch.length > 1 && isBadRecord(cause)) {
         // One bad record makes the broker refuse its whole batch, so try each write by itself.
-        leaderless.push(...await this.#attemptWrites([pending]));
+        writesAwaitingLeader.push(...await this.#attemptWrites([pending]));
       } else if (write.isCopy && !options.compression && isTooLarge(cause)) {
-        leaderless.push(...await this.#attemptWrites([pending], { compression: "gzip" }));
-      } else if (mayWait && this.#clock.elapsed() < this.#ensureLeaderDeadline(write)) {
+        writesAwaitingLeader.push(...await this.#attemptWrites([pending], { compression: "gzip" }));
+      } else if (canWaitingHelp && this.#clock.elapsed() < this.#ensureLeaderDeadline(write)) {
         // The publish may time out during the wait. `sent` then decides its outcome: uncertain if
         // true, and failed if false.
         pending.sent = write.mayBeWritten;
         pending.error = cause;
-        leaderless.push(pending);
+        writesAwaitingLeader.push(pending);
       } else {
         const outcome = outcomeOf(write.queue, write.records[0]!, cause, write.mayBeWritten);
         // A record that can never be written must not fail the later records with the same key.
-        const failsAlone = isBadRecord(cause);
-        pending.end(outcome, failsAlone);
+        const sparesLaterWrites = isBadRecord(cause);
+        pending.end(outcome, sparesLaterWrites);
       }
     }
-    return leaderless;
+    return writesAwaitingLeader;
   }
 
-  /** Returns the write's deadline for finding a leader, and starts it if it is not yet set. */
+  /** Returns the write's deadline for finding a leader. The first call sets the deadline. */
   #ensureLeaderDeadline(write: Write): number {
     return write.leaderUntilMs ??= this.#clock.elapsed() + LEADER_TIMEOUT_MS;
   }
 
   /** Moves a write out of the batches of its topic, into the retry queue of its key. */
-  #defer(pending: Pending): void {
-    const orderingKey = orderingKeyOf(pending.message);
-    const retryQueue = this.#retryQueues.get(orderingKey) ?? new Batcher<Pending>({
+  #defer(pending: PendingWrite): void {
+    const orderingKey = toOrderingKey(pending.message);
+    const retryQueue = this.#retryQueues.get(orderingKey) ?? new Batcher<PendingWrite>({
       ...BATCH_LIMITS,
-      bytesOf: ({ message }) => bytesOf(message),
+      bytesOf: ({ message }) => estimateWriteBytes(message),
       send: (batch) => this.#retryUntilEnded(batch),
       onIdle: () => this.#retryQueues.delete(orderingKey),
     });
@@ -222,26 +228,26 @@ export class Publisher {
     retryQueue.add(pending);
   }
 
-  async #retryUntilEnded(batch: readonly Pending[]): Promise<void> {
+  async #retryUntilEnded(batch: readonly PendingWrite[]): Promise<void> {
     for (
       let remaining = batch;
       remaining.length > 0;
       remaining = await this.#attemptWrites(remaining)
     ) {
-      // A write without an error has not failed. It was only queued after others, so send it now.
+      // A write without an error was deferred only to keep its order, so send it without a pause.
       if (remaining[0]!.error === undefined) continue;
-      await this.#clock.sleep(LEADER_RETRY_INTERVAL_MS, this.#closed.signal);
+      await this.#clock.sleep(LEADER_RETRY_INTERVAL_MS, this.#closeController.signal);
     }
   }
 }
 
 /** Joins a write's topic and the bytes of its key, if it has one, into a string. */
-function orderingKeyOf({ records }: Write): string {
+function toOrderingKey({ records }: Write): string {
   const { topic, key } = records[0]!;
   return key === null ? topic : `${topic} ${key.join(",")}`;
 }
 
-function bytesOf({ records }: Write): number {
+function estimateWriteBytes({ records }: Write): number {
   return records.reduce((sum, record) => sum + sizeOf(record), 0);
 }
 
@@ -269,25 +275,25 @@ export function outcomeOf(
   mayBeWritten: boolean = false,
 ): PublishOutcome {
   const { topic } = record;
-  const doing = `publish to '${queue}'${topic === queue ? "" : `, topic '${topic}'`}`;
-  if (mayBeWritten) return uncertainOutcome(doing, error, textOf(error));
+  const action = `publish to '${queue}'${topic === queue ? "" : `, topic '${topic}'`}`;
+  if (mayBeWritten) return uncertainOutcome(action, error, textOf(error));
   if (isTooLarge(error)) {
-    const why = `its value has ${record.value?.length ?? 0} bytes, more than the broker ` +
+    const reason = `its value has ${record.value?.length ?? 0} bytes, more than the broker ` +
       `takes: 'max.message.bytes' of topic '${topic}', by default 1048588 for a batch with its headers`;
-    return tooLargeOutcome(doing, why, error);
+    return tooLargeOutcome(action, reason, error);
   }
   if (error instanceof BabelQueueError) {
-    const text = `Cannot ${doing}: ${textOf(error)}`;
-    return { status: "failed", error: new BabelQueueError(error.code, text, { cause: error }) };
+    const message = `Cannot ${action}: ${textOf(error)}`;
+    return { status: "failed", error: new BabelQueueError(error.code, message, { cause: error }) };
   }
   if (isUnknownTopic(error)) {
     return failedOutcome(
-      doing,
+      action,
       error,
       `the topic '${topic}' does not exist; ${CREATE_TOPIC_ADVICE}`,
     );
   }
   const aclAdvice = missingAclAdvice(error, topic);
-  const why = aclAdvice === undefined ? textOf(error) : `${textOf(error)}; ${aclAdvice}`;
-  return (provesNothingWritten(error) ? failedOutcome : uncertainOutcome)(doing, error, why);
+  const reason = aclAdvice === undefined ? textOf(error) : `${textOf(error)}; ${aclAdvice}`;
+  return (provesNothingWritten(error) ? failedOutcome : uncertainOutcome)(action, error, reason);
 }

@@ -10,8 +10,8 @@
  *
  * - A _worker_ commits in the background. It may run ahead of its last commit by a limited number
  *   of records, the _commit window_. With `order: "key"` or a batch handler, several records of a
- *   partition can be in flight, and the worker runs each _ordering unit_ (key or partition) in
- *   order.
+ *   partition can be in flight. The worker still runs the records of one _ordering unit_, a key or
+ *   a partition, in order.
  * - Any other subscriber commits with each settlement. An example is a _snapshot_ subscription,
  *   with which a tool reads only the records that existed when it subscribed.
  *
@@ -47,7 +47,7 @@ import {
   Waiters,
   withOriginal,
 } from "@bq/core/transport";
-import { setImmediate as nextTurn } from "node:timers/promises";
+import { setImmediate as yieldToEventLoop } from "node:timers/promises";
 import { unread } from "./groups/unread.ts";
 import { CLIENT_ID, type IncomingRecord } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
@@ -94,7 +94,7 @@ const JOIN_TIMEOUT_DIVISOR = 6;
 /** The commit window of a partition, unless the worker's concurrency needs a larger one. */
 const DEFAULT_COMMIT_WINDOW = 1_000;
 /** A note's length is limited. Up to this commit window, it can always list all settled records. */
-const MAX_WINDOW_IN_NOTE = 3_800;
+const MAX_COMMIT_WINDOW_FOR_NOTE = 3_800;
 /**
  * Fast handlers run in one chain of microtasks, which starves I/O. So after this many records,
  * `receive` yields to the event loop to let commits and fetches proceed. The benchmark
@@ -116,7 +116,7 @@ export interface SourceSetup {
   readonly sources: Set<KafkaSource>;
   /** The id by which this transport names itself as the holder in commit notes. */
   readonly holder: string;
-  /** Remembers the messages that `#warnOnce` has already emitted. */
+  /** Remembers the warnings that `#warnOnce` has already emitted. */
   readonly warned: Once;
 }
 
@@ -139,7 +139,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
   readonly #setup: SourceSetup;
   readonly #groupAndTopic: Addressee;
   /** Returns a record's ordering unit. Absent if a partition has one record in flight at a time. */
-  readonly #unitOf: ((record: IncomingRecord) => string | undefined) | undefined;
+  readonly #getUnit: ((record: IncomingRecord) => string | undefined) | undefined;
   readonly #membership: Membership;
   readonly #assignmentCheck: AssignmentCheck;
   /** Commits in the background whenever its `wake` is called. Only a worker has a committer. */
@@ -152,7 +152,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
   #snapshotEnds: SnapshotEnds | undefined;
   /** The end offset of each partition at the first receive with a `waitMs` of 0. */
   #catchUpOffsets: Promise<ReadonlyMap<number, bigint>> | undefined;
-  /** The pending or finished `#prepareForJoin`. Until the join clears it, nothing is delivered. */
+  /** The promise of `#prepareForJoin`, kept until the join completes. It suspends delivery. */
   #joinPreparation: Promise<void> | undefined;
   #deliveredSinceYield = 0;
 
@@ -169,13 +169,13 @@ export class KafkaSource implements Source<ReceivedBatch> {
     this.queue = queue;
     this.ordered = !isWorker || options.order !== "key";
     this.cumulative = !this.ordered && client.commits === undefined;
-    if (!this.ordered) this.#unitOf = keyUnitOf;
-    else if (isWorker && !commitsEachRecord && batchSize > 1) this.#unitOf = partitionUnitOf;
-    const allowsSeveralInFlight = this.#unitOf !== undefined;
+    if (!this.ordered) this.#getUnit = keyUnitOf;
+    else if (isWorker && !commitsEachRecord && batchSize > 1) this.#getUnit = partitionUnitOf;
+    const allowsSeveralInFlight = this.#getUnit !== undefined;
     this.#commitWindow = commitsEachRecord
       ? 1
       : Math.max(DEFAULT_COMMIT_WINDOW, allowsSeveralInFlight ? 2 * concurrency : 0);
-    const notes = client.commits && new NoteKeeper({
+    const noteKeeper = client.commits && new NoteKeeper({
       holder: setup.holder,
       topic,
       context,
@@ -209,7 +209,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
         background: {
           size: this.#commitWindow,
           maxAttempts: book.options.maxAttempts,
-          notes,
+          notes: noteKeeper,
           parallel: allowsSeveralInFlight,
           // A partition has moved past offsets that need no handling, such as aborted records.
           skippedOffsets: () => this.#committer!.wake(),
@@ -218,7 +218,8 @@ export class KafkaSource implements Source<ReceivedBatch> {
         },
       }),
       available: () => this.#waiters.wake(),
-      // The buffer sets `lost` on in-flight records that this member can no longer commit.
+      // The buffer sets `lost` on the in-flight records that this member can no longer commit.
+      // `book.lose` reports their deliveries to the subscriber.
       lost: (cause) => book.lose(cause, ({ lost }) => lost),
       warnOfTopicChange: (message) => context.emit({ type: "warning", code: "topic", message }),
       failed: (error) => {
@@ -235,7 +236,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
       clock,
     });
     this.buffer = membership.buffer;
-    this.#committer = isWorker ? new Committer(membership, topic, context, notes) : undefined;
+    this.#committer = isWorker ? new Committer(membership, topic, context, noteKeeper) : undefined;
   }
 
   /**
@@ -246,10 +247,10 @@ export class KafkaSource implements Source<ReceivedBatch> {
     return this.buffer.recordsFittingIn(MAX_LOOK_AHEAD_BYTES);
   }
 
-  /** Joins the group. */
+  /** Joins the group and, except for a snapshot, starts forwarding the queue's due retries. */
   async start(): Promise<void> {
     const { snapshot } = this.#book.options;
-    if (snapshot) this.#snapshotEnds = new SnapshotEnds(await this.#fetchUnreadEnds());
+    if (snapshot) this.#snapshotEnds = new SnapshotEnds(await this.#fetchUnreadEndOffsets());
     try {
       await this.#setup.connection.probeOnFailure(this.#membership.join());
     } catch (error) {
@@ -276,10 +277,10 @@ export class KafkaSource implements Source<ReceivedBatch> {
     const { clock } = this.#setup.context;
     const { stopped } = this.#book;
     const membership = this.#membership;
-    // An injected clock, as in a simulation, does not advance with the real event loop.
+    // Yield only on the system clock. A simulated clock does not advance with the real event loop.
     if (this.#deliveredSinceYield >= RECORDS_PER_YIELD && clock === systemClock) {
       this.#deliveredSinceYield = 0;
-      await nextTurn();
+      await yieldToEventLoop();
     }
     let deadlineMs: number | undefined;
     while (!stopped.aborted) {
@@ -293,7 +294,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
       // records. `#confirmSnapshotEnd` rules that out.
       if (this.#isSnapshotDone && await this.#confirmSnapshotEnd()) return [];
       const remainingMs = (deadlineMs ??= clock.elapsed() + waitMs) - clock.elapsed();
-      // While catching up, `remainingMs` is negative, and its magnitude is the time spent so far.
+      // A `waitMs` of 0 is overrun while catching up, so `-remainingMs` is the time spent on that.
       const skipsCatchUp = waitMs > 0 || -remainingMs > CATCH_UP_TIMEOUT_MS;
       if (remainingMs > 0) {
         await (this.#snapshotEnds
@@ -305,15 +306,15 @@ export class KafkaSource implements Source<ReceivedBatch> {
         if (this.buffer.partitions.length === 0) {
           // Check whether the topic has records that no member reads. `sleep` waits for the check,
           // up to a limit. A failure must not disturb an idle member; a later receive checks again.
-          const checked = firstOf(this.#assignmentCheck.checkRecords(), stopped, () => {});
-          await sleep(clock, ASSIGNMENT_CHECK_WAIT_MS, checked);
+          const checkDone = firstOf(this.#assignmentCheck.checkRecords(), stopped, () => {});
+          await sleep(clock, ASSIGNMENT_CHECK_WAIT_MS, checkDone);
         }
         const lateDeliveries = this.#takeDeliveries(max);
         if (lateDeliveries.length > 0) return lateDeliveries;
         // A member that cannot read its offsets, or whose topic was assigned to nobody, gets no
         // records. Throw in those cases, so that the topic is not mistaken for empty.
         membership.assertOffsetsReadable();
-        if (this.#assignmentCheck.hasStrandedRecords) throw this.#unassignedError();
+        if (this.#assignmentCheck.hasStrandedRecords) throw this.#createUnassignedError();
         return [];
       } else await this.#waiters.wait(POLL_INTERVAL_MS);
       const { joined, failure } = membership;
@@ -340,19 +341,19 @@ export class KafkaSource implements Source<ReceivedBatch> {
             "single record",
         );
       default:
-        return this.#replace(entry, settlement);
+        return this.#replaceWithCopy(entry, settlement);
     }
   }
 
   /**
-   * Commits a note that this suspect is about to run alone, so that a crash is attributed to it. If
-   * `isAlone` is false, it withdraws that note.
+   * Called before a suspect runs alone. It commits a note that says so, so that a crash is
+   * attributed to this record. If `isAlone` is false, it withdraws that note.
    */
   async runsAlone(
     { delivery, handle }: BookEntry<ReceivedBatch>,
     isAlone: boolean = true,
   ): Promise<void> {
-    if (delivery.crashes === undefined) return;
+    if (delivery.crashes === undefined) return; // The record is not a suspect.
     const { tenure } = (handle as BatchWithPartitionState).state;
     if (isAlone) tenure?.runsAlone(handle.records[0]!.offset);
     else tenure?.endSoloRun(handle.records[0]!.offset, /* hasRun */ false);
@@ -369,8 +370,11 @@ export class KafkaSource implements Source<ReceivedBatch> {
    * back too. Contract: K14.
    */
   forget(received: ReceivedBatch): void {
-    const unit = this.ordered ? "partition" : "key";
-    this.#revoke(laterOfUnit(received), `an earlier record of its ${unit} is delivered again`);
+    const unitName = this.ordered ? "partition" : "key";
+    this.#revokeDeliveries(
+      laterOfUnit(received),
+      `an earlier record of its ${unitName} is delivered again`,
+    );
     this.buffer.rewind(received);
   }
 
@@ -385,7 +389,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
   async close(): Promise<void> {
     const { sources, reinjections } = this.#setup;
     sources.delete(this);
-    const released = this.#snapshotEnds ? undefined : reinjections?.release(this.queue);
+    const reinjectorReleased = this.#snapshotEnds ? undefined : reinjections?.release(this.queue);
     await this.#membership.drained();
     // If the final commit still named a holder, the next member would assume a crash.
     this.buffer.resignAsHolder();
@@ -393,10 +397,10 @@ export class KafkaSource implements Source<ReceivedBatch> {
     if (this.#committer) this.buffer.dropPartitions("the subscription is closed");
     await this.#membership.leave();
     this.#waiters.clear();
-    await released;
+    await reinjectorReleased;
   }
 
-  /** Warns that one of the library's delivery guarantees (its "promises") does not hold here. */
+  /** Emits a warning, once per text, that a delivery guarantee (a "promise") does not hold here. */
   readonly #warnOnce = (exception: PromiseException, message: string): void => {
     const { context, warned } = this.#setup;
     if (!warned.first(message)) return;
@@ -409,16 +413,16 @@ export class KafkaSource implements Source<ReceivedBatch> {
    */
   async #warnOfMixedGroup(): Promise<void> {
     const { connection: { client }, options: { groupId } } = this.#setup;
-    const maySettleOutOfOrder = this.#unitOf !== undefined;
+    const maySettleOutOfOrder = this.#getUnit !== undefined;
     if (!maySettleOutOfOrder || this.#book.stopped.aborted || !this.#membership.joined) return;
     const clientIds = await client.clientIds?.(groupId).catch(() => undefined) ?? [];
     // If no member has the default client id, the user chose the ids, and they reveal no SDK.
     if (!clientIds.includes(CLIENT_ID) || clientIds.every((id) => id === CLIENT_ID)) return;
-    const setting = this.ordered ? "batches" : `'order: "key"'`;
+    const outOfOrderSetting = this.ordered ? "batches" : `'order: "key"'`;
     this.#warnOnce(
       "kafkaMixedGroup",
       `the group '${groupId}' has members with another client id than '${CLIENT_ID}'; with ` +
-        `${setting}, another SDK that takes over a partition of '${this.queue}' repeats settled ` +
+        `${outOfOrderSetting}, another SDK that takes over a partition of '${this.queue}' repeats settled ` +
         "records: keep the order by partition, without batches, in a mixed group",
     );
   }
@@ -431,20 +435,20 @@ export class KafkaSource implements Source<ReceivedBatch> {
       `with 'order: "key"' a stop or a rebalance can repeat records of '${this.queue}'`;
     if (this.#committer === undefined) return;
     if (client.commits !== undefined) {
-      if (this.ordered || this.#commitWindow <= MAX_WINDOW_IN_NOTE) return;
+      if (this.ordered || this.#commitWindow <= MAX_COMMIT_WINDOW_FOR_NOTE) return;
       return warn(
         "kafkaCommitMetadata",
         `${repeatWarning}: the commit metadata can list the settled ones only while the handlers take ` +
-          `at most ${MAX_WINDOW_IN_NOTE / 2} at a time`,
+          `at most ${MAX_COMMIT_WINDOW_FOR_NOTE / 2} at a time`,
       );
     }
-    const why = "the given client has no method 'commits'";
-    if (this.cumulative) warn("kafkaCommitMetadata", `${repeatWarning}: ${why}`);
+    const reason = "the given client has no method 'commits'";
+    if (this.cumulative) warn("kafkaCommitMetadata", `${repeatWarning}: ${reason}`);
     if (this.#book.options.deadLetterQueue !== undefined) {
       warn(
         "kafkaCrashLoop",
         `a record of '${this.queue}' that crashes its worker is redelivered without a ` +
-          `limit: ${why}`,
+          `limit: ${reason}`,
       );
     }
   }
@@ -463,7 +467,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
         this.#skip(received);
         continue;
       }
-      const unit = this.#unitOf?.(record);
+      const unit = this.#getUnit?.(record);
       const crashes = (received as BatchWithPartitionState).state.tenure?.crashesOf(record.offset);
       received.delivery = new RecordDelivery(this.#setup, this.queue, record, unit, crashes);
       if (this.#snapshotEnds) {
@@ -490,7 +494,8 @@ export class KafkaSource implements Source<ReceivedBatch> {
     const ranAlone = endSoloRun(received, /* hasRun */ true);
     this.buffer.done(received);
     this.#committer.wake();
-    // A stopping worker allows more time for its last settlement than for `close`, so commit here.
+    // A stopping worker allows more time for its last settlement than for `close`. So the last
+    // settlement makes the final commit, which removes the worker's name from the notes.
     const isLastSettlement = this.#book.stopped.aborted && this.buffer.inFlight === 0;
     if (isLastSettlement) this.buffer.resignAsHolder();
     const mustAwaitCommit = isLastSettlement || ranAlone || this.#commitWindow === 1;
@@ -510,9 +515,9 @@ export class KafkaSource implements Source<ReceivedBatch> {
   }
 
   async #requeue(received: ReceivedBatch, hasRun: boolean): Promise<SettleResult> {
-    // The worker may requeue later records of this unit in the same tick. Wait one microtask until
-    // they have left the book, or else `forget` would report them as lost.
-    if (this.#unitOf) await undefined;
+    // The worker may requeue later records of this ordering unit in the same tick. Wait a microtask
+    // until they have left the book, or else `forget` would report them as lost.
+    if (this.#getUnit) await undefined;
     const wasRunningAlone = endSoloRun(received, hasRun);
     this.forget(received);
     if (wasRunningAlone) await this.committed();
@@ -520,40 +525,39 @@ export class KafkaSource implements Source<ReceivedBatch> {
   }
 
   /** Writes the retry copy or the dead letter, and then acknowledges the original. */
-  async #replace(
+  async #replaceWithCopy(
     entry: BookEntry<ReceivedBatch>,
     settlement: ReplacingSettlement,
   ): Promise<SettleResult> {
     const { context: { clock }, publisher, options: { prefix, tiersMs } } = this.#setup;
-    const source = entry.handle.records[0]!;
-    const queue = settlement.kind === "retry" ? this.queue : settlement.queue;
-    // `tiersMs` lists the delays of the retry topics.
+    const originalRecord = entry.handle.records[0]!;
+    const targetQueue = settlement.kind === "retry" ? this.queue : settlement.queue;
     const copyContext = { topic: this.#groupAndTopic.topic, tiersMs, nowMs: clock.now() };
-    const isStillOurs = await this.#book.write(entry, queue, (signal) => {
+    const isStillOwned = await this.#book.write(entry, targetQueue, (signal) => {
       // Build the record inside this callback, so that an error counts as a failed write. The
       // original then stays uncommitted and is redelivered. Contract: K14.
       const record = settlement.kind === "retry"
-        ? addressed(retryRecord(source, settlement, copyContext), this.#groupAndTopic)
+        ? addressed(retryRecord(originalRecord, settlement, copyContext), this.#groupAndTopic)
         : deadLetterRecord(
-          source,
+          originalRecord,
           settlement,
-          topicOf(prefix, queue),
+          topicOf(prefix, targetQueue),
           copyContext,
           copyForHeaderOf(this.#groupAndTopic),
         );
-      return publisher.publish(queue, [record], signal, /* isCopy */ true);
+      return publisher.publish(targetQueue, [record], signal, /* isCopy */ true);
     });
-    return isStillOurs ? await this.#acknowledge(entry.handle) : "expired";
+    return isStillOwned ? await this.#acknowledge(entry.handle) : "expired";
   }
 
   /** Moves delivered but unstarted records back to the buffer, and reports them as lost. */
-  #revoke(records: ReceivedBatch[], why: string): void {
+  #revokeDeliveries(records: ReceivedBatch[], reason: string): void {
     if (records.length === 0) return;
     const revoked = new Set(records);
     // Rewind the newest first. `rewind` searches for a record's position from the front of the
     // buffer, so this order keeps each search short.
     for (const received of records.reverse()) this.buffer.rewind(received);
-    const cause = new Error(`Lost a record that no handler had started: ${why}`);
+    const cause = new Error(`Lost a record that no handler had started: ${reason}`);
     this.#book.lose(cause, (handle) => revoked.has(handle));
   }
 
@@ -567,7 +571,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
     const book = this.#book;
     let hasJoined = false;
     // `buffer.joined` resolves when the next join completes, or when the membership ends.
-    const untilJoined = this.buffer.joined.then(() => {
+    const joinCompleted = this.buffer.joined.then(() => {
       hasJoined = true;
       this.#joinPreparation = undefined;
       this.#waiters.wake();
@@ -582,18 +586,20 @@ export class KafkaSource implements Source<ReceivedBatch> {
       book.options.recall?.();
       await this.#waiters.wait(POLL_INTERVAL_MS);
     }
+    // If the join has already completed, this worker owns its partitions again, and must neither
+    // resign as their holder nor pause its commits.
     if (!hasJoined) this.buffer.resignAsHolder();
     await this.#committer?.flush(stepTimeoutMs);
-    if (!hasJoined) this.#committer?.pauseUntil(untilJoined);
+    if (!hasJoined) this.#committer?.pauseUntil(joinCompleted);
   }
 
   /** Returns the end offset of each partition that has records which the group has not read. */
-  #fetchUnreadEnds(): Promise<ReadonlyMap<number, bigint>> {
+  #fetchUnreadEndOffsets(): Promise<ReadonlyMap<number, bigint>> {
     const { connection: { client }, context: { clock } } = this.#setup;
     const { groupId, topic } = this.#groupAndTopic;
     const skipLeaderless = !this.#book.options.snapshot;
-    const unreadEnds = unread(client, groupId, topic, this.queue, clock, { skipLeaderless });
-    return firstOf(unreadEnds, this.#book.stopped, () => new Map());
+    const endOffsets = unread(client, groupId, topic, this.queue, clock, { skipLeaderless });
+    return firstOf(endOffsets, this.#book.stopped, () => new Map());
   }
 
   /**
@@ -601,11 +607,12 @@ export class KafkaSource implements Source<ReceivedBatch> {
    * first fetches take a moment, and a buffered record may have to wait for earlier records.
    */
   async #isCatchingUp(): Promise<boolean> {
-    const ends = await (this.#catchUpOffsets ??= this.#fetchUnreadEnds().catch((error) => {
+    const ends = await (this.#catchUpOffsets ??= this.#fetchUnreadEndOffsets().catch((error) => {
       this.#catchUpOffsets = undefined;
       throw error;
     }));
-    // `position` is the next offset to fetch, and is undefined until the first fetch returns.
+    // `waiting` lists the buffered records. `position` is the next offset to fetch, and is
+    // undefined until the first fetch returns.
     return this.buffer.partitions.some(({ partition, position, waiting }) => {
       const end = ends.get(partition);
       return waiting.length > 0 || (end !== undefined && (position ?? -1n) < end);
@@ -619,7 +626,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
   async #waitInSnapshot(ms: number): Promise<void> {
     await this.#waiters.wait(Math.min(ms, SNAPSHOT_POLL_INTERVAL_MS));
     if (this.buffer.hasAvailable || this.#book.stopped.aborted) return;
-    this.#snapshotEnds!.noteUnread(await this.#fetchUnreadEnds());
+    this.#snapshotEnds!.noteUnread(await this.#fetchUnreadEndOffsets());
   }
 
   /**
@@ -630,22 +637,22 @@ export class KafkaSource implements Source<ReceivedBatch> {
    */
   async #confirmSnapshotEnd(): Promise<boolean> {
     if (this.#snapshotEnds!.isEmpty) return true;
-    const check = whenReady(
+    const pendingCheck = whenReady(
       this.#setup.context.clock,
       () => this.#assignmentCheck.unassignedTopics(),
     );
-    const unassigned = await firstOf(check, this.#book.stopped, () => []).catch((error) => {
+    const unassigned = await firstOf(pendingCheck, this.#book.stopped, () => []).catch((error) => {
       throw connectionError(`receive from '${this.queue}'`, error);
     });
-    if (unassigned?.length) throw this.#unassignedError();
+    if (unassigned?.length) throw this.#createUnassignedError();
     // The member may have been given partitions during the check.
     return unassigned !== undefined && this.#isSnapshotDone;
   }
 
-  #unassignedError(): ConnectionError {
+  #createUnassignedError(): ConnectionError {
     const { topic, groupId } = this.#groupAndTopic;
-    const why = unassignedText([topic], groupId, "groupId");
-    return new ConnectionError(`Cannot receive from '${this.queue}': ${why}`);
+    const reason = unassignedText([topic], groupId, "groupId");
+    return new ConnectionError(`Cannot receive from '${this.queue}': ${reason}`);
   }
 
   /** True if a snapshot has no unsettled deliveries, and each assigned partition is at its end. */
@@ -660,9 +667,8 @@ export class KafkaSource implements Source<ReceivedBatch> {
 }
 
 /**
- * Records that a suspect no longer runs alone. Returns false if this record was not running alone.
- * If it returns true, the caller must wait for a commit, or the next crash would be attributed to
- * this record.
+ * Marks the end of a suspect's solo run, and returns true if this record was running alone. The
+ * caller must then wait for a commit, or the next crash would be attributed to this record.
  */
 function endSoloRun(received: ReceivedBatch, hasRun: boolean): boolean {
   const { state: { tenure }, records, delivery } = received as BatchWithPartitionState;

@@ -99,8 +99,8 @@ export function rabbitmq(
 ): Transport {
   const resolved = resolveOptions(withOptionsOfUrl(urlAndOptions(options, more)));
   const { declare, delayExchange } = resolved;
-  // Whether a queue is known to reject publishes at a `max-length-bytes`. The options may say so
-  // now, or a `RabbitmqSource` may find it out later through the management API.
+  // Whether any queue is known to reject publishes at its `max-length-bytes`. The options may say
+  // so now (`""` stands for any queue), or a subscription learns it from the management API.
   const byteLimit = { isKnown: byteLimitFault("", resolved) !== undefined };
   const driver: Driver<OpenTransport, Arrived> = {
     name: "rabbitmq",
@@ -115,20 +115,20 @@ export function rabbitmq(
     }),
     checkName: assertName,
     open: (context, openOptions) => connect(resolved, context, openOptions, byteLimit),
-    publish(open, queue, messages, signal) {
-      const publications = messages.map((message) => publicationOf(open, queue, message));
-      return open.publishes.window.publish(queue, publications, signal);
+    publish(transport, queue, messages, signal) {
+      const publications = messages.map((message) => toPublication(transport, queue, message));
+      return transport.publishes.window.publish(queue, publications, signal);
     },
     listen,
     admin: {
-      size,
+      size: countMessages,
       ...(resolved.management && { queues: listQueues }),
       async diagnose({ publishing: { broker, queues }, management }, request) {
         await broker.open();
-        const { last } = countThresholdsOf(resolved, broker.connection);
+        const { last: giveUpCount } = countThresholdsOf(resolved, broker.connection);
         // Ignoring the option `arguments` yields the broker's default delivery limit.
         const { limit } = countThresholdsOf({ ...resolved, declare: undefined }, broker.connection);
-        const counts = { last, defaultLimit: limit };
+        const counts = { last: giveUpCount, defaultLimit: limit };
         return await diagnose({ admin: queues, management, options: resolved, counts }, request);
       },
     },
@@ -138,55 +138,56 @@ export function rabbitmq(
       await Promise.all([publishing.broker.close(signal), receiving.broker.close(signal)]);
     },
   };
-  return defineTransport(driver, (use) => ({
+  return defineTransport(driver, (useTransport) => ({
     forCompanion: {
       checkName: (queue: string) => assertName(queue),
       // The delay queues have fixed delays, so any other delay is rounded up to the next one.
       ...(resolved.delayQueues &&
         { publishDelayOf: () => ({ kind: "tiers" as const, tiersMs: DELAYS_MS }) }),
-      // A queue at its byte limit would stall a delay queue for minutes. A retry whose delay is
-      // below this step waits in the companion, so `Infinity` sends every delayed retry there.
+      // The companion keeps every retry whose delay is below this step. A queue at its byte limit
+      // would stall a delay queue for minutes, so `Infinity` sends all delayed retries there.
       get delayStepMs(): number {
         return byteLimit.isKnown ? Infinity : 0;
       },
     },
+    // Describes browsing, which RabbitMQ supports only by receiving messages and putting them back.
     forLooks: {
       rewriteChanges: REWRITE_CHANGES,
       caution: "A quorum queue of RabbitMQ 3 may shuffle the dead letters that are put back.",
       countHidesInFlight: true as const,
       takeTurn: (queue: string, signal: AbortSignal) =>
-        use(`browse '${queue}'`, queue).turns.take(queue, signal),
+        useTransport(`browse '${queue}'`, queue).turns.take(queue, signal),
     },
-    forTools: toolSupport(resolved, () => use("inspect the queues").publishing.queues),
+    forTools: toolSupport(resolved, () => useTransport("inspect the queues").publishing.queues),
   }));
 }
 
+/** The state of a connected transport, which the driver's methods receive. */
 interface OpenTransport extends SourceSetup {
   /**
    * A broker that is short of memory stops reading from connections that publish, so
    * acknowledgements use the separate `receiving` connection.
    */
   readonly publishing: ConnectionWithQueues;
-  /**
-   * For the user's publishes. It has its own channel, so that retries and dead letters do not wait
-   * behind them.
-   */
+  /** Sends the user's publishes on its own channel, so they never delay retries or dead letters. */
   readonly publishes: Publisher;
   readonly books: ReadonlySet<Book<Arrived>>;
   readonly sources: WeakMap<Book<Arrived>, RabbitmqSource>;
   readonly knownHeaders: KnownHeaders;
+  /** Warns of headers that a publish drops because their names are reserved. */
   readonly omissions: Omissions;
+  /** The per-queue locks that keep two tools from browsing a queue concurrently. */
   readonly turns: Turns;
   readonly management: Management | undefined;
 }
 
 function capabilitiesOf({ delayExchange, delayQueues }: ResolvedOptions): Capabilities {
-  const why = "no publish can be delayed without the option 'delay', as `delay: \"queues\"`";
+  const reason = "no publish can be delayed without the option 'delay', as `delay: \"queues\"`";
   return {
     headers: true,
     publishDelay: delayExchange !== undefined || delayQueues
       ? { kind: "native", maxMs: MAX_DELAY_MS }
-      : { kind: "none", why },
+      : { kind: "none", why: reason },
     order: "queue",
     keys: false,
     nativeCount: false,
@@ -217,14 +218,14 @@ async function connect(
     void publishing.broker.close(signal);
     throw connectionError("connect to RabbitMQ", error);
   }
-  const setup = { ...publishing, context, closed, maxUnconfirmed: options.maxUnconfirmed };
+  const publisherSetup = { ...publishing, context, closed, maxUnconfirmed: options.maxUnconfirmed };
   return {
     context,
     options,
     publishing,
     receiving,
-    publishes: new Publisher(setup),
-    replacementPublisher: new Publisher(setup),
+    publishes: new Publisher(publisherSetup),
+    replacementPublisher: new Publisher(publisherSetup),
     books,
     sources: new WeakMap(),
     guaranteeWarnings,
@@ -249,9 +250,9 @@ function createConnections(
   const { clock, random, emit } = context;
   const credentials = watchCredentials(options.credentials, context);
   const lostConnections = new Set<BrokerConnection>();
-  const bound: Bound = new Map();
+  const bindingTimes: Bound = new Map();
   const addresses = nodesOf(options);
-  const renewal = { credentials, timeoutMs: options.connectTimeoutMs, context, closed };
+  const renewalSetup = { credentials, timeoutMs: options.connectTimeoutMs, context, closed };
   const nodes = new Nodes({
     nodes: addresses,
     dial: (node, signal) =>
@@ -259,7 +260,7 @@ function createConnections(
         { ...options, credentials },
         node,
         signal,
-        (connection, password) => void renewToken(connection, password, renewal),
+        (connection, password) => void renewToken(connection, password, renewalSetup),
       ),
     timeoutMs: options.connectTimeoutMs,
     clock,
@@ -293,34 +294,36 @@ function createConnections(
         emit({ type: "warning", code: "blocked", message });
       },
     });
-    const queues = new Queues(broker, options, clock, bound, warn);
+    const queues = new Queues(broker, options, clock, bindingTimes, warn);
     return { broker, queues };
   };
   const publishing = createConnection();
   return [publishing, options.client === undefined ? createConnection() : publishing];
 }
 
-function publicationOf(open: OpenTransport, queue: string, message: Outgoing): Publication {
-  const { options, books, knownHeaders } = open;
+function toPublication(transport: OpenTransport, queue: string, message: Outgoing): Publication {
+  const { options, books, knownHeaders } = transport;
   const { body, canonical, delayMs = 0, from, headers, native, verbatim } = message;
-  open.omissions.check(queue, message);
-  // The message that this one derives from, as in a redrive or an import. A new message has none.
-  const origin = native === undefined ? from && originOf(books, from) : fromNative(native);
+  transport.omissions.check(queue, message);
+  // The AMQP message that this one derives from: an import brings its exported properties in
+  // `native`, and a redrive names an unsettled delivery in `from`. A new message has neither.
+  const origin = native === undefined ? from && findOrigin(books, from) : fromNative(native);
   const properties = origin === undefined
     ? newProperties(body, outgoingHeaders(message), knownHeaders, canonical)
     : verbatim
     ? verbatimProperties(origin, userOf(options))
     : continuedProperties(origin, body, headers, userOf(options));
-  const routedTo = routedToOfOutgoing(queue, message, origin);
+  const routedTo = findRoutedQueue(queue, message, origin);
   const draft = { place: { queue, delayMs }, body, properties: withRoutedTo(properties, routedTo) };
   return new Publication(draft, origin !== undefined, options.delayExchange);
 }
 
 /**
- * Returns the queue to which an exchange routed a message that is being imported, put back, moved,
- * or released by a timer. `routed_to.ts` explains why that queue is tracked.
+ * Returns the queue to which an exchange once routed a message that is being imported, put back,
+ * moved, or released by the companion (`timer`). A later dead letter names that queue, so that a
+ * redrive sends the message there. See `routed_to.ts`.
  */
-function routedToOfOutgoing(
+function findRoutedQueue(
   target: string,
   { from, headers, timer, verbatim }: Outgoing,
   origin: RabbitMessage | Pick<RabbitMessage, "properties"> | undefined,
@@ -328,6 +331,7 @@ function routedToOfOutgoing(
   if (origin === undefined) {
     return from?.routedTo ?? carriedRoutedTo(timer === undefined ? from?.headers : headers);
   }
+  // An imported message has only properties, without the `fields` that show its route.
   if (from === undefined || !("fields" in origin)) {
     return carriedRoutedTo(origin.properties.headers);
   }
@@ -336,33 +340,34 @@ function routedToOfOutgoing(
 }
 
 /** Returns the original AMQP message of an unsettled delivery. */
-function originOf(books: OpenTransport["books"], delivery: Delivery): RabbitMessage | undefined {
+function findOrigin(books: OpenTransport["books"], delivery: Delivery): RabbitMessage | undefined {
   return [...books].map((book) => book.handleOf(delivery)).find(Boolean)?.message;
 }
 
-/** Settings with which a cancel may delete the queue, or hand the queue to another worker. */
+/** Queue settings with which cancelling a consumer may delete the queue or switch its worker. */
 const CANCEL_SENSITIVE_SETTING = /^(durable|auto_delete|x-single-active-consumer)$/;
 
-async function listen(open: OpenTransport, book: Book<Arrived>): Promise<RabbitmqSource> {
-  const { receiving, books, sources } = open;
+async function listen(transport: OpenTransport, book: Book<Arrived>): Promise<RabbitmqSource> {
+  const { receiving, books, sources } = transport;
   const { queue, options: { snapshot, fair, prefetch, concurrency } } = book;
   await receiving.broker.open();
-  for (const earlier of books) {
-    if (earlier.queue !== queue || !earlier.stopped.aborted) continue;
+  for (const otherBook of books) {
+    if (otherBook.queue !== queue || !otherBook.stopped.aborted) continue;
     // A stopped subscription must requeue its buffer first, or newer messages would overtake it.
-    await sources.get(earlier)?.requeueBuffer();
+    await sources.get(otherBook)?.requeueBuffer();
   }
   const snapshotSize = snapshot ? await countReady(receiving, queue) : undefined;
-  const difference = snapshot ? undefined : await receiving.queues.differenceOf(queue);
-  if (difference !== undefined) open.guaranteeWarnings.vanishing(queue, difference);
+  const unusualSetting = snapshot ? undefined : await receiving.queues.differenceOf(queue);
+  if (unusualSetting !== undefined) transport.guaranteeWarnings.vanishing(queue, unusualSetting);
   // `prefetch` differs from `concurrency` only if the user has fixed it. Fair scheduling raises
   // even a fixed prefetch, and that replaces the consumer.
-  const overridesPrefetch = fair && prefetch !== concurrency && open.options.receive === "consume";
+  const overridesPrefetch = fair && prefetch !== concurrency &&
+    transport.options.receive === "consume";
   if (overridesPrefetch && !snapshot && !receiving.queues.isChecked(queue)) {
-    open.guaranteeWarnings.widensPrefetch(queue);
+    transport.guaranteeWarnings.widensPrefetch(queue);
   }
-  const hasFixedPrefetch = CANCEL_SENSITIVE_SETTING.test(difference ?? "");
-  const source = new RabbitmqSource(book, open, snapshotSize, hasFixedPrefetch);
+  const hasFixedPrefetch = CANCEL_SENSITIVE_SETTING.test(unusualSetting ?? "");
+  const source = new RabbitmqSource(book, transport, snapshotSize, hasFixedPrefetch);
   sources.set(book, source);
   await source.consumer.open();
   return source;
@@ -386,22 +391,23 @@ async function countReady(
  * only this transport, unless the management API reports the total. Messages that are buffered
  * here, and have not reached the worker, count as `ready`.
  *
- * @param gaps Also report which counts are `unknown`, and whether the queue is `missing`.
- * @param cheap Skip the delay queues, and only rarely query a missing queue that is not in use.
+ * @param reportGaps Also report which counts are `unknown`, and whether the queue is `missing`.
+ * @param isCheap Skip the delay queues, and only rarely query a missing queue that is not in use.
  */
-async function size(
-  open: OpenTransport,
+async function countMessages(
+  transport: OpenTransport,
   queue: string,
-  gaps?: boolean,
-  cheap?: boolean,
+  reportGaps?: boolean,
+  isCheap?: boolean,
 ): Promise<QueueSize> {
-  const { publishing: { broker, queues }, receiving, books, sources, management, options } = open;
+  const { publishing: { broker, queues }, receiving, books, sources, management, options } =
+    transport;
   try {
     await broker.open();
     const isInUse = queues.ready({ queue }) || receiving.queues.ready({ queue });
     const [state, delayCounts] = await Promise.all([
-      cheap && !isInUse ? queues.describeSparingly(queue) : queues.describe(queue),
-      cheap || options.delayExchange !== undefined ? [undefined] : queues.countDelayed(queue),
+      isCheap && !isInUse ? queues.describeSparingly(queue) : queues.describe(queue),
+      isCheap || options.delayExchange !== undefined ? [undefined] : queues.countDelayed(queue),
     ]);
     const delayed = delayCounts.reduce((sum: number, count = 0) => sum + count, 0);
     const counts = { ready: state?.ready ?? 0, delayed, inFlight: 0 };
@@ -412,7 +418,7 @@ async function size(
       counts.inFlight += consumer?.inFlight ?? 0;
     }
     counts.ready += buffered;
-    if (!gaps) return counts;
+    if (!reportGaps) return counts;
     if (state === undefined && buffered === 0) return { ...counts, missing: true };
     const unknown: ("delayed" | "inFlight")[] = delayCounts.includes(undefined) ? ["delayed"] : [];
     const unacked = await management?.unacknowledged(queue);
@@ -420,7 +426,7 @@ async function size(
     else counts.inFlight = Math.max(counts.inFlight, unacked - buffered);
     const limitation =
       "it leaves out the messages that RabbitMQ delays, because it has no cheap count of them";
-    return { ...counts, unknown, ...(cheap && { limitation }) };
+    return { ...counts, unknown, ...(isCheap && { limitation }) };
   } catch (error) {
     throw connectionError(`count '${queue}'`, broker.explain(error));
   }
@@ -440,7 +446,7 @@ async function* listQueues(
  * Creates a transport from a URL, for the `bq` command. It takes the same URL as
  * {@linkcode rabbitmq}.
  *
- * @param url The URL.
+ * @param url The broker's URL, whose query may set options.
  * @returns The transport, not yet connected.
  * @throws {BabelQueueError} `invalid_option`. The message never contains a password.
  * @internal Exported for the packages of this library.

@@ -29,8 +29,8 @@ const ALARM_REMEDIES: Readonly<Record<string, string>> = {
   memory: "let workers drain the queues, add memory, or raise 'vm_memory_high_watermark'",
 };
 
-/** The dependencies of {@linkcode diagnose}. */
 export interface DiagnoseSetup {
+  /** Queries queues over AMQP. */
   readonly admin: Queues;
   readonly management: Management | undefined;
   readonly options: ResolvedOptions;
@@ -43,13 +43,14 @@ export async function diagnose(
   { queues, signal }: DiagnoseOptions,
 ): Promise<Finding[]> {
   const { declare, receive } = options;
-  let listing: Promise<Set<string>> | undefined;
-  const queueNames = (): Promise<Set<string>> =>
-    listing ??= Array.fromAsync(management!.queues(signal), ({ name }) => name)
-      .then((all) => new Set(all));
+  let cachedQueueNames: Promise<Set<string>> | undefined;
+  const listQueueNames = (): Promise<Set<string>> =>
+    cachedQueueNames ??= Array.fromAsync(management!.queues(signal), ({ name }) => name)
+      .then((names) => new Set(names));
+  // The advice that `runCheck` gives if a check throws.
   const needs = "give the user a permission on this queue in the virtual host";
   const mayDeclare = declare !== false && declare !== "passive";
-  const missingFault = (queue: string): Fault => ({
+  const missingQueueFault = (queue: string): Fault => ({
     level: mayDeclare ? "warning" : "error",
     message: `the queue '${queue}' does not exist${
       mayDeclare ? " yet" : ", and these settings declare no queue"
@@ -61,13 +62,14 @@ export async function diagnose(
   const findings: Finding[] = [];
   for (const { queue, deadLetterQueue: dlq } of queues) {
     signal?.throwIfAborted();
+    // The "policies" check sets this, so that `byteLimitFault` below needs no second request.
     let workQueue: QueueDescription | undefined;
     findings.push(
       ...await runCheck(
         { check: "queue", queue, ok: `'${queue}' exists`, needs, failure: "error" },
         async () => {
           const state = await admin.describe(queue);
-          if (state === undefined) return [missingFault(queue)];
+          if (state === undefined) return [missingQueueFault(queue)];
           // A worker that polls with `basic.get` does not appear in the consumer count.
           if (state.ready === 0 || state.consumers !== 0 || receive === "get") return [];
           const message = `'${queue}' has no consumer, and ${state.ready} waiting`;
@@ -78,7 +80,7 @@ export async function diagnose(
         { check: "deadLetterQueue", queue, ok: `'${dlq}' exists`, needs, failure: "error" },
         async () => {
           if (await admin.describe(dlq) !== undefined) return [];
-          if (!mayDeclare) return [missingFault(dlq)];
+          if (!mayDeclare) return [missingQueueFault(dlq)];
           return [notChecked(
             `the policy of '${dlq}', which does not exist yet, and whether a worker may declare ` +
               "it",
@@ -96,18 +98,18 @@ export async function diagnose(
         },
         async () => {
           if (management === undefined) {
-            const what =
+            const uncheckedSettings =
               `the TTL, expiry, length limit and durability of '${queue}' and '${dlq}', which ` +
               "AMQP does not report";
-            return [notChecked(what, MANAGEMENT_HINT)];
+            return [notChecked(uncheckedSettings, MANAGEMENT_HINT)];
           }
-          const existing = await queueNames();
-          if (!existing.has(queue)) {
+          const existingNames = await listQueueNames();
+          if (!existingNames.has(queue)) {
             return [notChecked(`the policy of '${queue}', which does not exist`, "declare it")];
           }
           const faults: Fault[] = [];
           for (const name of new Set([queue, dlq, ...delayQueuesOf(queue)])) {
-            const details = existing.has(name) ? await management.queue(name) : undefined;
+            const details = existingNames.has(name) ? await management.queue(name) : undefined;
             if (name === queue) workQueue = details;
             const role = name === queue ? "work" : name === dlq ? "deadLetters" : "delay";
             if (details !== undefined) faults.push(...policyFaults(details, role, counts));
@@ -132,12 +134,12 @@ export async function diagnose(
         if (management === undefined) {
           return [notChecked("the limit 'max-queues' of the virtual host", MANAGEMENT_HINT)];
         }
-        const max = await management.maxQueues();
-        if (max === Infinity || (await queueNames()).size < max) return [];
+        const maxQueues = await management.maxQueues();
+        if (maxQueues === Infinity || (await listQueueNames()).size < maxQueues) return [];
         return [{
           level: "error",
           message:
-            `the virtual host has reached its max-queues of ${max}, so no dead-letter queue and no delay queue can be declared`,
+            `the virtual host has reached its max-queues of ${maxQueues}, so no dead-letter queue and no delay queue can be declared`,
           cure: "raise the limit, or delete queues",
         }];
       },
@@ -155,13 +157,13 @@ export async function diagnose(
   if (args["x-queue-type"] !== "quorum" || args["x-delivery-limit"] !== undefined) {
     return findings;
   }
-  const givesUp = `gives up on a message after ${counts.last} deliveries`;
+  const giveUpClause = `gives up on a message after ${counts.last} deliveries`;
   return [...findings, {
     level: "warning",
     check: "deliveryLimit",
     unchecked: true,
     message:
-      `a client cannot read the delivery limit of a quorum queue, and a worker ${givesUp}; at a lower limit the broker deletes the message first`,
+      `a client cannot read the delivery limit of a quorum queue, and a worker ${giveUpClause}; at a lower limit the broker deletes the message first`,
     cure:
       "if a policy sets 'delivery-limit', give the same number as 'x-delivery-limit' in 'arguments'",
   }];

@@ -18,7 +18,7 @@ export interface DeliveryCounts {
 }
 
 /**
- * Returns the risky settings of one queue.
+ * Returns the risky settings of one queue, each with a remedy (`cure`).
  *
  * @param role Selects the checks. A delay queue expires its messages on purpose, and no worker
  *   counts the deliveries of a dead-letter queue.
@@ -29,44 +29,44 @@ export function policyFaults(
   counts: DeliveryCounts,
 ): Fault[] {
   const { name, type, arguments: args = {}, effective_policy_definition: policy } = queue;
-  const valuesOf = (key: string): unknown[] =>
+  const settingValues = (key: string): unknown[] =>
     [args[`x-${key}`], policy?.[key]].filter((value) => value !== undefined);
   /** If both an argument and a policy set a limit, the lower one applies. Negative means none. */
-  const limitOf = (key: string): number =>
-    Math.min(...valuesOf(key).map((value) => Number(value) < 0 ? Infinity : Number(value)));
-  const [deadLetterExchange] = valuesOf("dead-letter-exchange");
+  const effectiveLimit = (key: string): number =>
+    Math.min(...settingValues(key).map((value) => Number(value) < 0 ? Infinity : Number(value)));
+  const [deadLetterExchange] = settingValues("dead-letter-exchange");
   const discards = deadLetterExchange === undefined || role === "delay"
     ? "deletes"
     : "dead-letters";
   const faults: Fault[] = [];
-  const add = (level: Fault["level"], message: string, cure: string): void =>
+  const addFault = (level: Fault["level"], message: string, cure: string): void =>
     void faults.push({ level, message, cure });
   const removalHint = (key: string): string => `remove '${key}' from its policy and its arguments`;
 
   if (queue.durable === false) {
-    add("error", `'${name}' is not durable, so a restart deletes it`, "declare it as durable");
+    addFault("error", `'${name}' is not durable, so a restart deletes it`, "declare it as durable");
   }
   if (queue.auto_delete || queue.exclusive) {
-    const when = queue.exclusive ? "the connection that declared it" : "its last consumer";
-    const message = `the broker deletes '${name}' with its messages when ${when} ends`;
-    add("error", message, "declare it without auto-delete, and not as exclusive");
+    const owner = queue.exclusive ? "the connection that declared it" : "its last consumer";
+    const message = `the broker deletes '${name}' with its messages when ${owner} ends`;
+    addFault("error", message, "declare it without auto-delete, and not as exclusive");
   }
-  if (limitOf("expires") < Infinity) {
+  if (effectiveLimit("expires") < Infinity) {
     const message = `the broker deletes '${name}' with its messages after ${
-      limitOf("expires")
+      effectiveLimit("expires")
     } ms without a consumer`;
-    add("error", message, removalHint("expires"));
+    addFault("error", message, removalHint("expires"));
   }
-  if (role !== "delay" && limitOf("message-ttl") < Infinity) {
+  if (role !== "delay" && effectiveLimit("message-ttl") < Infinity) {
     const message = `the broker ${discards} messages of '${name}' that wait for ${
-      limitOf("message-ttl")
+      effectiveLimit("message-ttl")
     } ms`;
-    add("warning", message, removalHint("message-ttl"));
+    addFault("warning", message, removalHint("message-ttl"));
   }
-  if (role === "delay" && limitOf("message-ttl") < delayOfQueue(name)) {
-    add(
+  if (role === "delay" && effectiveLimit("message-ttl") < delayOfQueue(name)) {
+    addFault(
       "warning",
-      `a message-ttl of ${limitOf("message-ttl")} ms cuts short the delay of ` +
+      `a message-ttl of ${effectiveLimit("message-ttl")} ms cuts short the delay of ` +
         `${delayOfQueue(name)} ms in '${name}', so its messages run early`,
       "exclude delay queues from the policy that sets 'message-ttl'; their own 'x-message-ttl' " +
         "must equal the delay in their name",
@@ -74,29 +74,29 @@ export function policyFaults(
   }
   // A queue that rejects publishes at its length limit keeps its oldest messages. Queue types
   // disagree on whether the argument or the policy wins, so every value that is set must reject.
-  const overflows = valuesOf("overflow").map(String);
+  const overflows = settingValues("overflow").map(String);
   const rejectsPublishes = type !== "stream" && overflows.length > 0 &&
     overflows.every((mode) =>
       mode === "reject-publish" || (type === "classic" && mode === "reject-publish-dlx")
     );
   for (const key of rejectsPublishes ? [] : ["max-length", "max-length-bytes"]) {
-    if (limitOf(key) === Infinity) continue;
+    if (effectiveLimit(key) === Infinity) continue;
     const message = `the broker ${discards} the oldest messages of '${name}' beyond its ${key} of ${
-      limitOf(key)
+      effectiveLimit(key)
     }`;
-    add("warning", message, `set 'overflow' to 'reject-publish', or ${removalHint(key)}`);
+    addFault("warning", message, `set 'overflow' to 'reject-publish', or ${removalHint(key)}`);
   }
-  if (type === "stream" && valuesOf("max-age").length > 0) {
+  if (type === "stream" && settingValues("max-age").length > 0) {
     const message = `the broker deletes messages of '${name}' at its max-age of ${
-      valuesOf("max-age")[0]
+      settingValues("max-age")[0]
     }`;
-    add("warning", message, removalHint("max-age"));
+    addFault("warning", message, removalHint("max-age"));
   }
   if (type === "quorum" && role === "work") {
-    const hasOwnLimit = valuesOf("delivery-limit").length > 0;
-    const limit = hasOwnLimit ? limitOf("delivery-limit") : counts.defaultLimit;
+    const hasOwnLimit = settingValues("delivery-limit").length > 0;
+    const limit = hasOwnLimit ? effectiveLimit("delivery-limit") : counts.defaultLimit;
     if (limit <= counts.last) {
-      add(
+      addFault(
         deadLetterExchange === undefined ? "error" : "warning",
         `the broker ${discards} a message of '${name}' at its delivery-limit of ${limit}, and a ` +
           `worker gives up on one only after ${counts.last} deliveries`,
@@ -104,6 +104,7 @@ export function policyFaults(
       );
     }
   }
+  // The API omits the policy until the broker has collected statistics for the queue.
   if (policy !== undefined && policy !== null) return faults;
   return [
     ...faults,

@@ -8,8 +8,8 @@ import type { ToolSupport } from "@bq/core/transport";
 import type { Queues } from "../publishing/queues.ts";
 import { nodesOf, peerOf, type ResolvedOptions } from "../options.ts";
 
-/** Creates the transport's `forTools`. `queues` returns the `Queues` of the open transport. */
-export function toolSupport(options: ResolvedOptions, queues: () => Queues): ToolSupport {
+/** Creates `forTools`. The location is unknown if the user supplied the connection (`client`). */
+export function toolSupport(options: ResolvedOptions, getQueues: () => Queues): ToolSupport {
   return {
     location: (): ReturnType<ToolSupport["location"]> =>
       options.client === undefined
@@ -19,7 +19,7 @@ export function toolSupport(options: ResolvedOptions, queues: () => Queues): Too
         }
         : { host: null, settings: {} },
     async useOf(queue) {
-      const state = await queues().describe(queue);
+      const state = await getQueues().describe(queue);
       // The broker does not count workers that poll with `basic.get`, so their number is unknown.
       const consumers = options.receive === "get" ? null : state?.consumers ?? null;
       return { exists: state !== undefined, consumers };

@@ -15,19 +15,19 @@ import type { BrokerConnection } from "../connection.ts";
 import { codeOf, connectionError } from "../errors.ts";
 import { bytesOf, MAX_NAME } from "../message.ts";
 
-/** The reply code when another connection owns the exclusive queue. */
+// AMQP reply codes. `RESOURCE_LOCKED` means that another connection owns the exclusive queue.
 const RESOURCE_LOCKED = 405;
 const ACCESS_REFUSED = 403;
-const RETRY_MS = 100;
-const TURN_TIMEOUT_MS = 60_000;
+const LOCK_RETRY_MS = 100;
+const LOCK_WAIT_MS = 60_000;
 
 /** Acquires and releases the locks of one connection. */
 export class Turns {
   readonly #broker: BrokerConnection;
   readonly #context: TransportContext;
-  /** How many operations share each lock. It is reentrant, because operations may be nested. */
+  /** How many operations share each lock. Locks are reentrant, because operations may be nested. */
   readonly #holderCounts: Map<string, number> = new Map();
-  readonly #warned: Once = new Once();
+  readonly #warnedQueues: Once = new Once();
 
   constructor(broker: BrokerConnection, context: TransportContext) {
     this.#broker = broker;
@@ -40,8 +40,8 @@ export class Turns {
     this.#holderCounts.set(lockName, (this.#holderCounts.get(lockName) ?? 0) + 1);
     let isDeclared = false;
     const release = async (): Promise<void> => {
-      const others = this.#holderCounts.get(lockName)! - 1;
-      if (others > 0) return void this.#holderCounts.set(lockName, others);
+      const otherHolders = this.#holderCounts.get(lockName)! - 1;
+      if (otherHolders > 0) return void this.#holderCounts.set(lockName, otherHolders);
       this.#holderCounts.delete(lockName);
       // If the delete gets no reply, the connection is lost, and the broker drops the queue anyway.
       if (isDeclared) {
@@ -51,7 +51,7 @@ export class Turns {
       }
     };
     try {
-      isDeclared = await this.#declare(queue, lockName, signal);
+      isDeclared = await this.#acquire(queue, lockName, signal);
       return release;
     } catch (error) {
       await release();
@@ -59,11 +59,11 @@ export class Turns {
     }
   }
 
-  /** Declares the lock queue. If it is not allowed, warns and returns false: no lock is held. */
-  async #declare(queue: string, lockName: string, signal: AbortSignal): Promise<boolean> {
-    if (bytesOf(lockName) > MAX_NAME) return this.#warn(queue, "its name is too long");
+  /** Waits until it owns the lock queue. If it may not declare one, it warns and returns false. */
+  async #acquire(queue: string, lockName: string, signal: AbortSignal): Promise<boolean> {
+    if (bytesOf(lockName) > MAX_NAME) return this.#warnUnlocked(queue, "its name is too long");
     const { clock } = this.#context;
-    const deadlineMs = clock.elapsed() + TURN_TIMEOUT_MS;
+    const deadlineMs = clock.elapsed() + LOCK_WAIT_MS;
     const options = { exclusive: true, durable: false, arguments: { "x-queue-type": "classic" } };
     while (clock.elapsed() < deadlineMs) {
       signal.throwIfAborted();
@@ -73,38 +73,38 @@ export class Turns {
       } catch (error) {
         const code = codeOf(error);
         if (code === ACCESS_REFUSED) {
-          return this.#warn(queue, `the user may not declare '${lockName}'`);
+          return this.#warnUnlocked(queue, `the user may not declare '${lockName}'`);
         }
         if (code !== RESOURCE_LOCKED) {
           throw connectionError(`browse '${queue}'`, this.#broker.explain(error));
         }
       }
-      await sleep(clock, RETRY_MS, signal);
+      await sleep(clock, LOCK_RETRY_MS, signal);
     }
     throw new BabelQueueError(
       "lease_lost",
-      `Cannot browse '${queue}': another operator has worked on it for ${TURN_TIMEOUT_MS} ms, ` +
+      `Cannot browse '${queue}': another operator has worked on it for ${LOCK_WAIT_MS} ms, ` +
         `and holds '${lockName}'; try again when that run has ended`,
     );
   }
 
-  #warn(queue: string, why: string): false {
-    if (!this.#warned.first(queue)) return false;
-    const message = `'${queue}' cannot be locked against other operators, because ${why}; if ` +
+  #warnUnlocked(queue: string, reason: string): false {
+    if (!this.#warnedQueues.first(queue)) return false;
+    const message = `'${queue}' cannot be locked against other operators, because ${reason}; if ` +
       "another one works on it at the same time, this run can miss messages without noticing it";
     this.#context.emit({ type: "warning", code: "transport", message });
     return false;
   }
 
   /** Runs a request on its own channel, because the broker closes the channel on a refusal. */
-  async #withChannel(use: (channel: RabbitChannel) => Promise<unknown>): Promise<void> {
+  async #withChannel(request: (channel: RabbitChannel) => Promise<unknown>): Promise<void> {
     await this.#broker.open();
     const { connection } = this.#broker;
     if (connection === undefined) throw this.#broker.outageError;
     const channel = await connection.createChannel();
     // The listener only prevents an unhandled event; the request rejects with the same error.
     channel.on("error", () => {});
-    await use(channel);
+    await request(channel);
     await channel.close();
   }
 }

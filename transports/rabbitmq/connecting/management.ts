@@ -48,7 +48,7 @@ export class Management {
   readonly #context: TransportContext;
   readonly #closed: AbortSignal;
   readonly #vhost: string;
-  /** True from a failed `unacknowledged` call until a success, so an outage is reported once. */
+  /** True while `unacknowledged` keeps failing, so that an outage causes only one warning. */
   #isCountFailing = false;
 
   /** @param options Must include `management`. */
@@ -65,7 +65,7 @@ export class Management {
     return this.#get(`read '${name}'`, `queues/${this.#vhost}/${encodeURIComponent(name)}`);
   }
 
-  /** Counts a queue's unacknowledged messages; undefined if unknown. A failure only warns. */
+  /** Counts a queue's unacknowledged messages; undefined if unknown. Warns instead of rejecting. */
   async unacknowledged(name: string): Promise<number | undefined> {
     try {
       const description = await this.queue(name);
@@ -112,25 +112,26 @@ export class Management {
   async alarms(): Promise<readonly Alarm[]> {
     type Health = { readonly status?: string; readonly alarms?: readonly Alarm[] };
     const action = "read the alarms";
+    // The health check replies with status 503 while an alarm is active.
     const health = await this.#get<Health>(action, "health/checks/alarms", [200, 503]);
     if (health?.status === "ok") return [];
     if (!Array.isArray(health?.alarms)) throw this.#unsupported(action, "does not report them");
     return health.alarms;
   }
 
-  /** Fetches a JSON resource, or returns undefined for status 404. */
+  /** Fetches JSON, or returns undefined for status 404. Errors say "Cannot <action>". */
   async #get<T>(
     action: string,
     path: string,
     acceptedStatuses: readonly number[] = [200],
   ): Promise<T | undefined> {
     const { base } = this.#api;
-    const failure = (why: string, cause?: unknown): Error =>
-      new ConnectionError(`Cannot ${action}: the management API at ${base} ${why}`, { cause });
+    const requestError = (problem: string, cause?: unknown): Error =>
+      new ConnectionError(`Cannot ${action}: the management API at ${base} ${problem}`, { cause });
     const request = async (signal: AbortSignal): Promise<[number, string]> => {
       const { username, password } = this.#api.login ?? await loginOf(this.#options, signal);
-      const login = toBase64Text(new TextEncoder().encode(`${username}:${password}`));
-      const headers = { authorization: `Basic ${login}`, connection: "close" };
+      const encodedLogin = toBase64Text(new TextEncoder().encode(`${username}:${password}`));
+      const headers = { authorization: `Basic ${encodedLogin}`, connection: "close" };
       // Redirects are not followed, because they could send the credentials to another host.
       const response = await fetch(`${base}/api/${path}`, { headers, signal, redirect: "manual" });
       return [response.status, await response.text()];
@@ -142,22 +143,22 @@ export class Management {
       request,
     )
       .catch(
-        (error) => Promise.reject(failure(`does not answer: ${messageOf(error)}`, error)),
+        (error) => Promise.reject(requestError(`does not answer: ${messageOf(error)}`, error)),
       );
     if (status === 404) return undefined;
     if (status === 401 || status === 403) {
       throw this.#unsupported(action, "refuses the user, who needs the tag 'management'");
     }
-    if (!acceptedStatuses.includes(status)) throw failure(`answers with status ${status}`);
+    if (!acceptedStatuses.includes(status)) throw requestError(`answers with status ${status}`);
     try {
       return JSON.parse(text);
     } catch (error) {
-      throw failure("does not answer with JSON", error);
+      throw requestError("does not answer with JSON", error);
     }
   }
 
-  #unsupported(action: string, why: string): Error {
-    const message = `Cannot ${action}: the management API at ${this.#api.base} ${why}`;
+  #unsupported(action: string, problem: string): Error {
+    const message = `Cannot ${action}: the management API at ${this.#api.base} ${problem}`;
     return new BabelQueueError("unsupported", message);
   }
 }

@@ -9,7 +9,6 @@ import type { RabbitConnection } from "../client.ts";
 import { connectionError, isRefusedLogin } from "../errors.ts";
 import { type Node, peerOf } from "../options.ts";
 
-/** Options of {@linkcode Nodes}. */
 export interface NodesOptions {
   /** The nodes, at least one. */
   readonly nodes: readonly Node[];
@@ -23,8 +22,8 @@ export interface NodesOptions {
 }
 
 /**
- * Starts at a random node, so that workers spread out, and stays with a node until that node fails.
- * Contract: Q15.
+ * Dials a cluster. It starts at a random node, so that workers spread out, and stays with a node
+ * until that node fails. Contract: Q15.
  */
 export class Nodes {
   readonly #options: NodesOptions;
@@ -41,10 +40,10 @@ export class Nodes {
   async dial(signal: AbortSignal): Promise<RabbitConnection> {
     const { nodes, dial } = this.#options;
     if (nodes.length === 1) return await dial(nodes[0]!, signal);
-    const first = this.#nextIndex;
+    const firstIndex = this.#nextIndex;
     const failures = new Map<Node, Error>();
-    for (let step = 0; step < nodes.length; step++) {
-      const index = (first + step) % nodes.length;
+    for (let offset = 0; offset < nodes.length; offset++) {
+      const index = (firstIndex + offset) % nodes.length;
       try {
         const connection = await this.#dialWithTimeout(nodes[index]!, signal);
         this.#nextIndex = index;
@@ -62,27 +61,28 @@ export class Nodes {
     throw combineFailures(failures);
   }
 
+  /** Advances to the next node, unless another dial has already moved on from `index`. */
   #movePast(index: number): void {
     if (this.#nextIndex === index) this.#nextIndex = (index + 1) % this.#options.nodes.length;
   }
 
   /**
-   * Dials with a timeout. Aborting the signal destroys the socket even after the dial has
-   * succeeded, so the signal is then detached from both the timeout and `callerSignal`.
+   * Dials one node with a timeout. Aborting the dial's signal would destroy the socket even after a
+   * success, so that signal is detached from the timeout and `callerSignal` once the dial finishes.
    */
   async #dialWithTimeout(node: Node, callerSignal: AbortSignal): Promise<RabbitConnection> {
     const { dial, clock, timeoutMs } = this.#options;
     const timedOut = new AbortController();
     const done = new AbortController();
     void sleep(clock, timeoutMs, done.signal).then(() => done.signal.aborted || timedOut.abort());
-    const { signal, end } = firstOf([callerSignal, timedOut.signal]);
+    const { signal, end: detachSignal } = firstOf([callerSignal, timedOut.signal]);
     try {
       return await dial(node, signal);
     } catch (error) {
       throw timedOut.signal.aborted ? new Error(`no answer within ${timeoutMs} ms`) : error;
     } finally {
       done.abort();
-      end();
+      detachSignal();
     }
   }
 }

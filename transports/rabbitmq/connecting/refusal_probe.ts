@@ -1,6 +1,6 @@
 /**
- * Finds out why RabbitMQ refused to open a virtual host. amqplib drops the broker's reason, so a
- * wrong name, which must stop the worker, looks like a reached connection limit, which must not.
+ * Finds out why RabbitMQ refused to open a virtual host. amqplib drops the broker's reason, which
+ * is needed to tell a wrong name (fatal to the worker) from a connection limit (temporary).
  *
  * `dial` runs this probe only after such a refusal. It repeats the AMQP handshake on a raw socket:
  *
@@ -28,8 +28,9 @@ const CLOSE = 0x000a0032;
 /** A frame starts with its type (1 byte), channel (2) and payload size (4), and ends with 0xce. */
 const HEADER_BYTES = 7;
 
-function methodFrame(classAndMethod: number, ...parts: Uint8Array[]): Uint8Array {
-  const fields = Buffer.concat(parts);
+/** Encodes a method frame (type 1) on channel 0. Its payload starts with the 4-byte method. */
+function methodFrame(classAndMethod: number, ...encodedFields: Uint8Array[]): Uint8Array {
+  const fields = Buffer.concat(encodedFields);
   const frame = Buffer.alloc(HEADER_BYTES + 4 + fields.length + 1);
   frame.writeUInt8(1, 0);
   frame.writeUInt32BE(4 + fields.length, 3);
@@ -51,7 +52,7 @@ function longString(bytes: Uint8Array): Uint8Array {
 }
 
 /** Returns the frames that answer `connection.start` or `connection.tune`; otherwise undefined. */
-function answerTo(
+function buildReply(
   payload: Buffer,
   { url, clientOptions: { credentials } }: ResolvedOptions,
   { username, password }: Target,
@@ -60,11 +61,13 @@ function answerTo(
   if (method === START) {
     const response = credentials?.response() ?? Buffer.from(`\0${username}\0${password}`);
     const login = [shortString(credentials?.mechanism ?? "PLAIN"), longString(response)];
+    // The fields are the client properties (an empty table), mechanism, response and locale.
     return methodFrame(START_OK, longString(Buffer.alloc(0)), ...login, shortString("en_US"));
   }
   if (method !== TUNE) return undefined;
-  const open = methodFrame(OPEN, shortString(url.path || "/"), Buffer.alloc(2));
-  return Buffer.concat([methodFrame(TUNE_OK, payload.subarray(4, 12)), open]);
+  // `open` ends with two reserved bytes. Bytes 4 to 11 of `tune` are its limits and heartbeat.
+  const openFrame = methodFrame(OPEN, shortString(url.path || "/"), Buffer.alloc(2));
+  return Buffer.concat([methodFrame(TUNE_OK, payload.subarray(4, 12)), openFrame]);
 }
 
 /**
@@ -94,21 +97,22 @@ export async function refusalOf(
   socket.on("data", (bytes: Uint8Array) => {
     unread = Buffer.concat([unread, bytes]);
     while (
-      unread.length > HEADER_BYTES && unread.length >= HEADER_BYTES + unread.readUInt32BE(3) + 1
+      unread.length > HEADER_BYTES &&
+      unread.length >= HEADER_BYTES + unread.readUInt32BE(3) + 1
     ) {
       const payload = unread.subarray(HEADER_BYTES, HEADER_BYTES + unread.readUInt32BE(3));
       unread = unread.subarray(HEADER_BYTES + payload.length + 1);
       if (payload.length < 4) continue;
-      const answer = answerTo(payload, options, target);
-      if (answer !== undefined) socket.write(answer);
-      else return resolve(payload.readUInt32BE(0) === CLOSE ? closeText(payload) : undefined);
+      const reply = buildReply(payload, options, target);
+      if (reply !== undefined) socket.write(reply);
+      else return resolve(payload.readUInt32BE(0) === CLOSE ? readReason(payload) : undefined);
     }
   });
   return await firstOf(promise, signal, () => undefined).finally(() => socket.destroy());
 }
 
-/** Returns the reply code and text of a `connection.close`. */
-function closeText(payload: Buffer): string {
+/** Reads a `connection.close`: after the method come a 2-byte code, a length byte and the text. */
+function readReason(payload: Buffer): string {
   const code = payload.readUInt16BE(4);
   return `${code} ${payload.subarray(7, 7 + payload.readUInt8(6)).toString()}`;
 }

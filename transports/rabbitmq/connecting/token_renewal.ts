@@ -2,8 +2,8 @@
  * Renews the OAuth 2 token of an open connection. RabbitMQ may keep a connection open after its
  * token has expired, and then refuses every publish on it.
  *
- * 1. Renewal applies only if the password is a JWT that has not expired. Other passwords may come
- *    from a secret store that creates a user with every call.
+ * 1. Renewal applies only if the password is an unexpired JWT. Other passwords may come from a
+ *    secret store that creates a new user whenever the option `credentials` is called.
  * 2. After half of the token's remaining lifetime, the `credentials` function is called again.
  * 3. Its result goes to the broker only if it is a token that expires later, because the broker
  *    closes the connection when it gets an invalid secret. Otherwise step 2 repeats.
@@ -33,7 +33,6 @@ export interface RenewableConnection extends RabbitEmitter {
   updateSecret(secret: Buffer, reason: string): Promise<unknown>;
 }
 
-/** The dependencies of {@linkcode renewToken}. */
 export interface RenewalSetup {
   readonly credentials: CredentialsOption | undefined;
   /** The timeout of one call of `credentials`. */
@@ -55,12 +54,12 @@ export async function renewToken(
 ): Promise<void> {
   if (typeof credentials !== "function") return;
   const { clock } = context;
-  let expiresAtMs = expiryOf(password) ?? 0;
+  let expiresAtMs = parseJwtExpiry(password) ?? 0;
   if (expiresAtMs <= clock.now()) return;
 
   const disconnected = new AbortController();
   connection.on("close", () => disconnected.abort());
-  const { signal, end } = firstOf([closed, disconnected.signal]);
+  const { signal, end: detachSignal } = firstOf([closed, disconnected.signal]);
 
   const renew = async (): Promise<void> => {
     const { password: token } = await withTimeout(
@@ -70,10 +69,10 @@ export async function renewToken(
       (deadline) => askCredentials(credentials, deadline),
       () => new Error(`'credentials' did not return within ${timeoutMs} ms`),
     );
-    const nextExpiryMs = expiryOf(token);
+    const nextExpiryMs = parseJwtExpiry(token);
     if (nextExpiryMs === undefined) throw new Error("'credentials' returned no JWT with an expiry");
     if (nextExpiryMs <= clock.now()) throw new Error("'credentials' returned an expired token");
-    // A function that caches its token returns the same one until shortly before the expiry.
+    // If `credentials` caches its token, it returns the same one until shortly before the expiry.
     if (nextExpiryMs <= expiresAtMs || signal.aborted) return;
     // This has no timeout, because the broker does not reply during a memory or disk alarm.
     await firstOf(connection.updateSecret(Buffer.from(token), "token renewal"), signal);
@@ -100,11 +99,11 @@ export async function renewToken(
       context.emit({ type: "warning", code: "renewalFailed", message });
     }
   }
-  end();
+  detachSignal();
 }
 
 /** Returns the expiry of a JWT in Unix milliseconds, or undefined for any other password. */
-function expiryOf(password: string): number | undefined {
+function parseJwtExpiry(password: string): number | undefined {
   const claims = /^[\w-]+\.([\w-]+)\.[\w-]+$/.exec(password)?.[1];
   if (claims === undefined) return undefined;
   try {

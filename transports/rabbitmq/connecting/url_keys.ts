@@ -7,7 +7,7 @@
 import { type UrlKeys, withUrlKeys } from "@bq/core/transport";
 import type { RabbitmqOptions } from "../options.ts";
 
-const KEYS: UrlKeys<RabbitmqOptions> = {
+const OPTIONS_BY_QUERY_KEY: UrlKeys<RabbitmqOptions> = {
   queues: (queues) => ({ queues: queues as "declare" }),
   queue_type: (type) => ({ arguments: { "x-queue-type": type } }),
   delay: (delay) => ({ delay: delay as "queues" }),
@@ -17,5 +17,5 @@ const KEYS: UrlKeys<RabbitmqOptions> = {
 
 /** Merges the options from the URL's query into `options`. Explicit options take precedence. */
 export function withOptionsOfUrl(options: RabbitmqOptions): RabbitmqOptions {
-  return withUrlKeys(options, KEYS);
+  return withUrlKeys(options, OPTIONS_BY_QUERY_KEY);
 }

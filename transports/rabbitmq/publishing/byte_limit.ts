@@ -11,22 +11,22 @@ import type { QueueDescription } from "../connecting/management.ts";
 import type { ResolvedOptions } from "../options.ts";
 
 /**
- * Returns a warning if the queue has such a limit and its retries wait in delay queues.
+ * Returns a warning if the queue has such a limit and its retries wait in delay queues. Those are
+ * not used with `queues: "leave"` (`declare` is false) or with a delay exchange.
  *
- * @param described The queue according to the management API. Without it, the option `arguments` is
- *   taken to describe the queue.
+ * @param description From the management API. Without it, the option `arguments` is used.
  */
 export function byteLimitFault(
   queue: string,
   { declare, delayExchange }: ResolvedOptions,
-  described?: QueueDescription,
+  description?: QueueDescription,
 ): Fault | undefined {
   if (declare === false || delayExchange !== undefined) return undefined;
   const configuredArgs = typeof declare === "object" ? declare.arguments : {};
-  const args = described?.arguments ?? configuredArgs;
-  const policy = described?.effective_policy_definition;
-  const overflows = [args["x-overflow"], policy?.["overflow"]];
-  if (!overflows.some((mode) => String(mode).startsWith("reject-publish"))) return undefined;
+  const args = description?.arguments ?? configuredArgs;
+  const policy = description?.effective_policy_definition;
+  const overflowModes = [args["x-overflow"], policy?.["overflow"]];
+  if (!overflowModes.some((mode) => String(mode).startsWith("reject-publish"))) return undefined;
   const limits = [args["x-max-length-bytes"], policy?.["max-length-bytes"]];
   const limit = Math.min(...limits.filter((n) => typeof n === "number").filter((n) => n >= 0));
   if (limit === Infinity) return undefined;

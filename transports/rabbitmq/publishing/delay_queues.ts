@@ -34,7 +34,7 @@ export interface QueueCalls {
 
 export interface ChosenDelayQueue {
   readonly name: string;
-  /** Set if the queue may lose messages: the text of a warning that explains why. */
+  /** A warning for the user, set if the queue may lose messages. */
   readonly risk?: string;
 }
 
@@ -44,33 +44,34 @@ interface Obstacle {
   readonly why: string;
   /** True if the queue exists but is unreachable. */
   readonly isDown: boolean;
+  /** The broker's error, if a refused request revealed the obstacle. */
   readonly cause?: unknown;
 }
 
-/** `quorum` and `classic` match our arguments. `other` is an operator's, or cannot be compared. */
+/** `other` means that the queue exists, but its arguments are not ours or cannot be compared. */
 type QueueKind = "quorum" | "classic" | "other";
 
 const LOSS_WARNING = "loses a message that falls due while its work queue is down or restarting";
 
 /**
- * Makes a single choice. Its checks record an `Obstacle` for each unusable name, and later steps
+ * Chooses one delay queue. Its checks record an `Obstacle` for each unusable name, and later steps
  * read those, so an instance cannot be reused. It declares a classic queue only if that type is
- * configured or a quorum queue cannot be used, and never declares an expiry. Contract: Q5.
+ * configured or a quorum queue cannot be used, and never sets `x-expires`. Contract: Q5.
  */
 export class DelayQueueChoice {
-  readonly #calls: QueueCalls;
-  readonly #declare: ResolvedOptions["declare"];
-  readonly #queue: string;
+  readonly #broker: QueueCalls;
+  readonly #declareMode: ResolvedOptions["declare"];
+  readonly #workQueue: string;
   readonly #delayMs: number;
   readonly #plainName: string;
   readonly #spareName: string;
   readonly #quorumName: string;
   readonly #obstacles: Obstacle[] = [];
 
-  constructor(calls: QueueCalls, { declare }: ResolvedOptions, queue: string, delayMs: number) {
-    this.#calls = calls;
-    this.#declare = declare;
-    this.#queue = queue;
+  constructor(broker: QueueCalls, { declare }: ResolvedOptions, queue: string, delayMs: number) {
+    this.#broker = broker;
+    this.#declareMode = declare;
+    this.#workQueue = queue;
     this.#delayMs = delayMs;
     this.#plainName = delayQueueOf(queue, delayMs);
     this.#spareName = spareQueueOf(queue, delayMs);
@@ -83,7 +84,7 @@ export class DelayQueueChoice {
    * @throws {NoDelayError} if no name can be used. Any other error comes from the connection.
    */
   async make(): Promise<ChosenDelayQueue> {
-    const chosen = this.#declare === "passive"
+    const chosen = this.#declareMode === "passive"
       ? await this.#findExisting()
       : this.#configuredType === "classic"
       ? await this.#preferClassic()
@@ -94,7 +95,9 @@ export class DelayQueueChoice {
   }
 
   get #configuredType(): unknown {
-    return typeof this.#declare === "object" ? this.#declare.arguments["x-queue-type"] : undefined;
+    return typeof this.#declareMode === "object"
+      ? this.#declareMode.arguments["x-queue-type"]
+      : undefined;
   }
 
   async #findExisting(): Promise<ChosenDelayQueue | undefined> {
@@ -108,7 +111,7 @@ export class DelayQueueChoice {
   /** A classic queue lives on one node. While that is down, a spare is declared on another. */
   async #preferClassic(): Promise<ChosenDelayQueue | undefined> {
     for (const name of [this.#plainName, this.#spareName]) {
-      if (await this.#isUnreachable(name)) continue;
+      if (await this.#checkIsDown(name)) continue;
       if (await this.#ensure(name, "classic")) {
         const risk =
           `'arguments' set the type classic, so the delay queue '${name}' ${LOSS_WARNING}; ` +
@@ -123,8 +126,8 @@ export class DelayQueueChoice {
 
   async #preferQuorum(): Promise<ChosenDelayQueue | undefined> {
     if (await this.#exists(this.#quorumName)) return { name: this.#quorumName };
-    if (this.#isDown(this.#quorumName)) {
-      if (await this.#isUnreachable(this.#spareName)) return undefined;
+    if (this.#isKnownDown(this.#quorumName)) {
+      if (await this.#checkIsDown(this.#spareName)) return undefined;
       // A temporary outage does not justify the risk of a classic queue.
       const kind = await this.#ensure(this.#spareName, "quorum");
       return kind === "quorum" ? { name: this.#spareName } : undefined;
@@ -132,17 +135,17 @@ export class DelayQueueChoice {
     const legacy = await this.#findLegacy();
     if (legacy !== undefined) return legacy;
     if (await this.#ensure(this.#quorumName, "quorum")) return { name: this.#quorumName };
-    if (this.#isDown(this.#quorumName)) return undefined;
+    if (this.#isKnownDown(this.#quorumName)) return undefined;
     // The quorum name is unusable, so try the other names, and accept a classic queue.
     for (const name of [this.#plainName, this.#spareName]) {
-      if (await this.#isUnreachable(name)) continue;
+      if (await this.#checkIsDown(name)) continue;
       const kind = await this.#ensure(name, "quorum") ?? await this.#ensure(name, "classic");
       if (kind !== undefined) return kind === "quorum" ? { name } : this.#classicFallback(name);
     }
     return undefined;
   }
 
-  /** Reuses an earlier release's delay queue if it is quorum, or if the work queue is classic. */
+  /** Reuses an earlier release's delay queue if its type is quorum or the work queue is classic. */
   async #findLegacy(): Promise<ChosenDelayQueue | undefined> {
     const name = this.#plainName;
     const kind = await this.#exists(name) ? await this.#ensure(name, "quorum") : undefined;
@@ -157,8 +160,8 @@ export class DelayQueueChoice {
   async #isWorkQueueClassic(): Promise<boolean> {
     if (this.#configuredType !== undefined) return false;
     try {
-      await this.#calls.find(this.#queue);
-      await this.#calls.declare(this.#queue, { "x-queue-type": "classic" });
+      await this.#broker.find(this.#workQueue);
+      await this.#broker.declare(this.#workQueue, { "x-queue-type": "classic" });
       return true;
     } catch (error) {
       if (isQueueError(error)) return false;
@@ -173,10 +176,11 @@ export class DelayQueueChoice {
     return { name, risk };
   }
 
+  /** Returns true if the queue exists and is usable. Records problems other than its absence. */
   async #exists(name: string): Promise<boolean> {
-    if (!this.#isCandidate(name)) return false;
+    if (!this.#checkCandidate(name)) return false;
     try {
-      await this.#calls.find(name);
+      await this.#broker.find(name);
       return true;
     } catch (error) {
       if (!isMissingQueue(error)) this.#recordRefusal(name, error);
@@ -184,9 +188,9 @@ export class DelayQueueChoice {
     }
   }
 
-  /** Checks a queue with a timeout. Call it before `#ensure`, because a declaration has none. */
-  async #isUnreachable(name: string): Promise<boolean> {
-    return !await this.#exists(name) && this.#isDown(name);
+  /** Checks with a timeout whether a queue is down. It precedes `#ensure`, which has no timeout. */
+  async #checkIsDown(name: string): Promise<boolean> {
+    return !await this.#exists(name) && this.#isKnownDown(name);
   }
 
   /**
@@ -194,16 +198,16 @@ export class DelayQueueChoice {
    * if the name cannot be used.
    */
   async #ensure(name: string, type: "quorum" | "classic"): Promise<QueueKind | undefined> {
-    if (!this.#isCandidate(name)) return undefined;
-    if (type === "quorum" && this.#calls.hasNoQuorum) {
+    if (!this.#checkCandidate(name)) return undefined;
+    if (type === "quorum" && this.#broker.hasNoQuorum) {
       if (name === this.#quorumName) {
         return this.#ruleOut(name, "the broker has quorum queues turned off");
       }
       return await this.#ensure(name, "classic");
     }
     try {
-      const args = delayArguments(this.#queue, this.#delayMs, type === "quorum");
-      await this.#calls.declare(name, args);
+      const args = delayArguments(this.#workQueue, this.#delayMs, type === "quorum");
+      await this.#broker.declare(name, args);
       return type;
     } catch (error) {
       const mismatch = differingArgument(error);
@@ -214,21 +218,21 @@ export class DelayQueueChoice {
       // arguments of a classic queue, for which `x-expires` would be the first mismatch.
       if (mismatch !== undefined && type === "quorum") return await this.#ensure(name, "classic");
       if (!isQueueError(error) || isQueueDown(error)) return this.#recordRefusal(name, error);
-      // A queue with other arguments, or an operator's, is usable, because its name states the
-      // same delay.
+      // A queue with other arguments, such as one that an operator declared, is usable, because its
+      // name states the same delay.
       return await this.#exists(name) ? "other" : this.#recordRefusal(name, error);
     }
   }
 
   /** Returns whether a name is worth trying, and records an obstacle if it is not. */
-  #isCandidate(name: string): boolean {
-    const isSilent = this.#calls.isSilent(name);
-    const why = isSilent ? "it confirms no message" : nameProblemOf(name);
-    if (why !== undefined) this.#obstacles.push({ name, why, isDown: isSilent });
-    return why === undefined;
+  #checkCandidate(name: string): boolean {
+    const isUnresponsive = this.#broker.isSilent(name);
+    const problem = isUnresponsive ? "it confirms no message" : nameProblemOf(name);
+    if (problem !== undefined) this.#obstacles.push({ name, why: problem, isDown: isUnresponsive });
+    return problem === undefined;
   }
 
-  #isDown(name: string): boolean {
+  #isKnownDown(name: string): boolean {
     return this.#obstacles.some((obstacle) => obstacle.name === name && obstacle.isDown);
   }
 
@@ -239,7 +243,7 @@ export class DelayQueueChoice {
   /** Records the broker's refusal as an obstacle, and rethrows any other error. */
   #recordRefusal(name: string, cause: unknown): undefined {
     if (!isQueueError(cause)) throw cause;
-    // Except for 403, the broker's own text explains the refusal, such as its limit on queues.
+    // For refusals other than 403, the broker's text gives the reason, such as its limit on queues.
     const why = codeOf(cause) === 403
       ? "it does not exist or cannot be checked, and this user may not declare it"
       : asError(cause).message;

@@ -27,8 +27,8 @@ export const DELAYS_MS: readonly number[] = [
 ];
 
 /**
- * How long a delay queue counts as prepared. Preparing it again resets the expiry of a classic
- * queue that has one.
+ * How long a delay queue is used before it is checked or declared again. That also restarts the
+ * `x-expires` countdown of a classic queue that has one.
  */
 export const RENEW_MS: number = MINUTE;
 
@@ -66,8 +66,8 @@ export function delayOfQueue(delayQueue: string): number {
 
 /** Returns every name that a delay queue of `queue` can have. */
 export function delayQueuesOf(queue: string): string[] {
-  const namings = [quorumDelayQueueOf, delayQueueOf, spareQueueOf];
-  return DELAYS_MS.flatMap((delayMs) => namings.map((nameOf) => nameOf(queue, delayMs)));
+  const nameBuilders = [quorumDelayQueueOf, delayQueueOf, spareQueueOf];
+  return DELAYS_MS.flatMap((delayMs) => nameBuilders.map((buildName) => buildName(queue, delayMs)));
 }
 
 /**

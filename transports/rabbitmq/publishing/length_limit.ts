@@ -15,7 +15,7 @@ import type { Management } from "../connecting/management.ts";
 import { byteLimitFault } from "./byte_limit.ts";
 import type { ResolvedOptions } from "../options.ts";
 
-/** A queue counts as full at this fraction of its limit, as each receive changes its length. */
+/** A queue counts as full from this fraction of its limit, as each receive changes its length. */
 const FULL_FRACTION = 3 / 4;
 
 /** The longest total hold of one delivery. It is far below the broker's `consumer_timeout`. */
@@ -47,36 +47,36 @@ export class LengthLimit {
   /** When each delivery was first held, by `Clock.elapsed`. */
   readonly #heldSinceMs: WeakMap<object, number> = new WeakMap();
   /**
-   * Settlements that were already refused. A worker that cannot hold the message sends the same
-   * settlement again, and that second try is let through.
+   * The retries and releases that `refusalOf` has already refused. A worker that cannot hold the
+   * message submits the same settlement again, and that second try is let through.
    */
-  readonly #refused: WeakSet<Settlement> = new WeakSet();
+  readonly #refusedSettlements: WeakSet<Settlement> = new WeakSet();
 
-  constructor(queue: string, sources: LengthLimitSetup) {
-    const { clock, queues } = sources;
+  constructor(queue: string, setup: LengthLimitSetup) {
+    const { clock, queues } = setup;
     this.#queue = queue;
     this.#clock = clock;
-    this.#getLimit = cached(LIMIT_CACHE_MS, clock, () => fetchLimit(queue, sources));
+    this.#getLimit = cached(LIMIT_CACHE_MS, clock, () => fetchLimit(queue, setup));
     this.#getCount = cached(COUNT_CACHE_MS, clock, () => queues.countInTime(queue).catch(() => 0));
   }
 
   /** Returns an error if the worker should hold the delivery, and then counts it as held. */
   async refusalOf(delivery: object, settlement: Settlement): Promise<Error | undefined> {
-    if (!("delayMs" in settlement) || this.#refused.has(settlement)) return undefined;
+    if (!("delayMs" in settlement) || this.#refusedSettlements.has(settlement)) return undefined;
     const { delayMs } = settlement;
     const nowMs = this.#clock.elapsed();
-    const sinceMs = this.#heldSinceMs.get(delivery) ?? nowMs;
+    const firstHeldAtMs = this.#heldSinceMs.get(delivery) ?? nowMs;
     const limit = await this.#getLimit();
-    if (limit === Infinity || nowMs + delayMs - sinceMs > MAX_HOLD_MS) return undefined;
+    if (limit === Infinity || nowMs + delayMs - firstHeldAtMs > MAX_HOLD_MS) return undefined;
     const count = await this.#getCount();
     if (count < FULL_FRACTION * limit) return undefined;
-    for (const [held, dueAtMs] of this.#heldUntilMs) {
-      if (dueAtMs <= nowMs) this.#heldUntilMs.delete(held);
+    for (const [heldDelivery, dueAtMs] of this.#heldUntilMs) {
+      if (dueAtMs <= nowMs) this.#heldUntilMs.delete(heldDelivery);
     }
     if (this.#heldUntilMs.size >= MAX_HELD && !this.#heldUntilMs.has(delivery)) return undefined;
     this.#heldUntilMs.set(delivery, nowMs + delayMs);
-    this.#heldSinceMs.set(delivery, sinceMs);
-    this.#refused.add(settlement);
+    this.#heldSinceMs.set(delivery, firstHeldAtMs);
+    this.#refusedSettlements.add(settlement);
     const reason = `'${this.#queue}' has ${count} messages and a max-length of ${limit}`;
     // `true` marks the refusal as a precaution, so the worker does not report a failed write.
     return markFull(new Error(reason), true);
@@ -91,30 +91,30 @@ async function fetchLimit(
   queue: string,
   { options, queues, management, onByteLimit }: LengthLimitSetup,
 ): Promise<number> {
-  const described = await management?.queue(queue).catch(() => undefined);
-  const fault = byteLimitFault(queue, options, described);
+  const description = await management?.queue(queue).catch(() => undefined);
+  const fault = byteLimitFault(queue, options, description);
   if (fault !== undefined) onByteLimit(fault);
   const { declare } = options;
-  const args = described?.arguments ?? (typeof declare === "object" ? declare.arguments : {});
-  const policy = described?.effective_policy_definition;
-  // With the default overflow, `drop-head`, the queue accepts every copy. The limit from
-  // `maxLengthOf` comes from a refused declaration, which does not reveal the overflow. If the
-  // overflow is unknown, assume that the queue rejects publishes at that limit.
-  const knowsOverflow = described !== undefined || args["x-max-length"] !== undefined;
+  const args = description?.arguments ?? (typeof declare === "object" ? declare.arguments : {});
+  const policy = description?.effective_policy_definition;
+  // With the default overflow mode, `drop-head`, the queue accepts every copy. But `maxLengthOf`
+  // learns its limit from a refused declaration, which does not reveal the mode. If the mode is
+  // unknown, assume that the queue rejects publishes at that limit.
+  const isOverflowKnown = description !== undefined || args["x-max-length"] !== undefined;
   const overflow = String(args["x-overflow"] ?? policy?.["overflow"]);
-  if (knowsOverflow && !overflow.startsWith("reject-publish")) return Infinity;
+  if (isOverflowKnown && !overflow.startsWith("reject-publish")) return Infinity;
   const limits = [args["x-max-length"], policy?.["max-length"], queues.maxLengthOf(queue)];
   return Math.min(...limits.filter((limit) => typeof limit === "number").filter((n) => n >= 0));
 }
 
 /** Wraps `load` so that callers share its result for `ttlMs`. */
 function cached<T>(ttlMs: number, clock: Clock, load: () => Promise<T>): () => Promise<T> {
-  let last: { readonly answer: Promise<T>; readonly untilMs: number } | undefined;
+  let entry: { readonly answer: Promise<T>; readonly untilMs: number } | undefined;
   return () => {
     const nowMs = clock.elapsed();
-    if (last === undefined || nowMs >= last.untilMs) {
-      last = { answer: load(), untilMs: nowMs + ttlMs };
+    if (entry === undefined || nowMs >= entry.untilMs) {
+      entry = { answer: load(), untilMs: nowMs + ttlMs };
     }
-    return last.answer;
+    return entry.answer;
   };
 }

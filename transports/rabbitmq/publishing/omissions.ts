@@ -17,17 +17,17 @@ export class Omissions {
     this.#context = context;
   }
 
-  /** Checks a message that is about to be published. */
   check(queue: string, { headers, timer }: Outgoing): void {
     if (this.#hasWarned || headers === undefined) return;
-    // A delayed message that the companion store releases (a timer) keeps its `bq-routed-to`.
+    // `isForeign` means that the name is not reserved. A delayed message that is released from a
+    // separate store (it has a `timer`) also keeps the reserved header `bq-routed-to`.
     const isKept = (name: string): boolean =>
       isForeign(name) || (name === HEADER_ROUTED_TO && timer !== undefined);
-    const reserved = Object.keys(headers).filter((name) => !isKept(name));
-    if (reserved.length === 0) return;
+    const droppedNames = Object.keys(headers).filter((name) => !isKept(name));
+    if (droppedNames.length === 0) return;
     this.#hasWarned = true;
     const message = `a message for '${queue}' is published without these headers, whose names ` +
-      `are reserved by the broker or the contract: ${reserved.join(", ")}`;
+      `are reserved by the broker or the contract: ${droppedNames.join(", ")}`;
     this.#context.emit({ type: "warning", code: "headersDropped", message });
   }
 }

@@ -17,8 +17,8 @@ export interface Draft {
 }
 
 /**
- * A message goes through the default exchange with its queue's name as the routing key, or, if it
- * is delayed, to a delay queue or the delay exchange. Contract: Q3, Q5, G47.
+ * An addressed message. It goes through the default exchange with its queue's name as the routing
+ * key or, if delayed, to a delay queue or the delay exchange. Contract: Q3, Q5, G47.
  */
 export class Publication implements Draft {
   readonly place: Place;
@@ -33,7 +33,7 @@ export class Publication implements Draft {
   readonly routingKey: string;
   /** Set when OpenTelemetry is in use. */
   readonly traceScope: TraceScope | undefined = traceScope();
-  /** The routing key actually used, or `""` until sent. With a delay, the chosen delay queue. */
+  /** The routing key used, or `""` until sent. For a delay, the delay queue that was chosen. */
   target = "";
   /** The broker's reason, if it returned the message as unroutable. */
   unroutedReason: string | undefined;
@@ -41,7 +41,7 @@ export class Publication implements Draft {
   failedPreparations = 0;
   /** True once the message was queued again, after a closed channel or an unroutable return. */
   isSecondTry = false;
-  /** True if a quorum queue that may still be starting has refused the message. */
+  /** True if the message was refused by what may be a new quorum queue that has no leader yet. */
   wasRefusedAtStart = false;
 
   constructor(draft: Draft, inheritsHeaders: boolean, delayExchange: string | undefined) {

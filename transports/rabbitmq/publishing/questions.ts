@@ -9,29 +9,28 @@ import { type Clock, withTimeout } from "@bq/core/transport";
 import { queueDownError } from "../errors.ts";
 
 /** A queue that does not reply within this time counts as down. */
-const ANSWER_TIMEOUT_MS = 5_000;
+const REPLY_TIMEOUT_MS = 5_000;
 
 /** Keeps at most one request pending per queue. Callers share the request and its timeout. */
 export class Questions {
-  readonly #count: (queue: string) => Promise<number>;
+  readonly #requestCount: (queue: string) => Promise<number>;
   readonly #clock: Clock;
-  readonly #pending: Map<string, Promise<number>> = new Map();
+  readonly #pendingByQueue: Map<string, Promise<number>> = new Map();
 
-  /** @param count Requests the number of ready messages from the broker. */
-  constructor(count: (queue: string) => Promise<number>, clock: Clock) {
-    this.#count = count;
+  constructor(requestCount: (queue: string) => Promise<number>, clock: Clock) {
+    this.#requestCount = requestCount;
     this.#clock = clock;
   }
 
   /** Counts ready messages. After a timeout, calls reject immediately until the broker replies. */
   count(queue: string): Promise<number> {
-    let result = this.#pending.get(queue);
+    let result = this.#pendingByQueue.get(queue);
     if (result === undefined) {
-      const answer = this.#count(queue).finally(() => this.#pending.delete(queue));
+      const reply = this.#requestCount(queue).finally(() => this.#pendingByQueue.delete(queue));
       const onTimeout = (): Error =>
-        queueDownError(`it gave no answer within ${ANSWER_TIMEOUT_MS} ms`);
-      result = withTimeout(ANSWER_TIMEOUT_MS, this.#clock, undefined, () => answer, onTimeout);
-      this.#pending.set(queue, result);
+        queueDownError(`it gave no answer within ${REPLY_TIMEOUT_MS} ms`);
+      result = withTimeout(REPLY_TIMEOUT_MS, this.#clock, undefined, () => reply, onTimeout);
+      this.#pendingByQueue.set(queue, result);
     }
     return result;
   }

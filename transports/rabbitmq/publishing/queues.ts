@@ -3,7 +3,9 @@
  *
  * Before a publish or a receive, the caller _prepares_ a `Place`: a queue and an optional delay.
  *
- * 1. The queue is declared, checked or left alone, according to the option `queues`.
+ * 1. The queue is declared, checked or left alone, according to `options.declare`: undefined
+ *    declares it if missing, an object always declares a work queue with those arguments,
+ *    `"passive"` only checks, and false does nothing. Users set this with `queues` and `arguments`.
  * 2. For a delay, a delay queue is chosen, or the queue is bound to the delay exchange.
  *
  * The result is cached until the connection is lost or `forget` is called, and step 2 for at most
@@ -52,7 +54,7 @@ const START_TIMEOUT_MS = 10_000;
  * Like `START_TIMEOUT_MS`, but for an empty queue that another client may just have declared. It is
  * shorter, because a queue that refuses every message looks like one that is starting.
  */
-const FOUND_START_TIMEOUT_MS = 2_000;
+const EMPTY_START_TIMEOUT_MS = 2_000;
 
 /** How long `describeSparingly` remembers that a queue is missing or forbidden. */
 const REFUSAL_CACHE_MS = 60_000;
@@ -65,52 +67,51 @@ export class Queues {
   readonly #broker: BrokerConnection;
   readonly #options: ResolvedOptions;
   readonly #clock: Clock;
-  /** When each place was prepared, by `#keyOf`. All times in this class are by `Clock.elapsed`. */
+  /** When each place was prepared, keyed by `#cacheKey`. All times here are by `Clock.elapsed`. */
   readonly #preparedAtMs: Map<string, number> = new Map();
   readonly #startingUntilMs: Map<string, number> = new Map();
   /** When each empty queue that may be a quorum queue was first declared. */
   readonly #declaredAtMs: Map<string, number> = new Map();
   /** Maps the name that `delayQueueOf` returns to the delay queue that was chosen. */
-  readonly #targets: Map<string, string> = new Map();
+  readonly #chosenDelayQueues: Map<string, string> = new Map();
   /** Delay queues that have left a publish unconfirmed for too long. */
-  readonly #silent: Set<string> = new Set();
+  readonly #unresponsiveQueues: Set<string> = new Set();
   /** Work queues for which a risky delay queue has been reported. */
-  readonly #warned: Once = new Once();
+  readonly #warnedQueues: Once = new Once();
   /** Caches the results of `differenceOf`, because the broker logs each refused declaration. */
-  readonly #differences: Map<string, string | undefined> = new Map();
-  /** The `x-max-length` values that those refusals revealed. */
+  readonly #differingSettings: Map<string, string | undefined> = new Map();
+  /** The `x-max-length` of each queue, if such a refused declaration revealed it. */
   readonly #maxLengths: Map<string, number | undefined> = new Map();
   /** The results that `describeSparingly` has cached for missing or forbidden queues. */
   readonly #refusals: Map<string, { answer: ReturnType<Queues["describe"]>; untilMs: number }> =
     new Map();
-  readonly #warn: (risk: string) => void;
+  readonly #warnOfDelayRisk: (risk: string) => void;
   readonly #boundAtMs: Bound;
-  readonly #preparations: Map<string, Promise<void>> = new Map();
+  readonly #pendingPreparations: Map<string, Promise<void>> = new Map();
   /** Declaring a disabled queue type closes the connection, so quorum is tried only once. */
   #hasNoQuorum = false;
   readonly #timedCounter: Questions;
   /** A cached fatal error, because declaring an unknown exchange type closes the connection. */
   #exchangeFailure: { readonly error: ConnectionError; readonly untilMs: number } | undefined;
 
-  /** @param warn Reports a delay queue that may lose messages. */
   constructor(
     broker: BrokerConnection,
     options: ResolvedOptions,
     clock: Clock,
-    bound: Bound,
-    warn: (risk: string) => void,
+    boundAtMs: Bound,
+    warnOfDelayRisk: (risk: string) => void,
   ) {
-    this.#warn = warn;
+    this.#warnOfDelayRisk = warnOfDelayRisk;
     this.#broker = broker;
     this.#options = options;
     this.#clock = clock;
-    this.#boundAtMs = bound;
+    this.#boundAtMs = boundAtMs;
     this.#timedCounter = new Questions((queue) => this.count(queue), clock);
     broker.watch(() => {
       if (broker.connection !== undefined) return;
       this.#preparedAtMs.clear();
       this.#boundAtMs.clear();
-      this.#silent.clear();
+      this.#unresponsiveQueues.clear();
     });
   }
 
@@ -118,16 +119,16 @@ export class Queues {
   ready(place: Place): boolean {
     const preparedAtMs = this.#usesExchange(place)
       ? this.#boundAtMs.get(place.queue)
-      : this.#preparedAtMs.get(this.#keyOf(place));
+      : this.#preparedAtMs.get(this.#cacheKey(place));
     if (preparedAtMs === undefined) {
       return this.#options.declare === false && !this.#isDelayed(place);
     }
     return !this.#isDelayed(place) || this.#clock.elapsed() - preparedAtMs < RENEW_MS;
   }
 
-  /** Returns the queue to publish to: the chosen delay queue, or otherwise `queue` itself. */
+  /** Maps a name from `delayQueueOf` to the chosen delay queue. Other names are unchanged. */
   targetOf(queue: string): string {
-    return this.#targets.get(queue) ?? queue;
+    return this.#chosenDelayQueues.get(queue) ?? queue;
   }
 
   /**
@@ -152,7 +153,7 @@ export class Queues {
 
   /**
    * Returns true if a queue replies to a count in time. Never rejects. A queue that has messages is
-   * also marked as started, so that its refusals mean that it is full.
+   * also marked as started, so that `Publisher` takes a refusal to mean that the queue is full.
    */
   async answers(queue: string): Promise<boolean> {
     const count = await this.#timedCounter.count(queue).catch(() => undefined);
@@ -160,15 +161,15 @@ export class Queues {
     return count !== undefined;
   }
 
-  /** Makes the place use another delay queue until `target` responds again. */
+  /** Makes the place use another delay queue until the delay queue `target` responds again. */
   avoid(place: Place, target: string): void {
-    this.#silent.add(target);
-    this.forget(this.#keyOf(place));
+    this.#unresponsiveQueues.add(target);
+    this.forget(this.#cacheKey(place));
   }
 
   /** Records that a queue has responded to a publish, which undoes `avoid`. */
   answered(queue: string): void {
-    this.#silent.delete(queue);
+    this.#unresponsiveQueues.delete(queue);
   }
 
   /** Makes the next use prepare a queue again, for example because the queue was deleted. */
@@ -185,11 +186,11 @@ export class Queues {
    */
   async prepare(place: Place): Promise<void> {
     if (this.ready(place)) return;
-    const key = this.#keyOf(place);
-    let pending = this.#preparations.get(key);
+    const key = this.#cacheKey(place);
+    let pending = this.#pendingPreparations.get(key);
     if (pending === undefined) {
-      pending = this.#prepare(place, key).finally(() => this.#preparations.delete(key));
-      this.#preparations.set(key, pending);
+      pending = this.#prepare(place, key).finally(() => this.#pendingPreparations.delete(key));
+      this.#pendingPreparations.set(key, pending);
     }
     await pending;
   }
@@ -201,21 +202,22 @@ export class Queues {
    */
   async differenceOf(queue: string): Promise<string | undefined> {
     if (this.#options.declare !== undefined) return undefined;
-    if (this.#differences.has(queue)) return this.#differences.get(queue);
+    if (this.#differingSettings.has(queue)) return this.#differingSettings.get(queue);
     try {
       await this.prepare({ queue });
       await this.#withChannel((channel) => channel.assertQueue(queue, { durable: true }));
-      this.#differences.set(queue, undefined);
+      this.#differingSettings.set(queue, undefined);
     } catch (error) {
-      if (codeOf(error) === 406) this.#differences.set(queue, differingArgument(error));
+      // 406 is PRECONDITION_FAILED: the queue exists with other settings.
+      if (codeOf(error) === 406) this.#differingSettings.set(queue, differingArgument(error));
       this.#maxLengths.set(queue, differingMaxLength(error));
     }
-    return this.#differences.get(queue);
+    return this.#differingSettings.get(queue);
   }
 
   /** Returns true if `differenceOf` or a declaration has checked the queue for auto-delete. */
   isChecked(queue: string): boolean {
-    return typeof this.#options.declare === "object" || this.#differences.has(queue);
+    return typeof this.#options.declare === "object" || this.#differingSettings.has(queue);
   }
 
   /** Returns a queue's `x-max-length`, if that is the mismatch that `differenceOf` found. */
@@ -255,13 +257,14 @@ export class Queues {
    */
   async describeSparingly(queue: string): ReturnType<Queues["describe"]> {
     const nowMs = this.#clock.elapsed();
-    const refused = this.#refusals.get(queue);
-    if (refused !== undefined && nowMs < refused.untilMs) return await refused.answer;
-    const answer = this.describe(queue);
-    if (await answer.then((state) => !state, (error) => codeOf(error) === 403)) {
-      this.#refusals.set(queue, { answer, untilMs: nowMs + REFUSAL_CACHE_MS });
+    const cached = this.#refusals.get(queue);
+    if (cached !== undefined && nowMs < cached.untilMs) return await cached.answer;
+    const description = this.describe(queue);
+    // Cache only a missing queue (undefined) and a forbidden one (403, ACCESS_REFUSED).
+    if (await description.then((state) => !state, (error) => codeOf(error) === 403)) {
+      this.#refusals.set(queue, { answer: description, untilMs: nowMs + REFUSAL_CACHE_MS });
     }
-    return await answer;
+    return await description;
   }
 
   /**
@@ -309,9 +312,10 @@ export class Queues {
     // An existing dead-letter queue is used as it is, since its messages predate these options.
     if (typeof declare === "object" && !deadLetters) return await this.#declare(queue, args);
     try {
-      await this.#find(queue);
+      await this.#checkExists(queue);
     } catch (error) {
-      // Newer brokers refuse the check without a permission on the queue. A publisher needs none.
+      // Newer brokers refuse the check (403) without a permission on the queue, but a publisher
+      // needs no such permission, so it carries on.
       if (codeOf(error) === 403) return;
       if (!isMissingQueue(error)) throw error;
       if (declare === "passive") {
@@ -330,26 +334,26 @@ export class Queues {
       await this.#declare(queue, args);
     } catch (error) {
       if (codeOf(error) !== 406) throw error;
-      await this.#findOrThrow(queue, error);
+      await this.#checkExistsAfterRefusal(queue, error);
     }
   }
 
   /** Checks that a queue exists. An empty queue may be new, so it is marked as starting. */
-  async #find(queue: string, counter: Pick<Questions, "count"> = this): Promise<void> {
-    if (await counter.count(queue) === 0) this.#markStarting(queue, FOUND_START_TIMEOUT_MS);
+  async #checkExists(queue: string, counter: Pick<Questions, "count"> = this): Promise<void> {
+    if (await counter.count(queue) === 0) this.#markStarting(queue, EMPTY_START_TIMEOUT_MS);
   }
 
   /** Checks that a queue exists after a refused declaration. If it does not, throws `refusal`. */
-  async #findOrThrow(queue: string, refusal: unknown): Promise<void> {
+  async #checkExistsAfterRefusal(queue: string, refusal: unknown): Promise<void> {
     try {
-      await this.#find(queue);
+      await this.#checkExists(queue);
     } catch (error) {
       throw isMissingQueue(error) ? refusal : error;
     }
   }
 
-  #markStarting(queue: string, ms: number): void {
-    const untilMs = this.#clock.elapsed() + ms;
+  #markStarting(queue: string, durationMs: number): void {
+    const untilMs = this.#clock.elapsed() + durationMs;
     this.#startingUntilMs.set(queue, Math.max(untilMs, this.#startingUntilMs.get(queue) ?? 0));
   }
 
@@ -372,17 +376,17 @@ export class Queues {
   }
 
   /** A dead-letter queue inherits only the work queue's type, and none of its limits or expiry. */
-  #argumentsFor(deadLetters: boolean): Readonly<Record<string, unknown>> {
+  #argumentsFor(isDeadLetterQueue: boolean): Readonly<Record<string, unknown>> {
     const { declare } = this.#options;
     const args = typeof declare === "object" ? declare.arguments ?? {} : {};
-    if (!deadLetters) return args;
+    if (!isDeadLetterQueue) return args;
     const type = args["x-queue-type"];
     return type === undefined ? {} : { "x-queue-type": type };
   }
 
   async #chooseDelayQueue({ queue, delayMs = 0 }: Place): Promise<void> {
     const calls: QueueCalls = {
-      find: (name) => this.#find(name, this.#timedCounter),
+      find: (name) => this.#checkExists(name, this.#timedCounter),
       declare: (name, args) =>
         this.#declare(name, args).catch((error) => {
           const isQuorum = args["x-queue-type"] === "quorum";
@@ -390,27 +394,27 @@ export class Queues {
           throw error;
         }),
       hasNoQuorum: this.#hasNoQuorum,
-      isSilent: (name) => this.#silent.has(name),
+      isSilent: (name) => this.#unresponsiveQueues.has(name),
     };
     const { name, risk } = await new DelayQueueChoice(calls, this.#options, queue, delayMs).make();
-    this.#targets.set(delayQueueOf(queue, delayMs), name);
-    if (risk !== undefined && this.#warned.first(queue)) this.#warn(risk);
+    this.#chosenDelayQueues.set(delayQueueOf(queue, delayMs), name);
+    if (risk !== undefined && this.#warnedQueues.first(queue)) this.#warnOfDelayRisk(risk);
   }
 
   async #prepareExchange(queue: string, exchange: string): Promise<void> {
     const { declare } = this.#options;
     if (declare === false) return;
-    const refused = this.#exchangeFailure;
-    if (refused !== undefined && this.#clock.elapsed() < refused.untilMs) throw refused.error;
+    const cached = this.#exchangeFailure;
+    if (cached !== undefined && this.#clock.elapsed() < cached.untilMs) throw cached.error;
     try {
       await this.#withChannel(async (channel) => {
         if (declare === "passive") return await channel.checkExchange(exchange);
-        const args = {
+        const exchangeOptions = {
           durable: true,
           autoDelete: false,
           arguments: { "x-delayed-type": "direct" },
         };
-        await channel.assertExchange(exchange, "x-delayed-message", args);
+        await channel.assertExchange(exchange, "x-delayed-message", exchangeOptions);
         return await channel.bindQueue(queue, exchange, queue);
       });
     } catch (error) {
@@ -422,17 +426,17 @@ export class Queues {
     }
   }
 
-  /** Runs a request on its own channel, because the broker closes it if a queue does not exist. */
-  async #withChannel<T>(use: (channel: RabbitChannel) => Promise<T>): Promise<T> {
+  /** Runs a request on its own channel, because the broker closes the channel on a refusal. */
+  async #withChannel<T>(request: (channel: RabbitChannel) => Promise<T>): Promise<T> {
     const { connection } = this.#broker;
     if (connection === undefined) throw this.#broker.outageError;
     const channel = await connection.createChannel();
     let isClosed = false;
-    // The request itself rejects with the error.
+    // The error is not lost here, because the request rejects with it too.
     channel.on("error", () => isClosed = true);
     channel.on("close", () => isClosed = true);
     try {
-      return await use(channel);
+      return await request(channel);
     } finally {
       // Closing fails if the connection was just lost, which must not replace the request's result.
       if (!isClosed) await channel.close().catch(() => {});
@@ -443,7 +447,7 @@ export class Queues {
     return delayMs > 0;
   }
 
-  #keyOf(place: Place): string {
+  #cacheKey(place: Place): string {
     const { queue, delayMs = 0 } = place;
     if (!this.#isDelayed(place)) return queue;
     return this.#usesExchange(place) ? `exchange ${queue}` : delayQueueOf(queue, delayMs);

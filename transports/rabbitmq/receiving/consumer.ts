@@ -12,7 +12,6 @@ import { type Arrived, ConsumerChannel } from "./consumer_channel.ts";
 import { withTimeoutHint } from "./consumer_timeout.ts";
 import { connectionError } from "../errors.ts";
 
-/** The dependencies of a {@linkcode Consumer}. */
 export interface ConsumerSetup {
   /** The ledger of unsettled deliveries. Its signal `stopped` aborts when receiving stops. */
   readonly book: Book<Arrived>;
@@ -55,7 +54,8 @@ export abstract class Consumer {
 
   /** Stops receiving. Buffered messages stay here until `requeueBuffer` is called. */
   stop(): void {
-    // Once arrivals end, settlements are sent in a way that the channel's close cannot lose.
+    // A closing channel can drop acks. `windDown` switches to a safe way of sending them, which
+    // starts once no more messages can arrive.
     this.current?.acks.windDown(this.untilArrivalsEnd());
   }
 
@@ -94,7 +94,7 @@ export abstract class Consumer {
     }
   }
 
-  readonly #onDeath = (dead: ConsumerChannel, cause: Error, isChannelOnly: boolean): void => {
+  readonly #onDeath = (channel: ConsumerChannel, cause: Error, isChannelOnly: boolean): void => {
     const { book, context } = this.setup;
     this.current = undefined;
     this.buffer = [];
@@ -103,6 +103,6 @@ export abstract class Consumer {
       const message = `the channel of '${book.queue}' was lost: ${withTimeoutHint(cause.message)}`;
       context.emit({ type: "warning", code: "channelLost", message });
     }
-    book.lose(cause, ({ consumerChannel }) => consumerChannel === dead);
+    book.lose(cause, ({ consumerChannel }) => consumerChannel === channel);
   };
 }

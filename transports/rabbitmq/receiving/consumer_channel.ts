@@ -33,16 +33,16 @@ export class ConsumerChannel {
   readonly acks: Settles;
   readonly #clock: Clock;
   readonly #onDeath: DeathListener;
-  readonly #dead: AbortController = new AbortController();
+  readonly #deathController: AbortController = new AbortController();
 
   /**
-   * @param outageError Returns why the connection was lost, if the channel emitted no error itself.
+   * @param getOutageError Returns why the connection was lost, if the channel emitted no error.
    * @param onDeath Called once when the channel dies, but not after `close`.
    */
   constructor(
     channel: RabbitChannel,
     clock: Clock,
-    outageError: () => Error,
+    getOutageError: () => Error,
     onDeath: DeathListener,
   ) {
     this.channel = channel;
@@ -53,13 +53,13 @@ export class ConsumerChannel {
     channel.on("error", (error: Error) => void (channelError = asError(error)));
     channel.on(
       "close",
-      () => this.#markDead(channelError ?? outageError(), channelError !== undefined),
+      () => this.#markDead(channelError ?? getOutageError(), channelError !== undefined),
     );
   }
 
   /** Aborts when messages can no longer be settled on this channel. */
   get dead(): AbortSignal {
-    return this.#dead.signal;
+    return this.#deathController.signal;
   }
 
   /** Records the arrival of a message, which is now unsettled. */
@@ -75,7 +75,7 @@ export class ConsumerChannel {
     return !this.dead.aborted;
   }
 
-  /** Requeues a message. Returns false if the channel died, in which case the broker did that. */
+  /** Requeues a message. Returns false if the channel died; the broker has then requeued it. */
   async nack(message: RabbitMessage): Promise<boolean> {
     this.acks.nack(message);
     await this.acks.sent();
@@ -89,18 +89,18 @@ export class ConsumerChannel {
     void this.channel.close().catch(() => {});
   }
 
-  /** Closes gracefully. Afterwards the broker has every settlement, and has requeued the rest. */
+  /** Sends all pending acks and nacks, and closes. The broker requeues what is still unsettled. */
   async close(): Promise<void> {
     await this.acks.end();
     if (this.dead.aborted) return;
-    this.#dead.abort();
+    this.#deathController.abort();
     // This fails if the connection was just lost, which closes the channel too.
     await this.channel.close().catch(() => {});
   }
 
   #markDead(cause: Error, isChannelOnly: boolean): void {
     if (this.dead.aborted) return;
-    this.#dead.abort();
+    this.#deathController.abort();
     this.#onDeath(this, cause, isChannelOnly);
   }
 }

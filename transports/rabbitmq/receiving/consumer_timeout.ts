@@ -10,30 +10,31 @@
  * @module
  */
 
-const DEFAULT_TIMEOUT_MS = 1_800_000;
+const BROKER_DEFAULT_MS = 1_800_000;
 
 /** The time reserved for publishing the retry or the dead letter. */
 const SETTLE_MARGIN_MS = 25_000;
 
-const BEFORE_4_3 = /^(3|4\.[012])\./;
+const VERSION_BEFORE_4_3 = /^(3|4\.[012])\./;
 
-/** Matches the broker's error when it closes the channel, and ours when it cancels the consumer. */
-const TIMED_OUT = /acknowledgement .*timed out|consumer_timeout/;
+/** Matches both results of that timeout: the broker closes the channel, or cancels the consumer. */
+const CONSUMER_TIMEOUT_ERROR = /acknowledgement .*timed out|consumer_timeout/;
 
 /**
- * Returns the handler's effective timeout. A timeout above the default is shortened too, because
- * the operator may have raised `consumer_timeout` to the same value.
+ * Returns the handler's timeout, less a margin where it would coincide with the broker's. A timeout
+ * above the default is shortened too, as the operator may have raised `consumer_timeout` to match.
  *
  * @param version The broker's version. It is undefined on an amqplib connection with `recovery`.
  */
 export function handlerTimeoutOn(version: string | undefined, timeoutMs: number): number {
-  const needsMargin = timeoutMs >= DEFAULT_TIMEOUT_MS && !BEFORE_4_3.test(version ?? "");
+  const needsMargin = timeoutMs >= BROKER_DEFAULT_MS &&
+    !VERSION_BEFORE_4_3.test(version ?? "");
   return needsMargin ? timeoutMs - SETTLE_MARGIN_MS : timeoutMs;
 }
 
 /** Appends advice to the reason for a lost channel, if the timeout caused the loss. */
 export function withTimeoutHint(reason: string): string {
-  if (!TIMED_OUT.test(reason)) return reason;
+  if (!CONSUMER_TIMEOUT_ERROR.test(reason)) return reason;
   return `${reason}; the message starts again without using an attempt, so set the broker's ` +
     "'consumer_timeout' above the handler's 'timeoutMs'";
 }

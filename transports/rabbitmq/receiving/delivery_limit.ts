@@ -5,7 +5,7 @@
  * `RabbitmqSource` acts at three thresholds as the count grows:
  *
  * 1. `copied`: the message is requeued as a republished _copy_, which the broker counts from 0.
- * 2. `suspect`: the message may be crashing workers, so it runs alone.
+ * 2. `suspect`: the message is a _suspect_. It may be crashing workers, so it runs alone.
  * 3. `last`: the worker dead-letters the message without running it, if dead-lettering is on.
  *
  * @module
@@ -19,22 +19,25 @@ import type { ResolvedOptions } from "../options.ts";
 /** RabbitMQ 4's default limit for a quorum queue. RabbitMQ 3 has no default limit. */
 const DEFAULT_LIMIT = 20;
 
-/** Deliveries reserved for writing the dead letter, as another message may crash the worker. */
+/** Spare deliveries for writing the dead letter, because another message may crash the worker. */
 const RESERVED_DELIVERIES = 5;
 
 /** The minimum for `last`. It leaves room for one requeue and one run as a suspect. */
 const MIN_LAST_COUNT = 3;
 
 /** The number of deliveries before `last` in which a message is a suspect. */
-const SUSPECT_SPAN = 5;
+const SUSPECT_DELIVERIES = 5;
 
 /** The count that requeues may reach if the limit is unknown. Any limit of 2 or more allows it. */
-const SAFE_COUNT = 2;
+const SAFE_REQUEUE_COUNT = 2;
 
 /** Carries a suspect's count over to its copy, which the broker counts from 0. */
 const COUNT_HEADER = "bq-deliveries";
 
-/** Requeues alone never raise an ordinary message to `suspect`, or a suspect to `last`. */
+/**
+ * The delivery counts at which a message's treatment changes. They are spaced so that requeues
+ * alone never raise an ordinary message to `suspect`, or a suspect to `last`.
+ */
 export interface CountThresholds {
   /** The broker's limit as far as it is known; `Infinity` for none. */
   readonly limit: number;
@@ -58,18 +61,17 @@ export function countThresholdsOf(
   connection: RabbitConnection | undefined,
   ordersKeys: boolean = false,
 ): CountThresholds {
-  const configured = typeof declare === "object"
-    ? declare.arguments["x-delivery-limit"]
-    : undefined;
+  const ownLimit = typeof declare === "object" ? declare.arguments["x-delivery-limit"] : undefined;
   const isVersion3 = brokerVersionOf(connection)?.startsWith("3.");
   // A negative limit means that there is none.
-  const limit = typeof configured === "number" ? configured : isVersion3 ? -1 : DEFAULT_LIMIT;
+  const limit = typeof ownLimit === "number" ? ownLimit : isVersion3 ? -1 : DEFAULT_LIMIT;
   const last = Math.max(MIN_LAST_COUNT, (limit < 0 ? DEFAULT_LIMIT : limit) - RESERVED_DELIVERIES);
-  const suspect = Math.max(SAFE_COUNT, last - SUSPECT_SPAN);
-  const preferred = ordersKeys || configured !== undefined
-    ? Math.max(SAFE_COUNT, suspect - 2)
-    : SAFE_COUNT;
-  const copied = Math.min(preferred, suspect - 1);
+  const suspect = Math.max(SAFE_REQUEUE_COUNT, last - SUSPECT_DELIVERIES);
+  // The offsets below start the copying before a requeue can reach the next threshold.
+  const preferredCopyCount = ordersKeys || ownLimit !== undefined
+    ? Math.max(SAFE_REQUEUE_COUNT, suspect - 2)
+    : SAFE_REQUEUE_COUNT;
+  const copied = Math.min(preferredCopyCount, suspect - 1);
   const suspectCopied = ordersKeys ? last - 2 : suspect;
   return { limit: limit < 0 ? Infinity : limit, copied, suspect, suspectCopied, last };
 }
@@ -79,7 +81,7 @@ export function countThresholdsOf(
  * peek must never lose a message, so this assumes a limit of 1 unless the options state another.
  */
 export function safePeeksLeft(count: number, { copied, limit }: CountThresholds): number {
-  return Math.max(0, Math.min(copied > SAFE_COUNT ? copied : 1, limit) - count);
+  return Math.max(0, Math.min(copied > SAFE_REQUEUE_COUNT ? copied : 1, limit) - count);
 }
 
 /** Returns true if a message with this count must be requeued as a copy instead of with a nack. */
@@ -87,12 +89,12 @@ export function mustReturnAsCopy(count: number, thresholds: CountThresholds): bo
   return count >= (count < thresholds.suspect ? thresholds.copied : thresholds.suspectCopied);
 }
 
-/** Returns the broker's count. On a first delivery the header is ignored: the publisher set it. */
+/** Returns the broker's count. A first delivery's header is ignored: a publisher set it. */
 export function brokerCountOf({ fields, properties }: RabbitMessage): number {
   return fields.redelivered ? deliveriesOf(properties.headers) : 0;
 }
 
-/** Returns the count that a copy carries, if any. It is capped so that it alone is below `last`. */
+/** Returns the count in a copy's header, if any, capped so that it cannot reach `last` alone. */
 export function carriedCountOf(
   { properties }: RabbitMessage,
   { last }: CountThresholds,

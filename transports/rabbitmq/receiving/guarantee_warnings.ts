@@ -16,33 +16,33 @@ export class GuaranteeWarnings {
     this.#context = context;
   }
 
-  /** @param copiedAfter The number of requeues after which a message is republished instead. */
-  quorumOrder(queue: string, copiedAfter: number): void {
-    if (!this.#isFirst(`order ${queue}`)) return;
+  /** Warns that requeues can reorder a key. After `maxRequeues`, a message is republished. */
+  quorumOrder(queue: string, maxRequeues: number): void {
+    if (!this.#isFirstTime(`order ${queue}`)) return;
     this.#warn(
       "rabbitmqQuorumOrder",
       `the order of a key on the quorum queue '${queue}' can change when pauses or restarts ` +
         "requeue prefetched messages repeatedly: the broker puts them behind those requeued " +
-        `earlier, and after ${copiedAfter} requeues the worker copies them to the end of the ` +
+        `earlier, and after ${maxRequeues} requeues the worker copies them to the end of the ` +
         "queue",
     );
   }
 
-  /** Warns if `difference`, a queue setting as the broker names it, can get the queue deleted. */
-  vanishing(queue: string, difference: string): void {
-    if (!this.#isFirst(`vanishing ${queue}`)) return;
-    const loss = "deletes it with its messages: declare it as durable, and without auto-delete";
-    if (difference === "auto_delete") {
+  /** Warns if a queue setting, named as in the broker's errors, can get the queue deleted. */
+  vanishing(queue: string, setting: string): void {
+    if (!this.#isFirstTime(`vanishing ${queue}`)) return;
+    const outcome = "deletes it with its messages: declare it as durable, and without auto-delete";
+    if (setting === "auto_delete") {
       this.#warn(
         "rabbitmqTransientQueue",
-        `'${queue}' has auto-delete, so a pause or a stop of its last worker ${loss}`,
+        `'${queue}' has auto-delete, so a pause or a stop of its last worker ${outcome}`,
       );
-    } else if (difference === "durable") {
+    } else if (setting === "durable") {
       this.#warn(
         "rabbitmqTransientQueue",
-        `'${queue}' is not durable, so a restart of the broker ${loss}`,
+        `'${queue}' is not durable, so a restart of the broker ${outcome}`,
       );
-    } else if (difference === "x-expires") {
+    } else if (setting === "x-expires") {
       this.#warn(
         "rabbitmqTransientQueue",
         `'${queue}' has x-expires, so a long pause or stop of its workers deletes it with its ` +
@@ -52,11 +52,11 @@ export class GuaranteeWarnings {
   }
 
   /**
-   * Warns that `fair` overrides a fixed `prefetch`. Changing the prefetch replaces the consumer,
-   * which would delete an auto-delete queue, and the worker could not check this queue for that.
+   * Warns that `fair` overrides a fixed `prefetch` on a queue whose settings are unknown. Changing
+   * the prefetch replaces the consumer, which would delete the queue if it has auto-delete.
    */
   widensPrefetch(queue: string): void {
-    if (!this.#isFirst(`vanishing ${queue}`)) return;
+    if (!this.#isFirstTime(`vanishing ${queue}`)) return;
     this.#warn(
       "rabbitmqTransientQueue",
       `'fair' replaces the consumer of '${queue}' in spite of the fixed prefetch, and the worker ` +
@@ -64,9 +64,12 @@ export class GuaranteeWarnings {
     );
   }
 
-  /** The broker confirms messages about a second before a new quorum queue itself is on disk. */
+  /**
+   * Warns that the connection was lost just after a declaration. The broker confirms messages about
+   * a second before a new quorum queue itself is on disk, so a broker crash may have lost them.
+   */
   lostAfterDeclaring(queue: string): void {
-    if (!this.#isFirst(`new ${queue}`)) return;
+    if (!this.#isFirstTime(`new ${queue}`)) return;
     this.#warn(
       "rabbitmqNewQueue",
       `the connection was lost just after '${queue}' was declared; if that created a quorum ` +
@@ -77,14 +80,14 @@ export class GuaranteeWarnings {
 
   /**
    * Warns that a message could crash workers forever, because its queue does not count deliveries.
-   * Only the worker's first message is checked: a crash leaves its messages at the head, while
-   * later redeliveries may be this worker's own requeues.
+   * Only the worker's first message is checked: a crash leaves its messages at the queue's head,
+   * while later redeliveries may be this worker's own requeues.
    *
    * @param isUncounted True if the message is a redelivery that the queue has not counted.
    */
   firstMessage(queue: string, isUncounted: boolean, options: SubscribeOptions): void {
     if (options.deadLetterQueue === undefined || options.countsCrashes || options.snapshot) return;
-    if (!this.#isFirst(`message ${queue}`) || !isUncounted) return;
+    if (!this.#isFirstTime(`message ${queue}`) || !isUncounted) return;
     this.#warn(
       "rabbitmqCrashLoop",
       `the first message of '${queue}' was delivered before, and a classic queue does not count ` +
@@ -93,8 +96,7 @@ export class GuaranteeWarnings {
     );
   }
 
-  /** Returns true the first time that it is called with a key. */
-  #isFirst(key: string): boolean {
+  #isFirstTime(key: string): boolean {
     return !this.#seenKeys.has(key) && this.#seenKeys.add(key) !== undefined;
   }
 

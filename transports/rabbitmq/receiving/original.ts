@@ -18,7 +18,7 @@ export const REWRITE_CHANGES: string =
   "delivery count of a quorum queue are reset.";
 
 /** A description of each `reason` in the `x-death` header. */
-const REASONS: ReadonlyMap<string, string> = new Map([
+const DEATH_DESCRIPTIONS: ReadonlyMap<string, string> = new Map([
   ["rejected", "a consumer rejected it"],
   ["expired", "its time to live ended"],
   ["maxlen", "its queue was full"],
@@ -26,6 +26,8 @@ const REASONS: ReadonlyMap<string, string> = new Map([
 ]);
 
 /**
+ * Returns a message's exportable properties, and the cause if the broker dead-lettered it.
+ *
  * @param user The connection's user. Another user's `user_id` is not kept.
  * @param routedTo The queue to which an exchange routed the message.
  */
@@ -36,7 +38,7 @@ export function originalOf(
 ): Original {
   const death = deathOf(message.properties.headers);
   return {
-    cause: death && causeOf(death),
+    cause: death && describeDeath(death),
     native: () => withRoutedTo(verbatimProperties(message, user), routedTo),
   };
 }
@@ -46,14 +48,14 @@ export function fromNative(native: unknown): Pick<RabbitMessage, "properties"> {
   return { properties: withBuffers(native) as RabbitProperties };
 }
 
-function causeOf({ reason, queue, time }: RabbitHeaders): BrokerCause {
+function describeDeath({ reason, queue, time }: RabbitHeaders): BrokerCause {
   const reasonCode = typeof reason === "string" ? reason : "";
-  const why = REASONS.get(reasonCode);
+  const description = DEATH_DESCRIPTIONS.get(reasonCode);
   // amqplib reads a timestamp as `{ "!": "timestamp", value }`, in seconds.
   const seconds: unknown = Object(time).value;
   return {
     reason: reasonCode,
-    error: `RabbitMQ dead-lettered it${why === undefined ? "" : `: ${why}`}`,
+    error: `RabbitMQ dead-lettered it${description === undefined ? "" : `: ${description}`}`,
     queue: queue as string,
     atMs: typeof seconds === "number" ? seconds * 1_000 : undefined,
   };

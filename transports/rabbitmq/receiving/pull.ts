@@ -22,7 +22,7 @@ export class PullConsumer extends Consumer {
   /** The latest `basic.get`, which may still be pending. */
   #lastGet: Promise<unknown> | undefined;
   /** The earliest time for the next poll, by `Clock.elapsed`. */
-  #nextPollMs = 0;
+  #nextPollAtMs = 0;
 
   /** @param intervalMs The wait after a poll that found no message. */
   constructor(setup: ConsumerSetup, intervalMs: number) {
@@ -35,20 +35,20 @@ export class PullConsumer extends Consumer {
     const deadlineMs = clock.elapsed() + waitMs;
     for (;;) {
       const nowMs = clock.elapsed();
-      const pauseMs = waitMs > 0 ? this.#nextPollMs - nowMs : 0;
-      if (stopped.aborted || pauseMs > 0 && nowMs >= deadlineMs) return [];
-      if (pauseMs > 0) {
-        await sleep(clock, Math.min(pauseMs, deadlineMs - nowMs), stopped);
+      const untilPollMs = waitMs > 0 ? this.#nextPollAtMs - nowMs : 0;
+      if (stopped.aborted || untilPollMs > 0 && nowMs >= deadlineMs) return [];
+      if (untilPollMs > 0) {
+        await sleep(clock, Math.min(untilPollMs, deadlineMs - nowMs), stopped);
         continue;
       }
       await this.open();
       if (this.current === undefined) return [];
-      const arrived = await (this.#lastGet = this.#get(this.current));
+      const arrived = await (this.#lastGet = this.#fetchOne(this.current));
       if (arrived !== undefined) {
         if (!stopped.aborted) return await this.#fillBatch(arrived, max);
         void requeue(arrived);
       }
-      this.#nextPollMs = clock.elapsed() + this.#intervalMs;
+      this.#nextPollAtMs = clock.elapsed() + this.#intervalMs;
       if (clock.elapsed() >= deadlineMs) return [];
     }
   }
@@ -63,21 +63,21 @@ export class PullConsumer extends Consumer {
     this.setup.queues.forget(this.setup.book.queue);
   }
 
-  /** Fetches more for a snapshot, so that the tool can republish a batch with one confirm wait. */
+  /** Fills a snapshot's batch, so that the tool can republish it and wait for confirms once. */
   async #fillBatch(first: Arrived, max: number): Promise<readonly Arrived[]> {
     const { stopped, options: { snapshot } } = this.setup.book;
     const batch = [first];
-    let bytes = first.message.content.length;
-    while (snapshot && batch.length < max && bytes < MAX_BATCH_BYTES && !stopped.aborted) {
-      const next = await (this.#lastGet = this.#get(first.consumerChannel));
+    let batchBytes = first.message.content.length;
+    while (snapshot && batch.length < max && batchBytes < MAX_BATCH_BYTES && !stopped.aborted) {
+      const next = await (this.#lastGet = this.#fetchOne(first.consumerChannel));
       if (next === undefined) break;
       batch.push(next);
-      bytes += next.message.content.length;
+      batchBytes += next.message.content.length;
     }
     return batch;
   }
 
-  async #get(consumerChannel: ConsumerChannel): Promise<Arrived | undefined> {
+  async #fetchOne(consumerChannel: ConsumerChannel): Promise<Arrived | undefined> {
     const { broker, book: { queue } } = this.setup;
     try {
       const message = await consumerChannel.channel.get(queue);

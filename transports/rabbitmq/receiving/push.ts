@@ -22,7 +22,7 @@ import type { Arrived, ConsumerChannel } from "./consumer_channel.ts";
 import { connectionError } from "../errors.ts";
 import { Consumer, type ConsumerSetup } from "./consumer.ts";
 
-/** How long a receive waits on a full consumer, and how long `#replace` waits for one to fill. */
+/** How long a receive waits before it replaces a full consumer, and `#replace` for one to fill. */
 const FULL_WINDOW_WAIT_MS = 50;
 
 /** The longest wait for messages that the queue reports as ready. Another worker may take them. */
@@ -33,7 +33,7 @@ const CHECK_INTERVAL_MS = 5;
  * Maximum number of times that `#awaitPushed` checks the queue before a cancel. It is a count,
  * because a timeout could expire while a handler blocks the process.
  */
-const MAX_CHECKS = 100;
+const MAX_IN_TRANSIT_CHECKS = 100;
 
 /**
  * A message that is buffered for longer is requeued. It may still have to wait in the worker, and
@@ -45,8 +45,8 @@ const MAX_BUFFERED_MS = 600_000;
 const MAX_WINDOW = 65_535;
 
 /**
- * Caps the first consumer's prefetch after a requeue. Only this many single nacks are certain to
- * reach a quorum queue before a consumer that starts after them.
+ * Caps the first consumer's prefetch after a requeue. A channel has at most 32 commands in flight
+ * to a quorum queue, so only that many nacks are certain to arrive before the new consumer.
  */
 const PREFETCH_AFTER_REQUEUE = 32;
 
@@ -65,18 +65,19 @@ export class PushConsumer extends Consumer {
   /** Undefined without a channel, and after a shrink until the buffer is empty. */
   #consumer: Registration | undefined;
   /** Resolves when all queued changes have finished; undefined if there are none. Never rejects. */
-  #change: Promise<void> | undefined;
+  #changes: Promise<void> | undefined;
+  /** The delivery tag of the latest message on this channel. */
   #lastTag = 0;
-  /** After a failed attempt to grow, the next waits for this delivery tag or a full consumer. */
-  #growsAtTag = 0;
-  /** True if a shrink has requeued messages since the last `#consume`. */
+  /** After `#replace` gives up, it is retried at this delivery tag or once the consumer is full. */
+  #retryGrowthAtTag = 0;
+  /** True if a shrink has requeued messages since the last `#startConsumer`. */
   #hasRequeued = false;
   /** An error that the next `receive` throws if it has no messages. */
-  #error: Error | undefined;
+  #pendingError: Error | undefined;
   /** Interrupts the current `#wait`. */
   #wake: () => void = () => {};
-  /** Lets `#replace` check again whether the old consumer is full. Otherwise it does nothing. */
-  #checkFilled: () => void = () => {};
+  /** While `#replace` waits, ends that wait if the old consumer is full. Otherwise a no-op. */
+  #recheckFull: () => void = () => {};
 
   constructor(setup: ConsumerSetup, window: number) {
     super(setup);
@@ -90,18 +91,18 @@ export class PushConsumer extends Consumer {
     if (this.current === undefined) await this.open();
     if (nowMs - (this.buffer[0]?.atMs ?? nowMs) > MAX_BUFFERED_MS) await this.#shrink(0);
     if (this.buffer.length <= max) this.#ensureConsumer();
-    if (this.#isIdle && waitMs <= 0) await this.#awaitReady();
-    for (let leftMs = waitMs; this.#isIdle && leftMs > 0; leftMs = deadlineMs - clock.elapsed()) {
+    if (this.#mustWait && waitMs <= 0) await this.#awaitReadyMessages();
+    for (let leftMs = waitMs; this.#mustWait && leftMs > 0; leftMs = deadlineMs - clock.elapsed()) {
       const wasFull = this.#isFull;
       await this.#wait(wasFull ? Math.min(leftMs, FULL_WINDOW_WAIT_MS) : leftMs);
       // Messages that are delayed in the worker, or whose retry is being published, still count
       // against the prefetch. If they keep the consumer full, start a new one, which counts from 0.
-      if (this.#isIdle && wasFull && this.#isFull) {
+      if (this.#mustWait && wasFull && this.#isFull) {
         this.#tryChange((channel) => this.#replace(channel));
-      } else if (this.#isIdle) this.#ensureConsumer();
+      } else if (this.#mustWait) this.#ensureConsumer();
     }
-    const error = this.#error;
-    this.#error = undefined;
+    const error = this.#pendingError;
+    this.#pendingError = undefined;
     if (book.stopped.aborted) return [];
     if (error !== undefined && this.buffer.length === 0) throw error;
     return this.buffer.splice(0, max);
@@ -109,14 +110,14 @@ export class PushConsumer extends Consumer {
 
   /** Sets the window. It shrinks immediately, but grows only when a receive needs more messages. */
   resize(window: number): void {
-    const previous = this.#window;
+    const previousWindow = this.#window;
     this.#window = Math.min(window, MAX_WINDOW);
-    if (this.#window < previous) void this.#shrink();
-    else if (this.#isIdle) this.#wake();
+    if (this.#window < previousWindow) void this.#shrink();
+    else if (this.#mustWait) this.#wake();
   }
 
   override stop(): void {
-    this.#checkFilled();
+    this.#recheckFull();
     this.#enqueueChange((channel) => this.#cancel(channel));
     super.stop();
     this.#wake();
@@ -124,30 +125,30 @@ export class PushConsumer extends Consumer {
 
   override async untilArrivalsEnd(): Promise<void> {
     await super.untilArrivalsEnd();
-    while (this.#change !== undefined) await this.#change;
+    while (this.#changes !== undefined) await this.#changes;
   }
 
   protected override async start(consumerChannel: ConsumerChannel): Promise<void> {
-    this.#lastTag = this.#growsAtTag = 0;
+    this.#lastTag = this.#retryGrowthAtTag = 0;
     try {
-      await this.#consume(consumerChannel);
+      await this.#startConsumer(consumerChannel);
       if (this.setup.book.stopped.aborted) await this.#cancel(consumerChannel);
     } finally {
       // Clear the old channel's error: the new channel works, or the caller gets a better error.
-      this.#error = undefined;
+      this.#pendingError = undefined;
     }
   }
 
   protected lost(cause: Error): void {
     this.#consumer = undefined;
-    this.#error = connectionError(`receive from '${this.setup.book.queue}'`, cause);
-    this.#checkFilled();
+    this.#pendingError = connectionError(`receive from '${this.setup.book.queue}'`, cause);
+    this.#recheckFull();
     this.#wake();
   }
 
   /** True if a receive has no reason to return yet: no message, no error and no stop. */
-  get #isIdle(): boolean {
-    return this.buffer.length === 0 && this.#error === undefined &&
+  get #mustWait(): boolean {
+    return this.buffer.length === 0 && this.#pendingError === undefined &&
       !this.setup.book.stopped.aborted;
   }
 
@@ -155,6 +156,7 @@ export class PushConsumer extends Consumer {
   get #isFull(): boolean {
     const [consumer, acks] = [this.#consumer, this.current?.acks];
     if (consumer === undefined || acks === undefined) return false;
+    // The first comparison is only a shortcut that avoids the linear scan in `owedAfter`.
     return acks.unsettled + acks.unsent >= consumer.prefetch &&
       acks.owedAfter(consumer.afterTag) >= consumer.prefetch;
   }
@@ -163,9 +165,9 @@ export class PushConsumer extends Consumer {
   #ensureConsumer(): void {
     const consumer = this.#consumer;
     if (consumer === undefined) {
-      if (this.buffer.length === 0) this.#tryChange((channel) => this.#consume(channel));
+      if (this.buffer.length === 0) this.#tryChange((channel) => this.#startConsumer(channel));
     } else if (consumer.prefetch < this.#window) {
-      if (this.#lastTag >= this.#growsAtTag || this.#isFull) {
+      if (this.#lastTag >= this.#retryGrowthAtTag || this.#isFull) {
         this.#tryChange((channel) => this.#replace(channel));
       }
     }
@@ -173,24 +175,26 @@ export class PushConsumer extends Consumer {
 
   /** Starts a change, unless another is in progress or receiving has stopped. */
   #tryChange(change: (channel: ConsumerChannel) => Promise<void>): void {
-    if (this.#change === undefined && !this.setup.book.stopped.aborted) this.#enqueueChange(change);
+    if (this.#changes === undefined && !this.setup.book.stopped.aborted) {
+      this.#enqueueChange(change);
+    }
   }
 
   #enqueueChange(change: (channel: ConsumerChannel) => Promise<void>): void {
-    const [consumerChannel, previous] = [this.current, this.#change];
+    const [consumerChannel, previous] = [this.current, this.#changes];
     if (consumerChannel === undefined) return;
     const work = previous === undefined
       ? change(consumerChannel)
       : previous.then(() => change(consumerChannel));
     // A failure means that the channel has died, which is reported through `lost`.
     const finished: Promise<void> = work.catch(() => {}).then(() => {
-      if (this.#change === finished) this.#change = undefined;
+      if (this.#changes === finished) this.#changes = undefined;
       this.#wake();
     });
-    this.#change = finished;
+    this.#changes = finished;
   }
 
-  async #consume(consumerChannel: ConsumerChannel): Promise<void> {
+  async #startConsumer(consumerChannel: ConsumerChannel): Promise<void> {
     const prefetch = Math.min(this.#window, this.#hasRequeued ? PREFETCH_AFTER_REQUEUE : Infinity);
     this.#hasRequeued = false;
     await consumerChannel.channel.prefetch(prefetch);
@@ -212,23 +216,23 @@ export class PushConsumer extends Consumer {
    */
   async #replace(consumerChannel: ConsumerChannel): Promise<void> {
     const { book: { stopped }, context: { clock } } = this.setup;
-    const [old, prefetch] = [this.#consumer!, this.#window];
+    const [oldConsumer, prefetch] = [this.#consumer!, this.#window];
     consumerChannel.acks.hold();
     try {
       await consumerChannel.channel.prefetch(prefetch);
       const filled = new AbortController();
-      this.#checkFilled = (): void => {
+      this.#recheckFull = (): void => {
         if (this.#isFull || stopped.aborted || consumerChannel.dead.aborted) filled.abort();
       };
-      this.#checkFilled();
+      this.#recheckFull();
       await sleep(clock, FULL_WINDOW_WAIT_MS, filled.signal);
-      this.#checkFilled = (): void => {};
+      this.#recheckFull = (): void => {};
       if (!this.#isFull || stopped.aborted || consumerChannel !== this.current) {
-        this.#growsAtTag = this.#lastTag + old.prefetch;
+        this.#retryGrowthAtTag = this.#lastTag + oldConsumer.prefetch;
         return;
       }
       await this.#register(consumerChannel, prefetch);
-      await consumerChannel.channel.cancel(old.tag);
+      await consumerChannel.channel.cancel(oldConsumer.tag);
     } finally {
       consumerChannel.acks.release();
     }
@@ -239,16 +243,16 @@ export class PushConsumer extends Consumer {
     this.#enqueueChange(async (consumerChannel) => {
       await this.#cancel(consumerChannel);
       if (this.setup.book.stopped.aborted) return;
-      const keep = keepCount ?? Math.max(0, this.#window - this.inFlight);
+      const countToKeep = keepCount ?? Math.max(0, this.#window - this.inFlight);
       const { concurrency, recall } = this.setup.book.options;
-      // A quorum queue redelivers in the order of the requeues, so older messages that stay and are
-      // requeued later would be overtaken. With a single handler, `recall` requeues them all.
-      if (concurrency === 1 && recall && this.buffer.length > keep) return recall();
-      this.#hasRequeued ||= this.buffer.length > keep;
+      // A quorum queue redelivers in requeue order, so these messages would overtake older ones
+      // that are requeued later. With a single handler, `recall` makes the worker requeue them all.
+      if (concurrency === 1 && recall && this.buffer.length > countToKeep) return recall();
+      this.#hasRequeued ||= this.buffer.length > countToKeep;
       // Not awaited: a message may be republished, and a refusal must not delay the next consumer.
-      void this.requeueBuffer(keep);
+      void this.requeueBuffer(countToKeep);
     });
-    await this.#change;
+    await this.#changes;
   }
 
   async #cancel(consumerChannel: ConsumerChannel): Promise<void> {
@@ -271,27 +275,30 @@ export class PushConsumer extends Consumer {
    */
   async #awaitPushed(consumerChannel: ConsumerChannel, { afterTag }: Registration): Promise<void> {
     const { book: { queue }, context: { clock } } = this.setup;
-    // As in `#awaitReady`, it takes two consecutive replies to know that nothing is in transit.
+    // As in `#awaitReadyMessages`, only two empty replies in a row show that nothing is in transit.
     for (
-      let [checks, quiet] = [0, 0];
-      checks < MAX_CHECKS && quiet < 2 && !this.#isFull;
+      let [checks, emptyCount] = [0, 0];
+      checks < MAX_IN_TRANSIT_CHECKS && emptyCount < 2 && !this.#isFull;
       checks++
     ) {
       const { messageCount } = await consumerChannel.channel.checkQueue(queue);
-      // A consumer that has never had a message is taken to be on standby while another consumer is
-      // active, so the ready messages are not coming here.
-      quiet = messageCount === 0 || this.#lastTag === afterTag ? quiet + 1 : 0;
-      if (quiet === 0 && !this.#isFull) await sleep(clock, CHECK_INTERVAL_MS, consumerChannel.dead);
+      // A consumer that has never had a message is assumed to be on standby for another, active
+      // consumer. The ready messages are then not coming here, so the reply counts as empty.
+      emptyCount = messageCount === 0 || this.#lastTag === afterTag ? emptyCount + 1 : 0;
+      if (emptyCount === 0 && !this.#isFull) {
+        await sleep(clock, CHECK_INTERVAL_MS, consumerChannel.dead);
+      }
     }
   }
 
   #onMessage(message: RabbitMessage | null, consumerChannel: ConsumerChannel): void {
     if (consumerChannel !== this.current) return;
+    // amqplib passes null when the broker cancels the consumer.
     if (message === null) return void this.#onBrokerCancel(consumerChannel);
     this.#lastTag = message.fields.deliveryTag;
     // Waking once is enough: the rest of this socket read is buffered before the receive resumes.
     if (this.buffer.push(consumerChannel.came(message)) === 1) this.#wake();
-    this.#checkFilled();
+    this.#recheckFull();
   }
 
   /**
@@ -302,35 +309,35 @@ export class PushConsumer extends Consumer {
   async #onBrokerCancel(consumerChannel: ConsumerChannel): Promise<void> {
     const { book: { queue }, queues } = this.setup;
     // The reason is a guess, because a queue that is being deleted may still reply.
-    const why = consumerChannel.acks.unsettled > 0 && await queues.answers(queue)
+    const reason = consumerChannel.acks.unsettled > 0 && await queues.answers(queue)
       ? "a message was unsettled for longer than its 'consumer_timeout', unless the queue is going away"
       : "the queue was deleted or moved to another node";
     queues.forget(queue);
-    consumerChannel.abandon(new Error(`the broker cancelled the consumer: ${why}`));
+    consumerChannel.abandon(new Error(`the broker cancelled the consumer: ${reason}`));
   }
 
   /**
-   * Lets a receive with no wait time get the messages that the queue already has. The broker
-   * replies to the first check once the queue has passed its messages to the channel, and to the
-   * second once the channel has sent them. A quorum queue may send them later, but then its count
-   * is not 0.
+   * Lets a receive with no wait time get the messages that the queue already has. That takes two
+   * `checkQueue` round trips: the first reply comes once the queue has passed its messages to the
+   * broker's channel, and the second once that channel has sent them. A quorum queue may send them
+   * later, but then it reports a count above 0, and the loop continues.
    */
-  async #awaitReady(): Promise<void> {
+  async #awaitReadyMessages(): Promise<void> {
     const { book: { queue }, context: { clock } } = this.setup;
     const deadlineMs = clock.elapsed() + MAX_READY_WAIT_MS;
     try {
-      await this.#change;
+      await this.#changes;
       await this.current?.channel.checkQueue(queue);
-      while (this.#isIdle) {
+      while (this.#mustWait) {
         this.#ensureConsumer();
         const state = await this.current?.channel.checkQueue(queue);
-        const mayArrive = this.#change !== undefined ||
+        const mayArrive = this.#changes !== undefined ||
           !this.#isFull && (state?.messageCount ?? 0) > 0;
-        if (!this.#isIdle || !mayArrive || clock.elapsed() >= deadlineMs) return;
+        if (!this.#mustWait || !mayArrive || clock.elapsed() >= deadlineMs) return;
         await this.#wait(CHECK_INTERVAL_MS);
       }
     } catch (error) {
-      this.#error ??= connectionError(`receive from '${queue}'`, error);
+      this.#pendingError ??= connectionError(`receive from '${queue}'`, error);
     }
   }
 

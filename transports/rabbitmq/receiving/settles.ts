@@ -33,13 +33,13 @@ export class Settles {
   readonly #unsettledTags: Set<number> = new Set();
   #acks: RabbitMessage[] = [];
   #nacks: RabbitMessage[] = [];
-  #isHeld = false;
+  #isSendingSuspended = false;
   /** Undefined until `windDown`. It then resolves when the last scheduled round has finished. */
   #lastRound: Promise<void> | undefined;
   /** Set while a scheduled round has yet to send. Aborting it makes that round skip its wait. */
-  #nextRound: AbortController | undefined;
-  #rounds = 0;
-  #isTransacted = false;
+  #nextRoundWait: AbortController | undefined;
+  #roundCount = 0;
+  #isInTransactionMode = false;
 
   /** @param dead Aborts when messages can no longer be settled on the channel. */
   constructor(channel: RabbitChannel, clock: Clock, dead: AbortSignal) {
@@ -47,7 +47,7 @@ export class Settles {
     this.#clock = clock;
     this.#dead = dead;
     this.#transactions = transactionsOf(channel);
-    dead.addEventListener("abort", () => this.#nextRound?.abort());
+    dead.addEventListener("abort", () => this.#nextRoundWait?.abort());
   }
 
   /** The number of messages that have arrived, and have had no `ack` or `nack`. */
@@ -60,7 +60,7 @@ export class Settles {
     return this.#acks.length + this.#nacks.length;
   }
 
-  /** Records the arrival of a message. */
+  /** Records the arrival of a message, which stays unsettled until `ack` or `nack`. */
   came({ fields }: RabbitMessage): void {
     this.#unsettledTags.add(fields.deliveryTag);
   }
@@ -68,7 +68,7 @@ export class Settles {
   /** Counts the messages after `tag` that the broker still sees as unsettled. */
   owedAfter(tag: number): number {
     const unsent = [...this.#acks, ...this.#nacks].map(({ fields }) => fields.deliveryTag);
-    return [...this.#unsettledTags, ...unsent].filter((other) => other > tag).length;
+    return [...this.#unsettledTags, ...unsent].filter((otherTag) => otherTag > tag).length;
   }
 
   /** Queues an acknowledgement until `flush`. */
@@ -85,11 +85,11 @@ export class Settles {
 
   /** Suspends sending until `release`, because each settlement lets the broker push a message. */
   hold(): void {
-    this.#isHeld = true;
+    this.#isSendingSuspended = true;
   }
 
   release(): void {
-    this.#isHeld = false;
+    this.#isSendingSuspended = false;
     this.flush();
   }
 
@@ -101,39 +101,39 @@ export class Settles {
   /** Sends the queued settlements: immediately, or after `windDown` in the next round. */
   flush(): void {
     if (this.unsent === 0) return;
-    if (this.#lastRound === undefined) return this.#isHeld ? undefined : this.#send();
-    if (this.#nextRound !== undefined) return;
-    const { signal } = this.#nextRound = new AbortController();
+    if (this.#lastRound === undefined) return this.#isSendingSuspended ? undefined : this.#send();
+    if (this.#nextRoundWait !== undefined) return;
+    const { signal } = this.#nextRoundWait = new AbortController();
     this.#lastRound = this.#lastRound.then(() => this.#runRound(signal));
   }
 
-  /** Flushes now. After `windDown`, resolves once the queue has the settlements. Never rejects. */
+  /** Flushes immediately. After `windDown`, also waits for the round to finish. Never rejects. */
   async sent(): Promise<void> {
     this.flush();
-    this.#nextRound?.abort();
+    this.#nextRoundWait?.abort();
     await this.#lastRound;
   }
 
   /** Resolves when the channel may close. */
   async end(): Promise<void> {
     await this.sent();
-    if (this.#rounds > 0 && !this.#isTransacted) {
+    if (this.#roundCount > 0 && !this.#isInTransactionMode) {
       await sleep(this.#clock, CLOSE_DELAY_MS, this.#dead);
     }
   }
 
   async #runRound(skipWait: AbortSignal): Promise<void> {
-    const exponent = ++this.#rounds - IMMEDIATE_ROUNDS;
+    const exponent = ++this.#roundCount - IMMEDIATE_ROUNDS;
     if (exponent > 0) {
       await sleep(this.#clock, Math.min(2 ** exponent, MAX_ROUND_INTERVAL_MS), skipWait);
     }
     try {
-      if (!this.#isTransacted && this.#transactions !== undefined) {
+      if (!this.#isInTransactionMode && this.#transactions !== undefined) {
         await this.#transactions.select();
-        this.#isTransacted = true;
+        this.#isInTransactionMode = true;
       }
-      if (this.#isTransacted) await this.#commitEarlierConsumers();
-      this.#nextRound = undefined;
+      if (this.#isInTransactionMode) await this.#commitNacksOfEarlierConsumers();
+      this.#nextRoundWait = undefined;
       this.#send();
       await this.#transactions?.commit();
     } catch {
@@ -145,10 +145,10 @@ export class Settles {
    * The broker sorts a transaction's nacks by consumer tag, which is random, and a quorum queue
    * redelivers in that order. So the nacks of each consumer but the last are committed separately.
    */
-  async #commitEarlierConsumers(): Promise<void> {
+  async #commitNacksOfEarlierConsumers(): Promise<void> {
     for (;;) {
-      const firstConsumer = this.#nacks[0]?.fields.consumerTag;
-      const count = this.#nacks.findIndex(({ fields }) => fields.consumerTag !== firstConsumer);
+      const firstTag = this.#nacks[0]?.fields.consumerTag;
+      const count = this.#nacks.findIndex(({ fields }) => fields.consumerTag !== firstTag);
       if (count < 0) return;
       // The flags are `upTo` (false) and `requeue` (true).
       for (const message of this.#nacks.splice(0, count)) this.#channel.nack(message, false, true);
@@ -162,22 +162,22 @@ export class Settles {
     this.#acks = [];
     this.#nacks = [];
     if (this.#dead.aborted) return;
-    const [oldestUnsettled = Infinity] = this.#unsettledTags;
-    let last: RabbitMessage | undefined;
+    const [oldestUnsettledTag = Infinity] = this.#unsettledTags;
+    let newest: RabbitMessage | undefined;
     let coveredCount = 0;
     try {
       // Nacks go first, or the cumulative ack would acknowledge their messages too.
       for (const message of nacks) this.#channel.nack(message, false, true);
       for (const message of acks) {
         const { deliveryTag } = message.fields;
-        if (deliveryTag > oldestUnsettled) {
+        if (deliveryTag > oldestUnsettledTag) {
           this.#channel.ack(message, false);
           continue;
         }
         coveredCount++;
-        if (last === undefined || deliveryTag > last.fields.deliveryTag) last = message;
+        if (newest === undefined || deliveryTag > newest.fields.deliveryTag) newest = message;
       }
-      if (last !== undefined) this.#channel.ack(last, coveredCount > 1);
+      if (newest !== undefined) this.#channel.ack(newest, coveredCount > 1);
     } catch {
       // The channel is closed, and its `close` event will follow.
     }

@@ -66,10 +66,8 @@ export interface KafkaTransport extends Transport {
    */
   peek?(queue: string, options?: PeekOptions): AsyncIterable<Peeked>;
   /**
-   * Checks that the topics of queues exist and have safe settings.
-   *
-   * @param queues Names of the queues.
-   * @returns The problems; empty if there are none.
+   * Checks that each queue's work topic, retry tiers and dead-letter topic exist and have safe
+   * settings. Returns the problems, or an empty array if there are none.
    */
   check(...queues: readonly string[]): Promise<TopicFinding[]>;
 }
@@ -103,15 +101,17 @@ export function kafka(
   options: string | KafkaOptions = {},
   more?: Omit<KafkaOptions, "url"> | number,
 ): KafkaTransport {
-  const givenOptions = currentOptions(options, more);
-  const resolved = resolveOptions(givenOptions);
+  const userOptions = currentOptions(options, more);
+  const resolved = resolveOptions(userOptions);
   const { client, prefix, tiersMs } = resolved;
   const canPeek = client === undefined || adapted(client).reader !== undefined;
   const driver: Driver<OpenState, ReceivedBatch> = {
     name: "kafka",
     title: "Kafka",
-    capabilities: capabilitiesOf(tiersMs, canPeek),
+    capabilities: buildCapabilities(tiersMs, canPeek),
     policy: kafkaPolicy({ tiers: tiersMs.length > 0, tiersMs }),
+    // The companion (timers and scheduled jobs) needs each queue's topic, and the header that
+    // addresses a record to this consumer group only.
     forCompanion: {
       prefix,
       fullNameOf: (queue) => topicOf(prefix, queue),
@@ -134,17 +134,18 @@ export function kafka(
       await connection.close({ signal });
     },
   };
-  return defineTransport(driver, (use) => ({
+  return defineTransport(driver, (getOpenState) => ({
+    // Tells tools that browse a queue what changes when they rewrite a message.
     forLooks: {
       rewriteChanges: "A copy keeps its key and headers, but has a new offset and timestamp.",
     },
     forTools: toolSupport(
       resolved,
-      /* isDefaultGroup */ givenOptions.groupId === undefined,
-      () => use("inspect the topics").connection.client,
+      /* isDefaultGroup */ userOptions.groupId === undefined,
+      () => getOpenState("inspect the topics").connection.client,
     ),
     check: async (...names: readonly string[]) =>
-      await findFaults(use("check topics").connection.client, names, {
+      await findFaults(getOpenState("check topics").connection.client, names, {
         retryTiersMs: tiersMs,
         prefix,
       }),
@@ -153,11 +154,11 @@ export function kafka(
 
 /** The state of an open transport, which `defineTransport` passes to the driver's functions. */
 interface OpenState extends SourceSetup {
-  /** The queues whose topics `warnOfTopicFaults` has already checked. */
+  /** The queues whose topics `warnAboutTopics` has already checked. */
   readonly checked: Once;
 }
 
-function capabilitiesOf(tiersMs: readonly number[], peek: boolean): Capabilities {
+function buildCapabilities(tiersMs: readonly number[], canPeek: boolean): Capabilities {
   return Object.freeze(
     {
       headers: true,
@@ -169,7 +170,7 @@ function capabilitiesOf(tiersMs: readonly number[], peek: boolean): Capabilities
       nativeCount: false,
       versionGate: true,
       leases: false,
-      peek,
+      peek: canPeek,
       size: true,
     } satisfies Capabilities,
   );
@@ -200,6 +201,7 @@ async function connect(
     publisher,
     reinjections,
     sources: new Set(),
+    // Identifies this transport in the metadata of its offset commits.
     holder: toHex(context.bytes(6)),
     warned: new Once(),
     checked: new Once(),
@@ -207,25 +209,23 @@ async function connect(
 }
 
 /** Throws if the queue's topic name becomes too long with the suffix of its last retry tier. */
-function assertTierNames({ prefix, tiersMs }: ResolvedOptions, queue: string): void {
+function assertTierNamesFit({ prefix, tiersMs }: ResolvedOptions, queue: string): void {
   if (tiersMs.length > 0) relatedTopic(queue, retryTopic(prefix + queue, tiersMs.length));
 }
 
 async function publish(
-  open: OpenState,
+  state: OpenState,
   queue: string,
   messages: readonly Outgoing[],
   signal: AbortSignal | undefined,
 ): Promise<readonly PublishOutcome[]> {
-  const { options, context: { clock }, connection, publisher } = open;
-  if (messages.some(({ delayMs = 0 }) => delayMs > 0)) assertTierNames(options, queue);
-  const destination = {
-    topic: options.prefix + queue,
-    tiersMs: options.tiersMs,
-    nowMs: clock.now(),
-  };
+  const { options, context: { clock }, connection, publisher } = state;
+  if (messages.some(({ delayMs = 0 }) => delayMs > 0)) assertTierNamesFit(options, queue);
+  const target = { topic: options.prefix + queue, tiersMs: options.tiersMs, nowMs: clock.now() };
+  // A message with `from` is a copy of a delivery, as in a redrive. The publisher compresses copies
+  // that are too large.
   const records = messages.map((message) =>
-    publishRecord(message, message.from && RecordDelivery.recordOf(message.from, open), destination)
+    publishRecord(message, message.from && RecordDelivery.recordOf(message.from, state), target)
   );
   const areAllCopies = messages.every(({ from }) => from !== undefined);
   const outcomes = await publisher.publish(queue, records, signal, areAllCopies);
@@ -239,17 +239,18 @@ async function publish(
   return outcomes;
 }
 
-async function listen(open: OpenState, book: Book<ReceivedBatch>): Promise<KafkaSource> {
-  const { options, connection, context: { clock } } = open;
+/** Starts a subscription. `book` has its queue and options, and tracks its unsettled deliveries. */
+async function listen(state: OpenState, book: Book<ReceivedBatch>): Promise<KafkaSource> {
+  const { options, connection, context: { clock } } = state;
   const { queue } = book;
-  assertTierNames(options, queue);
+  assertTierNamesFit(options, queue);
   await connection.probeOnFailure(
     assertTopic(connection.client, queue, options.prefix + queue, clock),
   );
-  const source = new KafkaSource(book, open);
+  const source = new KafkaSource(book, state);
   await source.start();
-  // A snapshot subscription reads a dead-letter topic, which has no retry tiers to check.
-  if (!book.options.snapshot) void warnOfTopicFaults(open, queue);
+  // A snapshot subscription browses a dead-letter topic, which has no retry tiers to check.
+  if (!book.options.snapshot) void warnAboutTopics(state, queue);
   return source;
 }
 
@@ -257,8 +258,8 @@ async function listen(open: OpenState, book: Book<ReceivedBatch>): Promise<Kafka
  * Warns about a consumed queue's missing or misconfigured topics, once per queue. For example, a
  * tier needs `LogAppendTime` and a retention above the longest delay. Contract: K45.
  */
-async function warnOfTopicFaults(open: OpenState, queue: string): Promise<void> {
-  const { options: { tiersMs: retryTiersMs, prefix }, connection, context, checked } = open;
+async function warnAboutTopics(state: OpenState, queue: string): Promise<void> {
+  const { options: { tiersMs: retryTiersMs, prefix }, connection, context, checked } = state;
   if (!checked.first(queue)) return;
   const topicOptions = { retryTiersMs, prefix, deadLetter: false };
   // Errors are ignored, because a worker does not need permission to read topic settings.
@@ -273,9 +274,9 @@ async function flushCommits({ sources }: OpenState, queue: string): Promise<Kafk
   return queueSources;
 }
 
-async function size(open: OpenState, queue: string, reportGaps?: boolean): Promise<QueueSize> {
-  const { options, connection: { client }, context: { clock } } = open;
-  const sources = await flushCommits(open, queue);
+async function size(state: OpenState, queue: string, reportGaps?: boolean): Promise<QueueSize> {
+  const { options, connection: { client }, context: { clock } } = state;
+  const sources = await flushCommits(state, queue);
   const inFlight = sources.reduce((sum, { buffer }) => sum + buffer.inFlight, 0);
   try {
     return await whenReady(
@@ -288,21 +289,21 @@ async function size(open: OpenState, queue: string, reportGaps?: boolean): Promi
 }
 
 async function* peek(
-  open: OpenState,
+  state: OpenState,
   queue: string,
   { max = 100, after }: PeekOptions,
 ): AsyncIterable<Peeked> {
-  const { options, connection: { client }, context: { clock } } = open;
+  const { options, connection: { client }, context: { clock } } = state;
   const position = parseCursor(queue, after);
   if (max <= 0) return;
-  await flushCommits(open, queue);
-  // `works` returns true if that subscription has the record in flight.
-  const inFlight = (record: IncomingRecord): boolean =>
-    [...open.sources].some(({ buffer }) => buffer.works(record));
+  await flushCommits(state, queue);
+  // `works` is true if the subscription has received the record and not yet settled it.
+  const isInFlight = (record: IncomingRecord): boolean =>
+    [...state.sources].some(({ buffer }) => buffer.works(record));
   let reader: KafkaReader | undefined;
   try {
     reader = await whenReady(clock, () => client.reader!());
-    const setup = { client, reader, options, clock, inFlight };
+    const setup = { client, reader, options, clock, inFlight: isInFlight };
     let count = 0;
     for await (const peeked of peekAt(setup, options.prefix + queue, position)) {
       yield peeked;
@@ -315,8 +316,8 @@ async function* peek(
   }
 }
 
-async function* queues(open: OpenState, signal: AbortSignal | undefined): AsyncIterable<string> {
-  const { options: { prefix }, connection: { client }, context: { clock } } = open;
+async function* queues(state: OpenState, signal: AbortSignal | undefined): AsyncIterable<string> {
+  const { options: { prefix }, connection: { client }, context: { clock } } = state;
   const action = "list the queues";
   if (client.topics === undefined) {
     throw new BabelQueueError("unsupported", `Cannot ${action}: the given client has no topics()`);
@@ -336,7 +337,7 @@ async function* queues(open: OpenState, signal: AbortSignal | undefined): AsyncI
 /**
  * Creates a transport for the `bq` command. It takes the same URL as {@linkcode kafka}.
  *
- * @param url The URL.
+ * @param url A `kafka://` URL, with any settings in its query.
  * @returns The transport, not yet connected.
  * @throws {BabelQueueError} `invalid_option`. The message never contains a password.
  * @internal Exported for the packages of this library.

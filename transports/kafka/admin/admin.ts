@@ -1,7 +1,8 @@
 /**
  * Counts, creates and checks the topics of a queue, for the transport and for the public
- * `createTopics` and `checkTopics`. A queue has a _work topic_ that workers consume, one topic per
- * _retry tier_ in which records wait for a fixed delay, and a dead-letter topic.
+ * `createTopics` and `checkTopics`. A queue has a _work topic_ that workers consume, a dead-letter
+ * topic, and _retry tiers_: topics in which records wait for a fixed delay, until a _re-injector_
+ * moves them to the work topic.
  *
  * @module
  */
@@ -48,12 +49,12 @@ export async function sizeOf(
 ): Promise<QueueSize> {
   const { groupId, reinjectGroupId, tiersMs } = options;
   const tiers = tiersMs.map((_, index) => retryTopic(topic, index + 1));
-  const nextTier = retryTopic(topic, tiers.length + 1);
-  const checksNextTier = reportGaps && nextTier.length <= MAX_NAME;
+  const extraTier = retryTopic(topic, tiers.length + 1);
+  const shouldCheckExtraTier = reportGaps && extraTier.length <= MAX_NAME;
   const partitionCounts = await client.partitions([
     topic,
     ...tiers,
-    ...(checksNextTier ? [nextTier] : []),
+    ...(shouldCheckExtraTier ? [extraTier] : []),
   ]);
   const uncommitted = partitionCounts.has(topic) ? await lag(client, groupId, topic) : 0;
   let delayed = 0;
@@ -65,24 +66,27 @@ export async function sizeOf(
   if (!partitionCounts.has(topic)) return { ...size, missing: true };
   // Workers commit only settled records, so every record in flight is uncommitted. If this
   // transport has all the uncommitted records, no other worker can have any.
-  const inFlightGap = uncommitted > inFlight ? ["inFlight" as const] : [];
+  const unknownCounts = uncommitted > inFlight ? ["inFlight" as const] : [];
   return {
     ...size,
-    unknown: partitionCounts.has(nextTier) ? ["delayed", ...inFlightGap] : inFlightGap,
+    unknown: partitionCounts.has(extraTier) ? ["delayed", ...unknownCounts] : unknownCounts,
   };
 }
 
 /** A problem with a topic. */
 export interface TopicFinding {
-  /** The topic. */
+  /** The topic's full name, including the prefix. */
   readonly topic: string;
-  /** The kind of problem. */
+  /**
+   * The topic is `missing`, uses the producer's timestamps (`createTime`), may delete a record
+   * before its delay is over (`retention`), or is compacted (`compact`).
+   */
   readonly code: "missing" | "createTime" | "retention" | "compact";
-  /** A description of the problem. */
+  /** Describes the problem and, unless the topic is missing, how to fix it. */
   readonly message: string;
 }
 
-/** A finding with its remedy in a separate field, `cure`, and not in `message`. */
+/** A finding whose remedy is in a separate field, `cure`, instead of at the end of `message`. */
 export type TopicFault = TopicFinding & { readonly cure: string };
 
 /** A tier's retention beyond its delay: the longest time that the re-injector may be down. */
@@ -109,22 +113,22 @@ const KEEP_FOREVER = { "retention.ms": "-1" };
 // Contract: K20, G34, K45.
 export function topicsFor(queue: string, options: TopicOptions = {}): NewTopic[] {
   const { retryTiersMs = [], prefix = "", partitions, replicas } = options;
-  const size = {
+  const sizing = {
     ...(partitions === undefined ? {} : { partitions }),
     ...(replicas === undefined ? {} : { replicas }),
   };
   const workTopic = topicOf(prefix, queue);
   return [
-    { topic: workTopic, configs: BASE_SETTINGS, ...size },
+    { topic: workTopic, configs: BASE_SETTINGS, ...sizing },
     ...retryTiersMs.map((tierMs, index) => ({
       topic: relatedTopic(queue, retryTopic(workTopic, index + 1)),
       configs: { ...BASE_SETTINGS, "retention.ms": `${tierMs + TIER_RETENTION_MARGIN_MS}` },
-      ...size,
+      ...sizing,
     })),
     {
       topic: relatedTopic(queue, `${workTopic}.dlq`),
       configs: { ...BASE_SETTINGS, ...KEEP_FOREVER },
-      ...size,
+      ...sizing,
     },
   ];
 }
@@ -135,16 +139,16 @@ export async function createTopics(
   queues: readonly string[],
   size: TopicSize = {},
 ): Promise<void> {
-  const checked = checkOptions(size, { partitions: integer(1), replicas: integer(1) });
-  await withClient(options, queues, checked, createMissing);
+  const validatedSize = checkOptions(size, { partitions: integer(1), replicas: integer(1) });
+  await withTemporaryClient(options, queues, validatedSize, createMissing);
 }
 
-/** Validates the options and the queue names, then runs `work` on a temporary connection. */
-function withClient<T>(
+/** Validates the options and the queue names, then runs `action` on a temporary connection. */
+function withTemporaryClient<T>(
   options: KafkaOptions,
   queues: readonly string[],
   extraOptions: TopicSize & { readonly deadLetter?: boolean },
-  work: (client: KafkaClient, queues: readonly string[], options: TopicOptions) => Promise<T>,
+  action: (client: KafkaClient, queues: readonly string[], options: TopicOptions) => Promise<T>,
 ): Promise<T> {
   const resolved = resolveOptions(options);
   const topicOptions = { retryTiersMs: resolved.tiersMs, prefix: resolved.prefix };
@@ -153,7 +157,7 @@ function withClient<T>(
   for (const queue of queues) topicsFor(queue, topicOptions);
   return withConnection(resolved, async (connection) => {
     await connection.open();
-    return await work(connection.client, queues, { ...topicOptions, ...extraOptions });
+    return await action(connection.client, queues, { ...topicOptions, ...extraOptions });
   });
 }
 
@@ -163,11 +167,11 @@ export async function createMissing(
   queues: readonly string[],
   options: TopicOptions = {},
 ): Promise<void> {
-  const wanted = queues.flatMap((queue) => topicsFor(queue, options));
+  const requiredTopics = queues.flatMap((queue) => topicsFor(queue, options));
   try {
-    const names = wanted.map(({ topic }) => topic);
+    const names = requiredTopics.map(({ topic }) => topic);
     const partitionCounts = await whenReady(systemClock, () => client.partitions(names));
-    const missing = wanted.filter(({ topic }) => !partitionCounts.has(topic));
+    const missing = requiredTopics.filter(({ topic }) => !partitionCounts.has(topic));
     if (missing.length === 0) return;
     await client.createTopics(missing);
     await awaitTopics(client, missing.map(({ topic }) => topic));
@@ -182,8 +186,8 @@ export async function checkTopics(
   queues: readonly string[],
   needs: { readonly deadLetter?: boolean } = {},
 ): Promise<TopicFinding[]> {
-  const checked = checkOptions(needs, { deadLetter: flag });
-  return await withClient(options, queues, checked, findFaults);
+  const validatedNeeds = checkOptions(needs, { deadLetter: flag });
+  return await withTemporaryClient(options, queues, validatedNeeds, findFaults);
 }
 
 /** Like {@linkcode checkTopics}, but uses the caller's client and leaves it open. */
@@ -200,52 +204,51 @@ export async function faultsOf(
   options: TopicOptions & { readonly deadLetter?: boolean },
 ): Promise<TopicFault[]> {
   const { retryTiersMs = [], deadLetter = true, prefix = "" } = options;
-  const wanted = queues.flatMap((queue) => topicsFor(queue, options))
+  const requiredTopics = queues.flatMap((queue) => topicsFor(queue, options))
     .filter(({ topic }) => deadLetter || !topic.endsWith(".dlq"))
     .map(({ topic }) => topic);
   const [partitionCounts, configs] = await whenReady(systemClock, async () => {
-    const counts = await client.partitions(wanted);
-    const existing = wanted.filter((topic) => counts.has(topic));
+    const counts = await client.partitions(requiredTopics);
+    const existing = requiredTopics.filter((topic) => counts.has(topic));
     return [counts, existing.length === 0 ? new Map() : await client.configs(existing)] as const;
   }).catch((error) => {
     throw connectionError(`check the topics of '${queues.join("', '")}'`, error);
   });
-  const existing = wanted.filter((topic) => partitionCounts.has(topic));
+  const existingTopics = requiredTopics.filter((topic) => partitionCounts.has(topic));
   const tierTopics = new Set(
-    queues.flatMap((queue) => retryTiersMs.map((_, tier) => retryTopic(prefix + queue, tier + 1))),
+    queues.flatMap((queue) => retryTiersMs.map((_, i) => retryTopic(prefix + queue, i + 1))),
   );
   const workTopics = new Set(queues.map((queue) => prefix + queue));
   const longestDelayMs = retryTiersMs.at(-1) ?? 0;
   return [
-    ...wanted.filter((topic) => !partitionCounts.has(topic)).map(missingTopic),
-    ...existing.flatMap((topic) => {
+    ...requiredTopics.filter((topic) => !partitionCounts.has(topic)).map(missingTopic),
+    ...existingTopics.flatMap((topic) => {
       const settings: ReadonlyMap<string, string> = configs.get(topic) ?? new Map();
-      const compacted = compactionFaults(topic, settings);
+      const compactionProblems = compactionFaults(topic, settings);
       if (tierTopics.has(topic)) {
-        return [...compacted, ...tierFaults(topic, settings, longestDelayMs)];
+        return [...compactionProblems, ...tierFaults(topic, settings, longestDelayMs)];
       }
       return workTopics.has(topic)
-        ? [...compacted, ...workTopicFaults(topic, settings)]
-        : compacted;
+        ? [...compactionProblems, ...workTopicFaults(topic, settings)]
+        : compactionProblems;
     }),
   ];
 }
 
-/** Returns the fault for a topic that does not exist. */
 export function missingTopic(topic: string): TopicFault {
   const message = `the topic '${topic}' does not exist`;
   return { topic, code: "missing", message, cure: CREATE_TOPIC_ADVICE };
 }
 
-/** Returns a fault if the topic is compacted. */
+/** Returns a fault if the topic is compacted, because compaction can delete unread messages. */
 export function compactionFaults(
   topic: string,
   configs: ReadonlyMap<string, string>,
 ): TopicFault[] {
-  const cleanup = configs.get("cleanup.policy") ?? "delete";
-  if (!cleanup.includes("compact")) return [];
+  const cleanupPolicy = configs.get("cleanup.policy") ?? "delete";
+  if (!cleanupPolicy.includes("compact")) return [];
   const message =
-    `the topic '${topic}' is compacted (cleanup.policy=${cleanup}): of the messages ` +
+    `the topic '${topic}' is compacted (cleanup.policy=${cleanupPolicy}): of the messages ` +
     "with one key only the last stays, and one without a key is refused";
   return [{ topic, code: "compact", message, cure: "set cleanup.policy=delete" }];
 }
@@ -293,7 +296,7 @@ function tierFaults(
   return faults;
 }
 
-/** Time that the brokers get to learn of a new topic. */
+/** How long to wait for the brokers to learn of a new topic. */
 const CREATION_TIMEOUT_MS = 30_000;
 
 /**
@@ -335,10 +338,10 @@ export async function assertTopic(
   clock: Clock,
 ): Promise<void> {
   const action = `subscribe to '${queue}'`;
-  const existing = await whenReady(clock, () => client.partitions([topic])).catch((error) => {
+  const counts = await whenReady(clock, () => client.partitions([topic])).catch((error) => {
     throw connectionError(action, error);
   });
-  if (existing.has(topic)) return;
+  if (counts.has(topic)) return;
   throw new ConnectionError(
     `Cannot ${action}: the topic '${topic}' does not exist; ${CREATE_TOPIC_ADVICE}`,
   );

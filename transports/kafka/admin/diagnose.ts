@@ -27,8 +27,8 @@ export async function diagnose(
   { queues, signal }: DiagnoseOptions,
 ): Promise<Finding[]> {
   const { prefix, groupId } = options;
-  // The remedy that is shown when a check itself fails.
-  const needs =
+  // The remedy that `runCheck` reports if a check throws, for example for a missing permission.
+  const permissionAdvice =
     "give the user Describe and DescribeConfigs on the topics, and Describe on the group";
   const findings: Finding[] = [];
   for (const { queue, deadLetterQueue } of queues) {
@@ -40,27 +40,28 @@ export async function diagnose(
           check: "topics",
           queue,
           ok: `the topics of '${queue}' exist and keep their messages`,
-          needs,
+          needs: permissionAdvice,
         },
-        () => topicFaults(client, options, queue),
+        () => checkWorkTopicAndTiers(client, options, queue),
       ),
       ...await runCheck(
         {
           check: "deadLetterQueue",
           queue,
           ok: `'${deadLetterQueue}' exists and keeps its dead letters`,
-          needs,
+          needs: permissionAdvice,
         },
-        () => deadLetterFaults(client, topicOf(prefix, deadLetterQueue)),
+        () => checkDeadLetterTopic(client, topicOf(prefix, deadLetterQueue)),
       ),
       ...await runCheck(
         {
           check: "permissions",
           queue,
           ok: `the offsets of the group '${groupId}' can be read`,
-          needs,
+          needs: permissionAdvice,
           failure: "error",
         },
+        // Counting the queue reads the group's offsets. Only the success of that read matters.
         () => sizeOf(client, options, topic, 0).then(() => []),
       ),
     );
@@ -78,28 +79,28 @@ export async function diagnose(
  * Returns the faults of a work topic and its tiers. If there are none but the retention is limited,
  * returns a sentence that says so, which `runCheck` shows in place of the `ok` text.
  */
-async function topicFaults(
+async function checkWorkTopicAndTiers(
   client: KafkaClient,
   { tiersMs: retryTiersMs, prefix }: ResolvedOptions,
   queue: string,
 ): Promise<Fault[] | string> {
   const workTopic = topicOf(prefix, queue);
-  const baseFaults = await faultsOf(client, [queue], { retryTiersMs, prefix, deadLetter: false });
-  const existing = [workTopic, ...retryTiersMs.map((_, index) => retryTopic(workTopic, index + 1))]
+  const setupFaults = await faultsOf(client, [queue], { retryTiersMs, prefix, deadLetter: false });
+  const topics = [workTopic, ...retryTiersMs.map((_, index) => retryTopic(workTopic, index + 1))]
     .filter((topic) =>
-      !baseFaults.some((fault) => fault.topic === topic && fault.code === "missing")
+      !setupFaults.some((fault) => fault.topic === topic && fault.code === "missing")
     );
-  const configs = existing.length === 0 ? undefined : await client.configs(existing);
+  const configs = topics.length === 0 ? undefined : await client.configs(topics);
   const faults = [
-    ...baseFaults.map(toFault),
-    ...existing.flatMap((topic) =>
+    ...setupFaults.map(toFault),
+    ...topics.flatMap((topic) =>
       retentionFaults(
         topic,
         configs?.get(topic) ?? new Map(),
         topic === workTopic ? "work" : "tier",
       )
     ),
-    ...await extraTierFaults(client, retryTopic(workTopic, retryTiersMs.length + 1)),
+    ...await checkForExtraTier(client, retryTopic(workTopic, retryTiersMs.length + 1)),
   ];
   // Negative if the retention is unlimited, and NaN if the broker does not report it.
   const days = Math.floor(Number(configs?.get(workTopic)?.get("retention.ms")) / 86_400_000);
@@ -111,8 +112,8 @@ function toFault({ code, message, cure }: TopicFault): Fault {
   return { level: code === "createTime" ? "warning" : "error", message, cure };
 }
 
-/** Warns if `topic`, the tier after the last configured one, exists. */
-async function extraTierFaults(client: KafkaClient, topic: string): Promise<Fault[]> {
+/** Warns if `topic`, the tier after the last configured one, exists, as its records go unseen. */
+async function checkForExtraTier(client: KafkaClient, topic: string): Promise<Fault[]> {
   if (!(await client.partitions([topic])).has(topic)) return [];
   return [{
     level: "warning",
@@ -122,7 +123,7 @@ async function extraTierFaults(client: KafkaClient, topic: string): Promise<Faul
   }];
 }
 
-async function deadLetterFaults(client: KafkaClient, topic: string): Promise<Fault[]> {
+async function checkDeadLetterTopic(client: KafkaClient, topic: string): Promise<Fault[]> {
   if (!(await client.partitions([topic])).has(topic)) return [toFault(missingTopic(topic))];
   const settings = (await client.configs([topic])).get(topic) ?? new Map<string, string>();
   return [

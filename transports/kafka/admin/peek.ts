@@ -17,14 +17,14 @@ import type { ResolvedOptions } from "../options.ts";
 import { retryTopic, workTopicOf } from "../tiers/choose_tier.ts";
 
 /** The last offset that was read, for each partition. */
-type Offsets = Map<number, bigint>;
+type OffsetsByPartition = Map<number, bigint>;
 
 /** Where a peek continues. */
 export interface PeekPosition {
   /** 0 for the queue's own topic, otherwise the number of a tier. */
   readonly stage: number;
-  /** The progress within that stage. */
-  readonly read: Offsets;
+  /** The last offset that was read from each partition of that stage's topic. */
+  readonly read: OffsetsByPartition;
 }
 
 /** The stage, then `_<partition>.<offset>` for each partition that was read: `0_0.41_2.7`. */
@@ -40,7 +40,6 @@ export function parseCursor(queue: string, after: string | undefined): PeekPosit
   };
 }
 
-/** The dependencies of a peek. */
 export interface PeekSetup {
   readonly client: KafkaClient;
   readonly reader: KafkaReader;
@@ -51,33 +50,37 @@ export interface PeekSetup {
 }
 
 /**
- * Yields the messages that the workers' group has not committed on `topic`, then the messages that
- * the re-injectors' group has not committed on its tiers.
+ * Yields the messages that the workers' group has not committed on `firstTopic`, then the messages
+ * that the re-injectors' group has not committed on its tiers.
  *
- * @param topic A queue's own topic, a tier or a dead-letter topic.
+ * @param firstTopic A queue's own topic, a tier or a dead-letter topic.
  */
 export async function* peekAt(
   setup: PeekSetup,
-  topic: string,
-  from: PeekPosition,
+  firstTopic: string,
+  start: PeekPosition,
 ): AsyncGenerator<Peeked, void> {
   const { client, options: { groupId, reinjectGroupId, tiersMs } } = setup;
-  const isTier = tiersMs.length > 0 && workTopicOf(topic) !== null;
-  const topics = [topic, ...isTier ? [] : tiersMs.map((_, index) => retryTopic(topic, index + 1))];
+  const isTier = tiersMs.length > 0 && workTopicOf(firstTopic) !== null;
+  const topics = [
+    firstTopic,
+    ...isTier ? [] : tiersMs.map((_, i) => retryTopic(firstTopic, i + 1)),
+  ];
   const partitionCounts = await whenReady(setup.clock, () => client.partitions(topics));
-  for (const [stage, name] of topics.entries()) {
-    if (stage < from.stage || !partitionCounts.has(name)) continue;
+  for (const [stage, topic] of topics.entries()) {
+    if (stage < start.stage || !partitionCounts.has(topic)) continue;
     const isDelayed = isTier || stage > 0;
-    const lastOffsets: Offsets = new Map(stage === from.stage ? from.read : []);
+    const lastOffsets: OffsetsByPartition = new Map(stage === start.stage ? start.read : []);
     for await (
-      const record of interleave(setup, isDelayed ? reinjectGroupId : groupId, name, lastOffsets)
+      const record of interleave(setup, isDelayed ? reinjectGroupId : groupId, topic, lastOffsets)
     ) {
       const { key, partition, offset, timestampMs } = record;
-      const { body, headers, schemaVersion } = deliveryOf(name, record);
+      const { body, headers, schemaVersion } = deliveryOf(topic, record);
+      // A retry's header names the one consumer group that should handle it.
       const copyFor = firstHeader(record.headers, HEADER.copyFor);
       let cursor = String(stage);
-      for (const [partitionId, last] of lastOffsets.set(partition, offset)) {
-        cursor += `_${partitionId}.${last}`;
+      for (const [partitionId, lastOffset] of lastOffsets.set(partition, offset)) {
+        cursor += `_${partitionId}.${lastOffset}`;
       }
       yield withOriginal<Peeked>({
         body,
@@ -85,7 +88,7 @@ export async function* peekAt(
         schemaVersion,
         state: isDelayed ? "delayed" : setup.inFlight(record) ? "inFlight" : "ready",
         key,
-        id: `${name}:${partition}:${offset}`,
+        id: `${topic}:${partition}:${offset}`,
         cursor,
         ...(copyFor && { copyFor }),
         ...(timestampMs > 0 && { enqueuedAtMs: timestampMs }),
@@ -102,20 +105,20 @@ async function* interleave(
   setup: PeekSetup,
   groupId: string,
   topic: string,
-  lastOffsets: Offsets,
+  lastOffsets: OffsetsByPartition,
 ): AsyncGenerator<IncomingRecord, void> {
   const ranges = await whenReady(setup.clock, () => rangesToPeek(setup.client, groupId, topic));
   let iterators = ranges.map((range) => {
-    const next = (lastOffsets.get(range.partition) ?? -1n) + 1n;
-    return readRange(setup, next > range.offset ? { ...range, offset: next } : range);
+    const resumeAt = (lastOffsets.get(range.partition) ?? -1n) + 1n;
+    return readRange(setup, resumeAt > range.offset ? { ...range, offset: resumeAt } : range);
   });
   while (iterators.length > 0) {
     const unfinished: typeof iterators = [];
-    for (const records of iterators) {
-      const { done, value } = await records.next();
+    for (const iterator of iterators) {
+      const { done, value } = await iterator.next();
       if (done || value === undefined) continue;
       yield value;
-      unfinished.push(records);
+      unfinished.push(iterator);
     }
     iterators = unfinished;
   }
@@ -127,11 +130,11 @@ async function* readRange(
 ): AsyncGenerator<IncomingRecord, void> {
   for (let position = offset; position < end;) {
     const from = { topic, partition, offset: position };
-    const { records, next } = await reader.read(from, maxBytesPerPartition);
+    const { records, next: nextOffset } = await reader.read(from, maxBytesPerPartition);
     for (const record of records) if (record.offset < end) yield record;
     // No progress: the rest of the range is gone, or cannot be read at the moment.
-    if (next <= position) return;
-    position = next;
+    if (nextOffset <= position) return;
+    position = nextOffset;
   }
 }
 

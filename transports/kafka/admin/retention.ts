@@ -17,11 +17,11 @@ const CHECKED_SETTINGS = [
 ];
 
 /**
- * Returns the faults of one topic.
+ * Returns a warning for each setting of a topic that can lose records, or that cannot be checked.
  *
  * @param role Selects the rule for `retention.ms`. The `work` topic, which workers consume, should
- *   keep at least the default, and dead letters should stay forever. A retry `tier` has no rule
- *   here, because `admin.ts` compares its retention with the delays.
+ *   keep at least the default, and dead letters should stay forever. A `tier`, in which retries
+ *   wait, has no rule here, because `admin.ts` compares its retention with the delays.
  */
 export function retentionFaults(
   topic: string,

@@ -13,19 +13,19 @@ import type { ResolvedOptions } from "../options.ts";
 import { copyForHeaderOf } from "../tiers/copy_for.ts";
 
 /**
- * Creates the transport's `forTools`.
+ * Creates the transport's `forTools` member.
  *
- * @param isDefaultGroup True if no option names the group.
- * @param client Returns the client. It may be called only while the transport is open.
+ * @param isDefaultGroup True if the user did not set a group, so that the default is only a guess.
+ * @param getClient Returns the client. It may be called only while the transport is open.
  */
 export function toolSupport(
   options: ResolvedOptions,
   isDefaultGroup: boolean,
-  client: () => KafkaClient,
+  getClient: () => KafkaClient,
 ): ToolSupport {
   const { prefix, groupId, clientOptions: { brokers } } = options;
-  const exists = async (topic: string): Promise<boolean> =>
-    (await client().partitions([topic])).has(topic);
+  const topicExists = async (topic: string): Promise<boolean> =>
+    (await getClient().partitions([topic])).has(topic);
   return {
     location: () => ({
       host: options.client === undefined && Array.isArray(brokers) ? brokers.join(",") : null,
@@ -35,10 +35,12 @@ export function toolSupport(
       noun: "group",
       own: groupId,
       isAssumed: isDefaultGroup,
-      // A `copyFor` header is `<topic>/<group>`, so an empty group yields the common prefix.
+      // A retry is addressed to one group by a header, `<topic>/<group>`. With an empty group, this
+      // is the prefix that those headers share.
       markStartOf: (queue) => copyForHeaderOf({ topic: prefix + queue, groupId: "" }),
+      // Returns a test for whether `group` has committed past a message.
       async passedBy(group, queue) {
-        const committed = await client().committed(group, topicOf(prefix, queue));
+        const committed = await getClient().committed(group, topicOf(prefix, queue));
         return (id) => {
           // The id of a peeked message is `<topic>:<partition>:<offset>`.
           const [, partition, offset] = id.split(":");
@@ -48,30 +50,30 @@ export function toolSupport(
     },
     async useOf(queue, group = groupId) {
       const topic = topicOf(prefix, queue);
-      if (!await exists(topic)) return { exists: false, consumers: 0 };
-      const members = await client().members?.(group);
-      // Each member is a list of topics. The lists are empty while the group rebalances.
+      if (!await topicExists(topic)) return { exists: false, consumers: 0 };
+      const members = await getClient().members?.(group);
+      // Each member is listed as its subscribed topics, which are empty while the group rebalances.
       const isCountKnown = members?.every((topics) => topics.length > 0);
-      const readers = members?.filter((topics) => topics.includes(topic));
-      return { exists: true, consumers: isCountKnown ? readers!.length : null };
+      const subscribers = members?.filter((topics) => topics.includes(topic));
+      return { exists: true, consumers: isCountKnown ? subscribers!.length : null };
     },
-    // Reports each topic that has records, all of which this group has already read, because the
-    // user may have chosen the wrong group.
+    // Explains why a queue may look empty: its topic has records, but this group has read them all,
+    // so the user may have chosen the wrong group.
     async elsewhere(queues) {
-      const sentences: string[] = [];
+      const hints: string[] = [];
       // A group that the user named and that has members is most likely the workers' group.
-      if (!isDefaultGroup && (await client().members?.(groupId))?.length) return sentences;
+      if (!isDefaultGroup && (await getClient().members?.(groupId))?.length) return hints;
       for (const topic of queues.map((queue) => topicOf(prefix, queue))) {
-        if (!await exists(topic)) continue;
-        const ranges = await client().ranges(topic);
+        if (!await topicExists(topic)) continue;
+        const ranges = await getClient().ranges(topic);
         if (ranges.every(({ low, high }) => low === high)) continue;
-        if ((await unreadRanges(client(), groupId, topic)).length > 0) continue;
-        sentences.push(
+        if ((await unreadRanges(getClient(), groupId, topic)).length > 0) continue;
+        hints.push(
           `The group '${groupId}' has read '${topic}' to its end. Another group has its own ` +
             "offsets.",
         );
       }
-      return sentences;
+      return hints;
     },
   };
 }

@@ -10,8 +10,8 @@ import type { KafkajsAdmin, KafkajsLike } from "./types.ts";
 import { isUnknownTopic, NotYetError } from "../../errors.ts";
 
 /**
- * The retries of an admin client, under a second in total. They are short because a client cannot
- * recover from a deleted topic, whereas a new client can.
+ * The retry options of an admin client: under a second in total. They are short because a client
+ * keeps failing once a topic that it has seen is deleted, whereas a new client succeeds.
  */
 export const RETRY = { initialRetryTime: 100, retries: 3 };
 /** Maximum time that `close` waits for requests in flight. */
@@ -34,7 +34,7 @@ export class AdminPool {
    */
   readonly #busy: Map<KafkajsAdmin, Promise<void>> = new Map();
   readonly #disconnects: Set<Promise<void>> = new Set();
-  #idle: KafkajsAdmin | undefined;
+  #idleClient: KafkajsAdmin | undefined;
   #isClosed = false;
 
   constructor(kafka: KafkajsLike, clock: Clock = systemClock) {
@@ -44,9 +44,9 @@ export class AdminPool {
 
   /** Sends a request on an idle admin client, or on a new one. */
   ask<T>(request: (admin: KafkajsAdmin) => Promise<T>): Promise<T> {
-    const idle = this.#idle;
-    this.#idle = undefined;
-    return this.#runRequest(idle, request);
+    const idleClient = this.#idleClient;
+    this.#idleClient = undefined;
+    return this.#runRequest(idleClient, request);
   }
 
   /**
@@ -73,24 +73,24 @@ export class AdminPool {
    */
   async close(signal?: AbortSignal): Promise<void> {
     this.#isClosed = true;
-    const idle = this.#idle;
-    this.#idle = undefined;
-    if (idle !== undefined) this.#disconnect(idle);
+    const idleClient = this.#idleClient;
+    this.#idleClient = undefined;
+    if (idleClient !== undefined) this.#disconnect(idleClient);
     const inFlight = new Map(this.#busy);
-    const finished = Promise.all(inFlight.values());
-    const wait = (timeout: AbortSignal) => firstOf(finished, timeout, () => {});
-    await withTimeout(CLOSE_TIMEOUT_MS, this.#clock, signal, wait);
+    const allFinished = Promise.all(inFlight.values());
+    const waitForRequests = (timeout: AbortSignal) => firstOf(allFinished, timeout, () => {});
+    await withTimeout(CLOSE_TIMEOUT_MS, this.#clock, signal, waitForRequests);
     for (const admin of inFlight.keys()) if (this.#busy.delete(admin)) this.#disconnect(admin);
     await Promise.all(this.#disconnects);
   }
 
   async #runRequest<T>(
-    idle: KafkajsAdmin | undefined,
+    idleClient: KafkajsAdmin | undefined,
     request: (admin: KafkajsAdmin) => Promise<T>,
   ): Promise<T> {
     const poolClosedError = closedError("ask Kafka", "the client is closed");
     if (this.#isClosed) throw poolClosedError;
-    const admin = idle ?? this.#kafka.admin({ retry: this.#retry });
+    const admin = idleClient ?? this.#kafka.admin({ retry: this.#retry });
     const cleanedUp = Promise.withResolvers<void>();
     this.#busy.set(admin, cleanedUp.promise);
     let hasSucceeded = false;
@@ -106,7 +106,7 @@ export class AdminPool {
       // If `close` has already disconnected this client, the request may have reconnected it, so it
       // is disconnected again.
       const isReusable = this.#busy.delete(admin) && hasSucceeded && !this.#isClosed;
-      if (isReusable && this.#idle === undefined) this.#idle = admin;
+      if (isReusable && this.#idleClient === undefined) this.#idleClient = admin;
       else this.#disconnect(admin);
       cleanedUp.resolve();
     }
@@ -119,8 +119,8 @@ export class AdminPool {
 }
 
 /**
- * Counts the partitions of one topic. A single request could cover all topics, but it would fail if
- * any topic in the cluster had no leader.
+ * Counts the partitions of one topic. A single metadata request could cover all topics, but it
+ * would fail if any topic in the cluster had no leader.
  *
  * @returns Undefined if the topic does not exist.
  * @throws {NotYetError} when no broker answers.

@@ -17,22 +17,23 @@ export type MemberFormats = typeof import("kafkajs").AssignerProtocol;
 const DEFAULT_FIELDS = { version: 0, userData: Buffer.alloc(0) };
 
 /**
- * Creates the consumer option `partitionAssigners`. `formats` is a function because kafkajs is
- * loaded lazily: it is called only during a join, by which time the package has loaded.
+ * Creates the consumer option `partitionAssigners`. kafkajs is loaded lazily, so its codecs are
+ * passed as a getter. `getFormats` is called only during a join, when the package has loaded.
  */
 export function kafkajsAssigners(
-  formats: () => MemberFormats,
+  getFormats: () => MemberFormats,
 ): ((options: { cluster: KafkajsCluster }) => KafkajsAssigner)[] {
   return [...ASSIGNORS].map(([name, assignPartitions]) => ({ cluster }) => ({
     name,
     version: 0,
     async assign({ members }) {
-      const { MemberMetadata, MemberAssignment } = formats();
+      const { MemberMetadata, MemberAssignment } = getFormats();
       const subscriptions = members.map(({ memberId, memberMetadata }) => {
         const { topics, userData } = MemberMetadata.decode(memberMetadata)!;
         return { memberId, topics, userData };
       });
-      // Members report partition counts, because the leader may not be allowed to see their topics.
+      // This runs on the group's leader, which may not be allowed to see the other members' topics.
+      // So each member reports its topics' partition counts in `userData` (see `protocol` below).
       const counts = reportedCounts(subscriptions);
       for (const topic of topicsOf(subscriptions)) {
         // A deleted or forbidden topic must not fail the assignment of the whole group.
@@ -46,7 +47,7 @@ export function kafkajsAssigners(
     },
     protocol: ({ topics }) => ({
       name,
-      metadata: formats().MemberMetadata.encode({
+      metadata: getFormats().MemberMetadata.encode({
         ...DEFAULT_FIELDS,
         topics,
         userData: encodeCounts(topics, (topic) => cachedCount(cluster, topic)),

@@ -11,7 +11,7 @@
  *
  * 1. A topic has only one batch in flight (`#writeExclusively`).
  * 2. A record keeps its partition across attempts (`#assignPartition`).
- * 3. After a failed attempt, later writes use a new producer (`#retire`).
+ * 3. After a failed attempt, later writes use a new producer (`#retireWriter`).
  *
  * @module
  */
@@ -72,7 +72,7 @@ const TOPIC_RESOURCE = 2;
 /** Metadata is refreshed every 30 s, so that new partitions come into use. */
 const CLUSTER_OPTIONS = { allowAutoTopicCreation: false, metadataMaxAge: 30_000 };
 
-/** A producer and its state. */
+/** A producer, with the state that decides when it can be disconnected. */
 interface Writer {
   readonly producer: KafkajsProducer;
   /** Undefined if the internals of kafkajs cannot be reached. */
@@ -80,7 +80,7 @@ interface Writer {
   readonly connected: Promise<void>;
   /** The number of writes in flight. */
   sending: number;
-  /** True once it takes no new writes. It is disconnected when `sending` drops to 0. */
+  /** True once the producer takes no new writes. It is disconnected when `sending` drops to 0. */
   retired: boolean;
 }
 
@@ -92,31 +92,32 @@ export class Kafkajs implements KafkaClient {
   readonly warning?: string;
   /** `#kafka` with the hooks that producers need. */
   #producerFactory!: KafkajsLike;
+  /** The lifetime from `connect` to `close`. Ending it stops all connections and retries. */
   #session!: Session;
-  /** The newest producer's cluster, which a hook stores here during the call of `producer()`. */
+  /** `producer()` does not return its cluster, so the `made` hook stores it here meanwhile. */
   #newestCluster: InnerCluster | undefined;
-  readonly #idempotent: boolean;
-  /** Set if the transport created the `Kafka`, and undefined if the user passed it in. */
-  readonly #ownSetup: OwnSetup | undefined;
+  readonly #isIdempotent: boolean;
+  /** The sockets and login of a `Kafka` that the transport created. Undefined for a user's own. */
+  readonly #ownClientSetup: OwnSetup | undefined;
   readonly #partitioner: Partitioner = new Partitioner();
   readonly #admins: AdminPool;
   readonly #disconnects: Set<Promise<void>> = new Set();
   /** For each topic with pending writes, a promise that resolves when the last one has finished. */
-  readonly #lastWrites: Map<string, Promise<unknown>> = new Map();
+  readonly #lastWriteByTopic: Map<string, Promise<unknown>> = new Map();
   /** The messages that a broker may have stored during a failed attempt. */
   readonly #inDoubt: WeakSet<KafkajsMessage> = new WeakSet();
   readonly #silenceListeners: Set<(cause: Error) => void> = new Set();
   #codecsRegistered: Promise<void> | undefined;
   #isClosed = false;
-  /** The writer for new writes. It is created on demand. */
-  #writer: Writer | undefined;
+  /** Takes new writes. Undefined until a write needs it, and again after it is retired. */
+  #currentWriter: Writer | undefined;
   /** Caches the leaderless partitions of the metadata that `#assignPartition` saw last. */
   #leaderlessCache: LeaderlessCache = { partitions: [], leaderless: new Set() };
 
-  constructor(kafka: KafkajsLike, idempotent: boolean, ownSetup?: OwnSetup) {
-    this.#ownSetup = ownSetup;
+  constructor(kafka: KafkajsLike, idempotent: boolean, ownClientSetup?: OwnSetup) {
+    this.#ownClientSetup = ownClientSetup;
     this.#kafka = kafka;
-    this.#idempotent = idempotent;
+    this.#isIdempotent = idempotent;
     this.#admins = new AdminPool(kafka);
     this.#startSession();
     if (hasInternals(kafka)) this.reader = () => this.#openReader();
@@ -130,10 +131,10 @@ export class Kafkajs implements KafkaClient {
     // Only a new connection proves that a broker answers now. The producer needs permissions, so it
     // is not started until the first write.
     const probe = hasInternals(this.#kafka)
-      ? this.#withCluster({}, (cluster) => cluster.refreshMetadata())
+      ? this.#withTemporaryCluster({}, (cluster) => cluster.refreshMetadata())
       : this.#admins.askFresh(async (admin) => void await admin.describeCluster?.());
     // `diagnosing` fails early if the TLS or login options do not match the broker's port.
-    await (this.#ownSetup ? diagnosing(this.#ownSetup, probe) : probe);
+    await (this.#ownClientSetup ? diagnosing(this.#ownClientSetup, probe) : probe);
   }
 
   onSilence(listener: (cause: Error) => void): () => void {
@@ -141,8 +142,7 @@ export class Kafkajs implements KafkaClient {
     return () => void this.#silenceListeners.delete(listener);
   }
 
-  /** Runs a request on a temporary cluster, which has connections of its own. */
-  async #withCluster<T>(
+  async #withTemporaryCluster<T>(
     hooks: ClusterHooks,
     request: (cluster: InnerCluster) => Promise<T>,
   ): Promise<T> {
@@ -158,7 +158,7 @@ export class Kafkajs implements KafkaClient {
   #startSession(): void {
     const session = this.#session = new Session((cause) => {
       for (const listener of this.#silenceListeners) listener(cause);
-    }, this.#ownSetup?.sockets);
+    }, this.#ownClientSetup?.sockets);
     this.#producerFactory = session.kafka(this.#kafka, {
       made: (cluster) => this.#newestCluster = cluster,
       mayBeStored: (message) => this.#inDoubt.add(message),
@@ -200,7 +200,7 @@ export class Kafkajs implements KafkaClient {
       const { topics } = await this.#admins.askFresh((admin) => admin.fetchTopicMetadata());
       return topics.map(({ name }) => name);
     }
-    const { topicMetadata } = await this.#withCluster(
+    const { topicMetadata } = await this.#withTemporaryCluster(
       { allTopics: true },
       (cluster) => cluster.metadata(),
     );
@@ -229,7 +229,7 @@ export class Kafkajs implements KafkaClient {
         high: BigInt(high),
       }));
       if (skipLeaderless) return ranges;
-      // The admin clients are patched to omit leaderless partitions, so look for a missing one.
+      // `fetchTopicOffsets` is patched to omit leaderless partitions, so a gap reveals one.
       const count = await partitionsOf(admin, topic) ?? 0;
       for (let partition = 0; ranges.length < count && partition < count; partition++) {
         if (ranges.some((range) => range.partition === partition)) continue;
@@ -260,14 +260,15 @@ export class Kafkajs implements KafkaClient {
   }
 
   async unassignedTopics(groupId: string): Promise<readonly string[] | undefined> {
-    return unassignedTopicsOf(await this.#describeClassic(groupId));
+    return unassignedTopicsOf(await this.#describeClassicGroup(groupId));
   }
 
   async #describeMembers(groupId: string): Promise<readonly GroupMember[]> {
-    const { state, members } = await this.#describeClassic(groupId);
-    // `DescribeGroups` shows a group that uses the KIP-848 protocol as dead, without members.
+    const { state, members } = await this.#describeClassicGroup(groupId);
+    // `DescribeGroups` knows only the classic group protocol. It shows a group that uses the newer
+    // protocol of KIP-848 as dead and without members, so query that group with the newer request.
     if (state === NOT_A_CLASSIC_GROUP && hasInternals(this.#kafka)) {
-      return await this.#withCluster({}, async (cluster) => {
+      return await this.#withTemporaryCluster({}, async (cluster) => {
         await cluster.refreshMetadata();
         return await newProtocolMembers(cluster, groupId);
       });
@@ -275,7 +276,7 @@ export class Kafkajs implements KafkaClient {
     return members.map(({ clientId, subscribed }) => ({ clientId, topics: subscribed }));
   }
 
-  async #describeClassic(groupId: string): Promise<ClassicGroup> {
+  async #describeClassicGroup(groupId: string): Promise<ClassicGroup> {
     const { MemberMetadata, MemberAssignment } = (await loadKafkajs()).AssignerProtocol;
     const result = await this.#admins.ask(async (admin) => await admin.describeGroups?.([groupId]));
     const { state, members = [] } = result?.groups[0] ?? {};
@@ -324,8 +325,8 @@ export class Kafkajs implements KafkaClient {
 
   async close({ signal }: SignalOptions = {}): Promise<void> {
     this.#isClosed = true;
-    const writer = this.#writer;
-    this.#writer = undefined;
+    const writer = this.#currentWriter;
+    this.#currentWriter = undefined;
     if (writer !== undefined) this.#disconnect(writer.producer);
     const disconnected = Promise.allSettled([this.#admins.close(signal), ...this.#disconnects]);
     await firstOf(disconnected, signal, () => {});
@@ -337,9 +338,9 @@ export class Kafkajs implements KafkaClient {
    * kafkajs would give its sequence numbers to the next batch, which the broker would then drop.
    */
   async #writeExclusively(topic: string, write: (writer: Writer) => Promise<void>): Promise<void> {
-    const previous = this.#lastWrites.get(topic);
+    const previous = this.#lastWriteByTopic.get(topic);
     const { promise: finished, resolve } = Promise.withResolvers<void>();
-    this.#lastWrites.set(topic, finished);
+    this.#lastWriteByTopic.set(topic, finished);
     let writer: Writer | undefined;
     try {
       if (previous !== undefined) await previous;
@@ -349,15 +350,15 @@ export class Kafkajs implements KafkaClient {
       await write(writer);
     } finally {
       if (writer && --writer.sending === 0 && writer.retired) this.#disconnect(writer.producer);
-      if (this.#lastWrites.get(topic) === finished) this.#lastWrites.delete(topic);
+      if (this.#lastWriteByTopic.get(topic) === finished) this.#lastWriteByTopic.delete(topic);
       resolve();
     }
   }
 
   /**
    * Writes one topic's batch, with one request per leader so that a leader that is down fails only
-   * its own records. Adds failed records to `failures`, but throws if a single request fails the
-   * whole batch with one error.
+   * its own records. If one request fails the whole batch with one error, throws that error.
+   * Otherwise, adds each failed record to `failures`.
    */
   async #writeBatch(
     writer: Writer,
@@ -366,22 +367,22 @@ export class Kafkajs implements KafkaClient {
     failures: Map<OutgoingRecord, unknown>,
   ): Promise<void> {
     const { producer, cluster } = writer;
-    const groups = cluster === undefined
+    const requestBatches = cluster === undefined
       ? [batch]
       : await this.#groupByLeader(cluster, topic, batch, failures);
-    const results = await Promise.allSettled(groups.map((group) => {
-      const messages = group.map(({ message }) => message);
+    const results = await Promise.allSettled(requestBatches.map((requestBatch) => {
+      const messages = requestBatch.map(({ message }) => message);
       // `acks: -1` waits for all in-sync replicas.
       return producer.send({ topic, acks: -1, compression, messages });
     }));
     results.forEach((result, index) => {
-      const group = groups[index]!;
+      const requestBatch = requestBatches[index]!;
       // Even a `send` that resolves may have skipped a partition. `unanswered` finds those records.
       const failed = result.status === "rejected"
-        ? this.#recordErrors(group, result.reason)
-        : unanswered(group, result.value);
+        ? this.#attachErrors(requestBatch, result.reason)
+        : unanswered(requestBatch, result.value);
       if (failed.length === 0) return;
-      this.#retire(writer);
+      this.#retireWriter(writer);
       const [, cause] = failed[0]!;
       if (failed.length === batch.length && failed.every(([, error]) => error === cause)) {
         throw cause;
@@ -394,9 +395,9 @@ export class Kafkajs implements KafkaClient {
    * Pairs each record of a rejected request with its error. A refusal proves only that the last
    * attempt wrote nothing, so a record that an earlier attempt may have stored is in doubt.
    */
-  #recordErrors(group: readonly Written[], error: unknown): (readonly [OutgoingRecord, unknown])[] {
+  #attachErrors(sent: readonly Written[], error: unknown): (readonly [OutgoingRecord, unknown])[] {
     const doubt = provesNothingWritten(error) ? new InDoubtError(error) : error;
-    return group.map(({ record, message }) => [record, this.#inDoubt.has(message) ? doubt : error]);
+    return sent.map(({ record, message }) => [record, this.#inDoubt.has(message) ? doubt : error]);
   }
 
   /** Groups records by their partition's leader. Records without a leader go to `failures`. */
@@ -411,26 +412,26 @@ export class Kafkajs implements KafkaClient {
       const leaders = new Set(partitions.map(({ leader }) => leader));
       // There is nothing to split with a single leader, or before the metadata is loaded.
       if (leaders.size < 2 && !leaders.has(LEADERLESS)) return [batch];
-      const groups = new Map<number, Written[]>();
-      const leaderless = new Map<OutgoingRecord, unknown>();
+      const batchesByLeader = new Map<number, Written[]>();
+      const leaderlessFailures = new Map<OutgoingRecord, unknown>();
       for (const entry of batch) {
         try {
           const partition = this.#assignPartition(topic, entry.message, partitions);
           const leader = partitions.find(({ partitionId }) => partitionId === partition)!.leader;
-          const group = groups.get(leader);
-          if (group === undefined) groups.set(leader, [entry]);
-          else group.push(entry);
+          const leaderBatch = batchesByLeader.get(leader);
+          if (leaderBatch === undefined) batchesByLeader.set(leader, [entry]);
+          else leaderBatch.push(entry);
         } catch (error) {
-          leaderless.set(entry.record, error);
+          leaderlessFailures.set(entry.record, error);
         }
       }
       // The cached metadata may be stale, so refresh it once before failing any record.
-      if (leaderless.size > 0 && attempt === 1) {
+      if (leaderlessFailures.size > 0 && attempt === 1) {
         await cluster.refreshMetadata().catch(() => {});
         continue;
       }
-      for (const [record, error] of leaderless) failures.set(record, error);
-      return [...groups.values()];
+      for (const [record, error] of leaderlessFailures) failures.set(record, error);
+      return [...batchesByLeader.values()];
     }
   }
 
@@ -473,23 +474,23 @@ export class Kafkajs implements KafkaClient {
   #getOrCreateWriter(): Writer {
     // A pending retry may get here after `close`, and a new producer would connect again.
     if (this.#isClosed) throw closedError("write to Kafka", "the client is closed");
-    if (this.#writer !== undefined) return this.#writer;
+    if (this.#currentWriter !== undefined) return this.#currentWriter;
     this.#newestCluster = undefined;
-    const attempted = new WeakSet<KafkajsMessage>();
+    const attemptedMessages = new WeakSet<KafkajsMessage>();
     const producer = this.#producerFactory.producer({
-      idempotent: this.#idempotent,
+      idempotent: this.#isIdempotent,
       ...CLUSTER_OPTIONS,
       retry: this.#session.retry(),
       // kafkajs partitions each message on every attempt, so a repeated call reveals a retry.
       createPartitioner: () => ({ topic, message, partitionMetadata }: PartitionerArgs) => {
-        const mayBeWritten = attempted.has(message);
-        if (mayBeWritten) this.#retire(writer);
+        const mayBeWritten = attemptedMessages.has(message);
+        if (mayBeWritten) this.#retireWriter(writer);
         // Without the cluster's hooks, there is no way to tell what the failed attempt stored.
         if (mayBeWritten && writer.cluster === undefined) this.#inDoubt.add(message);
         if (mayBeWritten && partitionMetadata.every(({ leader }) => leader === LEADERLESS)) {
           throw new LeaderLostError(`topic '${topic}' has no leader`);
         }
-        attempted.add(message);
+        attemptedMessages.add(message);
         return this.#assignPartition(topic, message, partitionMetadata, mayBeWritten);
       },
     });
@@ -502,19 +503,19 @@ export class Kafkajs implements KafkaClient {
       retired: false,
     };
     connected.catch(() => {
-      if (this.#writer === writer) this.#writer = undefined;
+      if (this.#currentWriter === writer) this.#currentWriter = undefined;
       this.#disconnect(producer);
     });
-    return this.#writer = writer;
+    return this.#currentWriter = writer;
   }
 
   /**
    * Makes later writes use a new producer. After a failed attempt, even if the retry succeeds, the
    * producer's sequence numbers may no longer match the broker's.
    */
-  #retire(writer: Writer): void {
+  #retireWriter(writer: Writer): void {
     writer.retired = true;
-    if (this.#writer === writer) this.#writer = undefined;
+    if (this.#currentWriter === writer) this.#currentWriter = undefined;
   }
 
   #disconnect(producer: KafkajsProducer): void {

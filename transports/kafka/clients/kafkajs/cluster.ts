@@ -9,7 +9,6 @@
 import type { PartitionRange, TopicPartition } from "../../client.ts";
 import { LEADERLESS } from "../../records/partitions.ts";
 
-/** A partition in a broker's metadata. */
 export interface PartitionMetadata {
   /** 0 means no error. */
   readonly partitionErrorCode: number;
@@ -18,7 +17,6 @@ export interface PartitionMetadata {
   readonly leader: number;
 }
 
-/** A topic in a broker's metadata. */
 export interface TopicMetadata {
   readonly topic: string;
   /** Present only in the response to `metadataWithIds` of `newer_requests.ts`. */
@@ -26,7 +24,7 @@ export interface TopicMetadata {
   readonly partitionMetadata: readonly PartitionMetadata[];
 }
 
-/** A broker's metadata. */
+/** A broker's response to a `Metadata` request. */
 export interface Metadata {
   readonly topicMetadata: readonly TopicMetadata[];
 }
@@ -38,6 +36,7 @@ export interface KafkajsBroker {
   fetch(request: object): Promise<unknown>;
 }
 
+/** One topic in the request or the response of `fetchTopicsOffset`. */
 interface TopicOffsets {
   readonly topic: string;
   readonly partitions: readonly { readonly partition: number; readonly offset?: string }[];
@@ -57,7 +56,7 @@ export interface KafkajsCluster {
   getNodeIds(): readonly (number | string)[];
   /** Returns a topic's partitions from the cache. */
   findTopicPartitionMetadata(topic: string): readonly PartitionMetadata[];
-  findBroker(which: { readonly nodeId: number | string }): Promise<KafkajsBroker>;
+  findBroker(node: { readonly nodeId: number | string }): Promise<KafkajsBroker>;
   findGroupCoordinator(group: { readonly groupId: string }): Promise<KafkajsBroker>;
   findLeaderForPartitions(topic: string, partitions: unknown): Record<string, readonly number[]>;
   fetchTopicsOffset(topics: readonly TopicOffsets[]): Promise<readonly TopicOffsets[]>;

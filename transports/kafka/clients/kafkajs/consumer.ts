@@ -8,7 +8,7 @@
  * - moves a partition whose offset is outside its log, or whose topic was recreated;
  * - runs a watchdog, because kafkajs can hang or drop out of its group without an error.
  *
- * A member runs once. After a failure, `groups/membership.ts` starts a new one.
+ * After a failure, `groups/membership.ts` starts a new member.
  *
  * @module
  */
@@ -46,12 +46,12 @@ import type { Session } from "./session.ts";
 import { loadKafkajs, registerCodecs } from "./load.ts";
 
 /**
- * Minimum time to wait for room in a full buffer, holding up fetches, before pausing the partition.
- * Pausing is costly: a resumed partition is fetched only after the fetch in flight, which can take
- * `maxWaitMs`. So that a fast worker never runs dry, a large batch waits longer: 1 ms per record,
- * up to `maxWaitMs`.
+ * When a partition's buffer is full, `#onBatch` waits at least this long for room before it pauses
+ * the partition. The wait holds up fetches, but pausing is costly too: a resumed partition is
+ * fetched only after the fetch in flight, which can take `maxWaitMs`. So that a fast worker never
+ * runs out of records, a large batch waits longer: 1 ms per record, up to `maxWaitMs`.
  */
-const MIN_GRACE_MS = 20;
+const MIN_BUFFER_WAIT_MS = 20;
 /** How long metadata is cached. The member rejoins when a refresh shows new partitions. */
 const METADATA_MAX_AGE_MS = 30_000;
 /** Maximum wait for the disconnect of a member that failed to start. */
@@ -62,7 +62,7 @@ interface JoinEvent {
   readonly memberAssignment: Readonly<Record<string, readonly number[]>>;
 }
 
-/** A member of a consumer group, on kafkajs. */
+/** A member of a consumer group. It cannot be started again after it has stopped or failed. */
 export class KafkajsMember implements KafkaConsumer {
   readonly #setup: ConsumerSetup;
   readonly #consumer: Consumer;
@@ -71,25 +71,26 @@ export class KafkajsMember implements KafkaConsumer {
    * The paused partitions by `keyOf`, each with the promise that ends its pause. kafkajs's own list
    * is unreliable: it forgets a pause, or keeps it too long.
    */
-  readonly #paused: Map<string, Promise<void>> = new Map();
+  readonly #pausedPartitions: Map<string, Promise<void>> = new Map();
+  /** kafkajs's connections and cached metadata for this consumer. The `made` hook sets it. */
   #cluster: KafkajsCluster | undefined;
   #coordinator: GroupCoordinator | undefined;
-  #assigned: readonly TopicPartition[] = [];
-  /** Counts the times that a topic was found to be recreated. */
-  #recreations = 0;
-  #reader: BatchReader | undefined;
-  #formats: MemberFormats | undefined;
-  /** The commit function of the latest batch. Undefined until a batch has arrived. */
-  #commitOnce: ((offsets: KafkajsOffsets) => Promise<void>) | undefined;
+  #assignedPartitions: readonly TopicPartition[] = [];
+  /** Lets `#onOutOfRange` notice that a topic was recreated while it awaited the broker. */
+  #recreationCount = 0;
+  #batchReader: BatchReader | undefined;
+  #memberFormats: MemberFormats | undefined;
+  /** The commit function that kafkajs passed with the latest batch; undefined before the first. */
+  #commitWithoutRetries: ((offsets: KafkajsOffsets) => Promise<void>) | undefined;
   readonly #pendingCommits: Set<Promise<void>> = new Set();
   /** Resolved by the first join, or rejected by an earlier failure. */
-  #started: PromiseWithResolvers<void> | undefined;
+  #firstJoin: PromiseWithResolvers<void> | undefined;
   /** True during a join, which needs no heartbeats and can outlast the session timeout. */
   #isJoining = true;
   /** True from a join until a fetch has finished. That fetch first reads the starting offsets. */
   #isReadingOffsets = false;
   /** Aborted when the member stops or fails. */
-  readonly #ended: AbortController = new AbortController();
+  readonly #lifetime: AbortController = new AbortController();
 
   /** @param session The client's session, which closes the member's connections when it ends. */
   constructor(kafka: KafkajsLike, setup: ConsumerSetup, session: Session) {
@@ -104,11 +105,12 @@ export class KafkajsMember implements KafkaConsumer {
       offsetRetentionMs: setup.offsetRetentionMs,
       made: (cluster) => {
         this.#cluster = cluster;
-        fetchUntil(cluster, this.#ended.signal);
+        // kafkajs can start new fetch loops even after the member has stopped. This prevents that.
+        fetchUntil(cluster, this.#lifetime.signal);
         this.#coordinator = followCoordinator(cluster, {
           groupId: setup.groupId,
           clock: setup.clock,
-          ended: this.#ended.signal,
+          ended: this.#lifetime.signal,
           beforeJoin: async () => {
             this.#isJoining = true;
             await setup.events.joining?.();
@@ -119,20 +121,20 @@ export class KafkajsMember implements KafkaConsumer {
     this.#consumer = hookedKafka.consumer({
       metadataMaxAge: METADATA_MAX_AGE_MS,
       groupId: setup.groupId,
-      partitionAssigners: kafkajsAssigners(() => this.#formats!),
+      partitionAssigners: kafkajsAssigners(() => this.#memberFormats!),
       sessionTimeout: setup.sessionTimeoutMs,
       rebalanceTimeout: setup.rebalanceTimeoutMs,
       heartbeatInterval: setup.heartbeatIntervalMs,
       maxWaitTimeInMs: setup.maxWaitMs,
       maxBytesPerPartition: setup.maxBytesPerPartition,
       allowAutoTopicCreation: false,
-      // kafkajs would restart the consumer too late. The membership starts a new one instead.
+      // kafkajs would restart the consumer too late, so `membership.ts` starts a new one instead.
       retry: { ...session.retry(), restartOnFailure: () => Promise.resolve(false) },
     });
     this.#consumer.on("consumer.group_join", ({ payload }) => this.#onJoin(payload as JoinEvent));
     this.#consumer.on("consumer.rebalancing", () => this.#isJoining = true);
     this.#consumer.on("consumer.fetch", () => {
-      // `located` without an error reports that the starting offsets have been read.
+      // Without an argument, `located` reports that the starting offsets have been read.
       if (this.#isReadingOffsets && !this.#hasEnded) setup.events.located?.();
       this.#isReadingOffsets = false;
     });
@@ -143,28 +145,28 @@ export class KafkajsMember implements KafkaConsumer {
   }
 
   get #hasEnded(): boolean {
-    return this.#ended.signal.aborted;
+    return this.#lifetime.signal.aborted;
   }
 
   async start(): Promise<void> {
-    const started = Promise.withResolvers<void>();
-    started.promise.catch(() => {});
-    this.#started = started;
+    const firstJoin = Promise.withResolvers<void>();
+    firstJoin.promise.catch(() => {});
+    this.#firstJoin = firstJoin;
     void this.#runWatchdog();
     try {
       // Wait for the setup and the first join, but reject as soon as the member fails.
-      await Promise.race([started.promise, this.#connectAndRun().then(() => started.promise)]);
+      await Promise.race([firstJoin.promise, this.#connectAndRun().then(() => firstJoin.promise)]);
     } catch (error) {
-      this.#ended.abort();
+      this.#lifetime.abort();
       await sleep(this.#setup.clock, LEAVE_TIMEOUT_MS, this.#consumer.disconnect());
-      void this.#disconnectAgain();
+      void this.#disconnectAfterPendingCalls();
       throw error;
     }
   }
 
   async #connectAndRun(): Promise<void> {
-    this.#reader = new BatchReader(this.#setup, await loadCodecs());
-    this.#formats = (await loadKafkajs()).AssignerProtocol;
+    this.#batchReader = new BatchReader(this.#setup, await loadCodecs());
+    this.#memberFormats = (await loadKafkajs()).AssignerProtocol;
     // kafkajs needs the codecs for the records that it decodes without `BatchReader`.
     await registerCodecs();
     await this.#consumer.connect();
@@ -180,7 +182,7 @@ export class KafkajsMember implements KafkaConsumer {
   async commit(offsets: readonly PartitionCommit[]): Promise<void> {
     // Prefer the batch's commit function. `consumer.commitOffsets` retries by itself, and would do
     // so with whatever member id and generation the consumer has by then.
-    const committing = (this.#commitOnce ?? this.#commitWithRetries)({
+    const committing = (this.#commitWithoutRetries ?? this.#commitWithRetries)({
       topics: offsets.map(({ topic, partition, offset, metadata }) => ({
         topic,
         partitions: [{ partition, offset: `${offset}`, metadata: metadata || null }],
@@ -195,8 +197,8 @@ export class KafkajsMember implements KafkaConsumer {
   }
 
   /**
-   * The fallback until a batch has arrived. The only commit at that stage is the new position in a
-   * log that has changed, and nothing is lost if kafkajs retries it late.
+   * Commits before any batch has arrived. The only commit at that stage is the new position in a
+   * log that has changed (such as by truncation), and nothing is lost if kafkajs retries it late.
    */
   readonly #commitWithRetries = async ({ topics }: KafkajsOffsets): Promise<void> => {
     if (!this.#consumer.commitOffsets) throw new Error("nothing was received yet");
@@ -206,13 +208,13 @@ export class KafkajsMember implements KafkaConsumer {
   };
 
   async stop(): Promise<void> {
-    this.#ended.abort();
+    this.#lifetime.abort();
     await this.#consumer.disconnect();
-    void this.#disconnectAgain();
+    void this.#disconnectAfterPendingCalls();
   }
 
   /** A pending commit or coordinator lookup can reconnect, so disconnect again after it settles. */
-  async #disconnectAgain(): Promise<void> {
+  async #disconnectAfterPendingCalls(): Promise<void> {
     const lookup = this.#coordinator?.lookup;
     if (this.#pendingCommits.size === 0 && lookup === undefined) return;
     await Promise.allSettled([...this.#pendingCommits, lookup]);
@@ -226,7 +228,7 @@ export class KafkajsMember implements KafkaConsumer {
   async #runWatchdog(): Promise<void> {
     // Nobody calls `stop` while `start` hangs, so closing the client must also stop the watchdog.
     const { signal: stopSignal, end: stopListening } = firstOf([
-      this.#ended.signal,
+      this.#lifetime.signal,
       this.#clientClosed,
     ]);
     const fault = await watchLiveness({
@@ -247,34 +249,35 @@ export class KafkajsMember implements KafkaConsumer {
     this.#coordinator?.finishJoin();
     if (this.#hasEnded) return;
     this.#isReadingOffsets = true;
-    const partitions = this.#assigned = Object.entries(memberAssignment).flatMap((
-      [topic, ids],
-    ) => ids.map((partition): TopicPartition => ({ topic, partition })));
+    const partitions = this.#assignedPartitions = Object.entries(memberAssignment).flatMap((
+      [topic, partitionIds],
+    ) => partitionIds.map((partition): TopicPartition => ({ topic, partition })));
     // Lift every pause in kafkajs, and restore it below if the partition is still assigned.
-    for (const key of this.#paused.keys()) this.#consumer.resume([toSelector(key)]);
+    for (const key of this.#pausedPartitions.keys()) this.#consumer.resume([toSelector(key)]);
     const resumeOffsets = this.#setup.events.assigned(memberId, partitions);
     for (const { topic, partition, offset } of resumeOffsets) {
       this.#consumer.seek({ topic, partition, offset: `${offset}` });
     }
     const assignedKeys = new Set(partitions.map(keyOf));
-    for (const key of [...this.#paused.keys()]) {
+    for (const key of [...this.#pausedPartitions.keys()]) {
       if (assignedKeys.has(key)) this.#consumer.pause([toSelector(key)]);
-      else this.#paused.delete(key);
+      else this.#pausedPartitions.delete(key);
     }
-    this.#started?.resolve();
+    this.#firstJoin?.resolve();
   }
 
   /** Reports refreshed metadata, and restarts the partitions of a recreated topic at offset 0. */
   #onMetadata(topics: readonly TopicMetadata[]): void {
     if (this.#hasEnded) return;
-    const { events, topics: subscribed } = this.#setup;
+    const { events, topics: subscribedTopics } = this.#setup;
     for (const metadata of topics) {
-      if (!subscribed.includes(metadata.topic)) continue;
+      if (!subscribedTopics.includes(metadata.topic)) continue;
+      // `looked` reports which partitions have no leader.
       events.looked?.(metadata.topic, leaderlessOf(metadata));
       // `identified` returns true if the id shows that the topic was deleted and created again.
       if (!events.identified?.(metadata.topic, metadata.topicId ?? "")) continue;
-      this.#recreations++;
-      for (const assigned of this.#assigned) {
+      this.#recreationCount++;
+      for (const assigned of this.#assignedPartitions) {
         if (assigned.topic === metadata.topic) this.#consumer.seek({ ...assigned, offset: "0" });
       }
     }
@@ -282,41 +285,41 @@ export class KafkajsMember implements KafkaConsumer {
 
   #fail(error: Error): void {
     if (this.#hasEnded) return;
-    this.#ended.abort();
-    this.#started?.reject(error);
+    this.#lifetime.abort();
+    this.#firstJoin?.reject(error);
     // `located` with an error reports that the starting offsets could not be read.
     if (this.#isReadingOffsets) this.#setup.events.located?.(error);
     this.#setup.events.failed(error);
-    void this.#disconnectAgain();
+    void this.#disconnectAfterPendingCalls();
   }
 
   async #onBatch(payload: KafkajsBatchPayload): Promise<void> {
     const { batch, resolveOffset, commitOffsetsIfNecessary } = payload;
     const { topic, partition } = batch;
-    this.#commitOnce = commitOffsetsIfNecessary;
+    this.#commitWithoutRetries = commitOffsetsIfNecessary;
     if (this.#hasEnded) return;
     const lastOffset = batch.lastOffset();
     // If `#decode` ran, kafkajs has only a placeholder message, which carries the decoded records.
     const records = batch.messages.flatMap((message) =>
-      message.carried ?? [recordOf(topic, partition, message)]
+      message.carried ?? [toRecord(topic, partition, message)]
     );
     const { events, clock, maxWaitMs } = this.#setup;
     // A promise means that the partition's buffer is full. It resolves when there is room again.
     const roomAvailable = events.records({ topic, partition }, records, BigInt(lastOffset) + 1n);
     resolveOffset(lastOffset);
     if (roomAvailable === undefined) return;
-    const graceMs = Math.max(MIN_GRACE_MS, Math.min(records.length, maxWaitMs));
+    const bufferWaitMs = Math.max(MIN_BUFFER_WAIT_MS, Math.min(records.length, maxWaitMs));
     const waitForRoom = (timeout: AbortSignal) =>
       firstOf(roomAvailable.then(() => true), timeout, () => false);
-    const hasRoom = await withTimeout(graceMs, clock, this.#ended.signal, waitForRoom);
+    const hasRoom = await withTimeout(bufferWaitMs, clock, this.#lifetime.signal, waitForRoom);
     if (!hasRoom && !this.#hasEnded) this.#pause({ topic, partition }, roomAvailable);
   }
 
   /** Decodes fetched records. An unreadable first batch pauses the partition for a while. */
   #decode(from: PartitionOffset, raw: RawRecords): FetchedRecords {
-    const decoded = this.#reader!.read(from, raw);
-    if (decoded.blocked && !this.#hasEnded && !this.#paused.has(keyOf(from))) {
-      this.#pause(from, this.#setup.clock.sleep(LOOK_INTERVAL_MS, this.#ended.signal));
+    const decoded = this.#batchReader!.read(from, raw);
+    if (decoded.blocked && !this.#hasEnded && !this.#pausedPartitions.has(keyOf(from))) {
+      this.#pause(from, this.#setup.clock.sleep(LOOK_INTERVAL_MS, this.#lifetime.signal));
     }
     return decoded;
   }
@@ -326,44 +329,46 @@ export class KafkajsMember implements KafkaConsumer {
    * Returning early is safe, because the next fetch fails again if the move is still needed.
    */
   async #onOutOfRange(position: PartitionOffset): Promise<void> {
-    const recreationsBefore = this.#recreations;
+    const recreationsBefore = this.#recreationCount;
     const range = await fetchRange(this.#cluster!, position);
     // The refresh checks the topic's id in `#onMetadata`. It comes after the range is read, so that
     // the range of a recreated topic is never mistaken for a truncated log.
     await this.#cluster!.refreshMetadata();
-    if (range === undefined || this.#hasEnded || recreationsBefore !== this.#recreations) return;
+    if (range === undefined || this.#hasEnded || recreationsBefore !== this.#recreationCount) {
+      return;
+    }
     if (position.offset >= range.low && position.offset <= range.high) return;
     const offset = this.#setup.events.outside?.(position, range) ?? range.low;
     this.#consumer.seek({ ...position, offset: `${offset}` });
   }
 
-  /** Stops fetching from a partition until the promise resolves. */
-  #pause(partition: TopicPartition, until: Promise<void>): void {
+  #pause(partition: TopicPartition, pauseEnded: Promise<void>): void {
     const key = keyOf(partition);
-    this.#paused.set(key, until);
+    this.#pausedPartitions.set(key, pauseEnded);
     this.#consumer.pause([toSelector(key)]);
-    void until.then(() => {
+    void pauseEnded.then(() => {
       // A rebalance may have taken the partition away since, and it may have a newer pause by now.
-      if (this.#paused.get(key) !== until) return;
-      this.#paused.delete(key);
+      if (this.#pausedPartitions.get(key) !== pauseEnded) return;
+      this.#pausedPartitions.delete(key);
       if (!this.#hasEnded) this.#consumer.resume([toSelector(key)]);
     });
   }
 }
 
+/** Converts a key from `keyOf` to the form that kafkajs's `pause` and `resume` take. */
 function toSelector(key: string): { topic: string; partitions: number[] } {
   const { topic, partition } = partitionOf(key);
   return { topic, partitions: [partition] };
 }
 
-function recordOf(topic: string, partition: number, message: KafkajsRecord): IncomingRecord {
+function toRecord(topic: string, partition: number, message: KafkajsRecord): IncomingRecord {
   return {
     topic,
     partition,
     offset: BigInt(message.offset),
     key: message.key,
     value: message.value,
-    headers: headersOf(message.headers ?? {}),
+    headers: toRecordHeaders(message.headers ?? {}),
     timestampMs: Number(message.timestamp),
   };
 }
@@ -372,7 +377,7 @@ function recordOf(topic: string, partition: number, message: KafkajsRecord): Inc
  * kafkajs returns a repeated header as an array. For a name such as `constructor` it also mixes in
  * the value inherited from `Object.prototype`, so only bytes and null are kept.
  */
-function headersOf(headers: Readonly<Record<string, unknown>>): RecordHeaders {
+function toRecordHeaders(headers: Readonly<Record<string, unknown>>): RecordHeaders {
   return Object.entries(headers).flatMap(([name, values]) =>
     (Array.isArray(values) ? values : [values])
       .filter((value) => value === null || isBytes(value))
@@ -385,16 +390,14 @@ function headersOf(headers: Readonly<Record<string, unknown>>): RecordHeaders {
  * longer, plus this margin.
  */
 const HANG_MARGIN_MS = 10_000;
-/** The hang limit is counted in steps, so that a process suspension adds only one step. */
+/** The hang timeout is counted in timer steps, so that a suspended process adds only one step. */
 const HANG_STEPS = 10;
 /** The requests that show progress in a join. Others, such as commits, continue during a hang. */
 const JOIN_REQUESTS: ReadonlySet<unknown> = new Set(["JoinGroup", "SyncGroup"]);
 
-/** Options of {@linkcode watchLiveness}. */
-interface LivenessCheck {
+interface LivenessOptions {
   readonly consumer: Pick<Consumer, "on">;
   readonly setup: Pick<ConsumerSetup, "sessionTimeoutMs" | "rebalanceTimeoutMs" | "clock">;
-  /** True while the member is joining the group. */
   isJoining(): boolean;
   /** True for a node that has left the cluster. */
   isGone(nodeId: unknown): boolean;
@@ -402,42 +405,43 @@ interface LivenessCheck {
   readonly over: AbortSignal;
 }
 
+/** The fields of kafkajs's instrumentation events that the watchdog reads. */
 interface EventPayload {
-  /** The name of the request. */
+  /** In a network request event: the Kafka API, such as `JoinGroup`. */
   readonly apiName: string;
-  /** The broker that is fetched from. */
+  /** In a fetch event: the broker that is fetched from. */
   readonly nodeId: unknown;
 }
 
 /**
  * Detects the failures that kafkajs does not report:
  *
- * - While packets are dropped, it does not notice that its session has expired. `watchSession`
- *   reports that after a session timeout without a confirmed heartbeat.
- * - It hangs if a connection closes during a request. The main loop reports a consumer that shows
- *   no sign of membership, or whose fetch does not return, for `limitMs`.
+ * - While packets are dropped, kafkajs does not notice that its group session has expired.
+ *   `watchSession` reports that after a session timeout without a confirmed heartbeat.
+ * - kafkajs hangs if a connection closes during a request. The main loop reports a consumer that
+ *   shows no sign of membership, or whose fetch does not return, for `hangTimeoutMs`.
  *
- * @returns A description of the failure, or undefined if `over` aborts first.
+ * @returns A description of the failure, or undefined if the watchdog is stopped first.
  */
 async function watchLiveness(
-  { consumer, setup, over, isJoining, isGone }: LivenessCheck,
+  { consumer, setup, over: stopSignal, isJoining, isGone: hasNodeLeft }: LivenessOptions,
 ): Promise<string | undefined> {
   const { sessionTimeoutMs, rebalanceTimeoutMs, clock } = setup;
-  const limitMs = Math.max(sessionTimeoutMs, rebalanceTimeoutMs) + HANG_MARGIN_MS;
+  const hangTimeoutMs = Math.max(sessionTimeoutMs, rebalanceTimeoutMs) + HANG_MARGIN_MS;
   const faultFound = new AbortController();
   let fault: string | undefined;
   const reportFault = (reason: string): void => {
     fault ??= reason;
     faultFound.abort();
   };
-  const watching = firstOf([over, faultFound.signal]);
+  const watchEnded = firstOf([stopSignal, faultFound.signal]);
 
   // These two track the last sign that the consumer is in the group or is joining it.
   let silentSteps = 0;
-  let aliveAtMs = clock.elapsed();
+  let lastAliveAtMs = clock.elapsed();
   const markAlive = (): void => {
     silentSteps = 0;
-    aliveAtMs = clock.elapsed();
+    lastAliveAtMs = clock.elapsed();
   };
   /** The age in steps of each fetch in flight, by node id. */
   const fetchAges = new Map<unknown, number>();
@@ -458,10 +462,10 @@ async function watchLiveness(
     consumer.on(name, ({ payload }) => listener(payload as Partial<EventPayload>))
   );
   const watchSession = async (): Promise<void> => {
-    while (!watching.signal.aborted) {
-      const remainingMs = sessionTimeoutMs - (isJoining() ? 0 : clock.elapsed() - aliveAtMs);
+    while (!watchEnded.signal.aborted) {
+      const remainingMs = sessionTimeoutMs - (isJoining() ? 0 : clock.elapsed() - lastAliveAtMs);
       if (remainingMs > 0) {
-        await clock.sleep(remainingMs, watching.signal);
+        await clock.sleep(remainingMs, watchEnded.signal);
       } else {
         reportFault(
           `the group has confirmed no heartbeat for its session of ${sessionTimeoutMs} ms`,
@@ -471,20 +475,20 @@ async function watchLiveness(
   };
   void watchSession();
   for (;;) {
-    await clock.sleep(limitMs / HANG_STEPS, watching.signal);
-    if (watching.signal.aborted) break;
+    await clock.sleep(hangTimeoutMs / HANG_STEPS, watchEnded.signal);
+    if (watchEnded.signal.aborted) break;
     silentSteps++;
     for (const [nodeId, steps] of fetchAges) {
       // kafkajs emits no event for a failed fetch, and starts no new fetch on a node that has left.
       // Such an entry would age forever and look like a hang.
-      if (isGone(nodeId)) fetchAges.delete(nodeId);
+      if (hasNodeLeft(nodeId)) fetchAges.delete(nodeId);
       else fetchAges.set(nodeId, steps + 1);
     }
     if (Math.max(silentSteps, ...fetchAges.values()) > HANG_STEPS) {
-      reportFault(`the client hangs for ${limitMs} ms`);
+      reportFault(`the client hangs for ${hangTimeoutMs} ms`);
     }
   }
   for (const unsubscribe of unsubscribes) unsubscribe();
-  watching.end();
+  watchEnded.end();
   return fault;
 }

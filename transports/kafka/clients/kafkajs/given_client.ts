@@ -20,13 +20,13 @@ export interface KafkajsOptions {
 }
 
 /**
- * Adapts a `Kafka` of `kafkajs`. The transport closes the producers and consumers that it creates
- * from it. A header without a value is written with an empty value, because kafkajs cannot write a
- * null header.
+ * Adapts your own kafkajs `Kafka` instance for the transport, which closes the producers and
+ * consumers that it creates from the instance. A header without a value is written with an empty
+ * value, because kafkajs cannot write a null header.
  *
- * @param kafka The `Kafka`.
- * @param options Options of its producer.
- * @returns The value for the option `client`.
+ * @param kafka The result of `new Kafka(config)`.
+ * @param options Options for the producers that the transport creates.
+ * @returns The value to pass as the transport's `client` option.
  */
 export function kafkajsClient(kafka: KafkajsLike, options: KafkajsOptions = {}): KafkaClient {
   return new Kafkajs(kafka, options.idempotent ?? true);

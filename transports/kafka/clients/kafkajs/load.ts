@@ -8,7 +8,7 @@ import { importClient, rethrow } from "@bq/core/transport";
 import type { Buffer } from "node:buffer";
 import { COMPRESSIONS, loadCodecs } from "../../records/codecs.ts";
 
-/** Returns the package's default export, the only one with every member on every platform. */
+/** Returns kafkajs's default export, because its named exports are incomplete on some platforms. */
 export async function loadKafkajs(): Promise<typeof import("kafkajs")> {
   return (await importClient("kafkajs", () => import("kafkajs").catch(rethrow), "2")).default;
 }
@@ -24,20 +24,20 @@ interface KafkajsCodec {
  */
 export async function registerCodecs(): Promise<void> {
   const kafkajs = await loadKafkajs();
-  const { byNumber } = await loadCodecs();
-  const table = kafkajs.CompressionCodecs as unknown as Record<number, () => KafkajsCodec>;
+  const { byNumber: codecsById } = await loadCodecs();
+  const codecTable = kafkajs.CompressionCodecs as unknown as Record<number, () => KafkajsCodec>;
   for (const codecId of Object.values(COMPRESSIONS)) {
-    const codec = byNumber.get(codecId);
-    if (codec === undefined || isImplemented(table[codecId])) continue;
+    const codec = codecsById.get(codecId);
+    if (codec === undefined || isImplemented(codecTable[codecId])) continue;
     const adapter: KafkajsCodec = {
       compress: async ({ buffer }) => await codec.compress(buffer),
       decompress: async (data) => await codec.decompress(data),
     };
-    table[codecId] = () => adapter;
+    codecTable[codecId] = () => adapter;
   }
 }
 
-/** For a codec that is not implemented, the table holds a factory that throws. */
+/** For a codec that kafkajs does not implement, its codec table holds a factory that throws. */
 function isImplemented(factory: (() => KafkajsCodec) | undefined): boolean {
   try {
     return factory?.() !== undefined;

@@ -1,10 +1,11 @@
 /**
  * Encodes two requests that kafkajs does not implement, for the patches in `internals/` to send:
  * `Metadata` version 10, which returns each topic's id, and `ConsumerGroupDescribe` version 0, the
- * only request that describes a group that uses the KIP-848 protocol.
+ * only request that describes a group that uses the new consumer protocol (KIP-848).
  *
- * Both use Kafka's _flexible_ format, whose headers end with tagged fields. kafkajs treats those as
- * part of the body, so every request and response here begins with them.
+ * Both use Kafka's _flexible_ format, in which every header and struct ends with a list of optional
+ * _tagged fields_. kafkajs treats the header's list as part of the body, so every request and
+ * response here begins with that list.
  *
  * @module
  */
@@ -22,6 +23,7 @@ export interface NewerRequest<T> {
   decode(response: Buffer): T;
 }
 
+/** An empty list of tagged fields. */
 const NO_TAGS = 0;
 const FALSE = 0;
 const TOPIC_ID_BYTES = 16;
@@ -29,19 +31,19 @@ const TOPIC_ID_BYTES = 16;
 /** Builds a metadata request that creates no topics. The result has the shape that kafkajs uses. */
 export function metadataWithIds(topics: readonly string[]): NewerRequest<Metadata> {
   // Each topic is selected by name, so its id is all zeros.
-  const entries = topics.flatMap((
+  const topicEntries = topics.flatMap((
     topic,
-  ) => [...new Uint8Array(TOPIC_ID_BYTES), ...encodeText(topic), NO_TAGS]);
+  ) => [...new Uint8Array(TOPIC_ID_BYTES), ...encodeCompactString(topic), NO_TAGS]);
   // The three flags turn off topic creation, and the lists of authorized operations for the cluster
   // and for each topic.
-  const body = [NO_TAGS, ...encodeLength(topics), ...entries, FALSE, FALSE, FALSE, NO_TAGS];
+  const body = [NO_TAGS, ...encodeLength(topics), ...topicEntries, FALSE, FALSE, FALSE, NO_TAGS];
   const decode = (response: Buffer) => {
     const read = new Fields(response);
-    const nodes = (): number[] => read.list(() => read.int32());
-    const partition = () => {
+    const readNodeIds = (): number[] => read.list(() => read.int32());
+    const readPartition = () => {
       const [partitionErrorCode, partitionId, leader] = [read.int16(), read.int32(), read.int32()];
       const _leaderEpoch = read.int32();
-      const [replicas, isr, offlineReplicas] = [nodes(), nodes(), nodes()];
+      const [replicas, isr, offlineReplicas] = [readNodeIds(), readNodeIds(), readNodeIds()];
       return { partitionErrorCode, partitionId, leader, replicas, isr, offlineReplicas };
     };
     // Each property consumes bytes, so the properties must stay in wire order.
@@ -60,7 +62,7 @@ export function metadataWithIds(topics: readonly string[]): NewerRequest<Metadat
         topic: read.text() ?? "",
         topicId: read.bytes(TOPIC_ID_BYTES).toString("hex"),
         isInternal: read.bytes(1)[0] !== FALSE,
-        partitionMetadata: read.structs(partition),
+        partitionMetadata: read.structs(readPartition),
         authorizedOperations: read.int32(),
       })),
     };
@@ -79,13 +81,13 @@ export function describeConsumerGroup(groupId: string): NewerRequest<{ groups: D
   const body = Buffer.from([
     NO_TAGS,
     ...encodeLength([groupId]),
-    ...encodeText(groupId),
+    ...encodeCompactString(groupId),
     FALSE, // Do not list authorized operations.
     NO_TAGS,
   ]);
   const decode = (response: Buffer): { groups: DescribedGroup[] } => {
     const read = new Fields(response);
-    const assignedTopics = (): string[] => {
+    const readAssignedTopics = (): string[] => {
       const topics = read.structs(() => ({
         id: read.bytes(TOPIC_ID_BYTES),
         name: read.text() ?? "",
@@ -94,7 +96,8 @@ export function describeConsumerGroup(groupId: string): NewerRequest<{ groups: D
       read.skipTags();
       return topics.map(({ name }) => name);
     };
-    const member = (): GroupMember => {
+    const readMember = (): GroupMember => {
+      // Unused fields are read too, in wire order, because each read advances the position.
       const fields = {
         memberId: read.text(),
         instanceId: read.text(),
@@ -104,8 +107,8 @@ export function describeConsumerGroup(groupId: string): NewerRequest<{ groups: D
         host: read.text(),
         subscribed: read.list(() => read.text() ?? ""),
         pattern: read.text(),
-        assigned: assignedTopics(),
-        target: assignedTopics(),
+        assigned: readAssignedTopics(),
+        target: readAssignedTopics(),
       };
       const { clientId, subscribed, assigned } = fields;
       return { clientId, topics: [...new Set([...subscribed, ...assigned])] };
@@ -119,7 +122,7 @@ export function describeConsumerGroup(groupId: string): NewerRequest<{ groups: D
       epoch: read.int32(),
       assignmentEpoch: read.int32(),
       assignor: read.text(),
-      members: read.structs(member),
+      members: read.structs(readMember),
       authorizedOperations: read.int32(),
     }));
     return { groups };
@@ -130,12 +133,12 @@ export function describeConsumerGroup(groupId: string): NewerRequest<{ groups: D
 /** Encodes a length as an unsigned varint. It is stored plus one, because 0 stands for null. */
 function encodeLength({ length }: ArrayLike<unknown>): number[] {
   const bytes: number[] = [];
-  let rest = length + 1;
-  for (; rest >= 0x80; rest >>>= 7) bytes.push(rest & 0x7f | 0x80);
-  return [...bytes, rest];
+  let remaining = length + 1;
+  for (; remaining >= 0x80; remaining >>>= 7) bytes.push(remaining & 0x7f | 0x80);
+  return [...bytes, remaining];
 }
 
-function encodeText(value: string): number[] {
+function encodeCompactString(value: string): number[] {
   const bytes = Buffer.from(value);
   return [...encodeLength(bytes), ...bytes];
 }
@@ -163,12 +166,12 @@ class Fields {
   }
 
   text(): string | null {
-    const length = this.#varint() - 1;
+    const length = this.#readVarint() - 1;
     return length < 0 ? null : this.bytes(length).toString();
   }
 
   list<T>(readItem: () => T): T[] {
-    return Array.from({ length: this.#varint() - 1 }, readItem);
+    return Array.from({ length: this.#readVarint() - 1 }, readItem);
   }
 
   /** Reads a list whose items end with tagged fields. */
@@ -181,13 +184,13 @@ class Fields {
   }
 
   skipTags(): void {
-    for (let remaining = this.#varint(); remaining > 0; remaining--) {
-      const _tag = this.#varint();
-      this.bytes(this.#varint());
+    for (let remaining = this.#readVarint(); remaining > 0; remaining--) {
+      const _tag = this.#readVarint();
+      this.bytes(this.#readVarint());
     }
   }
 
-  #varint(): number {
+  #readVarint(): number {
     for (let value = 0, factor = 1;; factor *= 0x80) {
       const byte = this.bytes(1).readUInt8();
       value += (byte & 0x7f) * factor;

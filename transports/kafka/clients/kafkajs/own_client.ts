@@ -24,8 +24,8 @@ import type { KafkajsLike } from "./types.ts";
 const CONNECT_TIMEOUT_MS = 5_000;
 /** Maximum wait for the user's `credentials` function. */
 const CREDENTIALS_TIMEOUT_MS = 5_000;
-/** Turns off the kafkajs log. Everything that matters surfaces as an error or an event. */
-const NO_LOG = 0;
+/** The `logLevel` that turns logging off. Everything that matters surfaces as an error or event. */
+const LOG_LEVEL_NOTHING = 0;
 
 /** Creates a client that is not yet connected. */
 export async function ownClient(
@@ -33,7 +33,7 @@ export async function ownClient(
 ): Promise<KafkaClient> {
   const kafkajs = await loadKafkajs();
   const { brokers, requestTimeout, socketFactory } = clientOptions;
-  // If the user has set `requestTimeout`, a silent broker is not dropped before that timeout.
+  // `Sockets` probes a silent broker and drops it early, unless the user has set `requestTimeout`.
   const sockets = new Sockets(systemClock, socketFactory as SocketFactory, !requestTimeout);
   const sasl = credentials === undefined
     ? clientOptions.sasl
@@ -42,9 +42,9 @@ export async function ownClient(
     clientId: CLIENT_ID,
     connectionTimeout: CONNECT_TIMEOUT_MS,
     requestTimeout: REQUEST_TIMEOUT_MS,
-    logLevel: NO_LOG,
+    logLevel: LOG_LEVEL_NOTHING,
     ...clientOptions,
-    // `fromAnswering` puts the broker that responded most recently first.
+    // kafkajs tries the first entry first, so start with the broker that responded most recently.
     brokers: Array.isArray(brokers) ? () => sockets.fromAnswering(brokers) : brokers,
     sasl,
     socketFactory: sockets.open,
@@ -71,27 +71,28 @@ class Login {
   constructor(mechanism: SaslMechanism, credentials: CredentialsOption) {
     this.mechanism = mechanism;
     this.#credentials = credentials;
+    // Makes kafkajs run each login that uses this object through `#logIn`.
     aroundLogins(this, (authenticate) => this.#logIn(authenticate));
   }
 
   async #logIn(authenticate: () => Promise<void>): Promise<void> {
-    let fetchError: unknown;
+    let credentialsError: unknown;
     try {
       ({ username: this.username, password: this.password } = await this.#fetchCredentials());
     } catch (error) {
       if (!this.#hasLoggedIn) throw error;
       // The broker is waiting mid-login, so try the previous credentials, which may still be valid.
-      fetchError = error;
+      credentialsError = error;
     }
     try {
       await authenticate();
       this.#hasLoggedIn = true;
     } catch (error) {
       if (!this.#hasLoggedIn || typeof this.#credentials !== "function") throw error;
-      // The function may return valid credentials next time. An error with this name makes kafkajs
-      // retry on a new socket.
-      const retry = { name: "KafkaJSConnectionError", retriable: true };
-      throw Object.assign(new Error(messageOf(fetchError ?? error)), retry);
+      // The user's `credentials` function may return valid credentials next time. An error with
+      // this name makes kafkajs retry on a new socket.
+      const retriableFields = { name: "KafkaJSConnectionError", retriable: true };
+      throw Object.assign(new Error(messageOf(credentialsError ?? error)), retriableFields);
     }
   }
 

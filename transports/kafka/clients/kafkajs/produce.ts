@@ -9,7 +9,7 @@ import type { OutgoingRecord, RecordHeaders } from "../../client.ts";
 import type { KafkajsMessage } from "./types.ts";
 import { NoLeaderError } from "../../errors.ts";
 
-const EMPTY = new Uint8Array(0);
+const EMPTY_BYTES = new Uint8Array(0);
 
 /** A record to write, paired with the kafkajs message that represents it. */
 export interface Written {
@@ -19,34 +19,34 @@ export interface Written {
 
 /** Converts each record to a message, and groups the pairs by topic. */
 export function messagesByTopic(records: readonly OutgoingRecord[]): Map<string, Written[]> {
-  const topics = new Map<string, Written[]>();
+  const batchesByTopic = new Map<string, Written[]>();
   for (const record of records) {
-    const batch = topics.get(record.topic) ?? [];
-    topics.set(record.topic, batch);
+    const batch = batchesByTopic.get(record.topic) ?? [];
+    batchesByTopic.set(record.topic, batch);
     const message = {
       key: record.key === null ? null : toBuffer(record.key),
       value: record.value === null ? null : toBuffer(record.value),
       timestamp: `${record.timestampMs}`,
-      headers: headersOf(record.headers),
+      headers: toKafkajsHeaders(record.headers),
     };
     batch.push({ record, message });
   }
-  return topics;
+  return batchesByTopic;
 }
 
 /** A repeated header becomes an array. kafkajs cannot write a null value, so it becomes empty. */
-function headersOf(headers: RecordHeaders): KafkajsMessage["headers"] {
-  const map: KafkajsMessage["headers"] = Object.create(null);
+function toKafkajsHeaders(headers: RecordHeaders): KafkajsMessage["headers"] {
+  const byName: KafkajsMessage["headers"] = Object.create(null);
   for (const [name, value] of headers) {
-    const converted = typeof value === "string" ? value : toBuffer(value ?? EMPTY);
-    const existing = map[name];
-    if (existing === undefined) map[name] = converted;
-    else map[name] = Array.isArray(existing) ? [...existing, converted] : [existing, converted];
+    const encoded = typeof value === "string" ? value : toBuffer(value ?? EMPTY_BYTES);
+    const existing = byName[name];
+    if (existing === undefined) byName[name] = encoded;
+    else byName[name] = Array.isArray(existing) ? [...existing, encoded] : [existing, encoded];
   }
-  return map;
+  return byName;
 }
 
-/** Wraps bytes without copying, because kafkajs writes only a `Buffer` unchanged. */
+/** Wraps bytes in a `Buffer` without copying. kafkajs would not write other byte arrays as is. */
 function toBuffer(bytes: Uint8Array): Buffer {
   return Buffer.isBuffer(bytes)
     ? bytes
@@ -63,8 +63,8 @@ export function unanswered(
   response: unknown,
 ): (readonly [OutgoingRecord, Error])[] {
   if (!Array.isArray(response)) return [];
-  const answered = new Set(response.map(({ partition }) => partition));
-  return sent.filter(({ message }) => !answered.has(message.partition)).map((
+  const confirmedPartitions = new Set(response.map(({ partition }) => partition));
+  return sent.filter(({ message }) => !confirmedPartitions.has(message.partition)).map((
     { record, message },
   ) => {
     const target = { topic: record.topic, partition: message.partition! };

@@ -16,7 +16,7 @@ const MAX_WAIT_MS = 100;
 /** The isolation level that excludes the records of aborted transactions. */
 const READ_COMMITTED = 1;
 
-/** Opens a reader with its own kafkajs `Cluster` (a set of connections), which `close` ends. */
+/** Opens a reader on a new kafkajs `Cluster` (a set of connections). `close` disconnects it. */
 export async function kafkajsReader(
   createCluster: (hooks: ClusterHooks) => KafkajsCluster,
 ): Promise<KafkaReader> {
@@ -30,10 +30,10 @@ export async function kafkajsReader(
     async read(from, maxBytes) {
       const { topic, partition, offset } = from;
       await cluster.addMultipleTargetTopics([topic]);
-      const leader = cluster.findTopicPartitionMetadata(topic)
+      const leaderId = cluster.findTopicPartitionMetadata(topic)
         .find(({ partitionId }) => partitionId === partition)?.leader ?? -1;
-      if (leader < 0) throw new NoLeaderError("read", from);
-      const broker = await cluster.findBroker({ nodeId: leader });
+      if (leaderId < 0) throw new NoLeaderError("read", from);
+      const broker = await cluster.findBroker({ nodeId: leaderId });
       const response = await broker.fetch({
         maxWaitTime: MAX_WAIT_MS,
         minBytes: 1,
@@ -41,7 +41,7 @@ export async function kafkajsReader(
         isolationLevel: READ_COMMITTED,
         topics: [{ topic, partitions: [{ partition, fetchOffset: `${offset}`, maxBytes }] }],
       });
-      // The `read` hook has decoded the records and attached them to the response.
+      // The `read` hook above has attached the decoded records to the response, if there were any.
       return carriedBy(response) ?? { records: [], next: offset };
     },
     close: () => cluster.disconnect(),

@@ -23,6 +23,7 @@ import { Sockets } from "./sockets.ts";
 interface RetryOptions {
   readonly initialRetryTime: number;
   readonly maxRetryTime: number;
+  /** Jitter, as a fraction of the wait. Only kafkajs's own retrier applies it. */
   readonly multiplier: number;
   readonly factor: number;
   readonly retries: number;
@@ -49,7 +50,7 @@ const PROGRAMMING_ERRORS: ReadonlySet<string> = new Set([
  * tracks each kafkajs _cluster_: the connections of one producer, consumer or admin client.
  */
 export class Session {
-  readonly #ended: AbortController = new AbortController();
+  readonly #lifetime: AbortController = new AbortController();
   readonly #openClusters: Set<InnerCluster> = new Set();
   readonly #sockets: Sockets;
   readonly #onSilence: (cause: Error) => void;
@@ -60,21 +61,19 @@ export class Session {
     this.#onSilence = onSilence;
   }
 
-  /** Aborted when the session ends. */
   get ended(): AbortSignal {
-    return this.#ended.signal;
+    return this.#lifetime.signal;
   }
 
-  /** True once the session has ended. */
   get over(): boolean {
-    return this.#ended.signal.aborted;
+    return this.#lifetime.signal.aborted;
   }
 
   /** Returns a `retry` option for kafkajs that allows no retries once the session has ended. */
   retry(overrides: Partial<RetryOptions> = {}): Record<string, unknown> {
-    const { retries, ...rest } = { ...DEFAULT_RETRY, ...overrides };
+    const { retries, ...backoffOptions } = { ...DEFAULT_RETRY, ...overrides };
     // kafkajs evaluates `retryCount < retries` on each attempt, which calls `valueOf` every time.
-    return { ...rest, retries: { valueOf: () => this.over ? 0 : retries } };
+    return { ...backoffOptions, retries: { valueOf: () => this.over ? 0 : retries } };
   }
 
   /** Returns a view of `kafka` whose clusters have the given hooks and stop with this session. */
@@ -87,7 +86,7 @@ export class Session {
         void this.#sockets.timedOut(socket, sentAtMs, this.#onSilence),
       made: (cluster) => {
         setRetries(cluster, this.retry(options), (work) => this.#runWithRetries(work, options));
-        connectUntil(cluster, this.#ended.signal, this.#openClusters);
+        connectUntil(cluster, this.#lifetime.signal, this.#openClusters);
         hooks.made?.(cluster);
       },
     });
@@ -95,13 +94,16 @@ export class Session {
 
   /** Closes every connection, fails the calls that wait on them, and cancels the retry waits. */
   end(): void {
-    this.#ended.abort();
+    this.#lifetime.abort();
     for (const cluster of this.#openClusters) destroy(cluster);
     this.#sockets.destroy();
   }
 
-  /** Replaces the retrier of kafkajs with one whose backoff is cancelled when the session ends. */
-  #runWithRetries<T>(work: Retried<T>, options: RetryOptions): Promise<T> {
+  /**
+   * Replaces kafkajs's retrier, so that the backoff can be cancelled when the session ends. As in
+   * kafkajs, `operation` can call `bail` to fail immediately, without further retries.
+   */
+  #runWithRetries<T>(operation: Retried<T>, options: RetryOptions): Promise<T> {
     const { initialRetryTime, maxRetryTime, multiplier, retries } = options;
     const { promise, resolve, reject } = Promise.withResolvers<T>();
     let hasBailed = false;
@@ -111,11 +113,11 @@ export class Session {
     };
     const attempt = async (retryCount: number, waitMs: number): Promise<void> => {
       try {
-        resolve(await work(bail, retryCount, waitMs));
+        resolve(await operation(bail, retryCount, waitMs));
       } catch (error) {
         if (hasBailed) return;
         if (!isRetriable(error)) return reject(new GivenUpError(error, "KafkaJSNonRetriableError"));
-        if (retryCount < retries) await systemClock.sleep(waitMs, this.#ended.signal);
+        if (retryCount < retries) await systemClock.sleep(waitMs, this.#lifetime.signal);
         if (retryCount >= retries || this.over) {
           return reject(new GivenUpError(error, "KafkaJSNumberOfRetriesExceeded"));
         }

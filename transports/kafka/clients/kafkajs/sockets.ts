@@ -1,8 +1,8 @@
 /**
  * Tracks the sockets of a kafkajs client, to close dead connections that kafkajs would keep using:
  *
- * - If a socket gets no response, its broker is _probed_ on a second socket. If the probe gets none
- *   either, the first socket is closed (`#monitorSilence`). This covers only sockets opened here.
+ * - If a socket opened here gets no response, a _probe_ request goes to its broker on a second
+ *   socket. If the probe gets no response either, the first socket is closed (`#monitorSilence`).
  * - After a request times out, the silent sockets to that broker are closed (`timedOut`).
  * - When the client closes, every socket that was opened here is destroyed (`destroy`).
  *
@@ -17,11 +17,14 @@ import { connect as connectTls } from "node:tls";
 const KEEP_ALIVE_MS = 60_000;
 /** Time that a half-closed socket waits for the broker to close its side. */
 const LINGER_MS = 1_000;
-/** Silence is counted in steps, so that a blocked event loop adds only one step. */
+/** Silence is counted in timer steps, not by the clock, so a blocked event loop adds one step. */
 const STEP_MS = 1_000;
 /** The steps of silence before a broker is probed, and also the steps that it has to respond. */
 const PROBE_STEPS = 5;
-/** An ApiVersions request, version 0, which a broker answers without a login. */
+/**
+ * An `ApiVersions` request, which a broker answers without a login. The bytes are the length (12),
+ * the API key (18), the version (0), a correlation id (9) and the client id (length 2, "bq").
+ */
 const PROBE_REQUEST = Uint8Array.from([0, 0, 0, 12, 0, 18, 0, 0, 0, 0, 0, 9, 0, 2, 0x62, 0x71]);
 
 /** The argument that kafkajs passes to its `socketFactory`. */
@@ -32,24 +35,23 @@ export interface SocketOptions {
   onConnect(): void;
 }
 
-/** Opens a socket. */
 export type SocketFactory = (options: SocketOptions) => Socket;
 /** Called when a socket fails, or without `error` when the broker closes it. */
 type SocketWatcher = (peer: SocketOptions, error?: Error) => void;
 
 interface SocketState {
-  /** Undefined if the socket was opened by the user's own client. */
+  /** The broker's address. Undefined if the user's own client opened the socket. */
   readonly peer: SocketOptions | undefined;
-  /** When it connected or last received data, in Unix time like kafkajs. `Infinity` before that. */
+  /** The Unix time at which the socket connected or last received data. `Infinity` before that. */
   heardAtMs: number;
   /**
-   * Set from a write until data arrives. `steps` counts the steps of silence, and `question` is the
-   * socket of the latest probe.
+   * Set while the socket awaits a response, from a write until data arrives. `steps` counts the
+   * steps of silence, and `question` is the socket of the latest probe.
    */
   wait?: { steps: number; question?: Socket } | undefined;
 }
 
-/** Fails the calls in flight at a close, because kafkajs cleans up a socket only on an error. */
+/** Sockets are destroyed with this error, because kafkajs fails their calls only on an error. */
 export class ClosedError extends Error {
   readonly retriable: boolean = false;
   override readonly message: string = "the client is closed";
@@ -59,7 +61,7 @@ export class ClosedError extends Error {
 export class Sockets {
   readonly #clock: Clock;
   readonly #factory: SocketFactory;
-  readonly #probesSilence: boolean;
+  readonly #shouldProbe: boolean;
   readonly #sockets: Map<Socket, SocketState> = new Map();
   readonly #watchers: Set<SocketWatcher> = new Set();
   readonly #destroyed: AbortController = new AbortController();
@@ -67,11 +69,11 @@ export class Sockets {
   #lastResponder = "";
   #isMonitoring = false;
 
-  /** @param probesSilence If false, a silent broker is detected only by the request timeout. */
-  constructor(clock: Clock, factory: SocketFactory = openSocket, probesSilence: boolean = true) {
+  /** @param shouldProbe If false, a silent broker is detected only by the request timeout. */
+  constructor(clock: Clock, factory: SocketFactory = openSocket, shouldProbe: boolean = true) {
     this.#clock = clock;
     this.#factory = factory;
-    this.#probesSilence = probesSilence;
+    this.#shouldProbe = shouldProbe;
   }
 
   /** The kafkajs option `socketFactory`. It wraps `write` to learn when a response is due. */
@@ -81,13 +83,13 @@ export class Sockets {
     const write = socket.write.bind(socket) as (...args: unknown[]) => boolean;
     socket.write = (...args: unknown[]): boolean => {
       state.wait ??= { steps: 0 };
-      if (this.#probesSilence && !this.#isMonitoring) void this.#monitorSilence();
+      if (this.#shouldProbe && !this.#isMonitoring) void this.#monitorSilence();
       return write(...args);
     };
-    const notify = (error?: Error): void =>
+    const notifyWatchers = (error?: Error): void =>
       this.#watchers.forEach((watcher) => watcher(peer, error));
     socket.once("data", () => this.#lastResponder = `${peer.host}:${peer.port}`);
-    return socket.once("error", notify).once("end", notify);
+    return socket.once("error", notifyWatchers).once("end", notifyWatchers);
   };
 
   /** Records that a socket has connected, and starts tracking it if the user's client opened it. */
@@ -110,14 +112,14 @@ export class Sockets {
     // After a blocked event loop, timers fire before pending data is read. Let that data arrive.
     await this.#clock.sleep(STEP_MS, this.#destroyed.signal);
     const silent = [...this.#sockets].filter(([, state]) => state.heardAtMs <= sentAtMs)
-      .map(([other]) => other);
+      .map(([silentSocket]) => silentSocket);
     if (this.#destroyed.signal.aborted || socket.destroyed || !silent.includes(socket)) return;
     const cause = new Error(`the connection was silent for ${this.#clock.now() - sentAtMs} ms`);
     const { remoteAddress, remotePort } = socket;
     onSilence(cause);
-    for (const other of silent) {
-      if (other.remoteAddress === remoteAddress && other.remotePort === remotePort) {
-        other.destroy(cause);
+    for (const silentSocket of silent) {
+      if (silentSocket.remoteAddress === remoteAddress && silentSocket.remotePort === remotePort) {
+        silentSocket.destroy(cause);
       }
     }
   }
@@ -127,11 +129,11 @@ export class Sockets {
    * producer, consumer and admin client tries the first entry, and would wait if it is silent.
    */
   fromAnswering(brokers: readonly string[]): string[] {
-    const first = Math.max(0, brokers.indexOf(this.#lastResponder));
-    return [...brokers.slice(first), ...brokers.slice(0, first)];
+    const firstIndex = Math.max(0, brokers.indexOf(this.#lastResponder));
+    return [...brokers.slice(firstIndex), ...brokers.slice(0, firstIndex)];
   }
 
-  /** Reports socket errors and closes by a broker. Returns a function that removes the watcher. */
+  /** Calls `watcher` when a socket fails or a broker closes it. Returns an unwatch function. */
   watch(watcher: SocketWatcher): () => void {
     this.#watchers.add(watcher);
     return () => void this.#watchers.delete(watcher);
@@ -180,16 +182,16 @@ export class Sockets {
     while ([...this.#sockets.values()].some(({ wait }) => wait)) {
       await this.#clock.sleep(STEP_MS, this.#destroyed.signal);
       if (this.#destroyed.signal.aborted) return;
-      for (const [socket, { peer, wait }] of this.#sockets) {
-        if (wait === undefined) continue;
-        if (++wait.steps === PROBE_STEPS) {
+      for (const [socket, { peer, wait: silence }] of this.#sockets) {
+        if (silence === undefined) continue;
+        if (++silence.steps === PROBE_STEPS) {
           const probe = this.#dial({ ...peer!, onConnect: () => void probe.write(PROBE_REQUEST) });
-          wait.question = probe.on("error", () => {}).once("data", () => {
+          silence.question = probe.on("error", () => {}).once("data", () => {
             probe.destroy();
-            wait.steps = 0;
+            silence.steps = 0;
           });
-        } else if (wait.steps === 2 * PROBE_STEPS) {
-          socket.destroy(new Error(`the broker was silent for ${wait.steps * STEP_MS} ms`));
+        } else if (silence.steps === 2 * PROBE_STEPS) {
+          socket.destroy(new Error(`the broker was silent for ${silence.steps * STEP_MS} ms`));
         }
       }
     }

@@ -10,9 +10,9 @@ import type { IncomingRecord } from "../../client.ts";
 
 /** A record in the form that a kafkajs producer takes. */
 export interface KafkajsMessage {
-  /** The key. */
+  /** Chooses the partition. Null if the record has no key. */
   readonly key: Buffer | null;
-  /** The value. */
+  /** The record's body, or null if it has none. */
   readonly value: Buffer | null;
   /** Unix milliseconds, in decimal digits. */
   readonly timestamp: string;
@@ -24,17 +24,20 @@ export interface KafkajsMessage {
 
 /** A record in the form that a kafkajs consumer returns. */
 export interface KafkajsRecord {
-  /** Its offset, in decimal digits. */
+  /** The record's offset in its partition, in decimal digits. */
   readonly offset: string;
-  /** The key. */
+  /** Null if the record has no key. */
   readonly key: Buffer | null;
-  /** The value. */
+  /** The record's body, or null if it has none. */
   readonly value: Buffer | null;
   /** Unix milliseconds, in decimal digits. */
   readonly timestamp: string;
   /** The headers by name. A repeated header is an array. */
   readonly headers?: Readonly<Record<string, unknown>>;
-  /** Set on a placeholder message that carries records which the transport has already decoded. */
+  /**
+   * When the transport decodes a fetch itself, kafkajs gets only a placeholder message. This field
+   * of the placeholder holds the decoded records.
+   */
   readonly carried?: readonly IncomingRecord[];
 }
 
@@ -62,25 +65,25 @@ export interface KafkajsBatchPayload {
   commitOffsetsIfNecessary(offsets: KafkajsOffsets): Promise<void>;
 }
 
-/** A producer of kafkajs. */
+/** The result of `kafka.producer()`. */
 export interface KafkajsProducer {
-  /** Connects. */
+  /** Connects to the cluster. It must finish before `send` is called. */
   connect(): Promise<void>;
-  /** Disconnects. */
+  /** Closes the producer's connections. */
   disconnect(): Promise<void>;
-  /** Writes records. */
+  /** Writes records to one topic. `acks: -1` waits for all in-sync replicas. */
   send(
     batch: { topic: string; acks: number; compression?: number; messages: KafkajsMessage[] },
   ): Promise<unknown>;
 }
 
-/** A consumer of kafkajs. */
+/** The result of `kafka.consumer()`. */
 export interface KafkajsConsumer {
-  /** Connects. */
+  /** Connects to the cluster, without joining the group. */
   connect(): Promise<void>;
   /** Leaves the group and disconnects. */
   disconnect(): Promise<void>;
-  /** Subscribes to topics. */
+  /** Selects the topics. With `fromBeginning`, a partition without a commit is read in full. */
   subscribe(topics: { topics: string[]; fromBeginning: boolean }): Promise<void>;
   /** Joins the group and begins to fetch. */
   run(options: {
@@ -91,7 +94,7 @@ export interface KafkajsConsumer {
   }): Promise<void>;
   /** Sets the offset from which a partition is fetched next. */
   seek(place: { topic: string; partition: number; offset: string }): void;
-  /** Commits outside a batch. */
+  /** Commits outside `eachBatch`, and retries on failure. */
   commitOffsets?(offsets: { topic: string; partition: number; offset: string }[]): Promise<void>;
   /** Stops fetching from the given partitions. */
   pause(topics: { topic: string; partitions: number[] }[]): void;
@@ -103,17 +106,17 @@ export interface KafkajsConsumer {
   on(event: string, listener: (event: { payload: unknown }) => void): () => void;
 }
 
-/** An admin client of kafkajs. */
+/** The result of `kafka.admin()`. */
 export interface KafkajsAdmin {
-  /** Connects. */
+  /** Connects to the cluster. The transport calls it before every request. */
   connect(): Promise<void>;
-  /** Disconnects. */
+  /** Closes the admin client's connections. */
   disconnect(): Promise<void>;
   /** Returns the partitions of the given topics, or of all topics. */
   fetchTopicMetadata(options?: { topics: string[] }): Promise<{
     topics: { name: string; partitions: unknown[] }[];
   }>;
-  /** Returns the brokers. */
+  /** Lists the brokers. The transport calls it only to check that a broker answers. */
   describeCluster?(): Promise<unknown>;
   /** Returns the offset range of each partition. */
   fetchTopicOffsets(
@@ -126,7 +129,10 @@ export interface KafkajsAdmin {
       partitions: { partition: number; offset: string; metadata?: string | null }[];
     }[]
   >;
-  /** Returns the members of groups. Without it the worker cannot detect another re-injector. */
+  /**
+   * Returns the members of groups. Without this method, a worker cannot detect that another process
+   * is already moving due retries back to their queue.
+   */
   describeGroups?(
     groupIds: string[],
   ): Promise<
@@ -149,7 +155,7 @@ export interface KafkajsAdmin {
       }[];
     }
   >;
-  /** Creates topics. */
+  /** Creates topics. Resolves to false if they all exist already. */
   createTopics(options: {
     waitForLeaders: boolean;
     topics: {

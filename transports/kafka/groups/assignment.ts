@@ -15,10 +15,10 @@ export interface Member {
 /** A member's partition numbers, by topic. */
 export type Assignment = Readonly<Record<string, number[]>>;
 
-/** An assignor. Takes each topic's partition count, and returns the assignments by member id. */
+/** An assignor: returns the assignments by member id. */
 export type Assign = (
   members: readonly Member[],
-  counts: ReadonlyMap<string, number>,
+  partitionCounts: ReadonlyMap<string, number>,
 ) => ReadonlyMap<string, Assignment>;
 
 /** The assignors by their standard names, in order of preference. */
@@ -34,41 +34,41 @@ export function topicsOf(members: readonly Member[]): string[] {
 
 /**
  * Splits each topic's partitions into consecutive ranges, one per subscriber. If they do not divide
- * evenly, the subscribers with the lowest member ids get one more.
+ * evenly, the subscribers with the lowest member ids get one extra partition each.
  */
 export function range(
   members: readonly Member[],
-  counts: ReadonlyMap<string, number>,
+  partitionCounts: ReadonlyMap<string, number>,
 ): ReadonlyMap<string, Assignment> {
-  const assignments = new Shares(members);
+  const builder = new Shares(members);
   for (const topic of topicsOf(members)) {
-    const subscribers = assignments.sorted.filter(({ topics }) => topics.includes(topic));
-    const count = counts.get(topic) ?? 0;
+    const subscribers = builder.sorted.filter(({ topics }) => topics.includes(topic));
+    const count = partitionCounts.get(topic) ?? 0;
     const baseCount = Math.floor(count / subscribers.length);
     const remainder = count % subscribers.length;
     let nextPartition = 0;
     subscribers.forEach(({ memberId }, index) => {
       const end = nextPartition + baseCount + (index < remainder ? 1 : 0);
-      while (nextPartition < end) assignments.give(memberId, topic, nextPartition++);
+      while (nextPartition < end) builder.give(memberId, topic, nextPartition++);
     });
   }
-  return assignments.all;
+  return builder.all;
 }
 
 /** Deals out all partitions in turn, skipping members that do not subscribe to the topic. */
 export function roundRobin(
   members: readonly Member[],
-  counts: ReadonlyMap<string, number>,
+  partitionCounts: ReadonlyMap<string, number>,
 ): ReadonlyMap<string, Assignment> {
-  const assignments = new Shares(members);
-  let cursor = 0;
+  const builder = new Shares(members);
+  let turn = 0;
   for (const topic of topicsOf(members)) {
-    for (let partition = 0; partition < (counts.get(topic) ?? 0); partition++) {
-      while (!assignments.sorted[cursor % members.length]!.topics.includes(topic)) cursor++;
-      assignments.give(assignments.sorted[cursor++ % members.length]!.memberId, topic, partition);
+    for (let partition = 0; partition < (partitionCounts.get(topic) ?? 0); partition++) {
+      while (!builder.sorted[turn % members.length]!.topics.includes(topic)) turn++;
+      builder.give(builder.sorted[turn++ % members.length]!.memberId, topic, partition);
     }
   }
-  return assignments.all;
+  return builder.all;
 }
 
 /** Collects the assignments. Every member gets an entry, even if it receives no partition. */

@@ -1,5 +1,5 @@
 /**
- * Finds out why a consumer group member has no partitions, for subscriptions and the reinjector.
+ * Finds out why a group member has no partitions, for `subscription.ts` and `tiers/reinjector.ts`.
  *
  * Usually the group just has more members than partitions. But a group leader from another SDK or
  * an earlier release skips any topic that its ACLs do not let it describe. That topic is then
@@ -29,13 +29,12 @@ export interface AssignmentCheckSetup {
   readonly clock: Clock;
 }
 
-/** What is known about the assignment since the last join. */
-interface Findings {
-  /** Resolves at the next join. The promise's identity shows whether these findings are current. */
+interface FindingsSinceJoin {
+  /** Resolves at the next join, which replaces it. A different promise marks these as stale. */
   readonly nextJoin: Promise<void>;
   /** The member's unassigned topics. Undefined until a stable group has been described. */
   unassigned?: readonly string[] | undefined;
-  /** Once true it stays true, because no member consumes those records. */
+  /** True if an unassigned topic has unread records. It stays true, as no member reads them. */
   hasStrandedRecords: boolean;
   /** The earliest time at which `checkRecords` queries the broker again, by `Clock.elapsed`. */
   nextCheckAtMs: number;
@@ -44,7 +43,7 @@ interface Findings {
 /** Distinguishes a member that is merely idle from one whose topic the group leader skipped. */
 export class AssignmentCheck {
   readonly #setup: AssignmentCheckSetup;
-  #findings: Findings | undefined;
+  #findings: FindingsSinceJoin | undefined;
 
   constructor(setup: AssignmentCheckSetup) {
     this.#setup = setup;
@@ -86,7 +85,7 @@ export class AssignmentCheck {
   }
 
   /** Returns the findings, after resetting them if the member has joined since they were made. */
-  #currentFindings(): Findings {
+  #currentFindings(): FindingsSinceJoin {
     const nextJoin = this.#setup.membership.buffer.joined;
     if (this.#findings?.nextJoin !== nextJoin) {
       this.#findings = { nextJoin, hasStrandedRecords: false, nextCheckAtMs: -Infinity };

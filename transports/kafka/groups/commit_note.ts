@@ -1,7 +1,7 @@
 /**
  * Encodes and decodes the _note_: the metadata that a worker stores with an offset commit. It tells
  * the partition's next owner which records after the committed offset are already settled, and
- * which were involved in a crash. `tenure.ts` decides what it says. Other clients ignore it.
+ * which were involved in a crash. `tenure.ts` decides its content. Other clients ignore it.
  *
  * The format is `bq1.<offset>.<holder>.<bounds>.<crashes>.<settled>`. A note repeats its commit's
  * offset, so that it becomes invalid if someone else moves the offset. The last three fields are
@@ -17,33 +17,36 @@
 /** The default of the broker's `offset.metadata.max.bytes`. */
 export const MAX_NOTE_LENGTH: number = 4_096;
 
-const VERSION = "bq1";
+const FORMAT_VERSION = "bq1";
 /**
  * The varint alphabet. Each digit holds five bits, least significant first. A digit from the second
  * half of the alphabet means that more digits follow.
  */
-const DIGITS = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+const VARINT_DIGITS = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const NOTE_PATTERN = /^bq1\.(\d+)\.(\w*)\.([\w-]*)\.([\w-]*)\.([\w-]*)$/;
 /**
- * A note remembers a crash for this many offsets past `crashedUntil`, because the dead worker may
- * have been that far ahead of its last note.
+ * A note keeps `crashedUntil` until the committed offset is this far past it, because the crashed
+ * worker may have been that far ahead of its last note.
  */
-const CRASH_SPAN = 1_000n;
+const CRASH_LIFESPAN = 1_000n;
 
 /** A range of offsets that includes `from` and excludes `until`. */
 export type OffsetRange = readonly [from: bigint, until: bigint];
 
 /** What a partition's owner records for the next owner. */
 export interface CommitNote {
-  /** The process that is working on the partition. Empty once it has released it cleanly. */
+  /** Identifies the process that owns the partition. Empty after a clean release. */
   readonly holder: string;
-  /** The holder may have started on the records below this offset. */
+  /** The holder may have started handling any record below this offset. */
   readonly reach: bigint;
   /** Unsettled records below this offset were in a worker that died. Unset if no recent crash. */
   readonly crashedUntil: bigint | undefined;
   /** Unsettled records below this offset are _suspects_: they may have crashed a worker. */
   readonly suspectsUntil: bigint;
-  /** Suspects' crash counts, as they will be if the holder dies now. Other suspects count as 1. */
+  /**
+   * How many crashes each suspect will have been involved in if the holder dies now. A suspect that
+   * is not listed counts as 1.
+   */
   readonly crashes: readonly (readonly [offset: bigint, count: number])[];
   /** The settled offsets after the committed offset, in ascending order. */
   readonly settled: readonly OffsetRange[];
@@ -59,25 +62,25 @@ export function writeNote(
   { holder, reach, crashedUntil, suspectsUntil, crashes, settled }: CommitNote,
   maxLength: number,
 ): { readonly text: string; readonly isWhole: boolean } {
-  const crashPairs = crashes.map(([record, count]) =>
-    encodeVarint(record - offset) + encodeVarint(BigInt(count))
+  const crashPairs = crashes.map(([recordOffset, count]) =>
+    encodeVarint(recordOffset - offset) + encodeVarint(BigInt(count))
   );
   // Workers of version 0.4.0 reject a note with an extra field. So `crashedUntil` is written as a
   // crash count of 0, at the offset where the crash will be forgotten.
-  if (crashedUntil !== undefined && crashedUntil + CRASH_SPAN > offset) {
-    crashPairs.unshift(encodeVarint(crashedUntil + CRASH_SPAN - offset) + encodeVarint(0n));
+  if (crashedUntil !== undefined && crashedUntil + CRASH_LIFESPAN > offset) {
+    crashPairs.unshift(encodeVarint(crashedUntil + CRASH_LIFESPAN - offset) + encodeVarint(0n));
   }
   if (holder === "" && suspectsUntil <= offset && crashPairs.length + settled.length === 0) {
     return { text: "", isWhole: true };
   }
   const bounds = encodeVarint(reach - offset) + encodeVarint(suspectsUntil - offset);
-  let text = `${VERSION}.${offset}.${holder}.${bounds}.${crashPairs.join("")}.`;
+  let text = `${FORMAT_VERSION}.${offset}.${holder}.${bounds}.${crashPairs.join("")}.`;
   if (text.length > maxLength) return { text: "", isWhole: settled.length === 0 };
   let previousEnd = offset;
   for (const [from, until] of settled) {
-    const range = encodeVarint(from - previousEnd) + encodeVarint(until - from);
-    if (text.length + range.length > maxLength) return { text, isWhole: false };
-    text += range;
+    const encodedRange = encodeVarint(from - previousEnd) + encodeVarint(until - from);
+    if (text.length + encodedRange.length > maxLength) return { text, isWhole: false };
+    text += encodedRange;
     previousEnd = until;
   }
   return { text, isWhole: true };
@@ -89,12 +92,13 @@ export function readNote(offset: bigint, metadata: string): CommitNote | undefin
   if (noteOffset !== String(offset)) return undefined;
   const [bounds, crashPairs, ranges] = fields.map(decodePairs);
   if (bounds?.length !== 1 || crashPairs === undefined || ranges === undefined) return undefined;
-  const spanEndPair = crashPairs[0]?.[1] === 0n ? crashPairs.shift() : undefined;
+  // A first pair with a count of 0 is no crash count: `writeNote` stores `crashedUntil` in it.
+  const crashExpiryPair = crashPairs[0]?.[1] === 0n ? crashPairs.shift() : undefined;
   let previousEnd = offset;
   return {
     holder,
     reach: offset + bounds[0]![0],
-    crashedUntil: spanEndPair && offset + spanEndPair[0] - CRASH_SPAN,
+    crashedUntil: crashExpiryPair && offset + crashExpiryPair[0] - CRASH_LIFESPAN,
     suspectsUntil: offset + bounds[0]![1],
     crashes: crashPairs.map(([delta, count]) => [offset + delta, Number(count)]),
     settled: ranges.map(([gap, length]) => [previousEnd + gap, previousEnd += gap + length]),
@@ -112,11 +116,13 @@ export function merged(ranges: readonly OffsetRange[]): OffsetRange[] {
   return result;
 }
 
-/** A negative number is encoded as 0. */
+/** Encodes a number with `VARINT_DIGITS`. A negative number is encoded as 0. */
 function encodeVarint(value: bigint): string {
-  let [text, rest] = ["", Math.max(0, Number(value))];
-  for (; rest >= 32; rest = Math.floor(rest / 32)) text += DIGITS[32 + rest % 32];
-  return text + DIGITS[rest];
+  let [text, remaining] = ["", Math.max(0, Number(value))];
+  for (; remaining >= 32; remaining = Math.floor(remaining / 32)) {
+    text += VARINT_DIGITS[32 + remaining % 32];
+  }
+  return text + VARINT_DIGITS[remaining];
 }
 
 /** Decodes varints into pairs. Returns undefined if the text does not end with a complete pair. */
@@ -124,7 +130,7 @@ function decodePairs(text: string): (readonly [bigint, bigint])[] | undefined {
   const numbers: bigint[] = [];
   let [value, shift] = [0n, 0n];
   for (const character of text) {
-    const digit = DIGITS.indexOf(character);
+    const digit = VARINT_DIGITS.indexOf(character);
     value |= BigInt(digit % 32) << shift;
     shift += 5n;
     if (digit >= 32) continue;

@@ -1,6 +1,6 @@
 /**
  * Commits a worker's offsets in the background, so that the next record does not wait for a commit.
- * At most one commit is in flight, and it covers everything that is settled. Contract: K10.
+ * At most one commit is in flight at a time, and it covers every settled record. Contract: K10.
  *
  * A commit may also carry a _note_: metadata for the partition's next owner (`commit_note.ts`). A
  * failed commit that covers newly settled records is retried until the membership ends. A commit
@@ -16,9 +16,8 @@ import type { Membership } from "./membership.ts";
 import type { NoteKeeper } from "./note_keeper.ts";
 
 const RETRY_INTERVAL_MS = 100;
-/** Maximum attempts for a commit that only updates the note. */
-const MAX_NOTE_TRIES = 3;
-/** After trying for this long without success, commits are _stalled_: `flush` no longer waits. */
+const MAX_NOTE_ONLY_ATTEMPTS = 3;
+/** A commit that has not succeeded after this long has _stalled_, and `flush` stops waiting. */
 const STALL_TIMEOUT_MS = 15_000;
 
 /** The commit loop of one group member. It stops when the membership ends. */
@@ -26,14 +25,14 @@ export class Committer {
   readonly #membership: Membership;
   readonly #topic: string;
   readonly #context: TransportContext;
-  readonly #notes: NoteKeeper | undefined;
+  readonly #noteKeeper: NoteKeeper | undefined;
   /**
    * Resolves when the next commit succeeds or is abandoned. `flush` creates it, and the commit loop
    * takes it when an attempt starts, so that a later `flush` waits for a later attempt.
    */
   #nextCommit: PromiseWithResolvers<void> | undefined;
   /** When the current commit was first attempted, by `Clock.elapsed`. Retries do not reset it. */
-  #tryingSinceMs: number | undefined;
+  #firstAttemptAtMs: number | undefined;
   #isRunning = false;
   #consecutiveFailures = 0;
   #isPaused = false;
@@ -42,15 +41,15 @@ export class Committer {
     membership: Membership,
     topic: string,
     context: TransportContext,
-    notes?: NoteKeeper,
+    noteKeeper?: NoteKeeper,
   ) {
-    this.#notes = notes;
+    this.#noteKeeper = noteKeeper;
     this.#membership = membership;
     this.#topic = topic;
     this.#context = context;
   }
 
-  /** Commits the settled records, immediately or after the commit that is in flight. */
+  /** Starts the commit loop unless it is running or paused. Call it when a commit may be due. */
   wake(): void {
     if (this.#isRunning || this.#isPaused) return;
     this.#isRunning = true;
@@ -65,8 +64,8 @@ export class Committer {
     const { clock } = this.#context;
     const { ended, buffer } = this.#membership;
     if (ended.aborted || buffer.dueCommits().length === 0) return true;
-    const triedMs = clock.elapsed() - (this.#tryingSinceMs ?? clock.elapsed());
-    const waitMs = Math.min(timeoutMs, STALL_TIMEOUT_MS - triedMs);
+    const sinceFirstAttemptMs = clock.elapsed() - (this.#firstAttemptAtMs ?? clock.elapsed());
+    const waitMs = Math.min(timeoutMs, STALL_TIMEOUT_MS - sinceFirstAttemptMs);
     if (waitMs <= 0) return false;
     const { promise } = this.#nextCommit ??= Promise.withResolvers();
     this.wake();
@@ -97,32 +96,35 @@ export class Committer {
     const { clock } = this.#context;
     const { ended: signal, buffer } = this.#membership;
     while (!signal.aborted && !this.#isPaused) {
-      const flushed = this.#nextCommit;
+      const flushWaiters = this.#nextCommit;
       this.#nextCommit = undefined;
-      const due = buffer.dueCommits();
-      this.#tryingSinceMs ??= clock.elapsed();
-      const offsets = due.map(({ place }) => place);
-      for (const commit of due) commit.sent();
+      const dueCommits = buffer.dueCommits();
+      this.#firstAttemptAtMs ??= clock.elapsed();
+      const offsets = dueCommits.map(({ place }) => place);
+      for (const commit of dueCommits) commit.sent();
       try {
-        if (due.length > 0) await this.#membership.send(offsets);
-        for (const commit of due) commit.succeeded();
+        if (dueCommits.length > 0) await this.#membership.send(offsets);
+        for (const commit of dueCommits) commit.succeeded();
       } catch (error) {
         // If the broker refused the note as too long, `shortens` lowers the limit for later notes
         // and returns true. That does not count as a failure.
-        if (!this.#notes?.shortens(error, offsets)) this.#recordFailure(error);
+        if (!this.#noteKeeper?.shortens(error, offsets)) this.#recordFailure(error);
         // `advances` is true if the commit covers newly settled records.
-        if (this.#consecutiveFailures < MAX_NOTE_TRIES || due.some(({ advances }) => advances)) {
+        if (
+          this.#consecutiveFailures < MAX_NOTE_ONLY_ATTEMPTS ||
+          dueCommits.some(({ advances }) => advances)
+        ) {
           // The `flush` calls that were waiting for this attempt now wait for the retry.
-          flushed?.resolve((this.#nextCommit ??= Promise.withResolvers()).promise);
+          flushWaiters?.resolve((this.#nextCommit ??= Promise.withResolvers()).promise);
           await clock.sleep(RETRY_INTERVAL_MS, signal);
           continue;
         }
-        for (const commit of due) commit.abandoned();
+        for (const commit of dueCommits) commit.abandoned();
       }
-      this.#tryingSinceMs = undefined;
+      this.#firstAttemptAtMs = undefined;
       this.#consecutiveFailures = 0;
-      flushed?.resolve();
-      if (due.length === 0) break;
+      flushWaiters?.resolve();
+      if (dueCommits.length === 0) break;
     }
     this.#isRunning = false;
   }

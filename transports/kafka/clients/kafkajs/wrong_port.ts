@@ -12,18 +12,18 @@ import { connectionError } from "../../errors.ts";
 import type { SocketOptions, Sockets } from "./sockets.ts";
 
 const PROBE_TIMEOUT_MS = 3_000;
-const REQUEST_ID = 7;
+const PROBE_CORRELATION_ID = 7;
 /**
  * The probe: a `SaslHandshake` request for the mechanism `?`. It contains no secret. The fields are
  * the size, API key 17, version 1, the correlation id, the client id `bq` and the mechanism.
  */
-const HANDSHAKE = Uint8Array.from([
-  ...[0, 0, 0, 15, 0, 17, 0, 1, 0, 0, 0, REQUEST_ID, 0, 2, 0x62, 0x71, 0, 1, 0x3f],
+const PROBE_REQUEST = Uint8Array.from([
+  ...[0, 0, 0, 15, 0, 17, 0, 1, 0, 0, 0, PROBE_CORRELATION_ID, 0, 2, 0x62, 0x71, 0, 1, 0x3f],
 ]);
 /** The error code with which a port that requires a login answers the probe. */
 const UNSUPPORTED_SASL_MECHANISM = 33;
-/** The first two bytes of a TLS alert. */
-const TLS_ALERT = 0x1503;
+/** The first two bytes of the alert with which a TLS port answers plain text. */
+const TLS_ALERT_PREFIX = 0x1503;
 
 /** Describes a kafkajs client that the transport created, rather than one that the user passed. */
 export interface OwnSetup {
@@ -71,11 +71,12 @@ async function diagnose(setup: OwnSetup, peer: SocketOptions, error?: Error): Pr
     throwMismatch("wants TLS; add '?ssl=true' to the URL, or set 'clientOptions.ssl'");
   }
   if (setup.hasLogin) return;
+  // The options have no login, so check whether the port requires one. Byte 8 is the error code.
   const reply = peer.ssl ? await probe(setup.sockets, peer) : plainReply;
   if (!isKafkaResponse(reply) || reply.readInt16BE(8) !== UNSUPPORTED_SASL_MECHANISM) return;
-  const offered = parseMechanisms(reply).join(", ");
+  const mechanisms = parseMechanisms(reply).join(", ");
   throwMismatch(
-    `wants a login (${offered}), and none is set; give user and password in the URL, ` +
+    `wants a login (${mechanisms}), and none is set; give user and password in the URL, ` +
       "kafka://user:password@host:9092, or as 'credentials'",
   );
 }
@@ -83,13 +84,13 @@ async function diagnose(setup: OwnSetup, peer: SocketOptions, error?: Error): Pr
 /** Sends the probe on a new socket, and returns whatever bytes arrive before the timeout. */
 async function probe(sockets: Sockets, peer: SocketOptions): Promise<Buffer> {
   let reply = Buffer.alloc(0);
-  const { promise: ended, resolve: end } = Promise.withResolvers<unknown>();
-  const socket = sockets.open({ ...peer, onConnect: () => void socket.write(HANDSHAKE) });
-  socket.on("error", end).on("close", end).on("data", (chunk: Uint8Array) => {
+  const { promise: socketEnded, resolve: onEnd } = Promise.withResolvers<unknown>();
+  const socket = sockets.open({ ...peer, onConnect: () => void socket.write(PROBE_REQUEST) });
+  socket.on("error", onEnd).on("close", onEnd).on("data", (chunk: Uint8Array) => {
     reply = Buffer.concat([reply, chunk]);
     if (isKafkaResponse(reply) || isTlsAlert(reply)) socket.destroy();
   });
-  await sleep(systemClock, PROBE_TIMEOUT_MS, ended);
+  await sleep(systemClock, PROBE_TIMEOUT_MS, socketEnded);
   socket.destroy();
   return reply;
 }
@@ -100,11 +101,11 @@ async function probe(sockets: Sockets, peer: SocketOptions): Promise<Buffer> {
  */
 function isKafkaResponse(bytes: Buffer): boolean {
   return bytes.length >= 14 && bytes.length === 4 + bytes.readInt32BE(0) &&
-    bytes.readInt32BE(4) === REQUEST_ID;
+    bytes.readInt32BE(4) === PROBE_CORRELATION_ID;
 }
 
 function isTlsAlert(bytes: Buffer): boolean {
-  return bytes.length >= 2 && bytes.readUInt16BE(0) === TLS_ALERT;
+  return bytes.length >= 2 && bytes.readUInt16BE(0) === TLS_ALERT_PREFIX;
 }
 
 function parseMechanisms(response: Buffer): string[] {

@@ -77,9 +77,9 @@ export interface PlatformaticOptions {
 
 const TOPIC_RESOURCE_TYPE = 2;
 /** The library requires a group id for every consumer. Readers never join this group. */
-const READER_GROUP = "babelqueue-reader";
+const READER_GROUP_ID = "babelqueue-reader";
 /** The library's default for `requestTimeout`. */
-const LIBRARY_TIMEOUT_MS = 30_000;
+const LIBRARY_REQUEST_TIMEOUT_MS = 30_000;
 /** A write's timeout, as a multiple of the request timeout. */
 const WRITE_TIMEOUT_FACTOR = 3;
 
@@ -131,7 +131,7 @@ class Platformatic implements KafkaClient {
     const producerPromise = this.#producer ??= this.#createProducer();
     const producer = await producerPromise;
     const timeoutMs = WRITE_TIMEOUT_FACTOR *
-      Number(this.#options["requestTimeout"] ?? LIBRARY_TIMEOUT_MS);
+      Number(this.#options["requestTimeout"] ?? LIBRARY_REQUEST_TIMEOUT_MS);
     const write = (): Promise<void> => this.#write(producerPromise, producer, records, options);
     await withTimeout(timeoutMs, systemClock, undefined, write, () => {
       this.#retire(producerPromise, producer);
@@ -146,9 +146,9 @@ class Platformatic implements KafkaClient {
     records: readonly OutgoingRecord[],
     { compression }: WriteOptions,
   ): Promise<void> {
-    const failed = new Map<OutgoingRecord, unknown>();
-    const inDoubt = new Set<string>();
-    this.#inDoubtByWrite.add(inDoubt);
+    const failures = new Map<OutgoingRecord, unknown>();
+    const inDoubtKeys = new Set<string>();
+    this.#inDoubtByWrite.add(inDoubtKeys);
     try {
       const topics = [...new Set(records.map(({ topic }) => topic))];
       let batch = this.#prepareBatch(records, await producer.metadata({ topics }));
@@ -156,7 +156,7 @@ class Platformatic implements KafkaClient {
         // The cached metadata may predate a new leader.
         batch = this.#prepareBatch(records, await producer.metadata({ topics, forceUpdate: true }));
       }
-      for (const [record, error] of batch.left) failed.set(record, error);
+      for (const [record, error] of batch.left) failures.set(record, error);
       const codecOption = compression === undefined ? {} : { compression };
       if (batch.messages.length > 0) {
         // `acks: -1` waits for all in-sync replicas.
@@ -165,15 +165,19 @@ class Platformatic implements KafkaClient {
             // Even if the error reports a refusal, a record may have been stored: an earlier
             // attempt may have succeeded, or the refusal may concern another partition. Such
             // records get an `InDoubtError`.
-            const written = writtenPartitions(error);
-            const doubtError = inDoubt.size > 0 && provesNothingWritten(error)
+            const storedKeys = writtenPartitions(error);
+            const errorIfInDoubt = inDoubtKeys.size > 0 && provesNothingWritten(error)
               ? new InDoubtError(error)
               : error;
             // If every record failed in the same way, the plain error is enough.
-            if (written.size === 0 && failed.size === 0 && doubtError === error) throw error;
+            if (storedKeys.size === 0 && failures.size === 0 && errorIfInDoubt === error) {
+              throw error;
+            }
             batch.records.forEach((record, index) => {
               const key = keyOf(batch.messages[index]!);
-              if (!written.has(key)) failed.set(record, inDoubt.has(key) ? doubtError : error);
+              if (!storedKeys.has(key)) {
+                failures.set(record, inDoubtKeys.has(key) ? errorIfInDoubt : error);
+              }
             });
             // After a failure, the producer's sequence numbers may no longer match the broker's.
             this.#retire(producerPromise, producer);
@@ -184,11 +188,12 @@ class Platformatic implements KafkaClient {
       this.#retire(producerPromise, producer);
       throw error;
     } finally {
-      this.#inDoubtByWrite.delete(inDoubt);
+      this.#inDoubtByWrite.delete(inDoubtKeys);
     }
-    if (failed.size > 0) throw new PartialWriteError(failed);
+    if (failures.size > 0) throw new PartialWriteError(failures);
   }
 
+  /** Closes `producer`. The promise identifies it, so that a newer producer is left in place. */
   #retire(producerPromise: Promise<Producer>, producer: Producer): void {
     if (this.#producer === producerPromise) this.#producer = undefined;
     this.#closeInBackground(producer);
@@ -235,7 +240,7 @@ class Platformatic implements KafkaClient {
   async reader(): Promise<KafkaReader> {
     if (this.#isClosed) throw closedError("read from Kafka", "the client is closed");
     const module = await load();
-    const options = { ...this.#sharedOptions(), groupId: READER_GROUP, retries: 1 };
+    const options = { ...this.#sharedOptions(), groupId: READER_GROUP_ID, retries: 1 };
     const consumer = this.#clients.add(module, new module.Consumer(options as never));
     enableRawFetches(consumer, module);
     return await platformaticReader(consumer, async () => {
@@ -264,19 +269,19 @@ class Platformatic implements KafkaClient {
     { skipLeaderless = false }: RangeOptions = {},
   ): Promise<readonly PartitionRange[]> {
     const admin = await this.#getAdmin();
-    const layout = await this.#fetchPartitions(admin, topic);
-    const firstLeaderless = layout.findIndex(({ leader }) => leader === LEADERLESS);
+    const partitionInfos = await this.#fetchPartitions(admin, topic);
+    const firstLeaderless = partitionInfos.findIndex(({ leader }) => leader === LEADERLESS);
     if (firstLeaderless !== -1 && !skipLeaderless) {
       throw new NotYetError(
         `Cannot inspect partition ${firstLeaderless} of '${topic}': it has no leader`,
       );
     }
-    const withLeader = [...layout.keys()].filter((partition) =>
-      layout[partition]!.leader !== LEADERLESS
+    const ledPartitions = [...partitionInfos.keys()].filter((partition) =>
+      partitionInfos[partition]!.leader !== LEADERLESS
     );
-    if (withLeader.length === 0) return [];
+    if (ledPartitions.length === 0) return [];
     const fetchOffsetsAt = async (timestamp: bigint): Promise<Map<number, bigint>> => {
-      const partitions = withLeader.map((partitionIndex) => ({ partitionIndex, timestamp }));
+      const partitions = ledPartitions.map((partitionIndex) => ({ partitionIndex, timestamp }));
       const responses = await admin.listOffsets({ topics: [{ name: topic, partitions }] });
       // The result has one entry per node.
       return new Map(
@@ -285,9 +290,9 @@ class Platformatic implements KafkaClient {
         ),
       );
     };
-    const [low, high] = [await fetchOffsetsAt(EARLIEST), await fetchOffsetsAt(LATEST)];
-    return withLeader.map((partition) => {
-      const [first, next] = [low.get(partition), high.get(partition)];
+    const [lows, highs] = [await fetchOffsetsAt(EARLIEST), await fetchOffsetsAt(LATEST)];
+    return ledPartitions.map((partition) => {
+      const [first, next] = [lows.get(partition), highs.get(partition)];
       if (first !== undefined && next !== undefined) return { partition, low: first, high: next };
       throw new NotYetError(
         `Cannot inspect partition ${partition} of '${topic}': no node answers for it`,
@@ -315,26 +320,27 @@ class Platformatic implements KafkaClient {
   }
 
   async members(groupId: string): Promise<readonly (readonly string[])[]> {
-    return (await this.#describe(groupId)).map(({ topics }) => topics);
+    return (await this.#describeMembers(groupId)).map(({ topics }) => topics);
   }
 
   async clientIds(groupId: string): Promise<readonly string[]> {
-    return (await this.#describe(groupId)).flatMap(({ clientId }) => clientId ?? []);
+    return (await this.#describeMembers(groupId)).flatMap(({ clientId }) => clientId ?? []);
   }
 
   async unassignedTopics(groupId: string): Promise<readonly string[] | undefined> {
-    return unassignedTopicsOf(await this.#describeClassic(groupId));
+    return unassignedTopicsOf(await this.#describeClassicGroup(groupId));
   }
 
-  async #describe(groupId: string): Promise<readonly GroupMember[]> {
-    const { state, members } = await this.#describeClassic(groupId);
+  /** Describes a group's members, whether it uses the classic protocol or the KIP-848 protocol. */
+  async #describeMembers(groupId: string): Promise<readonly GroupMember[]> {
+    const { state, members } = await this.#describeClassicGroup(groupId);
     if (state === NOT_A_CLASSIC_GROUP) {
       return await newProtocolMembers(await this.#getAdmin(), groupId);
     }
     return members.map(({ clientId, subscribed }) => ({ clientId, topics: subscribed }));
   }
 
-  async #describeClassic(groupId: string): Promise<ClassicGroup> {
+  async #describeClassicGroup(groupId: string): Promise<ClassicGroup> {
     const admin = await this.#getAdmin();
     const group = (await admin.describeGroups({ groups: [groupId] })).get(groupId);
     const members = [...group?.members.values() ?? []].map((
@@ -418,7 +424,7 @@ class Platformatic implements KafkaClient {
     const options = { timeout: REQUEST_TIMEOUT_MS, ...this.#sharedOptions(), idempotent };
     const producer = new module.Producer(options as never);
     watchWrites(module, producer, (partition) => {
-      // The hook cannot tell which write a request belongs to, so mark the partition in each.
+      // The hook cannot tell which write a request belongs to, so mark the partition in them all.
       for (const inDoubt of this.#inDoubtByWrite) inDoubt.add(keyOf(partition));
     });
     followLeaders(module, producer);
@@ -441,10 +447,9 @@ class Platformatic implements KafkaClient {
   }
 }
 
-/** A batch of records whose partitions have been picked. */
 interface PreparedBatch {
   readonly messages: readonly { readonly topic: string; readonly partition: number }[];
-  /** The record behind each of `messages`, at the same index. */
+  /** The source record of each entry in `messages`, at the same index. */
   readonly records: readonly OutgoingRecord[];
   /** The records that cannot be sent because their partition has no leader, with their errors. */
   readonly left: ReadonlyMap<OutgoingRecord, unknown>;

@@ -3,7 +3,7 @@
  * but this file runs its own fetch loop. Each round of the loop:
  *
  * 1. Checks the metadata for partition leaders, recreated topics and new partitions.
- * 2. _Locates_ the partitions that need it: finds the offset at which to fetch.
+ * 2. Resolves the fetch offset of each partition that is newly assigned or may be out of range.
  * 3. Sends a fetch to each leader that has none in flight, and waits for the first response.
  *
  * @module
@@ -39,14 +39,14 @@ import {
 
 const RETRY_INTERVAL_MS = 200;
 /** Maximum wait of a fetch while a partition is paused, because that partition may resume soon. */
-const PAUSED_WAIT_MS = 50;
+const MAX_WAIT_WHILE_PAUSED_MS = 50;
 const LEAVE_TIMEOUT_MS = 10_000;
 /** The member gives up when more fetch rounds or joins than this fail in a row. */
-const MAX_FAILURES = 20;
+const MAX_CONSECUTIVE_FAILURES = 20;
 /** Maximum time that a round waits for a fetch. The library's request timeout expires sooner. */
-const MAX_FETCH_MS = 60_000;
+const MAX_ROUND_WAIT_MS = 60_000;
 /** A call to the library that has not finished after this long never will. */
-const HUNG_CALL_MS = 2 * MAX_FETCH_MS;
+const HUNG_CALL_TIMEOUT_MS = 2 * MAX_ROUND_WAIT_MS;
 /** Wait before rejoining for new partitions. The group leader's metadata may be 5 s out of date. */
 const REJOIN_DELAY_MS = 6_000;
 /** Special timestamps that query a partition's first offset, and the offset of its next record. */
@@ -55,7 +55,7 @@ export const LATEST = -1n;
 
 /** The fetch position of an assigned partition. */
 interface Cursor extends TopicPartition {
-  /** The next offset to fetch. Undefined until the partition is located. */
+  /** The next offset to fetch. Undefined until `#resolveOffsets` has found it. */
   offset: bigint | undefined;
   /** True while paused: the transport's buffer is full, or the next batch cannot be decoded. */
   full: boolean;
@@ -74,13 +74,13 @@ export class PlatformaticMember implements KafkaConsumer {
   readonly #stopping: AbortController = new AbortController();
   /** The library consumer that joins the group, sends heartbeats and commits. */
   #member: Consumer | undefined;
-  #commit: Commit | undefined;
+  #commitWithMetadata: Commit | undefined;
   /** A second consumer, because a fetch that waits for records blocks commits on its connection. */
   #fetcher: Consumer | undefined;
-  #reader: BatchReader | undefined;
+  #batchReader: BatchReader | undefined;
   #cursors: Map<string, Cursor> = new Map();
   /** Incremented by each join or recreated topic, to discard the responses to earlier fetches. */
-  #generation = 0;
+  #fetchGeneration = 0;
   /** Set by an out-of-range fetch, so that the next round checks the offsets of all partitions. */
   #mustCheckOffsets = false;
   /** Undefined until the first join has succeeded. */
@@ -104,16 +104,17 @@ export class PlatformaticMember implements KafkaConsumer {
 
   async start(): Promise<void> {
     const module = await load();
-    this.#reader = new BatchReader(this.#setup, await loadCodecs());
+    this.#batchReader = new BatchReader(this.#setup, await loadCodecs());
     const { groupId, topics, offsetRetentionMs } = this.#setup;
     // Disable the library's retries, which could resend a commit under a later membership.
     const options = { ...this.#sharedOptions, groupId, retries: 0 };
     const member: Consumer = this.#clients.add(module, new module.Consumer(options as never));
     this.#member = member;
     if (offsetRetentionMs) addCommitRetention(module, member, offsetRetentionMs);
-    this.#commit = createCommitWithMetadata(module, member);
+    this.#commitWithMetadata = createCommitWithMetadata(module, member);
     tolerateOtherTopics(module, member, topics);
-    const getUserData = (): Buffer => encodeCounts(topics, (topic) => this.#countForJoin(topic));
+    const getUserData = (): Buffer =>
+      encodeCounts(topics, (topic) => this.#partitionCountForJoin(topic));
     addJoinUserData(module, member, topics, getUserData);
     fetchOffsetsAnonymously(module, member);
     this.#fetcher = this.#clients.add(module, new module.Consumer(options as never));
@@ -122,6 +123,7 @@ export class PlatformaticMember implements KafkaConsumer {
       "consumer:group:join" as never,
       ((event: JoinEvent) => this.#onJoined(event)) as never,
     );
+    // After a client error, try to rejoin the group. The member fails only if that fails too.
     member.on("error" as never, (() => void this.#rejoin()) as never);
     // The library keeps using a coordinator that has left the cluster. Only a new member looks up
     // the next coordinator, so fail and let the transport start one.
@@ -142,7 +144,7 @@ export class PlatformaticMember implements KafkaConsumer {
   }
 
   async commit(offsets: readonly PartitionCommit[]): Promise<void> {
-    await this.#commit?.(offsets);
+    await this.#commitWithMetadata?.(offsets);
   }
 
   async stop(): Promise<void> {
@@ -164,7 +166,7 @@ export class PlatformaticMember implements KafkaConsumer {
   async #join(): Promise<void> {
     const { sessionTimeoutMs, rebalanceTimeoutMs, heartbeatIntervalMs, clock } = this.#setup;
     const { joining } = this.#setup.events;
-    // The library awaits this hook before each join, which lets `joining` delay the join.
+    // The library awaits this hook before each join, so the transport's `joining` can delay it.
     const protocolsMetadata = (): Promise<Buffer> => joining!().then(() => Buffer.alloc(0));
     for (let failures = 0;; failures++) {
       try {
@@ -175,13 +177,13 @@ export class PlatformaticMember implements KafkaConsumer {
           // The library counts from the first unanswered heartbeat, one interval into the session.
           heartbeatStallTimeout: sessionTimeoutMs - heartbeatIntervalMs,
           protocols: [{ name: "range", version: 0 }],
-          partitionAssigner: assign,
+          partitionAssigner: assignByRange,
           ...(joining && { protocolsMetadata }),
         } as never);
         return;
       } catch (error) {
         // `isMovedOn` means that the group is rebalancing, or has rebalanced without this member.
-        const mayRetry = isMovedOn(error) && failures < MAX_FAILURES;
+        const mayRetry = isMovedOn(error) && failures < MAX_CONSECUTIVE_FAILURES;
         if (!mayRetry || this.#stopping.signal.aborted) throw error;
         await clock.sleep(RETRY_INTERVAL_MS, this.#stopping.signal);
       }
@@ -192,7 +194,7 @@ export class PlatformaticMember implements KafkaConsumer {
    * Returns the partition count to report to the group leader, or 0 if it is unknown. The first
    * count is also stored as the baseline for detecting new partitions.
    */
-  #countForJoin(topic: string): number {
+  #partitionCountForJoin(topic: string): number {
     const count = this.#member!.currentMetadata?.topics.get(topic)?.partitionsCount;
     if (count && !this.#partitionCounts.has(topic)) this.#partitionCounts.set(topic, count);
     return count ?? this.#partitionCounts.get(topic) ?? 0;
@@ -217,7 +219,7 @@ export class PlatformaticMember implements KafkaConsumer {
 
   #onJoined({ memberId, assignments = [] }: JoinEvent): void {
     if (this.#stopping.signal.aborted) return;
-    this.#generation++;
+    this.#fetchGeneration++;
     const partitions = assignments.flatMap(({ topic, partitions }) =>
       partitions.map((partition): TopicPartition => ({ topic, partition }))
     );
@@ -226,13 +228,14 @@ export class PlatformaticMember implements KafkaConsumer {
         position,
       ) => [keyOf(position), position.offset]),
     );
-    // A partition with a resume offset keeps its cursor, and so its pause. Others get a new one.
-    const previous = this.#cursors;
-    this.#cursors = new Map(partitions.map((assigned) => {
-      const key = keyOf(assigned);
+    // A partition with a resume offset was already owned, so it keeps its cursor and stays paused
+    // if it was. Any other partition gets a new cursor.
+    const previousCursors = this.#cursors;
+    this.#cursors = new Map(partitions.map((topicPartition) => {
+      const key = keyOf(topicPartition);
       const offset = resumeOffsets.get(key);
-      const kept = offset === undefined ? undefined : previous.get(key);
-      return [key, kept ?? { ...assigned, offset, full: false }];
+      const existingCursor = offset === undefined ? undefined : previousCursors.get(key);
+      return [key, existingCursor ?? { ...topicPartition, offset, full: false }];
     }));
   }
 
@@ -240,20 +243,21 @@ export class PlatformaticMember implements KafkaConsumer {
     const { clock, events } = this.#setup;
     const { signal } = this.#stopping;
     for (let failures = 0; !signal.aborted;) {
-      let hasOffsets = false;
+      let didResolveOffsets = false;
       try {
         const metadata = await this.#failIfHung(this.#checkMetadata());
-        await this.#failIfHung(this.#locate(metadata));
-        hasOffsets = true;
+        await this.#failIfHung(this.#resolveOffsets(metadata));
+        didResolveOffsets = true;
         // Without an argument, `located` reports success and clears an earlier error.
         events.located?.();
         await this.#fetchOnce(metadata);
         failures = 0;
       } catch (error) {
+        // Report an offset error only if the round failed before its fetch, with offsets missing.
         const needsOffsets = this.#mustCheckOffsets ||
-          ![...this.#cursors.values()].every(isLocated);
-        if (!hasOffsets && needsOffsets && !signal.aborted) events.located?.(error as Error);
-        if (++failures > MAX_FAILURES) return this.#fail(error);
+          ![...this.#cursors.values()].every(hasOffset);
+        if (!didResolveOffsets && needsOffsets && !signal.aborted) events.located?.(error as Error);
+        if (++failures > MAX_CONSECUTIVE_FAILURES) return this.#fail(error);
         if (isOutOfRange(error)) this.#mustCheckOffsets = true;
         await clock.sleep(Math.min(RETRY_INTERVAL_MS * failures, 2_000), signal);
       }
@@ -266,12 +270,12 @@ export class PlatformaticMember implements KafkaConsumer {
    */
   #failIfHung<T>(call: Promise<T>): Promise<T> {
     const onTimeout = (): Error => {
-      const error = new Error(`the client has not ended a call within ${HUNG_CALL_MS} ms`);
+      const error = new Error(`the client has not ended a call within ${HUNG_CALL_TIMEOUT_MS} ms`);
       this.#fail(error);
       return error;
     };
     return withTimeout(
-      HUNG_CALL_MS,
+      HUNG_CALL_TIMEOUT_MS,
       this.#setup.clock,
       this.#stopping.signal,
       () => call,
@@ -303,7 +307,7 @@ export class PlatformaticMember implements KafkaConsumer {
   /** Restarts a recreated topic at offset 0, even if its new log is longer than the old one. */
   #restartTopic(topic: string): void {
     // The fetches in flight refer to the old log.
-    this.#generation++;
+    this.#fetchGeneration++;
     for (const cursor of this.#cursors.values()) {
       if (cursor.topic === topic) cursor.offset = 0n;
     }
@@ -321,39 +325,39 @@ export class PlatformaticMember implements KafkaConsumer {
    * there is no commit. After an out-of-range fetch, also rechecks the partitions that already have
    * an offset. For an offset outside the log, `events.outside` decides where to resume.
    */
-  async #locate(metadata: Metadata): Promise<void> {
-    const toLocate = [...this.#cursors.values()].filter((cursor) =>
-      (this.#mustCheckOffsets || !isLocated(cursor)) && leaderOf(metadata, cursor) !== undefined
+  async #resolveOffsets(metadata: Metadata): Promise<void> {
+    const unresolved = [...this.#cursors.values()].filter((cursor) =>
+      (this.#mustCheckOffsets || !hasOffset(cursor)) && findLeader(metadata, cursor) !== undefined
     );
-    if (toLocate.length === 0) return;
+    if (unresolved.length === 0) return;
     const member = this.#member!;
-    const topics = [...new Set(toLocate.map(({ topic }) => topic))].map((topic) => ({
+    const topics = [...new Set(unresolved.map(({ topic }) => topic))].map((topic) => ({
       topic,
-      partitions: toLocate.filter((cursor) => cursor.topic === topic).map(({ partition }) =>
+      partitions: unresolved.filter((cursor) => cursor.topic === topic).map(({ partition }) =>
         partition
       ),
     }));
     const committed = await member.listCommittedOffsets({ topics });
-    const names = topics.map(({ topic }) => topic);
+    const topicNames = topics.map(({ topic }) => topic);
     const partitions = Object.fromEntries(topics.map((entry) => [entry.topic, entry.partitions]));
-    const low = await member.listOffsets({ topics: names, partitions, timestamp: EARLIEST });
+    const lows = await member.listOffsets({ topics: topicNames, partitions, timestamp: EARLIEST });
     // Level 0 is read-uncommitted: another SDK may have committed past an open transaction.
-    const latest = { topics: names, partitions, timestamp: LATEST, isolationLevel: 0 };
-    const high = await member.listOffsets(latest);
-    for (const cursor of toLocate) {
+    const latestQuery = { topics: topicNames, partitions, timestamp: LATEST, isolationLevel: 0 };
+    const highs = await member.listOffsets(latestQuery);
+    for (const cursor of unresolved) {
       const { topic, partition } = cursor;
       // A negative offset means that the group has no commit.
-      const wanted = cursor.offset ?? committed.get(topic)?.[partition] ?? -1n;
-      const range = {
+      const offset = cursor.offset ?? committed.get(topic)?.[partition] ?? -1n;
+      const logRange = {
         partition,
-        low: low.get(topic)?.[partition] ?? 0n,
-        high: high.get(topic)?.[partition] ?? wanted,
+        low: lows.get(topic)?.[partition] ?? 0n,
+        high: highs.get(topic)?.[partition] ?? offset,
       };
-      if (wanted < 0n) cursor.offset = range.low;
-      else if (wanted >= range.low && wanted <= range.high) cursor.offset = wanted;
+      if (offset < 0n) cursor.offset = logRange.low;
+      else if (offset >= logRange.low && offset <= logRange.high) cursor.offset = offset;
       else {
-        cursor.offset = this.#setup.events.outside?.({ topic, partition, offset: wanted }, range) ??
-          range.low;
+        cursor.offset = this.#setup.events.outside?.({ topic, partition, offset }, logRange) ??
+          logRange.low;
       }
     }
     this.#mustCheckOffsets = false;
@@ -365,18 +369,19 @@ export class PlatformaticMember implements KafkaConsumer {
    */
   async #fetchOnce(metadata: Metadata): Promise<void> {
     const { clock, maxWaitMs } = this.#setup;
-    const byNode = new Map<number, Cursor[]>();
+    const cursorsByNode = new Map<number, Cursor[]>();
     for (const cursor of this.#cursors.values()) {
-      const leader = cursor.full || !isLocated(cursor) ? undefined : leaderOf(metadata, cursor);
+      const leader = cursor.full || !hasOffset(cursor) ? undefined : findLeader(metadata, cursor);
       if (leader === undefined || this.#fetchesByNode.has(leader)) continue;
-      byNode.set(leader, [...byNode.get(leader) ?? [], cursor]);
+      cursorsByNode.set(leader, [...cursorsByNode.get(leader) ?? [], cursor]);
     }
-    for (const [node, cursors] of byNode) this.#startFetch(node, cursors, metadata);
+    for (const [node, cursors] of cursorsByNode) this.#startFetch(node, cursors, metadata);
     if (this.#stopping.signal.aborted) return;
     // A paused partition may resume before any node responds, which must interrupt the wait.
     const wakeUp = new AbortController();
     this.#wakeUp = wakeUp;
-    const waitMs = byNode.size > 0 ? MAX_FETCH_MS : maxWaitMs;
+    // If no fetch was started, begin the next round soon, in case a partition becomes fetchable.
+    const waitMs = cursorsByNode.size > 0 ? MAX_ROUND_WAIT_MS : maxWaitMs;
     try {
       await Promise.race([...this.#fetchesByNode.values(), clock.sleep(waitMs, wakeUp.signal)]);
     } finally {
@@ -385,12 +390,12 @@ export class PlatformaticMember implements KafkaConsumer {
   }
 
   #startFetch(node: number, cursors: readonly Cursor[], metadata: Metadata): void {
-    const generation = this.#generation;
+    const generation = this.#fetchGeneration;
     const fetchAndDeliver = async (): Promise<void> => {
       try {
         const deliveries = await this.#failIfHung(this.#fetchFrom(node, cursors, metadata));
         // Discard a stale response: after a rejoin, another member may own these partitions.
-        if (generation !== this.#generation || this.#stopping.signal.aborted) return;
+        if (generation !== this.#fetchGeneration || this.#stopping.signal.aborted) return;
         for (const deliver of deliveries) deliver();
       } catch (error) {
         // The node may no longer lead these partitions.
@@ -401,6 +406,7 @@ export class PlatformaticMember implements KafkaConsumer {
       }
     };
     const fetching = fetchAndDeliver();
+    // `#fetchOnce` handles a failure, but may have stopped waiting for this fetch by then.
     fetching.catch(() => {});
     this.#fetchesByNode.set(node, fetching);
   }
@@ -419,12 +425,13 @@ export class PlatformaticMember implements KafkaConsumer {
     );
     const response = await this.#fetcher!.fetch({
       node,
-      maxWaitTime: isAnyPaused ? Math.min(maxWaitMs, PAUSED_WAIT_MS) : maxWaitMs,
+      maxWaitTime: isAnyPaused ? Math.min(maxWaitMs, MAX_WAIT_WHILE_PAUSED_MS) : maxWaitMs,
       minBytes: 1,
       topics: [...topicsById].map(([topicId, topic]) => ({
         topicId,
         partitions: cursors.filter((cursor) => cursor.topic === topic).map((cursor) => ({
           partition: cursor.partition,
+          // -1 means that the epoch is unknown, so the broker does not check it.
           currentLeaderEpoch: -1,
           fetchOffset: cursor.offset!,
           lastFetchedEpoch: -1,
@@ -448,15 +455,15 @@ export class PlatformaticMember implements KafkaConsumer {
     if (raw.bytes.length === 0 && !raw.corrupt) return;
     const { topic, partition } = cursor;
     const offset = cursor.offset!;
-    const { records, next, blocked } = this.#reader!.read({ topic, partition, offset }, raw);
+    const { records, next, blocked } = this.#batchReader!.read({ topic, partition, offset }, raw);
     if (blocked) {
       // The next batch cannot be decoded. Try this partition again later.
       return this.#pause(cursor, this.#setup.clock.sleep(LOOK_INTERVAL_MS, this.#stopping.signal));
     }
     if (next === offset) return;
     cursor.offset = next;
-    const untilRoom = this.#setup.events.records({ topic, partition }, records, next);
-    if (untilRoom !== undefined) this.#pause(cursor, untilRoom);
+    const bufferHasRoom = this.#setup.events.records({ topic, partition }, records, next);
+    if (bufferHasRoom !== undefined) this.#pause(cursor, bufferHasRoom);
   }
 
   #pause(cursor: Cursor, until: Promise<void>): void {
@@ -468,18 +475,18 @@ export class PlatformaticMember implements KafkaConsumer {
   }
 }
 
-function isLocated({ offset }: Cursor): boolean {
+function hasOffset({ offset }: Cursor): boolean {
   return offset !== undefined;
 }
 
 /** Returns the id of the node that leads a partition, or undefined if it has no leader. */
-function leaderOf(metadata: Metadata, { topic, partition }: TopicPartition): number | undefined {
+function findLeader(metadata: Metadata, { topic, partition }: TopicPartition): number | undefined {
   const leader = metadata.topics.get(topic)?.partitions[partition]?.leader;
   return leader === LEADERLESS ? undefined : leader;
 }
 
 /** The subscriptions by member id. `metadata` is the library's name for Kafka's `userData`. */
-type Members = ReadonlyMap<
+type MemberSubscriptions = ReadonlyMap<
   string,
   { readonly topics?: readonly string[]; readonly metadata?: Uint8Array | null }
 >;
@@ -488,9 +495,9 @@ type Members = ReadonlyMap<
  * Runs Kafka's standard `range` assignor over the topics of all members. A topic's partition count
  * is the highest that any member reports or that this member's metadata shows.
  */
-function assign(
+function assignByRange(
   _ownMemberId: string,
-  members: Members,
+  members: MemberSubscriptions,
   _topics: unknown,
   metadata: Metadata,
 ): unknown {

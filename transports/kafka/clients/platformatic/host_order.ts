@@ -22,7 +22,7 @@ export interface HostChooser {
 
 /** Sorts hosts by their last lost connection, most recent last. Shared by a transport's clients. */
 export class HostOrder {
-  /** The value of `#disconnectCount` at each host's last disconnect. */
+  /** The value of `#disconnectCount` at each host's last disconnect. A higher value is newer. */
   readonly #lastDisconnect: Map<string, number> = new Map();
   #disconnectCount = 0;
 

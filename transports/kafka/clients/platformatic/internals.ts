@@ -28,10 +28,10 @@ import { peekBatches, type RawRecords, splitFetch } from "../../records/batches.
 import { loadCodecs } from "../../records/codecs.ts";
 import { type HostChooser, HostOrder } from "./host_order.ts";
 
-/** The library version that is tested. */
-const SUPPORTED = "2.15";
+/** The library version that the patches are tested with. */
+const TESTED_MINOR = "2.15";
 /** A partition's error codes in a produce response: NONE and NOT_LEADER_OR_FOLLOWER. */
-const STORED = 0;
+const NO_ERROR = 0;
 const NOT_LEADER = 6;
 
 export type PlatformaticModule = typeof import("@platformatic/kafka");
@@ -56,7 +56,7 @@ export function assertInternals(module: PlatformaticModule): PlatformaticModule 
     return module;
   }
   throw new ConnectionError(
-    `Cannot use this version of @platformatic/kafka: it differs internally from ${SUPPORTED}, ` +
+    `Cannot use this version of @platformatic/kafka: it differs internally from ${TESTED_MINOR}, ` +
       "which is supported",
     { fatal: true },
   );
@@ -68,13 +68,13 @@ interface Connection {
   send(
     apiKey: number,
     apiVersion: number,
-    create: unknown,
+    createRequest: unknown,
     parse: Parse,
     ...rest: unknown[]
   ): unknown;
 }
 
-type Callback = (error: unknown, answer?: unknown) => void;
+type Callback = (error: unknown, response?: unknown) => void;
 /** Sends one protocol request. Its last argument is a {@linkcode Callback}. */
 type Api = (connection: Connection, ...args: unknown[]) => unknown;
 type GetApi = (
@@ -107,14 +107,14 @@ interface FetchResponse {
 /** Makes a consumer's fetches skip decoding: each `records` array holds one `RawRecords`. */
 export function enableRawFetches(consumer: Consumer, module: PlatformaticModule): void {
   wrapRequest(module, consumer, "Fetch", (api) => (connection, ...args) => {
-    const send: Connection["send"] = (apiKey, apiVersion, create, parse, ...rest) =>
-      connection.send(apiKey, apiVersion, create, parseRaw(parse, module), ...rest);
+    const send: Connection["send"] = (apiKey, apiVersion, createRequest, parse, ...rest) =>
+      connection.send(apiKey, apiVersion, createRequest, withRawRecords(parse, module), ...rest);
     return api({ send }, ...args);
   });
 }
 
 /** Cuts the records out of a fetch response, lets `parse` read the rest, and attaches them raw. */
-function parseRaw(parse: Parse, { Reader }: PlatformaticModule): Parse {
+function withRawRecords(parse: Parse, { Reader }: PlatformaticModule): Parse {
   return (correlationId, apiKey, apiVersion, reader) => {
     const bytes = reader.buffer.subarray(reader.position).buffer as Buffer;
     const split = splitFetch(apiVersion, bytes);
@@ -152,8 +152,8 @@ export async function newProtocolMembers(
   const [coordinator] = await admin.findCoordinator({ keyType: 0, keys: [groupId] });
   type LibraryConnection = Parameters<typeof api.async>[0];
   const connection = await new Promise<LibraryConnection>((resolve, reject) => {
-    const done = (error: Error | null, open: LibraryConnection): void =>
-      error ? reject(error) : resolve(open);
+    const done = (error: Error | null, opened: LibraryConnection): void =>
+      error ? reject(error) : resolve(opened);
     Reflect.get(admin, kGetConnection).call(admin, coordinator, done);
   });
   try {
@@ -170,7 +170,7 @@ export async function newProtocolMembers(
 }
 
 /** Maximum time that a broker waits for records before it answers a reader's fetch. */
-const MAX_WAIT_MS = 100;
+const READER_MAX_WAIT_MS = 100;
 
 /**
  * Opens a reader, which fetches from partitions without joining a group.
@@ -193,12 +193,13 @@ export async function platformaticReader(
       if (node < 0) throw new NoLeaderError("read", from);
       const { responses } = await consumer.fetch({
         node,
-        maxWaitTime: MAX_WAIT_MS,
+        maxWaitTime: READER_MAX_WAIT_MS,
         minBytes: 1,
         topics: [{
           topicId,
           partitions: [{
             partition,
+            // -1 means that the epoch is unknown, so the broker does not check it.
             currentLeaderEpoch: -1,
             fetchOffset: offset,
             lastFetchedEpoch: -1,
@@ -223,7 +224,7 @@ const LEADER_ERRORS: ReadonlySet<unknown> = new Set([
 const PARTITION_PATH = /^\/topics\/\d+\/partitions\/\d+$/;
 const TOPIC_PATH = /^\/topics\/(\d+)$/;
 
-/** An error in a `Metadata` response. `path` locates its subject, and `apiId` is its name. */
+/** An error in a `Metadata` response. `path` points to the failed item; `apiId` names the error. */
 interface MetadataFault {
   readonly path?: string;
   readonly apiId?: unknown;
@@ -237,18 +238,18 @@ interface MetadataResponse {
 function tolerateMetadataFaults(
   module: PlatformaticModule,
   client: object,
-  isHarmless: (fault: MetadataFault, answer: MetadataResponse) => boolean,
+  isHarmless: (fault: MetadataFault, response: MetadataResponse) => boolean,
 ): void {
   wrapRequest(module, client, "Metadata", (api) => (connection, ...args) => {
     const callback = args.pop() as Callback;
-    api(connection, ...args, (error: unknown, answer: unknown) => {
+    api(connection, ...args, (error: unknown, result: unknown) => {
       const { errors, response } = (error ?? {}) as {
         readonly errors?: readonly MetadataFault[];
         readonly response?: MetadataResponse;
       };
       if (response && errors?.every((fault) => isHarmless(fault, response))) {
         callback(null, response);
-      } else callback(error, answer);
+      } else callback(error, result);
     });
   });
 }
@@ -261,7 +262,7 @@ function isLeaderless({ path = "", apiId }: MetadataFault): boolean {
 /**
  * As group leader, a consumer describes the topics of all members, and fails to join if any topic
  * is forbidden or deleted. This patch makes such a topic appear to have no partitions, unless it is
- * in `ownTopics`.
+ * one of the consumer's `ownTopics`.
  */
 export function tolerateOtherTopics(
   module: PlatformaticModule,
@@ -292,7 +293,7 @@ export function addJoinUserData(
       .appendInt16(0)
       .appendArray([...topics], (writer, topic) => writer.appendString(topic, false), false, false)
       .appendBytes(getUserData(), false);
-    // The request's array argument is the list of assignment protocols.
+    // The only array among the arguments lists the assignment protocols. Each has a subscription.
     for (const protocol of args.find(Array.isArray) as { metadata: Buffer }[]) {
       protocol.metadata = buffer;
     }
@@ -324,8 +325,7 @@ type CommitTopics = readonly {
   }[];
 }[];
 
-/** The API key of `OffsetCommit`. */
-const OFFSET_COMMIT = 8;
+const COMMIT_API_KEY = 8;
 
 /**
  * Gives the commits of a consumer a retention time, if the broker supports a version of the request
@@ -363,13 +363,13 @@ export function addCommitRetention(
     return writer;
   };
   // The two `false` arguments say that the request and response headers have no tagged fields.
-  const withRetention = createAPI(OFFSET_COMMIT, version, encode, parseResponse, false, false);
+  const retentionApi = createAPI(COMMIT_API_KEY, version, encode, parseResponse, false, false);
   wrapRequest(
     module,
     consumer,
     "OffsetCommit",
     (api) => (connection, ...args) =>
-      (maySupport(consumer, OFFSET_COMMIT, version) ? withRetention as unknown as Api : api)(
+      (maySupport(consumer, COMMIT_API_KEY, version) ? retentionApi as unknown as Api : api)(
         connection,
         ...args,
       ),
@@ -447,17 +447,17 @@ export function watchWrites(
   wrapRequest(module, producer, "Produce", (api) => (connection, ...args) => {
     const callback = args.pop() as Callback;
     const [_acks, _timeout, messages] = args as [unknown, unknown, readonly TopicPartition[]];
-    api(connection, ...args, (error: ProduceError | null, answer: unknown) => {
+    api(connection, ...args, (error: ProduceError | null, response: unknown) => {
       for (const message of error ? messages : []) {
-        if (!isRefusedCode(errorCodeOf(error!, message))) mayBeStored(message);
+        if (!isRefusedCode(findErrorCode(error!, message))) mayBeStored(message);
       }
-      callback(error, answer);
+      callback(error, response);
     });
   });
 }
 
 /** Returns a partition's error code from a failed write, or undefined if the node sent none. */
-function errorCodeOf(
+function findErrorCode(
   { response }: ProduceError,
   { topic, partition }: TopicPartition,
 ): number | undefined {
@@ -483,21 +483,22 @@ export function followLeaders(module: PlatformaticModule, producer: Producer): v
         TopicPartition[],
         unknown,
       ];
-      api(connection, ...args, (error: ProduceError | null, answer: unknown) => {
-        if (!error) return callback(error, answer);
-        const unstored = messages.filter((message) => errorCodeOf(error, message) !== STORED);
+      api(connection, ...args, (error: ProduceError | null, response: unknown) => {
+        if (!error) return callback(error, response);
+        const unstored = messages.filter((message) => findErrorCode(error, message) !== NO_ERROR);
         const hasMoved = unstored.length > 0 &&
-          unstored.every((message) => errorCodeOf(error, message) === NOT_LEADER);
+          unstored.every((message) => findErrorCode(error, message) === NOT_LEADER);
         // The library clears its cached leaders only once per write, and may reload stale ones.
         // So clear them after every attempt that failed only because leaders have moved.
         if (hasMoved) producer.clearMetadata();
-        if (!hasMoved || unstored.length === messages.length) return callback(error, answer);
-        // On success, pass on the first response, because `writtenPartitions` needs all partitions.
+        if (!hasMoved || unstored.length === messages.length) return callback(error, response);
+        // If forwarding succeeds, report the first response: unlike the second, it lists every
+        // partition, which `writtenPartitions` needs.
         const onForwarded: Callback = (failure) =>
           failure ? callback(failure) : callback(null, error.response);
         connectToLeader(producer, unstored[0]!)
           .then((leader) => write(leader, acks, timeout, unstored, options, onForwarded))
-          .catch(() => callback(error, answer));
+          .catch(() => callback(error, response));
       });
     });
 }

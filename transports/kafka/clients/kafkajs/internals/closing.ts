@@ -72,8 +72,8 @@ function destroyBroker({ connectionPool }: Broker): void {
 /**
  * Hides all nodes from a consumer once `stopped` aborts, so that it starts no more fetchers.
  *
- * When a node joins or leaves the cluster, kafkajs replaces its fetch loops, even if the consumer
- * was stopped meanwhile. The new loops then never wait, and would block the event loop forever.
+ * When a node joins or leaves the Kafka cluster, kafkajs replaces its fetch loops, even if the
+ * consumer was stopped meanwhile. The new loops never wait, and would block the event loop forever.
  */
 export function fetchUntil(cluster: KafkajsCluster, stopped: AbortSignal): void {
   const { getNodeIds } = cluster;

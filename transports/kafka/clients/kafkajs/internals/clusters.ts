@@ -42,12 +42,12 @@ export function makeCluster(kafka: KafkajsLike, options: object): InnerCluster {
 
 /** Returns true if the client has the undocumented members that the patches need. */
 export function hasInternals(kafka: KafkajsLike): boolean {
-  if (!hasInternalsCache.has(kafka)) hasInternalsCache.set(kafka, isBuiltAsTested(kafka));
+  if (!hasInternalsCache.has(kafka)) hasInternalsCache.set(kafka, probeInternals(kafka));
   return hasInternalsCache.get(kafka)!;
 }
 
-/** Inspects a throwaway cluster and broker, neither of which connects. */
-function isBuiltAsTested(kafka: KafkajsLike): boolean {
+/** Looks for those members on a throwaway cluster and broker, neither of which connects. */
+function probeInternals(kafka: KafkajsLike): boolean {
   try {
     const { brokerPool: pool, retrier } = makeCluster(kafka, {});
     const broker = pool.createBroker({ connectionPool: {}, logger: { namespace: () => ({}) } });
@@ -78,9 +78,9 @@ export function knownPartitions(
 export function withClusters(kafka: KafkajsLike, hooks: ClusterHooks): KafkajsLike {
   if (!hasInternals(kafka)) return kafka;
   const value = (options: object): InnerCluster => patchCluster(makeCluster(kafka, options), hooks);
-  const hooked = Object.create(kafka, { [findSymbol(kafka, CREATE_CLUSTER)!]: { value } });
-  hasInternalsCache.set(hooked, true);
-  return hooked;
+  const view = Object.create(kafka, { [findSymbol(kafka, CREATE_CLUSTER)!]: { value } });
+  hasInternalsCache.set(view, true);
+  return view;
 }
 
 /** Patches a new cluster, and each broker that it creates later. */
@@ -98,8 +98,8 @@ function patchCluster(cluster: InnerCluster, hooks: ClusterHooks): InnerCluster 
   };
   refreshLeaderlessSooner(cluster, hooks);
   exposeAuthorizationErrors(cluster);
-  // kafkajs shares this map among all clusters of a `Kafka`. At each join a member clears its
-  // group's offsets, even those of a member that reads another topic. So use a map per cluster.
+  // By default, all clusters of a `Kafka` share this map. A consumer clears its group's entry at
+  // each join, which would also erase the offsets of a consumer of another topic in that group.
   cluster.committedOffsetsByGroup = new Map();
   if (hooks.skipLeaderless) skipLeaderless(cluster);
   hooks.made?.(cluster);

@@ -8,22 +8,22 @@ import { LAST_COMMIT_VERSION_WITH_RETENTION } from "../../../groups/offset_reten
 import type { Broker, Lookup } from "./shapes.ts";
 import { speaks } from "./requests.ts";
 
-const COMMIT_WITH_RETENTION = { apiKey: 8, apiVersion: LAST_COMMIT_VERSION_WITH_RETENTION };
+const OFFSET_COMMIT_WITH_RETENTION = { apiKey: 8, apiVersion: LAST_COMMIT_VERSION_WITH_RETENTION };
 
 /**
- * kafkajs picks the newest version of `OffsetCommit` that it implements, which has no retention
- * time. So offer it only the last version that has the field, if the node supports that version.
+ * Makes a broker's commits carry `retentionTime`. kafkajs picks the newest `OffsetCommit` version
+ * that it implements, which has no such field. So pin the last one that does, if the node has it.
  */
 export function commitWithRetention(broker: Broker, retentionTime: number): void {
   const { offsetCommit } = broker;
   const value: Lookup = (apiKey, definition) =>
     broker.lookupRequest(apiKey, {
       ...definition as object,
-      versions: [COMMIT_WITH_RETENTION.apiVersion],
+      versions: [OFFSET_COMMIT_WITH_RETENTION.apiVersion],
     });
   const pinnedBroker = Object.create(broker, { lookupRequest: { value } });
   broker.offsetCommit = (request) =>
-    offsetCommit.call(speaks(broker, COMMIT_WITH_RETENTION) ? pinnedBroker : broker, {
+    offsetCommit.call(speaks(broker, OFFSET_COMMIT_WITH_RETENTION) ? pinnedBroker : broker, {
       ...request,
       retentionTime,
     });

@@ -65,13 +65,13 @@ export class GroupCoordinator implements Omit<CoordinatorNode, "nodeId"> {
   readonly #findCoordinator: KafkajsCluster["findGroupCoordinator"];
   /** The result of the last successful lookup. */
   #node: CoordinatorNode | undefined;
-  /** Set by an error for which `suggestsMove` is true. The next successful lookup clears it. */
+  /** Set when a request's error suggests that `#node` is stale. A successful lookup clears it. */
   #mayHaveMoved = false;
-  #lookup: Promise<CoordinatorNode> | undefined;
+  #pendingLookup: Promise<CoordinatorNode> | undefined;
   /** True if the last metadata refresh succeeded, which shows that some node is reachable. */
   #isClusterUp = false;
   /** True from a successful `joinGroup` until `finishJoin`. */
-  #isHalfJoined = false;
+  #isJoinIncomplete = false;
 
   constructor(cluster: KafkajsCluster, setup: CoordinatorSetup) {
     this.#cluster = cluster;
@@ -81,12 +81,12 @@ export class GroupCoordinator implements Omit<CoordinatorNode, "nodeId"> {
 
   /** The lookup in progress. It cannot be cancelled, so it may connect after the member stops. */
   get lookup(): Promise<unknown> | undefined {
-    return this.#lookup;
+    return this.#pendingLookup;
   }
 
   /** Records that the join is complete. Call it when the consumer has received its assignment. */
   finishJoin(): void {
-    this.#isHalfJoined = false;
+    this.#isJoinIncomplete = false;
   }
 
   /** Always true, because kafkajs would replace a disconnected coordinator with a real node. */
@@ -96,20 +96,20 @@ export class GroupCoordinator implements Omit<CoordinatorNode, "nodeId"> {
 
   async joinGroup(request: object): Promise<unknown> {
     await this.#setup.beforeJoin();
-    const response = await this.#sendWithRetries("joinGroup", request).catch(giveUpJoin);
-    this.#isHalfJoined = true;
+    const response = await this.#sendWithRetries("joinGroup", request).catch(rethrowAsNonRetriable);
+    this.#isJoinIncomplete = true;
     return response;
   }
 
   syncGroup(request: object): Promise<unknown> {
-    return this.#sendWithRetries("syncGroup", request).catch(giveUpJoin);
+    return this.#sendWithRetries("syncGroup", request).catch(rethrowAsNonRetriable);
   }
 
   heartbeat(request: object): Promise<unknown> {
     // kafkajs loads metadata in the middle of a join. If that fails, it abandons the join and goes
     // back to fetching. The coordinator would accept its heartbeats while the whole group waits for
     // the rest of the join. So fail the heartbeat in a way that makes kafkajs rejoin.
-    if (this.#isHalfJoined) return Promise.reject(new JoinAgainError());
+    if (this.#isJoinIncomplete) return Promise.reject(new JoinAgainError());
     return this.#sendWithRetries("heartbeat", request);
   }
 
@@ -144,8 +144,8 @@ export class GroupCoordinator implements Omit<CoordinatorNode, "nodeId"> {
         // old session to expire. So while other nodes answer, heartbeats ignore the deadline. If
         // none succeeds within the session timeout, `../consumer.ts` aborts `ended`.
         const isAwaitingFailover = name === "heartbeat" && this.#isClusterUp &&
-          (suggestsMove(error) || isExhausted(error));
-        const mayRetry = suggestsMove(error) && clock.elapsed() < deadlineMs;
+          (suggestsCoordinatorMoved(error) || isRetriesExceeded(error));
+        const mayRetry = suggestsCoordinatorMoved(error) && clock.elapsed() < deadlineMs;
         if (!isAwaitingFailover && !mayRetry) throw error;
         await clock.sleep(RETRY_INTERVAL_MS, ended);
         if (ended.aborted) throw error;
@@ -158,7 +158,7 @@ export class GroupCoordinator implements Omit<CoordinatorNode, "nodeId"> {
       const node = await this.#getConnectedNode();
       return await node[name](request);
     } catch (error) {
-      if (suggestsMove(error)) this.#mayHaveMoved = true;
+      if (suggestsCoordinatorMoved(error)) this.#mayHaveMoved = true;
       throw error;
     }
   }
@@ -168,8 +168,8 @@ export class GroupCoordinator implements Omit<CoordinatorNode, "nodeId"> {
     // In an outage a lookup takes ten seconds, so a stopped member neither starts nor awaits one.
     const { ended } = this.#setup;
     ended.throwIfAborted();
-    this.#lookup ??= this.#resolveNode().finally(() => this.#lookup = undefined);
-    return await firstOf(this.#lookup, ended);
+    this.#pendingLookup ??= this.#resolveNode().finally(() => this.#pendingLookup = undefined);
+    return await firstOf(this.#pendingLookup, ended);
   }
 
   async #resolveNode(): Promise<CoordinatorNode> {
@@ -196,15 +196,15 @@ export class GroupCoordinator implements Omit<CoordinatorNode, "nodeId"> {
 }
 
 /**
- * Returns true for errors such as those from a node that is down, has handed over the group, or is
- * still loading the group.
+ * Returns true if the error may mean that the node is down, has handed the group over to another
+ * node, or is still loading the group.
  */
-function suggestsMove(error: unknown): boolean {
+function suggestsCoordinatorMoved(error: unknown): boolean {
   return isRetriable(error) && !isUnknownTopic(error);
 }
 
 /** Returns true if a lookup has used up kafkajs's own retries. */
-function isExhausted(error: unknown): boolean {
+function isRetriesExceeded(error: unknown): boolean {
   return (error as Error).name === "KafkaJSNumberOfRetriesExceeded";
 }
 
@@ -216,7 +216,7 @@ function isRetriable(error: unknown): boolean {
  * Rethrows the last error of a join as non-retriable, so the consumer crashes and the transport
  * starts another. After a retriable error, kafkajs would keep fetching without being a member.
  */
-function giveUpJoin(error: unknown): never {
+function rethrowAsNonRetriable(error: unknown): never {
   if (!isRetriable(error)) throw error;
   throw Object.assign(new Error(textOf(error), { cause: error }), { retriable: false });
 }

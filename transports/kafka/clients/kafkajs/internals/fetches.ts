@@ -3,8 +3,9 @@
  *
  * 1. `splitFetch` cuts the record batches out of the raw response, and kafkajs decodes the rest.
  * 2. The `read` hook decodes the batches.
- * 3. kafkajs tracks positions and pauses by the messages that it sees. So each partition gets one
- *    _carrier_: a fake message at the last offset read, with all the records in `carried`.
+ * 3. kafkajs advances and pauses a partition according to the messages that it sees. So it gets one
+ *    _carrier_ per partition: a fake message at the last offset read, whose `carried` field holds
+ *    all the decoded records.
  *
  * @module
  */
@@ -30,7 +31,7 @@ export function readFetches(broker: Broker, { read, outOfRange }: ClusterHooks):
     return fetching.catch(async (error) => {
       if (error?.name !== "KafkaJSOffsetOutOfRange") throw error;
       const { topic, partition } = error as PartitionOffset;
-      const offset = requestedOffset(request as FetchRequest, topic, partition);
+      const offset = findRequestedOffset(request as FetchRequest, topic, partition);
       if (offset === undefined) throw error;
       await outOfRange({ topic, partition, offset });
       // The hook has handled the error, so kafkajs sees an empty fetch.
@@ -39,7 +40,7 @@ export function readFetches(broker: Broker, { read, outOfRange }: ClusterHooks):
   };
 }
 
-function requestedOffset(
+function findRequestedOffset(
   { topics }: FetchRequest,
   topic: string,
   partition: number,
@@ -77,7 +78,7 @@ function withRecordDecoder(lookup: Lookup, read: ReadHook): Lookup {
   };
 }
 
-/** Detects records from before Kafka 0.11, which kafkajs decodes. Byte 16 is the format version. */
+/** Detects pre-0.11 records, which are left to kafkajs's decoder. Byte 16 is the format version. */
 function hasOldFormat({ bytes }: RawRecords): boolean {
   return bytes.length > 16 && bytes.readInt8(16) < 2;
 }
@@ -91,14 +92,14 @@ function attachCarriers(
 ): void {
   let index = 0;
   for (const { topicName: topic, partitions } of responses) {
-    for (const fetched of partitions) {
+    for (const result of partitions) {
       const raw = rawPartitions[index++]!;
-      const offset = requestedOffset(request, topic, fetched.partition);
+      const offset = findRequestedOffset(request, topic, result.partition);
       if (offset === undefined || (raw.bytes.length === 0 && !raw.corrupt)) continue;
-      const { records, next } = read({ topic, partition: fetched.partition, offset }, raw);
+      const { records, next } = read({ topic, partition: result.partition, offset }, raw);
       // `read` has already dropped the records of aborted transactions.
-      fetched.abortedTransactions = [];
-      if (next > offset) fetched.messages = [{ offset: `${next - 1n}`, carried: records }];
+      result.abortedTransactions = [];
+      if (next > offset) result.messages = [{ offset: `${next - 1n}`, carried: records }];
     }
   }
 }

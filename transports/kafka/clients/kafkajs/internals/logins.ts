@@ -4,7 +4,7 @@
  * @module
  */
 
-type Provider = (socket: unknown) => { authenticate(): Promise<void> };
+type AuthenticationProvider = (socket: unknown) => { authenticate(): Promise<void> };
 
 /**
  * Runs each login through `logIn`. kafkajs has no hook for this. But at the first login it assigns
@@ -15,13 +15,13 @@ export function aroundLogins(
   sasl: object,
   logIn: (authenticate: () => Promise<void>) => Promise<void>,
 ): void {
-  let provider: Provider | undefined;
-  const wrappedProvider: Provider = (socket) => ({
-    authenticate: () => logIn(() => provider!(socket).authenticate()),
+  let builtInProvider: AuthenticationProvider | undefined;
+  const wrappedProvider: AuthenticationProvider = (socket) => ({
+    authenticate: () => logIn(() => builtInProvider!(socket).authenticate()),
   });
   Object.defineProperty(sasl, "authenticationProvider", {
     // Stays undefined until kafkajs assigns its provider, which it does only if none is set.
-    get: () => provider && wrappedProvider,
-    set: (builtIn: Provider) => void (provider = builtIn),
+    get: () => builtInProvider && wrappedProvider,
+    set: (provider: AuthenticationProvider) => void (builtInProvider = provider),
   });
 }

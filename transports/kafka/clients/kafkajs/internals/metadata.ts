@@ -40,7 +40,7 @@ export function refreshLeaderlessSooner({ brokerPool }: InnerCluster, hooks: Clu
   };
 }
 
-/** Omits leaderless partitions from offset queries, because one would fail the whole query. */
+/** Omits leaderless partitions from offset queries, which would otherwise fail as a whole. */
 export function skipLeaderless(cluster: KafkajsCluster): void {
   const findLeaders = cluster.findLeaderForPartitions.bind(cluster);
   cluster.findLeaderForPartitions = (topic, partitions) => {
@@ -52,8 +52,8 @@ export function skipLeaderless(cluster: KafkajsCluster): void {
   cluster.fetchTopicsOffset = async (topics) => {
     const offsets = await fetchOffsets(topics);
     // A topic with no leader at all is now missing from the result, which kafkajs does not expect.
-    const absent = topics.filter(({ topic }) => !offsets.some((entry) => entry.topic === topic));
-    return [...offsets, ...absent.map(({ topic }) => ({ topic, partitions: [] }))];
+    const missing = topics.filter(({ topic }) => !offsets.some((entry) => entry.topic === topic));
+    return [...offsets, ...missing.map(({ topic }) => ({ topic, partitions: [] }))];
   };
 }
 
@@ -69,25 +69,25 @@ export function patchMetadata(broker: Broker, { allTopics, topicIds }: ClusterHo
   const { metadata } = broker;
   broker.metadata = (topics = []) => {
     const wantsNoTopics = topics.length === 0 && !allTopics;
-    const newer = topicIds && topics.length > 0 ? metadataWithIds(topics) : undefined;
+    const idRequest = topicIds && topics.length > 0 ? metadataWithIds(topics) : undefined;
     const patchProtocol = (protocol: Protocol): Protocol =>
-      ignoreLeaderErrors(
-        newer && speaks(broker, newer) ? withNewerRequest(protocol, newer) : protocol,
+      patchMetadataProtocol(
+        idRequest && speaks(broker, idRequest) ? withNewerRequest(protocol, idRequest) : protocol,
         wantsNoTopics,
       );
     return metadata.call(withProtocol(broker, patchProtocol), topics);
   };
 }
 
-/** Clears the leader errors in a `Metadata` response, so that kafkajs accepts the rest. */
-function ignoreLeaderErrors({ request, response }: Protocol, wantsNoTopics: boolean): Protocol {
+/** Clears the response's leader errors. With `wantsNoTopics`, also makes the request list none. */
+function patchMetadataProtocol({ request, response }: Protocol, wantsNoTopics: boolean): Protocol {
   const encode = async (): Promise<{ readonly buffer: Buffer }> => {
     const encoded = await request.encode();
     // The request starts with the topic count. A null list means every topic, and 0 means none.
     if (wantsNoTopics) encoded.buffer.writeInt32BE(0, 0);
     return encoded;
   };
-  const withoutError = (partition: PartitionMetadata): PartitionMetadata =>
+  const clearLeaderError = (partition: PartitionMetadata): PartitionMetadata =>
     LEADER_ERROR_CODES.has(partition.partitionErrorCode)
       ? { ...partition, partitionErrorCode: 0 }
       : partition;
@@ -96,7 +96,7 @@ function ignoreLeaderErrors({ request, response }: Protocol, wantsNoTopics: bool
       ...data,
       topicMetadata: data.topicMetadata.map((topic) => ({
         ...topic,
-        partitionMetadata: topic.partitionMetadata.map(withoutError),
+        partitionMetadata: topic.partitionMetadata.map(clearLeaderError),
       })),
     });
   return { request: { ...request, encode }, response: { ...response, parse } };

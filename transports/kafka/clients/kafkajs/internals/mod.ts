@@ -6,7 +6,7 @@
  * Each file corrects some behaviour of kafkajs 2.2.4:
  *
  * - `clusters.ts`: kafkajs hides that access to a group was denied, and its consumers clear each
- *   other's offsets in a shared map. Also applies the next five files, as `ClusterHooks` requires.
+ *   other's offsets in a shared map. It also applies the next five files' patches to new clusters.
  * - `metadata.ts`: one leaderless partition fails metadata and offset queries for its whole topic,
  *   and such metadata is cached as long as any other. A request for no topics returns all of them.
  * - `timers.ts`: timers fire constantly on an idle connection.

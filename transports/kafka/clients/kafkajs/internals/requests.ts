@@ -58,18 +58,18 @@ export function speaks(
   return range !== undefined && range.minVersion <= apiVersion && apiVersion <= range.maxVersion;
 }
 
-/** Substitutes a newer request for kafkajs's own. kafkajs still checks the response for errors. */
+/** Sends a request version that kafkajs does not implement. kafkajs still checks for errors. */
 export function withNewerRequest(
   { request, response }: Protocol,
-  newer: NewerRequest<unknown>,
+  newerRequest: NewerRequest<unknown>,
 ): Protocol {
-  const { body, decode, ...api } = newer;
+  const { body, decode, ...apiFields } = newerRequest;
   type Encoder = new () => { writeBuffer(bytes: Buffer): { readonly buffer: Buffer } };
   // kafkajs accepts only its own `Encoder` class, so take that from the original encoded request.
   const encode = async (): Promise<{ readonly buffer: Buffer }> =>
     new ((await request.encode()).constructor as Encoder)().writeBuffer(body);
   return {
-    request: { ...request, ...api, encode },
+    request: { ...request, ...apiFields, encode },
     response: { ...response, decode: (bytes) => Promise.resolve(decode(bytes) as FetchAnswer) },
   };
 }
@@ -80,12 +80,13 @@ export async function newProtocolMembers(
   groupId: string,
 ): Promise<readonly GroupMember[]> {
   const broker = await cluster.findGroupCoordinator({ groupId }) as Broker;
-  const newer = describeConsumerGroup(groupId);
-  if (!speaks(broker, newer)) return [];
+  const request = describeConsumerGroup(groupId);
+  if (!speaks(broker, request)) return [];
   try {
-    const view = withProtocol(broker, (protocol) => withNewerRequest(protocol, newer));
-    const response = await view.describeGroups({ groupIds: [groupId] });
-    return (response as ReturnType<typeof newer.decode>).groups[0]?.members ?? [];
+    // The patch replaces the request that `describeGroups` would send, and its response decoder.
+    const patched = withProtocol(broker, (protocol) => withNewerRequest(protocol, request));
+    const response = await patched.describeGroups({ groupIds: [groupId] });
+    return (response as ReturnType<typeof request.decode>).groups[0]?.members ?? [];
   } catch (error) {
     if (NO_SUCH_GROUP.has((error as { code?: number }).code)) return [];
     throw error;

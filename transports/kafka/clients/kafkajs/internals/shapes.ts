@@ -11,11 +11,14 @@ import type { KafkajsMessage } from "../types.ts";
 import type { RawRecords } from "../../../records/batches.ts";
 import type { KafkajsBroker, KafkajsCluster, Metadata, TopicMetadata } from "../cluster.ts";
 
-/** The codec of one call. `decode` turns bytes into data, and `parse` throws the errors in it. */
+/**
+ * The codec of one call. `decode` turns bytes into data, and `parse` throws the errors in the data.
+ * Every kind of request uses this interface, although its types name only `Fetch` and `Metadata`.
+ */
 export interface Protocol {
   readonly request: { readonly apiVersion: number; encode(): Promise<{ readonly buffer: Buffer }> };
   readonly response: {
-    decode(answer: Buffer): Promise<FetchAnswer>;
+    decode(bytes: Buffer): Promise<FetchAnswer>;
     parse(data: Metadata): Promise<Metadata>;
   };
 }
@@ -54,7 +57,7 @@ export interface ProduceAnswer {
   }[];
 }
 
-/** The requests of one connection: `pending` ones are not sent yet, and `inflight` ones are. */
+/** A connection's requests: `pending` ones are unsent, and `inflight` ones await a response. */
 export interface RequestQueue {
   readonly pending: readonly unknown[];
   readonly inflight: ReadonlyMap<
@@ -92,14 +95,14 @@ export interface Connection {
   connect: unknown;
 }
 
-/** One attempt of an operation that kafkajs retries. Calling `bail` stops the retries. */
+/** One attempt of a retried operation. `bail` stops the retries; `waitMs` is the next backoff. */
 export type Retried<T> = (
   bail: (error?: Error) => void,
-  count: number,
+  retryCount: number,
   waitMs: number,
 ) => Promise<T>;
 
-export type Retrier = <T>(work: Retried<T>) => Promise<T>;
+export type Retrier = <T>(attempt: Retried<T>) => Promise<T>;
 
 /** A cluster with its undocumented members. */
 export interface InnerCluster extends KafkajsCluster {
@@ -112,7 +115,7 @@ export interface InnerCluster extends KafkajsCluster {
     createBroker(options: unknown): Broker;
     refreshMetadata(topics: readonly string[]): Promise<unknown>;
     /** Tries a request on each node until it succeeds. Returns null if it failed on all. */
-    withBroker?(ask: (node: unknown) => Promise<unknown>): Promise<unknown>;
+    withBroker?(request: (node: unknown) => Promise<unknown>): Promise<unknown>;
     readonly brokers: Readonly<Record<string, Broker>>;
     readonly seedBroker?: Broker;
     readonly metadata: Metadata | null;
@@ -134,7 +137,7 @@ export interface ClusterHooks {
   /** If true, metadata includes topic ids, provided that the broker has them. */
   readonly topicIds?: boolean;
   /** Handles a fetch offset outside the log. kafkajs would restart at the log's beginning. */
-  outOfRange?(place: PartitionOffset): Promise<void>;
+  outOfRange?(position: PartitionOffset): Promise<void>;
   /** Called for each message of a failed single-topic write, unless its partition was refused. */
   mayBeStored?(message: KafkajsMessage): void;
   /** The retention time to send with every commit. */

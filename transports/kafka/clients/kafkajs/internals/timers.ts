@@ -16,16 +16,16 @@ import type { ClusterHooks, Connection, RequestQueue } from "./shapes.ts";
 /** Patches a connection's timers, and makes it call the `connected` and `timedOut` hooks. */
 export function replaceTimers(connection: Connection, hooks: ClusterHooks): void {
   const queue = connection.requestQueue;
-  const schedule = queue?.scheduleCheckPendingRequests;
-  if (queue === undefined || schedule === undefined) return;
+  const schedulePendingCheck = queue?.scheduleCheckPendingRequests;
+  if (queue === undefined || schedulePendingCheck === undefined) return;
   queue.scheduleCheckPendingRequests = () => {
-    if (queue.pending.length > 0) schedule.call(queue);
+    if (queue.pending.length > 0) schedulePendingCheck.call(queue);
   };
-  const destroy = queue.destroy.bind(queue);
+  const clearTimers = queue.destroy.bind(queue);
   let timeoutLoop: AbortController | undefined;
   queue.destroy = () => {
     timeoutLoop?.abort();
-    destroy();
+    clearTimers();
   };
   queue.scheduleRequestTimeoutCheck = () => {
     if (!queue.enforceRequestTimeout) return;

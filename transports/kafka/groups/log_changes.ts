@@ -22,10 +22,10 @@ export class LogChanges {
 
   /** Records a topic's id. If it proves that the topic was recreated, warns and returns true. */
   isNewTopic(topic: string, id: string): boolean {
-    const ids = this.#idsByTopic.get(topic) ?? new Set();
-    if (MISSING_TOPIC_ID.test(id) || ids.has(id)) return false;
-    this.#idsByTopic.set(topic, ids.add(id));
-    if (ids.size === 1) return false;
+    const seenIds = this.#idsByTopic.get(topic) ?? new Set();
+    if (MISSING_TOPIC_ID.test(id) || seenIds.has(id)) return false;
+    this.#idsByTopic.set(topic, seenIds.add(id));
+    if (seenIds.size === 1) return false;
     this.#warn(
       `'${topic}' was deleted and created again, so the group starts again at offset 0; records ` +
         "that it had not read of the old topic are lost",
@@ -33,7 +33,7 @@ export class LogChanges {
     return true;
   }
 
-  /** Warns that an offset is outside its partition's log, and returns the offset to resume at. */
+  /** Warns that an offset is outside the log, `low` to `high`. Returns the offset to resume at. */
   resume({ topic, partition, offset }: PartitionOffset, { low, high }: PartitionRange): bigint {
     const label = `partition ${partition} of '${topic}'`;
     if (offset < low) {

@@ -14,6 +14,7 @@ export interface GroupMember {
 
 /** A group as the `DescribeGroups` request returns it. A KIP-848 group appears to be empty. */
 export interface ClassicGroup {
+  /** The group's state as Kafka names it. Assignments are final only in the `"Stable"` state. */
   readonly state: string | undefined;
   readonly members: readonly {
     readonly clientId: string | undefined;

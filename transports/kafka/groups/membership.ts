@@ -1,5 +1,6 @@
 /**
- * Keeps its owner, a subscription or a retry re-injector, in a Kafka consumer group.
+ * Keeps its _owner_ in a Kafka consumer group. The owner is a subscription, or the re-injector that
+ * moves due records from the retry topics back to their queue.
  *
  * `join` starts a consumer, whose records go into `buffer`. If the consumer fails, its records are
  * dropped, and the owner calls `join` again to start a new one. There are two ways to commit:
@@ -42,13 +43,13 @@ import { type CommitWindow, ReceivedRecords, type ReceivedRecordsEvents } from "
 const COMMIT_RETRY_INTERVAL_MS = 100;
 /** How long a commit that failed because of a rebalance waits for the rejoin before each retry. */
 const REJOIN_WAIT_MS = 1_000;
-/** How long a commit is retried. */
-const COMMIT_TIMEOUT_MS = 15_000;
+/** How long a failing commit is retried before it rejects. */
+const COMMIT_RETRY_TIMEOUT_MS = 15_000;
 /** How long a single commit request waits for its response. */
 const RESPONSE_TIMEOUT_MS = 30_000;
 /** How long `leave` waits for a join that is in progress. */
 const PENDING_JOIN_WAIT_MS = 1_000;
-/** How long a cluster that has once accepted the member may refuse it before that is fatal. */
+/** How long access may be denied, after an earlier successful join, before that is fatal. */
 const REFUSAL_TIMEOUT_MS = 30_000;
 /**
  * Reading the offsets fails briefly while the group coordinator moves. The failure is reported only
@@ -64,13 +65,13 @@ export interface MembershipSetup extends Omit<ReceivedRecordsEvents, "skippedOff
   readonly ahead: boolean;
   /**
    * Set if the owner commits in the background. `skippedOffsets` then notifies the owner that a
-   * partition has moved past offsets that need no handling, so that a commit is due.
+   * commit is due, because a partition has moved past offsets such as those of aborted records.
    */
   readonly background?: CommitWindow & { skippedOffsets(): void };
   readonly context: Pick<TransportContext, "clock" | "emit">;
   /** Aborting this signal abandons all pending commits. */
   readonly ended: AbortSignal;
-  /** Runs before each join, which waits for it. See `ConsumerEvents.joining`. */
+  /** Called before each join. Until it resolves, the member keeps its partitions and can commit. */
   joining?(): Promise<void>;
   /** Called with fetched records, before the buffer delivers any of them. */
   received?(records: readonly IncomingRecord[]): void;
@@ -103,12 +104,13 @@ export class Membership {
   readonly #commitBatcher: Batcher<PendingCommit> = new Batcher({
     maxItems: Infinity,
     maxOpen: Infinity,
-    send: (batch) => this.#sendBatch(batch),
+    send: (commits) => this.#sendCommits(commits),
     onIdle: () => {
       this.#commitsDrained?.resolve();
       this.#commitsDrained = undefined;
     },
   });
+  /** Measures how long the cluster has been denying access. Any fetch result resets it. */
   readonly #refusals: Refusals;
   readonly #logChanges: LogChanges = new LogChanges((message) =>
     this.#setup.warnOfTopicChange?.(message)
@@ -131,10 +133,10 @@ export class Membership {
     this.#clock = setup.context.clock;
     this.ended = firstOf([setup.ended, this.#leaveController.signal]).signal;
     this.#refusals = new Refusals(this.#clock, REFUSAL_TIMEOUT_MS);
-    const skippedOffsets = (received: ReceivedBatch, offset: bigint): void => {
+    const skippedOffsets = (batch: ReceivedBatch, offset: bigint): void => {
       if (setup.background) return setup.background.skippedOffsets();
       // A failure is harmless, because the next record's commit covers this offset too.
-      this.#enqueueCommit(received, offset).catch(() => {});
+      this.#enqueueCommit(batch, offset).catch(() => {});
     };
     this.buffer = new ReceivedRecords({ ...setup, skippedOffsets }, setup.ahead, setup.background);
   }
@@ -159,21 +161,21 @@ export class Membership {
     if (this.#offsetReadFailure === undefined) return;
     const { error, sinceMs } = this.#offsetReadFailure;
     if (this.#clock.elapsed() - sinceMs < OFFSET_READ_GRACE_MS) return;
-    const why = `the member cannot read its offsets: ${textOf(error)}`;
-    throw new ConnectionError(`Cannot ${this.#setup.doing}: ${why}`, { cause: error });
+    const reason = `the member cannot read its offsets: ${textOf(error)}`;
+    throw new ConnectionError(`Cannot ${this.#setup.doing}: ${reason}`, { cause: error });
   }
 
   /**
-   * Converts the failure of a join or a consumer to a `ConnectionError`, and records any refusal.
-   *
-   * Once a join has succeeded, the settings are known to be right. From then on a TLS failure is
-   * not fatal, because the certificate can be renewed. A refusal is fatal only if it persists,
-   * because a restarting broker loads its users and permissions late.
+   * Converts the failure of a join or a consumer to a `ConnectionError`, and records any _refusal_:
+   * a denial of access. Once a join has succeeded, the settings are known to be right. From then on
+   * a TLS failure is not fatal, because the certificate can be renewed. A refusal is fatal only if
+   * it persists, because a restarting broker loads its users and permissions late.
    */
   errorOf(failure: unknown): ConnectionError {
     const { doing } = this.#setup;
     const error = connectionError(doing, failure);
     if (!error.fatal || !this.#hasEverJoined) return error;
+    // `record` returns true once the refusals have lasted for `REFUSAL_TIMEOUT_MS`.
     if (!isTlsFailure(error) && this.#refusals.record(doing)) return error;
     return new ConnectionError(error.message, { cause: error.cause });
   }
@@ -181,7 +183,7 @@ export class Membership {
   /**
    * Joins the group, unless the member is already in it. Concurrent calls share one join.
    *
-   * @param signal Stops the attempts.
+   * @param signal Stops retrying the join when it aborts.
    * @throws {ConnectionError} if the member cannot join.
    * @throws {BabelQueueError} `invalid_option` if the client rejects the timing options.
    */
@@ -193,25 +195,23 @@ export class Membership {
   }
 
   /**
-   * Commits the offset after the first `count` records of a batch. It retries until a timeout, and
-   * then rejects. Nothing is committed for a partition that was lost. Contract: K10, K61.
-   *
-   * @returns `"expired"` if the member no longer owns the partition.
+   * Commits the offset after the first `count` records of a batch, and resolves to `"settled"`. It
+   * retries until a timeout, and then rejects. If the member no longer owns the partition, it
+   * commits nothing and resolves to `"expired"`. Contract: K10, K61.
    */
   commit(
-    received: ReceivedBatch,
-    count: number = received.records.length,
+    batch: ReceivedBatch,
+    count: number = batch.records.length,
   ): Promise<"settled" | "expired"> {
-    // `behind` returns the offset after those records.
-    return this.#enqueueCommit(received, this.buffer.behind(received, count));
+    return this.#enqueueCommit(batch, this.buffer.behind(batch, count));
   }
 
-  #enqueueCommit(received: ReceivedBatch, offset: bigint): Promise<"settled" | "expired"> {
-    const committed = Promise.withResolvers<"settled" | "expired">();
-    const untilMs = this.#clock.elapsed() + COMMIT_TIMEOUT_MS;
+  #enqueueCommit(batch: ReceivedBatch, offset: bigint): Promise<"settled" | "expired"> {
+    const outcome = Promise.withResolvers<"settled" | "expired">();
+    const untilMs = this.#clock.elapsed() + COMMIT_RETRY_TIMEOUT_MS;
     this.#commitsDrained ??= Promise.withResolvers();
-    this.#commitBatcher.add({ received, offset, untilMs, committed });
-    return committed.promise;
+    this.#commitBatcher.add({ received: batch, offset, untilMs, committed: outcome });
+    return outcome.promise;
   }
 
   /** Sends the batched commits immediately, without waiting for the end of the tick. */
@@ -234,8 +234,8 @@ export class Membership {
   async leave(): Promise<void> {
     this.#leaveController.abort();
     if (this.#pendingJoin !== undefined) {
-      // The join may hang while the broker is unreachable. There is no need to keep waiting,
-      // because `#joinOnce` stops its consumer itself when the join finally completes.
+      // A join may hang while the broker is unreachable. `sleep` then returns false, and
+      // `#joinOnce` stops the consumer itself when the join finally completes.
       if (!await sleep(this.#clock, PENDING_JOIN_WAIT_MS, this.#pendingJoin)) return;
     }
     const consumer = this.#consumer;
@@ -259,12 +259,12 @@ export class Membership {
   }
 
   async #joinOnce(): Promise<void> {
-    const joining = async (): Promise<void> => {
-      // An abandoned consumer may still try to join.
+    const beforeJoin = async (): Promise<void> => {
+      // A consumer that has been replaced may still try to join, which must not involve the owner.
       if (this.#consumer === consumer) await this.#setup.joining?.();
     };
     const events: ConsumerEvents = {
-      ...(this.#setup.joining && { joining }),
+      ...(this.#setup.joining && { joining: beforeJoin }),
       assigned: (memberId, partitions) => this.buffer.assigned(memberId, partitions),
       outOfRange: (partition) => this.buffer.outOfRange(partition),
       // A fetch asked for an offset outside the log. The consumer resumes at the returned offset.
@@ -281,16 +281,17 @@ export class Membership {
         }
         return true;
       },
-      records: (partition, records, next) => {
+      records: (partition, records, nextOffset) => {
         this.#refusals.forget(this.#setup.doing);
         this.#setup.received?.(records);
-        return this.buffer.records(partition, records, next);
+        return this.buffer.records(partition, records, nextOffset);
       },
       // The consumer has tried to read its starting offsets. `error` is absent if that succeeded.
       located: (error) => {
         const sinceMs = this.#offsetReadFailure?.sinceMs ?? this.#clock.elapsed();
         this.#offsetReadFailure = error && { error, sinceMs };
       },
+      // The consumer has checked a topic's metadata.
       looked: (topic, leaderless) => this.#warnIfLeaderless(topic, leaderless),
       undecodable: (_, message) => this.#warn("undecodableBatch", message),
       failed: (error) => {
@@ -309,6 +310,7 @@ export class Membership {
       if (this.#consumer === consumer) this.#consumer = undefined;
       throw error;
     }
+    // `leave` may have stopped waiting for this join, so stop the consumer here if it was called.
     if (!this.ended.aborted) return;
     await consumer.stop();
     throw closedError(this.#setup.doing, "it was closed meanwhile");
@@ -327,7 +329,7 @@ export class Membership {
     this.#setup.context.emit({ type: "warning", code, message });
   }
 
-  async #sendBatch(commits: readonly PendingCommit[]): Promise<void> {
+  async #sendCommits(commits: readonly PendingCommit[]): Promise<void> {
     for (const { received, committed } of commits) if (received.lost) committed.resolve("expired");
     const stillOwned = commits.filter(({ received }) => !received.lost);
     if (stillOwned.length === 0) return;
@@ -349,15 +351,15 @@ export class Membership {
   async #awaitResponse(commit: Promise<void>): Promise<void> {
     const { ended } = this;
     const timeoutError = (): Error => {
-      const why = ended.aborted ? "before the end" : `within ${RESPONSE_TIMEOUT_MS} ms`;
-      return new Error(`no answer to a commit ${why}`);
+      const when = ended.aborted ? "before the end" : `within ${RESPONSE_TIMEOUT_MS} ms`;
+      return new Error(`no answer to a commit ${when}`);
     };
     await withTimeout(RESPONSE_TIMEOUT_MS, this.#clock, ended, () => commit, timeoutError);
   }
 
   /**
-   * Retries failed commits after a pause. If a rebalance caused the failure, the pause lasts until
-   * the next join or `REJOIN_WAIT_MS`, because that join decides who owns the partitions.
+   * Retries failed commits after a pause. After a rebalance error (`isMovedOn`), it waits up to
+   * `REJOIN_WAIT_MS` for the next join, because that join decides who owns the partitions.
    */
   async #retryCommits(
     failedCommits: readonly PendingCommit[],
@@ -378,6 +380,6 @@ export class Membership {
       else if (signal.aborted || clock.elapsed() >= commit.untilMs) commit.committed.reject(error);
       else retries.push(commit);
     }
-    await this.#sendBatch(retries);
+    await this.#sendCommits(retries);
   }
 }

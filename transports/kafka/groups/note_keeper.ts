@@ -1,10 +1,10 @@
 /**
  * Does the I/O for a worker's _notes_: the metadata in its commits, which tells a partition's
- * next owner about crashes and settled records (see `commit_note.ts`).
+ * next owner about crashes and about records that are already handled (see `commit_note.ts`).
  *
  * `ReceivedRecords` calls it to read the notes of newly assigned partitions, and to commit a note
- * that a record is waiting for. `Committer` calls it after a failed commit, in case a note was
- * too long.
+ * before a record is delivered, so that a crash leaves a trace. `Committer` calls it after a failed
+ * commit, in case a note was too long.
  *
  * @module
  */
@@ -20,11 +20,11 @@ import type { NoteKeeping } from "./received.ts";
 const READ_TIMEOUT_MS = 10_000;
 const READ_RETRY_INTERVAL_MS = 200;
 /** How long a record waits for its note to be committed, before it is delivered regardless. */
-const NOTE_TIMEOUT_MS = 1_000;
+const NOTE_COMMIT_TIMEOUT_MS = 1_000;
 /** A length limit below this leaves no room for a note. */
 const MIN_NOTE_LENGTH = 128;
 
-/** The collaborators of a {@linkcode NoteKeeper}. */
+/** The settings and dependencies of a {@linkcode NoteKeeper}. */
 export interface NoteKeeperSetup {
   /** The id by which this process names itself in its notes. */
   readonly holder: string;
@@ -55,7 +55,7 @@ export class NoteKeeper implements NoteKeeping {
 
   /** Commits a note that a record is waiting for. If that fails, the record proceeds without it. */
   requested(): void {
-    void this.#setup.commit(NOTE_TIMEOUT_MS).then((isCommitted) => {
+    void this.#setup.commit(NOTE_COMMIT_TIMEOUT_MS).then((isCommitted) => {
       if (!isCommitted) this.#setup.membership().buffer.allowUnnoted();
     });
   }
@@ -64,13 +64,13 @@ export class NoteKeeper implements NoteKeeping {
    * Returns true if a commit was refused because a note was too long. In that case it also lowers
    * `maxLength` to half that note's length, or to 0 if too little would remain. It warns only once.
    */
-  shortens(error: unknown, refused: readonly PartitionCommit[]): boolean {
-    const longest = Math.max(...refused.map(({ metadata = "" }) => metadata.length));
-    if (longest === 0 || !isMetadataTooLarge(error)) return false;
+  shortens(error: unknown, commits: readonly PartitionCommit[]): boolean {
+    const longestLength = Math.max(...commits.map(({ metadata = "" }) => metadata.length));
+    if (longestLength === 0 || !isMetadataTooLarge(error)) return false;
     const { topic, context } = this.#setup;
     if (this.maxLength === MAX_NOTE_LENGTH) {
       const message =
-        `the broker refuses ${longest} bytes of metadata in a commit of '${topic}', so a stop or a ` +
+        `the broker refuses ${longestLength} bytes of metadata in a commit of '${topic}', so a stop or a ` +
         `rebalance can repeat records, and crashes may not be counted; set 'offset.metadata.max.bytes' to ${MAX_NOTE_LENGTH}`;
       context.emit({
         type: "warning",
@@ -79,11 +79,11 @@ export class NoteKeeper implements NoteKeeping {
         message,
       });
     }
-    this.maxLength = longest < 2 * MIN_NOTE_LENGTH ? 0 : longest >> 1;
+    this.maxLength = longestLength < 2 * MIN_NOTE_LENGTH ? 0 : longestLength >> 1;
     return true;
   }
 
-  /** Retries until the timeout. After that, the partitions resume from their offsets alone. */
+  /** Passes the stored notes to the buffer. If reads keep failing, it warns and passes none. */
   async #readNotes(): Promise<void> {
     const { topic, context, read, membership } = this.#setup;
     const { clock } = context;

@@ -27,6 +27,6 @@ export function offsetRetentionMsOf(
   // suffix, and a `queue` that already ends with the suffix is itself a dead-letter queue.
   const hasDeadLetterSuffix = deadLetterQueue?.startsWith(queue) &&
     queue.endsWith(deadLetterQueue.slice(queue.length));
-  // Only tools read snapshots, and their dead-letter topic may have any name.
+  // A snapshot is a tool's read of the existing records. Its dead-letter topic may have any name.
   return snapshot || queue.endsWith(".dlq") || hasDeadLetterSuffix ? HUNDRED_YEARS_MS : undefined;
 }

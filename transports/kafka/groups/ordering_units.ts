@@ -1,8 +1,8 @@
 /**
  * Keeps records in order when a partition has several in flight. An _ordering unit_ is a set of
  * records that must be handled in order: those of one key with `order: "key"`, or those of one
- * partition for a batch handler. If a record returns to the buffer, the subscription returns the
- * later records of its unit too, so that none overtakes it. Contract: K11.
+ * partition for a batch handler. If a record is put back to be delivered again, the subscription
+ * also puts back the later records of its unit, so that none overtakes it. Contract: K11.
  *
  * @module
  */

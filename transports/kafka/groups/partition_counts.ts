@@ -15,8 +15,8 @@
 import { Buffer } from "node:buffer";
 import type { Member } from "./assignment.ts";
 
-const VERSION = "bq1";
-/** The limit on digits keeps a corrupt count from exhausting the leader's memory. */
+const FORMAT_VERSION = "bq1";
+/** Matches `<topic>=<count>`. The digit limit keeps a corrupt count from exhausting memory. */
 const ENTRY_PATTERN = /^(.+)=(\d{1,6})$/;
 
 /** A member as the group's leader sees it during a join. */
@@ -27,10 +27,10 @@ export interface ReportingMember extends Member {
 /** Encodes a member's `userData`. Equal counts give equal bytes, so they start no rebalance. */
 export function encodeCounts(
   topics: readonly string[],
-  countOf: (topic: string) => number,
+  getPartitionCount: (topic: string) => number,
 ): Buffer {
-  const entries = topics.toSorted().map((topic) => `${topic}=${countOf(topic)}`);
-  return Buffer.from([VERSION, ...entries].join(" "));
+  const entries = topics.toSorted().map((topic) => `${topic}=${getPartitionCount(topic)}`);
+  return Buffer.from([FORMAT_VERSION, ...entries].join(" "));
 }
 
 /**
@@ -41,7 +41,7 @@ export function reportedCounts(members: readonly ReportingMember[]): Map<string,
   const counts = new Map<string, number>();
   for (const { userData } of members) {
     const [version, ...entries] = Buffer.from(userData ?? []).toString().split(" ");
-    if (version !== VERSION) continue;
+    if (version !== FORMAT_VERSION) continue;
     for (const entry of entries) {
       const [, topic = "", digits = "0"] = ENTRY_PATTERN.exec(entry) ?? [];
       if (Number(digits) > (counts.get(topic) ?? 0)) counts.set(topic, Number(digits));

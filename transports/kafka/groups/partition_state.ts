@@ -2,8 +2,9 @@
  * The state that `ReceivedRecords` keeps for each partition that a consumer group member owns.
  *
  * A fetched record is first _waiting_, then _open_ (delivered and in flight), and finally _settled_
- * (finished, so that a commit may pass it). An open record can also be _rewound_ to wait again. In
- * the names here, "behind" an offset means at or after it.
+ * (finished, so that a commit may pass it). An open record can also be _rewound_ to wait again.
+ * Some offsets _need no handling_, such as those of an aborted transaction. A _note_ is a commit's
+ * metadata, which can list the settled records after the committed offset (see `commit_note.ts`).
  *
  * @module
  */
@@ -13,7 +14,7 @@ import type { IncomingRecord, TopicPartition } from "../client.ts";
 import type { OffsetRange } from "./commit_note.ts";
 import type { Tenure } from "./tenure.ts";
 
-/** Consecutive in-flight records of one partition. Only the re-injector batches several. */
+/** Consecutive in-flight records of one partition. A subscription's batches have one record. */
 export interface ReceivedBatch {
   readonly partition: TopicPartition;
   /** Oldest first. Empty if the batch only stands for offsets that need no handling. */
@@ -24,14 +25,13 @@ export interface ReceivedBatch {
   delivery?: Delivery | undefined;
 }
 
-/** The full type of every batch that `ReceivedRecords` delivers. */
+/** A batch as `ReceivedRecords` stores it. Every delivered batch can be cast to this type. */
 export interface BatchWithPartitionState extends ReceivedBatch {
   lost: boolean;
   readonly state: PartitionState;
   readonly records: IncomingRecord[];
 }
 
-/** The state of one assigned partition. */
 export interface PartitionState extends TopicPartition {
   /** Only the topic and the partition number, without the rest of this state. */
   readonly place: TopicPartition;
@@ -39,20 +39,20 @@ export interface PartitionState extends TopicPartition {
   readonly waiting: IncomingRecord[];
   /** The next offset to fetch. Undefined until the first fetch returns. */
   position: bigint | undefined;
-  /** The last offset that `ReceivedRecords.behind` returned or `skippedOffsets` reported. */
+  /** The offset last offered for a commit, so that skipped offsets are not reported twice. */
   settled: bigint | undefined;
   /** The batches in flight, in the order of their delivery. */
   readonly open: BatchWithPartitionState[];
   /** The total size of the values in `open`, counting only the first record of each batch. */
   openBytes: number;
   progress: Progress;
-  /** Counts crashes through _notes_ in the commit metadata. Undefined if notes are not used. */
+  /** Counts worker crashes on this partition through notes. Undefined if notes are not used. */
   tenure: Tenure | undefined;
   /** False from a rejoin until the next fetch returns, because that fetch may repeat records. */
   caughtUp: boolean;
   /** True from an out-of-range fetch until the next record arrives, even across joins. */
   outOfRange: boolean;
-  /** With read-ahead, fetching pauses while more than this many records are waiting. */
+  /** Fetching pauses while more records than this are waiting. Used only with read-ahead. */
   limit: number;
   /** Exists while fetching is paused. Resolving it resumes the fetches. */
   room: PromiseWithResolvers<void> | undefined;
@@ -94,18 +94,18 @@ export function settledBehind(
   offset: bigint,
 ): OffsetRange[] {
   if (progress.highest < offset) return [];
-  const unsettled = new Set(open.map(({ records }) => records[0]!.offset));
+  const unsettledOffsets = new Set(open.map(({ records }) => records[0]!.offset));
   for (const record of waiting) {
     if (record.offset > progress.highest) break;
-    unsettled.add(record.offset);
+    unsettledOffsets.add(record.offset);
   }
   const ranges: [bigint, bigint][] = [];
   let range: [bigint, bigint] | undefined;
-  for (const delivered of progress.uncommitted) {
-    if (delivered > progress.highest) break;
-    if (delivered < offset || unsettled.has(delivered)) range = undefined;
-    else if (range === undefined) ranges.push(range = [delivered, delivered + 1n]);
-    else range[1] = delivered + 1n;
+  for (const deliveredOffset of progress.uncommitted) {
+    if (deliveredOffset > progress.highest) break;
+    if (deliveredOffset < offset || unsettledOffsets.has(deliveredOffset)) range = undefined;
+    else if (range === undefined) ranges.push(range = [deliveredOffset, deliveredOffset + 1n]);
+    else range[1] = deliveredOffset + 1n;
   }
   return ranges;
 }
@@ -116,12 +116,13 @@ export function countSettledBehind(
   offset: bigint,
 ): number {
   if (progress.highest < offset) return 0;
+  // A delivered record is settled unless it is still open or was rewound.
   const rewound = waiting.filter((record) => !isNew(progress, record));
   return progress.uncommitted.filter((other) => other >= offset).length - open.length -
     rewound.length;
 }
 
-/** Returns false for a waiting record that was delivered before and then rewound. */
+/** Returns true if a waiting record has never been delivered, and false if it was rewound. */
 export function isNew({ uncommitted }: Progress, { offset }: IncomingRecord): boolean {
   return uncommitted.length === 0 || offset > uncommitted[uncommitted.length - 1]!;
 }
@@ -137,12 +138,10 @@ export function removeOpen(received: ReceivedBatch): boolean {
   return index >= 0;
 }
 
-/** Creates the progress of a partition that has delivered nothing yet. */
 export function newProgress(): Progress {
   return { uncommitted: [], highest: -1n, committed: undefined, settledCount: 0, savedCount: 0 };
 }
 
-/** Creates the state of a newly assigned partition. */
 export function newState(topic: string, partition: number): PartitionState {
   const waiting: IncomingRecord[] = [];
   return {

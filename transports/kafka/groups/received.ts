@@ -5,16 +5,17 @@
  *
  * A record is first _waiting_ (after `records`), then _open_ or in flight (after `next` or `take`),
  * and then either _settled_ (`done`) or waiting again (`rewind`). Each partition delivers its
- * records in order, by default one at a time.
+ * records in order, by default one at a time. Records are _lost_ if this member can no longer
+ * commit them, as when a rebalance gives their partition to another member.
  *
  * Kafka stores one offset per partition, and the next owner resumes there. So no commit passes an
  * unsettled record, and nothing is committed for a lost partition. A worker sends `dueCommits` in
- * the background, and may run ahead of its last commit only by the _commit window_.
+ * the background. The _commit window_ limits how many records it delivers beyond its last commit.
  *
- * Kafka does not count crashes, so a worker's commits carry a _note_ that names it as the
- * partition's _holder_. From the notes, `tenure.ts` identifies _suspects_: records that may have
- * caused crashes. A crash before the note is committed would leave no trace, so a record may have
- * to wait for that commit, which `#prepareDelivery` requests. Contract: K11, K14, K61.
+ * Kafka does not count crashes, so a worker's commit metadata holds a _note_ that names it as the
+ * partition's _holder_. The next owner _inherits_ the note, from which its `Tenure` identifies
+ * _suspects_: records that may have caused crashes. A crash before the note is committed leaves
+ * no trace, so a record may have to wait for that commit. Contract: K11, K14, K61.
  *
  * @module
  */
@@ -42,12 +43,12 @@ import {
 import { Tenure } from "./tenure.ts";
 
 /**
- * After two crashes, records are noted before their delivery. If a partition may have several in
- * flight, one commit notes this many of them.
+ * After two crashes close together, every record waits for a note that covers it. If a partition
+ * may have several records in flight, one note covers up to this many.
  */
 const RECORDS_NOTED_PER_COMMIT = 16;
 
-/** A commit that would store something new. The sender reports its outcome through the methods. */
+/** A commit that would change the stored offset or note. Its sender must report the outcome. */
 export interface DueCommit {
   /** The partition, its lowest unsettled offset, and the note. */
   readonly place: PartitionCommit;
@@ -79,7 +80,7 @@ export interface CommitWindow {
   readonly size: number;
   /** Whether a partition may have several records in flight. */
   readonly parallel: boolean;
-  /** The worker's `maxAttempts`. */
+  /** The worker's `maxAttempts`. If it is low, records become suspects after fewer crashes. */
   readonly maxAttempts?: number | undefined;
   /** Absent if the Kafka client cannot read commit metadata. */
   readonly notes?: NoteKeeping | undefined;
@@ -94,7 +95,7 @@ export interface ReceivedRecordsEvents {
   /** Called when in-flight records can no longer be committed. Their `lost` flag is already set. */
   lost(cause: Error): void;
   /** Called when `offset` can be committed because nothing below it is left to handle. */
-  skippedOffsets(passed: ReceivedBatch, offset: bigint): void;
+  skippedOffsets(emptyBatch: ReceivedBatch, offset: bigint): void;
   /** Called with a warning when a log has lost records, or its topic was deleted and recreated. */
   warnOfTopicChange?(message: string): void;
 }
@@ -103,7 +104,7 @@ export interface ReceivedRecordsEvents {
 export class ReceivedRecords {
   readonly #events: ReceivedRecordsEvents;
   readonly #readsAhead: boolean;
-  readonly #window: CommitWindow | undefined;
+  readonly #commitWindow: CommitWindow | undefined;
   readonly #partitions: Map<string, PartitionState> = new Map();
   /** The values of `#partitions`. `next` visits them round-robin, so that none is starved. */
   #rotation: readonly PartitionState[] = [];
@@ -122,7 +123,7 @@ export class ReceivedRecords {
    * @param window Set if the owner commits in the background.
    */
   constructor(events: ReceivedRecordsEvents, readsAhead: boolean, window?: CommitWindow) {
-    this.#window = window;
+    this.#commitWindow = window;
     this.#events = events;
     this.#readsAhead = readsAhead;
   }
@@ -132,7 +133,6 @@ export class ReceivedRecords {
     return this.#nextJoin.promise;
   }
 
-  /** The partitions that this member owns. */
   get partitions(): readonly PartitionState[] {
     return this.#rotation;
   }
@@ -161,31 +161,31 @@ export class ReceivedRecords {
    * @returns The offsets at which to resume fetching the partitions that were kept.
    */
   assigned(memberId: string, partitions: readonly TopicPartition[]): readonly PartitionOffset[] {
-    const previous = new Map(this.#partitions);
+    const oldStates = new Map(this.#partitions);
     // A member with a new id has been out of the group, and other members may have continued from
     // its last commit in the meantime. So it keeps nothing.
     const isSameMember = this.#memberId === memberId;
     this.#memberId = memberId;
     this.#partitions.clear();
     this.#hasResigned = false;
-    const { notes, maxAttempts } = this.#window ?? {};
+    const { notes, maxAttempts } = this.#commitWindow ?? {};
     const resumeAt: PartitionOffset[] = [];
     for (const { topic, partition } of partitions) {
       const key = keyOf({ topic, partition });
-      const kept = isSameMember ? previous.get(key) : undefined;
+      const kept = isSameMember ? oldStates.get(key) : undefined;
       this.#partitions.set(
         key,
         kept ?? { ...newState(topic, partition), tenure: notes && new Tenure(maxAttempts) },
       );
       if (kept === undefined) continue;
-      previous.delete(key);
+      oldStates.delete(key);
       // A fetch from before the join may still return records that are already buffered.
       kept.caughtUp = false;
       if (kept.position !== undefined) resumeAt.push({ topic, partition, offset: kept.position });
     }
     this.#rotation = [...this.#partitions.values()];
-    this.#dropRecords(previous.values(), "it was assigned to another member of the group");
-    this.#announceJoin();
+    this.#dropRecords(oldStates.values(), "it was assigned to another member of the group");
+    this.#resolveNextJoin();
     if (this.unread.length > 0) notes?.unread();
     return resumeAt;
   }
@@ -200,11 +200,12 @@ export class ReceivedRecords {
    * began. A partition that was assigned later needs a fresh read, so it is left alone.
    */
   inherit(states: readonly PartitionState[], commits: readonly PartitionCommit[]): void {
-    const { size, notes } = this.#window!;
-    for (const state of this.unread.filter((unread) => states.includes(unread))) {
+    const { size, notes } = this.#commitWindow!;
+    for (const state of this.unread.filter((candidate) => states.includes(candidate))) {
       const tenure = state.tenure!;
-      const { offset = 0n, metadata = "" } = commits.find((c) => keyOf(c) === keyOf(state)) ??
-        {};
+      const { offset = 0n, metadata = "" } = commits.find((commit) =>
+        keyOf(commit) === keyOf(state)
+      ) ?? {};
       const note = readNote(offset, metadata);
       tenure.isRead = true;
       if (note !== undefined) tenure.inherit(offset, note, notes!.holder, size);
@@ -256,7 +257,8 @@ export class ReceivedRecords {
   ): Promise<void> | undefined {
     const state = this.#partitions.get(keyOf(partition));
     if (state === undefined || this.#isStopped) return undefined;
-    if (state.caughtUp || state.outOfRange) this.#detectNewLog(state, records);
+    // Just after a rejoin, lower offsets are duplicates, unless a fetch was out of range.
+    if (state.caughtUp || state.outOfRange) this.#resetIfLogRestarted(state, records);
     if (records.length > 0) state.outOfRange = false;
     state.caughtUp = true;
     const position = state.position;
@@ -269,28 +271,29 @@ export class ReceivedRecords {
     if (unseen.length > 0) state.limit = unseen.length >> 1;
     if (unseen.length > 0 && this.#prepareDelivery(state)) this.#events.available();
     this.#reportSkippedOffsets(state);
-    if (this.#hasRoom(state)) return undefined;
+    if (this.#hasRoomToFetch(state)) return undefined;
     return (state.room ??= Promise.withResolvers()).promise;
   }
 
   /** Takes up to `max` records as `next` does, each in a batch of its own. */
   take(max: number): ReceivedBatch[] {
-    const taken: ReceivedBatch[] = [];
-    for (let next; taken.length < max && (next = this.next());) taken.push(next);
-    return taken;
+    const batches: ReceivedBatch[] = [];
+    for (let batch; batches.length < max && (batch = this.next());) batches.push(batch);
+    return batches;
   }
 
   /**
-   * Takes one record, visiting the partitions round-robin. Suspects come first. The worker runs
-   * them one at a time, in an _isolation round_, and any other record would end that round.
+   * Takes one record, visiting the partitions round-robin. Suspects come first, because the worker
+   * runs them one at a time (an _isolation round_), and any other record would end that round.
    */
   next(): ReceivedBatch | undefined {
-    const withSuspect = this.#mayHaveSuspects ? this.#findSuspectPartition() : undefined;
-    if (withSuspect !== undefined) {
-      return this.#prepareDelivery(withSuspect) ? this.#deliverNext(withSuspect) : undefined;
+    const suspectState = this.#mayHaveSuspects ? this.#findSuspectPartition() : undefined;
+    if (suspectState !== undefined) {
+      return this.#prepareDelivery(suspectState) ? this.#deliverNext(suspectState) : undefined;
     }
     for (let remaining = this.#rotation.length; remaining > 0; remaining--) {
-      const state = this.#rotation[this.#cursor = (this.#cursor + 1) % this.#rotation.length]!;
+      const state = this
+        .#rotation[this.#cursor = (this.#cursor + 1) % this.#rotation.length]!;
       if (this.#prepareDelivery(state)) return this.#deliverNext(state);
     }
     return undefined;
@@ -302,33 +305,32 @@ export class ReceivedRecords {
       state.tenure?.hasSuspectsFrom(lowestUnsettled(state) ?? 0n)
     );
     return this.#rotation.find((state) =>
-      this.#hasNextInWindow(state) && state.tenure!.crashesOf(state.waiting[0]!.offset) > 0
+      this.#hasUnblockedRecord(state) && state.tenure!.crashesOf(state.waiting[0]!.offset) > 0
     );
   }
 
-  /** Moves a partition's next record from `waiting` to `open`. */
   #deliverNext(state: PartitionState): ReceivedBatch {
     const record = state.waiting.shift()!;
     const { place: partition, progress } = state;
-    const received = { partition, records: [record], lost: false, delivery: undefined, state };
-    state.open.push(received);
+    const batch = { partition, records: [record], lost: false, delivery: undefined, state };
+    state.open.push(batch);
     state.openBytes += record.value?.length ?? 0;
-    if (this.#window && isNew(progress, record)) {
+    if (this.#commitWindow && isNew(progress, record)) {
       progress.uncommitted.push(record.offset);
       state.tenure?.delivered(record.offset);
     }
-    this.#resumeFetching(state);
-    return received;
+    this.#resumeFetchingIfRoom(state);
+    return batch;
   }
 
-  /** Grows an in-flight batch to at most `max` records, while `accepts` passes the next one. */
-  extend(received: ReceivedBatch, max: number, accepts: (record: IncomingRecord) => boolean): void {
-    const { state, records } = received as BatchWithPartitionState;
-    if (!state.open.includes(received as BatchWithPartitionState)) return;
+  /** Appends waiting records to an in-flight batch, up to `max` in all, until `accepts` refuses. */
+  extend(batch: ReceivedBatch, max: number, accepts: (record: IncomingRecord) => boolean): void {
+    const { state, records } = batch as BatchWithPartitionState;
+    if (!state.open.includes(batch as BatchWithPartitionState)) return;
     while (records.length < max && state.waiting[0] !== undefined && accepts(state.waiting[0])) {
       records.push(state.waiting.shift()!);
     }
-    this.#resumeFetching(state);
+    this.#resumeFetchingIfRoom(state);
   }
 
   /**
@@ -336,24 +338,26 @@ export class ReceivedRecords {
    * it in `state.settled`. Offsets that need no handling, such as aborted records, may follow the
    * last fetched record. If that record is among those settled, the result is past those offsets.
    */
-  behind(received: ReceivedBatch, count: number): bigint {
-    const { state, records } = received as BatchWithPartitionState;
+  behind(batch: ReceivedBatch, count: number): bigint {
+    const { state, records } = batch as BatchWithPartitionState;
     const nextOffset = records[count - 1]!.offset + 1n;
-    const isLast = records.length === count && state.waiting.length === 0 && !this.#isStopped;
+    const isLastFetched = records.length === count && state.waiting.length === 0 &&
+      !this.#isStopped;
     const { position } = state;
-    const canSkipToPosition = isLast && state.open.includes(received as BatchWithPartitionState) &&
-      position !== undefined &&
+    const canSkipToPosition = isLastFetched &&
+      state.open.includes(batch as BatchWithPartitionState) && position !== undefined &&
       position > nextOffset;
     return state.settled = canSkipToPosition ? position : nextOffset;
   }
 
   /** Marks a batch as settled, so that its partition can continue. */
-  done(received: ReceivedBatch): void {
-    const { state, records } = received as BatchWithPartitionState;
-    if (!removeOpen(received)) return;
+  done(batch: ReceivedBatch): void {
+    const { state, records } = batch as BatchWithPartitionState;
+    if (!removeOpen(batch)) return;
     const { offset } = records.at(-1)!;
     if (offset > state.progress.highest) state.progress.highest = offset;
     state.progress.settledCount++;
+    // -1 stands for "no commit yet, but one is due", because every offset is greater.
     state.progress.committed ??= -1n;
     this.#resumePartition(state);
   }
@@ -362,18 +366,18 @@ export class ReceivedRecords {
    * Drops the record that was just taken, which needs no handling. A crash would repeat no work for
    * this record, so it does not count toward the commit window.
    */
-  skip(received: ReceivedBatch): void {
-    const { state } = received as BatchWithPartitionState;
-    removeOpen(received);
+  skip(batch: ReceivedBatch): void {
+    const { state } = batch as BatchWithPartitionState;
+    removeOpen(batch);
     state.progress.uncommitted.pop();
     state.progress.committed ??= -1n;
     this.#resumePartition(state);
   }
 
   /** Returns a batch to `waiting`, in offset order, to be delivered again. Contract: K14. */
-  rewind(received: ReceivedBatch): void {
-    const { state, records } = received as BatchWithPartitionState;
-    if (!removeOpen(received)) return;
+  rewind(batch: ReceivedBatch): void {
+    const { state, records } = batch as BatchWithPartitionState;
+    if (!removeOpen(batch)) return;
     const insertAt = state.waiting.findIndex(({ offset }) => offset > records[0]!.offset);
     state.waiting.splice(insertAt < 0 ? state.waiting.length : insertAt, 0, ...records);
     this.#resumePartition(state);
@@ -381,18 +385,18 @@ export class ReceivedRecords {
 
   /** Returns the due background commits. None passes an unsettled record. Contract: K10, K11. */
   dueCommits(): DueCommit[] {
-    return this.#rotation.flatMap((state) => this.#dueCommitOf(state) ?? []);
+    return this.#rotation.flatMap((state) => this.#buildCommitIfDue(state) ?? []);
   }
 
   /** Returns a commit for the partition if it would cover further records or change the note. */
-  #dueCommitOf(state: PartitionState): DueCommit | undefined {
+  #buildCommitIfDue(state: PartitionState): DueCommit | undefined {
     const { topic, partition, progress, tenure } = state;
     const offset = lowestUnsettled(state);
     if (offset === undefined || tenure?.isRead === false) return undefined;
-    const { holder = "", maxLength = 0 } = this.#window!.notes ?? {};
+    const { holder = "", maxLength = 0 } = this.#commitWindow!.notes ?? {};
     const note = tenure?.note(offset, holder, settledBehind(state, offset));
     const { text = "", isWhole = false } = note ? writeNote(offset, note, maxLength) : {};
-    // Settled records after `offset` count as saved only if the note has room to list them all.
+    // Settled records after `offset` count as saved only if the note lists them all (`isWhole`).
     const savedCount = progress.settledCount - (isWhole ? 0 : countSettledBehind(state, offset));
     const advances = offset > (progress.committed ?? offset) || savedCount > progress.savedCount;
     // If this member neither holds the partition nor has written a note, it has none to update.
@@ -400,25 +404,26 @@ export class ReceivedRecords {
     if (!advances && (tenure === undefined || hasNoOwnNote || text === tenure.written)) {
       return undefined;
     }
+    // `written` is the note that the broker has. It is unknown while a commit is in flight.
     const setWritten = (written: string | undefined): void => {
       if (tenure !== undefined) tenure.written = written;
     };
-    // An abandoned commit must not stall the partition, so it allows its records as a success does.
-    const finish = (): void => {
+    // Frees the records that waited for this note. Even an abandoned commit must not stall them.
+    const unblock = (): void => {
       setWritten(text);
       if (note?.holder) tenure!.allow(note.reach);
       if (this.#prepareDelivery(state)) this.#events.available();
     };
     const succeeded = (): void => {
       const { uncommitted } = progress;
-      const firstKept = uncommitted.findIndex((other) => other >= offset);
+      const firstKept = uncommitted.findIndex((delivered) => delivered >= offset);
       uncommitted.splice(0, firstKept < 0 ? uncommitted.length : firstKept);
       progress.committed = offset;
       progress.savedCount = savedCount;
-      finish();
+      unblock();
     };
     const place = { topic, partition, offset, ...(text !== "" && { metadata: text }) };
-    return { place, advances, sent: () => setWritten(undefined), succeeded, abandoned: finish };
+    return { place, advances, sent: () => setWritten(undefined), succeeded, abandoned: unblock };
   }
 
   /** True if `take` would return a record. Like `take`, it may request the commit of a note. */
@@ -434,7 +439,7 @@ export class ReceivedRecords {
     this.#rotation = [];
     this.#memberId = undefined;
     this.#dropRecords(states, reason);
-    this.#announceJoin();
+    this.#resolveNextJoin();
   }
 
   /** Stops accepting and delivering records. The records in flight can still be settled. */
@@ -446,7 +451,7 @@ export class ReceivedRecords {
    * Detects a topic that was deleted and recreated, and forgets its old log. The offsets of such a
    * topic start over, so its records arrive below the partition's fetch position.
    */
-  #detectNewLog(state: PartitionState, records: readonly IncomingRecord[]): void {
+  #resetIfLogRestarted(state: PartitionState, records: readonly IncomingRecord[]): void {
     const { topic, partition, position } = state;
     const first = records[0];
     if (position === undefined || first === undefined || first.offset >= position) return;
@@ -460,8 +465,9 @@ export class ReceivedRecords {
   /** Drops all records of the old log, because committing one would move the new log's offset. */
   #forgetLog(state: PartitionState, offset: bigint): void {
     this.#dropRecords([state], `it starts again at offset ${offset}`);
+    // The old crash history no longer applies, and the new log has no note to wait for.
     if (state.tenure?.isRead) {
-      state.tenure = Object.assign(new Tenure(this.#window?.maxAttempts), { isRead: true });
+      state.tenure = Object.assign(new Tenure(this.#commitWindow?.maxAttempts), { isRead: true });
     }
     state.position = undefined;
     state.settled = undefined;
@@ -497,7 +503,7 @@ export class ReceivedRecords {
    * its note, this also requests that commit. `available` is called when the commit finishes.
    */
   #prepareDelivery(state: PartitionState): boolean {
-    if (!this.#hasNextInWindow(state)) return false;
+    if (!this.#hasUnblockedRecord(state)) return false;
     const { tenure, waiting } = state;
     if (tenure === undefined || tenure.allows(waiting[0]!.offset)) return true;
     if (!tenure.isRead || this.#hasResigned) return false;
@@ -506,7 +512,7 @@ export class ReceivedRecords {
 
   /** Requests a commit that notes the next records. Returns true if they need not wait for it. */
   #requestNote(tenure: Tenure, waiting: readonly IncomingRecord[]): boolean {
-    const { parallel, notes } = this.#window!;
+    const { parallel, notes } = this.#commitWindow!;
     const last = waiting[Math.min(waiting.length, parallel ? RECORDS_NOTED_PER_COMMIT : 1) - 1]!;
     const needsCommit = tenure.request(waiting[0]!.offset, last.offset);
     // A broker may accept no commit metadata. The records are then delivered without a note.
@@ -516,10 +522,10 @@ export class ReceivedRecords {
   }
 
   /** Returns true if a record is waiting, and no in-flight record or full window blocks it. */
-  #hasNextInWindow({ waiting, open, progress }: PartitionState): boolean {
+  #hasUnblockedRecord({ waiting, open, progress }: PartitionState): boolean {
     const record = waiting[0];
     if (record === undefined || this.#isStopped) return false;
-    const window = this.#window;
+    const window = this.#commitWindow;
     if (open.length > 0 && !window?.parallel) return false;
     // A rewound record is already counted in the window, so it may proceed even if that is full.
     return !window || progress.uncommitted.length < window.size || !isNew(progress, record);
@@ -527,7 +533,7 @@ export class ReceivedRecords {
 
   /** Lets a partition fetch and deliver again, after something that blocked it has finished. */
   #resumePartition(state: PartitionState): void {
-    this.#resumeFetching(state);
+    this.#resumeFetchingIfRoom(state);
     if (state.waiting.length > 0) this.#events.available();
     else this.#reportSkippedOffsets(state);
   }
@@ -541,26 +547,26 @@ export class ReceivedRecords {
       state.openBytes = 0;
       state.waiting.length = 0;
       state.progress = newProgress();
-      const label = `partition ${state.partition} of '${state.topic}'`;
-      for (const received of open) received.lost = true;
-      if (open.length > 0) this.#events.lost(new Error(`Lost ${label}: ${reason}`));
-      if (unsavedCount > 0) this.#window?.droppedUncommitted(state, unsavedCount);
+      const partitionName = `partition ${state.partition} of '${state.topic}'`;
+      for (const batch of open) batch.lost = true;
+      if (open.length > 0) this.#events.lost(new Error(`Lost ${partitionName}: ${reason}`));
+      if (unsavedCount > 0) this.#commitWindow?.droppedUncommitted(state, unsavedCount);
     }
   }
 
-  #announceJoin(): void {
+  #resolveNextJoin(): void {
     this.#nextJoin.resolve();
     this.#nextJoin = Promise.withResolvers();
   }
 
   /** Returns true if the partition has few enough buffered records to be fetched again. */
-  #hasRoom(state: PartitionState): boolean {
+  #hasRoomToFetch(state: PartitionState): boolean {
     if (!this.#readsAhead && state.open.length > 0) return false;
     return state.waiting.length <= (this.#readsAhead ? state.limit : 0);
   }
 
-  #resumeFetching(state: PartitionState): void {
-    if (state.room === undefined || !this.#hasRoom(state)) return;
+  #resumeFetchingIfRoom(state: PartitionState): void {
+    if (state.room === undefined || !this.#hasRoomToFetch(state)) return;
     state.room.resolve();
     state.room = undefined;
   }

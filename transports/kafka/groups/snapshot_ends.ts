@@ -10,12 +10,12 @@ import type { IncomingRecord } from "../client.ts";
 /** The end offset of each partition at the start of one snapshot. */
 export class SnapshotEnds {
   readonly #endOffsets: ReadonlyMap<number, bigint>;
-  /** Partitions that the group has read to the end since then, perhaps through another member. */
-  readonly #finished: Set<number> = new Set();
+  /** Partitions that the group has read to the end, perhaps through another member. */
+  readonly #finishedPartitions: Set<number> = new Set();
 
-  /** @param ends The end offset of each partition that has unread records. */
-  constructor(ends: ReadonlyMap<number, bigint>) {
-    this.#endOffsets = ends;
+  /** @param endOffsets The end offset of each partition that has unread records. */
+  constructor(endOffsets: ReadonlyMap<number, bigint>) {
+    this.#endOffsets = endOffsets;
   }
 
   /** True if the group had no unread records when the snapshot began. */
@@ -28,17 +28,17 @@ export class SnapshotEnds {
     return offset >= (this.#endOffsets.get(partition) ?? 0n);
   }
 
-  /** Takes the partitions that still have unread records, and marks all others as finished. */
-  noteUnread(unread: ReadonlyMap<number, bigint>): void {
+  /** Marks as finished every partition that is missing from `unreadEnds`. */
+  noteUnread(unreadEnds: ReadonlyMap<number, bigint>): void {
     for (const partition of this.#endOffsets.keys()) {
-      if (!unread.has(partition)) this.#finished.add(partition);
+      if (!unreadEnds.has(partition)) this.#finishedPartitions.add(partition);
     }
   }
 
   /** Returns true if a partition that is fetched up to `position` has no more snapshot records. */
   isReached(partition: number, position: bigint | undefined): boolean {
     const end = this.#endOffsets.get(partition);
-    return end === undefined || this.#finished.has(partition) ||
+    return end === undefined || this.#finishedPartitions.has(partition) ||
       (position !== undefined && position >= end);
   }
 }

@@ -10,8 +10,9 @@
  *    suspect alone, so that a further crash can be attributed to it. Before that run, a note raises
  *    the suspect's crash count, in case the worker dies.
  * 4. Commits normally lag behind deliveries, so the record that caused a crash may lie beyond the
- *    noted reach. After two crashes close together, the next owner is therefore _careful_: it notes
- *    each record before delivering it, until it has delivered one commit window of records.
+ *    noted reach. After two crashes close together, the next owner is therefore _careful_: it
+ *    commits a note before each delivery, until it has delivered one _commit window_ of records
+ *    (as many as a worker may deliver beyond its last commit).
  *
  * @module
  */
@@ -21,10 +22,10 @@ import { type CommitNote, merged, type OffsetRange } from "./commit_note.ts";
 /** Maximum number of per-record crash counts in a note. */
 const MAX_CRASH_COUNTS = 16;
 /**
- * If `maxAttempts` is at most this, the third crash in a row makes suspects of all the records that
- * it involved. That finds the culprit one crash earlier.
+ * If the worker's `maxAttempts` is at most this, the third crash in a row makes suspects of all the
+ * records that it involved. That finds the culprit one crash earlier.
  */
-const FEW_ATTEMPTS = 2;
+const FEW_ATTEMPTS_THRESHOLD = 2;
 
 /** The crash state of one partition. It does no I/O; `ReceivedRecords` passes notes in and out. */
 export class Tenure {
@@ -42,7 +43,7 @@ export class Tenure {
   /** The records below this offset have been delivered, or are waiting for their note. */
   #reach = 0n;
   /** How many more records must be noted before their delivery. 0 unless the worker is careful. */
-  #carefulRemaining = 0;
+  #carefulDeliveriesLeft = 0;
   /** The offset of the commit whose note was inherited. */
   #inheritedOffset = 0n;
   /** The offsets after that commit that earlier owners have already settled. */
@@ -58,23 +59,23 @@ export class Tenure {
   readonly #hasFewAttempts: boolean;
 
   constructor(maxAttempts: number = Infinity) {
-    this.#hasFewAttempts = maxAttempts <= FEW_ATTEMPTS;
+    this.#hasFewAttempts = maxAttempts <= FEW_ATTEMPTS_THRESHOLD;
   }
 
   /**
    * Takes over the note of the commit at `offset`, and counts a crash if it names another holder.
    *
-   * @param self This process's holder id. A note with that id means a lost connection, not a crash.
-   * @param window The commit window: how many records a member may deliver beyond its commit.
+   * @param ownHolderId A note that names this id means a lost connection, not a crash.
+   * @param windowSize The size of the commit window.
    */
-  inherit(offset: bigint, note: CommitNote, self: string, window: number): void {
+  inherit(offset: bigint, note: CommitNote, ownHolderId: string, windowSize: number): void {
     this.#inheritedOffset = offset;
     this.#inheritedSettled = note.settled;
     this.#crashedUntil = note.crashedUntil;
     this.#suspectsUntil = note.suspectsUntil;
-    if (note.holder === self) return;
-    for (const [suspect, count] of note.crashes) this.#crashCounts.set(suspect, count);
-    if (note.holder === "") return;
+    if (note.holder === ownHolderId) return;
+    for (const [suspectOffset, count] of note.crashes) this.#crashCounts.set(suspectOffset, count);
+    if (note.holder === "") return; // The previous owner gave the partition up cleanly.
     // The holder crashed. Its records end at `reach`, and those of the crash before it, if any, at
     // `crashedUntil`. So the records below the lower of these offsets were involved in both.
     const { reach, crashedUntil = offset } = note;
@@ -83,7 +84,7 @@ export class Tenure {
       : [crashedUntil, reach];
     this.#crashedUntil = oneCrashUntil;
     if (twoCrashesUntil > this.#suspectsUntil) this.#suspectsUntil = twoCrashesUntil;
-    if (note.crashedUntil !== undefined) this.#carefulRemaining = window;
+    if (note.crashedUntil !== undefined) this.#carefulDeliveriesLeft = windowSize;
   }
 
   /**
@@ -95,8 +96,8 @@ export class Tenure {
   }
 
   /**
-   * Filters out the records that an earlier owner has settled. Records below the inherited commit
-   * must come from a different log, so they also make it discard the inherited note.
+   * Filters out the records that an earlier owner has settled. A record below the inherited commit
+   * must come from a different log, as after the topic is recreated, so the note is then discarded.
    */
   unsettled<T extends { readonly offset: bigint }>(records: readonly T[]): readonly T[] {
     const firstOffset = records[0]?.offset;
@@ -107,12 +108,13 @@ export class Tenure {
       this.#inheritedSettled = [];
       this.#crashCounts.clear();
     }
+    // The ranges are sorted `[from, until)` pairs, so one pass over them suffices.
     const ranges = this.#inheritedSettled;
     if (firstOffset >= (ranges.at(-1)?.[1] ?? firstOffset)) return records;
-    let index = 0;
+    let rangeIndex = 0;
     return records.filter(({ offset }) => {
-      while (index < ranges.length && ranges[index]![1] <= offset) index++;
-      return index === ranges.length || offset < ranges[index]![0];
+      while (rangeIndex < ranges.length && ranges[rangeIndex]![1] <= offset) rangeIndex++;
+      return rangeIndex === ranges.length || offset < ranges[rangeIndex]![0];
     });
   }
 
@@ -132,30 +134,30 @@ export class Tenure {
   }
 
   /**
-   * Makes the next note name this holder and reach past offset `next`, or past `last` if the worker
-   * is careful. Returns true if that needs a new commit, and false if it was already requested.
+   * Makes the next note name this holder and reach past `nextOffset`, or past `lastOffset` if the
+   * worker is careful. Returns true if that needs a new commit, and false if one was requested.
    */
-  request(next: bigint, last: bigint): boolean {
-    if (this.#isHolder && next < this.#reach) return false;
+  request(nextOffset: bigint, lastOffset: bigint): boolean {
+    if (this.#isHolder && nextOffset < this.#reach) return false;
     this.#isHolder = true;
-    this.#extendReach(this.#carefulRemaining > 0 ? last : next);
+    this.#extendReach(this.#carefulDeliveriesLeft > 0 ? lastOffset : nextOffset);
     return true;
   }
 
   /**
-   * Allows deliveries, because a commit has noted `reach` or cannot do so. A careful worker may
-   * then deliver the records below `reach`, and any other worker may deliver all records.
+   * Allows deliveries, once the commit of a note with this `reach` has succeeded or been given up.
+   * A careful worker may then deliver the records below `reach`, and any other worker all records.
    */
   allow(reach: bigint = this.#reach): void {
     if (!this.#isHolder || this.#allowedUntil === undefined) return;
-    if (this.#carefulRemaining === 0) this.#allowedUntil = undefined;
+    if (this.#carefulDeliveriesLeft === 0) this.#allowedUntil = undefined;
     else if (reach > this.#allowedUntil) this.#allowedUntil = reach;
   }
 
   /** Records the first delivery of a record. */
   delivered(offset: bigint): void {
     this.#extendReach(offset);
-    if (this.#carefulRemaining > 0 && --this.#carefulRemaining === 0) {
+    if (this.#carefulDeliveriesLeft > 0 && --this.#carefulDeliveriesLeft === 0) {
       this.#allowedUntil = undefined;
     }
   }
@@ -165,7 +167,10 @@ export class Tenure {
     this.#soloOffset = offset;
   }
 
-  /** Ends a suspect's solo run, and clears it if it ran. Returns false for any other record. */
+  /**
+   * Ends a suspect's solo run. A suspect that has run without a crash is no longer suspected.
+   * Returns false if the record at `offset` was not the one running alone.
+   */
   endSoloRun(offset: bigint, hasRun: boolean): boolean {
     if (offset !== this.#soloOffset) return false;
     this.#soloOffset = undefined;
@@ -180,34 +185,31 @@ export class Tenure {
     this.#soloOffset = undefined;
   }
 
-  /**
-   * Returns the note for a commit at `offset`.
-   *
-   * @param settled The offsets after `offset` that this member has settled.
-   */
-  note(offset: bigint, self: string, settled: readonly OffsetRange[]): CommitNote {
-    for (const suspect of this.#crashCounts.keys()) {
-      if (suspect < offset) this.#crashCounts.delete(suspect);
+  /** Builds the note for a commit at `offset`. `settled` is what this member settled beyond it. */
+  note(offset: bigint, ownHolderId: string, settled: readonly OffsetRange[]): CommitNote {
+    for (const suspectOffset of this.#crashCounts.keys()) {
+      if (suspectOffset < offset) this.#crashCounts.delete(suspectOffset);
     }
-    const solo = this.#soloOffset;
+    const soloOffset = this.#soloOffset;
     // A count of 1 is implied by `suspectsUntil`, so only higher counts are written.
-    const crashes = [...this.#crashCounts].filter(([suspect, count]) =>
-      count > 1 && suspect !== solo
+    const crashes = [...this.#crashCounts].filter(([suspectOffset, count]) =>
+      count > 1 && suspectOffset !== soloOffset
     );
-    if (solo !== undefined) crashes.unshift([solo, this.crashesOf(solo) + 1]);
-    const inherited = this.#inheritedSettled.filter(([, until]) => until > offset)
+    if (soloOffset !== undefined) crashes.unshift([soloOffset, this.crashesOf(soloOffset) + 1]);
+    const inheritedRanges = this.#inheritedSettled.filter(([, until]) => until > offset)
       .map(([from, until]): OffsetRange => [from < offset ? offset : from, until]);
-    // The two crashed workers may have delivered these records too, beyond their noted reach. With
-    // few attempts, assume that they did, so that one more crash makes the records suspects.
-    const presumesCrash = this.#hasFewAttempts && this.#carefulRemaining > 0 &&
+    // A careful worker follows two crashed workers, which may have delivered records beyond their
+    // noted reach. With few attempts, assume that they got as far as this worker, so that one more
+    // crash makes those records suspects.
+    const presumesCrash = this.#hasFewAttempts && this.#carefulDeliveriesLeft > 0 &&
       this.#reach > (this.#crashedUntil ?? this.#reach);
     return {
-      holder: this.#isHolder ? self : "",
+      holder: this.#isHolder ? ownHolderId : "",
       reach: this.#reach,
       crashedUntil: presumesCrash ? this.#reach : this.#crashedUntil,
       suspectsUntil: this.#suspectsUntil,
       crashes: crashes.slice(0, MAX_CRASH_COUNTS),
-      settled: inherited.length === 0 ? settled : merged([...inherited, ...settled]),
+      settled: inheritedRanges.length === 0 ? settled : merged([...inheritedRanges, ...settled]),
     };
   }
 

@@ -53,14 +53,17 @@ export async function unreadRanges(
   return rangesBehind(topic, ranges, await client.committed(groupId, topic));
 }
 
-/** Returns each partition's range from its commit to its end. Empty ranges are left out. */
+/**
+ * Returns each partition's range from its commit to its end, leaving out empty ranges. A range
+ * starts at `low`, the oldest offset, if the commit is missing or its records were deleted.
+ */
 export function rangesBehind(
   topic: string,
   ranges: readonly PartitionRange[],
   committed: ReadonlyMap<number, bigint>,
 ): OffsetRange[] {
   return ranges.map(({ partition, low, high }) => {
-    const commit = committed.get(partition) ?? low;
-    return { topic, partition, offset: commit > low ? commit : low, end: high };
+    const committedOffset = committed.get(partition) ?? low;
+    return { topic, partition, offset: committedOffset > low ? committedOffset : low, end: high };
   }).filter(({ offset, end }) => offset < end).sort((a, b) => a.partition - b.partition);
 }

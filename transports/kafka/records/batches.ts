@@ -3,7 +3,7 @@
  *
  * 1. `splitFetch` cuts the batches out of the raw response, so the client decodes only the rest.
  * 2. `readBatches` verifies and decompresses the batches, and drops aborted transactions.
- *    `BatchReader` wraps it for a group member, and `peekBatches` for a peek.
+ *    `BatchReader` wraps it for a group member, and `peekBatches` for a read outside any group.
  *
  * This replaces the clients' own decoders. With the kafkajs decoder, "worker, empty handlers" in
  * bench/kafka/kafka.bench.ts falls from 83,000 to 54,000 messages a second. It also verifies no
@@ -26,7 +26,7 @@ export interface Aborted {
   readonly firstOffset: bigint;
 }
 
-/** Describes a batch that cannot be read. */
+/** A batch that cannot be read. */
 export interface BatchFault {
   /** The first requested offset that could not be read. */
   readonly offset: bigint;
@@ -41,7 +41,6 @@ export interface BatchFault {
 
 /** The decoded records of one partition in a fetch. */
 export interface FetchedRecords {
-  /** The records, in offset order. */
   readonly records: IncomingRecord[];
   /** The next offset to fetch. */
   readonly next: bigint;
@@ -59,8 +58,9 @@ export interface RawRecords {
   readonly corrupt: boolean;
 }
 
-// Byte positions in a batch. It starts with its first offset, and its length field counts the bytes
-// from `LENGTH_END` on. The checksum covers everything from `ATTRIBUTES_AT` on.
+// Byte positions in a batch's header, which starts with the batch's first offset. The length field
+// counts the bytes from `LENGTH_END` on. The _magic_ byte is the format version. The checksum
+// covers everything from `ATTRIBUTES_AT` on.
 const LENGTH_AT = 8;
 const LENGTH_END = 12;
 const MAGIC_AT = 16;
@@ -73,7 +73,7 @@ const PRODUCER_ID_AT = 43;
 const RECORD_COUNT_AT = 57;
 const HEADER_SIZE = 61;
 
-const SUPPORTED_FORMAT = 2;
+const SUPPORTED_MAGIC = 2;
 // The bits of a batch's attributes.
 const CODEC_MASK = 0b111;
 const LOG_APPEND_TIME_FLAG = 0b1000;
@@ -112,13 +112,13 @@ export function readBatches(
   knownFault?: BatchFault,
 ): FetchedRecords {
   const records: IncomingRecord[] = [];
-  let next = from.offset;
+  let nextOffset = from.offset;
   // Whether the most recently verified batch had the right format and checksum.
   let isIntact = false;
   const stopWithFault = (reason: string, crc = -1, lastOffset?: bigint): FetchedRecords => ({
     records,
-    next,
-    fault: { offset: next, lastOffset, reason, mark: crc, sound: isIntact },
+    next: nextOffset,
+    fault: { offset: nextOffset, lastOffset, reason, mark: crc, sound: isIntact },
   });
   if (corrupt) return stopWithFault("the broker finds it corrupt");
   // A producer is in `abortedProducers` from the first offset of its aborted transaction until the
@@ -138,13 +138,14 @@ export function readBatches(
     const firstOffset = batch.readBigInt64BE(0);
     const lastOffset = firstOffset + BigInt(batch.readInt32BE(LAST_OFFSET_DELTA_AT));
     const crc = batch.readUInt32BE(CRC_AT);
-    if (lastOffset < next) continue;
+    // Skip a batch that ends before the next wanted offset.
+    if (lastOffset < nextOffset) continue;
     isIntact = false;
     try {
       assertIntact(batch, crc, codecs);
       isIntact = true;
-      if (knownFault?.sound && knownFault.mark === crc && knownFault.offset === next) {
-        return { records, next, fault: knownFault };
+      if (knownFault?.sound && knownFault.mark === crc && knownFault.offset === nextOffset) {
+        return { records, next: nextOffset, fault: knownFault };
       }
       while (upcomingAborts[0] !== undefined && upcomingAborts[0].firstOffset <= lastOffset) {
         abortedProducers.add(upcomingAborts.shift()!.producerId);
@@ -152,35 +153,36 @@ export function readBatches(
       const attributes = batch.readInt16BE(ATTRIBUTES_AT);
       const producerId = batch.readBigInt64BE(PRODUCER_ID_AT);
       if ((attributes & CONTROL_FLAG) !== 0) {
-        if (markerTypeOf(batch) === ABORT_MARKER) abortedProducers.delete(producerId);
+        if (readMarkerType(batch) === ABORT_MARKER) abortedProducers.delete(producerId);
       } else if ((attributes & TRANSACTIONAL_FLAG) === 0 || !abortedProducers.has(producerId)) {
         for (const record of decodeRecords(from, batch, codecs)) {
           if (record.offset >= from.offset) records.push(record);
         }
       }
-      next = lastOffset + 1n;
+      nextOffset = lastOffset + 1n;
     } catch (error) {
       return stopWithFault(
         (error as Error).message,
         crc,
+        // A damaged header can give a last offset that is below the first.
         lastOffset >= firstOffset ? lastOffset : undefined,
       );
     }
   }
-  return { records, next };
+  return { records, next: nextOffset };
 }
 
 function assertIntact(batch: Buffer, crc: number, codecs: Codecs): void {
   const magic = batch.readInt8(MAGIC_AT);
-  if (magic !== SUPPORTED_FORMAT) {
-    throw new Error(`it has the record format ${magic}, only ${SUPPORTED_FORMAT} is known`);
+  if (magic !== SUPPORTED_MAGIC) {
+    throw new Error(`it has the record format ${magic}, only ${SUPPORTED_MAGIC} is known`);
   }
   const actual = codecs.crc32c(batch.subarray(ATTRIBUTES_AT));
   if (actual !== crc) throw new Error(`its checksum is ${crc}, that of its bytes is ${actual}`);
 }
 
 /** Returns a control batch's marker type, which follows a two-byte version in the record's key. */
-function markerTypeOf(batch: Buffer): number {
+function readMarkerType(batch: Buffer): number {
   const cursor = new RecordCursor(batch, HEADER_SIZE);
   // Skip the record's length, attributes, timestamp delta and offset delta.
   cursor.varint();
@@ -198,7 +200,7 @@ function decodeRecords(
 ): IncomingRecord[] {
   const attributes = batch.readInt16BE(ATTRIBUTES_AT);
   const firstOffset = batch.readBigInt64BE(0);
-  const baseMs = Number(batch.readBigInt64BE(BASE_TIMESTAMP_AT));
+  const baseTimestampMs = Number(batch.readBigInt64BE(BASE_TIMESTAMP_AT));
   const appendTimeMs = (attributes & LOG_APPEND_TIME_FLAG) === 0
     ? undefined
     : Number(batch.readBigInt64BE(MAX_TIMESTAMP_AT));
@@ -215,7 +217,7 @@ function decodeRecords(
     const value = cursor.bytes();
     const headers = cursor.headers();
     if (cursor.at !== end) throw new Error(`record ${index} of it is not ${length} bytes long`);
-    const timestampMs = appendTimeMs ?? baseMs + deltaMs;
+    const timestampMs = appendTimeMs ?? baseTimestampMs + deltaMs;
     records.push({ topic, partition, offset, key, value, headers, timestampMs });
   }
   if (!cursor.ended) throw new Error(`it has more bytes than its ${count} records need`);
@@ -242,7 +244,8 @@ export const LOOK_INTERVAL_MS = 15_000;
 export class BatchReader {
   readonly #setup: Pick<ConsumerSetup, "groupId" | "events">;
   readonly #codecs: Codecs;
-  readonly #faults: Map<string, BatchFault> = new Map();
+  /** The unreadable batch at which each blocked partition waits, by `keyOf`. */
+  readonly #faultsByPartition: Map<string, BatchFault> = new Map();
 
   constructor(setup: Pick<ConsumerSetup, "groupId" | "events">, codecs: Codecs) {
     this.#setup = setup;
@@ -255,30 +258,30 @@ export class BatchReader {
    */
   read(from: PartitionOffset, raw: RawRecords): FetchedRecords & { readonly blocked: boolean } {
     const key = keyOf(from);
-    const knownFault = this.#faults.get(key);
+    const knownFault = this.#faultsByPartition.get(key);
     const result = readBatches(from, raw, this.#codecs, knownFault);
     const { fault, next } = result;
     const blocked = fault !== undefined && next === from.offset;
-    if (!blocked) this.#faults.delete(key);
+    if (!blocked) this.#faultsByPartition.delete(key);
     else if (knownFault?.offset !== fault.offset || knownFault.mark !== fault.mark) {
-      this.#faults.set(key, fault);
-      this.#setup.events.undecodable?.(from, faultText(from, fault, this.#setup.groupId));
+      this.#faultsByPartition.set(key, fault);
+      this.#setup.events.undecodable?.(from, describeFault(from, fault, this.#setup.groupId));
     }
     return { ...result, blocked };
   }
 }
 
-function faultText(
+function describeFault(
   { topic, partition }: PartitionOffset,
   fault: BatchFault,
-  group: string,
+  groupId: string,
 ): string {
   const { offset, lastOffset, reason } = fault;
   const location = `offset ${offset} of partition ${partition} of '${topic}'`;
   const extent = lastOffset === undefined ? "" : `, in a batch up to offset ${lastOffset}`;
   const skipTo = lastOffset === undefined ? "behind the batch" : `to ${lastOffset + 1n}`;
   return `Cannot read ${location}${extent}: ${reason}; the partition waits there, and the others ` +
-    `continue. To skip the batch, stop the workers of the group '${group}' and set its committed ` +
+    `continue. To skip the batch, stop the workers of the group '${groupId}' and set its committed ` +
     `offset ${skipTo} (kafka-consumer-groups --reset-offsets), or delete the records before it ` +
     "(kafka-delete-records), which a running worker notices";
 }
@@ -308,10 +311,8 @@ const CORRUPT_MESSAGE = 2;
 const NO_BYTES = Buffer.alloc(0);
 
 /**
- * Removes the record batches from a fetch response, so that the client decodes only the rest.
- *
- * @param response The response, without its header.
- * @returns Undefined if the version is not supported.
+ * Removes the record batches from a fetch response (given without its header), so that the client
+ * decodes only the rest. Returns undefined if the version is not supported.
  */
 export function splitFetch(version: number, response: Buffer): SplitFetch | undefined {
   if (version < MIN_VERSION || version > MAX_VERSION) return undefined;
@@ -320,10 +321,11 @@ export function splitFetch(version: number, response: Buffer): SplitFetch | unde
   const partitions: RawRecords[] = [];
   // Skip the throttle time (4 bytes) and, if present, the error code (2) and the session id (4).
   cursor.skip(version >= SESSIONS_VERSION ? 10 : 4);
-  for (let topics = cursor.length(4); topics > 0; topics--) {
+  for (let topicsLeft = cursor.length(4); topicsLeft > 0; topicsLeft--) {
+    // Skip the topic's id or name.
     if (version >= TOPIC_IDS_VERSION) cursor.skip(16);
     else cursor.skip(Math.max(0, cursor.length(2)));
-    for (let count = cursor.length(4); count > 0; count--) {
+    for (let partitionsLeft = cursor.length(4); partitionsLeft > 0; partitionsLeft--) {
       partitions.push(readPartition(cursor, version));
       cursor.tags();
     }
@@ -334,11 +336,12 @@ export function splitFetch(version: number, response: Buffer): SplitFetch | unde
 
 function readPartition(cursor: AnswerCursor, version: number): RawRecords {
   cursor.skip(4); // The partition number.
+  // This error is hidden from the client, and `readBatches` reports it for this partition alone.
   const corrupt = cursor.isError(CORRUPT_MESSAGE);
   // Skip the high watermark, the last stable offset and, if present, the log start offset.
   cursor.skip(version >= LOG_START_VERSION ? 24 : 16);
   const aborted: Aborted[] = [];
-  for (let count = cursor.length(4); count > 0; count--) {
+  for (let abortsLeft = cursor.length(4); abortsLeft > 0; abortsLeft--) {
     aborted.push({ producerId: cursor.int64(), firstOffset: cursor.int64() });
     cursor.tags();
   }
@@ -353,7 +356,7 @@ class AnswerCursor {
   /** The pieces of the copy. They stand for the response's bytes before `#copiedUntil`. */
   readonly #pieces: Buffer[] = [];
   #copiedUntil = 0;
-  #pos = 0;
+  #position = 0;
 
   constructor(data: Buffer, isFlexible: boolean) {
     this.#data = data;
@@ -361,50 +364,50 @@ class AnswerCursor {
   }
 
   skip(count: number): void {
-    this.#pos += count;
+    this.#position += count;
   }
 
   int64(): bigint {
-    const value = this.#data.readBigInt64BE(this.#pos);
-    this.#pos += 8;
+    const value = this.#data.readBigInt64BE(this.#position);
+    this.#position += 8;
     return value;
   }
 
-  /** Reads a length, where -1 means null. Before the flexible versions, it takes `size` bytes. */
-  length(size: 2 | 4): number {
-    if (this.#isFlexible) return this.#uvarint() - 1;
-    const value = size === 2
-      ? this.#data.readInt16BE(this.#pos)
-      : this.#data.readInt32BE(this.#pos);
-    this.#pos += size;
+  /** Reads a length, where -1 means null: a varint if flexible, or else `fixedSize` bytes. */
+  length(fixedSize: 2 | 4): number {
+    if (this.#isFlexible) return this.#readUnsignedVarint() - 1;
+    const value = fixedSize === 2
+      ? this.#data.readInt16BE(this.#position)
+      : this.#data.readInt32BE(this.#position);
+    this.#position += fixedSize;
     return value;
   }
 
   /** Reads an error code. If it is `code`, clears it in the copy and returns true. */
   isError(code: number): boolean {
-    const isMatch = this.#data.readInt16BE(this.#pos) === code;
+    const isMatch = this.#data.readInt16BE(this.#position) === code;
     if (isMatch) this.#replace(2, Buffer.alloc(2));
-    else this.#pos += 2;
+    else this.#position += 2;
     return isMatch;
   }
 
   /** Skips the tagged fields at the end of a structure. */
   tags(): void {
     if (!this.#isFlexible) return;
-    for (let count = this.#uvarint(); count > 0; count--) {
-      this.#uvarint();
-      this.skip(this.#uvarint());
+    for (let count = this.#readUnsignedVarint(); count > 0; count--) {
+      this.#readUnsignedVarint(); // The tag, which is followed by the field's size and data.
+      this.skip(this.#readUnsignedVarint());
     }
   }
 
   /** Returns a partition's batches, and leaves an empty field in the copy. */
   takeRecords(): Buffer {
-    const start = this.#pos;
+    const start = this.#position;
     const length = this.length(4);
     if (length <= 0) return NO_BYTES;
-    const records = this.#data.subarray(this.#pos, this.#pos + length);
-    const fieldSize = this.#pos - start + length;
-    this.#pos = start;
+    const records = this.#data.subarray(this.#position, this.#position + length);
+    const fieldSize = this.#position - start + length;
+    this.#position = start;
     // A flexible version stores a length plus one, so both alternatives encode a length of 0.
     this.#replace(fieldSize, this.#isFlexible ? Buffer.from([1]) : Buffer.alloc(4));
     return records;
@@ -417,15 +420,15 @@ class AnswerCursor {
   }
 
   #replace(length: number, replacement: Buffer): void {
-    this.#pieces.push(this.#data.subarray(this.#copiedUntil, this.#pos), replacement);
-    this.#pos += length;
-    this.#copiedUntil = this.#pos;
+    this.#pieces.push(this.#data.subarray(this.#copiedUntil, this.#position), replacement);
+    this.#position += length;
+    this.#copiedUntil = this.#position;
   }
 
-  #uvarint(): number {
+  #readUnsignedVarint(): number {
     let value = 0;
     for (let shift = 0;; shift += 7) {
-      const byte = this.#data.readUInt8(this.#pos++);
+      const byte = this.#data.readUInt8(this.#position++);
       value += (byte & 127) * 2 ** shift;
       if (byte < 128) return value;
     }

@@ -23,14 +23,13 @@ export const COMPRESSIONS: Readonly<Record<Compression, number>> = {
 /** True if this runtime's `node:zlib` supports zstd. */
 export const HAS_ZSTD: boolean = typeof zlib.zstdCompressSync === "function";
 
-/** Compresses and decompresses one format. */
 export interface Codec {
   compress(data: Buffer): Buffer;
   /** Throws if the data is not in this codec's format. */
   decompress(data: Buffer): Buffer;
 }
 
-/** The codecs and the checksum that batches need. */
+/** What reading and writing batches requires. {@linkcode loadCodecs} creates it. */
 export interface Codecs {
   crc32c(data: Buffer): number;
   /** The codecs, by their number in {@linkcode COMPRESSIONS}. */
@@ -44,8 +43,8 @@ export async function loadCodecs(): Promise<Codecs> {
       "@platformatic/wasm-utils",
       () => import("@platformatic/wasm-utils/bundled").catch(rethrow),
     );
-  const lz4: Codec = { compress: lz4Compress, decompress: nameErrors("lz4", lz4Decompress) };
-  const decompress = nameErrors("snappy", (data) => decompressSnappy(data, snappyDecompress));
+  const lz4: Codec = { compress: lz4Compress, decompress: wrapErrors("lz4", lz4Decompress) };
+  const decompress = wrapErrors("snappy", (data) => decompressSnappy(data, snappyDecompress));
   return {
     crc32c,
     byNumber: new Map([
@@ -59,12 +58,12 @@ export async function loadCodecs(): Promise<Codecs> {
 
 const GZIP: Codec = {
   compress: (data) => zlib.gzipSync(data),
-  decompress: nameErrors("gzip", (data) => zlib.gunzipSync(data)),
+  decompress: wrapErrors("gzip", (data) => zlib.gunzipSync(data)),
 };
 
 const ZSTD: Codec = {
   compress: (data) => requireZstd().zstdCompressSync(data),
-  decompress: nameErrors("zstd", (data) => requireZstd().zstdDecompressSync(data)),
+  decompress: wrapErrors("zstd", (data) => requireZstd().zstdDecompressSync(data)),
 };
 
 function requireZstd(): Pick<typeof zlib, "zstdCompressSync" | "zstdDecompressSync"> {
@@ -73,7 +72,7 @@ function requireZstd(): Pick<typeof zlib, "zstdCompressSync" | "zstdDecompressSy
 }
 
 /** Wraps `decompress` so that its errors name the codec. A WebAssembly error gives no reason. */
-function nameErrors(name: string, decompress: (data: Buffer) => Buffer): (data: Buffer) => Buffer {
+function wrapErrors(name: string, decompress: (data: Buffer) => Buffer): (data: Buffer) => Buffer {
   return (data) => {
     try {
       return decompress(data);
@@ -94,13 +93,13 @@ const FRAME_MAGIC = Buffer.from([0x82, 0x53, 0x4e, 0x41, 0x50, 0x50, 0x59, 0x00]
 const FRAME_HEADER_SIZE = 16;
 
 /** Decompresses snappy data that is either a single block or in Java's framing. */
-function decompressSnappy(data: Buffer, decompress: (block: Buffer) => Buffer): Buffer {
-  if (!data.subarray(0, FRAME_MAGIC.length).equals(FRAME_MAGIC)) return decompress(data);
+function decompressSnappy(data: Buffer, decompressBlock: (block: Buffer) => Buffer): Buffer {
+  if (!data.subarray(0, FRAME_MAGIC.length).equals(FRAME_MAGIC)) return decompressBlock(data);
   const blocks: Buffer[] = [];
   for (let start = FRAME_HEADER_SIZE; start < data.length;) {
     const end = start + 4 + data.readUInt32BE(start);
     if (end > data.length) throw new Error("a block of it is cut off");
-    blocks.push(decompress(data.subarray(start + 4, end)));
+    blocks.push(decompressBlock(data.subarray(start + 4, end)));
     start = end;
   }
   return Buffer.concat(blocks);

@@ -17,10 +17,10 @@ export function murmur2(bytes: Uint8Array): number {
   let hash = SEED ^ length;
   let i = 0;
   for (; i + 4 <= length; i += 4) {
-    let k = bytes[i]! | bytes[i + 1]! << 8 | bytes[i + 2]! << 16 | bytes[i + 3]! << 24;
-    k = Math.imul(k, MULTIPLIER);
-    k ^= k >>> 24;
-    hash = Math.imul(hash, MULTIPLIER) ^ Math.imul(k, MULTIPLIER);
+    let word = bytes[i]! | bytes[i + 1]! << 8 | bytes[i + 2]! << 16 | bytes[i + 3]! << 24;
+    word = Math.imul(word, MULTIPLIER);
+    word ^= word >>> 24;
+    hash = Math.imul(hash, MULTIPLIER) ^ Math.imul(word, MULTIPLIER);
   }
   const tailLength = length - i;
   if (tailLength === 3) hash ^= bytes[i + 2]! << 16;
@@ -36,7 +36,7 @@ export function murmur2(bytes: Uint8Array): number {
  * process may publish only once.
  */
 export class Partitioner {
-  readonly #nextByTopic: Map<string, number> = new Map();
+  readonly #counterByTopic: Map<string, number> = new Map();
 
   /**
    * Returns a partition number below `count`, the topic's number of partitions.
@@ -49,10 +49,11 @@ export class Partitioner {
     count: number,
     hasLeader?: (partition: number) => boolean,
   ): number {
+    // Like the Java client, clear the sign bit instead of taking the absolute value.
     if (key !== null) return (murmur2(key) & 0x7fffffff) % count;
     for (let tries = 1;; tries++) {
-      const counter = this.#nextByTopic.get(topic) ?? Math.floor(systemRandom() * count);
-      this.#nextByTopic.set(topic, counter + 1);
+      const counter = this.#counterByTopic.get(topic) ?? Math.floor(systemRandom() * count);
+      this.#counterByTopic.set(topic, counter + 1);
       const partition = counter % count;
       if (tries >= count || hasLeader === undefined || hasLeader(partition)) return partition;
     }
@@ -66,8 +67,8 @@ export function keyOf({ topic, partition }: TopicPartition): string {
 
 /** The inverse of {@linkcode keyOf}. */
 export function partitionOf(key: string): TopicPartition {
-  const space = key.indexOf(" ");
-  return { topic: key.slice(space + 1), partition: Number(key.slice(0, space)) };
+  const spaceIndex = key.indexOf(" ");
+  return { topic: key.slice(spaceIndex + 1), partition: Number(key.slice(0, spaceIndex)) };
 }
 
 /** The leader id that a broker reports for a partition that has no leader. */

@@ -23,9 +23,9 @@ export class RecordCursor {
   /** The position of the next byte to read. */
   at: number;
 
-  constructor(data: Buffer, at: number) {
+  constructor(data: Buffer, position: number) {
     this.#data = data;
-    this.at = at;
+    this.at = position;
   }
 
   get ended(): boolean {
@@ -38,12 +38,13 @@ export class RecordCursor {
 
   /** Reads a signed, zigzag-encoded varint. Values beyond 53 bits lose precision. */
   varint(): number {
-    const first = this.#data[this.at];
+    const firstByte = this.#data[this.at];
     // Most varints have a single byte, which needs no floating-point arithmetic.
-    if (first !== undefined && first < 128) {
+    if (firstByte !== undefined && firstByte < 128) {
       this.at++;
-      return (first >> 1) ^ -(first & 1);
+      return (firstByte >> 1) ^ -(firstByte & 1);
     }
+    // Each byte holds seven bits, least significant first. Its top bit means that more follow.
     let value = 0;
     for (let factor = 1;; factor *= 128) {
       const byte = this.#data[this.at++];
@@ -74,7 +75,7 @@ export class RecordCursor {
 
   /**
    * Reads one header. Most headers repeat those of the previous record, and comparing bytes is far
-   * cheaper than creating a `Buffer` view. So it reuses the previous header, or its name, if equal.
+   * cheaper than creating a `Buffer` view. So an identical header, or an identical name, is reused.
    */
   #readHeader(index: number): RecordHeaders[number] {
     const cached = this.#cachedHeaders[index];
@@ -91,9 +92,9 @@ export class RecordCursor {
   /** If the next bytes equal the bytes from `start` to `end`, skips them and returns true. */
   #skipIfEqual(start: number, end: number): boolean {
     const data = this.#data;
-    let { at } = this;
-    for (let i = start; i < end; i++) if (data[i] !== data[at++]) return false;
-    this.at = at;
+    let { at: position } = this;
+    for (let i = start; i < end; i++) if (data[i] !== data[position++]) return false;
+    this.at = position;
     return true;
   }
 }

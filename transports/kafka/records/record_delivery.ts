@@ -9,7 +9,7 @@ import type { Counting, Delivery } from "@bq/core/transport";
 import type { IncomingRecord } from "../client.ts";
 import { deliveryOf } from "../message.ts";
 
-/** Holds the record in a private field, because a `WeakMap` of all deliveries slows down GC. */
+/** Keeps the record in a private field, because a `WeakMap` of all deliveries slows down GC. */
 export class RecordDelivery implements Delivery {
   readonly queue: string;
   readonly body: Uint8Array;
@@ -21,23 +21,23 @@ export class RecordDelivery implements Delivery {
   declare readonly undecodable?: boolean;
   declare readonly orderingUnit?: string;
   declare readonly crashes?: number;
-  readonly #owner: object;
+  readonly #transport: object;
   readonly #record: IncomingRecord;
 
   /**
-   * @param owner Identifies the transport that received the record.
+   * @param transport Identifies the transport that received the record.
    * @param orderingUnit The key or partition within which the worker must keep the order, if any.
    * @param crashes The record's crash count if it is suspected of crashing workers, or else 0.
    */
   constructor(
-    owner: object,
+    transport: object,
     queue: string,
     record: IncomingRecord,
     orderingUnit: string | undefined,
     crashes: number = 0,
   ) {
     const { body, headers, counting, schemaVersion, undecodable } = deliveryOf(queue, record);
-    this.#owner = owner;
+    this.#transport = transport;
     this.#record = record;
     this.queue = queue;
     this.body = body;
@@ -50,8 +50,10 @@ export class RecordDelivery implements Delivery {
     if (crashes > 0) this.crashes = crashes;
   }
 
-  /** Returns a delivery's record, or undefined if the transport `owner` did not receive it. */
-  static recordOf(delivery: Delivery, owner: object): IncomingRecord | undefined {
-    return #owner in delivery && delivery.#owner === owner ? delivery.#record : undefined;
+  /** Returns a delivery's record, or undefined if `transport` did not receive the delivery. */
+  static recordOf(delivery: Delivery, transport: object): IncomingRecord | undefined {
+    return #transport in delivery && delivery.#transport === transport
+      ? delivery.#record
+      : undefined;
   }
 }

@@ -1,6 +1,6 @@
 /**
  * Chooses the _tier_ for a retry or a delayed message. Kafka cannot delay a record, so the record
- * waits on a tier, a topic with one fixed delay, and then returns to its queue's _work topic_.
+ * waits on a tier, a topic with one fixed delay, and then moves to its queue's own _work topic_.
  *
  * Tiers are numbered by their position in the configured list of delays, so all programs that share
  * the topics need the same list.
@@ -19,7 +19,6 @@ export const DEFAULT_RETRY_TIERS_MS: readonly number[] = Object.freeze([
   1_800_000,
 ]);
 
-/** A tier of a work topic. */
 export interface Tier {
   /** The tier's number, starting at 1. */
   readonly number: number;
@@ -28,14 +27,14 @@ export interface Tier {
 }
 
 /** Throws unless the tiers are ascending positive integers. It never sorts them. Contract: K21. */
-export function checkTiers(name: string, value: unknown): void {
+export function checkTiers(optionName: string, value: unknown): void {
   const expected = "a list of positive whole milliseconds, each larger than the one before";
-  if (!Array.isArray(value)) return refuseOption(name, value, expected);
+  if (!Array.isArray(value)) return refuseOption(optionName, value, expected);
   let previousMs = 0;
   for (const delayMs of value) {
     if (!Number.isSafeInteger(delayMs) || delayMs <= previousMs) {
       // Pass the list as text, because the error would otherwise say only "an array".
-      refuseOption(name, `[${value.join(", ")}]`, expected);
+      refuseOption(optionName, `[${value.join(", ")}]`, expected);
     }
     previousMs = delayMs;
   }
@@ -52,12 +51,7 @@ export function retryTopic(workTopic: string, tier: number): string {
   return `${workTopic}.retry.${tier}`;
 }
 
-/**
- * Returns the work topic that a retry tier belongs to.
- *
- * @param topic The tier's topic.
- * @returns The name without `.retry.<n>`, or null if it does not have that suffix.
- */
+/** Returns a tier topic's name without `.retry.<n>`, or null if it has no such suffix. */
 // Contract: K43.
 export function workTopicOf(topic: string): string | null {
   return /^(.+)\.retry\.[1-9][0-9]*$/s.exec(topic)?.[1] ?? null;
@@ -112,7 +106,7 @@ function noTiersError(action: string): BabelQueueError {
  * @param nowMs When the record was received.
  */
 export function dueMs(timestampMs: number, tierMs: number, nowMs: number): number {
-  const isUsable = Number.isFinite(timestampMs) && timestampMs >= 0;
-  if (!isUsable) return nowMs + tierMs;
+  const hasUsableTimestamp = Number.isFinite(timestampMs) && timestampMs >= 0;
+  if (!hasUsableTimestamp) return nowMs + tierMs;
   return Math.min(Math.max(timestampMs + tierMs, nowMs), nowMs + tierMs);
 }

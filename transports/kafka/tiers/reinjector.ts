@@ -5,7 +5,7 @@
  *
  * - `Reinjection` does this work, as one member of the re-injectors' consumer group.
  * - `RetryReinjector` is the public class that runs a `Reinjection` on a connection of its own.
- * - `Reinjections` runs one per subscribed queue inside a worker, unless `reinject` is false.
+ * - `Reinjections` runs one `Reinjection` per queue of a worker, unless `reinject` is false.
  *
  * @module
  */
@@ -116,7 +116,7 @@ export class RetryReinjector {
     REINJECTOR_CHECKS.queues("queues", this.#options.queues);
     this.#broker = resolveBroker(this.#options);
     const { client, prefix, tiersMs } = this.#broker;
-    // These calls only validate: the client, and the longest tier topic name of each queue.
+    // These calls only validate the client, and the longest tier topic name of each queue.
     if (client !== undefined) adapted(client);
     for (const queue of this.#options.queues) {
       relatedTopic(queue, retryTopic(topicOf(prefix, queue), tiersMs.length));
@@ -170,6 +170,7 @@ export class RetryReinjector {
   }
 }
 
+/** A queue's re-injector, or the check that one runs elsewhere. */
 interface QueueTask {
   /** The number of subscriptions to the queue. */
   users: number;
@@ -180,27 +181,27 @@ interface QueueTask {
 /** Runs a re-injector for each subscribed queue, or checks that one runs elsewhere. */
 export class Reinjections {
   readonly #setup: Omit<ReinjectionSetup, "queues">;
-  readonly #runsHere: boolean;
+  readonly #reinjectsInProcess: boolean;
   readonly #tasksByQueue: Map<string, QueueTask> = new Map();
 
-  /** @param runsHere The `reinject` option. If false, it only warns of missing re-injectors. */
-  constructor(setup: Omit<ReinjectionSetup, "queues">, runsHere: boolean) {
+  /** @param reinjectsInProcess The `reinject` option. If false, it only warns when none runs. */
+  constructor(setup: Omit<ReinjectionSetup, "queues">, reinjectsInProcess: boolean) {
     this.#setup = setup;
-    this.#runsHere = runsHere;
+    this.#reinjectsInProcess = reinjectsInProcess;
   }
 
   /** Registers a subscription. A queue's first subscription starts its re-injector or the check. */
   acquire(queue: string): void {
     const task = this.#tasksByQueue.get(queue);
     if (task !== undefined) return void task.users++;
-    const stopping = new AbortController();
-    const work = this.#runsHere
-      ? new Reinjection({ ...this.#setup, queues: [queue] }).run(stopping.signal, "restart")
-      : this.#watchForReinjector(queue, stopping.signal);
-    const ended = work.catch((error) =>
+    const stopController = new AbortController();
+    const running = this.#reinjectsInProcess
+      ? new Reinjection({ ...this.#setup, queues: [queue] }).run(stopController.signal, "restart")
+      : this.#watchForReinjector(queue, stopController.signal);
+    const ended = running.catch((error) =>
       this.#setup.context.emit({ type: "warning", code: "reinject", message: messageOf(error) })
     );
-    this.#tasksByQueue.set(queue, { users: 1, stopping, ended });
+    this.#tasksByQueue.set(queue, { users: 1, stopping: stopController, ended });
   }
 
   /** Polls the re-injectors' group, and warns once each time that the queue becomes unserved. */
@@ -225,9 +226,10 @@ export class Reinjections {
   async #isServed(queue: string): Promise<boolean | undefined> {
     const { broker: { prefix, reinjectGroupId, tiersMs }, connection: { client } } = this.#setup;
     try {
-      const members = await client.members?.(reinjectGroupId) ?? [];
-      if (members.some((topics) => topics.length === 0)) return undefined;
-      const subscribed = new Set(members.flat());
+      const topicsPerMember = await client.members?.(reinjectGroupId) ?? [];
+      // During a rebalance, a member's list of topics is empty.
+      if (topicsPerMember.some((topics) => topics.length === 0)) return undefined;
+      const subscribed = new Set(topicsPerMember.flat());
       return tiersMs.every((_, index) => subscribed.has(retryTopic(prefix + queue, index + 1)));
     } catch (error) {
       // A worker without permission to describe the group can never see a re-injector.
@@ -252,7 +254,6 @@ const RETRY_INTERVAL_MS = 1_000;
 /** How long a shutdown waits for the pending writes to finish and the member to leave. */
 const DRAIN_TIMEOUT_MS = 10_000;
 
-/** The dependencies of a {@linkcode Reinjection}. */
 export interface ReinjectionSetup {
   /** The resolved options, including the tiers, the group and the consumer's settings. */
   readonly broker: ResolvedBroker;
@@ -271,11 +272,12 @@ export class Reinjection {
   readonly #delayMsByTopic: ReadonlyMap<string, number>;
   readonly #membership: Membership;
   /** The pending `#forward` calls, each of which handles one batch of a partition. */
-  readonly #forwarding: Set<Promise<void>> = new Set();
+  readonly #pendingForwards: Set<Promise<void>> = new Set();
+  /** When each fetched record is due, by `Clock.now`. */
   readonly #dueAtMs: WeakMap<IncomingRecord, number> = new WeakMap();
   /** Aborts after the shutdown has drained or timed out, to abandon the remaining commits. */
-  readonly #ended: AbortController = new AbortController();
-  /** The signal that was passed to `run`. */
+  readonly #abandonController: AbortController = new AbortController();
+  /** The signal that was passed to `run`. Until then it is a placeholder that never aborts. */
   #stopSignal: AbortSignal = new AbortController().signal;
   #onConsumerFailed: () => void = () => {};
   /** The pending `#watchAssignment` call, which starts after the first join. */
@@ -296,7 +298,7 @@ export class Reinjection {
       // Pause a partition's fetches while its first record waits to become due.
       ahead: false,
       context,
-      ended: this.#ended.signal,
+      ended: this.#abandonController.signal,
       consumer: (events) =>
         connection.client.consumer({
           ...broker,
@@ -305,9 +307,9 @@ export class Reinjection {
           clock: context.clock,
           events,
         }),
-      received: (records) => this.#recordDueTimes(records),
+      received: (records) => this.#storeDueTimes(records),
       available: () => this.#forwardAvailable(),
-      // `#forward` checks the `lost` flag of its batch instead.
+      // Nothing to do when a partition is lost, because `#forward` checks its batch's `lost` flag.
       lost: () => {},
       warnOfTopicChange: (message) => this.#warn(message),
       failed: (error) => {
@@ -329,11 +331,11 @@ export class Reinjection {
     this.#stopSignal = signal;
     const { connection, context } = this.#setup;
     try {
-      for (let failures = 0, refusals = 0; !signal.aborted;) {
+      for (let transientFailures = 0, fatalFailures = 0; !signal.aborted;) {
         try {
           await connection.open(signal);
           await connection.probeOnFailure(this.#membership.join(signal));
-          failures = 0;
+          transientFailures = 0;
           this.#assignmentWatch ??= this.#watchAssignment();
           await this.#waitForFailureOrStop();
           if (!signal.aborted) {
@@ -345,10 +347,10 @@ export class Reinjection {
           const cause = connectionError("serve the retry tiers", error);
           if (cause.fatal && onFatal === "throw") throw cause;
           this.#warn(`${cause.message}; retried and delayed messages wait meanwhile`);
-          // Fatal errors have their own count, which a join does not reset. One can follow every
-          // successful join, and the backoff would then never grow.
-          const count = cause.fatal ? ++refusals : ++failures;
-          await connection.backOff(backOffMs(count, context.random()), signal);
+          // Fatal errors have their own count, which a join does not reset. Otherwise the backoff
+          // would never grow if a fatal error followed every successful join.
+          const failureCount = cause.fatal ? ++fatalFailures : ++transientFailures;
+          await connection.backOff(backOffMs(failureCount, context.random()), signal);
         }
       }
     } finally {
@@ -359,36 +361,36 @@ export class Reinjection {
   /** Drains the pending writes and leaves the group, within a timeout. */
   async #shutDown(): Promise<void> {
     const drainAndLeave = async (): Promise<void> => {
-      await Promise.all([...this.#forwarding]);
+      await Promise.all([...this.#pendingForwards]);
       await this.#membership.leave();
     };
     this.#membership.buffer.stopDelivering();
     await sleep(this.#setup.context.clock, DRAIN_TIMEOUT_MS, drainAndLeave());
-    this.#ended.abort();
+    this.#abandonController.abort();
   }
 
   /**
-   * Warns each time that the group's leader starts leaving these tiers assigned to no member. It
-   * checks after every join, and sooner if a check was inconclusive. Never rejects.
+   * Warns when the group's leader assigns these tiers to no member, once per such episode.
+   * It checks after every join, and sooner if a check was inconclusive. Never rejects.
    */
   async #watchAssignment(): Promise<void> {
     const { broker: { reinjectGroupId: groupId }, connection: { client }, context: { clock } } =
       this.#setup;
     const membership = this.#membership;
     const topics = [...this.#delayMsByTopic.keys()];
-    const check = new AssignmentCheck({ client, membership, groupId, topics, clock });
+    const assignmentCheck = new AssignmentCheck({ client, membership, groupId, topics, clock });
     let hasWarned = false;
     while (!this.#stopSignal.aborted && !membership.ended.aborted) {
       const nextJoin = membership.buffer.joined;
-      const unassigned = await check.unassignedTopics().catch(() => undefined);
-      if (unassigned?.length && !hasWarned) {
-        const why = unassignedText(unassigned, groupId, "reinjectGroupId");
+      const unassignedTopics = await assignmentCheck.unassignedTopics().catch(() => undefined);
+      if (unassignedTopics?.length && !hasWarned) {
+        const reason = unassignedText(unassignedTopics, groupId, "reinjectGroupId");
         this.#warn(
-          `Cannot serve the retry tiers: ${why}; retried and delayed messages wait meanwhile`,
+          `Cannot serve the retry tiers: ${reason}; retried and delayed messages wait meanwhile`,
         );
       }
-      if (unassigned !== undefined) hasWarned = unassigned.length > 0;
-      const waitMs = unassigned === undefined ? RECHECK_INTERVAL_MS : Infinity;
+      if (unassignedTopics !== undefined) hasWarned = unassignedTopics.length > 0;
+      const waitMs = unassignedTopics === undefined ? RECHECK_INTERVAL_MS : Infinity;
       await withTimeout(
         waitMs,
         clock,
@@ -405,40 +407,40 @@ export class Reinjection {
   }
 
   #forwardAvailable(): void {
-    for (const received of this.#membership.buffer.take(Infinity)) {
-      const work = this.#forward(received).finally(() => this.#forwarding.delete(work));
-      this.#forwarding.add(work);
+    for (const batch of this.#membership.buffer.take(Infinity)) {
+      const forward = this.#forward(batch).finally(() => this.#pendingForwards.delete(forward));
+      this.#pendingForwards.add(forward);
     }
   }
 
   /**
-   * Waits until the batch's first record is due, adds the records that can go with it, writes them
-   * and commits. After a failed write it continues from the first unwritten record, one at a time,
-   * so that no record overtakes another and no confirmed write is repeated. Contract: K44.
+   * Waits until the batch's first record is due, adds further due records, writes and commits.
+   * After a failed write it continues from the first unwritten record, one at a time, so that no
+   * record overtakes another and no confirmed write is repeated. Contract: K44.
    */
-  async #forward(received: ReceivedBatch): Promise<void> {
+  async #forward(batch: ReceivedBatch): Promise<void> {
     const { clock } = this.#setup.context;
-    const first = received.records[0]!;
-    await clock.sleep((this.#dueAtMs.get(first) ?? 0) - clock.now(), this.#stopSignal);
-    this.#addDueRecords(received);
-    let written = 0;
-    let committed = 0;
+    const firstRecord = batch.records[0]!;
+    await clock.sleep((this.#dueAtMs.get(firstRecord) ?? 0) - clock.now(), this.#stopSignal);
+    this.#addDueRecords(batch);
+    let writtenCount = 0;
+    let committedCount = 0;
     let writesWholeBatch = true;
-    while (!this.#stopSignal.aborted && !received.lost) {
+    while (!this.#stopSignal.aborted && !batch.lost) {
       try {
-        if (written === committed) {
-          const end = writesWholeBatch ? received.records.length : written + 1;
-          await this.#write(received.records.slice(written, end));
-          written = end;
+        if (writtenCount === committedCount) {
+          const end = writesWholeBatch ? batch.records.length : writtenCount + 1;
+          await this.#write(batch.records.slice(writtenCount, end));
+          writtenCount = end;
         }
-        await this.#membership.commit(received, written);
-        committed = written;
-        if (committed === received.records.length) return this.#membership.buffer.done(received);
+        await this.#membership.commit(batch, writtenCount);
+        committedCount = writtenCount;
+        if (committedCount === batch.records.length) return this.#membership.buffer.done(batch);
       } catch (error) {
         // Equal counts mean that the write failed. Otherwise only the commit failed, and the next
-        // pass retries it without writing again.
-        if (written === committed) writesWholeBatch = false;
-        const { topic, partition, offset } = received.records[committed]!;
+        // iteration retries it without writing again.
+        if (writtenCount === committedCount) writesWholeBatch = false;
+        const { topic, partition, offset } = batch.records[committedCount]!;
         const location = `offset ${offset} of partition ${partition} of '${topic}'`;
         this.#warn(`${location} stays and is tried again: ${textOf(error)}`);
         await clock.sleep(RETRY_INTERVAL_MS, this.#stopSignal);
@@ -447,17 +449,17 @@ export class Reinjection {
   }
 
   /** Adds the next records while they are due, go to the same topic, and fit in one request. */
-  #addDueRecords(received: ReceivedBatch): void {
+  #addDueRecords(batch: ReceivedBatch): void {
     const { clock } = this.#setup.context;
-    const [first] = received.records;
+    const [firstRecord] = batch.records;
     // Only the topic is needed here, so the timestamp of 0 is a placeholder.
-    const workTopic = forwardRecord(first!, 0).topic;
-    let bytes = sizeOf(first!);
-    this.#membership.buffer.extend(received, MAX_RECORDS_PER_WRITE, (record) => {
+    const workTopic = forwardRecord(firstRecord!, 0).topic;
+    let totalBytes = sizeOf(firstRecord!);
+    this.#membership.buffer.extend(batch, MAX_RECORDS_PER_WRITE, (record) => {
       const dueAtMs = this.#dueAtMs.get(record) ?? 0;
       if (dueAtMs > clock.now() || forwardRecord(record, 0).topic !== workTopic) return false;
-      bytes += sizeOf(record);
-      return bytes <= MAX_BATCH_BYTES;
+      totalBytes += sizeOf(record);
+      return totalBytes <= MAX_BATCH_BYTES;
     });
   }
 
@@ -471,7 +473,7 @@ export class Reinjection {
     this.#setup.context.emit({ type: "warning", code: "reinject", message });
   }
 
-  #recordDueTimes(records: readonly IncomingRecord[]): void {
+  #storeDueTimes(records: readonly IncomingRecord[]): void {
     const nowMs = this.#setup.context.clock.now();
     for (const record of records) {
       const tierMs = this.#delayMsByTopic.get(record.topic) ?? 0;

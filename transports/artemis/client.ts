@@ -25,7 +25,7 @@ export interface AmqpConnection {
    * `disconnected`.
    */
   on(event: string, listener: (context: AmqpConnectionEvent) => void): unknown;
-  /** Removes a listener. */
+  /** Removes a listener that was added with `on`. */
   removeListener(event: string, listener: (context: AmqpConnectionEvent) => void): unknown;
 }
 
@@ -74,9 +74,10 @@ export interface AmqpDelivery {
   /** The broker's outcome for a message that was sent. */
   readonly remote_state?: { readonly error?: AmqpError };
   accept(): void;
+  /** Requeues the message without raising its delivery count. */
   release(): void;
   reject(error: AmqpError): void;
-  modified(how: { delivery_failed: boolean; undeliverable_here: boolean }): void;
+  modified(fields: { delivery_failed: boolean; undeliverable_here: boolean }): void;
 }
 
 /** The argument that rhea passes to every event listener. */
@@ -100,7 +101,7 @@ interface AmqpLink extends Listenable {
 /** A sending link. */
 export interface AmqpSender extends AmqpLink {
   readonly target?: { readonly address?: string } | null;
-  /** The broker's size limit, in bytes. If there is no limit, it is absent, 0, or 8 raw bytes. */
+  /** The broker's size limit, in bytes. No limit shows as absent, 0, or 8 raw bytes. */
   readonly max_message_size?: unknown;
   /** If `format` is given, rhea sends the bytes unchanged. 0 is the standard message format. */
   send(message: AmqpOutgoing, tag?: undefined, format?: 0): AmqpDelivery;
@@ -109,20 +110,21 @@ export interface AmqpSender extends AmqpLink {
 /** A receiving link. The broker sends one message for each unit of _credit_ that it is given. */
 export interface AmqpReceiver extends AmqpLink {
   readonly source?: { readonly address?: string; readonly distribution_mode?: unknown } | null;
-  /** If true, the next flow frame asks the broker to use up the credit immediately. */
+  /** If true, the next credit update asks the broker to use or cancel all credit immediately. */
   drain: boolean;
   add_credit(credit: number): void;
   drain_credit(): void;
 }
 
-/** The source or the target of a link. */
+/** One end of a link: the source that messages come from, or the target that they go to. */
 export interface Terminus {
   readonly address?: string;
   readonly capabilities?: readonly string[];
-  /** `copy` browses: the broker sends copies, and keeps the messages. */
+  /** `copy` makes a browsing link: the broker sends copies, and keeps the messages. */
   readonly distribution_mode?: "copy";
   /** The outcomes with which a message may be settled, such as `amqp:accepted:list`. */
   readonly outcomes?: readonly string[];
+  /** If true, the broker creates a temporary queue for the link and chooses its address. */
   readonly dynamic?: boolean;
 }
 
@@ -136,6 +138,7 @@ export interface AmqpSession extends Listenable {
   attach_sender(options: { source?: Terminus; target: Terminus }): AmqpSender;
   attach_receiver(options: {
     source: Terminus;
+    /** How much credit rhea keeps giving automatically. With 0, the caller gives all credit. */
     credit_window: number;
     autoaccept: boolean;
   }): AmqpReceiver;

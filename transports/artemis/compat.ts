@@ -61,10 +61,10 @@ export function currentOptions<Options extends DeprecatedOptions>(options: Optio
     connection: (_, client) => ({ client }),
     username(name, value) {
       text(name, value);
-      return checkLoginPart(options, name);
+      return checkLoginConflict(options, name);
     },
     password(name, value) {
-      if (typeof value === "string") return checkLoginPart(options, name);
+      if (typeof value === "string") return checkLoginConflict(options, name);
       // `refuseOption` would quote the value, which is a secret.
       throw new BabelQueueError(
         "invalid_option",
@@ -84,12 +84,12 @@ export function currentOptions<Options extends DeprecatedOptions>(options: Optio
 
 /**
  * Throws if the deprecated `username` or `password` is combined with `credentials` or with the
- * user's own connection. Returns no replacement, because no current option sets only half of a
- * login. {@linkcode mergeDeprecatedLogin} applies the value instead.
+ * user's own connection. Otherwise returns `{}`, meaning no equivalent option, because no current
+ * option sets only half of a login. {@linkcode mergeDeprecatedLogin} applies the value instead.
  */
-function checkLoginPart(options: object, name: string): object {
+function checkLoginConflict(options: object, name: string): object {
   const conflict = ["credentials", "client", "connection"]
-    .find((other) => Reflect.get(options, other) !== undefined);
+    .find((optionName) => Reflect.get(options, optionName) !== undefined);
   if (conflict === undefined) return {};
   throw new BabelQueueError(
     "invalid_option",

@@ -6,8 +6,9 @@
  *   it is dialled again with backoff.
  * - `adopt` uses the user's own rhea connection, which the transport never reconnects or closes.
  *
- * A _refusal_ is the broker's rejection of a login or a link. A broker that is starting up refuses
- * valid requests too, so a refusal is fatal only once it has persisted for `REFUSAL_TIMEOUT_MS`.
+ * A _refusal_ is the broker's rejection of a login or a link (a sender or receiver). A broker that
+ * is starting up refuses valid requests too, so a refusal is fatal only once it has persisted for
+ * `REFUSAL_TIMEOUT_MS`. An error is _fatal_ if a retry is not expected to help.
  *
  * @module
  */
@@ -52,19 +53,19 @@ const DIAL_TIMEOUT_MS = 10_000;
 const LOGIN_ACTION = "login";
 
 /** The error condition that a broker sends when it stops, or an operator closes the connection. */
-const FORCED_CLOSE = "amqp:connection:forced";
+const FORCED_CLOSE_CONDITION = "amqp:connection:forced";
 
-/** Creates connections, unless the user has supplied one. */
+/** Opens the transport's own connections. It is not used if the user supplies a connection. */
 export interface Dialler {
-  /** Dials once, or rejects with a {@linkcode ConnectionError}. Calls `lost` on a later loss. */
-  dial(signal: AbortSignal, lost: (cause: Error) => void): Promise<OpenConnection>;
+  /** Dials once, or rejects with a {@linkcode ConnectionError}. A later loss calls `onLost`. */
+  dial(signal: AbortSignal, onLost: (cause: Error) => void): Promise<OpenConnection>;
   /** Returns the error for a dial that timed out or was aborted before the broker answered. */
   unanswered(): ConnectionError;
   /** True if each dial fetches credentials, so that the dial after a refusal may succeed. */
   readonly asksCredentials?: boolean;
 }
 
-/** Is notified when the connection comes up or goes down. */
+/** Callbacks for when the connection comes up or goes down. `down` may repeat in one outage. */
 export interface Watcher {
   up?(): void;
   down(error: ConnectionError): void;
@@ -79,10 +80,11 @@ export class BrokerConnection {
   /** Undefined if the connection is adopted. */
   readonly #dialler: Dialler | undefined;
   readonly #refusals: Refusals;
-  readonly #supervised: SupervisedConnection<OpenConnection>;
-  /** The connection that `close` is closing gracefully, so `#supervised` must not destroy it. */
+  /** Holds the current connection, and redials a lost one unless it is adopted. */
+  readonly #supervisor: SupervisedConnection<OpenConnection>;
+  /** The connection that `close` is closing gracefully, so `#supervisor` must not destroy it. */
   #closingConnection: OpenConnection | undefined;
-  #sessions: Set<AmqpSession> = new Set();
+  #openSessions: Set<AmqpSession> = new Set();
   /** Why the connection is down. Cleared when it comes up. */
   #downError: ConnectionError | undefined;
   #hasEverBeenUp = false;
@@ -101,31 +103,31 @@ export class BrokerConnection {
     this.#context = context;
     this.#dialler = dialler;
     this.#refusals = refusals;
-    this.#supervised = new SupervisedConnection<OpenConnection>({
+    this.#supervisor = new SupervisedConnection<OpenConnection>({
       clock: context.clock,
       random: () => context.random(),
       dialTimeoutMs: DIAL_TIMEOUT_MS,
       reconnectDelayMs: (failures, random) =>
         backOffMs(failures + 1, random, MAX_RECONNECT_DELAY_MS),
-      dial: (signal, lost) => dialler!.dial(signal, lost),
+      dial: (signal, onLost) => dialler!.dial(signal, onLost),
       destroy: (connection) => {
         if (connection !== this.#closingConnection) connection.destroy();
       },
-      emit: (event) => this.#onState(event),
+      emit: (event) => this.#onStateChange(event),
     });
   }
 
   /** Dials the first connection. It tries only once, so the caller must retry after a failure. */
   async open(signal: AbortSignal): Promise<void> {
-    const abort = (): void => this.#supervised.close();
-    signal.addEventListener("abort", abort, { once: true });
-    if (signal.aborted) abort();
+    const cancelDial = (): void => this.#supervisor.close();
+    signal.addEventListener("abort", cancelDial, { once: true });
+    if (signal.aborted) cancelDial();
     try {
-      await this.#supervised.open();
+      await this.#supervisor.open();
     } catch (error) {
       throw this.#classifyDialFailure(error);
     } finally {
-      signal.removeEventListener("abort", abort);
+      signal.removeEventListener("abort", cancelDial);
     }
   }
 
@@ -156,14 +158,14 @@ export class BrokerConnection {
         return this.#onAdoptedLost(unsupportedError);
       }
       opened.resolve();
-      this.#supervised.adopt({ connection, destroy() {} });
+      this.#supervisor.adopt({ connection, destroy() {} });
     };
     const onDisconnect = ({ error, reconnecting }: AmqpContext): void => {
       const cause = error ?? new Error("the connection is closed");
       // The loss is temporary if rhea is reconnecting. The same goes for a forced close, after
       // which the broker expects a reconnect.
       const { condition } = cause as { condition?: string };
-      if (reconnecting || condition === FORCED_CLOSE) return this.#onAdoptedLost(cause);
+      if (reconnecting || condition === FORCED_CLOSE_CONDITION) return this.#onAdoptedLost(cause);
       const reason = messageOf(cause) || condition;
       const fatalError = new ConnectionError(
         `Cannot reach the broker: ${reason}; the connection given does not reconnect`,
@@ -196,27 +198,27 @@ export class BrokerConnection {
 
   /** True while connected. */
   get up(): boolean {
-    return this.#current !== undefined;
+    return this.#rheaConnection !== undefined;
   }
 
-  get #current(): RheaConnection | undefined {
-    return this.#supervised.current?.connection;
+  get #rheaConnection(): RheaConnection | undefined {
+    return this.#supervisor.current?.connection;
   }
 
-  /** The capabilities that the broker offers. */
+  /** The AMQP capabilities that the broker offers. Empty while the connection is down. */
   get offers(): readonly string[] {
-    const offered = this.#current?.offered_capabilities ?? [];
+    const offered = this.#rheaConnection?.offered_capabilities ?? [];
     return typeof offered === "string" ? [offered] : offered;
   }
 
   /** The broker's product name, or undefined if it reports none. */
   get product(): unknown {
-    return this.#current?.properties?.["product"];
+    return this.#rheaConnection?.properties?.["product"];
   }
 
   /** How long the client may be silent before the broker may disconnect. `Infinity` if no limit. */
   get idleTimeoutMs(): number {
-    return this.#current?.idle_time_out || Infinity;
+    return this.#rheaConnection?.idle_time_out || Infinity;
   }
 
   /** The error that explains why the connection is down. Meaningful only while `up` is false. */
@@ -230,24 +232,24 @@ export class BrokerConnection {
    * @throws {ConnectionError} when there is no connection.
    */
   get codec(): Codec {
-    if (this.#current === undefined) throw this.lost;
-    return this.#current.container;
+    if (this.#rheaConnection === undefined) throw this.lost;
+    return this.#rheaConnection.container;
   }
 
   /** Prepares a message for rhea's encoder, by wrapping a binary body in a data section. */
   writable(message: AmqpMessage): AmqpMessage {
     const { body } = message;
-    if (!isBytes(body) || this.#current === undefined) return message;
+    if (!isBytes(body) || this.#rheaConnection === undefined) return message;
     const bytes = Buffer.from(body.buffer, body.byteOffset, body.byteLength);
-    return { ...message, body: this.#current.container.message.data_section(bytes) };
+    return { ...message, body: this.#rheaConnection.container.message.data_section(bytes) };
   }
 
   /** Notifies `watcher` of state changes. Returns a function that unregisters it. */
   watch(watcher: Watcher): () => void {
-    return this.#supervised.watch((event) => {
+    return this.#supervisor.watch((event) => {
       if (event?.code === "up") watcher.up?.();
       // A failed dial is reported only if it is fatal. Dialling continues even then, because an
-      // operator may fix the cause.
+      // operator may fix the cause. `notify()` passes no event, and is reported as down.
       else if (event?.code !== "dialFailed" || this.lost.fatal) watcher.down(this.lost);
     });
   }
@@ -258,43 +260,43 @@ export class BrokerConnection {
    * @throws {ConnectionError} when there is no connection.
    */
   session(): AmqpSession {
-    if (this.#current === undefined) throw this.lost;
+    if (this.#rheaConnection === undefined) throw this.lost;
     const bufferSize = { incoming: SESSION_BUFFER, outgoing: SESSION_BUFFER };
-    const session = this.#current.create_session(bufferSize);
-    this.#sessions.add(session);
-    const forget = (): void => void this.#sessions.delete(session);
+    const session = this.#rheaConnection.create_session(bufferSize);
+    this.#openSessions.add(session);
+    const forget = (): void => void this.#openSessions.delete(session);
     session.on("session_close", forget);
     session.begin();
     return session;
   }
 
   /**
-   * Closes a session after a short wait. If the broker has just detached the session's link, rhea
-   * replies a few ticks later. That reply must go out first, or it would refer to a link that the
-   * broker no longer knows.
+   * Closes a session after a zero-delay timer. If the broker has just detached the session's link,
+   * rhea replies a few ticks later. That reply must go out first, or it would refer to a link that
+   * the broker no longer knows.
    */
   endSession(session: AmqpSession): void {
     void this.#context.clock.sleep(0).then(() => {
-      if (this.#sessions.delete(session)) session.close();
+      if (this.#openSessions.delete(session)) session.close();
     });
   }
 
   /** Notifies the watchers, and closes the connection unless it is adopted. */
   async close(signal: AbortSignal): Promise<void> {
-    const current = this.#closingConnection = this.#supervised.current;
+    const current = this.#closingConnection = this.#supervisor.current;
     this.#removeListeners?.();
-    this.#supervised.close();
+    this.#supervisor.close();
     const closedError = new BabelQueueError("closed", "the transport is closed");
     this.#downError = connectionError("use the connection", closedError);
-    this.#supervised.notify();
+    this.#supervisor.notify();
     // An adopted connection stays open, and its sessions are closed with their links. The sessions
     // of a dialled connection close with that connection.
     if (this.#dialler === undefined) return;
-    this.#sessions.clear();
+    this.#openSessions.clear();
     if (current !== undefined) await closeGracefully(current, signal);
   }
 
-  #onState(event: ConnectionStateEvent): void {
+  #onStateChange(event: ConnectionStateEvent): void {
     if (event.code === "up") {
       this.#refusals.forget(LOGIN_ACTION);
       this.#downError = undefined;
@@ -308,21 +310,21 @@ export class BrokerConnection {
     this.#downError = error instanceof ConnectionError
       ? error
       : connectionError("reach the broker", error);
-    const sessions = this.#sessions;
-    this.#sessions = new Set();
-    // An adopted connection that reconnects would reopen these sessions, and no link would use
-    // them.
-    for (const session of sessions) session.remove();
+    const lostSessions = this.#openSessions;
+    this.#openSessions = new Set();
+    // Make rhea forget the sessions. Otherwise an adopted connection would reopen them when it
+    // reconnects, although no link would use them.
+    for (const session of lostSessions) session.remove();
     this.#context.emit({ type: "disconnected", error });
   }
 
   #onAdoptedLost(error: Error): void {
-    if (this.up) return this.#supervised.drop(error);
+    if (this.up) return this.#supervisor.drop(error);
     // The connection is already down. rhea may retry for a while before it gives up, so notify the
     // watchers again only at the first fatal error.
     if (!(error instanceof ConnectionError) || !error.fatal || this.#downError?.fatal) return;
     this.#downError = error;
-    this.#supervised.notify();
+    this.#supervisor.notify();
   }
 
   /**
@@ -330,6 +332,7 @@ export class BrokerConnection {
    * and never during a reconnect that fetches new credentials for each dial.
    */
   #classifyDialFailure(error: unknown): ConnectionError {
+    // The dialler rejects with a `ConnectionError`, so any other error is a timeout or an abort.
     if (!(error instanceof ConnectionError)) return this.#dialler!.unanswered();
     if (!this.#hasEverBeenUp) return this.#trackRefusal(LOGIN_ACTION, error);
     const reconnectError = toReconnectError(error);

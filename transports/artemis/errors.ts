@@ -1,7 +1,7 @@
 /**
  * Turns errors from the broker, from rhea (the AMQP client) and from the operating system into
  * `ConnectionError`s. Tables of rules decide whether each error is fatal, and add advice to its
- * message.
+ * message. In the patterns, `AMQ` followed by digits is an Artemis error code.
  *
  * @module
  */
@@ -16,12 +16,12 @@ export interface AmqpError {
 
 /**
  * Whether a retry can help. Whatever the kind, the transport reconnects a lost connection and
- * reopens a lost link.
+ * reopens a lost link. `connectionError` marks every kind except `transient` as fatal.
  *
- * - `transient`: always. It is the only kind that `connectionError` does not mark as fatal.
- * - `refused` (a login or a link was denied): only if the broker is still starting up.
- * - `handshake` (TLS or the protocol failed): only if the same settings have worked before.
- * - `fatal`: never.
+ * - `transient`: a retry can help.
+ * - `refused`: a login or a link was denied. A retry helps only if the broker is still starting up.
+ * - `handshake`: TLS or the protocol failed. A retry helps only if the settings have worked before.
+ * - `fatal`: a retry cannot help.
  */
 type ErrorKind = "transient" | "refused" | "handshake" | "fatal";
 
@@ -45,12 +45,12 @@ const ANYCAST_HINT =
 
 const appendHint = (hint: string) => (text: string): string => `${text}; ${hint}`;
 
-/** Rules for the broker's errors. Patterns are anchored, because a text may quote a queue name. */
+/** Rules for the broker's errors. They are anchored, because a message may quote a queue name. */
 const BROKER_RULES: readonly Rule[] = [
   {
     means: "fatal",
     by: "text",
-    matches: /^No suitable mechanism/,
+    matches: /^No suitable mechanism/, // No SASL login mechanism suits both sides.
     says: appendHint(CREDENTIALS_HINT),
   },
   {
@@ -83,13 +83,13 @@ const TLS_HINTS = {
   noTls: "it does not speak TLS there; artemis:// connects without TLS",
 } as const;
 
-/** Rules for rhea's and the system's errors. Anchored too, because a text may quote a host name. */
+/** Rules for rhea's and the system's errors. Anchored, because a message may quote a host name. */
 const CLIENT_RULES: readonly Rule[] = [
   {
     means: "handshake",
     by: "text",
     matches: /^Invalid (?:AMQP )?protocol(?: header)?(?: for AMQP)?(?:: ([0-9a-f]+))?/,
-    says: (_, [, hex = ""]) => `it does not speak AMQP 1.0${describeReply(hex)}`,
+    says: (_, [, replyHex = ""]) => `it does not speak AMQP 1.0${describeReply(replyHex)}`,
   },
   {
     means: "fatal",
@@ -98,10 +98,11 @@ const CLIENT_RULES: readonly Rule[] = [
     says: (_, [, version]) =>
       `it speaks AMQP ${version} and not AMQP 1.0; RabbitMQ is the broker of @bq/rabbitmq`,
   },
+  // Deno reports this if the process has no permission to use the network.
   { means: "fatal", by: "text", matches: /^(NotCapable|Requires net access)\b/ },
 ];
 
-/** The kind of each error that this module has classified. */
+/** The kind of each error that this module has classified. `ConnectionError` has only `fatal`. */
 const errorKinds: WeakMap<ConnectionError, ErrorKind> = new WeakMap();
 
 /**
@@ -126,7 +127,7 @@ export function connectionError(action: string, error: unknown): ConnectionError
     const message = `Cannot ${action}: ${error.message.replace(/^Cannot /, "cannot ")}`;
     return recordKind(
       new ConnectionError(message, { cause: error, fatal: error.fatal }),
-      kindOf(error),
+      getKind(error),
     );
   }
   const { condition, code, name } = error as { condition?: string; code?: string; name?: string };
@@ -135,11 +136,11 @@ export function connectionError(action: string, error: unknown): ConnectionError
   const reason = condition && !description.includes(condition)
     ? `${condition}: ${description}`
     : description;
-  const wrapped = new ConnectionError(`Cannot ${action}: ${reason}`, {
+  const wrappedError = new ConnectionError(`Cannot ${action}: ${reason}`, {
     cause: error,
     fatal: kind !== "transient",
   });
-  return recordKind(wrapped, kind);
+  return recordKind(wrappedError, kind);
 }
 
 /** Returns an error's kind and message. An error that has a `condition` comes from the broker. */
@@ -165,10 +166,12 @@ function classify(
 }
 
 /** Quotes the printable bytes of a non-AMQP server's reply. Returns `""` if there are none. */
-function describeReply(hex: string): string {
-  const bytes = hex.match(/../g)?.map((byte) => Number.parseInt(byte, 16)) ?? [];
-  const printable = bytes.filter((byte) => byte >= 0x20 && byte < 0x7f);
-  return printable.length === 0 ? "" : `, it answered '${String.fromCharCode(...printable)}'`;
+function describeReply(replyHex: string): string {
+  const bytes = replyHex.match(/../g)?.map((byte) => Number.parseInt(byte, 16)) ?? [];
+  const printableBytes = bytes.filter((byte) => byte >= 0x20 && byte < 0x7f);
+  return printableBytes.length === 0
+    ? ""
+    : `, it answered '${String.fromCharCode(...printableBytes)}'`;
 }
 
 function recordKind(error: ConnectionError, kind: ErrorKind): ConnectionError {
@@ -176,7 +179,7 @@ function recordKind(error: ConnectionError, kind: ErrorKind): ConnectionError {
   return error;
 }
 
-function kindOf(error: ConnectionError): ErrorKind {
+function getKind(error: ConnectionError): ErrorKind {
   return errorKinds.get(error) ?? (error.fatal ? "fatal" : "transient");
 }
 
@@ -195,7 +198,7 @@ export const REFUSAL_TIMEOUT_MS = 10_000;
 
 /** Returns true if the broker refused a login or a link. */
 export function isRefusal(error: ConnectionError): boolean {
-  return kindOf(error) === "refused";
+  return getKind(error) === "refused";
 }
 
 /**
@@ -203,7 +206,7 @@ export function isRefusal(error: ConnectionError): boolean {
  * and a load balancer may answer in another protocol while the broker is down.
  */
 export function toReconnectError(error: ConnectionError): ConnectionError {
-  if (kindOf(error) !== "handshake") return error;
+  if (getKind(error) !== "handshake") return error;
   return new ConnectionError(error.message, { cause: error.cause });
 }
 

@@ -16,6 +16,7 @@ export const TESTED_VERSION = "3.0";
 /** The message format is an unsigned 32-bit integer. */
 const MAX_MESSAGE_FORMAT = 0xffff_ffff;
 
+// Each `Inner…` type lists the undocumented members of one kind of rhea object.
 interface InnerConnection {
   /** Writes all pending frames. */
   _process?(): void;
@@ -23,7 +24,7 @@ interface InnerConnection {
   abort_socket?(socket: Socket): void;
   /** While this is false, rhea writes nothing. */
   socket_ready?: boolean;
-  /** The timer for the idle timeout. */
+  /** The timer that closes the connection if the broker is silent for too long. */
   readonly heartbeat_in?: number;
   /** The client's open frame. rhea restarts `heartbeat_in` unless its `idle_time_out` is 0. */
   readonly local?: { readonly open: { idle_time_out: number } };
@@ -39,6 +40,7 @@ interface InnerSession {
 interface InnerSender {
   /** The number of messages written to the link so far. */
   readonly delivery_count: number;
+  /** How many more messages the broker currently allows the link to send. */
   readonly credit: number;
 }
 
@@ -51,6 +53,7 @@ interface Disposition {
 }
 
 interface InnerCoordinator {
+  /** The attach frame that rhea is going to send to open the link. */
   readonly local: { readonly attach: { target: unknown } };
   on_attach(frame: { readonly performative: { target: unknown } }): void;
 }
@@ -75,7 +78,7 @@ export function assertSupported(connection: RheaConnection): void {
 }
 
 /**
- * Disables rhea's idle timeout, which `dial.ts` replaces. rhea's timer fires wrongly after the
+ * Disables rhea's idle timeout, because `dial.ts` has its own. rhea's timer fires wrongly after the
  * event loop was blocked, and never fires if the broker falls silent in the middle of a frame.
  */
 export function stopIdleTimer(connection: RheaConnection): void {
@@ -90,7 +93,7 @@ export function creditLimitOf(sender: AmqpSender): number {
   return delivery_count + credit;
 }
 
-/** Immediately writes the settlements that rhea would hold until the end of the tick. */
+/** Immediately writes the settlements (acks) that rhea would hold until the end of the tick. */
 export function flushSettlements(session: AmqpSession): void {
   (session as unknown as InnerSession).incoming.process(session);
 }
@@ -100,28 +103,28 @@ export function flushSettlements(session: AmqpSession): void {
  * this adds 1 to the format of every incoming message. Call it before any message arrives.
  */
 export function withoutDecoding(session: AmqpSession): void {
-  const inner = session as unknown as InnerSession;
-  const onTransfer = inner.on_transfer.bind(session);
-  inner.on_transfer = (frame): void => {
+  const innerSession = session as unknown as InnerSession;
+  const originalOnTransfer = innerSession.on_transfer.bind(session);
+  innerSession.on_transfer = (frame): void => {
     const { performative } = frame;
     const { message_format } = performative;
     if (typeof message_format === "number") {
       performative.message_format = Math.min(message_format + 1, MAX_MESSAGE_FORMAT);
     }
-    onTransfer(frame);
+    originalOnTransfer(frame);
   };
 }
 
 /**
  * Combines the frames of one rhea processing pass into one socket write, because rhea otherwise
- * makes a system call for each frame. The gain shows in "publish, 100 unconfirmed / rhea" of
- * `bench/artemis/artemis.bench.ts`. Does nothing if rhea has no `_process`.
+ * makes a system call for each frame. Does nothing if rhea has no `_process`. The gain shows in the
+ * benchmark "publish, 100 unconfirmed / rhea" of `bench/artemis/artemis.bench.ts`.
  */
 export function joinWrites(connection: RheaConnection, getSocket: () => Socket | undefined): void {
-  const inner = connection as InnerConnection;
-  const writeFrames = inner._process?.bind(connection);
+  const innerConnection = connection as InnerConnection;
+  const writeFrames = innerConnection._process?.bind(connection);
   if (writeFrames === undefined) return;
-  inner._process = (): void => {
+  innerConnection._process = (): void => {
     getSocket()?.cork();
     try {
       writeFrames();
@@ -132,9 +135,9 @@ export function joinWrites(connection: RheaConnection, getSocket: () => Socket |
 }
 
 /**
- * Attaches a link to the broker's transaction coordinator. rhea knows neither this kind of target
- * nor its outcomes, and would print them to the console, so both are hidden from it. This
- * intercepts every outcome on the session, which must therefore have no other sender.
+ * Attaches a link to the broker's transaction coordinator. rhea does not know this kind of target
+ * or its outcomes, and would print them to the console, so both are removed from incoming frames.
+ * This intercepts every outcome on the session, which must therefore have no other sender.
  *
  * @param onOutcome Called with the delivery id and the outcome of each message sent on the link.
  * @returns The link, or undefined if rhea has no `on_disposition` to intercept.
@@ -145,24 +148,24 @@ export function attachCoordinator(
   onOutcome: (id: number, outcome: Typed | undefined) => void,
 ): AmqpSender | undefined {
   const { outgoing } = session as { outgoing?: { on_disposition?(fields: Disposition): void } };
-  const onDisposition = outgoing?.on_disposition?.bind(outgoing);
-  if (outgoing === undefined || onDisposition === undefined) return undefined;
+  const originalOnDisposition = outgoing?.on_disposition?.bind(outgoing);
+  if (outgoing === undefined || originalOnDisposition === undefined) return undefined;
   outgoing.on_disposition = ({ first, last, settled, state }): void => {
-    onDisposition({ first, last, settled });
+    originalOnDisposition({ first, last, settled });
     for (let id = first; id <= (last ?? first); id++) onOutcome(id, state);
   };
   const link = session.attach_sender({ target: {} });
-  const inner = link as unknown as InnerCoordinator;
-  const onAttach = inner.on_attach.bind(link);
-  inner.local.attach.target = target;
-  inner.on_attach = (frame): void => {
+  const innerLink = link as unknown as InnerCoordinator;
+  const originalOnAttach = innerLink.on_attach.bind(link);
+  innerLink.local.attach.target = target;
+  innerLink.on_attach = (frame): void => {
     frame.performative.target = null;
-    onAttach(frame);
+    originalOnAttach(frame);
   };
   return link;
 }
 
-/** Settles a delivery with a state for which rhea has no method. */
+/** Settles a delivery with a state for which rhea has no method, such as a transactional one. */
 export function settleWith(delivery: AmqpDelivery, state: Typed): void {
   (delivery as unknown as { update(settled: boolean, state: Typed): void }).update(true, state);
 }
@@ -172,10 +175,10 @@ export function settleWith(delivery: AmqpDelivery, state: Typed): void {
  * running until they expire.
  */
 export function destroySocket(connection: RheaConnection, socket: Socket): void {
-  const inner = connection as InnerConnection;
-  inner.abort_socket?.(socket);
+  const innerConnection = connection as InnerConnection;
+  innerConnection.abort_socket?.(socket);
   // Frames may still be queued for the next tick, and writing them would restart the idle timer.
-  if (inner.socket_ready) inner.socket_ready = false;
+  if (innerConnection.socket_ready) innerConnection.socket_ready = false;
   // `abort_socket` removed the listeners, and a late error without one would crash the process.
   socket.on("error", () => {});
   socket.destroy();

@@ -2,12 +2,13 @@
  * Pure functions that convert between envelopes and AMQP messages, in a layout that JMS clients
  * can read. `toMessage` serves every publish, and `toDelivery` every receive and peek.
  *
- * - _Slots_ are the AMQP fields that repeat parts of the envelope, such as the URN, the trace id
- *   and the `bq_*` properties. The BabelQueue wire contract, which `Contract:` cites, defines them.
+ * - _Slots_ are the AMQP fields and `bq_*` properties that repeat parts of the envelope, such as
+ *   its URN (the message type). The BabelQueue wire contract, cited as `Contract:`, defines them.
  * - _Foreign_ headers and properties are the user's, as opposed to the contract's or the broker's.
  * - A _copy_ is a message that is published from a received one, its _original_, as in a retry, a
  *   dead letter or a redrive. A _verbatim_ copy keeps the original's metadata, and does not derive
  *   its slots from the body.
+ * - A _timer_ is a delayed message that waits outside the broker, in the _companion store_.
  *
  * An original is read in two forms: as plain JavaScript values (`original`), and as values that
  * keep their AMQP types (`typed`). A copy uses the typed values, so that their types do not change.
@@ -33,27 +34,27 @@ import type { Received, TypedParts } from "./wire/decode.ts";
 import { encoded, type PlainMessage, type Texts } from "./wire/encode.ts";
 
 /** The annotation that carries the URN as `JMSType`. Contract: X1. */
-const JMS_TYPE = "x-opt-jms-type";
+const JMS_TYPE_ANNOTATION = "x-opt-jms-type";
 /** The annotation that gives the JMS message class, and its value for a `BytesMessage`. */
-const JMS_KIND = "x-opt-jms-msg-type";
-const JMS_BYTES = 3;
+const JMS_CLASS_ANNOTATION = "x-opt-jms-msg-type";
+const JMS_BYTES_MESSAGE = 3;
 /** The annotation that says when a delayed message is due, in Unix milliseconds. Contract: X5. */
-const DELIVERY_TIME = "x-opt-delivery-time";
+const DELIVERY_TIME_ANNOTATION = "x-opt-delivery-time";
 /**
  * Annotations that apply to only one delivery, so a copy drops them. If a copy kept the routing
- * type, Artemis would discard it when it is sent to a queue of the other type.
+ * type (anycast or multicast), Artemis would discard it when sent to a queue of the other type.
  */
 const PER_DELIVERY_ANNOTATION = /^x-opt-(delivery-(time|delay)$|routing-type$|ORIG-|ACTUAL-EXPIRY)/;
 
-/** The replay header as a JMS property, whose name cannot contain a hyphen. Contract: G9. */
-const JMS_REPLAY = "bq_replay_bypass";
+/** The header that marks a replay, as a JMS property name, which has no hyphens. Contract: G9. */
+const REPLAY_PROPERTY = "bq_replay_bypass";
 
-const SCHEMA_VERSION = "bq_schema_version";
-const DELAY = "bq_delay";
+const VERSION_PROPERTY = "bq_schema_version";
+const DELAY_PROPERTY = "bq_delay";
 
 /** The contract's properties that stay the same from one attempt to the next. */
 const PRODUCER_PROPERTIES: ReadonlySet<string> = new Set([
-  SCHEMA_VERSION,
+  VERSION_PROPERTY,
   "bq_source_lang",
   "bq_app_id",
 ]);
@@ -62,14 +63,14 @@ const PRODUCER_PROPERTIES: ReadonlySet<string> = new Set([
 const CONTRACT_PROPERTIES: ReadonlySet<string> = new Set([
   ...PRODUCER_PROPERTIES,
   "bq_attempts",
-  DELAY,
+  DELAY_PROPERTY,
 ]);
 
 /** The priority of a message that does not set one. */
 const DEFAULT_PRIORITY = 4;
 
-/** Both spellings of the replay marker. A copy has the marker only if its headers have it. */
-const REPLAY_MARKERS: ReadonlySet<string> = new Set([HEADER_REPLAY_BYPASS, JMS_REPLAY]);
+/** Both spellings of the replay header. A copy never inherits it, except through its headers. */
+const REPLAY_NAMES: ReadonlySet<string> = new Set([HEADER_REPLAY_BYPASS, REPLAY_PROPERTY]);
 
 /** The broker's own properties. A copy that kept `_AMQ_DUPL_ID` would be dropped as a duplicate. */
 const BROKER_PROPERTY = /^_{1,2}AMQ_/;
@@ -77,7 +78,7 @@ const BROKER_PROPERTY = /^_{1,2}AMQ_/;
 /** The annotations and properties in which the broker records why it moved a message. */
 const MOVE_CAUSE = /^(x-opt-|_AMQ_)(ORIG[-_](QUEUE|ADDRESS)|ACTUAL[-_]EXPIRY)$/;
 
-/** Options of {@linkcode toMessage}. */
+/** Overrides for the message that {@linkcode toMessage} builds, as a dead letter needs. */
 export interface MessageOptions {
   /**
    * True if a copy keeps the original's expiry.
@@ -90,8 +91,8 @@ export interface MessageOptions {
 }
 
 /**
- * Builds the AMQP message to publish. A copy inherits the original's foreign headers, its route
- * (`subject`), and the fields that the contract does not cover: group, priority, expiry and
+ * Builds the AMQP message to publish. A copy inherits the original's foreign headers, its
+ * `subject`, and the fields that the contract does not cover: group, priority, expiry and
  * reply-to. It also keeps the producer's values in the slots, which a queue's filter may read.
  * Contract: X1, X3, X5, G9a, G50.
  *
@@ -115,38 +116,39 @@ export function toMessage(
   // Fast path for a new message without a delay. The encoder needs a UTF-8 body, and any body
   // with slots is UTF-8. `encoded` returns undefined if a field is too long or not ASCII.
   if (slots !== null && received === undefined && !isDelayed) {
-    const bytes = encoded(plainMessage(slots, headers), body);
-    if (bytes !== undefined) return bytes;
+    const encodedMessage = encoded(ordinaryMetadata(slots, headers), body);
+    if (encodedMessage !== undefined) return encodedMessage;
   }
-  const section = sectionOf(body);
+  const bodySection = sectionOf(body);
   const original = received?.message;
   const typed = received?.typed;
   if (verbatim && original !== undefined && typed !== undefined) {
     // If a tool is putting the message back where it was, the broker's record of why it moved the
     // message there is still true, so keep that record.
-    const isRestored = outgoing.native !== undefined || outgoing.from?.original !== undefined;
-    const metadata = verbatimMetadata(original, partsOfCopy(typed, isRestored), headers);
+    const isPutBack = outgoing.native !== undefined || outgoing.from?.original !== undefined;
+    const metadata = verbatimMetadata(original, partsOfCopy(typed, isPutBack), headers);
     return withoutBinaryMarkers(
-      { ...inheritedFields(original, typed, expires), ...metadata, body: section },
+      { ...inheritedFields(original, typed, expires), ...metadata, body: bodySection },
       original,
     );
   }
+  // Where two spreads below set the same key, the later one takes precedence.
   const annotations = {
-    ...(slots === null ? {} : { [JMS_TYPE]: slots.urn }),
+    ...(slots === null ? {} : { [JMS_TYPE_ANNOTATION]: slots.urn }),
     ...inheritedAnnotations(typed),
-    ...(isDelayed ? { [DELIVERY_TIME]: Math.ceil(nowMs + delayMs) } : {}),
+    ...(isDelayed ? { [DELIVERY_TIME_ANNOTATION]: Math.ceil(nowMs + delayMs) } : {}),
   };
   const keepsProducerSlots = typed !== undefined &&
     (timer !== undefined || slots?.schemaVersion === 1);
   const properties = {
-    ...foreignProperties(headers, original, typed),
+    ...toForeignProperties(headers, original, typed),
     ...(slots === null ? {} : contractProperties(slots)),
     ...(keepsProducerSlots && producerProperties(original, typed)),
-    ...(isDelayed ? { [DELAY]: String(Math.ceil(delayMs)) } : {}),
+    ...(isDelayed ? { [DELAY_PROPERTY]: String(Math.ceil(delayMs)) } : {}),
   };
   const message = {
-    ...(slots === null ? {} : identityFields(slots)),
-    // A message that waited as a timer in the companion store does not keep its expiry.
+    ...(slots === null ? {} : slotFields(slots)),
+    // A timer does not keep its original's expiry.
     ...inheritedFields(original, typed, expires && !timer),
     ...(keepsProducerSlots &&
       omitUndefined({
@@ -156,7 +158,7 @@ export function toMessage(
     durable: true,
     ...(Object.keys(annotations).length > 0 ? { message_annotations: annotations } : {}),
     ...(Object.keys(properties).length > 0 ? { application_properties: properties } : {}),
-    body: section,
+    body: bodySection,
   };
   return withoutBinaryMarkers(message, original);
 }
@@ -168,12 +170,13 @@ export function toMessage(
  */
 function withoutBinaryMarkers(copy: AmqpMessage, original: AmqpMessage | undefined): AmqpMessage {
   const { body, message_annotations: annotations = {}, application_properties = {} } = copy;
-  const wasBinary = Object(annotations[JMS_KIND]).value === JMS_BYTES ||
+  // rhea decodes a text body to a string, so a body that is an object was not sent as text.
+  const wasBinary = Object(annotations[JMS_CLASS_ANNOTATION]).value === JMS_BYTES_MESSAGE ||
     typeof original?.body === "object";
   if (!wasBinary || typeof body !== "string") return copy;
   return {
     ...copy,
-    message_annotations: filterKeys(annotations, (name) => name !== JMS_KIND),
+    message_annotations: filterKeys(annotations, (name) => name !== JMS_CLASS_ANNOTATION),
     application_properties: filterKeys(application_properties, (name) => name !== "content-length"),
   };
 }
@@ -193,8 +196,8 @@ export function toDelivery(
   return {
     queue,
     body,
-    headers: foreignHeaders(properties),
-    schemaVersion: getOwn(properties, SCHEMA_VERSION),
+    headers: toForeignHeaders(properties),
+    schemaVersion: getOwn(properties, VERSION_PROPERTY),
     counting: artemisCounting(count),
     ...(undecodable ? { undecodable: true } : {}),
   };
@@ -206,20 +209,21 @@ export function deliveryCount(received: Received): number {
 }
 
 /**
- * Returns the metadata that would be lost if only the message's body and headers were published
- * again, apart from its expiry. The companion store saves this with a message that waits there.
+ * Returns the metadata to save with a timer: whatever would be lost if only the message's body and
+ * headers were published again. The expiry is left out.
  */
 export function beyondHeaders({ body: { body }, message, typed }: Received): AmqpMessage {
   const slots = projectionOf(body);
-  const defaults = slots === null ? undefined : plainMessage(slots, undefined);
+  // The metadata that a publish rebuilds from the body. Only values that differ need saving.
+  const rebuilt = slots === null ? undefined : ordinaryMetadata(slots, undefined);
   const annotations = filterKeys(
     inheritedAnnotations(typed),
-    (name) => name !== JMS_TYPE || message.message_annotations?.[name] !== slots?.urn,
+    (name) => name !== JMS_TYPE_ANNOTATION || message.message_annotations?.[name] !== slots?.urn,
   );
   const properties = filterKeys(typed.properties, (name) => {
     const value = getOwn(message.application_properties ?? {}, name);
-    if (PRODUCER_PROPERTIES.has(name)) return value !== defaults?.application_properties[name];
-    if (CONTRACT_PROPERTIES.has(name) || REPLAY_MARKERS.has(name) || BROKER_PROPERTY.test(name)) {
+    if (PRODUCER_PROPERTIES.has(name)) return value !== rebuilt?.application_properties[name];
+    if (CONTRACT_PROPERTIES.has(name) || REPLAY_NAMES.has(name) || BROKER_PROPERTY.test(name)) {
       return false;
     }
     // A non-empty string survives as a header. Other values would lose their type or be dropped.
@@ -229,35 +233,35 @@ export function beyondHeaders({ body: { body }, message, typed }: Received): Amq
   return omitUndefined({
     ...inheritedFields(message, typed, false),
     priority: priority === DEFAULT_PRIORITY ? undefined : priority,
-    subject: subject === defaults?.subject ? undefined : subject,
-    correlation_id: correlation_id === defaults?.correlation_id ? undefined : typed.correlationId,
-    creation_time: Number(creation_time) === defaults?.creation_time ? undefined : creation_time,
+    subject: subject === rebuilt?.subject ? undefined : subject,
+    correlation_id: correlation_id === rebuilt?.correlation_id ? undefined : typed.correlationId,
+    creation_time: Number(creation_time) === rebuilt?.creation_time ? undefined : creation_time,
     ...(Object.keys(annotations).length > 0 && { message_annotations: annotations }),
     ...(Object.keys(properties).length > 0 && { application_properties: properties }),
   });
 }
 
 /** Builds the metadata of an ordinary message, which is not a copy and has only string headers. */
-function plainMessage(slots: Projection, headers: HeaderCarrier | undefined): PlainMessage {
+function ordinaryMetadata(slots: Projection, headers: HeaderCarrier | undefined): PlainMessage {
   const properties = contractProperties(slots);
   return {
     durable: true,
-    ...identityFields(slots),
-    message_annotations: { [JMS_TYPE]: slots.urn },
+    ...slotFields(slots),
+    message_annotations: { [JMS_TYPE_ANNOTATION]: slots.urn },
     application_properties: headers === undefined
       ? properties
-      : { ...foreignProperties(headers) as Texts, ...properties },
+      : { ...toForeignProperties(headers) as Texts, ...properties },
   };
 }
 
-function identityFields(
+function slotFields(
   { urn, traceId, createdAtMs }: Projection,
 ): Pick<PlainMessage, "subject" | "correlation_id" | "creation_time"> {
   return {
     // For JMS clients, the broker takes `JMSType` from the subject, not from `x-opt-jms-type`.
     subject: urn,
     ...(traceId === null ? {} : { correlation_id: traceId }),
-    // A timestamp is a 64-bit integer, and rhea cannot encode one that is not an exact number.
+    // An AMQP timestamp is a 64-bit integer, and rhea can encode only a safe integer as one.
     ...(Number.isSafeInteger(createdAtMs) ? { creation_time: createdAtMs! } : {}),
   };
 }
@@ -266,9 +270,9 @@ function contractProperties(
   { schemaVersion, lang, attempts }: Projection,
 ): Texts {
   return {
-    // A body with another version states that version itself. Repeating it in this property would
-    // make workers reject the message without reading the body.
-    ...(schemaVersion === 1 ? { [SCHEMA_VERSION]: "1" } : {}),
+    // Any other version is left to the body to state. Repeating it in this property would make
+    // workers reject the message without reading the body.
+    ...(schemaVersion === 1 ? { [VERSION_PROPERTY]: "1" } : {}),
     ...(lang === "" ? {} : { bq_source_lang: lang }),
     bq_attempts: String(attempts),
     bq_app_id: "babelqueue",
@@ -281,10 +285,10 @@ function contractProperties(
  */
 function producerProperties(original: AmqpMessage | undefined, typed: TypedParts): AmqpMap {
   const isSupported =
-    versionGate(getOwn(original?.application_properties ?? {}, SCHEMA_VERSION)) === "pass";
+    versionGate(getOwn(original?.application_properties ?? {}, VERSION_PROPERTY)) === "pass";
   return filterKeys(
     typed.properties,
-    (name) => name === SCHEMA_VERSION ? isSupported : PRODUCER_PROPERTIES.has(name),
+    (name) => name === VERSION_PROPERTY ? isSupported : PRODUCER_PROPERTIES.has(name),
   );
 }
 
@@ -293,7 +297,7 @@ function producerProperties(original: AmqpMessage | undefined, typed: TypedParts
  * its AMQP type. The original's properties that have no text form, and so were never headers, are
  * kept too.
  */
-function foreignProperties(
+function toForeignProperties(
   headers: HeaderCarrier | undefined,
   original?: AmqpMessage,
   typedParts?: TypedParts,
@@ -303,18 +307,19 @@ function foreignProperties(
   const typedValues = typedParts?.properties ?? {};
   for (const [name, value] of Object.entries(typedValues)) {
     if (
-      name === "" || CONTRACT_PROPERTIES.has(name) || REPLAY_MARKERS.has(name) ||
+      name === "" || CONTRACT_PROPERTIES.has(name) || REPLAY_NAMES.has(name) ||
       BROKER_PROPERTY.test(name)
     ) {
       continue;
     }
-    if (headerText(getOwn(plainValues, name)) === "") properties.set(name, value);
+    if (toHeaderValue(getOwn(plainValues, name)) === "") properties.set(name, value);
   }
   for (const [name, value] of Object.entries(headers ?? {})) {
     if (CONTRACT_PROPERTIES.has(name)) continue;
-    const isUnchanged = Object.hasOwn(plainValues, name) && headerText(plainValues[name]) === value;
+    const isUnchanged = Object.hasOwn(plainValues, name) &&
+      toHeaderValue(plainValues[name]) === value;
     properties.set(
-      name === HEADER_REPLAY_BYPASS ? JMS_REPLAY : name,
+      name === HEADER_REPLAY_BYPASS ? REPLAY_PROPERTY : name,
       isUnchanged ? getOwn(typedValues, name) : value,
     );
   }
@@ -322,12 +327,12 @@ function foreignProperties(
   return Object.fromEntries(properties);
 }
 
-function foreignHeaders(properties: AmqpMap): HeaderCarrier {
+function toForeignHeaders(properties: AmqpMap): HeaderCarrier {
   let headers: Record<string, string> | undefined;
   for (const name in properties) {
     if (name === "" || CONTRACT_PROPERTIES.has(name) || !Object.hasOwn(properties, name)) continue;
     if (BROKER_PROPERTY.test(name)) continue;
-    const text = headerText(properties[name]);
+    const text = toHeaderValue(properties[name]);
     if (text !== "") {
       (headers ??= Object.create(null) as Record<string, string>)[toHeaderName(name)] = text;
     }
@@ -336,11 +341,11 @@ function foreignHeaders(properties: AmqpMap): HeaderCarrier {
 }
 
 function toHeaderName(property: string): string {
-  return property === JMS_REPLAY ? HEADER_REPLAY_BYPASS : property;
+  return property === REPLAY_PROPERTY ? HEADER_REPLAY_BYPASS : property;
 }
 
 /** Formats a property as a header value. Returns `""` if the value has no text form. */
-function headerText(value: unknown): string {
+function toHeaderValue(value: unknown): string {
   switch (typeof value) {
     case "string":
       return value;
@@ -353,7 +358,7 @@ function headerText(value: unknown): string {
   }
 }
 
-/** Returns the fields that a copy inherits: its route (`subject`) and the non-contract fields. */
+/** Returns the fields that a copy inherits: `subject`, and those that the contract does not use. */
 function inheritedFields(
   original: AmqpMessage | undefined,
   typed: TypedParts | undefined,
@@ -386,7 +391,7 @@ function verbatimMetadata(
   const properties = Object.entries(typed.properties).filter(([name]) =>
     BROKER_PROPERTY.test(name) || CONTRACT_PROPERTIES.has(name) ||
     Object.hasOwn(headers, toHeaderName(name)) ||
-    (headerText(getOwn(application_properties, name)) === "" && !REPLAY_MARKERS.has(name))
+    (toHeaderValue(getOwn(application_properties, name)) === "" && !REPLAY_NAMES.has(name))
   );
   return omitUndefined({
     durable: true,
@@ -399,21 +404,19 @@ function verbatimMetadata(
 
 /**
  * Returns the parts that a verbatim copy keeps: all except the per-delivery annotations and the
- * broker's properties.
- *
- * @param keepsCause If true, the broker's record of where it moved the message from is kept too.
+ * broker's properties. With `keepsMoveCause`, the entries that match `MOVE_CAUSE` are kept too.
  */
-export function partsOfCopy(typed: TypedParts, keepsCause: boolean): TypedParts {
-  const without = (map: AmqpMap, pattern: RegExp): AmqpMap =>
+export function partsOfCopy(typed: TypedParts, keepsMoveCause: boolean): TypedParts {
+  const omitMatching = (map: AmqpMap, pattern: RegExp): AmqpMap =>
     Object.fromEntries(
       Object.entries(map).filter(([name]) =>
-        !pattern.test(name) || (keepsCause && MOVE_CAUSE.test(name))
+        !pattern.test(name) || (keepsMoveCause && MOVE_CAUSE.test(name))
       ),
     );
   return {
     ...typed,
-    annotations: without(typed.annotations, PER_DELIVERY_ANNOTATION),
-    properties: without(typed.properties, BROKER_PROPERTY),
+    annotations: omitMatching(typed.annotations, PER_DELIVERY_ANNOTATION),
+    properties: omitMatching(typed.properties, BROKER_PROPERTY),
   };
 }
 
@@ -457,7 +460,7 @@ export function sectionOf(body: Uint8Array): string | Uint8Array {
  * Reads the `delivery-count` of an AMQP 1.0 message, which counts earlier deliveries only.
  * Contract: X10.
  *
- * @returns The count as `floor`, or an empty object if the count is 0 or not an integer.
+ * @returns The count as `floor`, a lower bound on the attempts, or `{}` if 0 or not an integer.
  */
 export function artemisCounting(deliveryCount: unknown): Counting {
   return nativeCounting(deliveryCount, 0);

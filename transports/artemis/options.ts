@@ -92,21 +92,21 @@ export interface ArtemisOptions extends DeprecatedOptions {
   readonly scheduler?: boolean;
 }
 
-/** Options with every default filled in. */
+/** The validated options, with the URL parsed and every default filled in. */
 export interface ResolvedOptions {
   /** The URL's first host, with all the settings needed to connect to it. */
   readonly target: Target;
   /** The URL's remaining hosts, such as a backup broker. */
   readonly others: readonly Pick<Target, "host" | "port">[];
-  /** The URL's login if `credentials` overrides it, for the warning. Otherwise empty. */
+  /** The URL's login if `credentials` overrides it, so that a warning can say so. Else empty. */
   readonly replaced: Login;
   readonly client: AmqpConnection | undefined;
   readonly scheduler: boolean;
 }
 
-const PLAIN_PORT = 5672;
-const TLS_PORT = 5671;
-/** The transport waits twice the idle timeout, and a timer beyond 31 bits fires immediately. */
+const DEFAULT_PORT = 5672;
+const DEFAULT_TLS_PORT = 5671;
+/** The transport waits twice the idle timeout, and a timer above 2^31 - 1 ms fires immediately. */
 const MAX_IDLE_TIMEOUT_MS = 2 ** 30 - 1;
 
 const checkObject: OptionCheck = (name, value) => {
@@ -117,7 +117,7 @@ const checkObject: OptionCheck = (name, value) => {
 const OPEN_FRAME_CHECKS: Readonly<Record<string, OptionCheck>> = {
   container_id: plainName,
   hostname: plainName,
-  max_frame_size: integer(512),
+  max_frame_size: integer(512), // The smallest limit that AMQP allows.
   channel_max: integer(1),
   properties: checkObject,
 };
@@ -126,16 +126,16 @@ const OPTION_CHECKS: Record<Exclude<keyof ArtemisOptions, keyof DeprecatedOption
   url(name, value) {
     text(name, value);
     const { hosts, path = "", query } = readUrl(value as string, name);
-    const expected = hosts.some(({ host }) => host === "")
+    const unmetRequirement = hosts.some(({ host }) => host === "")
       ? "a URL of the form artemis://host:port or artemis+ssl://host:port"
       : path !== "" || query.size > 0
       ? "a URL that ends with the port; the queue is an option of BabelQueue"
       : undefined;
-    if (expected === undefined) return;
+    if (unmetRequirement === undefined) return;
     // The message does not quote the URL, which may contain a password.
     throw new BabelQueueError(
       "invalid_option",
-      `Cannot use option '${name}': it must be ${expected}`,
+      `Cannot use option '${name}': it must be ${unmetRequirement}`,
     );
   },
   client(name, value) {
@@ -168,11 +168,11 @@ function readUrl(url: string, option: string): BrokerUrl {
 export function resolveOptions(userOptions: ArtemisOptions): ResolvedOptions {
   const options = checkOptions(currentOptions(userOptions), OPTION_CHECKS);
   const { url = "artemis://localhost", client, scheduler = true } = options;
-  if (client !== undefined) refuseConnectOptions(options);
+  if (client !== undefined) refuseOptionsWithClient(options);
   const { scheme, username, password, hosts } = readUrl(url, "url");
   const urlLogin: Login = { username: username || undefined, password: password || undefined };
   const usesTls = scheme === "artemis+ssl";
-  const { open: openEntries = [], tls: tlsEntries = [] } = Object.groupBy(
+  const { open: openFrameEntries = [], tls: tlsEntries = [] } = Object.groupBy(
     Object.entries(options.clientOptions ?? {}),
     ([name]) => Object.hasOwn(OPEN_FRAME_CHECKS, name) ? "open" : "tls",
   );
@@ -184,9 +184,9 @@ export function resolveOptions(userOptions: ArtemisOptions): ResolvedOptions {
         `artemis+ssl://host:port, and without TLS the options are ${allowedNames}`,
     );
   }
-  const [first, ...others] = hosts.map(({ host, port }) => ({
+  const [firstHost, ...others] = hosts.map(({ host, port }) => ({
     host,
-    port: port ?? (usesTls ? TLS_PORT : PLAIN_PORT),
+    port: port ?? (usesTls ? DEFAULT_TLS_PORT : DEFAULT_PORT),
   }));
   return {
     client,
@@ -194,17 +194,17 @@ export function resolveOptions(userOptions: ArtemisOptions): ResolvedOptions {
     others,
     replaced: options.credentials !== undefined && (username || password) ? urlLogin : {},
     target: {
-      ...first!,
+      ...firstHost!,
       tls: usesTls ? Object.fromEntries(tlsEntries) : undefined,
       login: options.credentials ?? mergeDeprecatedLogin(urlLogin, userOptions),
-      open: checkOptions(Object.fromEntries(openEntries), OPEN_FRAME_CHECKS, "clientOptions."),
+      open: checkOptions(Object.fromEntries(openFrameEntries), OPEN_FRAME_CHECKS, "clientOptions."),
       idleTimeoutMs: options.idleTimeoutMs ?? 15_000,
     },
   };
 }
 
 /** Throws if `client` is combined with an option that applies only when the transport connects. */
-function refuseConnectOptions(options: ArtemisOptions): void {
+function refuseOptionsWithClient(options: ArtemisOptions): void {
   const conflict = Object.keys(options).find((name) => name !== "client" && name !== "scheduler");
   if (conflict === undefined) return;
   throw new BabelQueueError(

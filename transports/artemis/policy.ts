@@ -21,11 +21,11 @@ export interface ArtemisPolicyOptions {
 }
 
 /**
- * Returns the settlement policy for Artemis. A retry without a delay is a `modified` outcome, which
- * raises the delivery count, and a delayed retry is a scheduled copy. A message with an invalid
- * envelope or an unsupported schema version is settled immediately. If a copy or a dead letter
- * cannot be published, the worker keeps the message, for which the broker sets no time limit, and
- * repeats the publish without running the handler again.
+ * Returns the settlement policy for Artemis. A retry without a delay uses AMQP's `modified`
+ * outcome, which requeues the message and raises its delivery count. A delayed retry publishes a
+ * scheduled copy. A message with an invalid envelope (`poison`) or an unsupported schema version
+ * (`gated`) is settled immediately. If a copy or a dead letter cannot be published, the worker
+ * keeps the message, for which the broker sets no time limit, and retries only the publish.
  *
  * @param options Whether the broker can delay messages.
  * @returns The frozen policy.
@@ -38,13 +38,14 @@ export function artemisPolicy(options: ArtemisPolicyOptions = {}): SettlementPol
     broker: "artemis",
     deadLetterQueue: (queue: string, suffix: string = ".dlq"): string =>
       deadLetterName(queue, suffix),
-    originalQueue: "meta",
+    originalQueue: "meta", // A dead letter's `original_queue` is the envelope's `meta.queue`.
     // For `address::queue`, `meta.queue` may name only the address, which has other queues too. So
     // a dead letter records the queue that the message was received from.
     originalQueueOf: (queue: string) => ADDRESS_PREFIX.test(queue) ? "received" : undefined,
     retry: "possible",
     retryDelay: Object.freeze({ kind: scheduler ? "native" : "local" }),
-    release: "unbounded",
+    release: "unbounded", // A message that has no handler may be requeued any number of times.
+    // The `off`, `optedOut` and `…Off` keys say what happens when there is no dead-letter queue.
     poison: Object.freeze({ deletable: true, off: "drop", optedOut: "drop" }),
     gatedOff: "drop",
     exhaustedOff: "drop",
@@ -54,15 +55,15 @@ export function artemisPolicy(options: ArtemisPolicyOptions = {}): SettlementPol
       maxLocalDelayMs: 30_000,
       forMs: Infinity, // Keep trying until the worker stops.
     }),
-    returnsInPlace: true,
+    returnsInPlace: true, // A message requeued before it runs keeps its position and its count.
     maxLookAhead: 1_000, // The prefetch limit.
-    shutdown: "return",
+    shutdown: "return", // Unfinished messages are requeued.
     brokerCount: "beside", // The broker counts deliveries in a header, not in the body.
-    missingAttempts: "dispatch",
+    missingAttempts: "dispatch", // A body without `attempts` still reaches its handler.
   });
 }
 
-/** Matches the `address::` of `address::queue`, a queue on an address with another name. */
+/** Matches the prefix of `address::queue`. In Artemis, an address routes messages to its queues. */
 const ADDRESS_PREFIX = /^.*::/s;
 
 /**

@@ -43,20 +43,20 @@ const MAX_UNCONFIRMED = 2_000;
  */
 const MAX_LINK_IDLE_MS = 30_000;
 
-/** The `PublishWindow` holds nothing back, because the broker's credit sets the pace. */
+/** Sets no limit on batch size or on concurrent batches, because the broker's credit does that. */
 export const BATCH_LIMITS: BatchLimits = { maxItems: Infinity, maxOpen: Infinity };
 
 /**
  * The outcomes that the broker may answer with. Unless the link lists `rejected`, Qpid closes the
  * whole link when it refuses a message.
  */
-const OUTCOMES: readonly string[] = ["accepted", "rejected", "released", "modified"]
+const SUPPORTED_OUTCOMES: readonly string[] = ["accepted", "rejected", "released", "modified"]
   .map((outcome) => `amqp:${outcome}:list`);
 
 type Entry = PendingPublish<AmqpOutgoing>;
 
 /** A sending link and its session, from the moment that the attach is requested. */
-interface SenderLink {
+interface Attachment {
   readonly session: AmqpSession;
   readonly link: AmqpSender;
   /** True once the broker has accepted the link. */
@@ -77,8 +77,10 @@ export class Publisher {
   readonly #unconfirmed: Map<AmqpDelivery, Entry> = new Map();
   readonly #waiting: Set<Entry> = new Set();
   readonly #clock: Clock;
+  /** Checks that a link would not change the routing of a topic, which is a multicast address. */
   readonly #topics: Topics;
-  #attached: SenderLink | undefined;
+  /** Undefined until a message needs a link, and again once that link is closed or lost. */
+  #attachment: Attachment | undefined;
   #isCheckingAddress = false;
   #lastUsedAtMs = 0;
 
@@ -93,27 +95,28 @@ export class Publisher {
     });
   }
 
-  /** True if no entry is waiting or unconfirmed. */
+  /** True if no entry is waiting or unconfirmed, so the link can be closed safely. */
   get idle(): boolean {
     return this.#unconfirmed.size === 0 && this.#waiting.size === 0;
   }
 
-  /** The reason why waiting entries cannot be sent, for the error if they time out. */
+  /** Why waiting entries cannot be sent. It is reported as the cause if they time out. */
   get obstacle(): Error | undefined {
     if (!this.#connection.up) return this.#connection.lost;
-    const isOutOfCredit = this.#attached?.open && this.#unconfirmed.size < MAX_UNCONFIRMED;
+    // On an open link that is below `MAX_UNCONFIRMED`, only missing credit keeps an entry waiting.
+    const isOutOfCredit = this.#attachment?.open && this.#unconfirmed.size < MAX_UNCONFIRMED;
     return isOutOfCredit ? markFull(new Error("the broker gives no credit")) : undefined;
   }
 
-  /** Sends a batch after the earlier batches. `ended` resolves when all its entries have ended. */
-  async send(batch: readonly Entry[], ended: Promise<void>): Promise<void> {
+  /** Sends a batch after earlier ones. `batchEnded` resolves when all its entries have ended. */
+  async send(batch: readonly Entry[], batchEnded: Promise<void>): Promise<void> {
     const nowMs = this.#clock.now();
     const maxIdleMs = Math.min(this.#connection.idleTimeoutMs, MAX_LINK_IDLE_MS);
     if (this.idle && nowMs - this.#lastUsedAtMs >= maxIdleMs) this.#detach();
     this.#lastUsedAtMs = nowMs;
     for (const entry of batch) this.#waiting.add(entry);
     this.#sendWaiting();
-    await ended;
+    await batchEnded;
     // Entries may have timed out unsent. Drop them now, or they would pile up during an outage.
     for (const entry of batch) this.#waiting.delete(entry);
   }
@@ -125,8 +128,8 @@ export class Publisher {
   }
 
   #detach(): void {
-    this.#attached?.session.close();
-    this.#attached = undefined;
+    this.#attachment?.session.close();
+    this.#attachment = undefined;
   }
 
   get #operation(): string {
@@ -141,24 +144,24 @@ export class Publisher {
       return;
     }
     if (this.#isCheckingAddress) return;
-    // The address may be a topic (multicast), to which a link would add anycast routing and so
-    // break its subscribers. If in doubt, query the broker before attaching.
-    if (this.#attached === undefined && this.#topics.needsCheck(this.#address)) {
+    // A link could add anycast (point-to-point) routing to a topic, and so break its subscribers.
+    // If the address may be a topic, query the broker before attaching.
+    if (this.#attachment === undefined && this.#topics.needsCheck(this.#address)) {
       return void this.#attachAfterCheck();
     }
-    const attached = this.#attached ??= this.#attach(false);
-    if (!attached.open) return;
-    const { link } = attached;
+    const attachment = this.#attachment ??= this.#attach(false);
+    if (!attachment.open) return;
+    const { link } = attachment;
     for (const entry of this.#waiting) {
       if (this.#unconfirmed.size >= MAX_UNCONFIRMED) return;
       // rhea lowers `link.credit` only a tick after a send, so compare running totals instead.
-      if (attached.sentCount >= creditLimitOf(link)) return;
+      if (attachment.sentCount >= creditLimitOf(link)) return;
       this.#waiting.delete(entry);
       if (entry.ended) continue;
       try {
         this.#unconfirmed.set(this.#encodeAndSend(link, entry.message), entry);
         entry.sent = true;
-        attached.sentCount++;
+        attachment.sentCount++;
       } catch (error) {
         const failsAlone = true; // Later messages are still sent.
         entry.end(toFailedOutcome(this.#operation, error), failsAlone);
@@ -171,10 +174,11 @@ export class Publisher {
     const bytes = isBytes(message)
       ? message
       : connection.codec.message.encode(connection.writable(message));
-    const limit = link.max_message_size;
-    // The broker would close the link, which would make every other unconfirmed message uncertain.
-    if (typeof limit === "number" && limit > 0 && bytes.length > limit) {
-      const description = `the message has ${bytes.length} bytes, limit ${limit}`;
+    const maxBytes = link.max_message_size;
+    // Fail an oversized message here. The broker would close the link, which would make every other
+    // unconfirmed message uncertain.
+    if (typeof maxBytes === "number" && maxBytes > 0 && bytes.length > maxBytes) {
+      const description = `the message has ${bytes.length} bytes, limit ${maxBytes}`;
       throw brokerError({ condition: "amqp:link:message-size-exceeded", description }, "");
     }
     // Given a message format (0 is the standard one), rhea treats the bytes as already encoded.
@@ -184,10 +188,12 @@ export class Publisher {
   async #attachAfterCheck(): Promise<void> {
     this.#isCheckingAddress = true;
     try {
-      const exists = await this.#topics.check(this.#operation, this.#address);
-      if (this.#connection.up && this.#waiting.size > 0) this.#attached = this.#attach(exists);
+      const isKnownToExist = await this.#topics.check(this.#operation, this.#address);
+      if (this.#connection.up && this.#waiting.size > 0) {
+        this.#attachment = this.#attach(isKnownToExist);
+      }
     } catch (error) {
-      // After a lost connection, the messages wait for the next one.
+      // If the check failed because the connection was lost, the entries wait for the next one.
       if (this.#connection.up) this.#failWaiting(connectionError(this.#operation, error));
     } finally {
       this.#isCheckingAddress = false;
@@ -195,24 +201,24 @@ export class Publisher {
   }
 
   /** Attaches a link on a new session. `isKnownToExist` is true if a lookup found the queue. */
-  #attach(isKnownToExist: boolean): SenderLink {
+  #attach(isKnownToExist: boolean): Attachment {
     const session = this.#connection.session();
     const address = this.#address;
     const mayBeMissing = !isKnownToExist && this.#connection.product === ARTEMIS_PRODUCT;
     if (mayBeMissing && address.includes("::")) ensureQueue(session, address);
     const link = session.attach_sender({
-      source: { outcomes: OUTCOMES },
+      source: { outcomes: SUPPORTED_OUTCOMES },
       // `address::queue` may be a queue of a multicast address. Artemis confirms but discards what
-      // is sent to it as anycast (the capability `queue`), so such a link names no routing type.
-      // Contract: X17.
+      // is sent to it as anycast, which the capability `queue` requests, so such a link omits that
+      // capability. Contract: X17.
       target: address.includes("::") ? { address } : { address, capabilities: ["queue"] },
     });
-    const attached: SenderLink = { session, link, open: false, sentCount: 0 };
-    const onLost = (): void => this.#onLinkLost(attached);
+    const attachment: Attachment = { session, link, open: false, sentCount: 0 };
+    const onLost = (): void => this.#onLinkLost(attachment);
     link.on("sender_open", () => {
-      // A refused link opens without a target, and its error follows.
+      // The broker refuses a link by opening it without a target, and then sending the error.
       if (!link.target?.address) return;
-      attached.open = true;
+      attachment.open = true;
       this.#connection.clearRefusals(this.#operation);
     });
     link.on("sendable", () => this.#sendWaiting());
@@ -224,7 +230,7 @@ export class Publisher {
     link.on("sender_close", onLost);
     session.on("session_error", onLost);
     session.on("session_close", onLost);
-    return attached;
+    return attachment;
   }
 
   #onOutcome({ delivery }: AmqpContext, outcome: PublishOutcome): void {
@@ -244,14 +250,14 @@ export class Publisher {
   }
 
   /** Ends all entries after the broker has closed the link. The next message opens a new link. */
-  #onLinkLost(attached: SenderLink): void {
-    if (this.#attached !== attached) return;
-    this.#attached = undefined;
+  #onLinkLost(attachment: Attachment): void {
+    if (this.#attachment !== attachment) return;
+    this.#attachment = undefined;
     const error = brokerError(
-      attached.link.error ?? attached.session.error,
+      attachment.link.error ?? attachment.session.error,
       "the broker ended the link",
     );
-    this.#connection.endSession(attached.session);
+    this.#connection.endSession(attachment.session);
     // When an entry ends unconfirmed, the `PublishWindow` fails the later, unsent entries with an
     // error of its own. So end the waiting entries first, with the broker's error.
     this.#failWaiting(this.#connection.failure(this.#operation, error));
@@ -259,7 +265,7 @@ export class Publisher {
   }
 
   #onConnectionLost(error: ConnectionError): void {
-    this.#attached = undefined;
+    this.#attachment = undefined;
     if (error.fatal) this.#failWaiting(error);
     this.#endAsUncertain(error);
   }
@@ -278,11 +284,11 @@ export class Publisher {
 }
 
 /**
- * Makes Artemis create the queue of `address::queue`. The publisher's link names no routing type,
- * so on an address with both types it would create no queue, and its messages would be confirmed
- * but discarded. This briefly attaches a browsing link, which creates the queue even if the user
- * may not browse. A sending link would not do, because it would add anycast to a multicast address
- * even if the queue exists.
+ * Makes Artemis create the queue of `address::queue`. The publisher's link asks for neither anycast
+ * nor multicast, so on an address with both it would create no queue, and its messages would be
+ * confirmed but discarded. This briefly attaches a browsing link, which creates the queue even if
+ * the user may not browse. A sending link would not do, because it would add anycast to a multicast
+ * address even if the queue exists.
  */
 function ensureQueue(session: AmqpSession, address: string): void {
   const link = session.attach_receiver({

@@ -61,12 +61,12 @@ import {
 } from "./receiving/receiver.ts";
 import type { Received } from "./wire/decode.ts";
 
-/** While one receive waits, further ones can ask for the handler slots that have become free. */
+/** While one receive waits, further receives can fetch for handlers that have since become free. */
 const MAX_CONCURRENT_RECEIVES = 4;
-/** A link that still has credit gets more only when this share of the wanted credit is missing. */
-const MIN_TOP_UP_SHARE = 0.25;
+/** A link that still has credit gets more only when this fraction of the demand is uncovered. */
+const MIN_TOP_UP_FRACTION = 0.25;
 /** How long buffered messages that no receive wants are kept before they are requeued. */
-const SURPLUS_AFTER_MS = 250;
+const SURPLUS_REQUEUE_DELAY_MS = 250;
 /**
  * How long to wait for the broker to finish a drain, unless a receive allows longer. It also limits
  * each wait for the broker's reply in `runsAlone`.
@@ -85,7 +85,7 @@ export interface SourceSetup {
   readonly suspectDetector: SuspectDetector;
   /** Knows the broker's `max-delivery-attempts` for each queue. */
   readonly limits: DeliveryLimits;
-  /** Finds the name to which a queue's copies must be sent. */
+  /** Finds the name to send a queue's copies to, which may be `address::queue`. */
   readonly copyTargets: CopyTargets;
   /** Warns if a queue's filter may discard copies. */
   readonly filters: Filters;
@@ -114,7 +114,7 @@ export class ArtemisSource implements Source<Arrival> {
   readonly #setup: SourceSetup;
   readonly #listener: ReceiverListener;
   readonly #waitingReceives: Waiters<Delivery>;
-  /** Returns deliveries in the order they were created, whichever receive resolves first. */
+  /** Makes concurrent receives return their deliveries in the order that they were created. */
   readonly #answerOrder: AnswerOrder = new AnswerOrder();
   /** Messages that have arrived, and that no receive has taken yet. */
   #buffer: Arrival[] = [];
@@ -125,7 +125,7 @@ export class ArtemisSource implements Source<Arrival> {
   /** The drain that `stop` starts. It resolves when no more messages arrive, or on its timeout. */
   #finalDrain: Promise<void> | undefined;
   /** Links that `#retire` has replaced. Each stays open until all its deliveries are settled. */
-  readonly #retiredLinks: Set<Receiver> = new Set();
+  readonly #retiredReceivers: Set<Receiver> = new Set();
   /** How many messages a snapshot may still deliver; otherwise infinite. It bounds the credit. */
   #snapshotRemaining: number;
 
@@ -141,7 +141,6 @@ export class ArtemisSource implements Source<Arrival> {
     };
   }
 
-  /** Opens the link. */
   async open(): Promise<void> {
     await this.#ensureReceiver();
   }
@@ -159,13 +158,15 @@ export class ArtemisSource implements Source<Arrival> {
     if (stopped.aborted) return [];
     const takesOnlyAvailable = waitMs <= 0 || options.snapshot;
     // A receive that takes only the available messages is ended by a drain, not by its own timer.
-    const result = this.#waitingReceives.wait(takesOnlyAvailable ? Infinity : waitMs, max);
+    const pendingReceive = this.#waitingReceives.wait(takesOnlyAvailable ? Infinity : waitMs, max);
     // An empty result finishes a snapshot, so wait for a slow broker as long as the caller allows.
     const drainTimeoutMs = Math.max(DRAIN_TIMEOUT_MS, waitMs);
     if (takesOnlyAvailable) {
-      void this.#fetchAvailable(receiver, drainTimeoutMs).then(() => this.#finishReceive(result));
+      void this.#fetchAvailable(receiver, drainTimeoutMs).then(() =>
+        this.#finishReceive(pendingReceive)
+      );
     } else this.#serveReceives();
-    return await result;
+    return await pendingReceive;
   }
 
   settle(
@@ -188,7 +189,7 @@ export class ArtemisSource implements Source<Arrival> {
         const brokerCountsAttempt = attempts === deliveryCount(received) + 1 &&
           countCorrector.isCountedByBroker(received);
         if (delayMs <= 0 && brokerCountsAttempt) {
-          // The size limit for counting is an estimate, so check the count at the redelivery.
+          // The size up to which Artemis counts is an estimate, so verify the count on redelivery.
           countCorrector.recordFailure(delivery.queue, received, attempts, receiver);
           return this.#settleAs(arrival, failed);
         }
@@ -197,7 +198,7 @@ export class ArtemisSource implements Source<Arrival> {
       }
       case "release": {
         const { delayMs } = settlement;
-        // No handler has failed, so this must not bring the message nearer to the delivery limit.
+        // No handler has failed, so this must not raise the count toward the delivery limit.
         if (delayMs <= 0) return this.#requeueUncounted(entry);
         const copy = { body: delivery.body, from: delivery, delayMs };
         return this.#publishThenAccept(entry, delivery.queue, copy);
@@ -206,8 +207,8 @@ export class ArtemisSource implements Source<Arrival> {
         const { queue, reason } = settlement;
         const outgoing = outgoingRecord(delivery, settlement);
         // A dead letter must not inherit the message's expiry. Its property `bq_attempts` normally
-        // repeats the count in the body. A poison message's body was refused, so the broker's
-        // delivery count (`floor`) is used instead.
+        // repeats the count in the body. A poison message's body is not a valid envelope, so the
+        // broker's delivery count (`floor`) is used instead.
         const overrides = reason === "poison"
           ? { expires: false, attempts: delivery.counting.floor ?? 0 }
           : { expires: false };
@@ -216,12 +217,13 @@ export class ArtemisSource implements Source<Arrival> {
     }
   }
 
+  /** Rejects the message, which leaves it to the broker's own dead-letter settings. */
   deadLetterNatively(
     { handle }: BookEntry<Arrival>,
     { reason, description = reason }: Extract<Settlement, { kind: "deadLetterNatively" }>,
   ): SettleResult | Promise<SettleResult> {
     const error = { condition: "amqp:internal-error", description };
-    return this.#settleAs(handle, (native) => native.reject(error));
+    return this.#settleAs(handle, (amqpDelivery) => amqpDelivery.reject(error));
   }
 
   /**
@@ -236,11 +238,11 @@ export class ArtemisSource implements Source<Arrival> {
       // rollback. Given a promise, `sleep` waits for it, but no longer than the timeout.
       await sleep(clock, DRAIN_TIMEOUT_MS, arrival.receiver.acceptInTransaction(arrival));
     }
-    // The other messages must be settled by now, but the broker does not confirm settlements.
-    // Opening a session forces a round trip, which shows that the broker has read them all.
+    // The worker has settled its other messages by now, but the broker does not confirm that.
+    // Opening a session forces a round trip, which shows that the broker has read the settlements.
     const session = connection.session();
-    const opened = new Promise<void>((resolve) => session.on("session_open", () => resolve()));
-    await sleep(clock, DRAIN_TIMEOUT_MS, firstOf(opened, this.#book.ended, () => {}));
+    const roundTrip = new Promise<void>((resolve) => session.on("session_open", () => resolve()));
+    await sleep(clock, DRAIN_TIMEOUT_MS, firstOf(roundTrip, this.#book.ended, () => {}));
     connection.endSession(session);
   }
 
@@ -264,8 +266,8 @@ export class ArtemisSource implements Source<Arrival> {
     if (this.#pendingOpen) await firstOf(this.#pendingOpen, ended).catch(() => {});
     // Finish the drain first, or Qpid would count a delivery for each message still in transit.
     if (this.#finalDrain) await firstOf(this.#finalDrain, ended, () => {});
-    const receivers = [this.#activeReceiver, ...this.#retiredLinks].filter((link) =>
-      link !== undefined
+    const receivers = [this.#activeReceiver, ...this.#retiredReceivers].filter((receiver) =>
+      receiver !== undefined
     );
     await Promise.all(receivers.map((receiver) => receiver.close(ended)));
   }
@@ -273,7 +275,7 @@ export class ArtemisSource implements Source<Arrival> {
   /** Returns the link that gets credit, and opens it if there is none. */
   async #ensureReceiver(): Promise<Receiver> {
     if (this.#activeReceiver !== undefined) return this.#activeReceiver;
-    this.#pendingOpen ??= this.#attach().then((receiver) => {
+    this.#pendingOpen ??= this.#openReceiver().then((receiver) => {
       this.#activeReceiver = receiver;
       return receiver;
     }).finally(() => {
@@ -282,7 +284,7 @@ export class ArtemisSource implements Source<Arrival> {
     return await this.#pendingOpen;
   }
 
-  async #attach(): Promise<Receiver> {
+  async #openReceiver(): Promise<Receiver> {
     const { connection, topics } = this.#setup;
     const { queue } = this.#book;
     // Attaching to `address::queue` may create that queue, which would add anycast routing to a
@@ -297,12 +299,12 @@ export class ArtemisSource implements Source<Arrival> {
   #topUpCredit(): void {
     const receiver = this.#activeReceiver;
     if (receiver === undefined || receiver.draining) return;
-    const { wanted } = this.#waitingReceives;
-    const missingCredit = Math.min(wanted - this.#buffer.length, this.#snapshotRemaining) -
+    const { wanted: demand } = this.#waitingReceives;
+    const missingCredit = Math.min(demand - this.#buffer.length, this.#snapshotRemaining) -
       receiver.credit;
-    // While most of the credit is outstanding, do not spend a frame on each handler that finishes.
+    // While most of the demand is covered, do not send a credit frame for each finished handler.
     const hasSupply = receiver.credit + this.#buffer.length > 0;
-    if (missingCredit <= 0 || (hasSupply && missingCredit < wanted * MIN_TOP_UP_SHARE)) return;
+    if (missingCredit <= 0 || (hasSupply && missingCredit < demand * MIN_TOP_UP_FRACTION)) return;
     if (receiver.freeCapacity > 0) {
       receiver.addCredit(Math.min(missingCredit, receiver.freeCapacity));
     } else if (receiver.credit === 0) this.#retire(receiver);
@@ -314,7 +316,7 @@ export class ArtemisSource implements Source<Arrival> {
    */
   #retire(receiver: Receiver): void {
     this.#activeReceiver = undefined;
-    this.#retiredLinks.add(receiver);
+    this.#retiredReceivers.add(receiver);
     void this.#ensureReceiver().then(
       () => this.#topUpCredit(),
       (error) => this.#waitingReceives.clear(asError(error)),
@@ -342,7 +344,8 @@ export class ArtemisSource implements Source<Arrival> {
     this.#isWatchingSurplus = true;
     while (this.#buffer.length > 0 && !stopped.aborted) {
       const newest = this.#buffer.at(-1)!;
-      await this.#setup.context.clock.sleep(SURPLUS_AFTER_MS, stopped);
+      await this.#setup.context.clock.sleep(SURPLUS_REQUEUE_DELAY_MS, stopped);
+      // Receives take the oldest messages first, so if the newest is gone, all were wanted.
       if (!this.#buffer.includes(newest)) continue;
       // Drain first. With credit left, later messages would overtake the requeued messages.
       if (this.#activeReceiver !== undefined) await this.#drain(this.#activeReceiver);
@@ -359,7 +362,7 @@ export class ArtemisSource implements Source<Arrival> {
     this.#topUpCredit();
   }
 
-  /** Removes up to `max` arrivals from the buffer, and enters them in the book as deliveries. */
+  /** Removes up to `max` arrivals from the buffer, and registers them in `#book` as deliveries. */
   #takeDeliveries(max: number): readonly Delivery[] {
     const { countCorrector, limits, suspectDetector } = this.#setup;
     const { queue } = this.#book;
@@ -368,7 +371,7 @@ export class ArtemisSource implements Source<Arrival> {
     this.#snapshotRemaining -= arrivals.length;
     return arrivals.map((arrival) => {
       const { received, receiver } = arrival;
-      const count = countCorrector.correctedCount(
+      const correctedCount = countCorrector.correctedCount(
         queue,
         received,
         deliveryCount(received),
@@ -382,8 +385,8 @@ export class ArtemisSource implements Source<Arrival> {
       ) {
         limits.warnOfLarge(queue, received.size);
       }
-      const delivery = toDelivery(queue, received, count);
-      // Attaches the AMQP properties in place, for tools that export or move the message.
+      const delivery = toDelivery(queue, received, correctedCount);
+      // Adds the AMQP properties to `delivery`, for tools that export or move the message.
       if (this.#book.options.snapshot) withOriginal(delivery, originalOf(received));
       if (suspectDetector.isSuspect(queue, received, this.#book.options.maxAttempts)) {
         Object.assign(delivery, { crashes: 1 }); // The lowest value that marks a suspect.
@@ -402,9 +405,9 @@ export class ArtemisSource implements Source<Arrival> {
    * Resolves a receive after its drain, with no messages if none arrived. The drain also cancelled
    * the credit of the other waiting receives, so renew that credit.
    */
-  #finishReceive(result: Promise<readonly Delivery[]>): void {
+  #finishReceive(pendingReceive: Promise<readonly Delivery[]>): void {
     this.#serveReceives();
-    this.#waitingReceives.withdraw(result);
+    this.#waitingReceives.withdraw(pendingReceive);
     this.#topUpCredit();
   }
 
@@ -421,7 +424,7 @@ export class ArtemisSource implements Source<Arrival> {
 
   /** The broker requeues the deliveries of a lost link, so report them as lost. Contract: X18. */
   #onLinkLost(receiver: Receiver, error: Error): void {
-    this.#retiredLinks.delete(receiver);
+    this.#retiredReceivers.delete(receiver);
     const wasActive = receiver === this.#activeReceiver;
     if (wasActive) this.#activeReceiver = undefined;
     this.#buffer = this.#buffer.filter((arrival) => arrival.receiver !== receiver);
@@ -436,7 +439,7 @@ export class ArtemisSource implements Source<Arrival> {
     const { receiver, transaction } = arrival;
     if (transaction !== undefined) return this.#endTransaction(arrival, outcome === accepted);
     receiver.settle(arrival, outcome);
-    this.#closeIfRetired(receiver);
+    this.#closeIfRetiredAndIdle(receiver);
     return "settled";
   }
 
@@ -445,13 +448,13 @@ export class ArtemisSource implements Source<Arrival> {
       arrival.receiver.endTransaction(arrival, shouldCommit),
       this.#book.ended,
     );
-    this.#closeIfRetired(arrival.receiver);
+    this.#closeIfRetiredAndIdle(arrival.receiver);
     return isConfirmed ? "settled" : "expired";
   }
 
   /**
    * Requeues a message without raising its count. A suspect that has run is in a transaction (see
-   * `runsAlone`), whose rollback would count, so it goes back as a copy.
+   * `runsAlone`). A rollback would raise the count, so such a message is requeued as a copy.
    */
   #requeueUncounted(entry: BookEntry<Arrival>): SettleResult | Promise<SettleResult> {
     const { delivery, handle: arrival } = entry;
@@ -459,17 +462,17 @@ export class ArtemisSource implements Source<Arrival> {
     const copy = { body: delivery.body, from: delivery };
     return this.#publishThenAccept(entry, delivery.queue, copy).catch((error) => {
       if (this.#book.handleOf(delivery) === undefined) throw error;
-      // The copy failed, perhaps because this worker may not send, and the book lists the delivery
-      // as unsettled again. Take it out, so that it is not settled twice, and roll back after all.
+      // The copy failed, perhaps because this worker may not send, and `#book` lists the delivery
+      // as unsettled again. Remove it, so that it is not settled twice, and roll back instead.
       this.#book.lose(asError(error), (handle) => handle === arrival);
       return this.#endTransaction(arrival, false);
     });
   }
 
   /**
-   * Releases a message, but after a stop only once the link is drained. Otherwise Artemis assigns
-   * it to this link again, and if the drain then cancels the credit, no consumer gets the message
-   * until the link closes.
+   * Releases a message. After `stop`, it first waits until the link is drained. Otherwise Artemis
+   * would assign the message to this link again, and if the drain then cancelled the credit, no
+   * consumer would get the message until the link closed.
    */
   #releaseAfterDrain(arrival: Arrival): SettleResult | Promise<SettleResult> {
     const release = (): SettleResult | Promise<SettleResult> => this.#settleAs(arrival, released);
@@ -478,9 +481,9 @@ export class ArtemisSource implements Source<Arrival> {
       : release();
   }
 
-  #closeIfRetired(receiver: Receiver): void {
-    if (this.#retiredLinks.has(receiver) && receiver.idle) {
-      this.#retiredLinks.delete(receiver);
+  #closeIfRetiredAndIdle(receiver: Receiver): void {
+    if (this.#retiredReceivers.has(receiver) && receiver.idle) {
+      this.#retiredReceivers.delete(receiver);
       void receiver.close(this.#book.ended);
     }
   }
@@ -499,7 +502,7 @@ export class ArtemisSource implements Source<Arrival> {
     const { handle: arrival } = entry;
     const isCopy = queue === this.#book.queue;
     if (isCopy) void filters.check(queue);
-    const isStillHeld = await this.#book.write(entry, queue, async (deadline) => {
+    const canStillSettle = await this.#book.write(entry, queue, async (deadline) => {
       assertAddress(queue);
       const target = isCopy ? (await firstOf(copyTargets.of(queue), deadline)).name : queue;
       return await window.publish(
@@ -509,6 +512,6 @@ export class ArtemisSource implements Source<Arrival> {
       );
     });
     // If the link was lost meanwhile, the original is redelivered in addition to the new message.
-    return isStillHeld ? this.#settleAs(arrival, accepted) : "expired";
+    return canStillSettle ? this.#settleAs(arrival, accepted) : "expired";
   }
 }

@@ -4,7 +4,7 @@
  *
  * Messages are sent to an _address_, which routes them to its queues. A queue normally has an
  * address of the same name; otherwise it is named `address::queue`. A _timer_ is a delayed message
- * that waits in the companion store, and is published here when it is due.
+ * that waits in the _companion store_, outside the broker, and is published here when it is due.
  *
  * @module
  */
@@ -60,7 +60,7 @@ import type { Received } from "./wire/decode.ts";
  * With this many publishers, creating another first closes an idle one. Each publisher has its own
  * session, and some brokers allow only 64 sessions.
  */
-const MAX_IDLE_SENDERS = 32;
+const PUBLISHER_EVICTION_THRESHOLD = 32;
 
 /** Maximum wait for the broker to confirm that the connection is closed. */
 const CLOSE_TIMEOUT_MS = 1_000;
@@ -106,8 +106,8 @@ export function artemis(
   options: string | ArtemisOptions = {},
   more?: Omit<ArtemisOptions, "url"> | number,
 ): ArtemisTransport {
-  const resolved = resolveOptions(withOptionsOfUrl(urlAndOptions(options, more)));
-  const { scheduler } = resolved;
+  const resolvedOptions = resolveOptions(withOptionsOfUrl(urlAndOptions(options, more)));
+  const { scheduler } = resolvedOptions;
   // `refusals` and `dialler` are kept across attempts to open, so that a refused login becomes
   // fatal if it persists, and so that the next attempt tries the next host.
   let refusals: Refusals | undefined;
@@ -121,6 +121,7 @@ export function artemis(
     capabilities: createCapabilities(scheduler),
     policy: artemisPolicy({ scheduler }),
     forCompanion: {
+      // Returns the address of `address::queue`, and undefined for a plain queue name.
       sourceOf: (queue) => /^(.+)::/s.exec(queue)?.[1],
       propertiesOf(delivery) {
         const received = nativeMessages.get(delivery);
@@ -133,8 +134,8 @@ export function artemis(
     checkName: assertAddress,
     async open(context, { signal, closed }) {
       refusals ??= new Refusals(context.clock, REFUSAL_TIMEOUT_MS);
-      dialler ??= createDialler(resolved, context);
-      const connection = await connect(resolved, context, dialler, refusals, signal);
+      dialler ??= createDialler(resolvedOptions, context);
+      const connection = await connect(resolvedOptions, context, dialler, refusals, signal);
       openState = createOpenState(connection, context, nativeMessages, closed);
       return openState;
     },
@@ -147,13 +148,13 @@ export function artemis(
         if (timerProperties) {
           return toMessage(message, nowMs, decodeProperties(timerProperties, connection.codec));
         }
-        const exported = message.native === undefined
+        const importedOriginal = message.native === undefined
           ? undefined
           : fromNative(message.native, connection.codec);
         return toMessage(
           message,
           nowMs,
-          exported ?? (message.from && nativeMessages.get(message.from)),
+          importedOriginal ?? (message.from && nativeMessages.get(message.from)),
         );
       });
       const sourceQueue = messages[0]?.from?.queue;
@@ -161,8 +162,8 @@ export function artemis(
         window.publish(target, amqpMessages, signal);
       const failAll = (error: Error): PublishOutcome[] =>
         messages.map(() => ({ status: "failed", error }));
-      // A timer, or a message that a tool puts back, must reach the queue that it belongs to.
-      // `copyTargets` finds the name to send it to, which may be `address::queue`.
+      // A timer, or a message that a tool puts back on the queue it came from, must reach exactly
+      // that queue. `copyTargets` finds the name to send it to, which may be `address::queue`.
       const isTimer = sourceQueue === undefined &&
         messages.some(({ timer }) => timer !== undefined);
       if (sourceQueue === queue || isTimer) {
@@ -171,7 +172,7 @@ export function artemis(
             const error = isTimer ? undefined : refusalOfPutBack(target, amqpMessages);
             return error === undefined ? send(target.name) : failAll(error);
           },
-          // The lookup failed or was aborted, so nothing has been sent (`false`).
+          // The lookup failed or was aborted, so nothing has been sent (`wasSent` is false).
           (error) => messages.map(() => outcomeOf(`publish to '${queue}'`, error, false)),
         );
       }
@@ -193,13 +194,13 @@ export function artemis(
       await source.open();
       // Look up the broker's delivery limit in the background. The worker needs it to recognize
       // messages that crashes have brought near that limit. It can start without the limit, because
-      // `SuspectDetector` finds likely crashes among its first messages from their counts alone.
+      // `SuspectDetector` uses only delivery counts to check the first messages for likely crashes.
       if (book.options.maxAttempts !== undefined) void book.track(state.limits.learn(book.queue));
       return source;
     },
     admin: createAdmin(scheduler),
     close({ connection, senders, context }, signal) {
-      for (const sender of senders.values()) sender.close();
+      for (const publisher of senders.values()) publisher.close();
       return withTimeout(
         CLOSE_TIMEOUT_MS,
         context.clock,
@@ -208,13 +209,14 @@ export function artemis(
       );
     },
   };
-  return defineTransport(driver, (use) => ({
+  return defineTransport(driver, (requireOpen) => ({
+    // `forLooks` says what browsing shows, and what a message loses when a tool republishes it.
     forLooks: { rewriteChanges: REWRITE_CHANGES, peekHidesInFlight: true, peekHidesDelayed: true },
-    forTools: toolSupport(resolved, () => use("inspect the queues")),
+    forTools: toolSupport(resolvedOptions, () => requireOpen("inspect the queues")),
   })) as ArtemisTransport;
 }
 
-/** The state of an open transport. `senders` has the publishers, by queue name. */
+/** The state of an open transport. `senders` maps each queue's name to its publisher. */
 interface OpenState extends SourceSetup {
   readonly senders: ReadonlyMap<string, Publisher>;
 }
@@ -240,22 +242,22 @@ function createCapabilities(scheduler: boolean): Capabilities {
 
 /** Creates a dialler that keeps using one host until a dial fails, and then tries the next host. */
 function createDialler(
-  { target: first, others }: ResolvedOptions,
+  { target: primary, others }: ResolvedOptions,
   context: TransportContext,
 ): Dialler {
-  const login = watchCredentials(first.login, context);
-  const targets = [first, ...others].map(({ host, port }) => ({ ...first, host, port, login }));
+  const login = watchCredentials(primary.login, context);
+  const targets = [primary, ...others].map(({ host, port }) => ({ ...primary, host, port, login }));
   let hostIndex = -1; // The first dial advances this to 0.
   let lastDialSucceeded = false;
   return {
-    async dial(signal, lost) {
+    async dial(signal, onLost) {
       if (!lastDialSucceeded) hostIndex = (hostIndex + 1) % targets.length;
       lastDialSucceeded = false;
-      const connection = await dial(targets[hostIndex]!, signal, lost);
+      const connection = await dial(targets[hostIndex]!, signal, onLost);
       lastDialSucceeded = !signal.aborted;
       return connection;
     },
-    unanswered: () => unanswered(targets[hostIndex] ?? first),
+    unanswered: () => unanswered(targets[hostIndex] ?? primary),
     asksCredentials: typeof login === "function",
   };
 }
@@ -268,17 +270,17 @@ async function connect(
   signal: AbortSignal,
 ): Promise<BrokerConnection> {
   warnOfTwoLogins(target.login, replaced, context);
-  const broker = new BrokerConnection(
+  const connection = new BrokerConnection(
     context,
     client === undefined ? dialler : undefined,
     refusals,
   );
-  if (client === undefined) await broker.open(signal);
-  else await broker.adopt(client, signal);
-  for (const { message, cure } of schedulerFaults(broker, scheduler)) {
-    context.emit({ type: "warning", code: "noScheduler", message: `${message}; ${cure}` });
+  if (client === undefined) await connection.open(signal);
+  else await connection.adopt(client, signal);
+  for (const { message, cure: remedy } of schedulerFaults(connection, scheduler)) {
+    context.emit({ type: "warning", code: "noScheduler", message: `${message}; ${remedy}` });
   }
-  return broker;
+  return connection;
 }
 
 function createOpenState(
@@ -287,7 +289,7 @@ function createOpenState(
   nativeMessages: OpenState["nativeMessages"],
   closed: AbortSignal,
 ): OpenState {
-  const senders = new Map<string, Publisher>();
+  const publishers = new Map<string, Publisher>();
   const topics = new Topics(connection, context.clock);
   const limits = new DeliveryLimits(connection, context);
   const copyTargets = new CopyTargets(connection, context, limits);
@@ -297,21 +299,21 @@ function createOpenState(
     // All messages share one ordering unit. If one is not confirmed, the later, unsent messages of
     // the same call normally fail too, so that they do not overtake it.
     unitOf: () => "the whole queue",
-    send(queue, batch, ended) {
-      if (!senders.has(queue)) {
-        evictIdleSender(senders);
-        senders.set(queue, new Publisher(queue, connection, context.clock, topics));
+    send(queue, batch, batchEnded) {
+      if (!publishers.has(queue)) {
+        evictIdlePublisher(publishers);
+        publishers.set(queue, new Publisher(queue, connection, context.clock, topics));
       }
-      return senders.get(queue)!.send(batch, ended);
+      return publishers.get(queue)!.send(batch, batchEnded);
     },
-    obstacleOf: (queue) => closed.aborted ? undefined : senders.get(queue)?.obstacle,
+    obstacleOf: (queue) => closed.aborted ? undefined : publishers.get(queue)?.obstacle,
     outcomeOf,
   });
   return {
     connection,
     context,
     window,
-    senders,
+    senders: publishers,
     topics,
     nativeMessages,
     countCorrector: new CountCorrector(),
@@ -326,12 +328,12 @@ function createOpenState(
  * Closes one idle publisher if there are too many. A client that keeps replying to new queues would
  * otherwise accumulate links without limit.
  */
-function evictIdleSender(senders: Map<string, Publisher>): void {
-  if (senders.size < MAX_IDLE_SENDERS) return;
-  for (const [queue, sender] of senders) {
-    if (!sender.idle) continue;
-    sender.close();
-    senders.delete(queue);
+function evictIdlePublisher(publishers: Map<string, Publisher>): void {
+  if (publishers.size < PUBLISHER_EVICTION_THRESHOLD) return;
+  for (const [queue, publisher] of publishers) {
+    if (!publisher.idle) continue;
+    publisher.close();
+    publishers.delete(queue);
     return;
   }
 }
@@ -352,7 +354,8 @@ function createAdmin(scheduler: boolean): DriverAdmin<OpenState> {
     queues: ({ connection, context }, signal) => listQueues(connection, context.clock, signal),
     diagnose: ({ connection, context }, options) =>
       diagnose(connection, context.clock, scheduler, options),
-    size: ({ connection, context }, queue, gaps) => sizeOf(connection, context.clock, queue, gaps),
+    size: ({ connection, context }, queue, reportsMissing) =>
+      sizeOf(connection, context.clock, queue, reportsMissing),
   };
 }
 

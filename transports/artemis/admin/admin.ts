@@ -1,6 +1,7 @@
 /**
  * Implements `peek`, `size` and `queues` for Artemis, none of which removes a message. A peek uses
- * an AMQP link that browses. The others query the broker's management API (`management.ts`).
+ * a browsing AMQP link, and the other two query the management API (`management.ts`). A name of the
+ * form `address::queue` selects one of the queues to which an Artemis address routes its messages.
  *
  * @module
  */
@@ -21,8 +22,7 @@ import { toDelivery } from "../message.ts";
 import { originalOf } from "../receiving/original.ts";
 import { accepted, type Arrival, Receiver } from "../receiving/receiver.ts";
 
-/** How long a peek waits for one page of messages. */
-const PAGE_TIMEOUT_MS = 10_000;
+const PEEK_PAGE_TIMEOUT_MS = 10_000;
 /** Maximum number of messages, or of listed queues, that are held in memory at a time. */
 const MAX_PAGE_SIZE = 1_000;
 /** The Artemis error code for an address or a queue that does not exist. */
@@ -51,18 +51,18 @@ export async function* browse(
       linkError = error;
     },
   };
-  const mode = { distribution_mode: "copy" } as const;
-  const receiver = await Receiver.open(queue, connection, listener, mode);
+  const sourceOptions = { distribution_mode: "copy" } as const;
+  const receiver = await Receiver.open(queue, connection, listener, sourceOptions);
   try {
     if (!receiver.getsCopies) {
-      const why =
+      const reason =
         "the broker does not confirm that it sends copies, so browsing would remove messages";
-      throw new BabelQueueError("unsupported", `Cannot peek at '${queue}': ${why}`);
+      throw new BabelQueueError("unsupported", `Cannot peek at '${queue}': ${reason}`);
     }
     for (let remaining = max; remaining > 0;) {
       receiver.addCredit(Math.min(remaining, MAX_PAGE_SIZE, receiver.freeCapacity));
-      // Waits until the broker has sent what it has available, but no longer than the timeout.
-      const isDrained = await sleep(clock, PAGE_TIMEOUT_MS, receiver.drain());
+      // A drain makes the broker send what it has available. `sleep` returns false on a timeout.
+      const isDrained = await sleep(clock, PEEK_PAGE_TIMEOUT_MS, receiver.drain());
       if (linkError !== undefined) throw connectionError(`peek at '${queue}'`, linkError);
       const page = arrivals.splice(0, remaining);
       if (page.length === 0 && !isDrained) {
@@ -102,10 +102,10 @@ export async function sizeOf(
 ): Promise<QueueSize> {
   const action = `count '${queue}'`;
   // Queue names are unique in a broker, so the API identifies `address::queue` by the queue alone.
-  const [address, name = address] = queue.split("::");
-  const resource = `queue.${name}`;
-  // Call an operation first. Its error says if the queue is missing; a failed attribute read gives
-  // no cause.
+  const [address, queueName = address] = queue.split("::");
+  const resource = `queue.${queueName}`;
+  // Call `getAddress` first, because a failed operation reports whether the queue is missing,
+  // whereas a failed attribute read gives no cause.
   const queries = [
     { resource, operation: "getAddress", parameters: [] },
     ...COUNT_ATTRIBUTES.map((attribute) => ({ resource, attribute })),
@@ -139,9 +139,9 @@ export async function isMissing(
   action: string,
   queue: string,
 ): Promise<boolean> {
-  const [address, name] = queue.split("::");
+  const [address, queueName] = queue.split("::");
   const query = {
-    resource: name === undefined ? `address.${address}` : `queue.${name}`,
+    resource: queueName === undefined ? `address.${address}` : `queue.${queueName}`,
     operation: "getAddress",
     parameters: [],
   };
@@ -158,7 +158,7 @@ interface ListedQueue {
   readonly internalQueue?: unknown;
 }
 
-/** Lists the anycast (point-to-point) queues, except for temporary and internal queues. */
+/** Lists the anycast (point-to-point) queues, except temporary, internal and `$`-prefixed ones. */
 export async function* listQueues(
   connection: BrokerConnection,
   clock: Clock,
@@ -172,12 +172,12 @@ export async function* listQueues(
     sortField: "name",
     sortOrder: "asc",
   });
-  for (let page = 1;; page++) {
+  for (let pageNumber = 1;; pageNumber++) {
     signal?.throwIfAborted();
     const query = {
       resource: "broker",
       operation: "listQueues",
-      parameters: [filter, page, MAX_PAGE_SIZE],
+      parameters: [filter, pageNumber, MAX_PAGE_SIZE],
     };
     const { data } = JSON.parse(
       String(await queryOne(connection, clock, "list the queues", query)),

@@ -3,8 +3,8 @@
  * address settings for anything that would lose or stall messages, and changes nothing.
  *
  * Each check returns _faults_: problems, each with a suggested fix (`cure`). `runCheck` turns them
- * into findings. It reports the text `ok` if there are no faults, and suggests the text `needs` as
- * the fix if the check throws.
+ * into findings. Its option `ok` is the text to report if there are no faults, and `needs` is the
+ * fix to suggest if the check throws.
  *
  * @module
  */
@@ -32,12 +32,13 @@ import { findQueueElsewhere, shortNameProblem } from "../connecting/short_names.
 
 /** The AMQP capability that a broker offers if it can delay messages. */
 const DELAY_CAPABILITY = "DELAYED_DELIVERY";
+
 /**
  * Warns if the `scheduler` option is on but the broker does not offer delays. Such a broker may
  * silently deliver delayed messages immediately.
  */
-export function schedulerFaults(broker: BrokerConnection, scheduler: boolean): Fault[] {
-  if (!scheduler || broker.offers.includes(DELAY_CAPABILITY)) return [];
+export function schedulerFaults(broker: BrokerConnection, usesScheduler: boolean): Fault[] {
+  if (!usesScheduler || broker.offers.includes(DELAY_CAPABILITY)) return [];
   return [{
     level: "warning",
     message: "the broker does not offer to delay messages",
@@ -49,7 +50,7 @@ export function schedulerFaults(broker: BrokerConnection, scheduler: boolean): F
 export async function diagnose(
   broker: BrokerConnection,
   clock: Clock,
-  scheduler: boolean,
+  usesScheduler: boolean,
   { queues, maxAttempts, signal }: DiagnoseOptions,
 ): Promise<Finding[]> {
   const needs = "run the check on Artemis, as a user with the permission 'manage'";
@@ -59,19 +60,19 @@ export async function diagnose(
     ...await runCheck(
       {
         check: "scheduler",
-        ok: scheduler ? "the broker can delay messages" : "workers delay retries locally",
+        ok: usesScheduler ? "the broker can delay messages" : "workers delay retries locally",
         needs,
       },
-      () => schedulerFaults(broker, scheduler),
+      () => schedulerFaults(broker, usesScheduler),
     ),
     ...await runCheck(
       { check: "persistence", ok: "the broker writes messages to its disk", needs },
       async () => {
-        const enabled = await readAttribute("persistenceEnabled");
-        if (typeof enabled !== "boolean") {
+        const isPersistent = await readAttribute("persistenceEnabled");
+        if (typeof isPersistent !== "boolean") {
           throw new Error("the broker does not report persistence-enabled");
         }
-        if (enabled) return [];
+        if (isPersistent) return [];
         const message = "the broker keeps messages only in memory, so a restart loses them";
         return [{ level: "error", message, cure: "set persistence-enabled to true" }];
       },
@@ -102,7 +103,7 @@ export async function diagnose(
       ),
       ...await runCheck(
         { check: "queue", queue, ok: `'${queue}' exists and keeps its messages`, needs },
-        () => addressFaults(broker, clock, queue),
+        () => queueFaults(broker, clock, queue),
       ),
       ...await runCheck(
         {
@@ -111,7 +112,7 @@ export async function diagnose(
           ok: `'${deadLetterQueue}' exists and keeps its dead letters`,
           needs,
         },
-        () => addressFaults(broker, clock, deadLetterQueue),
+        () => queueFaults(broker, clock, deadLetterQueue),
       ),
     );
   }
@@ -134,31 +135,31 @@ function limitFaults(queue: string, settings: AddressSettings, maxAttempts: numb
 }
 
 /** Checks that a queue exists or can be created, and that no setting discards its messages. */
-async function addressFaults(
+async function queueFaults(
   broker: BrokerConnection,
   clock: Clock,
   queue: string,
 ): Promise<Fault[]> {
-  const settings = await addressSettingsOf(broker, clock, queue);
+  const addressSettings = await addressSettingsOf(broker, clock, queue);
   const queueSettings = await queueSettingsOf(broker, clock, queue);
-  const elsewhere = queueSettings === undefined
+  const shortNameTarget = queueSettings === undefined
     ? await findQueueElsewhere(broker, clock, queue)
     : undefined;
-  if (elsewhere !== undefined) {
-    // `queue` is a short name (see `short_names.ts`), so check the queue that it refers to. The
-    // short name is a fault too, unless a divert forwards the messages that are sent to it.
-    const faults = await addressFaults(broker, clock, elsewhere.fullName);
-    if (elsewhere.divertedTo.length > 0) return faults;
-    const message = shortNameProblem(queue, elsewhere);
+  if (shortNameTarget !== undefined) {
+    // `queue` is a short name: its queue is on an address with another name. Check that queue too.
+    // Messages sent to a short name are lost, unless a divert (a forwarding rule) passes them on.
+    const faults = await queueFaults(broker, clock, shortNameTarget.fullName);
+    if (shortNameTarget.divertedTo.length > 0) return faults;
+    const message = shortNameProblem(queue, shortNameTarget);
     return [
-      { level: "error", message, cure: `use its full name, '${elsewhere.fullName}'` },
+      { level: "error", message, cure: `use its full name, '${shortNameTarget.fullName}'` },
       ...faults,
     ];
   }
-  const faults = lossFaults(queue, settings, queueSettings);
+  const faults = lossFaults(queue, addressSettings, queueSettings);
   if (queueSettings !== undefined) return faults;
-  const cannotAutoCreate = settings.autoCreateQueues === false ||
-    (settings.autoCreateAddresses === false &&
+  const cannotAutoCreate = addressSettings.autoCreateQueues === false ||
+    (addressSettings.autoCreateAddresses === false &&
       await isMissing(broker, clock, `look for '${queue}'`, queue));
   if (cannotAutoCreate) {
     const message = `'${queue}' does not exist, and the broker does not create it`;

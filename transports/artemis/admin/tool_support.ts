@@ -12,22 +12,22 @@ import { queryAll } from "../connecting/management.ts";
 import type { Topics } from "../connecting/topics.ts";
 import type { ResolvedOptions } from "../options.ts";
 
-/** Creates the transport's `ToolSupport`. `getOpenTransport` is called for each queue lookup. */
+/** Creates the `ToolSupport`. If the user supplies a `client`, its host is unknown, and so null. */
 export function toolSupport(
-  { client, target, others }: ResolvedOptions,
+  { client, target, others: otherTargets }: ResolvedOptions,
   getOpenTransport: () => {
     readonly connection: BrokerConnection;
     readonly topics: Topics;
     readonly context: { readonly clock: Clock };
   },
 ): ToolSupport {
-  const hosts = [target, ...others].map(({ host, port }) => `${host}:${port}`).join(",");
+  const hosts = [target, ...otherTargets].map(({ host, port }) => `${host}:${port}`).join(",");
   return {
     location: () => ({ host: client === undefined ? hosts : null, settings: {} }),
     async useOf(queue) {
       const { connection, context: { clock }, topics } = getOpenTransport();
-      // A tool inspects its target queues while it plans an operation, and may then publish to
-      // them. Have those publishes checked, in case a target is a multicast address.
+      // A tool inspects its target queues while it plans, and may then publish to them. A target
+      // may be a multicast address, which a link would alter, so have the publisher check it first.
       topics.watch(queue);
       const action = `inspect '${queue}'`;
       if (await isMissing(connection, clock, action, queue)) return { exists: false, consumers: 0 };

@@ -7,7 +7,7 @@
 import { assertQueueName, BabelQueueError } from "@bq/core/transport";
 
 /** Patterns that Artemis does not treat as a plain queue name. Tested on Artemis 2.55. */
-const NAME_RULES: readonly { readonly matches: RegExp; readonly why: string }[] = [
+const FORBIDDEN_NAMES: readonly { readonly matches: RegExp; readonly why: string }[] = [
   { matches: /[*#]/, why: "'*' and '#' are wildcards for the broker" },
   { matches: /\?/, why: "'?' begins parameters for the broker, which are not part of a name" },
   { matches: /[\n\r\u0085\u2028\u2029]/, why: "the broker's own rules match no line break" },
@@ -28,7 +28,7 @@ const NAME_RULES: readonly { readonly matches: RegExp; readonly why: string }[] 
  */
 export function assertAddress(queue: string): void {
   assertQueueName(queue);
-  const brokenRule = NAME_RULES.find(({ matches }) => matches.test(queue));
+  const brokenRule = FORBIDDEN_NAMES.find(({ matches }) => matches.test(queue));
   if (brokenRule === undefined) return;
   throw new BabelQueueError("invalid_option", `Cannot use queue '${queue}': ${brokenRule.why}`);
 }

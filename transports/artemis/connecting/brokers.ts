@@ -17,18 +17,18 @@ const SERVICE_BUS_HOST = /\.servicebus\.(windows\.net|usgovcloudapi\.net|chinacl
  * Returns a fatal error if the broker is RabbitMQ or Azure Service Bus, and otherwise undefined.
  *
  * @param action What the caller is trying to do, for the error message.
- * @param connection Its `properties` are known only once it is open. Its host is always known.
+ * @param connection Before it opens, it has no `properties`, so only the host is checked.
  */
 export function refusedBroker(
   action: string,
   { properties, options }: Pick<RheaConnection, "properties" | "options">,
 ): ConnectionError | undefined {
-  const why = /^rabbitmq/i.test(String(properties?.["product"]))
+  const reason = /^rabbitmq/i.test(String(properties?.["product"]))
     ? "it is RabbitMQ, where this transport would lose messages; use rabbitmq() of @bq/rabbitmq"
     : SERVICE_BUS_HOST.test(options?.host ?? "")
     ? "it is Azure Service Bus, whose locks this transport does not renew; use @bq/azure-service-bus"
     : undefined;
-  return why === undefined
+  return reason === undefined
     ? undefined
-    : new ConnectionError(`Cannot ${action}: ${why}`, { fatal: true });
+    : new ConnectionError(`Cannot ${action}: ${reason}`, { fatal: true });
 }

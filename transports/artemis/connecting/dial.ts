@@ -59,10 +59,8 @@ const ANONYMOUS_USER = "anonymous";
 /** A broker sets this property in its `open` frame if it is about to close the connection. */
 const REFUSED_PROPERTY = "amqp:connection-establishment-failed";
 
-/** The fallback reason if the peer closes the connection during a dial. */
-const ENDED_REASON = "it ended the connection without an answer";
-
-/** The fallback reason if an open connection is lost. */
+/** The reasons to report if the connection ends without an error, during or after the dial. */
+const DIAL_ENDED_REASON = "it ended the connection without an answer";
 const LOST_REASON = "the connection is lost";
 
 const describeDial = ({ host, port }: Target): string => `connect to '${host}:${port}'`;
@@ -74,8 +72,8 @@ export function unanswered(target: Target): ConnectionError {
   return new ConnectionError(`Cannot ${describeDial(target)}: no answer in time${hint}`);
 }
 
-/** rhea's hook for creating the socket. */
-type Connect = (port: number, host: string, options: unknown, connected: () => void) => Socket;
+/** rhea's hook for creating the socket. `dial` supplies one so that it has access to the socket. */
+type ConnectHook = (port: number, host: string, options: unknown, onOpen: () => void) => Socket;
 
 /**
  * Connects, logs in and waits for the broker's `open` frame.
@@ -99,12 +97,14 @@ export async function dial(
   const { default: rhea } = await importClient(
     "rhea",
     () => import("rhea").catch(rethrow),
+    // The major version to suggest installing if rhea is missing.
     "3",
   );
   const container = rhea.create_container();
   let socket: Socket | undefined;
   // One failure can raise several events. The first error is kept as the cause.
   let cause: unknown;
+  // A successful dial moves to "open". A failure or a close moves to "over", which is final.
   let state: "dialling" | "open" | "over" = "dialling";
   const { promise: opened, resolve, reject } = Promise.withResolvers<void>();
   const recordCause = (error: unknown): void => {
@@ -116,14 +116,15 @@ export async function dial(
     const previousState = state;
     state = "over";
     if (previousState === "dialling") {
-      reject(connectionError(action, cause ?? new Error(ENDED_REASON)));
+      reject(connectionError(action, cause ?? new Error(DIAL_ENDED_REASON)));
     }
     if (previousState === "open") onLost(connectionError(action, cause ?? new Error(LOST_REASON)));
   };
-  const connect: Connect = (port, host, _options, connected) => {
-    socket = target.tls === undefined ? connectTcp({ port, host }, connected) : connectTls(
+  const connect: ConnectHook = (port, host, _options, onOpen) => {
+    // TLS server name indication (`servername`) allows only host names, not IP addresses.
+    socket = target.tls === undefined ? connectTcp({ port, host }, onOpen) : connectTls(
       { ...(isIP(host) ? {} : { servername: host }), ...target.tls as object, port, host },
-      connected,
+      onOpen,
     );
     socket.on("error", recordCause);
     // A socket that is destroyed without an error emits only `close`.
@@ -149,8 +150,8 @@ export async function dial(
   const destroy = (): void => {
     if (isDestroyed) return;
     isDestroyed = true;
-    // rhea starts a timer after each event that it emits. Clean up only when rhea has returned from
-    // the current event, so that this timer is cleared too.
+    // rhea starts a timer after each event that it emits. Wait until rhea has finished the current
+    // event, so that `destroySocket` clears that timer too.
     queueMicrotask(() => socket && destroySocket(connection, socket));
   };
   connection.on("connection_open", () => {
@@ -183,7 +184,7 @@ export async function dial(
     else connection.connect();
     await opened;
     // The broker's `close` frame may have arrived in the same read as its `open` frame.
-    if (isOver()) throw connectionError(action, cause ?? new Error(ENDED_REASON));
+    if (isOver()) throw connectionError(action, cause ?? new Error(DIAL_ENDED_REASON));
     const productRefusal = refusedBroker(action, connection);
     if (productRefusal !== undefined) throw productRefusal;
     state = "open";
@@ -200,16 +201,16 @@ export async function dial(
 }
 
 async function destroyWhenSilent(socket: Socket, limitMs: number): Promise<void> {
-  const closed = new AbortController();
-  socket.once("close", () => closed.abort());
-  if (await untilSilent(systemClock, limitMs, () => socket.bytesRead, closed.signal)) {
+  const socketClosed = new AbortController();
+  socket.once("close", () => socketClosed.abort());
+  if (await untilSilent(systemClock, limitMs, () => socket.bytesRead, socketClosed.signal)) {
     socket.destroy(new Error(`the broker was silent for ${limitMs} ms`));
   }
 }
 
 /**
  * Implements the SASL mechanism PLAIN. rhea's own version allocates one byte per character, so it
- * truncates credentials that are not ASCII.
+ * truncates non-ASCII credentials. The response is `\0user\0password`, with no authorization id.
  */
 function saslPlain({ username, password = "" }: Login): object {
   const response = Buffer.from(`\0${username || ANONYMOUS_USER}\0${password}`);

@@ -16,7 +16,7 @@ import { brokerError, connectionError } from "../errors.ts";
 /** Timeout for all the queries of one call together. */
 const QUERY_TIMEOUT_MS = 10_000;
 const MANAGEMENT_ADDRESS = "activemq.management";
-/** The product name that Artemis announces. Other brokers would just enqueue a management query. */
+/** The product name that Artemis announces. Other brokers would treat a query as a mere message. */
 export const ARTEMIS_PRODUCT = "apache-activemq-artemis";
 
 /** A request to read an attribute of a resource, or to call one of its operations. */
@@ -58,7 +58,7 @@ export async function queryAll(
   }
   const session = connection.session();
   const disconnected = new AbortController();
-  const unwatch = connection.watch({ down: (error) => disconnected.abort(error) });
+  const unwatchConnection = connection.watch({ down: (error) => disconnected.abort(error) });
   const throwUnanswered = (): never => {
     throw connectionError(
       action,
@@ -73,12 +73,12 @@ export async function queryAll(
       (deadline) => firstOf(sendInOrder(session, action, queries), deadline, throwUnanswered),
     );
   } finally {
-    unwatch();
+    unwatchConnection();
     connection.endSession(session);
   }
 }
 
-/** Runs one query and returns its value. If the query fails, this throws `unsupported` too. */
+/** Returns one query's value. Throws like `queryAll`, and also `unsupported` if the query fails. */
 export async function queryOne(
   connection: BrokerConnection,
   clock: Clock,
@@ -99,6 +99,7 @@ function sendInOrder(
   return new Promise((resolve, reject) => {
     const values: unknown[] = [];
     const receiver = session.attach_receiver({
+      // For a dynamic source, the broker creates a temporary queue and reports its address.
       source: { dynamic: true },
       credit_window: queries.length,
       autoaccept: true,
@@ -113,16 +114,16 @@ function sendInOrder(
         return;
       }
       sentCount++;
-      const resource = { _AMQ_ResourceName: query.resource };
+      const resourceProperty = { _AMQ_ResourceName: query.resource };
       sender.send(
         "attribute" in query
           ? {
             reply_to: replyTo,
-            application_properties: { ...resource, _AMQ_Attribute: query.attribute },
+            application_properties: { ...resourceProperty, _AMQ_Attribute: query.attribute },
           }
           : {
             reply_to: replyTo,
-            application_properties: { ...resource, _AMQ_OperationName: query.operation },
+            application_properties: { ...resourceProperty, _AMQ_OperationName: query.operation },
             body: JSON.stringify(query.parameters),
           },
       );

@@ -9,7 +9,7 @@ import type { Clock } from "@bq/core/transport";
 import type { BrokerConnection } from "../connection.ts";
 import { queryOne } from "./management.ts";
 
-/** The settings of an address. The broker omits any that are not configured. */
+/** An address's `address-settings`, as in `broker.xml`. The broker omits any that are not set. */
 export interface AddressSettings {
   readonly maxDeliveryAttempts?: number;
   readonly deadLetterAddress?: string;
@@ -55,7 +55,7 @@ export async function deliveryLimitOf(
   return limit > 0 ? limit : Infinity;
 }
 
-/** Returns the settings of the address that `queue` names. */
+/** Returns the settings of an address. Given `address::queue`, it ignores the queue part. */
 export async function addressSettingsOf(
   broker: BrokerConnection,
   clock: Clock,
@@ -74,18 +74,15 @@ export async function queueSettingsOf(
   clock: Clock,
   queue: string,
 ): Promise<QueueSettings | undefined> {
-  const [address = queue, name] = queue.split("::");
+  const [address = queue, queueName] = queue.split("::");
   const queues = await queuesWhere(broker, clock, queue, "address", address);
-  const exactMatch = queues.find((row) => row["name"] === (name ?? address));
-  // A link to a plain address uses an anycast (point-to-point) queue on it, whatever its name.
-  return exactMatch ?? queues.find((row) => name === undefined && row["routingType"] === "ANYCAST");
+  const exactMatch = queues.find((row) => row["name"] === (queueName ?? address));
+  // A link to an address without `::` uses an anycast (point-to-point) queue on it, of any name.
+  return exactMatch ??
+    queues.find((row) => queueName === undefined && row["routingType"] === "ANYCAST");
 }
 
-/**
- * Lists the queues whose `field` equals `value`.
- *
- * @param queue Used only in error messages.
- */
+/** Lists the queues whose `field` equals `value`. `queue` is used only in error messages. */
 export async function queuesWhere(
   broker: BrokerConnection,
   clock: Clock,

@@ -14,7 +14,7 @@ import { type QueueSettings, queuesWhere } from "./settings.ts";
 
 /** The queue that a short name refers to. */
 export interface QueueElsewhere {
-  /** `address::queue`. */
+  /** The queue's name in the form `address::queue`. */
   readonly fullName: string;
   readonly settings: QueueSettings;
   /** Where the broker's diverts (forwarding rules) send the messages for the short name. */
@@ -31,29 +31,29 @@ export async function findQueueElsewhere(
   queue: string,
 ): Promise<QueueElsewhere | undefined> {
   if (queue.includes("::")) return undefined;
-  const listed = await queuesWhere(connection, clock, queue, "name", queue);
-  const settings = listed.find(({ name, address }) => name === queue && address !== queue);
+  const candidates = await queuesWhere(connection, clock, queue, "name", queue);
+  const settings = candidates.find(({ name, address }) => name === queue && address !== queue);
   if (settings === undefined) return undefined;
-  const divertedTo = await divertTargetsOf(connection, clock, queue);
+  const divertedTo = await readDivertTargets(connection, clock, queue);
   return { fullName: `${settings["address"]}::${queue}`, settings, divertedTo };
 }
 
-async function divertTargetsOf(
+async function readDivertTargets(
   connection: BrokerConnection,
   clock: Clock,
   address: string,
 ): Promise<string[]> {
   const action = `read the diverts of '${address}'`;
-  const { values: [names] } = await queryAll(connection, clock, action, [
+  const { values: [divertNames] } = await queryAll(connection, clock, action, [
     { resource: "broker", attribute: "divertNames" },
   ]);
-  if (!Array.isArray(names) || names.length === 0) return [];
-  const queries = names.flatMap((name) =>
+  if (!Array.isArray(divertNames) || divertNames.length === 0) return [];
+  const queries = divertNames.flatMap((name) =>
     ["address", "forwardingAddress"].map((attribute) => ({ resource: `divert.${name}`, attribute }))
   );
   const { values } = await queryAll(connection, clock, action, queries);
   // `values` alternates between a divert's source address and its comma-separated targets.
-  return names.flatMap((_, index) =>
+  return divertNames.flatMap((_, index) =>
     values[2 * index] === address ? String(values[2 * index + 1]).trim().split(/\s*,\s*/) : []
   );
 }

@@ -3,12 +3,13 @@
  * as ordinary (anycast) queues.
  *
  * When a link asks for a queue, Artemis adds the anycast routing type to the link's address. From
- * then on, a receiver that names no routing type no longer gets a subscription there. So
- * publishers and subscriptions check `address::queue` here before they attach a link. Publishers
- * also check the plain addresses given to `watch`, and tools check the target of a move.
+ * then on, a receiver that names no routing type no longer gets a subscription there. So publishers
+ * and subscriptions check a name of the form `address::queue` here before they attach a link.
+ * Publishers also check the _plain_ addresses (without `::`) given to `watch`, and operator tools
+ * check the queue to which they move messages.
  *
- * The same checks refuse a short name (see `short_names.ts`) as the target of a tool or of a dead
- * letter.
+ * The same checks keep tools and dead letters from sending to a _short name_: the name of a queue
+ * that is on an address with another name. Artemis would discard those messages (`short_names.ts`).
  *
  * @module
  */
@@ -18,10 +19,10 @@ import type { BrokerConnection } from "../connection.ts";
 import { ARTEMIS_PRODUCT, queryAll } from "./management.ts";
 import { findQueueElsewhere, shortNameProblem } from "./short_names.ts";
 
-/** Maximum number of queues that are listed for one address. */
+/** Only one page of this many queues is read for an address. */
 const MAX_QUEUES = 1_000;
 
-/** How long an approved move is not checked again. */
+/** How long `refusalOfMove` reuses an approval for the same source and target. */
 const APPROVAL_TTL_MS = 30_000;
 
 /** A row of the management operation `listQueues`. */
@@ -32,8 +33,7 @@ interface ListedQueue {
   readonly temporary?: unknown;
 }
 
-/** An existing address. */
-interface Address {
+interface AddressInfo {
   readonly isMulticastOnly: boolean;
   readonly queues: readonly ListedQueue[];
 }
@@ -43,11 +43,11 @@ export class Topics {
   readonly #connection: BrokerConnection;
   readonly #clock: Clock;
   /** The plain addresses to check. Checking all of them would add a query to ordinary publishes. */
-  readonly #watched: Set<string> = new Set();
-  /** The latest move that `refusalOfMove` approved. */
-  #lastApproved: { readonly move: string; readonly untilMs: number } | undefined;
-  /** True once the broker has refused a query. Checks then stop, because it logs each refusal. */
-  #isForbidden = false;
+  readonly #watchedAddresses: Set<string> = new Set();
+  /** The latest approval by `refusalOfMove`. `move` is the source and target, joined by `\n`. */
+  #lastApproval: { readonly move: string; readonly untilMs: number } | undefined;
+  /** True once the management API refuses access. Checks then stop, as it logs each refusal. */
+  #isAccessDenied = false;
 
   constructor(connection: BrokerConnection, clock: Clock) {
     this.#connection = connection;
@@ -56,13 +56,13 @@ export class Topics {
 
   /** Adds the address of `queue` to the plain addresses that are checked before a link sends. */
   watch(queue: string): void {
-    this.#watched.add(addressOf(queue));
+    this.#watchedAddresses.add(addressOf(queue));
   }
 
   /** Returns true if `check` must be called before a link is attached to this name. */
   needsCheck(queue: string): boolean {
-    const isDoubtful = queue.includes("::") || this.#watched.has(queue);
-    return isDoubtful && !this.#isForbidden && this.#connection.product === ARTEMIS_PRODUCT;
+    const mayBeTopic = queue.includes("::") || this.#watchedAddresses.has(queue);
+    return mayBeTopic && !this.#isAccessDenied && this.#connection.product === ARTEMIS_PRODUCT;
   }
 
   /**
@@ -73,13 +73,14 @@ export class Topics {
    * @throws {ConnectionError} if the link would change a topic, or send to a short name.
    */
   async check(action: string, queue: string): Promise<boolean> {
-    // If the query fails (`null`), allow the link. A broker may be too full to accept a query, and
-    // a worker must still be able to drain it.
+    // `null` means that the query failed, and `undefined` that no address was found. On a failure,
+    // allow the link: a broker may be too full to accept a query, and workers must still drain it.
     const address = await this.#readAddress(action, queue).catch(() => null);
     if (address === null) return false;
+    // The address is now known to be a topic, so check later links to its plain name too.
     if (address?.isMulticastOnly) this.watch(queue);
-    const refusal = (address && refusalOf(action, queue, address)) ??
-      await this.#refusalOfShortName(action, queue, address).catch(() => undefined);
+    const refusal = (address && checkTopicUse(action, queue, address)) ??
+      await this.#checkShortName(action, queue, address).catch(() => undefined);
     if (refusal !== undefined) throw refusal;
     return address !== undefined && hasQueue(address, queue);
   }
@@ -89,42 +90,43 @@ export class Topics {
    * itself failed. It never rejects.
    */
   async refusalOfMove(source: string, queue: string): Promise<Error | undefined> {
-    if (this.#isForbidden) return undefined;
+    if (this.#isAccessDenied) return undefined;
     const move = `${source}\n${queue}`;
     const nowMs = this.#clock.elapsed();
-    if (this.#lastApproved?.move === move && nowMs < this.#lastApproved.untilMs) return undefined;
+    if (this.#lastApproval?.move === move && nowMs < this.#lastApproval.untilMs) return undefined;
     const action = `publish to '${queue}'`;
     const refusal = await this.#readAddress(action, queue).then((address) =>
-      (address && refusalOf(action, queue, address, source)) ??
-        this.#refusalOfShortName(action, queue, address)
+      (address && checkTopicUse(action, queue, address, source)) ??
+        this.#checkShortName(action, queue, address)
     ).catch(asError);
-    if (refusal === undefined) this.#lastApproved = { move, untilMs: nowMs + APPROVAL_TTL_MS };
+    if (refusal === undefined) this.#lastApproval = { move, untilMs: nowMs + APPROVAL_TTL_MS };
     return refusal;
   }
 
-  async #refusalOfShortName(
+  /** Returns an error if `queue` is a short name that has no divert (forwarding rule). */
+  async #checkShortName(
     action: string,
     queue: string,
-    address: Address | undefined,
+    address: AddressInfo | undefined,
   ): Promise<Error | undefined> {
     const hasAnycastQueue = address?.queues.some(({ routingType }) => routingType === "ANYCAST");
-    if (hasAnycastQueue || this.#isForbidden) return undefined;
-    const elsewhere = await findQueueElsewhere(this.#connection, this.#clock, queue).catch(
+    if (hasAnycastQueue || this.#isAccessDenied) return undefined;
+    const shortNameTarget = await findQueueElsewhere(this.#connection, this.#clock, queue).catch(
       (error) => Object(error).code === "unsupported" ? undefined : Promise.reject(error),
     );
-    if (elsewhere === undefined || elsewhere.divertedTo.length > 0) return undefined;
+    if (shortNameTarget === undefined || shortNameTarget.divertedTo.length > 0) return undefined;
     return new ConnectionError(
-      `Cannot ${action}: ${shortNameProblem(queue, elsewhere)}; ` +
-        `use its full name, '${elsewhere.fullName}'`,
+      `Cannot ${action}: ${shortNameProblem(queue, shortNameTarget)}; ` +
+        `use its full name, '${shortNameTarget.fullName}'`,
     );
   }
 
   /** Returns undefined if the address does not exist, or the management API is not available. */
-  async #readAddress(action: string, queue: string): Promise<Address | undefined> {
+  async #readAddress(action: string, queue: string): Promise<AddressInfo | undefined> {
     const name = addressOf(queue);
     const filter = JSON.stringify({ field: "address", operation: "EQUALS", value: name });
     try {
-      const { values: [routingTypes, queues], failure } = await queryAll(
+      const { values: [routingTypesJson, queuesJson], failure } = await queryAll(
         this.#connection,
         this.#clock,
         action,
@@ -134,14 +136,14 @@ export class Topics {
         ],
       );
       if (failure !== undefined) return undefined;
-      const { data } = JSON.parse(String(queues)) as { data: ListedQueue[] };
+      const { data } = JSON.parse(String(queuesJson)) as { data: ListedQueue[] };
       return {
-        isMulticastOnly: String(JSON.parse(String(routingTypes))) === "MULTICAST",
+        isMulticastOnly: String(JSON.parse(String(routingTypesJson))) === "MULTICAST",
         queues: data,
       };
     } catch (error) {
       if (Object(error).code !== "unsupported") throw error;
-      this.#isForbidden = true;
+      this.#isAccessDenied = true;
     }
   }
 }
@@ -150,7 +152,7 @@ function addressOf(queue: string): string {
   return queue.split("::")[0]!;
 }
 
-function hasQueue({ queues }: Address, queue: string): boolean {
+function hasQueue({ queues }: AddressInfo, queue: string): boolean {
   return queues.some(({ name }) => queue === `${addressOf(queue)}::${name}`);
 }
 
@@ -159,21 +161,21 @@ function hasQueue({ queues }: Address, queue: string): boolean {
  *
  * @param source The queue from which a tool moves messages to `queue`, if any.
  */
-function refusalOf(
+function checkTopicUse(
   action: string,
   queue: string,
-  address: Address,
+  address: AddressInfo,
   source?: string,
 ): Error | undefined {
-  const why = queue.includes("::")
-    ? refusalOfQueue(queue, address)
-    : refusalOfAddress(queue, address, source);
-  return why === undefined ? undefined : new ConnectionError(`Cannot ${action}: ${why}`);
+  const reason = queue.includes("::")
+    ? reasonToRefuseQueue(queue, address)
+    : reasonToRefuseAddress(queue, address, source);
+  return reason === undefined ? undefined : new ConnectionError(`Cannot ${action}: ${reason}`);
 }
 
 /** Refuses a queue that is missing from a topic, because Artemis would create it as anycast. */
-function refusalOfQueue(queue: string, address: Address): string | undefined {
-  // A listing that has reached `MAX_QUEUES` may be incomplete, so the queue may still exist.
+function reasonToRefuseQueue(queue: string, address: AddressInfo): string | undefined {
+  // A full listing may be incomplete, so the queue may still exist.
   const mayExist = hasQueue(address, queue) || address.queues.length >= MAX_QUEUES;
   if (mayExist || !address.isMulticastOnly) return undefined;
   const name = addressOf(queue);
@@ -181,23 +183,23 @@ function refusalOfQueue(queue: string, address: Address): string | undefined {
 }
 
 /** Refuses a topic's own address, whose messages would go to a queue that no subscriber reads. */
-function refusalOfAddress(
+function reasonToRefuseAddress(
   name: string,
-  { isMulticastOnly, queues }: Address,
+  { isMulticastOnly, queues }: AddressInfo,
   source: string | undefined,
 ): string | undefined {
   const anycastQueues = queues.filter(({ routingType }) => routingType === "ANYCAST");
   const subscriptions = queues.filter(({ routingType, temporary }) =>
     routingType === "MULTICAST" && String(temporary) !== "true"
   );
-  // Dead letters from older releases name only the address, and redriving one may have left an
-  // anycast queue there. Such a topic is recognized by `source`: `billing.dlq` belongs to the
-  // subscription `billing`.
-  const origin = subscriptions.find((queue) => source?.startsWith(`${queue.name}.`));
-  const isTopic = isMulticastOnly || origin !== undefined ||
+  // Dead letters from older releases name only the address, so redriving one may have added an
+  // anycast queue to a topic. Such a topic is still recognized if `source` is named after one of
+  // its subscriptions, as `billing.dlq` is after `billing`.
+  const sourceSubscription = subscriptions.find((queue) => source?.startsWith(`${queue.name}.`));
+  const isTopic = isMulticastOnly || sourceSubscription !== undefined ||
     (subscriptions.length > 0 && anycastQueues.length === 0);
   if (!isTopic) return undefined;
-  const example = `'${name}::${origin?.name ?? "<queue>"}'`;
+  const example = `'${name}::${sourceSubscription?.name ?? "<queue>"}'`;
   return `it is a multicast address, and no subscriber would get the message; ` +
     `name one of its queues as the target, as in ${example}`;
 }

@@ -11,7 +11,7 @@ const QUERY_KEYS: UrlKeys<ArtemisOptions> = {
   scheduler: (value) => ({ scheduler: urlSwitch("scheduler", value) }),
 };
 
-/** Merges the options in the query of `options.url` into `options`. Explicit options win. */
+/** Merges in the options from the URL's query. Explicit options win, and an unknown key throws. */
 export function withOptionsOfUrl(options: ArtemisOptions): ArtemisOptions {
   return withUrlKeys(options, QUERY_KEYS, []);
 }

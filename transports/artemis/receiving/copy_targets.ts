@@ -6,7 +6,7 @@
  *
  * A queue is looked up at its first copy, so a worker that sends no copies makes no query. If the
  * management API does not respond, the copy goes to the unchanged name. The next copy then starts
- * another lookup, but waits only briefly, and the lookup continues in the background.
+ * another lookup, but waits for it only for `GRACE_MS`. That lookup continues in the background.
  *
  * @module
  */
@@ -33,20 +33,21 @@ export interface CopyTarget {
   readonly isAssumed?: boolean;
 }
 
-/** Caches the target of each queue. Without the permission `manage`, it changes no name. */
+/** Caches each queue's target. Without the permission `manage`, every queue keeps its own name. */
 export class CopyTargets {
   readonly #connection: BrokerConnection;
   readonly #context: TransportContext;
-  readonly #limits: DeliveryLimits;
-  /** Pending and successful lookups by queue. Others are removed, so that the next copy retries. */
+  /** Used only to learn whether the management API has refused a query or not replied. */
+  readonly #deliveryLimits: DeliveryLimits;
+  /** Pending and successful lookups by queue. A failed one is removed, so the next copy retries. */
   readonly #lookups: Map<string, Promise<CopyTarget>> = new Map();
   /** True if the latest lookup got no reply on a working connection. */
-  #hasTimedOut = false;
+  #wasLastLookupUnanswered = false;
 
   constructor(connection: BrokerConnection, context: TransportContext, limits: DeliveryLimits) {
     this.#connection = connection;
     this.#context = context;
-    this.#limits = limits;
+    this.#deliveryLimits = limits;
   }
 
   /**
@@ -59,9 +60,10 @@ export class CopyTargets {
     const cached = this.#lookups.get(queue);
     if (cached !== undefined) return cached;
     const lookup = this.#lookUp(queue);
-    const isResponsive = !this.#hasTimedOut && !this.#limits.isUnanswered;
-    const target = isResponsive ? lookup : this.#withinGrace(queue, lookup);
+    const isApiResponsive = !this.#wasLastLookupUnanswered && !this.#deliveryLimits.isUnanswered;
+    const target = isApiResponsive ? lookup : this.#awaitBriefly(queue, lookup);
     this.#lookups.set(queue, target);
+    // `target` may resolve to an assumed name, so replace it once the lookup has the real answer.
     lookup.then(
       ({ isAssumed }) => isAssumed ? this.#lookups.delete(queue) : this.#lookups.set(queue, lookup),
       () => this.#lookups.delete(queue),
@@ -69,8 +71,9 @@ export class CopyTargets {
     return target;
   }
 
-  async #withinGrace(queue: string, lookup: Promise<CopyTarget>): Promise<CopyTarget> {
+  async #awaitBriefly(queue: string, lookup: Promise<CopyTarget>): Promise<CopyTarget> {
     await sleep(this.#context.clock, GRACE_MS, lookup.catch(() => {}));
+    // If the lookup has settled, it wins the race, because it is listed first.
     return await Promise.race([lookup, { name: queue, isAssumed: true }]);
   }
 
@@ -78,27 +81,28 @@ export class CopyTargets {
     const connection = this.#connection;
     const { clock } = this.#context;
     // Do not query again after a refusal, because the broker logs each one.
-    if (this.#limits.isRefused) return { name: queue };
+    if (this.#deliveryLimits.isRefused) return { name: queue };
     try {
       const settings = await queueSettingsOf(connection, clock, queue);
-      this.#hasTimedOut = false;
+      this.#wasLastLookupUnanswered = false;
       if (settings !== undefined) return { name: queue, settings };
     } catch (error) {
       if (!connection.up) throw error;
       if (Object(error).code === "unsupported") return { name: queue };
       // The connection works, so the failure may be permanent. Throwing would block every copy.
-      this.#hasTimedOut = true;
+      this.#wasLastLookupUnanswered = true;
       return { name: queue, isAssumed: true };
     }
-    const elsewhere = await findQueueElsewhere(connection, clock, queue);
-    if (elsewhere === undefined) return { name: queue };
-    const { fullName, settings, divertedTo } = elsewhere;
+    const shortNameTarget = await findQueueElsewhere(connection, clock, queue);
+    if (shortNameTarget === undefined) return { name: queue };
+    const { fullName, settings, divertedTo } = shortNameTarget;
     // The short name is safe if a divert (a forwarding rule) leads to the queue's own address.
     if (divertedTo.includes(String(settings["address"]))) return { name: queue, settings };
     this.#context.emit({
       type: "warning",
       code: "transport",
-      message: `${shortNameProblem(queue, elsewhere)}; this client sends its retries and timers ` +
+      message:
+        `${shortNameProblem(queue, shortNameTarget)}; this client sends its retries and timers ` +
         `to '${fullName}' instead, but not its publishes: use that full name as the queue`,
     });
     return { name: fullName, settings };

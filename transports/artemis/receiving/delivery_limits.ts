@@ -13,15 +13,15 @@ import { deliveryLimitOf } from "../connecting/settings.ts";
 const LEARN_TIMEOUT_MS = 2_000;
 
 /**
- * Caches the limits. A failed query is not repeated, because the broker logs each refusal, unless
- * the failure was a lost connection.
+ * Caches each queue's limit. A failed query is not repeated, because the broker logs each refusal.
+ * The exception is a query that failed because the connection was lost.
  */
 export class DeliveryLimits {
   readonly #connection: BrokerConnection;
   readonly #context: TransportContext;
   readonly #limits: Map<string, number> = new Map();
   /** The queues for which `warnOfLarge` has already warned. */
-  readonly #largeWarnings: Once = new Once();
+  readonly #largeMessageWarnings: Once = new Once();
   #isRefused = false;
   #isUnanswered = false;
 
@@ -45,16 +45,17 @@ export class DeliveryLimits {
     return this.#limits.get(queue) ?? Infinity;
   }
 
-  /** Looks up a queue's limit for `of`, and warns if it is 1. It never rejects. */
+  /** Caches a queue's limit for `of`, and warns if it allows only one delivery. Never rejects. */
   async learn(queue: string): Promise<void> {
     if (this.#limits.has(queue)) return;
+    // The placeholder prevents a second query, and remains as the limit if this query fails.
     this.#limits.set(queue, Infinity);
     await sleep(this.#context.clock, LEARN_TIMEOUT_MS, this.#fetchLimit(queue));
   }
 
   /** Warns, once per queue, that a message is too large for Artemis to count its deliveries. */
   warnOfLarge(queue: string, bytes: number): void {
-    if (!this.#largeWarnings.first(queue)) return;
+    if (!this.#largeMessageWarnings.first(queue)) return;
     this.#context.emit({
       type: "warning",
       code: "promiseLimited",

@@ -16,7 +16,7 @@ import type { CopyTarget, CopyTargets } from "./copy_targets.ts";
 /** A string literal, a quoted name or a plain name. */
 const TOKEN = /'[^']*'|"[^"]*"|[\p{L}_$][\p{L}\d_$]*/gu;
 
-/** Fields that the broker sets, and that a copy normally loses. */
+/** Fields that the broker sets and a copy normally loses. A copy keeps its group (`GROUP_`). */
 const BROKER_FIELDS = /^(_{1,2}AMQ_(?!GROUP_)|m\.x-opt-(ORIG-|ACTUAL-EXPIRY))/;
 
 /** Fields that a copy changes or loses. */
@@ -45,16 +45,19 @@ export function unsafeFields(filter: string): string[] {
 }
 
 /**
- * @param rest The text of the filter after the field's name.
+ * @param comparison The rest of the filter after the field's name, starting with the operator.
  * @param isNegated True if the filter has a `NOT` that may invert this comparison.
  */
-function isUnsafe(name: string, rest: string, isNegated: boolean): boolean {
+function isUnsafe(field: string, comparison: string, isNegated: boolean): boolean {
   // A copy is always durable, so a test for durable messages is safe.
-  if (name === "AMQDurable") return isNegated || !/^(=\s*'DURABLE'|<>\s*'NON_DURABLE')/.test(rest);
+  if (field === "AMQDurable") {
+    return isNegated || !/^(=\s*'DURABLE'|<>\s*'NON_DURABLE')/.test(comparison);
+  }
   // A missing timestamp counts as 0, so a copy's timestamp can only be the same or higher.
-  if (name === "AMQTimestamp") return isNegated || !rest.startsWith(">");
-  if (ADDED_FIELDS.test(name)) return isNegated || /^IS\s+NULL\b/i.test(rest);
-  return CHANGED_FIELDS.some((pattern) => pattern.test(name));
+  if (field === "AMQTimestamp") return isNegated || !comparison.startsWith(">");
+  // A copy may gain one of these fields, which fails a test for its absence.
+  if (ADDED_FIELDS.test(field)) return isNegated || /^IS\s+NULL\b/i.test(comparison);
+  return CHANGED_FIELDS.some((pattern) => pattern.test(field));
 }
 
 /**
@@ -80,6 +83,7 @@ export function refusalOfPutBack(
 }
 
 function hasField(message: AmqpOutgoing, field: string): boolean {
+  // An already encoded message has only a body and this library's metadata, not broker fields.
   if (message instanceof Uint8Array) return false;
   return field.startsWith("m.")
     ? message.message_annotations?.[field.slice("m.".length)] !== undefined
@@ -89,12 +93,12 @@ function hasField(message: AmqpOutgoing, field: string): boolean {
 /** Checks a queue's filter at its first copy, using the settings that `CopyTargets` looks up. */
 export class Filters {
   readonly #context: TransportContext;
-  readonly #targets: CopyTargets;
-  readonly #checked: Set<string> = new Set();
+  readonly #copyTargets: CopyTargets;
+  readonly #checkedQueues: Set<string> = new Set();
 
   constructor(context: TransportContext, targets: CopyTargets) {
     this.#context = context;
-    this.#targets = targets;
+    this.#copyTargets = targets;
   }
 
   /**
@@ -102,11 +106,11 @@ export class Filters {
    * filter cannot be read, so there is no warning. It never rejects.
    */
   async check(queue: string): Promise<void> {
-    if (this.#checked.has(queue)) return;
-    this.#checked.add(queue);
-    const target = await this.#targets.of(queue).catch(() => undefined);
+    if (this.#checkedQueues.has(queue)) return;
+    this.#checkedQueues.add(queue);
+    const target = await this.#copyTargets.of(queue).catch(() => undefined);
     // The lookup did not succeed, so check again at the next copy.
-    if (target === undefined || target.isAssumed) this.#checked.delete(queue);
+    if (target === undefined || target.isAssumed) this.#checkedQueues.delete(queue);
     const fields = unsafeFields(String(target?.settings?.["filter"] ?? "")).join(", ");
     if (fields === "") return;
     this.#context.emit({

@@ -17,8 +17,8 @@ export const REWRITE_CHANGES: string =
   "reset.";
 
 /**
- * The exported fields whose type AMQP fixes, so that it need not be stored. The expiry is left out,
- * because it would delete an imported message immediately.
+ * The fields that are exported as plain values, because AMQP fixes their types. The expiry is left
+ * out, because it would delete an imported message immediately.
  */
 const FIXED_TYPE_FIELDS = [
   "priority",
@@ -32,15 +32,15 @@ const FIXED_TYPE_FIELDS = [
   "reply_to_group_id",
 ] as const;
 
-/** The AMQP type code of a string, and the bit that marks its form with a four-byte length. */
+/** The AMQP type code of a short string. With the bit below set, it is that of a long string. */
 const STRING_CODE = 0xa1;
-const WIDE_BIT = 0x10;
+const LONG_FORM_BIT = 0x10;
 
 /**
  * A message's metadata in an export. In `ids`, `annotations` and `properties`, a string is stored
  * as itself, and any other value as its AMQP encoding, which preserves its type.
  */
-interface NativeForm {
+interface ExportedMetadata {
   readonly fields: AmqpMessage;
   readonly ids: AmqpMap;
   readonly annotations: AmqpMap;
@@ -51,9 +51,9 @@ interface NativeForm {
 export function originalOf(received: Received): Original {
   return {
     get cause(): BrokerCause | undefined {
-      return causeOf(received.message);
+      return readMoveCause(received.message);
     },
-    native(): NativeForm {
+    native(): ExportedMetadata {
       const { message, codec } = received;
       const { annotations, properties, messageId, correlationId } = partsOfCopy(
         received.typed,
@@ -65,7 +65,7 @@ export function originalOf(received: Received): Original {
         const writer = new codec.types.Writer();
         writer.write(value as Typed);
         const bytes = writer.toBuffer();
-        return (bytes[0]! & ~WIDE_BIT) === STRING_CODE ? (value as Typed).value : bytes;
+        return (bytes[0]! & ~LONG_FORM_BIT) === STRING_CODE ? (value as Typed).value : bytes;
       };
       return {
         fields: Object.fromEntries(FIXED_TYPE_FIELDS.map((name) => [name, message[name]])),
@@ -77,9 +77,9 @@ export function originalOf(received: Received): Original {
   };
 }
 
-/** Converts the `NativeForm` of an export back into metadata that can be published. */
+/** Converts `ExportedMetadata` back into metadata that can be published. */
 export function fromNative(native: unknown, codec: Codec): Pick<Received, "message" | "typed"> {
-  const { fields, ids, annotations, properties } = native as NativeForm;
+  const { fields, ids, annotations, properties } = native as ExportedMetadata;
   const importValue = (value: unknown): unknown =>
     isBytes(value) ? new codec.types.Reader(Buffer.from(value)).read() : value;
   const { messageId, correlationId } = mapValues(ids, importValue);
@@ -94,19 +94,19 @@ export function fromNative(native: unknown, codec: Codec): Pick<Received, "messa
  * Returns why and from where the broker moved a message, if it did. Artemis records that in the
  * annotations of an AMQP message, and in the properties of a message from another protocol.
  */
-function causeOf(message: AmqpMessage): BrokerCause | undefined {
+function readMoveCause(message: AmqpMessage): BrokerCause | undefined {
   const { message_annotations: annotations = {}, application_properties: properties = {} } =
     message;
   const queue = annotations["x-opt-ORIG-QUEUE"] ?? properties["_AMQ_ORIG_QUEUE"];
   const address = annotations["x-opt-ORIG-ADDRESS"] ?? properties["_AMQ_ORIG_ADDRESS"] ?? queue;
   if (typeof queue !== "string") return undefined;
-  const expiry = annotations["x-opt-ACTUAL-EXPIRY"] ?? properties["_AMQ_ACTUAL_EXPIRY"];
+  const expiredAtMs = annotations["x-opt-ACTUAL-EXPIRY"] ?? properties["_AMQ_ACTUAL_EXPIRY"];
   const source = address === queue ? queue : `${address}::${queue}`;
-  if (expiry !== undefined) {
+  if (expiredAtMs !== undefined) {
     const error = "Artemis moved it: its time to live ended";
-    return { reason: "expired", error, queue: source, atMs: Number(expiry) };
+    return { reason: "expired", error, queue: source, atMs: Number(expiredAtMs) };
   }
-  // The broker writes the same record in all three cases.
+  // The broker's record does not tell these three causes apart.
   const error =
     "Artemis moved it: it reached max-delivery-attempts, was rejected, or was moved by hand";
   return { reason: "moved", error, queue: source };

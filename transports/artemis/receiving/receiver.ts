@@ -25,14 +25,14 @@ export interface Arrival {
   readonly native: AmqpDelivery;
   readonly receiver: Receiver;
   settled: boolean;
-  /** The id of the transaction from `acceptInTransaction`, if any. Its end settles the message. */
+  /** The id of the transaction from `acceptInTransaction`. `endTransaction` must then settle it. */
   transaction?: Uint8Array;
 }
 
 /** Settles a delivery with one of the AMQP outcomes. */
 export type Outcome = (native: AmqpDelivery) => void;
 
-/** Acknowledges the message. */
+/** Acknowledges the message, which removes it from the queue. */
 export const accepted: Outcome = (native) => native.accept();
 /** Requeues the message without raising its delivery count. */
 export const released: Outcome = (native) => native.release();
@@ -83,6 +83,7 @@ export class Receiver {
     this.#queue = queue;
     this.#connection = connection;
     this.#listener = listener;
+    // Prevent an unhandled rejection if the link is lost when nothing awaits this promise.
     this.#opened.promise.catch(() => {});
     const action = `receive from '${queue}'`;
     const { codec } = connection;
@@ -90,6 +91,7 @@ export class Receiver {
     withoutDecoding(this.#session);
     this.#link = this.#session.attach_receiver({
       source,
+      // Turn off rhea's automatic credit, so that only `addCredit` gives any.
       credit_window: 0,
       autoaccept: false,
     });
@@ -213,8 +215,8 @@ export class Receiver {
    * Settles an arrival that is in a transaction. A commit acknowledges it, and a rollback requeues
    * it with a higher delivery count. Returns false if the broker did not confirm that.
    */
-  async endTransaction(arrival: Arrival, commits: boolean): Promise<boolean> {
-    const isConfirmed = await this.#transactions!.finish(arrival.transaction!, commits);
+  async endTransaction(arrival: Arrival, shouldCommit: boolean): Promise<boolean> {
+    const isConfirmed = await this.#transactions!.finish(arrival.transaction!, shouldCommit);
     this.#markSettled(arrival);
     return isConfirmed;
   }
@@ -280,13 +282,13 @@ export class Receiver {
  * `amqpMinLargeMessageSize`, defaults to 102,400, but it may add to a message before measuring it.
  */
 const LARGE_MESSAGE_BYTES = 100_000;
-/** Maximum number of failed deliveries to remember. The oldest are dropped first. */
-const MAX_REMEMBERED = 10_000;
-/** How much of a body's end goes into its key. The envelope's ids are there. */
-const TAIL_BYTES = 512;
+/** The oldest failures are dropped first. */
+const MAX_REMEMBERED_FAILURES = 10_000;
+/** How many of a body's last bytes go into its lookup key. The envelope's ids are at the end. */
+const KEY_TAIL_BYTES = 512;
 
 /** A message that was requeued as failed. */
-interface Failure {
+interface FailedDelivery {
   readonly digest: string;
   /** The delivery count that its next delivery should have. */
   readonly count: number;
@@ -295,61 +297,54 @@ interface Failure {
 }
 
 /**
- * Artemis does not count the deliveries of a large message: its count is always 0. The size from
- * which that happens is configurable, so this class remembers each message that was requeued as
- * failed, and checks whether it comes back with a higher count. If not, it supplies the count. If
- * the message came back on the same link, it also lowers its estimate of that size. All
- * subscriptions of a transport share one instance.
+ * Corrects delivery counts for large messages, whose count Artemis always reports as 0. The size
+ * threshold is configurable, so this class remembers each message that was requeued as failed. If
+ * the message returns without a higher count, the class supplies the count. If it returned on the
+ * same link, the class also lowers its estimate of the threshold. All subscriptions of a transport
+ * share one instance.
  *
- * A retry that the broker would not count must be published as a copy. Contract: X12.
+ * A retry that the broker would not count must be republished as a new message. Contract: X12.
  */
 export class CountCorrector {
-  readonly #failures: Map<string, Failure> = new BoundedMap(MAX_REMEMBERED);
-  #largeFromBytes = LARGE_MESSAGE_BYTES;
+  readonly #failures: Map<string, FailedDelivery> = new BoundedMap(MAX_REMEMBERED_FAILURES);
+  #thresholdBytes = LARGE_MESSAGE_BYTES;
 
   /** Returns true if the message is small enough for the broker to count its failed deliveries. */
   isCountedByBroker({ size }: Received): boolean {
-    return size < this.#largeFromBytes;
+    return size < this.#thresholdBytes;
   }
 
-  /**
-   * Remembers a delivery that is requeued as failed.
-   *
-   * @param count The delivery count that its next delivery should have.
-   * @param link The link on which it arrived.
-   */
+  /** Remembers a message requeued as failed on `link`, and the `count` it should return with. */
   recordFailure(queue: string, received: Received, count: number, link: object): void {
-    this.#failures.set(keyOf(queue, received), { digest: digestOf(received), count, link });
+    this.#failures.set(failureKey(queue, received), { digest: digestOf(received), count, link });
   }
 
   /**
-   * Returns the broker's `count` for a delivery, or the count from `recordFailure` if that is
-   * higher. It removes that record, so call it once per delivery.
-   *
-   * @param link The link on which the message arrived.
+   * Returns `brokerCount`, or the count from `recordFailure` if that is higher. It removes that
+   * record, so call it once per delivery. `link` is the link on which the message has now arrived.
    */
-  correctedCount(queue: string, received: Received, count: number, link: object): number {
-    if (this.#failures.size === 0) return count;
-    const key = keyOf(queue, received);
+  correctedCount(queue: string, received: Received, brokerCount: number, link: object): number {
+    if (this.#failures.size === 0) return brokerCount;
+    const key = failureKey(queue, received);
     const failure = this.#failures.get(key);
-    if (failure === undefined || failure.digest !== digestOf(received)) return count;
+    if (failure === undefined || failure.digest !== digestOf(received)) return brokerCount;
     this.#failures.delete(key);
-    if (count >= failure.count) return count;
+    if (brokerCount >= failure.count) return brokerCount;
     // If the link has changed, the settlement may never have reached the broker. On the same link
     // it did, so the broker does not count messages of this size.
-    if (failure.link === link) this.#largeFromBytes = Math.min(this.#largeFromBytes, received.size);
+    if (failure.link === link) this.#thresholdBytes = Math.min(this.#thresholdBytes, received.size);
     return failure.count;
   }
 }
 
 /** Returns a lookup key that is cheaper than a hash. A match must be confirmed with `digestOf`. */
-function keyOf(queue: string, { body: { body } }: Received): string {
-  const length = Math.min(body.length, TAIL_BYTES);
+function failureKey(queue: string, { body: { body } }: Received): string {
+  const length = Math.min(body.length, KEY_TAIL_BYTES);
   const tail = Buffer.from(body.buffer, body.byteOffset + body.length - length, length);
   return `${body.length} ${queue} ${tail.toString("latin1")}`;
 }
 
-/** Returns a hash of the body. */
+/** Hashes the body, so that a message can be recognized when it is redelivered. */
 export function digestOf({ body: { body } }: Received): string {
   return createHash("sha256").update(body).digest("base64");
 }

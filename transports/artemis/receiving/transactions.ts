@@ -2,8 +2,8 @@
  * A minimal client for AMQP 1.0 transactions, which rhea, the AMQP client, does not implement.
  *
  * When a worker dies, Artemis raises the delivery count of only some of its unsettled messages. But
- * it counts every message that was accepted in a transaction that rolls back. So `Receiver` uses
- * one for each _suspect_, a message that may crash the worker:
+ * it counts every message that was accepted in a transaction that rolls back. So `Receiver` uses a
+ * transaction for each _suspect_, a message that may crash the worker:
  *
  * 1. `begin` sends `declare` to the broker's transaction coordinator, which replies with an id.
  * 2. `accept` acknowledges the message in that transaction, before its handler runs.
@@ -26,22 +26,23 @@ const [ACCEPTED, COORDINATOR, DECLARE, DISCHARGE, DECLARED, TRANSACTIONAL_STATE,
   0x34,
   0x77,
 ] as const;
+/** The AMQP encodings of the booleans. */
 const [TRUE, FALSE] = [0x41, 0x42] as const;
 
 /** A link to the broker's transaction coordinator, on the session of one receiver. */
 export class Transactions {
   readonly #codec: Codec;
-  /** Undefined if this version of rhea lacks the internals that the link needs. */
+  /** Undefined if this version of rhea does not have the internals that the link needs. */
   readonly #link: AmqpSender | undefined;
-  /** Resolves each pending command, by its delivery id. No outcome means that the link is gone. */
-  readonly #pending: Map<number, (outcome?: Typed) => void> = new Map();
+  /** Each pending command's resolver, by delivery id. It gets no outcome if the link is gone. */
+  readonly #pendingCommands: Map<number, (outcome?: Typed) => void> = new Map();
   #isEnded = false;
 
   constructor(session: AmqpSession, codec: Codec) {
     this.#codec = codec;
     this.#link = attachCoordinator(session, this.#decode(list(COORDINATOR)), (id, outcome) => {
-      this.#pending.get(id)?.(outcome);
-      this.#pending.delete(id);
+      this.#pendingCommands.get(id)?.(outcome);
+      this.#pendingCommands.delete(id);
     });
     for (const event of ["sender_error", "sender_close"]) this.#link?.on(event, () => this.end());
   }
@@ -59,40 +60,44 @@ export class Transactions {
   }
 
   /** Commits or rolls back. Returns false if the broker did not confirm that. */
-  async finish(id: Uint8Array, commits: boolean): Promise<boolean> {
+  async finish(id: Uint8Array, shouldCommit: boolean): Promise<boolean> {
     // The second field of `discharge` is `fail`, so false commits.
-    const outcome = await this.#sendCommand(list(DISCHARGE, binary(id), [commits ? FALSE : TRUE]));
+    const outcome = await this.#sendCommand(
+      list(DISCHARGE, binary(id), [shouldCommit ? FALSE : TRUE]),
+    );
     return outcome?.descriptor?.value === ACCEPTED;
   }
 
   /** Fails all pending and future commands. Call it when the link or its session is gone. */
   end(): void {
     this.#isEnded = true;
-    for (const resolve of this.#pending.values()) resolve();
-    this.#pending.clear();
+    for (const resolve of this.#pendingCommands.values()) resolve();
+    this.#pendingCommands.clear();
   }
 
   #sendCommand(body: readonly number[]): Promise<Typed | undefined> {
     if (this.#isEnded || this.#link === undefined) return Promise.resolve(undefined);
     // Given a message format (0 is the standard one), rhea sends the bytes unchanged.
     const { id } = this.#link.send(Buffer.from([0x00, 0x53, VALUE_SECTION, ...body]), undefined, 0);
-    return new Promise((resolve) => this.#pending.set(id, resolve));
+    return new Promise((resolve) => this.#pendingCommands.set(id, resolve));
   }
 
+  /** Converts hand-encoded bytes into the typed value that rhea expects. */
   #decode(bytes: readonly number[]): Typed {
     return new this.#codec.types.Reader(Buffer.from(bytes)).read();
   }
 }
 
 /**
- * Encodes a described list from encoded fields, which must total less than 255 bytes. `0x00 0x53`
- * introduces a one-byte descriptor, and `0xc0` a list with a one-byte size and count.
+ * Encodes a list tagged with a descriptor. Its encoded fields must total less than 255 bytes.
+ * `0x00 0x53` introduces a one-byte descriptor, and `0xc0` a list with a one-byte size and count.
  */
 function list(descriptor: number, ...fields: readonly (readonly number[])[]): number[] {
   const bytes = fields.flat();
   return [0x00, 0x53, descriptor, 0xc0, bytes.length + 1, fields.length, ...bytes];
 }
 
+/** Encodes up to 255 bytes. `0xa0` is the type code of binary data with a one-byte size. */
 function binary(bytes: Uint8Array): number[] {
   return [0xa0, bytes.length, ...bytes];
 }

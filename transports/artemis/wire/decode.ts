@@ -26,7 +26,7 @@ export interface TypedParts {
 type Section = "annotations" | "properties" | "identity";
 
 /** A section's descriptor is either a number or a symbol. */
-const SECTIONS: ReadonlyMap<unknown, Section> = new Map<unknown, Section>([
+const SECTION_BY_DESCRIPTOR: ReadonlyMap<unknown, Section> = new Map<unknown, Section>([
   [0x72, "annotations"],
   ["amqp:message-annotations:map", "annotations"],
   [0x73, "identity"],
@@ -54,6 +54,7 @@ export class Received {
   /** Takes rhea's `message` event. `withoutDecoding` adds 1 to the format, so 1 means standard. */
   constructor({ message, format = 1 }: AmqpContext, codec: Codec) {
     this.#codec = codec;
+    // A message that is not bytes is already decoded.
     if (!isBytes(message)) this.#message = message ?? {};
     else if (format !== 1) this.#message = { body: message, undecodable: true };
     else {
@@ -89,7 +90,7 @@ export class Received {
     return this.#skimmed ? this.#skimmed.deliveryCount : this.message.delivery_count;
   }
 
-  /** The metadata for a copy. It is decoded at each access, so other messages avoid that cost. */
+  /** The metadata for a copy. Few messages need it, so it is decoded on access, and not cached. */
   get typed(): TypedParts {
     if (this.#bytes === undefined || this.message.undecodable) return untypedPartsOf(this.message);
     const sections: Partial<Record<Section, readonly Typed[]>> = {};
@@ -97,14 +98,14 @@ export class Received {
     while (reader.remaining() > 0) {
       const { descriptor, value } = reader.read();
       if (BODY_AND_FOOTER.has(descriptor?.value)) break;
-      const section = SECTIONS.get(descriptor?.value);
+      const section = SECTION_BY_DESCRIPTOR.get(descriptor?.value);
       if (section !== undefined) sections[section] = value as readonly Typed[];
     }
     return {
-      annotations: mapOf(sections.annotations),
-      properties: mapOf(sections.properties),
-      messageId: unlessNull(sections.identity?.[MESSAGE_ID_INDEX]),
-      correlationId: unlessNull(sections.identity?.[CORRELATION_ID_INDEX]),
+      annotations: toAmqpMap(sections.annotations),
+      properties: toAmqpMap(sections.properties),
+      messageId: nullToUndefined(sections.identity?.[MESSAGE_ID_INDEX]),
+      correlationId: nullToUndefined(sections.identity?.[CORRELATION_ID_INDEX]),
     };
   }
 
@@ -142,7 +143,7 @@ function isWritableId(id: unknown): boolean {
 }
 
 /** Converts an AMQP map, in which keys and values alternate. */
-function mapOf(items: readonly Typed[] = []): AmqpMap {
+function toAmqpMap(items: readonly Typed[] = []): AmqpMap {
   const entries: [string, Typed][] = [];
   for (let index = 0; index + 1 < items.length; index += 2) {
     entries.push([String(items[index]!.value), items[index + 1]!]);
@@ -150,7 +151,7 @@ function mapOf(items: readonly Typed[] = []): AmqpMap {
   return Object.fromEntries(entries);
 }
 
-function unlessNull(value: Typed | undefined): Typed | undefined {
+function nullToUndefined(value: Typed | undefined): Typed | undefined {
   return value?.value === null || value?.value === undefined ? undefined : value;
 }
 
@@ -160,7 +161,6 @@ interface BodySection {
   readonly content: unknown;
 }
 
-/** A received body. */
 export interface ReadBody {
   readonly body: Uint8Array;
   /** True if the body cannot hold an envelope: it is neither text nor bytes, or is malformed. */
@@ -169,15 +169,15 @@ export interface ReadBody {
 
 const DATA_SECTION = 0x75;
 
-const utf8 = new TextEncoder();
+const utf8Encoder = new TextEncoder();
 
 /**
  * Converts a body that rhea has decoded into bytes. A body that is neither text nor bytes is
  * rendered as JSON, so that its dead letter can show it.
  */
 export function bodyOf(section: unknown): ReadBody {
-  if (typeof section === "string") return { body: utf8.encode(section), undecodable: false };
-  if (isBytes(section)) return { body: plainView(section), undecodable: false };
+  if (typeof section === "string") return { body: utf8Encoder.encode(section), undecodable: false };
+  if (isBytes(section)) return { body: toPlainBytes(section), undecodable: false };
   if (section === undefined || section === null) {
     return { body: new Uint8Array(), undecodable: false };
   }
@@ -185,13 +185,13 @@ export function bodyOf(section: unknown): ReadBody {
   const parts: readonly unknown[] = Array.isArray(content) ? content : [content];
   if (typecode === DATA_SECTION && parts.every(isBytes)) {
     const body = parts.length === 1 ? parts[0]! : Buffer.concat(parts);
-    return { body: plainView(body), undecodable: false };
+    return { body: toPlainBytes(body), undecodable: false };
   }
-  return { body: utf8.encode(renderAsJson(content ?? section)), undecodable: true };
+  return { body: utf8Encoder.encode(renderAsJson(content ?? section)), undecodable: true };
 }
 
 /** Returns a plain `Uint8Array` over the same memory, because a `Buffer`'s methods differ. */
-function plainView(bytes: Uint8Array): Uint8Array {
+function toPlainBytes(bytes: Uint8Array): Uint8Array {
   return new Uint8Array(bytes.buffer, bytes.byteOffset, bytes.byteLength);
 }
 

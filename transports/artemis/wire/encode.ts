@@ -13,7 +13,6 @@
 import { Buffer } from "node:buffer";
 import type { AmqpMessage } from "../client.ts";
 
-/** A map whose values are all strings. */
 export type Texts = Readonly<Record<string, string>>;
 
 /** A durable message whose fields are strings, except its creation time. */
@@ -28,43 +27,42 @@ export interface PlainMessage extends AmqpMessage {
 
 const PRINTABLE_ASCII = /^[\x20-\x7e]*$/;
 const MAX_BYTE = 0xff;
-/** Stands in for a value that cannot be encoded here. It is not a byte, so `encoded` gives up. */
+/** Stands in for a value that cannot be encoded. It exceeds a byte, which `encoded` detects. */
 const UNENCODABLE = "\uffff";
-/** Starts a section. One of the descriptors below follows. */
-const SECTION = "\x00\x53";
+/** Starts a section. One of the section descriptors below follows. */
+const SECTION_START = "\x00\x53";
 /** `IDENTITY` is AMQP's "properties" section, and `PROPERTIES` its "application-properties". */
 const [HEADER, ANNOTATIONS, IDENTITY, PROPERTIES] = ["\x70", "\x72", "\x73", "\x74"] as const;
 const BODY_VALUE = "\x77";
-/** AMQP type codes. Only `LONG_TEXT`, for the body, has a four-byte size. */
+/** AMQP type codes. Only `LONG_STRING`, for the body, has a four-byte size. */
 const [NULL, TRUE, TIMESTAMP] = ["\x40", "\x41", "\x83"] as const;
-const [TEXT, SYMBOL, LIST, MAP] = ["\xa1", "\xa3", "\xc0", "\xc1"] as const;
-const LONG_TEXT = 0xb1;
-const DURABLE_HEADER = SECTION + HEADER + LIST + withSize(1, TRUE);
+const [STRING, SYMBOL, LIST, MAP] = ["\xa1", "\xa3", "\xc0", "\xc1"] as const;
+const LONG_STRING = 0xb1;
+/** A header section with only its first field, `durable`. */
+const DURABLE_HEADER = SECTION_START + HEADER + LIST + withSizeAndCount(1, TRUE);
 /** A list is positional, so an omitted field is written as null. */
-const [ABSENT_3, ABSENT] = [NULL + NULL + NULL, NULL] as const;
+const [THREE_ABSENT, ABSENT] = [NULL + NULL + NULL, NULL] as const;
 
 /**
- * Encodes a message. Returns undefined if its metadata is too long for the short forms, or is not
- * printable ASCII.
- *
- * @param text The body, as UTF-8.
+ * Encodes a message with the given UTF-8 body. Returns undefined if its metadata is too long for
+ * the short forms, or is not printable ASCII.
  */
-export function encoded(message: PlainMessage, text: Uint8Array): Buffer | undefined {
-  const head = encodeMetadata(message);
-  const isLong = text.length > MAX_BYTE;
+export function encoded(message: PlainMessage, body: Uint8Array): Buffer | undefined {
+  const metadata = encodeMetadata(message);
+  const isLongBody = body.length > MAX_BYTE;
   // The body is preceded by its type code and a size of four bytes or one.
-  const bytes = Buffer.allocUnsafe(head.length + (isLong ? 5 : 2) + text.length);
+  const bytes = Buffer.allocUnsafe(metadata.length + (isLongBody ? 5 : 2) + body.length);
   let offset = 0;
-  for (; offset < head.length; offset++) {
-    const code = head.charCodeAt(offset);
+  for (; offset < metadata.length; offset++) {
+    const code = metadata.charCodeAt(offset);
     if (code > MAX_BYTE) return undefined;
     bytes[offset] = code;
   }
-  bytes[offset++] = isLong ? LONG_TEXT : TEXT.charCodeAt(0);
-  offset = isLong
-    ? bytes.writeUInt32BE(text.length, offset)
-    : bytes.writeUInt8(text.length, offset);
-  bytes.set(text, offset);
+  bytes[offset++] = isLongBody ? LONG_STRING : STRING.charCodeAt(0);
+  offset = isLongBody
+    ? bytes.writeUInt32BE(body.length, offset)
+    : bytes.writeUInt8(body.length, offset);
+  bytes.set(body, offset);
   return bytes;
 }
 
@@ -72,40 +70,40 @@ function encodeMetadata(message: PlainMessage): string {
   const { subject, correlation_id, creation_time } = message;
   // The ten fields are: message-id, user-id, to, subject, reply-to, correlation-id, content-type,
   // content-encoding, absolute-expiry-time and creation-time.
-  const identity = ABSENT_3 + shortString(TEXT, subject) + ABSENT +
-    (correlation_id === undefined ? ABSENT : shortString(TEXT, correlation_id)) + ABSENT_3 +
-    (creation_time === undefined ? ABSENT : timestamp(creation_time));
+  const identity = THREE_ABSENT + encodeString(STRING, subject) + ABSENT +
+    (correlation_id === undefined ? ABSENT : encodeString(STRING, correlation_id)) + THREE_ABSENT +
+    (creation_time === undefined ? ABSENT : encodeTimestamp(creation_time));
   return DURABLE_HEADER +
-    SECTION + ANNOTATIONS + MAP + stringMap(SYMBOL, message.message_annotations) +
-    SECTION + IDENTITY + LIST + withSize(10, identity) +
-    SECTION + PROPERTIES + MAP + stringMap(TEXT, message.application_properties) +
-    SECTION + BODY_VALUE;
+    SECTION_START + ANNOTATIONS + MAP + encodeMap(SYMBOL, message.message_annotations) +
+    SECTION_START + IDENTITY + LIST + withSizeAndCount(10, identity) +
+    SECTION_START + PROPERTIES + MAP + encodeMap(STRING, message.application_properties) +
+    SECTION_START + BODY_VALUE;
 }
 
 /** Prefixes list or map elements with their size and count. The size includes the count's byte. */
-function withSize(count: number, elements: string): string {
-  return byte(elements.length + 1) + byte(count) + elements;
+function withSizeAndCount(count: number, elements: string): string {
+  return encodeByte(elements.length + 1) + encodeByte(count) + elements;
 }
 
-function stringMap(keyType: string, map: Texts): string {
+function encodeMap(keyType: string, map: Texts): string {
   let [count, elements] = [0, ""];
   for (const name of Object.keys(map)) {
     count += 2;
-    elements += shortString(keyType, name) + shortString(TEXT, map[name]!);
+    elements += encodeString(keyType, name) + encodeString(STRING, map[name]!);
   }
-  return withSize(count, elements);
+  return withSizeAndCount(count, elements);
 }
 
-function shortString(type: string, value: string): string {
-  return PRINTABLE_ASCII.test(value) ? type + byte(value.length) + value : UNENCODABLE;
+function encodeString(type: string, value: string): string {
+  return PRINTABLE_ASCII.test(value) ? type + encodeByte(value.length) + value : UNENCODABLE;
 }
 
-function byte(value: number): string {
+function encodeByte(value: number): string {
   return value > MAX_BYTE ? UNENCODABLE : String.fromCharCode(value);
 }
 
 /** Encodes Unix milliseconds as a big-endian, eight-byte timestamp. */
-function timestamp(ms: number): string {
+function encodeTimestamp(ms: number): string {
   return ms < 0 ? UNENCODABLE : TIMESTAMP + uint32(Math.floor(ms / 2 ** 32)) + uint32(ms % 2 ** 32);
 }
 

@@ -3,9 +3,9 @@
  * count and application properties, and decodes nothing else. `isReadable` checks that a message is
  * safe to pass to the full decoder of rhea, the AMQP client.
  *
- * `skim` exists for two reasons. The dead letter of a poison message needs the original bytes of a
- * text that is not valid UTF-8, which rhea replaces. And it makes "worker, 50 handlers" in
- * bench/artemis 1.43 times as fast on Deno, and 1.32 times on Bun.
+ * `skim` exists for two reasons. First, rhea replaces invalid UTF-8 in a text body, but the dead
+ * letter of such a message needs the original bytes. Second, it makes the benchmark "worker, 50
+ * handlers" in bench/artemis 1.43 times as fast on Deno, and 1.32 times on Bun.
  *
  * A message is a series of sections, each a descriptor followed by a value. A value starts with a
  * one-byte type _code_, whose upper four bits determine what follows:
@@ -26,7 +26,6 @@ import type { AmqpMap } from "../client.ts";
 /** The number of bytes after the code of a fixed-width value, by the code's upper four bits. */
 const WIDTHS: Readonly<Record<number, number>> = { 4: 0, 5: 1, 6: 2, 7: 4, 8: 8, 9: 16 };
 
-/** The parts of a message that `skim` extracts. */
 export interface Skimmed {
   /** The text or binary body. It shares memory with the message. */
   readonly body: Uint8Array;
@@ -38,7 +37,7 @@ export interface Skimmed {
 
 /**
  * Section descriptors. `IDENTITY` is AMQP's "properties" section, and `PROPERTIES` its
- * "application-properties".
+ * "application-properties". `DATA` holds a binary body, and `VALUE` a text body.
  */
 const HEADER = 0x70;
 const IDENTITY = 0x73;
@@ -50,7 +49,7 @@ const VALUE = 0x77;
 const NULL = 0x40;
 const UINT = 0x70;
 const SMALL_UINT = 0x52;
-const ZERO = 0x43;
+const UINT_ZERO = 0x43;
 const TEXT = [0xa1, 0xb1] as const;
 const BYTES = [0xa0, 0xb0] as const;
 const LIST = [0xc0, 0xd0] as const;
@@ -58,13 +57,13 @@ const EMPTY_LIST = 0x45;
 const MAP = [0xc1, 0xd1] as const;
 /** The codes that all decoders interpret alike. A message with any other code is left to rhea. */
 const SKIMMABLE: ReadonlySet<number> = new Set([
-  ...[NULL, 0x41, 0x42, ZERO, 0x44, EMPTY_LIST],
-  ...[0x50, 0x51, SMALL_UINT, 0x53, 0x54, 0x55, 0x56],
-  ...[0x60, 0x61, UINT, 0x71, 0x72, 0x73, 0x80, 0x81, 0x82, 0x83, 0x98],
-  ...[...TEXT, ...BYTES, 0xa3, 0xb3, ...LIST, ...MAP],
+  ...[NULL, 0x41, 0x42, UINT_ZERO, 0x44, EMPTY_LIST], // Also true, false and the ulong 0.
+  ...[0x50, 0x51, SMALL_UINT, 0x53, 0x54, 0x55, 0x56], // One-byte integers, and the boolean.
+  ...[0x60, 0x61, UINT, 0x71, 0x72, 0x73, 0x80, 0x81, 0x82, 0x83, 0x98], // Wider scalars.
+  ...[...TEXT, ...BYTES, 0xa3, 0xb3, ...LIST, ...MAP], // 0xa3 and 0xb3 are symbols.
 ]);
 /** The width of each skimmable fixed-width type, by code. Undefined for all other codes. */
-const FIXED_WIDTH: readonly (number | undefined)[] = Array.from(
+const WIDTH_BY_CODE: readonly (number | undefined)[] = Array.from(
   { length: 256 },
   (_, code) => SKIMMABLE.has(code) ? WIDTHS[code >> 4] : undefined,
 );
@@ -90,10 +89,11 @@ export function skim(bytes: Buffer): Skimmed | undefined {
   for (let offset = 0; bytes[offset] === 0x00 && bytes[offset + 1] === 0x53;) {
     const section = bytes[offset + 2]!;
     const start = offset + 3;
-    const end = endOf(bytes, start, 0);
-    // The negated comparison also catches `NaN`.
+    const end = valueEnd(bytes, start, 0);
+    // The comparison is negated so that it also catches the `NaN` of an unskimmable value.
     if (!(end <= bytes.length) || section <= previousSection || section < HEADER) return undefined;
     const code = bytes[start]!;
+    // The body's descriptors are above those of all metadata sections.
     if (section > PROPERTIES) {
       const bodyCodes: readonly number[] = section === VALUE ? TEXT : section === DATA ? BYTES : [];
       // Bytes after the body would be another body section or a footer. Leave those to rhea.
@@ -129,14 +129,15 @@ function prefixLength(code: number): number {
 }
 
 /** Returns the offset after a value, or `NaN` if its type is not skimmable or it is malformed. */
-function endOf(bytes: Buffer, start: number, depth: number): number {
+function valueEnd(bytes: Buffer, start: number, depth: number): number {
   const code = bytes[start];
   if (code === undefined) return NaN;
-  const width = FIXED_WIDTH[code];
+  const width = WIDTH_BY_CODE[code];
   if (width !== undefined) return start + 1 + width;
   if (!IS_SIZED[code]) return NaN;
-  const prefix = prefixLength(code);
-  const end = start + prefix + uintAt(bytes, start + 1, prefix - 1);
+  const prefixBytes = prefixLength(code);
+  const end = start + prefixBytes + uintAt(bytes, start + 1, prefixBytes - 1);
+  // Codes below `LIST` are binaries, strings and symbols, which have no elements to validate.
   return code < LIST[0] || isWellFormed(bytes, start, end, depth) ? end : NaN;
 }
 
@@ -146,16 +147,17 @@ function isWellFormed(bytes: Buffer, start: number, end: number, depth: number):
   let remaining = elementCount(bytes, start);
   if (isMap(bytes[start]!) && remaining % 2 !== 0) return false;
   let offset = firstElementOffset(bytes, start);
-  for (; remaining > 0 && offset < end; remaining--) offset = endOf(bytes, offset, depth + 1);
+  for (; remaining > 0 && offset < end; remaining--) offset = valueEnd(bytes, offset, depth + 1);
   return remaining === 0 && offset === end;
 }
 
 function elementCount(bytes: Buffer, start: number): number {
-  const prefix = prefixLength(bytes[start]!);
-  return uintAt(bytes, start + prefix, prefix - 1);
+  const prefixBytes = prefixLength(bytes[start]!);
+  return uintAt(bytes, start + prefixBytes, prefixBytes - 1);
 }
 
 function firstElementOffset(bytes: Buffer, start: number): number {
+  // Skip the code, the size and the count, which is as wide as the size.
   return start + 2 * prefixLength(bytes[start]!) - 1;
 }
 
@@ -169,10 +171,10 @@ function uintAt(bytes: Buffer, offset: number, width: number): number {
 function readDeliveryCount(bytes: Buffer, start: number): number | undefined {
   if (bytes[start] === EMPTY_LIST || elementCount(bytes, start) <= DELIVERY_COUNT_INDEX) return 0;
   let offset = firstElementOffset(bytes, start);
-  for (let n = 0; n < DELIVERY_COUNT_INDEX; n++) offset = endOf(bytes, offset, 1);
+  for (let n = 0; n < DELIVERY_COUNT_INDEX; n++) offset = valueEnd(bytes, offset, 1);
   switch (bytes[offset]) {
     case NULL:
-    case ZERO:
+    case UINT_ZERO:
       return 0;
     case SMALL_UINT:
       return bytes[offset + 1];
@@ -184,17 +186,18 @@ function readDeliveryCount(bytes: Buffer, start: number): number | undefined {
 
 /** Reads a validated map. Returns undefined unless all of its keys and values are strings. */
 function readStringMap(bytes: Buffer, start: number): AmqpMap | undefined {
-  const texts: Record<string, string> = {};
+  const map: Record<string, string> = {};
   let offset = firstElementOffset(bytes, start);
   for (let remaining = elementCount(bytes, start); remaining > 0; remaining -= 2) {
-    const keyEnd = endOf(bytes, offset, 1);
-    const name = readString(bytes, offset, keyEnd);
-    offset = endOf(bytes, keyEnd, 1);
-    const text = readString(bytes, keyEnd, offset);
-    if (name === undefined || text === undefined || name === "__proto__") return undefined;
-    texts[name] = text;
+    const keyEnd = valueEnd(bytes, offset, 1);
+    const key = readString(bytes, offset, keyEnd);
+    offset = valueEnd(bytes, keyEnd, 1);
+    const value = readString(bytes, keyEnd, offset);
+    // Assigning to `__proto__` would not create a property, so leave such a map to rhea.
+    if (key === undefined || value === undefined || key === "__proto__") return undefined;
+    map[key] = value;
   }
-  return texts;
+  return map;
 }
 
 function readString(bytes: Buffer, start: number, end: number): string | undefined {
@@ -208,11 +211,11 @@ function readString(bytes: Buffer, start: number, end: number): string | undefin
  * nulls. A message with more is not decoded, and its raw bytes become the body.
  */
 const MAX_VALUES = 100_000;
-/** Maximum nesting of values in a message. */
-const MAX_DEPTH = 100;
+/** Maximum nesting of values in a message that is passed to rhea. */
+const MAX_DECODE_DEPTH = 100;
 
-/** The state of `isReadable`. */
-interface Walk {
+/** The progress of `isReadable` through a message. */
+interface Cursor {
   readonly bytes: Buffer;
   /** The offset of the next byte. */
   at: number;
@@ -220,65 +223,67 @@ interface Walk {
   left: number;
 }
 
-/** Returns true if a message is not truncated, and is within `MAX_VALUES` and `MAX_DEPTH`. */
+/** Returns true if a message is complete, and is within `MAX_VALUES` and `MAX_DECODE_DEPTH`. */
 export function isReadable(bytes: Buffer): boolean {
-  const walk: Walk = { bytes, at: 0, left: MAX_VALUES };
+  const cursor: Cursor = { bytes, at: 0, left: MAX_VALUES };
   try {
-    while (walk.at < bytes.length) skipValue(walk, 0);
-    return walk.at === bytes.length;
+    while (cursor.at < bytes.length) skipValue(cursor, 0);
+    return cursor.at === bytes.length;
   } catch {
     return false;
   }
 }
 
-function skipValue(walk: Walk, depth: number): void {
-  skipContent(walk, readCode(walk, depth), depth);
+function skipValue(cursor: Cursor, depth: number): void {
+  skipContent(cursor, readCode(cursor, depth), depth);
 }
 
 /** Reads a value's type code, after skipping any descriptors, which start with `0x00`. */
-function readCode(walk: Walk, depth: number): number {
+function readCode(cursor: Cursor, depth: number): number {
   for (;;) {
-    const code = readUint(walk, 1);
+    const code = readUint(cursor, 1);
     if (code !== 0x00) return code;
-    skipValue(walk, depth + 1);
+    skipValue(cursor, depth + 1);
   }
 }
 
-function skipContent(walk: Walk, code: number, depth: number): void {
-  if (--walk.left < 0 || depth > MAX_DEPTH) throw new RangeError("too many values");
-  const kind = code >> 4;
-  const sizeWidth = (kind & 1) === 0 ? 1 : 4;
-  switch (kind) {
-    case 0xa:
+function skipContent(cursor: Cursor, code: number, depth: number): void {
+  if (--cursor.left < 0 || depth > MAX_DECODE_DEPTH) throw new RangeError("too many values");
+  const upperBits = code >> 4;
+  const sizeWidth = (upperBits & 1) === 0 ? 1 : 4;
+  switch (upperBits) {
+    case 0xa: // Binary, string or symbol.
     case 0xb:
-      return skip(walk, readUint(walk, sizeWidth));
-    case 0xc:
+      return skip(cursor, readUint(cursor, sizeWidth));
+    case 0xc: // List or map.
     case 0xd: {
-      skip(walk, sizeWidth);
-      for (let count = readUint(walk, sizeWidth); count > 0; count--) skipValue(walk, depth + 1);
+      skip(cursor, sizeWidth);
+      for (let count = readUint(cursor, sizeWidth); count > 0; count--) {
+        skipValue(cursor, depth + 1);
+      }
       return;
     }
-    case 0xe:
+    case 0xe: // Array.
     case 0xf: {
-      skip(walk, sizeWidth);
-      const count = readUint(walk, sizeWidth);
-      const elementCode = readCode(walk, depth);
-      for (let n = 0; n < count; n++) skipContent(walk, elementCode, depth + 1);
+      skip(cursor, sizeWidth);
+      const count = readUint(cursor, sizeWidth);
+      const elementCode = readCode(cursor, depth);
+      for (let n = 0; n < count; n++) skipContent(cursor, elementCode, depth + 1);
       return;
     }
     default:
       // An unknown code has no width, and `Infinity` makes `skip` throw.
-      return skip(walk, WIDTHS[kind] ?? Infinity);
+      return skip(cursor, WIDTHS[upperBits] ?? Infinity);
   }
 }
 
-function readUint(walk: Walk, width: number): number {
-  const { bytes, at } = walk;
-  skip(walk, width);
-  return bytes.readUIntBE(at, width);
+function readUint(cursor: Cursor, width: number): number {
+  const { bytes, at: start } = cursor;
+  skip(cursor, width);
+  return bytes.readUIntBE(start, width);
 }
 
-function skip(walk: Walk, count: number): void {
-  walk.at += count;
-  if (!(walk.at <= walk.bytes.length)) throw new RangeError("cut short");
+function skip(cursor: Cursor, count: number): void {
+  cursor.at += count;
+  if (!(cursor.at <= cursor.bytes.length)) throw new RangeError("cut short");
 }

@@ -12,7 +12,7 @@ import { toBase64Text } from "@bq/core/transport";
 /** The position of an entry in its partition. */
 export type Position = readonly [ledger: bigint, entry: bigint];
 
-/** A message's position within a batch. Only other publishers send batches. */
+/** A message's position within a batch. This library sends no batches, but other publishers may. */
 export interface BatchMember {
   /** Identifies the batch, as `partition:ledger:entry`. */
   readonly entry: string;
@@ -39,7 +39,7 @@ export interface Receipt {
   readonly partition: number;
 }
 
-/** The Protocol Buffers tags of an id's fields. */
+/** The Protocol Buffers tags of an id's fields: `fieldNumber << 3 | wireType`. */
 const LEDGER = 0x08n;
 const ENTRY = 0x10n;
 const PARTITION = 0x18n;
@@ -47,9 +47,10 @@ const BATCH_INDEX = 0x20n;
 const BATCH_SIZE = 0x30n;
 const FIRST_CHUNK = 0x3an;
 
-/** Decodes an id. */
+/** Decodes a serialized message id. A field that is missing becomes 0. */
 export function readId(bytes: Uint8Array): MessageId {
-  // An id is a sequence of variable-length integers, in which tags and values alternate.
+  // An id is a sequence of varints, in which tags and values alternate. Each byte of a varint holds
+  // seven bits, lowest first, and its top bit is set if another byte follows.
   const varints: bigint[] = [];
   let [value, shift] = [0n, 0n];
   for (const byte of bytes) {
@@ -96,10 +97,10 @@ export function readReceipt(base64: string): Receipt {
 /** Encodes an entry's id in Base64, the form that Pulsar's WebSocket service accepts. */
 export function writeId([ledger, entry]: Position): string {
   const bytes: number[] = [];
-  for (const number of [LEDGER, ledger, ENTRY, entry]) {
-    let rest = BigInt.asUintN(64, number);
-    for (; rest >= 0x80n; rest >>= 7n) bytes.push(Number(rest & 0x7fn) | 0x80);
-    bytes.push(Number(rest));
+  for (const varint of [LEDGER, ledger, ENTRY, entry]) {
+    let bits = BigInt.asUintN(64, varint);
+    for (; bits >= 0x80n; bits >>= 7n) bytes.push(Number(bits & 0x7fn) | 0x80);
+    bytes.push(Number(bits));
   }
   return toBase64Text(Uint8Array.from(bytes));
 }

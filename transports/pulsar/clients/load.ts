@@ -29,7 +29,7 @@ export interface OwnClient extends PulsarClient {
   close(): Promise<unknown>;
 }
 
-/** The exports of the package that are used here. */
+/** The exports of `pulsar-client` that this file uses. */
 interface Addon {
   readonly Client: new (config: Record<string, unknown>) => OwnClient;
   readonly AuthenticationToken: new (
@@ -57,7 +57,7 @@ function createTokenSupplier(options: ResolvedOptions, lastToken: string): () =>
 /**
  * Creates the client for `serviceUrl`. The client connects when it is first used.
  *
- * @throws {ConnectionError} `fatal`, if the package is missing or rejects the options.
+ * @throws {ConnectionError} with `fatal` set, if the package is missing or rejects the options.
  */
 export async function loadClient(
   options: ResolvedOptions,

@@ -19,18 +19,18 @@ declare const setImmediate: (run: () => void) => unknown;
 
 /** Adds at most two pings to the frames that one consumer sends in a turn of the event loop. */
 export class NagleGuard {
-  readonly #ping: () => void;
+  readonly #sendPing: () => void;
   #isInBurst = false;
 
-  constructor(ping: () => void) {
-    this.#ping = ping;
+  constructor(sendPing: () => void) {
+    this.#sendPing = sendPing;
   }
 
   /** Must be called before each acknowledgement is sent, including a negative one. */
   beforeAcknowledgement(): void {
     if (this.#isInBurst) return;
     this.#isInBurst = true;
-    this.#ping();
+    this.#sendPing();
     // A microtask would end the burst too early, because microtasks run after each handler.
     // deno-lint-ignore house/time -- this waits for the end of the turn; a timer would take a millisecond
     setImmediate(() => this.#endBurst());
@@ -38,6 +38,6 @@ export class NagleGuard {
 
   #endBurst(): void {
     this.#isInBurst = false;
-    this.#ping();
+    this.#sendPing();
   }
 }

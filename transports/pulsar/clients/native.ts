@@ -44,7 +44,7 @@ const STATUS_BY_ERROR_NAME: readonly (readonly [RegExp, number])[] = [
 ];
 
 /** Maps the client's error names to the reason why a topic refuses a producer. */
-const TOPIC_REFUSALS = [
+const REFUSAL_BY_ERROR_NAME = [
   [/IncompatibleSchema/, "schema"],
   [/QuotaExceededException/, "quota"],
   [/QuotaExceededError/, "quotaHold"],
@@ -54,7 +54,7 @@ const TOPIC_REFUSALS = [
 /** How long a new producer waits for the admin API to return the topic's message size limit. */
 const SIZE_LIMIT_TIMEOUT_MS = 2_000;
 
-/** Opens producers and consumers on a native client, which reconnects without reporting it. */
+/** Opens producers and consumers on a native client. That client reconnects silently by itself. */
 export class NativeAdapter implements Adapter {
   readonly #client: PulsarClient;
   readonly #admin: Admin;
@@ -90,7 +90,7 @@ export class NativeAdapter implements Adapter {
     return { id, message, length: payload.length };
   }
 
-  async openProducer(topic: Topic, answered: Answered, { signal }: Dial): Promise<Producer> {
+  async openProducer(topic: Topic, onAnswer: Answered, { signal }: Dial): Promise<Producer> {
     // If the topic's policy rejects a message as too large, the client resends it until the send
     // times out, and other messages have to wait. So fetch the limit, and enforce it in `send`.
     const maxBytes = await withTimeout(
@@ -107,7 +107,7 @@ export class NativeAdapter implements Adapter {
       hashingScheme: "JavaStringHash",
       messageRoutingMode: "RoundRobinDistribution",
     }).catch((cause) => {
-      const reason = TOPIC_REFUSALS.find(([pattern]) => pattern.test(messageOf(cause)))?.[1];
+      const reason = REFUSAL_BY_ERROR_NAME.find(([pattern]) => pattern.test(messageOf(cause)))?.[1];
       if (reason !== undefined) throw new TopicRefusal(reason, { cause });
       return rethrowWithStatus(cause);
     });
@@ -116,14 +116,14 @@ export class NativeAdapter implements Adapter {
     return {
       send({ id, message }: NativeEncoded): void {
         const bytes = maxBytes === Infinity ? 0 : estimateStoredBytes(message);
-        const sent = bytes <= maxBytes ? producer.send(message) : Promise.reject(
+        const confirmation = bytes <= maxBytes ? producer.send(message) : Promise.reject(
           new Error(
             `MessageTooBig: about ${bytes} bytes, limit ${maxBytes} (policy 'maxMessageSize')`,
           ),
         );
-        sent.then(
-          (messageId) => answered(id, undefined, parseReceipt(String(messageId))),
-          (error) => answered(id, messageOf(error)),
+        confirmation.then(
+          (messageId) => onAnswer(id, undefined, parseReceipt(String(messageId))),
+          (error) => onAnswer(id, messageOf(error)),
         );
       },
       close,
@@ -170,16 +170,16 @@ class NativeConsumer implements Consumer {
 
   constructor(
     consumer: PulsarClientConsumer,
-    arrived: ConsumerSetup["arrived"],
-    lost: Dial["lost"],
-    outages: Omit<OutageSetup, "closed" | "isConnected">,
+    onArrival: ConsumerSetup["arrived"],
+    onLost: Dial["lost"],
+    outageSetup: Omit<OutageSetup, "closed" | "isConnected">,
   ) {
     this.#consumer = consumer;
-    this.#onArrival = arrived;
-    this.#onLost = lost;
+    this.#onArrival = onArrival;
+    this.#onLost = onLost;
     const isConnected = consumer.isConnected?.bind(consumer);
     if (isConnected === undefined) return;
-    const watch = new OutageWatch({ ...outages, closed: this.#closed.signal, isConnected });
+    const watch = new OutageWatch({ ...outageSetup, closed: this.#closed.signal, isConnected });
     watch.run().catch((error) => this.#reportLoss(error));
   }
 
@@ -196,7 +196,7 @@ class NativeConsumer implements Consumer {
     this.#consumer.negativeAcknowledge(id as PulsarClientMessage);
   }
 
-  /** The client has no ping. */
+  /** Resolves immediately, because the native client has no ping with which to await messages. */
   roundTrip(): Promise<void> {
     return Promise.resolve();
   }
@@ -236,18 +236,18 @@ function estimateStoredBytes(
   { data, properties = {}, partitionKey = "" }: NativeEncoded["message"],
 ): number {
   const entries = Object.entries(properties);
-  const text = new TextEncoder().encode(partitionKey + entries.flat().join(""));
-  return data.length + text.length + entries.length * PROPERTY_OVERHEAD_BYTES +
+  const metadataBytes = new TextEncoder().encode(partitionKey + entries.flat().join(""));
+  return data.length + metadataBytes.length + entries.length * PROPERTY_OVERHEAD_BYTES +
     MESSAGE_OVERHEAD_BYTES;
 }
 
 function toReceived(message: PulsarClientMessage): PulsarReceived {
-  const id = message.getMessageId?.().serialize();
-  const stored = id && readId(id);
+  const idBytes = message.getMessageId?.().serialize();
+  const decodedId = idBytes && readId(idBytes);
   return {
     id: message,
-    stored,
-    batch: stored?.batch,
+    stored: decodedId,
+    batch: decodedId?.batch,
     payload: new Uint8Array(message.getData()),
     properties: message.getProperties(),
     key: message.getPartitionKey() || undefined,
@@ -261,7 +261,7 @@ function rethrowWithStatus(cause: unknown): never {
   throw status === undefined ? cause : new StatusError(status, text, { cause });
 }
 
-/** A close fails if the connection is lost, but the broker has then dropped the endpoint anyway. */
+/** Ignores a failure. If the connection is lost, the broker has dropped the endpoint anyway. */
 async function closeQuietly(endpoint: { close(): Promise<unknown> }): Promise<void> {
   await endpoint.close().catch(() => {});
 }

@@ -34,9 +34,9 @@ export interface OutageSetup {
 /** Polls the connection state of one consumer. */
 export class OutageWatch {
   readonly #setup: OutageSetup;
-  /** Consecutive failed checks. Decides when to warn. */
+  /** Consecutive checks that found the consumer disconnected. Decides when to warn. */
   #failedChecks = 0;
-  /** The same, but also reset when a lookup shows several partitions. Decides when to reject. */
+  /** Like `#failedChecks`, but reset when a lookup shows several partitions. Makes `run` reject. */
   #failedChecksSinceLookup = 0;
   #hasWarned = false;
 
@@ -72,6 +72,7 @@ export class OutageWatch {
     void this.#checkForPartialOutage();
   }
 
+  /** If the cluster answers and the topic has several partitions, warns instead of failing. */
   async #checkForPartialOutage(): Promise<void> {
     const { topic, context, closed, partitions } = this.#setup;
     const partitionCount = await partitions().catch(() => 0);

@@ -18,12 +18,12 @@ export interface PlatformSocket {
   terminate(): void;
 }
 
-type Options = Readonly<Record<string, unknown>>;
-type Callbacks = Record<string, ((...args: unknown[]) => unknown) | undefined>;
+type SocketOptions = Readonly<Record<string, unknown>>;
+type DispatchCallbacks = Record<string, ((...args: unknown[]) => unknown) | undefined>;
 
 /** The part of undici, Node's HTTP client, that sends the handshake request of a `WebSocket`. */
 interface Dispatcher {
-  dispatch(request: unknown, callbacks: Callbacks): boolean;
+  dispatch(request: unknown, callbacks: DispatchCallbacks): boolean;
 }
 
 /**
@@ -36,7 +36,7 @@ export function serverPlatform(): string | undefined {
 }
 
 /** Creates a WebSocket. Only Deno, Bun and Node use `options`. */
-export function createSocket(url: string, options: Options): PlatformSocket {
+export function createSocket(url: string, options: SocketOptions): PlatformSocket {
   const platform = serverPlatform();
   if (platform === undefined) return { socket: new WebSocket(url), terminate: () => {} };
   if (platform === "Node") return createOnNode(url, options);
@@ -48,17 +48,18 @@ export function createSocket(url: string, options: Options): PlatformSocket {
 }
 
 /** Wraps undici's dispatcher, in order to capture the handshake's status and its TCP socket. */
-function createOnNode(url: string, options: Options): PlatformSocket {
+function createOnNode(url: string, options: SocketOptions): PlatformSocket {
   // Reading `WebSocket` for the first time makes Node load undici and create the global dispatcher.
-  const constructor = WebSocket;
-  const [legacy, current] = [1, 2].map((version) =>
+  const NodeWebSocket = WebSocket;
+  // undici keeps a global dispatcher for each version of its interface. The user's takes priority.
+  const [undiciV1, undiciV2] = [1, 2].map((version) =>
     (options["dispatcher"] ??
       Reflect.get(globalThis, Symbol.for(`undici.globalDispatcher.${version}`))) as
         | Dispatcher
         | undefined
   );
   let tcpSocket: { destroy?(): void } | undefined;
-  const dispatcher: Dispatcher | undefined = legacy && {
+  const dispatcher: Dispatcher | undefined = undiciV1 && {
     dispatch(request, callbacks): boolean {
       spyOnCallback(callbacks, ["onUpgrade", "onRequestUpgrade"], (args) => {
         tcpSocket = args.at(-1) as typeof tcpSocket;
@@ -66,12 +67,13 @@ function createOnNode(url: string, options: Options): PlatformSocket {
       spyOnCallback(callbacks, ["onHeaders", "onResponseStart"], (args) => {
         platformSocket.status = args.find((arg) => typeof arg === "number");
       });
-      // Each dispatcher version expects its own callback names. `onHeaders` is a legacy name.
-      return ("onHeaders" in callbacks ? legacy : current ?? legacy).dispatch(request, callbacks);
+      // Each dispatcher version expects its own callback names. `onHeaders` belongs to version 1.
+      return ("onHeaders" in callbacks ? undiciV1 : undiciV2 ?? undiciV1)
+        .dispatch(request, callbacks);
     },
   };
   const platformSocket: PlatformSocket = {
-    socket: Reflect.construct(constructor, [url, { ...options, dispatcher }]),
+    socket: Reflect.construct(NodeWebSocket, [url, { ...options, dispatcher }]),
     terminate: () => tcpSocket?.destroy?.(),
   };
   return platformSocket;
@@ -82,7 +84,7 @@ function createOnNode(url: string, options: Options): PlatformSocket {
  * Node version, so `names` lists the alternatives.
  */
 function spyOnCallback(
-  callbacks: Callbacks,
+  callbacks: DispatchCallbacks,
   names: readonly string[],
   listener: (args: unknown[]) => void,
 ): void {
@@ -102,9 +104,9 @@ function closeDenoResource(socket: WebSocket): void {
     readonly internal: symbol;
     readonly [key: symbol]: { core?: { tryClose?(resource: number): void } } | undefined;
   };
-  const key = Object.getOwnPropertySymbols(socket).find((symbol) =>
+  const resourceIdKey = Object.getOwnPropertySymbols(socket).find((symbol) =>
     symbol.description === "[[rid]]"
   );
-  const resourceId: unknown = key && Reflect.get(socket, key);
+  const resourceId: unknown = resourceIdKey && Reflect.get(socket, resourceIdKey);
   if (typeof resourceId === "number") deno[deno.internal]?.core?.tryClose?.(resourceId);
 }

@@ -24,11 +24,11 @@ import type { ResolvedOptions } from "../options.ts";
 import { queueOfTopic, type Topic } from "../connecting/topics.ts";
 
 /** Timeout of the handshake, and of a ping. */
-const ANSWER_TIMEOUT_MS = 15_000;
-/** The last entry may be an internal marker that no reader gets, so silence also ends a read. */
+const REPLY_TIMEOUT_MS = 15_000;
+/** Silence also ends a read, because the last entry may be a marker that no reader receives. */
 const QUIET_TIMEOUT_MS = 5_000;
 /** The number of messages that the service sends before it waits for an acknowledgement. */
-const READ_AHEAD = 100;
+const READ_AHEAD_MESSAGES = 100;
 
 /** The broker's `internalStats` of a topic. A position has the form `ledger:entry`. */
 export interface InternalStats {
@@ -39,7 +39,7 @@ export interface InternalStats {
     Record<string, {
       /** Everything up to this position is acknowledged. */
       readonly markDeletePosition: string;
-      /** Acknowledged ranges after it, for instance `[(1:2..1:5],(1:7..1:9]]`. */
+      /** Later acknowledged ranges, as in `[(1:2..1:5],(1:7..1:9]]`. Each excludes its start. */
       readonly individuallyDeletedMessages: string;
     }>
   >;
@@ -83,7 +83,7 @@ export async function* readBacklog(setup: ReadSetup): AsyncIterable<Peeked> {
   )?.[1];
   const [lastEntry] = positionsIn(stats.lastConfirmedEntry);
   let [startAfter] = positionsIn(progress?.markDeletePosition);
-  // Reread the entry of `after`, because it may be a batch that contains further messages.
+  // Start one entry before the cursor's, because that entry may be a batch with further messages.
   if (after !== undefined && (startAfter === undefined || isBefore(startAfter, after.position))) {
     startAfter = [after.position[0], after.position[1] - 1n];
   }
@@ -96,12 +96,12 @@ export async function* readBacklog(setup: ReadSetup): AsyncIterable<Peeked> {
     // The bounds alternate between a range's exclusive start and its inclusive end. So the message
     // is inside a range if the first bound at or after its position has an odd index.
     const isAcked = ackedBounds.findIndex((bound) => !isBefore(bound, position)) % 2 === 1;
-    const index = batch?.index ?? 0;
+    const batchIndex = batch?.index ?? 0;
     const isAfterCursor = after === undefined || isBefore(after.position, position) ||
-      (!isBefore(position, after.position) && index > after.index);
+      (!isBefore(position, after.position) && batchIndex > after.index);
     if (isAfterCursor && !isAcked) {
       const enqueuedAtMs = Date.parse(String(frame["publishTime"]));
-      const id = [part, ...position, index].join("_");
+      const id = [part, ...position, batchIndex].join("_");
       const received = receivedOf(frame);
       const peeked = toPeeked(received, clock.now() - enqueuedAtMs);
       yield withOriginal(
@@ -116,46 +116,46 @@ export async function* readBacklog(setup: ReadSetup): AsyncIterable<Peeked> {
 
 /** Opens a reader, and yields its message frames until none arrives for `QUIET_TIMEOUT_MS`. */
 async function* readFramesAfter(
-  start: Position | undefined,
+  startAfter: Position | undefined,
   { options, clock, signal, topic }: ReadSetup,
 ): AsyncIterable<Frame> {
   const inbox: (Frame | Error)[] = [];
-  let wake = (): void => {};
-  const push = (item: Frame | Error): void => {
+  let wakeReader = (): void => {};
+  const addToInbox = (item: Frame | Error): void => {
     inbox.push(item);
-    wake();
+    wakeReader();
   };
   const path = `reader/${topic.path}`;
   const query = {
-    messageId: start === undefined ? "earliest" : writeId(start),
-    receiverQueueSize: String(READ_AHEAD),
+    messageId: startAfter === undefined ? "earliest" : writeId(startAfter),
+    receiverQueueSize: String(READ_AHEAD_MESSAGES),
   };
   const socket = await withTimeout(
-    ANSWER_TIMEOUT_MS,
+    REPLY_TIMEOUT_MS,
     clock,
     signal,
-    (signal) => Socket.open(options, { path, query, signal, frame: push, lost: push }),
+    (signal) => Socket.open(options, { path, query, signal, frame: addToInbox, lost: addToInbox }),
   );
   // The transport may close while this generator is suspended, when `finally` cannot run.
-  const close = (): void => {
+  const onTransportClosed = (): void => {
     socket.destroy();
-    push(new Error("the transport is closed"));
+    addToInbox(new Error("the transport is closed"));
   };
-  signal.addEventListener("abort", close);
-  const next = async (timeoutMs: number): Promise<Frame | Error | undefined> => {
+  signal.addEventListener("abort", onTransportClosed);
+  const nextItem = async (timeoutMs: number): Promise<Frame | Error | undefined> => {
     if (inbox.length === 0) {
-      await sleep(clock, timeoutMs, new Promise<void>((resolve) => wake = resolve));
+      await sleep(clock, timeoutMs, new Promise<void>((resolve) => wakeReader = resolve));
     }
     return inbox.shift();
   };
   try {
     for (;;) {
-      let item = await next(QUIET_TIMEOUT_MS);
+      let item = await nextItem(QUIET_TIMEOUT_MS);
       // Silence means that nothing is left only if the broker still answers a ping.
       const wasQuiet = item === undefined;
       if (item === undefined) {
         socket.send(PING);
-        item = await next(ANSWER_TIMEOUT_MS) ?? new Error("the broker has stopped responding");
+        item = await nextItem(REPLY_TIMEOUT_MS) ?? new Error("the broker has stopped responding");
       }
       if (item instanceof Error) throw item;
       // A frame without a message id is the answer to a ping.
@@ -168,7 +168,7 @@ async function* readFramesAfter(
       socket.send(JSON.stringify({ messageId: item["messageId"] }));
     }
   } finally {
-    signal.removeEventListener("abort", close);
+    signal.removeEventListener("abort", onTransportClosed);
     socket.destroy();
   }
 }

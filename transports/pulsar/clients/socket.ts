@@ -15,7 +15,7 @@ import { createSocket, type PlatformSocket } from "./platform.ts";
 
 const NORMAL_CLOSURE = 1_000;
 /** Finds the HTTP status in the text of an error event on Deno, Bun and workerd. */
-const STATUS_IN_ERROR = /\b(?:response|status|code|received|got)\D{0,3}([3-5][0-9]{2})\b/i;
+const HTTP_STATUS_PATTERN = /\b(?:response|status|code|received|got)\D{0,3}([3-5][0-9]{2})\b/i;
 /**
  * Over TLS, Deno retries a refused handshake with HTTP/2, and reports only the second error, which
  * matches this pattern. Repeating the handshake with `fetch` then reveals the original status.
@@ -28,7 +28,7 @@ const UPGRADE_HEADERS = {
   "sec-websocket-key": "AAAAAAAAAAAAAAAAAAAAAA==",
 };
 
-/** The address of a socket, and its listeners. */
+/** A socket's address and listeners. `Dial` adds a `signal` for the handshake, and `lost`. */
 export interface SocketSetup extends Dial {
   /** The URL path after `/ws/v2/`. */
   readonly path: string;
@@ -39,11 +39,11 @@ export interface SocketSetup extends Dial {
 
 /** An open WebSocket that carries JSON frames. */
 export class Socket implements Endpoint {
-  readonly #platform: PlatformSocket;
+  readonly #platformSocket: PlatformSocket;
   readonly #setup: SocketSetup;
   readonly #opened: PromiseWithResolvers<void> = Promise.withResolvers();
   readonly #closed: PromiseWithResolvers<void> = Promise.withResolvers();
-  /** Only moves forward. `lost` is called only for a failure in the state "open". */
+  /** Never returns to an earlier state. Only a failure while "open" is reported to `setup.lost`. */
   #state: "opening" | "open" | "closed" = "opening";
 
   /**
@@ -55,11 +55,11 @@ export class Socket implements Endpoint {
     const token = await askToken(options, setup.signal);
     const [scheme] = options.url.split(":");
     const openAtHost = (address: string) =>
-      Socket.#openAt(`${scheme}://${address}`, token, options, setup);
+      Socket.#connect(`${scheme}://${address}`, token, options, setup);
     return await options.hosts.ask(setup.signal, openAtHost);
   }
 
-  static async #openAt(
+  static async #connect(
     origin: string,
     token: string | undefined,
     options: ResolvedOptions,
@@ -76,6 +76,7 @@ export class Socket implements Endpoint {
     } catch (error) {
       socket.destroy();
       if (!DENO_HTTP2_ERROR.test(String(error))) throw error;
+      // Deno has hidden the status of the refusal, so repeat the handshake with `fetch` to get it.
       const init = {
         ...requestOptions(options, headerToken, UPGRADE_HEADERS),
         signal: setup.signal,
@@ -87,11 +88,12 @@ export class Socket implements Endpoint {
     return socket;
   }
 
-  private constructor(platform: PlatformSocket, setup: SocketSetup) {
-    this.#platform = platform;
+  private constructor(platformSocket: PlatformSocket, setup: SocketSetup) {
+    this.#platformSocket = platformSocket;
     this.#setup = setup;
-    const { socket } = platform;
+    const { socket } = platformSocket;
     socket.addEventListener("open", () => {
+      // The socket was closed, or has failed, while the handshake was in progress.
       if (this.#state !== "opening") return this.destroy();
       this.#state = "open";
       this.#opened.resolve();
@@ -106,13 +108,13 @@ export class Socket implements Endpoint {
   }
 
   send(frame: string): void {
-    if (this.#state === "open") this.#platform.socket.send(frame);
+    if (this.#state === "open") this.#platformSocket.socket.send(frame);
   }
 
   close(): Promise<void> {
     this.#state = "closed";
     try {
-      this.#platform.socket.close(NORMAL_CLOSURE);
+      this.#platformSocket.socket.close(NORMAL_CLOSURE);
     } catch {
       // workerd throws if the socket is already closed.
     }
@@ -121,7 +123,7 @@ export class Socket implements Endpoint {
 
   destroy(): void {
     void this.close();
-    this.#platform.terminate();
+    this.#platformSocket.terminate();
   }
 
   #onMessage(data: string): void {
@@ -137,7 +139,7 @@ export class Socket implements Endpoint {
     // Bun's message quotes the URL, which may contain the token, so remove the path and query.
     const text = (event as { message?: string }).message?.replace(/\/ws\/v2\/\S*/g, "") ||
       "the connection failed";
-    const status = this.#platform.status ?? STATUS_IN_ERROR.exec(text)?.[1];
+    const status = this.#platformSocket.status ?? HTTP_STATUS_PATTERN.exec(text)?.[1];
     return this.#state === "opening" && status !== undefined
       ? handshakeError(Number(status))
       : new Error(text);

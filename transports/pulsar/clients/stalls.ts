@@ -24,7 +24,7 @@ const RECHECK_DELAY_MS = 250;
 /** A moving topic has no consumers for a moment, so a missing consumer is rechecked later. */
 const MISSING_RECHECK_DELAY_MS = 1_000;
 /** After this many consecutive failed checks, the statistics count as unreadable. */
-const MAX_FAILURES = 3;
+const MAX_FAILED_CHECKS = 3;
 
 /** What the watch needs from a consumer. */
 export interface WatchedConsumer {
@@ -49,7 +49,10 @@ export interface StallSetup {
   readonly context: TransportContext;
   /** Receives a null-value message that the service could not deliver. */
   arrived(received: PulsarReceived): void;
-  /** Called if the broker no longer lists the consumer. Undefined if the service repairs that. */
+  /**
+   * Called if the broker no longer lists the consumer. Undefined for a consumer with a receiver
+   * queue, which the service restores by itself.
+   */
   readonly missing: (() => void) | undefined;
   /** Called if the service responds but the statistics are unreadable, so stalls go undetected. */
   unreadable(error: unknown): void;
@@ -69,7 +72,7 @@ export class StallWatch {
   /** The broker's count of sent messages at the last resume, or -1 before the first resume. */
   #sentAtLastResume = -1;
   #isPartitioned: boolean | undefined;
-  readonly #warned: Once = new Once();
+  readonly #nullValueWarning: Once = new Once();
   #consecutiveFailures = 0;
   #checking: Promise<boolean> | undefined;
 
@@ -77,7 +80,7 @@ export class StallWatch {
     this.#setup = setup;
   }
 
-  /** Until the consumer closes, checks after each interval in which no requested message came. */
+  /** Checks for a stall after each interval in which the consumer had permits but no arrivals. */
   async run(intervalMs: number): Promise<void> {
     const { consumer, context: { clock } } = this.#setup;
     while (!consumer.closed.aborted) {
@@ -88,10 +91,7 @@ export class StallWatch {
     }
   }
 
-  /**
-   * Returns true if it found a stall and acted on it. Concurrent calls share one check. Never
-   * rejects.
-   */
+  /** Returns true if it acted on a stall. Concurrent calls share one check. Never rejects. */
   check(): Promise<boolean> {
     return this.#checking ??= this.#detectAndRepair().catch((error) => this.#onCheckFailed(error))
       .finally(() => {
@@ -105,7 +105,7 @@ export class StallWatch {
    */
   #onCheckFailed(error: unknown): false {
     const { consumer, unreadable } = this.#setup;
-    if (++this.#consecutiveFailures === MAX_FAILURES && !consumer.closed.aborted) {
+    if (++this.#consecutiveFailures === MAX_FAILED_CHECKS && !consumer.closed.aborted) {
       void consumer.roundTrip().then(() => consumer.closed.aborted || unreadable(error));
     }
     return false;
@@ -115,19 +115,20 @@ export class StallWatch {
     const { consumer, context: { clock }, missing } = this.#setup;
     const messagesBefore = consumer.messages;
     if (!this.#isStillWaiting(messagesBefore)) return false;
-    const first = await this.#fetchStats();
+    const firstStats = await this.#fetchStats();
     this.#consecutiveFailures = 0;
-    if (!this.#isStillWaiting(messagesBefore) || !this.#looksStalled(first)) return false;
+    if (!this.#isStillWaiting(messagesBefore) || !this.#looksStalled(firstStats)) return false;
     await clock.sleep(
-      first === undefined ? MISSING_RECHECK_DELAY_MS : RECHECK_DELAY_MS,
+      firstStats === undefined ? MISSING_RECHECK_DELAY_MS : RECHECK_DELAY_MS,
       consumer.closed,
     );
-    const second = await this.#fetchStats();
+    const secondStats = await this.#fetchStats();
     await consumer.roundTrip();
-    if (!this.#isStillWaiting(messagesBefore) || !this.#looksStalled(second)) return false;
-    if (first?.sent !== second?.sent) return false;
-    if (second === undefined) missing?.();
-    else await this.#resume(second);
+    if (!this.#isStillWaiting(messagesBefore) || !this.#looksStalled(secondStats)) return false;
+    // If the broker sent a message between the two readings, the consumer is not stalled.
+    if (firstStats?.sent !== secondStats?.sent) return false;
+    if (secondStats === undefined) missing?.();
+    else await this.#resume(secondStats);
     return true;
   }
 
@@ -143,7 +144,7 @@ export class StallWatch {
     return await admin.consumer(topic, this.#isPartitioned, name, closed);
   }
 
-  /** Also updates `#explainedGap` and `#chunkedAtLastCheck`. */
+  /** True if `stats` suggest a stall. Also updates `#explainedGap` and `#chunkedAtLastCheck`. */
   #looksStalled(stats: ConsumerStats | undefined): boolean {
     const { consumer: { messages, chunked }, missing } = this.#setup;
     if (stats === undefined) return missing !== undefined;
@@ -161,6 +162,7 @@ export class StallWatch {
 
   async #resume({ sent }: ConsumerStats): Promise<void> {
     const { consumer } = this.#setup;
+    // A new gap means that the service has dropped a null-value message. Account for one at a time.
     if (sent - consumer.messages > this.#explainedGap) {
       this.#explainedGap++;
       await this.#deliverNullValue();
@@ -169,7 +171,7 @@ export class StallWatch {
     consumer.resume();
   }
 
-  /** Delivers a null-value message with an empty body, which makes it poison. Contract: P22. */
+  /** Delivers the dropped message with an empty body, so it counts as poison. Contract: P22. */
   async #deliverNullValue(): Promise<void> {
     const { admin, topic, consumer: { closed }, context, arrived } = this.#setup;
     // On a partitioned topic, the service can acknowledge only messages that it delivered itself.
@@ -181,7 +183,7 @@ export class StallWatch {
       this.#deliveredNullValueIds.add(received.id);
       return arrived(received);
     }
-    if (!this.#warned.first()) return;
+    if (!this.#nullValueWarning.first()) return;
     const message = `the WebSocket service cannot deliver a message of '${topic.name}', probably ` +
       "one with a null value; the worker skips it, but it stays in the backlog and delays each " +
       "new consumer. To remove it, run a worker with a pulsar:// URL or the option 'client', or " +

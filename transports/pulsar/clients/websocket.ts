@@ -2,7 +2,7 @@
  * Implements the transport's `Adapter` interface on Pulsar's WebSocket service, with one socket for
  * each producer and each consumer.
  *
- * The service runs a Pulsar client on our behalf. That client prefetches into a _receiver queue_,
+ * The service runs a Pulsar client for each socket. That client prefetches into a _receiver queue_,
  * and the service forwards one message for each _permit_ that we send. A consumer can _stall_
  * inside the service while its socket stays healthy, so each consumer has a `StallWatch`.
  *
@@ -42,18 +42,18 @@ import { StallWatch } from "./stalls.ts";
 /** How many times an idle consumer checks for a stall per `keepAliveMs`. */
 const STALL_CHECKS_PER_KEEP_ALIVE = 3;
 /** The service collects acknowledgements, and flushes them to the broker at this interval. */
-const ACKNOWLEDGE_INTERVAL_MS = 100;
+const ACK_FLUSH_INTERVAL_MS = 100;
 /** How long `close` waits for a flush: the interval, plus some time for the flush itself. */
-const ACKNOWLEDGE_FLUSH_MS = 150;
+const ACK_FLUSH_WAIT_MS = 150;
 /** `close` waits for a flush only if the last acknowledgement is more recent than this. */
-const ACKNOWLEDGE_RECENT_MS = 500;
+const RECENT_ACK_MS = 500;
 
 /** Opens producers and consumers on the WebSocket service. */
 export class WebSocketAdapter implements Adapter {
   readonly #options: ResolvedOptions;
   readonly #context: TransportContext;
   readonly #admin: Admin;
-  /** Topics that seem to contain batches. Their consumers need a receiver queue. */
+  /** Topics that seem to contain producer batches, which close a consumer without a queue. */
   readonly #topicsWithBatches: Set<string> = new Set();
   /** Limits the warning about unreadable statistics to one per topic. */
   readonly #warnedOfUnreadableStats: Once = new Once();
@@ -65,7 +65,7 @@ export class WebSocketAdapter implements Adapter {
   }
 
   async probe(topic: Topic, signal: AbortSignal): Promise<void> {
-    // The 0 turns off redirects, because a redirect already proves that the broker responds.
+    // The final 0 allows no redirects, because a redirect already proves that the broker responds.
     await getJson(this.#options, `/lookup/v2/topic/${topic.path}`, signal, 0);
   }
 
@@ -77,7 +77,7 @@ export class WebSocketAdapter implements Adapter {
     return frameOf(message, id, this.#options.maxFrameBytes);
   }
 
-  openProducer(topic: Topic, answered: Answered, dial: Dial): Promise<Producer> {
+  openProducer(topic: Topic, onAnswer: Answered, dial: Dial): Promise<Producer> {
     return Socket.open(this.#options, {
       ...dial,
       path: `producer/${topic.path}`,
@@ -91,21 +91,21 @@ export class WebSocketAdapter implements Adapter {
           throw new Error(`an answer identifies no message: ${error}`);
         }
         const receipt = typeof messageId === "string" ? readReceipt(messageId) : undefined;
-        answered(Number(context), error, receipt);
+        onAnswer(Number(context), error, receipt);
       },
     });
   }
 
   async openConsumer(setup: ConsumerSetup, dial: Dial): Promise<Consumer> {
     const { topic, receiverQueueSize } = setup;
-    const withoutQueue = receiverQueueSize === 0 && !this.#topicsWithBatches.has(topic.name)
+    const queuelessConsumer = receiverQueueSize === 0 && !this.#topicsWithBatches.has(topic.name)
       ? await this.#openWithoutQueue(setup, dial)
       : undefined;
-    return withoutQueue ??
-      await this.#open({ ...setup, receiverQueueSize: receiverQueueSize || 1 }, dial);
+    return queuelessConsumer ??
+      await this.#openAndWatch({ ...setup, receiverQueueSize: receiverQueueSize || 1 }, dial);
   }
 
-  async #open(setup: ConsumerSetup, dial: Dial): Promise<WebSocketConsumer> {
+  async #openAndWatch(setup: ConsumerSetup, dial: Dial): Promise<WebSocketConsumer> {
     const { clock, bytes } = this.#context;
     const name = (setup.name ?? "bq-") + toHex(bytes(8));
     const consumer = new WebSocketConsumer(name, setup, clock);
@@ -135,7 +135,7 @@ export class WebSocketAdapter implements Adapter {
     let consumer: WebSocketConsumer | undefined;
     try {
       if (await this.#admin.partitions(topic, dial.signal) > 0) return undefined;
-      consumer = await this.#open(setup, dial);
+      consumer = await this.#openAndWatch(setup, dial);
       if (await this.#admin.consumer(topic, false, consumer.name, dial.signal)) return consumer;
     } catch (error) {
       // The handshake fails with 400 or 500 if the broker has just created a partitioned topic.
@@ -175,23 +175,24 @@ class WebSocketConsumer implements Consumer {
   messages = 0;
   /** How many of these messages were reassembled from chunks. */
   chunked = 0;
+  /** Assigned by the adapter after `open`, because the watch needs this consumer. */
   stalls!: StallWatch;
   readonly #setup: ConsumerSetup;
   readonly #clock: Clock;
   readonly #closed: AbortController = new AbortController();
   /** The callbacks of the unanswered pings, oldest first. The service answers pings in order. */
   readonly #pendingPings: (() => void)[] = [];
-  readonly #nagle: NagleGuard | undefined;
+  readonly #nagleGuard: NagleGuard | undefined;
   #socket!: Socket;
   /** False from each keep-alive ping until the next frame arrives. */
   #isResponsive = true;
-  #acknowledgedAtMs = -Infinity;
+  #lastAcknowledgedAtMs = -Infinity;
 
   constructor(name: string, setup: ConsumerSetup, clock: Clock) {
     this.name = name;
     this.#setup = setup;
     this.#clock = clock;
-    if (serverPlatform() === "Deno") this.#nagle = new NagleGuard(() => this.#ping());
+    if (serverPlatform() === "Deno") this.#nagleGuard = new NagleGuard(() => this.#ping());
   }
 
   get closed(): AbortSignal {
@@ -258,13 +259,13 @@ class WebSocketConsumer implements Consumer {
   }
 
   acknowledge({ id }: PulsarReceived): void {
-    this.#nagle?.beforeAcknowledgement();
+    this.#nagleGuard?.beforeAcknowledgement();
     this.#socket.send(JSON.stringify({ messageId: id }));
-    this.#acknowledgedAtMs = this.#clock.elapsed();
+    this.#lastAcknowledgedAtMs = this.#clock.elapsed();
   }
 
   negativeAcknowledge({ id }: PulsarReceived): void {
-    this.#nagle?.beforeAcknowledgement();
+    this.#nagleGuard?.beforeAcknowledgement();
     this.#socket.send(JSON.stringify({ type: "negativeAcknowledge", messageId: id }));
   }
 
@@ -274,15 +275,15 @@ class WebSocketConsumer implements Consumer {
    * read every acknowledgement, and then waits long enough for a flush.
    */
   async close(): Promise<void> {
-    const sinceAcknowledgedMs = this.#clock.elapsed() - this.#acknowledgedAtMs;
-    if (sinceAcknowledgedMs < ACKNOWLEDGE_RECENT_MS) {
-      // If the service pauses, as for garbage collection, it would afterwards run the overdue flush
-      // and the close concurrently. Pinging only when the flush is due makes such a pause delay the
-      // answer, and therefore the close.
-      const untilDueMs = ACKNOWLEDGE_INTERVAL_MS - sinceAcknowledgedMs;
-      if (untilDueMs > 0) await this.#clock.sleep(untilDueMs, this.closed);
+    const sinceAcknowledgedMs = this.#clock.elapsed() - this.#lastAcknowledgedAtMs;
+    if (sinceAcknowledgedMs < RECENT_ACK_MS) {
+      // If the service pauses, for example for garbage collection, it would afterwards run the
+      // overdue flush and the close concurrently. So ping only once the flush is due: a pause then
+      // delays the ping's answer, and with it the close.
+      const untilFlushMs = ACK_FLUSH_INTERVAL_MS - sinceAcknowledgedMs;
+      if (untilFlushMs > 0) await this.#clock.sleep(untilFlushMs, this.closed);
       await this.roundTrip();
-      await this.#clock.sleep(ACKNOWLEDGE_FLUSH_MS, this.closed);
+      await this.#clock.sleep(ACK_FLUSH_WAIT_MS, this.closed);
     }
     this.#closed.abort();
     await this.#socket.close();

@@ -7,8 +7,7 @@
 
 import { StatusError } from "../errors.ts";
 
-/** A status of at least this value means that the fault lies with the broker. */
-const SERVER_ERROR = 500;
+const MIN_SERVER_ERROR_STATUS = 500;
 
 /** The hosts of one URL, and which of them to try first. */
 export class Hosts {
@@ -20,7 +19,6 @@ export class Hosts {
     this.#addresses = url.slice(url.indexOf("//") + 2).split(",");
   }
 
-  /** The number of hosts. */
   get count(): number {
     return this.#addresses.length;
   }
@@ -34,21 +32,22 @@ export class Hosts {
    */
   async ask<T>(signal: AbortSignal, request: (address: string) => Promise<T>): Promise<T> {
     const firstIndex = this.#preferredIndex;
-    for (let tries = 1;; tries++) {
-      const index = (firstIndex + tries - 1) % this.count;
+    for (let attempt = 1;; attempt++) {
+      const index = (firstIndex + attempt - 1) % this.count;
       const preferNextHost = (): void => {
+        // A concurrent call may already have chosen another host.
         if (this.#preferredIndex === index) this.#preferredIndex = (index + 1) % this.count;
       };
       // Move on as soon as the signal aborts: the caller may retry before this request rejects.
       signal.addEventListener("abort", preferNextHost);
       try {
-        const answer = await request(this.#addresses[index]!);
+        const response = await request(this.#addresses[index]!);
         this.#preferredIndex = index;
-        return answer;
+        return response;
       } catch (error) {
         const hasResponded = error instanceof StatusError;
-        if (!hasResponded || error.status >= SERVER_ERROR) preferNextHost();
-        if (hasResponded || signal.aborted || tries === this.count) throw error;
+        if (!hasResponded || error.status >= MIN_SERVER_ERROR_STATUS) preferNextHost();
+        if (hasResponded || signal.aborted || attempt === this.count) throw error;
       } finally {
         signal.removeEventListener("abort", preferNextHost);
       }

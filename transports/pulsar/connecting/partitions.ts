@@ -16,7 +16,7 @@ import { isUnsupported } from "../errors.ts";
 
 /** How long a message waits for a lookup. A late answer still applies to later messages. */
 const LOOKUP_TIMEOUT_MS = 2_000;
-/** How long a failed lookup is reused for the ledgers that it covers. */
+/** After a failed lookup, the ledgers that it covers trigger no new lookup for this long. */
 const RETRY_AFTER_MS = 10_000;
 
 interface Lookup {
@@ -36,11 +36,11 @@ export class Partitions {
   readonly #fetchCount: () => Promise<number>;
   readonly #clock: Clock;
   /** The latest partition count. `Infinity`, which accepts every partition, if it is unknown. */
-  #count = Infinity;
+  #latestCount = Infinity;
   /** Ledgers up to this id need no further lookup. */
   #verifiedLedger = -1;
   #highestCount = 0;
-  #lookup: Lookup | undefined;
+  #latestLookup: Lookup | undefined;
   /** True from a lookup's timeout until the next answer. Meanwhile, messages do not wait. */
   #isBrokerSilent = false;
 
@@ -51,18 +51,18 @@ export class Partitions {
   }
 
   /**
-   * Marks a ledger as verified, as when the client has just looked up the partitions itself. Also
-   * starts a first lookup, if there has been none.
+   * Marks all ledgers up to `ledger` as verified, for example because the client has just looked up
+   * the partitions itself. Also starts the first lookup, if there has been none.
    */
   trust(ledger: number): void {
     this.#verifiedLedger = Math.max(this.#verifiedLedger, ledger);
-    this.#lookup ??= this.#startLookup(ledger);
+    this.#latestLookup ??= this.#startLookup(ledger);
   }
 
   /** Returns true if a new lookup shows fewer partitions than an earlier one. Never rejects. */
   async haveShrunk(): Promise<boolean> {
     if (this.#highestCount > 0) await this.#startLookup(this.#verifiedLedger).done;
-    return this.#count < this.#highestCount;
+    return this.#latestCount < this.#highestCount;
   }
 
   /**
@@ -71,34 +71,36 @@ export class Partitions {
    * times out, the last known count decides.
    */
   verify(partition: number, ledger: number): Promise<boolean> | undefined {
-    if (ledger <= this.#verifiedLedger && partition < this.#count) return undefined;
-    let lookup = this.#lookup;
+    if (ledger <= this.#verifiedLedger && partition < this.#latestCount) return undefined;
+    let lookup = this.#latestLookup;
+    // Reuse the latest lookup unless it has expired, or does not cover this ledger. While the
+    // broker is silent, a new ledger alone starts no further lookup.
     if (
       lookup === undefined || this.#clock.elapsed() >= lookup.untilMs ||
       (ledger > lookup.ledger && !this.#isBrokerSilent)
     ) {
-      lookup = this.#lookup = this.#startLookup(Math.max(ledger, this.#verifiedLedger));
+      lookup = this.#latestLookup = this.#startLookup(Math.max(ledger, this.#verifiedLedger));
     }
     const done = this.#isBrokerSilent ? Promise.resolve() : lookup.done;
-    return done.then(() => partition < this.#count);
+    return done.then(() => partition < this.#latestCount);
   }
 
   #startLookup(ledger: number): Lookup {
-    const answered = this.#fetchCount().then((count) => {
+    const resultRecorded = this.#fetchCount().then((count) => {
       this.#isBrokerSilent = false;
-      this.#count = count;
+      this.#latestCount = count;
       this.#highestCount = Math.max(this.#highestCount, count);
       this.trust(ledger);
       lookup.untilMs = -Infinity;
     }, (error) => {
       // Forget the count, because the topic may have grown since the last answer.
-      this.#count = Infinity;
+      this.#latestCount = Infinity;
       // Without access to the admin API, retrying for this ledger cannot help.
       if (isUnsupported(error)) this.trust(ledger);
       lookup.untilMs = this.#clock.elapsed() + RETRY_AFTER_MS;
     });
-    const done = sleep(this.#clock, LOOKUP_TIMEOUT_MS, answered).then((isInTime) => {
-      if (!isInTime && lookup === this.#lookup) this.#isBrokerSilent = true;
+    const done = sleep(this.#clock, LOOKUP_TIMEOUT_MS, resultRecorded).then((hasSettledInTime) => {
+      if (!hasSettledInTime && lookup === this.#latestLookup) this.#isBrokerSilent = true;
     });
     const lookup: Lookup = { ledger, untilMs: Infinity, done };
     return lookup;

@@ -30,7 +30,8 @@ export class Topic {
   }
 
   /**
-   * Returns a queue's topic, by default `persistent://public/default/<queue>`. Contract: P2.
+   * Returns a queue's topic. Unless the options say otherwise, a bare name maps to
+   * `persistent://public/default/<queue>`. Contract: P2.
    *
    * @param queue A bare name, or a full name of the form `persistent://tenant/namespace/name`.
    * @param space The tenant, namespace and prefix to use for a bare name.
@@ -67,7 +68,7 @@ export class Topic {
   }
 }
 
-/** Maps a topic or partition to its queue name, which is bare if it lies in the given space. */
+/** Returns the queue name of a topic or partition: bare inside the `TopicSpace`, otherwise full. */
 export function queueOfTopic(name: string, { tenant, namespace, prefix }: TopicSpace): string {
   const topic = name.replace(/-partition-\d+$/, "");
   const spacePrefix = `persistent://${tenant}/${namespace}/${prefix}`;

@@ -7,7 +7,7 @@
 import { type UrlKeys, withUrlKeys } from "@bq/core/transport";
 import type { PulsarOptions } from "../options.ts";
 
-const KEYS: UrlKeys<PulsarOptions> = {
+const OPTIONS_BY_QUERY_KEY: UrlKeys<PulsarOptions> = {
   tenant: (tenant) => ({ tenant }),
   namespace: (namespace) => ({ namespace }),
   prefix: (prefix) => ({ prefix }),
@@ -19,5 +19,6 @@ const KEYS: UrlKeys<PulsarOptions> = {
 
 /** Merges the options from the URL's query into `options`. Explicit options take precedence. */
 export function withOptionsOfUrl(options: PulsarOptions): PulsarOptions {
-  return withUrlKeys(options, KEYS, []);
+  // The empty list makes every other query parameter an error.
+  return withUrlKeys(options, OPTIONS_BY_QUERY_KEY, []);
 }

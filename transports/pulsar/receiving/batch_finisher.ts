@@ -1,10 +1,10 @@
 /**
- * Finishes partly acknowledged batches when a subscription stops. Contract: P20a.
+ * Finishes partly acknowledged batches when a subscription stops.
  *
  * Another publisher may pack messages into a _batch_, which Pulsar redelivers whole unless one
  * consumer acknowledges all of it. So that the handled messages do not run again, the finisher
  * receives the rest of the batch, republishes those messages as copies, and acknowledges the
- * originals. If that fails, the broker redelivers the batch.
+ * originals. If that fails, the broker redelivers the batch. Contract: P20a.
  *
  * @module
  */
@@ -18,11 +18,11 @@ import type { PulsarReceived } from "../message.ts";
 /** Timeout for receiving the rest of the batches and publishing the copies. */
 const FINISH_TIMEOUT_MS = 20_000;
 /** If no message arrives for this long, the batches count as fully received. */
-const QUIET_MS = 2_000;
+const QUIET_TIMEOUT_MS = 2_000;
 
-/** Copies messages to the end of their topic. */
-type Copy = (
-  rest: readonly PulsarReceived[],
+/** Publishes copies of messages to the end of their topic. */
+type Copier = (
+  originals: readonly PulsarReceived[],
   signal: AbortSignal,
 ) => Promise<readonly PublishOutcome[]>;
 
@@ -30,17 +30,18 @@ type Copy = (
 export class BatchFinisher {
   readonly #batches: Batches;
   readonly #clock: Clock;
+  /** Aborted when the subscription must stop waiting for the broker. */
   readonly #ended: AbortSignal;
-  readonly #copy: Copy | undefined;
+  readonly #copier: Copier | undefined;
   #onArrival: (() => void) | undefined;
-  #finishing: Promise<void> = Promise.resolve();
+  #lastFinish: Promise<void> = Promise.resolve();
 
-  /** @param copy Undefined on an ordered subscription, where copies would break the order. */
-  constructor(batches: Batches, clock: Clock, ended: AbortSignal, copy: Copy | undefined) {
+  /** @param copier Undefined on an ordered subscription, whose order copies would break. */
+  constructor(batches: Batches, clock: Clock, ended: AbortSignal, copier: Copier | undefined) {
     this.#batches = batches;
     this.#clock = clock;
     this.#ended = ended;
-    this.#copy = copy;
+    this.#copier = copier;
   }
 
   /** Must be called whenever a message arrives. */
@@ -49,40 +50,41 @@ export class BatchFinisher {
   }
 
   /**
-   * Finishes the batches, after any earlier call has completed. With "undelivered", the messages
-   * that the subscriber already has are not copied.
+   * Finishes the batches, after any earlier call has completed. The scope "undelivered" leaves out
+   * the messages that the subscriber already has, because their handlers may still be running.
    */
-  finish(connection: Connection<Consumer>, which: "all" | "undelivered"): Promise<void> {
+  finish(connection: Connection<Consumer>, scope: "all" | "undelivered"): Promise<void> {
     const batches = this.#batches;
     const receiveAndCopy = async (signal: AbortSignal): Promise<void> => {
       const consumer = connection.current;
       if (consumer === undefined) return;
-      await this.#receiveRest(consumer, signal);
-      const rest = which === "all" ? batches.rest : batches.undelivered;
-      if (this.#copy === undefined || rest.length === 0 || signal.aborted) return;
-      const outcomes = await this.#copy(rest, signal);
+      await this.#receiveMissingMessages(consumer, signal);
+      const originals = scope === "all" ? batches.rest : batches.undelivered;
+      if (this.#copier === undefined || originals.length === 0 || signal.aborted) return;
+      const outcomes = await this.#copier(originals, signal);
       // If the consumer was lost meanwhile, the broker redelivers the originals.
       if (consumer !== connection.current) return;
-      for (const original of rest.filter((_, index) => outcomes[index]!.status === "confirmed")) {
-        consumer.acknowledge(original);
-        batches.acknowledged(original);
+      for (const message of originals.filter((_, i) => outcomes[i]!.status === "confirmed")) {
+        consumer.acknowledge(message);
+        batches.acknowledged(message);
       }
     };
-    return this.#finishing = this.#finishing.then(async () => {
+    return this.#lastFinish = this.#lastFinish.then(async () => {
       // Nothing to do if no message of a partly acknowledged batch is missing or unacknowledged.
       if (batches.awaited === 0 && batches.rest.length === 0) return;
       await withTimeout(FINISH_TIMEOUT_MS, this.#clock, this.#ended, receiveAndCopy);
     });
   }
 
-  async #receiveRest(consumer: Consumer, signal: AbortSignal): Promise<void> {
+  /** Requests the batches' missing messages, and waits until they arrive or the broker is quiet. */
+  async #receiveMissingMessages(consumer: Consumer, signal: AbortSignal): Promise<void> {
     while (this.#batches.awaited > 0 && !signal.aborted) {
       const arrival = new Promise<void>((resolve) => this.#onArrival = resolve);
       const missingPermits = this.#batches.awaited - consumer.permits;
       if (missingPermits > 0) consumer.permit(missingPermits);
       let isQuiet = true;
-      const arrivalNoted = arrival.then(() => void (isQuiet = false));
-      await sleep(this.#clock, QUIET_MS, firstOf(arrivalNoted, signal, () => {}));
+      const arrivalRecorded = arrival.then(() => void (isQuiet = false));
+      await sleep(this.#clock, QUIET_TIMEOUT_MS, firstOf(arrivalRecorded, signal, () => {}));
       if (isQuiet) return this.#batches.expectNoMore();
     }
   }

@@ -28,11 +28,12 @@ interface OpenBatch {
 /** The unfinished batches of one subscription. */
 export class Batches {
   readonly #acknowledgedIndexes: SettledMembers;
-  readonly #open: Map<string, OpenBatch> = new BoundedMap(MAX_BATCHES);
+  /** The batches that this consumer has not fully acknowledged, by their entry id. */
+  readonly #openBatches: Map<string, OpenBatch> = new BoundedMap(MAX_BATCHES);
   readonly #delivered: WeakSet<PulsarReceived> = new WeakSet();
 
-  constructor(settled: SettledMembers) {
-    this.#acknowledgedIndexes = settled;
+  constructor(acknowledgedIndexes: SettledMembers) {
+    this.#acknowledgedIndexes = acknowledgedIndexes;
   }
 
   /** How many messages of partly acknowledged batches have yet to arrive. */
@@ -42,7 +43,9 @@ export class Batches {
 
   /** The messages of partly acknowledged batches that have arrived but are not acknowledged. */
   get rest(): readonly PulsarReceived[] {
-    return this.#partlyAcknowledged.flatMap(({ unacknowledged }) => [...unacknowledged.values()]);
+    return this.#partlyAcknowledged.flatMap((
+      { unacknowledged },
+    ) => [...unacknowledged.values()]);
   }
 
   /** The messages in `rest` that have not been delivered to the subscriber. */
@@ -50,17 +53,17 @@ export class Batches {
     return this.rest.filter((received) => !this.#delivered.has(received));
   }
 
-  /** Records that a message was delivered to the subscriber. */
   delivered(received: PulsarReceived): void {
     this.#delivered.add(received);
   }
 
-  /** Records an arrival. Returns true for an acknowledged message that came back with its batch. */
+  /** Records an arrival. Returns true if the message was acknowledged before this redelivery. */
   arrived(received: PulsarReceived): boolean {
     if (received.batch === undefined) return false;
     const { entry, index, size } = received.batch;
-    const batch = this.#open.get(entry) ?? { awaited: size, unacknowledged: new Map() };
-    this.#open.set(entry, batch);
+    const batch = this.#openBatches.get(entry) ?? { awaited: size, unacknowledged: new Map() };
+    this.#openBatches.set(entry, batch);
+    // A batch arrives in index order, so only the messages after this one are still to come.
     batch.awaited = size - index - 1;
     batch.unacknowledged.set(index, received);
     return this.#acknowledgedIndexes.get(entry)?.has(index) ?? false;
@@ -68,12 +71,12 @@ export class Batches {
 
   /** Records an acknowledgement, and forgets the batch if it is now complete. */
   acknowledged({ batch: member }: PulsarReceived): void {
-    const batch = member && this.#open.get(member.entry);
+    const batch = member && this.#openBatches.get(member.entry);
     if (member === undefined || batch === undefined) return;
     const { entry, index } = member;
     batch.unacknowledged.delete(index);
     if (batch.awaited === 0 && batch.unacknowledged.size === 0) {
-      this.#open.delete(entry);
+      this.#openBatches.delete(entry);
       this.#acknowledgedIndexes.delete(entry);
       return;
     }
@@ -93,11 +96,11 @@ export class Batches {
 
   /** Forgets the arrivals of a lost consumer, but not which messages were acknowledged. */
   clear(): void {
-    this.#open.clear();
+    this.#openBatches.clear();
   }
 
   get #partlyAcknowledged(): readonly OpenBatch[] {
-    return [...this.#open].filter(([entry]) => this.#acknowledgedIndexes.has(entry)).map((
+    return [...this.#openBatches].filter(([entry]) => this.#acknowledgedIndexes.has(entry)).map((
       [, batch],
     ) => batch);
   }

@@ -23,14 +23,14 @@ const WIDE_WINDOW_MARGIN = 8;
 interface ConsumerOptions {
   readonly usesNativeClient: boolean;
   readonly ordered: boolean;
-  /** The user's option, which fixes the size. */
+  /** The user's option. If it is set, the receiver queue always has this size. */
   readonly receiverQueueSize: number | undefined;
 }
 
 /** The size of one subscription's consumer. */
 export class ConsumerSize {
   readonly receiverQueueSize: number;
-  readonly #subscriber: Book<unknown>["options"];
+  readonly #subscribeOptions: Book<unknown>["options"];
   readonly #flow: Flow;
   /**
    * True if the receiver queue was sized for a wide window. Undefined if its size does not depend
@@ -39,9 +39,9 @@ export class ConsumerSize {
   readonly #hasLargeReceiverQueue: boolean | undefined;
   #windowSize: number;
 
-  constructor(subscriber: Book<unknown>["options"], flow: Flow, options: ConsumerOptions) {
-    const { prefetch, window = prefetch, mayWait } = subscriber;
-    this.#subscriber = subscriber;
+  constructor(subscribeOptions: Book<unknown>["options"], flow: Flow, options: ConsumerOptions) {
+    const { prefetch, window = prefetch, mayWait } = subscribeOptions;
+    this.#subscribeOptions = subscribeOptions;
     this.#flow = flow;
     this.#windowSize = window;
     // A native client refills its receiver queue across the network, so a small one slows quick
@@ -62,20 +62,20 @@ export class ConsumerSize {
    * hysteresis, so that a window that wavers does not replace the consumer each time.
    */
   resize(window: number, permittedOrBuffered: number): void {
-    const { prefetch, fair, recall } = this.#subscriber;
-    // A _fair_ worker, which lets tenants take turns, has a permit limit that can rise. Tolerate
-    // its maximum, because a replaced consumer would keep its receiver queue until its last handler
-    // finished.
+    const { prefetch, fair, recall } = this.#subscribeOptions;
+    // A _fair_ worker shares its handlers among tenants, and its permit limit can rise. Tolerate
+    // the highest limit, because replacing the consumer gains little: the old one would keep its
+    // receiver queue until its last handler finished.
     const maxFairPermits = fair ? fairPermitsOf(prefetch) + MAX_EXTRA_PERMITS : 0;
-    const maxTolerated = Math.max(2 * window + WIDE_WINDOW_MARGIN, maxFairPermits);
+    const maxToleratedMessages = Math.max(2 * window + WIDE_WINDOW_MARGIN, maxFairPermits);
     const hasShrunk = window < this.#windowSize;
     const isReceiverQueueTooLarge = this.#hasLargeReceiverQueue && window <= prefetch;
     const isReceiverQueueTooSmall = this.#hasLargeReceiverQueue === false &&
       window >= 2 * (prefetch + 2 * WIDE_WINDOW_MARGIN);
-    const holdsTooMany = hasShrunk &&
-      (permittedOrBuffered > maxTolerated || isReceiverQueueTooLarge);
+    const isConsumerTooLarge = hasShrunk &&
+      (permittedOrBuffered > maxToleratedMessages || isReceiverQueueTooLarge);
     if (hasShrunk) this.#flow.resetPermitLimit();
     this.#windowSize = window;
-    if (holdsTooMany || isReceiverQueueTooSmall) recall?.();
+    if (isConsumerTooLarge || isReceiverQueueTooSmall) recall?.();
   }
 }

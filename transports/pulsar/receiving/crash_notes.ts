@@ -58,24 +58,24 @@ const RECONNECT_GRACE_MS = 60_000;
 /** Minimum interval between two syncs that are triggered by redeliveries. */
 const REDELIVERY_SYNC_INTERVAL_MS = 1_000;
 /** Maximum number of stored crash counts. The oldest are dropped. */
-const MAX_COUNTS = 100;
+const MAX_CRASH_COUNTS = 100;
 /** Maximum number of message ids in a list. The oldest are dropped. */
-const MAX_IDS = 2_000;
+const MAX_LISTED_IDS = 2_000;
 /**
  * A suspect that was acknowledged before the crash is never redelivered, and so never cleared. The
  * suspect list therefore expires if it stays unchanged for this long.
  */
 const SUSPECTS_TTL_MS = 86_400_000;
 /**
- * Another worker may have read the properties before our write, and then undo it with its own. So a
- * write is verified after a pause: this delay plus the duration of our read and write, with the sum
- * multiplied by a random factor of 1 to 2. It is also the base of the backoff after an overlap.
+ * Another worker may read the properties just before this worker's write, and then overwrite it.
+ * So a write is verified after a pause of (this delay + the duration of the read and write), times
+ * a random factor of 1 to 2. This is also the base of the backoff after overlapping writes.
  */
 const VERIFY_DELAY_MS = 30;
 /** Maximum number of writes in one sync, if other workers keep undoing them. */
-const MAX_WRITES = 4;
+const MAX_WRITES_PER_SYNC = 4;
 /** Maximum retries per sync of a write that the broker refuses for overlapping another write. */
-const MAX_OVERLAPS = 4;
+const MAX_OVERLAP_RETRIES = 4;
 /** A failed sync is retried when a message arrives at least this long afterwards. */
 const RETRY_AFTER_MS = 10_000;
 /** If a read takes longer than this, a quick stop may have no time to remove the worker's name. */
@@ -85,14 +85,14 @@ export const SLOW_LEAVE_TIMEOUT_MS = 10_000;
 
 /** One transport's notes on one queue. They outlive a resubscribe. No method rejects. */
 export class CrashNotes {
-  /** A separate client, because the transport's own aborts its requests when closing begins. */
+  /** A separate admin client, because the transport's aborts its requests when closing begins. */
   readonly #admin: Admin;
   readonly #closed: AbortController = new AbortController();
   readonly #topic: Topic;
   readonly #context: TransportContext;
   readonly #transportId: string;
   /** This transport's registered worker names, each with its concurrency. */
-  readonly #workers: Map<string, number> = new Map();
+  readonly #concurrencyByWorker: Map<string, number> = new Map();
   /** Where the properties are stored: the first partition, or the topic if it is unpartitioned. */
   #notesTopic: Topic | undefined;
   #lastWorkerNumber = 0;
@@ -106,7 +106,7 @@ export class CrashNotes {
   /** The ordering keys of the messages inherited since the last death. */
   readonly #inheritedMessageKeys: Set<string | undefined> = new Set();
   #wasLastReadSlow = false;
-  /** Whether the properties may contain this transport's worker names, and its inherited list. */
+  /** Whether the stored properties may contain this transport's worker names or inherited list. */
   #mayHaveStoredName = false;
   #mayHaveStoredList = false;
   /** The suspects and their crash counts as of the last sync, by message id. */
@@ -120,15 +120,16 @@ export class CrashNotes {
   readonly #highestPositions: Map<bigint, Position> = new Map();
   #redeliverySyncAtMs = -Infinity;
   #connectionLostAtMs = -Infinity;
-  /** The end of the queue of syncs, which run one at a time. */
+  /** The sync that was queued last. Syncs run one at a time, so the next one waits for it. */
   #lastSync: Promise<void> = Promise.resolve();
   /** A queued sync that has not started. Messages inherited or cleared meanwhile all share it. */
-  #sharedSync: Promise<void> | undefined;
+  #queuedSync: Promise<void> | undefined;
   /** When to retry a failed sync, or `Infinity` if no retry is needed. */
   #retryAtMs = Infinity;
-  readonly #warned: Once = new Once();
+  readonly #crashLoopWarning: Once = new Once();
   /** True if the last read showed a consumer that does not belong to this transport. */
   #hasOtherConsumers = false;
+  /** The names of the subscription's consumers, as of the last read. */
   #consumersAtLastRead: readonly string[] = [];
 
   constructor(
@@ -155,13 +156,13 @@ export class CrashNotes {
 
   /** Registers a worker, whose consumer must already be open, and checks for dead workers. */
   join(name: string, concurrency: number): Promise<void> {
-    this.#workers.set(name, concurrency);
+    this.#concurrencyByWorker.set(name, concurrency);
     return this.#sync();
   }
 
   /** Unregisters a worker. Call it before the consumer closes, or the stop looks like a crash. */
   leave(name: string): Promise<void> {
-    return this.#workers.delete(name) ? this.#sync() : Promise.resolve();
+    return this.#concurrencyByWorker.delete(name) ? this.#sync() : Promise.resolve();
   }
 
   /**
@@ -207,8 +208,8 @@ export class CrashNotes {
     if (this.#retryAtMs < Infinity && this.#context.clock.elapsed() >= this.#retryAtMs) {
       void this.#sync();
     }
-    const highest = this.#highestPositions.get(stored.partition);
-    if (highest === undefined || !isBefore(stored.position, highest)) {
+    const highestPosition = this.#highestPositions.get(stored.partition);
+    if (highestPosition === undefined || !isBefore(stored.position, highestPosition)) {
       return void this.#highestPositions.set(stored.partition, stored.position);
     }
     const nowMs = this.#context.clock.elapsed();
@@ -241,7 +242,7 @@ export class CrashNotes {
     }
     this.#inheritedMessageKeys.add(received.key);
     this.#inheritedIds.add(id);
-    return this.#sharedSync ??= this.#sync();
+    return this.#queuedSync ??= this.#sync();
   }
 
   /**
@@ -252,13 +253,16 @@ export class CrashNotes {
     if (this.#inheritedIds.size > 0) this.#inheritedIds.delete(idOf(received)!);
   }
 
-  /** Returns 0 for a normal message. For a suspect, returns 1 plus its crashes in solo runs. */
+  /** Returns 0 for a normal message, and for a suspect 1 plus its crashes in solo runs. */
   crashesOf(received: PulsarReceived): number {
     const id = this.#suspects.size + this.#crashCounts.size > 0 ? idOf(received) : undefined;
     return id === undefined ? 0 : this.#crashCounts.get(id) ?? Number(this.#suspects.has(id));
   }
 
-  /** Counts a crash before a solo run, since a dead worker cannot write. `clear` undoes that. */
+  /**
+   * Announces a solo run, and counts a crash in advance, because a dead worker cannot write. If the
+   * worker survives, `clear` removes the count.
+   */
   runsAlone(received: PulsarReceived, crashes: number): Promise<void> {
     const id = this.#soloRunId = idOf(received)!;
     this.#pendingCounts.set(id, `${crashes + 1} ${this.#context.clock.now()} ${this.#transportId}`);
@@ -283,7 +287,7 @@ export class CrashNotes {
     if (this.#soloRunId === id) this.#soloRunId = undefined;
     this.#suspects.delete(id);
     this.#pendingCounts.set(id, undefined);
-    return this.#sharedSync ??= this.#sync();
+    return this.#queuedSync ??= this.#sync();
   }
 
   /**
@@ -297,8 +301,9 @@ export class CrashNotes {
       (error) => {
         this.#retryAtMs = this.#context.clock.elapsed() + RETRY_AFTER_MS;
         if (!isUnsupported(error)) return;
+        // The admin API is not configured or denies access, so stop tracking stored notes.
         this.#mayHaveStoredName = this.#mayHaveStoredList = false;
-        if (!this.#warned.first()) return;
+        if (!this.#crashLoopWarning.first()) return;
         const message =
           `a message of '${this.#topic.name}' that crashes its worker is redelivered without a ` +
           "limit, because the worker cannot store crash counts in the properties of the " +
@@ -319,14 +324,14 @@ export class CrashNotes {
    */
   async #runSync(isAfterClose: boolean): Promise<void> {
     const { clock, random } = this.#context;
-    this.#sharedSync = undefined;
-    const changes = new Map(this.#pendingCounts);
+    this.#queuedSync = undefined;
+    const countChanges = new Map(this.#pendingCounts);
     const notesTopic = this.#notesTopic ??= await this.#admin.firstPartition(this.#topic);
     // Workers often stop together. So after a close, a worker whose consumer has disappeared since
     // the sync in `leave` is assumed to have stopped cleanly.
     let previousConsumers = isAfterClose ? this.#consumersAtLastRead : [];
     let overlaps = 0;
-    for (let writes = 0; writes < MAX_WRITES + overlaps; writes++) {
+    for (let writes = 0; writes < MAX_WRITES_PER_SYNC + overlaps; writes++) {
       const readStartMs = clock.elapsed();
       const state = await this.#admin.subscriptionState(notesTopic);
       this.#wasLastReadSlow = clock.elapsed() - readStartMs > SLOW_READ_MS;
@@ -338,25 +343,25 @@ export class CrashNotes {
         this.#retryAtMs = clock.elapsed() + RETRY_AFTER_MS;
         return;
       }
-      // A worker may have removed its name and closed just before our last write, which then
-      // restored the name. So remove the names of consumers that have closed since the last read.
+      // Another worker may have removed its name and closed just before this sync's last write,
+      // which restored the name. So remove the names of consumers that closed since the last read.
       const closedConsumers = previousConsumers.filter((name) => !state.consumers.includes(name));
-      const properties = this.#reviseProperties(state, changes, closedConsumers);
+      const properties = this.#reviseProperties(state, countChanges, closedConsumers);
       this.#consumersAtLastRead = state.consumers;
       this.#hasOtherConsumers = state.consumers.some((name) => !name.startsWith(this.#transportId));
       const storedEntries = Object.entries(state.properties);
       const isUnchanged = storedEntries.length === properties.size &&
         storedEntries.every(([key, value]) => properties.get(key) === value);
-      const hasName = this.#workers.size > 0;
-      const hasList = properties.has(INHERITED_PREFIX + this.#transportId);
+      const hasWorkerName = this.#concurrencyByWorker.size > 0;
+      const hasInheritedList = properties.has(INHERITED_PREFIX + this.#transportId);
       // Set these before writing, because a write can take effect even if its response is lost.
-      this.#mayHaveStoredName ||= hasName;
-      this.#mayHaveStoredList ||= hasList;
+      this.#mayHaveStoredName ||= hasWorkerName;
+      this.#mayHaveStoredList ||= hasInheritedList;
       const isStored = isUnchanged ||
         await this.#admin.setProperties(
           notesTopic,
           Object.fromEntries(properties),
-          overlaps < MAX_OVERLAPS,
+          overlaps < MAX_OVERLAP_RETRIES,
         );
       if (!isStored) {
         // The broker refused the write, because it overlapped another worker's write.
@@ -365,37 +370,37 @@ export class CrashNotes {
         continue;
       }
       previousConsumers = state.consumers;
-      this.#mayHaveStoredName = hasName;
-      this.#mayHaveStoredList = hasList;
+      this.#mayHaveStoredName = hasWorkerName;
+      this.#mayHaveStoredList = hasInheritedList;
       if (isUnchanged || !this.#hasOtherConsumers) break;
       await clock.sleep((VERIFY_DELAY_MS + clock.elapsed() - readStartMs) * (1 + random()));
     }
     // A count that changed again during this sync stays pending.
-    for (const [key, value] of changes) {
-      if (this.#pendingCounts.get(key) === value) this.#pendingCounts.delete(key);
+    for (const [id, value] of countChanges) {
+      if (this.#pendingCounts.get(id) === value) this.#pendingCounts.delete(id);
     }
   }
 
   /** Updates this object from the stored properties, and returns the properties to write. */
   #reviseProperties(
     state: SubscriptionState,
-    changes: ReadonlyMap<string, string | undefined>,
+    countChanges: ReadonlyMap<string, string | undefined>,
     closedConsumers: readonly string[],
   ): Map<string, string> {
     const properties = new Map(Object.entries(state.properties));
-    const soloRunners = this.#reviseCounts(properties, changes);
-    this.#removeNames(properties, closedConsumers);
+    const soloTransportIds = this.#reviseCounts(properties, countChanges);
+    this.#removeOwnAndClosed(properties, closedConsumers);
     if (this.#context.clock.elapsed() - this.#connectionLostAtMs >= RECONNECT_GRACE_MS) {
-      this.#findDeadWorkers(properties, state, soloRunners);
+      this.#findDeadWorkers(properties, state, soloTransportIds);
     }
-    this.#reviseSuspects(properties, changes);
-    for (const [name, concurrency] of this.#workers) {
+    this.#reviseSuspects(properties, countChanges);
+    for (const [name, concurrency] of this.#concurrencyByWorker) {
       properties.set(WORKER_PREFIX + name, String(concurrency));
     }
-    if (this.#workers.size > 0 && this.#inheritedIds.size > 0) {
+    if (this.#concurrencyByWorker.size > 0 && this.#inheritedIds.size > 0) {
       properties.set(
         INHERITED_PREFIX + this.#transportId,
-        [...this.#inheritedIds].slice(-MAX_IDS).join(" "),
+        [...this.#inheritedIds].slice(-MAX_LISTED_IDS).join(" "),
       );
     }
     return properties;
@@ -407,9 +412,9 @@ export class CrashNotes {
    */
   #reviseCounts(
     properties: Map<string, string>,
-    changes: ReadonlyMap<string, string | undefined>,
+    countChanges: ReadonlyMap<string, string | undefined>,
   ): string[] {
-    for (const [id, value] of changes) {
+    for (const [id, value] of countChanges) {
       if (value === undefined) properties.delete(CRASHES_PREFIX + id);
       else properties.set(CRASHES_PREFIX + id, value);
     }
@@ -419,7 +424,7 @@ export class CrashNotes {
         return { key, count: Number(count) || 0, atMs: Number(atMs) || 0, runner };
       },
     ).sort((a, b) => b.atMs - a.atMs);
-    for (const { key } of counts.splice(MAX_COUNTS)) properties.delete(key);
+    for (const { key } of counts.splice(MAX_CRASH_COUNTS)) properties.delete(key);
     // A count is raised before the solo run. This transport is alive, so its own run did not crash.
     this.#crashCounts = new Map(
       counts.map((
@@ -433,7 +438,7 @@ export class CrashNotes {
    * Removes the worker names that must not be mistaken for dead: this transport's own names, and
    * those of workers whose consumers have just closed.
    */
-  #removeNames(properties: Map<string, string>, closedConsumers: readonly string[]): void {
+  #removeOwnAndClosed(properties: Map<string, string>, closedConsumers: readonly string[]): void {
     for (const key of properties.keys()) {
       const hasLeft = closedConsumers.some((name) => (WORKER_PREFIX + name).startsWith(key));
       if (
@@ -448,7 +453,7 @@ export class CrashNotes {
   /** Turns the inherited messages of dead workers into suspects, and drops cleared suspects. */
   #reviseSuspects(
     properties: Map<string, string>,
-    changes: ReadonlyMap<string, string | undefined>,
+    countChanges: ReadonlyMap<string, string | undefined>,
   ): void {
     const nowMs = this.#context.clock.now();
     const [changedAtMs, ...storedIds] = properties.get(SUSPECTS_KEY)?.split(" ") ?? [];
@@ -461,15 +466,15 @@ export class CrashNotes {
       const ownerKeys = [...properties.keys()].filter((workerKey) =>
         workerKey.startsWith(ownerKeyPrefix)
       );
-      // Keep the list while its transport has a live worker. If all its workers are dead, the list
-      // becomes suspects. If no name is registered at all, as after a clean stop, just drop it.
-      // That also drops this transport's own list, which `#reviseProperties` then rebuilds.
+      // Keep the list while its transport has a live worker. If all its workers are dead, the ids
+      // become suspects. If the transport has no registered name, as after a clean stop, drop the
+      // list. This transport's own list is dropped too, and `#reviseProperties` rebuilds it.
       if (ownerKeys.some((workerKey) => !this.#deadWorkerKeys.has(workerKey))) continue;
       if (ownerKeys.length > 0) ids.split(" ").forEach((id) => suspects.add(id));
       properties.delete(key);
     }
-    for (const [id, count] of changes) if (count === undefined) suspects.delete(id);
-    const ids = [...suspects].slice(-MAX_IDS).join(" ");
+    for (const [id, count] of countChanges) if (count === undefined) suspects.delete(id);
+    const ids = [...suspects].slice(-MAX_LISTED_IDS).join(" ");
     if (ids === "") properties.delete(SUSPECTS_KEY);
     else if (ids !== storedIds.join(" ")) properties.set(SUSPECTS_KEY, `${nowMs} ${ids}`);
   }
@@ -478,32 +483,32 @@ export class CrashNotes {
    * Marks each worker name without a consumer as dead, and prepares to inherit the messages of the
    * workers that are newly dead.
    *
-   * @param soloRunners The transports that are in a solo run. If one of them has died, the
+   * @param soloTransportIds The transports that are in a solo run. If one of them has died, the
    *   suspect's crash count already explains the death, so nothing is inherited from it.
    */
   #findDeadWorkers(
     properties: Map<string, string>,
     { consumers, backlog }: SubscriptionState,
-    soloRunners: readonly string[],
+    soloTransportIds: readonly string[],
   ): void {
     const nowMs = this.#context.clock.now();
     const deadKeys = new Set<string>();
     // `backlog` covers only `#notesTopic`, so it is an upper bound only for an unpartitioned topic.
     const maxToInherit = this.#notesTopic?.name === this.#topic.name
-      ? Math.min(backlog, MAX_IDS)
-      : MAX_IDS;
+      ? Math.min(backlog, MAX_LISTED_IDS)
+      : MAX_LISTED_IDS;
     for (const [key, value] of properties) {
       const name = key.slice(WORKER_PREFIX.length);
       if (
         !key.startsWith(WORKER_PREFIX) || consumers.some((consumer) => consumer.startsWith(name))
       ) continue;
-      const [concurrency = 0, foundAtMs = nowMs] = value.split(" ").map(Number);
-      const isRecentDeath = Math.abs(nowMs - foundAtMs) < KEEP_DEAD_NAME_MS && concurrency > 0;
-      if (!isRecentDeath || soloRunners.some((runner) => name.startsWith(runner))) {
+      const [concurrency = 0, foundDeadAtMs = nowMs] = value.split(" ").map(Number);
+      const isRecentDeath = Math.abs(nowMs - foundDeadAtMs) < KEEP_DEAD_NAME_MS && concurrency > 0;
+      if (!isRecentDeath || soloTransportIds.some((runner) => name.startsWith(runner))) {
         properties.delete(key);
         continue;
       }
-      properties.set(key, `${concurrency} ${foundAtMs}`);
+      properties.set(key, `${concurrency} ${foundDeadAtMs}`);
       deadKeys.add(key);
       if (this.#deadWorkerKeys.has(key)) continue;
       // Workers that die one after another had the same messages, so take the maximum, not the sum.

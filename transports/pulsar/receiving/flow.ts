@@ -2,8 +2,8 @@
  * Calculates the flow control of a Pulsar consumer: how many _permits_ to send, each of which
  * requests one message, and the size of the _receiver queue_, into which the client prefetches.
  *
- * A _fair_ worker lets tenants take turns. Messages that wait in its consumer miss their turn,
- * because the broker no longer counts them as ready. So a fair worker's permits are limited.
+ * A _fair_ worker shares its handlers evenly among tenants. It cannot choose among messages that
+ * wait in its consumer, because the broker no longer counts them as ready. So it gets few permits.
  *
  * @module
  */
@@ -16,7 +16,10 @@ export const MAX_RECEIVER_QUEUE = 1_000;
  * returns the queued messages to the broker.
  */
 export const LARGE_RECEIVER_QUEUE = 64;
-/** Limits on the _look-ahead_: the messages that wait for a busy key while others are received. */
+/**
+ * Limits on the _look-ahead_: the messages that wait for an earlier message with the same key,
+ * while the consumer keeps receiving in order to find other keys.
+ */
 const MAX_LOOK_AHEAD = 1_000;
 const MAX_LOOK_AHEAD_BYTES = 64 * 1_024 * 1_024;
 
@@ -41,12 +44,12 @@ export function fairPermitsOf(prefetch: number): number {
 
 /** Decides how many permits a subscription sends: one for each message that a receive wants. */
 export class Flow {
-  readonly #maxPermits: number;
+  readonly #basePermitLimit: number;
   #extraPermits = 0;
   #largestMessageBytes = 1;
 
-  constructor(maxPermits: number = Infinity) {
-    this.#maxPermits = maxPermits;
+  constructor(basePermitLimit: number = Infinity) {
+    this.#basePermitLimit = basePermitLimit;
   }
 
   /** The look-ahead limit in messages. The byte limit is estimated from the largest message. */
@@ -54,7 +57,6 @@ export class Flow {
     return Math.min(MAX_LOOK_AHEAD, Math.floor(MAX_LOOK_AHEAD_BYTES / this.#largestMessageBytes));
   }
 
-  /** Records the size of a message that has arrived. */
   arrived(bytes: number): void {
     this.#largestMessageBytes = Math.max(this.#largestMessageBytes, bytes);
   }
@@ -71,20 +73,22 @@ export class Flow {
   /**
    * Returns the number of permits to send now.
    *
-   * @param buffer How many messages the pending receives have `wanted`, and how many are buffered.
+   * @param buffer The number of messages that pending receives want, and the number buffered.
    * @param outstandingPermits Permits that were sent, and whose messages have not arrived.
-   * @param remaining How many more messages a snapshot read may deliver, otherwise `Infinity`.
+   * @param snapshotLimit Undelivered messages of a fixed-size read, otherwise `Infinity`.
    */
   missing(
     { wanted, length }: { readonly wanted: number; readonly length: number },
     outstandingPermits: number,
-    remaining: number,
+    snapshotLimit: number,
   ): number {
-    // If a receive is waiting, every buffered message must have a busy key, so request others.
+    // If a receive is waiting, every buffered message must be blocked by an earlier message of its
+    // key. Such messages cannot serve the receive, so request others in their place.
     const blocked = wanted > 0 ? Math.min(length, this.lookAhead) : 0;
-    const maxPermits = this.#maxPermits + this.#extraPermits;
-    const missing = Math.min(wanted + blocked, remaining, maxPermits) - length - outstandingPermits;
+    const limit = this.#basePermitLimit + this.#extraPermits;
+    const shortfall = Math.min(wanted + blocked, snapshotLimit, limit) - length -
+      outstandingPermits;
     // To save frames, wait until the shortfall exceeds an eighth of the outstanding permits.
-    return 8 * missing > outstandingPermits ? Math.max(0, missing) : 0;
+    return 8 * shortfall > outstandingPermits ? Math.max(0, shortfall) : 0;
   }
 }

@@ -8,9 +8,9 @@
  * - The consumer has stopped receiving, and another consumer is idle. The topic must have no other
  *   subscription and no ready messages, so that the copy is next in line, and no other subscription
  *   receives it.
- * - A _fair_ worker, which lets tenants take turns, has a _surplus_: more buffered messages than
- *   `maxKept`, brought in by its remaining permits. A fair queue has its topic to itself, and if
- *   the backlog is short, the workers soon reach the copies.
+ * - A _fair_ worker, which shares its handlers among tenants, has a _surplus_: more than `maxKept`
+ *   buffered messages, because earlier requests for messages cannot be withdrawn. A fair queue has
+ *   its topic to itself, and if the backlog is short, the workers soon reach the copies.
  *
  * @module
  */
@@ -23,18 +23,20 @@ import type { ReceiveBuffer } from "./receive_buffer.ts";
 const INITIAL_INTERVAL_MS = 250;
 const MAX_INTERVAL_MS = 1_000;
 /**
- * A surplus stays in the buffer while more messages than this are ready. It then comes first when
- * the fair worker next _sweeps_, that is, receives the backlog in bulk.
+ * While the broker has more ready messages than this, a surplus stays in the buffer. The fair
+ * worker then gets the surplus first when it next receives the backlog in bulk.
  */
-const SHORT_BACKLOG = 1_000;
+const MAX_SHORT_BACKLOG = 1_000;
 
 /** The parts of a subscription that {@linkcode HandOver} uses. */
 export interface HandOverSetup {
   readonly clock: Clock;
   readonly buffer: ReceiveBuffer;
+  /** `current` is the open consumer. It is only compared, to detect that the consumer was lost. */
   readonly connection: { readonly current: unknown };
   /** How many buffered messages are tolerated. `Infinity` unless the worker is fair. */
   readonly maxKept: number;
+  /** False if a copy would lose a redelivery or crash count, or the message is in a batch. */
   mayCopy(received: PulsarReceived): boolean;
   /** True if another consumer is idle, no message is ready, and no other subscription exists. */
   hasIdleConsumer(signal: AbortSignal): Promise<boolean>;
@@ -47,8 +49,8 @@ export interface HandOverSetup {
 export class HandOver {
   readonly #setup: HandOverSetup;
   readonly #closing: AbortController = new AbortController();
-  #isStopped = false;
-  #running: Promise<void> | undefined;
+  #hasStoppedReceiving = false;
+  #checkLoop: Promise<void> | undefined;
 
   constructor(setup: HandOverSetup) {
     this.#setup = setup;
@@ -56,26 +58,26 @@ export class HandOver {
 
   /** Starts the periodic checks if there is a surplus. They continue while the surplus lasts. */
   start(): void {
-    if (this.#hasSurplus) this.#running ??= this.#run();
+    if (this.#hasSurplus) this.#checkLoop ??= this.#runChecks();
   }
 
   /** Records that the consumer has stopped receiving, and checks periodically until it closes. */
   stopped(): void {
-    this.#isStopped = true;
-    this.#running ??= this.#run();
+    this.#hasStoppedReceiving = true;
+    this.#checkLoop ??= this.#runChecks();
   }
 
   /** Stops the checks, and waits for the copies that are being published. Never rejects. */
   async close(): Promise<void> {
     this.#closing.abort();
-    await this.#running;
+    await this.#checkLoop;
   }
 
   get #hasSurplus(): boolean {
     return this.#setup.buffer.length > this.#setup.maxKept;
   }
 
-  async #run(): Promise<void> {
+  async #runChecks(): Promise<void> {
     const { clock, buffer } = this.#setup;
     const { signal } = this.#closing;
     let waitMs = INITIAL_INTERVAL_MS;
@@ -90,11 +92,11 @@ export class HandOver {
           await this.#shouldHandOver(bufferedBefore) && !signal.aborted &&
           !await this.#replaceWithCopies()
         ) return;
-      } while (this.#isStopped || this.#hasSurplus);
+      } while (this.#hasStoppedReceiving || this.#hasSurplus);
     } catch {
       // The worker can still receive the remaining messages, or the close requeues them.
     } finally {
-      this.#running = undefined;
+      this.#checkLoop = undefined;
     }
   }
 
@@ -105,11 +107,11 @@ export class HandOver {
     if (!buffer.messages.some(mayCopy)) return false;
     const isSurplusStuck = (): boolean =>
       buffer.messages.filter((message) => bufferedBefore.has(message)).length > maxKept;
-    if (!isSurplusStuck()) return this.#isStopped && await hasIdleConsumer(signal);
+    if (!isSurplusStuck()) return this.#hasStoppedReceiving && await hasIdleConsumer(signal);
     // If counting fails, hand over anyway. It is better for the messages to move to the end of the
     // topic than to wait here for the slowest handler.
-    const ready = await firstOf(countReady(), signal).catch(() => 0);
-    return ready <= SHORT_BACKLOG && isSurplusStuck();
+    const readyCount = await firstOf(countReady(), signal).catch(() => 0);
+    return readyCount <= MAX_SHORT_BACKLOG && isSurplusStuck();
   }
 
   /** Returns false if a copy was not confirmed. Its original is then back in the buffer. */

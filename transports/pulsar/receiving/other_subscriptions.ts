@@ -1,6 +1,7 @@
 /**
- * Keeps a fair queue from using a topic that has other subscriptions. A fair worker sets messages
- * aside and later _releases_ them by republishing, so other subscriptions would receive them twice.
+ * Keeps a fair queue, whose workers are shared evenly among tenants, from using a topic that has
+ * other subscriptions. A fair worker sets messages aside and later _releases_ them by republishing,
+ * so other subscriptions would receive them twice.
  *
  * @module
  */
@@ -10,14 +11,14 @@ import type { Admin } from "../clients/admin_api.ts";
 import type { Topic } from "../connecting/topics.ts";
 
 /** How long a subscribe waits for the list of subscriptions. Without the list, it goes ahead. */
-const TIMEOUT_MS = 5_000;
+const LIST_TIMEOUT_MS = 5_000;
 
 /** Checks the topic each time a fair worker subscribes. */
 export class OtherSubscriptions {
   readonly #admin: Admin;
   readonly #context: TransportContext;
-  /** The queues on which a fair worker has started, and whether a warning was emitted since. */
-  readonly #startedQueues: Map<string, "alone" | "warned"> = new Map();
+  /** Absent until a queue passes a check, "alone" after that, and "warned" once one has failed. */
+  readonly #stateByQueue: Map<string, "alone" | "warned"> = new Map();
 
   constructor(admin: Admin, context: TransportContext) {
     this.#admin = admin;
@@ -29,16 +30,16 @@ export class OtherSubscriptions {
    * because a worker subscribes again after a pause, and a pause must not make it fail.
    */
   async check(queue: string, topic: Topic, ended: AbortSignal): Promise<void> {
-    const state = this.#startedQueues.get(queue);
+    const state = this.#stateByQueue.get(queue);
     if (state === "warned") return;
     const listOthers = (signal: AbortSignal): Promise<string[]> =>
       this.#admin.otherSubscriptions(topic, signal);
-    const others = await withTimeout(TIMEOUT_MS, this.#context.clock, ended, listOthers).catch(
+    const others = await withTimeout(LIST_TIMEOUT_MS, this.#context.clock, ended, listOthers).catch(
       () => [],
     );
-    if (others.length === 0) return void this.#startedQueues.set(queue, "alone");
-    const names = others.map((name) => `'${name}'`).join(", ");
-    const problem = `the topic of '${queue}' has other subscriptions (${names}), ` +
+    if (others.length === 0) return void this.#stateByQueue.set(queue, "alone");
+    const quotedNames = others.map((name) => `'${name}'`).join(", ");
+    const problem = `the topic of '${queue}' has other subscriptions (${quotedNames}), ` +
       "which would get each released message again";
     if (state === undefined) {
       throw new BabelQueueError(
@@ -46,7 +47,7 @@ export class OtherSubscriptions {
         `Cannot set option 'concurrency.fair': ${problem}`,
       );
     }
-    this.#startedQueues.set(queue, "warned");
+    this.#stateByQueue.set(queue, "warned");
     const message =
       `${problem}; remove the option 'concurrency.fair', or this worker will fail at its next start`;
     this.#context.emit({ type: "warning", code: "setting", message });

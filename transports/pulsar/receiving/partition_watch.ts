@@ -33,12 +33,12 @@ export class PartitionWatch {
   readonly #setup: WatchSetup;
   readonly #createSubscription: () => Promise<void>;
   readonly #partitions: Partitions;
-  /** The number of partitions that the consumer reads. 0 if it is unknown, or there are none. */
+  /** The partition count when polling began. 0 if it is unknown, or the topic is unpartitioned. */
   #subscribedCount = 0;
   /** Set once the topic is found to be deleted. Resolves when the new topic is prepared. */
-  #preparation: Promise<void> | undefined;
+  #newTopicPrepared: Promise<void> | undefined;
 
-  /** @param createSubscription Creates the new topic's subscription, at its first message. */
+  /** @param createSubscription Subscribes to the new topic, starting from its earliest message. */
   constructor(
     book: Book<Arrival>,
     topic: Topic,
@@ -61,6 +61,7 @@ export class PartitionWatch {
       try {
         const count = await adapter.partitions(this.#topic);
         this.#subscribedCount ||= count;
+        // Pulsar cannot remove partitions, so a lower count means that the topic was deleted.
         if (count < this.#subscribedCount) await this.#moveToNewTopic();
         // The client takes a minute to discover added partitions. If the topic is new, they have no
         // subscription until then, and so retain no messages.
@@ -80,14 +81,14 @@ export class PartitionWatch {
    */
   check({ stored }: PulsarReceived): Promise<void> | undefined {
     if (this.#subscribedCount === 0 || stored === undefined) return undefined;
-    return this.#preparation ??
+    return this.#newTopicPrepared ??
       this.#partitions.verify(this.#subscribedCount - 1, Number(stored.position[0]))
         ?.then((hasAllPartitions) => hasAllPartitions ? undefined : this.#moveToNewTopic());
   }
 
-  /** A worker that is running a long handler may ignore a recall, so every poll repeats it. */
+  /** Each poll repeats the `recall`, because a worker with a long-running handler may ignore it. */
   async #moveToNewTopic(): Promise<void> {
-    await (this.#preparation ??= this.#prepareNewTopic());
+    await (this.#newTopicPrepared ??= this.#prepareNewTopic());
     this.#book.options.recall?.();
   }
 

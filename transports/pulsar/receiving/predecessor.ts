@@ -2,8 +2,8 @@
  * Keeps the order of messages when a worker replaces its Pulsar consumer.
  *
  * The WebSocket service drops a consumer, and requeues its messages, only some time after its
- * socket has closed. On `Shared`, a new consumer would get later messages first. So a worker that
- * relies on the order waits until the old consumer is gone.
+ * socket has closed. On a `Shared` subscription, a new consumer would get later messages first. So
+ * a worker that relies on the order waits until the old consumer, its _predecessor_, is gone.
  *
  * @module
  */

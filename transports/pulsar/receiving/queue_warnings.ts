@@ -26,9 +26,9 @@ export class QueueWarnings {
     this.#warned = warned;
   }
 
-  /** A stopping ordered subscription cannot finish a batch, since copies would break the order. */
+  /** An ordered worker that stops mid-batch cannot republish the rest, so the batch repeats. */
   batchesMayRepeat(): void {
-    this.#warn(
+    this.#warnOnce(
       "pulsarBatches",
       `'${this.#queue}' has batches of another publisher: when a worker of an ordered type stops ` +
         "inside one, the next process handles the whole batch again; publish without batches",
@@ -36,16 +36,16 @@ export class QueueWarnings {
   }
 
   deliveredTwice(type: PulsarSubscriptionType): void {
-    const fault = type === "KeyShared" ? ", and Pulsar 4.0 now and then on Key_Shared" : "";
-    this.#warn(
+    const extraCause = type === "KeyShared" ? ", and Pulsar 4.0 now and then on Key_Shared" : "";
+    this.#warnOnce(
       "pulsarRepeats",
       `the broker has sent a message of '${this.#queue}' twice, so it runs twice; it does that ` +
         "when the topic moves or its cursor is reset, when a WebSocket of another topic closes " +
-        `just as that topic moves or is deleted${fault}; make the handler idempotent`,
+        `just as that topic moves or is deleted${extraCause}; make the handler idempotent`,
     );
   }
 
-  /** A publisher that does not know the subscription's type cannot refuse the delay up front. */
+  /** Exclusive and Failover ignore delays, and the publisher may not know the type in advance. */
   delayIgnored(type: PulsarSubscriptionType): void {
     if (!this.#warned.first(`delay ${this.#queue}`)) return;
     const message = `a message of '${this.#queue}' has a delay, which the broker ignores on a ` +
@@ -55,7 +55,7 @@ export class QueueWarnings {
   }
 
   requeuedMayBeOvertaken(error: unknown): void {
-    this.#warn(
+    this.#warnOnce(
       "pulsarSharedOrder",
       `later messages of '${this.#queue}' can overtake those that the worker has requeued, ` +
         `because it cannot confirm that its last consumer is gone: ${messageOf(error)}`,
@@ -63,7 +63,7 @@ export class QueueWarnings {
   }
 
   stuckKeys(error: unknown): void {
-    this.#warn(
+    this.#warnOnce(
       "pulsarStuckKeys",
       `messages of '${this.#queue}' can wait unnoticed until the next publish, because Pulsar ` +
         "4.0 sometimes stops delivering on Key_Shared, and the worker cannot read the statistics " +
@@ -71,7 +71,7 @@ export class QueueWarnings {
     );
   }
 
-  #warn(exception: PromiseException, message: string): void {
+  #warnOnce(exception: PromiseException, message: string): void {
     if (!this.#warned.first(`${exception} ${this.#queue}`)) return;
     this.#context.emit({ type: "warning", code: "promiseLimited", exception, message });
   }

@@ -12,7 +12,8 @@ import type { PulsarReceived } from "../message.ts";
 
 /**
  * Who keeps the messages of a key in order. With `buffer`, a key is _busy_ while it has an
- * unsettled delivery, and gets no other. With `subscriber`, a key may have any number of them.
+ * unsettled delivery, and its next message waits. With `subscriber`, the buffer delivers any number
+ * of messages per key. With `nobody`, the subscription is unordered.
  */
 export type OrderKeeper = "nobody" | "buffer" | "subscriber";
 
@@ -23,8 +24,8 @@ export class ReceiveBuffer {
   readonly #orderKeeper: OrderKeeper;
   readonly #deliver: (received: PulsarReceived) => Delivery;
   /** Each key's delivered but unsettled messages, oldest first. Empty if no order is kept. */
-  readonly #unsettled: Map<string | undefined, PulsarReceived[]> = new Map();
-  /** Keys that are not delivered, from `takeBack` until `resume`. */
+  readonly #unsettledByKey: Map<string | undefined, PulsarReceived[]> = new Map();
+  /** The keys whose messages must stay in the buffer, from `takeBack` until `resume`. */
   readonly #pausedKeys: Set<string | undefined> = new Set();
   #messages: PulsarReceived[] = [];
   /** The number of `hold` calls still in effect. Nothing is delivered unless it is 0. */
@@ -67,12 +68,12 @@ export class ReceiveBuffer {
     received: PulsarReceived,
     redelivery: PulsarReceived = received,
   ): readonly PulsarReceived[] {
-    const [first, ...later] = this.#removeUnsettled(received, Infinity);
+    const [first, ...laterMessages] = this.#removeUnsettled(received, Infinity);
     // The message may already have been taken back along with an earlier message of its key.
     if (first === undefined) return [];
-    this.#messages = [redelivery, ...later, ...this.#messages];
+    this.#messages = [redelivery, ...laterMessages, ...this.#messages];
     this.#pausedKeys.add(received.key);
-    return later;
+    return laterMessages;
   }
 
   /** Returns messages to the front of the buffer. Only for a subscription that keeps no order. */
@@ -83,22 +84,22 @@ export class ReceiveBuffer {
 
   /** Removes the given messages, and returns those that were still in the buffer. */
   drop(messages: readonly PulsarReceived[]): readonly PulsarReceived[] {
-    const kept = new Set(this.#messages);
-    const dropped = messages.filter((message) => kept.delete(message));
-    this.#messages = [...kept];
+    const remainingMessages = new Set(this.#messages);
+    const dropped = messages.filter((message) => remainingMessages.delete(message));
+    this.#messages = [...remainingMessages];
     return dropped;
   }
 
-  /** Delivers nothing until a promise resolves. */
-  hold(until: Promise<unknown>): void {
+  /** Suspends all deliveries until `resumeWhen` resolves. The promise must not reject. */
+  hold(resumeWhen: Promise<unknown>): void {
     this.#activeHolds++;
-    void until.then(() => {
+    void resumeWhen.then(() => {
       this.#activeHolds--;
       this.waiters.dispatch();
     });
   }
 
-  /** Delivers the messages of a paused key again. */
+  /** Unpauses a key that `takeBack` has paused. */
   resume(key: string | undefined): void {
     if (this.#pausedKeys.delete(key)) this.waiters.dispatch();
   }
@@ -114,35 +115,35 @@ export class ReceiveBuffer {
   take(max: number): readonly Delivery[] {
     if (this.#activeHolds > 0) return [];
     if (this.#orderKeeper === "nobody") return this.#messages.splice(0, max).map(this.#deliver);
-    const taken: Delivery[] = [];
+    const deliveries: Delivery[] = [];
     this.#messages = this.#messages.filter((received) => {
-      if (taken.length >= max || !this.#mayDeliverKey(received.key)) return true;
-      const unsettled = this.#unsettled.get(received.key) ?? [];
+      if (deliveries.length >= max || !this.#mayDeliverKey(received.key)) return true;
+      const unsettled = this.#unsettledByKey.get(received.key) ?? [];
       unsettled.push(received);
-      this.#unsettled.set(received.key, unsettled);
-      taken.push(this.#deliver(received));
+      this.#unsettledByKey.set(received.key, unsettled);
+      deliveries.push(this.#deliver(received));
       return false;
     });
-    return taken;
+    return deliveries;
   }
 
   clear(): void {
     this.#messages = [];
-    this.#unsettled.clear();
+    this.#unsettledByKey.clear();
     this.#pausedKeys.clear();
   }
 
   #mayDeliverKey(key: string | undefined): boolean {
     return !this.#pausedKeys.has(key) &&
-      (this.#orderKeeper !== "buffer" || !this.#unsettled.has(key));
+      (this.#orderKeeper !== "buffer" || !this.#unsettledByKey.has(key));
   }
 
   /** Removes and returns up to `count` unsettled messages of a key, starting with `first`. */
   #removeUnsettled(first: PulsarReceived, count: number): readonly PulsarReceived[] {
-    const unsettled = this.#unsettled.get(first.key) ?? [];
+    const unsettled = this.#unsettledByKey.get(first.key) ?? [];
     const index = unsettled.indexOf(first);
     const removed = index < 0 ? [] : unsettled.splice(index, count);
-    if (unsettled.length === 0) this.#unsettled.delete(first.key);
+    if (unsettled.length === 0) this.#unsettledByKey.delete(first.key);
     return removed;
   }
 }

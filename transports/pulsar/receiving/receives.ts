@@ -26,7 +26,7 @@ const SNAPSHOT_POLL_MS = 2_000;
 const MAX_OVERTIME_MS = 10_000;
 
 /** The parts of a subscription that its receives use. */
-interface ReceiveParts {
+interface ReceivesSetup {
   readonly book: Book<Arrival>;
   readonly buffer: ReceiveBuffer;
   readonly connection: Connection<Consumer>;
@@ -43,38 +43,41 @@ interface ReceiveParts {
 
 /** The receives of one subscription. */
 export class Receives {
-  readonly #parts: ReceiveParts;
+  readonly #setup: ReceivesSetup;
   readonly #book: Book<Arrival>;
   readonly #buffer: ReceiveBuffer;
   readonly #connection: Connection<Consumer>;
   readonly #clock: Clock;
   /** The snapshot's undelivered messages, or `Infinity`. Grows if one turns out to be a batch. */
   #remainingInSnapshot: number;
-  #arrivals = 0;
-  #skipped = 0;
-  /** `#arrivals` when a wait last returned nothing and found no stall. -1 for a new consumer. */
+  #arrivalCount = 0;
+  #skippedCount = 0;
+  /**
+   * `#arrivalCount` at the last wait that returned nothing and found no stall, or -1 for a new
+   * consumer. While the two are equal, further empty waits skip the check for a stall.
+   */
   #arrivalsAtLastEmptyWait = -1;
 
-  constructor(parts: ReceiveParts) {
-    this.#parts = parts;
-    this.#book = parts.book;
-    this.#buffer = parts.buffer;
-    this.#connection = parts.connection;
-    this.#clock = parts.context.clock;
-    this.#remainingInSnapshot = parts.size;
+  constructor(setup: ReceivesSetup) {
+    this.#setup = setup;
+    this.#book = setup.book;
+    this.#buffer = setup.buffer;
+    this.#connection = setup.connection;
+    this.#clock = setup.context.clock;
+    this.#remainingInSnapshot = setup.size;
   }
 
   /** Counts a message that the broker has pushed. */
   arrived(received: PulsarReceived): void {
-    this.#arrivals++;
-    this.#parts.flow.arrived(received.payload.length);
+    this.#arrivalCount++;
+    this.#setup.flow.arrived(received.payload.length);
     // The size of a snapshot counts a batch as one message.
     if (received.batch?.index === 0) this.#remainingInSnapshot += received.batch.size - 1;
   }
 
   /** Counts a message that was acknowledged without being delivered. */
   skipped(): void {
-    this.#skipped++;
+    this.#skippedCount++;
   }
 
   delivered(): void {
@@ -88,14 +91,14 @@ export class Receives {
   receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     return this.#book.options.snapshot
       ? this.#receiveFromSnapshot(max, waitMs)
-      : this.#receive(max, waitMs);
+      : this.#takeOrWait(max, waitMs);
   }
 
   async #receiveFromSnapshot(max: number, waitMs: number): Promise<readonly Delivery[]> {
     const receiveEnded = new AbortController();
     void this.#endWaitWhenEmpty(receiveEnded.signal);
     try {
-      return await this.#receive(max, waitMs);
+      return await this.#takeOrWait(max, waitMs);
     } finally {
       receiveEnded.abort();
     }
@@ -110,36 +113,36 @@ export class Receives {
       await this.#clock.sleep(SNAPSHOT_POLL_MS, receiveEnded);
       if (receiveEnded.aborted) return;
       // If counting fails, assume that a message is left.
-      if (await this.#parts.countReady().catch(() => 1) > 0) continue;
+      if (await this.#setup.countReady().catch(() => 1) > 0) continue;
       // The count excludes messages in transit, so give them time to arrive.
       await this.#connection.current?.roundTrip();
       if (receiveEnded.aborted) return;
       // The native client has no ping, so messages may still be in transit after its `roundTrip`.
-      if (this.#parts.usesNativeClient && this.#remainingInSnapshot > this.#skipped) {
+      if (this.#setup.usesNativeClient && this.#remainingInSnapshot > this.#skippedCount) {
         const message =
-          `this run misses ${this.#remainingInSnapshot - this.#skipped} of the messages of ` +
+          `this run misses ${this.#remainingInSnapshot - this.#skippedCount} of the messages of ` +
           `'${this.#book.queue}', because they did not arrive in time; unless another receiver ` +
           "has them, run it again";
-        this.#parts.context.emit({ type: "warning", code: "transport", message });
+        this.#setup.context.emit({ type: "warning", code: "transport", message });
       }
       // Makes the pending receives return no messages.
       this.#buffer.waiters.clear();
     }
   }
 
-  async #receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
+  async #takeOrWait(max: number, waitMs: number): Promise<readonly Delivery[]> {
     const { stopped } = this.#book;
     const wanted = Math.min(max, this.#remainingInSnapshot);
     if (wanted <= 0) return [];
     const consumer = this.#connection.current ??
       await firstOf(this.#connection.open(), stopped, () => undefined);
     if (consumer === undefined || stopped.aborted) return [];
-    const ready = this.#buffer.take(wanted);
-    if (ready.length === 0) {
+    const bufferedDeliveries = this.#buffer.take(wanted);
+    if (bufferedDeliveries.length === 0) {
       return await this.#waitForMessages(consumer, wanted, waitMs <= 0 ? MIN_WAIT_MS : waitMs);
     }
     this.sendPermits();
-    return ready;
+    return bufferedDeliveries;
   }
 
   /**
@@ -158,27 +161,27 @@ export class Receives {
     const mayKeepWaiting = (): boolean => !stopped.aborted && clock.elapsed() < deadlineMs;
     // Each repeated wait lasts at most a second.
     for (let nextWaitMs = waitMs;; nextWaitMs = Math.min(nextWaitMs, 4 * MIN_WAIT_MS)) {
-      const skippedBefore = this.#skipped;
-      const arrival = this.#buffer.waiters.wait(nextWaitMs, max);
+      const skippedBefore = this.#skippedCount;
+      const pendingDeliveries = this.#buffer.waiters.wait(nextWaitMs, max);
       this.sendPermits();
-      const deliveries = await arrival;
+      const deliveries = await pendingDeliveries;
       if (deliveries.length > 0 || !mayKeepWaiting()) return deliveries;
-      this.#parts.flow.resetPermitLimit();
+      this.#setup.flow.resetPermitLimit();
       // `unstall` repairs a stall, and returns true if it found one. One call is enough until the
       // next arrival, because the consumer checks for itself during a longer silence.
-      const arrivals = this.#arrivals;
-      const hasSkipped = skippedBefore < this.#skipped;
-      const isFirstEmptyWait = this.#arrivalsAtLastEmptyWait !== arrivals;
+      const arrivalCount = this.#arrivalCount;
+      const hasSkipped = skippedBefore < this.#skippedCount;
+      const isFirstEmptyWait = this.#arrivalsAtLastEmptyWait !== arrivalCount;
       const mustWaitAgain = hasSkipped || (isFirstEmptyWait &&
         await firstOf(consumer.unstall?.() ?? Promise.resolve(false), stopped, () => false));
       if (!mayKeepWaiting()) return [];
       if (consumer !== this.#connection.current) {
-        throw connectionError(this.#parts.action, new Error("the consumer was lost"));
+        throw connectionError(this.#setup.action, new Error("the consumer was lost"));
       }
       const lateDeliveries = this.#buffer.take(max);
       if (lateDeliveries.length > 0) return lateDeliveries;
       if (mustWaitAgain) continue;
-      this.#arrivalsAtLastEmptyWait = arrivals;
+      this.#arrivalsAtLastEmptyWait = arrivalCount;
       return [];
     }
   }
@@ -187,7 +190,7 @@ export class Receives {
   sendPermits(): void {
     const consumer = this.#connection.current;
     if (consumer === undefined || this.#book.stopped.aborted) return;
-    const missingPermits = this.#parts.flow.missing(
+    const missingPermits = this.#setup.flow.missing(
       this.#buffer,
       consumer.permits,
       this.#remainingInSnapshot,

@@ -13,35 +13,35 @@ import { idOf, type PulsarReceived } from "../message.ts";
 /** Each `RecentIds` remembers at least this many ids. */
 const MIN_REMEMBERED_IDS = 1_000;
 /**
- * A long replay evicts the latest ids before it reaches them. So one in this many ids is also kept
- * as a sample, which is remembered for much longer.
+ * A long replay would push the most recent ids out of memory before it reached their messages. So
+ * one in this many ids is also kept in a second set, which reaches much further back.
  */
 const SAMPLE_EVERY = 100;
 
 /** Remembers which messages one consumer has received. */
 export class Repeats {
-  readonly #latest: RecentIds = new RecentIds();
-  readonly #samples: RecentIds = new RecentIds();
-  #count = 0;
+  readonly #latestIds: RecentIds = new RecentIds();
+  readonly #sampledIds: RecentIds = new RecentIds();
+  #recordedCount = 0;
 
   /** Records an arrival, and returns true if it is a duplicate that the worker did not request. */
   arrived(received: PulsarReceived): boolean {
     const messageId = idOf(received);
     if (messageId === undefined) return false;
     // A redelivery after a negative acknowledgement has a higher count, so it gets a different id.
-    const id = received.redeliveryCount === 0
+    const deliveryId = received.redeliveryCount === 0
       ? messageId
       : `${messageId} ${received.redeliveryCount}`;
-    if (this.#latest.has(id) || this.#samples.has(id)) return true;
-    this.#latest.add(id);
-    if (this.#count++ % SAMPLE_EVERY === 0) this.#samples.add(id);
+    if (this.#latestIds.has(deliveryId) || this.#sampledIds.has(deliveryId)) return true;
+    this.#latestIds.add(deliveryId);
+    if (this.#recordedCount++ % SAMPLE_EVERY === 0) this.#sampledIds.add(deliveryId);
     return false;
   }
 
   /** Forgets what a lost consumer has seen. */
   clear(): void {
-    this.#latest.clear();
-    this.#samples.clear();
+    this.#latestIds.clear();
+    this.#sampledIds.clear();
   }
 }
 

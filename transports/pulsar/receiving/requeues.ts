@@ -67,12 +67,13 @@ export class Requeues {
     }
     // A negative acknowledgement would let later messages of the key overtake this one. On
     // Exclusive and Failover, it would also redeliver the messages of running handlers. So
-    // redeliver from the buffer, and raise the redelivery count only where the broker would.
+    // redeliver from the buffer. Of the ordered types, the broker counts redeliveries only on
+    // Key_Shared, so raise the count only there.
     const { options, context: { clock } } = this.#connections;
-    const increment = options.subscriptionType === "KeyShared" ? 1 : 0;
+    const addedRedeliveries = options.subscriptionType === "KeyShared" ? 1 : 0;
     this.#takeBackNowOrAtFlush(received, {
       ...received,
-      redeliveryCount: received.redeliveryCount + increment,
+      redeliveryCount: received.redeliveryCount + addedRedeliveries,
     });
     void clock.sleep(REDELIVERY_DELAY_MS, this.#book.ended).then(() => {
       if (this.#connection.current === consumer) this.#buffer.resume(received.key);
@@ -80,7 +81,7 @@ export class Requeues {
     return "settled";
   }
 
-  /** Takes back a message that the worker leaves unsettled. On `Shared`, only during a stop. */
+  /** Rebuffers a message that the worker leaves unsettled. On `Shared`, only while stopping. */
   forgotten(received: PulsarReceived): void {
     if (this.#isOrdered) this.#takeBackNowOrAtFlush(received);
     else if (this.#book.stopped.aborted) this.#messagesToPutBack.push(received);
@@ -106,9 +107,9 @@ export class Requeues {
    */
   #rewindKeyTo(received: PulsarReceived, redelivery?: PulsarReceived): boolean {
     const lengthBefore = this.#buffer.length;
-    const later = new Set(this.#buffer.takeBack(received, redelivery));
+    const laterOfKey = new Set(this.#buffer.takeBack(received, redelivery));
     const cause = new Error("an earlier message of its key was requeued");
-    if (later.size > 0) this.#book.lose(cause, (arrival) => later.has(arrival.received));
+    if (laterOfKey.size > 0) this.#book.lose(cause, (arrival) => laterOfKey.has(arrival.received));
     return this.#buffer.length > lengthBefore;
   }
 }

@@ -26,6 +26,7 @@ export async function watchStuckKeys(
   topic: Topic,
   { admin, warnings, connections: { context, options } }: SourceSetup,
 ): Promise<void> {
+  // `recall` makes the worker resubscribe. Without it, nothing could release the stuck messages.
   if (recall === undefined) return;
   let isPartitioned: boolean | undefined;
   // Returns a fingerprint of each stuck partition, which changes when it delivers a message.
@@ -39,12 +40,12 @@ export async function watchStuckKeys(
       return [];
     }
   };
-  for (let previouslyStuck: readonly string[] = [];;) {
+  for (let previousFingerprints: readonly string[] = [];;) {
     await context.clock.sleep(options.keepAliveMs / CHECKS_PER_KEEP_ALIVE, stopped);
-    const stuck = stopped.aborted ? [] : await findStuckPartitions();
+    const fingerprints = stopped.aborted ? [] : await findStuckPartitions();
     if (stopped.aborted) return;
-    if (stuck.some((fingerprint) => previouslyStuck.includes(fingerprint))) break;
-    previouslyStuck = stuck;
+    if (fingerprints.some((fingerprint) => previousFingerprints.includes(fingerprint))) break;
+    previousFingerprints = fingerprints;
   }
   const message = `the broker holds back messages of '${queue}' although all consumers are idle, ` +
     "which is a known fault of Key_Shared in Pulsar 4.0; the worker subscribes again to release them";

@@ -17,7 +17,7 @@ const LIST_TIMEOUT_MS = 1_000;
 const LIST_BACKOFF_MS = 60_000;
 
 /** One check that a subscription exists. It covers the dead letters confirmed before it began. */
-interface Check {
+interface ExistenceCheck {
   hasBegun: boolean;
   readonly done: Promise<void>;
 }
@@ -26,21 +26,21 @@ interface Check {
 export class SubscriptionKeeper {
   readonly #connections: Connections;
   readonly #admin: Admin;
-  readonly #ended: AbortSignal;
-  /** By queue, the pending or successful creation of its subscription. */
+  readonly #subscriptionEnded: AbortSignal;
+  /** The pending or successful creation of each queue's subscription. */
   readonly #creations: Map<string, Promise<void>> = new Map();
-  readonly #latestChecks: Map<string, Check> = new Map();
+  readonly #latestCheckByQueue: Map<string, ExistenceCheck> = new Map();
   /** The queues to which the token's role may not subscribe. */
   readonly #forbiddenQueues: Set<string> = new Set();
   /** False once the admin API has refused to list subscriptions. */
-  #canList = true;
+  #canListSubscriptions = true;
   /** The admin API is not queried before this time, by `Clock.elapsed`. */
   #backoffUntilMs = -Infinity;
 
-  constructor(connections: Connections, admin: Admin, ended: AbortSignal) {
+  constructor(connections: Connections, admin: Admin, subscriptionEnded: AbortSignal) {
     this.#admin = admin;
     this.#connections = connections;
-    this.#ended = ended;
+    this.#subscriptionEnded = subscriptionEnded;
   }
 
   /** Creates a queue's subscription once. After a failure, the next call tries again. */
@@ -59,17 +59,17 @@ export class SubscriptionKeeper {
    * Checks run one at a time per queue, and all calls that wait for the next check share it.
    */
   restoreSubscriptionIfDeleted(queue: string): Promise<void> {
-    const previous = this.#latestChecks.get(queue);
-    if (previous?.hasBegun === false) return previous.done;
-    const begin = (): Promise<void> => {
+    const previousCheck = this.#latestCheckByQueue.get(queue);
+    if (previousCheck?.hasBegun === false) return previousCheck.done;
+    const beginCheck = (): Promise<void> => {
       check.hasBegun = true;
       return this.#recreateIfMissing(queue);
     };
-    const check: Check = {
+    const check: ExistenceCheck = {
       hasBegun: false,
-      done: Promise.resolve(previous?.done).then(begin, begin),
+      done: Promise.resolve(previousCheck?.done).then(beginCheck, beginCheck),
     };
-    this.#latestChecks.set(queue, check);
+    this.#latestCheckByQueue.set(queue, check);
     return check.done;
   }
 
@@ -78,7 +78,7 @@ export class SubscriptionKeeper {
     const exists = await this.#hasSubscription(queue);
     if (exists) return;
     await this.#createSubscription(queue);
-    // The subscription was created only as a precaution, so there is no deletion to report.
+    // If the admin API could not answer, the subscription may have existed, so report no deletion.
     if (exists === undefined) return;
     const message = `the dead-letter queue '${queue}' or its subscription was deleted; the ` +
       "worker has created the subscription again";
@@ -88,7 +88,7 @@ export class SubscriptionKeeper {
   /** Returns undefined if the admin API cannot answer. */
   async #hasSubscription(queue: string): Promise<boolean | undefined> {
     const { options, context: { clock } } = this.#connections;
-    if (!this.#canList || clock.elapsed() < this.#backoffUntilMs) return undefined;
+    if (!this.#canListSubscriptions || clock.elapsed() < this.#backoffUntilMs) return undefined;
     try {
       const listing = this.#admin.subscriptions(Topic.of(queue, options));
       if (!await sleep(clock, LIST_TIMEOUT_MS, listing)) {
@@ -100,7 +100,7 @@ export class SubscriptionKeeper {
       // WebSocket proxy knows no topics.
       return names?.includes(options.subscription);
     } catch (error) {
-      this.#canList = !isUnsupported(error);
+      this.#canListSubscriptions = !isUnsupported(error);
       return undefined;
     }
   }
@@ -122,7 +122,7 @@ export class SubscriptionKeeper {
       () => {},
     );
     try {
-      await firstOf(connection.open(), this.#ended);
+      await firstOf(connection.open(), this.#subscriptionEnded);
     } catch (error) {
       // A conflict with another consumer proves that the subscription exists.
       if (statusOf(error) === CONFLICT) return;
@@ -132,7 +132,7 @@ export class SubscriptionKeeper {
         "letters unless it has a subscription or a retention policy";
       context.emit({ type: "warning", code: "retention", message });
     } finally {
-      await connection.close(this.#ended);
+      await connection.close(this.#subscriptionEnded);
     }
   }
 }

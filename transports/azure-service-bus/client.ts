@@ -45,7 +45,7 @@ export interface ReceivedMessage extends Metadata {
   readonly body: unknown;
   /** The number of earlier deliveries, as in the AMQP header: 0 on the first delivery. */
   readonly deliveryCount?: number;
-  /** Set if the service dead-lettered the message: why, and which entity forwarded it. */
+  /** This field and the next two say why and where the service dead-lettered the message. */
   readonly deadLetterReason?: string | undefined;
   readonly deadLetterErrorDescription?: string | undefined;
   readonly deadLetterSource?: string | undefined;
@@ -55,7 +55,7 @@ export interface ReceivedMessage extends Metadata {
   readonly state: "active" | "deferred" | "scheduled";
 }
 
-interface Abortable {
+interface AbortOptions {
   readonly abortSignal: AbortSignal;
 }
 
@@ -67,8 +67,8 @@ export interface Batch {
 
 /** An AMQP link that sends to a queue or a topic. */
 export interface Sender {
-  createMessageBatch(options: Abortable & { readonly maxSizeInBytes?: number }): Promise<Batch>;
-  sendMessages(messages: NativeMessage | Batch, options: Abortable): Promise<void>;
+  createMessageBatch(options: AbortOptions & { readonly maxSizeInBytes?: number }): Promise<Batch>;
+  sendMessages(messages: NativeMessage | Batch, options: AbortOptions): Promise<void>;
   close(): Promise<void>;
 }
 
@@ -91,8 +91,8 @@ export interface SessionReceiver extends Receiver {
 }
 
 /**
- * Returns the options for every receiver: a message stays locked until it is settled, its body
- * stays raw bytes, and the SDK renews no locks. Contract: A2, A10, A18.
+ * Returns the options for every receiver. A message stays locked until it is settled, its body
+ * stays raw bytes, and the SDK renews no locks, because the worker does. Contract: A2, A10, A18.
  */
 export function receiverOptions(): object {
   return {

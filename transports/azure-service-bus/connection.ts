@@ -40,21 +40,20 @@ export const ANSWER_TIMEOUT_MS = 20_000;
 /** The transport pings the service after receiving nothing for this long. */
 const PING_AFTER_MS = 15_000;
 
-/** If the login check takes longer, connect anyway. A wrong key then fails the first link. */
+/** After this long, the login check counts as passed. A wrong key then fails the first link. */
 const LOGIN_CHECK_TIMEOUT_MS = 3_000;
 
 /** The AMQP error sent when the service closes an idle connection or upgrades its node. */
 const FORCED_CLOSE_CONDITION = "amqp:connection:forced";
 
-/** One AMQP connection. */
 export interface Connection {
   readonly client: SdkClient;
   /** Aborted when the connection is lost or closed. */
   readonly ended: AbortSignal;
   /**
-   * Reports that a request timed out, so the connection may be dead. Reconnecting loses all message
-   * locks, so it happens only if none is held. Otherwise the transport waits for the connection to
-   * go silent.
+   * Reports that a request timed out, so the connection may be dead. Reconnects if no delivery is
+   * unsettled. Otherwise it does nothing, because reconnecting would lose the message locks; if the
+   * connection is dead, `watchForSilence` will notice.
    */
   suspect(cause: Error): void;
   destroy(): void;
@@ -77,6 +76,7 @@ export async function brokerConnection(
 ): Promise<BrokerConnection> {
   const refusalTracker = new RefusalTracker(context.clock);
   const createClient = await loadClientFactory(options, context);
+  // Undefined if the user owns the client.
   const namespace = "namespace" in options ? options.namespace : undefined;
   // True from the suppressed loss of an idle connection until the next connection event.
   let isLossSuppressed = false;
@@ -95,11 +95,10 @@ export async function brokerConnection(
       };
       signal.addEventListener("abort", destroy);
       try {
-        // `namespace` is undefined if the user owns the client.
-        const pulse = namespace && pulseOf(client);
+        const livenessProbe = namespace && pulseOf(client);
         await connect(client, lifetime.signal, onLost);
         if (namespace !== undefined) await checkLogin(client, namespace, context);
-        if (pulse) void watchForSilence(pulse, lifetime.signal, onLost);
+        if (livenessProbe) void watchForSilence(livenessProbe, lifetime.signal, onLost);
       } catch (error) {
         destroy();
         throw refusalTracker.error("connect to Service Bus", error);
@@ -111,8 +110,9 @@ export async function brokerConnection(
     destroy: (connection) => connection.destroy(),
     emit(event) {
       const wasLossSuppressed = isLossSuppressed;
-      // Service Bus routinely closes an idle publisher's connection. Report neither that loss nor
-      // the reconnect. Only if the next dial fails, emit `disconnected` for that failure.
+      // Service Bus routinely closes an idle publisher's connection, so neither that loss nor the
+      // reconnect is reported. If the reconnect fails (`dialFailed`), `disconnected` is emitted
+      // then. Any other failed dial is not reported.
       isLossSuppressed = event.code === "lost" &&
         Object(event.error).condition === FORCED_CLOSE_CONDITION &&
         !hasSubscriptions();
@@ -131,15 +131,15 @@ export async function brokerConnection(
  */
 async function watchForSilence(
   { received, ping }: Pulse,
-  ended: AbortSignal,
+  connectionEnded: AbortSignal,
   onLost: (cause: Error) => void,
 ): Promise<void> {
   const maxSilenceMs = PING_AFTER_MS + ANSWER_TIMEOUT_MS;
   const pingWhenSilent = async (): Promise<void> => {
-    while (await untilSilent(systemClock, PING_AFTER_MS, received, ended)) ping();
+    while (await untilSilent(systemClock, PING_AFTER_MS, received, connectionEnded)) ping();
   };
   pingWhenSilent().catch(onLost);
-  if (await untilSilent(systemClock, maxSilenceMs, received, ended)) {
+  if (await untilSilent(systemClock, maxSilenceMs, received, connectionEnded)) {
     onLost(new Error(`the service was silent for ${maxSilenceMs} ms`));
   }
 }
@@ -161,7 +161,7 @@ export function childAbortController(parent?: AbortSignal): AbortController {
 async function loadClientFactory(
   options: ResolvedOptions,
   { clock }: TransportContext,
-): Promise<(ended: AbortSignal) => SdkClient> {
+): Promise<(connectionEnded: AbortSignal) => SdkClient> {
   if ("client" in options) return () => options.client as SdkClient;
   const sdk = await importClient(
     "@azure/service-bus",
@@ -172,7 +172,7 @@ async function loadClientFactory(
   // The SDK requires a key in the connection string. `useTokens` below replaces this placeholder.
   const connectionString = `Endpoint=sb://${host};SharedAccessKeyName=none;SharedAccessKey=none;` +
     `UseDevelopmentEmulator=${emulator}`;
-  return (ended) => {
+  return (connectionEnded) => {
     // If the SDK retried an unconfirmed send, it could duplicate the message without reporting it.
     const defaults = { maxRetries: 0, timeoutInMs: ANSWER_TIMEOUT_MS };
     const retryOptions = { ...defaults, ...clientOptions.retryOptions };
@@ -180,15 +180,15 @@ async function loadClientFactory(
       ...clientOptions as object,
       retryOptions,
     }) as unknown as SdkClient;
-    useTokens(client, tokenProvider(login, clock, ended));
-    limitRequests(client, ended, retryOptions.timeoutInMs);
+    useTokens(client, tokenProvider(login, clock, connectionEnded));
+    limitRequests(client, connectionEnded, retryOptions.timeoutInMs);
     return client;
   };
 }
 
 /**
- * Detects a bad login while connecting. Every login must produce a token, but only a key's token is
- * presented to the service: for other logins, we do not know here which entities they cover.
+ * Detects a bad login while connecting. Every login must produce a token. The service is asked to
+ * validate it only for a shared access key, because the scope of other logins is not known here.
  */
 async function checkLogin(
   client: SdkClient,
@@ -199,10 +199,10 @@ async function checkLogin(
   const audience = endpoint + entityPath;
   const token = await authorization(tokens, audience);
   if (!("key" in login)) return;
-  let refusal: unknown;
-  const answered = presentSignature(client, audience, token).catch((error) => refusal = error);
-  await sleep(clock, LOGIN_CHECK_TIMEOUT_MS, answered);
-  if (refusal !== undefined && kindOf(refusal) !== "notFound") {
-    throw connectionError(`log in to ${audience}`, refusal);
+  let loginError: unknown;
+  const validation = presentSignature(client, audience, token).catch((error) => loginError = error);
+  await sleep(clock, LOGIN_CHECK_TIMEOUT_MS, validation);
+  if (loginError !== undefined && kindOf(loginError) !== "notFound") {
+    throw connectionError(`log in to ${audience}`, loginError);
   }
 }

@@ -20,14 +20,15 @@ export type ErrorKind =
   | "unauthorized"
   | "notFound"
   | "notAllowed"
-  // An exceeded size limit or quota, an invalid argument, or a disabled entity.
+  // An exceeded size limit or quota, an invalid argument, or a disabled entity. Despite the name,
+  // `RefusalTracker` does not count this kind as a refusal.
   | "refused"
   | "throttled"
   | "lockLost"
   | "timeout"
   | "unknown";
 
-/** How long to wait for a rotated key or a new role to apply, or an entity to be recreated. */
+/** How long refusals are retried: time for a new key, role or recreated entity to take effect. */
 const REFUSAL_TIMEOUT_MS = 120_000;
 
 /** Maps SDK error codes and AMQP error conditions to kinds. The first match wins. */
@@ -43,15 +44,15 @@ const KIND_PATTERNS: readonly (readonly [RegExp, ErrorKind])[] = [
 ];
 
 export function kindOf(error: unknown): ErrorKind {
-  return KIND_PATTERNS.find(([pattern]) => pattern.test(errorCodeOf(error)))?.[1] ?? "unknown";
+  return KIND_PATTERNS.find(([pattern]) => pattern.test(extractErrorCode(error)))?.[1] ?? "unknown";
 }
 
 /** Returns true if the service rejected a message or a batch as too large. */
 export function isSizeRefusal(error: unknown): boolean {
-  return /^MessageSizeExceeded|:message-size-exceeded$/.test(errorCodeOf(error));
+  return /^MessageSizeExceeded|:message-size-exceeded$/.test(extractErrorCode(error));
 }
 
-function errorCodeOf(thrown: unknown): string {
+function extractErrorCode(thrown: unknown): string {
   const error = lastAttemptError(thrown);
   const { code } = (error ?? {}) as { readonly code?: unknown };
   // For a `GeneralError`, the specific AMQP code is at the start of the message.
@@ -80,19 +81,19 @@ export function connectionError(operation: string, cause: unknown): ConnectionEr
 }
 
 /**
- * A refusal that has outlasted `REFUSAL_TIMEOUT_MS`. When a refused connection makes a receive
- * fail, the receive's own tracker recognizes this class and does not start a second wait.
+ * A refusal that has outlasted `REFUSAL_TIMEOUT_MS`. The connection and each subscription have
+ * their own `RefusalTracker`. This class tells a subscription's tracker that the connection's has
+ * already waited, so that the timeout is not applied twice.
  */
 class LastingRefusal extends ConnectionError {}
 
 /**
- * Decides when a _refusal_ (an error that `connectionError` considers fatal) is reported as fatal.
- * If the operation has never succeeded, that is immediately. Otherwise the cause may be temporary,
- * so the refusals must continue for `REFUSAL_TIMEOUT_MS`. An error of the kind `refused` is not a
- * refusal in this sense.
+ * Delays giving up after a _refusal_: an error that `connectionError` considers fatal. If the
+ * operation has never succeeded, a refusal is fatal immediately. Otherwise its cause may be
+ * temporary, so it becomes fatal only once refusals have continued for `REFUSAL_TIMEOUT_MS`.
  */
 export class RefusalTracker {
-  /** Tracks a single operation, under the name `""`. */
+  /** `Refusals` tracks operations by name. There is only one here, so its name is `""`. */
   readonly #refusals: Refusals;
   #hasEverSucceeded = false;
 
@@ -100,7 +101,6 @@ export class RefusalTracker {
     this.#refusals = new Refusals(clock, REFUSAL_TIMEOUT_MS);
   }
 
-  /** Records that the service has accepted the operation. */
   recordSuccess(): void {
     this.#hasEverSucceeded = true;
     this.#refusals.forget("");

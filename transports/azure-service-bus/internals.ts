@@ -3,11 +3,13 @@
  * dependencies `@azure/core-amqp` and rhea (the AMQP library). Tested with SDK 7.9 and 7.10. There
  * are no fallbacks, so a version that is missing one of these members is rejected.
  *
- * The public API cannot connect without naming an _entity_ (a queue, topic or subscription), report
- * a lost connection or destroy a socket. Nor can it grant exact _credit_: the number of messages
- * that the service may send on a link. Its `receiveMessages` waits an extra second to fill a batch.
- * That call also closes the link, losing all its locks, if a _drain_ (which cancels unused credit)
- * takes more than 200 ms.
+ * They are needed because the public API cannot:
+ *
+ * - Connect without naming an _entity_ (a queue, topic or subscription).
+ * - Report a lost connection, or destroy a socket.
+ * - Grant exact _credit_: the number of messages that the service may send on a link. Its
+ *   `receiveMessages` waits an extra second to fill a batch. It also closes the link, losing all
+ *   its locks, if a _drain_ (which cancels unused credit) takes more than 200 ms.
  *
  * An "AMQP session" is the protocol's channel for links. A plain "session" is a Service Bus
  * session: an ordered group of messages that one receiver locks.
@@ -39,7 +41,7 @@ interface Socket {
   on(event: "error", listener: () => void): void;
 }
 
-type Listener = (event: { readonly error?: unknown }) => void;
+type AmqpListener = (event: { readonly error?: unknown }) => void;
 
 /** rhea's connection object. */
 interface AmqpConnection {
@@ -54,8 +56,8 @@ interface AmqpConnection {
   };
   setMaxListeners(count: number): void;
   abort_socket(socket: Socket): void;
-  on(event: string, listener: Listener): void;
-  off(event: string, listener: Listener): void;
+  on(event: string, listener: AmqpListener): void;
+  off(event: string, listener: AmqpListener): void;
 }
 
 /** rhea's receiving link. */
@@ -77,7 +79,7 @@ interface RequestLink {
 }
 
 /** The SDK's receiving link. `_deliveryDispositionMap` has the unconfirmed settlements. */
-interface SettlingLink {
+interface SdkReceiverLink {
   readonly link?: { readonly _link: { is_remote_open(): boolean; close(): void } };
   close(): Promise<void>;
   readonly _deliveryDispositionMap: Map<
@@ -94,13 +96,13 @@ interface DetachedSender {
 
 /** A session receiver has `_messageSession`. Others have `_streamingReceiver` after `subscribe`. */
 interface ReceiverInternals {
-  readonly _messageSession?: SettlingLink & {
+  readonly _messageSession?: SdkReceiverLink & {
     readonly link: CreditLink & { on(event: "message", listener: (event: object) => void): void };
     readonly _batchingReceiverLite: { _createServiceBusMessage(event: object): ReceivedMessage };
     _onError?(): void;
     _notifyError(): void;
   };
-  readonly _streamingReceiver?: SettlingLink & {
+  readonly _streamingReceiver?: SdkReceiverLink & {
     readonly link?: CreditLink;
     readonly _receiverHelper: { addCredit(): void; drain(): void };
     onDetached(error?: AmqpError): Promise<void>;
@@ -141,7 +143,7 @@ function requireMembers(...members: readonly unknown[]): void {
   throw new ConnectionError(`Cannot use the client: ${reason}`, { fatal: true });
 }
 
-function contextOf(client: SdkClient): ConnectionContext {
+function getSdkContext(client: SdkClient): ConnectionContext {
   const context = (client as { _connectionContext?: ConnectionContext })._connectionContext;
   requireMembers(
     context?.connection?._connection?.abort_socket,
@@ -158,13 +160,12 @@ function contextOf(client: SdkClient): ConnectionContext {
 export function namespaceOfClient(
   client: SdkClient,
 ): { readonly endpoint: string; readonly emulator: boolean; readonly tokens: TokenProvider } {
-  const { config: { endpoint, useDevelopmentEmulator }, tokenCredential } = contextOf(client);
+  const { config: { endpoint, useDevelopmentEmulator }, tokenCredential } = getSdkContext(client);
   return { endpoint, emulator: useDevelopmentEmulator === true, tokens: tokenCredential };
 }
 
-/** Replaces a client's token provider. */
 export function useTokens(client: SdkClient, tokens: TokenProvider): void {
-  contextOf(client).tokenCredential = tokens;
+  getSdkContext(client).tokenCredential = tokens;
 }
 
 /**
@@ -176,15 +177,15 @@ export function limitRequests(
   abortSignal: AbortSignal,
   timeoutInMs: number,
 ): void {
-  const context = contextOf(client);
+  const context = getSdkContext(client);
   requireMembers(context.getManagementClient);
   const getManagementClient = context.getManagementClient.bind(context);
   context.getManagementClient = (entity) => {
     const management = getManagementClient(entity);
     // Take the method from the prototype, because this instance may already have been patched.
-    const { initWithUniqueReplyTo: init }: ManagementClient = Object.getPrototypeOf(management);
+    const { initWithUniqueReplyTo: sdkInit }: ManagementClient = Object.getPrototypeOf(management);
     management.initWithUniqueReplyTo = (options) =>
-      init.call(management, { abortSignal, timeoutInMs, ...options });
+      sdkInit.call(management, { abortSignal, timeoutInMs, ...options });
     return management;
   };
 }
@@ -195,7 +196,7 @@ export async function presentSignature(
   audience: string,
   token: string,
 ): Promise<void> {
-  const { cbsSession } = contextOf(client);
+  const { cbsSession } = getSdkContext(client);
   await cbsSession.negotiateClaim(audience, token, "servicebus.windows.net:sastoken");
 }
 
@@ -205,25 +206,25 @@ export async function connect(
   signal: AbortSignal,
   onLost: (cause: Error) => void,
 ): Promise<void> {
-  const context = contextOf(client);
+  const context = getSdkContext(client);
   await context.readyToOpenLink();
   signal.throwIfAborted();
-  const amqp = context.connection._connection;
+  const amqpConnection = context.connection._connection;
   await context.cbsSession.init();
   signal.throwIfAborted();
   // A settlement and the next credit are two small writes. Disable Nagle's algorithm, so that the
   // second does not wait for the TCP acknowledgement of the first.
-  amqp.socket?.setNoDelay?.(true);
+  amqpConnection.socket?.setNoDelay?.(true);
   // Accepting or releasing a session briefly adds a listener, so lift Node's listener limit.
-  amqp.setMaxListeners(0);
-  const listener: Listener = ({ error }) => onLost(asError(error ?? "the connection was closed"));
+  amqpConnection.setMaxListeners(0);
+  const listener: AmqpListener = ({ error }) =>
+    onLost(asError(error ?? "the connection was closed"));
   for (const event of ["disconnected", "connection_close"]) {
-    amqp.on(event, listener);
-    signal.addEventListener("abort", () => amqp.off(event, listener));
+    amqpConnection.on(event, listener);
+    signal.addEventListener("abort", () => amqpConnection.off(event, listener));
   }
 }
 
-/** Lets the caller check whether a connection is alive. */
 export interface Pulse {
   /** Returns the number of chunks that the socket has received so far. */
   received(): number;
@@ -233,16 +234,16 @@ export interface Pulse {
 
 /** Starts counting the traffic that a client receives. Call it before the client connects. */
 export function pulseOf(client: SdkClient): Pulse {
-  const amqp = contextOf(client).connection._connection;
-  requireMembers(amqp.input, amqp.create_session);
-  const originalInput = amqp.input.bind(amqp);
+  const amqpConnection = getSdkContext(client).connection._connection;
+  requireMembers(amqpConnection.input, amqpConnection.create_session);
+  const originalInput = amqpConnection.input.bind(amqpConnection);
   let chunkCount = 0;
-  amqp.input = (bytes) => {
+  amqpConnection.input = (bytes) => {
     chunkCount++;
     originalInput(bytes);
   };
   const ping = (): void => {
-    const session = amqp.create_session();
+    const session = amqpConnection.create_session();
     session.on("session_open", () => session.close());
     // Without a listener, rhea would emit this event on the connection instead.
     session.on("session_close", () => {});
@@ -253,7 +254,7 @@ export function pulseOf(client: SdkClient): Pulse {
 
 /** Destroys a client's socket and timers, without waiting for the service to respond. */
 export function destroyClient(client: SdkClient, cause: Error): void {
-  const context = contextOf(client);
+  const context = getSdkContext(client);
   // Prevent pending SDK calls from opening a new connection.
   context.isConnectionClosing = () => true;
   const managementLinks = Object.values(context.managementClients).map(({ link }) => link);
@@ -263,12 +264,12 @@ export function destroyClient(client: SdkClient, cause: Error): void {
       request.reject(cause);
     }
   }
-  const amqp = context.connection._connection;
+  const amqpConnection = context.connection._connection;
   // Otherwise a close frame from the service would make rhea restart its idle timer.
-  amqp.local.open.idle_time_out = 0;
-  if (amqp.socket !== undefined) {
-    amqp.abort_socket(amqp.socket);
-    amqp.socket.on("error", () => {});
+  amqpConnection.local.open.idle_time_out = 0;
+  if (amqpConnection.socket !== undefined) {
+    amqpConnection.abort_socket(amqpConnection.socket);
+    amqpConnection.socket.on("error", () => {}); // An error event without a listener would throw.
   }
   client.close().catch(() => {});
 }
@@ -283,11 +284,11 @@ export function onSenderDetached(sender: Sender, onDetached: (cause: Error) => v
   };
   requireMembers(_sender?._onAmqpError);
   _sender._onAmqpError = (event) => {
-    // Answer the detach before the link's AMQP session ends. `closeReceiver` explains why.
+    // Confirm the detach now. Doing so after the AMQP session has ended is a protocol error.
     event.sender?._link.close();
     // The SDK never stores a link that the service refused, so it would leak the AMQP session.
     if (_sender.link === undefined) event.sender?._link.session.close();
-    onDetached(detachError(event.sender?.error));
+    onDetached(toDetachError(event.sender?.error));
   };
 }
 
@@ -311,15 +312,15 @@ export function onSessionDetached(receiver: Receiver, onDetached: () => void): v
   session!._onError = onDetached;
 }
 
-/** Passes a session's messages to `onMessage`, and returns the link for the caller to credit. */
+/** Passes a session's messages to `onMessage`. The caller grants credit on the returned link. */
 export function sessionLink(
   receiver: Receiver,
   onMessage: (message: ReceivedMessage) => void,
 ): CreditLink {
   const session = (receiver as ReceiverInternals)._messageSession;
   requireMembers(session?._batchingReceiverLite?._createServiceBusMessage);
-  const { link, _batchingReceiverLite: reader } = session!;
-  link.on("message", (event) => onMessage(reader._createServiceBusMessage(event)));
+  const { link, _batchingReceiverLite: messageFactory } = session!;
+  link.on("message", (event) => onMessage(messageFactory._createServiceBusMessage(event)));
   return link;
 }
 
@@ -345,10 +346,11 @@ export function encodedSize(emptyBatch: Batch, message: NativeMessage): number {
  * receiving link accepts only one settlement per delivery, even if the service refused the first.
  */
 export function byLockToken(receiver: Receiver, message: ReceivedMessage): ReceivedMessage {
-  const inSession = (receiver as ReceiverInternals)._messageSession !== undefined;
+  const isSessionReceiver = (receiver as ReceiverInternals)._messageSession !== undefined;
   return Object.create(message, {
+    // The SDK reads `delivery.link` to find the receiving link, so hide it.
     delivery: { value: {} },
-    sessionId: { value: inSession ? message.sessionId : undefined },
+    sessionId: { value: isSessionReceiver ? message.sessionId : undefined },
   });
 }
 
@@ -359,8 +361,8 @@ export function byLockToken(receiver: Receiver, message: ReceivedMessage): Recei
 export function releaseMessage(receiver: Receiver, message: ReceivedMessage): Promise<void> {
   const { delivery } = message as unknown as { delivery: { id: number; release(): void } };
   return new Promise((resolve, reject) => {
-    const link = (receiver as ReceiverInternals)._streamingReceiver!;
-    link._deliveryDispositionMap.set(delivery.id, { resolve, reject });
+    const sdkLink = (receiver as ReceiverInternals)._streamingReceiver!;
+    sdkLink._deliveryDispositionMap.set(delivery.id, { resolve, reject });
     delivery.release();
   });
 }
@@ -386,47 +388,47 @@ export function attachWithoutCredit(
     processError: ({ error }: { error: Error }) => listener.failed(error),
     postInitialize: () => {
       // The service refuses a link by attaching without a source, then detaching with the error.
-      if (streaming.link?.source?.address) listener.attached(streaming.link);
+      if (streamingReceiver.link?.source?.address) listener.attached(streamingReceiver.link);
       return Promise.resolve();
     },
   }, { autoCompleteMessages: false, abortSignal });
-  const streaming = (receiver as ReceiverInternals)._streamingReceiver!;
-  const helper = streaming?._receiverHelper;
+  const streamingReceiver = (receiver as ReceiverInternals)._streamingReceiver!;
+  const creditHelper = streamingReceiver?._receiverHelper;
   requireMembers(
-    helper?.addCredit,
-    helper?.drain,
-    streaming?.onDetached,
-    streaming?._deliveryDispositionMap,
+    creditHelper?.addCredit,
+    creditHelper?.drain,
+    streamingReceiver?.onDetached,
+    streamingReceiver?._deliveryDispositionMap,
   );
-  helper.addCredit = helper.drain = () => {};
-  streaming.onDetached = (error) => Promise.resolve(listener.failed(detachError(error)));
+  creditHelper.addCredit = creditHelper.drain = () => {};
+  streamingReceiver.onDetached = (error) => Promise.resolve(listener.failed(toDetachError(error)));
 }
 
 /** Closes a receiver and rejects its pending settlements, whose timers keep the process alive. */
 export async function closeReceiver(receiver: Receiver, cause: Error): Promise<void> {
   const { _messageSession, _streamingReceiver } = receiver as ReceiverInternals;
-  const link = (_messageSession ?? _streamingReceiver)!;
-  for (const { timer, reject } of link._deliveryDispositionMap.values()) {
+  const sdkLink = (_messageSession ?? _streamingReceiver)!;
+  for (const { timer, reject } of sdkLink._deliveryDispositionMap.values()) {
     clearTimeout(timer);
     reject(cause);
   }
-  // If the service has detached the link, rhea answers in a later tick, when the SDK may have ended
-  // the AMQP session. That protocol error would close the connection and lose all its locks, so
-  // answer now.
-  const amqpLink = link.link?._link;
+  // If the service has detached the link, confirm the detach now. rhea would do so in a later tick,
+  // when the SDK may already have ended the AMQP session. That would be a protocol error, which
+  // closes the connection and loses all its locks.
+  const amqpLink = sdkLink.link?._link;
   if (amqpLink?.is_remote_open() === false) amqpLink.close();
   // Close the link directly. If the connection is down, `receiver.close()` leaks its token timer.
-  await link.close().catch(() => {});
+  await sdkLink.close().catch(() => {});
 }
 
-/** Wraps a sequence number in just enough of a `Long` (npm package `long`) for the SDK's peek. */
+/** Wraps a sequence number for the SDK's peek, which expects a `Long` (npm package `long`). */
 export function asLong(value: bigint): object {
   const bytes = new Uint8Array(8);
   new DataView(bytes.buffer).setBigInt64(0, value);
   return { __isLong__: true, toBytesBE: () => bytes };
 }
 
-function detachError(error: AmqpError | undefined): Error {
+function toDetachError(error: AmqpError | undefined): Error {
   const message = error?.description ?? "the service detached the link";
   return Object.assign(new Error(message), { code: error?.condition });
 }

@@ -3,7 +3,8 @@
  *
  * The body is the JSON envelope. Some envelope fields (its _projection_) are also copied into
  * native properties, and the user's headers become application properties. An _entity_ is a queue,
- * topic or subscription, and a _sub-queue_ is an entity's built-in dead-letter queue.
+ * topic or subscription, and a _sub-queue_ is an entity's built-in dead-letter queue. A _redrive_
+ * republishes a dead letter so that it is handled again.
  *
  * @module
  */
@@ -33,7 +34,7 @@ import { acceptsPublishes, isSubQueue } from "./connecting/entities.ts";
 
 const SCHEMA_VERSION_PROPERTY = "bq-schema-version";
 /** The application properties that carry envelope fields. They are never treated as headers. */
-const RESERVED_PROPERTIES: readonly string[] = [
+const ENVELOPE_PROPERTIES: readonly string[] = [
   SCHEMA_VERSION_PROPERTY,
   "bq-source-lang",
   "bq-created-at",
@@ -55,7 +56,7 @@ export interface Write {
   /** True if the queue uses sessions. */
   readonly sessions: boolean;
   readonly context: Pick<TransportContext, "clock" | "bytes">;
-  /** The native message behind the delivery `Outgoing.from`, as in a redrive or a dead letter. */
+  /** The received message's metadata if it is being republished, as a dead letter or redrive. */
   readonly original?: Metadata | undefined;
 }
 
@@ -65,78 +66,79 @@ export interface Write {
  *
  * @returns The message, or an error if the service cannot store its key or its delay.
  */
-export function toNative(outgoing: Outgoing, write: Write): NativeMessage | Error {
+export function toNative(outgoing: Outgoing, target: Write): NativeMessage | Error {
   try {
-    return buildNativeMessage(outgoing, write);
+    return buildNativeMessage(outgoing, target);
   } catch (error) {
     return asError(error);
   }
 }
 
-function buildNativeMessage(outgoing: Outgoing, baseWrite: Write): NativeMessage {
+function buildNativeMessage(outgoing: Outgoing, baseTarget: Write): NativeMessage {
   // A message that is imported from an export brings the native metadata that was saved with it.
   const exportedMetadata = outgoing.native as Metadata | undefined;
-  const write = exportedMetadata === undefined
-    ? baseWrite
-    : { ...baseWrite, original: exportedMetadata };
-  const { original } = write;
-  // A verbatim copy reuses the original's metadata instead of deriving it from the envelope.
-  const reused = outgoing.verbatim ? original : undefined;
-  const projection = reused ? null : projectionOf(outgoing.body, outgoing.canonical);
-  const key = chooseKey(outgoing, write);
+  const target = exportedMetadata === undefined
+    ? baseTarget
+    : { ...baseTarget, original: exportedMetadata };
+  const { original } = target;
+  // A verbatim (unchanged) copy reuses the original's metadata instead of the envelope's fields.
+  const verbatimSource = outgoing.verbatim ? original : undefined;
+  const projection = verbatimSource ? null : projectionOf(outgoing.body, outgoing.canonical);
+  const key = chooseKey(outgoing, target);
   // A key doubles as the session id, because the sender cannot know whether a topic has a
   // subscription with sessions, and an entity without sessions ignores the id. An imported message
   // gets a session id only if it had one, or if the queue uses sessions.
-  const needsSessionId = write.sessions || original?.sessionId !== undefined ||
+  const needsSessionId = target.sessions || original?.sessionId !== undefined ||
     (outgoing.key != null && exportedMetadata === undefined);
   return {
     body: new Uint8Array(outgoing.body),
-    messageId: chooseMessageId(outgoing, projection, write),
-    subject: reused ? reused.subject : projection?.urn,
-    correlationId: reused ? reused.correlationId : projection?.traceId ?? undefined,
-    contentType: reused ? reused.contentType : "application/json",
+    messageId: chooseMessageId(outgoing, projection, target),
+    subject: verbatimSource ? verbatimSource.subject : projection?.urn,
+    correlationId: verbatimSource ? verbatimSource.correlationId : projection?.traceId ?? undefined,
+    contentType: verbatimSource ? verbatimSource.contentType : "application/json",
     sessionId: needsSessionId ? key : undefined,
     partitionKey: key,
     to: original?.to,
     replyTo: original?.replyTo,
     replyToSessionId: original?.replyToSessionId,
-    scheduledEnqueueTimeUtc: scheduledTimeOf(outgoing, write),
-    applicationProperties: reused
-      ? reused.applicationProperties ?? {}
+    scheduledEnqueueTimeUtc: toEnqueueTime(outgoing, target),
+    applicationProperties: verbatimSource
+      ? verbatimSource.applicationProperties ?? {}
       : buildApplicationProperties(outgoing, projection, original),
   };
 }
 
 /**
  * Duplicate detection drops a message whose id it has seen, so only the first publish uses
- * `meta.id`. If `writeIdOf` has no id, or it is too long, the id is random. Contract: A4.
+ * `meta.id`. `writeIdOf` gives a dead letter and its redrive an id derived from `meta.id`. Any
+ * other copy, or a message whose id is too long, gets a random id. Contract: A4.
  */
-function chooseMessageId(outgoing: Outgoing, projection: Projection | null, write: Write): string {
+function chooseMessageId(outgoing: Outgoing, projection: Projection | null, target: Write): string {
   const id = writeIdOf(outgoing, projection?.messageId ?? "") ?? "";
-  return id !== "" && id.length <= MAX_ID_LENGTH ? id : toBase64Text(write.context.bytes(18));
+  return id !== "" && id.length <= MAX_ID_LENGTH ? id : toBase64Text(target.context.bytes(18));
 }
 
 /**
  * Returns the session id or partition key. A message without a key inherits the original's key.
  * Failing that, it uses the queue's name if the queue requires a session id.
  */
-function chooseKey({ key, recordOf }: Outgoing, write: Write): string | undefined {
-  const { queue, sessions, original } = write;
+function chooseKey({ key, recordOf }: Outgoing, target: Write): string | undefined {
+  const { queue, sessions, original } = target;
   const fallbackKey = original?.sessionId ?? original?.partitionKey ??
     (sessions ? queue.slice(0, MAX_ID_LENGTH) : undefined);
   if (key === undefined || key === null) return fallbackKey;
-  const text = typeof key === "string" ? key : new TextDecoder().decode(key);
-  if (text !== "" && text.length <= MAX_ID_LENGTH) return text;
-  // `recordOf` marks a dead letter. A message that was pushed to a webhook may have a key that
-  // Service Bus does not accept, and that must not prevent its dead letter from being sent.
+  const keyString = typeof key === "string" ? key : new TextDecoder().decode(key);
+  if (keyString !== "" && keyString.length <= MAX_ID_LENGTH) return keyString;
+  // `recordOf` is set for a dead letter. Its key may come from a message that was pushed to a
+  // webhook, and so be invalid on Service Bus. The dead letter must still be sent.
   if (recordOf !== undefined) return fallbackKey;
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot publish to '${queue}': the key has ${text.length} characters, limit 1 to ${MAX_ID_LENGTH}`,
+    `Cannot publish to '${queue}': the key has ${keyString.length} characters, limit 1 to ${MAX_ID_LENGTH}`,
   );
 }
 
-function scheduledTimeOf({ delayMs = 0 }: Outgoing, { queue, context }: Write): Date | undefined {
+function toEnqueueTime({ delayMs = 0 }: Outgoing, { queue, context }: Write): Date | undefined {
   if (delayMs <= 0) return undefined;
   const dueMs = Math.ceil(context.clock.now() + delayMs);
   if (dueMs <= MAX_TIME_MS) return new Date(dueMs);
@@ -155,13 +157,13 @@ function buildApplicationProperties(
   const originalProperties = original?.applicationProperties ?? {};
   // Binary properties are not exposed as headers, so carry them over from the original.
   for (const [name, value] of Object.entries(originalProperties)) {
-    if (isBytes(value) && !RESERVED_PROPERTIES.includes(name)) properties[name] = value;
+    if (isBytes(value) && !ENVELOPE_PROPERTIES.includes(name)) properties[name] = value;
   }
   for (const [name, value] of Object.entries(outgoingHeaders(outgoing) ?? NO_HEADERS)) {
-    if (RESERVED_PROPERTIES.includes(name) || DEAD_LETTER_PROPERTIES.includes(name)) continue;
+    if (ENVELOPE_PROPERTIES.includes(name) || DEAD_LETTER_PROPERTIES.includes(name)) continue;
     // Headers are strings, but subscription filters compare types. So if a header is unchanged,
     // keep the original value, which may be a number.
-    properties[name] = headerText(originalProperties[name]) === value
+    properties[name] = toHeaderValue(originalProperties[name]) === value
       ? originalProperties[name]
       : value;
   }
@@ -173,7 +175,7 @@ function buildApplicationProperties(
   return properties;
 }
 
-/** Converts the service's `DeliveryCount`, which is 1 on the first delivery. Contract: A11. */
+/** Converts the service's 1-based `DeliveryCount` to the worker's attempt count. Contract: A11. */
 export function serviceBusCounting(deliveryCount: unknown): Counting {
   return nativeCounting(deliveryCount, 1);
 }
@@ -195,8 +197,8 @@ export function toDelivery(
   const key = message.sessionId ?? message.partitionKey;
   return {
     queue,
-    body: bodyOf(message),
-    headers: headersOf(message),
+    body: bodyToBytes(message),
+    headers: extractHeaders(message),
     ...(typeof key === "string" && { key }),
     schemaVersion: message.applicationProperties?.[SCHEMA_VERSION_PROPERTY],
     // The JavaScript SDK returns the AMQP header field, which is `DeliveryCount` - 1.
@@ -221,7 +223,7 @@ export function originalOf(queue: string, message: ReceivedMessage): Original {
   const cause = {
     reason,
     error: deadLetterErrorDescription || `Service Bus dead-lettered it${reason && `: ${reason}`}`,
-    // A redrive cannot publish to a subscription. With "", it uses the queue in the envelope.
+    // A redrive cannot publish to a subscription, so "" tells it to use the envelope's queue.
     queue: acceptsPublishes(sourceEntity) ? sourceEntity : "",
   };
   return {
@@ -233,8 +235,8 @@ export function originalOf(queue: string, message: ReceivedMessage): Original {
   };
 }
 
-/** Returns the bytes of the AMQP data sections or string. Any other AMQP value becomes JSON. */
-function bodyOf({ body }: ReceivedMessage): Uint8Array {
+/** Returns an AMQP body as bytes: binary data as it is, a string as UTF-8, and the rest as JSON. */
+function bodyToBytes({ body }: ReceivedMessage): Uint8Array {
   if (isBytes(body)) return new Uint8Array(body.buffer, body.byteOffset, body.length);
   if (Array.isArray(body) && body.every(isBytes)) {
     return Uint8Array.from(body.flatMap((section) => [...section]));
@@ -244,19 +246,19 @@ function bodyOf({ body }: ReceivedMessage): Uint8Array {
 }
 
 /** Returns the application properties as headers, except those that this library sets itself. */
-function headersOf({ applicationProperties = {} }: ReceivedMessage): HeaderCarrier {
+function extractHeaders({ applicationProperties = {} }: ReceivedMessage): HeaderCarrier {
   let headers: Record<string, string> | undefined;
   for (const name of Object.keys(applicationProperties)) {
-    const value = RESERVED_PROPERTIES.includes(name) || name === SUSPECT_MARK
+    const value = ENVELOPE_PROPERTIES.includes(name) || name === SUSPECT_MARK
       ? ""
-      : headerText(applicationProperties[name]);
+      : toHeaderValue(applicationProperties[name]);
     if (name !== "" && value !== "") (headers ??= Object.create(null))[name] = value;
   }
   return headers === undefined ? NO_HEADERS : Object.freeze(headers);
 }
 
 /** Formats a property as a header value. Returns "" if it has no text form, as for binary data. */
-function headerText(value: unknown): string {
+function toHeaderValue(value: unknown): string {
   if (value instanceof Date) return value.toJSON() ?? "";
   return ["string", "number", "boolean"].includes(typeof value) ? String(value) : "";
 }

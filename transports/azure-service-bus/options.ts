@@ -22,7 +22,7 @@ import type { ServiceBusClient } from "./client.ts";
 import { isSubQueue } from "./connecting/entities.ts";
 import type { Login, TokenCredential } from "./connecting/tokens.ts";
 
-/** Options for the namespace to connect to, the login, and which queues use sessions. */
+/** Options that choose the namespace, the login, and the queues that use sessions. */
 export interface NamespaceOptions {
   /**
    * A connection string (`Endpoint=sb://…;SharedAccessKeyName=…;SharedAccessKey=…`), or
@@ -59,7 +59,7 @@ export interface ServiceBusClientOptions {
   readonly customEndpointAddress?: string;
   /**
    * The SDK's retries and timeouts, in milliseconds. `maxRetries` defaults to 0 here, because a
-   * retry can send a message twice. `mode` takes the SDK's `RetryMode`.
+   * retry can send a message twice. `mode` is the SDK's `RetryMode`: 0 exponential, 1 fixed.
    */
   readonly retryOptions?: {
     readonly maxRetries?: number;
@@ -152,36 +152,36 @@ export function resolveOptions(userOptions: ServiceBusOptions): ResolvedOptions 
 }
 
 /**
- * Parses a connection string or an `sb://` URL. Errors never quote it, because it may have a key.
+ * Parses a connection string or an `sb://` URL. Errors never quote it, as it may contain a secret.
  *
  * @throws {BabelQueueError} `invalid_option`.
  */
 export function namespaceOf({ url: rawUrl = "", credentials }: NamespaceOptions): Namespace {
   const url = cleanUrl("url", rawUrl);
   // A connection string has the form `Name=value;Name=value`. A plain URL yields no fields.
-  const fields = new Map(
+  const connectionFields = new Map(
     [...url.matchAll(/(?:^|;)\s*(\w+)=([^;]*)/g)]
       .map(([, name, value]) => [name!.toLowerCase(), unwrap(value!)]),
   );
-  const endpoint = readBrokerUrl(fields.get("endpoint") ?? url, {
+  const endpoint = readBrokerUrl(connectionFields.get("endpoint") ?? url, {
     form: "sb://<namespace>.servicebus.windows.net, or a connection string",
     schemes: ["sb", "servicebus", "azureservicebus"],
   });
   const [{ host, port }] = endpoint.hosts;
-  if (host === "") refuseUrl("it has no namespace");
+  if (host === "") throwInvalidUrl("it has no namespace");
   if (endpoint.path || endpoint.query.size > 0) {
-    refuseUrl("it must end with the namespace; the queue is an option of BabelQueue");
+    throwInvalidUrl("it must end with the namespace; the queue is an option of BabelQueue");
   }
-  const username = fields.get("sharedaccesskeyname") ?? endpoint.username;
-  const password = fields.get("sharedaccesskey") ?? endpoint.password;
+  const username = connectionFields.get("sharedaccesskeyname") ?? endpoint.username;
+  const password = connectionFields.get("sharedaccesskey") ?? endpoint.password;
   const effectiveCredentials = credentials ??
     (username && password ? { username, password } : undefined);
   return {
     host: port === undefined ? host : `${host}:${port}`,
-    emulator: fields.get("usedevelopmentemulator")?.toLowerCase() === "true",
-    entityPath: fields.get("entitypath") ?? "",
-    inUrl: { password: password ?? fields.get("sharedaccesssignature") },
-    login: chooseLogin(effectiveCredentials, fields.get("sharedaccesssignature")),
+    emulator: connectionFields.get("usedevelopmentemulator")?.toLowerCase() === "true",
+    entityPath: connectionFields.get("entitypath") ?? "",
+    inUrl: { password: password ?? connectionFields.get("sharedaccesssignature") },
+    login: chooseLogin(effectiveCredentials, connectionFields.get("sharedaccesssignature")),
   };
 }
 
@@ -204,7 +204,7 @@ function chooseLogin(
     return isTokenCredential(credentials) ? { entra: credentials } : { key: credentials };
   }
   if (signature) return { signature };
-  return refuseUrl(
+  return throwInvalidUrl(
     "it has no SharedAccessKeyName and SharedAccessKey, and 'credentials' is not set",
   );
 }
@@ -213,6 +213,6 @@ function isTokenCredential(value: unknown): value is TokenCredential {
   return typeof (value as Partial<TokenCredential> | null)?.getToken === "function";
 }
 
-function refuseUrl(reason: string): never {
+function throwInvalidUrl(reason: string): never {
   throw new BabelQueueError("invalid_option", `Cannot use option 'url': ${reason}`);
 }

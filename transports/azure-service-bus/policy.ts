@@ -15,9 +15,9 @@ import { acceptsPublishes, asQueueName } from "./connecting/entities.ts";
 const MAX_PREFETCH = 10;
 
 /**
- * Returns the settlement policy of Service Bus. A retry abandons the message instead of publishing
- * a copy, because duplicate detection would drop the copy. With dead-lettering off, a failed
- * message moves to the service's own dead-letter sub-queue.
+ * Returns the settlement policy of Service Bus. A retry abandons (requeues) the message instead of
+ * publishing a copy, because duplicate detection would drop the copy. With dead-lettering off, a
+ * failed message moves to the service's own dead-letter sub-queue.
  *
  * @param options Set `sessions` if any queue, topic or subscription uses sessions. The worker then
  *   does not prefetch, because that would lock additional sessions.
@@ -33,16 +33,18 @@ export function serviceBusPolicy(
     deadLetterQueue: (queue: string, suffix: string = ".dlq"): string =>
       asQueueName(queue) + suffix,
     originalQueue: "meta",
-    // If a message was forwarded, `meta.queue` may be a topic or another service's queue, so a dead
-    // letter records the queue that it was received from. A subscription keeps `meta.queue`,
-    // because a redrive cannot publish to a subscription. Contract: C109.
+    // A dead letter names the queue that a redrive sends it back to. After auto-forwarding,
+    // `meta.queue` may be a topic or another service's queue, so use the receiving queue. A topic's
+    // subscription accepts no publishes, so there `meta.queue` is kept. Contract: C109.
     originalQueueOf: (queue: string) => acceptsPublishes(queue) ? "received" : undefined,
     retry: "possible",
     retryDelay: Object.freeze({ kind: "local" }),
     release: "unbounded",
+    // `native` is the sub-queue. The rules that end in `Off` apply when dead-lettering is off.
     poison: Object.freeze({ deletable: true, off: "native", optedOut: "native" }),
     gatedOff: "native",
     exhaustedOff: "native",
+    // `return` means requeue, and `returnCounts` says that a requeue counts as a delivery.
     writeFailed: Object.freeze({ kind: "return", localDelayMs: 1_000 }),
     returnCounts: true,
     ...(!sessions && { maxLookAhead: MAX_PREFETCH }),

@@ -7,7 +7,8 @@
  * were throttled go into the next round.
  *
  * A message _ends_ when it gets its outcome: confirmed, failed, or _uncertain_ if the service may
- * have it. A deadline can end it at any time.
+ * have stored it. A caller's deadline can end it at any time. Its `sent` flag then decides between
+ * uncertain and failed, so the flag is set before a transfer, and cleared before a retry.
  *
  * @module
  */
@@ -48,7 +49,7 @@ export const ROUND_LIMITS: BatchLimits = {
   maxOpen: 1,
 };
 
-type Pending = PendingPublish<NativeMessage>;
+type PendingMessage = PendingPublish<NativeMessage>;
 
 /** Wraps a message's body in the `Buffer` that the SDK requires. An error is passed through. */
 export function withBuffer(message: NativeMessage | Error): NativeMessage | Error {
@@ -71,20 +72,20 @@ interface SenderLink {
   readonly lifetime: AbortController;
   /** The maximum message size that the service announced for this link. */
   readonly maxBytes: number;
-  /** Never sent. It provides the batch size limit, and {@linkcode encodedSize} needs it. */
+  /** Never sent. Kept for its batch size limit, and because {@linkcode encodedSize} needs one. */
   readonly emptyBatch: Batch;
 }
 
-/** Publishes to one queue or topic. */
 export class Publisher {
-  /** The error that is making messages wait for a retry, or undefined if there is none. */
+  /** The error that is delaying sends, if any. It becomes the cause if a message times out. */
   obstacle: unknown;
   readonly #queue: string;
+  /** Completes the error message "Cannot …". */
   readonly #operation: string;
-  readonly #connection: BrokerConnection;
+  readonly #brokerConnection: BrokerConnection;
   readonly #context: TransportContext;
   /** Messages whose batch failed. Each is retried in its own transfer, to find the one at fault. */
-  readonly #mustSendAlone: WeakSet<Pending> = new WeakSet();
+  readonly #mustSendAlone: WeakSet<PendingMessage> = new WeakSet();
   #link: SenderLink | undefined;
   #lastUsedAtMs = 0;
   #attaching: Promise<SenderLink> | undefined;
@@ -92,7 +93,7 @@ export class Publisher {
   constructor(queue: string, connection: BrokerConnection, context: TransportContext) {
     this.#queue = queue;
     this.#operation = `publish to '${queue}'`;
-    this.#connection = connection;
+    this.#brokerConnection = connection;
     this.#context = context;
   }
 
@@ -105,7 +106,7 @@ export class Publisher {
    * Sends rounds until every message has ended, with backoff after a failed attach or throttling. A
    * message is resent only if the service certainly did not store it.
    */
-  async send(waiting: readonly Pending[], closed: AbortSignal): Promise<void> {
+  async send(waiting: readonly PendingMessage[], transportClosed: AbortSignal): Promise<void> {
     const { clock, random } = this.#context;
     for (let failures = 0; waiting.length > 0; waiting = waiting.filter(({ ended }) => !ended)) {
       try {
@@ -121,7 +122,7 @@ export class Publisher {
         }
       }
       if (this.obstacle === undefined) failures = 0;
-      else await clock.sleep(reconnectDelayMs(failures++, random()), closed);
+      else await clock.sleep(reconnectDelayMs(failures++, random()), transportClosed);
     }
   }
 
@@ -129,9 +130,9 @@ export class Publisher {
    * Groups the oldest waiting messages by key, because a partitioned entity accepts a batch only if
    * all its messages have the same key.
    */
-  #groupNextRound(waiting: readonly Pending[]): Pending[][] {
-    const groups: Pending[][] = [];
-    const groupByKey = new Map<string | undefined, Pending[]>();
+  #groupNextRound(waiting: readonly PendingMessage[]): PendingMessage[][] {
+    const groups: PendingMessage[][] = [];
+    const groupByKey = new Map<string | undefined, PendingMessage[]>();
     for (const pending of waiting) {
       if (pending.ended) continue;
       const key = pending.message.partitionKey;
@@ -141,6 +142,7 @@ export class Publisher {
         continue;
       }
       // A key gets one transfer per round, because a second could overtake a throttled first one.
+      // Messages without a key have no order to keep, so they may fill several transfers.
       if (groups.length === MAX_TRANSFERS_PER_ROUND || (group && key !== undefined)) break;
       groups.push([pending]);
       groupByKey.set(key, groups.at(-1)!);
@@ -149,10 +151,10 @@ export class Publisher {
   }
 
   /** Sends as much of a group as fits into one transfer. The rest waits for the next round. */
-  async #sendGroup(link: SenderLink, group: readonly Pending[]): Promise<void> {
+  async #sendGroup(link: SenderLink, group: readonly PendingMessage[]): Promise<void> {
     const { sender, emptyBatch, lifetime: { signal: abortSignal } } = link;
     const first = group[0]!;
-    const inTransfer: Pending[] = [];
+    const transfer: PendingMessage[] = [];
     try {
       let batch: Batch | undefined;
       if (group.length > 1) {
@@ -162,26 +164,26 @@ export class Publisher {
         );
         batch = await sender.createMessageBatch({ abortSignal, maxSizeInBytes });
       }
-      // A message may have timed out during that wait, and must not be sent. The rest of its group
-      // stays pending, and is regrouped in the next round.
+      // A message may have timed out while the batch was being created, and must not be sent. The
+      // rest of its group stays pending, and is regrouped in the next round.
       if (group.some(({ ended }) => ended)) return;
       for (const pending of group) {
         if (!batch?.tryAddMessage(pending.message)) break;
-        inTransfer.push(pending);
+        transfer.push(pending);
       }
       // The first message is alone or too large for a batch, so send it as a single message.
-      if (inTransfer.length === 0) {
-        const refusal = this.#checkSize(link, first.message);
+      if (transfer.length === 0) {
+        const failure = this.#checkSize(link, first.message);
         const failsAlone = true; // Later messages with the same key are still sent.
-        if (refusal !== undefined) return first.end(refusal, failsAlone);
-        inTransfer.push(first);
+        if (failure !== undefined) return first.end(failure, failsAlone);
+        transfer.push(first);
       }
-      for (const pending of inTransfer) pending.sent = true;
-      await sender.sendMessages(inTransfer.length > 1 ? batch! : first.message, { abortSignal });
-      for (const { end } of inTransfer) end(CONFIRMED);
+      for (const pending of transfer) pending.sent = true;
+      await sender.sendMessages(transfer.length > 1 ? batch! : first.message, { abortSignal });
+      for (const { end } of transfer) end(CONFIRMED);
     } catch (error) {
-      if (first.sent) this.#onTransferFailed(link, inTransfer, abortSignal.reason ?? error);
-      // Building the batch failed. Sending each message alone reveals which one caused that.
+      if (first.sent) this.#onTransferFailed(link, transfer, abortSignal.reason ?? error);
+      // Nothing was sent, so building the batch failed. Send each message alone to find the cause.
       else for (const pending of group) this.#mustSendAlone.add(pending);
     }
   }
@@ -204,14 +206,14 @@ export class Publisher {
     }
   }
 
-  #onTransferFailed(link: SenderLink, sent: readonly Pending[], cause: unknown): void {
+  #onTransferFailed(link: SenderLink, transfer: readonly PendingMessage[], cause: unknown): void {
     const kind = kindOf(cause);
     // When a link is detached, the service may or may not have stored its pending transfers.
     const isUncertain = link.lifetime.signal.aborted || kind === "timeout" || kind === "unknown";
     // One message can fail a whole batch: as an invalid operation (`notAllowed`), or because of its
     // size, an argument or a quota (`refused`). Sending each message alone reveals which one.
-    const shouldRetryAlone = sent.length > 1 && (kind === "notAllowed" || kind === "refused");
-    for (const pending of sent) {
+    const shouldRetryAlone = transfer.length > 1 && (kind === "notAllowed" || kind === "refused");
+    for (const pending of transfer) {
       if (isUncertain) pending.end(uncertainOutcome(this.#operation, cause, explain(cause)));
       else if (kind === "throttled" || shouldRetryAlone) {
         pending.sent = false;
@@ -236,7 +238,7 @@ export class Publisher {
     if (nowMs - this.#lastUsedAtMs >= MAX_IDLE_MS) this.#link?.lifetime.abort();
     this.#lastUsedAtMs = nowMs;
     if (this.#link?.lifetime.signal.aborted === false) return this.#link;
-    const connection = await this.#connection.open();
+    const connection = await this.#brokerConnection.open();
     connection.ended.throwIfAborted();
     const sender = connection.client.createSender(this.#queue);
     const lifetime = childAbortController(connection.ended);
@@ -248,7 +250,8 @@ export class Publisher {
       const emptyBatch = await firstOf(sender.createMessageBatch({ abortSignal }), abortSignal);
       const maxBytes = maxMessageBytesOf(sender);
       if (maxBytes) return this.#link = { connection, sender, lifetime, maxBytes, emptyBatch };
-      // A refused link opens without a size limit. Wait for its detach, which has the real error.
+      // If the service refuses a link, it opens it without a size limit and then detaches it. Wait
+      // for the detach, which aborts `lifetime` with the real error.
       await this.#context.clock.sleep(ANSWER_TIMEOUT_MS, abortSignal);
       throw new Error("the link has no size limit");
     } catch (error) {

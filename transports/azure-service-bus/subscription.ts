@@ -13,13 +13,13 @@
  * At the entity's `MaxDeliveryCount` (the _limit_), the service dead-letters a message even if no
  * handler has failed. So near the limit, a message that has not failed is requeued by publishing a
  * _copy_, whose count starts from zero. A _suspect_ is a message whose count suggests that it
- * crashes workers. The worker runs a suspect alone.
+ * crashes workers. The worker runs a suspect alone, so that another crash affects no other message.
  *
- * Tools such as a redrive subscribe to a _snapshot_, which delivers only the messages that the
- * entity had at the start. It _keeps_ newer messages locked until it closes, because they would
- * arrive again immediately if they were requeued.
+ * Tools such as a redrive (which republishes dead letters) subscribe to a _snapshot_, which
+ * delivers only the messages that the entity had at the start. It _keeps_ newer messages locked
+ * until it closes, because they would arrive again immediately if they were requeued.
  *
- * The wire contract's rules for locks and settlements apply here. Contract: A10, A13–A18.
+ * Contract: A10, A13–A18 (locks and settlements).
  *
  * @module
  */
@@ -64,7 +64,7 @@ const SNAPSHOT_TIMEOUT_MS = 5_000;
  */
 const LOCK_EXPIRY_GRACE_MS = 60_000;
 
-/** How long the first redelivery waits for the limit, which is needed to recognize a suspect. */
+/** The first redelivery waits this long for the limit to be read, to tell if it is a suspect. */
 const LIMIT_LOOKUP_TIMEOUT_MS = 2_000;
 
 /** After a link is detached (closed), a lock counts as lost unless renewed within this time. */
@@ -97,14 +97,13 @@ export interface SourceSetup {
   ): Promise<readonly PublishOutcome[]>;
 }
 
-/** The state of an unsettled delivery. */
 export interface Unsettled {
   readonly locked: LockedMessage;
   leaseUntilMs: number;
   /**
-   * A redrive restores a message by publishing a copy and acknowledging the original. A dead-letter
-   * sub-queue accepts no publish, so the transport sets this flag instead. The acknowledgement then
-   * leaves the original in the sub-queue.
+   * If true, settling leaves the message in the entity. A redrive normally puts a message back by
+   * publishing a copy and acknowledging the original. A dead-letter sub-queue accepts no publishes,
+   * so the transport sets this flag instead of publishing.
    */
   staysInSubQueue: boolean;
 }
@@ -119,18 +118,19 @@ export class ServiceBusSource implements Source<Unsettled> {
   readonly #book: Book<Unsettled>;
   readonly #setup: SourceSetup;
   readonly #inbox: Inbox;
-  /** An access error is fatal immediately if receiving never worked, otherwise if it persists. */
+  /** Makes an access error fatal: immediately if receiving never worked, else if it persists. */
   readonly #refusalTracker: RefusalTracker;
   /** Undefined while detached. A pending receive then fails, and the next one reattaches. */
   #feed: MessageFeed | undefined;
   /** The latest connection, and a signal that aborts when all locks acquired on it are lost. */
-  #lockScope: { readonly connection: Connection; readonly allLost: AbortSignal } | undefined;
+  #lockLossWatch: { readonly connection: Connection; readonly allLost: AbortSignal } | undefined;
   /** The renewal of all locks after the latest detach. Reattaching waits for it. */
-  #lockCheck: Promise<void> | undefined;
+  #renewalAfterDetach: Promise<void> | undefined;
   /** The feed's latest failure, which a waiting receive throws. */
   #receiveError: unknown;
   #hasAwaitedLimit = false;
-  #stopping: Promise<void> | undefined;
+  /** Resolves when the latest `stop` has requeued the buffered messages. */
+  #inboxRequeue: Promise<void> | undefined;
   #wakeReceive: (() => void) | undefined;
   /**
    * A lower bound on how far the local clock is behind the service's. A message cannot arrive
@@ -145,7 +145,7 @@ export class ServiceBusSource implements Source<Unsettled> {
     this.#inbox = new Inbox(
       setup.context.clock,
       book.ended,
-      (until) => this.#leaseDurationMs(until),
+      (lockedUntil) => this.#leaseDurationMs(lockedUntil),
     );
     this.#refusalTracker = new RefusalTracker(setup.context.clock);
   }
@@ -172,11 +172,11 @@ export class ServiceBusSource implements Source<Unsettled> {
       allLocksLost,
       serverNowMs: () => clock.now() + this.#clockLagMs,
       accessGranted: () => this.#refusalTracker.recordSuccess(),
-      arrived: (locked) => {
-        const enqueuedMs = locked.message.enqueuedTimeUtc?.getTime() || 0;
+      arrived: (lockedMessage) => {
+        const enqueuedMs = lockedMessage.message.enqueuedTimeUtc?.getTime() || 0;
         this.#clockLagMs = Math.max(this.#clockLagMs, enqueuedMs - clock.now());
-        // If a snapshot does not admit a message, it keeps the message locked.
-        if (snapshot?.admit(locked) ?? true) this.#inbox.add(locked);
+        // A snapshot keeps any message that it does not admit, such as a newer one, locked.
+        if (snapshot?.admit(lockedMessage) ?? true) this.#inbox.add(lockedMessage);
         this.#wakeReceive?.();
       },
       failed: (cause) => this.#failReceive(cause),
@@ -187,21 +187,21 @@ export class ServiceBusSource implements Source<Unsettled> {
   }
 
   /**
-   * Returns a signal that aborts when the connection or the subscription ends. Locks can outlive
-   * their link, but not those two events, so the abort reports every lock as lost.
+   * Returns a signal that aborts when the connection or the subscription ends, and reports every
+   * lock as lost at that point. A mere detach does not abort it, because locks can outlive a link.
    */
   #watchForLockLoss(connection: Connection): AbortSignal {
-    if (this.#lockScope?.connection === connection) return this.#lockScope.allLost;
+    if (this.#lockLossWatch?.connection === connection) return this.#lockLossWatch.allLost;
     connection.ended.throwIfAborted();
     this.#book.ended.throwIfAborted();
     const eitherEnded = firstOf([connection.ended, this.#book.ended]);
-    const { signal: allLost } = childAbortController(eitherEnded.signal);
-    allLost.addEventListener("abort", () => {
+    const { signal: allLocksLost } = childAbortController(eitherEnded.signal);
+    allLocksLost.addEventListener("abort", () => {
       eitherEnded.end(); // Removes its listeners.
-      this.#reportLostLocks(allLost.reason, () => true);
+      this.#reportLostLocks(allLocksLost.reason, () => true);
     });
-    this.#lockScope = { connection, allLost };
-    return allLost;
+    this.#lockLossWatch = { connection, allLost: allLocksLost };
+    return allLocksLost;
   }
 
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
@@ -209,7 +209,7 @@ export class ServiceBusSource implements Source<Unsettled> {
     const { queue, stopped } = this.#book;
     try {
       if (this.#feed === undefined) {
-        if (this.#lockCheck) await firstOf(this.#lockCheck, stopped);
+        if (this.#renewalAfterDetach) await firstOf(this.#renewalAfterDetach, stopped);
         this.#receiveError = undefined;
         await firstOf(this.attach(), stopped);
       }
@@ -238,8 +238,8 @@ export class ServiceBusSource implements Source<Unsettled> {
 
   /**
    * If a buffered message is on one of its last two deliveries, waits for the messages in transit.
-   * The same crashes have often brought them equally near the limit. Once the worker has them, it
-   * can run them alone or replace them with copies, before another crash uses their last delivery.
+   * Those were often caught in the same crashes, and so are equally near the limit. Once the worker
+   * has them, it can run them alone or copy them, before another crash uses their last delivery.
    */
   async #drainIfNearLimit(): Promise<void> {
     const limitLookup = this.#hasAwaitedLimit ? undefined : this.#setup.limitLookup();
@@ -284,7 +284,7 @@ export class ServiceBusSource implements Source<Unsettled> {
    *
    * - `return` is an immediate requeue, as at shutdown. It becomes the service's `release` if no
    *   handler has run, and otherwise an `abandon`. A message that was only waiting in the worker
-   *   may be replaced with a copy instead (see `#tryCopy`).
+   *   may be replaced with a copy instead (see `#tryPublishCopy`).
    * - The worker's `release` is a delayed requeue, and only a copy can apply the delay. Without a
    *   copy it becomes an `abandon`, as a retry does.
    * - `deadLetter` completes the original only after the dead letter is confirmed.
@@ -296,15 +296,15 @@ export class ServiceBusSource implements Source<Unsettled> {
     // `unstarted` only means that no handler is running now. If a handler ran earlier and the
     // message was waiting to run again (`hasRun`), this delivery must count.
     if (settlement.kind === "return" && settlement.unstarted) {
-      if (await this.#tryCopy(handle.locked)) {
+      if (await this.#tryPublishCopy(handle.locked)) {
         return await this.#sendDisposition(handle, "complete");
       }
       return await this.#sendDisposition(handle, settlement.hasRun ? "abandon" : "release");
     }
-    // Redelivering a copy would be mistaken for a crash, so a copy is requeued as a fresh copy.
+    // Abandoning a copy would raise its count, which looks like a crash, so publish a new copy.
     if (
       settlement.kind === "release" && delivery.isCopy &&
-      await this.#tryCopy(handle.locked, settlement.delayMs)
+      await this.#tryPublishCopy(handle.locked, settlement.delayMs)
     ) {
       return await this.#sendDisposition(handle, "complete");
     }
@@ -362,9 +362,9 @@ export class ServiceBusSource implements Source<Unsettled> {
     locked.forget();
   }
 
-  /** Requeues a delivery that is unsettled at close. A handler may have run, so it counts. */
+  /** Requeues a delivery that is unsettled at close. A handler may have run, so no `release`. */
   async giveBack({ locked }: Unsettled): Promise<void> {
-    const isCopied = await this.#tryCopy(locked);
+    const isCopied = await this.#tryPublishCopy(locked);
     await locked.settle(isCopied ? "complete" : "abandon");
   }
 
@@ -373,29 +373,29 @@ export class ServiceBusSource implements Source<Unsettled> {
    * messages are requeued, because a crash would raise their delivery counts too.
    */
   async runsAlone(): Promise<void> {
-    await this.#stopping;
+    await this.#inboxRequeue;
   }
 
   stop(): Promise<void> {
     this.#wakeReceive?.();
-    return this.#stopping = this.#requeueInbox();
+    return this.#inboxRequeue = this.#requeueInbox();
   }
 
   /** Requeues the buffered messages. Drains first, or unused credit would bring them right back. */
   async #requeueInbox(): Promise<void> {
     await this.#feed?.drain();
-    await this.#requeueUnseen(this.#inbox.take(Infinity).map(({ locked }) => locked));
+    await this.#requeueUndelivered(this.#inbox.take(Infinity).map(({ locked }) => locked));
   }
 
   close(): Promise<void> {
-    return this.#requeueUnseen([...this.#setup.snapshot?.kept ?? []]);
+    return this.#requeueUndelivered([...this.#setup.snapshot?.kept ?? []]);
   }
 
   /** Requeues messages that no handler has seen. If that fails, lock expiry requeues them. */
-  async #requeueUnseen(messages: readonly LockedMessage[]): Promise<void> {
+  async #requeueUndelivered(messages: readonly LockedMessage[]): Promise<void> {
     await Promise.allSettled(
       messages.map(async (locked) =>
-        await this.#tryCopy(locked) ? locked.settle("complete") : locked.release()
+        await this.#tryPublishCopy(locked) ? locked.settle("complete") : locked.release()
       ),
     );
   }
@@ -407,27 +407,27 @@ export class ServiceBusSource implements Source<Unsettled> {
    * @param deferMs The copy's delay, if the message was deferred (postponed without a failure).
    * @returns True if the copy is confirmed. The caller must then complete the original.
    */
-  async #tryCopy(locked: LockedMessage, deferMs?: number): Promise<boolean> {
-    const { message } = locked;
+  async #tryPublishCopy(lockedMessage: LockedMessage, deferMs?: number): Promise<boolean> {
+    const { message } = lockedMessage;
     const { mayReplaceWithCopy, maxDeliveryCount, write, warnOnce } = this.#setup;
     const { queue, ended } = this.#book;
     if (!mayReplaceWithCopy) return false;
-    const from = toDelivery(queue, message, /* leaseUntilMs */ 0, maxDeliveryCount());
+    const delivery = toDelivery(queue, message, /* leaseUntilMs */ 0, maxDeliveryCount());
     // The number of crashes to record on the copy, or undefined if no copy should be published.
-    const carriedCrashes = markOfCopy(from, deferMs !== undefined, this.#book.options.maxAttempts);
-    if (carriedCrashes === undefined) return false;
+    const crashCount = markOfCopy(delivery, deferMs !== undefined, this.#book.options.maxAttempts);
+    if (crashCount === undefined) return false;
     // Without its lock the original cannot be completed, so its copy would be a duplicate.
-    if (await locked.renew().catch(kindOf) === "lockLost") return false;
+    if (await lockedMessage.renew().catch(kindOf) === "lockLost") return false;
     const applicationProperties = {
       ...message.applicationProperties,
-      [SUSPECT_MARK]: carriedCrashes,
+      [SUSPECT_MARK]: crashCount,
     };
-    const original = { ...message, applicationProperties };
+    const messageWithCrashCount = { ...message, applicationProperties };
     try {
       const [outcome] = await write(
         queue,
-        { body: from.body, from, verbatim: true, delayMs: deferMs ?? 0 },
-        original,
+        { body: delivery.body, from: delivery, verbatim: true, delayMs: deferMs ?? 0 },
+        messageWithCrashCount,
         ended,
       );
       if (outcome!.status === "confirmed") return true;
@@ -448,7 +448,7 @@ export class ServiceBusSource implements Source<Unsettled> {
     this.#feed = undefined;
     this.#failReceive(cause);
     if (wasAttached && !allLocksLost.aborted) {
-      this.#lockCheck = this.#checkLocks(cause, allLocksLost);
+      this.#renewalAfterDetach = this.#renewLocksAfterDetach(cause, allLocksLost);
     }
   }
 
@@ -457,15 +457,15 @@ export class ServiceBusSource implements Source<Unsettled> {
    * an update of the service or the entity drops them, and the next regular renewal may be minutes
    * away. Contract: A18.
    */
-  async #checkLocks(cause: unknown, allLocksLost: AbortSignal): Promise<void> {
-    const delivered = this.#book.handles().map(({ locked }) => locked);
-    const unconfirmed = new Set([...delivered, ...this.#inbox.messages]);
-    const renewals = Promise.allSettled([...unconfirmed].map(async (locked) => {
+  async #renewLocksAfterDetach(cause: unknown, allLocksLost: AbortSignal): Promise<void> {
+    const deliveredMessages = this.#book.handles().map(({ locked }) => locked);
+    const unrenewedMessages = new Set([...deliveredMessages, ...this.#inbox.messages]);
+    const renewals = Promise.allSettled([...unrenewedMessages].map(async (locked) => {
       await locked.renew();
-      unconfirmed.delete(locked);
+      unrenewedMessages.delete(locked);
     }));
     await sleep(this.#setup.context.clock, RENEW_TIMEOUT_MS, firstOf(renewals, allLocksLost));
-    this.#reportLostLocks(cause, (locked) => unconfirmed.has(locked));
+    this.#reportLostLocks(cause, (locked) => unrenewedMessages.has(locked));
   }
 
   #reportLostLocks(cause: unknown, isLost: (locked: LockedMessage) => boolean): void {

@@ -5,7 +5,8 @@
  *
  * An _entity_ is a queue, a topic, a topic's subscription or a _sub-queue_ (the built-in
  * dead-letter queue of a queue or subscription). Only queues and topics accept publishes. A _book_
- * tracks one subscriber's unsettled deliveries.
+ * tracks one subscriber's unsettled deliveries. A _snapshot_ subscriber is a tool, such as a
+ * redrive of dead letters, that receives only the messages that were there when it started.
  *
  * @module
  */
@@ -122,36 +123,38 @@ export function serviceBus(
   options: string | ServiceBusOptions,
   more?: Omit<ServiceBusOptions, "url"> | number,
 ): ServiceBusTransport {
-  const resolved = resolveOptions(withOptionsOfUrl(urlAndOptions(options, more)));
+  const resolvedOptions = resolveOptions(withOptionsOfUrl(urlAndOptions(options, more)));
   const driver: Driver<OpenBus, Unsettled> = {
     name: "azure-service-bus",
     title: BROKER_TITLE,
-    capabilities: serviceBusCapabilities(resolved.sessions === true),
+    capabilities: serviceBusCapabilities(resolvedOptions.sessions === true),
     policy: serviceBusPolicy({
-      sessions: resolved.sessions === true || [...resolved.sessions || []].length > 0,
+      sessions: resolvedOptions.sessions === true || [...resolvedOptions.sessions || []].length > 0,
     }),
+    // The companion is the store for delayed messages and jobs. `staysInPlace` is true for an
+    // entity whose failed messages must not be replaced with copies.
     forCompanion: {
       ...COMPANION_NAMES,
-      staysInPlace: (entity) => hasSessions(resolved, entity) || !acceptsPublishes(entity),
+      staysInPlace: (entity) => hasSessions(resolvedOptions, entity) || !acceptsPublishes(entity),
     },
     checkName: assertEntity,
     async open(context, lifecycle) {
-      if ("namespace" in resolved) {
-        warnOfTwoLogins(resolved.credentials, resolved.namespace.inUrl, context);
+      if ("namespace" in resolvedOptions) {
+        warnOfTwoLogins(resolvedOptions.credentials, resolvedOptions.namespace.inUrl, context);
       }
       // A book is `busy` while it has an unsettled delivery or an unconfirmed settlement.
       const hasLocks = (): boolean => [...lifecycle.books].some(({ busy }) => busy);
       let connection: BrokerConnection | undefined;
       try {
         connection = await brokerConnection(
-          resolved,
+          resolvedOptions,
           context,
           hasLocks,
           () => lifecycle.books.size > 0,
         );
         lifecycle.signal.throwIfAborted();
         await firstOf(connection.open(), lifecycle.signal);
-        return new OpenBus(resolved, context, connection, lifecycle);
+        return new OpenBus(resolvedOptions, context, connection, lifecycle);
       } catch (error) {
         connection?.close();
         throw connectionError(`connect to ${BROKER_TITLE}`, error);
@@ -170,11 +173,12 @@ export function serviceBus(
     },
     close: (bus) => bus.close(),
   };
-  const host = "namespace" in resolved
-    ? resolved.namespace.host
-    : (resolved.client as { fullyQualifiedNamespace?: string }).fullyQualifiedNamespace ?? null;
+  const host = "namespace" in resolvedOptions
+    ? resolvedOptions.namespace.host
+    : (resolvedOptions.client as { fullyQualifiedNamespace?: string }).fullyQualifiedNamespace ??
+      null;
   const forTools = { location: () => ({ host, settings: {} }) };
-  // Operator tools show these two texts as warnings. "Looks" are their browse operations.
+  // Operator tools show these two texts as warnings. `forLooks` describes browsing to those tools.
   const rewriteChanges =
     "A copy keeps its properties and its session, but has a new message id and enqueued time, " +
     "and its delivery count and time to live are reset.";
@@ -187,7 +191,6 @@ export function serviceBus(
   ) as ServiceBusTransport;
 }
 
-/** The state of an open transport. */
 class OpenBus {
   readonly context: TransportContext;
   readonly connection: BrokerConnection;
@@ -205,7 +208,7 @@ class OpenBus {
   readonly #startupChecks: Map<string, Promise<void>> = new Map();
   readonly #maxDeliveryCounts: Map<string, number> = new Map();
   /** Warnings already emitted. A worker resubscribes after each pause, and would repeat them. */
-  readonly #warned: Once = new Once();
+  readonly #emittedWarnings: Once = new Once();
 
   constructor(
     options: ResolvedOptions,
@@ -220,7 +223,7 @@ class OpenBus {
     this.#publishWindow = new PublishWindow({
       closed,
       limits: ROUND_LIMITS,
-      // If a message fails, later unsent messages of its call and session fail too, to keep order.
+      // To keep order, a failed message also fails the later ones of its publish call and session.
       unitOf: ({ sessionId }) => sessionId,
       send: (queue, batch) => this.#getOrCreatePublisher(queue).send(batch, closed),
       obstacleOf: (queue) => this.#publishers.get(queue)?.obstacle,
@@ -242,9 +245,9 @@ class OpenBus {
   }
 
   /**
-   * A redrive puts back a message that it does not move by publishing a verbatim copy to the same
-   * entity. If the entity accepts no publishes, this flags the original to stay there instead.
-   * Returns true if `from` is a snapshot's unsettled delivery and is now flagged.
+   * A redrive puts back a message that it skips by publishing a verbatim copy to the same entity.
+   * If the entity accepts no publishes, the original is flagged to stay there instead. Returns true
+   * if the copy's original (`from`) is a snapshot's unsettled delivery, and is now flagged.
    */
   #tryRestoreInPlace(queue: string, { from, verbatim }: Outgoing): boolean {
     if (!verbatim || from?.queue !== queue) return false;
@@ -255,7 +258,7 @@ class OpenBus {
     return false;
   }
 
-  /** @param override Replaces the native message that would be looked up for `Outgoing.from`. */
+  /** @param override Supplies the native metadata to inherit, instead of `#nativeMessages`. */
   #publishNative(
     queue: string,
     messages: readonly Outgoing[],
@@ -266,11 +269,11 @@ class OpenBus {
     // Called only to throw if the entity accepts no publishes.
     this.#getOrCreatePublisher(queue);
     const sessions = hasSessions(this.#options, queue);
-    const natives = messages.map((outgoing) => {
+    const nativeMessages = messages.map((outgoing) => {
       const original = outgoing.from && this.#nativeMessages.get(outgoing.from);
       return withBuffer(toNative(outgoing, { queue, sessions, context, original, ...override }));
     });
-    return this.#publishWindow.publish(queue, natives, signal);
+    return this.#publishWindow.publish(queue, nativeMessages, signal);
   }
 
   #getOrCreatePublisher(queue: string): Publisher {
@@ -304,11 +307,11 @@ class OpenBus {
       limitLookup: () => this.#startupChecks.get(queue),
       warnOnce: (code, message) => this.#warnOnce(queue, code, message),
       snapshot: options.snapshot
-        ? await Snapshot.of(queue, this.#browse(queue), context)
+        ? await Snapshot.of(queue, this.#browseWithWarnings(queue), context)
         : undefined,
       nativeMessages: this.#nativeMessages,
-      write: (to, outgoing, original, signal) =>
-        this.#publishNative(to, [outgoing], signal, { original }),
+      write: (targetQueue, outgoing, original, signal) =>
+        this.#publishNative(targetQueue, [outgoing], signal, { original }),
     });
     await source.attach().catch((error) => {
       throw connectionError(`subscribe to '${queue}'`, error);
@@ -334,6 +337,8 @@ class OpenBus {
       );
     }
     if (!tracksDeliveryLimit) return source;
+    // `mayWait` is true if a rate limit, key, batch or circuit breaker can make messages wait in
+    // the worker. `promiseLimited` warns that one of the library's guarantees is weaker here.
     if (options.mayWait && !mayReplaceWithCopy) {
       this.#warnOnce(
         queue,
@@ -363,7 +368,7 @@ class OpenBus {
     message: string,
     exception?: PromiseException,
   ): void {
-    if (!this.#warned.first(`${exception ?? code} ${queue}`)) return;
+    if (!this.#emittedWarnings.first(`${exception ?? code} ${queue}`)) return;
     this.context.emit({ type: "warning", code, message, ...(exception && { exception }) });
   }
 
@@ -372,9 +377,9 @@ class OpenBus {
    * early, which needs only the Send right.
    */
   async #checkDeadLetterQueue(queue: string): Promise<void> {
-    const refusal = await this.#getOrCreatePublisher(queue).probe();
-    if (refusal !== "notFound" && refusal !== "unauthorized") return;
-    const fault = refusal === "notFound"
+    const errorKind = await this.#getOrCreatePublisher(queue).probe();
+    if (errorKind !== "notFound" && errorKind !== "unauthorized") return;
+    const fault = errorKind === "notFound"
       ? missingDeadLetterQueue(queue)
       : forbiddenDeadLetterQueue(queue);
     const message = `${fault.message}; ${fault.cure}`;
@@ -382,7 +387,11 @@ class OpenBus {
   }
 
   /** Peeks, and warns if it may miss messages: partitions are not returned in sequence order. */
-  async *#browse(queue: string, max?: number, from?: bigint): AsyncGenerator<ReceivedMessage> {
+  async *#browseWithWarnings(
+    queue: string,
+    max?: number,
+    fromSequence?: bigint,
+  ): AsyncGenerator<ReceivedMessage> {
     const warn = (reason: string): void =>
       this.#warnOnce(
         queue,
@@ -390,7 +399,7 @@ class OpenBus {
         `${reason}, so counting, browsing or redriving can miss messages; repeat a redrive until it finds none`,
       );
     const onRepeatedPage = (): void => warn(`the service repeats a page of '${queue}'`);
-    for await (const message of browse(this, queue, max, from, onRepeatedPage)) {
+    for await (const message of browse(this, queue, max, fromSequence, onRepeatedPage)) {
       if (partitionOf(sequenceOf(message)) > 0n) warn(`'${queue}' is partitioned`);
       yield message;
     }
@@ -403,7 +412,7 @@ class OpenBus {
     );
     // A cursor is the sequence number of the last message seen. Without one, start at 0.
     const [lastSequence = -1] = after === undefined ? [] : readCursor(queue, after, /^(\d{1,19})$/);
-    for await (const message of this.#browse(queue, max, BigInt(lastSequence) + 1n)) {
+    for await (const message of this.#browseWithWarnings(queue, max, BigInt(lastSequence) + 1n)) {
       const stateIfUnlocked = isReady(message, this.context.clock.now()) ? "ready" : "delayed";
       const state = lockedSequences.has(sequenceOf(message)) ? "inFlight" : stateIfUnlocked;
       const { body, headers, schemaVersion, key } = toDelivery(queue, message, 0);
@@ -432,7 +441,7 @@ class OpenBus {
  * Creates a transport from a URL, for the `bq` command. It takes the same URL as
  * {@linkcode serviceBus}.
  *
- * @param url The URL.
+ * @param url A connection string or an `sb://` URL.
  * @returns The transport, not yet connected.
  * @throws {BabelQueueError} `invalid_option`. The message never contains a password.
  * @internal Exported for the packages of this library.

@@ -24,13 +24,13 @@ import { httpUrl } from "../options.ts";
 import { asLong, namespaceOfClient } from "../internals.ts";
 import { authorization } from "../connecting/tokens.ts";
 
-const MAX_PAGE_MESSAGES = 250;
+const MAX_MESSAGES_PER_PAGE = 250;
 /** Maximum number of queues that the service lists per response. */
-const MAX_PAGE_QUEUES = 100;
+const MAX_QUEUES_PER_PAGE = 100;
 const DESCRIPTION_TIMEOUT_MS = 10_000;
 /** How long the service asks a throttled client to wait. */
-const THROTTLE_INTERVAL_MS = 2_000;
-const MAX_THROTTLES_PER_PAGE = 10;
+const THROTTLE_RETRY_DELAY_MS = 2_000;
+const MAX_THROTTLE_RETRIES = 10;
 
 /**
  * Peeks at up to `max` of an entity's messages in sequence order, starting at `fromSequence`.
@@ -46,22 +46,23 @@ export async function* browse(
   onRepeatedPage?: () => void,
 ): AsyncGenerator<ReceivedMessage> {
   assertEntity(entity);
+  // An emulator may return the same page repeatedly. Detect that, or the loop would never finish.
   const requestedSequences = new Set([fromSequence]);
   for (let nextSequence = fromSequence, remaining = max, throttleCount = 0; remaining > 0;) {
     let page: ReceivedMessage[];
     try {
       const { client, ended } = await connection.open();
       // A receiver that only peeks opens no link of its own, so it need not be closed.
-      const peeking = client.createReceiver(entity, receiverOptions())
-        .peekMessages(Math.min(remaining, MAX_PAGE_MESSAGES), {
+      const peekRequest = client.createReceiver(entity, receiverOptions())
+        .peekMessages(Math.min(remaining, MAX_MESSAGES_PER_PAGE), {
           fromSequenceNumber: asLong(nextSequence),
         });
-      page = await firstOf(peeking, ended);
+      page = await firstOf(peekRequest, ended);
     } catch (error) {
-      if (kindOf(error) !== "throttled" || ++throttleCount > MAX_THROTTLES_PER_PAGE) {
+      if (kindOf(error) !== "throttled" || ++throttleCount > MAX_THROTTLE_RETRIES) {
         throw connectionError(`peek at '${entity}'`, error);
       }
-      await context.clock.sleep(THROTTLE_INTERVAL_MS, connection.current?.ended);
+      await context.clock.sleep(THROTTLE_RETRY_DELAY_MS, connection.current?.ended);
       continue;
     }
     if (page.length === 0) return;
@@ -90,10 +91,10 @@ export async function checkMaxDeliveryCount(
   for (const { message, cure } of deliveryCountFaults(entity, text, maxAttempts)) {
     context.emit({ type: "warning", code: "maxDeliveryCount", message: `${message}; ${cure}` });
   }
-  return maxDeliveryCountOf(text);
+  return parseMaxDeliveryCount(text);
 }
 
-function maxDeliveryCountOf(description: string): number | undefined {
+function parseMaxDeliveryCount(description: string): number | undefined {
   return Number(/<MaxDeliveryCount>(\d+)</.exec(description)?.[1]) || undefined;
 }
 
@@ -103,15 +104,15 @@ export function deliveryCountFaults(
   description: string,
   maxAttempts: number,
 ): Fault[] {
-  const count = maxDeliveryCountOf(description);
-  if (count === undefined || count > maxAttempts) return [];
-  const message = `'${entity}' has MaxDeliveryCount ${count} and the worker has maxAttempts ` +
+  const maxDeliveryCount = parseMaxDeliveryCount(description);
+  if (maxDeliveryCount === undefined || maxDeliveryCount > maxAttempts) return [];
+  const message =
+    `'${entity}' has MaxDeliveryCount ${maxDeliveryCount} and the worker has maxAttempts ` +
     `${maxAttempts}: Service Bus can move a message to '${entity}/$deadletterqueue' before the ` +
     "worker dead-letters it";
   return [{ level: "warning", message, cure: `set MaxDeliveryCount above ${maxAttempts}` }];
 }
 
-/** Returns the fault to report when the dead-letter queue does not exist. */
 export function missingDeadLetterQueue(queue: string): Fault {
   const message =
     `the dead-letter queue '${queue}' does not exist: no dead letter can be written, and Service ` +
@@ -119,7 +120,6 @@ export function missingDeadLetterQueue(queue: string): Fault {
   return { level: "error", message, cure: "create the queue" };
 }
 
-/** Returns the fault to report when the login may not send to the dead-letter queue. */
 export function forbiddenDeadLetterQueue(queue: string): Fault {
   const message =
     `this login may not send to the dead-letter queue '${queue}': no dead letter can be written, ` +
@@ -138,13 +138,13 @@ export async function* listQueues(
   context: TransportContext,
   signal: AbortSignal | undefined,
 ): AsyncGenerator<string> {
-  for (let skip = 0;; skip += MAX_PAGE_QUEUES) {
+  for (let skip = 0;; skip += MAX_QUEUES_PER_PAGE) {
     signal?.throwIfAborted();
     const { text } = await describe(
       connection,
       context,
       "$Resources/queues",
-      `&$skip=${skip}&$top=${MAX_PAGE_QUEUES}`,
+      `&$skip=${skip}&$top=${MAX_QUEUES_PER_PAGE}`,
     )
       .catch((cause) => {
         const reason = `that needs the Manage right and HTTPS; ${messageOf(cause)}`;
@@ -153,7 +153,7 @@ export async function* listQueues(
     // Queue names contain no characters that XML escapes, so they need no decoding.
     const entries = [...text.matchAll(/<entry\b.*?<title\b[^>]*>([^<]+)</gs)];
     for (const [, name] of entries) yield name!;
-    if (entries.length < MAX_PAGE_QUEUES) return;
+    if (entries.length < MAX_QUEUES_PER_PAGE) return;
   }
 }
 
@@ -167,7 +167,10 @@ export function managementUrl(endpoint: string, emulator: boolean, entity: strin
   return httpUrl({ host: url.host, emulator }, entity);
 }
 
-/** Fetches an entity's Atom XML description, and the service's time in Unix milliseconds. */
+/**
+ * Fetches an entity's Atom XML description. `dateMs` is the service's time, from the `Date` header.
+ * A `query` is appended to the URL's query string, so it must start with `&`.
+ */
 export function describe(
   { client, ended }: Connection,
   { clock }: TransportContext,

@@ -1,13 +1,13 @@
 /**
  * Counts the messages in a Service Bus _entity_ (such as a queue), for `Transport.size`.
  *
- * An exact count peeks at every message, and each peeked message uses one of the namespace's
- * operations, which the workers need too. So a _cheap_ count, as for a metrics scrape, uses the
+ * An exact count peeks at every message. Each peeked message counts against the namespace's limit
+ * on operations, which the workers share. So a _cheap_ count, as for a metrics scrape, uses the
  * first of these that works:
  *
  * 1. The counts in the entity's _description_ from the management API.
  * 2. A short peek, if it reaches the end of the entity.
- * 3. A cached count of the _backlog_, made by a longer but bounded peek.
+ * 3. A longer but bounded peek, whose result is cached (a _backlog_ count).
  *
  * Once step 1 has worked for an entity, its count no longer falls back to steps 2 and 3.
  *
@@ -31,14 +31,14 @@ const MAX_BACKLOG_AGE_MS = 600_000;
 /** How long to wait before retrying the management API, if it has never returned counts. */
 const DESCRIPTION_RETRY_MS = 60_000;
 
-interface Bus {
+interface CountDependencies {
   readonly connection: BrokerConnection;
   readonly context: TransportContext;
   peek(entity: string, options: PeekOptions): AsyncIterable<Peeked>;
 }
 
 /** The cached count of an entity that has too many messages for the short peek. */
-interface Backlog {
+interface BacklogCount {
   /** The result to report. During a recount, this may still be the previous count. */
   size: Promise<QueueSize>;
   readonly startedAtMs: number;
@@ -49,37 +49,37 @@ interface Backlog {
  * messages that other workers have locked count as ready.
  */
 export class Counts {
-  readonly #bus: Bus;
-  /** Per entity: `true` once a description has had counts, and until then the time to try again. */
+  readonly #dependencies: CountDependencies;
+  /** Per entity: `true` once a description has had counts, or else when to request one again. */
   readonly #descriptionStatus: Map<string, true | number> = new Map();
-  readonly #backlogs: Map<string, Backlog> = new Map();
+  readonly #backlogCounts: Map<string, BacklogCount> = new Map();
 
-  constructor(bus: Bus) {
-    this.#bus = bus;
+  constructor(dependencies: CountDependencies) {
+    this.#dependencies = dependencies;
   }
 
   /**
-   * Counts by peeking, and stops after `max` messages or `maxReady` ready messages. With `gaps`,
-   * the result marks `inFlight` as unknown.
+   * Counts by peeking, and stops after `maxMessages` messages or `maxReady` ready ones. With
+   * `withGaps`, the result lists `inFlight` as unknown, because a peek does not show locks.
    */
   async peeked(
     entity: string,
-    gaps?: boolean,
-    max: number = Infinity,
+    withGaps?: boolean,
+    maxMessages: number = Infinity,
     maxReady: number = Infinity,
   ): Promise<QueueSize> {
     const size = { ready: 0, delayed: 0, inFlight: 0 };
-    for await (const { state } of this.#bus.peek(entity, { max })) {
+    for await (const { state } of this.#dependencies.peek(entity, { max: maxMessages })) {
       size[state]++;
       if (size.ready === maxReady) break;
     }
-    return gaps ? { ...size, unknown: ["inFlight"] } : size;
+    return withGaps ? { ...size, unknown: ["inFlight"] } : size;
   }
 
   /** Returns the service's own counts if they are available, and otherwise uses a bounded peek. */
   async cheap(entity: string): Promise<QueueSize> {
     assertEntity(entity);
-    const nowMs = this.#bus.context.clock.elapsed();
+    const nowMs = this.#dependencies.context.clock.elapsed();
     const status = this.#descriptionStatus.get(entity) ?? nowMs;
     // Once exact counts have been reported, a lower bound from a peek would look as if the queue
     // had drained. So from then on, a failure is passed to the caller.
@@ -92,37 +92,37 @@ export class Counts {
     const limitation =
       `it counts a backlog every ${BACKLOG_INTERVAL_MS / 1_000} s and up to ${MAX_BACKLOG_READY} ` +
       "messages, because Service Bus has not reported its own counts; that needs the Manage right and HTTPS";
-    const shortCount = await this.peeked(entity, /* gaps */ true, SHORT_PEEK_MESSAGES);
-    const isComplete =
+    const shortCount = await this.peeked(entity, /* withGaps */ true, SHORT_PEEK_MESSAGES);
+    const hasReachedEnd =
       shortCount.ready + shortCount.delayed + shortCount.inFlight < SHORT_PEEK_MESSAGES;
-    if (isComplete) this.#backlogs.delete(entity);
-    return { ...(isComplete ? shortCount : await this.#countBacklog(entity)), limitation };
+    if (hasReachedEnd) this.#backlogCounts.delete(entity);
+    return { ...(hasReachedEnd ? shortCount : await this.#countBacklog(entity)), limitation };
   }
 
-  /** Returns the cached count, refreshing it when due. The caller waits only if none is recent. */
+  /** Returns the cached count and refreshes it if due. Waits only if there is no recent count. */
   #countBacklog(entity: string): Promise<QueueSize> {
-    const nowMs = this.#bus.context.clock.elapsed();
-    const previous = this.#backlogs.get(entity);
+    const nowMs = this.#dependencies.context.clock.elapsed();
+    const previous = this.#backlogCounts.get(entity);
     if (previous && nowMs - previous.startedAtMs < BACKLOG_INTERVAL_MS) return previous.size;
-    const counting = this.peeked(entity, /* gaps */ true, MAX_BACKLOG_PEEK, MAX_BACKLOG_READY);
+    const recount = this.peeked(entity, /* withGaps */ true, MAX_BACKLOG_PEEK, MAX_BACKLOG_READY);
     const isRecent = previous !== undefined && nowMs - previous.startedAtMs < MAX_BACKLOG_AGE_MS;
-    const next: Backlog = { size: isRecent ? previous.size : counting, startedAtMs: nowMs };
-    this.#backlogs.set(entity, next);
+    const entry: BacklogCount = { size: isRecent ? previous.size : recount, startedAtMs: nowMs };
+    this.#backlogCounts.set(entity, entry);
     // Cache a failure too, so that a throttled namespace is not peeked at again on every scrape.
-    const cacheResult = (): void => void (next.size = counting);
-    counting.then(cacheResult, cacheResult);
-    return next.size;
+    const cacheResult = (): void => void (entry.size = recount);
+    recount.then(cacheResult, cacheResult);
+    return entry.size;
   }
 
   async #countFromDescription(entity: string): Promise<QueueSize> {
-    const { connection, context } = this.#bus;
+    const { connection, context } = this.#dependencies;
     // A dead-letter sub-queue is counted in its parent's description.
     const parent = entity.replace(/\/\$deadletterqueue$/i, "");
     const { text } = await describe(await connection.open(), context, parent);
-    const countOf = (kind: string): number =>
+    const parseCount = (kind: string): number =>
       Number(new RegExp(`[<:]${kind}MessageCount>(\\d+)<`).exec(text)?.[1]);
-    const ready = countOf(parent === entity ? "Active" : "DeadLetter");
-    const delayed = parent === entity ? countOf("Scheduled") : 0;
+    const ready = parseCount(parent === entity ? "Active" : "DeadLetter");
+    const delayed = parent === entity ? parseCount("Scheduled") : 0;
     // A count that is missing from the description is NaN, which fails this comparison.
     if (ready + delayed >= 0) return { ready, delayed, inFlight: 0, unknown: ["inFlight"] };
     throw new Error(`Cannot count '${entity}': its description has no counts`);

@@ -45,12 +45,12 @@ import { publishDelayOf } from "./policy.ts";
 
 type SendEntry = Entry<"SendMessageBatch">;
 
-/** Publishes to the queues of one transport. */
+/** Publishes for one transport, whose callers share one `Batches` object per queue. */
 export class Publisher {
   readonly #options: ResolvedOptions;
   readonly #connection: Requests;
-  readonly #batches: Map<string, Batches<"SendMessageBatch">> = new Map();
-  readonly #warned: Once = new Once();
+  readonly #batchesByQueue: Map<string, Batches<"SendMessageBatch">> = new Map();
+  readonly #warnings: Once = new Once();
   /** True once the server has refused a tenant, as emulators without fair queues do. */
   #serverRefusesTenants = false;
 
@@ -71,20 +71,20 @@ export class Publisher {
     signal?: AbortSignal,
   ): Promise<readonly PublishOutcome[]> {
     assertQueueName(queue);
-    const fifo = isFifo(queue, this.#options);
-    refuseDelays(queue, messages.map(({ outgoing }) => outgoing), publishDelayOf(fifo));
+    const isFifoQueue = isFifo(queue, this.#options);
+    refuseDelays(queue, messages.map(({ outgoing }) => outgoing), publishDelayOf(isFifoQueue));
     signal?.throwIfAborted();
-    const batches = this.#getOrCreateBatches(queue, fifo, messages[0]?.account);
+    const batches = this.#getOrCreateBatches(queue, isFifoQueue, messages[0]?.account);
     const operation = `publish to '${queue}'`;
     const { maxMessageBytes } = this.#options;
     // Once a FIFO entry fails or is uncertain, this call's unsent entries of the same group are
-    // withheld so that they cannot overtake it. An oversized message does not stop its group. This
-    // map has the error that stopped each group.
+    // withheld so that they cannot overtake it. An oversized message does not stop its group.
     const errorByFailedGroup = new Map<string | undefined, unknown>();
-    // A message that cannot be sent at all gets its final outcome here, instead of an entry.
+    // A message that cannot be sent gets its final outcome instead of an entry. Only an entry has
+    // `fields`, which is how the code below tells the two apart.
     const entries = messages.map((message): SendEntry | PublishOutcome => {
       try {
-        const { fields, bytes } = this.#toRequestEntry(queue, fifo, message);
+        const { fields, bytes } = this.#toRequestEntry(queue, isFifoQueue, message);
         const shouldSend = (): boolean =>
           !signal?.aborted && !errorByFailedGroup.has(fields.MessageGroupId);
         // An entry starts as "failed", which is its true outcome until it is sent.
@@ -94,9 +94,9 @@ export class Publisher {
         return { status: "failed", error: asError(error) };
       }
     });
-    const sending = entries.map((entry) =>
+    const pendingSends = entries.map((entry) =>
       "fields" in entry && batches.add(entry).then(() => {
-        if (!fifo || entry.status === "confirmed" || isSizeRefusal(entry.error)) return;
+        if (!isFifoQueue || entry.status === "confirmed" || isSizeRefusal(entry.error)) return;
         const group = entry.fields.MessageGroupId;
         // A withheld entry reports the error that stopped its group.
         entry.error ??= errorByFailedGroup.get(group);
@@ -104,29 +104,29 @@ export class Publisher {
       })
     );
     // An abort only ends the wait. Each outcome then reflects its entry's current status.
-    await firstOf(Promise.all(sending), signal, () => {});
+    await firstOf(Promise.all(pendingSends), signal, () => {});
     const outcomes = entries.map((entry) =>
       "fields" in entry ? toOutcome(operation, entry) : entry
     );
     const refusedIndexes = [...entries.keys()].filter((index) => isTenantRefusal(entries[index]!));
-    if (fifo || refusedIndexes.length === 0 || signal?.aborted) return outcomes;
+    if (isFifoQueue || refusedIndexes.length === 0 || signal?.aborted) return outcomes;
     // This server does not support tenants, so resend the refused messages without a group.
     this.#serverRefusesTenants = true;
-    const resent = await this.publish(
+    const resentOutcomes = await this.publish(
       queue,
       refusedIndexes.map((index) => messages[index]!),
       signal,
     );
-    refusedIndexes.forEach((index, position) => outcomes[index] = resent[position]!);
+    refusedIndexes.forEach((index, position) => outcomes[index] = resentOutcomes[position]!);
     return outcomes;
   }
 
   #getOrCreateBatches(queue: string, fifo: boolean, account?: string): Batches<"SendMessageBatch"> {
     const cacheKey = `${account ?? ""}/${queue}`;
-    const batches = this.#batches.get(cacheKey) ?? new Batches({
+    const batches = this.#batchesByQueue.get(cacheKey) ?? new Batches({
       connection: this.#connection,
       queue,
-      // On Lambda, a dead letter or copy names the account that owns its original's queue.
+      // A dead letter or copy from Lambda goes preferably to the account of its original's queue.
       ...(account !== undefined &&
         { url: () => this.#connection.urlPreferringAccount(queue, account) }),
       action: "SendMessageBatch",
@@ -136,7 +136,7 @@ export class Publisher {
       ordered: fifo,
       maxBytes: this.#options.maxMessageBytes,
     });
-    this.#batches.set(cacheKey, batches);
+    this.#batchesByQueue.set(cacheKey, batches);
     return batches;
   }
 
@@ -147,13 +147,13 @@ export class Publisher {
   ): Required<Pick<SendEntry, "fields" | "bytes">> {
     const { outgoing, native, traceHeader } = message;
     const { canonical, recordOf, verbatim, delayMs = 0 } = outgoing;
-    // `recordOf` marks a dead letter, whose error text may have characters that SQS forbids. A
-    // `verbatim` copy must keep its bytes, though.
+    // `recordOf` is set on a dead letter, whose error text may have characters that SQS forbids. A
+    // `verbatim` message is an exact copy of another, so its bytes must not change.
     const needsEscaping = recordOf !== undefined && !verbatim;
     const body = needsEscaping ? escapedRecord(outgoing.body) : outgoing.body;
     const MessageBody = textOf(queue, body);
-    // The projection has the body's fields that are repeated as attributes, such as the trace id.
-    // `canonical` means that this library encoded the body, so the fields' positions are known.
+    // The projection is the set of body fields, such as the trace id, that are also sent as
+    // attributes. If this library encoded the body (`canonical`), their positions are known.
     const projection = projectionOf(body, canonical);
     const { attributes, droppedHeaders } = attributesOf(outgoing, projection, native);
     const bytes = sizeOfMessage(body, attributes);
@@ -176,14 +176,14 @@ export class Publisher {
   }
 
   /**
-   * Returns the group field for a standard queue. If the key is not a valid group id (`null`), or
-   * the server refuses groups, the field is omitted. That only affects fairness, not order.
+   * Returns the group field for a standard queue. It is omitted if the key is not a valid group id
+   * (`tenantOf` returns null) or the server refuses groups. That only affects fairness, not order.
    */
   #tenantFieldOf(queue: string, message: SqsOutgoing): { MessageGroupId?: string } {
     const MessageGroupId = tenantOf(message);
     if (MessageGroupId === undefined) return {};
     if (MessageGroupId !== null && !this.#serverRefusesTenants) return { MessageGroupId };
-    if (!this.#warned.first("key")) return {};
+    if (!this.#warnings.first("key")) return {};
     const reason = MessageGroupId === null
       ? "a message group is 1 to 128 letters, digits and punctuation of ASCII"
       : "this server accepts no message group on a standard queue";
@@ -200,7 +200,7 @@ export class Publisher {
    * only once, because every message usually has the same headers. Contract: S9.
    */
   #warnOfDroppedHeaders(queue: string, names: readonly string[]): void {
-    if (!this.#warned.first("headers")) return;
+    if (!this.#warnings.first("headers")) return;
     this.#connection.context.emit({
       type: "warning",
       code: "headersDropped",

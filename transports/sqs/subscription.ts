@@ -46,8 +46,8 @@ import { type Receipt, Receipts } from "./receiving/receipts.ts";
 
 const MAX_CONCURRENT_RECEIVES = 32;
 /** The pause between short polls, which are used when less than a second of a wait remains. */
-const POLL_INTERVAL_MS = 250;
-/** A snapshot gives up once its skipped messages outnumber its size by more than this. */
+const SHORT_POLL_INTERVAL_MS = 250;
+/** A snapshot stops polling once its skipped messages outnumber its size by more than this. */
 const MAX_EXTRA_SKIPS = 100;
 const SKIPPED_VISIBILITY_SECONDS = 900;
 const FIFO_THROTTLED_HINT =
@@ -64,7 +64,7 @@ export interface TransportParts {
   readonly connection: BrokerConnection;
   readonly publisher: Publisher;
   readonly copies: Copies;
-  /** The SQS message of each delivery, so that a republish can keep its attributes. */
+  /** The SQS message behind each delivery, so that a republished message keeps its attributes. */
   readonly nativeMessages: WeakMap<Delivery, ReceivedMessage>;
   /**
    * The combinations of queue, `maxAttempts` and dead-letter queue that were validated against SQS.
@@ -89,7 +89,7 @@ export interface SourceSetup extends TransportParts {
 /** The `ReceiveRequestAttemptId` of a FIFO poll. Reusing it makes SQS return the same messages. */
 interface ReceiveAttempt {
   readonly id: string;
-  /** The id is not reused after this `Clock.elapsed` time: other workers may have the messages. */
+  /** When reuse ends, by `Clock.elapsed`. After that, other workers may have the messages. */
   readonly untilMs: number;
 }
 
@@ -101,16 +101,16 @@ export class SqsSource implements Source<Receipt> {
    */
   maxConcurrentReceives = 1;
   /**
-   * The worker requests this many messages in one poll before it starts another. Otherwise the
-   * benchmark "worker, 100 handlers" needs almost twice as many polls. The size is 1 on a FIFO
-   * queue, so that a message group has at most one unsettled delivery.
+   * The worker requests this many messages in one poll before it starts another, which nearly
+   * halves the polls in the benchmark "worker, 100 handlers". The size is 1 on a FIFO queue, so
+   * that a message group has at most one unsettled delivery.
    */
   readonly receiveBatchSize: number;
   readonly ordered: boolean;
   readonly maxDeliveries: number;
   /**
-   * The registry of unsettled deliveries. Its `stopped` signal aborts when receiving stops, and
-   * `ended` aborts when requests must be cancelled. `track` makes closing wait for a promise.
+   * Tracks unsettled deliveries, which `enter` adds. Its signal `stopped` aborts when receiving
+   * stops, and `ended` when requests must be cancelled. `track` makes closing wait for a promise.
    */
   readonly #book: Book<Receipt>;
   readonly #setup: SourceSetup;
@@ -122,7 +122,7 @@ export class SqsSource implements Source<Receipt> {
   #failedAttempts: ReceiveAttempt[] = [];
   /** The polls in flight, each with the `Clock.elapsed` time at which its wait expires. */
   readonly #pollsInFlight: Set<{ readonly endMs: number }> = new Set();
-  /** In Unix milliseconds on the clock of SQS, for comparison with a message's `SentTimestamp`. */
+  /** By the clock of SQS, in Unix milliseconds, to compare with a message's `SentTimestamp`. */
   readonly #subscribedAtMs: number;
   readonly #noReceiveCountWarning: Once = new Once();
   #hasPolledSuccessfully = false;
@@ -145,32 +145,34 @@ export class SqsSource implements Source<Receipt> {
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     const { stopped, options: { snapshot } } = this.#book;
     const { clock } = this.#context;
-    const requested = Math.min(max, this.receiveBatchSize);
-    const endMs = clock.elapsed() + waitMs;
+    const requestedCount = Math.min(max, this.receiveBatchSize);
+    const deadlineMs = clock.elapsed() + waitMs;
     const { waitTime } = this.#setup;
     // A short poll (0 seconds) queries only some SQS servers, and may miss messages. So the first
     // poll waits at least a second, unless the user chose short polling (`waitTime` is 0) and
     // `waitMs` leaves time to poll again.
-    let minSeconds = waitTime > 0 || waitMs <= 0 ? 1 : 0;
+    let minWaitSeconds = waitTime > 0 || waitMs <= 0 ? 1 : 0;
     let emptyPolls = 0;
     for (let remainingMs = waitMs;;) {
       if (stopped.aborted || this.#skipped.size > this.maxDeliveries + MAX_EXTRA_SKIPS) return [];
-      const wholeSeconds = Math.min(Math.floor(remainingMs / 1_000), waitTime);
-      const seconds = snapshot ? 1 : Math.max(minSeconds, wholeSeconds);
+      const allowedSeconds = Math.min(Math.floor(remainingMs / 1_000), waitTime);
+      const waitSeconds = snapshot ? 1 : Math.max(minWaitSeconds, allowedSeconds);
       // SQS can hand a message to an aborted poll, which would leave the message hidden. So when
       // receiving stops, the poll continues in the background and requeues whatever it gets.
-      const poll = this.#book.track(this.#poll(requested, seconds));
+      const poll = this.#book.track(this.#poll(requestedCount, waitSeconds));
       const deliveries = await firstOf(poll, stopped, () => null);
-      this.#adaptConcurrency(deliveries?.length ?? 0, requested);
+      this.#adaptConcurrency(deliveries?.length ?? 0, requestedCount);
       if (deliveries !== null && deliveries.length > 0) return deliveries;
-      // Null means that the poll returned nothing, or that receiving has stopped. `[]` means that
-      // all messages were skipped, so the queue may have more.
+      // Null means that the poll returned nothing, or that receiving has stopped. `[]` means that a
+      // snapshot skipped all the messages of this poll, so the queue may have more.
       emptyPolls = deliveries === null ? emptyPolls + 1 : 0;
       if (emptyPolls < (snapshot ? MAX_EMPTY_SNAPSHOT_POLLS : 1)) continue;
-      minSeconds = 0;
-      remainingMs = endMs - clock.elapsed();
+      minWaitSeconds = 0;
+      remainingMs = deadlineMs - clock.elapsed();
       if (snapshot || remainingMs <= 0) return [];
-      if (seconds === 0) await clock.sleep(Math.min(remainingMs, POLL_INTERVAL_MS), stopped);
+      if (waitSeconds === 0) {
+        await clock.sleep(Math.min(remainingMs, SHORT_POLL_INTERVAL_MS), stopped);
+      }
     }
   }
 
@@ -189,8 +191,8 @@ export class SqsSource implements Source<Receipt> {
           this.#toVisibilitySeconds(receipt, settlement.delayMs),
         );
       case "release":
-        // A requeue with a delay, as when a handler defers its message. If the message is a copy,
-        // a second receive would suggest that it had crashed a worker, so it is copied again.
+        // A requeue with a delay, as when a handler defers its message. A second receive of a copy
+        // would be counted as a worker crash, so a copy is replaced with a new copy.
         return await (delivery.isCopy
           ? this.#requeueOrCopy(receipt, settlement.delayMs)
           : this.#receipts.changeVisibility(
@@ -198,8 +200,8 @@ export class SqsSource implements Source<Receipt> {
             this.#toVisibilitySeconds(receipt, settlement.delayMs),
           ));
       case "return":
-        // An immediate requeue, as at shutdown. `unstarted` allows a copy. It marks a message that
-        // was only waiting in the worker, or that its handler deferred near `maxReceiveCount`.
+        // An immediate requeue, as at shutdown. Only an `unstarted` message may be copied: either
+        // it only waited in the worker, or its handler deferred it near `maxReceiveCount`.
         return await (settlement.unstarted
           ? this.#requeueOrCopy(receipt)
           : this.#receipts.changeVisibility(receipt, this.#toVisibilitySeconds(receipt, 0)));
@@ -209,6 +211,7 @@ export class SqsSource implements Source<Receipt> {
           outgoing: outgoingRecord(delivery, settlement),
           native: receipt.native,
         }];
+        // `write` throws unless the dead letter is confirmed, so the original is not lost.
         await this.#book.write(
           entry,
           settlement.queue,
@@ -219,7 +222,7 @@ export class SqsSource implements Source<Receipt> {
     }
   }
 
-  /** Extends a lease, and returns its end in Unix milliseconds, or null if lost. Contract: S31. */
+  /** Extends a lease. Returns its end (Unix ms), or null if the lease is lost. Contract: S31. */
   async extend(receipt: Receipt): Promise<number | null> {
     const seconds = Math.min(this.#setup.visibilityTimeout, this.#secondsToCap(receipt));
     // A lease that has reached the cap cannot grow. The worker emits `leaseLost` when it expires.
@@ -269,9 +272,9 @@ export class SqsSource implements Source<Receipt> {
 
   /**
    * Returns how long a requeued message must stay hidden after receiving has stopped. Each poll
-   * that is still in flight could receive the message and requeue it again. A single poll adds only
-   * one receive, which is tolerated, but several could use up `maxReceiveCount`. In that case the
-   * message stays hidden until the last poll ends, and for at least 1 ms, as a poll can end late.
+   * still in flight could receive the message and requeue it again. One extra receive is tolerated,
+   * but several could use up `maxReceiveCount`. So with two or more polls, the message stays hidden
+   * until the last poll is due to finish, and for at least 1 ms, because a poll can finish late.
    */
   #minHiddenMs(): number {
     if (!this.#book.stopped.aborted || this.#pollsInFlight.size < 2) return 0;
@@ -285,15 +288,16 @@ export class SqsSource implements Source<Receipt> {
   }
 
   /** Polls once. Returns null when SQS has no message, and an empty list when all were skipped. */
-  async #poll(max: number, seconds: number): Promise<Delivery[] | null> {
+  async #poll(maxMessages: number, waitSeconds: number): Promise<Delivery[] | null> {
     const { visibilityTimeout } = this.#setup;
     const { stopped, options: { snapshot } } = this.#book;
     const { clock } = this.#context;
-    // SQS refuses a visibility timeout beyond its cap, so to be safe, count from before the poll.
+    // SQS refuses a visibility timeout beyond the cap. To be safe, the 12 hours start before the
+    // poll, as the exact time of the receive is unknown.
     const capMs = clock.elapsed() + MAX_VISIBILITY_MS;
-    const poll = { endMs: clock.elapsed() + seconds * 1_000 };
+    const poll = { endMs: clock.elapsed() + waitSeconds * 1_000 };
     this.#pollsInFlight.add(poll);
-    const messages = await this.#requestMessages(max, seconds).finally(() =>
+    const messages = await this.#requestMessages(maxMessages, waitSeconds).finally(() =>
       this.#pollsInFlight.delete(poll)
     );
     const nowMs = clock.elapsed();
@@ -303,20 +307,20 @@ export class SqsSource implements Source<Receipt> {
       if (stopped.aborted) void this.#book.track(this.giveBack(receipt));
       else if (snapshot && Number(native.Attributes?.["SentTimestamp"]) > this.#subscribedAtMs) {
         this.#skip(receipt);
-      } else deliveries.push(this.#deliver(receipt));
+      } else deliveries.push(this.#registerDelivery(receipt));
     }
     return messages.length === 0 ? null : deliveries;
   }
 
-  async #requestMessages(max: number, seconds: number): Promise<readonly ReceivedMessage[]> {
+  async #requestMessages(max: number, waitSeconds: number): Promise<readonly ReceivedMessage[]> {
     const { connection, visibilityTimeout, fifo } = this.#setup;
     const { queue, ended, options: { snapshot } } = this.#book;
-    const attempt = fifo ? this.#nextAttempt(seconds) : undefined;
+    const attempt = fifo ? this.#takeReceiveAttempt(waitSeconds) : undefined;
     try {
       const input = {
         QueueUrl: await connection.urlOf(queue),
         MaxNumberOfMessages: max,
-        WaitTimeSeconds: seconds,
+        WaitTimeSeconds: waitSeconds,
         VisibilityTimeout: visibilityTimeout,
         MessageAttributeNames: ["All"],
         MessageSystemAttributeNames: snapshot
@@ -325,7 +329,7 @@ export class SqsSource implements Source<Receipt> {
         ...(attempt && { ReceiveRequestAttemptId: attempt.id }),
       };
       const response = await connection.call("ReceiveMessage", input, ended, {
-        pollMs: seconds * 1_000,
+        pollMs: waitSeconds * 1_000,
       });
       this.#hasPolledSuccessfully = true;
       this.#refusedSinceMs = undefined;
@@ -350,9 +354,9 @@ export class SqsSource implements Source<Receipt> {
 
   /**
    * Returns the attempt id for the next FIFO poll. A failed poll may have hidden a message, which
-   * blocks its whole group. So failed ids are reused first, to get that message. Contract: S10.
+   * blocks its whole group. Reusing that poll's id returns the message. Contract: S10.
    */
-  #nextAttempt(waitSeconds: number): ReceiveAttempt {
+  #takeReceiveAttempt(waitSeconds: number): ReceiveAttempt {
     const nowMs = this.#context.clock.elapsed();
     this.#failedAttempts = this.#failedAttempts.filter(({ untilMs }) => untilMs > nowMs);
     return this.#failedAttempts.shift() ?? {
@@ -361,12 +365,12 @@ export class SqsSource implements Source<Receipt> {
     };
   }
 
-  #adaptConcurrency(received: number, requested: number): void {
+  #adaptConcurrency(receivedCount: number, requestedCount: number): void {
     const previous = this.maxConcurrentReceives;
-    if (received === 0) this.maxConcurrentReceives = 1;
-    else if (requested < this.receiveBatchSize) {
+    if (receivedCount === 0) this.maxConcurrentReceives = 1;
+    else if (requestedCount < this.receiveBatchSize) {
       this.maxConcurrentReceives = Math.ceil(previous / 2);
-    } else if (received === requested) {
+    } else if (receivedCount === requestedCount) {
       this.maxConcurrentReceives = Math.min(MAX_CONCURRENT_RECEIVES, 2 * previous);
     }
   }
@@ -377,7 +381,7 @@ export class SqsSource implements Source<Receipt> {
     void this.#book.track(this.#receipts.changeVisibility(receipt, SKIPPED_VISIBILITY_SECONDS));
   }
 
-  #deliver(receipt: Receipt): Delivery {
+  #registerDelivery(receipt: Receipt): Delivery {
     const { queue } = this.#book;
     const delivery = this.#toDelivery(receipt);
     if (
@@ -389,6 +393,7 @@ export class SqsSource implements Source<Receipt> {
       this.#context.emit({ type: "warning", code: "noReceiveCount", message });
     }
     if (this.#book.options.snapshot) {
+      // Tools need the native attributes, and the queue from which SQS dead-lettered the message.
       withOriginal(delivery, originalOf(receipt.native, delivery.body));
     }
     this.#setup.nativeMessages.set(delivery, receipt.native);

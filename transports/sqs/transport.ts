@@ -40,7 +40,7 @@ import { SqsSource, type TransportParts } from "./subscription.ts";
 import { toolSupport } from "./admin/tool_support.ts";
 
 /** Browsing a queue receives and republishes its messages. This tells users what that changes. */
-const REWRITE_CHANGES: string =
+const BROWSING_SIDE_EFFECTS: string =
   "A copy keeps its attributes and its group, but has a new message id, sent time and receive " +
   "count, and no X-Ray header. The source queue of a dead letter goes into the attribute " +
   `'${SOURCE}' where there is room, so 'bq' can redrive it, and the AWS console only to a ` +
@@ -117,10 +117,10 @@ export function sqs(
     capabilities: sqsCapabilities(resolved),
     policy: sqsPolicy(),
     forCompanion: companionSupport(resolved),
-    open: (context, openOptions) => open(resolved, context, openOptions),
+    open: (context, openOptions) => openTransport(resolved, context, openOptions),
     publish({ publisher, nativeMessages }, queue, messages, signal) {
-      // A message that derives from a delivery (`from`) inherits attributes from the SQS message
-      // behind it. That is in `nativeMessages` for a worker, and comes from `originOf` on Lambda.
+      // A republished message inherits attributes from the SQS message of its delivery (`from`).
+      // A worker keeps that SQS message in `nativeMessages`, and on Lambda `originOf` returns it.
       const sqsMessages = messages.map((outgoing) => ({
         outgoing,
         native: outgoing.from && nativeMessages.get(outgoing.from),
@@ -128,33 +128,34 @@ export function sqs(
       }));
       return publisher.publish(queue, sqsMessages, signal);
     },
-    listen: (parts, book) => listen(resolved, parts, book),
+    listen: (parts, book) => createSource(resolved, parts, book),
     admin: {
-      size: ({ connection }, queue, gaps) => sizeOf(connection, queue, gaps),
+      size: ({ connection }, queue, reportGaps) => sizeOf(connection, queue, reportGaps),
       queues: ({ connection }, signal) => listQueues(connection, signal),
       diagnose: ({ connection }, diagnoseOptions) => diagnose(connection, diagnoseOptions),
     },
     close: ({ connection }) => connection.close(),
   };
   const waitingRecords = new WaitingRecords(resolved);
-  // `use` returns the open transport's parts, or throws. It takes the action's name for the error.
-  return defineTransport(driver, (use) => ({
+  // `requireOpen` returns the transport's parts, or throws "Cannot <action>" if it is not open.
+  return defineTransport(driver, (requireOpen) => ({
+    // Notes for the user of a tool that browses a queue.
     forLooks: {
-      rewriteChanges: REWRITE_CHANGES,
+      rewriteChanges: BROWSING_SIDE_EFFECTS,
       caution: "The counts of SQS lag, so browsing can miss messages from the last minute.",
     },
-    forTools: toolSupport(resolved, () => use("find the queues").connection),
+    forTools: toolSupport(resolved, () => requireOpen("find the queues").connection),
     async copyWaiting(
       messages: readonly WaitingRecord[],
       { signal }: SignalOptions = {},
     ): Promise<boolean[]> {
-      return await waitingRecords.copy(use("copy waiting messages"), messages, signal);
+      return await waitingRecords.copy(requireOpen("copy waiting messages"), messages, signal);
     },
     async createQueues(
       queues: readonly string[],
       queueOptions: CreateQueuesOptions = {},
     ): Promise<void> {
-      await createQueues(use("create queues").connection, queues, queueOptions, resolved);
+      await createQueues(requireOpen("create queues").connection, queues, queueOptions, resolved);
     },
     async redeliverAfter(
       queue: string,
@@ -162,7 +163,7 @@ export function sqs(
       redeliverOptions: RedeliverOptions = {},
     ): Promise<void> {
       await redeliverAfter(
-        use(`delay messages of '${queue}'`, queue).connection,
+        requireOpen(`delay messages of '${queue}'`, queue).connection,
         queue,
         messages,
         redeliverOptions,
@@ -171,7 +172,7 @@ export function sqs(
   })) as SqsTransport;
 }
 
-async function open(
+async function openTransport(
   options: ResolvedOptions,
   context: TransportContext,
   { signal, closed }: OpenOptions<Receipt>,
@@ -196,10 +197,11 @@ async function open(
 }
 
 /**
- * Reads a queue's settings, warns about any problems, and creates the source for a subscription. A
+ * Reads a queue's settings, warns about any problems, and creates the source for a subscription.
+ * `book` has the subscription's queue and options, and tracks its unsettled deliveries. A
  * `snapshot` subscription is for tools, and delivers only the messages that are already queued.
  */
-async function listen(
+async function createSource(
   options: ResolvedOptions,
   parts: TransportParts,
   book: Book<Receipt>,

@@ -41,7 +41,7 @@ const SIZE_ATTRIBUTES = ["", "Delayed", "NotVisible"].map((suffix) =>
   `ApproximateNumberOfMessages${suffix}`
 );
 
-/** Returns a queue's approximate size. `reportGaps` also lists the counts that are unknown. */
+/** Returns a queue's approximate size. With `reportGaps`, `unknown` lists the missing counts. */
 export async function sizeOf(
   connection: BrokerConnection,
   queue: string,
@@ -64,10 +64,10 @@ export async function sizeOf(
   };
   if (!reportGaps) return size;
   // An SQS emulator may omit these two counts.
-  const reported = { delayed, inFlight };
+  const rawCounts = { delayed, inFlight };
   return {
     ...size,
-    unknown: (["delayed", "inFlight"] as const).filter((count) => !reported[count]),
+    unknown: (["delayed", "inFlight"] as const).filter((count) => !rawCounts[count]),
   };
 }
 

@@ -25,7 +25,7 @@ import { isMissingQueue } from "../errors.ts";
 
 /** The longest retention that SQS allows: 14 days. */
 const MAX_RETENTION_SECONDS = 1_209_600;
-/** The default of SQS: 4 days. If a work queue has less, someone has shortened it. */
+/** The SQS default: 4 days. Only a work queue with a shorter retention gets a warning. */
 const DEFAULT_RETENTION_SECONDS = 345_600;
 
 /** Checks each queue's RedrivePolicy, dead-letter queue and retention, and then the local clock. */
@@ -38,7 +38,7 @@ export async function diagnose(
   for (const { queue, deadLetterQueue } of queues) {
     signal?.throwIfAborted();
     const ok = `the RedrivePolicy of '${queue}' allows all ${maxAttempts} attempts`;
-    // The first check reads these for the later checks. They stay undefined if that read fails.
+    // The first check reads `[policy, retention]` for the later checks. Undefined if that fails.
     let attributes: (string | undefined)[] | undefined;
     findings.push(
       ...await runCheck(
@@ -63,20 +63,20 @@ export async function diagnose(
       ),
     );
     if (attributes === undefined) continue;
-    const [policy, seconds] = attributes;
+    const [redrivePolicy, retentionSeconds] = attributes;
     findings.push(
       ...await runCheck(
         {
           check: "retention",
           queue,
-          ok: `'${queue}' keeps a message for ${seconds} s, read or not`,
+          ok: `'${queue}' keeps a message for ${retentionSeconds} s, read or not`,
           needs,
         },
-        () => retentionFaults(queue, seconds, "messages", DEFAULT_RETENTION_SECONDS),
+        () => retentionFaults(queue, retentionSeconds, "messages", DEFAULT_RETENTION_SECONDS),
       ),
     );
     // SQS may move messages to a different dead-letter queue than the worker uses. Check that too.
-    const { queue: target, account } = redriveTargetOf(policy) ?? {};
+    const { queue: target, account } = redriveTargetOf(redrivePolicy) ?? {};
     if (target === undefined || target === deadLetterQueue) continue;
     findings.push(
       ...await runCheck(
@@ -105,7 +105,7 @@ export async function diagnose(
 function retentionFaults(
   queue: string,
   seconds: string | undefined,
-  contents: string,
+  contentsLabel: string,
   minSeconds: number,
 ): Fault[] {
   if (!/^\d+$/.test(seconds ?? "")) {
@@ -117,12 +117,15 @@ function retentionFaults(
   if (Number(seconds) >= minSeconds) return [];
   return [{
     level: "warning",
-    message: `'${queue}' deletes ${contents} after ${seconds} s`,
+    message: `'${queue}' deletes ${contentsLabel} after ${seconds} s`,
     cure: `set its MessageRetentionPeriod to ${MAX_RETENTION_SECONDS}, which is 14 days`,
   }];
 }
 
-/** Returns a fault if a dead-letter queue is missing or does not have the longest retention. */
+/**
+ * Returns a fault if a dead-letter queue is missing or does not have the longest retention.
+ * `redriveTarget`, the queue that the RedrivePolicy names, is suggested in place of a missing one.
+ */
 async function deadLetterFaults(
   connection: BrokerConnection,
   queue: string,

@@ -20,6 +20,7 @@ export function toolSupport(
   return {
     location() {
       const url = endpoint ?? urlPrefix ?? "";
+      // An AWS account id has 12 digits.
       const account = /\/(\d{12})$/.exec(urlPrefix ?? "")?.[1];
       return {
         host: URL.canParse(url) ? new URL(url).host : null,

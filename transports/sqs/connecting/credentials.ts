@@ -37,7 +37,7 @@ export type AwsCredentialsOption =
 
 /** Validates the `credentials` option. The error never reveals the values. */
 export const checkAwsCredentials: OptionCheck = (name, value) => {
-  const problem = typeof value === "function" ? undefined : findProblem(value);
+  const problem = typeof value === "function" ? undefined : findCredentialsProblem(value);
   if (problem) throw new BabelQueueError("invalid_option", `Cannot use '${name}': ${problem}`);
 };
 
@@ -57,20 +57,20 @@ export async function currentCredentials(
   } catch (cause) {
     throw new UnsentError(`Cannot get 'credentials': ${messageOf(cause)}`, { cause });
   }
-  const problem = findProblem(credentials);
+  const problem = findCredentialsProblem(credentials);
   if (problem) throw new ConnectionError(`Cannot use 'credentials': ${problem}`, { fatal: true });
   return credentials;
 }
 
-function findProblem(credentials: unknown): string | undefined {
+function findCredentialsProblem(credentials: unknown): string | undefined {
   // The token is optional, so its default is a placeholder that passes the checks.
   const { accessKeyId, secretAccessKey, sessionToken = "-" } = Object(credentials);
   for (const [name, value] of Object.entries({ accessKeyId, secretAccessKey, sessionToken })) {
     const rule = `'${name}' has to be a string that is not empty and has no line break`;
     if (typeof value !== "string" || !/^.+$/.test(value)) return rule;
     // Catch copy-and-paste mistakes, such as a surrounding space or quote, which no AWS key has.
-    const strayCharacter = slipOf(value);
-    if (strayCharacter !== undefined) return `'${name}' ${strayCharacter}`;
+    const strayCharacterHint = slipOf(value);
+    if (strayCharacterHint !== undefined) return `'${name}' ${strayCharacterHint}`;
   }
   return undefined;
 }

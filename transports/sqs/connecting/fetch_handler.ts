@@ -32,7 +32,7 @@ const HEADERS_SET_BY_FETCH: ReadonlySet<string> = new Set(["host", "content-leng
 
 /** The `requestHandler` of the `SQSClient` that the transport creates. */
 export class FetchHandler {
-  /** The HTTP version, for the SDK. */
+  /** Tells the SDK which HTTP version the handler uses. */
   readonly metadata: { readonly handlerProtocol: string } = { handlerProtocol: "http/1.1" };
 
   /** Sends one request and reads the whole response. */
@@ -49,12 +49,12 @@ export class FetchHandler {
     }
     const url = `${protocol}//${host}${port === undefined ? "" : `:${port}`}${path}` +
       (query.size === 0 ? "" : `?${query}`);
-    const toSend = Object.entries(headers).filter(([name]) =>
+    const headersToSend = Object.entries(headers).filter(([name]) =>
       !HEADERS_SET_BY_FETCH.has(name.toLowerCase())
     );
     const response = await fetch(url, {
       method,
-      headers: toSend,
+      headers: headersToSend,
       ...(body === undefined || method === "GET" ? {} : { body }),
       ...(abortSignal === undefined ? {} : { signal: abortSignal as AbortSignal }),
     });
@@ -71,10 +71,9 @@ export class FetchHandler {
   /** Does nothing, because the platform owns the connections. */
   destroy(): void {}
 
-  /** Ignores the SDK's settings. */
+  /** The SDK's handler interface requires this method and the next, but there are no settings. */
   updateHttpClientConfig(): void {}
 
-  /** Returns no settings. */
   httpHandlerConfigs(): object {
     return {};
   }

@@ -11,7 +11,6 @@ import { type AwsCredentialsOption, currentCredentials } from "../connecting/cre
 import { serviceError, unreachable } from "../errors.ts";
 import { signed } from "./sigv4.ts";
 
-/** Options of {@linkcode fetchClient}. */
 export interface FetchClientOptions {
   readonly region: string;
   readonly endpoint: string;
@@ -27,9 +26,12 @@ const utf8: TextEncoder = /* @__PURE__ */ new TextEncoder();
 export function fetchClient(options: FetchClientOptions): ClientInUse {
   const { region, clock } = options;
   const url = new URL(options.endpoint);
-  /** How far the clock of SQS is ahead of the local clock. It is 0 until a refusal corrects it. */
+  /** How far the clock of SQS is ahead of the local clock. It is 0 until a refusal reveals skew. */
   let skewMs = 0;
-  const send = async (...[name, input, signal, progress]: Parameters<Call>): Promise<Response> => {
+  const signAndSend = async (
+    ...[name, input, signal, progress]: Parameters<Call>
+  ): Promise<Response> => {
+    // `progress` tells the caller whether the request may have reached SQS: only after `leaving`.
     progress?.preparing();
     const credentials = await currentCredentials(options.credentials, signal);
     const body = utf8.encode(JSON.stringify(input));
@@ -49,13 +51,14 @@ export function fetchClient(options: FetchClientOptions): ClientInUse {
     progress?.leaving();
     return await fetch(url, { method: "POST", headers, body, redirect: "manual", signal })
       .catch((cause) => {
+        // `unreachable` marks the request as never sent, so that it is safe to retry.
         throw neverConnected(cause) ? unreachable(cause) : cause;
       });
   };
   return {
     call: async (...request) => {
       const usedSkewMs = skewMs;
-      let response = await send(...request);
+      let response = await signAndSend(...request);
       // SQS refuses a signature whose time is several minutes off. If the `Date` header suggests
       // that cause, adopt the server's time and try once more. Without the header, the skew is NaN
       // and the request is not resent.
@@ -66,12 +69,13 @@ export function fetchClient(options: FetchClientOptions): ClientInUse {
       ) {
         skewMs = observedSkewMs;
         await response.body?.cancel();
-        response = await send(...request);
+        response = await signAndSend(...request);
       }
       const text = await response.text();
       if (response.ok) return JSON.parse(text === "" ? "{}" : text) as never;
       throw toServiceError(response, text);
     },
+    // Only a credentials function can replace an expired session token.
     renews: typeof options.credentials === "function",
     skewMs: () => skewMs,
     destroy: () => {},

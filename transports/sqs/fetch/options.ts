@@ -40,7 +40,7 @@ export interface ResolvedFetchOptions extends ResolvedOptions {
   readonly credentials: AwsCredentialsOption;
 }
 
-// This transport does not receive, so the two options for receiving are left out of its checks.
+// This transport does not receive, so it rejects the two options for receiving as unknown.
 const { waitTimeMs: _1, visibilityTimeoutMs: _2, ...FETCH_OPTION_CHECKS } = OPTION_CHECKS;
 
 /**

@@ -10,14 +10,14 @@ import type { AwsCredentials } from "../connecting/credentials.ts";
 /** A request without its signature. */
 export interface UnsignedRequest {
   readonly method: string;
-  /** The URL must not have a query, which is not signed. SQS calls never have one. */
+  /** Must not have a query, because the signature assumes none. SQS calls never have one. */
   readonly url: URL;
   /** All headers except `host`. */
   readonly headers: Readonly<Record<string, string>>;
   readonly body: Uint8Array<ArrayBuffer>;
 }
 
-/** The region, the service and the time of a signature. */
+/** What a signature is valid for. */
 export interface SigningScope {
   readonly region: string;
   readonly service: string;
@@ -42,11 +42,11 @@ export async function signed(
     "x-amz-date": timestamp,
     ...(sessionToken === undefined ? {} : { "x-amz-security-token": sessionToken }),
   };
-  // Step 1: build the canonical request. Its first empty line is the query.
+  // Step 1: build the canonical request. The first `""` is the query; the second ends the headers.
   const canonicalHeaders = Object.entries({ ...headersToSend, host: url.host })
     .map(([name, value]) => [name.toLowerCase(), value.trim().replace(/ +/g, " ")] as const)
     .sort(([a], [b]) => (a < b ? -1 : 1));
-  const signedNames = canonicalHeaders.map(([name]) => name).join(";");
+  const signedHeaders = canonicalHeaders.map(([name]) => name).join(";");
   const canonicalRequest = [
     method,
     // Every service except S3 expects the path, which is already encoded, to be encoded again.
@@ -54,18 +54,18 @@ export async function signed(
     "",
     ...canonicalHeaders.map(([name, value]) => `${name}:${value}`),
     "",
-    signedNames,
+    signedHeaders,
     toHex(await crypto.subtle.digest("SHA-256", body)),
   ].join("\n");
   const scope = `${date}/${region}/${service}/aws4_request`;
-  const digest = toHex(await crypto.subtle.digest("SHA-256", utf8.encode(canonicalRequest)));
+  const requestHash = toHex(await crypto.subtle.digest("SHA-256", utf8.encode(canonicalRequest)));
   // Step 2: derive the signing key from the secret, with one HMAC for each part of the scope.
-  let key = utf8.encode(`AWS4${secretAccessKey}`);
-  for (const part of scope.split("/")) key = await signHmac(key, utf8.encode(part));
-  // Step 3: sign the canonical request's digest, together with the time and the scope.
-  const toSign = utf8.encode([ALGORITHM, timestamp, scope, digest].join("\n"));
-  const signature = toHex(await signHmac(key, toSign));
+  let signingKey = utf8.encode(`AWS4${secretAccessKey}`);
+  for (const part of scope.split("/")) signingKey = await signHmac(signingKey, utf8.encode(part));
+  // Step 3: sign the canonical request's hash, together with the time and the scope.
+  const stringToSign = utf8.encode([ALGORITHM, timestamp, scope, requestHash].join("\n"));
+  const signature = toHex(await signHmac(signingKey, stringToSign));
   const authorization =
-    `${ALGORITHM} Credential=${accessKeyId}/${scope}, SignedHeaders=${signedNames}, Signature=${signature}`;
+    `${ALGORITHM} Credential=${accessKeyId}/${scope}, SignedHeaders=${signedHeaders}, Signature=${signature}`;
   return { ...headersToSend, authorization };
 }

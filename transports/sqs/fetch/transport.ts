@@ -38,18 +38,18 @@ export function sqsFetch(
 ): Transport {
   const resolved = resolveFetchOptions(urlAndOptions<SqsFetchOptions>(options, more));
   const capabilities = sqsCapabilities(resolved);
-  const description = {
+  const transportInfo = {
     name: "sqs",
     subpath: "@bq/sqs/fetch",
     capabilities,
     policy: sqsPolicy(),
     forCompanion: companionSupport(resolved),
   };
-  return publishOnlyTransport(description, (context, closing) => {
+  return publishOnlyTransport(transportInfo, (context, closeSignal) => {
     const client = fetchClient({ ...resolved, clock: context.clock });
     const publisher = new Publisher(
       resolved,
-      new Requests(client, context, resolved.prefix, closing),
+      new Requests(client, context, resolved.prefix, closeSignal),
     );
     return (queue, messages, signal) =>
       publisher.publish(queue, messages.map((outgoing) => ({ outgoing })), signal);

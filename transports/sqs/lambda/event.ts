@@ -16,7 +16,7 @@ export interface SqsRecord {
   readonly messageId: string;
   /** The receipt handle of this delivery. */
   readonly receiptHandle: string;
-  /** The message body. */
+  /** The message body, which is normally a JSON envelope. */
   readonly body: string;
   /** The system attributes that SQS sets. */
   readonly attributes?: {
@@ -107,17 +107,17 @@ export function toPushedMessage(record: SqsRecord): PushedMessage {
   const { queue, account } = queueOf(record.eventSourceARN);
   const native = toNativeMessage(record);
   const lambda: Origin = { native, account };
-  // `Infinity` is the end of the lease, which is not tracked on Lambda.
-  const from = { ...toDelivery(queue, native, Infinity), lambda };
-  const { body, headers, key, schemaVersion, counting } = from;
+  // `Infinity` is the end of the lease (the visibility timeout), which is not tracked on Lambda.
+  const delivery = { ...toDelivery(queue, native, Infinity), lambda };
+  const { body, headers, key, schemaVersion, counting } = delivery;
   return {
     body,
     headers,
-    // `floor` is the number of earlier receives.
+    // `counting.floor` is the number of earlier receives.
     attempt: (counting.floor ?? 0) + 1,
     ...(typeof key === "string" && key !== "" && { key }),
     ...(typeof schemaVersion === "string" && schemaVersion !== "" && { schemaVersion }),
-    from,
+    from: delivery,
   };
 }
 
@@ -134,7 +134,7 @@ function toAttributes({ messageAttributes }: SqsRecord): Record<string, Attribut
   );
 }
 
-/** Invalid base64 gives no bytes. A dead letter then drops the attribute, with a warning. */
+/** Returns no bytes for invalid base64. A dead letter then drops the attribute, with a warning. */
 function decodeBase64(base64: string): Uint8Array {
   try {
     return Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));

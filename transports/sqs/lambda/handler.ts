@@ -5,7 +5,7 @@
  * _reports_ it as a failure. For each queue in the event, the function:
  *
  * 1. Runs the handlers, and stops them in time to respond before Lambda's timeout.
- * 2. On a standard queue, copies the messages that must go back without having failed, if they are
+ * 2. On a standard queue, copies the _waiting_ messages (requeued without having failed) that are
  *    near `maxReceiveCount`. A copy has a new receive count, so SQS does not dead-letter it.
  * 3. Reports the other messages that must stay on the queue, and applies their retry delays.
  *
@@ -37,8 +37,8 @@ import {
 import type { Redelivery } from "./redelivery.ts";
 import type { WaitingRecord } from "./waiting.ts";
 
-/** The share of the function's time that is reserved for responding, up to `MAX_RESERVED_MS`. */
-const RESERVED_SHARE = 0.2;
+/** The fraction of the function's time reserved for steps 2 and 3, up to `MAX_RESERVED_MS`. */
+const RESERVED_FRACTION = 0.2;
 const MAX_RESERVED_MS = 2_000;
 
 /** Options of {@linkcode sqsLambda}. */
@@ -90,15 +90,16 @@ export function sqsLambda(
 ): SqsLambdaHandler {
   if (typeof bq?.internals?.consumeFrom !== "function") refuseOption("bq", bq, "a BabelQueue");
   const checkedOptions = checkOptions(options, { queue: plainName, concurrency: integer(1) });
+  // Throws if one of the client's options cannot work on Lambda.
   bq.internals.assertPushable?.();
   const { clock, emit, maxAttempts } = bq.internals;
-  const warned = new Once();
+  const warnings = new Once();
   const warnOnce = (
     code: "delayCut" | "promiseLimited" | "returnRefused",
     message: string,
     details?: { exception: "lambdaCrash" },
   ): void => {
-    if (warned.first(code)) emit({ level: "warn", type: "warning", code, message, ...details });
+    if (warnings.first(code)) emit({ level: "warn", type: "warning", code, message, ...details });
   };
 
   /** Publishes copies where needed, and returns the records that were copied. */
@@ -109,8 +110,8 @@ export function sqsLambda(
     const transport: Partial<SqsTransport> = bq.transport;
     if (transport.copyWaiting === undefined) throw new Error("that needs the transport sqs()");
     await bq.connect({ signal });
-    const copied = await transport.copyWaiting(waiting, { signal });
-    return waiting.filter((_, index) => copied[index]).map(({ record }) => record);
+    const wasCopied = await transport.copyWaiting(waiting, { signal });
+    return waiting.filter((_, index) => wasCopied[index]).map(({ record }) => record);
   };
 
   /** Applies retry delays. If this fails, no message is lost: the visibility timeout applies. */
@@ -128,8 +129,8 @@ export function sqsLambda(
 
   return async (event, context) => {
     const totalMs = context?.getRemainingTimeInMillis() ?? Infinity;
-    const reservedMs = Math.min(totalMs * RESERVED_SHARE, MAX_RESERVED_MS);
-    const endMs = clock.elapsed() + totalMs - reservedMs;
+    const reservedMs = Math.min(totalMs * RESERVED_FRACTION, MAX_RESERVED_MS);
+    const cutoffMs = clock.elapsed() + totalMs - reservedMs;
     const batchItemFailures: SqsBatchResponse["batchItemFailures"] = [];
     for (
       const [arn, records] of Map.groupBy(readRecords(event), (record) => record.eventSourceARN)
@@ -147,17 +148,18 @@ export function sqsLambda(
         );
       }
       // On a standard queue, a message group is only a tenant for fair queuing, and has no order.
-      // `keepReplay` trusts the replay markers of redriven messages, as this is the user's queue.
+      // `keepReplay` trusts the header that marks a message as replayed, because the message comes
+      // from the user's own queue.
       const runOptions = {
         queue,
         ...checkedOptions,
         ordered: queue.endsWith(".fifo"),
         keepReplay: true,
       };
-      const outcomes = await runMessages(bq, records.map(toPushedMessage), runOptions, endMs);
-      // The calls to SQS below may use the first half of the reserve, and at most 10 seconds each.
+      const outcomes = await runMessages(bq, records.map(toPushedMessage), runOptions, cutoffMs);
+      // Each call to SQS below must finish within 10 seconds, and in the first half of the reserve.
       const withDeadline = <T>(work: (signal: AbortSignal) => Promise<T>): Promise<T> => {
-        const timeoutMs = Math.min(endMs + reservedMs / 2 - clock.elapsed(), 10_000);
+        const timeoutMs = Math.min(cutoffMs + reservedMs / 2 - clock.elapsed(), 10_000);
         return withTimeout(timeoutMs, clock, undefined, work, () => new Error("no answer in time"));
       };
       const unfinished = outcomes.flatMap(({ result, hasWaited }, index) =>
@@ -168,7 +170,7 @@ export function sqsLambda(
         }]
       );
       const waiting = unfinished.filter(({ mayBeCopied }) => mayBeCopied);
-      const copied = new Set(
+      const copiedRecords = new Set(
         waiting.length === 0
           ? []
           : await withDeadline((signal) => copyRecords(waiting, signal)).catch((error) => {
@@ -183,7 +185,7 @@ export function sqsLambda(
       const retries: Redelivery[] = [];
       for (const { record, delayMs } of unfinished) {
         // A copied record is not reported, so that Lambda deletes the original.
-        if (copied.has(record)) continue;
+        if (copiedRecords.has(record)) continue;
         batchItemFailures.push({ itemIdentifier: record.messageId });
         if (delayMs > 0) retries.push({ receiptHandle: record.receiptHandle, delayMs });
       }

@@ -24,7 +24,7 @@ const MAX_DELAY_MS = MAX_VISIBILITY_MS - 1_200_000;
 export interface Redelivery {
   /** The receipt handle of the message's current delivery. */
   readonly receiptHandle: string;
-  /** The delay, in milliseconds. */
+  /** How long the message stays hidden from now, in milliseconds. */
   readonly delayMs: number;
 }
 
@@ -62,13 +62,13 @@ export async function redeliverAfter(
       VisibilityTimeout: Math.ceil(Math.min(delayMs, MAX_DELAY_MS) / 1_000),
     },
     shouldSend: () => true,
-    status: "failed",
+    status: "failed", // `batches` updates the status as it sends the entry.
   }));
   await Promise.all(entries.map((entry) => batches.add(entry)));
-  const failed = entries.find(({ status }) => status !== "confirmed");
-  if (failed === undefined) return;
+  const unconfirmed = entries.find(({ status }) => status !== "confirmed");
+  if (unconfirmed === undefined) return;
   throw connectionError(
     `delay messages of '${queue}'`,
-    failed.error ?? new Error("no answer in time"),
+    unconfirmed.error ?? new Error("no answer in time"),
   );
 }

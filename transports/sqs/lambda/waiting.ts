@@ -15,8 +15,7 @@ import type { ResolvedOptions } from "../options.ts";
 import type { TransportParts } from "../subscription.ts";
 import { queueOf, type SqsRecord, toNativeMessage } from "./event.ts";
 
-/** How long a queue's `maxReceiveCount` is cached. */
-const LIMIT_CACHE_MS = 300_000;
+const MAX_RECEIVE_COUNT_CACHE_MS = 300_000;
 
 /**
  * A message of a Lambda event that is requeued without having failed, and the delay before its next
@@ -25,9 +24,9 @@ const LIMIT_CACHE_MS = 300_000;
  * @internal Exported for the packages of this library.
  */
 export interface WaitingRecord {
-  /** The message. */
+  /** The message, as it appears in the event. */
   readonly record: SqsRecord;
-  /** The delay, in milliseconds. */
+  /** The delay of the copy, in milliseconds. */
   readonly delayMs: number;
 }
 
@@ -35,7 +34,7 @@ export interface WaitingRecord {
 export class WaitingRecords {
   readonly #options: ResolvedOptions;
   /** Each queue's `maxReceiveCount`, if it has one, and the `Clock.elapsed` time it was read. */
-  readonly #limitByArn: Map<string, { count: number | undefined; atMs: number }> = new Map();
+  readonly #receiveLimitByArn: Map<string, { count: number | undefined; atMs: number }> = new Map();
 
   constructor(options: ResolvedOptions) {
     this.#options = options;
@@ -52,8 +51,8 @@ export class WaitingRecords {
     const { queue, account } = queueOf(arn);
     const fifo = isFifo(queue, this.#options);
     const nowMs = connection.context.clock.elapsed();
-    const cached = this.#limitByArn.get(arn);
-    if (cached === undefined || nowMs - cached.atMs > LIMIT_CACHE_MS) {
+    const cached = this.#receiveLimitByArn.get(arn);
+    if (cached === undefined || nowMs - cached.atMs > MAX_RECEIVE_COUNT_CACHE_MS) {
       const [policy] = await readAttributes(
         connection,
         "inspect",
@@ -62,7 +61,8 @@ export class WaitingRecords {
         account,
       );
       const count = maxReceiveCountOf(policy);
-      this.#limitByArn.set(arn, { count, atMs: nowMs });
+      this.#receiveLimitByArn.set(arn, { count, atMs: nowMs });
+      // Warn only on the first read, and not each time that the cache is refreshed.
       if (fifo && count !== undefined && cached === undefined) {
         const message =
           `messages of '${queue}' are reported to Lambda as failures although no handler ran, ` +
@@ -76,13 +76,13 @@ export class WaitingRecords {
         });
       }
     }
-    const { count } = this.#limitByArn.get(arn)!;
+    const { count } = this.#receiveLimitByArn.get(arn)!;
     return await Promise.all(messages.map(async ({ record, delayMs }) => {
       const native = toNativeMessage(record);
-      // `Infinity` is the end of the lease, which is not tracked on Lambda.
+      // `Infinity` is the end of the lease (visibility timeout), which is not tracked on Lambda.
       const delivery = toDelivery(queue, native, Infinity, count);
-      // Lambda detects loops by counting invocations in the trace header. A copy is not a new call,
-      // so it keeps the original's header. This invocation's header would have a count one higher.
+      // Lambda detects loops by counting invocations in the trace header. By default, a copy would
+      // get this invocation's header, whose count is one higher. So it keeps the original's header.
       const traceHeader = record.attributes?.AWSTraceHeader || newTraceHeader(connection.context);
       const origin = { native, account, traceHeader };
       return !fifo && await copies.replace(delivery, origin, signal, delayMs);
@@ -92,7 +92,7 @@ export class WaitingRecords {
 
 /** Returns an X-Ray header for a new trace: the Unix time in seconds and 96 random bits, in hex. */
 function newTraceHeader(context: TransportContext): string {
-  const time = Math.floor(context.clock.now() / 1_000).toString(16).padStart(8, "0");
-  const id = toHex(context.bytes(12));
-  return `Root=1-${time}-${id}`;
+  const secondsHex = Math.floor(context.clock.now() / 1_000).toString(16).padStart(8, "0");
+  const randomHex = toHex(context.bytes(12));
+  return `Root=1-${secondsHex}-${randomHex}`;
 }

@@ -22,7 +22,7 @@ import {
 export const MAX_ENTRIES = 10;
 const MAX_CONCURRENT_REQUESTS = 16;
 const MAX_BACKOFF_MS = 2_000;
-/** A partial batch may have leases to extend, so it does not wait for a request older than this. */
+/** A partial batch stops waiting for a request this old, as it may have urgent lease extensions. */
 const SLOW_REQUEST_MS = 1_000;
 
 /**
@@ -35,13 +35,12 @@ export interface Entry<Action extends BatchAction> {
   readonly bytes?: number;
   /** Checked before each attempt. Returns false if the entry must no longer be sent. */
   shouldSend(): boolean;
-  /** `uncertain` means that SQS may have accepted the entry, and `failed` that it has not yet. */
+  /** Starts as `failed`: SQS has not accepted the entry. `uncertain` means that SQS may have. */
   status: "confirmed" | "uncertain" | "failed";
   /** The error of the latest failed attempt. */
   error?: unknown;
 }
 
-/** Options of {@linkcode Batches}. */
 export interface BatchOptions<Action extends BatchAction> {
   readonly connection: Requests;
   readonly queue: string;
@@ -64,9 +63,9 @@ export interface BatchOptions<Action extends BatchAction> {
  */
 export class Batches<Action extends BatchAction> {
   readonly #options: BatchOptions<Action>;
-  readonly #waiting: { readonly entry: Entry<Action>; readonly resolve: () => void }[] = [];
+  readonly #pending: { readonly entry: Entry<Action>; readonly resolve: () => void }[] = [];
   #requestsInFlight = 0;
-  /** How many of the requests in flight began their first attempt under `SLOW_REQUEST_MS` ago. */
+  /** The number of requests in flight that are younger than `SLOW_REQUEST_MS`, retries included. */
   #recentRequests = 0;
 
   constructor(options: BatchOptions<Action>) {
@@ -76,28 +75,29 @@ export class Batches<Action extends BatchAction> {
   /** Queues an entry for sending. Resolves when its status is final, and never rejects. */
   add(entry: Entry<Action>): Promise<void> {
     return new Promise((resolve) => {
-      this.#waiting.push({ entry, resolve });
-      // Let more entries arrive first. "worker, 10 handlers" in bench/sqs/sqs.bench.ts deletes
-      // 1,000 messages in about 100 requests with this deferral, and in about 210 without it.
+      this.#pending.push({ entry, resolve });
+      // Let more entries arrive first. In the benchmark "worker, 10 handlers" (sqs.bench.ts), this
+      // cuts the requests to delete 1,000 messages from about 210 to about 100.
       queueMicrotask(() => this.#flush());
     });
   }
 
   #flush(): void {
     const { connection, ordered, maxBytes = Infinity } = this.#options;
-    const waiting = this.#waiting;
-    while (waiting.length > 0 && this.#requestsInFlight < (ordered ? 1 : MAX_CONCURRENT_REQUESTS)) {
+    const pending = this.#pending;
+    while (pending.length > 0 && this.#requestsInFlight < (ordered ? 1 : MAX_CONCURRENT_REQUESTS)) {
       // Count the leading entries that fit in one request. The first is taken even if too large.
       let bytes = 0;
-      const count = waiting.slice(0, MAX_ENTRIES)
+      const batchSize = pending.slice(0, MAX_ENTRIES)
         .filter(({ entry }, index) => (bytes += entry.bytes ?? 0) <= maxBytes || index === 0)
         .length;
-      const isFull = count === MAX_ENTRIES || count < waiting.length;
+      const isFull = batchSize === MAX_ENTRIES || batchSize < pending.length;
       if (!isFull && this.#recentRequests > 0) return;
-      const batch = waiting.splice(0, count);
+      const batch = pending.splice(0, batchSize);
       this.#requestsInFlight++;
       this.#recentRequests++;
       const sending = this.#sendWithRetries(batch.map(({ entry }) => entry));
+      // Wait until the request finishes or becomes slow, whichever happens first.
       void sleep(connection.context.clock, SLOW_REQUEST_MS, sending).then(
         async (hasFinished) => {
           this.#recentRequests--;
@@ -121,6 +121,7 @@ export class Batches<Action extends BatchAction> {
     const isRetryable = ({ status, error }: Entry<Action>): boolean => {
       const kind = status === "confirmed" ? undefined : errorKindOf(error);
       // `refused`: SQS rejected this request. `busy`: try again later. `lost`: no response.
+      // `StaleTokenError` means an expired session token, which the next attempt may have renewed.
       if (kind === "refused") return idempotent && error instanceof StaleTokenError;
       const attemptHadNoEffect = status === "failed" || error instanceof UnsentError;
       return kind === "busy" || (kind === "lost" && (idempotent || attemptHadNoEffect));
@@ -157,7 +158,8 @@ export class Batches<Action extends BatchAction> {
       entries.forEach((entry, index) => entry.status = previousStatuses[index]!);
     const markUncertain = (): void => entries.forEach((entry) => entry.status = "uncertain");
     let hasCallSettled = false;
-    // The client calls `preparing` before it gets credentials, and `leaving` just before it sends.
+    // The client calls `preparing` before it gets credentials, when nothing has been sent yet, and
+    // `leaving` just before it sends. Either may come late, after the call has timed out.
     const progress: Progress = {
       preparing: () => hasCallSettled || restoreStatuses(),
       leaving: () => {
@@ -185,6 +187,7 @@ export class Batches<Action extends BatchAction> {
       if (refusal !== undefined) {
         const { Code = "", Message = "refused", SenderFault } = refusal;
         entry.status = previousStatuses[index]!;
+        // An entry has no HTTP status, so supply one: 500 is retryable, and 400 blames the sender.
         entry.error = serviceError(Code, Message, SenderFault === false ? 500 : 400);
       } else if (response.Successful?.some(isThisEntry)) entry.status = "confirmed";
       else entry.error = new Error("the answer does not list the message");

@@ -19,7 +19,6 @@ export function isFifo(queue: string, options: Pick<ResolvedOptions, "fifo">): b
   return options.fifo || queue.endsWith(FIFO_SUFFIX);
 }
 
-/** The fields that a message needs on a FIFO queue. */
 export interface FifoIds {
   readonly MessageGroupId: string;
   readonly MessageDeduplicationId?: string;
@@ -27,7 +26,6 @@ export interface FifoIds {
 
 /** A message for a FIFO queue, with the inputs for choosing its ids. */
 export interface FifoSubject extends SqsOutgoing {
-  /** The target queue. */
   readonly queue: string;
   /** The envelope's fields, such as `meta.id`, or null if they cannot be read from the body. */
   readonly projection: Projection | null;
@@ -35,24 +33,26 @@ export interface FifoSubject extends SqsOutgoing {
 }
 
 /**
- * Returns a message's group and deduplication id. The message's key is its group. A dead letter or
- * a redriven message keeps the original's group. If a dead letter has none, it uses `meta.queue`,
- * or else the queue on which the message failed. Contract: S3, S25.
+ * Returns a message's group and deduplication id. The group is the message's key, or else the group
+ * of the SQS message that it derives from (`native`). Failing that, a dead letter uses `meta.queue`
+ * or the queue on which it failed, and other messages use the `groupId` option or the target queue.
+ * The last resort is the constant "bq". Contract: S3, S25.
  *
  * @throws {BabelQueueError} `invalid_option` for a key that is not a valid group id.
  */
 export function fifoIds(
-  subject: FifoSubject,
+  message: FifoSubject,
   options: Pick<ResolvedOptions, "groupId" | "contentBasedDeduplication">,
 ): FifoIds {
-  const { outgoing, projection, randomId } = subject;
-  const MessageGroupId = chooseGroup(subject, options.groupId);
+  const { outgoing, projection, randomId } = message;
+  const MessageGroupId = chooseGroup(message, options.groupId);
   // Content-based deduplication would drop a republished message, which may have the same body. So
   // an explicit id is needed for a copy or redrive (`from`), for a dead letter (`recordOf`), and
-  // for a message that brings its own deduplication id (`writeId`).
+  // for a stored delayed message that brings its own deduplication id (`timer.writeId`).
   const isFirstPublish = outgoing.from === undefined && outgoing.recordOf === undefined &&
     outgoing.timer?.writeId === undefined;
   if (options.contentBasedDeduplication && isFirstPublish) return { MessageGroupId };
+  // `writeIdOf` gives `meta.id`, or `<meta.id>:<failed_at>` for a dead letter or its redrive.
   const id = writeIdOf(outgoing, projection?.messageId ?? "") ?? "";
   return { MessageGroupId, MessageDeduplicationId: isFifoId(id) ? id : randomId() };
 }
@@ -71,11 +71,12 @@ function keyToText(key: string | Uint8Array): string {
   return typeof key === "string" ? key : new TextDecoder().decode(key);
 }
 
-function chooseGroup(subject: FifoSubject, defaultGroup: string | undefined): string {
-  const { queue, outgoing: { key, recordOf }, projection, native } = subject;
+function chooseGroup(message: FifoSubject, defaultGroup: string | undefined): string {
+  const { queue, outgoing: { key, recordOf }, projection, native } = message;
   const originalGroup = native?.Attributes?.["MessageGroupId"];
   if (recordOf !== undefined) {
-    // An invalid key must not prevent a dead letter from being sent, so use the first valid id.
+    // This is a dead letter, and `recordOf` is the queue on which it failed. An invalid key must
+    // not prevent it from being sent, so use the first valid id.
     return [key, originalGroup, projection?.queue, recordOf, queue]
       .find((id): id is string => typeof id === "string" && isFifoId(id)) ?? "bq";
   }

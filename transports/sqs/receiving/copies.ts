@@ -4,8 +4,8 @@
  * `maxReceiveCount`. So near that limit, `SqsSource` and the Lambda handler publish a _copy_, whose
  * count starts from scratch, and then have the original deleted.
  *
- * A new count could hide a message that keeps crashing its worker. So the copy carries a crash
- * count in the attribute `SUSPECT_MARK`.
+ * Resetting the count could hide a message that keeps crashing its worker. So the copy carries a
+ * crash count, its _mark_, in the attribute `SUSPECT_MARK`.
  *
  * @module
  */
@@ -27,7 +27,7 @@ import type { Publisher } from "../publisher.ts";
 export class Copies {
   readonly #connection: BrokerConnection;
   readonly #publisher: Publisher;
-  readonly #warned: Once = new Once();
+  readonly #warnings: Once = new Once();
 
   constructor(connection: BrokerConnection, publisher: Publisher) {
     this.#connection = connection;
@@ -35,20 +35,21 @@ export class Copies {
   }
 
   /**
-   * Publishes a copy of a message that is near its `maxReceiveCount` or is itself a copy, if
-   * `markOfCopy` calls for one. Never rejects. Contract: S26.
+   * Publishes a copy of a message, if `markOfCopy` decides that it needs one: the message is near
+   * its `maxReceiveCount`, or is itself a copy. Never rejects. Contract: S26.
    *
    * @param deferMs The requested delay, if the message was deferred. SQS allows at most 15 minutes.
+   * @param maxAttempts Up to this many receives may be retries, so they do not imply a crash.
    * @returns True if the copy is confirmed. The caller must then delete the original.
    */
   async replace(
-    from: Delivery,
+    delivery: Delivery,
     origin: Omit<SqsOutgoing, "outgoing">,
     signal: AbortSignal,
     deferMs?: number,
     maxAttempts?: number,
   ): Promise<boolean> {
-    const crashCount = markOfCopy(from, deferMs !== undefined, maxAttempts);
+    const crashCount = markOfCopy(delivery, deferMs !== undefined, maxAttempts);
     if (crashCount === undefined) return false;
     const attributeNames = Object.keys(origin.native?.MessageAttributes ?? {});
     const hasRoomForMark = attributeNames.length < MAX_ATTRIBUTES ||
@@ -56,25 +57,25 @@ export class Copies {
     if (!hasRoomForMark) {
       this.#warnOnce(
         "promiseLimited",
-        `a message of '${from.queue}' has ${MAX_ATTRIBUTES} attributes, so its copy cannot count ` +
+        `a message of '${delivery.queue}' has ${MAX_ATTRIBUTES} attributes, so its copy cannot count ` +
           "crashes: if it crashes its worker and is deferred, it is redelivered without a limit; " +
           "send fewer headers",
-        from.queue,
+        delivery.queue,
         "sqsAttributes",
       );
     }
     const outgoing = {
-      body: from.body,
-      // A `verbatim` message takes its headers only from `from`, so the mark has to be added there.
+      body: delivery.body,
+      // A `verbatim` (unchanged) message takes its headers only from `from`, so add the mark there.
       from: hasRoomForMark
-        ? { ...from, headers: { ...from.headers, [SUSPECT_MARK]: `${crashCount}` } }
-        : from,
+        ? { ...delivery, headers: { ...delivery.headers, [SUSPECT_MARK]: `${crashCount}` } }
+        : delivery,
       verbatim: true,
       delayMs: Math.min(deferMs ?? 0, MAX_DELAY_MS),
     } as const;
     try {
       const [outcome] = await this.#publisher.publish(
-        from.queue,
+        delivery.queue,
         [{ ...origin, outgoing }],
         signal,
       );
@@ -83,9 +84,9 @@ export class Copies {
     } catch (error) {
       this.#warnOnce(
         "returnRefused",
-        `a message of '${from.queue}' is near its maxReceiveCount without having failed, and ` +
+        `a message of '${delivery.queue}' is near its maxReceiveCount without having failed, and ` +
           `cannot be copied, so SQS may move it to the dead-letter queue: ${messageOf(error)}`,
-        from.queue,
+        delivery.queue,
       );
       return false;
     }
@@ -110,7 +111,7 @@ export class Copies {
     queue: string,
     exception?: PromiseException,
   ): void {
-    if (!this.#warned.first(`${code} ${queue}`)) return;
+    if (!this.#warnings.first(`${code} ${queue}`)) return;
     this.#connection.context.emit({
       type: "warning",
       code,

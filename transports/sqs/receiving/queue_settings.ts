@@ -30,7 +30,7 @@ export async function readAttributes(
 
 /** The settings of a queue that affect its workers. */
 export interface QueueSettings {
-  /** The visibility timeout in seconds, or undefined if it is 0. */
+  /** In seconds. Undefined if the queue's value is 0 or missing. */
   readonly visibilityTimeout: number | undefined;
   /** The RedrivePolicy's limit, or undefined if there is no policy. */
   readonly maxReceiveCount: number | undefined;
@@ -42,7 +42,7 @@ export interface QueueSettings {
  * Reads a queue's settings, and warns if its RedrivePolicy is missing or too strict.
  * Contract: S26, S28.
  *
- * @param maxAttempts The worker's limit. Pass undefined to skip the warning.
+ * @param maxAttempts The worker's attempt limit, or undefined to skip the warning.
  * @returns Undefined if the credentials may not read the settings. The worker can run without them.
  */
 export async function inspectQueue(
@@ -50,28 +50,30 @@ export async function inspectQueue(
   queue: string,
   maxAttempts: number | undefined,
 ): Promise<QueueSettings | undefined> {
+  // Look up the URL first, so that a denied lookup is not tolerated by the `catch` below.
   await connection.urlOf(queue);
   const names = ["VisibilityTimeout", "RedrivePolicy"];
-  const values = await readAttributes(connection, "inspect", queue, names).catch((error) => {
+  const attributes = await readAttributes(connection, "inspect", queue, names).catch((error) => {
     if (!isDenied(error.cause)) throw error;
   });
-  if (values === undefined) return undefined;
+  if (attributes === undefined) return undefined;
   for (
-    const fault of maxAttempts === undefined ? [] : redriveFaults(queue, values[1], maxAttempts)
+    const fault of maxAttempts === undefined ? [] : redriveFaults(queue, attributes[1], maxAttempts)
   ) {
     const message = `${fault.message}: ${fault.cure}`;
     connection.context.emit({ type: "warning", code: "redrivePolicy", message });
   }
   return {
-    visibilityTimeout: Number(values[0]) || undefined,
-    maxReceiveCount: maxReceiveCountOf(values[1]),
-    redriveTarget: redriveTargetOf(values[1])?.queue,
+    visibilityTimeout: Number(attributes[0]) || undefined,
+    maxReceiveCount: maxReceiveCountOf(attributes[1]),
+    redriveTarget: redriveTargetOf(attributes[1])?.queue,
   };
 }
 
 /**
  * Returns the delivery guarantees ("promises") that a worker cannot keep on this queue, each with
- * the text of its warning. `mayWait` means that a rate limit, say, can hold messages in the worker.
+ * its warning. `mayWait` means that messages can wait in the worker, as under a rate limit.
+ * `ordersKeys` means that the worker promises to run messages with the same key in order.
  */
 export function limitedPromises(
   queue: string,
@@ -160,6 +162,7 @@ export function missingDeadLetterQueue(queue: string, redriveTarget?: string): F
 export function redriveTargetOf(
   redrivePolicy: string = "",
 ): { readonly queue: string; readonly account: string } | undefined {
+  // The policy's only ARN has the form `arn:<partition>:sqs:<region>:<account>:<queue>`.
   const [, account = "", queue] = /"arn:[^"]*:([^":]*):([^":]+)"/.exec(redrivePolicy) ?? [];
   return queue === undefined ? undefined : { queue, account };
 }

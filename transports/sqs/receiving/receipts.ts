@@ -48,7 +48,7 @@ export class Receipts {
   /** Makes a message visible after a number of seconds. Contract: S21, S22. */
   changeVisibility(receipt: Receipt, seconds: number): Promise<SettleResult> {
     const fields = { ReceiptHandle: receipt.native.ReceiptHandle, VisibilityTimeout: seconds };
-    const change = async (): Promise<SettleResult> => {
+    const applyChange = async (): Promise<SettleResult> => {
       const hiddenUntilMs = this.#clock.elapsed() + seconds * 1_000;
       const result = await this.#send(
         this.#visibilityChanges,
@@ -59,9 +59,11 @@ export class Receipts {
       if (result === "settled") receipt.hiddenUntilMs = hiddenUntilMs;
       return result;
     };
-    return receipt.changing = receipt.changing?.then(change, change) ?? change();
+    // Start after the previous change, whether that succeeds or fails.
+    return receipt.changing = receipt.changing?.then(applyChange, applyChange) ?? applyChange();
   }
 
+  /** Returns "expired" if the lease ran out first. `verb` names the action in an error message. */
   async #send<Action extends BatchAction>(
     batches: Batches<Action>,
     fields: BatchFields[Action],
@@ -72,7 +74,7 @@ export class Receipts {
     const entry: Entry<Action> = { fields, shouldSend: isLeased, status: "failed" };
     await batches.add(entry);
     if (entry.status === "confirmed") return "settled";
-    // If the entry has no error, it was never sent: either its lease expired or the signal aborted.
+    // An entry with no error was never sent: either its lease expired or the signal aborted.
     const { error = new Error("the subscription is closed") } = entry;
     if (!isLeased() || errorKindOf(error) === "expired") return "expired";
     throw connectionError(`${verb} a message of '${this.#queue}'`, error);

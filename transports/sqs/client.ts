@@ -27,14 +27,14 @@ export interface SqsClient {
   destroy?(): void;
 }
 
-/** A message attribute. */
+// The following types mirror the SQS API, and use its field names.
+
 export interface Attribute {
   readonly DataType?: string | undefined;
   readonly StringValue?: string | undefined;
   readonly BinaryValue?: Uint8Array | undefined;
 }
 
-/** A received message. */
 export interface ReceivedMessage {
   readonly Body?: string;
   readonly MessageId: string;
@@ -43,7 +43,6 @@ export interface ReceivedMessage {
   readonly MessageAttributes?: Readonly<Record<string, Attribute>>;
 }
 
-/** A message to send. */
 export interface OutgoingMessage {
   readonly MessageBody: string;
   readonly MessageAttributes: Readonly<Record<string, Attribute>>;
@@ -61,7 +60,7 @@ export interface FailedEntry {
   readonly SenderFault?: boolean;
 }
 
-/** The response to a batch request. */
+/** The response to a batch request. Each entry succeeds or fails on its own. */
 export interface BatchAnswer {
   readonly Successful?: readonly { readonly Id?: string }[];
   readonly Failed?: readonly FailedEntry[];
@@ -119,8 +118,8 @@ export interface Calls extends Record<BatchAction, BatchCall> {
 }
 
 /**
- * Callbacks that tell a caller whether its request may have reached SQS. A client that cannot tell
- * calls neither.
+ * Callbacks from which a caller learns whether its request may have reached SQS. A user's client
+ * that bypasses the SDK's middleware calls neither.
  */
 export interface Progress {
   /** Called before the request gets its credentials and signature. Nothing is sent yet. */
@@ -159,9 +158,9 @@ export interface ClientSetup {
   readonly endpoint: string | undefined;
 }
 
-type Handler = (request: unknown) => Promise<unknown>;
+type SdkHandler = (request: unknown) => Promise<unknown>;
 
-/** The target of an HTTP request of the SDK. */
+/** The URL parts of an HTTP request that the SDK has built. */
 interface RequestTarget {
   readonly protocol: string;
   readonly hostname: string;
@@ -169,14 +168,13 @@ interface RequestTarget {
   readonly path: string;
 }
 
-/** A command of the SDK. */
-interface Command {
+interface SdkCommand {
   readonly middlewareStack: {
-    add(middleware: (next: Handler) => Handler, options: { readonly step: string }): void;
+    add(middleware: (next: SdkHandler) => SdkHandler, options: { readonly step: string }): void;
   };
 }
 
-type CommandClasses = Readonly<Record<string, new (input: object) => Command>>;
+type CommandClasses = Readonly<Record<string, new (input: object) => SdkCommand>>;
 
 /** Loads the SDK, and returns an adapter for the user's client or for a new one. */
 export async function useClient(options: ClientSetup): Promise<ClientInUse> {
@@ -185,9 +183,9 @@ export async function useClient(options: ClientSetup): Promise<ClientInUse> {
     () => import("@aws-sdk/client-sqs").catch(rethrow),
     "3",
   );
-  const commands = sdk as unknown as CommandClasses;
+  const commandClasses = sdk as unknown as CommandClasses;
   const { client: userClient, region, endpoint, credentials, clientOptions } = options;
-  const lifetime = new AbortController();
+  const abortOnDestroy = new AbortController();
   const client: SqsClient = userClient ?? new sdk.SQSClient({
     ...(region === undefined ? {} : { region }),
     ...(endpoint === undefined ? {} : { endpoint }),
@@ -197,7 +195,7 @@ export async function useClient(options: ClientSetup): Promise<ClientInUse> {
       credentials: async () =>
         ({
           expiration: new Date(0),
-          ...await currentCredentials(credentials, lifetime.signal),
+          ...await currentCredentials(credentials, abortOnDestroy.signal),
         }) as never,
     }),
     // The transport does its own retries, within a publish's timeout or a message's lease.
@@ -207,22 +205,22 @@ export async function useClient(options: ClientSetup): Promise<ClientInUse> {
     defaultUserAgentProvider: () => Promise.resolve([["bq-sqs"]]),
     ...clientOptions,
   });
-  let hadCredentials = false;
+  let hasSignedAnyRequest = false;
   let lastLookupTarget: RequestTarget | undefined;
   const send = async (
     mayRetrySkew: boolean,
     ...[name, input, signal, progress]: Parameters<Call>
   ): Promise<unknown> => {
-    const command = new commands[`${name}Command`]!(input);
-    // The number of HTTP requests sent for this command. The user's client may send several. It may
-    // also ignore the middleware, and then the count stays undefined.
+    const command = new commandClasses[`${name}Command`]!(input);
+    // The number of HTTP requests sent for this command; a user's client may retry on its own.
+    // It stays undefined if that client never runs the hooks below.
     let sendCount: number | undefined;
     addStepHook("initialize", command, () => {
       sendCount ??= 0;
       if (sendCount === 0) progress?.preparing();
     });
     addStepHook("deserialize", command, (target) => {
-      hadCredentials = true;
+      hasSignedAnyRequest = true;
       if (name === "GetQueueUrl") lastLookupTarget = target;
       if (sendCount === 0) progress?.leaving();
       sendCount!++;
@@ -231,15 +229,16 @@ export async function useClient(options: ClientSetup): Promise<ClientInUse> {
       return await client.send(command, { abortSignal: signal });
     } catch (cause) {
       if (cause instanceof ConnectionError || signal.aborted) throw cause;
-      // The request was never sent, although credentials have worked before. Assume that refreshing
-      // them failed, and report that as temporary.
-      if (sendCount === 0 && hadCredentials) {
+      // This request was never sent, although an earlier one could be signed. Assume that
+      // refreshing the credentials failed, and report that as temporary.
+      if (sendCount === 0 && hasSignedAnyRequest) {
         throw new UnsentError(`Cannot refresh the credentials: ${messageOf(cause)}`, { cause });
       }
       // The cases below assume exactly one try. With more, an earlier one may have reached SQS.
       if (sendCount !== 1) throw cause;
       if (neverConnected(cause)) throw unreachable(cause);
-      // The SDK has just corrected its clock from the refusal, so a new signature may be accepted.
+      // If SQS refused the request for clock skew, the SDK has corrected its clock from the
+      // response, so a new signature may be accepted.
       const wasSkewCorrected = Object(cause).$metadata?.clockSkewCorrected && statusOf(cause) < 500;
       if (wasSkewCorrected && mayRetrySkew) return await send(false, name, input, signal, progress);
       throw cause;
@@ -251,7 +250,7 @@ export async function useClient(options: ClientSetup): Promise<ClientInUse> {
     skewMs: () => Number(Object(client).config?.systemClockOffset) || 0,
     endpoint: () => lastLookupTarget && formatAddress(lastLookupTarget),
     destroy: () => {
-      lifetime.abort();
+      abortOnDestroy.abort();
       if (userClient === undefined) client.destroy?.();
     },
   };
@@ -267,7 +266,7 @@ function formatAddress({ protocol, hostname, port, path }: RequestTarget): strin
  */
 function addStepHook(
   step: "initialize" | "deserialize",
-  command: Command,
+  command: SdkCommand,
   hook: (target: RequestTarget | undefined) => void,
 ): void {
   command.middlewareStack.add((next) => async (request) => {

@@ -31,13 +31,14 @@ import {
 } from "./errors.ts";
 
 /** The timeout of a request, on top of the wait time of a long poll. */
-const ANSWER_TIMEOUT_MS = 15_000;
-const DIAL_TIMEOUT_MS = 10_000;
-/** Maximum number of concurrent probes in one attempt to connect. */
+const RESPONSE_TIMEOUT_MS = 15_000;
+const CONNECT_TIMEOUT_MS = 10_000;
+/** Maximum number of concurrent probes in one attempt to connect. See `#raiseProbeCount`. */
 const MAX_PROBES = 100;
 
-/** A request has timed out. */
+/** SQS did not respond to a request before its timeout. */
 class NoAnswerError extends ConnectionError {}
+
 /**
  * How long SQS may refuse a request that used to work before that is fatal. A deleted queue can be
  * recreated after 60 s, and a new key or policy takes time to reach every server.
@@ -46,7 +47,6 @@ export const REFUSAL_TIMEOUT_MS = 120_000;
 /** A response's `Date` header has only whole seconds, so a smaller clock skew is ignored. */
 const MIN_SKEW_MS = 5_000;
 
-/** Options of one request. */
 interface CallOptions {
   /** The wait time of a long poll, which extends the timeout. */
   readonly pollMs?: number;
@@ -59,11 +59,11 @@ export class Requests {
   /** Aborted when the transport closes. */
   readonly closing: AbortSignal;
   readonly #client: ClientInUse;
-  readonly #prefix: string | undefined;
-  /** URL lookups by `<account>/<queue>`. An empty account stands for the credentials' own. */
+  readonly #urlPrefix: string | undefined;
+  /** URL lookups by `<account>/<queue>`. The account is empty if it is the credentials' own. */
   readonly #urlCache: Map<string, Promise<string>> = new Map();
   /** The URL prefix of the credentials' own account, once a lookup has revealed it. */
-  #ownPrefix: string | undefined;
+  #ownAccountPrefix: string | undefined;
 
   /** @param prefix The part of every queue URL before the queue's name, if it is configured. */
   constructor(
@@ -75,7 +75,7 @@ export class Requests {
     this.context = context;
     this.closing = closing;
     this.#client = client;
-    this.#prefix = prefix;
+    this.#urlPrefix = prefix;
   }
 
   /** Sends one request. Rejects if it times out or `signal` aborts. */
@@ -85,17 +85,17 @@ export class Requests {
     signal: AbortSignal = this.closing,
     { pollMs = 0, progress }: CallOptions = {},
   ): Promise<Calls[Name][1]> {
-    const timeoutMs = pollMs + ANSWER_TIMEOUT_MS;
+    const timeoutMs = pollMs + RESPONSE_TIMEOUT_MS;
     const noAnswerError = (): Error =>
       signal.aborted
         ? new ConnectionError("closed before the answer")
         : new NoAnswerError(`no answer within ${timeoutMs} ms`);
-    const send = (deadline: AbortSignal): Promise<Calls[Name][1]> =>
-      this.#client.call(name, input, deadline, progress).catch((cause) => {
+    const send = (requestSignal: AbortSignal): Promise<Calls[Name][1]> =>
+      this.#client.call(name, input, requestSignal, progress).catch((cause) => {
         if (isExpiredToken(cause) && this.#client.renews) {
           throw new StaleTokenError(reasonOf(name, cause), { cause });
         }
-        throw deadline.aborted ? noAnswerError() : cause;
+        throw requestSignal.aborted ? noAnswerError() : cause;
       });
     // A credentials function may ignore the signal, so `withTimeout` stops waiting by itself.
     return withTimeout(timeoutMs, this.context.clock, signal, send, noAnswerError);
@@ -103,7 +103,7 @@ export class Requests {
 
   /**
    * Estimates SQS's time in Unix milliseconds. The skew comes from a `Date` header, which drops the
-   * fraction of a second, so one second is added whenever the skew is applied.
+   * fraction of a second and so may be up to a second too low. One second is added to cover that.
    */
   serverNowMs(): number {
     const skewMs = this.#client.skewMs();
@@ -127,8 +127,9 @@ export class Requests {
         { fatal: true },
       );
     }
-    if (this.#prefix !== undefined) {
-      return `${account ? this.#prefix.replace(/\d{12}$/, account) : this.#prefix}/${queue}`;
+    if (this.#urlPrefix !== undefined) {
+      // The prefix ends with an AWS account id, which has 12 digits.
+      return `${account ? this.#urlPrefix.replace(/\d{12}$/, account) : this.#urlPrefix}/${queue}`;
     }
     return await this.#lookUpUrl(queue, account).catch((error: UnsentError) => {
       const url = this.#deriveUrl(queue, account, error);
@@ -143,7 +144,7 @@ export class Requests {
    * `account`. A configured prefix overrides all this, because it includes an account.
    */
   async urlPreferringAccount(queue: string, account: string): Promise<string> {
-    if (this.#prefix !== undefined) return await this.urlOf(queue);
+    if (this.#urlPrefix !== undefined) return await this.urlOf(queue);
     return await this.#lookUpUrl(queue, account).catch((error: UnsentError) => {
       if (!error.fatal) throw error;
       // A derived URL is not cached here, because the queue may yet be created in either account.
@@ -159,7 +160,7 @@ export class Requests {
       ({ QueueUrl }) => {
         // Without an account, the key is `/<queue>`, which is also how the URL should end.
         if (!account && QueueUrl?.endsWith(cacheKey)) {
-          this.#ownPrefix = QueueUrl.slice(0, -cacheKey.length);
+          this.#ownAccountPrefix = QueueUrl.slice(0, -cacheKey.length);
         }
         return QueueUrl;
       },
@@ -187,7 +188,7 @@ export class Requests {
    */
   #deriveUrl(queue: string, account: string | undefined, error: UnsentError): string {
     const endpoint = this.#client.endpoint?.();
-    const prefix = account ? endpoint && `${endpoint}/${account}` : this.#ownPrefix;
+    const prefix = account ? endpoint && `${endpoint}/${account}` : this.#ownAccountPrefix;
     if (!prefix || !(isMissingQueue(error.cause) || isDenied(error.cause))) throw error;
     return `${prefix}/${queue}`;
   }
@@ -197,7 +198,7 @@ export class Requests {
 export class BrokerConnection extends Requests {
   readonly #client: ClientInUse;
   readonly #supervised: SupervisedConnection<ClientInUse>;
-  /** Why the connection is down. Requests report this in the meantime. */
+  /** Why the connection is down. Requests fail with this reason until it is up again. */
   #lastError: Error = new Error("the transport is closed");
   #inFlightCount = 0;
   /** The most requests ever in flight together, and so an upper bound on the socket pool's size. */
@@ -213,7 +214,7 @@ export class BrokerConnection extends Requests {
     this.#supervised = new SupervisedConnection<ClientInUse>({
       clock: context.clock,
       random: () => context.random(),
-      dialTimeoutMs: DIAL_TIMEOUT_MS,
+      dialTimeoutMs: CONNECT_TIMEOUT_MS,
       dial: (signal) => this.#sendProbes(signal).then(() => client),
       // There is nothing to destroy, because the next attempt to connect uses the same client.
       destroy: () => {},
@@ -223,6 +224,7 @@ export class BrokerConnection extends Requests {
           return context.emit({ type: "connected" });
         }
         const { message, fatal, cause } = connectionError("connect to SQS", event.error);
+        // SQS may refuse valid credentials for a while, so a refusal is not yet reported as fatal.
         // `record` notes the refusal, and returns true once it has lasted `REFUSAL_TIMEOUT_MS`.
         const isToleratedRefusal = fatal && !refusals.record("connect");
         this.#lastError = isToleratedRefusal
@@ -238,7 +240,7 @@ export class BrokerConnection extends Requests {
     await this.#supervised.open();
   }
 
-  /** @throws {UnsentError} while the connection is lost. */
+  /** Sends one request, or fails immediately with an `UnsentError` while the connection is down. */
   override async call<Name extends keyof Calls>(
     name: Name,
     input: Calls[Name][0],
@@ -289,11 +291,11 @@ export class BrokerConnection extends Requests {
         // Many roles may not list queues, but a denial proves that SQS recognizes the credentials.
         if (!isDenied(error)) throw connectionError("connect to SQS", error);
       });
-    const length = this.#nextProbeCount;
+    const probeCount = this.#nextProbeCount;
     this.#nextProbeCount = 1;
     signal.addEventListener("abort", onAbort, { once: true });
     try {
-      await Promise.race(Array.from({ length }, probe));
+      await Promise.race(Array.from({ length: probeCount }, probe));
     } finally {
       signal.removeEventListener("abort", onAbort);
       cancelProbes.abort();

@@ -14,7 +14,7 @@ import { ConnectionError, messageOf, permissionError } from "@bq/core/transport"
  * - `busy`: try again after a backoff.
  * - `expired`: the receipt handle is no longer valid.
  * - `fatal`: no request can succeed.
- * - `refused`: only this request is wrong.
+ * - `refused`: this request was rejected, but others may succeed.
  */
 export type ErrorKind = "lost" | "busy" | "expired" | "fatal" | "refused";
 
@@ -27,7 +27,7 @@ export class WithdrawnError extends UnsentError {}
 /** SQS refused an expired session token, but the credentials provider can supply a new one. */
 export class StaleTokenError extends ConnectionError {}
 
-/** The IAM action that an operation needs, by the first word of the operation's description. */
+/** The IAM action that an operation needs, by the first word of `reasonOf`'s `operation`. */
 const IAM_ACTIONS: Readonly<Record<string, string>> = {
   find: "GetQueueUrl",
   publish: "SendMessage",
@@ -40,32 +40,32 @@ const IAM_ACTIONS: Readonly<Record<string, string>> = {
   delay: "ChangeMessageVisibility",
 };
 
-const EXPIRED_TOKEN = /ExpiredToken|TokenRefresh/;
-const MISSING_QUEUE = /QueueDoesNotExist|NonExistentQueue/;
-const DENIED = /AccessDenied|UnauthorizedOperation|InvalidSecurity/;
+const EXPIRED_TOKEN_NAMES = /ExpiredToken|TokenRefresh/;
+const MISSING_QUEUE_NAMES = /QueueDoesNotExist|NonExistentQueue/;
+const ACCESS_DENIED_NAMES = /AccessDenied|UnauthorizedOperation|InvalidSecurity/;
 
 /** Classifies the errors that match `pattern`. A `*` in the hint is replaced by the IAM action. */
-type Rule = readonly [pattern: RegExp, kind: ErrorKind, hint?: string];
+type ErrorRule = readonly [pattern: RegExp, kind: ErrorKind, hint?: string];
 
 /** The first match wins. Patterns are unanchored, because some servers add a prefix to the name. */
-const NAME_RULES: readonly Rule[] = [
+const NAME_RULES: readonly ErrorRule[] = [
   [
     /Throttl|TooManyRequests|RequestLimitExceeded|SlowDown|OverLimit|RequestTime|RequestInTheFuture/,
     "busy",
   ],
   [
-    MISSING_QUEUE,
+    MISSING_QUEUE_NAMES,
     "fatal",
     "the queue does not exist in this region and account, or these credentials may not see it",
   ],
-  [EXPIRED_TOKEN, "fatal", "the session token of the credentials has expired"],
+  [EXPIRED_TOKEN_NAMES, "fatal", "the session token of the credentials has expired"],
   [
     /InvalidClientTokenId|UnrecognizedClient|Signature|MissingAuthentication|AuthFailure|NotAuthorized|OptInRequired|InvalidAccessKeyId|RequestExpired/,
     "fatal",
     "check the access key, the secret, the region and the clock",
   ],
   [/Kms/i, "fatal", "check the permissions for the KMS key of the queue"],
-  [DENIED, "fatal", "these credentials lack the permission sqs:* for the queue"],
+  [ACCESS_DENIED_NAMES, "fatal", "these credentials lack the permission sqs:* for the queue"],
   [
     /CredentialsProvider|TokenProvider/,
     "fatal",
@@ -76,18 +76,19 @@ const NAME_RULES: readonly Rule[] = [
 ];
 
 /** Rules for errors that can be recognized only by their message. */
-const MESSAGE_RULES: readonly Rule[] = [
+const MESSAGE_RULES: readonly ErrorRule[] = [
   [/Region is missing/, "fatal", "write it into the URL, sqs://eu-central-1, or set AWS_REGION"],
   [/receipt handle (has )?expired|not available for visibility/i, "expired"],
 ];
 
-function nameOf(error: unknown): string {
+/** Returns the first specific name among an error's `name`, `Code` and `code`, or else "". */
+function errorNameOf(error: unknown): string {
   const { name, Code, code } = Object(error);
   return [name, Code, code].find((value) => typeof value === "string" && value !== "Error") ?? "";
 }
 
-function findRule(error: unknown): Rule | undefined {
-  return NAME_RULES.find(([pattern]) => pattern.test(nameOf(error))) ??
+function findRule(error: unknown): ErrorRule | undefined {
+  return NAME_RULES.find(([pattern]) => pattern.test(errorNameOf(error))) ??
     MESSAGE_RULES.find(([pattern]) => pattern.test(messageOf(error)));
 }
 
@@ -103,30 +104,31 @@ export function serviceError(name: string, message: string, httpStatusCode: numb
 
 /** Returns true if SQS recognizes the credentials but denies the action. */
 export function isDenied(error: unknown): boolean {
-  return DENIED.test(nameOf(error));
+  return ACCESS_DENIED_NAMES.test(errorNameOf(error));
 }
 
 /** Returns true if SQS reports that the queue does not exist. */
 export function isMissingQueue(error: unknown): boolean {
-  return MISSING_QUEUE.test(nameOf(error));
+  return MISSING_QUEUE_NAMES.test(errorNameOf(error));
 }
 
 /** Returns true if SQS itself, and not KMS, is throttling requests. */
 export function isThrottled(error: unknown): boolean {
-  return /Throttl/.test(nameOf(error)) && !/Kms/i.test(nameOf(error));
+  return /Throttl/.test(errorNameOf(error)) && !/Kms/i.test(errorNameOf(error));
 }
 
 /** Returns true if SQS refused an expired session token. */
 export function isExpiredToken(error: unknown): boolean {
-  return EXPIRED_TOKEN.test(nameOf(error));
+  return EXPIRED_TOKEN_NAMES.test(errorNameOf(error));
 }
 
 /** Returns true if SQS refused a message or a request as too large. */
 export function isSizeRefusal(error: unknown): boolean {
-  return statusOf(error) === 413 || /TooLong|TooLarge/.test(nameOf(error)) ||
+  return statusOf(error) === 413 || /TooLong|TooLarge/.test(errorNameOf(error)) ||
     /must be shorter than|cannot be longer than/i.test(messageOf(error));
 }
 
+/** Classifies an error by its class, or else by the rules above, or else by its HTTP status. */
 export function errorKindOf(error: unknown): ErrorKind {
   if (error instanceof WithdrawnError) return "busy";
   if (error instanceof StaleTokenError) return "refused";
@@ -158,8 +160,9 @@ export function unreachable(cause: unknown): UnsentError {
 /** Describes an error for use after "Cannot <operation>: ", with a hint if its rule has one. */
 export function reasonOf(operation: string, error: unknown): string {
   const text = messageOf(error).replace(/\.$/, "");
+  // The text will follow another "Cannot …: ", so it must not begin a new sentence.
   if (error instanceof ConnectionError) return text.replace(/^Cannot /, "cannot ");
-  const name = nameOf(error);
+  const name = errorNameOf(error);
   const description = name === "TypeError" || text.includes(name) ? text : `${name}: ${text}`;
   const hint = findRule(error)?.[2]?.replace("*", IAM_ACTIONS[operation.split(" ")[0]!] ?? "*");
   return hint === undefined ? description : `${description}; ${hint}`;

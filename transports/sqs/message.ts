@@ -1,7 +1,7 @@
 /**
  * Pure functions that convert between this library's messages and SQS messages.
  *
- * The JSON envelope is the SQS body. The BabelQueue wire contract repeats some of its fields (the
+ * The SQS body is a JSON envelope. The BabelQueue wire contract repeats some envelope fields (the
  * _projection_) as _contract attributes_, and the remaining attributes carry the user's headers.
  * A _verbatim_ message is a copy that reuses its original's attributes instead of deriving them.
  *
@@ -31,7 +31,7 @@ import type { Attribute, ReceivedMessage } from "./client.ts";
 /** A message to publish, with its SQS-specific details. */
 export interface SqsOutgoing {
   readonly outgoing: Outgoing;
-  /** The SQS message behind `outgoing.from`, the delivery that this message derives from. */
+  /** The received SQS message of `outgoing.from`, the delivery that this message derives from. */
   readonly native?: ReceivedMessage | undefined;
   /** The account that owns the source queue, if `outgoing.from` was received through Lambda. */
   readonly account?: string | undefined;
@@ -41,10 +41,10 @@ export interface SqsOutgoing {
 
 /** SQS allows this many attributes on a message. Contract: S9. */
 export const MAX_ATTRIBUTES = 10;
-const SCHEMA_VERSION = "bq-schema-version";
+const SCHEMA_VERSION_ATTRIBUTE = "bq-schema-version";
 /** The system attribute that names the source queue of a message that a RedrivePolicy moved. */
 export const SOURCE_ARN = "DeadLetterQueueSourceArn";
-/** A copy loses the `SOURCE_ARN` system attribute, so it names its source queue in this one. */
+/** A copy cannot keep `SOURCE_ARN`, so it names its source queue in this message attribute. */
 export const SOURCE = "bq-dead-letter-source";
 /** Above this size, adding the `SOURCE` attribute could exceed the usual limit of 256 KiB. */
 const MAX_BYTES_TO_ADD_SOURCE = 262_000;
@@ -54,21 +54,21 @@ const RESERVED_NAMES: ReadonlySet<string> = new Set([
   "bq-job",
   "bq-trace-id",
   "bq-message-id",
-  SCHEMA_VERSION,
+  SCHEMA_VERSION_ATTRIBUTE,
   "bq-source-lang",
   "bq-created-at",
   "bq-attempts",
   SOURCE,
 ]);
 
-const VALID_NAME = /^(?!__proto__$|AWS\.|Amazon\.)[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*$/i;
-const MAX_NAME_LENGTH = 256;
+const VALID_ATTRIBUTE_NAME = /^(?!__proto__$|AWS\.|Amazon\.)[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*$/i;
+const MAX_ATTRIBUTE_NAME_LENGTH = 256;
 
 /** Characters that XML 1.0 and SQS forbid. */
 // deno-lint-ignore no-control-regex
 const ILLEGAL_CHARACTER = /[\u0000-\u0008\u000b\u000c\u000e-\u001f\ufffe\uffff]|\p{Surrogate}/u;
 
-const utf8 = new TextEncoder();
+const utf8Encoder = new TextEncoder();
 const strictDecoder = new TextDecoder("utf-8", { ignoreBOM: true, fatal: true });
 
 /**
@@ -79,8 +79,8 @@ const strictDecoder = new TextDecoder("utf-8", { ignoreBOM: true, fatal: true })
  *   character.
  */
 export function textOf(queue: string, body: Uint8Array): string {
-  const refuse = (why: string): never => {
-    throw new BabelQueueError("publish_failed", `Cannot publish to '${queue}': ${why}`);
+  const refuse = (reason: string): never => {
+    throw new BabelQueueError("publish_failed", `Cannot publish to '${queue}': ${reason}`);
   };
   if (body.length === 0) refuse("the body is empty");
   let text = "";
@@ -89,11 +89,11 @@ export function textOf(queue: string, body: Uint8Array): string {
   } catch {
     refuse("the body is not UTF-8, and SQS takes only text");
   }
-  const illegal = ILLEGAL_CHARACTER.exec(text);
-  if (illegal !== null) {
-    const code = illegal[0].codePointAt(0)!.toString(16).toUpperCase().padStart(4, "0");
+  const match = ILLEGAL_CHARACTER.exec(text);
+  if (match !== null) {
+    const hex = match[0].codePointAt(0)!.toString(16).toUpperCase().padStart(4, "0");
     refuse(
-      `character ${illegal.index} of the body is U+${code}, which SQS refuses; escape or remove it`,
+      `character ${match.index} of the body is U+${hex}, which SQS refuses; escape or remove it`,
     );
   }
   return text;
@@ -106,10 +106,9 @@ export function textOf(queue: string, body: Uint8Array): string {
 export function escapedRecord(record: Uint8Array): Uint8Array {
   const text = new TextDecoder("utf-8", { ignoreBOM: true }).decode(record);
   const escaped = text.replace(/[\ufffe\uffff]/g, unicodeEscape);
-  return escaped === text ? record : utf8.encode(escaped);
+  return escaped === text ? record : utf8Encoder.encode(escaped);
 }
 
-/** The result of {@linkcode attributesOf}. */
 export interface MadeAttributes {
   readonly attributes: Readonly<Record<string, Attribute>>;
   /** The names of the headers that did not fit, or are not valid as attributes. */
@@ -121,25 +120,25 @@ export interface MadeAttributes {
  * order, up to ten in all. A verbatim message keeps the attributes that it was received with.
  * Contract: S1, S9, G25.
  *
- * @param native The SQS message behind `outgoing.from`, if any.
+ * @param sourceMessage The received SQS message of `outgoing.from`, if any.
  */
 export function attributesOf(
   outgoing: Outgoing,
   projection: Projection | null,
-  native: ReceivedMessage | undefined,
+  sourceMessage: ReceivedMessage | undefined,
 ): MadeAttributes {
-  // If a tool has read or exported the original, its complete attributes are available.
+  // A verbatim copy by a tool, such as a redrive or an import, has all the original's attributes.
   const originalAttributes = outgoing.verbatim &&
     (outgoing.native ?? outgoing.from?.original?.native());
   if (originalAttributes) {
     return { attributes: originalAttributes as MadeAttributes["attributes"], droppedHeaders: [] };
   }
-  const received = native?.MessageAttributes ?? {};
+  const sourceAttributes = sourceMessage?.MessageAttributes ?? {};
   const headers = outgoingHeaders(outgoing) ?? NO_HEADERS;
   const attributes: Record<string, Attribute> = {};
-  if (outgoing.verbatim && native !== undefined) {
-    for (const name of Object.keys(received)) {
-      if (RESERVED_NAMES.has(name)) setAttribute(attributes, name, received[name]!);
+  if (outgoing.verbatim && sourceMessage !== undefined) {
+    for (const name of Object.keys(sourceAttributes)) {
+      if (RESERVED_NAMES.has(name)) setAttribute(attributes, name, sourceAttributes[name]!);
     }
   } else if (projection !== null) {
     addContractAttributes(projection, attributes);
@@ -149,17 +148,18 @@ export function attributesOf(
     const value = headers[name]!;
     if (RESERVED_NAMES.has(name)) continue;
     // If the header is unchanged, reuse the received attribute so that it keeps its data type.
-    const previous = Object.hasOwn(received, name) ? received[name]! : undefined;
+    const previous = Object.hasOwn(sourceAttributes, name) ? sourceAttributes[name]! : undefined;
     userAttributes.set(name, previous?.StringValue === value ? previous : stringAttribute(value));
   }
   // Binary attributes are not exposed as headers, but a copy keeps them.
-  for (const [name, attribute] of Object.entries(received)) {
+  for (const [name, attribute] of Object.entries(sourceAttributes)) {
     if (!RESERVED_NAMES.has(name) && attribute.BinaryValue !== undefined) {
       userAttributes.set(name, attribute);
     }
   }
   const droppedHeaders: string[] = [];
-  // The replay marker sorts first. If it were dropped, a replay would repeat its side effects.
+  // The header that marks a replay sorts first, so that the limit of ten drops it last. Without it,
+  // a replayed message would repeat its side effects.
   const sortKey = (name: string): string => name === HEADER_REPLAY_BYPASS ? "" : name;
   for (const name of [...userAttributes.keys()].sort((a, b) => sortKey(a) < sortKey(b) ? -1 : 1)) {
     const attribute = userAttributes.get(name)!;
@@ -170,30 +170,30 @@ export function attributesOf(
   return { attributes, droppedHeaders };
 }
 
-function addContractAttributes(projection: Projection, into: Record<string, Attribute>): void {
+function addContractAttributes(projection: Projection, target: Record<string, Attribute>): void {
   const { urn, traceId, messageId, schemaVersion, lang, createdAtMs } = projection;
   const candidates: readonly (readonly [string, Attribute | null])[] = [
     ["bq-job", stringAttribute(urn)],
     ["bq-trace-id", traceId === null ? null : stringAttribute(traceId)],
     ["bq-message-id", stringAttribute(messageId)],
-    // Any other version is left out, so that a worker treats the body as poison (invalid) instead
-    // of rejecting it by this attribute as an unsupported version.
-    [SCHEMA_VERSION, schemaVersion === 1 ? numberAttribute(schemaVersion) : null],
+    // A version other than 1 is left out, so that a worker treats the body as poison (invalid)
+    // instead of rejecting the message by this attribute as an unsupported version.
+    [SCHEMA_VERSION_ATTRIBUTE, schemaVersion === 1 ? numberAttribute(schemaVersion) : null],
     ["bq-source-lang", stringAttribute(lang)],
     ["bq-created-at", createdAtMs === null ? null : numberAttribute(createdAtMs)],
   ];
   for (const [name, attribute] of candidates) {
-    if (attribute !== null && isValidAttribute(name, attribute)) into[name] = attribute;
+    if (attribute !== null && isValidAttribute(name, attribute)) target[name] = attribute;
   }
 }
 
-function setAttribute(into: Record<string, Attribute>, name: string, attribute: Attribute): void {
+function setAttribute(target: Record<string, Attribute>, name: string, attribute: Attribute): void {
   const { DataType = "String", StringValue, BinaryValue } = attribute;
-  into[name] = StringValue === undefined ? { DataType, BinaryValue } : { DataType, StringValue };
+  target[name] = StringValue === undefined ? { DataType, BinaryValue } : { DataType, StringValue };
 }
 
 function isValidAttribute(name: string, { StringValue, BinaryValue }: Attribute): boolean {
-  if (name.length > MAX_NAME_LENGTH || !VALID_NAME.test(name)) return false;
+  if (name.length > MAX_ATTRIBUTE_NAME_LENGTH || !VALID_ATTRIBUTE_NAME.test(name)) return false;
   if (StringValue === undefined) return BinaryValue !== undefined && BinaryValue.length > 0;
   return StringValue !== "" && !ILLEGAL_CHARACTER.test(StringValue);
 }
@@ -227,7 +227,7 @@ export function oversizedOutcome(queue: string, bytes: number, limit: number): P
 }
 
 function utf8Length(text: string): number {
-  return utf8.encode(text).length;
+  return utf8Encoder.encode(text).length;
 }
 
 /**
@@ -244,18 +244,19 @@ export function toDelivery(
   maxReceiveCount?: number,
 ): Delivery {
   const { Body = "", Attributes = {}, MessageAttributes = {} } = message;
-  const version = Object.hasOwn(MessageAttributes, SCHEMA_VERSION)
-    ? MessageAttributes[SCHEMA_VERSION]!.StringValue
+  const version = Object.hasOwn(MessageAttributes, SCHEMA_VERSION_ATTRIBUTE)
+    ? MessageAttributes[SCHEMA_VERSION_ATTRIBUTE]!.StringValue
     : undefined;
   const key = Attributes["MessageGroupId"];
   const counting = sqsCounting(Attributes["ApproximateReceiveCount"]);
   return {
     queue,
-    body: utf8.encode(Body),
+    body: utf8Encoder.encode(Body),
     headers: readUserHeaders(MessageAttributes),
     ...(key === undefined ? {} : { key }),
     ...(version === undefined ? {} : { schemaVersion: version }),
     counting,
+    // Sets `isCopy` and `crashes` if the transport republished this message in order to requeue it.
     ...readMark(MessageAttributes[SUSPECT_MARK]?.StringValue),
     // `counting.floor` is the number of earlier receives, and the 1 is this receive.
     ...(maxReceiveCount !== undefined &&
@@ -270,10 +271,11 @@ export function toDelivery(
  */
 export function originalOf(message: ReceivedMessage, body: Uint8Array): Original {
   const { Attributes = {}, MessageAttributes = {} } = message;
-  const queue = Attributes[SOURCE_ARN]?.split(":").at(-1) || MessageAttributes[SOURCE]?.StringValue;
+  const sourceQueue = Attributes[SOURCE_ARN]?.split(":").at(-1) ||
+    MessageAttributes[SOURCE]?.StringValue;
   const error = "SQS dead-lettered it: it reached the maxReceiveCount of its queue";
   return {
-    cause: queue ? { reason: "maxReceiveCount", error, queue } : undefined,
+    cause: sourceQueue ? { reason: "maxReceiveCount", error, queue: sourceQueue } : undefined,
     native() {
       const attributes: Record<string, Attribute> = {};
       for (const [name, attribute] of Object.entries(MessageAttributes)) {
@@ -281,7 +283,7 @@ export function originalOf(message: ReceivedMessage, body: Uint8Array): Original
       }
       const hasRoom = SOURCE in attributes || (Object.keys(attributes).length < MAX_ATTRIBUTES &&
         sizeOfMessage(body, attributes) <= MAX_BYTES_TO_ADD_SOURCE);
-      if (queue && hasRoom) attributes[SOURCE] = stringAttribute(queue);
+      if (sourceQueue && hasRoom) attributes[SOURCE] = stringAttribute(sourceQueue);
       return attributes;
     },
   };

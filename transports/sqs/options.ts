@@ -139,7 +139,7 @@ export interface ResolvedOptions extends ClientSetup {
   readonly fifo: boolean;
   readonly groupId: string | undefined;
   readonly contentBasedDeduplication: boolean;
-  /** In whole seconds. */
+  /** The long-polling time, in whole seconds. */
   readonly waitTime: number;
   /** In whole seconds, or undefined to use the queue's own setting. */
   readonly visibilityTimeout: number | undefined;
@@ -149,7 +149,7 @@ export interface ResolvedOptions extends ClientSetup {
 const MAX_WAIT_MS = 20_000;
 const DEFAULT_MAX_BYTES = 1_048_576;
 
-/** Returns true for a valid group id or deduplication id. */
+/** Returns true for a valid group id or deduplication id: 1 to 128 visible ASCII characters. */
 export function isFifoId(id: string): boolean {
   return /^[!-~]{1,128}$/.test(id);
 }
@@ -160,7 +160,7 @@ const millisecondsBetween = (min: number, max: number): OptionCheck => (name, va
   }
 };
 
-const httpUrl: OptionCheck = (name, value) => {
+const checkHttpUrl: OptionCheck = (name, value) => {
   text(name, value);
   const url = cleanUrl(name, value as string);
   if (!/^https?:\/\/[^/]/i.test(url) || !URL.canParse(url)) {
@@ -168,14 +168,14 @@ const httpUrl: OptionCheck = (name, value) => {
   }
 };
 
-/** The validator for each option, except the two that concern the SDK's client. */
+/** The validator for each option, except `client` and `clientOptions`, which need the SDK. */
 export const OPTION_CHECKS: {
   readonly [K in Exclude<keyof SqsOptions, "client" | "clientOptions">]: OptionCheck;
 } = {
   url: text,
   credentials: checkAwsCredentials,
-  endpoint: httpUrl,
-  prefix: httpUrl,
+  endpoint: checkHttpUrl,
+  prefix: checkHttpUrl,
   fifo: flag,
   groupId: (name, value) => {
     plainName(name, value);
@@ -192,7 +192,7 @@ export const OPTION_CHECKS: {
 type QueryOption = readonly [option: keyof SqsOptions, read: (value: string) => unknown];
 
 const parseSecondsToMs = (value: string): number => Number(value) * 1_000;
-/** Returns text that is not a boolean unchanged, so that the option's validator rejects it. */
+/** Parses a boolean. Other text is returned unchanged, so that the validator rejects it. */
 const parseBoolean = (value: string): boolean | string => readSwitch(value) ?? value;
 
 /** Maps each query parameter of the URL to its option and its parser. */
@@ -236,8 +236,8 @@ export function resolveOptions(options: SqsOptions): ResolvedOptions {
  * the SDK's client, so that `sqsFetch`, which has no such client, can share it.
  */
 export function resolveChecked(options: SqsOptions): ResolvedOptions {
-  const { region, inUrl } = parseUrl(options.url ?? "sqs://");
-  const merged: SqsOptions = { ...checkOptions(inUrl, OPTION_CHECKS, "url."), ...options };
+  const { region, inUrl: urlOptions } = parseUrl(options.url ?? "sqs://");
+  const merged: SqsOptions = { ...checkOptions(urlOptions, OPTION_CHECKS, "url."), ...options };
   const { visibilityTimeoutMs } = merged;
   return {
     client: merged.client,
@@ -260,13 +260,13 @@ export function resolveChecked(options: SqsOptions): ResolvedOptions {
 function parseUrl(url: string): { region: string | undefined; inUrl: SqsOptions } {
   const urlFormat = { option: "url", form: "sqs://region?options", schemes: ["sqs"] };
   const { username, hosts: [{ host, port }], path = "", query } = readBrokerUrl(url, urlFormat);
-  const refuse = (why: string): never => {
-    throw new BabelQueueError("invalid_option", `Cannot use option 'url': ${why}`);
+  const refuse = (reason: string): never => {
+    throw new BabelQueueError("invalid_option", `Cannot use option 'url': ${reason}`);
   };
   if (username !== undefined) refuse("give the access key as 'credentials'");
   if (port !== undefined) refuse("a region has no port; give the address as 'endpoint'");
   if (path !== "") refuse("it must end with the region; the queue is an option of BabelQueue");
-  const inUrl: Record<string, unknown> = {};
+  const urlOptions: Record<string, unknown> = {};
   for (const [name, value] of query) {
     if (!Object.hasOwn(QUERY_OPTIONS, name)) {
       refuse(
@@ -274,21 +274,21 @@ function parseUrl(url: string): { region: string | undefined; inUrl: SqsOptions 
       );
     }
     const [option, parse] = QUERY_OPTIONS[name]!;
-    if (value !== "") inUrl[option] = parse(value);
+    if (value !== "") urlOptions[option] = parse(value);
   }
-  return { region: host || undefined, inUrl };
+  return { region: host || undefined, inUrl: urlOptions };
 }
 
 /** Throws if a connection option is set along with the user's own client, which would ignore it. */
 function assertNoConnectionOptions(region: string | undefined, options: SqsOptions): void {
-  const conflicting = region !== undefined
+  const conflict = region !== undefined
     ? "url"
     : (["endpoint", "credentials", "clientOptions"] as const).find((name) =>
       options[name] !== undefined
     );
-  if (conflicting === undefined) return;
+  if (conflict === undefined) return;
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot set option '${conflicting}' together with 'client': that client is already configured`,
+    `Cannot set option '${conflict}' together with 'client': that client is already configured`,
   );
 }

@@ -18,7 +18,7 @@ import { attributesOf, oversizedOutcome, sizeOfMessage } from "./message.ts";
 /** The longest visibility timeout that SQS allows: 12 hours. Contract: S21. */
 export const MAX_VISIBILITY_MS = 43_200_000;
 
-/** A message may wait in a worker for 11 hours, which leaves its handler the last of the 12. */
+/** A message may wait in a worker for 11 of those 12 hours, leaving one hour for its handler. */
 const MAX_HOLD_MS = MAX_VISIBILITY_MS - 3_600_000;
 
 /** A worker prefetches no more than one receive can return. */
@@ -50,18 +50,21 @@ export function sqsPolicy(): SettlementPolicy {
   return Object.freeze({
     broker: "sqs",
     deadLetterQueue: sqsDeadLetterQueue,
-    // A dead letter names the queue that it was received from, because after an SNS fan-out
-    // `meta.queue` may be another service's queue. Contract: C109.
+    // A dead letter names the queue that it was received from, because after an SNS fan-out the
+    // envelope's `meta.queue` may be another service's queue. Contract: C109.
     originalQueue: "received",
     retry: "possible",
     retryDelay: Object.freeze({ kind: "native", maxMs: MAX_VISIBILITY_MS }),
+    // A message that has no handler here may be requeued for other consumers any number of times.
     release: "unbounded",
+    // Without dead-lettering, a message that is poison or has an unsupported schema version (gated)
+    // is left to the RedrivePolicy, and one that has used all its attempts is deleted.
     poison: Object.freeze({ deletable: true, off: "leave", optedOut: "leave" }),
     gatedOff: "leave",
     exhaustedOff: "drop",
     writeFailed: Object.freeze({ kind: "leave", localDelayMs: 0 }),
     maxHoldMs: MAX_HOLD_MS,
-    // A requeue raises the receive count, and a pending poll cannot be cancelled.
+    // A requeue (a `return`) raises the receive count, and a pending poll cannot be cancelled.
     returnCounts: true,
     pollsOutlast: true,
     maxLookAhead: MAX_PREFETCH,
@@ -83,6 +86,7 @@ export function sqsCapabilities({ fifo }: { readonly fifo: boolean }): Capabilit
     nativeCount: true,
     versionGate: true,
     leases: true,
+    // SQS cannot peek. Messages can be browsed only by receiving and requeueing them.
     peek: false,
     peekReceives: true,
     size: true,
@@ -90,16 +94,17 @@ export function sqsCapabilities({ fifo }: { readonly fifo: boolean }): Capabilit
 }
 
 /** Returns the publish delay that a queue supports, and what to use beyond it. Contract: S4. */
-export function publishDelayOf(fifo: boolean): PublishDelay {
+export function publishDelayOf(isFifo: boolean): PublishDelay {
   const why = "a FIFO queue cannot delay a single message; set DelaySeconds of the queue";
   const hint =
     "use EventBridge Scheduler, or throw a RetryAfterError of up to 12 hours in the handler";
-  return fifo ? { kind: "none", why } : { kind: "native", maxMs: MAX_DELAY_MS, hint };
+  return isFifo ? { kind: "none", why } : { kind: "native", maxMs: MAX_DELAY_MS, hint };
 }
 
 /**
- * Describes SQS to a companion, the store that holds delayed messages and jobs for the broker. A
- * FIFO queue cannot delay a single message, and a copy of a message would lose its position there.
+ * Describes SQS to a companion, the store that holds delayed messages and jobs for the broker.
+ * On a FIFO queue, a failed message `staysInPlace`, because a copy would lose its position. Such a
+ * queue also cannot delay a single message.
  */
 export function companionSupport(
   { fifo, maxMessageBytes }: { readonly fifo: boolean; readonly maxMessageBytes: number },

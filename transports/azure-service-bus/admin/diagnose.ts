@@ -20,19 +20,21 @@ import type { BrokerConnection } from "../connection.ts";
 import { entityFaults } from "./entity_faults.ts";
 import { kindOf } from "../errors.ts";
 
+// The advice that a check gives (`needs`) if it throws, by the access right that it requires.
 const LISTEN_HINT = "create the entity, or give the login the Listen right on it";
 const MANAGE_HINT = "run the check with the Manage right, and let HTTPS reach the namespace";
 
 /** Checks the local clock against the service's, then each queue and its dead-letter queue. */
 export async function diagnose(
-  bus: { connection: BrokerConnection; context: TransportContext },
+  dependencies: { connection: BrokerConnection; context: TransportContext },
   { queues, maxAttempts, signal }: DiagnoseOptions,
 ): Promise<Finding[]> {
-  const { connection, context } = bus;
-  const assertReadable = (entity: string): Promise<[]> =>
-    Array.fromAsync(browse(bus, entity, 1)).then(() => []);
-  const ok = "the clocks of Service Bus and of this machine agree";
-  const findings = await runCheck({ check: "clock", ok, needs: MANAGE_HINT }, async () => {
+  const { connection, context } = dependencies;
+  // Peeks at one message. Resolves to an empty list of faults, which `runCheck` counts as a pass.
+  const checkReadable = (entity: string): Promise<[]> =>
+    Array.fromAsync(browse(dependencies, entity, 1)).then(() => []);
+  const okText = "the clocks of Service Bus and of this machine agree";
+  const findings = await runCheck({ check: "clock", ok: okText, needs: MANAGE_HINT }, async () => {
     const sentAtMs = context.clock.now();
     // Any small request will do, because only the `Date` header of the response is used.
     const { dateMs } = await describe(
@@ -54,12 +56,12 @@ export async function diagnose(
           needs: LISTEN_HINT,
           failure: "error",
         },
-        () => assertReadable(queue),
+        () => checkReadable(queue),
       ),
       ...await runCheck(
         { check: "deadLetterQueue", queue, ok: `'${dlq}' exists`, needs: LISTEN_HINT },
         () =>
-          assertReadable(dlq).catch((error) => {
+          checkReadable(dlq).catch((error) => {
             if (kindOf(error.cause) !== "notFound") throw error;
             return [missingDeadLetterQueue(dlq)];
           }),
@@ -72,11 +74,11 @@ export async function diagnose(
           needs: MANAGE_HINT,
         },
         async () => {
-          const { text } = await describe(await connection.open(), context, queue);
-          if (!text.includes("<MaxDeliveryCount>")) {
+          const { text: description } = await describe(await connection.open(), context, queue);
+          if (!description.includes("<MaxDeliveryCount>")) {
             throw new Error(`'${queue}' is not a queue or a subscription`);
           }
-          return deliveryCountFaults(queue, text, maxAttempts);
+          return deliveryCountFaults(queue, description, maxAttempts);
         },
       ),
       ...await runCheck(
@@ -86,7 +88,7 @@ export async function diagnose(
           ok: `no time to live and no idle time deletes '${queue}', '${dlq}' or their messages`,
           needs: MANAGE_HINT,
         },
-        () => checkEntitySettings(bus, queue, dlq),
+        () => checkEntitySettings(dependencies, queue, dlq),
       ),
     );
   }

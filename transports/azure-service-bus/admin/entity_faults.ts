@@ -6,14 +6,10 @@
 
 import { type Fault, notChecked } from "@bq/core/transport";
 
-/**
- * Returns the problems in the settings of a queue, topic or subscription.
- *
- * @param description The entity's XML description, from the management API.
- */
-export function entityFaults(entity: string, description: string): Fault[] {
+/** Returns the problems in a queue's, topic's or subscription's XML from the management API. */
+export function entityFaults(entity: string, descriptionXml: string): Fault[] {
   const readSetting = (name: string): string | undefined =>
-    new RegExp(`<${name}>([^<]+)<`).exec(description)?.[1];
+    new RegExp(`<${name}>([^<]+)<`).exec(descriptionXml)?.[1];
   const faults: Fault[] = [];
   const addFault = (level: Fault["level"], message: string, cure: string): void =>
     void faults.push({ level, message, cure });
@@ -21,7 +17,7 @@ export function entityFaults(entity: string, description: string): Fault[] {
     readSetting("DefaultMessageTimeToLive"),
     readSetting("AutoDeleteOnIdle"),
   ];
-  if (isLimited(ttl)) {
+  if (isFiniteDuration(ttl)) {
     const expiryAction = readSetting("DeadLetteringOnMessageExpiration") === "true"
       ? `moves messages to '${entity}/$deadletterqueue'`
       : `deletes messages of '${entity}'`;
@@ -31,7 +27,7 @@ export function entityFaults(entity: string, description: string): Fault[] {
       "set the longest time that the tier allows, and DeadLetteringOnMessageExpiration",
     );
   }
-  if (isLimited(idleTimeout)) {
+  if (isFiniteDuration(idleTimeout)) {
     const message =
       `Service Bus deletes '${entity}' with its messages when it is idle for ${idleTimeout}`;
     addFault("error", message, "turn off AutoDeleteOnIdle");
@@ -52,18 +48,18 @@ export function entityFaults(entity: string, description: string): Fault[] {
   if (status?.endsWith("Disabled")) {
     addFault("error", `'${entity}' has the status ${status}`, "set its Status to Active");
   }
-  const unreported = ["DefaultMessageTimeToLive", "AutoDeleteOnIdle"].filter((name) =>
+  const missingNames = ["DefaultMessageTimeToLive", "AutoDeleteOnIdle"].filter((name) =>
     !readSetting(name)
   );
-  if (unreported.length === 0) return faults;
-  const subject = `${unreported.join(" and ")} of '${entity}', which the service does not report`;
+  if (missingNames.length === 0) return faults;
+  const subject = `${missingNames.join(" and ")} of '${entity}', which the service does not report`;
   return [...faults, notChecked(subject, "check the properties of the entity in the portal")];
 }
 
 /**
  * Returns true if an ISO 8601 duration is a real limit. The service reports "never" as roughly the
- * longest .NET duration, in several spellings, so a century or more counts as no limit.
+ * longest .NET duration, in several spellings, so a century (36,500 days) or more is no limit.
  */
-function isLimited(duration: string | undefined): boolean {
+function isFiniteDuration(duration: string | undefined): boolean {
   return duration !== undefined && Number(/^P(\d+)D/.exec(duration)?.[1] ?? 0) < 36_500;
 }

@@ -23,7 +23,7 @@ export function acceptsPublishes(entity: string): boolean {
 }
 
 /** Returns the topic of a subscription, and undefined for any other entity. */
-function topicOf(entity: string): string | undefined {
+function topicOfSubscription(entity: string): string | undefined {
   return SUBSCRIPTION_SEPARATOR.test(entity) && !isSubQueue(entity)
     ? entity.split(SUBSCRIPTION_SEPARATOR)[0]
     : undefined;
@@ -75,5 +75,5 @@ export const COMPANION_NAMES: CompanionSupport = {
     assertEntity(entity);
     return entity.toLowerCase();
   },
-  sourceOf: topicOf,
+  sourceOf: topicOfSubscription,
 };

@@ -1,7 +1,7 @@
 /**
- * Provides the tokens that authenticate AMQP and HTTP requests to Service Bus. A token is a shared
- * access signature (SAS), which this file can sign with WebCrypto, or comes from Microsoft Entra
- * ID. The user logs in with a connection string or a token credential. Contract: A19.
+ * Provides the tokens that authenticate AMQP and HTTP requests to Service Bus. With a connection
+ * string, a token is a shared access signature (SAS), either ready-made or signed here with
+ * WebCrypto. With a token credential, it comes from Microsoft Entra ID. Contract: A19.
  *
  * @module
  */
@@ -16,9 +16,9 @@ import {
   unwrap,
 } from "@bq/core/transport";
 
-/** An access token. */
+/** The result of {@linkcode TokenCredential.getToken}. */
 export interface AccessToken {
-  /** The token. */
+  /** The value that authenticates a request, without a `Bearer` prefix. */
   readonly token: string;
   /** The expiry time, in Unix milliseconds. */
   readonly expiresOnTimestamp: number;
@@ -26,7 +26,7 @@ export interface AccessToken {
 
 /** A source of Microsoft Entra ID tokens, such as any credential class of `@azure/identity`. */
 export interface TokenCredential {
-  /** Returns a token for a scope. */
+  /** Returns a token that is valid for `scope`, or null if none is available. */
   getToken(scope: string): Promise<AccessToken | null>;
 }
 
@@ -47,7 +47,7 @@ const DEFAULT_KEY_NAME = "RootManageSharedAccessKey";
 /** One hour. The SDK renews a signature after 45 minutes. */
 const SIGNATURE_LIFETIME_MS = 3_600_000;
 
-/** Creates the provider for a login. A `credentials` function is called again for every token. */
+/** Creates the provider for a login. If `login.key` is a function, it is called for every token. */
 export function tokenProvider(login: Login, clock: Clock, signal: AbortSignal): TokenProvider {
   if ("entra" in login) return login.entra;
   return {
@@ -57,12 +57,13 @@ export function tokenProvider(login: Login, clock: Clock, signal: AbortSignal): 
       if ("signature" in login) return { token: login.signature, expiresOnTimestamp };
       const { username = DEFAULT_KEY_NAME, password } = await askCredentials(login.key, signal);
       const resource = encodeURIComponent(url);
-      const expiry = Math.floor(expiresOnTimestamp / 1_000);
+      const expirySeconds = Math.floor(expiresOnTimestamp / 1_000);
       const utf8 = new TextEncoder();
-      const stringToSign = utf8.encode(`${resource}\n${expiry}`);
+      const stringToSign = utf8.encode(`${resource}\n${expirySeconds}`);
       const signature = toBase64Text(await signHmac(utf8.encode(unwrap(password)), stringToSign));
+      // `sr` is the resource, `sig` the signature, `se` the expiry and `skn` the key's name.
       const token = `SharedAccessSignature sr=${resource}&sig=${encodeURIComponent(signature)}` +
-        `&se=${expiry}&skn=${encodeURIComponent(unwrap(username))}`;
+        `&se=${expirySeconds}&skn=${encodeURIComponent(unwrap(username))}`;
       return { token, expiresOnTimestamp };
     },
   };
@@ -74,8 +75,8 @@ export function tokenProvider(login: Login, clock: Clock, signal: AbortSignal): 
  * @throws {ConnectionError} if the credential returns no token. This is not fatal, because it may
  *   return one later.
  */
-export async function authorization(tokens: TokenProvider, url: string): Promise<string> {
-  const { token } = await tokens.getToken(tokens.isSasTokenProvider ? url : ENTRA_SCOPE) ?? {};
-  if (typeof token === "string") return tokens.isSasTokenProvider ? token : `Bearer ${token}`;
+export async function authorization(provider: TokenProvider, url: string): Promise<string> {
+  const { token } = await provider.getToken(provider.isSasTokenProvider ? url : ENTRA_SCOPE) ?? {};
+  if (typeof token === "string") return provider.isSasTokenProvider ? token : `Bearer ${token}`;
   throw new ConnectionError("Cannot log in to Service Bus: 'credentials' returned no token");
 }

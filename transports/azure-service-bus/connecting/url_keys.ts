@@ -17,10 +17,11 @@ export function withOptionsOfUrl<Options extends NamespaceOptions>(options: Opti
   const { url } = Object(options) as NamespaceOptions;
   // Only a connection string has an `Endpoint=` field. A plain URL has the setting in its query.
   if (typeof url !== "string" || !/(^|;|["'])\s*endpoint=/i.test(url)) {
+    // The empty list allows no other query key.
     return withUrlKeys<NamespaceOptions>(options, { sessions: parseSessions }, []) as Options;
   }
-  const value = /(?:^|;)\s*sessions=([^;]*)/i.exec(cleanUrl("url", url))?.[1]?.trim();
-  return !value || options.sessions !== undefined
+  const sessionsField = /(?:^|;)\s*sessions=([^;]*)/i.exec(cleanUrl("url", url))?.[1]?.trim();
+  return !sessionsField || options.sessions !== undefined
     ? options
-    : { ...options, ...parseSessions(value) };
+    : { ...options, ...parseSessions(sessionsField) };
 }

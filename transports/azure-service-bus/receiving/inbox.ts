@@ -1,10 +1,10 @@
 /**
  * Buffers the Service Bus messages that have arrived but that the worker has not taken yet.
  *
- * A receive gives the service _credit_ for several messages, but returns as soon as the first ones
- * arrive. Cancelling the unused credit would cost a round trip, so more messages can arrive, and
- * they stay here for as long as the worker is busy or held back. The worker cannot renew the lock
- * of a message that it has not seen, so the inbox does that.
+ * A receive gives the service _credit_ (permission to send) for several messages, but returns as
+ * soon as the first ones arrive. Cancelling the unused credit would cost a round trip, so more
+ * messages can arrive, and they stay here until the worker receives again. The worker cannot renew
+ * the lock of a message that it has not seen, so the inbox does that.
  *
  * @module
  */
@@ -17,7 +17,7 @@ import type { LockedMessage } from "./message_feed.ts";
 /** How often to check for due renewals. One timer serves all messages, as most leave promptly. */
 const RENEWAL_CHECK_INTERVAL_MS = 250;
 
-/** A buffered message. Its times are readings of `Clock.elapsed`. */
+/** A buffered message. Its times are on the monotonic clock, `Clock.elapsed`. */
 interface Entry {
   readonly locked: LockedMessage;
   /** When the lock expires. */
@@ -30,22 +30,22 @@ interface Entry {
 export class Inbox {
   #entries: Entry[] = [];
   readonly #clock: Clock;
-  readonly #ended: AbortSignal;
-  readonly #leaseMs: (lockedUntil: Date | undefined) => number;
+  readonly #stopSignal: AbortSignal;
+  readonly #leaseDurationMs: (lockedUntil: Date | undefined) => number;
   #isRenewalLoopRunning = false;
 
   /**
-   * @param ended Stops the renewals.
-   * @param leaseMs Returns the duration of a lock that has just been granted.
+   * @param stopSignal Stops the renewals.
+   * @param leaseDurationMs Returns the duration of a lock that has just been granted.
    */
   constructor(
     clock: Clock,
-    ended: AbortSignal,
-    leaseMs: (lockedUntil: Date | undefined) => number,
+    stopSignal: AbortSignal,
+    leaseDurationMs: (lockedUntil: Date | undefined) => number,
   ) {
     this.#clock = clock;
-    this.#ended = ended;
-    this.#leaseMs = leaseMs;
+    this.#stopSignal = stopSignal;
+    this.#leaseDurationMs = leaseDurationMs;
   }
 
   get isEmpty(): boolean {
@@ -62,7 +62,7 @@ export class Inbox {
 
   add(locked: LockedMessage): void {
     const entry = { locked, untilMs: 0, renewAtMs: 0 };
-    this.#recordLock(entry, locked.lockedUntil);
+    this.#updateLockTimes(entry, locked.lockedUntil);
     this.#entries.push(entry);
     if (!this.#isRenewalLoopRunning) void this.#runRenewalLoop();
   }
@@ -85,12 +85,12 @@ export class Inbox {
 
   async #runRenewalLoop(): Promise<void> {
     this.#isRenewalLoopRunning = true;
-    while (!this.isEmpty && !this.#ended.aborted) {
+    while (!this.isEmpty && !this.#stopSignal.aborted) {
       const nowMs = this.#clock.elapsed();
       for (const entry of this.#entries) {
         if (entry.renewAtMs <= nowMs && nowMs < entry.untilMs) void this.#renew(entry);
       }
-      await this.#clock.sleep(RENEWAL_CHECK_INTERVAL_MS, this.#ended);
+      await this.#clock.sleep(RENEWAL_CHECK_INTERVAL_MS, this.#stopSignal);
     }
     this.#isRenewalLoopRunning = false;
   }
@@ -99,16 +99,17 @@ export class Inbox {
     const { renewAtMs } = entry;
     entry.renewAtMs = Infinity;
     try {
-      this.#recordLock(entry, await entry.locked.renew());
+      this.#updateLockTimes(entry, await entry.locked.renew());
     } catch (error) {
-      // Backdate the expiry of a lost lock. After any other error, retry halfway to the expiry.
+      // If the lock is lost, move its expiry into the past, where `take` reports it as expired.
+      // After any other error, retry halfway to the expiry.
       if (kindOf(error) === "lockLost") entry.untilMs = renewAtMs;
       else entry.renewAtMs = (this.#clock.elapsed() + entry.untilMs) / 2;
     }
   }
 
-  #recordLock(entry: Entry, lockedUntil: Date | undefined): void {
-    const [nowMs, leaseMs] = [this.#clock.elapsed(), this.#leaseMs(lockedUntil)];
+  #updateLockTimes(entry: Entry, lockedUntil: Date | undefined): void {
+    const [nowMs, leaseMs] = [this.#clock.elapsed(), this.#leaseDurationMs(lockedUntil)];
     entry.untilMs = nowMs + leaseMs;
     entry.renewAtMs = nowMs + leaseMs / 2;
   }

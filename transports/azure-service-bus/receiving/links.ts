@@ -35,6 +35,7 @@ import {
  * one slow handler or lost lock cannot block other messages.
  */
 const MAX_DISTANCE = 1_024;
+/** Caps a link's credit, and so how far its distance can overshoot `MAX_DISTANCE`. */
 const MAX_CREDIT = 512;
 /**
  * A release waits this long for a pending drain, and as long again for its own confirmation. Both
@@ -47,9 +48,9 @@ export class LinkFeed implements MessageFeed {
   readonly minWaitMs: number = 200;
   readonly ready: Promise<void>;
   readonly #setup: FeedSetup;
-  #link: ReceiverLink;
+  #activeLink: ReceiverLink;
   /** Set while the link is being replaced. Meanwhile, a request only updates `#wantedCount`. */
-  #replacing: Promise<void> | undefined;
+  #replacement: Promise<void> | undefined;
   /** The number of messages that were requested and have not arrived. */
   #wantedCount = 0;
 
@@ -61,31 +62,31 @@ export class LinkFeed implements MessageFeed {
         setup.arrived(locked);
       },
     };
-    this.#link = new ReceiverLink(this.#setup);
-    this.ready = this.#link.attached;
+    this.#activeLink = new ReceiverLink(this.#setup);
+    this.ready = this.#activeLink.attached;
   }
 
   request(count: number): void {
     this.#wantedCount = Math.min(count, MAX_CREDIT);
-    if (this.#replacing !== undefined) return;
-    if (this.#link.distance < MAX_DISTANCE) return this.#link.credit(this.#wantedCount);
-    this.#replacing = this.#replaceLink().catch((error) => this.#setup.feedAbort.abort(error));
+    if (this.#replacement !== undefined) return;
+    if (this.#activeLink.distance < MAX_DISTANCE) return this.#activeLink.credit(this.#wantedCount);
+    this.#replacement = this.#replaceLink().catch((error) => this.#setup.feedAbort.abort(error));
   }
 
   async drain(): Promise<void> {
-    await this.#replacing;
+    await this.#replacement;
     this.#wantedCount = 0;
-    await this.#link.drain();
+    await this.#activeLink.drain();
   }
 
   async #replaceLink(): Promise<void> {
-    await this.#link.drain();
+    await this.#activeLink.drain();
     this.#setup.feedAbort.signal.throwIfAborted();
-    this.#link.retire();
-    this.#link = new ReceiverLink(this.#setup);
-    await this.#link.attached;
-    this.#replacing = undefined;
-    this.#link.credit(this.#wantedCount);
+    this.#activeLink.retire();
+    this.#activeLink = new ReceiverLink(this.#setup);
+    await this.#activeLink.attached;
+    this.#replacement = undefined;
+    this.#activeLink.credit(this.#wantedCount);
   }
 }
 
@@ -95,45 +96,45 @@ class ReceiverLink {
   readonly #setup: FeedSetup;
   readonly #receiver: Receiver;
   /** Closes the link. Aborted when the feed stops, or when a retired link is no longer needed. */
-  readonly #lifetime: AbortController;
-  /** The positions of the unsettled messages in the order of arrival, oldest first. */
-  readonly #unsettled: Set<number> = new Set();
-  /** rhea's link. Undefined until it has attached. */
-  #link: CreditLink | undefined;
+  readonly #linkAbort: AbortController;
+  /** A message's _position_ is its index in the order of arrival. The oldest comes first. */
+  readonly #unsettledPositions: Set<number> = new Set();
+  /** Undefined until the link has attached. */
+  #rheaLink: CreditLink | undefined;
   #arrivalCount = 0;
-  /** The credit last set by `credit`, or 0 if none was set since the last drain began. */
+  /** The count last set by `credit()`, or 0 if none was set since the last drain began. */
   #creditSinceDrain = 0;
   /** The position of the oldest message that will never be settled here; `Infinity` if none. */
   #oldestForgotten = Infinity;
   #isRetired = false;
   #pendingDrain: PromiseWithResolvers<void> | undefined;
   /**
-   * The last tick that `#waitForTick` scheduled. `turn` resolves in that tick, and `completes` is
-   * true if the tick is for "complete" dispositions, which may share it.
+   * The last `process.nextTick` that `#waitForTick` scheduled. `turn` resolves in that tick.
+   * `completes` is true if the tick is for "complete" dispositions, which may share it.
    */
   #lastTick = { completes: true, turn: Promise.resolve() };
 
   constructor(setup: FeedSetup) {
     this.#setup = setup;
     this.#receiver = setup.connection.client.createReceiver(setup.queue, receiverOptions());
-    this.#lifetime = childAbortController(setup.feedAbort.signal);
-    const { signal } = this.#lifetime;
-    const attach = Promise.withResolvers<void>();
-    this.attached = firstOf(attach.promise, signal);
+    this.#linkAbort = childAbortController(setup.feedAbort.signal);
+    const { signal } = this.#linkAbort;
+    const attachResult = Promise.withResolvers<void>();
+    this.attached = firstOf(attachResult.promise, signal);
     attachWithoutCredit(this.#receiver, signal, {
       attached: (link) => {
-        this.#link = link;
+        this.#rheaLink = link;
         link.on("receiver_drained", () => this.#onDrainResponse(link));
         setup.accessGranted();
-        attach.resolve();
+        attachResult.resolve();
       },
       message: (message) => this.#onMessage(message),
       failed: (cause) => {
         if (signal.aborted) return;
         // Only a refused attach can be fatal. If the link had attached, report a temporary error,
         // because a new link may succeed with a new key.
-        const detachMessage = `Cannot receive from '${setup.queue}': ${explain(cause)}`;
-        setup.feedAbort.abort(this.#link ? new ConnectionError(detachMessage, { cause }) : cause);
+        const message = `Cannot receive from '${setup.queue}': ${explain(cause)}`;
+        setup.feedAbort.abort(this.#rheaLink ? new ConnectionError(message, { cause }) : cause);
       },
     });
     signal.addEventListener("abort", () => {
@@ -142,15 +143,15 @@ class ReceiverLink {
     });
   }
 
-  /** The number of messages that have arrived, counting from the oldest unsettled one. */
+  /** The number of arrivals since the oldest unsettled message, including that message. */
   get distance(): number {
-    const [oldest = this.#arrivalCount] = this.#unsettled;
+    const [oldest = this.#arrivalCount] = this.#unsettledPositions;
     return this.#arrivalCount - Math.min(oldest, this.#oldestForgotten);
   }
 
-  /** Raises the credit to `count`. */
+  /** Raises the link's credit to `count`. Never lowers it. */
   credit(count: number): void {
-    const link = this.#link;
+    const link = this.#rheaLink;
     if (link === undefined) return;
     // After a drain has timed out, the link still shows its old credit, and the late response will
     // clear it. So record the count even if no credit is added, for `#onDrainResponse` to restore.
@@ -161,27 +162,28 @@ class ReceiverLink {
 
   /** Cancels the unused credit. If the service does not respond in time, the link stays in use. */
   async drain(): Promise<void> {
-    if (!this.#link?.credit || this.#lifetime.signal.aborted) return;
+    if (!this.#rheaLink?.credit || this.#linkAbort.signal.aborted) return;
     this.#creditSinceDrain = 0;
-    if (this.#pendingDrain === undefined) this.#link.drainCredit();
+    if (this.#pendingDrain === undefined) this.#rheaLink.drainCredit();
     this.#pendingDrain ??= Promise.withResolvers();
     const { clock, connection } = this.#setup;
+    // `sleep` returns true if the promise settles before the time is up.
     if (await sleep(clock, ANSWER_TIMEOUT_MS, this.#pendingDrain.promise)) return;
     this.#finishDrain();
-    // This reconnects, unless that would lose the locks of unsettled messages.
+    // The connection may be dead. `suspect` reconnects, unless that would lose message locks.
     connection.suspect(new Error(`no answer within ${ANSWER_TIMEOUT_MS} ms`));
   }
 
   /** Closes the link as soon as it has no unsettled message. */
   retire(): void {
     this.#isRetired = true;
-    if (this.#unsettled.size === 0) this.#lifetime.abort();
+    if (this.#unsettledPositions.size === 0) this.#linkAbort.abort();
   }
 
   /**
-   * A drain can finish before its response arrives, because a message has used the last credit. New
-   * credit may be granted in between. On the late response, rhea resets its own count to 0 although
-   * the service keeps that new credit, so the credit is added again.
+   * Restores the credit after a late drain response. A drain can finish before its response, when a
+   * message uses the last credit, and new credit may be granted in between. The late response makes
+   * rhea reset its own count to 0 although the service keeps that credit, so it is added again.
    */
   #onDrainResponse(link: CreditLink): void {
     this.#finishDrain();
@@ -189,20 +191,21 @@ class ReceiverLink {
   }
 
   #finishDrain(): void {
-    if (this.#link !== undefined) this.#link.drain = false;
+    if (this.#rheaLink !== undefined) this.#rheaLink.drain = false;
     this.#pendingDrain?.resolve();
     this.#pendingDrain = undefined;
   }
 
   #onMessage(message: ReceivedMessage): void {
-    if (this.#lifetime.signal.aborted) return;
+    if (this.#linkAbort.signal.aborted) return;
     const position = this.#arrivalCount++;
     const untrack = (isSettled: boolean): void => {
-      this.#unsettled.delete(position);
+      this.#unsettledPositions.delete(position);
       if (!isSettled) this.#oldestForgotten = Math.min(this.#oldestForgotten, position);
+      // If this was a retired link's last unsettled message, `retire` now closes the link.
       if (this.#isRetired) this.retire();
     };
-    this.#unsettled.add(position);
+    this.#unsettledPositions.add(position);
     this.#setup.arrived({
       message,
       lockedUntil: message.lockedUntilUtc,
@@ -219,16 +222,16 @@ class ReceiverLink {
       release: async () => {
         const isReleased = await this.#release(message);
         untrack(isReleased);
-        if (!isReleased) await this.#abandonAfterRelease(message);
+        if (!isReleased) await this.#abandonAfterUnconfirmedRelease(message);
       },
       forget: () => untrack(false),
     });
-    if (this.#link?.credit === 0) this.#finishDrain();
+    if (this.#rheaLink?.credit === 0) this.#finishDrain();
   }
 
   /** Settles on the link or, once that has closed, by lock token on the SDK's management link. */
   async #settle(message: ReceivedMessage, disposition: Disposition): Promise<void> {
-    const { signal } = this.#lifetime;
+    const { signal } = this.#linkAbort;
     const send = (route: "link" | "token"): Promise<void> =>
       sendDisposition(this.#setup, this.#receiver, message, disposition, route);
     await this.#waitForTick(disposition);
@@ -250,13 +253,13 @@ class ReceiverLink {
       await sleep(this.#setup.clock, RELEASE_TIMEOUT_MS, this.#pendingDrain.promise);
     }
     await this.#waitForTick("release");
-    if (this.#lifetime.signal.aborted) return false;
-    const confirmed = releaseMessage(this.#receiver, message).then(() => true, () => false);
-    const isAnswered = await sleep(this.#setup.clock, RELEASE_TIMEOUT_MS, confirmed);
-    return isAnswered && await confirmed;
+    if (this.#linkAbort.signal.aborted) return false;
+    const confirmation = releaseMessage(this.#receiver, message).then(() => true, () => false);
+    const isAnswered = await sleep(this.#setup.clock, RELEASE_TIMEOUT_MS, confirmation);
+    return isAnswered && await confirmation;
   }
 
-  async #abandonAfterRelease(message: ReceivedMessage): Promise<void> {
+  async #abandonAfterUnconfirmedRelease(message: ReceivedMessage): Promise<void> {
     try {
       await sendDisposition(this.#setup, this.#receiver, message, "abandon", "token");
     } catch (error) {

@@ -15,10 +15,10 @@ import { byLockToken } from "../internals.ts";
 /** The service asks for a wait of two seconds when it throttles. */
 const MAX_BACK_OFF_MS = 2_000;
 
-/** How to settle a message. An object means dead-letter, and holds the options of that SDK call. */
+/** How to settle a message. An object dead-letters it, and holds `deadLetterMessage`'s options. */
 export type Disposition = "complete" | "abandon" | object;
 
-/** A message and its lock. */
+/** A received message, which the service has locked for this receiver (peek-lock mode). */
 export interface LockedMessage {
   readonly message: ReceivedMessage;
   /** When the initial lock expires, by the service's clock. */
@@ -37,6 +37,7 @@ export interface FeedSetup {
   readonly queue: string;
   readonly connection: Connection;
   readonly clock: Clock;
+  /** Supplies the jitter for backoffs. */
   random(): number;
   /** Returns an estimate of the service's time, in Unix milliseconds. */
   serverNowMs(): number;
@@ -47,11 +48,11 @@ export interface FeedSetup {
    * can outlive its link.
    */
   readonly allLocksLost: AbortSignal;
-  /** Reports that the service has accepted the entity and the login. */
+  /** Called when the service has allowed this login to receive from the entity. */
   accessGranted(): void;
   /** Hands a received message to the subscription. */
   arrived(locked: LockedMessage): void;
-  /** Reports a failure that leaves the existing locks valid. */
+  /** Called when receiving fails in a way that leaves the existing locks valid. */
   failed(cause: unknown): void;
 }
 
@@ -70,8 +71,9 @@ export interface MessageFeed {
 /**
  * Settles a message and waits for the confirmation, retrying for a limited time if throttled.
  *
- * @param route Whether the first try uses the message's link or its lock token. Retries always use
- *   the token, because a link accepts only one disposition per delivery, even if that was refused.
+ * @param route Whether the first try goes over the AMQP link that delivered the message, or names
+ *   the message by its lock token. Retries always use the token, because a link accepts only one
+ *   disposition per delivery, even if the service refused that disposition.
  */
 export async function sendDisposition(
   { clock, random, allLocksLost: signal }: FeedSetup,
@@ -82,9 +84,9 @@ export async function sendDisposition(
 ): Promise<void> {
   signal.throwIfAborted();
   const deadlineMs = clock.elapsed() + ANSWER_TIMEOUT_MS;
-  for (let failures = 0;;) {
+  for (let failureCount = 0;;) {
     try {
-      if (failures === 0 && route === "link") {
+      if (failureCount === 0 && route === "link") {
         return await settleWithSdk(receiver, message, disposition);
       }
       return await firstOf(
@@ -94,7 +96,7 @@ export async function sendDisposition(
     } catch (error) {
       if (kindOf(error) !== "throttled" || clock.elapsed() >= deadlineMs) throw error;
     }
-    await clock.sleep(backOffMs(++failures, random(), MAX_BACK_OFF_MS), signal);
+    await clock.sleep(backOffMs(++failureCount, random(), MAX_BACK_OFF_MS), signal);
     signal.throwIfAborted();
   }
 }

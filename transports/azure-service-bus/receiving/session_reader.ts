@@ -27,9 +27,10 @@ export class SessionReader {
     this.#clock = clock;
     this.#link = sessionLink(receiver, (message) => this.#resolveRead?.(message));
     this.#link.on("receiver_drained", () => {
+      // While `drain` is set, the response is for the current read: the session has no message.
       if (this.#link.drain) this.#resolveRead?.();
-      // A late response: the previous read got its message while it was draining. rhea, the SDK's
-      // AMQP library, has just reset its credit count, so add the current read's credit again.
+      // Otherwise the response is late, as when the previous read got its message while draining.
+      // rhea, the SDK's AMQP library, has just reset its credit count, so add this read's again.
       else if (this.#resolveRead !== undefined) this.#link.addCredit(1);
     });
   }
@@ -45,18 +46,19 @@ export class SessionReader {
    */
   async next(waitMs: number): Promise<ReceivedMessage | undefined> {
     if (this.ended) return undefined;
-    const { promise, resolve } = Promise.withResolvers<ReceivedMessage | undefined>();
+    const { promise: nextMessage, resolve } = Promise.withResolvers<ReceivedMessage | undefined>();
     this.#resolveRead = resolve;
     this.#link.addCredit(1);
-    if (!await sleep(this.#clock, waitMs, promise) && !this.ended) {
+    // `sleep` returns false if the time runs out before the promise resolves.
+    if (!await sleep(this.#clock, waitMs, nextMessage) && !this.ended) {
       this.#link.drainCredit();
-      await sleep(this.#clock, ANSWER_TIMEOUT_MS, promise);
+      await sleep(this.#clock, ANSWER_TIMEOUT_MS, nextMessage);
       this.#link.drain = false;
     }
     this.#resolveRead = undefined;
-    // This has no effect if the read is already resolved.
+    // Without a message or a drain response, the read is still pending. Resolve it as empty.
     resolve(undefined);
-    return await promise;
+    return await nextMessage;
   }
 
   /** Stops reading. A pending `next` returns undefined. */

@@ -20,7 +20,7 @@ import { type FeedSetup, type MessageFeed, sendDisposition } from "./message_fee
 
 /** Maximum number of concurrent requests for the next free session. */
 const MAX_PENDING_ACCEPTS = 8;
-/** A session is released after this many messages, so that a busy key does not block the others. */
+/** A session is released after this many messages, so that it does not starve other sessions. */
 const MAX_MESSAGES_PER_SESSION = 100;
 /** How long to wait for the service to confirm that a session is closed. */
 const CLOSE_TIMEOUT_MS = 2_000;
@@ -38,7 +38,7 @@ const MIN_LOCK_MS = 5_000;
 interface Session {
   readonly receiver: SessionReceiver;
   readonly reader: SessionReader;
-  /** Halfway through the first lock period, by `Clock.elapsed`. Then no further message is read. */
+  /** No further message is read after this `Clock.elapsed` time, halfway through the first lock. */
   readonly releaseAtMs: number;
   /** The number of messages read so far. */
   messages: number;
@@ -55,8 +55,8 @@ export class SessionFeed implements MessageFeed {
   readonly #pendingReads: Set<Promise<void>> = new Set();
   /** The number of messages that were requested and have not arrived. */
   #wantedCount = 0;
-  #pendingAccepts = 0;
-  #pendingSettlements = 0;
+  #pendingAcceptCount = 0;
+  #pendingSettlementCount = 0;
 
   constructor(setup: FeedSetup) {
     this.#setup = setup;
@@ -68,7 +68,7 @@ export class SessionFeed implements MessageFeed {
 
   request(count: number): void {
     this.#wantedCount = count;
-    this.#acceptMore();
+    this.#acceptSessionsAsNeeded();
   }
 
   async drain(): Promise<void> {
@@ -80,18 +80,20 @@ export class SessionFeed implements MessageFeed {
    * Accepts sessions for the wanted messages that no pending read covers. A pending settlement
    * counts as a read, because its session normally reads again once the settlement is confirmed.
    */
-  #acceptMore(): void {
-    const shortfall = this.#wantedCount - this.#pendingReads.size - this.#pendingSettlements;
-    while (this.#pendingAccepts < Math.min(shortfall, MAX_PENDING_ACCEPTS)) void this.#accept();
+  #acceptSessionsAsNeeded(): void {
+    const shortfall = this.#wantedCount - this.#pendingReads.size - this.#pendingSettlementCount;
+    while (this.#pendingAcceptCount < Math.min(shortfall, MAX_PENDING_ACCEPTS)) {
+      void this.#acceptSession();
+    }
   }
 
-  async #accept(): Promise<void> {
+  async #acceptSession(): Promise<void> {
     const { connection, queue, clock } = this.#setup;
-    this.#pendingAccepts++;
+    this.#pendingAcceptCount++;
     try {
       const receiver = await connection.client.acceptNextSession(queue, receiverOptions());
-      const remainingMs = receiver.sessionLockedUntilUtc.getTime() - this.#setup.serverNowMs();
-      const releaseAtMs = clock.elapsed() + (remainingMs > 0 ? remainingMs : MIN_LOCK_MS) / 2;
+      const lockLeftMs = receiver.sessionLockedUntilUtc.getTime() - this.#setup.serverNowMs();
+      const releaseAtMs = clock.elapsed() + (lockLeftMs > 0 ? lockLeftMs : MIN_LOCK_MS) / 2;
       const reader = new SessionReader(receiver, clock);
       const session = { receiver, reader, releaseAtMs, messages: 0 };
       this.#setup.accessGranted();
@@ -103,26 +105,26 @@ export class SessionFeed implements MessageFeed {
       if (kindOf(error) === "timeout") {
         this.#setup.accessGranted();
         await clock.sleep(IDLE_TIMEOUT_MS, connection.ended);
-      } else this.#fail(error);
+      } else this.#reportAcceptFailure(error);
     }
-    this.#pendingAccepts--;
-    this.#acceptMore();
+    this.#pendingAcceptCount--;
+    this.#acceptSessionsAsNeeded();
   }
 
   /** Reads a session's next message, unless its time or quota is used up or no more are wanted. */
   #readOrRelease(session: Session): void {
-    const { messages, releaseAtMs } = session;
-    const isHeldTooLong = messages >= MAX_MESSAGES_PER_SESSION ||
-      (messages > 0 && this.#setup.clock.elapsed() > releaseAtMs);
+    const { messages: messagesRead, releaseAtMs } = session;
+    const isHeldTooLong = messagesRead >= MAX_MESSAGES_PER_SESSION ||
+      (messagesRead > 0 && this.#setup.clock.elapsed() > releaseAtMs);
     if (isHeldTooLong || this.#pendingReads.size >= this.#wantedCount) {
       return this.#releaseSession(session);
     }
-    const waitMs = messages === 0 ? FIRST_MESSAGE_TIMEOUT_MS : IDLE_TIMEOUT_MS;
+    const waitMs = messagesRead === 0 ? FIRST_MESSAGE_TIMEOUT_MS : IDLE_TIMEOUT_MS;
     const read = session.reader.next(waitMs).then((message) => {
       this.#pendingReads.delete(read);
       if (message === undefined || session.reader.ended) this.#releaseSession(session);
       else this.#deliver(session, message);
-      this.#acceptMore();
+      this.#acceptSessionsAsNeeded();
     });
     this.#pendingReads.add(read);
   }
@@ -136,7 +138,7 @@ export class SessionFeed implements MessageFeed {
       lockedUntil: receiver.sessionLockedUntilUtc,
       renew: async () => await requireLock(receiver).renewSessionLock(),
       settle: async (disposition) => {
-        this.#pendingSettlements++;
+        this.#pendingSettlementCount++;
         try {
           await sendDisposition(this.#setup, requireLock(receiver), message, disposition);
           this.#readOrRelease(session);
@@ -144,15 +146,15 @@ export class SessionFeed implements MessageFeed {
           this.#releaseSession(session);
           throw error;
         } finally {
-          this.#pendingSettlements--;
-          this.#acceptMore();
+          this.#pendingSettlementCount--;
+          this.#acceptSessionsAsNeeded();
         }
       },
       // Closing the session requeues its message without counting the delivery.
       release: async () => {
-        const isLost = session.reader.ended;
+        const isLockLost = session.reader.ended;
         this.#releaseSession(session);
-        if (isLost) throw lockLostError();
+        if (isLockLost) throw lockLostError();
         const { clock, allLocksLost } = this.#setup;
         await sleep(clock, CLOSE_TIMEOUT_MS, firstOf(session.closed!, allLocksLost));
       },
@@ -166,18 +168,19 @@ export class SessionFeed implements MessageFeed {
     session.closed = closeReceiver(session.receiver, lockLostError());
   }
 
-  #fail(cause: unknown): void {
+  #reportAcceptFailure(cause: unknown): void {
     this.#wantedCount = 0;
     if (!this.#setup.feedAbort.signal.aborted) this.#setup.failed(cause);
   }
 }
 
-/** Returns the receiver, or throws if its lock is lost, which the service signals by detaching. */
+/** Returns the receiver. Throws if it is closed, because the service detaches a lost session. */
 function requireLock(receiver: SessionReceiver): SessionReceiver {
   if (receiver.isClosed) throw lockLostError();
   return receiver;
 }
 
+/** Creates an error whose `code` makes `kindOf` classify it as `lockLost`. */
 function lockLostError(): Error {
   return Object.assign(new Error("the session lock is lost"), { code: "SessionLockLost" });
 }

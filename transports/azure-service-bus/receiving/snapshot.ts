@@ -1,10 +1,10 @@
 /**
- * Limits a subscription to the messages that its Service Bus queue had when it started, for tools
- * such as a redrive.
+ * Limits a consumer to the messages that its Service Bus queue had when the consumer started, for
+ * tools such as a redrive, which moves dead letters back to their queue.
  *
  * A snapshot first peeks at the queue's messages, and records the highest sequence number of each
  * partition. A message with a higher number is not delivered but _kept_: it stays unsettled until
- * the subscription closes, because the service would redeliver it immediately if it were requeued.
+ * the consumer closes, because the service would redeliver it immediately if it were requeued.
  * Its lock is not renewed, so a kept message may arrive again.
  *
  * @module
@@ -18,7 +18,7 @@ import type { LockedMessage } from "./message_feed.ts";
 /** Time limit for peeking at all messages. A redrive gives up if subscribing takes twice that. */
 const PEEK_TIMEOUT_MS = 45_000;
 
-/** Decides which arriving messages belong to the snapshot, and holds the others. */
+/** Decides which arriving messages belong to the snapshot, and keeps the others. */
 export class Snapshot {
   readonly #maxSequenceByPartition: Map<bigint, bigint> = new Map();
   readonly #keptBySequence: Map<bigint, LockedMessage> = new Map();
@@ -72,14 +72,14 @@ export class Snapshot {
     return isAdmitted;
   }
 
-  /** Holds a message until the subscription closes, in place of any earlier delivery of it. */
+  /** Keeps a message until the consumer closes, replacing any earlier delivery of that message. */
   keep(locked: LockedMessage): void {
     const sequence = sequenceOf(locked.message);
     this.#keptBySequence.get(sequence)?.forget();
     this.#keptBySequence.set(sequence, locked);
   }
 
-  /** The messages to requeue when the subscription closes. */
+  /** The messages to requeue when the consumer closes. */
   get kept(): Iterable<LockedMessage> {
     return this.#keptBySequence.values();
   }

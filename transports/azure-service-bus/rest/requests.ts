@@ -4,7 +4,8 @@
  * - Send Message carries one body of any bytes, but only properties that fit into HTTP headers.
  * - Send Message Batch is JSON. It carries any properties, but only UTF-8 bodies.
  *
- * All functions are pure. Both requests carry the contract's native fields. Contract: A1, A3, A5.
+ * Both requests carry the native message fields that the BabelQueue wire contract requires, such as
+ * the label and the correlation id. All functions are pure. Contract: A1, A3, A5.
  *
  * @module
  */
@@ -20,7 +21,6 @@ const SAFE_HEADER_NAME = /^(bq-[a-z-]+|traceparent|tracestate)$/;
 /** Printable ASCII without a quote or a backslash. */
 const SAFE_HEADER_VALUE = /^[ !#-[\]-~]*$/;
 
-/** One HTTP request. */
 export interface SendRequest {
   /** The number of messages in the request. */
   readonly count: number;
@@ -29,7 +29,7 @@ export interface SendRequest {
 }
 
 /**
- * Builds the request for `messages[start]`, and for as many of the next messages as have the same
+ * Builds one request for `messages[start]` and the messages after it, while they share its
  * partition key and fit. A lone message uses Send Message if it can, or else a batch of one.
  *
  * @param messages The messages, with an `Error` in place of any that could not be converted.
@@ -45,16 +45,16 @@ export function nextRequest(
   if (first instanceof Error) throw first;
   const entries: string[] = [];
   // The size of the JSON array: its opening bracket, and each entry with a comma or bracket.
-  let bytes = 1;
+  let batchBytes = 1;
   for (const message of messages.slice(start, start + (mayBatch ? MAX_BATCH_MESSAGES : 1))) {
     if (message instanceof Error || message.partitionKey !== first.partitionKey) break;
-    const entry = batchEntry(message);
-    bytes += new TextEncoder().encode(entry).length + 1;
-    if (entry === undefined || (entries.length > 0 && bytes > MAX_BATCH_BYTES)) break;
+    const entry = serializeBatchEntry(message);
+    batchBytes += new TextEncoder().encode(entry).length + 1;
+    if (entry === undefined || (entries.length > 0 && batchBytes > MAX_BATCH_BYTES)) break;
     entries.push(entry);
   }
-  const single = entries.length > 1 ? undefined : singleRequest(first);
-  if (single !== undefined) return single;
+  const singleRequest = entries.length > 1 ? undefined : buildSingleRequest(first);
+  if (singleRequest !== undefined) return singleRequest;
   if (entries.length === 0) {
     throw new Error("the REST interface cannot carry these headers with a body that is not UTF-8");
   }
@@ -63,9 +63,10 @@ export function nextRequest(
 }
 
 /** Builds a Send Message request, or returns undefined if a property cannot be an HTTP header. */
-function singleRequest(message: NativeMessage): SendRequest | undefined {
+function buildSingleRequest(message: NativeMessage): SendRequest | undefined {
   const headers: Record<string, string> = {
     "content-type": "application/json",
+    // The JSON goes into an HTTP header, so everything but printable ASCII is escaped.
     brokerproperties: JSON.stringify(brokerProperties(message))
       .replace(/[^ -~]/g, unicodeEscape),
   };
@@ -78,7 +79,7 @@ function singleRequest(message: NativeMessage): SendRequest | undefined {
 }
 
 /** Serializes one entry of a batch. Returns undefined if that fails, as for a non-UTF-8 body. */
-function batchEntry(message: NativeMessage): string | undefined {
+function serializeBatchEntry(message: NativeMessage): string | undefined {
   try {
     return JSON.stringify({
       Body: new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(message.body),

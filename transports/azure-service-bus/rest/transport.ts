@@ -56,7 +56,8 @@ export interface ServiceBusRestOptions extends NamespaceOptions {
  * key or a missing queue is reported by the first publish.
  *
  * @param options A connection string, or {@linkcode ServiceBusRestOptions}.
- * @param more More options, when `options` is a connection string or a URL.
+ * @param more More options, when `options` is a connection string or a URL. A number is ignored,
+ *   because `urls.map(serviceBusRest)` passes the index here.
  * @returns The transport, for the constructor of `BabelQueue`.
  * @throws {BabelQueueError} `invalid_option`, with the option and the reason.
  *
@@ -75,23 +76,22 @@ export function serviceBusRest(
   options: string | ServiceBusRestOptions,
   more?: Omit<ServiceBusRestOptions, "url"> | number,
 ): Transport {
-  const merged = withOptionsOfUrl(urlAndOptions<ServiceBusRestOptions>(options, more));
-  const checked = checkOptions(merged, { ...NAMESPACE_CHECKS, client: callable });
-  const namespace = namespaceOf(checked);
+  const mergedOptions = withOptionsOfUrl(urlAndOptions<ServiceBusRestOptions>(options, more));
+  const validOptions = checkOptions(mergedOptions, { ...NAMESPACE_CHECKS, client: callable });
+  const namespace = namespaceOf(validOptions);
   return publishOnlyTransport({
     name: "azure-service-bus",
     subpath: "@bq/azure-service-bus/rest",
-    capabilities: serviceBusCapabilities(checked.sessions === true),
+    capabilities: serviceBusCapabilities(validOptions.sessions === true),
     policy: serviceBusPolicy(),
     forCompanion: COMPANION_NAMES,
-  }, (context, closing) => {
-    warnOfTwoLogins(checked.credentials, namespace.inUrl, context);
-    return (queue, messages, deadline) => {
+  }, (context, closeSignal) => {
+    warnOfTwoLogins(validOptions.credentials, namespace.inUrl, context);
+    return (queue, messages, timeoutSignal) => {
       // `signal` aborts when either input does, and `removeListeners` detaches it from both.
-      const { signal, end: removeListeners } = firstOf([deadline, closing]);
-      return publish({ queue, options: checked, namespace, context, signal }, messages).finally(
-        removeListeners,
-      );
+      const { signal, end: removeListeners } = firstOf([timeoutSignal, closeSignal]);
+      return publish({ queue, options: validOptions, namespace, context, signal }, messages)
+        .finally(removeListeners);
     };
   });
 }
@@ -105,7 +105,7 @@ interface PublishCall {
   readonly signal: AbortSignal;
 }
 
-/** Sends one request at a time to preserve order. After a refused batch, messages go singly. */
+/** Sends one request at a time to preserve order. Stops batching once a batch is refused. */
 async function publish(
   call: PublishCall,
   messages: readonly Outgoing[],
@@ -118,11 +118,11 @@ async function publish(
   const outcomes: PublishOutcome[] = [];
   for (let mayBatch = true; outcomes.length < nativeMessages.length;) {
     // If `nextRequest` throws, only the first remaining message fails.
-    let count = 1;
+    let messageCount = 1;
     let outcome: PublishOutcome | "split";
     try {
       const request = nextRequest(nativeMessages, outcomes.length, mayBatch);
-      count = request.count;
+      messageCount = request.count;
       outcome = await sendWithRetries(call, request);
     } catch (error) {
       outcome = error instanceof BabelQueueError
@@ -130,7 +130,7 @@ async function publish(
         : failedOutcome(operation, error);
     }
     if (outcome === "split") mayBatch = false;
-    else outcomes.push(...Array<PublishOutcome>(count).fill(outcome));
+    else outcomes.push(...Array<PublishOutcome>(messageCount).fill(outcome));
   }
   return outcomes;
 }
@@ -149,18 +149,18 @@ async function sendWithRetries(
   const { client = fetch } = options;
   const operation = `publish to '${queue}'`;
   const url = httpUrl(namespace, queue);
-  const tokens = tokenProvider(namespace.login, clock, signal);
-  for (let failures = 0;; failures++) {
-    const backOff = async (error: Error): Promise<void> => {
-      await clock.sleep(reconnectDelayMs(failures, random()), signal);
+  const provider = tokenProvider(namespace.login, clock, signal);
+  for (let failureCount = 0;; failureCount++) {
+    const waitOrThrow = async (error: Error): Promise<void> => {
+      await clock.sleep(reconnectDelayMs(failureCount, random()), signal);
       if (signal.aborted) throw error;
     };
     let response: Response;
-    let mayBeSent = false;
+    let hasRequestStarted = false;
     try {
-      const token = await firstOf(authorization(tokens, url), signal);
+      const token = await firstOf(authorization(provider, url), signal);
       signal.throwIfAborted();
-      mayBeSent = true;
+      hasRequestStarted = true;
       response = await client(`${url}/messages`, {
         method: "POST",
         headers: { ...headers, authorization: token },
@@ -169,10 +169,11 @@ async function sendWithRetries(
         signal,
       });
     } catch (cause) {
+      // `permissionError` recognizes a missing Deno permission, which no retry can fix.
       const error = permissionError(operation, cause);
       if (error) return { status: "failed", error };
-      if (mayBeSent && !neverConnected(cause)) return uncertainOutcome(operation, cause);
-      await backOff(new ConnectionError(`Cannot ${operation}: ${messageOf(cause)}`, { cause }));
+      if (hasRequestStarted && !neverConnected(cause)) return uncertainOutcome(operation, cause);
+      await waitOrThrow(new ConnectionError(`Cannot ${operation}: ${messageOf(cause)}`, { cause }));
       continue;
     }
     const { status } = response;
@@ -180,11 +181,12 @@ async function sendWithRetries(
     if (status === 201) return { status: "confirmed" };
     const error = new Error(`HTTP status ${status}${detail ? `, ${detail}` : ""}`);
     if ([401, 404, 410].includes(status)) {
-      // An expired Entra ID token is not fatal, because the next publish may get a new one.
+      // The login was refused (401) or the queue or topic does not exist (404, 410). That is fatal,
+      // except for an expired Entra ID token, because the next publish may get a new one.
       const isRenewable = "entra" in namespace.login && /expired/i.test(detail);
       throw new ConnectionError(`Cannot ${operation}: ${error.message}`, { fatal: !isRenewable });
     }
-    if (status === 429 || status === 503) await backOff(error);
+    if (status === 429 || status === 503) await waitOrThrow(error);
     else if (status >= 500 || status === 408) return uncertainOutcome(operation, error);
     else if (count > 1) return "split";
     // Status 403 can also mean that the queue or topic is full, so the text decides.

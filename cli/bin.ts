@@ -40,7 +40,7 @@ process.on("uncaughtException", (error) => {
 // reports its name in `argv0`. Bun and pnpm report the symlink's target, which is `babelqueue.js`
 // after an install from a git URL.
 const launchPaths = [process.argv[1] ?? "", process.argv0];
-const hasLongName = launchPaths.some((path) => /^babelqueue(\.exe|\.js)?$/.test(basename(path)));
+const isBabelqueue = launchPaths.some((path) => /^babelqueue(\.exe|\.js)?$/.test(basename(path)));
 
 const exitCode = await run(process.argv.slice(2), {
   get stdin() {
@@ -51,7 +51,7 @@ const exitCode = await run(process.argv.slice(2), {
   env: process.env,
   cwd: process.cwd(),
   signal: interrupt.signal,
-  name: hasLongName ? "babelqueue" : "bq",
+  name: isBabelqueue ? "babelqueue" : "bq",
 });
 // Exit explicitly: the config is application code, and may have left a connection or timer open.
 process.exit(exitCode);

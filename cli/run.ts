@@ -34,7 +34,7 @@ import { checkShellSlips } from "./steps/shell_slips.ts";
 import { Session } from "./setup/session.ts";
 import { VERSION } from "./setup/version.ts";
 
-const EXIT_CODES = `
+const EXIT_CODES_HELP = `
 Exit codes:
   0 done, 1 failed, 2 usage, 3 partly done, 4 broker or companion unreachable, 130 interrupted`;
 
@@ -44,7 +44,7 @@ const COMMAND_IN_HELP = /\bbq(?=\s+[a-z])/g;
  * Matches the library's errors for a delay or an imported timer that needs a companion (the store
  * that keeps delayed messages). Those errors do not mention the CLI's flags, so a hint is added.
  */
-const NEEDS_COMPANION = /with the option 'companion'|name the companion of the workers/;
+const MISSING_COMPANION_ERROR = /with the option 'companion'|name the companion of the workers/;
 
 /**
  * Runs one `bq` command.
@@ -84,7 +84,7 @@ function createProgram(session: Session, args: readonly string[]): CommandUnknow
     .option("--config <file>", "the config file (default: ./bq.config.ts)")
     .option("--json", "print JSON; a list has one value per line")
     .option("--timeout <seconds>", "the connection timeout", positive, session.options.timeout)
-    .exitOverride()
+    .exitOverride() // Throw a `CommanderError` instead of exiting the process.
     .showHelpAfterError("Add --help to see options and examples.")
     .configureHelp({ showGlobalOptions: true })
     .configureOutput({
@@ -105,10 +105,10 @@ function createProgram(session: Session, args: readonly string[]): CommandUnknow
         "bq stats",
         "bq dlq groups orders.dlq",
         "bq dlq redrive orders.dlq --where 'data.shop:7'",
-      ) + `\n${EXIT_CODES}`,
+      ) + `\n${EXIT_CODES_HELP}`,
     );
   program.hook("preAction", (_, command) => {
-    checkShellSlips(session, command, args);
+    checkShellSlips(session, command, args); // Detects option values that the shell has mangled.
     session.options = program.opts();
     // On Kafka and Pulsar, what a command sees of a queue depends on the consumer group or
     // subscription, so the session warns if the URL names none. The commands listed here browse no
@@ -145,15 +145,15 @@ function createProgram(session: Session, args: readonly string[]): CommandUnknow
  * Improves Commander's "unknown command" error if the user left out a group such as `dlq`.
  * Commander suggests only commands of the same level, so for `bq redrive` it would suggest `serve`.
  */
-function suggestSubcommand(error: string, program: CommandUnknownOpts): string {
-  const [firstLine, typedName] = /^error: unknown command '(.*)'/.exec(error) ?? [];
-  // Only do this at the top level. Within a group, another group's command of the same name would
-  // act on something else.
-  if (typedName !== program.args[0]) return error;
+function suggestSubcommand(errorText: string, program: CommandUnknownOpts): string {
+  const [firstLine, typedName] = /^error: unknown command '(.*)'/.exec(errorText) ?? [];
+  // Suggest only for an unknown top-level command. If the user has already named a group, another
+  // group's command of the same name would act on something else.
+  if (typedName !== program.args[0]) return errorText;
   const matches = program.commands
     .filter(({ commands }) => commands.some((command) => command.name() === typedName))
     .map((group) => `${group.name()} ${typedName}`);
-  return matches.length === 0 ? error : `${firstLine}\n(Did you mean ${matches.join(" or ")}?)`;
+  return matches.length === 0 ? errorText : `${firstLine}\n(Did you mean ${matches.join(" or ")}?)`;
 }
 
 /** Prints the error that a command threw, and returns the exit code for it. */
@@ -161,13 +161,14 @@ async function reportError(error: unknown, { out, io }: Session): Promise<number
   await out.flush().catch(() => {});
   // Commander has already printed its message. It also throws after `--help` and `--version`.
   if (error instanceof CommanderError) return error.exitCode === 0 ? EXIT.done : EXIT.usage;
+  // `publish_uncertain` means that a message may have been sent, so "nothing changed" may be false.
   if (io.signal.aborted && codeOf(error) !== "publish_uncertain") {
     out.note("Interrupted. Nothing was changed.");
     return EXIT.interrupted;
   }
   if (error instanceof Declined) out.note(error.message);
   else out.problem("error", messageOf(error));
-  if (NEEDS_COMPANION.test(messageOf(error))) {
+  if (MISSING_COMPANION_ERROR.test(messageOf(error))) {
     out.note("To name the workers' companion, pass --companion or set BQ_COMPANION.");
   }
   if (error instanceof FilterUsageError) error.lines.forEach((line) => out.note("  ", line));

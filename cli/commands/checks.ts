@@ -18,7 +18,7 @@ import { counted, number } from "../text/words.ts";
 
 const LEVEL_STYLES = { ok: "green", warning: "yellow", error: "red" } as const;
 
-function levelLabel(level: Finding["level"], width = 0): Part {
+function formatLevel(level: Finding["level"], width = 0): Part {
   return { text: level.padEnd(width), style: LEVEL_STYLES[level] };
 }
 
@@ -44,20 +44,20 @@ export function addChecks(program: CommandUnknownOpts, session: Session): void {
 
 async function checkFiles(session: Session, files: readonly string[]): Promise<void> {
   const { out, io } = session;
-  let [total, invalid] = [0, 0];
+  let [envelopeCount, invalidCount] = [0, 0];
   for (const file of files) {
-    const totalBeforeFile = total;
+    const countBeforeFile = envelopeCount;
     for await (const { line, text } of valuesOf(io, file)) {
       const problems = checkEnvelope(extractBody(text));
       const isValid = problems.every(({ level }) => level !== "error");
-      total++;
-      if (!isValid) invalid++;
+      envelopeCount++;
+      if (!isValid) invalidCount++;
       if (out.json) out.value({ file, line, valid: isValid, problems });
       else {
         for (const { rule, level, message } of problems) {
           out.line(
             `${file === "-" ? "stdin" : file}:${line}: `,
-            levelLabel(level),
+            formatLevel(level),
             ` ${rule}: ${message}`,
           );
         }
@@ -65,14 +65,14 @@ async function checkFiles(session: Session, files: readonly string[]): Promise<v
       // Keep checking even if the output pipe has closed, because the exit code covers all input.
       await out.ready();
     }
-    if (total === totalBeforeFile) refusal(file)("it holds no envelope");
+    if (envelopeCount === countBeforeFile) refusal(file)("it holds no envelope");
   }
-  const summary = `${counted(total, "envelope")}: ${number(total - invalid)} valid, ${
-    number(invalid)
-  } invalid.`;
+  const summary = `${counted(envelopeCount, "envelope")}: ${
+    number(envelopeCount - invalidCount)
+  } valid, ${number(invalidCount)} invalid.`;
   if (out.json) out.note(summary);
   else out.line(summary);
-  if (invalid > 0) session.exitCode = EXIT.failed;
+  if (invalidCount > 0) session.exitCode = EXIT.failed;
 }
 
 /**
@@ -93,7 +93,7 @@ function extractBody(text: string): string | Uint8Array {
 async function runDoctor(session: Session, queues: readonly string[]): Promise<void> {
   const { out, io: { signal } } = session;
   session.guessCompanion();
-  const findings = await runChecks(session, queues);
+  const findings = await connectAndDiagnose(session, queues);
   const errors = findings.filter(({ level }) => level === "error");
   const isUnreachable = errors.some(({ check }) => check === "connection" || check === "login");
   if (errors.length > 0) session.exitCode = isUnreachable ? EXIT.unreachable : EXIT.failed;
@@ -105,7 +105,8 @@ async function runDoctor(session: Session, queues: readonly string[]): Promise<v
     if (out.json) out.value({ ...finding, message, cure });
     else {
       out.line(
-        finding.unchecked ? { text: "unknown  ", style: "yellow" } : levelLabel(level, 9),
+        // `unchecked` means that a setting could not be read. The padding of 9 aligns the labels.
+        finding.unchecked ? { text: "unknown  ", style: "yellow" } : formatLevel(level, 9),
         { text: queue ? `${check} (${queue})` : check, style: "bold" },
         `: ${message}`,
       );
@@ -114,7 +115,7 @@ async function runDoctor(session: Session, queues: readonly string[]): Promise<v
   }
 }
 
-async function runChecks(
+async function connectAndDiagnose(
   session: Session,
   queues: readonly string[],
 ): Promise<readonly Finding[]> {

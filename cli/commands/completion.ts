@@ -12,8 +12,8 @@ import type { Session } from "../setup/session.ts";
 
 /** Registers both commands. Call it last: only commands that already exist are suggested. */
 export function addCompletion(program: CommandUnknownOpts, { io, name }: Session): void {
-  // `tab` adds both commands itself. Their actions are replaced below, to write to `io.stdout`.
-  const root = tab(program as unknown as Parameters<typeof tab>[0], {
+  // The `tab` library adds both commands. Their actions are replaced below to write to `io.stdout`.
+  const completer = tab(program as unknown as Parameters<typeof tab>[0], {
     completionCommandName: "completion",
   });
   const findCommand = (name: string): unknown =>
@@ -33,17 +33,17 @@ export function addCompletion(program: CommandUnknownOpts, { io, name }: Session
       ),
     )
     .action((shell, { name: binName }) =>
-      void io.stdout.write(captureLog(() => root.setup(binName, binName, shell)))
+      void io.stdout.write(captureConsoleLog(() => completer.setup(binName, binName, shell)))
     );
   (findCommand("complete") as Command<[string[]]>)
-    .action((words) => void io.stdout.write(captureLog(() => root.parse(words))));
+    .action((words) => void io.stdout.write(captureConsoleLog(() => completer.parse(words))));
 }
 
 /**
  * Returns what `call` prints with `console.log`, the only output that `tab` supports. The calls to
  * `tab` are synchronous, so no unrelated output is captured.
  */
-function captureLog(call: () => void): string {
+function captureConsoleLog(call: () => void): string {
   const { log } = console;
   let text = "";
   console.log = (...parts: unknown[]): void => void (text += `${parts.join(" ")}\n`);

@@ -2,7 +2,8 @@
  * The read-only commands for dead letters: `dlq groups`, `dlq ls` and `dlq show`.
  *
  * Some brokers can only browse by receiving and requeuing messages. On those, `mayLook` gets the
- * user's consent first. It returns the options for browsing, or throws.
+ * user's consent first. It returns the options for browsing, or throws. `revealOf` returns a
+ * function that masks encrypted fields for display, or decrypts them if `--reveal` is set.
  *
  * @module
  */
@@ -60,8 +61,8 @@ export function addDlqLook(dlq: CommandUnknownOpts, session: Session): void {
   const defaultMax = (): number | undefined =>
     io.stdout.isTTY && !out.json ? TERMINAL_ROWS : undefined;
   const reportNoMessages = async (queue: string, filter: unknown): Promise<void> => {
-    const matches = filter ? " matches" : "";
-    out.note(`No message in '${queue}'${matches}. '${name} stats' lists the dead-letter queues.`);
+    const suffix = filter ? " matches" : "";
+    out.note(`No message in '${queue}'${suffix}. '${name} stats' lists the dead-letter queues.`);
     await explainEmpty(session, await session.client(), [queue]);
   };
 
@@ -84,7 +85,7 @@ export function addDlqLook(dlq: CommandUnknownOpts, session: Session): void {
       const browse = { ...selectionOf({ where }), ...await mayLook(session, bq, options.receive) };
       const result = await withProgress(
         session,
-        (show) => groups(bq, queue, { ...browse, onProgress: show }),
+        (showProgress) => groups(bq, queue, { ...browse, onProgress: showProgress }),
       );
       const largest = result.groups.slice(0, max);
       if (largest[0] === undefined) return await reportNoMessages(queue, where);

@@ -28,7 +28,7 @@ import { drop, dryRunOption, keepOption, rateOption, write, yesOption } from "..
 
 /** Registers `redrive`, `drop` and `edit` under `dlq`. */
 export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
-  const addWriter = (name: string, description: string) =>
+  const addChangeCommand = (name: string, description: string) =>
     dlq.command(name)
       .description(description)
       .argument("<queue>", "the dead-letter queue")
@@ -40,11 +40,11 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
       .addOption(yesOption())
       .addOption(receiveOption())
       // The plan consults the companion (the store for pauses and delayed messages) to see whether
-      // the target queue is paused, and which timers a drop would leave behind. If no companion is
-      // configured, try the broker's own server, provided that it can host one.
+      // the target queue is paused, and which delayed messages a drop would leave behind. If no
+      // companion is configured, try the broker's own server, provided that it can host one.
       .hook("preAction", () => session.guessCompanion());
 
-  addWriter("redrive", "send dead letters back to their queue")
+  addChangeCommand("redrive", "send dead letters back to their queue")
     .option("--to <queue>", "the target queue (default: the one that each came from)")
     .option(
       "--every-group",
@@ -62,6 +62,7 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
       if (to === queue) {
         throw new UsageError(`Cannot redrive '${queue}' into itself: give --to another queue`);
       }
+      // The flag `--bypass` marks messages as a replay. The config's `bypass` keys sign that mark.
       const { bypass: signingOptions } = await session.config();
       const replayNote = signingOptions
         ? "as a signed replay: handlers skip only what is in ctx.effect"
@@ -80,7 +81,7 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
       });
     });
 
-  addWriter("drop", "remove dead letters")
+  addChangeCommand("drop", "remove dead letters")
     .addOption(keepOption())
     .addHelpText(
       "after",
@@ -98,7 +99,7 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
       });
     });
 
-  addWriter("edit", "change the data of dead letters, check it, and send them again")
+  addChangeCommand("edit", "change the data of dead letters, check it, and send them again")
     .option("--set <path=value>", "set a field; a value that is not JSON is a string", repeated)
     .option("--unset <path>", "remove a field", repeated)
     .option("--patch <json>", "a JSON merge patch, @file, or - for standard input", repeated)
@@ -117,20 +118,20 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
     )
     .action(async (queue, id, { to, ...options }) => {
       const warn = (text: string): void => session.out.problem("warning", text);
-      const { steps, apply } = await changeOf(session.io, options, warn);
+      const { steps: details, apply: applyEdits } = await changeOf(session.io, options, warn);
       const application = await applicationOf(session);
       // Decrypts, edits, validates and re-encrypts one payload. Without a cipher, the edit must not
       // replace an encrypted value with plaintext, unless the user passed `--not-encrypted`.
       const change = (data: JsonObject, { urn }: FoundMessage): Promise<JsonObject> =>
         application.withClear(urn, data, async (decrypted) => {
-          const changed = apply(decrypted);
-          if (!application.encrypts && !options.notEncrypted) refuseClearValues(data, changed);
-          await application.check(urn, changed);
-          return await application.encrypt(urn, changed);
+          const edited = applyEdits(decrypted);
+          if (!application.encrypts && !options.notEncrypted) refuseClearValues(data, edited);
+          await application.check(urn, edited);
+          return await application.encrypt(urn, edited);
         });
       await write(session, options, {
         id,
-        details: steps,
+        details,
         plan: async (bq) =>
           planEdit(bq, queue, {
             ...selectionOf(options, id),

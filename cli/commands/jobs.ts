@@ -179,8 +179,8 @@ async function listByState(
     out.note(withCompanionHint(session, noneFound(state, !next && !after, urn)));
   } else if (state === "failed") out.note(`To retry a job: ${session.name} jobs retry <id>`);
   if (state === "failed" && jobs.some(({ cause }) => cause)) {
-    // Suggest `error~`. The filter field `cause` is the error message with its variable parts
-    // masked, so despite its name it does not match the CAUSE column.
+    // The filter field `cause` would not match the CAUSE column: despite its name, it holds the
+    // error message with its variable parts masked. So suggest the filter `error~` instead.
     const filter = shellWord("error~<word>");
     out.note(`To retry those of one cause: ${session.name} jobs retry --where ${filter}`);
   }
@@ -190,7 +190,7 @@ async function listByState(
   // `mayLackOld` means that the search may have missed jobs that have not changed for six days.
   if (mayLackOld) out.note(OLD_JOBS);
   // `isCut` means that the search reached its read limit before it found `max` jobs. `skips` means
-  // that continuing from `next` will skip some records.
+  // that continuing from the cursor `next` will skip some records.
   if (isCut) {
     out.note({ text: skips ? `${SEARCH_CUT} ${SEARCH_SKIPS}` : SEARCH_CUT, style: "yellow" });
     session.exitCode = EXIT.partly;
@@ -224,7 +224,7 @@ function formatError(out: Session["out"], { error }: JobDetails): string | undef
   return error && out.redact(`${error.name}: ${error.message}`);
 }
 
-/** On a terminal, the error's message precedes its class name, because long cells lose the end. */
+/** A terminal truncates long cells, so there the error's message comes before its class name. */
 function errorColumns({ out, io }: Session, jobs: readonly JobDetails[]): Column<JobDetails>[] {
   const cell = (job: JobDetails): string =>
     io.stdout.isTTY && job.error?.message
@@ -247,7 +247,7 @@ async function requireJob(
 }
 
 function printJob(session: Session, bq: BabelQueue, job: JobDetails): void {
-  const { out, name: command } = session;
+  const { out, name: programName } = session;
   const { state, sinceMs, dueAtMs, attempt, failedParts = [] } = job;
   const fields = Object.entries({
     Job: job.id,
@@ -274,13 +274,14 @@ function printJob(session: Session, bq: BabelQueue, job: JobDetails): void {
     out.line({ text, style: "bold" });
     out.table([...ID_COLUMNS, ...errorColumns(session, failedParts)], failedParts);
   }
-  const failed = [job, ...failedParts].filter(({ state, queue }) => state === "failed" && queue);
-  for (const queue of new Set(failed.map(({ queue }) => queue!))) {
-    const where = filterOf(failed.find((job) => job.queue === queue)!);
+  // For each queue with a failed job or part, suggest a command that shows one of its dead letters.
+  const failures = [job, ...failedParts].filter(({ state, queue }) => state === "failed" && queue);
+  for (const queue of new Set(failures.map(({ queue }) => queue!))) {
+    const where = filterOf(failures.find((job) => job.queue === queue)!);
     const dlq = shellWord(bq.internals.deadLetterQueueOf(queue));
-    out.note(`To see a dead letter: ${command} dlq show ${dlq} --where ${shellFilter(where)}`);
+    out.note(`To see a dead letter: ${programName} dlq show ${dlq} --where ${shellFilter(where)}`);
   }
-  if (state === "failed") out.note(`To retry it: ${retryLine(command, job)}`);
+  if (state === "failed") out.note(`To retry it: ${retryLine(programName, job)}`);
 }
 
 async function runCancel(session: Session, id: string, options: WriterOptions): Promise<void> {
@@ -310,5 +311,6 @@ async function runCancel(session: Session, id: string, options: WriterOptions): 
   if (out.json) out.value({ ...job, ...placeValue(session, location), dryRun, cancelled });
   else if (dryRun) out.note("Dry run: nothing was changed.");
   else out.line(cancelled ? `Cancelled '${id}'.` : `'${id}' had ended already.`);
+  // If the job finished on its own after the plan was shown, the cancellation has failed.
   if (!dryRun && !cancelled && job.state !== "cancelled") session.exitCode = EXIT.failed;
 }

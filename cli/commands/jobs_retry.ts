@@ -2,8 +2,8 @@
  * The command `jobs retry`, which runs failed jobs again by redriving their dead letters.
  *
  * Job records are kept in the _companion_, a store alongside the broker. If the user has configured
- * none and the broker's own server can host one, `bq` _guesses_ that it is there. `write` shows the
- * plan, asks for confirmation and applies it.
+ * none and the broker's own server can host one, `bq` _guesses_ that it is there. This file builds
+ * a _plan_, a preview of the retry. `write` shows the plan, asks for confirmation and applies it.
  *
  * @module
  */
@@ -45,7 +45,7 @@ export function addJobsRetry(jobs: CommandUnknownOpts, session: Session): void {
     )
     .action(async (id, options) => {
       const { urn, queue, where, max } = options;
-      checkSelection({ "the id": id, "--urn": urn, "--queue": queue, "--where": where });
+      requireSelector({ "the id": id, "--urn": urn, "--queue": queue, "--where": where });
       if (id !== undefined && (where ?? max) !== undefined) {
         throw new UsageError("Cannot retry jobs: an id names one job, so omit --where and --max");
       }
@@ -94,11 +94,11 @@ export function addJobsRetry(jobs: CommandUnknownOpts, session: Session): void {
 }
 
 /** Rejects a missing or empty selector, so that an unset shell variable cannot select more jobs. */
-function checkSelection(selection: Readonly<Record<string, string | undefined>>): void {
-  if (Object.values(selection).every((value) => value === undefined)) {
+function requireSelector(selectors: Readonly<Record<string, string | undefined>>): void {
+  if (Object.values(selectors).every((value) => value === undefined)) {
     throw new UsageError("Cannot retry jobs: give an id, --urn, --queue or --where");
   }
-  for (const [name, value] of Object.entries(selection)) {
+  for (const [name, value] of Object.entries(selectors)) {
     if (value?.trim() === "") throw new UsageError(`Cannot retry jobs: ${name} is empty`);
   }
 }

@@ -2,8 +2,8 @@
  * The read-only commands for work queues: `stats` counts messages, and `peek` lists them.
  *
  * Both include _timers_: delayed messages that wait in the _companion_, a store alongside the
- * broker. A timer is _parked_ if it was set aside because it cannot be published. If the user has
- * configured no companion and the broker's own server can host one, `bq` _guesses_ it is there.
+ * broker. A timer is _parked_ if it was set aside because it cannot be published. If no companion
+ * is configured, `guessCompanion` tries the broker's own server, provided that it can host one.
  *
  * @module
  */
@@ -55,7 +55,7 @@ function countCell(row: Row, key: "ready" | "delayed" | "inFlight"): Part {
   return row[key] === 0 ? UNKNOWN : `≥ ${number(row[key])}`;
 }
 
-const STATS: readonly Column<Row>[] = [
+const BASE_COLUMNS: readonly Column<Row>[] = [
   { title: "QUEUE", cell: ({ queue }) => queue },
   { title: "READY", cell: (row) => row.missing ? MISSING : countCell(row, "ready"), right: true },
   { title: "DELAYED", cell: (row) => countCell(row, "delayed"), right: true },
@@ -77,14 +77,14 @@ const STATS: readonly Column<Row>[] = [
 ];
 
 /** Columns shown only if some handler has returned or thrown in the last few minutes. */
-const ATTEMPTS: readonly Column<Row>[] = (["handled", "failed"] as const).map((key) => ({
+const RATE_COLUMNS: readonly Column<Row>[] = (["handled", "failed"] as const).map((key) => ({
   title: `${key.toUpperCase()}/MIN`,
   cell: ({ perMinute }) => perMinute ? number(Math.ceil(perMinute[key])) : UNKNOWN,
   right: true,
 }));
 
 /** Columns shown only if some queue has timers, or if the timers cannot be counted. */
-const TIMERS: readonly Column<Row>[] = [
+const TIMER_COLUMNS: readonly Column<Row>[] = [
   {
     title: "TIMERS",
     cell: ({ timers }) => timers === null ? UNKNOWN : number(timers),
@@ -98,7 +98,7 @@ const TIMERS: readonly Column<Row>[] = [
   },
 ];
 
-const URNS: readonly Column<UrnWork>[] = [
+const URN_COLUMNS: readonly Column<UrnWork>[] = [
   { title: "URN", cell: ({ urn }) => urn },
   { title: "HANDLED", cell: ({ handled }) => number(handled), right: true },
   { title: "FAILED", cell: ({ failed }) => number(failed), right: true },
@@ -129,7 +129,7 @@ export function addLook(program: CommandUnknownOpts, session: Session): void {
     .action(async (namedQueues, { watch, every }) => {
       if (every !== undefined && !watch) throw new UsageError("Cannot use --every without --watch");
       session.guessCompanion();
-      const countOnce = (): Promise<StatsRound> =>
+      const countOnce = (): Promise<StatsSnapshot> =>
         countQueues(session, namedQueues, watch ?? false);
       if (watch) return await watchStats(session, (every ?? WATCH_SECONDS) * 1_000, countOnce);
       const { rows, errors, print } = await countOnce();
@@ -159,15 +159,16 @@ export function addLook(program: CommandUnknownOpts, session: Session): void {
         const messages = search(bq, queue, { where, max, ...browseOptions });
         total = await printList(out, COLUMNS.peek, messages, reveal);
       }
-      const isFull = total === max;
+      const isListFull = total === max;
       if (hasCompanion(bq) && await out.ready()) {
         try {
-          if (isFull) await noteTimers(session, bq, queue);
+          if (isListFull) await noteTimers(session, bq, queue);
           else {
             const timers = searchTimers(bq, queue, { where, max: max - total, signal });
             total += await printList(out, COLUMNS.timers, timers, reveal);
           }
         } catch (error) {
+          // Unless the user asked only for timers, an unreachable companion is just a warning.
           if (options.timers || codeOf(error) !== "connection") throw error;
           warnOfUnreadableTimers(session, error);
           noun = "message of the broker";
@@ -194,7 +195,7 @@ async function noteTimers({ out }: Session, bq: BabelQueue, queue: string): Prom
   );
 }
 
-/** Warns that the companion failed. If it was only guessed, the exit code does not change. */
+/** Warns that the companion failed. Only a configured companion affects the exit code. */
 function warnOfUnreadableTimers(session: Session, error: unknown): void {
   session.out.problem("warning", `The timers cannot be read. ${messageOf(error)}`);
   if (!session.guessesCompanion) session.exitCode = EXIT.partly;
@@ -224,7 +225,7 @@ function printUrns(out: Output, { queue, urns }: Row): void {
   if (urns === undefined) return;
   out.line();
   out.line({ text: queue, style: "bold" }, ", since its workers started:");
-  out.table(URNS, urns);
+  out.table(URN_COLUMNS, urns);
   for (const { urn, lastError } of urns) {
     if (lastError === undefined) continue;
     const { message, cause, atMs, messageId } = lastError;
@@ -234,8 +235,7 @@ function printUrns(out: Output, { queue, urns }: Row): void {
   }
 }
 
-/** One snapshot of the queues' counts. */
-interface StatsRound extends Round<Row> {
+interface StatsSnapshot extends Round<Row> {
   /** One error for each queue that could not be counted. */
   readonly errors: readonly Error[];
 }
@@ -245,7 +245,7 @@ async function countQueues(
   session: Session,
   namedQueues: readonly string[],
   cheap: boolean,
-): Promise<StatsRound> {
+): Promise<StatsSnapshot> {
   const { out, io: { signal } } = session;
   const bq = await session.client();
   const results = await statuses(bq, { ...await session.queues(namedQueues), cheap, signal });
@@ -257,14 +257,19 @@ async function countQueues(
     timersError: result.timersError && out.redact(result.timersError.message),
   }));
   const errors = results.flatMap(({ error }) => error ?? []);
-  const print: StatsRound["print"] = (shownRows, extra) => {
+  const print: StatsSnapshot["print"] = (shownRows, extraColumns) => {
     const hasTimers = results.some(({ timers = 0 }) => timers !== 0);
-    const hasAttempts = results.some(({ perMinute }) => perMinute?.handled || perMinute?.failed);
+    const hasRates = results.some(({ perMinute }) => perMinute?.handled || perMinute?.failed);
     out.table(
-      [...STATS, ...(hasTimers ? TIMERS : []), ...(hasAttempts ? ATTEMPTS : []), ...extra],
+      [
+        ...BASE_COLUMNS,
+        ...(hasTimers ? TIMER_COLUMNS : []),
+        ...(hasRates ? RATE_COLUMNS : []),
+        ...extraColumns,
+      ],
       shownRows,
     );
-    // If a queue's status has a `cure` (a suggested fix), print it with the `further` problems.
+    // If a queue's status has a suggested fix (`cure`), print it and the queue's other problems.
     for (const { queue, status, further } of out.json ? [] : results) {
       for (const problem of status.cure ? [status, ...further] : []) {
         out.line(`${queue}: `, ...statusParts(problem));

@@ -26,8 +26,8 @@ import { counted, number } from "../text/words.ts";
 import { dryRunOption, type WriterOptions, yesOption } from "../steps/writer.ts";
 import { pauseText } from "./workers.ts";
 
-/** The wording of the prompt (`asks`) and of the two possible results. */
-const VERBS = {
+/** The wording for each action: `asks` starts the prompt, and the others start the result. */
+const WORDING = {
   pause: { asks: "Pause", done: "Paused", unchanged: "Already paused:" },
   resume: { asks: "Resume", done: "Resumed", unchanged: "No pause was set for" },
 } as const;
@@ -120,26 +120,25 @@ async function changePause(
       ? out.value({ ...planJson, changed: false })
       : out.note("Dry run: nothing was changed.");
   }
-  if (!yes) await confirm(session, `${VERBS[action].asks} ${what}?`);
+  if (!yes) await confirm(session, `${WORDING[action].asks} ${what}?`);
   if (workers.length > 0) out.note("Waiting for the workers, which read pauses every 2 seconds.");
   const report = await plan.apply({ signal });
-  // `followed` lists the workers that have confirmed the change, and `pending` those that have not.
-  const { changed, followed, pending, error } = report;
+  const { changed, followed: confirmedWorkers, pending: unconfirmedWorkers, error } = report;
   const errorMessage = error === undefined ? null : out.redact(error.message);
   if (out.json) out.value({ ...planJson, ...report, error: errorMessage });
   else {
-    out.line(`${VERBS[action][changed ? "done" : "unchanged"]} ${what}.`);
-    for (const worker of followed) {
+    out.line(`${WORDING[action][changed ? "done" : "unchanged"]} ${what}.`);
+    for (const worker of confirmedWorkers) {
       const until = worker.paused && AUTOMATIC_PAUSE_ENDS[worker.paused];
       if (until) out.line({ text: `  still paused: ${nameOf(worker)}, ${until}`, style: "yellow" });
       else out.line(`  confirmed: ${nameOf(worker)}${stillRunningSuffix(worker)}`);
     }
-    for (const worker of pending) {
+    for (const worker of unconfirmedWorkers) {
       out.line({ text: `  not confirmed: ${nameOf(worker)}`, style: "yellow" });
     }
   }
   if (errorMessage !== null) out.problem("error", errorMessage);
-  if (pending.length > 0) {
+  if (unconfirmedWorkers.length > 0) {
     const selfPauseNote = action === "resume"
       ? " A worker that was paused by its own code stays paused."
       : "";
@@ -147,9 +146,10 @@ async function changePause(
       `The change is stored; '${session.name} workers' shows which workers have applied it.${selfPauseNote}`,
     );
   }
-  session.exitCode = exitCodeOfReport(queue, report);
-  // The session ignores a configured companion that seems to belong to another broker. But a broker
-  // can have two host names, and then its workers do use that companion and never see this change.
+  session.exitCode = chooseExitCode(queue, report);
+  // `skipsCompanion` means that the configured companion was ignored, because it seems to belong to
+  // another broker. That may just be a second host name for this broker. Its workers then poll the
+  // ignored companion and never see this change, so do not report success if no worker was found.
   const reachesNoWorker = workers.length === 0 && (action === "pause" || !changed);
   if (session.skipsCompanion && reachesNoWorker && session.exitCode === EXIT.done) {
     out.problem(
@@ -168,7 +168,7 @@ function stillRunningSuffix({ paused, runningCount }: FoundWorker): string {
   return paused && runningCount > 0 ? `, ${number(runningCount)} still running` : "";
 }
 
-function exitCodeOfReport(queue: string | null, report: PauseReport): number {
+function chooseExitCode(queue: string | null, report: PauseReport): number {
   const { changed, pending, remaining, stopped, error } = report;
   if (stopped) return EXIT.interrupted;
   // `remaining` lists the pauses that still apply after a resume. Resuming one queue has failed if

@@ -63,11 +63,11 @@ export function addPublish(program: CommandUnknownOpts, session: Session): void 
       if (key !== undefined && !bq.transport.capabilities.keys) {
         out.problem("warning", "this broker does not support keys, so the message has none");
       }
-      // Pass the definition (the URN with its schema) if the config has one. The `gdpr` plugin can
-      // then warn if the definition marks fields for encryption but is missing from `schemas`.
-      const message = application.definitionOf(urn) ?? urn;
+      // Prefer the definition (the URN with its schema). The `gdpr` plugin can then warn if the
+      // definition marks fields for encryption but is missing from the plugin's `schemas` option.
+      const definitionOrUrn = application.definitionOf(urn) ?? urn;
       // No abort signal: if Ctrl-C cut the wait for the broker short, the outcome would be unknown.
-      const id = await bq.publish(message, data, {
+      const id = await bq.publish(definitionOrUrn, data, {
         queue,
         headers,
         ...(key === undefined ? {} : { key }),

@@ -75,7 +75,7 @@ export function addSchedules(program: CommandUnknownOpts, session: Session): voi
     write(session, options, {
       // Require a companion, then connect to the broker as well.
       client: () => session.companionClient("run a schedule").then(() => session.client()),
-      plan: (bq) => planRun(session, bq, name),
+      plan: (bq) => planExtraTick(session, bq, name),
     })
   );
 
@@ -83,12 +83,12 @@ export function addSchedules(program: CommandUnknownOpts, session: Session): voi
     .action((name, options) => remove(session, name, options));
 }
 
-async function planRun(session: Session, bq: BabelQueue, name: string): Promise<Plan> {
+async function planExtraTick(session: Session, bq: BabelQueue, name: string): Promise<Plan> {
   try {
     return await planRunSchedule(bq, name, { signal: session.io.signal });
   } catch (cause) {
-    // `invalid_option` means that the companion does not have the schedule or its next tick. If
-    // `bq` had to guess where the companion is, the guess may be wrong, so add a hint.
+    // `invalid_option` means that the companion does not have the schedule or its next tick. If no
+    // companion was configured, `bq` may have tried the wrong store, so add a hint.
     if (!session.guessesCompanion || codeOf(cause) !== "invalid_option") throw cause;
     throw new UsageError(withCompanionHint(session, messageOf(cause)), { cause });
   }

@@ -48,6 +48,7 @@ export function addServe(program: CommandUnknownOpts, session: Session): void {
       }
       const metricsToken = readMetricsToken(session);
       const application = await applicationOf(session);
+      // Rejects a payload that is invalid, or that has plaintext in a field that must be encrypted.
       const check = (urn: string, data: unknown): Promise<void> =>
         application.checkStored(urn, data as JsonObject);
       const queueScope = await session.queues(namedQueues);
@@ -95,6 +96,7 @@ function readMetricsToken({ io, out }: Session): string | undefined {
     return undefined;
   }
   if (token === "") out.problem("warning", "BQ_METRICS_TOKEN is empty, so /metrics stays closed.");
+  // `[!-~]` is printable ASCII without the space.
   if (!token || /^[!-~]+$/.test(token)) return token;
   throw new UsageError(
     "Cannot use BQ_METRICS_TOKEN: a bearer token is printable ASCII, without spaces",

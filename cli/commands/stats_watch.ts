@@ -40,12 +40,12 @@ export class RateMeter {
   add(reported: Counts, atMs: number): Rates {
     const counts = reported.unknown?.includes("ready") ? { ...reported, ready: null } : reported;
     const samples = this.#samples.get(counts.queue) ?? [];
-    // Drop old samples, but keep the newest of them, so that the rate spans the whole window.
+    // Drop the samples from before the window, except the newest, so the rate spans all of it.
     while (samples.length > 1 && samples[1]!.atMs <= atMs - RATE_WINDOW_MS) samples.shift();
     const rateOf = (name: "ready" | "deadLetters"): number | null => {
-      const first = samples.find((sample) => sample[name] !== null && sample.atMs < atMs);
+      const oldest = samples.find((sample) => sample[name] !== null && sample.atMs < atMs);
       const now = counts[name];
-      return first && now !== null ? (now - first[name]!) / (atMs - first.atMs) * 1_000 : null;
+      return oldest && now !== null ? (now - oldest[name]!) / (atMs - oldest.atMs) * 1_000 : null;
     };
     const [readyPerSecond, deadPerSecond] = [rateOf("ready"), rateOf("deadLetters")];
     this.#samples.set(counts.queue, [...samples, { ...counts, atMs }]);
@@ -90,12 +90,12 @@ export interface Round<Row> {
 }
 
 /**
- * Prints a snapshot every `everyMs`, until Ctrl-C or until the output pipe closes. If the broker
+ * Prints a snapshot every `intervalMs`, until Ctrl-C or until the output pipe closes. If the broker
  * is unreachable for the first snapshot, this throws. A later outage only causes a warning.
  */
 export async function watchStats<Row extends Counts>(
   { io, out }: Session,
-  everyMs: number,
+  intervalMs: number,
   countOnce: () => Promise<Round<Row>>,
 ): Promise<void> {
   const meter = new RateMeter();
@@ -113,6 +113,6 @@ export async function watchStats<Row extends Counts>(
       snapshot.rows.map((row) => ({ ...row, ...meter.add(row, atMs) })),
       RATE_COLUMNS,
     );
-    await sleep(systemClock, everyMs, io.signal);
+    await sleep(systemClock, intervalMs, io.signal);
   }
 }

@@ -2,7 +2,8 @@
  * The commands `timers list`, `drop`, `now`, `export` and `run`.
  *
  * A _timer_ is a delayed message or retry that waits in the _companion_, a store alongside the
- * broker. _Releasing_ a timer sends it to the broker.
+ * broker. _Releasing_ a timer sends it to the broker. `drop` and `now` build a _plan_, a preview of
+ * the change, which the helpers in `writer.ts` show, confirm and apply.
  *
  * @module
  */
@@ -48,20 +49,20 @@ export function addTimers(program: CommandUnknownOpts, session: Session): void {
     )
     .addOption(revealOption())
     .addHelpText("after", examples("bq timers list", "bq timers list mail --where 'due<1h'"))
-    .action(async (named, options) => {
+    .action(async (namedQueues, options) => {
       const { where, max = stdout.isTTY && !out.json ? TERMINAL_ROWS : Infinity } = options;
       const reveal = await revealOf(session, options.reveal);
       const bq = await session.companionClient("list timers");
       const admin = await companionAdmin(bq);
       async function* matchingTimers(remaining: number): AsyncGenerator<FoundTimer> {
-        for (const queue of named.length > 0 ? named : await admin.queues()) {
+        for (const queue of namedQueues.length > 0 ? namedQueues : await admin.queues()) {
           for await (const timer of searchTimers(bq, queue, { where, signal })) {
             yield timer;
             if (--remaining === 0) return;
           }
         }
       }
-      const columns = named.length === 1 ? COLUMNS.timers : [QUEUE, ...COLUMNS.timers];
+      const columns = namedQueues.length === 1 ? COLUMNS.timers : [QUEUE, ...COLUMNS.timers];
       const total = await printList(out, columns, matchingTimers(max), reveal);
       if (total === 0) {
         out.note(withCompanionHint(session, `No timer ${where ? "matches" : "waits"}.`));
@@ -73,13 +74,14 @@ export function addTimers(program: CommandUnknownOpts, session: Session): void {
       // schedule through the timer that holds its next message.
       if (where !== undefined) return;
       const schedules = (await admin.schedules()).filter(({ queue }) =>
-        named.length === 0 || named.includes(queue)
+        namedQueues.length === 0 || namedQueues.includes(queue)
       );
       if (!out.json && total > 0 && schedules.length > 0) out.line();
+      // With `--json`, `schedule: true` distinguishes these lines from those of the timers.
       out.table(SCHEDULE_COLUMNS, schedules.map((schedule) => ({ schedule: true, ...schedule })));
     });
 
-  const addWriter = (name: string, description: string) =>
+  const addChangeCommand = (name: string, description: string) =>
     timers.command(name)
       .description(description)
       .argument("<queue>", "the queue of the timers")
@@ -90,7 +92,7 @@ export function addTimers(program: CommandUnknownOpts, session: Session): void {
       .addOption(dryRunOption())
       .addOption(yesOption());
 
-  addWriter("drop", "remove timers, including retries and parked timers")
+  addChangeCommand("drop", "remove timers, including retries and parked timers")
     .addOption(keepOption())
     .addHelpText("after", examples("bq timers drop mail --where 'data.customer:4711'"))
     .action((queue, id, options) =>
@@ -102,7 +104,7 @@ export function addTimers(program: CommandUnknownOpts, session: Session): void {
       })
     );
 
-  addWriter("now", "send timers to the broker before they are due")
+  addChangeCommand("now", "send timers to the broker before they are due")
     .addHelpText("after", examples("bq timers now mail --where 'attempts>0' --rate 50"))
     .action((queue, id, options) =>
       write(session, options, {
@@ -135,18 +137,20 @@ export function addTimers(program: CommandUnknownOpts, session: Session): void {
     )
     .argument("[queues...]", "default: all that have timers")
     .addHelpText("after", examples("bq timers run", "bq timers run orders mail"))
-    .action(async (named) => {
+    .action(async (namedQueues) => {
       const admin = await companionAdmin(await session.companionClient("release timers"));
-      await session.client();
+      await session.client(); // Connect to the broker as well.
       // Query the companion once, so that a wrong address fails immediately. After that, an outage
       // only causes warnings, and the command keeps running.
       await admin.queues();
       session.warnsOfCompanion = true;
-      const names = named.length > 0 ? named.map((queue) => `'${queue}'`).join(", ") : "all queues";
-      out.note(`Releasing the due timers of ${names}. Press Ctrl-C to stop.`);
+      const queueList = namedQueues.length > 0
+        ? namedQueues.map((queue) => `'${queue}'`).join(", ")
+        : "all queues";
+      out.note(`Releasing the due timers of ${queueList}. Press Ctrl-C to stop.`);
       const released = await admin.runTimers({
         signal,
-        ...(named.length > 0 && { queues: named }),
+        ...(namedQueues.length > 0 && { queues: namedQueues }),
       });
       if (out.json) out.value({ released });
       else out.line(`Released ${counted(released, "timer")}.`);

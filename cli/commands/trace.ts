@@ -66,12 +66,13 @@ export function addTrace(program: CommandUnknownOpts, session: Session): void {
       const bq = await session.client();
       const { queues } = await session.queues(namedQueues);
       const receive = await chooseReceiveScope(session, bq, options.receive);
-      const result = await withProgress(session, (show) => {
-        const onProgress = (examined: number): void => show(examined);
+      const result = await withProgress(session, (showProgress) => {
+        const onProgress = (examined: number): void => showProgress(examined);
         const onWholeQueue = wholeQueueNotice(session);
         return findMessages(bq, id, { queues, receive, signal, onProgress, onWholeQueue });
       });
       await printList(out, COLUMNS.trace, result.messages, reveal);
+      // The added `id` and `state` have no column. They are for `--json`, which prints whole rows.
       out.table(
         RUNNING_COLUMNS,
         result.running.map((handler) => ({ ...handler, id: handler.messageId, state: "running" })),
@@ -114,8 +115,8 @@ function reportGaps(session: Session, result: FindResult): void {
   const reasons = new Set(result.gaps.map(({ reason }) => reason));
   if (reasons.has("noCompanion")) out.note("If the workers have a companion, pass --companion.");
   if (reasons.has("needsReceive")) out.note("Pass --receive to search those queues too.");
-  // An unreachable companion changes the exit code only if the user configured it. The gap "held"
-  // means that a worker or another operator holds some of the messages.
+  // An unreachable companion changes the exit code only if the user configured it. The reason
+  // "held" means that a worker or another operator holds some of the messages.
   const isDown = reasons.has("companionDown") && !session.guessesCompanion;
   if (isDown || reasons.has("needsReceive") || reasons.has("held")) session.exitCode = EXIT.partly;
 }

@@ -46,21 +46,21 @@ export function addTransfer(program: CommandUnknownOpts, session: Session): void
     .action(async (queue, options) => {
       const bq = await session.client();
       const browse = await mayLook(session, bq, options.receive);
-      // Called if the queue has workers, and the broker hides the messages that they hold. The
-      // export may then be incomplete.
-      const onUnsure = (workers: number): void => {
-        browse.onUnsure?.(workers);
+      // Some brokers hide the messages that workers hold. On those, this is called if the queue has
+      // workers, because the export may then be incomplete.
+      const onUnsure = (workerCount: number): void => {
+        browse.onUnsure?.(workerCount);
         session.exitCode = EXIT.partly;
       };
       const lines = exportMessages(bq, queue, { ...selectionOf(options), ...browse, onUnsure });
       let isEmpty = true;
-      async function* linesNotingEmptiness(): AsyncGenerator<string> {
+      async function* trackedLines(): AsyncGenerator<string> {
         for await (const line of lines) {
           isEmpty = false;
           yield line;
         }
       }
-      await exportTo(session, linesNotingEmptiness(), options.out);
+      await exportTo(session, trackedLines(), options.out);
       if (isEmpty && !io.signal.aborted) await explainEmpty(session, bq, [queue]);
     });
 
@@ -77,14 +77,14 @@ export function addTransfer(program: CommandUnknownOpts, session: Session): void
       "after",
       examples("bq import night.ndjson", "zcat night.gz | bq import - --queue orders.dlq --yes"),
     )
-    .action(async (name, options) => {
+    .action(async (fileName, options) => {
       const { queue, skip, max } = options;
       let file: Awaited<ReturnType<typeof rereadable>> | undefined;
       await write(session, options, {
         async plan(bq) {
           // Planning and publishing each read the input, so a pipe is copied to a temporary file.
-          const { path } = file = await rereadable(io, name);
-          return await planFileImport(session, bq, { path, name }, { queue, skip, max });
+          const { path } = file = await rereadable(io, fileName);
+          return await planFileImport(session, bq, { path, name: fileName }, { queue, skip, max });
         },
       }).finally(() => file?.remove());
     });
@@ -104,7 +104,7 @@ async function planFileImport(
   options: ImportOptions,
 ): Promise<Plan> {
   let [lastLine, nthInLine, lastText] = [0, 0, ""];
-  async function* lines(): AsyncGenerator<string> {
+  async function* readLines(): AsyncGenerator<string> {
     for await (const { line, text } of valuesOf(io, path, name, bq.internals.limits)) {
       [lastLine, nthInLine, lastText] = [line, line === lastLine ? nthInLine + 1 : 1, text];
       const problem = heapProblem(text);
@@ -113,7 +113,7 @@ async function planFileImport(
     }
   }
   try {
-    return await planImport(bq, lines, { ...options, signal: io.signal });
+    return await planImport(bq, readLines, { ...options, signal: io.signal });
   } catch (cause) {
     // `planImport` sets `lineProblem` to the reason why it rejected a line.
     const reason: string | undefined = Object(cause).lineProblem;
@@ -124,39 +124,40 @@ async function planFileImport(
     const isFailedJobsDump = !reason.includes("failed_jobs") &&
       await holdsFailedJobs(valuesOf(io, path, name, bq.internals.limits)).catch(() => false);
     const hint = isFailedJobsDump ? `; ${FAILED_JOBS_HINT}` : "";
-    const refuse = (detail: string): never => {
+    const throwImportError = (detail: string): never => {
       throw new Error(`Cannot import ${position}: ${detail}${hint}. Nothing was sent.`, { cause });
     };
-    if (hasTooManyValues(new TextEncoder().encode(lastText))) refuse(reason);
-    // Parse the value again, unless it was too large, to locate a syntax error. `readJsonFile`
-    // counts lines from the start of the value, so convert its line number to the file's.
+    // A value that is too large cannot be parsed again, so report the original reason.
+    if (hasTooManyValues(new TextEncoder().encode(lastText))) throwImportError(reason);
+    // Parse the value again to locate a syntax error. `readJsonFile` counts lines from the start of
+    // the value, so convert its line number to the file's.
     readJsonFile(
       lastText,
       (syntaxError) =>
-        refuse(
+        throwImportError(
           syntaxError.replace(/line (\d+), column \d+$/, (_, lineInValue) =>
             `line ${lastLine + Number(lineInValue) - 1}`),
         ),
     );
-    return refuse(reason);
+    return throwImportError(reason);
   } finally {
-    // The plan keeps `lines` alive, and with it this text, which may be very large.
+    // The plan keeps the `readLines` closure alive, so release this text, which may be very large.
     lastText = "";
   }
 }
 
-/** Writes an export's lines to the new file `name`, or to standard output if there is no name. */
+/** Writes an export's lines to the new file `fileName`, or else to standard output. */
 export async function exportTo(
   session: Session,
   lines: AsyncIterable<string>,
-  name: string | undefined,
+  fileName: string | undefined,
 ): Promise<void> {
   const { out, io } = session;
-  const file = name === undefined ? undefined : new ExportFile(io, name);
-  let [done, batchLength, batch] = [0, 0, [] as string[]];
+  const file = fileName === undefined ? undefined : new ExportFile(io, fileName);
+  let [written, batchLength, batch] = [0, 0, [] as string[]];
   const copy = async (showProgress: ShowProgress): Promise<void> => {
     for await (const line of lines) {
-      showProgress(++done);
+      showProgress(++written);
       if (file === undefined) {
         // Windows PowerShell decodes redirected output with the console's code page, so escape all
         // non-ASCII characters.
@@ -173,21 +174,24 @@ export async function exportTo(
     // Hide the progress if the lines go to the terminal, where the two would overwrite each other.
     await (!file && io.stdout.isTTY ? copy(() => {}) : withProgress(session, copy)).catch(
       (error) => {
+        // After Ctrl-C, carry on to write the last batch and report how much was exported.
         if (!io.signal.aborted) throw error;
       },
     );
     await file?.add(batch);
   } catch (error) {
-    if (done > 0) out.note("The export is not complete.");
+    if (written > 0) out.note("The export is not complete.");
     throw error;
   } finally {
     await file?.close();
   }
   if (!await out.flush()) return;
   const stopped = io.signal.aborted;
-  if (file && out.json) out.value({ file: name, done, stopped });
+  if (file && out.json) out.value({ file: fileName, done: written, stopped });
   out.note(
-    `${stopped ? "Interrupted. " : ""}Exported ${counted(done)}${file ? ` to '${name}'` : ""}.`,
+    `${stopped ? "Interrupted. " : ""}Exported ${counted(written)}${
+      file ? ` to '${fileName}'` : ""
+    }.`,
   );
   if (stopped) session.exitCode = EXIT.interrupted;
 }

@@ -68,11 +68,11 @@ export function addWorkers(program: CommandUnknownOpts, session: Session): void 
       const requested = namedQueues.length > 0 ? namedQueues : undefined;
       // By default, show the queues that the companion knows, plus those that have messages.
       // This first query only gets names, so it requests no history (`lastMinutes: 0`).
-      const known = (await workers(bq, { queues: requested, lastMinutes: 0, signal })).queues
+      const knownQueues = (await workers(bq, { queues: requested, lastMinutes: 0, signal })).queues
         .map(({ queue }) => queue);
-      const statusRows = await tryReadStatuses(session, bq, namedQueues, known);
+      const statusRows = await tryReadStatuses(session, bq, namedQueues, knownQueues);
       const activeRows = statusRows.filter(({ ready, inFlight }) => ready + inFlight > 0);
-      const queues = requested ?? [...known, ...activeRows.map(({ queue }) => queue)].sort();
+      const queues = requested ?? [...knownQueues, ...activeRows.map(({ queue }) => queue)].sort();
       const report = await workers(bq, { queues, signal });
       if (report.pauseOfAll) out.note(`All queues are ${pauseText(report.pauseOfAll)}.`);
       report.queues.forEach((work, index) => {
@@ -91,19 +91,19 @@ export function addWorkers(program: CommandUnknownOpts, session: Session): void 
     });
 }
 
-/** On failure, this warns and returns no statuses, so that the workers are still listed. */
+/** Reads the queues' statuses. A failure only warns, so that the workers can still be listed. */
 async function tryReadStatuses(
   session: Session,
   bq: BabelQueue,
   namedQueues: readonly string[],
-  known: readonly string[],
+  knownQueues: readonly string[],
 ): Promise<readonly QueueWithStatus[]> {
   const { signal } = session.io;
   const { queues } = await session.queues(namedQueues);
   const usesBrokerList = queues === undefined && bq.transport.queues !== undefined;
   try {
     await withTimeout(CONNECT_TIMEOUT_MS, systemClock, signal, (signal) => bq.connect({ signal }));
-    const names = usesBrokerList ? undefined : [...known, ...queues ?? []];
+    const names = usesBrokerList ? undefined : [...knownQueues, ...queues ?? []];
     return await statuses(bq, { queues: names, cheap: true, signal });
   } catch (error) {
     signal.throwIfAborted();

@@ -8,7 +8,7 @@
 import type { JsonSchema } from "@bq/core/schema";
 import { movedTo } from "./references.ts";
 
-/** The document's `info` object. */
+/** The `info` object of the AsyncAPI document, from `--title` and `--doc-version`. */
 export interface DocumentInfo {
   readonly title: string;
   readonly version: string;
@@ -24,24 +24,24 @@ export function toAsyncApi(schemas: ReadonlyMap<string, JsonSchema>, info: Docum
     usedIds.add(id);
     return { id, urn, schema };
   });
-  const byId = (toValue: (entry: typeof entries[number]) => unknown): object =>
+  const toObjectById = (toValue: (entry: typeof entries[number]) => unknown): object =>
     Object.fromEntries(entries.map((entry) => [entry.id, toValue(entry)]));
   return {
     asyncapi: "3.0.0",
     info: { ...info, description: "Each payload is the field `data` of a BabelQueue envelope." },
     defaultContentType: "application/json",
-    channels: byId(({ id, urn }) => ({
+    channels: toObjectById(({ id, urn }) => ({
       address: urn,
       messages: { [id]: { $ref: `#/components/messages/${id}` } },
     })),
     components: {
-      messages: byId(({ id, urn }) => ({
+      messages: toObjectById(({ id, urn }) => ({
         name: urn,
         payload: { $ref: `#/components/schemas/${id}` },
       })),
       // AsyncAPI tools support neither `$id` nor anchors. `movedTo` removes them, and rewrites each
       // `$ref` within the schema as a pointer from the root of this document.
-      schemas: byId(({ id, schema }) => movedTo(`#/components/schemas/${id}`, schema)),
+      schemas: toObjectById(({ id, schema }) => movedTo(`#/components/schemas/${id}`, schema)),
     },
   };
 }

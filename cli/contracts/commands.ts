@@ -45,7 +45,7 @@ function addExport(contracts: CommandUnknownOpts, session: Session): void {
           "Cannot export contracts: give bq.config.ts the 'definitions' of your messages",
         );
       }
-      // Write `registry.json`, the first entry, last, so that it never refers to a missing file.
+      // `registry.json` is the first entry. Write it last, so it never refers to a missing file.
       for (const [name, text] of [...registryFiles(definitions)].reverse()) {
         writeOutputFile(session, join(folder, name), text);
       }
@@ -73,14 +73,16 @@ function addCheck(contracts: CommandUnknownOpts, session: Session): void {
     )
     .action(async (oldPath, newPath, { only }) => {
       const { io, out } = session;
-      const [old, next] = [await schemasAt(io, oldPath), await schemasAt(io, newPath)];
+      const [before, after] = [await schemasAt(io, oldPath), await schemasAt(io, newPath)];
       // A single schema file, unlike a registry, is loaded under the empty URN.
-      if (old.has("") !== next.has("")) {
+      if (before.has("") !== after.has("")) {
         throw new UsageError("Cannot compare a schema with a registry: give two of one kind");
       }
-      const changes = diffByUrn(old, next).filter(({ breaks }) => !only || breaks.includes(only));
+      const changes = diffByUrn(before, after).filter(({ breaks }) =>
+        !only || breaks.includes(only)
+      );
       out.table([
-        ...(old.has("") ? [] : [{ title: "URN", cell: ({ urn }: UrnChange) => urn }]),
+        ...(before.has("") ? [] : [{ title: "URN", cell: ({ urn }: UrnChange) => urn }]),
         { title: "FIELD", cell: ({ path }) => path || WHOLE_PAYLOAD_LABEL },
         { title: "CHANGE", cell: ({ change }) => change },
         {
@@ -92,7 +94,7 @@ function addCheck(contracts: CommandUnknownOpts, session: Session): void {
           whole: true,
         },
       ], changes);
-      const unresolved = new Set([...old.values(), ...next.values()].flatMap(unresolvedRefs));
+      const unresolved = new Set([...before.values(), ...after.values()].flatMap(unresolvedRefs));
       for (const reference of unresolved) {
         out.problem(
           "warning",
@@ -111,15 +113,15 @@ function addCheck(contracts: CommandUnknownOpts, session: Session): void {
 type UrnChange = BreakingChange & { readonly urn: string };
 
 /** Lists the breaking changes of every old URN. A URN that was only added breaks nothing. */
-function diffByUrn(old: Schemas, next: Schemas): UrnChange[] {
-  return [...old].flatMap(([urn, before]) => {
-    const after = next.get(urn);
-    const removed = {
+function diffByUrn(before: Schemas, after: Schemas): UrnChange[] {
+  return [...before].flatMap(([urn, oldSchema]) => {
+    const newSchema = after.get(urn);
+    const removal = {
       path: "",
       change: "the message is removed",
       breaks: ["producers", "consumers"],
     } as const;
-    return (after ? breakingChanges(before, after) : [removed]).map((change) => ({
+    return (newSchema ? breakingChanges(oldSchema, newSchema) : [removal]).map((change) => ({
       urn,
       ...change,
     }));
@@ -168,6 +170,7 @@ function addGdpr(contracts: CommandUnknownOpts, session: Session): void {
 }
 
 function encryptionCell({ encrypted, why }: PersonalField): Part {
+  // Null means that it is unknown whether the field is encrypted.
   if (encrypted === null) return why;
   return encrypted ? { text: "yes", style: "green" } : { text: `no: ${why}`, style: "red" };
 }

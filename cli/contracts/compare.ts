@@ -60,13 +60,16 @@ const HAS_RULE =
 const INTERACTING_KEYWORD =
   /^(prefixItems|items|additionalItems|unevaluatedItems|contains|minContains|\$ref|\$dynamicRef)$/;
 
-/** The pairs already visited, by identity. References can lead to a pair again, even in a cycle. */
+/**
+ * The pairs of old and new schemas that were already compared, by identity. References can lead to
+ * the same pair again, and in a recursive schema the walk would otherwise never end.
+ */
 type SeenPairs = (readonly [JsonSchema, JsonSchema])[];
 
 /** Lists the breaking changes, sorted by path. If the effect is unclear, `unknown` is true. */
 export function breakingChanges(before: JsonSchema, after: JsonSchema): BreakingChange[] {
   const [old, next] = [inlineReferences(before), inlineReferences(after)];
-  return [...compareSchemas(old.graph, next.graph, "", []), ...compareMarks(before, after)]
+  return [...compareSchemas(old.graph, next.graph, "", []), ...compareEncryption(before, after)]
     .sort((a, b) => a.path < b.path ? -1 : Number(a.path > b.path));
 }
 
@@ -145,21 +148,21 @@ function* compareAlternatives(
   if (haveOwnTypes(oldAlts) && haveOwnTypes(nextAlts)) {
     const shareType = (a: JsonSchema, b: JsonSchema): boolean =>
       typesOf(a).some((type) => typesOf(b).includes(type));
-    const [pairs, lost, gained] = [
+    const [pairs, removedAlts, addedAlts] = [
       oldAlts.flatMap((a) => nextAlts.flatMap((b) => shareType(a, b) ? [[a, b] as const] : [])),
       oldAlts.filter((a) => !nextAlts.some((b) => shareType(a, b))),
       nextAlts.filter((b) => !oldAlts.some((a) => shareType(a, b))),
     ];
     for (const [a, b] of pairs) yield* compareSchemas(a, b, path, seen);
-    for (const { type } of lost) {
+    for (const { type } of removedAlts) {
       yield { path, change: `type ${type} is removed`, breaks: PRODUCERS };
     }
-    for (const { type } of gained) {
+    for (const { type } of addedAlts) {
       yield { path, change: `type ${type} is added`, breaks: CONSUMERS };
     }
     return;
   }
-  // A trial gets a copy of `seen`, so that it does not make later comparisons skip a pair.
+  // Each trial comparison gets a copy of `seen`, so that later comparisons do not skip its pairs.
   const isSafeFor = (side: Side, a: JsonSchema, b: JsonSchema): boolean =>
     [...compareSchemas(a, b, path, [...seen])].every(({ breaks }) => !breaks.includes(side));
   const sides = [
@@ -169,7 +172,7 @@ function* compareAlternatives(
   if (sides.length > 0) yield undecided(path, "an alternative has no counterpart", sides);
 }
 
-/** Caches `splitByType`. Cycles are detected by identity, so repeat calls must share objects. */
+/** Cycles are detected by identity, so `splitByType` must return the same objects on every call. */
 const SPLIT_CACHE: WeakMap<JsonSchema, JsonSchema[]> = new WeakMap();
 
 /** Turns a schema with a list of types into one alternative per type. */
@@ -185,15 +188,15 @@ function splitByType(schema: JsonSchema): JsonSchema[] {
   return SPLIT_CACHE.get(schema)!;
 }
 
-function missingFrom(list: readonly unknown[], values: readonly unknown[]): unknown[] {
+function valuesNotIn(list: readonly unknown[], values: readonly unknown[]): unknown[] {
   return values.filter((value) => !list.some((other) => isDeepStrictEqual(value, other)));
 }
 
-/** Losing an allowed entry breaks producers, and gaining one breaks consumers. */
+/** Compares two lists of allowed types. Removing one breaks producers; adding one, consumers. */
 function sidesBrokenBy(old: readonly unknown[], next: readonly unknown[]): Side[] {
   return [
-    ...(missingFrom(next, old).length > 0 ? PRODUCERS : []),
-    ...(missingFrom(old, next).length > 0 ? CONSUMERS : []),
+    ...(valuesNotIn(next, old).length > 0 ? PRODUCERS : []),
+    ...(valuesNotIn(old, next).length > 0 ? CONSUMERS : []),
   ];
 }
 
@@ -210,10 +213,10 @@ function* compareValues(
     }
     return;
   }
-  for (const value of missingFrom(next, old)) {
+  for (const value of valuesNotIn(next, old)) {
     yield { path, change: `value ${JSON.stringify(value)} is removed`, breaks: PRODUCERS };
   }
-  for (const value of missingFrom(old, next)) {
+  for (const value of valuesNotIn(old, next)) {
     yield { path, change: `value ${JSON.stringify(value)} is added`, breaks: CONSUMERS };
   }
 }
@@ -260,9 +263,9 @@ function* compareObjects(
   );
   for (const pattern of new Set([...old.patterns.keys(), ...next.patterns.keys()])) {
     const patternPath = childPath(`/${pattern}/`);
-    // In a version without this pattern, the fields that match it count as additional fields. But
-    // if a name or another pattern may cover such a field, `further` does not apply to the field,
-    // and only that other schema does. So in that case, also compare with `true` (any value).
+    // In a version without this pattern, the fields that match it count as additional fields, so
+    // `further` applies. But a declared name or another pattern may also cover such a field, which
+    // exempts it from `further`. If that is possible, compare with `true` (any value) as well.
     const mayOverlap = [...names].some((name) => matches(pattern, name)) ||
       old.patterns.size + next.patterns.size > 1;
     const schemasForPattern = ({ patterns, further }: Members): unknown[] =>
@@ -303,19 +306,21 @@ function* compareDeclarations(
     return yield* compareSchemas(oldField, nextField, path, seen);
   }
   if (oldField !== undefined) {
+    // Removing a field always breaks consumers. It also breaks producers if the schemas that now
+    // apply to that name reject a value that the old declaration allowed.
     const changes = next.undeclared(name).flatMap((
       fallback,
     ) => [...compareField(oldField, fallback, path, [...seen])]);
-    const isRefused = changes.some(({ breaks }) => breaks.includes("producers"));
-    return yield { path, change: "is removed", breaks: isRefused ? BOTH : CONSUMERS };
+    const breaksProducers = changes.some(({ breaks }) => breaks.includes("producers"));
+    return yield { path, change: "is removed", breaks: breaksProducers ? BOTH : CONSUMERS };
   }
   for (const fallback of nextField === undefined ? [] : old.undeclared(name)) {
-    // A new optional field is defined as safe if the old schema allowed any value under that name,
-    // because old producers do not send it.
-    const allowedAny = !isSchema(fallback)
+    // By definition, adding an optional field is safe if the old schema allowed any value under
+    // that name, because old producers do not send the field.
+    const allowedAnyValue = !isSchema(fallback)
       ? fallback !== false
       : Object.keys(fallback).length === 0;
-    if (!allowedAny || old.required.includes(name)) {
+    if (!allowedAnyValue || old.required.includes(name)) {
       yield* compareField(fallback, nextField, path, seen);
     }
   }
@@ -340,7 +345,7 @@ function* compareField(
  * breaks both sides, because one program would write ciphertext where another expects plaintext.
  * Only fields in both versions count: a new field has no old readers.
  */
-function* compareMarks(before: JsonSchema, after: JsonSchema): Generator<BreakingChange> {
+function* compareEncryption(before: JsonSchema, after: JsonSchema): Generator<BreakingChange> {
   const markedIn = (schema: JsonSchema): string[] => sensitivePaths(schema).map(({ path }) => path);
   // Lists every field's path, by marking all subschemas of a copy.
   const pathsIn = (schema: JsonSchema): string[] =>

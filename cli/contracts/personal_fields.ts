@@ -25,7 +25,7 @@ export interface PersonalField {
 
 /** Lists the personal fields of one schema, sorted by path. */
 export function personalFields(urn: string, schema: JsonSchema, config: Config): PersonalField[] {
-  const markedVerdict = verdictFromSchema(schema) ?? verdictFromConfig(config);
+  const markedVerdict = verdictIfMarksInvalid(schema) ?? verdictFromConfig(config);
   const marked = sensitivePaths(schema).map(({ path, category }): PersonalField => ({
     urn,
     path,
@@ -45,13 +45,14 @@ export function personalFields(urn: string, schema: JsonSchema, config: Config):
   return [...marked, ...unmarked].sort((a, b) => a.path < b.path ? -1 : 1);
 }
 
+/** Whether a field is encrypted, with the reason if it is not or if that is unknown. */
 type Verdict = Pick<PersonalField, "encrypted" | "why">;
 
 /**
- * Returns a negative verdict if the `gdpr` plugin would reject the schema's marks. `mask` rejects
- * the same schemas, so it serves as the test.
+ * Returns "not encrypted" if the `gdpr` plugin would reject the schema's marks, and otherwise
+ * undefined. `mask` throws for the same schemas, so calling it on empty data serves as the test.
  */
-function verdictFromSchema(schema: JsonSchema): Verdict | undefined {
+function verdictIfMarksInvalid(schema: JsonSchema): Verdict | undefined {
   try {
     return void mask({}, schema);
   } catch (error) {
@@ -64,7 +65,8 @@ function verdictFromConfig(config: Config): Verdict {
     return { encrypted: null, why: "marked; there is no config that shows a cipher" };
   }
   const plugin = config.plugins?.find((item) => typeof item === "object" && item.name === "gdpr");
-  // A `gdpr` plugin with `encrypt: false` only decrypts, and so has no `publish` hook.
+  // A `gdpr` plugin encrypts if it has a `publish` hook, which `encrypt: false` removes. Without
+  // the plugin, the config's `cipher` decides.
   if (plugin === undefined ? config.cipher !== undefined : "publish" in plugin) {
     return { encrypted: true, why: "" };
   }

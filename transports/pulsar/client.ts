@@ -38,7 +38,10 @@ export interface Encoded {
   readonly length: number;
 }
 
-/** Receives the broker's answer to the message `id`. An absent `error` means a confirmation. */
+/**
+ * Receives the broker's answer to the message that was encoded with `id`. Without `error`, the
+ * answer is a confirmation, and `receipt`, if present, says where the message was stored.
+ */
 export type Answered = (id: number, error?: string, receipt?: Receipt) => void;
 
 /** Sends to one topic, in the order of the calls. */
@@ -50,7 +53,7 @@ export interface Producer extends Endpoint {
 export interface Consumer extends Endpoint {
   /** Number of messages requested and yet to arrive. Negative if more arrived than requested. */
   readonly permits: number;
-  /** Requests `count` more messages. */
+  /** Requests `count` more messages. The broker pushes one message for each _permit_. */
   permit(count: number): void;
   /** Acknowledges a message. The broker sends no reply. */
   acknowledge(received: PulsarReceived): void;
@@ -65,7 +68,6 @@ export interface Consumer extends Endpoint {
   unstall?(): Promise<boolean>;
 }
 
-/** The settings of one consumer. */
 export interface ConsumerSetup {
   readonly topic: Topic;
   readonly subscription: string;
@@ -87,6 +89,6 @@ export interface Adapter {
   partitions(topic: Topic): Promise<number>;
   /** Encodes a message, whose answer will carry `id`. Throws a `RangeError` if it is too large. */
   encode(message: PulsarOutgoing, id: number): Encoded;
-  openProducer(topic: Topic, answered: Answered, dial: Dial): Promise<Producer>;
+  openProducer(topic: Topic, onAnswer: Answered, dial: Dial): Promise<Producer>;
   openConsumer(setup: ConsumerSetup, dial: Dial): Promise<Consumer>;
 }

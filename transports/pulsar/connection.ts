@@ -34,11 +34,11 @@ import { Topic } from "./connecting/topics.ts";
 /** Timeout of a dial, and of a probe when no other host remains to be tried. */
 const DIAL_TIMEOUT_MS = 15_000;
 /** Timeout of a probe while another host remains to be tried. */
-const HOST_TIMEOUT_MS = 5_000;
-/** Default wait for the broker to answer a graceful close. */
+const HOST_FAILOVER_TIMEOUT_MS = 5_000;
+/** How long a graceful close waits for the broker, unless the caller requests longer. */
 const CLOSE_TIMEOUT_MS = 1_000;
 /** A starting broker refuses valid requests, so a refusal must last this long to be fatal. */
-const REFUSAL_TIMEOUT_MS = 10_000;
+const FATAL_REFUSAL_AFTER_MS = 10_000;
 /** Size limit of `#succeededActions`. The oldest entries are evicted. */
 const MAX_SUCCEEDED_ACTIONS = 1_000;
 /** The topic that the probe looks up. It need not exist. */
@@ -53,9 +53,8 @@ export interface Connection<T extends Endpoint> {
   /** Destroys the endpoint and reconnects. */
   drop(cause: Error): void;
   /**
-   * Closes gracefully, but destroys the endpoint after a timeout or when `signal` aborts.
-   *
-   * @param minTimeoutMs Replaces the default timeout if it is longer.
+   * Closes gracefully, but destroys the endpoint when `signal` aborts or the close times out. The
+   * timeout is the longer of `CLOSE_TIMEOUT_MS` and `minTimeoutMs`.
    */
   close(signal?: AbortSignal, minTimeoutMs?: number): Promise<void>;
 }
@@ -66,31 +65,32 @@ export class Connections {
   readonly options: ResolvedOptions;
   readonly context: TransportContext;
   /**
-   * How long the broker has been refusing each _action_, such as `receive from 'orders'`. This is
-   * not tracked per connection, because a failed subscribe closes its connection, and the next
-   * attempt creates a new one.
+   * How long the broker has been _refusing_ (answering 400 to 404) each _action_, such as
+   * `receive from 'orders'`. This is not tracked per connection, because a failed subscribe closes
+   * its connection, and the next attempt creates a new one.
    */
   readonly #refusals: Refusals;
   /** The actions for which a dial has succeeded at least once. */
   readonly #succeededActions: Map<string, true> = new BoundedMap(MAX_SUCCEEDED_ACTIONS);
+  /** The state that was last reported. `transport.ts` reports the first `connected` itself. */
   #isConnected = true;
 
   constructor(adapter: Adapter, options: ResolvedOptions, context: TransportContext) {
     this.adapter = adapter;
     this.options = options;
     this.context = context;
-    this.#refusals = new Refusals(context.clock, REFUSAL_TIMEOUT_MS);
+    this.#refusals = new Refusals(context.clock, FATAL_REFUSAL_AFTER_MS);
   }
 
   /** Verifies that the broker is reachable and accepts the token. A rejected token is fatal. */
   async probe(signal: AbortSignal): Promise<void> {
     const { serviceUrl, client, adminHosts } = this.options;
-    // The native client fails over between its hosts by itself. Otherwise `adminHosts` moves to the
-    // next host after a timeout, so allow one probe per host.
+    // The native client, which `serviceUrl` or `client` selects, fails over by itself. Otherwise
+    // `adminHosts` moves to the next host after a timeout, so allow one probe per host.
     const hostCount = serviceUrl === undefined && client === undefined ? adminHosts.count : 1;
-    for (let remaining = hostCount - 1; remaining > 0; remaining--) {
+    for (let spareHosts = hostCount - 1; spareHosts > 0; spareHosts--) {
       try {
-        return await this.#probeOnce(HOST_TIMEOUT_MS, signal);
+        return await this.#probeOnce(HOST_FAILOVER_TIMEOUT_MS, signal);
       } catch (error) {
         if ((error as ConnectionError).fatal || signal.aborted) throw error;
       }
@@ -133,7 +133,7 @@ export class Connections {
       clock,
       random,
       dialTimeoutMs: DIAL_TIMEOUT_MS,
-      dial: (signal, lost) => openEndpoint({ signal, lost }),
+      dial: (signal, reportLoss) => openEndpoint({ signal, lost: reportLoss }),
       destroy: (endpoint) => endpoint.destroy(),
       emit: (event) => {
         if (event.code === "up") {
@@ -155,13 +155,13 @@ export class Connections {
       drop: (cause) => supervised.drop(cause),
       close: async (signal, minTimeoutMs = 0) => {
         isClosing = true;
-        const closed = supervised.current?.close();
-        if (closed !== undefined) {
+        const gracefulClose = supervised.current?.close();
+        if (gracefulClose !== undefined) {
           await withTimeout(
             Math.max(CLOSE_TIMEOUT_MS, minTimeoutMs),
             clock,
             signal,
-            (deadline) => firstOf(closed, deadline, () => {}),
+            (deadline) => firstOf(gracefulClose, deadline, () => {}),
           );
         }
         supervised.close();
@@ -179,7 +179,7 @@ export class Connections {
     );
   }
 
-  /** Wraps the error of a failed dial. Also records a refusal, which is fatal once it persists. */
+  /** Wraps a failed dial's error. Also records a refusal, which becomes fatal if it persists. */
   #classifyDialError(action: string, error: unknown): ConnectionError {
     const status = statusOf(error);
     // While a token is being rotated, the `credentials` function may still return the old one.

@@ -39,6 +39,7 @@ const STATUS_EXPLANATIONS: ReadonlyMap<number, string> = new Map([
   [503, "it is not available, or the topic is terminated or over its backlog quota"],
 ]);
 
+/** With `quota`, the backlog quota's policy rejects publishes. With `quotaHold`, they wait. */
 type RefusalReason = "schema" | "quota" | "quotaHold" | "terminated" | "producers";
 
 const REFUSAL_MESSAGES: Readonly<Record<RefusalReason, string>> = {
@@ -54,7 +55,7 @@ const REFUSAL_MESSAGES: Readonly<Record<RefusalReason, string>> = {
 export class StatusError extends Error {
   readonly status: number;
 
-  /** @param detail The explanation to use if `STATUS_EXPLANATIONS` has none for the status. */
+  /** `detail` is the explanation for a status that is not in `STATUS_EXPLANATIONS`. */
   constructor(status: number, detail: string, options?: ErrorOptions) {
     super(`the broker answered ${status}: ${STATUS_EXPLANATIONS.get(status) ?? detail}`, options);
     this.status = status;
@@ -76,6 +77,7 @@ export class TopicRefusal extends Error {
   constructor(reason: RefusalReason, options?: ErrorOptions) {
     super(REFUSAL_MESSAGES[reason], options);
     this.isTemporary = reason === "quotaHold" || reason === "producers";
+    // If a full broker refuses a retry, the worker keeps the message and retries it locally.
     if (reason === "quota" || reason === "quotaHold") markFull(this);
   }
 }
@@ -96,7 +98,6 @@ export function isRefusal(error: unknown): boolean {
  * Wraps the reason why a connection cannot be used.
  *
  * @param action Completes "Cannot …", for instance `receive from 'orders'`.
- * @param cause The thrown value.
  * @param isFatal True if retrying cannot help. A fatal `cause` also makes the result fatal.
  */
 export function connectionError(
@@ -118,25 +119,25 @@ export function connectionError(
  * 3 and 7 mean invalid JSON and invalid Base64.
  *
  * An exceeded quota, a missing permission and a missing topic are left out on purpose. The client
- * runs into those when it reconnects, and then fails the messages whose confirmation it has lost,
- * although the broker may have stored them.
+ * can get those errors while it reconnects, and then reports them for every unconfirmed message,
+ * although the broker may have stored some of those messages.
  */
-const NOT_STORED =
+const NOT_STORED_PATTERN =
   /^send-error:[37] |InvalidMessage|TopicTerminated|QueueIsFull|BufferIsFull|NotAllowed/i;
 /**
  * Matches "too large" as worded by the topic's size policy, by the native client, and by the client
  * inside the WebSocket service.
  */
-const TOO_LARGE =
+const TOO_LARGE_PATTERN =
   /Exceed maximum message size|MessageTooBig|InvalidMessage.*(exceeds|larger than)/i;
 
-/** Returns the outcome of a publish that the broker answered with the error `text`. */
-export function publishFailure(action: string, text: string): PublishOutcome {
-  if (TOO_LARGE.test(text)) return tooLargeOutcome(action, text);
-  const cause = /QuotaExceeded|backlog quota/i.test(text)
-    ? markFull(new Error(text))
-    : new Error(text);
-  return (NOT_STORED.test(text) ? failedOutcome : uncertainOutcome)(action, cause);
+/** Classifies the error of one publish as too large, failed, or uncertain (perhaps stored). */
+export function publishFailure(action: string, errorText: string): PublishOutcome {
+  if (TOO_LARGE_PATTERN.test(errorText)) return tooLargeOutcome(action, errorText);
+  const cause = /QuotaExceeded|backlog quota/i.test(errorText)
+    ? markFull(new Error(errorText))
+    : new Error(errorText);
+  return (NOT_STORED_PATTERN.test(errorText) ? failedOutcome : uncertainOutcome)(action, cause);
 }
 
 /** Creates the error for an action that the configuration or the role does not allow. */
@@ -144,7 +145,6 @@ export function unsupported(action: string, reason: string): BabelQueueError {
   return new BabelQueueError("unsupported", `Cannot ${action}: ${reason}`);
 }
 
-/** True for an error created by {@linkcode unsupported}. */
 export function isUnsupported(error: unknown): boolean {
   return error instanceof BabelQueueError && error.code === "unsupported";
 }

@@ -1,7 +1,8 @@
 /**
  * Pure functions that convert between this library's messages and Pulsar's.
  *
- * The envelope is the payload. A Pulsar message also has string _properties_, of two kinds:
+ * The payload is the _envelope_: the JSON document with the user's data and its metadata. A Pulsar
+ * message also has string _properties_, of two kinds:
  *
  * - _Reserved_ properties (`bq-job` and so on) belong to the wire contract. Most repeat a field of
  *   the envelope.
@@ -30,10 +31,8 @@ import {
 } from "@bq/core/transport";
 import type { BatchMember, MessageId } from "./clients/ids.ts";
 
-/** The properties of a message. Every value is a string. */
 export type Properties = Readonly<Record<string, string>>;
 
-/** A message to publish. */
 export interface PulsarOutgoing {
   readonly payload: Uint8Array;
   readonly properties: Properties;
@@ -42,7 +41,6 @@ export interface PulsarOutgoing {
   readonly deliverAfterMs: number | undefined;
 }
 
-/** A received message. */
 export interface PulsarReceived {
   readonly payload: Uint8Array;
   readonly properties: Properties;
@@ -69,7 +67,7 @@ const DELAY_PROPERTY = "bq-delay";
 const MARK_PROPERTY = "bq-copy-for";
 
 /** The reserved properties. They are never read or written as headers. */
-const RESERVED: ReadonlySet<string> = new Set([
+const RESERVED_PROPERTIES: ReadonlySet<string> = new Set([
   JOB_PROPERTY,
   "bq-trace-id",
   "bq-message-id",
@@ -80,35 +78,36 @@ const RESERVED: ReadonlySet<string> = new Set([
   MARK_PROPERTY,
 ]);
 
-const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+const strictUtf8Decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
 /**
  * Builds the Pulsar message for a publish. A message derived from a delivery, such as a retry copy,
  * inherits that delivery's key, headers and `bq-job`. Contract: P1, P3, P4, P12, G9a.
  *
- * @param outgoing The body and its options.
- * @param received The Pulsar message behind `outgoing.from`.
+ * @param original The Pulsar message of the delivery `outgoing.from`, if there is one.
  * @param attempts Overrides the body's count in the `bq-attempts` property. Contract: P11.
  * @throws {BabelQueueError} `unsupported` for a key that is not UTF-8.
  */
 export function toMessage(
   outgoing: Outgoing,
-  received?: PulsarReceived,
+  original?: PulsarReceived,
   attempts?: number,
 ): PulsarOutgoing {
   const { body, canonical, delayMs = 0, verbatim } = outgoing;
-  const key = resolveKey(outgoing, received);
+  const key = resolveKey(outgoing, original);
   const headers = outgoingHeaders(outgoing);
   // A header may be named `__proto__`, which needs an object without a prototype.
   const properties: Record<string, string> = headers === undefined ? {} : Object.create(null);
-  for (const name in headers) if (!RESERVED.has(name)) properties[name] = headers[name]!;
-  // A verbatim copy, or one with an unreadable body, keeps the reserved properties it arrived with.
-  const projection = verbatim && received !== undefined ? null : projectionOf(body, canonical);
+  for (const name in headers) if (!RESERVED_PROPERTIES.has(name)) properties[name] = headers[name]!;
+  // The _projection_ is the envelope fields that the reserved properties repeat. A `verbatim` copy,
+  // or a copy whose body cannot be decoded, keeps the original's reserved properties instead.
+  const projection = verbatim && original !== undefined ? null : projectionOf(body, canonical);
   if (projection !== null) writeProjection(projection, properties);
-  else if (received !== undefined) copyReserved(received.properties, properties);
-  const job = received && getOwn(received.properties, JOB_PROPERTY);
-  if (job !== undefined) properties[JOB_PROPERTY] = job;
+  else if (original !== undefined) copyReservedProperties(original.properties, properties);
+  const originalUrn = original && getOwnProperty(original.properties, JOB_PROPERTY);
+  if (originalUrn !== undefined) properties[JOB_PROPERTY] = originalUrn;
   if (attempts !== undefined) properties[ATTEMPTS_PROPERTY] = String(attempts);
+  // A timer (a message that was stored until it became due) may be meant for one subscription.
   if (outgoing.timer?.copyFor !== undefined) properties[MARK_PROPERTY] = outgoing.timer.copyFor;
   const deliverAfterMs = delayMs > 0 ? Math.ceil(delayMs) : undefined;
   if (deliverAfterMs !== undefined) properties[DELAY_PROPERTY] = String(deliverAfterMs);
@@ -122,31 +121,30 @@ export interface Addressee {
   readonly subscription: string;
 }
 
-/** Returns the mark that identifies a subscription. */
 export function markOf({ topic, subscription }: Addressee): string {
   return `${topic}/${subscription}`;
 }
 
-/** Marks a copy, so that only the subscription `to` handles it. Contract: P11a. */
-export function addressTo(copy: PulsarOutgoing, to: Addressee): PulsarOutgoing {
-  const properties = { ...copy.properties, [MARK_PROPERTY]: markOf(to) };
+/** Marks a copy, so that only the subscription `addressee` handles it. Contract: P11a. */
+export function addressTo(copy: PulsarOutgoing, addressee: Addressee): PulsarOutgoing {
+  const properties = { ...copy.properties, [MARK_PROPERTY]: markOf(addressee) };
   return { ...copy, properties };
 }
 
 /**
- * Builds the message for a publish that derives from `received`, as when a tool redrives or
- * restores it. A verbatim copy keeps its mark, and so does a redrive to the topic that the mark
- * names. `everyGroup` drops the mark in both cases. Contract: P11a.
+ * Builds the message with which a tool redrives or restores `original`. The result keeps the
+ * original's mark if it is a `verbatim` copy, or goes to the topic that the mark names. With
+ * `everyGroup`, which addresses every subscription, it never keeps the mark. Contract: P11a.
  *
  * @param markPrefix The prefix shared by all marks of the target topic.
  */
 export function toDerivedMessage(
   outgoing: Outgoing,
-  received: PulsarReceived,
+  original: PulsarReceived,
   markPrefix: string,
 ): PulsarOutgoing {
-  const copy = toMessage(outgoing, received);
-  const mark = getOwn(received.properties, MARK_PROPERTY);
+  const copy = toMessage(outgoing, original);
+  const mark = getOwnProperty(original.properties, MARK_PROPERTY);
   if (mark === undefined || outgoing.everyGroup) return copy;
   if (!outgoing.verbatim && !mark.startsWith(markPrefix)) return copy;
   return { ...copy, properties: { ...copy.properties, [MARK_PROPERTY]: mark } };
@@ -157,21 +155,18 @@ export function toDerivedMessage(
  * topic is ignored: the message is a dead letter, or a client that knows nothing of marks has moved
  * it here. Contract: P11a.
  */
-export function isForAnother({ properties }: PulsarReceived, self: Addressee): boolean {
+export function isForAnother({ properties }: PulsarReceived, receiver: Addressee): boolean {
   const mark = properties[MARK_PROPERTY];
-  return mark !== undefined && mark.startsWith(`${self.topic}/`) && mark !== markOf(self);
+  return mark !== undefined && mark.startsWith(`${receiver.topic}/`) && mark !== markOf(receiver);
 }
 
-/** True for a message that was published with a delay. */
 export function hasDelay({ properties }: PulsarReceived): boolean {
-  return Number(getOwn(properties, DELAY_PROPERTY)) > 0;
+  return Number(getOwnProperty(properties, DELAY_PROPERTY)) > 0;
 }
 
 /**
  * Converts a received message to a delivery. Never throws. Contract: P1, P4, P10, P12a.
  *
- * @param queue The queue that it was received from.
- * @param received The Pulsar message.
  * @param hasOrderingUnit True if the subscriber keeps the order within each key. All messages
  *   without a key then form one ordering unit.
  */
@@ -181,14 +176,14 @@ export function toDelivery(
   hasOrderingUnit: boolean = false,
 ): Delivery {
   const { payload, properties, key, redeliveryCount } = received;
-  const route = getOwn(properties, JOB_PROPERTY);
-  const copyFor = getOwn(properties, MARK_PROPERTY);
+  const route = getOwnProperty(properties, JOB_PROPERTY);
+  const copyFor = getOwnProperty(properties, MARK_PROPERTY);
   return {
     queue,
     body: payload,
-    headers: userHeaders(properties),
-    schemaVersion: getOwn(properties, VERSION_PROPERTY),
-    counting: pulsarCounting(getOwn(properties, ATTEMPTS_PROPERTY), redeliveryCount),
+    headers: extractUserHeaders(properties),
+    schemaVersion: getOwnProperty(properties, VERSION_PROPERTY),
+    counting: pulsarCounting(getOwnProperty(properties, ATTEMPTS_PROPERTY), redeliveryCount),
     ...(route === undefined ? {} : { route }),
     ...(copyFor === undefined ? {} : { copyFor }),
     ...(key === undefined ? {} : { key }),
@@ -197,10 +192,10 @@ export function toDelivery(
 }
 
 /** Extracts the user's headers. Properties with an empty name or value are left out. */
-function userHeaders(properties: Properties): HeaderCarrier {
+function extractUserHeaders(properties: Properties): HeaderCarrier {
   let headers: Record<string, string> | undefined;
   for (const name in properties) {
-    if (name === "" || RESERVED.has(name) || !Object.hasOwn(properties, name)) continue;
+    if (name === "" || RESERVED_PROPERTIES.has(name) || !Object.hasOwn(properties, name)) continue;
     const value = properties[name]!;
     if (value === "") continue;
     (headers ??= Object.create(null) as Record<string, string>)[name] = value;
@@ -213,12 +208,12 @@ function userHeaders(properties: Properties): HeaderCarrier {
  * the message counts as delayed until `ageMs`, the time since its publish, reaches that delay.
  */
 export function toPeeked({ payload, properties, key }: PulsarReceived, ageMs: number): Peeked {
-  const state = Number(getOwn(properties, DELAY_PROPERTY)) > ageMs ? "delayed" : "ready";
-  const schemaVersion = getOwn(properties, VERSION_PROPERTY);
-  const copyFor = getOwn(properties, MARK_PROPERTY);
+  const state = Number(getOwnProperty(properties, DELAY_PROPERTY)) > ageMs ? "delayed" : "ready";
+  const schemaVersion = getOwnProperty(properties, VERSION_PROPERTY);
+  const copyFor = getOwnProperty(properties, MARK_PROPERTY);
   return {
     body: payload,
-    headers: userHeaders(properties),
+    headers: extractUserHeaders(properties),
     schemaVersion,
     state,
     ...(copyFor !== undefined && { copyFor }),
@@ -227,31 +222,32 @@ export function toPeeked({ payload, properties, key }: PulsarReceived, ageMs: nu
 }
 
 /**
- * Returns the metadata that tools need besides the body, headers and key. If a Pulsar client's own
+ * Returns the metadata that tools need besides the body, headers and key: why the message became a
+ * dead letter (`cause`), and the reserved properties to export (`native`). If a Pulsar client's own
  * dead-letter policy moved the message, the property `REAL_TOPIC` names the topic it came from.
- *
- * @param queueOf Maps a full topic name to its queue name.
  */
 export function originalOf(
   { properties }: PulsarReceived,
-  queueOf: (topic: string) => string,
+  toQueue: (topic: string) => string,
 ): Original {
-  const topic = getOwn(properties, "REAL_TOPIC");
+  const realTopic = getOwnProperty(properties, "REAL_TOPIC");
   const error = "the dead-letter policy of a Pulsar client moved it: it reached maxRedeliverCount";
   return {
-    cause: topic ? { reason: "maxRedeliverCount", error, queue: queueOf(topic) } : undefined,
+    cause: realTopic
+      ? { reason: "maxRedeliverCount", error, queue: toQueue(realTopic) }
+      : undefined,
     native: () =>
       Object.fromEntries(
         Object.entries(properties).filter(([name]) =>
-          RESERVED.has(name) && name !== DELAY_PROPERTY
+          RESERVED_PROPERTIES.has(name) && name !== DELAY_PROPERTY
         ),
       ),
   };
 }
 
 /**
- * For a message that is imported from an export, builds a stand-in for the Pulsar message that was
- * exported. Only its `properties` are set, to what `originalOf(...).native()` returned.
+ * When a tool imports an exported message, the original Pulsar message is gone. This builds a
+ * stand-in whose only field is `properties`: what `originalOf(...).native()` returned at export.
  */
 export function fromNative({ native }: Outgoing): PulsarReceived | undefined {
   return native === undefined ? undefined : { properties: native } as PulsarReceived;
@@ -262,7 +258,7 @@ function writeProjection(projection: Projection, properties: Record<string, stri
   properties[JOB_PROPERTY] = urn;
   if (traceId !== null) properties["bq-trace-id"] = traceId;
   if (messageId !== "") properties["bq-message-id"] = messageId;
-  // Any other version stays in the body only. As a property, it would make workers reject the
+  // A version other than 1 stays in the body only. As a property, it would make workers reject the
   // message as having an unsupported version.
   if (schemaVersion === 1) properties[VERSION_PROPERTY] = "1";
   if (lang !== "") properties["bq-source-lang"] = lang;
@@ -270,25 +266,25 @@ function writeProjection(projection: Projection, properties: Record<string, stri
 }
 
 /** Copies the reserved properties, except the delay and the mark, which belong to one publish. */
-function copyReserved(source: Properties, target: Record<string, string>): void {
-  for (const name of RESERVED) {
-    const value = getOwn(source, name);
+function copyReservedProperties(source: Properties, target: Record<string, string>): void {
+  for (const name of RESERVED_PROPERTIES) {
+    const value = getOwnProperty(source, name);
     if (value !== undefined && name !== DELAY_PROPERTY && name !== MARK_PROPERTY) {
       target[name] = value;
     }
   }
 }
 
-/** An undefined `key` inherits the key of `from`, and null means no key. Bytes must be UTF-8. */
+/** If `key` is undefined, a derived message inherits the original's key. Null means no key. */
 function resolveKey(
   { key, from }: Outgoing,
-  received: PulsarReceived | undefined,
+  original: PulsarReceived | undefined,
 ): string | undefined {
-  if (key === undefined) return from === undefined ? undefined : received?.key;
+  if (key === undefined) return from === undefined ? undefined : original?.key;
   if (key === null) return undefined;
   if (typeof key === "string") return key;
   try {
-    return decoder.decode(key);
+    return strictUtf8Decoder.decode(key);
   } catch (error) {
     throw new BabelQueueError(
       "unsupported",
@@ -298,7 +294,7 @@ function resolveKey(
   }
 }
 
-function getOwn(properties: Properties, name: string): string | undefined {
+function getOwnProperty(properties: Properties, name: string): string | undefined {
   return Object.hasOwn(properties, name) ? properties[name] : undefined;
 }
 
@@ -306,18 +302,15 @@ function getOwn(properties: Properties, name: string): string | undefined {
 const MAX_ATTEMPTS_VALUE = 2_147_483_647;
 
 /**
- * Reads the two attempt counts of a Pulsar message. A valid `bq-attempts` property replaces the
- * body's count, and the broker's `RedeliveryCount` is a lower bound. Contract: P10.
- *
- * @param property The `bq-attempts` property, as received.
- * @param redeliveryCount The broker's 0-based count.
- * @returns The counts that are valid.
+ * Reads the two attempt counts of a Pulsar message, and leaves out any that is invalid. The
+ * `bq-attempts` property becomes `replaces`, which overrides the body's count. The broker's 0-based
+ * `redeliveryCount` becomes `floor`, a lower bound. Contract: P10.
  */
-export function pulsarCounting(property: unknown, redeliveryCount: unknown): Counting {
+export function pulsarCounting(attemptsProperty: unknown, redeliveryCount: unknown): Counting {
   const counting = nativeCounting(redeliveryCount, 0);
-  if (typeof property !== "string" || !/^[0-9]+$/.test(property)) return counting;
-  const replaces = Number(property);
-  return replaces > MAX_ATTEMPTS_VALUE ? counting : { ...counting, replaces };
+  if (typeof attemptsProperty !== "string" || !/^[0-9]+$/.test(attemptsProperty)) return counting;
+  const attempts = Number(attemptsProperty);
+  return attempts > MAX_ATTEMPTS_VALUE ? counting : { ...counting, replaces: attempts };
 }
 
 /** Returns the message id as `partition:ledger:entry:batchIndex`, if the client exposes it. */

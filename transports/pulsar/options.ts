@@ -155,9 +155,9 @@ export interface PulsarOptions {
 export interface ResolvedOptions extends TopicSpace {
   /** The WebSocket URL, without a trailing slash. */
   readonly url: string;
-  /** The hosts of `url`. */
+  /** The hosts of `url`, and which of them to try next. */
   readonly hosts: Hosts;
-  /** The hosts of `adminUrl`. */
+  /** The hosts of `adminUrl`. The same object as `hosts` if one URL is derived from the other. */
   readonly adminHosts: Hosts;
   /** Set if the user gave a `pulsar://` URL, for which the transport creates a native client. */
   readonly serviceUrl: string | undefined;
@@ -186,8 +186,8 @@ const OPTION_CHECKS: { readonly [K in keyof Required<PulsarOptions>]: OptionChec
     const { createProducer, subscribe, getPartitionsForTopic } = (value ?? {}) as Partial<
       PulsarClient
     >;
-    const members = [createProducer, subscribe, getPartitionsForTopic];
-    if (members.some((member) => typeof member !== "function")) {
+    const requiredMethods = [createProducer, subscribe, getPartitionsForTopic];
+    if (requiredMethods.some((method) => typeof method !== "function")) {
       refuseOption(name, value, "a client of pulsar-client");
     }
   },
@@ -227,10 +227,10 @@ function checkPathSegment(name: string, value: unknown): void {
 function parseOrigin(option: string, value: unknown, ...schemes: readonly string[]): string {
   text(option, value);
   const url = cleanUrl(option, value as string);
-  const form = schemes.map((scheme) => `${scheme}://host:port`).join(" or ");
+  const expectedForm = schemes.map((scheme) => `${scheme}://host:port`).join(" or ");
   const { scheme, hosts, path = "", query, username } = readBrokerUrl(url, {
     option,
-    form,
+    form: expectedForm,
     schemes,
     manyHosts: true,
   });
@@ -239,7 +239,7 @@ function parseOrigin(option: string, value: unknown, ...schemes: readonly string
   ) {
     throw new BabelQueueError(
       "invalid_option",
-      `Cannot use option '${option}': it must be a URL of the form ${form}, which ends with the port`,
+      `Cannot use option '${option}': it must be a URL of the form ${expectedForm}, which ends with the port`,
     );
   }
   const addresses = hosts.map(({ host, port }) =>
@@ -260,7 +260,7 @@ function isNativeUrl(url: string): boolean {
 export function resolveOptions(userOptions: PulsarOptions): ResolvedOptions {
   const options = checkOptions(userOptions, OPTION_CHECKS);
   const { client, clientOptions = {}, credentials } = options;
-  if (client !== undefined) refuseWith("'client'", options, ["url", ...WEBSOCKET_OPTIONS]);
+  if (client !== undefined) rejectConflicts("'client'", options, ["url", ...WEBSOCKET_OPTIONS]);
   const url = parseOrigin("url", options.url ?? "ws://localhost:8080", ...URL_SCHEMES);
   const serviceUrl = isNativeUrl(url) ? url : undefined;
   if (serviceUrl !== undefined) checkNativeUrlOptions(options);
@@ -297,7 +297,7 @@ export function resolveOptions(userOptions: PulsarOptions): ResolvedOptions {
 
 /** Rejects the options that would have no effect with a `pulsar://` URL. */
 function checkNativeUrlOptions(options: PulsarOptions): void {
-  refuseWith("a pulsar:// URL", options, WEBSOCKET_OPTIONS);
+  rejectConflicts("a pulsar:// URL", options, WEBSOCKET_OPTIONS);
   if (options.clientOptions?.["serviceUrl"] === undefined) return;
   throw new BabelQueueError(
     "invalid_option",
@@ -307,29 +307,29 @@ function checkNativeUrlOptions(options: PulsarOptions): void {
 }
 
 /** Throws if any option in `names` is set. `nativeSetting` is what selected the native client. */
-function refuseWith(
+function rejectConflicts(
   nativeSetting: string,
   options: PulsarOptions,
   names: readonly (keyof PulsarOptions)[],
 ): void {
-  const conflicting = names.find((name) => options[name] !== undefined);
-  if (conflicting === undefined) return;
+  const conflictingName = names.find((name) => options[name] !== undefined);
+  if (conflictingName === undefined) return;
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot set option '${conflicting}' together with ${nativeSetting}: it applies to WebSockets only`,
+    `Cannot set option '${conflictingName}' together with ${nativeSetting}: it applies to WebSockets only`,
   );
 }
 
-/** Returns a warning if a TLS option is set but the URL has no TLS. Only its scheme enables TLS. */
+/** Returns a warning if a TLS option is set in vain, because only the URL's scheme enables TLS. */
 export function tlsWarningOf(options: ResolvedOptions): string | undefined {
   const { adminUrl, client, clientOptions, serviceUrl, url } = options;
   if (client !== undefined || /^(wss|pulsar\+ssl):/.test(serviceUrl ?? url)) return undefined;
   // Bun's `tls` option also applies to the admin API, so it is useful if `adminUrl` is HTTPS.
-  const platformOptions = adminUrl?.startsWith("https:") ? [] : ["tls"];
-  const name = [...platformOptions, "ssl", "tlsTrustCertsFilePath"].find((key) =>
+  const platformTlsOptions = adminUrl?.startsWith("https:") ? [] : ["tls"];
+  const ignoredOption = [...platformTlsOptions, "ssl", "tlsTrustCertsFilePath"].find((key) =>
     clientOptions[key]
   );
-  if (name === undefined) return undefined;
+  if (ignoredOption === undefined) return undefined;
   const scheme = serviceUrl === undefined ? "wss" : "pulsar+ssl";
-  return `'clientOptions.${name}' does not turn TLS on: use a ${scheme}:// URL`;
+  return `'clientOptions.${ignoredOption}' does not turn TLS on: use a ${scheme}:// URL`;
 }

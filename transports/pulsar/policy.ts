@@ -16,7 +16,7 @@ export type PulsarSubscriptionType = "Exclusive" | "Failover" | "Shared" | "KeyS
  * @internal Exported for the packages of this library.
  */
 export interface PulsarPolicyOptions {
-  /** The type of the subscription. */
+  /** Decides who delays a retry: the broker on `Shared` and `KeyShared`, otherwise the worker. */
   readonly subscriptionType: PulsarSubscriptionType;
 }
 
@@ -24,7 +24,7 @@ export interface PulsarPolicyOptions {
  * Returns the queue name of a topic: the part after the last slash, without a partition number.
  *
  * @param topic A queue name or a full topic name.
- * @returns The queue name.
+ * @returns For example, `orders` for `persistent://public/default/orders-partition-2`.
  * @internal Exported for the packages of this library.
  */
 // Contract: P2.
@@ -45,7 +45,6 @@ export function isShared(type: PulsarSubscriptionType): boolean {
   return type === "Shared" || type === "KeyShared";
 }
 
-/** Strips the partition suffix, if any, from a topic name. */
 export function withoutPartition(topic: string): string {
   return topic.replace(/-partition-[0-9]+$/, "");
 }
@@ -70,13 +69,20 @@ export function pulsarPolicy(options: PulsarPolicyOptions): SettlementPolicy {
     retry: "possible",
     retryDelay: Object.freeze({ kind: canDelay ? "native" : "local" }),
     release: "counted",
+    // A _poison_ message has an invalid body. If dead-lettering is off, it is retried.
     poison: Object.freeze({ deletable: true, off: "retry", optedOut: "drop" }),
+    // If dead-lettering is off, drop a message with an unsupported schema version (_gated_), and a
+    // message with no attempts left (_exhausted_).
     gatedOff: "drop",
     exhaustedOff: "drop",
+    // If a retry copy or a dead letter cannot be published, requeue the original.
     writeFailed: Object.freeze({ kind: "return", localDelayMs: 0 }),
+    // A message that is requeued before its handler starts keeps its position and uses no attempt.
     returnsInPlace: true,
+    // The most messages that the worker may prefetch.
     maxLookAhead: 1_000,
     shutdown: "leave",
+    // The broker's redelivery count travels as metadata, outside the body.
     brokerCount: "beside",
     missingAttempts: "dispatch",
   });

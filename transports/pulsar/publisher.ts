@@ -1,9 +1,9 @@
 /**
  * Publishes to Pulsar, with one producer for each topic.
  *
- * 1. `Publisher` encodes the messages and passes them to a `PublishWindow`. That groups them into
- *    batches, limits how many are in flight, and gives each message one _outcome_ by its deadline:
- *    confirmed, failed (not stored) or uncertain (perhaps stored).
+ * 1. `Publisher` encodes the messages and passes them to a `PublishWindow`. The window groups them
+ *    into batches, limits how many are in flight, and gives each message one _outcome_ by its
+ *    deadline: confirmed, failed (not stored) or uncertain (perhaps stored).
  * 2. The topic's `TopicPublisher` keeps the messages as _unsent_ while it _dials_, that is, opens a
  *    producer. Once sent, they are _unconfirmed_ until the broker answers.
  *
@@ -50,27 +50,27 @@ const BATCH_LIMITS: BatchLimits = {
   maxBytes: 1_048_576,
   maxOpenBytes: 8 * 1_048_576,
 };
-/** Each producer has its own socket, so with this many open, adding one closes idle ones first. */
-const MAX_IDLE_PRODUCERS = 32;
+/** Each producer has a socket. With this many open, idle ones are closed before one is added. */
+const PRODUCER_SOFT_LIMIT = 32;
 /** Number of times per `keepAliveMs` that a producer's health is checked. */
 const CHECKS_PER_KEEP_ALIVE = 2;
-/** How often a hanging dial queries the admin API for whether the topic refuses producers. */
+/** While a dial hangs, how often to check in the admin API whether the topic refuses producers. */
 const REFUSAL_POLL_MS = 1_000;
 /** How long `close` waits for pending subscription checks. */
-const CHECK_TIMEOUT_MS = 500;
+const CHECKS_WAIT_MS = 500;
 /** Maximum number of queues whose subscription check is remembered. The oldest are evicted. */
 const MAX_CHECKED_QUEUES = 1_000;
 
 const CONFIRMED: PublishOutcome = { status: "confirmed" };
 
-/** A message in the form that the client sends. */
 interface EncodedMessage {
+  /** Matches the broker's answer to this message. Ids increase in publish order. */
   readonly id: number;
   readonly key: string | undefined;
   readonly encoded: Encoded;
 }
 
-type Pending = PendingPublish<EncodedMessage>;
+type PendingMessage = PendingPublish<EncodedMessage>;
 
 /** Publishes to any queue, through one `TopicPublisher` for each. */
 export class Publisher {
@@ -80,33 +80,33 @@ export class Publisher {
   readonly #admin: Admin;
   /** By queue, the pending or finished check that its topic has a subscription or retention. */
   readonly #subscriptionChecks: Map<string, Promise<void>> = new BoundedMap(MAX_CHECKED_QUEUES);
-  /** The queues that passed that check. They are checked again if the topic may be a new one. */
-  readonly #passedQueues: Map<string, true> = new BoundedMap(MAX_CHECKED_QUEUES);
+  /** The queues that passed that check. They are checked again if the topic may be recreated. */
+  readonly #verifiedQueues: Map<string, true> = new BoundedMap(MAX_CHECKED_QUEUES);
   /** Cancels the checks that are still pending at the end of `close`. */
-  readonly #cancelChecks: AbortController = new AbortController();
+  readonly #checksAborter: AbortController = new AbortController();
   readonly #window: PublishWindow<EncodedMessage>;
-  #nextId = 0;
+  #nextMessageId = 0;
 
-  constructor(connections: Connections, admin: Admin, closed: AbortSignal) {
+  constructor(connections: Connections, admin: Admin, transportClosed: AbortSignal) {
     this.#connections = connections;
     this.#admin = admin;
     const isOrdered = connections.options.subscriptionType !== "Shared";
     this.#window = new PublishWindow({
-      closed,
+      closed: transportClosed,
       limits: BATCH_LIMITS,
       bytesOf: ({ encoded }) => encoded.length,
       // If a message is not confirmed, the unsent messages with the same key in that `publish` call
       // fail, so that they cannot overtake it. On an ordered subscription, all messages without a
       // key count as having the same key.
       unitOf: ({ key }) => key ?? (isOrdered ? "" : undefined),
-      send: (queue, batch, ended) => {
+      send: (queue, batch, batchDone) => {
         if (this.#topicPublishers.get(queue)?.stale) this.#closeTopic(queue);
-        return (this.#topicPublishers.get(queue) ?? this.#addTopic(queue)).send(batch, ended);
+        return (this.#topicPublishers.get(queue) ?? this.#addTopic(queue)).send(batch, batchDone);
       },
       // Names the cause in the error of a publish that times out.
       obstacleOf: (queue) =>
-        closed.aborted ? undefined : this.#topicPublishers.get(queue)?.dialError,
-      outcomeOf,
+        transportClosed.aborted ? undefined : this.#topicPublishers.get(queue)?.dialError,
+      outcomeOf: unansweredOutcome,
     });
   }
 
@@ -124,7 +124,7 @@ export class Publisher {
     signal: AbortSignal | undefined,
   ): Promise<readonly PublishOutcome[]> {
     const encodedOrErrors = messages.map((message): EncodedMessage | Error => {
-      const id = this.#nextId++;
+      const id = this.#nextMessageId++;
       try {
         return { id, key: message.key, encoded: this.#connections.adapter.encode(message, id) };
       } catch (error) {
@@ -138,14 +138,13 @@ export class Publisher {
     return this.#window.publish(queue, encodedOrErrors, signal);
   }
 
-  /** Closes every producer. */
   async close(signal: AbortSignal | undefined): Promise<void> {
     for (const queue of this.#topicPublishers.keys()) this.#closeTopic(queue, signal);
     // Wait briefly for the checks, so that a program that publishes once and exits is warned too.
     const { clock } = this.#connections.context;
     const checksDone = firstOf(Promise.all(this.#subscriptionChecks.values()), signal, () => []);
-    await Promise.all([...this.#pendingCloses, sleep(clock, CHECK_TIMEOUT_MS, checksDone)]);
-    this.#cancelChecks.abort();
+    await Promise.all([...this.#pendingCloses, sleep(clock, CHECKS_WAIT_MS, checksDone)]);
+    this.#checksAborter.abort();
   }
 
   /** Warns, once, if the broker may discard the queue's messages. Publishes do not wait for it. */
@@ -155,21 +154,21 @@ export class Publisher {
     const topic = Topic.of(queue, options);
     const fault = noSubscription(topic);
     const message = `${fault.message}; ${fault.cure}`;
-    const check = this.#admin.keepsNothing(topic, this.#cancelChecks.signal).then((mayDiscard) => {
+    const check = this.#admin.keepsNothing(topic, this.#checksAborter.signal).then((mayDiscard) => {
       if (mayDiscard) context.emit({ type: "warning", code: "noSubscription", message });
-      else this.#passedQueues.set(queue, true);
+      else this.#verifiedQueues.set(queue, true);
     }, () => {});
     this.#subscriptionChecks.set(queue, check);
   }
 
   #addTopic(queue: string): TopicPublisher {
     for (const [name, { idle }] of this.#topicPublishers) {
-      if (idle && this.#topicPublishers.size >= MAX_IDLE_PRODUCERS) this.#closeTopic(name);
+      if (idle && this.#topicPublishers.size >= PRODUCER_SOFT_LIMIT) this.#closeTopic(name);
     }
     const publisher = new TopicPublisher(queue, this.#connections, this.#admin, {
       opened: () => this.#checkSubscription(queue),
       beganLedger: () => {
-        if (this.#passedQueues.delete(queue) && this.#subscriptionChecks.delete(queue)) {
+        if (this.#verifiedQueues.delete(queue) && this.#subscriptionChecks.delete(queue)) {
           this.#checkSubscription(queue);
         }
       },
@@ -180,10 +179,10 @@ export class Publisher {
   }
 
   #closeTopic(queue: string, signal?: AbortSignal): void {
-    const closed = this.#topicPublishers.get(queue)!.close(signal).finally(() =>
-      this.#pendingCloses.delete(closed)
+    const pendingClose = this.#topicPublishers.get(queue)!.close(signal).finally(() =>
+      this.#pendingCloses.delete(pendingClose)
     );
-    this.#pendingCloses.add(closed);
+    this.#pendingCloses.add(pendingClose);
     this.#topicPublishers.delete(queue);
   }
 }
@@ -192,7 +191,7 @@ export class Publisher {
  * Returns the outcome of a message that got no answer: uncertain if it was sent, and otherwise
  * failed. A failure whose cause is a `BabelQueueError`, as from a dial, reports it unwrapped.
  */
-function outcomeOf(action: string, cause: unknown, wasSent: boolean): PublishOutcome {
+function unansweredOutcome(action: string, cause: unknown, wasSent: boolean): PublishOutcome {
   if (wasSent) return uncertainOutcome(action, cause);
   return cause instanceof BabelQueueError
     ? { status: "failed", error: cause }
@@ -204,8 +203,8 @@ interface TopicListener {
   /** A producer is open, so the topic exists. */
   opened(): void;
   /**
-   * A message was stored as the first entry of a ledger. The topic may have been deleted and
-   * created again, of which this is the only sign.
+   * A message was stored as the first entry of a ledger. This is the only sign that the topic may
+   * have been deleted and created again.
    */
   beganLedger(): void;
   /** The producer is stale and should be closed. */
@@ -227,16 +226,16 @@ class TopicPublisher {
   readonly #topic: Topic;
   readonly #admin: Admin;
   readonly #listener: TopicListener;
-  readonly #unsent: Set<Pending> = new Set();
-  readonly #unconfirmed: Map<number, Pending> = new Map();
-  readonly #closing: AbortController = new AbortController();
+  readonly #unsent: Set<PendingMessage> = new Set();
+  readonly #unconfirmed: Map<number, PendingMessage> = new Map();
+  readonly #closeAborter: AbortController = new AbortController();
   #isDialling = false;
   /** Detects orphans for the open producer. Unused if the queue names a single partition. */
-  #partitions: Partitions | undefined;
-  /** The id of the last message that was sent right after a dial, or -1 if there was none. */
+  #partitionVerifier: Partitions | undefined;
+  /** The id of the last message that waited for a dial, or -1 if none has. */
   #lastIdSentAtDial = -1;
   /** Number of consecutive health checks that found unconfirmed messages and no new answer. */
-  #silentChecks = 0;
+  #silentCheckCount = 0;
   /** When an idle producer becomes stale, by `Clock.elapsed`. 0 means as soon as it is idle. */
   #staleAtMs = 0;
 
@@ -270,16 +269,16 @@ class TopicPublisher {
     return this.idle && this.#connections.context.clock.elapsed() >= this.#staleAtMs;
   }
 
-  /** Sends a batch after the earlier ones. `ended` resolves when each message has its outcome. */
-  async send(batch: readonly Pending[], ended: Promise<void>): Promise<void> {
+  /** Sends a batch after the earlier ones. `batchDone` resolves once all outcomes are known. */
+  async send(batch: readonly PendingMessage[], batchDone: Promise<void>): Promise<void> {
     for (const pending of batch) this.#unsent.add(pending);
     this.#flush();
-    await ended;
+    await batchDone;
     for (const pending of batch) this.#unsent.delete(pending);
   }
 
   close(signal: AbortSignal | undefined): Promise<void> {
-    this.#closing.abort();
+    this.#closeAborter.abort();
     this.#unsent.clear();
     return this.#connection.close(signal);
   }
@@ -288,13 +287,13 @@ class TopicPublisher {
     const { adapter, context: { clock } } = this.#connections;
     const topic = this.#topic;
     if (withoutPartition(topic.name) === topic.name) {
-      this.#partitions = new Partitions(() => adapter.partitions(topic), clock);
+      this.#partitionVerifier = new Partitions(() => adapter.partitions(topic), clock);
     }
-    const partitions = this.#partitions;
+    const verifier = this.#partitionVerifier;
     return adapter.openProducer(topic, (id, error, receipt) => {
-      // `#resendOnNewProducer` discards `#partitions` and sends the same ids again. So if it has
-      // changed, this answer is from a replaced producer, and must be ignored.
-      if (partitions === this.#partitions) this.#onAnswer(id, error, receipt);
+      // `#resendOnNewProducer` discards the verifier and sends the same ids again. So if the
+      // verifier has changed, this answer is from a replaced producer, and must be ignored.
+      if (verifier === this.#partitionVerifier) this.#onAnswer(id, error, receipt);
     }, dial);
   }
 
@@ -303,7 +302,7 @@ class TopicPublisher {
     if (this.#unsent.size === 0) return;
     const producer = this.#connection.current;
     if (producer === undefined) return void this.#dial();
-    if (this.#unconfirmed.size === 0) this.#silentChecks = 0;
+    if (this.#unconfirmed.size === 0) this.#silentCheckCount = 0;
     for (const pending of this.#unsent) {
       this.#unsent.delete(pending);
       if (pending.ended) continue;
@@ -323,7 +322,7 @@ class TopicPublisher {
     const { clock, random } = this.#connections.context;
     for (let failures = 0; this.#unsent.size > 0; failures++) {
       const dialEnded = new AbortController();
-      void this.#findRefusalWhileDialling(dialEnded.signal);
+      void this.#pollForRefusal(dialEnded.signal);
       const error = await this.#connection.open().then(
         () => undefined,
         (error: ConnectionError) => error,
@@ -332,13 +331,13 @@ class TopicPublisher {
       if (error === undefined) break;
       if (error.fatal) this.#failUnsent(error);
       else {
-        // A publish may time out while `#findRefusal` is running, and needs some cause to report.
+        // A publish may time out during `#diagnoseRefusal`, and needs some cause to report.
         this.dialError ??= error;
-        const isRefused = await this.#findRefusal(this.#closing.signal, error);
+        const isRefused = await this.#diagnoseRefusal(this.#closeAborter.signal, error);
         if (!isRefused) this.dialError = error;
       }
       if (this.#unsent.size > 0) {
-        await clock.sleep(reconnectDelayMs(failures, random()), this.#closing.signal);
+        await clock.sleep(reconnectDelayMs(failures, random()), this.#closeAborter.signal);
       }
     }
     this.dialError = undefined;
@@ -348,20 +347,23 @@ class TopicPublisher {
     this.#flush();
   }
 
-  /** While the backlog quota is exceeded, a client may let a dial hang without giving a reason. */
-  async #findRefusalWhileDialling(dialEnded: AbortSignal): Promise<void> {
+  /**
+   * Polls the admin API during a dial, because a client may let the dial hang without giving a
+   * reason while the backlog quota is exceeded.
+   */
+  async #pollForRefusal(dialEnded: AbortSignal): Promise<void> {
     while (!dialEnded.aborted) {
       await this.#connections.context.clock.sleep(REFUSAL_POLL_MS, dialEnded);
-      if (!dialEnded.aborted && this.#unsent.size > 0) await this.#findRefusal(dialEnded);
+      if (!dialEnded.aborted && this.#unsent.size > 0) await this.#diagnoseRefusal(dialEnded);
     }
   }
 
   /**
    * Finds out why the topic refuses a producer, such as an exceeded quota, and stores that in
    * `dialError`. Unless the refusal is temporary, it also fails the unsent messages. Returns false
-   * if it finds no reason. `error` is absent while the dial still hangs.
+   * if it finds no reason. `error` is the dial's error, and is absent while the dial still hangs.
    */
-  async #findRefusal(signal: AbortSignal, error?: ConnectionError): Promise<boolean> {
+  async #diagnoseRefusal(signal: AbortSignal, error?: ConnectionError): Promise<boolean> {
     const status = statusOf(error) ?? 0;
     // A failed WebSocket handshake shows only an HTTP status. A 401 or 404 explains itself. From
     // 409 up, the topic's state or policy may be the cause, and the admin API can reveal that.
@@ -381,20 +383,20 @@ class TopicPublisher {
   #onAnswer(id: number, error: string | undefined, receipt: Receipt | undefined): void {
     if (receipt?.entry === 0) this.#listener.beganLedger();
     if (!this.#unconfirmed.has(id)) return;
-    this.#silentChecks = 0;
-    const partitions = this.#partitions;
+    this.#silentCheckCount = 0;
+    const verifier = this.#partitionVerifier;
     // An unpartitioned topic, whose receipts have a negative partition, can have no orphans.
-    if (error !== undefined || !partitions || !receipt || receipt.partition < 0) {
+    if (error !== undefined || !verifier || !receipt || receipt.partition < 0) {
       return this.#setOutcome(id, error);
     }
     // A producer looks its partitions up when it opens, so its first messages cannot reach an
     // orphan.
-    if (id <= this.#lastIdSentAtDial) partitions.trust(receipt.ledger);
+    if (id <= this.#lastIdSentAtDial) verifier.trust(receipt.ledger);
     // `verify` returns undefined for a known partition and ledger, and otherwise asks the broker.
-    const verified = partitions.verify(receipt.partition, receipt.ledger);
-    if (verified === undefined) return this.#setOutcome(id);
-    void verified.then((belongsToTopic) => {
-      if (partitions !== this.#partitions || !this.#unconfirmed.has(id)) return;
+    const lookup = verifier.verify(receipt.partition, receipt.ledger);
+    if (lookup === undefined) return this.#setOutcome(id);
+    void lookup.then((belongsToTopic) => {
+      if (verifier !== this.#partitionVerifier || !this.#unconfirmed.has(id)) return;
       if (belongsToTopic) this.#setOutcome(id);
       else this.#resendOnNewProducer();
     });
@@ -402,14 +404,14 @@ class TopicPublisher {
 
   /** Replaces a producer whose partitions were deleted, and resends its unconfirmed messages. */
   #resendOnNewProducer(): void {
-    if (this.#closing.signal.aborted) return;
+    if (this.#closeAborter.signal.aborted) return;
     const unfinished = [...this.#unconfirmed.values(), ...this.#unsent].filter(({ ended }) =>
       !ended
     );
     this.#unconfirmed.clear();
     this.#unsent.clear();
     for (const pending of unfinished) this.#unsent.add(pending);
-    this.#partitions = undefined;
+    this.#partitionVerifier = undefined;
     this.#connection.drop(new Error("the topic was deleted with its partitions"));
   }
 
@@ -419,6 +421,7 @@ class TopicPublisher {
     pending.end(error === undefined ? CONFIRMED : publishFailure(this.#action, error));
     if (!this.idle) return;
     const { context: { clock }, options: { keepAliveMs } } = this.#connections;
+    // An error may have broken the producer permanently, so it becomes stale immediately.
     this.#staleAtMs = error === undefined ? clock.elapsed() + 2 * keepAliveMs : 0;
   }
 
@@ -428,13 +431,13 @@ class TopicPublisher {
    */
   async #monitorHealth(): Promise<void> {
     const { context: { clock }, options: { keepAliveMs } } = this.#connections;
-    const { signal } = this.#closing;
+    const { signal } = this.#closeAborter;
     let previousOldestId: number | undefined;
     for (;;) {
       await clock.sleep(keepAliveMs / CHECKS_PER_KEEP_ALIVE, signal);
       if (signal.aborted) return;
       if (this.stale && this.#connection.current !== undefined) return this.#listener.expired();
-      if (this.#unconfirmed.size > 0 && ++this.#silentChecks > 2 * CHECKS_PER_KEEP_ALIVE) {
+      if (this.#unconfirmed.size > 0 && ++this.#silentCheckCount > 2 * CHECKS_PER_KEEP_ALIVE) {
         this.#connection.drop(new Error(`the broker was silent for ${2 * keepAliveMs} ms`));
       }
       const [oldestId] = this.#unconfirmed.keys();
@@ -446,8 +449,8 @@ class TopicPublisher {
 
   /** `pulsar-client` waits forever to send to a partition that the topic no longer has. */
   async #resendIfPartitionsShrank(): Promise<void> {
-    const partitions = this.#partitions;
-    if (await partitions?.haveShrunk() && partitions === this.#partitions) {
+    const verifier = this.#partitionVerifier;
+    if (await verifier?.haveShrunk() && verifier === this.#partitionVerifier) {
       this.#resendOnNewProducer();
     }
   }

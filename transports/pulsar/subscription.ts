@@ -21,8 +21,8 @@
  * without a consumer means a crash. A message that was involved in two crashes is a _suspect_. The
  * worker runs it alone, so that a further crash can be blamed on it.
  *
- * Order has two independent sources: the broker's subscription type (`ordered`), and a user's limit
- * of one running message for each key (`ordersKeys`), which the worker enforces even on `Shared`.
+ * Order has two independent sources. One is the broker's subscription type (`ordered`). The other
+ * is a user's limit of one running message per key (`ordersKeys`), which also applies on `Shared`.
  *
  * A producer may pack messages into a _batch_, which the broker redelivers whole unless one
  * consumer acknowledges all of it. `Contract:` cites the rules in `docs/contract/`.
@@ -83,11 +83,10 @@ const MAX_CONCURRENT_RECEIVES = 2;
 /** How long a receive or a settlement waits for a read or write of the crash notes. */
 const NOTES_TIMEOUT_MS = 2_000;
 /** How long `close` usually waits for the worker's name to be removed from the crash notes. */
-const LEAVE_TIMEOUT_MS = 600;
-/** How long `close` then spends on checking that no other worker has written the name back. */
-const CONFIRM_LEAVE_TIMEOUT_MS = 200;
+const NAME_REMOVAL_TIMEOUT_MS = 600;
+/** How long `close` then waits to check that no other worker has written the name back. */
+const CONFIRM_REMOVAL_TIMEOUT_MS = 200;
 
-/** The arguments of a {@linkcode PulsarSource}. */
 export interface SourceSetup {
   readonly connections: Connections;
   readonly publisher: Publisher;
@@ -95,7 +94,7 @@ export interface SourceSetup {
   readonly notes: CrashNotes;
   /** By queue, the `#workerName` of the source that closed last. */
   readonly lastClosed: Map<string, string>;
-  /** The queues whose topic is known to need no watch on its partitions. */
+  /** The queues whose partition count is not polled: they have none, or it cannot be read. */
   readonly unpartitioned: Set<string>;
   /**
    * The number of messages to receive. A _snapshot_ subscriber, such as a redrive, receives only as
@@ -140,12 +139,13 @@ export class PulsarSource implements Source<Arrival> {
    */
   readonly #handOver: HandOver | undefined;
   /** Set while the worker's name is being entered in the crash notes. */
-  #joining: Promise<void> | undefined;
+  #joinWrite: Promise<void> | undefined;
   readonly #subscriptionKeeper: SubscriptionKeeper;
   /** Makes the worker resubscribe when its partitioned topic was deleted or created again. */
   readonly #partitionWatch: PartitionWatch;
-  /** This topic and subscription, for `#addressToSelf`. */
+  /** The topic and subscription to which this source's copies are addressed. */
   readonly #addressee: Addressee;
+  /** Tracks which messages of each batch have arrived, been delivered and been acknowledged. */
   readonly #batches: Batches;
   readonly #duplicateDetector: Repeats = new Repeats();
   /**
@@ -154,9 +154,10 @@ export class PulsarSource implements Source<Arrival> {
    */
   readonly #batchFinisher: BatchFinisher;
   readonly #receives: Receives;
-  #lastUnitNumber = 0;
+  /** Numbers the ordering units that `#toBookedDelivery` invents. */
+  #lastOrderingUnit = 0;
   /** Time of the open consumer's last acknowledgement, by `Clock.elapsed`. `-Infinity` if none. */
-  #acknowledgedAtMs = -Infinity;
+  #lastAckAtMs = -Infinity;
 
   constructor(book: Book<Arrival>, setup: SourceSetup) {
     const { connections, publisher } = setup;
@@ -180,8 +181,8 @@ export class PulsarSource implements Source<Arrival> {
       this.#batches,
       clock,
       ended,
-      this.ordered ? undefined : (rest, signal) => {
-        const copies = rest.map((received) =>
+      this.ordered ? undefined : (remainingMessages, signal) => {
+        const copies = remainingMessages.map((received) =>
           this.#addressToSelf({ ...received, deliverAfterMs: undefined })
         );
         return publisher.publish(queue, copies, signal);
@@ -199,7 +200,7 @@ export class PulsarSource implements Source<Arrival> {
     // subscriber the buffer does so, by delivering one message of a key at a time.
     const orderKeeper = !this.ordered ? "nobody" : isWorker ? "subscriber" : "buffer";
     const deliver = (received: PulsarReceived): Delivery =>
-      this.#answerOrder.made(this.#deliver(received, orderKeeper === "subscriber"));
+      this.#answerOrder.made(this.#toBookedDelivery(received, orderKeeper === "subscriber"));
     const arrived = (received: PulsarReceived): void => this.#onArrival(received);
     const usesNativeClient = (options.client ?? options.serviceUrl) !== undefined;
     this.#consumerSize = new ConsumerSize(book.options, this.#flow, {
@@ -250,8 +251,8 @@ export class PulsarSource implements Source<Arrival> {
   join(): void {
     const { stopped, options: { concurrency = 1 } } = this.#book;
     if (this.#crashNotes === undefined || stopped.aborted) return;
-    this.#joining = this.#awaitNotes(this.#crashNotes.join(this.#workerName, concurrency))
-      .then(() => void (this.#joining = undefined));
+    this.#joinWrite = this.#awaitNotes(this.#crashNotes.join(this.#workerName, concurrency))
+      .then(() => void (this.#joinWrite = undefined));
   }
 
   /** Applies a new `window`: the number of unsettled messages that the worker wants. */
@@ -262,7 +263,7 @@ export class PulsarSource implements Source<Arrival> {
 
   /**
    * Records a crash in advance, before a suspect runs alone, because a dead worker can write
-   * nothing. `settle` undoes that record, and so does a call with `isAlone` false.
+   * nothing. `settle` undoes that record, and so does a call with `isAlone` set to false.
    */
   async runsAlone(
     { delivery: { crashes }, handle }: BookEntry<Arrival>,
@@ -279,7 +280,7 @@ export class PulsarSource implements Source<Arrival> {
   }
 
   #receiveOnceJoined(max: number, waitMs: number): Promise<readonly Delivery[]> {
-    if (this.#joining) return this.#joining.then(() => this.#receiveOnceJoined(max, waitMs));
+    if (this.#joinWrite) return this.#joinWrite.then(() => this.#receiveOnceJoined(max, waitMs));
     return this.#receives.receive(max, waitMs);
   }
 
@@ -311,10 +312,10 @@ export class PulsarSource implements Source<Arrival> {
 
   /**
    * More permits leave more messages in the buffer, where a fair worker cannot choose among them.
-   * So its limit rises only while the arrivals can be republished for other workers.
+   * So its permit limit rises only while `#handOver` can republish the arrivals for other workers.
    */
   #adjustFairPermitLimit(received: PulsarReceived): void {
-    if (this.#handOver !== undefined && this.#mayCopy(received)) this.#flow.raisePermitLimit();
+    if (this.#handOver !== undefined && this.#canRepublish(received)) this.#flow.raisePermitLimit();
     else this.#flow.resetPermitLimit();
     this.#handOver?.start();
   }
@@ -324,26 +325,26 @@ export class PulsarSource implements Source<Arrival> {
    * may crash this process too. So the buffer delivers nothing until their ids are in the notes.
    */
   #recordIfInherited(notes: CrashNotes, received: PulsarReceived): void {
-    // If keys run serially, only the first message of each key starts immediately. When the admin
-    // API is slow, only that message is listed.
+    // If the messages of a key run one at a time, only the first of each key starts immediately.
+    // So when the admin API is slow, the notes list only that message.
     const runsKeysSerially = this.ordered && (this.#book.options.batchSize ?? 1) === 1;
     // A redelivery makes the notes check for dead workers. More messages may arrive during that
     // check, so afterwards list the whole buffer.
     const crashCheck = notes.arrived(received);
-    const listed = crashCheck?.then(async () => {
+    const notesWritten = crashCheck?.then(async () => {
       await Promise.all(
         this.#buffer.messages.map((buffered) =>
           notes.listIfFromCrashedWorker(buffered, runsKeysSerially)
         ),
       );
     }) ?? notes.listIfFromCrashedWorker(received, runsKeysSerially);
-    if (listed !== undefined) this.#buffer.hold(this.#awaitNotes(listed));
+    if (notesWritten !== undefined) this.#buffer.hold(this.#awaitNotes(notesWritten));
   }
 
   /**
-   * A `return` requeues the message itself; `unstarted` means that no handler has run. A `retry`
-   * replaces the message with a copy that has a new attempt count, and a `release` with a copy that
-   * has the same body.
+   * Settles a delivery, and updates the crash notes. The settlement `return` requeues the message
+   * itself, and is `unstarted` if no handler has run. `retry` replaces the message with a copy that
+   * has a new attempt count, and `release` replaces it with a copy that has the same body.
    */
   settle(
     entry: BookEntry<Arrival>,
@@ -368,7 +369,7 @@ export class PulsarSource implements Source<Arrival> {
     entry: BookEntry<Arrival>,
     settlement: SourceSettlement,
   ): SettleResult | Promise<SettleResult> {
-    const { delivery: from, handle: { received } } = entry;
+    const { delivery, handle: { received } } = entry;
     switch (settlement.kind) {
       case "ack":
         return this.#acknowledgeDelivery(received);
@@ -376,20 +377,23 @@ export class PulsarSource implements Source<Arrival> {
         return this.#requeues.requeueAfterDelay(received);
       case "retry": {
         const { body, attempts, delayMs } = settlement;
-        const copy = toMessage({ body, from, delayMs }, received, attempts);
-        return this.#publishThenAcknowledge(entry, from.queue, this.#addressToSelf(copy));
+        const copy = toMessage({ body, from: delivery, delayMs }, received, attempts);
+        return this.#publishThenAcknowledge(entry, delivery.queue, this.#addressToSelf(copy));
       }
       case "release": {
-        const copy = toMessage({ body: from.body, from, delayMs: settlement.delayMs }, received);
-        return this.#publishThenAcknowledge(entry, from.queue, this.#addressToSelf(copy));
+        const copy = toMessage(
+          { body: delivery.body, from: delivery, delayMs: settlement.delayMs },
+          received,
+        );
+        return this.#publishThenAcknowledge(entry, delivery.queue, this.#addressToSelf(copy));
       }
       case "deadLetter": {
         // A message that was rejected for its schema version keeps that version as a dead letter.
         // Contract: G25, P16.
-        const outgoing = outgoingRecord(from, settlement);
+        const outgoing = outgoingRecord(delivery, settlement);
         const deadLetter = toMessage(outgoing, received);
         // When a dead letter is too large, the worker falls back to the original bytes
-        // (`verbatim`). One more property could make those too large as well.
+        // (`verbatim`). Addressing adds a property, which could make those too large as well.
         return this.#publishThenAcknowledge(
           entry,
           settlement.queue,
@@ -416,9 +420,7 @@ export class PulsarSource implements Source<Arrival> {
     this.#requeues.forgotten(received);
   }
 
-  /**
-   * A no-op: the broker requeues a closed consumer's unacknowledged messages. Contract: P20.
-   */
+  /** A no-op: the broker requeues a closed consumer's unacknowledged messages. Contract: P20. */
   giveBack(): void {}
 
   stop(): void {
@@ -429,30 +431,30 @@ export class PulsarSource implements Source<Arrival> {
   async close(): Promise<void> {
     this.#setup.lastClosed.set(this.#book.queue, this.#workerName);
     await this.#handOver?.close();
-    const nameRemoved = this.#crashNotes?.leave(this.#workerName);
-    if (nameRemoved) await this.#awaitNotes(nameRemoved, LEAVE_TIMEOUT_MS);
-    // No handler will settle anything now, so include the messages that were delivered.
+    const nameRemoval = this.#crashNotes?.leave(this.#workerName);
+    if (nameRemoval) await this.#awaitNotes(nameRemoval, NAME_REMOVAL_TIMEOUT_MS);
+    // No handler will settle anything now, so finish "all" messages, even the delivered ones.
     await this.#batchFinisher.finish(this.#connection, "all");
     // A name that outlasts its consumer looks like a crash. If the notes list messages that this
     // worker inherited, those would become suspects, so the removal is worth a longer wait.
-    if (nameRemoved && this.#crashNotes!.listsInherited && this.#connection.current !== undefined) {
-      await this.#awaitNotes(nameRemoved, SLOW_LEAVE_TIMEOUT_MS);
+    if (nameRemoval && this.#crashNotes!.listsInherited && this.#connection.current !== undefined) {
+      await this.#awaitNotes(nameRemoval, SLOW_LEAVE_TIMEOUT_MS);
     }
     await this.#closeConsumer();
     this.#buffer.clear();
     if (this.#crashNotes) {
-      await this.#awaitNotes(this.#crashNotes.confirmLeave(), CONFIRM_LEAVE_TIMEOUT_MS);
+      await this.#awaitNotes(this.#crashNotes.confirmLeave(), CONFIRM_REMOVAL_TIMEOUT_MS);
     }
   }
 
   /**
-   * A broker that is briefly frozen has not read the last acknowledgements, and loses them if the
-   * socket is destroyed. So wait for its answer to the close until `keepAliveMs` after the last
-   * acknowledgement.
+   * Closes the consumer gracefully. A broker that is briefly frozen has not read the last
+   * acknowledgements, and loses them if the socket is destroyed. So the close may wait for the
+   * broker's answer until `keepAliveMs` after the last acknowledgement.
    */
   #closeConsumer(): Promise<void> {
-    const untilMs = this.#acknowledgedAtMs + this.#setup.connections.options.keepAliveMs;
-    return this.#connection.close(this.#book.ended, untilMs - this.#clock.elapsed());
+    const deadlineMs = this.#lastAckAtMs + this.#setup.connections.options.keepAliveMs;
+    return this.#connection.close(this.#book.ended, deadlineMs - this.#clock.elapsed());
   }
 
   /** Waits for work on the crash notes, but only up to a timeout: the admin API may be slow. */
@@ -468,7 +470,7 @@ export class PulsarSource implements Source<Arrival> {
       buffer: this.#buffer,
       connection: this.#connection,
       maxKept: fair ? fairPermitsOf(prefetch) : Infinity,
-      mayCopy: (received) => this.#mayCopy(received),
+      mayCopy: (received) => this.#canRepublish(received),
       hasIdleConsumer: (signal) => admin.hasIdleConsumer(this.#topic, this.#workerName, signal),
       countReady: async () => (await admin.cheapSize(this.#topic)).ready,
       copy: (messages) =>
@@ -482,24 +484,24 @@ export class PulsarSource implements Source<Arrival> {
   }
 
   /**
-   * True if a copy may replace the message. A copy would lose its redelivery and crash counts, and
-   * batches are left to `#batchFinisher`.
+   * True if a republished copy may replace the message. A redelivered or crashed message would lose
+   * its counts in a copy, and the messages of a batch are left to `#batchFinisher`.
    */
-  #mayCopy(received: PulsarReceived): boolean {
+  #canRepublish(received: PulsarReceived): boolean {
     return received.redeliveryCount === 0 && !received.batch &&
       !this.#crashNotes?.crashesOf(received);
   }
 
   /** Turns a message into a delivery as it leaves the buffer, and enters it in the book. */
-  #deliver(received: PulsarReceived, hasOrderingUnit: boolean): Delivery {
+  #toBookedDelivery(received: PulsarReceived, hasOrderingUnit: boolean): Delivery {
     let delivery = toDelivery(this.#book.queue, received, hasOrderingUnit);
     const crashes = this.#crashNotes?.crashesOf(received) ?? 0;
     if (crashes > 0) delivery = { ...delivery, crashes };
-    // A worker resubscribes only after its deliveries with an `orderingUnit` are settled, so that
-    // later messages of a key cannot overtake them. Giving each delivery its own unit has that
-    // effect, without making any delivery wait for another.
+    // Messages with the same `orderingUnit` run in order. A worker also settles every delivery that
+    // has a unit before it resubscribes, so that later messages of a key cannot overtake it. A
+    // separate unit for each delivery has only the second effect.
     if (!this.ordered && this.#book.options.ordersKeys) {
-      delivery = { ...delivery, orderingUnit: `message ${++this.#lastUnitNumber}` };
+      delivery = { ...delivery, orderingUnit: `message ${++this.#lastOrderingUnit}` };
     }
     if (this.#book.options.snapshot) {
       // Tools that export or move the message also need its Pulsar metadata.
@@ -521,20 +523,20 @@ export class PulsarSource implements Source<Arrival> {
     this.#batches.clear();
     this.#duplicateDetector.clear();
     this.#receives.consumerLost();
-    this.#acknowledgedAtMs = -Infinity;
+    this.#lastAckAtMs = -Infinity;
     this.#buffer.clear();
     this.#book.lose(cause);
     this.#buffer.waiters.clear(connectionError(this.#action, cause));
   }
 
-  /** Pulsar delivers a copy to every subscription of its topic. This makes the others skip it. */
+  /** Pulsar delivers a copy to every subscription of its topic. Marks it so that others skip it. */
   #addressToSelf(copy: PulsarOutgoing): PulsarOutgoing {
     return addressTo(copy, this.#addressee);
   }
 
   #acknowledge(received: PulsarReceived): void {
     this.#connection.current?.acknowledge(received);
-    this.#acknowledgedAtMs = this.#clock.elapsed();
+    this.#lastAckAtMs = this.#clock.elapsed();
     this.#batches.acknowledged(received);
   }
 
@@ -550,9 +552,7 @@ export class PulsarSource implements Source<Arrival> {
     return this.#batchFinisher.finish(this.#connection, "undelivered").then(() => "settled");
   }
 
-  /**
-   * Writes a copy or a dead letter, then acknowledges the original. Contract: G36, P11, P13, P14.
-   */
+  /** Writes a copy or dead letter, then acknowledges the original. Contract: G36, P11, P13, P14. */
   async #publishThenAcknowledge(
     entry: BookEntry<Arrival>,
     queue: string,
@@ -561,6 +561,7 @@ export class PulsarSource implements Source<Arrival> {
     const { publisher } = this.#setup;
     const isStillOurs = await this.#book.write(entry, queue, async (signal) => {
       if (queue === this.#book.queue) {
+        // Let a pending check of the original's partition finish before the copy is written.
         const partitionCheck = this.#partitionWatch.check(entry.handle.received);
         if (partitionCheck !== undefined) await firstOf(partitionCheck, signal);
         return await publisher.publish(queue, [message], signal);

@@ -109,8 +109,10 @@ export function pulsar(
   const driver: Driver<OpenTransport, Arrival> = {
     name: "pulsar",
     title: "Pulsar",
-    capabilities: capabilitiesOf(resolved),
+    capabilities: describeCapabilities(resolved),
     policy: pulsarPolicy({ subscriptionType: resolved.subscriptionType }),
+    // The _companion_ is the optional store that holds delayed messages and jobs for the broker.
+    // `copyFor` returns the tag that restricts a message to this transport's subscription.
     forCompanion: {
       prefix: `persistent://${resolved.tenant}/${resolved.namespace}/${resolved.prefix}`,
       fullNameOf: (queue) => Topic.of(queue, resolved).name,
@@ -121,10 +123,10 @@ export function pulsar(
     publish({ publisher, receivedByDelivery }, queue, messages, signal) {
       const pulsarMessages = messages.map((message) => {
         // A message derived from an export or a delivery inherits the original's properties.
-        const received = fromNative(message) ??
+        const original = fromNative(message) ??
           (message.from && receivedByDelivery.get(message.from));
-        return received
-          ? toDerivedMessage(message, received, markStartOf(queue, resolved))
+        return original
+          ? toDerivedMessage(message, original, markStartOf(queue, resolved))
           : toMessage(message);
       });
       return publisher.publish(queue, pulsarMessages, signal);
@@ -135,10 +137,11 @@ export function pulsar(
       const notesClosed = [...crashNotes.values()].map((notes) => notes.close(signal));
       await publisher.close(signal);
       await Promise.all(notesClosed);
-      await closeClient(own, context, signal);
+      await closeOwnedClient(own, context, signal);
     },
   };
-  return defineTransport(driver, (use) => ({
+  return defineTransport(driver, (requireOpen) => ({
+    // A warning for the operator: what a message loses when a tool receives and republishes it.
     forLooks: {
       rewriteChanges:
         "A copy keeps its properties and its key, but has a new message id, publish time and " +
@@ -147,7 +150,7 @@ export function pulsar(
     forTools: toolSupport(
       resolved,
       userOptions.subscription === undefined,
-      () => use("inspect the topics").admin,
+      () => requireOpen("inspect the topics").admin,
     ),
   })) as PulsarTransport;
 }
@@ -165,15 +168,18 @@ interface OpenTransport {
   readonly own: OwnClient | undefined;
   /** The Pulsar message of each delivery. A publish with `from: delivery` inherits from it. */
   readonly receivedByDelivery: WeakMap<Delivery, PulsarReceived>;
-  /** The settled messages of unfinished batches. A later consumer skips them on redelivery. */
+  /**
+   * Pulsar redelivers a producer's batch whole unless all of it is acknowledged. These are the
+   * messages of such batches that are already settled, so that a later consumer can skip them.
+   */
   readonly settledMembers: Map<string, SettledMembers>;
   /** Counts worker crashes, which Pulsar does not do itself. */
   readonly crashNotes: Map<string, CrashNotes>;
   /** The name prefix of the consumer that closed last. Its successor may wait until it is gone. */
   readonly lastClosed: Map<string, string>;
-  /** The queues whose topic is known to need no watch on its partitions. */
+  /** The queues whose partition count is not polled: they have none, or it cannot be read. */
   readonly unpartitioned: Set<string>;
-  /** The queues whose policies were checked, so that resubscribing after a pause skips that. */
+  /** The queues whose policies were checked. Resubscribing, as after a pause, skips the check. */
   readonly checked: Set<string>;
   readonly otherSubscriptions: OtherSubscriptions;
   /** The warnings already emitted for each queue. */
@@ -181,7 +187,7 @@ interface OpenTransport {
   readonly closed: AbortSignal;
 }
 
-function capabilitiesOf({ subscriptionType, adminUrl }: ResolvedOptions): Capabilities {
+function describeCapabilities({ subscriptionType, adminUrl }: ResolvedOptions): Capabilities {
   return Object.freeze({
     headers: true,
     publishDelay: Object.freeze(
@@ -232,7 +238,7 @@ async function connect(
   try {
     await connections.probe(signal);
   } catch (error) {
-    await closeClient(ownedClient, context, signal);
+    await closeOwnedClient(ownedClient, context, signal);
     throw error;
   }
   context.emit({ type: "connected" });
@@ -255,8 +261,7 @@ async function connect(
   };
 }
 
-/** Closes the native client if the transport created one. */
-async function closeClient(
+async function closeOwnedClient(
   ownedClient: OwnClient | undefined,
   { clock }: TransportContext,
   signal: AbortSignal,
@@ -270,8 +275,8 @@ async function closeClient(
 async function listen(transport: OpenTransport, book: Book<Arrival>): Promise<PulsarSource> {
   const { connections: { options, context }, publisher, admin } = transport;
   const topic = Topic.of(book.queue, options);
-  // A fair queue republishes waiting messages, which the topic's other subscriptions would receive
-  // again. So check that there are none.
+  // A fair worker, which shares its handlers evenly among tenants, republishes waiting messages.
+  // The topic's other subscriptions would receive those again, so check that there are none.
   if (book.options.fair && options.adminUrl !== undefined) {
     await transport.otherSubscriptions.check(book.queue, topic, book.ended);
   }
@@ -282,10 +287,10 @@ async function listen(transport: OpenTransport, book: Book<Arrival>): Promise<Pu
     new CrashNotes(options, topic, context, transport.expiryWarnings);
   transport.crashNotes.set(book.queue, notes);
   publisher.skipSubscriptionCheck(book.queue);
-  // A snapshot stops after the messages that are ready now. Other subscribers have no limit.
-  const size = book.options.snapshot ? await countReady() : Infinity;
+  // A _snapshot_ subscriber, such as a redrive, receives only as many messages as are ready now.
+  const snapshotSize = book.options.snapshot ? await countReady() : Infinity;
   const warnings = new QueueWarnings(book.queue, context, transport.warned);
-  const setup = { ...transport, settledMembers, notes, size, countReady, warnings };
+  const setup = { ...transport, settledMembers, notes, size: snapshotSize, countReady, warnings };
   const source = new PulsarSource(book, setup);
   try {
     await source.open();
@@ -294,6 +299,7 @@ async function listen(transport: OpenTransport, book: Book<Arrival>): Promise<Pu
       : await new Policies(admin).workerFaults(topic, options.subscriptionType);
     for (const { message } of faults) context.emit({ type: "warning", code: "retention", message });
     transport.checked.add(book.queue);
+    // Enter the worker's name in the crash notes, by which other workers detect its crash.
     source.join();
     if (options.subscriptionType === "KeyShared") void watchStuckKeys(book, topic, setup);
     return source;
@@ -313,13 +319,13 @@ async function listen(transport: OpenTransport, book: Book<Arrival>): Promise<Pu
 
 function createDriverAdmin(options: ResolvedOptions): DriverAdmin<OpenTransport> {
   return {
-    size: ({ admin }, queue, gaps, cheap) =>
-      cheap
+    size: ({ admin }, queue, reportGaps, useStatsOnly) =>
+      useStatsOnly
         ? admin.cheapSize(Topic.of(queue, options))
-        : admin.size(Topic.of(queue, options), gaps),
+        : admin.size(Topic.of(queue, options), reportGaps),
     peek({ admin }, queue, { max = 100, after }) {
-      const from = after === undefined ? undefined : cursorOf(queue, after);
-      return admin.peek(Topic.of(queue, options), max, from);
+      const cursor = after === undefined ? undefined : cursorOf(queue, after);
+      return admin.peek(Topic.of(queue, options), max, cursor);
     },
     async *queues({ admin }, signal) {
       const { prefix } = options;

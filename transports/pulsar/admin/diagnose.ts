@@ -19,7 +19,6 @@ import type { ResolvedOptions } from "../options.ts";
 import { Policies } from "./policy_faults.ts";
 import { Topic } from "../connecting/topics.ts";
 
-/** The dependencies of the checks. */
 export interface DiagnoseSetup {
   readonly admin: Admin;
   readonly options: ResolvedOptions;
@@ -34,14 +33,17 @@ export async function diagnose(
   { queues, signal }: DiagnoseOptions,
 ): Promise<Finding[]> {
   const { admin, options, clock } = setup;
-  // The advice to show if a check cannot run.
-  const needs =
+  // `runCheck` reports `ok` if a check finds no fault, and the advice `needs` if it cannot run.
+  const accessAdvice =
     "set 'adminUrl' (admin_url= in the URL of a tool), and use a role that may read the namespace";
-  const ok = "the clocks of the broker and of this machine agree";
-  const findings = await runCheck({ check: "clock", ok, needs }, async () => {
-    const requestedAtMs = clock.now();
-    return skewFaults((await admin.topics()).dateMs, requestedAtMs, clock.now());
-  });
+  const okMessage = "the clocks of the broker and of this machine agree";
+  const findings = await runCheck(
+    { check: "clock", ok: okMessage, needs: accessAdvice },
+    async () => {
+      const requestedAtMs = clock.now();
+      return skewFaults((await admin.topics()).dateMs, requestedAtMs, clock.now());
+    },
+  );
   // The usual advice, to start a worker, does not help for a dead-letter topic: a worker subscribes
   // to that topic only when it writes its first dead letter.
   const deadLetterCure =
@@ -49,7 +51,7 @@ export async function diagnose(
   const policies = new Policies(admin);
   for (const { queue, deadLetterQueue: dlq } of queues) {
     signal?.throwIfAborted();
-    const missingTopic: Fault = {
+    const missingTopicFault: Fault = {
       level: "warning",
       message: `the topic of '${queue}' does not exist`,
       cure: "check the name, the tenant and the namespace; start a worker before the first publish",
@@ -60,9 +62,9 @@ export async function diagnose(
           check: "subscription",
           queue,
           ok: `'${queue}' has the subscription '${options.subscription}'`,
-          needs,
+          needs: accessAdvice,
         },
-        async () => await topicFaults(setup, Topic.of(queue, options)) ?? [missingTopic],
+        async () => await findTopicFaults(setup, Topic.of(queue, options)) ?? [missingTopicFault],
       ),
       // A worker creates the dead-letter topic and its subscription before the first dead letter.
       // So a missing topic is a fault only if the broker would not allow that.
@@ -71,10 +73,10 @@ export async function diagnose(
           check: "deadLetterQueue",
           queue,
           ok: `'${dlq}' has its subscription, or the broker allows both to be created`,
-          needs,
+          needs: accessAdvice,
         },
         async () =>
-          await topicFaults(setup, Topic.of(dlq, options), deadLetterCure) ??
+          await findTopicFaults(setup, Topic.of(dlq, options), deadLetterCure) ??
             await policies.creationFaults(Topic.of(dlq, options)),
       ),
       ...await runCheck(
@@ -83,21 +85,21 @@ export async function diagnose(
           queue,
           ok:
             `no policy deletes the messages or the subscription of '${queue}', or of '${dlq}' if that exists`,
-          needs,
+          needs: accessAdvice,
         },
         async () => {
-          const [workTopic, dlqTopic] = [Topic.of(queue, options), Topic.of(dlq, options)];
-          if (await admin.subscriptions(workTopic) === undefined) {
+          const [queueTopic, dlqTopic] = [Topic.of(queue, options), Topic.of(dlq, options)];
+          if (await admin.subscriptions(queueTopic) === undefined) {
             return [
               notChecked(
-                `the policies of '${workTopic.name}', which does not exist`,
+                `the policies of '${queueTopic.name}', which does not exist`,
                 "start a worker once",
               ),
             ];
           }
           const faults = [
-            ...await policies.deletionFaults(workTopic),
-            ...await policies.delayFaults(workTopic, options.subscriptionType),
+            ...await policies.deletionFaults(queueTopic),
+            ...await policies.delayFaults(queueTopic, options.subscriptionType),
           ];
           if (await admin.subscriptions(dlqTopic) === undefined) return faults;
           return [...faults, ...await policies.deletionFaults(dlqTopic)];
@@ -110,25 +112,25 @@ export async function diagnose(
 
 /**
  * Checks that a topic has the subscription and accepts messages. Returns undefined if the topic
- * does not exist. `cure` replaces the default advice for a missing subscription.
+ * does not exist. `customCure` replaces the default advice (`cure`) for a missing subscription.
  */
-async function topicFaults(
+async function findTopicFaults(
   { admin, options, closing }: DiagnoseSetup,
   topic: Topic,
-  cure?: string,
+  customCure?: string,
 ): Promise<Fault[] | undefined> {
   const subscriptions = await admin.subscriptions(topic);
   if (subscriptions === undefined) return undefined;
   const faults: Fault[] = [];
   if (await admin.keepsNothing(topic, closing)) {
-    faults.push({ ...noSubscription(topic), ...(cure && { cure }) });
+    faults.push({ ...noSubscription(topic), ...(customCure && { cure: customCure }) });
   } else if (!subscriptions.includes(options.subscription)) {
     faults.push({
       level: "warning",
       message: `'${topic.name}' has no subscription '${options.subscription}'; it has ${
         subscriptions.join(", ") || "none"
       }`,
-      cure: `use the subscription of the workers, or ${cure ?? "start a worker once"}`,
+      cure: `use the subscription of the workers, or ${customCure ?? "start a worker once"}`,
     });
   }
   const refusal = await admin.refusal(topic, /* isConflict */ false, closing);

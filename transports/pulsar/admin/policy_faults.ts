@@ -3,7 +3,8 @@
  * or break delayed delivery. `diagnose.ts` uses all of these checks, and a worker runs a subset
  * when it first subscribes.
  *
- * Each problem is reported as a `Fault`, with a `cure` that tells the operator how to fix it.
+ * Each problem is reported as a `Fault`, with a `cure` that tells the operator how to fix it. Some
+ * cures suggest a _companion_: a separate store that holds delayed messages for the broker.
  *
  * @module
  */
@@ -36,15 +37,15 @@ export class Policies {
   /** Finds the policies that would delete an existing topic, its subscription or its messages. */
   async deletionFaults(topic: Topic): Promise<Fault[]> {
     type InactivePolicy = { deleteWhileInactive: boolean; inactiveTopicDeleteMode: string };
-    const [retention, inactive, expiry] = await Promise.all([
+    const [retentionFaults, inactivePolicy, expiryFaults] = await Promise.all([
       this.#admin.retentionFaults(topic, /* isStrict */ true),
       this.#admin.policy<InactivePolicy>(topic, "inactiveTopicPolicies"),
-      this.#subscriptionExpiryFaults(topic),
+      this.#checkSubscriptionExpiry(topic),
     ]);
-    const faults = [...retention];
+    const faults = [...retentionFaults];
     if (
-      inactive?.deleteWhileInactive &&
-      inactive.inactiveTopicDeleteMode === "delete_when_subscriptions_caught_up"
+      inactivePolicy?.deleteWhileInactive &&
+      inactivePolicy.inactiveTopicDeleteMode === "delete_when_subscriptions_caught_up"
     ) {
       faults.push({
         level: "warning",
@@ -53,26 +54,26 @@ export class Policies {
         cure: "set the mode of its inactive topic policy to delete_when_no_subscriptions",
       });
     }
-    return faults.concat(expiry);
+    return faults.concat(expiryFaults);
   }
 
   /** Finds the faults that a worker warns about. Policies that cannot be read are skipped. */
   async workerFaults(topic: Topic, type: PulsarSubscriptionType): Promise<Fault[]> {
     const faults = await Promise.all([
       this.#admin.retentionFaults(topic),
-      this.#subscriptionExpiryFaults(topic).catch(() => []),
-      isShared(type) ? this.#delayDisabledFaults(topic).catch(() => []) : [],
+      this.#checkSubscriptionExpiry(topic).catch(() => []),
+      isShared(type) ? this.#checkDelayedDelivery(topic).catch(() => []) : [],
     ]);
     return faults.flat().filter(({ unchecked }) => !unchecked);
   }
 
   /**
-   * Finds the reasons why the broker would ignore the delays of a transport whose subscription has
-   * this `type`, or would redeliver acknowledged messages because of pending delays.
+   * Finds the reasons why the broker would ignore delays, or would redeliver acknowledged messages
+   * because of pending delays. `type` is the transport's subscription type.
    */
   async delayFaults(topic: Topic, type: PulsarSubscriptionType): Promise<Fault[]> {
     if (!isShared(type)) return [];
-    const faults = await this.#delayDisabledFaults(topic);
+    const faults = await this.#checkDelayedDelivery(topic);
     const activeType = await this.#admin.activeType(topic);
     if (activeType === "Failover" || activeType === "Exclusive") {
       faults.push({
@@ -86,21 +87,21 @@ export class Policies {
     // Delayed messages stay unacknowledged, and so split the acknowledged messages into ranges. The
     // broker persists only a limited number of ranges, and redelivers the messages of the others
     // when the topic moves to another broker.
-    const ranges = await this.#admin.acknowledgedRanges(topic);
-    if (ranges === 0) return faults;
+    const rangeCount = await this.#admin.acknowledgedRanges(topic);
+    if (rangeCount === 0) return faults;
     return faults.concat(
       await this.#checkSetting(undefined, MAX_RANGES_SETTING, (max) =>
-        ranges > Number(max) && {
+        rangeCount > Number(max) && {
           level: "warning",
           message:
-            `'${topic.name}' has ${ranges} ranges of acknowledged messages between delayed or ` +
+            `'${topic.name}' has ${rangeCount} ranges of acknowledged messages between delayed or ` +
             `unfinished ones, and the broker stores ${max}; it repeats the others when the topic moves`,
           cure: `raise the broker's ${MAX_RANGES_SETTING}, or keep long delays in a companion`,
         }),
     );
   }
 
-  async #delayDisabledFaults(topic: Topic): Promise<Fault[]> {
+  async #checkDelayedDelivery(topic: Topic): Promise<Fault[]> {
     const policy = await this.#admin.policy<{ active?: boolean }>(topic, "delayedDelivery");
     if (policy?.active !== false) return [];
     return [{
@@ -111,9 +112,9 @@ export class Policies {
     }];
   }
 
-  async #subscriptionExpiryFaults(topic: Topic): Promise<Fault[]> {
+  async #checkSubscriptionExpiry(topic: Topic): Promise<Fault[]> {
     return await this.#checkSetting(
-      (await this.#namespacePolicies(topic)).subscription_expiration_time_minutes,
+      (await this.#getNamespacePolicies(topic)).subscription_expiration_time_minutes,
       "subscriptionExpirationTimeMinutes",
       (minutes) =>
         Number(minutes) > 0 && {
@@ -127,8 +128,8 @@ export class Policies {
 
   /** Finds the policies that would keep a worker from creating a topic and its subscription. */
   async creationFaults(topic: Topic): Promise<Fault[]> {
-    const namespace = await this.#namespacePolicies(topic);
-    const cannotCreate = (reason: string): Fault => ({
+    const namespacePolicies = await this.#getNamespacePolicies(topic);
+    const creationFault = (reason: string): Fault => ({
       level: "error",
       message: `'${topic.name}' does not exist, and ${reason}`,
       cure: "create the topic and its subscription",
@@ -139,51 +140,51 @@ export class Policies {
     const { length: topicCount } = topics.filter((name) => !/\/__[^/]*$/.test(name));
     return [
       ...await this.#checkSetting(
-        namespace.autoTopicCreationOverride?.allowAutoTopicCreation,
+        namespacePolicies.autoTopicCreationOverride?.allowAutoTopicCreation,
         "allowAutoTopicCreation",
-        (allowed) => allowed === "false" && cannotCreate("the broker creates no topic"),
+        (allowed) => allowed === "false" && creationFault("the broker creates no topic"),
       ),
       ...await this.#checkSetting(
-        namespace.autoSubscriptionCreationOverride?.allowAutoSubscriptionCreation,
+        namespacePolicies.autoSubscriptionCreationOverride?.allowAutoSubscriptionCreation,
         "allowAutoSubscriptionCreation",
-        (allowed) => allowed === "false" && cannotCreate("the broker creates no subscription"),
+        (allowed) => allowed === "false" && creationFault("the broker creates no subscription"),
       ),
       ...await this.#checkSetting(
-        namespace.max_topics_per_namespace,
+        namespacePolicies.max_topics_per_namespace,
         "maxTopicsPerNamespace",
         (max) =>
           Number(max) > 0 && topicCount >= Number(max) &&
-          cannotCreate(`its namespace has the most topics that it may have, ${max}`),
+          creationFault(`its namespace has the most topics that it may have, ${max}`),
       ),
     ];
   }
 
   /**
    * Passes a setting's effective value to `toFault`: `namespaceValue` if it is set, and otherwise
-   * the broker's `setting`. Only a superuser may read the broker's settings. If the value cannot be
+   * `brokerSetting`'s. Only a superuser may read the broker's settings. If the value cannot be
    * read, the result is a "not checked" fault.
    */
   async #checkSetting(
     namespaceValue: number | boolean | undefined,
-    setting: string,
+    brokerSetting: string,
     toFault: (value: string) => Fault | false,
   ): Promise<Fault[]> {
     try {
       const value = namespaceValue ??
         (await this.#getCached<Record<string, unknown>>("brokers/configuration/runtime"))
-          ?.[setting];
+          ?.[brokerSetting];
       if (value === undefined) throw new Error("the broker does not report it");
       const fault = toFault(String(value));
       return fault === false ? [] : [fault];
     } catch (error) {
-      const cure = setting === MAX_RANGES_SETTING
+      const cure = brokerSetting === MAX_RANGES_SETTING
         ? "run the check as a superuser"
         : "set that policy on the namespace, or run the check as a superuser";
-      return [notChecked(`the broker's ${setting}; ${messageOf(error)}`, cure)];
+      return [notChecked(`the broker's ${brokerSetting}; ${messageOf(error)}`, cure)];
     }
   }
 
-  async #namespacePolicies(topic: Topic): Promise<NamespacePolicies> {
+  async #getNamespacePolicies(topic: Topic): Promise<NamespacePolicies> {
     return await this.#getCached<NamespacePolicies>(`namespaces/${namespacePath(topic)}`) ?? {};
   }
 

@@ -13,8 +13,8 @@ import { withoutPartition } from "../policy.ts";
 import { Topic } from "../connecting/topics.ts";
 
 /**
- * Returns `<topic>/`, the prefix of all _marks_ of a queue's topic. A mark restricts a retry copy
- * to one subscription (see `message.ts`).
+ * Returns `<topic>/`, the prefix of all _marks_ of a queue's topic. A mark is the message property
+ * `<topic>/<subscription>` that restricts a retry copy to one subscription (see `message.ts`).
  */
 export function markStartOf(queue: string, options: ResolvedOptions): string {
   return markOf({ topic: withoutPartition(Topic.of(queue, options).name), subscription: "" });
@@ -23,29 +23,30 @@ export function markStartOf(queue: string, options: ResolvedOptions): string {
 /**
  * Creates the transport's `ToolSupport`.
  *
- * @param isAssumed True if the user named no subscription, so that the default is in use.
+ * @param isDefaultSubscription True if the user named no subscription.
  * @param getAdmin Returns the admin API client of the open transport.
  */
 export function toolSupport(
   options: ResolvedOptions,
-  isAssumed: boolean,
+  isDefaultSubscription: boolean,
   getAdmin: () => Admin,
 ): ToolSupport {
   const { tenant, namespace, prefix, subscription, client, adminUrl } = options;
-  const url = client === undefined ? options.serviceUrl ?? options.url : adminUrl;
+  const displayUrl = client === undefined ? options.serviceUrl ?? options.url : adminUrl;
   return {
     location: () => ({
-      host: url?.replace(/^.*?\/\//, "") ?? null,
+      host: displayUrl?.replace(/^.*?\/\//, "") ?? null,
       settings: {
         namespace: `${tenant}/${namespace}`,
         ...(prefix !== "" && { prefix }),
         subscription,
       },
     }),
+    // Tools call any set of consumers that share a queue a _group_. On Pulsar it is a subscription.
     groups: {
       noun: "subscription",
       own: subscription,
-      isAssumed,
+      isAssumed: isDefaultSubscription,
       markStartOf: (queue) => markStartOf(queue, options),
     },
     ...(adminUrl !== undefined && {
@@ -56,7 +57,7 @@ export function toolSupport(
           consumers: subscriptions?.get(group)?.consumers ?? 0,
         };
       },
-      // Reports backlogs that the user would see only with another `subscription` option.
+      // Hints at messages that wait in other subscriptions, in case the user chose the wrong one.
       async elsewhere(queues) {
         const hints: string[] = [];
         for (const queue of queues) {

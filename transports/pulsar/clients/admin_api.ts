@@ -38,11 +38,11 @@ import type { Topic } from "../connecting/topics.ts";
 
 const REQUEST_TIMEOUT_MS = 10_000;
 /** Maximum number of messages per partition that `size` reads in order to find delayed ones. */
-const MAX_READ_FOR_SIZE = 1_000;
+const SIZE_SAMPLE_LIMIT = 1_000;
 /** Maximum number of backlog entries that `nullValue` examines. Each costs one request. */
-const MAX_NULL_VALUE_SEARCH = 200;
+const NULL_VALUE_SEARCH_LIMIT = 200;
 
-const NO_ADMIN_URL = "the option 'adminUrl' is not set";
+const NO_ADMIN_URL_REASON = "the option 'adminUrl' is not set";
 
 /** The broker's statistics for one consumer, combined over all partitions. */
 export interface ConsumerStats {
@@ -54,7 +54,6 @@ export interface ConsumerStats {
   readonly blocked: boolean;
 }
 
-/** The current state of the subscription. */
 export interface SubscriptionState {
   readonly properties: Readonly<Record<string, string>>;
   /** The names of its consumers. */
@@ -65,6 +64,7 @@ export interface SubscriptionState {
 
 /** The fields used from the broker's `stats` of one partition. */
 interface TopicStats {
+  /** Keyed by the other clusters to which the topic is replicated. */
   readonly replication?: object;
   readonly subscriptions?: Readonly<Record<string, SubscriptionStats>>;
   readonly publishers?: readonly { accessMode?: string }[];
@@ -77,8 +77,11 @@ interface SubscriptionStats {
   readonly isDurable?: boolean;
   readonly msgBacklog: number;
   readonly msgDelayed: number;
+  /** Number of messages that wait for redelivery. */
   readonly msgInReplay?: number;
+  /** Number of acknowledged ranges between unacknowledged messages. */
   readonly nonContiguousDeletedMessagesRanges?: number;
+  /** Number of messages sent to consumers so far. */
   readonly msgOutCounter: number;
   readonly totalMsgExpired?: number;
   readonly unackedMessages: number;
@@ -92,14 +95,18 @@ interface SubscriptionStats {
   }[];
 }
 
-/** Keyed by quota type: `message_age` limits the backlog's age, and the other type its size. */
+/**
+ * Keyed by quota type: `message_age` limits the backlog's age, and the other type its size. At the
+ * limit, `policy` evicts the oldest messages, rejects publishes, or makes them wait.
+ */
 type BacklogQuotas = Record<string, { policy: string; limitSize: number; limitTime: number }>;
 
 /** Queries the admin API. Methods throw `unsupported` if the broker refuses the request. */
 export class Admin {
   readonly #options: ResolvedOptions;
   readonly #clock: Clock;
-  readonly #closing: AbortSignal;
+  /** Aborted when the transport closes. */
+  readonly #closed: AbortSignal;
   readonly #warn: (message: string) => void;
   readonly #expiryWarnings: ExpiryWarnings;
   /** The topics for which `size` has already warned that its count may be too low. */
@@ -108,7 +115,7 @@ export class Admin {
   constructor(
     options: ResolvedOptions,
     clock: Clock,
-    closing: AbortSignal,
+    closed: AbortSignal,
     warn: (message: string) => void,
     expiryWarnings: ExpiryWarnings,
   ) {
@@ -116,7 +123,7 @@ export class Admin {
     this.#warn = warn;
     this.#options = options;
     this.#clock = clock;
-    this.#closing = closing;
+    this.#closed = closed;
   }
 
   /** Returns the number of partitions, or 0 if the topic is unpartitioned or does not exist. */
@@ -133,7 +140,7 @@ export class Admin {
     signal: AbortSignal,
   ): Promise<ConsumerStats | undefined> {
     const matches = (await this.#getStats(topic, partitioned, signal))
-      .flatMap((stats) => this.#ourSubscription(stats)?.consumers ?? [])
+      .flatMap((stats) => this.#findSubscription(stats)?.consumers ?? [])
       .filter(({ consumerName }) => consumerName === name);
     if (matches.length === 0) return undefined;
     return {
@@ -151,31 +158,31 @@ export class Admin {
    */
   async stuckParts(topic: Topic, partitioned: boolean, signal: AbortSignal): Promise<string[]> {
     return (await this.#getStats(topic, partitioned, signal)).flatMap((partition, index) => {
-      const ours = this.#ourSubscription(partition);
-      if (!ours?.msgInReplay || ours.msgBacklog === 0 || ours.unackedMessages > 0) return [];
-      const allHavePermits = ours.consumers.every(({ availablePermits }) => availablePermits > 0);
-      return allHavePermits && ours.consumers.length > 0 ? [`${index} ${ours.msgOutCounter}`] : [];
+      const stats = this.#findSubscription(partition);
+      if (!stats?.msgInReplay || stats.msgBacklog === 0 || stats.unackedMessages > 0) return [];
+      const havePermits = stats.consumers.every(({ availablePermits }) => availablePermits > 0);
+      return havePermits && stats.consumers.length > 0 ? [`${index} ${stats.msgOutCounter}`] : [];
     });
   }
 
-  /** Returns all subscriptions of a topic by name, or undefined if the topic does not exist. */
+  /** Counts each subscription's consumers and backlog. Undefined if the topic does not exist. */
   async readers(
     topic: Topic,
   ): Promise<ReadonlyMap<string, { consumers: number; backlog: number }> | undefined> {
     const partitioned = await this.partitions(topic) > 0;
-    const partitions = await this.#getStats(topic, partitioned, this.#closing);
+    const partitions = await this.#getStats(topic, partitioned, this.#closed);
     if (partitions.length === 0 && !partitioned) return undefined;
-    const readers = new Map<string, { consumers: number; backlog: number }>();
+    const countsByName = new Map<string, { consumers: number; backlog: number }>();
     for (
-      const [name, stats] of partitions.flatMap((part) => Object.entries(part.subscriptions ?? {}))
+      const [name, stats] of partitions.flatMap((each) => Object.entries(each.subscriptions ?? {}))
     ) {
-      const { consumers = 0, backlog = 0 } = readers.get(name) ?? {};
-      readers.set(name, {
+      const { consumers = 0, backlog = 0 } = countsByName.get(name) ?? {};
+      countsByName.set(name, {
         consumers: Math.max(consumers, stats.consumers.length),
         backlog: backlog + stats.msgBacklog,
       });
     }
-    return readers;
+    return countsByName;
   }
 
   /** Lists the topic's other subscriptions, except those of Pulsar readers and of compaction. */
@@ -191,13 +198,13 @@ export class Admin {
     return [...new Set(names)].filter((name) => name !== this.#options.subscription).sort();
   }
 
-  /** Counts the acknowledged ranges between unacknowledged messages, on the worst partition. */
+  /** Counts the acknowledged ranges between unacknowledged messages. Maximum over partitions. */
   async acknowledgedRanges(topic: Topic): Promise<number> {
-    const partitions = await this.#getStats(topic, await this.partitions(topic) > 0, this.#closing);
+    const partitions = await this.#getStats(topic, await this.partitions(topic) > 0, this.#closed);
     return Math.max(
       0,
-      ...partitions.map((part) =>
-        this.#ourSubscription(part)?.nonContiguousDeletedMessagesRanges ?? 0
+      ...partitions.map((partition) =>
+        this.#findSubscription(partition)?.nonContiguousDeletedMessagesRanges ?? 0
       ),
     );
   }
@@ -218,34 +225,33 @@ export class Admin {
   }
 
   /**
-   * Replaces all of the subscription's properties, and returns true.
+   * Replaces all of the subscription's properties, and returns whether the write succeeded.
    *
-   * @param mayOverlap The broker answers 500 to a write that overlaps another. If this is true,
-   *   the method then returns false instead of throwing.
+   * @param toleratesConflict The broker answers 500 to a write that overlaps another write. If this
+   *   is true, the method then returns false instead of throwing.
    */
   async setProperties(
     topic: Topic,
     properties: Readonly<Record<string, string>>,
-    mayOverlap: boolean,
+    toleratesConflict: boolean,
   ): Promise<boolean> {
     const subscription = encodeURIComponent(this.#options.subscription);
     const path = `/admin/v2/${topic.path}/subscription/${subscription}/properties`;
     const write = (signal: AbortSignal): Promise<void> =>
       put(this.#options, path, properties, signal);
-    return await withTimeout(REQUEST_TIMEOUT_MS, this.#clock, this.#closing, write).then(
+    return await withTimeout(REQUEST_TIMEOUT_MS, this.#clock, this.#closed, write).then(
       () => true,
       (error) => {
-        if (mayOverlap && statusOf(error) === 500) return false;
+        if (toleratesConflict && statusOf(error) === 500) return false;
         throw toAdminError(`write the properties of the subscription of '${topic.name}'`, error);
       },
     );
   }
 
   /**
-   * True if, on every partition, no message is ready and some consumer is waiting for one, and no
-   * other subscription or replication reads the topic.
-   *
-   * @param ignoredPrefix Consumers whose names start with this do not count.
+   * True if, on every partition, no message is ready, some consumer is waiting for one, and no
+   * other subscription or replication reads the topic. Consumers whose names start with
+   * `ignoredPrefix` do not count.
    */
   async hasIdleConsumer(
     topic: Topic,
@@ -258,11 +264,11 @@ export class Admin {
       signal,
     );
     return partitions.length > 0 && partitions.every((stats) => {
-      const ours = this.#ourSubscription(stats);
-      const readerCount = Object.keys({ ...stats.subscriptions, ...stats.replication }).length;
-      return ours !== undefined && readerCount === 1 &&
-        ours.msgBacklog <= ours.unackedMessages + ours.msgDelayed &&
-        ours.consumers.some((consumer) =>
+      const subscription = this.#findSubscription(stats);
+      const destinationCount = Object.keys({ ...stats.subscriptions, ...stats.replication }).length;
+      return subscription !== undefined && destinationCount === 1 &&
+        subscription.msgBacklog <= subscription.unackedMessages + subscription.msgDelayed &&
+        subscription.consumers.some((consumer) =>
           consumer.availablePermits > 0 && !consumer.consumerName.startsWith(ignoredPrefix)
         );
     });
@@ -278,8 +284,8 @@ export class Admin {
     signal: AbortSignal,
   ): Promise<PulsarReceived | undefined> {
     const backlogPath = `subscription/${encodeURIComponent(this.#options.subscription)}/position`;
-    for (let nth = 1; nth <= MAX_NULL_VALUE_SEARCH; nth++) {
-      const { headers } = await this.#requestTopic(topic, `${backlogPath}/${nth}`, signal) ?? {};
+    for (let entry = 1; entry <= NULL_VALUE_SEARCH_LIMIT; entry++) {
+      const { headers } = await this.#requestTopic(topic, `${backlogPath}/${entry}`, signal) ?? {};
       if (headers === undefined) return undefined;
       const header = (name: string): string | undefined =>
         headers.get(`x-pulsar-${name}`) ?? undefined;
@@ -335,8 +341,8 @@ export class Admin {
         publishers.some(({ accessMode }) => accessMode !== "Shared")
       );
       if (isFullOrExclusive) return new TopicRefusal("producers");
-      const enforced = await this.#tryPolicy<boolean>(topic, "schemaValidationEnforced", signal);
-      return enforced ? new TopicRefusal("schema") : undefined;
+      const needsSchema = await this.#tryPolicy<boolean>(topic, "schemaValidationEnforced", signal);
+      return needsSchema ? new TopicRefusal("schema") : undefined;
     }
     const quotas = await this.#tryPolicy<BacklogQuotas>(topic, "backlogQuotaMap", signal) ?? {};
     for (const [type, { policy, limitSize, limitTime }] of Object.entries(quotas)) {
@@ -350,27 +356,27 @@ export class Admin {
       if (!isExceeded || policy === "consumer_backlog_eviction") continue;
       return new TopicRefusal(policy === "producer_exception" ? "quota" : "quotaHold");
     }
-    const first = partitioned ? topic.partition(0) : topic;
-    const internal = await this.#getTopicJson<{ state?: string }>(first, "internalStats", signal);
-    return internal?.state === "Terminated" ? new TopicRefusal("terminated") : undefined;
+    const partition = partitioned ? topic.partition(0) : topic;
+    const stats = await this.#getTopicJson<{ state?: string }>(partition, "internalStats", signal);
+    return stats?.state === "Terminated" ? new TopicRefusal("terminated") : undefined;
   }
 
   /** Returns the subscription's type, spelled as in the options, if it has any consumers. */
   async activeType(topic: Topic): Promise<string | undefined> {
-    const [first] = await this.#listPartitions(topic);
-    const stats = await this.#getSubscriptionStats(first!, "stats");
+    const [firstPartition] = await this.#listPartitions(topic);
+    const stats = await this.#getSubscriptionStats(firstPartition!, "stats");
     return stats?.consumers.length ? stats.type?.replace("_", "") : undefined;
   }
 
   /**
    * Counts the subscription's backlog, or all entries of the topic if the subscription is missing.
    *
-   * @param reportGaps Adds `unknown` and `missing` to the result, and counts the messages inside
-   *   batches as far as they were read.
+   * @param reportGaps Adds `unknown`, the counts that may be wrong, or `missing` for a topic that
+   *   does not exist. Also counts each message of a batch, among the messages that were read.
    */
   async size(topic: Topic, reportGaps: boolean = false): Promise<QueueSize> {
     const size = { ready: 0, delayed: 0, inFlight: 0 };
-    const unknown = new Set<"delayed" | "inFlight">();
+    const unknownCounts = new Set<"delayed" | "inFlight">();
     for (const partition of await this.#listPartitions(topic)) {
       const stats = await this.#getSubscriptionStats(partition, "stats?getPreciseBacklog=true");
       const backlog = stats?.msgBacklog ??
@@ -383,56 +389,60 @@ export class Admin {
       const inFlight = stats?.unackedMessages ?? 0;
       size.inFlight += inFlight;
       if (backlog <= inFlight) continue;
-      if (stats && hidesInFlight(stats)) unknown.add("inFlight");
+      if (stats && mayUndercountInFlight(stats)) unknownCounts.add("inFlight");
       // The broker counts a message as delayed only once it has read it for a consumer. So read the
       // start of the backlog to find the delayed messages.
       let hasBatches = false;
-      const states = await Array.fromAsync(
-        this.#readMessages([partition], MAX_READ_FOR_SIZE),
+      const sampledStates = await Array.fromAsync(
+        this.#readMessages([partition], SIZE_SAMPLE_LIMIT),
         ({ id, state }) => {
+          // Only the later messages of a batch have a positive index in their id.
           hasBatches ||= cursorOf(topic.name, id!).index > 0;
           return state;
         },
       ).catch((error) => isUnsupported(error) ? [] : Promise.reject(error));
-      const hasReadAll = states.length > 0 && states.length < MAX_READ_FOR_SIZE;
-      // The broker counts a batch as one message. A snapshot subscriber needs that count, because
-      // it adds the rest of each batch itself on arrival. With `reportGaps`, which tools use, the
-      // number of messages read replaces the broker's count if it is higher.
-      const waiting = (reportGaps && hasBatches ? Math.max(backlog, states.length) : backlog) -
+      const hasReadAll = sampledStates.length > 0 && sampledStates.length < SIZE_SAMPLE_LIMIT;
+      // The broker counts a batch as one message. A subscriber that stops after the current backlog
+      // (a snapshot) needs that count, because it adds the rest of each batch itself on arrival.
+      // Tools set `reportGaps`, and get the number of messages read if that is higher.
+      const waitingCount =
+        (reportGaps && hasBatches ? Math.max(backlog, sampledStates.length) : backlog) -
         inFlight;
-      if (reportGaps && hasBatches && !hasReadAll) this.#warnOfBatches(topic);
-      const delayedRead = states.filter((state) => state === "delayed").length;
-      const delayed = Math.min(Math.max(delayedRead, stats?.msgDelayed ?? 0), waiting);
+      if (reportGaps && hasBatches && !hasReadAll) this.#warnOfUndercount(topic);
+      const delayedInSample = sampledStates.filter((state) => state === "delayed").length;
+      const delayed = Math.min(Math.max(delayedInSample, stats?.msgDelayed ?? 0), waitingCount);
       size.delayed += delayed;
-      size.ready += waiting - delayed;
-      if (!hasReadAll && delayed < waiting) unknown.add("delayed");
+      size.ready += waitingCount - delayed;
+      if (!hasReadAll && delayed < waitingCount) unknownCounts.add("delayed");
     }
-    return reportGaps ? { ...size, unknown: [...unknown] } : size;
+    return reportGaps ? { ...size, unknown: [...unknownCounts] } : size;
   }
 
-  /** Counts from statistics alone, with a number of requests that does not grow with partitions. */
+  /** Counts from statistics alone. Unlike `size`, it sends no request per partition. */
   async cheapSize(topic: Topic): Promise<QueueSize> {
     const partitioned = await this.partitions(topic) > 0;
-    const partitions = await this.#getStats(topic, partitioned, this.#closing);
+    const partitions = await this.#getStats(topic, partitioned, this.#closed);
     if (partitions.length === 0) return { ready: 0, delayed: 0, inFlight: 0, missing: true };
-    const ours = partitions.flatMap((stats) => this.#ourSubscription(stats) ?? []);
+    const allStats = partitions.flatMap((stats) => this.#findSubscription(stats) ?? []);
     const sum = (field: "msgBacklog" | "msgDelayed" | "unackedMessages"): number =>
-      ours.reduce((total, stats) => total + stats[field], 0);
-    const backlog = ours.length > 0
+      allStats.reduce((total, stats) => total + stats[field], 0);
+    const backlog = allStats.length > 0
       ? sum("msgBacklog")
       : await this.#countEntries(topic, partitioned);
     const inFlight = sum("unackedMessages");
-    const waiting = Math.max(0, backlog - inFlight);
-    const delayed = Math.min(sum("msgDelayed"), waiting);
-    const unknown = waiting > 0 && ours.some(hidesInFlight) ? ["inFlight" as const] : [];
+    const waitingCount = Math.max(0, backlog - inFlight);
+    const delayed = Math.min(sum("msgDelayed"), waitingCount);
+    const unknownCounts = waitingCount > 0 && allStats.some(mayUndercountInFlight)
+      ? ["inFlight" as const]
+      : [];
     const limitation = "Pulsar counts a batch as one message, and a delayed message as ready " +
       "until it has read it for a consumer";
     return {
-      ready: waiting - delayed,
+      ready: waitingCount - delayed,
       delayed,
       inFlight,
-      unknown,
-      ...(waiting > delayed && { limitation }),
+      unknown: unknownCounts,
+      ...(waitingCount > delayed && { limitation }),
     };
   }
 
@@ -443,10 +453,10 @@ export class Admin {
       `${partitioned ? "partitioned-" : ""}internalStats`,
     );
     return Object.values(stats?.partitions ?? [stats])
-      .reduce((sum, part) => sum + (part?.numberOfEntries ?? 0), 0);
+      .reduce((sum, partition) => sum + (partition?.numberOfEntries ?? 0), 0);
   }
 
-  #warnOfBatches({ name }: Topic): void {
+  #warnOfUndercount({ name }: Topic): void {
     if (!this.#undercountedTopics.first(name)) return;
     this.#warn(
       `'${name}' may have more messages than its count, as the broker counts a batch as one`,
@@ -455,12 +465,12 @@ export class Admin {
 
   /** Reads up to `max` messages of the backlog, without acknowledging any. */
   async *peek(topic: Topic, max: number, after?: Cursor): AsyncIterable<Peeked> {
-    const onShort = (): void =>
+    const warnOfEarlyEnd = (): void =>
       this.#warn(
         `browsing '${topic.name}' ends before its last entry; unless that is a marker of the ` +
           "broker, messages are missing",
       );
-    yield* this.#readMessages(await this.#listPartitions(topic), max, after, onShort);
+    yield* this.#readMessages(await this.#listPartitions(topic), max, after, warnOfEarlyEnd);
   }
 
   /** Lists the names of a topic's subscriptions. Returns undefined if the topic does not exist. */
@@ -475,19 +485,19 @@ export class Admin {
       encodeURIComponent(namespace)
     }`;
     const action = `list the topics of '${tenant}/${namespace}'`;
-    if (this.#options.adminUrl === undefined) throw unsupported(action, NO_ADMIN_URL);
+    if (this.#options.adminUrl === undefined) throw unsupported(action, NO_ADMIN_URL_REASON);
     try {
-      const [plain, partitioned] = [
+      const [plainResponse, partitionedResponse] = [
         await this.#getWithTimeout(path),
         await this.#getWithTimeout(`${path}/partitioned`),
       ];
-      const partitionedNames = new Set<string>(JSON.parse(partitioned.text));
+      const partitionedNames = new Set<string>(JSON.parse(partitionedResponse.text));
       // The plain list also has each partition as a topic of its own.
-      const unpartitionedNames = (JSON.parse(plain.text) as string[])
+      const unpartitionedNames = (JSON.parse(plainResponse.text) as string[])
         .filter((name) => !partitionedNames.has(name.replace(/-partition-\d+$/, "")));
       return {
         names: [...partitionedNames, ...unpartitionedNames],
-        dateMs: Date.parse(partitioned.headers.get("date") ?? ""),
+        dateMs: Date.parse(partitionedResponse.headers.get("date") ?? ""),
       };
     } catch (error) {
       throw toAdminError(action, error);
@@ -499,29 +509,29 @@ export class Admin {
    * or throws if `isStrict` is true.
    */
   async retentionFaults(topic: Topic, isStrict: boolean = false): Promise<readonly Fault[]> {
-    const read = <T>(policy: string): Promise<T | undefined> =>
+    const readPolicy = <T>(policy: string): Promise<T | undefined> =>
       isStrict ? this.policy<T>(topic, policy) : this.#tryPolicy<T>(topic, policy);
-    const [ttl = 0, quotas = {}, compaction = 0] = await Promise.all([
-      read<number>("messageTTL"),
-      read<BacklogQuotas>("backlogQuotaMap"),
-      read<number>("compactionThreshold"),
+    const [ttlSeconds = 0, quotas = {}, compactionThreshold = 0] = await Promise.all([
+      readPolicy<number>("messageTTL"),
+      readPolicy<BacklogQuotas>("backlogQuotaMap"),
+      readPolicy<number>("compactionThreshold"),
     ]);
-    const evicts = Object.values(quotas).some(({ policy, limitSize, limitTime }) =>
+    const evictsBacklog = Object.values(quotas).some(({ policy, limitSize, limitTime }) =>
       policy === "consumer_backlog_eviction" && Math.max(limitSize, limitTime) >= 0
     );
     const warning = (message: string, cure: string): Fault => ({ level: "warning", message, cure });
     return [
-      ttl > 0 &&
+      ttlSeconds > 0 &&
       warning(
-        `the broker drops messages of '${topic.name}' that wait for ${ttl} s (TTL)`,
+        `the broker drops messages of '${topic.name}' that wait for ${ttlSeconds} s (TTL)`,
         "set its message TTL to 0",
       ),
-      evicts &&
+      evictsBacklog &&
       warning(
         `the broker drops the oldest messages of '${topic.name}' at its backlog quota`,
         "set the policy of the quota to producer_exception",
       ),
-      compaction > 0 && warning(
+      compactionThreshold > 0 && warning(
         `'${topic.name}' is compacted: the worker reads every message, but a retry copy replaces ` +
           "a newer message of its key in the compacted view",
         "set its compaction threshold to 0",
@@ -540,7 +550,7 @@ export class Admin {
    * @param action Completes "Cannot …" in error messages.
    */
   async resource<T>(action: string, path: string): Promise<T | undefined> {
-    if (this.#options.adminUrl === undefined) throw unsupported(action, NO_ADMIN_URL);
+    if (this.#options.adminUrl === undefined) throw unsupported(action, NO_ADMIN_URL_REASON);
     try {
       const { text } = await this.#getWithTimeout(`/admin/v2/${path}`);
       return text === "" ? undefined : JSON.parse(text) ?? undefined;
@@ -549,7 +559,6 @@ export class Admin {
     }
   }
 
-  /** Returns the partitions of a topic, or the topic itself if it is unpartitioned. */
   async #listPartitions(topic: Topic): Promise<readonly Topic[]> {
     const length = await this.partitions(topic);
     return length === 0 ? [topic] : Array.from({ length }, (_, index) => topic.partition(index));
@@ -583,25 +592,25 @@ export class Admin {
   ): Promise<SubscriptionStats | undefined> {
     const stats = await this.#getTopicJson<TopicStats>(topic, resource) ?? {};
     this.#reportExpired(topic, [stats]);
-    return this.#ourSubscription(stats);
+    return this.#findSubscription(stats);
   }
 
   #reportExpired(topic: Topic, partitions: readonly TopicStats[]): void {
     const count = partitions.reduce(
-      (sum, part) => sum + (this.#ourSubscription(part)?.totalMsgExpired ?? 0),
+      (sum, partition) => sum + (this.#findSubscription(partition)?.totalMsgExpired ?? 0),
       0,
     );
     this.#expiryWarnings.observe(topic, count);
   }
 
-  #ourSubscription({ subscriptions = {} }: TopicStats): SubscriptionStats | undefined {
+  #findSubscription({ subscriptions = {} }: TopicStats): SubscriptionStats | undefined {
     const name = this.#options.subscription;
     return Object.hasOwn(subscriptions, name) ? subscriptions[name] : undefined;
   }
 
   /**
-   * Reads the backlog one partition after another, starting after the cursor `from`. `onShort` is
-   * called if a partition's reader goes quiet before the last entry.
+   * Reads the backlog one partition after another, starting after the cursor `from`. `onShort`
+   * is called if a partition's reader stops receiving before the last entry.
    */
   async *#readMessages(
     partitions: readonly Topic[],
@@ -609,16 +618,18 @@ export class Admin {
     from?: Cursor,
     onShort?: () => void,
   ): AsyncIterable<Peeked> {
-    const setup = { options: this.#options, clock: this.#clock, signal: this.#closing, onShort };
+    const setup = { options: this.#options, clock: this.#clock, signal: this.#closed, onShort };
     let remaining = max;
-    for (const [part, topic] of partitions.entries()) {
+    for (const [partitionIndex, topic] of partitions.entries()) {
       if (remaining <= 0) return;
-      if (from !== undefined && part < from.part) continue;
-      const after = part === from?.part ? from : undefined;
+      if (from !== undefined && partitionIndex < from.part) continue;
+      const after = partitionIndex === from?.part ? from : undefined;
       const stats = await this.#getTopicJson<InternalStats>(topic, "internalStats");
       if (stats === undefined) continue;
       try {
-        for await (const message of readBacklog({ ...setup, topic, stats, part, after })) {
+        for await (
+          const message of readBacklog({ ...setup, topic, stats, part: partitionIndex, after })
+        ) {
           yield message;
           if (--remaining <= 0) return;
         }
@@ -632,7 +643,7 @@ export class Admin {
   async #getTopicJson<T>(
     topic: Topic,
     resource: string,
-    signal: AbortSignal = this.#closing,
+    signal: AbortSignal = this.#closed,
   ): Promise<T | undefined> {
     const text = (await this.#requestTopic(topic, resource, signal))?.text;
     try {
@@ -648,7 +659,7 @@ export class Admin {
     signal: AbortSignal,
   ): Promise<Awaited<ReturnType<typeof get>> | undefined> {
     if (this.#options.adminUrl === undefined) {
-      throw unsupported(`inspect '${topic.name}'`, NO_ADMIN_URL);
+      throw unsupported(`inspect '${topic.name}'`, NO_ADMIN_URL_REASON);
     }
     const path = `/admin/v2/${topic.path}/${resource}`;
     try {
@@ -659,7 +670,7 @@ export class Admin {
     }
   }
 
-  #getWithTimeout(path: string, signal: AbortSignal = this.#closing): ReturnType<typeof get> {
+  #getWithTimeout(path: string, signal: AbortSignal = this.#closed): ReturnType<typeof get> {
     return withTimeout(
       REQUEST_TIMEOUT_MS,
       this.#clock,
@@ -686,7 +697,7 @@ function toAdminError(action: string, error: unknown): Error {
     : connectionError(action, error);
 }
 
-/** True if messages may be in flight uncounted: only the shared types count unacknowledged ones. */
-function hidesInFlight({ consumers, type }: SubscriptionStats): boolean {
+/** True if in-flight messages may be uncounted: only `Shared` and `Key_Shared` count them. */
+function mayUndercountInFlight({ consumers, type }: SubscriptionStats): boolean {
   return consumers.length > 0 && !type?.endsWith("Shared");
 }

@@ -20,12 +20,13 @@ export class ExpiryWarnings {
     this.#subscription = subscription;
   }
 
-  /** Warns if `expiredCount`, the subscription's `totalMsgExpired`, is positive. */
+  /** Warns if `expiredCount`, which is `totalMsgExpired` in the statistics, is positive. */
   observe(topic: Topic, expiredCount: number): void {
     if (expiredCount <= 0) return;
-    const name = withoutPartition(topic.name);
-    if (!this.#warnedTopics.first(name)) return;
-    const message = `at least ${expiredCount} of the messages of '${name}' have expired before ` +
+    const topicName = withoutPartition(topic.name);
+    if (!this.#warnedTopics.first(topicName)) return;
+    const message =
+      `at least ${expiredCount} of the messages of '${topicName}' have expired before ` +
       `the subscription '${this.#subscription}' acknowledged them; unless an operator expired ` +
       "them, a message TTL drops waiting and delayed messages: set the TTL of the topic to 0";
     this.#context.emit({ type: "warning", code: "retention", message });

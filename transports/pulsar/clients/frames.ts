@@ -11,7 +11,7 @@ import type { Properties, PulsarOutgoing, PulsarReceived } from "../message.ts";
 /** A parsed frame from the broker. */
 export type Frame = Readonly<Record<string, unknown>>;
 
-/** Used as a ping: the only command that the service answers. It also resets the idle timeout. */
+/** A query that serves as a ping: the service answers no other command. Resets the idle timeout. */
 export const PING: string = '{"type":"isEndOfTopic"}';
 
 /** One UTF-16 code unit takes at most this many bytes in UTF-8. */
@@ -29,16 +29,16 @@ export function frameOf(message: PulsarOutgoing, id: number, maxBytes: number): 
   const frame = `{"payload":"${toBase64Text(payload)}","context":"${id}",${trailingFields}`;
   if (frame.length * MAX_BYTES_PER_CODE_UNIT <= maxBytes) return frame;
   // The frame may be too large, so measure it exactly. All but `trailingFields` is ASCII.
-  const bytes = frame.length - trailingFields.length +
+  const frameBytes = frame.length - trailingFields.length +
     new TextEncoder().encode(trailingFields).length;
-  if (bytes <= maxBytes) return frame;
+  if (frameBytes <= maxBytes) return frame;
   throw new RangeError(
-    `a body of ${payload.length} bytes makes a frame of ${bytes} bytes, ` +
+    `a body of ${payload.length} bytes makes a frame of ${frameBytes} bytes, ` +
       `limit ${maxBytes} (option 'maxFrameBytes')`,
   );
 }
 
-/** Decodes the message in a frame. */
+/** Decodes the message in a frame. `batch` gives its position, if it was published in a batch. */
 export function receivedOf(frame: Frame, batch?: BatchMember): PulsarReceived {
   const { messageId, payload, properties, key, redeliveryCount } = frame;
   return {

@@ -18,12 +18,12 @@ import type { ResolvedOptions } from "../options.ts";
 
 const MAX_REDIRECTS = 10;
 /** The broker answers 401 with this text, and not 403, if a valid token is missing a permission. */
-const NOT_PERMITTED_BODY = /"reason":"Unauthorized to/;
+const NOT_PERMITTED_PATTERN = /"reason":"Unauthorized to/;
 /**
  * Matches the body of a 404 that means "no such topic or resource". A proxy with no broker behind
  * it also answers 404, but gives no reason. A missing namespace or tenant is a real error.
  */
-const ABSENT_BODY = /"reason":"(?!Namespace|Tenant|Policies)/i;
+const ABSENT_RESOURCE_PATTERN = /"reason":"(?!Namespace|Tenant|Policies)/i;
 
 /** Gets the token from the `credentials` option. Errors never include the token. */
 export async function askToken(
@@ -32,9 +32,10 @@ export async function askToken(
 ): Promise<string | undefined> {
   if (credentials === undefined) return undefined;
   const { username, password } = await firstOf(askCredentials(credentials, signal), signal);
-  // Trim the token, because one that was read from a file ends with a line break.
+  // Strip whitespace and quotes. A token that was read from a file ends with a line break.
   const token = unwrap(password);
   if (username === undefined && /^[!-~]+$/.test(token)) return token;
+  // A function may return a valid token next time, so only a fixed token or a `username` is fatal.
   throw new ConnectionError(
     "Cannot use 'credentials': Pulsar takes a token of visible ASCII characters as 'password', and no 'username'",
     { fatal: typeof credentials !== "function" || username !== undefined },
@@ -80,7 +81,7 @@ export function get(
   signal: AbortSignal,
   maxRedirects: number = MAX_REDIRECTS,
 ): Promise<{ readonly text: string; readonly headers: Headers }> {
-  return request(options, path, signal, maxRedirects);
+  return requestWithFailover(options, path, signal, maxRedirects);
 }
 
 /**
@@ -94,11 +95,11 @@ export async function put(
   value: object,
   signal: AbortSignal,
 ): Promise<void> {
-  await request(options, path, signal, MAX_REDIRECTS, JSON.stringify(value));
+  await requestWithFailover(options, path, signal, MAX_REDIRECTS, JSON.stringify(value));
 }
 
 /** Sends a GET, or a PUT if there is a `body`, failing over between the hosts of `adminUrl`. */
-async function request(
+async function requestWithFailover(
   options: ResolvedOptions,
   path: string,
   signal: AbortSignal,
@@ -137,14 +138,14 @@ async function fetchWithRedirects(
     const text = await response.text();
     if (ok) return { text, headers };
     if (status !== TEMPORARY_REDIRECT || redirects === maxRedirects) {
-      const isForbidden = status === UNAUTHORIZED && NOT_PERMITTED_BODY.test(text);
-      if (status === NOT_FOUND && ABSENT_BODY.test(text)) throw new AbsentError();
+      const isForbidden = status === UNAUTHORIZED && NOT_PERMITTED_PATTERN.test(text);
+      if (status === NOT_FOUND && ABSENT_RESOURCE_PATTERN.test(text)) throw new AbsentError();
       throw new StatusError(isForbidden ? FORBIDDEN : status, "the HTTP request failed");
     }
-    const next = new URL(headers.get("location") ?? "", url);
-    if (next.protocol !== url.protocol && next.protocol !== "https:") {
-      throw new Error(`the broker redirects to ${next.origin}, which has no TLS`);
+    const redirectUrl = new URL(headers.get("location") ?? "", url);
+    if (redirectUrl.protocol !== url.protocol && redirectUrl.protocol !== "https:") {
+      throw new Error(`the broker redirects to ${redirectUrl.origin}, which has no TLS`);
     }
-    url = next;
+    url = redirectUrl;
   }
 }

@@ -14,14 +14,15 @@ import { isSchema, mapInner, mapSchemas } from "./schema_tree.ts";
  * root, and `$id`, `$anchor` and `$schema` are removed. Other references stay as they are.
  */
 export function movedTo(location: string, root: JsonSchema): unknown {
-  const pointersByName = new Map<string, string>();
-  // A `$ref` that is only a fragment is relative to the nearest enclosing schema with an `$id`.
+  const pointersByIdOrAnchor = new Map<string, string>();
+  // A `$ref` that is only a fragment is relative to its _resource_: the nearest enclosing schema
+  // with an `$id`, or else the root, whose pointer is "".
   const resourceRoots: string[] = [""];
   mapSchemas(root, (schema, pointer) => {
     const { $id: id, $anchor: anchor } = schema;
-    if (typeof id === "string") pointersByName.set(id.replace(/#$/, ""), pointer);
+    if (typeof id === "string") pointersByIdOrAnchor.set(id.replace(/#$/, ""), pointer);
     if (typeof id === "string" && !id.startsWith("#")) resourceRoots.push(pointer);
-    if (typeof anchor === "string") pointersByName.set(`#${anchor}`, pointer);
+    if (typeof anchor === "string") pointersByIdOrAnchor.set(`#${anchor}`, pointer);
     return schema;
   });
   return mapSchemas(
@@ -31,12 +32,12 @@ export function movedTo(location: string, root: JsonSchema): unknown {
       if (typeof reference !== "string") return schema;
       const [, address = "", fragment = ""] = /^([^#]*)#?(.*)$/s.exec(reference)!;
       // A fragment that does not start with a slash names an anchor.
-      if (/^[^/]/.test(fragment) && pointersByName.has(`#${fragment}`)) {
-        return { ...schema, $ref: location + pointersByName.get(`#${fragment}`) };
+      if (/^[^/]/.test(fragment) && pointersByIdOrAnchor.has(`#${fragment}`)) {
+        return { ...schema, $ref: location + pointersByIdOrAnchor.get(`#${fragment}`) };
       }
       const basePointer = address === ""
         ? resourceRoots.findLast((resource) => `${pointer}/`.startsWith(`${resource}/`))
-        : pointersByName.get(address);
+        : pointersByIdOrAnchor.get(address);
       return basePointer === undefined
         ? schema
         : { ...schema, $ref: location + basePointer + fragment };
@@ -45,7 +46,7 @@ export function movedTo(location: string, root: JsonSchema): unknown {
 }
 
 /**
- * Replaces each reference with its target. A recursive schema becomes a cyclic graph.
+ * Copies a schema with each `$ref` replaced by its target. Recursion produces a cyclic graph.
  *
  * @param shouldKeep Chooses the keywords to copy.
  * @returns The graph, and the references that could not be resolved and remain in it as `$ref`.
@@ -57,8 +58,8 @@ export function withoutReferences(
   const root = movedTo("#", schema);
   const copies = new Map<object, Record<string, unknown>>();
   const unresolved = new Set<string>();
-  const copy = (value: unknown): unknown => {
-    if (Array.isArray(value)) return value.map(copy);
+  const copyResolved = (value: unknown): unknown => {
+    if (Array.isArray(value)) return value.map(copyResolved);
     if (!isSchema(value) || copies.has(value)) return copies.get(value as object) ?? value;
     const node: Record<string, unknown> = {};
     // Register the copy before filling it, so that a cycle leads back to it.
@@ -66,9 +67,9 @@ export function withoutReferences(
     const [referrer = {}, ...targets] = followReferences(value, root, unresolved).map((part) =>
       Object.fromEntries(Object.entries(part).filter(([keyword]) => shouldKeep(keyword)))
     );
-    return Object.assign(node, mapInner(targets.reduce(mergeSchemas, referrer), copy));
+    return Object.assign(node, mapInner(targets.reduce(mergeSchemas, referrer), copyResolved));
   };
-  return { graph: copy(root), unresolved: [...unresolved] };
+  return { graph: copyResolved(root), unresolved: [...unresolved] };
 }
 
 /**
@@ -79,13 +80,13 @@ function followReferences(start: JsonSchema, root: unknown, unresolved: Set<stri
   const chain: JsonSchema[] = [];
   const seen = new Set<unknown>([start]);
   for (let current = start;;) {
-    const { $ref: reference, ...rest } = current;
+    const { $ref: reference, ...otherKeywords } = current;
     const target = typeof reference === "string" ? resolvePointer(reference, root) : undefined;
     if (target === undefined || seen.has(target)) {
       if (typeof reference === "string") unresolved.add(reference);
       return [...chain, current];
     }
-    chain.push(rest);
+    chain.push(otherKeywords);
     seen.add(target);
     // A target may be a boolean schema: `false` allows no value, and `true` allows any.
     current = isSchema(target) ? target : target === false ? { enum: [] } : {};
@@ -95,9 +96,9 @@ function followReferences(start: JsonSchema, root: unknown, unresolved: Set<stri
 /** Resolves a reference such as `#/a/b`. Returns undefined for other forms or a missing path. */
 function resolvePointer(reference: string, root: unknown): unknown {
   if (!/^#(\/|$)/.test(reference)) return undefined;
-  // Unlike `decodeURIComponent`, this does not throw on a malformed escape.
+  // Unlike `decodeURIComponent`, `URLSearchParams` does not throw on a malformed escape.
   const percentDecode = (token: string): string =>
-    token.replace(/(%[\da-f]{2})+/gi, (run) => new URLSearchParams(`a=${run}`).get("a")!);
+    token.replace(/(%[\da-f]{2})+/gi, (escapes) => new URLSearchParams(`a=${escapes}`).get("a")!);
   return reference.split("/").slice(1).reduce((parent, token) => {
     const name = percentDecode(token).replaceAll("~1", "/").replaceAll("~0", "~");
     return Object.hasOwn(Object(parent), name) ? (parent as JsonSchema)[name] : undefined;
@@ -109,10 +110,10 @@ const MEMBER_KEYWORDS = /^(properties|patternProperties|additionalProperties)$/;
 
 /** Combines two schemas into one that requires both, using `allOf` if their keywords conflict. */
 function mergeSchemas(referrer: JsonSchema, target: JsonSchema): JsonSchema {
-  const hasMembers = (schema: JsonSchema): boolean =>
+  const hasMemberKeywords = (schema: JsonSchema): boolean =>
     Object.keys(schema).some((name) => MEMBER_KEYWORDS.test(name));
   const hasConflict = Object.keys(target).some((name) => name in referrer) ||
-    (hasMembers(referrer) && hasMembers(target));
+    (hasMemberKeywords(referrer) && hasMemberKeywords(target));
   return hasConflict
     ? { ...referrer, allOf: [target, referrer["allOf"] ?? []].flat() }
     : { ...target, ...referrer };

@@ -11,7 +11,7 @@ import { isSchema } from "./schema_tree.ts";
 const ANY_VALUE: JsonSchema = {};
 const NO_VALUE: JsonSchema = { enum: [] };
 
-/** Keywords that apply further schemas to the same value. */
+/** An _applicator_ is a keyword that applies other schemas to the same value. */
 const APPLICATORS = [
   "allOf",
   "anyOf",

@@ -39,7 +39,7 @@ export function mapSchemas(
   if (!isSchema(value)) return value;
   return mapInner(
     transform(value, pointer),
-    (inner, path) => mapSchemas(inner, transform, pointer + path),
+    (child, relativePointer) => mapSchemas(child, transform, pointer + relativePointer),
   );
 }
 
@@ -51,19 +51,20 @@ export function mapSchemas(
  */
 export function mapInner(
   schema: JsonSchema,
-  transform: (inner: unknown, pointer: string) => unknown,
+  transform: (child: unknown, pointer: string) => unknown,
 ): JsonSchema {
-  const mapEntry = (base: string) => ([name, inner]: [string, unknown]): [string, unknown] => [
+  const entryMapper = (prefix: string) => ([name, child]: [string, unknown]): [string, unknown] => [
     name,
-    transform(inner, `${base}/${name.replaceAll("~", "~0").replaceAll("/", "~1")}`),
+    // A JSON pointer escapes `~` as `~0` and `/` as `~1`.
+    transform(child, `${prefix}/${name.replaceAll("~", "~0").replaceAll("/", "~1")}`),
   ];
   return Object.fromEntries(
-    Object.entries(schema).map(([keyword, inner]) => {
-      if (DATA_KEYWORDS.includes(keyword) || keyword.startsWith("x-")) return [keyword, inner];
-      if (!SCHEMA_MAP_KEYWORDS.includes(keyword) || !isSchema(inner)) {
-        return mapEntry("")([keyword, inner]);
+    Object.entries(schema).map(([keyword, child]) => {
+      if (DATA_KEYWORDS.includes(keyword) || keyword.startsWith("x-")) return [keyword, child];
+      if (!SCHEMA_MAP_KEYWORDS.includes(keyword) || !isSchema(child)) {
+        return entryMapper("")([keyword, child]);
       }
-      return [keyword, Object.fromEntries(Object.entries(inner).map(mapEntry(`/${keyword}`)))];
+      return [keyword, Object.fromEntries(Object.entries(child).map(entryMapper(`/${keyword}`)))];
     }),
   );
 }

@@ -20,7 +20,7 @@ import type { Io } from "../terminal/io.ts";
 import type { Session } from "../setup/session.ts";
 import { isSchema } from "./schema_tree.ts";
 
-/** Schemas by URN, sorted by URN. The schema of a single schema file has the key `""`. */
+/** Schemas by URN, in sorted order. A standalone schema file has no URN, so its key is `""`. */
 export type Schemas = ReadonlyMap<string, JsonSchema>;
 
 /** Reads a schema file, a registry, or a folder with a `registry.json`. `-` is standard input. */
@@ -30,6 +30,7 @@ export async function schemasAt(io: Io, source: string): Promise<Schemas> {
   const value = await readJson(io, path);
   if (!isSchema(value)) return refusal(path)("it is not a JSON object");
   if (!("schemas" in value)) {
+    // Only a registry has the field `schemas`, so this is a standalone schema.
     // `schemaFile` reads the path again, and embeds the files that the schema refers to. Standard
     // input and pipes can be read only once, and have no neighbouring files.
     const isFile = path !== "-" && statSync(resolve(io.cwd, path)).isFile();
@@ -53,7 +54,7 @@ export async function messageSchemas(session: Session, path: string | undefined)
       "Cannot list the config's 'schemas': the provider has no 'urns'; name a registry",
     );
   }
-  // If both have a URN, `schemas` wins, because its annotations decide which fields are encrypted.
+  // If both define a URN, `schemas` wins, because its annotations decide which fields to encrypt.
   const configured = await collectSchemas([definitionProvider(definitions), schemas ?? []].flat());
   if (configured.size > 0) return configured;
   throw new UsageError(

@@ -16,14 +16,17 @@ import { MASK, maskEncrypted } from "../text/secrets.ts";
 import { isWindows, shellWord } from "../text/shell.ts";
 
 /** Parses JSON, with a `bigint` for each integer that a number would round. */
-function parseExactly(text: string): unknown {
+function parseWithBigInts(text: string): unknown {
   return JSON.parse(text, (_, value, context?: { readonly source?: string }) => {
     const isUnsafe = typeof value === "number" && !Number.isSafeInteger(value);
     return isUnsafe && /^-?\d+$/.test(context?.source ?? "") ? BigInt(context!.source!) : value;
   });
 }
 
-/** Reads a JSON object from an argument: literal JSON, `@file`, or `-` for standard input. */
+/**
+ * Reads a JSON object from an argument: literal JSON, `@file`, or `-` for standard input. Errors
+ * refer to literal JSON as `description`. `maxBytes` has the same default as in the client.
+ */
 export async function objectOf(
   io: Io,
   input: string,
@@ -42,7 +45,7 @@ export async function objectOf(
   if (!isContainer(value) || Array.isArray(value)) refuse("it must be a JSON object");
   // Parsing with a reviver takes many times the memory, so do it only if the text may contain an
   // unsafe integer, which has at least 16 digits.
-  return (/\d{16}/.test(text) ? parseExactly(text) : value) as JsonObject;
+  return (/\d{16}/.test(text) ? parseWithBigInts(text) : value) as JsonObject;
 }
 
 /** Splits `name=value` at the first `=`. `option` names the option in the error message. */
@@ -73,25 +76,27 @@ export async function changeOf(
   const [lastPatch, ...ignored] = options.patch?.toReversed() ?? [];
   if (ignored.length > 0) warn("Only the last --patch is applied. Merge them into one object.");
   const patch = lastPatch === undefined ? {} : await objectOf(io, lastPatch, "--patch");
-  const sets = (options.set ?? []).map((text) => {
+  const assignments = (options.set ?? []).map((text) => {
     const [path, value] = pairOf(text, "--set");
     return [parsePath(path), parseValue(value), value] as const;
   });
-  const unsets = (options.unset ?? []).map(parsePath);
+  const removals = (options.unset ?? []).map(parsePath);
   const steps = [
     ...(options.patch === undefined ? [] : [`patch ${Object.keys(patch).join(", ")}`]),
-    ...sets.map(([keys, value]) => `set data.${keys.join(".")} to ${jsonText(value)}`),
-    ...unsets.map((keys) => `remove data.${keys.join(".")}`),
+    ...assignments.map(([keys, value]) => `set data.${keys.join(".")} to ${jsonText(value)}`),
+    ...removals.map((keys) => `remove data.${keys.join(".")}`),
   ];
   if (steps.length === 0) throw new UsageError("Cannot edit: pass --set, --unset or --patch");
+  // `apply` runs for every message, but each `--set` should warn only once.
   const warnedPaths = new Set<readonly string[]>();
   return {
     steps,
     apply(data) {
       const changed = structuredClone(mergePatch(data, patch));
-      for (const [keys, value, rawText] of sets) {
+      for (const [keys, value, rawText] of assignments) {
         if (
-          !warnedPaths.has(keys) && turnsIntoNumber(keys.reduce(memberOf, data), value, rawText)
+          !warnedPaths.has(keys) &&
+          isAccidentalNumber(keys.reduce(getOwnMember, data), value, rawText)
         ) {
           warnedPaths.add(keys);
           const path = keys.join(".");
@@ -106,7 +111,7 @@ export async function changeOf(
         }
         setAtPath(changed, keys, structuredClone(value));
       }
-      for (const keys of unsets) removeAtPath(changed, keys);
+      for (const keys of removals) removeAtPath(changed, keys);
       return changed;
     },
   };
@@ -114,11 +119,12 @@ export async function changeOf(
 
 /**
  * Returns true if `--set` produces a number where the user may have meant a string: the field was a
- * string, or it was not a number and the spelling would be lost, as when `1.10` becomes `1.1`.
+ * string, or it was not a number and parsing changes the text, as when `1.10` becomes `1.1`.
  */
-function turnsIntoNumber(before: unknown, value: unknown, rawText: string): boolean {
+function isAccidentalNumber(oldValue: unknown, value: unknown, rawText: string): boolean {
   if (typeof value !== "number" && typeof value !== "bigint") return false;
-  return typeof before === "string" || (typeof before !== "number" && String(value) !== rawText);
+  return typeof oldValue === "string" ||
+    (typeof oldValue !== "number" && String(value) !== rawText);
 }
 
 /** Splits a dotted path, written as in a filter, into keys. The prefix `data.` is optional. */
@@ -141,7 +147,7 @@ function parseValue(text: string): unknown {
     });
   }
   try {
-    return parseExactly(text);
+    return parseWithBigInts(text);
   } catch {
     return text;
   }
@@ -153,7 +159,7 @@ function isContainer(value: unknown): value is Container {
   return typeof value === "object" && value !== null;
 }
 
-function memberOf(value: unknown, key: string): unknown {
+function getOwnMember(value: unknown, key: string): unknown {
   return isContainer(value) && Object.hasOwn(value, key) ? value[key] : undefined;
 }
 
@@ -165,12 +171,12 @@ function setAtPath(data: unknown, keys: readonly string[], value: unknown): void
       const parent = ["data", ...keys.slice(0, depth)].join(".");
       throw new Error(`Cannot set data.${keys.join(".")}: ${parent} has no place for '${key}'`);
     }
-    return node[key] = depth === keys.length - 1 ? value : memberOf(node, key) ?? {};
+    return node[key] = depth === keys.length - 1 ? value : getOwnMember(node, key) ?? {};
   }, data);
 }
 
 function removeAtPath(data: unknown, keys: readonly string[]): void {
-  const [parent, key] = [keys.slice(0, -1).reduce(memberOf, data), keys.at(-1)!];
+  const [parent, key] = [keys.slice(0, -1).reduce(getOwnMember, data), keys.at(-1)!];
   if (!Array.isArray(parent)) {
     if (isContainer(parent)) delete parent[key];
   } else if (/^\d+$/.test(key)) parent.splice(Number(key), 1);
@@ -189,8 +195,9 @@ export function refuseClearValues(before: JsonObject, after: JsonObject): void {
     }
     if (!isContainer(oldValue)) return;
     for (const [key, child] of Object.entries(oldValue)) {
-      visit(child, memberOf(newValue, key), `${path}.${key}`);
+      visit(child, getOwnMember(newValue, key), `${path}.${key}`);
     }
   };
+  // `maskEncrypted` replaces each value that looks encrypted with `MASK`.
   visit(maskEncrypted(before), maskEncrypted(after), "data");
 }

@@ -18,7 +18,7 @@ const FILE_MODE = 0o600;
 const NEWLINE = 0x0a;
 const CHUNK_BYTES = 65_536;
 
-/** The start of every line of an export. */
+/** Every line of an export starts with this text, because `queue` is its first JSON key. */
 export const LINE_START = '{"queue":"';
 
 /** An export on disk. It is never overwritten, because it may be the only copy of its messages. */
@@ -40,17 +40,20 @@ export class ExportFile {
     return this.#addedLines;
   }
 
-  /** Opens the file. `"new"` fails if the file exists; `"append"` creates it if necessary. */
+  /**
+   * Opens the file. `"new"` fails if the file exists. `"append"` creates the file if necessary, and
+   * repairs a last line that has no line break.
+   */
   open(mode: "new" | "append"): Promise<void> {
-    return this.#withWriteError(async () => {
+    return this.#wrapWriteErrors(async () => {
       const file = this.#file = await open(this.#path, mode === "new" ? "wx+" : "a+", FILE_MODE);
       const { size } = await file.stat();
-      if (size === 0) return await syncFolder(this.#path);
+      if (size === 0) return await syncParentFolder(this.#path);
       const tail = await this.#readUnterminatedLine(size);
       if (tail.length === 0) return;
       // A run that was killed may have left half a line. That is safe to discard, because a message
       // is removed from its queue only after its line has been written.
-      if (isPartialLine(tail.toString())) await this.#truncate(size - tail.length);
+      if (isTruncatedExportLine(tail.toString())) await this.#truncate(size - tail.length);
       else await file.appendFile("\n");
     });
   }
@@ -58,7 +61,7 @@ export class ExportFile {
   /** Appends lines, and resolves once they are on disk. A failed write is rolled back. */
   async add(lines: readonly string[]): Promise<void> {
     this.#addedLines += lines.length;
-    await this.#withWriteError(async () => {
+    await this.#wrapWriteErrors(async () => {
       const file = this.#file!;
       const bytes = Buffer.from(lines.map((line) => `${printable(line)}\n`).join(""));
       const { size } = await file.stat();
@@ -77,7 +80,6 @@ export class ExportFile {
     });
   }
 
-  /** Closes the file, if it was opened. */
   async close(): Promise<void> {
     await this.#file?.close();
   }
@@ -119,7 +121,7 @@ export class ExportFile {
     return buffer.subarray(0, bytesRead);
   }
 
-  async #withWriteError(work: () => Promise<void>): Promise<void> {
+  async #wrapWriteErrors(work: () => Promise<void>): Promise<void> {
     try {
       await work();
     } catch (cause) {
@@ -129,7 +131,7 @@ export class ExportFile {
 }
 
 /** Returns true if the text is the beginning of an export line, but not a complete one. */
-function isPartialLine(line: string): boolean {
+function isTruncatedExportLine(line: string): boolean {
   if (!line.startsWith(LINE_START)) return LINE_START.startsWith(line);
   try {
     JSON.parse(line);
@@ -140,7 +142,7 @@ function isPartialLine(line: string): boolean {
 }
 
 /** Syncs a new file's folder, so that the file survives a power cut. Not every system can do so. */
-async function syncFolder(path: string): Promise<void> {
+async function syncParentFolder(path: string): Promise<void> {
   const folder = await open(dirname(path)).catch(() => undefined);
   await folder?.sync().catch(() => {});
   await folder?.close();

@@ -8,10 +8,10 @@
 import type { FileValue } from "./json_values.ts";
 
 /** How many values to inspect. A dump names its table after about 25 lines of preamble. */
-const MAX_VALUES = 50;
+const MAX_INSPECTED_VALUES = 50;
 const MAX_INSPECTED_CHARS = 100_000;
 
-/** Advice to append to the error for such a file. */
+/** Advice that `bq import` appends to its error if the file is such a dump. */
 export const FAILED_JOBS_HINT =
   "the file seems to hold rows of Laravel's 'failed_jobs': export only the column 'payload', one value a line";
 
@@ -20,13 +20,13 @@ export async function holdsFailedJobs(values: AsyncIterable<FileValue>): Promise
   let count = 0;
   for await (const { text } of values) {
     const head = text.slice(0, MAX_INSPECTED_CHARS);
-    // A real message may contain any of these words, so it is no evidence.
+    // A message's own data may mention the table or its columns, so messages are ignored.
     const isMessage = /^\{.*"(?:job|urn|body)"\s*:/s.test(head);
-    const hasColumns = /\bpayload\b/i.test(head) && /\b(?:exception|failed_at)\b/i.test(head);
+    const hasColumnNames = /\bpayload\b/i.test(head) && /\b(?:exception|failed_at)\b/i.test(head);
     // A CSV or SQL row has no column names, but embeds a payload that starts with `{"uuid":`.
-    const hasPayload = /^[^{].*\{[\\"]+uuid[\\"]+:/.test(head);
-    if (!isMessage && (head.includes("failed_jobs") || hasColumns || hasPayload)) return true;
-    if (++count === MAX_VALUES) break;
+    const looksLikeRow = /^[^{].*\{[\\"]+uuid[\\"]+:/.test(head);
+    if (!isMessage && (head.includes("failed_jobs") || hasColumnNames || looksLikeRow)) return true;
+    if (++count === MAX_INSPECTED_VALUES) break;
   }
   return false;
 }

@@ -27,7 +27,7 @@ export function reasonOf(error: unknown): string {
   return REASONS_BY_CODE[String(codeOf(error))] ?? messageOf(error);
 }
 
-/** Returns a function that throws "Cannot read" for this path, with a given reason. */
+/** Returns a function that takes a reason and throws the error "Cannot read <path>: <reason>". */
 export function refusal(path: string): (why: string) => never {
   return (why) => {
     throw new Error(`Cannot read ${path === "-" ? "standard input" : `'${path}'`}: ${why}`);
@@ -65,17 +65,17 @@ async function* readFileChunks(path: string): AsyncGenerator<Uint8Array> {
   }
 }
 
-/** Waits for the next chunk, which may never come. Returns undefined at the end or on Ctrl-C. */
+/** Returns the next chunk, or undefined at the end of the input or as soon as `signal` aborts. */
 export function nextChunk(
   input: AsyncIterator<Uint8Array>,
   signal: AbortSignal,
 ): Promise<Uint8Array | undefined> {
   return new Promise((resolve, reject) => {
-    const stop = (): void => resolve(undefined);
-    if (signal.aborted) return stop();
-    signal.addEventListener("abort", stop, { once: true });
+    const onAbort = (): void => resolve(undefined);
+    if (signal.aborted) return onAbort();
+    signal.addEventListener("abort", onAbort, { once: true });
     input.next().then(({ done, value }) => resolve(done ? undefined : value), reject)
-      .finally(() => signal.removeEventListener("abort", stop));
+      .finally(() => signal.removeEventListener("abort", onAbort));
   });
 }
 

@@ -18,15 +18,16 @@ const MAX_UNCHECKED_CHARS = 2 ** 22;
 export function heapProblem(text: string): string | undefined {
   // Bun has no fixed heap limit, and reports only an estimate.
   if (text.length <= MAX_UNCHECKED_CHARS || "Bun" in globalThis) return undefined;
-  // A single character beyond Latin-1, even as a JSON escape, doubles the size of the whole string.
+  // V8 stores a string with two bytes per character if any character is beyond Latin-1. The pattern
+  // also finds JSON escapes of such characters.
   const bytesPerChar = /[\u0100-\uffff]|\\u(?!00)/.test(text) ? 2 : 1;
   const neededBytes = RESERVED_BYTES + TEXT_COPIES * bytesPerChar * text.length;
   if (neededBytes <= getHeapStatistics().heap_size_limit) return undefined;
-  // The flag is in MiB. Round up to a multiple of 128.
+  // The flag is in MiB. Round up to a multiple of 128 MiB, which is 2 ** 27 bytes.
   const flag = `--max-old-space-size=${Math.ceil(neededBytes / 2 ** 27) * 128}`;
-  const setting = "Deno" in globalThis ? "DENO_V8_FLAGS" : "NODE_OPTIONS";
+  const envVariable = "Deno" in globalThis ? "DENO_V8_FLAGS" : "NODE_OPTIONS";
   return `its ${
     Math.round(text.length / 1e6)
   } million characters need a larger heap than this process has; ` +
-    `set ${setting}=${flag}`;
+    `set ${envVariable}=${flag}`;
 }

@@ -39,21 +39,21 @@ export async function* valuesOf(
   const refuse = refusal(name);
   const splitter = new Splitter();
   const decoder = new TextDecoder("utf-8", { fatal: true });
-  let line = 0;
+  let lineNumber = 0;
   for await (const bytes of splitLines(asUtf8(chunksOf(io, path), refuse))) {
     io.signal.throwIfAborted();
-    line++;
-    if (bytes.length > Math.max(maxBytes, MAX_UNCHECKED_LINE_BYTES) && !mayExceedLimits(bytes)) {
-      refuse(`line ${line} exceeds limits.maxBytes (${maxBytes})`);
+    lineNumber++;
+    if (bytes.length > Math.max(maxBytes, MAX_UNCHECKED_LINE_BYTES) && !isSizeExempt(bytes)) {
+      refuse(`line ${lineNumber} exceeds limits.maxBytes (${maxBytes})`);
     }
     let text: string;
     try {
       text = decoder.decode(bytes);
     } catch {
       text = decodeTruncatedLine(bytes) ??
-        refuse(`line ${line} is not UTF-8; save the file as UTF-8`);
+        refuse(`line ${lineNumber} is not UTF-8; save the file as UTF-8`);
     }
-    for (const value of splitter.read(text, line)) yield value;
+    for (const value of splitter.read(text, lineNumber)) yield value;
     // The splitter buffers a multi-line value until it is complete, so limit its growth.
     const { openLine, openValues, openLength } = splitter;
     if (
@@ -71,15 +71,15 @@ export async function* valuesOf(
 }
 
 /**
- * Returns true if a line may be larger than a message: an array contains many messages, and an
- * export may contain a message that was too large for its worker.
+ * Returns true if a line is allowed to exceed `maxBytes`. An array contains many messages, and a
+ * line written by `bq export` may contain a message that was too large for its worker.
  */
-function mayExceedLimits(line: Uint8Array): boolean {
+function isSizeExempt(line: Uint8Array): boolean {
   const start = new TextDecoder().decode(line.subarray(0, 100)).trimStart();
   return start.startsWith("[") || start.startsWith(LINE_START);
 }
 
-/** Decodes an export line that was cut off in the middle of a character; otherwise undefined. */
+/** Decodes a line of `bq export` that is cut off mid-character. Returns undefined for others. */
 function decodeTruncatedLine(bytes: Uint8Array): string | undefined {
   try {
     const text = new TextDecoder("utf-8", { fatal: true }).decode(bytes, { stream: true });
@@ -130,8 +130,8 @@ async function* splitLines(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Ui
   for await (const chunk of chunks) {
     let start = 0;
     for (let end; (end = chunk.indexOf(0x0a, start)) >= 0; start = end + 1) {
-      const last = chunk.subarray(start, end);
-      yield pieces.length === 0 ? last : Buffer.concat([...pieces, last]);
+      const lastPiece = chunk.subarray(start, end);
+      yield pieces.length === 0 ? lastPiece : Buffer.concat([...pieces, lastPiece]);
       pieces = [];
     }
     pieces.push(chunk.subarray(start));
@@ -163,15 +163,16 @@ class Splitter {
 
   /** Consumes one line, and yields the values that end in it. */
   *read(text: string, line: number): Generator<FileValue> {
-    // If an unindented object starts where the open value cannot take one, the previous line was
-    // cut off. The same is true if an export line starts while another export line is open.
+    // An unindented `{` can continue the open value only after `[`, `,` or `:`. Otherwise the open
+    // value was cut off, so end it.
     if (text.startsWith("{") && !/[[,:]\s*$/.test(this.#bufferedLines.at(-1) ?? "")) {
       yield* this.end();
     }
+    // A line written by `bq export` never continues another one, wherever that one was cut off.
     if (text.startsWith(LINE_START) && this.#bufferedLines[0]?.startsWith('{"queue":')) {
       yield* this.end();
     }
-    let [start, inString] = [0, false];
+    let [valueStart, inString] = [0, false];
     for (let index = 0; index < text.length; index++) {
       const char = text[index]!;
       if (inString) {
@@ -182,22 +183,22 @@ class Splitter {
         else if (char === ",") this.#commas++;
         else if (char === "{" || char === "[") this.#depth++;
         else if ((char === "}" || char === "]") && --this.#depth === 0) {
-          this.#bufferedLines.push(text.slice(start, index + 1));
+          this.#bufferedLines.push(text.slice(valueStart, index + 1));
           yield* this.end();
         }
-      } else if (char === "{") [start, this.#depth, this.openLine] = [index, 1, line];
+      } else if (char === "{") [valueStart, this.#depth, this.openLine] = [index, 1, line];
       else if (char === "[" && this.arrayLine === 0) this.arrayLine = line;
       else if (char === "]" && this.arrayLine > 0) this.arrayLine = 0;
       else if (!/[\s,]/.test(char)) {
         // This is not an object, so pass the rest of the line on as one value.
-        const rest = text.slice(index).trimEnd();
-        if (rest.includes("]")) this.arrayLine = 0;
-        return yield { line, text: rest };
+        const restOfLine = text.slice(index).trimEnd();
+        if (restOfLine.includes("]")) this.arrayLine = 0;
+        return yield { line, text: restOfLine };
       }
     }
     if (this.#depth > 0) {
-      this.#bufferedLines.push(text.slice(start));
-      this.openLength += text.length - start;
+      this.#bufferedLines.push(text.slice(valueStart));
+      this.openLength += text.length - valueStart;
     }
     // A JSON string cannot span lines, so the value is broken and ends here.
     if (inString) yield* this.end();

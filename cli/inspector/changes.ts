@@ -14,7 +14,7 @@ import { messageOf } from "@bq/core/transport";
 import { jsonText } from "../text/printable.ts";
 import { MASK, maskEncrypted } from "../text/secrets.ts";
 
-type Member = JsonValue | undefined;
+type MaybeJson = JsonValue | undefined;
 
 function refuse(why: string): never {
   throw new BabelQueueError("invalid_data", `Cannot edit the data: ${why}`);
@@ -24,7 +24,7 @@ function isObject(value: unknown): value is JsonObject {
   return typeof value === "object" && value !== null && !Array.isArray(value);
 }
 
-function memberOf(value: Member, name: string): Member {
+function getOwnMember(value: MaybeJson, name: string): MaybeJson {
   if (typeof value !== "object" || value === null || !Object.hasOwn(value, name)) return undefined;
   return (value as JsonObject)[name];
 }
@@ -41,11 +41,10 @@ function reviveBigInt(
 /**
  * Parses the editor's text, and returns the function that applies the edit.
  *
- * @param text A JSON object.
- * @param isWhole True if the text replaces one message's data; false if it is a merge patch.
+ * @param isFullData True if the text replaces one message's data; false if it is a merge patch.
  * @throws {BabelQueueError} `invalid_data` if the text is not a JSON object.
  */
-export function changeOf(text: string, isWhole: boolean): (data: JsonObject) => JsonObject {
+export function changeOf(text: string, isFullData: boolean): (data: JsonObject) => JsonObject {
   let input: unknown;
   try {
     input = JSON.parse(text, reviveBigInt);
@@ -55,22 +54,22 @@ export function changeOf(text: string, isWhole: boolean): (data: JsonObject) => 
   if (!isObject(input)) refuse("it must be a JSON object");
   return (data) => {
     const shown = maskEncrypted(data);
-    return unmask(data, shown, isWhole ? input : mergePatch(shown, input), "data") as JsonObject;
+    return unmask(data, shown, isFullData ? input : mergePatch(shown, input), "data") as JsonObject;
   };
 }
 
 /** Returns true if an array's length has changed, or an item now appears at a different index. */
 function haveItemsMoved(shown: readonly JsonValue[], edited: readonly JsonValue[]): boolean {
   if (edited.length !== shown.length) return true;
-  const before = shown.map((item) => jsonText(item));
-  const originals = new Set(before);
+  const shownTexts = shown.map((item) => jsonText(item));
+  const shownTextSet = new Set(shownTexts);
   return edited.map((item) => jsonText(item)).some((text, index) =>
-    text !== before[index] && originals.has(text)
+    text !== shownTexts[index] && shownTextSet.has(text)
   );
 }
 
 /** Returns `edited` with each mask replaced by its ciphertext. Throws if a mask was edited. */
-function unmask(stored: Member, shown: Member, edited: JsonValue, path: string): JsonValue {
+function unmask(stored: MaybeJson, shown: MaybeJson, edited: JsonValue, path: string): JsonValue {
   // A stored string differs from the shown one only if it was masked.
   if (typeof stored === "string" && stored !== shown) {
     if (edited === shown) return stored;
@@ -87,12 +86,12 @@ function unmask(stored: Member, shown: Member, edited: JsonValue, path: string):
     const members = Object.entries(edited).map(([name, value]) =>
       [
         name,
-        unmask(memberOf(stored, name), memberOf(shown, name), value, `${path}.${name}`),
+        unmask(getOwnMember(stored, name), getOwnMember(shown, name), value, `${path}.${name}`),
       ] as const
     );
     return Array.isArray(edited) ? members.map(([, value]) => value) : Object.fromEntries(members);
   }
-
+  // This mask has no ciphertext to restore, so storing it would write the literal text.
   if (edited === MASK && stored !== MASK) refuse(`${path} holds the mask of an encrypted field`);
   return edited;
 }

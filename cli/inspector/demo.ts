@@ -2,8 +2,8 @@
  * The sample data for `bq demo`: an in-memory shop with six hours of history and steady traffic.
  * Its dead letters can be fixed from the inspector.
  *
- * The history is real work done on a clock that is set back. The clock advances one minute per
- * order until it reaches the present, and then live traffic starts.
+ * The history comes from running the real handlers on a clock that is set back. The clock advances
+ * one minute per order until it reaches the present, and then live traffic starts.
  *
  * @module
  */
@@ -17,8 +17,8 @@ import { addJobs, runJobs } from "./demo_jobs.ts";
 const QUEUES = ["orders", "payments", "inventory", "shipping", "emails"];
 const CARRIERS = ["post", "express", "freight"];
 const CURRENCIES = ["EUR", "USD", "GBP"];
-const ARTICLES = ["MUG-BLUE", "TEA-GREEN", "KETTLE-1L", "LAMP-DESK", "TOWEL-GREY", "PAN-28"];
-const PAST_ORDERS = 360;
+const SKUS = ["MUG-BLUE", "TEA-GREEN", "KETTLE-1L", "LAMP-DESK", "TOWEL-GREY", "PAN-28"];
+const PAST_ORDER_COUNT = 360;
 const MINUTE_MS = 60_000;
 
 const SCHEMA_WITH_EMAIL = {
@@ -40,11 +40,11 @@ interface ClockOffset {
 
 /** Writes the shop's history, then starts its customers and workers. */
 export async function startDemo(): Promise<Demo> {
-  const offset: ClockOffset = { agoMs: PAST_ORDERS * MINUTE_MS };
+  const offset: ClockOffset = { agoMs: PAST_ORDER_COUNT * MINUTE_MS };
   const clock: Clock = {
     ...systemClock,
     now: () => systemClock.now() - offset.agoMs,
-    elapsed: () => systemClock.elapsed() + PAST_ORDERS * MINUTE_MS - offset.agoMs,
+    elapsed: () => systemClock.elapsed() + PAST_ORDER_COUNT * MINUTE_MS - offset.agoMs,
   };
   const bq = new BabelQueue(memory(), {
     queue: "orders",
@@ -69,7 +69,7 @@ export async function startDemo(): Promise<Demo> {
   const controller = new AbortController();
   const { signal } = controller;
   const jobs = await addJobs(bq, signal);
-  const running = Promise.all([
+  const backgroundWork = Promise.all([
     ...QUEUES.map((queue) => bq.run({ queues: [queue], concurrency: 1, signal })),
     simulateCustomers(bq, signal),
     runJobs(bq, jobs, signal),
@@ -78,7 +78,7 @@ export async function startDemo(): Promise<Demo> {
     bq,
     async stop(): Promise<void> {
       controller.abort();
-      await running.finally(() => bq.close());
+      await backgroundWork.finally(() => bq.close());
     },
   };
 }
@@ -87,25 +87,28 @@ function pick<Item>(items: readonly Item[], index: number): Item {
   return items[index % items.length]!;
 }
 
-/** A few orders get an invalid currency or carrier, which only an edit can fix. */
-function placeOrder(bq: BabelQueue, number: number): Promise<string> {
-  const shop = 1 + number * 5 % 8;
+/**
+ * Publishes a sample order, using arbitrary arithmetic to vary its fields. A few orders get an
+ * invalid currency or carrier, which only an edit can fix.
+ */
+function placeOrder(bq: BabelQueue, orderIndex: number): Promise<string> {
+  const shop = 1 + orderIndex * 5 % 8;
   return bq.publish("urn:shop:orders:placed", {
-    order_id: 48_000 + number,
+    order_id: 48_000 + orderIndex,
     shop,
-    email: `customer${number}@example.com`,
-    total_cents: 990 + number * 3_701 % 24_000,
-    currency: number % 53 === 9 ? "EURO" : pick(CURRENCIES, shop),
-    carrier: number % 41 === 6 ? "owl" : pick(CARRIERS, number),
-    items: [{ sku: pick(ARTICLES, number), quantity: 1 + number % 3 }],
-  }, { key: `shop-${shop}`, headers: { channel: pick(["web", "app", "web"], number) } });
+    email: `customer${orderIndex}@example.com`,
+    total_cents: 990 + orderIndex * 3_701 % 24_000,
+    currency: orderIndex % 53 === 9 ? "EURO" : pick(CURRENCIES, shop),
+    carrier: orderIndex % 41 === 6 ? "owl" : pick(CARRIERS, orderIndex),
+    items: [{ sku: pick(SKUS, orderIndex), quantity: 1 + orderIndex % 3 }],
+  }, { key: `shop-${shop}`, headers: { channel: pick(["web", "app", "web"], orderIndex) } });
 }
 
 /** The simulated outages are in the past, so redriving their dead letters succeeds. */
 function addHandlers(bq: BabelQueue, offset: ClockOffset): void {
-  // True while the shop's clock is between `from` and `to` minutes in the past.
-  const isMinutesAgo = (from: number, to: number): boolean =>
+  const isBetweenMinutesAgo = (from: number, to: number): boolean =>
     offset.agoMs <= from * MINUTE_MS && offset.agoMs > to * MINUTE_MS;
+  // Only live traffic takes time, so that the history is written quickly.
   const simulateWork = async (ms: number): Promise<void> => {
     if (offset.agoMs === 0) await systemClock.sleep(ms * (0.5 + Math.random()));
   };
@@ -116,7 +119,7 @@ function addHandlers(bq: BabelQueue, offset: ClockOffset): void {
     if (!CURRENCIES.includes(`${currency}`)) {
       throw new NonRetriableError(`Unknown currency '${currency}': use EUR, USD or GBP`);
     }
-    if (shop === 7 && isMinutesAgo(300, 20)) {
+    if (shop === 7 && isBetweenMinutesAgo(300, 20)) {
       throw new Error(`Query timeout after 5000 ms on the database of shop 7 (order ${order_id})`);
     }
     const charge = { order_id, shop, total_cents, currency, carrier };
@@ -126,7 +129,7 @@ function addHandlers(bq: BabelQueue, offset: ClockOffset): void {
     await ctx.publish("urn:shop:emails:send", mail, { queue: "emails" });
     await ctx.publish("urn:shop:emails:send", { ...mail, template: "review" }, {
       queue: "emails",
-      // Seven hours is longer than the history, so those emails are still timers when it ends.
+      // Seven hours is longer than the history, so past orders leave delayed emails to show.
       delayMs: (offset.agoMs === 0 ? 1 : 420) * MINUTE_MS,
       cancelable: true,
     });
@@ -134,7 +137,7 @@ function addHandlers(bq: BabelQueue, offset: ClockOffset): void {
 
   bq.handle("urn:shop:payments:charge", async ({ order_id, shop, carrier }, ctx) => {
     await simulateWork(235);
-    if (isMinutesAgo(95, 35)) {
+    if (isBetweenMinutesAgo(95, 35)) {
       throw new Error(`Payment gateway answered 503 (request ${crypto.randomUUID()})`);
     }
     await ctx.publish("urn:shop:shipping:book", { order_id, shop, carrier }, { queue: "shipping" });
@@ -156,28 +159,28 @@ async function writeHistory(bq: BabelQueue, offset: ClockOffset): Promise<void> 
   const drainQueues = async (): Promise<void> => {
     for (const queue of QUEUES) await bq.consume({ queue, waitMs: 0 });
   };
-  for (let number = 0; number < PAST_ORDERS; number++) {
-    await placeOrder(bq, number);
+  for (let orderIndex = 0; orderIndex < PAST_ORDER_COUNT; orderIndex++) {
+    await placeOrder(bq, orderIndex);
     // This URN has no handler, as if its producer had been deployed before its worker.
-    if (number % 90 === 70) {
-      await bq.publish("urn:shop:orders:gift-wrapped", { order_id: 48_000 + number });
+    if (orderIndex % 90 === 70) {
+      await bq.publish("urn:shop:orders:gift-wrapped", { order_id: 48_000 + orderIndex });
     }
     // A poison message, as if another program had written its own format to the queue.
-    if (number === 200) {
+    if (orderIndex === 200) {
       const body = new TextEncoder().encode("order_id=48200&shop=3&total=59.90");
       await bq.transport.publish("orders", [{ body }]);
     }
-    if (number % 5 === 4) await drainQueues();
+    if (orderIndex % 5 === 4) await drainQueues();
     offset.agoMs -= MINUTE_MS;
   }
 }
 
 /** Places orders in waves, so that a backlog builds up and the workers then catch up. */
 async function simulateCustomers(bq: BabelQueue, signal: AbortSignal): Promise<void> {
-  let number = PAST_ORDERS;
+  let orderIndex = PAST_ORDER_COUNT;
   for (let second = 0; !signal.aborted; second++) {
-    const orders = second % 40 === 0 ? 30 : Math.round(3 + 3 * Math.sin(second / 3));
-    for (let i = 0; i < orders && !signal.aborted; i++) await placeOrder(bq, number++);
+    const orderCount = second % 40 === 0 ? 30 : Math.round(3 + 3 * Math.sin(second / 3));
+    for (let i = 0; i < orderCount && !signal.aborted; i++) await placeOrder(bq, orderIndex++);
     await systemClock.sleep(1_000, signal);
   }
 }

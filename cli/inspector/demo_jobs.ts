@@ -1,5 +1,5 @@
 /**
- * Adds tracked jobs to the shop of `bq demo`, so that the inspector has one in every state to show.
+ * Adds tracked jobs to the shop of `bq demo`, so that the inspector can show a job in every state.
  *
  * @module
  */
@@ -7,32 +7,34 @@
 import { type BabelQueue, NonRetriableError, systemClock } from "@bq/core";
 import { Jobs } from "@bq/core/jobs";
 
-const EXPORT = "urn:shop:exports:orders";
-const UPLOAD = "urn:shop:exports:upload";
+const EXPORT_URN = "urn:shop:exports:orders";
+const UPLOAD_URN = "urn:shop:exports:upload";
 const DAY_MS = 86_400_000;
-const ROWS = 12_000;
+const ROWS_PER_EXPORT = 12_000;
 const queue = "exports";
 
 /** Registers the handlers, and leaves a job in each state except `running`. */
-export async function addJobs(bq: BabelQueue, stop: AbortSignal): Promise<Jobs> {
+export async function addJobs(bq: BabelQueue, signal: AbortSignal): Promise<Jobs> {
   const jobs = new Jobs(bq, { keepMs: DAY_MS });
-  jobs.handle(EXPORT, async ({ format, rows }, ctx) => {
+  jobs.handle(EXPORT_URN, async ({ format, rows }, ctx) => {
     if (format !== "csv") throw new NonRetriableError(`Unknown format '${format}': use csv`);
-    for (let done = 0; done < Number(rows) && !stop.aborted && !ctx.signal.aborted; done += 100) {
+    for (let done = 0; done < Number(rows) && !signal.aborted && !ctx.signal.aborted; done += 100) {
       ctx.progress({ rows: done, of: rows });
-      await systemClock.sleep(500, stop);
+      await systemClock.sleep(500, signal);
     }
   });
-  jobs.handle(UPLOAD, () => {
+  jobs.handle(UPLOAD_URN, () => {
     throw new Error("The accountant's server answered 503");
   }, { retry: { baseMs: DAY_MS, maxMs: DAY_MS } });
 
+  // In order: a job that succeeds, one that fails, one that waits a day for its retry, and two that
+  // are delayed, of which the second is cancelled.
   const data = { format: "csv", rows: 0 };
-  await jobs.publish(EXPORT, data, { queue, messageId: "export-shop-1" });
-  await jobs.publish(EXPORT, { ...data, format: "xls" }, { queue, messageId: "export-shop-2" });
-  await jobs.publish(UPLOAD, { shop: 1 }, { queue, messageId: "upload-shop-1" });
+  await jobs.publish(EXPORT_URN, data, { queue, messageId: "export-shop-1" });
+  await jobs.publish(EXPORT_URN, { ...data, format: "xls" }, { queue, messageId: "export-shop-2" });
+  await jobs.publish(UPLOAD_URN, { shop: 1 }, { queue, messageId: "upload-shop-1" });
   for (const messageId of ["export-shop-3", "export-shop-4"]) {
-    await jobs.publish(EXPORT, data, { queue, messageId, delayMs: DAY_MS });
+    await jobs.publish(EXPORT_URN, data, { queue, messageId, delayMs: DAY_MS });
   }
   await jobs.cancel("export-shop-4");
   await bq.consume({ queue, waitMs: 0 });
@@ -48,9 +50,9 @@ export async function runJobs(bq: BabelQueue, jobs: Jobs, signal: AbortSignal): 
 }
 
 async function publishExports(jobs: Jobs, signal: AbortSignal): Promise<void> {
-  for (let number = 1; !signal.aborted; number++) {
-    const messageId = `export-all-${number}`;
-    await jobs.publish(EXPORT, { format: "csv", rows: ROWS }, { queue, messageId });
+  for (let exportNumber = 1; !signal.aborted; exportNumber++) {
+    const messageId = `export-all-${exportNumber}`;
+    await jobs.publish(EXPORT_URN, { format: "csv", rows: ROWS_PER_EXPORT }, { queue, messageId });
     // `result` rejects if a visitor cancels the job. The next export starts either way.
     await jobs.result(messageId, { signal }).catch(() => {});
   }

@@ -41,13 +41,13 @@ export function refusal(
   return secured(new Response(`${text}\n`, { status, headers }));
 }
 
-function hostOf(request: Request): string {
+function requestHost(request: Request): string {
   return (request.headers.get("host") ?? new URL(request.url).host).toLowerCase();
 }
 
 /** Checks `Host` against `hosts`. IP addresses pass, because DNS rebinding needs a domain name. */
 export function isKnownHost(request: Request, hosts: readonly string[]): boolean {
-  const name = hostOf(request).replace(/:\d+$/, "");
+  const name = requestHost(request).replace(/:\d+$/, "");
   return /^(localhost|\d{1,3}(\.\d{1,3}){3}|\[[\da-f:.]+\])$/.test(name) || hosts.includes(name);
 }
 
@@ -63,5 +63,5 @@ export function isSameOrigin(request: Request, hosts: readonly string[]): boolea
   if (!URL.canParse(origin)) return false;
   const { host, hostname } = new URL(origin);
   // A proxy may have rewritten `Host`. Then trust `Sec-Fetch-Site`, if the origin is in `hosts`.
-  return host === hostOf(request) || (fetchSite !== null && hosts.includes(hostname));
+  return host === requestHost(request) || (fetchSite !== null && hosts.includes(hostname));
 }

@@ -21,7 +21,7 @@ import { addTracing } from "./tracing.ts";
 import { addWorking } from "./working.ts";
 import { addWriting } from "./writing.ts";
 
-/** Maximum size of a form. It fits the largest data that the editor offers, percent-encoded. */
+/** Maximum size of a form. The largest message data that can be edited fits, percent-encoded. */
 const MAX_FORM_BYTES = 2 ** 20;
 
 /**

@@ -47,11 +47,12 @@ export function addJobRoutes(app: Hono, site: Site): void {
       const message = `Cannot list jobs: the state must be one of ${JOB_STATES.join(", ")}.`;
       throw new HTTPException(400, { message });
     }
-    const found = await searchJobs(bq, state, { ...options, after, max: PAGE_SIZE });
-    return c.html(jobSearchPage(site, found, { state, urn, after }));
+    const searchResult = await searchJobs(bq, state, { ...options, after, max: PAGE_SIZE });
+    return c.html(jobSearchPage(site, searchResult, { state, urn, after }));
   });
 
   // Planning a retry browses dead letters. If that has side effects on this broker, ask first.
+  // Otherwise there is nothing to confirm, so redirect to the job or to the list of failed jobs.
   app.get("/retry", writableOn(site), async (c) => {
     const scope = await readRetryScope(c, site);
     if (site.receiveWarning !== undefined) {
@@ -64,11 +65,12 @@ export function addJobRoutes(app: Hono, site: Site): void {
   app.post("/retry", writableOn(site), async (c) => {
     const scope = await readRetryScope(c, site);
     const form = new URLSearchParams(await c.req.text());
+    // A trial retries only the first few matching jobs, so that the user can check the outcome.
     const isTrial = scope.id === undefined && form.get("trial") === "true";
     const max = isTrial ? TRIAL_SIZE : undefined;
     const selection = scope.id === undefined ? { ...scope, urn: scope.urn ?? "*", max } : scope;
     await site.connect();
-    // Until `end` is called, the signal aborts if the request does.
+    // The plan outlives this request, so the request can abort `signal` only until `end` runs.
     const { signal, end } = planningOf(c);
     const plan = await planRetryJobs(bq, { ...selection, queues, receive: true, signal }).finally(
       end,
@@ -101,7 +103,10 @@ export function addJobRoutes(app: Hono, site: Site): void {
   });
 }
 
-/** An id overrides all other parameters, because `authorize` may have checked only the id. */
+/**
+ * Reads which jobs to retry: the job `id`, or with `all=true` those that match the filters. An id
+ * overrides all other parameters, because the option `authorize` may have checked only the id.
+ */
 async function readRetryScope(c: Context, site: Site): Promise<RetryScope> {
   if (c.req.query("id") === undefined && c.req.query("all") === "true") {
     const { urn, queue, where } = c.req.query();

@@ -1,6 +1,6 @@
 /**
- * Finds out whether a redrive selects only jobs (messages with a status record in `@bq/core/jobs`),
- * so that the plan's page can recommend retrying the jobs instead.
+ * Finds out whether a redrive selects only jobs (messages with a status record in `@bq/core/jobs`).
+ * If so, the page that previews the redrive's `Plan` recommends retrying the jobs instead.
  *
  * @module
  */
@@ -12,7 +12,7 @@ import type { Site } from "./site.ts";
 const MAX_LOOKUPS = 100;
 
 interface Selection {
-  /** The work queue. */
+  /** The work queue, whereas `Plan.queue` is its dead-letter queue. */
   readonly queue: string;
   /** The filter that selected the dead letters. */
   readonly where: string;
@@ -35,10 +35,10 @@ export async function selectsOnlyJobs(
   const isJob = async ({ id }: FoundMessage): Promise<boolean> =>
     id !== "" && (await findJob(site.bq, id, { signal }))?.queue === queue;
   try {
-    const letters = await firstDeadLetters(site, plan, selection);
-    return letters.length > 0 && (await Promise.all(letters.map(isJob))).every(Boolean);
+    const deadLetters = await readFirstDeadLetters(site, plan, selection);
+    return deadLetters.length > 0 && (await Promise.all(deadLetters.map(isJob))).every(Boolean);
   } catch {
-    // The result only chooses the main button, so a failed lookup must not fail the plan.
+    // The result only decides which button to highlight, so an error must not fail the plan.
     return false;
   }
 }
@@ -47,7 +47,7 @@ export async function selectsOnlyJobs(
  * Returns the first dead letters that a plan selects. On a broker that cannot peek, reading them
  * again would have side effects, so only the plan's sample is returned.
  */
-async function firstDeadLetters(
+async function readFirstDeadLetters(
   site: Site,
   { queue, count, sample }: Plan,
   { where, signal }: Selection,

@@ -1,6 +1,6 @@
 /**
- * Formats the queues' statuses in the Prometheus text format. Metric names start with
- * `bq_inspector_`, so that a query over the metrics of `monitor` does not count a queue twice.
+ * Formats the queues' statuses in the Prometheus text format. Names start with `bq_inspector_`, so
+ * that a query over the metrics that the library's `monitor` exports does not count a queue twice.
  *
  * @module
  */
@@ -41,8 +41,8 @@ export function metricsText(reading: Reading | undefined): string {
 }
 
 /**
- * Only the fixed words of a status become labels, because its reasons and errors name workers,
- * hosts and data. `further` lists the queue's problems other than its main status.
+ * Returns one sample for each problem in a queue's main `status` and its `further` statuses.
+ * Reasons and error messages never become labels, because they name workers, hosts and data.
  */
 function problemSamples(row: QueueWithStatus): Sample[] {
   const { queue, deadLetterQueue, error, status, further } = row;
@@ -64,6 +64,7 @@ function depthSamples(row: QueueWithStatus): Sample[] {
   return samples;
 }
 
+/** Reports an age of 0 for a queue that is known to be empty, and nothing if the age is unknown. */
 function ageSamples(row: QueueWithStatus): Sample[] {
   const { queue, ready, oldestAgeMs, missing } = row;
   if (oldestAgeMs !== null) return [[{ queue }, oldestAgeMs / 1_000]];

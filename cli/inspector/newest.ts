@@ -15,7 +15,7 @@ export interface Listed<Row> {
 }
 
 /** A message's sort key: its failure or creation time, with its scan position to break ties. */
-type Rank = readonly [atMs: number, index: number];
+type SortKey = readonly [atMs: number, index: number];
 
 /**
  * Rendering is normally deferred until the scan ends. A message larger than this is rendered
@@ -23,11 +23,11 @@ type Rank = readonly [atMs: number, index: number];
  */
 const MAX_DEFERRED_BYTES = 65_536;
 
-function isNewer([atMs, index]: Rank, [otherMs, otherIndex]: Rank): boolean {
+function isNewer([atMs, index]: SortKey, [otherMs, otherIndex]: SortKey): boolean {
   return atMs === otherMs ? index > otherIndex : atMs > otherMs;
 }
 
-function parseCursor(cursor: string): Rank {
+function parseCursor(cursor: string): SortKey {
   const [, atMs, index] = /^(-?\d+)_(\d+)$/.exec(cursor) ?? [];
   if (index !== undefined) return [Number(atMs), Number(index)];
   throw new HTTPException(400, {
@@ -43,21 +43,22 @@ export async function newestOf<Row>(
   renderRow: (message: FoundMessage) => Row,
 ): Promise<Listed<Row>[]> {
   // The first page has no cursor, so its bound is newer than any message.
-  const upperBound: Rank = after ? parseCursor(after) : [Infinity, 0];
-  const newest: { readonly rank: Rank; row(): Row }[] = [];
-  const deferred = (message: FoundMessage) => () => renderRow(message);
-  const rendered = (row: Row) => () => row;
-  let index = 0;
+  const upperBound: SortKey = after ? parseCursor(after) : [Infinity, 0];
+  const newest: { readonly rank: SortKey; row(): Row }[] = [];
+  // These helpers are outside the loop, so that a rendered row does not retain its message.
+  const renderLater = (message: FoundMessage) => () => renderRow(message);
+  const keepRendered = (row: Row) => () => row;
+  let scanIndex = 0;
   for await (const message of messages) {
     const atMs = message.deadLetter?.failedAtMs ?? message.createdAtMs ?? 0;
-    const rank: Rank = [Math.trunc(atMs), index++];
+    const rank: SortKey = [Math.trunc(atMs), scanIndex++];
     if (!isNewer(upperBound, rank)) continue;
     const insertAt = newest.findLastIndex((entry) => isNewer(entry.rank, rank)) + 1;
     if (insertAt === max) continue;
-    const row = message.body.length > MAX_DEFERRED_BYTES
-      ? rendered(renderRow(message))
-      : deferred(message);
-    newest.splice(insertAt, 0, { rank, row });
+    const getRow = message.body.length > MAX_DEFERRED_BYTES
+      ? keepRendered(renderRow(message))
+      : renderLater(message);
+    newest.splice(insertAt, 0, { rank, row: getRow });
     if (newest.length > max) newest.pop();
   }
   return newest.map(({ rank, row }) => ({ cursor: rank.join("_"), row: row() }));

@@ -65,8 +65,9 @@ function matching(pattern: RegExp, expected: string): OptionCheck {
   };
 }
 
-const CHECKS: Readonly<Record<string, OptionCheck>> = {
+const OPTION_CHECKS: Readonly<Record<string, OptionCheck>> = {
   authorize: callable,
+  // No segment may be empty, `.` or `..`, or contain whitespace, a backslash, `?` or `#`.
   basePath: matching(/^(\/(?!\.\.?(\/|$))[^\s/\\?#]+)*\/?$/, "a path such as '/admin/queues'"),
   write: flag,
   queues: listOf(plainName),
@@ -76,7 +77,7 @@ const CHECKS: Readonly<Record<string, OptionCheck>> = {
 };
 
 /**
- * Validates the options and returns them.
+ * Returns the options after validating them.
  *
  * @throws {BabelQueueError} `invalid_option` if `authorize` is missing or an option is invalid.
  */
@@ -84,5 +85,5 @@ export function checkedOptions(options: InspectorOptions): InspectorOptions {
   if (options?.authorize === undefined) {
     refuseOption("authorize", undefined, "a function that decides who may use the inspector");
   }
-  return checkOptions(options, CHECKS);
+  return checkOptions(options, OPTION_CHECKS);
 }

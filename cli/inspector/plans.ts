@@ -43,11 +43,11 @@ export interface TrackedPlan {
     readonly query: Readonly<Record<string, string | undefined>>;
     readonly form: readonly (readonly [string, string])[];
   };
-  /** The number of rows whose checkbox was ticked, or 0 if the plan was made another way. */
+  /** The number of rows that the user selected by checkbox, or 0 if checkboxes were not used. */
   readonly picked: number;
   /** True if the plan is limited to `TRIAL_SIZE` messages. */
   readonly isTrial: boolean;
-  /** True for a redrive whose dead letters are all jobs, as far as they were looked up. */
+  /** True for a redrive if every dead letter that was checked belongs to a job. */
   readonly hasOnlyJobs?: boolean;
   /** Abort this to stop the run. */
   readonly stop: AbortController;
@@ -71,8 +71,8 @@ export class Plans {
     this.#cache = new Shelf(clock, MAX_CACHED_PLANS);
   }
 
-  add(planned: Omit<TrackedPlan, "id" | "stop">): TrackedPlan {
-    const tracked = { ...planned, id: crypto.randomUUID(), stop: new AbortController() };
+  add(fields: Omit<TrackedPlan, "id" | "stop">): TrackedPlan {
+    const tracked = { ...fields, id: crypto.randomUUID(), stop: new AbortController() };
     this.#cache.set(tracked.id, tracked);
     return tracked;
   }
@@ -90,7 +90,7 @@ export class Plans {
     return [...this.#running.keys()];
   }
 
-  /** Applies the plan in the background. Does nothing if it has already been started. */
+  /** Applies the plan in the background, unless it has started. `rate` is messages per second. */
   start(tracked: TrackedPlan, rate: number | undefined): void {
     if (tracked.progress !== undefined) return;
     if (this.#running.size >= MAX_RUNNING_PLANS) {
@@ -99,7 +99,7 @@ export class Plans {
       throw new HTTPException(429, { message });
     }
     let progress = tracked.progress = { done: 0, total: tracked.plan.count, failed: 0 };
-    const run = tracked.plan.apply({
+    const completion = tracked.plan.apply({
       ...(rate === undefined ? {} : { rate }),
       signal: tracked.stop.signal,
       onProgress: (next) => progress = tracked.progress = next,
@@ -111,7 +111,7 @@ export class Plans {
         // The cache may have dropped the plan during the run, and the report must stay available.
         this.#cache.set(tracked.id, tracked);
       });
-    this.#running.set(tracked, run);
+    this.#running.set(tracked, completion);
   }
 
   /** Stops all running plans, and waits until each has settled the messages that it holds. */

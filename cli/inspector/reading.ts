@@ -145,15 +145,15 @@ export function addReading(app: Hono, site: Site): void {
   app.on(getAndPost, "/message", async (c) => {
     const place = placeOf(c, site);
     const ref = c.req.query("ref") ?? "";
-    const page = (content: Html): Html => messagePage(site, place, content);
+    const toPage = (content: Html): Html => messagePage(site, place, content);
     // On a broker that cannot peek, a list caches its messages, so opening one needs no receive.
     const cached = c.req.method === "POST" ? undefined : site.recall(place, ref);
-    if (cached !== undefined) return c.html(page(messageDetails(site, place, cached, null)));
+    if (cached !== undefined) return c.html(toPage(messageDetails(site, place, cached, null)));
     return await browseWithConsent(
       c,
       site,
       site.receiveWarningFor(place),
-      page,
+      toPage,
       async (browseOptions) => {
         const message = await findMessage(site, place, ref, browseOptions);
         return messageDetails(site, place, message, await renderInlineTrace(site, place, message));
@@ -176,16 +176,16 @@ export function addReading(app: Hono, site: Site): void {
     const place = placeOf(c, site);
     const queue = site.nameOf(place);
     await site.connect();
-    const read = place.timers ? exportTimers : exportMessages;
-    const lines = read(site.bq, queue, { where })[Symbol.asyncIterator]();
+    const exportLines = place.timers ? exportTimers : exportMessages;
+    const lines = exportLines(site.bq, queue, { where })[Symbol.asyncIterator]();
     // Read the first line before responding, so that an error becomes a page, not a broken file.
-    let next = await lines.next();
+    let nextLine = await lines.next();
     if (c.req.method === "HEAD") await lines.return?.();
     const body = new ReadableStream<Uint8Array>({
       async pull(controller): Promise<void> {
-        if (next.done) return controller.close();
-        controller.enqueue(new TextEncoder().encode(`${next.value}\n`));
-        next = await lines.next();
+        if (nextLine.done) return controller.close();
+        controller.enqueue(new TextEncoder().encode(`${nextLine.value}\n`));
+        nextLine = await lines.next();
       },
       cancel: async (): Promise<void> => void await lines.return?.(),
     });
@@ -204,9 +204,10 @@ export function placeOf(c: Context, site: Site): Place {
 
 function messagesAt(site: Site, place: Place, options: SearchOptions): AsyncIterable<FoundMessage> {
   if (!place.timers) return search(site.bq, site.nameOf(place), options);
-  // These callbacks report messages that consumers hide from a search. No timer is ever hidden.
-  const { onUnseen: _unseen, onUnsure: _unsure, ...range } = options;
-  return searchTimers(site.bq, site.nameOf(place), range);
+  // These callbacks report messages that a search misses because consumers hold them. That cannot
+  // happen to timers.
+  const { onUnseen: _unseen, onUnsure: _unsure, ...timerOptions } = options;
+  return searchTimers(site.bq, site.nameOf(place), timerOptions);
 }
 
 /**
@@ -231,30 +232,30 @@ export async function findWithoutReceiving(
  * Responds with a page whose content needs browsing, and asks first if that has side effects.
  *
  * @param receiveWarning The text to confirm. Without one, the content is rendered immediately.
- * @param page Wraps the content, or the confirmation prompt, in the page's layout.
- * @param render Browses with the given options, and returns the content.
+ * @param toPage Wraps the content, or the confirmation prompt, in the page's layout.
+ * @param renderContent Browses with the given options, and returns the content.
  */
 async function browseWithConsent(
   c: Context,
   site: Site,
   receiveWarning: string | undefined,
-  page: (content: Html) => Html,
-  render: (browseOptions: Look) => Promise<Html>,
+  toPage: (content: Html) => Html,
+  renderContent: (browseOptions: Look) => Promise<Html>,
 ): Promise<Response> {
   const { signal } = c.req.raw;
   const renderWithWarnings = async (receive: boolean): Promise<Html> => {
     const warnings = new Set<string>();
-    const content = await render({
+    const content = await renderContent({
       signal,
       ...(receive && { receive }),
-      // Messages that consumers hold are invisible. The search reports how many it has missed, or,
-      // if the broker cannot tell, how many workers may hold some.
+      // A search cannot see messages that consumers hold. `onUnseen` gets their number. If the
+      // broker cannot count them, `onUnsure` gets the number of workers that may hold some.
       onUnseen: (count) => warnings.add(unseenText(count)),
       onUnsure: (workers) => warnings.add(unsureText(workers)),
     });
     return html`${warningList(site, [...warnings])}${content}`;
   };
-  if (receiveWarning === undefined) return c.html(page(await renderWithWarnings(false)));
+  if (receiveWarning === undefined) return c.html(toPage(await renderWithWarnings(false)));
   const { look: cacheId = "", ...query } = c.req.query();
   const route = c.req.path.slice(1);
   const pageUrl = site.link(route, query);
@@ -265,9 +266,10 @@ async function browseWithConsent(
     return c.redirect(site.link(route, { ...query, look: newCacheId }), 303);
   }
   const cached = site.cachedPages.get(cacheId);
-  // `of` is the URL that the HTML was rendered for. `askToLook` renders the warning and the button.
-  if (cached?.of !== pageUrl) return c.html(page(askToLook(pageUrl, receiveWarning)));
-  return c.html(page(lookedAt(site, pageUrl, receiveWarning, cached.atMs, raw(cached.content))));
+  // `of` is the URL that the HTML was rendered for. `askToLook` renders the warning and the button,
+  // and `lookedAt` shows cached content with its age and a button to browse again.
+  if (cached?.of !== pageUrl) return c.html(toPage(askToLook(pageUrl, receiveWarning)));
+  return c.html(toPage(lookedAt(site, pageUrl, receiveWarning, cached.atMs, raw(cached.content))));
 }
 
 /** Renders one page of messages, starting after the cursor `after`. */
@@ -290,14 +292,14 @@ async function renderList(
       messagesAt(site, place, { ...browseOptions, where, max, ...(after ? { after } : {}) }),
       (message) => ({ cursor: message.cursor, row: renderRow(message) }),
     );
-  const page = entries.slice(0, PAGE_SIZE);
-  const rows = page.map(({ row }) => row);
-  const range = { first: !after, more: entries.length === max, cursor: page.at(-1)?.cursor };
+  const shown = entries.slice(0, PAGE_SIZE);
+  const rows = shown.map(({ row }) => row);
+  const paging = { first: !after, more: entries.length === max, cursor: shown.at(-1)?.cursor };
   return await explainIfEmpty(
     site,
     place,
     rows.length,
-    messageList(site, { place, where, rows, newest, ...range }),
+    messageList(site, { place, where, rows, newest, ...paging }),
   );
 }
 
@@ -339,8 +341,8 @@ export function refFilter(ref: string): string {
 }
 
 /**
- * Renders the messages that share this one's trace id. Returns null if it has none, or if the
- * search would have to receive, fails or times out. The page then only links to the trace.
+ * Renders the messages that share this message's trace id. Returns null if there is no trace id, or
+ * if the search would have to receive, fails or times out. The page then only links to the trace.
  */
 async function renderInlineTrace(
   site: Site,
@@ -348,16 +350,14 @@ async function renderInlineTrace(
   message: FoundMessage,
 ): Promise<Html | null> {
   if (site.receiveWarning !== undefined || message.traceId === "") return null;
-  const search = (signal: AbortSignal): Promise<FindResult> =>
+  const searchTrace = (signal: AbortSignal): Promise<FindResult> =>
     findOn(site, message.traceId, place.queue, { signal });
   // An error can be ignored here, because the linked page repeats the search and reports it.
-  const result = await tryWithin(site, TRACE_TIMEOUT_MS, search);
+  const result = await tryWithin(site, TRACE_TIMEOUT_MS, searchTrace);
   return result ? traceList(site, result, message) : null;
 }
 
-/**
- * Returns the headers of a download, named after the inspector's label, the subject and the time.
- */
+/** Returns download headers. The file name has the inspector's label, `subject` and the time. */
 function downloadHeaders(site: Site, subject: string, extension: string): Record<string, string> {
   const { label } = site.options;
   const time = new Date(site.now()).toISOString().replace(/[-:]|\.\d+/g, "");

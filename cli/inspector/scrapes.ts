@@ -13,8 +13,7 @@ import { hasCompanion } from "@bq/core/operations";
 import { metricsText, type Reading } from "./metrics.ts";
 import type { Site } from "./site.ts";
 
-/** How long a snapshot is reused before a new one is taken. */
-const FRESH_MS = 5_000;
+const SNAPSHOT_TTL_MS = 5_000;
 
 /** How long a scrape waits for a new snapshot. Prometheus's default timeout is ten seconds. */
 const MAX_WAIT_MS = 5_000;
@@ -31,8 +30,8 @@ interface Snapshot {
 /** Serves the scrapes of one inspector, with at most one snapshot in progress. */
 export class Scrapes {
   readonly #site: Site;
-  #previous: Snapshot | undefined;
-  #inProgress: Promise<Snapshot> | undefined;
+  #lastSnapshot: Snapshot | undefined;
+  #pendingSnapshot: Promise<Snapshot> | undefined;
 
   constructor(site: Site) {
     this.#site = site;
@@ -46,19 +45,20 @@ export class Scrapes {
 
   async #getMetricsText(): Promise<string> {
     const { clock } = this.#site.bq.internals;
-    const previous = this.#previous;
-    const ageMs = clock.elapsed() - (previous?.endedAtMs ?? -Infinity);
-    if (previous && ageMs < FRESH_MS) return previous.text;
-    const timer = new AbortController();
+    const lastSnapshot = this.#lastSnapshot;
+    const ageMs = clock.elapsed() - (lastSnapshot?.endedAtMs ?? -Infinity);
+    if (lastSnapshot && ageMs < SNAPSHOT_TTL_MS) return lastSnapshot.text;
+    const timeoutController = new AbortController();
     const snapshot = await Promise.race([
-      this.#inProgress ??= this.#takeSnapshot(),
-      clock.sleep(MAX_WAIT_MS, timer.signal),
-    ]).finally(() => timer.abort());
+      this.#pendingSnapshot ??= this.#takeSnapshot(),
+      clock.sleep(MAX_WAIT_MS, timeoutController.signal),
+    ]).finally(() => timeoutController.abort());
     if (snapshot) return snapshot.text;
-    // If the previous snapshot was slow too, this broker is just slow to count, so serve that one.
-    // If it was quick, the delay means an outage.
-    const canServeStale = previous && previous.tookMs >= MAX_WAIT_MS && ageMs < MAX_STALE_MS;
-    return canServeStale ? previous.text : metricsText(undefined);
+    // The wait timed out. If the last snapshot was slow too, this broker is just slow to count, so
+    // serve the stale metrics. If the last snapshot was quick, the delay means an outage.
+    const useStale = lastSnapshot && lastSnapshot.tookMs >= MAX_WAIT_MS &&
+      ageMs < MAX_STALE_MS;
+    return useStale ? lastSnapshot.text : metricsText(undefined);
   }
 
   async #takeSnapshot(): Promise<Snapshot> {
@@ -67,8 +67,8 @@ export class Scrapes {
     // The error can be dropped here, because the overview page shows the cause of a failure.
     const text = metricsText(await this.#readStats().catch(() => undefined));
     const endedAtMs = clock.elapsed();
-    this.#inProgress = undefined;
-    return this.#previous = { text, tookMs: endedAtMs - startMs, endedAtMs };
+    this.#pendingSnapshot = undefined;
+    return this.#lastSnapshot = { text, tookMs: endedAtMs - startMs, endedAtMs };
   }
 
   async #readStats(): Promise<Reading> {
@@ -76,9 +76,9 @@ export class Scrapes {
     const { rows } = await this.#site.allStats();
     // A companion (the database alongside the broker) that is down shows as `timersError` on the
     // queues' rows. If there are no rows, use the client's health instead.
-    const isDown = rows.length > 0
+    const companionFailure = rows.length > 0
       ? rows.some(({ timersError }) => timersError)
       : bq.health().companion?.error;
-    return { rows, isCompanionUp: hasCompanion(bq) ? !isDown : undefined };
+    return { rows, isCompanionUp: hasCompanion(bq) ? !companionFailure : undefined };
   }
 }

@@ -61,7 +61,7 @@ export interface ServeOptions
 export interface InspectorServer {
   /** The URL to open, including the token. */
   readonly url: string;
-  /** The port that it listens on. */
+  /** The port that was bound, which differs from the option `port` if that is 0. */
   readonly port: number;
   /** Stops the server, and stops running operations cleanly. The client stays open. */
   close(): Promise<void>;
@@ -94,7 +94,7 @@ export async function serveInspector(
   const authorize = createAuthorizer(token, proxyUrl);
   const { hosts: configuredHosts = [] } = checkedOptions({ ...rest, authorize });
   // Also allow the server's and the proxy's host names. IP addresses are always allowed, so they
-  // are filtered out, as is the placeholder "::".
+  // are filtered out. Without a proxy, the IP address "::" stands in and is filtered out too.
   const impliedHosts = [host, proxyUrl?.hostname ?? "::"].filter((name) =>
     isIP(name.replace(/[[\]]/g, "")) === 0
   );
@@ -104,9 +104,9 @@ export async function serveInspector(
     checkedOptions({ ...rest, hosts: [...configuredHosts, ...impliedHosts], basePath, authorize }),
     { guessesCompanion },
   );
-  const [pages, metrics] = [handlerOf(site), createMetricsHandler(site, metricsToken)];
+  const [handlePage, handleMetrics] = [handlerOf(site), createMetricsHandler(site, metricsToken)];
   const listener = getRequestListener(
-    (request) => site.pathOf(request) === "/metrics" ? metrics(request) : pages(request),
+    (request) => site.pathOf(request) === "/metrics" ? handleMetrics(request) : handlePage(request),
     { overrideGlobalObjects: false },
   );
   const server = createServer(listener);
@@ -168,8 +168,8 @@ function createMetricsHandler(
 ): (request: Request) => Promise<Response> {
   const scrapes = new Scrapes(site);
   return async ({ method, headers }) => {
-    const offered = /^Bearer +(\S+)$/i.exec(headers.get("authorization") ?? "")?.[1];
-    if (!token || !matchesSecret(offered ?? "", token)) {
+    const bearerToken = /^Bearer +(\S+)$/i.exec(headers.get("authorization") ?? "")?.[1];
+    if (!token || !matchesSecret(bearerToken ?? "", token)) {
       return refusal(
         401,
         "Cannot give the metrics: start 'bq serve' with BQ_METRICS_TOKEN, and send that as a bearer token",
@@ -194,14 +194,14 @@ function createAuthorizer(
     const url = new URL(request.url);
     // Browsers share cookies across a host's ports, so each port needs its own cookie name.
     const cookieName = `bq_${url.port}`;
-    const offered = url.searchParams.get("token");
+    const urlToken = url.searchParams.get("token");
     if (
-      offered === null &&
+      urlToken === null &&
       isToken(parse(request.headers.get("cookie") ?? "", cookieName)[cookieName])
     ) {
       return true;
     }
-    if (!isToken(offered) || !["GET", "HEAD"].includes(request.method)) {
+    if (!isToken(urlToken) || !["GET", "HEAD"].includes(request.method)) {
       return refusal(
         401,
         "Cannot open the inspector: use the address that bq printed, with its token",

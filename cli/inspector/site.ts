@@ -60,7 +60,10 @@ export class Site {
   /** The base path, without a trailing slash. */
   readonly base: string;
   readonly plans: Plans;
-  /** Pages that needed a receive, so that a refresh does not receive again. `of` is their URL. */
+  /**
+   * Pages that could be rendered only by receiving messages, because the broker cannot peek. They
+   * are cached so that a refresh does not receive again. `of` is the page's URL.
+   */
   readonly cachedPages: Shelf<
     { readonly of: string; readonly atMs: number; readonly content: string }
   >;
@@ -68,7 +71,7 @@ export class Site {
   readonly #cachedMessages: Shelf<FoundMessage>;
   /**
    * The queues seen in the companion, for a broker that cannot list its queues. None is ever
-   * removed, because a queue needs an alert precisely when its last worker has stopped.
+   * removed, because a queue must stay in the metrics and alerts after its last worker has stopped.
    */
   readonly #discoveredQueues: Set<string> = new Set();
   readonly #depthHistory: Shelf<readonly Depth[]>;
@@ -118,8 +121,8 @@ export class Site {
   link(page: string, query: Query = {}): string {
     const nonEmpty = Object.entries(query).filter(([, value]) => value);
     const pairs = nonEmpty.map(([name, value]): [string, string] => [name, `${value}`]);
-    const text = new URLSearchParams(pairs).toString();
-    return `${this.base}/${page}${text === "" ? "" : "?"}${text}`;
+    const queryString = new URLSearchParams(pairs).toString();
+    return `${this.base}/${page}${queryString === "" ? "" : "?"}${queryString}`;
   }
 
   /** Returns the name. Throws if it is empty, or if this inspector may not open that queue. */
@@ -135,7 +138,7 @@ export class Site {
     return dead ? this.bq.internals.deadLetterQueueOf(queue) : queue;
   }
 
-  /** Caches a message for `recall` if the broker cannot peek. Skips timers (`dueAtMs`). */
+  /** Caches a message for `recall`, unless the broker can peek or it is a timer (has `dueAtMs`). */
   remember(message: FoundMessage): void {
     if (this.receiveWarning === undefined || "dueAtMs" in message) return;
     this.#cachedMessages.set(`${message.ref} ${message.queue}`, message, message.body.length);
@@ -196,10 +199,10 @@ export class Site {
   async schedules(
     queues: readonly string[] | undefined = this.options.queues,
   ): Promise<Schedule[]> {
-    const all = hasCompanion(this.bq)
+    const allSchedules = hasCompanion(this.bq)
       ? await (await companionAdmin(this.bq)).schedules({ details: true })
       : [];
-    return all.filter(({ queue }) => queues?.includes(queue) ?? true);
+    return allSchedules.filter(({ queue }) => queues?.includes(queue) ?? true);
   }
 
   /** Returns a queue's counts per minute, or undefined if there is no companion or it is down. */
@@ -234,14 +237,15 @@ export class Site {
       const why = `the broker did not answer within ${STATS_TIMEOUT_MS / 1000} s`;
       throw new BabelQueueError("connection", `Cannot count the queues: ${why}`);
     });
-    const counting = statuses(this.bq, { queues, cheap: true, signal });
-    const rows = await Promise.race([counting, timeout]).finally(() => controller.abort());
+    const pendingRows = statuses(this.bq, { queues, cheap: true, signal });
+    const rows = await Promise.race([pendingRows, timeout]).finally(() => controller.abort());
+    // If every queue reports an outage, the broker is down, so fail instead of listing each error.
     const outages = rows.map(({ error }) => error).filter(isOutage);
     if (outages.length > 0 && outages.length === rows.length) throw outages[0];
     for (const row of rows) this.#recordDepth(row);
-    const existing = rows.find(({ error, missing }) => error === undefined && !missing);
+    const existingRow = rows.find(({ error, missing }) => error === undefined && !missing);
     // Lets the transport look up details of its location for the pages, such as the SQS account.
-    if (existing !== undefined) await locate(this.bq, existing.queue);
+    if (existingRow !== undefined) await locate(this.bq, existingRow.queue);
     return rows;
   }
 

@@ -6,8 +6,8 @@
  * the progress and then shows the result.
  *
  * Some brokers can browse only by receiving messages, which has side effects. There a GET searches
- * only the _companion_ (the database alongside the broker), and offers a button for more. The
- * button's POST always redirects to a `look` URL, so that a refresh does not receive again.
+ * only the _companion_ (the database alongside the broker), and a button searches the broker.
+ * The button's POST always redirects to a `look` URL, so that a refresh does not receive again.
  *
  * @module
  */
@@ -45,7 +45,7 @@ interface Search {
   readonly of: string;
   readonly atMs: number;
   readonly content: Promise<Html>;
-  /** `askedAtMs` is the time at which the page last polled. */
+  /** The number of messages examined, the current queue, and when the page last polled. */
   readonly progress: { examined: number; queue: string; askedAtMs: number };
 }
 
@@ -63,7 +63,8 @@ export function addTracing(app: Hono, site: Site): void {
     const pageUrl = site.link("trace", query);
 
     // If the id belongs to a job, show the job instead: its record takes one read, whereas a search
-    // reads every timer. The job's page links back here with `messages` set, to force the search.
+    // reads every timer (delayed message in the companion). The job's page links back here with
+    // `messages` set, to force the search.
     const mayShowJob = c.req.method !== "POST" && !c.req.query("look") && !c.req.query("messages");
     const job = mayShowJob ? await tryFindJob(site, id) : undefined;
     if (job !== undefined) return c.html(jobStatusPage(site, job));
@@ -78,8 +79,8 @@ export function addTracing(app: Hono, site: Site): void {
       };
       const content = findOn(site, id, queue, { receive, onProgress }).then((result) => {
         const hasSkippedQueues = result.gaps.some(({ reason }) => reason === "needsReceive");
-        // Offer the next wider search: first the dead letters, then the live queues as well.
-        const widenPrompt = receive
+        // `askToLook` renders a button that widens the search: to dead letters, then live queues.
+        const widerSearchPrompt = receive
           ? askToLook(
             site.link("trace", { ...query, all: true }),
             site.receiveWarning!,
@@ -90,7 +91,7 @@ export function addTracing(app: Hono, site: Site): void {
             site.receiveWarning!,
             "Search the dead letters",
           );
-        return html`${traceList(site, result)}${hasSkippedQueues && widenPrompt}`;
+        return html`${traceList(site, result)}${hasSkippedQueues && widerSearchPrompt}`;
       });
       // Avoid an unhandled rejection. The request that awaits the result reports the failure.
       content.catch(() => {});
@@ -115,9 +116,9 @@ export function addTracing(app: Hono, site: Site): void {
     const search = startSearch(shouldReceive && (query.all || "deadLetters"));
     const content = await waitUpTo(site, RESULT_WAIT_MS, search.content);
     if (content !== undefined && !shouldReceive) return c.html(tracePage(site, id, content));
-    const look = crypto.randomUUID();
-    searches.set(look, search);
-    return c.redirect(site.link("trace", { ...query, look }), 303);
+    const searchId = crypto.randomUUID();
+    searches.set(searchId, search);
+    return c.redirect(site.link("trace", { ...query, look: searchId }), 303);
   });
 }
 
@@ -164,7 +165,7 @@ async function waitUpTo<T>(site: Site, ms: number, result: Promise<T>): Promise<
   return await Promise.race([result, timeout]).finally(() => timer.abort());
 }
 
-/** Runs a search that a page can do without. Returns undefined if it fails or times out. */
+/** Runs an optional search for a page. Returns undefined if the search fails or times out. */
 export async function tryWithin<T>(
   site: Site,
   ms: number,

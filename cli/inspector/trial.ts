@@ -35,7 +35,7 @@ export async function fatesOf(site: Site, { plan, queue }: TrackedPlan): Promise
     SEARCH_TIMEOUT_MS,
     (signal) => findMessages(site.bq, ids, { queues, signal }),
   );
-  // A gap is a place that was not fully searched. The gap `noCompanion` is harmless: without a
+  // `gaps` lists what was not fully searched. The gap `noCompanion` is harmless: without a
   // companion (the database alongside the broker), retries and the messages of running handlers
   // stay on the broker.
   const isSearchComplete = targets.every((target) => queues.includes(target)) &&
@@ -51,17 +51,19 @@ export async function fatesOf(site: Site, { plan, queue }: TrackedPlan): Promise
 }
 
 /** Derives a message's state from the search result. Returns `{}` if the result does not tell. */
-function observedFate(sent: FoundMessage, { messages, running }: FindResult): Partial<Fate> {
-  const copies = messages.filter(({ id }) => id === sent.id);
+function observedFate(original: FoundMessage, { messages, running }: FindResult): Partial<Fate> {
+  const copies = messages.filter(({ id }) => id === original.id);
   const failedAtMs = ({ deadLetter }: FoundMessage): number => deadLetter?.failedAtMs ?? 0;
   const isTimer = (message: FoundMessage): boolean => "dueAtMs" in message;
-  const isUnmoved = (copy: FoundMessage): boolean =>
-    copy.ref === sent.ref && copy.queue === sent.queue && isTimer(copy) === isTimer(sent);
-  if (running.some(({ messageId }) => messageId === sent.id)) return { state: "running" };
-  if (copies.some(isUnmoved)) return { state: "notSent" };
-  const live = copies.find(({ deadLetter }) => deadLetter === null);
-  if (live) return { state: live.state === "inFlight" ? "running" : "waiting" };
+  // `ref` is a hash of a message's body, headers and key.
+  const isStillAtSource = (copy: FoundMessage): boolean =>
+    copy.ref === original.ref && copy.queue === original.queue &&
+    isTimer(copy) === isTimer(original);
+  if (running.some(({ messageId }) => messageId === original.id)) return { state: "running" };
+  if (copies.some(isStillAtSource)) return { state: "notSent" };
+  const liveCopy = copies.find(({ deadLetter }) => deadLetter === null);
+  if (liveCopy) return { state: liveCopy.state === "inFlight" ? "running" : "waiting" };
   // A dead letter with the same id that failed before the original is not from this trial.
-  const dead = copies.find((copy) => failedAtMs(copy) >= failedAtMs(sent));
-  return dead ? { state: "dead", error: dead.deadLetter!.error } : {};
+  const deadCopy = copies.find((copy) => failedAtMs(copy) >= failedAtMs(original));
+  return deadCopy ? { state: "dead", error: deadCopy.deadLetter!.error } : {};
 }

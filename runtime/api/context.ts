@@ -192,7 +192,7 @@ export interface ContextParts {
   };
   /** The message definition that the handler was registered with, and all the client's plugins. */
   readonly origin?: object | undefined;
-  /** True if `Jobs` from release 0.11.0 or older, which reads `run` by other names, is in use. */
+  /** True if the handler belongs to `Jobs` 0.11.0 or older, which reads `run` by other names. */
   readonly hasOlderJobs?: boolean;
   /** The run's slot controls. Set if the outermost middleware is built in. */
   readonly slot?: Slot | undefined;

@@ -56,8 +56,8 @@ export interface MessageOptions {
    * Delay before the first delivery, in milliseconds.
    *
    * If the broker cannot provide the delay, the publisher and the workers need the same `companion`
-   * (a store that keeps the message until it is due). Otherwise the publish rejects with
-   * `unsupported`.
+   * (a store that keeps the message until it is due). Without a companion, such a publish rejects
+   * with `unsupported`.
    *
    * @default {0}
    */

@@ -63,7 +63,7 @@ export interface Choices {
    * everything that waits after the suspect, or only the other suspects.
    */
   readonly isolation: "requeueAll" | "requeueSuspects";
-  /** True if a suspect waits for pending receives, as on SQS, which cannot cancel a long poll. */
+  /** True if the worker stays subscribed before a suspect runs. SQS cannot cancel a long poll. */
   readonly isolationAwaitsPolls: boolean;
   /** Where the broker counts deliveries that were never settled, which are evidence of crashes. */
   readonly crashCountSource: CrashCount;

@@ -236,7 +236,7 @@ export function thrownOutcome(error: unknown): Outcome {
   return { kind: codeOf(error) === "deferred" ? "deferred" : "failed", error };
 }
 
-/** Requeues a message that this worker will not finish. It is `unstarted` if it never ran. */
+/** Requeues a message that this worker will not finish. It is `unstarted` if it was waiting. */
 function decideRequeue(
   { shutdown: kind }: SettlementPolicy,
   unstarted: true | undefined,

@@ -6,7 +6,7 @@
 
 import { DeferError } from "../../core/errors.ts";
 
-/** Defers a delivery without using an attempt or counting towards the broker's delivery limit. */
+/** A deferral that must use no attempt, and must not exhaust the broker's delivery limit. */
 export class LimitedError extends DeferError {
   /** @internal */
   static override readonly bqName: string = "LimitedError";

@@ -30,7 +30,7 @@ export class Run {
   call: BatchCall | undefined;
   /**
    * The unmodified payload that the `gdpr` plugin decrypted, set only in a batch. If the batch
-   * handler changes its data and then throws, the message is run again alone with this payload.
+   * handler changes its data and then throws, the message may run again alone with this payload.
    */
   plaintext: object | undefined;
   /** False once the run has freed its handler slot early. */

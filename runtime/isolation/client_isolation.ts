@@ -10,7 +10,7 @@
 
 import type { Candidate } from "./urgency.ts";
 
-/** A faulty deployment, which crashes on any message, usually crashes this soon after starting. */
+/** A faulty deployment that crashes regardless of its messages usually does so within this time. */
 const STARTUP_PERIOD_MS = 5_000;
 
 /** One queue's `Isolation`, as the client's other queues see it. */

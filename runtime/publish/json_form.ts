@@ -14,7 +14,7 @@ import { type MessageDefinition, validate } from "../api/message.ts";
 /** Data nested more deeply, which includes any cycle, is assumed not to survive JSON. */
 const MAX_DEPTH = 64;
 
-/** Returns true if a worker is sure to read the value unchanged. False if the check throws. */
+/** Returns true if a worker will read the value unchanged. False means only that it may not. */
 export function survivesJson(value: unknown): boolean {
   return orUndefined(() => isPlainJson(value, 0)) ?? false;
 }

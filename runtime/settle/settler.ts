@@ -327,7 +327,7 @@ export class Settler implements SettleListener {
     this.blockedWrites.settleFinished(active);
     // With the cause "writeFailed", this settle was already the last resort after a failed write.
     if (codeOf(error) === "settle_write_failed" && cause !== "writeFailed") {
-      // Only a write to the companion has `instead`, the decision to use if that write fails.
+      // Only a copy planned by the companion has `instead`, the decision to use if its write fails.
       const fallback = (pending.settlement as TimedSettlement).instead;
       const isReplaced = !fallback && this.#trySmallerWrite(pending, error);
       if (!isReplaced) this.#recoverFromFailedWrite(pending, error, fallback);
@@ -351,8 +351,8 @@ export class Settler implements SettleListener {
   /**
    * Chooses what follows a failed write. The original is still unacknowledged. Contract: G36.
    *
-   * @param fallback The broker's own retry, if the write went to the companion. The companion
-   *   reports its own failures.
+   * @param fallback A decision that needs only the broker. Set if the write went through the
+   *   companion, which reports its own failures.
    */
   #recoverFromFailedWrite(pending: PendingSettlement, error: unknown, fallback?: Decision): void {
     const { active, settlement, cause } = pending;

@@ -24,15 +24,15 @@ export function addWorking(app: Hono, site: Site): void {
     if (!hasCompanion(site.bq)) return c.html(workersPage(site, view, noCompanion()));
     const { signal } = c.req.raw;
     try {
-      // First list all queues without their per-minute counts, then read counts for one page only.
+      // List the queues without per-minute counts, then read the counts only for the visible page.
       const requestedQueues = queue ? [queue] : site.options.queues;
       const allQueues =
         (await workers(site.bq, { queues: requestedQueues, lastMinutes: 0, signal })).queues;
       const linkTo = (page: string): string => site.link("workers", { ...view, page });
       const { items, pager } = paged(allQueues, c.req.query("page"), linkTo);
-      const queues = items.map((work) => work.queue);
+      const pageQueues = items.map((entry) => entry.queue);
       const activity = await workers(site.bq, {
-        queues,
+        queues: pageQueues,
         lastMinutes: SPANS[view.span].minutes,
         signal,
       });
@@ -64,8 +64,8 @@ export function addWorking(app: Hono, site: Site): void {
 }
 
 /**
- * Returns the requested queue, or null for `all=true`. Throws if the name is missing, which must
- * not mean "all", or if the request reaches beyond this inspector's queues.
+ * Returns the queue to pause or resume, or null for all queues (`all=true`). Throws if neither is
+ * given, so that a missing name never means "all", or if the `queues` option excludes the target.
  */
 function readTargetQueue(c: Context, site: Site): string | null {
   if (c.req.query("all") !== "true") return site.allowed(c.req.query("queue"));

@@ -2,7 +2,8 @@
  * The inspector's routes that change dead letters, timers and schedules. _Timers_ are delayed
  * messages that wait in the _companion_, an optional database alongside the broker.
  *
- * Except for removing a schedule, each change goes through a _plan_, which previews its effect:
+ * Except for removing a schedule, each change goes through a _plan_, which previews its effect. A
+ * request selects messages by a filter (`where`) or by _refs_, each of which identifies a message.
  *
  * 1. `GET /edit` shows the editor, if the user wants to change the data first.
  * 2. `POST /plan` creates the plan and stores it in `site.plans`.
@@ -48,8 +49,8 @@ export function writableOn(site: Site): MiddlewareHandler {
 }
 
 /**
- * Returns a signal for creating a plan, which aborts with the request until `end` is called. The
- * request's own signal will not do, because the plan is applied after the request has finished.
+ * Returns a signal for creating a plan. It aborts if the request is aborted before `end` is called.
+ * The request's own signal is unsuitable, because the plan is applied after the request finishes.
  */
 export function planningOf(c: Context): { readonly signal: AbortSignal; end(): void } {
   const controller = new AbortController();
@@ -61,42 +62,43 @@ export function planningOf(c: Context): { readonly signal: AbortSignal; end(): v
   };
 }
 
-/** Adds the routes. All of them are refused unless the `write` option is set. */
+/** Adds the routes described above. They respond with 403 unless the `write` option is set. */
 export function addWriting(app: Hono, site: Site): void {
-  const writable = writableOn(site);
+  const requireWriteOption = writableOn(site);
 
-  app.get("/edit", writable, async (c) => {
+  app.get("/edit", requireWriteOption, async (c) => {
     const selection = readSelection(c, site);
     const { queue, ref } = selection;
     const message = ref === ""
       ? null
       : await findWithoutReceiving(site, { queue, dead: true }, ref);
-    // One message's data is edited whole. Many messages, or data that is too large, take a patch.
+    // The editor shows a single message's data in full. For several messages, or data that is too
+    // large, `text` is null, and the editor starts with an empty JSON merge patch instead.
     const text = editableText(message?.data ?? null);
     return c.html(editPage(site, { ...selection, whole: text !== null, text: text ?? "{\n  \n}" }));
   });
 
-  app.post("/plan", writable, async (c) => {
+  app.post("/plan", requireWriteOption, async (c) => {
     const selection = readSelection(c, site);
     const { queue, ref } = selection;
     const form = new URLSearchParams(await c.req.text());
-    // The ticked rows, or the one message that `ref` names. If empty, the filter alone selects.
+    // With `picked`, the user has ticked rows in a list. Otherwise `ref` may name one message. If
+    // `refs` is empty, the filter selects the messages.
     const refs = c.req.query("picked") === "true"
       ? readTickedRefs(form, placeOf(c, site))
       : ref === ""
       ? []
       : [ref];
     const where = refs.length === 0 ? selection.where : `ref:${[...new Set(refs)].join(",")}`;
-    // A trial tries the operation on only the first few messages. Without a trial or refs, `max` is
-    // `Infinity`, which means no limit.
+    // A trial limits the operation to the first few messages. `Infinity` means no limit.
     const isTrial = form.get("trial") === "true";
     const max = Math.min(refs.length || Infinity, isTrial ? TRIAL_SIZE : Infinity);
-    const to = form.get("to")?.trim();
-    const toQueue = to ? site.allowed(to) : undefined;
+    const requestedTarget = form.get("to")?.trim();
+    const toQueue = requestedTarget ? site.allowed(requestedTarget) : undefined;
     const action = form.get("action");
     const text = form.get("text") ?? "";
     const isWholeData = form.get("whole") === "true" && ref !== "";
-    const source = site.nameOf({ queue, dead: true });
+    const deadLetterQueue = site.nameOf({ queue, dead: true });
 
     await site.connect();
 
@@ -104,6 +106,7 @@ export function addWriting(app: Hono, site: Site): void {
     const targetOptions = { toQueue, everyGroup: form.get("everyGroup") === "true" };
     const scanOptions = {
       where,
+      // Allows a broker that cannot peek to browse the messages by receiving them.
       receive: true,
       signal: planning.signal,
       max,
@@ -126,12 +129,12 @@ export function addWriting(app: Hono, site: Site): void {
         const createPlan = action === "now" ? planSendTimers : planDropTimers;
         plan = await createPlan(site.bq, queue, { where, max, signal: planning.signal });
       } else if (action === "redrive") {
-        plan = await planRedrive(site.bq, source, { ...scanOptions, ...targetOptions });
+        plan = await planRedrive(site.bq, deadLetterQueue, { ...scanOptions, ...targetOptions });
         hasOnlyJobs = await selectsOnlyJobs(site, plan, { queue, where, signal: planning.signal });
-      } else if (action === "drop") plan = await planDrop(site.bq, source, scanOptions);
+      } else if (action === "drop") plan = await planDrop(site.bq, deadLetterQueue, scanOptions);
       else if (action === "edit") {
         const check = (urn: string, data: JsonObject): unknown => site.options.check?.(urn, data);
-        plan = await planEdit(site.bq, source, {
+        plan = await planEdit(site.bq, deadLetterQueue, {
           ...scanOptions,
           ...targetOptions,
           change: changeOf(text, isWholeData),
@@ -156,6 +159,7 @@ export function addWriting(app: Hono, site: Site): void {
       queue,
       where,
       change: action === "edit" ? text : "",
+      // The plan's page can resubmit this request. Omit `trial`, so that it can plan the rest.
       request: { query: c.req.query(), form: [...form].filter(([name]) => name !== "trial") },
       picked: ref === "" ? refs.length : 0,
       isTrial,
@@ -164,44 +168,45 @@ export function addWriting(app: Hono, site: Site): void {
     return c.redirect(site.link("job", { id }), 303);
   });
 
-  app.get("/job", writable, async (c) => {
-    const tracked = site.plans.get(c.req.query("id") ?? "");
-    // After a trial of anything but a drop, look up what has happened to each message (its "fate").
-    const showsFates = tracked.isTrial && tracked.report !== undefined &&
-      tracked.plan.action !== "drop";
-    return c.html(planPage(site, tracked, showsFates ? await fatesOf(site, tracked) : []));
+  app.get("/job", requireWriteOption, async (c) => {
+    const trackedPlan = site.plans.get(c.req.query("id") ?? "");
+    // After a trial that has sent messages, look up what has happened to each one (its "fate").
+    const showsFates = trackedPlan.isTrial && trackedPlan.report !== undefined &&
+      trackedPlan.plan.action !== "drop";
+    return c.html(planPage(site, trackedPlan, showsFates ? await fatesOf(site, trackedPlan) : []));
   });
 
-  app.post("/apply", writable, async (c) => {
-    const tracked = site.plans.get(c.req.query("id") ?? "");
+  app.post("/apply", requireWriteOption, async (c) => {
+    const trackedPlan = site.plans.get(c.req.query("id") ?? "");
     const rateText = new URLSearchParams(await c.req.text()).get("rate")?.trim();
     const rate = rateText ? Number(rateText) : undefined;
     if (rate !== undefined && !(rate > 0 && Number.isFinite(rate))) {
       throw new HTTPException(400, { message: "Cannot start: the rate must be a number above 0." });
     }
-    site.plans.start(tracked, rate);
+    site.plans.start(trackedPlan, rate);
     // The plan is about to remove these messages, so their cached copies must not be shown again.
-    for (const message of tracked.plan.sample) site.forget(message);
-    return c.redirect(site.link("job", { id: tracked.id }), 303);
+    for (const message of trackedPlan.plan.sample) site.forget(message);
+    return c.redirect(site.link("job", { id: trackedPlan.id }), 303);
   });
 
-  app.get("/unschedule", writable, async (c) => {
+  app.get("/unschedule", requireWriteOption, async (c) => {
     return c.html(removalPage(site, await requireSchedule(c, site), locationOf(site.bq)));
   });
 
-  app.post("/unschedule", writable, async (c) => {
+  app.post("/unschedule", requireWriteOption, async (c) => {
     await site.bq.unschedule((await requireSchedule(c, site)).name);
     return c.redirect(site.link(""), 303);
   });
 
-  app.post("/stop", writable, (c) => {
-    const tracked = site.plans.get(c.req.query("id") ?? "");
-    if (tracked.progress !== undefined) tracked.stop.abort();
-    return c.redirect(site.link("job", { id: tracked.id }), 303);
+  app.post("/stop", requireWriteOption, (c) => {
+    const trackedPlan = site.plans.get(c.req.query("id") ?? "");
+    // `progress` is set once the plan has started. Before that, there is nothing to stop.
+    if (trackedPlan.progress !== undefined) trackedPlan.stop.abort();
+    return c.redirect(site.link("job", { id: trackedPlan.id }), 303);
   });
 }
 
-/** Reads the selected messages: one by `ref`, or if `ref` is "", all matching `where`. */
+/** Reads which messages the request selects: one by `ref`, or all that match `where`. */
 function readSelection(c: Context, site: Site): { queue: string; where: string; ref: string } {
   const { where = "", ref } = c.req.query();
   // `refFilter` throws for an empty or malformed `ref`. Without this check, an empty `ref` would
@@ -218,7 +223,7 @@ async function requireSchedule(c: Context, site: Site): Promise<Schedule> {
   throw new HTTPException(404, { message: `Cannot find the schedule '${name}'.` });
 }
 
-/** Returns the refs of the ticked rows. Throws if there are none, which must not mean "all". */
+/** Returns the ticked rows' refs. Throws if there are none, since no refs would select all. */
 function readTickedRefs(form: URLSearchParams, place: Place): string[] {
   const refs = form.getAll("ref");
   refs.forEach(refFilter);

@@ -1,6 +1,9 @@
 /**
  * The inspector's CSS for buttons, form fields, tabs, chips, notices, cards and progress bars.
  *
+ * The browser script (`script.ts`) sets two classes on the root element: `scripted` once it runs,
+ * and `stale` while live updates are interrupted. `.live` is the button that toggles those updates.
+ *
  * @module
  */
 

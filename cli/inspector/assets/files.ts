@@ -10,7 +10,7 @@ import { FRAME } from "./frame.ts";
 import { LISTS } from "./lists.ts";
 import { SCRIPT } from "./script.ts";
 
-/** A static file. */
+/** A file that is served from memory. */
 export interface Asset {
   readonly name: string;
   /** The value of the `Content-Type` header. */

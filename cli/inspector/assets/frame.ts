@@ -1,6 +1,9 @@
 /**
  * The inspector's base CSS: the light and dark colours, typography, top bar and page grid.
  *
+ * `--line` colours dividers, `--edge` the borders of controls, and `--quiet` secondary text.
+ * `.unseen` is text for screen readers only. `.whereabouts` is the strip that names the broker.
+ *
  * @module
  */
 

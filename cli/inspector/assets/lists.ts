@@ -1,6 +1,9 @@
 /**
  * The inspector's CSS for displaying data: count tiles, charts, tables, causes, traces and code.
  *
+ * `.scaled` is the queue depth chart with its axes, and `.minutes` the messages-per-minute chart.
+ * A `.cause` is a group of dead letters, with its count (`.share`) and its error (`.what`).
+ *
  * @module
  */
 

@@ -9,12 +9,13 @@
  *
  * - `data-every`: the polling interval in milliseconds. If it is empty, the page does not poll.
  * - `data-from`: the URL to poll, by default the page's own.
- * - `data-whole`: reload the whole page once a response has a different `data-every`.
+ * - `data-whole`: if set, a response with a different `data-every` reloads the whole page. This is
+ *   how a page moves on when an operation finishes or the broker comes back.
  *
  * @module
  */
 
-/** The script's source code. */
+/** The source code that `files.ts` serves as `inspector.js`. */
 export const SCRIPT: string = `"use strict";
 const root = document.documentElement;
 const byId = (id) => document.getElementById(id);

@@ -16,7 +16,7 @@ import { ago, count, type Html, shown } from "./format.ts";
 import { minuteChart } from "./minute_chart.ts";
 import { statusLine } from "./overview.ts";
 
-/** Renders each status of a queue, with the remedy (`cure`) that `bq doctor` also prints. */
+/** Renders a queue's main status and `further` problems, each with its remedy (`cure`), if any. */
 export function statusList({ status, further }: QueueWithStatus): Html {
   const items = [status, ...further].map((entry) =>
     html`${statusLine(entry)}${
@@ -46,7 +46,7 @@ export function activity(
           <th class="number">Typical</th>
         </tr>
       </thead>
-      <tbody>${urns.map((work) => urnRow(site, queue, work))}</tbody>
+      <tbody>${urns.map((urnStats) => urnRow(site, queue, urnStats))}</tbody>
     </table>
   `;
   const emptyNotice = html`<p class="none quiet">No worker reports a finished handler.</p>`;
@@ -60,19 +60,19 @@ export function activity(
   `;
 }
 
-function urnRow(site: Site, queue: string, work: UrnWork): Html {
-  const { urn, handled, failed, typicalMs, lastError: last } = work;
-  const traceLink = last?.messageId &&
-    html`<a href="${site.link("trace", { id: last.messageId, queue })}">${
-      shown(last.messageId)
+function urnRow(site: Site, queue: string, urnStats: UrnWork): Html {
+  const { urn, handled, failed, typicalMs, lastError } = urnStats;
+  const traceLink = lastError?.messageId &&
+    html`<a href="${site.link("trace", { id: lastError.messageId, queue })}">${
+      shown(lastError.messageId)
     }</a>`;
-  const error = last && html`
-    ${failure(last.message, last.cause ? [last.cause] : [])}
-    <p class="quiet">${ago(last.atMs, site.now())} <code>${traceLink}</code></p>
+  const errorDetails = lastError && html`
+    ${failure(lastError.message, lastError.cause ? [lastError.cause] : [])}
+    <p class="quiet">${ago(lastError.atMs, site.now())} <code>${traceLink}</code></p>
   `;
   return html`
     <tr>
-      <th scope="row"><code>${shown(urn)}</code>${error}</th>
+      <th scope="row"><code>${shown(urn)}</code>${errorDetails}</th>
       <td class="number" data-label="Handled">${count(handled)}</td>
       <td class="number" data-label="Failed">${count(failed)}</td>
       <td class="number" data-label="Typical">${runTime(typicalMs)}</td>

@@ -26,42 +26,43 @@ interface RawJson {
 const JSON_TOKEN = /("(?:[^"\\\n]|\\.)*"(?::|)|-?\b\d[\d.e+-]*|\btrue\b|\bfalse\b|\bnull\b)/;
 
 /**
- * Formats data as masked JSON of at most about `max` characters. `cut` is true if anything was
- * omitted. Traversal stops at the limit, so that the cost does not grow with the message.
+ * Formats data as JSON of at most about `maxChars` characters, with encrypted values masked. `cut`
+ * is true if anything was omitted. Traversal stops at the limit, to keep large messages cheap.
  */
 export function dataText(
   data: JsonObject,
-  max: number,
+  maxChars: number,
   indent: number,
 ): { text: string; cut: boolean } {
-  let budget = max;
-  let cut = false;
-  // Copies the start of the value until the budget is spent. Sizes are only estimated here, so the
-  // final text is truncated again below. Strings stay whole, so that masking still recognizes them.
-  const copyWithinBudget = (value: unknown, depth: number): unknown => {
+  let remainingChars = maxChars;
+  let isTruncated = false;
+  // Copies members until `remainingChars` runs out. Sizes are only estimates, so the final text is
+  // truncated again below. Strings stay whole, so that masking still recognizes them. An "exact
+  // number" is an object that preserves a number's digits, so it counts as a single value.
+  const copyUpToLimit = (value: unknown, depth: number): unknown => {
     if (typeof value !== "object" || value === null || isExactNumber(value)) {
-      budget -= typeof value === "string" ? value.length : 1;
+      remainingChars -= typeof value === "string" ? value.length : 1;
       return value;
     }
     const members: [string, unknown][] = [];
     for (const name of Array.isArray(value) ? value.keys() : Object.keys(value)) {
-      budget -= `${name}`.length + 1;
-      if (budget < 0 || depth > MAX_DEPTH) {
-        cut = true;
+      remainingChars -= `${name}`.length + 1;
+      if (remainingChars < 0 || depth > MAX_DEPTH) {
+        isTruncated = true;
         break;
       }
-      members.push([`${name}`, copyWithinBudget((value as JsonObject)[name], depth + 1)]);
+      members.push([`${name}`, copyUpToLimit((value as JsonObject)[name], depth + 1)]);
     }
     return Array.isArray(value) ? members.map(([, member]) => member) : Object.fromEntries(members);
   };
-  const masked = maskEncrypted(copyWithinBudget(data, 0) as JsonObject);
+  const masked = maskEncrypted(copyUpToLimit(data, 0) as JsonObject);
   const replacer = (_: string, value: unknown): unknown => {
     // `JSON.stringify` throws for a `bigint` (an integer beyond 2^53), so write its raw digits.
     if (typeof value === "bigint") return (JSON as unknown as RawJson).rawJSON(`${value}`);
-    return typeof value === "string" ? value.slice(0, max + 1) : value;
+    return typeof value === "string" ? value.slice(0, maxChars + 1) : value;
   };
   const text = JSON.stringify(masked, replacer, indent);
-  return { text: shown(text, max), cut: cut || text.length > max };
+  return { text: shown(text, maxChars), cut: isTruncated || text.length > maxChars };
 }
 
 /**
@@ -81,8 +82,8 @@ export function bytesText(body: Uint8Array): { text: string; cut: boolean } {
     return { text: hex, cut: prefix.length < body.length };
   }
   const masked = maskEncryptedText(text);
-  const cut = masked.length > MAX_CODE_CHARS || body.length > 2 * MAX_CODE_CHARS;
-  return { text: shown(masked, MAX_CODE_CHARS), cut };
+  const isTruncated = masked.length > MAX_CODE_CHARS || body.length > 2 * MAX_CODE_CHARS;
+  return { text: shown(masked, MAX_CODE_CHARS), cut: isTruncated };
 }
 
 /** Renders JSON text with syntax highlighting. */

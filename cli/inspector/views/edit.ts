@@ -13,7 +13,7 @@ import { dataText, MAX_CODE_CHARS } from "./code.ts";
 import { type Html, shown } from "./format.ts";
 import { layout } from "./layout.ts";
 
-/** The editor's selection and contents. */
+/** What the editor shows: which dead letters are being edited, and the text to edit. */
 export interface EditView {
   /** The work queue whose dead letters are edited. */
   readonly queue: string;
@@ -21,7 +21,7 @@ export interface EditView {
   readonly where: string;
   /** Identifies a single dead letter. If it is "", `where` applies instead. */
   readonly ref: string;
-  /** True if the text is the whole data, false if it is a merge patch. */
+  /** True if `text` replaces the message's whole data, false if it is a merge patch. */
   readonly whole: boolean;
   readonly text: string;
   /** Why the previous submission was rejected. */
@@ -34,16 +34,16 @@ export function editableText(data: JsonObject | null): string | null {
   return json === null || json.cut ? null : json.text;
 }
 
-/** Renders the editor's page. */
+/** Renders the editor. Its form posts to `/plan`, which shows it again if the text is rejected. */
 export function editPage(site: Site, { queue, where, ref, whole, text, problem }: EditView): Html {
-  const place = { queue, dead: true };
-  const name = site.nameOf(place);
-  const listUrl = site.link("messages", { ...place, where });
-  const backUrl = ref === "" ? listUrl : site.link("message", { ...place, ref });
-  const matching = where === "" ? "" : html`
+  const deadLetters = { queue, dead: true };
+  const deadLetterQueue = site.nameOf(deadLetters);
+  const listUrl = site.link("messages", { ...deadLetters, where });
+  const backUrl = ref === "" ? listUrl : site.link("message", { ...deadLetters, ref });
+  const filterClause = where === "" ? "" : html`
     that match <code>${shown(where, 500)}</code>
   `;
-  const subject = ref === "" ? "All dead letters" : "One dead letter";
+  const selectionLabel = ref === "" ? "All dead letters" : "One dead letter";
   const help = whole
     ? "Change what is wrong. Encrypted fields keep their value."
     : html`Enter the fields to set, such as <code>{"currency": "EUR"}</code>. <code>null</code> removes one; the others stay.`;
@@ -51,7 +51,7 @@ export function editPage(site: Site, { queue, where, ref, whole, text, problem }
     <div class="heading">
       <div>
         <h1>Edit and send again</h1>
-        <p class="quiet">${subject} in ${shown(name)}${matching}</p>
+        <p class="quiet">${selectionLabel} in ${shown(deadLetterQueue)}${filterClause}</p>
       </div>
     </div>
     ${problem && html`<p class="notice bad" role="alert">${shown(problem, 1_000)}</p>`}
@@ -66,5 +66,5 @@ export function editPage(site: Site, { queue, where, ref, whole, text, problem }
       <div class="actions"><button class="button primary">Show the plan</button><a class="button" href="${backUrl}">Cancel</a></div>
     </form>
   `;
-  return layout(site, { title: "Edit", parents: [[name, listUrl]] }, content);
+  return layout(site, { title: "Edit", parents: [[deadLetterQueue, listUrl]] }, content);
 }

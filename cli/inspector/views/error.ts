@@ -21,7 +21,7 @@ const TITLES_BY_STATUS: Readonly<Record<number, string>> = {
   503: "The broker cannot be reached",
 };
 
-/** Chooses the HTTP status for an error. */
+/** Returns an error's HTTP status: 503 for an outage, 400 for a bad request, or 500 if unknown. */
 export function statusOf(error: Error): ContentfulStatusCode {
   if (error instanceof HTTPException) return error.status;
   if (isOutage(error)) return 503;
@@ -29,7 +29,7 @@ export function statusOf(error: Error): ContentfulStatusCode {
   return isLibraryError && ["invalid_option", "unsupported"].includes(error.code) ? 400 : 500;
 }
 
-/** Renders an error page. During an outage it keeps retrying, unless the request was a POST. */
+/** Renders an error page. During an outage, the page of a GET polls until the service is back. */
 export function errorPage(site: Site, error: Error, method: string): Html {
   const status = statusOf(error);
   // The companion is a database alongside the broker. Its outage must not be blamed on the broker.
@@ -41,10 +41,11 @@ export function errorPage(site: Site, error: Error, method: string): Html {
   const button = shouldRetry
     ? html`<a class="button primary" href="">Try again</a>`
     : html`<a class="button" href="${site.link("")}">Back to the queues</a>`;
-  const text = html`<span id="cause">${errorText(error, 2_000)}</span>`;
+  // When a live update fails, the browser script finds the explanation by the id `cause`.
+  const explanation = html`<span id="cause">${errorText(error, 2_000)}</span>`;
   const content = html`
     <h1 class="unseen">Error ${status}</h1>
-    ${emptyState("alert", title, text, button)}
+    ${emptyState("alert", title, explanation, button)}
   `;
   return layout(
     site,
@@ -55,14 +56,14 @@ export function errorPage(site: Site, error: Error, method: string): Html {
 
 /** Renders a filter's syntax error, with the offending part highlighted. */
 export function filterProblem({ text, position, length, message }: FilterError): Html {
-  const before = shown(text.slice(Math.max(0, position - 80), position));
+  const textBefore = shown(text.slice(Math.max(0, position - 80), position));
   // If the error covers no text, highlight a space so that its position is still visible.
-  const offending = shown(text.slice(position, position + length)) || " ";
-  const after = shown(text.slice(position + length), 80);
+  const offendingText = shown(text.slice(position, position + length)) || " ";
+  const textAfter = shown(text.slice(position + length), 80);
   return html`
     <section class="card problem" id="problem" role="alert">
       <p>${shown(message.split("\n")[0]!, 500)}</p>
-      <pre class="code">${before}<mark>${offending}</mark>${after}</pre>
+      <pre class="code">${textBefore}<mark>${offendingText}</mark>${textAfter}</pre>
     </section>
   `;
 }

@@ -13,8 +13,8 @@ const CAUSE_SEPARATOR = /\r?\n(?: {4})?Caused by: /;
 const MAX_CAUSES = 10;
 
 /**
- * Renders an error and its causes. In lists, each is shortened to three lines. CSS does this rather
- * than the server, so that the browser can still find and copy the rest.
+ * Renders an error and its causes, one paragraph each. In lists, the `clamp` class limits each
+ * paragraph to three lines. CSS does this so that the browser can still find and copy the rest.
  */
 export function failure(message: string, causes: readonly string[]): Html {
   const texts = [message, ...causes.slice(0, MAX_CAUSES).map((cause) => `Caused by: ${cause}`)];

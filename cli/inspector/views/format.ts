@@ -25,8 +25,8 @@ const DURATION_UNITS: readonly (readonly [string, number])[] = [
 const NUMBER_FORMAT = new Intl.NumberFormat("en");
 
 /** Prepares untrusted text for display: truncates it, and escapes invisible characters. */
-export function shown(text: string, max: number = 200): string {
-  const truncated = text.length > max ? `${text.slice(0, max).toWellFormed()}…` : text;
+export function shown(text: string, maxChars: number = 200): string {
+  const truncated = text.length > maxChars ? `${text.slice(0, maxChars).toWellFormed()}…` : text;
   return truncated.replace(INVISIBLE_CHARACTERS, unicodeEscape);
 }
 
@@ -49,8 +49,8 @@ export function size(bytes: number): string {
 /** Formats a duration, rounded down to its largest unit, such as "3 h". Null becomes a dash. */
 export function duration(ms: number | null): string {
   if (ms === null) return "–";
-  const [name, unitMs] = DURATION_UNITS.find(([, lengthMs]) => ms >= lengthMs) ?? ["s", 1_000];
-  return `${count(Math.max(0, Math.floor(ms / unitMs)))} ${name}`;
+  const [unitName, unitMs] = DURATION_UNITS.find(([, lengthMs]) => ms >= lengthMs) ?? ["s", 1_000];
+  return `${count(Math.max(0, Math.floor(ms / unitMs)))} ${unitName}`;
 }
 
 /** Formats a time in UTC. Returns a dash if it is null or outside the range of `Date`. */
@@ -72,7 +72,7 @@ export function ago(atMs: number | null, nowMs: number): Html {
   return html`<time datetime="${iso}" title="${date(atMs)}">${text}</time>`;
 }
 
-/** Renders a due time such as "in 3 min", with the exact time as a tooltip. */
+/** Renders a due time such as "in 3 min", or "3 min ago" if it is overdue, with a tooltip. */
 export function due(atMs: number, nowMs: number): Html {
   if (atMs < nowMs || date(atMs) === "–") return ago(atMs, nowMs);
   const iso = new Date(atMs).toISOString();
@@ -80,7 +80,7 @@ export function due(atMs: number, nowMs: number): Html {
 }
 
 /** Returns an error's message for display, truncated and with credentials redacted. */
-export function errorText(error: Pick<Error, "message">, max: number): string {
+export function errorText(error: Pick<Error, "message">, maxChars: number): string {
   // Redact twice as much as is shown, so that a secret that crosses the limit is still recognized.
-  return shown(redact(error.message.slice(0, 2 * max)), max);
+  return shown(redact(error.message.slice(0, 2 * maxChars)), maxChars);
 }

@@ -30,17 +30,19 @@ import { jobError, jobHeader } from "./job_status.ts";
 import { emptyState, type Frame, icon, layout, warningList } from "./layout.ts";
 import { paged } from "./pager.ts";
 
-/** The page's query parameters. */
+/** The page's query parameters. `state` is absent on the default tab. */
 interface JobQuery {
   readonly state?: JobDetails["state"];
+  /** Limits the list to one message type. */
   readonly urn: string | undefined;
   /** The cursor at which a search continues. Absent on the first page. */
   readonly after?: string | undefined;
 }
 
 /**
- * Renders the default tab. If the listing hit its read limit (`isComplete` is false), it was
- * expensive, so the page refreshes less often. `mayLackStuck` means that hung jobs may be missing.
+ * Renders the default tab. `isComplete` is false if the listing reached its read limit. Such a
+ * listing is expensive, so the page then refreshes less often. `mayLackStuck` is true if a job that
+ * has hung for over five minutes may be missing.
  */
 export function jobsPage(
   site: Site,
@@ -54,7 +56,7 @@ export function jobsPage(
   const { items, pager } = paged([...running, ...waiting], page, linkTo);
   const runningUrl = site.link("jobs", { state: "running", urn });
   const failedUrl = site.link("jobs", { state: "failed", urn });
-  const showFailed = html`<a class="button primary" href="${failedUrl}">Show the failed jobs</a>`;
+  const failedLink = html`<a class="button primary" href="${failedUrl}">Show the failed jobs</a>`;
   const content = html`
     ${warningList(site, isComplete ? [] : [SOME_JOBS])}
     ${jobs.length === 0 && isComplete && !mayLackStuck &&
@@ -62,10 +64,10 @@ export function jobsPage(
         "inbox",
         "No jobs at work",
         `${withCompanionHint(site, noJobs(urn))} To see others, choose a state.`,
-        showFailed,
+        failedLink,
       )}
-    ${jobTable(site, `${count(running.length)} running`, items.filter(isRunning))}
-    ${jobTable(
+    ${renderJobTable(site, `${count(running.length)} running`, items.filter(isRunning))}
+    ${renderJobTable(
       site,
       `${count(waiting.length)} waiting for parts`,
       items.filter((job) => !isRunning(job)),
@@ -104,7 +106,7 @@ export function jobSearchPage(
     ${warningList(site, isCut ? [SEARCH_CUT, ...(skips ? [SEARCH_SKIPS] : [])] : [])}
     ${jobs.length === 0 && emptyState("inbox", "No match", emptyText)}
     ${state === "failed" && causeLinks(site, jobs, urn)}
-    ${jobTable(site, title, jobs, state === "failed" ? retryAllButton(site, urn) : undefined)}
+    ${renderJobTable(site, title, jobs, state === "failed" ? retryAllButton(site, urn) : undefined)}
     ${mayLackOld && html`<p class="quiet">${OLD_JOBS}</p>`}
     ${next && pager}
     ${state === "failed" && html`<p class="quiet">${FAILURES_EXPIRE} of each queue.</p>`}
@@ -118,7 +120,7 @@ export function jobsWithoutCompanion(site: Site): Html {
   return jobsLayout(site, emptyState("inbox", "No companion", text));
 }
 
-function tabsAndFilter(site: Site, { state, urn }: JobQuery): Html {
+function renderTabsAndFilter(site: Site, { state, urn }: JobQuery): Html {
   const tabs = [undefined, ...JOB_STATES].map((tabState) => {
     const name = tabState ? tabState[0]!.toUpperCase() + tabState.slice(1) : "At work";
     const href = site.link("jobs", { state: tabState, urn });
@@ -145,7 +147,7 @@ function jobsLayout(site: Site, content: Html, query?: JobQuery, live?: Frame["l
     <div class="heading">
       <h1>Jobs</h1>
     </div>
-    ${query && tabsAndFilter(site, query)}
+    ${query && renderTabsAndFilter(site, query)}
     <div id="jobs" data-live>${content}</div>
   `;
   return layout(site, { title: "Jobs", parents: [], ...(live && { live }) }, page);
@@ -156,16 +158,16 @@ function ageOrDueTime({ sinceMs, dueAtMs }: JobDetails, nowMs: number): Html | s
   return duration(sinceMs === undefined ? null : nowMs - sinceMs);
 }
 
-function jobTable(
+function renderJobTable(
   site: Site,
   title: string,
   jobs: readonly JobDetails[],
-  action?: Html,
+  toolbarButton?: Html,
 ): Html | undefined {
   if (jobs.length === 0) return undefined;
   const nowMs = site.now();
   const showsErrors = jobs.every(({ state }) => state === "failed" || state === "retrying");
-  const cellsOf = (job: JobDetails): Html =>
+  const renderDetailCells = (job: JobDetails): Html =>
     showsErrors
       ? html`
         <td data-label="Error">${jobError(job) ?? "–"}</td>
@@ -179,7 +181,7 @@ function jobTable(
     html`
       <tr>
         ${jobHeader(site, job)}
-        ${cellsOf(job)}
+        ${renderDetailCells(job)}
         <td data-label="Updated">${ago(job.updatedAtMs, nowMs)}</td>
       </tr>
     `
@@ -188,7 +190,7 @@ function jobTable(
     <section class="card">
       <div class="toolbar">
         <h2>${title}</h2>
-        ${action}
+        ${toolbarButton}
       </div>
       <table class="rows jobs">
         <thead>

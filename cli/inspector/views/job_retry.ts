@@ -19,15 +19,15 @@ import { askToLook, layout } from "./layout.ts";
 
 /** Renders a job's Retry button, if the job has failed and the inspector may write. */
 export function retryButton(site: Site, { id, state }: JobDetails): Html | undefined {
-  return state === "failed" ? planRetryButton(site, { id }, "Retry") : undefined;
+  return state === "failed" ? renderRetryButton(site, { id }, "Retry") : undefined;
 }
 
 /** Renders the button that plans a retry of all failed jobs in the list, on all of its pages. */
 export function retryAllButton(site: Site, urn: string | undefined): Html | undefined {
-  return planRetryButton(site, { urn }, "Retry all");
+  return renderRetryButton(site, { urn }, "Retry all");
 }
 
-/** Links to the Causes tab of each of these jobs' queues, where a filter can select a subset. */
+/** Links to each queue's Causes tab, where the user can filter the dead letters of these jobs. */
 export function causeLinks(
   site: Site,
   jobs: readonly JobDetails[],
@@ -44,43 +44,44 @@ export function causeLinks(
   return html`<p class="notice"><span>${text}</span>${links}</p>`;
 }
 
-/** A retry as the alternative to a redrive, on the page of the redrive's plan. */
+/** The controls that suggest a retry instead, on the page that previews a redrive. */
 export interface RetryOffer {
-  /** Explains the difference. Contains the retry button, unless `mainButton` is set. */
+  /** Explains how a retry differs. Contains the retry button, unless `mainButton` is set. */
   readonly notice: Html;
-  /**
-   * The form whose button becomes the page's main button. Set if all the dead letters that were
-   * looked up are jobs.
-   */
+  /** The retry button as the page's main action. Set if every dead letter checked is a job. */
   readonly mainButton?: Html;
 }
 
 /**
- * Offers a retry on the page of a redrive's plan. Returns undefined if the user has chosen a
- * target, which a retry would ignore, or if there is no companion (the database of job records).
+ * Offers a retry on the page that previews a redrive. Returns undefined for any other plan, if the
+ * user has chosen a target (which a retry would ignore), or if there is no companion (the database
+ * of job records).
  */
-export function retryOffer(site: Site, tracked: TrackedPlan): RetryOffer | undefined {
-  const { plan, queue, where, retryOf, request, isTrial, hasOnlyJobs } = tracked;
+export function retryOffer(site: Site, trackedPlan: TrackedPlan): RetryOffer | undefined {
+  const { plan, queue, where, retryOf, request, isTrial, hasOnlyJobs } = trackedPlan;
+  // A retry's plan also has the action "redrive". Only `retryOf` distinguishes the two.
   const isRedrive = plan.action === "redrive" && retryOf === undefined;
   const hasTarget = request.form.some(([name, value]) =>
     ["to", "everyGroup"].includes(name) && value !== ""
   );
   if (!isRedrive || hasTarget || !hasCompanion(site.bq)) return undefined;
   const href = retryUrl(site, { queue, where });
-  const style = hasOnlyJobs ? "button primary" : "button";
-  const submit = html`
-    <button class="${style}" name="trial" value="${`${isTrial}`}">Retry as jobs</button>
+  const buttonClass = hasOnlyJobs ? "button primary" : "button";
+  const button = html`
+    <button class="${buttonClass}" name="trial" value="${`${isTrial}`}">Retry as jobs</button>
   `;
-  const advice = `${retryAdvice(tracked)}: a redrive also repeats a job that has succeeded since.`;
+  const advice = `${
+    retryAdvice(trackedPlan)
+  }: a redrive also repeats a job that has succeeded since.`;
   if (!hasOnlyJobs) {
     return {
       notice:
-        html`<form class="notice" method="post" action="${href}"><span>${advice}</span>${submit}</form>`,
+        html`<form class="notice" method="post" action="${href}"><span>${advice}</span>${button}</form>`,
     };
   }
   return {
     notice: html`<p class="notice">${advice}</p>`,
-    mainButton: html`<form method="post" action="${href}">${submit}</form>`,
+    mainButton: html`<form method="post" action="${href}">${button}</form>`,
   };
 }
 
@@ -88,13 +89,13 @@ function retryAdvice({ plan, hasOnlyJobs }: TrackedPlan): string {
   if (hasOnlyJobs) {
     return plan.count === 1 ? "This is a job, so retry it" : "These are jobs, so retry them";
   }
-  // A plan has a note that advises a retry if it has found at least one job.
+  // `planRedrive` adds a note that advises a retry if it finds at least one job.
   return plan.notes.some(isRetryAdvice)
     ? "Some of these are jobs. Retry those"
     : "If these are jobs, retry them";
 }
 
-/** Returns the name and URL of the page that a retry leads back to. */
+/** Returns the name and URL of a retry's parent page: the job, or the list of failed jobs. */
 export function retryOrigin(site: Site, { id, urn }: RetryScope): { name: string; href: string } {
   if (id !== undefined) return { name: id, href: site.link("jobs", { id }) };
   return { name: "Failed jobs", href: site.link("jobs", { state: "failed", urn }) };
@@ -104,7 +105,7 @@ function retryUrl(site: Site, { id, ...selection }: RetryScope): string {
   return site.link("retry", id === undefined ? { all: true, ...selection } : { id });
 }
 
-function planRetryButton(site: Site, scope: RetryScope, label: string): Html | undefined {
+function renderRetryButton(site: Site, scope: RetryScope, label: string): Html | undefined {
   if (site.options.write !== true) return undefined;
   const href = retryUrl(site, scope);
   // If browsing has side effects, link to `retryConsentPage`. Otherwise post directly.
@@ -116,14 +117,14 @@ function planRetryButton(site: Site, scope: RetryScope, label: string): Html | u
   `;
 }
 
-/** Renders the side effects of browsing the dead letters (`cost`), and a button to accept them. */
-export function retryConsentPage(site: Site, scope: RetryScope, cost: string): Html {
+/** Renders the side effects of browsing the dead letters, and a button to accept them. */
+export function retryConsentPage(site: Site, scope: RetryScope, sideEffects: string): Html {
   const title = scope.id === undefined ? "Retry the failed jobs" : "Retry this job";
   const content = html`
     <div class="heading">
       <h1>${title}</h1>
     </div>
-    ${askToLook(retryUrl(site, scope), cost, "Browse and plan the retry")}
+    ${askToLook(retryUrl(site, scope), sideEffects, "Browse and plan the retry")}
   `;
   const { name, href } = retryOrigin(site, scope);
   const parents = [["Jobs", site.link("jobs")], [name, href]] as const;

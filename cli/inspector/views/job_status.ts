@@ -21,7 +21,7 @@ import { ago, count, counted, date, due, duration, type Html, shown } from "./fo
 import { retryButton } from "./job_retry.ts";
 import { facts, layout, placeText } from "./layout.ts";
 
-/** The CSS class of each state's chip (badge). Message states' classes are reused for colour. */
+/** The CSS class of each job state's badge. `ready` and `inFlight` are used only for colour. */
 const CHIP_CLASSES: Readonly<Record<JobDetails["state"], string>> = {
   waiting: "ready",
   running: "inFlight",
@@ -34,7 +34,7 @@ const CHIP_CLASSES: Readonly<Record<JobDetails["state"], string>> = {
 /** Each refresh reads a job's parts, so a job with more parts than this refreshes less often. */
 const MAX_PARTS_FOR_FAST_REFRESH = 500;
 
-/** Renders a job's state as a coloured badge. */
+/** Renders a job's state as a coloured badge, which the stylesheet calls a chip. */
 export function jobChip({ state }: JobDetails): Html {
   return html`<span class="chip ${CHIP_CLASSES[state]}">${state}</span>`;
 }
@@ -57,7 +57,7 @@ export function jobStatusPage(site: Site, job: JobDetails): Html {
   const progress = progressOf(job);
   const nowMs = site.now();
   const link = (text: string, href: string): Html => html`<a href="${href}">${shown(text)}</a>`;
-  const rows = facts([
+  const details = facts([
     ["State", html`${jobChip(job)}${sinceMs !== undefined && ` for ${duration(nowMs - sinceMs)}`}`],
     ["Due", dueAtMs === undefined ? undefined : html`${date(dueAtMs)}, ${due(dueAtMs, nowMs)}`],
     ["URN", urn && html`<code>${shown(urn)}</code>`],
@@ -88,7 +88,7 @@ export function jobStatusPage(site: Site, job: JobDetails): Html {
       </div>
     </div>
     <div id="job" data-live>
-      <section class="card">${rows}</section>
+      <section class="card">${details}</section>
       ${failedPartsTable(site, job)}
     </div>
   `;
@@ -130,7 +130,7 @@ export function jobError({ error, cause }: JobDetails): Html | undefined {
   return error && failure(`${error.name}: ${error.message}`, cause ? [cause] : []);
 }
 
-/** A read-only inspector has no Retry button, so it shows the equivalent CLI command. */
+/** Renders the CLI command that retries a failed job, for a read-only inspector with no button. */
 function retryCommand({ options }: Site, job: JobDetails): Html | undefined {
   if (job.state !== "failed" || options.write === true) return undefined;
   return html`<code>${shown(retryLine("bq", job), 1_000)}</code>`;
@@ -145,8 +145,8 @@ function deadLetterLink(site: Site, job: JobDetails): Html | undefined {
 function failedPartsTable(site: Site, { failedParts = [], parts }: JobDetails): Html | undefined {
   if (failedParts.length === 0) return undefined;
   // `failedParts` is limited in length, so it may list only some of the failed parts.
-  const total = Math.max(failedParts.length, parts?.failed ?? 0);
-  const countPrefix = failedParts.length < total && `${count(failedParts.length)} of `;
+  const failedCount = Math.max(failedParts.length, parts?.failed ?? 0);
+  const countPrefix = failedParts.length < failedCount && `${count(failedParts.length)} of `;
   const rows = failedParts.map((part) =>
     html`
       <tr>
@@ -159,7 +159,7 @@ function failedPartsTable(site: Site, { failedParts = [], parts }: JobDetails): 
   return html`
     <section class="card">
       <div class="toolbar">
-        <h2>${countPrefix}${counted(total, "failed part")}</h2>
+        <h2>${countPrefix}${counted(failedCount, "failed part")}</h2>
       </div>
       <table class="rows jobs parts">
         <thead>

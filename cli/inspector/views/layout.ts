@@ -32,7 +32,7 @@ const ICONS = {
   eye: "M2 12c5-9 15-9 20 0-5 9-15 9-20 0zM12 9a3 3 0 1 0 0 6 3 3 0 0 0 0-6z",
 } as const;
 
-/** The name of an icon. */
+/** An icon that `icon` can draw. */
 export type Icon = keyof typeof ICONS;
 
 /** A page's settings for `layout`. */
@@ -41,9 +41,12 @@ export interface Frame {
   /** The breadcrumbs after "Queues", as names and URLs. If absent, the page has no breadcrumbs. */
   readonly parents?: readonly (readonly [string, string])[];
   /**
-   * Turns on live updates: the browser polls `from` (by default the page's own URL) and replaces
-   * the elements marked `data-live`. With `whole`, it reloads the page once a response has a
-   * different `everyMs` or none, and a browser without JavaScript reloads every two seconds.
+   * Turns on live updates. Every `everyMs`, the browser fetches `from` (by default the page's own
+   * URL) and replaces the elements marked `data-live`.
+   *
+   * Set `whole` on a page that waits for something, such as a running plan. The browser then
+   * reloads the page once a response has a different `everyMs` or none. Without JavaScript, it
+   * reloads such a page every two seconds.
    */
   readonly live?: { readonly from?: string; readonly everyMs: number; readonly whole?: boolean };
 }
@@ -62,10 +65,11 @@ export function layout(site: Site, { title, parents, live }: Frame, content: Htm
   const assetUrl = ({ name, version }: { name: string; version: string }): string =>
     site.link(name, { v: version });
   const { label } = site.options;
-  const whole = live?.whole ? "true" : "";
-  const fallback = html`<noscript><meta http-equiv="refresh" content="2"></noscript>`;
-  const crumbs = [["Queues", site.link("")] as const, ...parents ?? []]
+  const reloadFlag = live?.whole ? "true" : "";
+  const noScriptRefresh = html`<noscript><meta http-equiv="refresh" content="2"></noscript>`;
+  const breadcrumbs = [["Queues", site.link("")] as const, ...parents ?? []]
     .map(([name, href]) => html`<a href="${href}">${shown(name)}</a>`);
+  // `html` renders booleans as nothing, so a page with `live.whole` lists no running plans.
   return html`
     <!DOCTYPE html>
     <html lang="en">
@@ -77,15 +81,15 @@ export function layout(site: Site, { title, parents, live }: Frame, content: Htm
         <link rel="icon" href="${assetUrl(ASSETS.icon)}">
         <link rel="stylesheet" href="${assetUrl(ASSETS.styles)}">
         <script src="${assetUrl(ASSETS.script)}"></script>
-        ${live?.whole && fallback}
+        ${live?.whole && noScriptRefresh}
       </head>
-      <body data-every="${live?.everyMs}" data-from="${live?.from}" data-whole="${whole}">
+      <body data-every="${live?.everyMs}" data-from="${live?.from}" data-whole="${reloadFlag}">
         <a class="skip" href="#main">Skip to the content</a>
         ${topBar(site)}
         <main id="main" tabindex="-1">
           <div id="outage" role="status"></div>
-          <div id="running" data-live>${live?.whole || runningPlans(site)}</div>
-          ${parents && html`<nav class="crumbs" aria-label="Breadcrumb">${crumbs}</nav>`}
+          <div id="running" data-live>${live?.whole || runningPlanNotices(site)}</div>
+          ${parents && html`<nav class="crumbs" aria-label="Breadcrumb">${breadcrumbs}</nav>`}
           ${content}
         </main>
         <div id="loading" role="status"></div>
@@ -137,7 +141,7 @@ export function placeText(site: Site, { text }: Location): string {
   return shown(label === undefined ? text : `[${labelOf(label).text}] ${text}`, 500);
 }
 
-/** Renders warnings. `discreet` removes hints that name a queue that this inspector must hide. */
+/** Renders warnings. `site.discreet` removes hints that would reveal a hidden queue's name. */
 export function warningList(site: Site, warnings: readonly string[]): Html[] {
   return warnings.map((text) =>
     html`<p class="notice warn">${shown(site.discreet(text), 1_000)}</p>`
@@ -145,7 +149,7 @@ export function warningList(site: Site, warnings: readonly string[]): Html[] {
 }
 
 /** Renders a notice for each running plan, with a link to its progress. */
-function runningPlans(site: Site): Html[] {
+function runningPlanNotices(site: Site): Html[] {
   return site.plans.running().map(({ id, plan, retryOf, progress }) =>
     html`
       <p class="notice">
@@ -191,27 +195,27 @@ export function facts(rows: readonly (readonly [string, Html | string | undefine
 }
 
 /**
- * Asks for consent on a broker that can only browse messages by receiving them. `cost` describes
- * the side effects, and the button posts to the URL `action`.
+ * Asks for consent on a broker that can only browse messages by receiving them. The page describes
+ * the `sideEffects`, and its button posts to `formUrl`.
  */
-export function askToLook(action: string, cost: string, label = "Browse now"): Html {
+export function askToLook(formUrl: string, sideEffects: string, label = "Browse now"): Html {
   const form = html`
-    <form method="post" action="${action}"><button class="button primary">${label}</button></form>
+    <form method="post" action="${formUrl}"><button class="button primary">${label}</button></form>
   `;
-  return emptyState("eye", "Browsing receives messages on this broker", cost, form);
+  return emptyState("eye", "Browsing receives messages on this broker", sideEffects, form);
 }
 
-/** Renders the cached result of an `askToLook` browse, with its age and a button to repeat it. */
+/** Renders a cached list that was browsed with consent, its age, and a button to browse again. */
 export function lookedAt(
   site: Site,
-  action: string,
-  cost: string,
+  formUrl: string,
+  sideEffects: string,
   browsedAtMs: number,
   content: Html,
 ): Html {
   return html`
-    <form class="notice" method="post" action="${action}">
-      <span>As seen ${ago(browsedAtMs, site.now())}. ${cost}</span>
+    <form class="notice" method="post" action="${formUrl}">
+      <span>As seen ${ago(browsedAtMs, site.now())}. ${sideEffects}</span>
       <button class="button">Browse again</button>
     </form>
     ${content}
@@ -229,8 +233,8 @@ export interface ActionStyle {
 }
 
 /**
- * Renders the buttons that plan a change to dead letters or timers: to one by `ref`, or to all that
- * match the filter `where`. Returns undefined if the inspector is read-only.
+ * Renders the buttons that plan a change to one dead letter or timer (identified by `ref`), or to
+ * all that match the filter `where`. Returns undefined if the inspector is read-only.
  */
 export function actionButtons(
   site: Site,
@@ -243,17 +247,17 @@ export function actionButtons(
   { suffix = "", primary = true, mendable = true }: ActionStyle,
 ): Html | undefined {
   if (site.options.write !== true) return undefined;
-  const sendNow = html`<button class="button" name="action" value="now">${
+  const sendNowButton = html`<button class="button" name="action" value="now">${
     icon("play")
   }Send${suffix} now</button>`;
-  const redriveAndEdit = html`
+  const redriveAndEditButtons = html`
     <button class="button ${primary && "primary"}" name="action"
       value="redrive">${icon("redrive")}Redrive${suffix}</button>
     <a class="button" href="${site.link("edit", selection)}">${icon("edit")}Edit${suffix}</a>
   `;
   return html`
     <form class="actions" method="post" action="${site.link("plan", selection)}">
-      ${mendable && (selection.timers ? sendNow : redriveAndEdit)}
+      ${mendable && (selection.timers ? sendNowButton : redriveAndEditButtons)}
       <button class="button risky" name="action" value="drop">${icon("drop")}Drop${suffix}</button>
     </form>
   `;

@@ -26,16 +26,16 @@ export function messagePage(site: Site, place: Place, content: Html): Html {
   return layout(site, { title: `Message in ${name}`, parents }, page);
 }
 
-function card(title: string, content: Html, aside?: Html): Html {
+function card(title: string, content: Html, toolbarButton?: Html): Html {
   return html`
     <section
-      class="card"><div class="toolbar"><h3>${title}</h3>${aside}</div>${content}</section>
+      class="card"><div class="toolbar"><h3>${title}</h3>${toolbarButton}</div>${content}</section>
   `;
 }
 
 /** Renders the footer of a truncated list, unless no items were omitted. */
-export function andMore(omitted: number): Html | undefined {
-  return omitted > 0 ? html`<p class="foot">And ${count(omitted)} more.</p>` : undefined;
+export function andMore(omittedCount: number): Html | undefined {
+  return omittedCount > 0 ? html`<p class="foot">And ${count(omittedCount)} more.</p>` : undefined;
 }
 
 function inlineCode(text: string | null | undefined): Html | undefined {
@@ -50,13 +50,13 @@ export function messageDetails(
   trace: Html | null,
 ): Html {
   const { ref, data, body, traceId } = message;
-  const cutNote = html`
+  const cutNotice = html`
     <p class="foot">Only the start of ${size(body.length)} is shown. The download has all of it.</p>
   `;
   const json = data && dataText(withExactNumbers(data, body), MAX_CODE_CHARS, 2);
   const bytes = bytesText(body);
-  const rawBytes = html`<pre class="code bytes quiet">${bytes.text}</pre>${bytes.cut && cutNote}`;
-  // `problem` says why the body is not a valid envelope. For such a message, only Drop is offered.
+  const rawBytes = html`<pre class="code bytes quiet">${bytes.text}</pre>${bytes.cut && cutNotice}`;
+  // `problem` is set if the body is not a valid envelope. Such a message can only be dropped here.
   const mendable = message.problem === null;
   const href = site.link("bytes", { ...place, ref });
   const download = html`<a class="button" href="${href}" download>${icon("download")}Download</a>`;
@@ -72,11 +72,11 @@ export function messageDetails(
     ${errorCard(message)}
     <div class="columns">
       <div>
-        ${json && card("Data", html`${highlightJson(json.text)}${json.cut && cutNote}`)}
+        ${json && card("Data", html`${highlightJson(json.text)}${json.cut && cutNotice}`)}
         ${card("Exact bytes", rawBytes, download)}
       </div>
       <div>
-        ${card("Details", metadata(message, traceUrl))}
+        ${card("Details", metadataList(message, traceUrl))}
         ${traceId && card("Trace", traceContent)}
         ${card("Headers", headerList(message))}
       </div>
@@ -84,7 +84,7 @@ export function messageDetails(
   `;
 }
 
-/** Renders why the message was dead-lettered, is invalid, or is a parked (unsendable) timer. */
+/** Renders why a message was dead-lettered or is invalid, or why workers gave up on a timer. */
 function errorCard({ deadLetter, problem, parked }: Partial<FoundTimer>): Html | undefined {
   const error = deadLetter?.error || parked || problem;
   if (!error) return undefined;
@@ -97,7 +97,7 @@ function errorCard({ deadLetter, problem, parked }: Partial<FoundTimer>): Html |
   `;
 }
 
-function metadata(message: FoundMessage, traceUrl: string): Html {
+function metadataList(message: FoundMessage, traceUrl: string): Html {
   const { deadLetter, key, traceId } = message;
   return facts([
     ["Id", inlineCode(message.id)],

@@ -12,40 +12,40 @@ import { count, type Html } from "./format.ts";
 /** The period that a chart covers. */
 export type Span = "hour" | "day";
 
-/** Each span's length, bar width (as a fraction of a minute) and time-axis labels. */
+/** Each span's length, bar width (as a fraction of a minute) and time-axis labels (`ticks`). */
 export const SPANS = {
   hour: { minutes: 60, barWidth: 0.8, ticks: ["60 min ago", "30 min ago", "now"] },
   day: { minutes: 1_440, barWidth: 1, ticks: ["24 h ago", "12 h ago", "now"] },
 } as const;
 
-/** Renders the chart with its axes and totals. Failures are drawn as the bottom of each bar. */
-export function minuteChart(minutes: readonly MinuteCount[], span: Span, nowMs: number): Html {
-  const { minutes: length, barWidth, ticks } = SPANS[span];
-  const bars = barsOf(minutes, nowMs, length, 1);
-  const sum = (key: "handled" | "failed"): string =>
+/** Renders the chart. Each bar is a minute's total, with its failures drawn over the bottom. */
+export function minuteChart(minuteCounts: readonly MinuteCount[], span: Span, nowMs: number): Html {
+  const { minutes: width, barWidth, ticks } = SPANS[span];
+  const bars = barsOf(minuteCounts, nowMs, width, 1);
+  const formatTotal = (key: "handled" | "failed"): string =>
     count(bars.reduce((total, bar) => total + bar[key], 0));
   const peak = Math.max(...bars.map(({ handled, failed }) => handled + failed));
-  const top = axisMaximum(peak);
+  const axisMax = axisMaximum(peak);
   // Draws all bars as one SVG path. The x axis is in minutes, and y runs from 0 (top) to 100.
-  const barPath = (countOf: (bar: MinuteCount) => number): string =>
+  const barPath = (barValue: (bar: MinuteCount) => number): string =>
     bars.map((bar, index) => {
       // The minimum height keeps one failure among thousands of messages visible.
-      const height = Math.max(1.5, 100 * countOf(bar) / top).toFixed(1);
-      return countOf(bar) === 0 ? "" : `M${index} 100v-${height}h${barWidth}V100z`;
+      const height = Math.max(1.5, 100 * barValue(bar) / axisMax).toFixed(1);
+      return barValue(bar) === 0 ? "" : `M${index} 100v-${height}h${barWidth}V100z`;
     }).join("");
   const label = `Messages in each minute of the last ${span}, at most ${count(peak)}`;
   return html`
     <figure class="minutes">
       <figcaption class="meta">
         <span>Messages per minute, last ${span}</span>
-        <span class="key handled">${sum("handled")} handled</span>
-        <span class="key failed">${sum("failed")} failed</span>
+        <span class="key handled">${formatTotal("handled")} handled</span>
+        <span class="key failed">${formatTotal("failed")} failed</span>
       </figcaption>
       <div class="scale" aria-hidden="true">
-        ${[top, top / 2, 0].map((value) => html`<span>${count(value)}</span>`)}
+        ${[axisMax, axisMax / 2, 0].map((value) => html`<span>${count(value)}</span>`)}
       </div>
-      <svg viewBox="0 0 ${length} 100" preserveAspectRatio="none" role="img" aria-label="${label}">
-        <path class="grid" d="M0 0H${length}M0 50H${length}M0 100H${length}" />
+      <svg viewBox="0 0 ${width} 100" preserveAspectRatio="none" role="img" aria-label="${label}">
+        <path class="grid" d="M0 0H${width}M0 50H${width}M0 100H${width}" />
         <path class="handled" d="${barPath(({ handled, failed }) => handled + failed)}" />
         <path class="failed" d="${barPath(({ failed }) => failed)}" />
       </svg>
@@ -54,7 +54,7 @@ export function minuteChart(minutes: readonly MinuteCount[], span: Span, nowMs: 
   `;
 }
 
-/** Rounds up to 2, 4, 6, 8 or 10 times a power of ten, so that the midpoint is an integer. */
+/** Rounds up to 2, 4, 6, 8 or 10 times a power of ten, so that the middle label is an integer. */
 export function axisMaximum(peak: number): number {
   const magnitude = 10 ** Math.floor(Math.log10(Math.max(1, peak)));
   return magnitude * [2, 4, 6, 8, 10].find((factor) => factor * magnitude >= peak)!;

@@ -20,16 +20,16 @@ export const NUMBERS_MS: number = 2_000;
 
 type CountKey = "ready" | "inFlight" | "delayed" | "deadLetters";
 
-/** Returns null instead of a misleading 0 if the queue could not be counted. */
-function countOf(row: QueueStats, key: CountKey): number | null {
+/** Returns one of a queue's counts, or null instead of a misleading 0 if counting failed. */
+function countOrNull(row: QueueStats, key: CountKey): number | null {
   // Dead letters need no such check, because their count is already null if it is unknown.
   return row.error !== undefined && key !== "deadLetters" ? null : row[key];
 }
 
 /**
  * Returns true if a count is complete. `row.unknown` lists the counts that the broker cannot
- * report. The ready and delayed counts are also incomplete while the companion (a database
- * alongside the broker) is down, because they include its messages. `row.timers` is then null.
+ * report. The ready and delayed counts include messages in the companion (a database alongside the
+ * broker), so both are incomplete while it is down, which `row.timers === null` indicates.
  */
 export function isKnown(row: QueueStats, key: CountKey): boolean {
   if (key === "deadLetters") return row.deadLetters !== null;
@@ -37,35 +37,35 @@ export function isKnown(row: QueueStats, key: CountKey): boolean {
 }
 
 /** Formats a total. If any queue's count is incomplete, the total is only a lower bound. */
-function sumText(rows: readonly QueueStats[], key: CountKey, sum: number | null): string {
+function formatTotal(rows: readonly QueueStats[], key: CountKey, sum: number | null): string {
   if (rows.every((row) => isKnown(row, key))) return count(sum);
   return sum ? `≥ ${count(sum)}` : "unknown";
 }
 
 /** Renders a small line chart of a queue's ready count, sampled while a page was open. */
-export function depthChart(depths: readonly Depth[]): Html {
-  const last = depths.at(-1);
+export function depthChart(samples: readonly Depth[]): Html {
+  const last = samples.at(-1);
   if (last === undefined) return html`<span class="quiet">–</span>`;
-  const first = depths[0]!;
-  const peak = Math.max(...depths.map(({ depth }) => depth));
-  const top = axisMaximum(Math.max(peak, 4));
-  // The SVG is 120 × 32. A depth of 0 is drawn at y = 30, and a depth of `top` at y = 3.
-  const y = (depth: number): string => (30 - 27 * depth / top).toFixed(1);
+  const first = samples[0]!;
+  const peak = Math.max(...samples.map(({ depth }) => depth));
+  const axisMax = axisMaximum(Math.max(peak, 4));
+  // The SVG is 120 × 32. A depth of 0 is drawn at y = 30, and a depth of `axisMax` at y = 3.
+  const y = (depth: number): string => (30 - 27 * depth / axisMax).toFixed(1);
   const x = (atMs: number): string =>
     (120 * (atMs - first.atMs) / (last.atMs - first.atMs)).toFixed(1);
-  const line = depths.length === 1
+  const points = samples.length === 1
     ? `0,${y(last.depth)} 120,${y(last.depth)}`
-    : depths.map(({ atMs, depth }) => `${x(atMs)},${y(depth)}`).join(" ");
+    : samples.map(({ atMs, depth }) => `${x(atMs)},${y(depth)}`).join(" ");
   const span = duration(last.atMs - first.atMs);
   const label = `At most ${count(peak)} ready in the last ${span}`;
   return html`
     <div class="scaled">
-      <div class="scale" aria-hidden="true"><span>${count(top)}</span><span>0</span></div>
+      <div class="scale" aria-hidden="true"><span>${count(axisMax)}</span><span>0</span></div>
       <svg class="chart" viewBox="0 0 120 32" preserveAspectRatio="none" role="img"
         aria-label="${label}">
         <title>${label}</title>
-        <polygon points="0,32 ${line} 120,32" />
-        <polyline points="${line}" />
+        <polygon points="0,32 ${points} 120,32" />
+        <polyline points="${points}" />
       </svg>
       <div class="ticks" aria-hidden="true"><span>${span} ago</span><span>now</span></div>
     </div>
@@ -75,12 +75,12 @@ export function depthChart(depths: readonly Depth[]): Html {
 /** Renders the ready, in-flight, delayed and dead-letter totals of these queues as tiles. */
 export function tiles(rows: readonly QueueStats[], extraTile?: Html): Html {
   const tile = (name: string, key: CountKey): Html => {
-    const known = rows.map((row) => countOf(row, key)).filter((value) => value !== null);
-    const sum = known.length === 0 && rows.length > 0 ? null : known.reduce((a, b) => a + b, 0);
+    const counts = rows.map((row) => countOrNull(row, key)).filter((value) => value !== null);
+    const sum = counts.length === 0 && rows.length > 0 ? null : counts.reduce((a, b) => a + b, 0);
     return html`
       <div class="tile ${key} ${sum ? "some" : ""}">
         <dt>${name}</dt>
-        <dd>${sumText(rows, key, sum)}</dd>
+        <dd>${formatTotal(rows, key, sum)}</dd>
       </div>
     `;
   };
@@ -96,7 +96,6 @@ export function tiles(rows: readonly QueueStats[], extraTile?: Html): Html {
   `;
 }
 
-/** The data of the home page. */
 interface Overview {
   readonly rows: readonly QueueWithStatus[];
   /** False if the broker cannot list its queues, so `rows` may be incomplete. */
@@ -107,7 +106,8 @@ interface Overview {
 
 /**
  * Renders the home page. Queues with a problem come first, then those in an intentional state such
- * as a pause (`planned`), then those with dead letters, and then the rest.
+ * as a pause (`planned`), then those with dead letters, and then the rest. `further` lists a
+ * queue's other problems. `emptyReasons` suggests why all queues are empty, if they are.
  */
 export function overviewPage(
   site: Site,
@@ -115,9 +115,9 @@ export function overviewPage(
   emptyReasons: readonly string[],
   schedules: Html | undefined,
 ): Html {
-  const withDeadLetters = rows.filter(({ deadLetters }) => deadLetters).length;
+  const deadLetterQueueCount = rows.filter(({ deadLetters }) => deadLetters).length;
   const summary = counted(rows.length, "queue") +
-    (withDeadLetters ? `, ${withDeadLetters} with dead letters` : "");
+    (deadLetterQueueCount ? `, ${deadLetterQueueCount} with dead letters` : "");
   const rank = ({ status, further, error, deadLetters }: QueueWithStatus): number => {
     const isInTrouble = error || [status, ...further].some(isProblem);
     return isInTrouble ? 0 : status.planned ? 1 : deadLetters ? 2 : 3;
@@ -148,7 +148,7 @@ export function overviewPage(
     "No queues yet",
     "A queue appears here with its first message.",
   );
-  const openByName = html`
+  const openByNameForm = html`
     <form class="notice" action="${site.link("messages")}">
       <span>This broker does not list its queues here. Name them when you start the inspector, or open one:</span>
       <span
@@ -163,7 +163,7 @@ export function overviewPage(
     </div>
     ${warningList(site, emptyReasons)}
     ${tiles(rows)}
-    ${!listed && openByName}
+    ${!listed && openByNameForm}
     <div id="queues" data-live>${rows.length === 0 ? noQueues : table}</div>
     <div id="schedules" data-live>${schedules}</div>
   `;
@@ -181,11 +181,11 @@ export function pause(): Html {
 /** Renders a queue's status as a coloured badge, followed by its reason. */
 export function statusLine(status: QueueStatus): Html {
   const { state, label, cure, planned } = status;
-  // `cure` is set if the status needs action. Each tone is a CSS class, chosen for its colour.
-  const tone = planned ? "ready" : cure ? "warn" : state === "working" && "inFlight";
+  // `cure` is the remedy, set if the status needs action. The classes only select a colour.
+  const colourClass = planned ? "ready" : cure ? "warn" : state === "working" && "inFlight";
   return html`
     <p
-      class="status"><span class="chip ${tone}">${label}</span> <span class="quiet">${shown(
+      class="status"><span class="chip ${colourClass}">${label}</span> <span class="quiet">${shown(
         statusReason(status),
         500,
       )}</span></p>
@@ -201,12 +201,13 @@ function ratesLine({ handled, failed }: NonNullable<QueueWithStatus["perMinute"]
 
 function queueRow(site: Site, row: QueueWithStatus): Html {
   const { queue, deadLetters, error } = row;
+  // A count of zero, or the dash for no value, is dimmed.
   const cell = (label: string, text: string): Html =>
     html`<td class="number ${/^[0–]$/.test(text) && "quiet"}" data-label="${label}">${text}</td>`;
-  const countText = sumText([row], "deadLetters", deadLetters);
+  const deadLetterTotal = formatTotal([row], "deadLetters", deadLetters);
   const deadLetterLink = html`
     <a class="chip ${deadLetters ? "bad" : ""}" href="${site.link("causes", { queue })}"
-      aria-label="${countText} dead letters of ${shown(queue)}">${countText}</a>
+      aria-label="${deadLetterTotal} dead letters of ${shown(queue)}">${deadLetterTotal}</a>
   `;
   return html`
     <tr>
@@ -217,12 +218,12 @@ function queueRow(site: Site, row: QueueWithStatus): Html {
         ${error && html`<p class="failure">${errorText(error, 300)}</p>`}
       </th>
       <td class="depth">${depthChart(site.depthsOf(queue))}</td>
-      ${cell("Ready", sumText([row], "ready", countOf(row, "ready")))}
+      ${cell("Ready", formatTotal([row], "ready", countOrNull(row, "ready")))}
       ${cell(
         "In flight",
-        sumText([row], "inFlight", countOf(row, "inFlight")),
+        formatTotal([row], "inFlight", countOrNull(row, "inFlight")),
       )}
-      ${cell("Delayed", sumText([row], "delayed", countOf(row, "delayed")))}
+      ${cell("Delayed", formatTotal([row], "delayed", countOrNull(row, "delayed")))}
       ${cell(
         "Oldest",
         row.oldestAgeMs === null && row.ready > 0 ? "unknown" : duration(row.oldestAgeMs),

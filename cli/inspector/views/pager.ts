@@ -15,15 +15,15 @@ export const PAGE_SIZE = 50;
  * from 1. A number that is out of range selects the nearest page, and a non-number the first.
  */
 export function paged<T>(
-  all: readonly T[],
+  allItems: readonly T[],
   requestedPage: string | undefined,
-  linkTo: (page: string) => string,
+  pageUrl: (page: string) => string,
 ): { readonly items: readonly T[]; readonly pager: Html | undefined } {
-  const pageCount = Math.ceil(all.length / PAGE_SIZE);
-  if (pageCount <= 1) return { items: all, pager: undefined };
+  const pageCount = Math.ceil(allItems.length / PAGE_SIZE);
+  if (pageCount <= 1) return { items: allItems, pager: undefined };
   const page = Math.min(pageCount, Math.max(1, Math.floor(Number(requestedPage)) || 1));
-  const link = (name: string, targetPage: number): Html =>
-    html`<a class="button" href="${linkTo(`${targetPage}`)}">${name}</a>`;
+  const link = (label: string, targetPage: number): Html =>
+    html`<a class="button" href="${pageUrl(`${targetPage}`)}">${label}</a>`;
   const pager = html`
     <nav class="heading" aria-label="Pages">
       <span class="quiet">Page ${count(page)} of ${count(pageCount)}</span>
@@ -31,5 +31,5 @@ export function paged<T>(
         link("Next", page + 1)}</span>
     </nav>
   `;
-  return { items: all.slice((page - 1) * PAGE_SIZE, page * PAGE_SIZE), pager };
+  return { items: allItems.slice((page - 1) * PAGE_SIZE, page * PAGE_SIZE), pager };
 }

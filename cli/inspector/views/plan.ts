@@ -7,7 +7,8 @@
  * 3. Report: the outcome. After a _trial_, which is a plan limited to the first few messages, the
  *    page also shows each message's _fate_, such as still waiting or dead-lettered again.
  *
- * If `retryOf` is set, the plan retries failed jobs of `@bq/core/jobs` from their dead letters.
+ * A `TrackedPlan` is a plan with its request, progress and report. If its `retryOf` is set, the
+ * plan retries failed jobs of `@bq/core/jobs` from their dead letters.
  *
  * @module
  */
@@ -46,34 +47,34 @@ const FATE_LABELS: Readonly<Record<Fate["state"], string>> = {
 };
 
 /**
- * The reasons for which a retry skips a dead letter that is not the latest failure of a failed job:
- * there is no job record, the job has a newer dead letter, or the job is now in the named state.
+ * Skip reasons that mean a retry had nothing to do for a dead letter: its job has no record
+ * (`noRecord`), has a newer dead letter (`older`), or is now in the state that the reason names.
  */
-const NOTHING_TO_RETRY: readonly string[] = ["noRecord", "older", ...JOB_STATES];
+const NOTHING_TO_RETRY_REASONS: readonly string[] = ["noRecord", "older", ...JOB_STATES];
 
-function nounOf({ timers }: Plan): string {
+function messageNoun({ timers }: Plan): string {
   return timers ? "timer" : "dead letter";
 }
 
-function backText({ plan, retryOf }: TrackedPlan): string {
-  if (retryOf === undefined) return `Back to the ${nounOf(plan)}s`;
+function backLinkLabel({ plan, retryOf }: TrackedPlan): string {
+  if (retryOf === undefined) return `Back to the ${messageNoun(plan)}s`;
   return retryOf.id === undefined ? "Back to the failed jobs" : "Back to the job";
 }
 
 /** Renders the plan's current step. `fates` is empty except after a trial. */
 export function planPage(site: Site, tracked: TrackedPlan, fates: readonly Fate[]): Html {
   const { plan, progress, report, queue, retryOf } = tracked;
-  const origin = retryOf && retryOrigin(site, retryOf);
-  const backUrl = origin !== undefined
-    ? origin.href
+  const parentPage = retryOf && retryOrigin(site, retryOf);
+  const backUrl = parentPage !== undefined
+    ? parentPage.href
     : plan.timers
     ? site.link("messages", { queue, timers: true })
     : site.link("causes", { queue });
-  const noun = retryOf === undefined ? nounOf(plan) : "job";
+  const noun = retryOf === undefined ? messageNoun(plan) : "job";
   const title = `${ACTION_WORDS[actionOf(tracked)].verb} ${counted(plan.count, noun)}`;
-  const step = report ? 2 : progress ? 1 : 0;
+  const stepIndex = report ? 2 : progress ? 1 : 0;
   const steps = ["Plan", "Progress", "Report"].map((name, index) =>
-    html`<li aria-current="${index === step ? "step" : "false"}">${name}</li>`
+    html`<li aria-current="${index === stepIndex ? "step" : "false"}">${name}</li>`
   );
   const body = report
     ? html`${reportStep(site, tracked, report, backUrl)}${
@@ -89,10 +90,10 @@ export function planPage(site: Site, tracked: TrackedPlan, fates: readonly Fate[
     </div>${body}
   `;
   // While the plan runs, poll its progress. `whole` reloads the page once the report is ready.
-  const live = step === 1 ? { live: { everyMs: 500, whole: true } } : {};
+  const live = stepIndex === 1 ? { live: { everyMs: 500, whole: true } } : {};
   return layout(
     site,
-    { title, parents: [[origin?.name ?? plan.queue, backUrl]], ...live },
+    { title, parents: [[parentPage?.name ?? plan.queue, backUrl]], ...live },
     content,
   );
 }
@@ -106,16 +107,16 @@ function countList(counts: Readonly<Record<string, number>>): Html | undefined {
 }
 
 /**
- * Renders a form that resubmits the plan's original request, with `controls` adding to its fields.
- * `except` names an original field to omit, because the controls replace it.
+ * Renders a form that creates a new plan by resubmitting this plan's request, plus the fields in
+ * `controls`. `omittedField` names an original field that the controls replace.
  */
 function replanForm(
   site: Site,
   { request, retryOf }: TrackedPlan,
   controls: Html,
-  except = "",
+  omittedField = "",
 ): Html {
-  const fields = request.form.filter(([name]) => name !== except)
+  const fields = request.form.filter(([name]) => name !== omittedField)
     .map(([name, value]) => html`<input type="hidden" name="${name}" value="${value}">`);
   return html`<form class="actions" method="post" action="${
     site.link(retryOf ? "retry" : "plan", request.query)
@@ -128,17 +129,18 @@ function replanForm(
  */
 function variantForms(site: Site, tracked: TrackedPlan): Html | undefined {
   const { plan, isTrial } = tracked;
+  // A drop has no variants. Timers and retries can only have a trial, which needs enough messages.
   if (plan.action === "drop" || (plan.timers && plan.count <= TRIAL_SIZE)) return undefined;
-  const trial =
+  const trialButton =
     html`<button class="button" name="trial" value="true">Try ${TRIAL_SIZE} first</button>`;
   if (tracked.retryOf !== undefined) {
     if (tracked.retryOf.id !== undefined || isTrial || plan.count <= TRIAL_SIZE) return undefined;
-    return html`<div class="foot actions">${replanForm(site, tracked, trial)}</div>`;
+    return html`<div class="foot actions">${replanForm(site, tracked, trialButton)}</div>`;
   }
   const trialField = html`<input type="hidden" name="trial" value="${`${isTrial}`}">`;
-  const everyGroup =
+  const everyGroupControls =
     html`${trialField}<button class="button" name="everyGroup" value="true">Plan for every group</button>`;
-  const target = html`
+  const targetControls = html`
     ${trialField}
     <input name="to" aria-label="Another target" placeholder="Name of another queue" required
       autocomplete="off" spellcheck="false">
@@ -146,10 +148,10 @@ function variantForms(site: Site, tracked: TrackedPlan): Html | undefined {
   `;
   return html`
     <div class="foot actions">
-      ${plan.count > TRIAL_SIZE && replanForm(site, tracked, trial)}
-      ${!plan.timers && replanForm(site, tracked, target, "to")}
+      ${plan.count > TRIAL_SIZE && replanForm(site, tracked, trialButton)}
+      ${!plan.timers && replanForm(site, tracked, targetControls, "to")}
       ${!plan.timers && Object.keys(plan.groups).length > 0 &&
-        replanForm(site, tracked, everyGroup)}
+        replanForm(site, tracked, everyGroupControls)}
     </div>
   `;
 }
@@ -163,6 +165,7 @@ function consumerCounts({ consumers }: Plan): Html | undefined {
   return lines.length === 0 ? undefined : html`${lines}`;
 }
 
+/** Renders each target queue's status. `plan.consumers` names all but the dead-letter queues. */
 function targetStatuses(plan: Plan): Html | undefined {
   const lines = Object.keys(plan.consumers).slice(0, 50).map((name) =>
     html`<p>${shown(name, 500)}: ${shown(targetStatus(plan, name), 500)}</p>`
@@ -172,16 +175,16 @@ function targetStatuses(plan: Plan): Html | undefined {
 
 function skippedCounts({ plan, retryOf }: TrackedPlan): Html | undefined {
   if (retryOf === undefined) return countList(plan.skipped);
-  const explained = Object.entries(plan.skipped)
+  const countsByExplanation = Object.entries(plan.skipped)
     .map(([reason, skippedCount]) => [whySkipped(reason, "retry"), skippedCount]);
-  return countList(Object.fromEntries(explained));
+  return countList(Object.fromEntries(countsByExplanation));
 }
 
-function scopeFact({ id, urn, queue, where }: RetryScope): [string, Html | string] {
+function retryScopeRow({ id, urn, queue, where }: RetryScope): [string, Html | string] {
   if (id !== undefined) return ["Job", html`<code>${shown(id)}</code>`];
   if (urn !== undefined) return ["URN", html`<code>${shown(urn)}</code>`];
-  const place = queue === undefined ? "" : ` on ${shown(queue)}`;
-  return ["Jobs", `all that have failed${place}${where ? " and match the filter" : ""}`];
+  const queueClause = queue === undefined ? "" : ` on ${shown(queue)}`;
+  return ["Jobs", `all that have failed${queueClause}${where ? " and match the filter" : ""}`];
 }
 
 /**
@@ -200,11 +203,11 @@ function workQueueOf(
 }
 
 function previewStep(site: Site, tracked: TrackedPlan, title: string, backUrl: string): Html {
-  const { id, plan, queue, where, change, picked, retryOf } = tracked;
+  const { id, plan, queue, where, change, picked: tickedRowCount, retryOf } = tracked;
   // A plan that runs a schedule looks like any other timer plan, so read the name from the request.
-  const schedule = plan.timers && tracked.request.query["schedule"];
+  const scheduleName = plan.timers && tracked.request.query["schedule"];
   const filter = where === ""
-    ? `none: all ${nounOf(plan)}s`
+    ? `none: all ${messageNoun(plan)}s`
     : html`<code>${shown(where, 1_000)}</code>`;
   const warnings = warningList(site, plan.warnings);
   const place = { queue, dead: !plan.timers, timers: plan.timers ?? false };
@@ -212,11 +215,11 @@ function previewStep(site: Site, tracked: TrackedPlan, title: string, backUrl: s
     ["On", placeText(site, plan.location)],
     ["From", shown(plan.queue)],
     retryOf !== undefined
-      ? scopeFact(retryOf)
-      : schedule
-      ? ["Schedule", shown(schedule)]
-      : picked > 0
-      ? ["Selected", count(picked)]
+      ? retryScopeRow(retryOf)
+      : scheduleName
+      ? ["Schedule", shown(scheduleName)]
+      : tickedRowCount > 0
+      ? ["Selected", count(tickedRowCount)]
       : ["Filter", filter],
     ["Filter", retryOf?.where && filter],
     ["Trial", tracked.isTrial ? `only the first ${TRIAL_SIZE}` : undefined],
@@ -232,9 +235,9 @@ function previewStep(site: Site, tracked: TrackedPlan, title: string, backUrl: s
     ],
   ]);
   if (plan.count === 0) {
-    const link = html`<a class="button" href="${backUrl}">${backText(tracked)}</a>`;
+    const link = html`<a class="button" href="${backUrl}">${backLinkLabel(tracked)}</a>`;
     const emptyCard = emptyState("inbox", "Nothing to do", "This plan affects no messages.", link);
-    // If messages were skipped for having no target queue, the variants let the user name one.
+    // If messages were skipped because they have no target queue, let the user name one.
     return html`${warnings}${emptyCard}<section class="card">${summary}${
       plan.skipped["noTarget"] && variantForms(site, tracked)
     }</section>`;
@@ -253,23 +256,23 @@ function previewStep(site: Site, tracked: TrackedPlan, title: string, backUrl: s
     <label
       class="rate">At most <input name="rate" type="number" min="1" placeholder="any"> per second</label>
   `;
-  const retry = retryOffer(site, tracked);
+  const offer = retryOffer(site, tracked);
   // A retry offer replaces the plan's own advice to retry, which is written for the command line.
-  const notes = retry ? plan.notes.filter((note) => !isRetryAdvice(note)) : plan.notes;
-  const applyStyle = isDrop ? "danger" : retry?.mainButton ? "" : "primary";
-  const cancel = html`<a class="button" href="${backUrl}">Cancel</a>`;
+  const notes = offer ? plan.notes.filter((note) => !isRetryAdvice(note)) : plan.notes;
+  const applyButtonClass = isDrop ? "danger" : offer?.mainButton ? "" : "primary";
+  const cancelLink = html`<a class="button" href="${backUrl}">Cancel</a>`;
   return html`
     ${isDrop && dropWarning}
-    ${retry?.notice}
+    ${offer?.notice}
     ${warnings}
     ${notes.map((note) => html`<p class="notice">${shown(note, 1_000)}</p>`)}
     <section class="card">
       <div class="toolbar"><h2>Nothing has changed yet</h2></div>
       ${summary}
-      ${retry?.mainButton && html`<div class="foot actions">${retry.mainButton}${cancel}</div>`}
+      ${offer?.mainButton && html`<div class="foot actions">${offer.mainButton}${cancelLink}</div>`}
       <form class="foot actions" method="post" action="${site.link("apply", { id })}">
-        <button class="button ${applyStyle}">${title}</button>
-        ${!retry?.mainButton && cancel}
+        <button class="button ${applyButtonClass}">${title}</button>
+        ${!offer?.mainButton && cancelLink}
         ${plan.count > 1 && rateField}
       </form>
       ${variantForms(site, tracked)}
@@ -287,7 +290,7 @@ function previewStep(site: Site, tracked: TrackedPlan, title: string, backUrl: s
 }
 
 function progressStep(site: Site, tracked: TrackedPlan, { done, total, failed }: Progress): Html {
-  const { id, stop } = tracked;
+  const { id, stop: stopController } = tracked;
   const text = `${count(done)} of ${count(total)} ${ACTION_WORDS[actionOf(tracked)].past}`;
   return html`
     <section class="card empty">
@@ -295,7 +298,7 @@ function progressStep(site: Site, tracked: TrackedPlan, { done, total, failed }:
         <h2>${text}${failed > 0 && `, ${count(failed)} failed`}</h2>
         <progress max="${total}" value="${done + failed}" aria-label="Progress"></progress>
       </div>
-      <p>${stop.signal.aborted ? "Stopping…" : "It continues if you leave this page."}</p>
+      <p>${stopController.signal.aborted ? "Stopping…" : "It continues if you leave this page."}</p>
       <form method="post" action="${site.link("stop", { id })}">
         <button class="button risky">Stop</button>
       </form>
@@ -312,10 +315,10 @@ function reportStep(
   const { plan, isTrial } = tracked;
   const isFullyApplied = done === total && failed === 0 && error === undefined;
   const skippedTotal = Object.values(plan.skipped).reduce((sum, skipped) => sum + skipped, 0);
-  // Any skipped message is unfinished work, unless a retry found nothing to retry for it.
+  // Skipped messages count as unfinished work, except those for which a retry had nothing to do.
   const leavesWork = tracked.retryOf === undefined
     ? skippedTotal > 0
-    : Object.keys(plan.skipped).some((reason) => !NOTHING_TO_RETRY.includes(reason));
+    : Object.keys(plan.skipped).some((reason) => !NOTHING_TO_RETRY_REASONS.includes(reason));
   const title = isFullyApplied && !leavesWork
     ? "Done"
     : error
@@ -330,11 +333,11 @@ function reportStep(
     error ? errorText(error, 1_000) : "",
     isFullyApplied ? "" : "Make a new plan for the rest.",
   ].join(" ");
-  const link = html`<a class="button primary" href="${backUrl}">${backText(tracked)}</a>`;
-  const planTheRest = isTrial &&
+  const link = html`<a class="button primary" href="${backUrl}">${backLinkLabel(tracked)}</a>`;
+  const planTheRestForm = isTrial &&
     replanForm(site, tracked, html`<button class="button">Plan the rest</button>`);
   const iconName = isFullyApplied && !leavesWork ? "check" : stopped && !error ? "stop" : "alert";
-  return emptyState(iconName, title, text, html`${link}${planTheRest}`);
+  return emptyState(iconName, title, text, html`${link}${planTheRestForm}`);
 }
 
 /** Renders what has happened to each message of a trial. */
@@ -345,8 +348,8 @@ function fateList(site: Site, { id, queue }: TrackedPlan, fates: readonly Fate[]
   });
   const rows = fates.map(({ message, state, error }) => {
     const href = site.link("trace", { id: message.id.slice(0, 500), queue });
-    const name = message.id && html`<a href="${href}"><code>${shown(message.id)}</code></a>`;
-    return [FATE_LABELS[state], html`${name} ${error && storedFailure(error)}`] as const;
+    const traceLink = message.id && html`<a href="${href}"><code>${shown(message.id)}</code></a>`;
+    return [FATE_LABELS[state], html`${traceLink} ${error && storedFailure(error)}`] as const;
   });
   const unknownNote = fates.some(({ state }) => state === "unknown") &&
     html`<p class="foot">Not every place could be searched from here. Open an id to search for it.</p>`;

@@ -52,7 +52,7 @@ export interface QueueView {
   readonly where: string;
   /** True if the list is sorted newest first. */
   readonly newest?: boolean;
-  /** The queue's counts and status. */
+  /** The queue's counts and status, as in its row on the home page. */
   readonly row: QueueWithStatus;
   /** The last hour's counts per minute. Undefined if there is no companion or it is down. */
   readonly minutes: readonly MinuteCount[] | undefined;
@@ -66,13 +66,13 @@ export function queuePage(
   isFilterInvalid = false,
 ): Html {
   const { place: { queue, dead, timers = false }, tab, where, row } = view;
-  const link = (name: string, href: string, isCurrent: boolean): Html =>
+  const tabLink = (name: string, href: string, isCurrent: boolean): Html =>
     html`<a href="${href}" aria-current="${isCurrent ? "page" : "false"}">${name}</a>`;
   const oldest = row.oldestAgeMs !== null && html`<span>oldest ${duration(row.oldestAgeMs)}</span>`;
   const deadLettersUrl = site.link("messages", { queue, dead: true, where });
   const companionTabs = hasCompanion(site.bq) && [
-    link("Timers", site.link("messages", { queue, timers: true, where }), timers),
-    link("Workers", site.link("workers", { queue }), false),
+    tabLink("Timers", site.link("messages", { queue, timers: true, where }), timers),
+    tabLink("Workers", site.link("workers", { queue }), false),
   ];
   const depthTile = html`
     <div class="tile wide">
@@ -88,9 +88,9 @@ export function queuePage(
     ${hasCompanion(site.bq) && activity(site, row, view.minutes)}
     <div id="timers" data-live>${timerNotice(site, row)}</div>
     <nav class="tabs" aria-label="Views of this queue">
-      ${link("Messages", site.link("messages", { queue, where }), !dead && !timers)}
-      ${link("Causes", site.link("causes", { queue, where }), tab === "causes")}
-      ${link(
+      ${tabLink("Messages", site.link("messages", { queue, where }), !dead && !timers)}
+      ${tabLink("Causes", site.link("causes", { queue, where }), tab === "causes")}
+      ${tabLink(
         "Dead letters",
         deadLettersUrl,
         dead && tab === "list",
@@ -112,12 +112,12 @@ function timerNotice(site: Site, row: TimedQueueStats): Html | undefined {
     }</p>`;
   }
   if (!timers) return undefined;
-  const next = nextDueAtMs === undefined
+  const nextDueClause = nextDueAtMs === undefined
     ? "all are parked"
     : html`the next is due ${due(nextDueAtMs, site.now())}`;
   return html`
     <p class="notice">
-      <span>${counted(timers, "timer")} in the companion; ${next}.</span>
+      <span>${counted(timers, "timer")} in the companion; ${nextDueClause}.</span>
       <a href="${site.link("messages", { queue, timers: true })}">Show the timers</a>
     </p>
   `;
@@ -128,12 +128,12 @@ function filterForm(
   { place, tab, where, newest }: QueueView,
   isInvalid: boolean,
 ): Html {
-  const action = site.link(tab === "causes" ? "causes" : "messages");
+  const formUrl = site.link(tab === "causes" ? "causes" : "messages");
   const examples = FILTER_EXAMPLES.map(([text, meaning]) =>
     html`<li><code>${text}</code> ${meaning}</li>`
   );
   return html`
-    <form class="filter" role="search" aria-label="Messages" action="${action}">
+    <form class="filter" role="search" aria-label="Messages" action="${formUrl}">
       <input type="hidden" name="queue" value="${place.queue}">
       ${place.dead && html`<input type="hidden" name="dead" value="true">`}
       ${place.timers && html`<input type="hidden" name="timers" value="true">`}
@@ -187,8 +187,8 @@ function toolbar(site: Site, place: Place, where: string, summary: string, sortL
   `;
 }
 
-/** Renders a group's error. Its placeholders for ids and numbers are wrapped in `<var>`. */
-function causeText({ error, reason }: Pick<Group, "error" | "reason">): Html {
+/** Renders a group's error, in which ids and numbers are replaced by `<name>` placeholders. */
+function renderCause({ error, reason }: Pick<Group, "error" | "reason">): Html {
   const fallback = reason === "unknown_urn" ? "No handler for this URN" : "No error is recorded";
   const parts = shown(redact(error) || fallback, 300).split(/(<[a-z]{1,8}>)/);
   // `split` puts the captured placeholders at odd indexes.
@@ -206,10 +206,10 @@ export function causeList(
     const { filter } = group;
     const href = site.link("messages", { ...place, where: filter });
     // A `problem` means that the body is not a valid envelope, so only Drop is offered.
-    const options = { primary: false, mendable: group.sample.problem === null };
+    const buttonStyle = { primary: false, mendable: group.sample.problem === null };
     const nestedCauses = group.causes?.map((cause) =>
       html`<p class="failure">${count(cause.count)} caused by ${
-        causeText({ ...group, ...cause })
+        renderCause({ ...group, ...cause })
       }</p>`
     );
     return html`
@@ -220,7 +220,7 @@ export function causeList(
             aria-label="Share of the dead letters"></progress>
         </div>
         <div class="what">
-          <a class="title" href="${href}">${causeText(group)}</a>
+          <a class="title" href="${href}">${renderCause(group)}</a>
           ${nestedCauses}
           <p class="quiet meta">
             ${group.reason && html`<span class="chip bad">${shown(group.reason, 40)}</span>`}
@@ -230,12 +230,13 @@ export function causeList(
             </span>
           </p>
         </div>
-        ${actionButtons(site, { queue: place.queue, where: filter }, options)}
+        ${actionButtons(site, { queue: place.queue, where: filter }, buttonStyle)}
       </li>
     `;
   });
   const truncationNote =
     html`<p class="foot">These are the largest causes. Filter to see the others.</p>`;
+  // `ungrouped` counts the dead letters that were left out once the limit on groups was reached.
   const causeCount = (ungrouped > 0 ? "over " : "") + counted(groups.length, "cause");
   const summary = `${counted(matched, "dead letter")}, ${causeCount}`;
   return html`
@@ -247,7 +248,7 @@ export function causeList(
   `;
 }
 
-/** Returns true if the message is a timer. */
+/** Recognizes a timer by its due time, which other messages do not have. */
 export function isTimer(message: FoundMessage): message is FoundTimer {
   return "dueAtMs" in message;
 }
@@ -321,7 +322,7 @@ export function messageTable(place: Omit<Place, "queue">, rows: readonly Html[])
   `;
 }
 
-/** Returns true if the list's messages can be changed, so that its rows get checkboxes. */
+/** Returns true if rows get checkboxes: only dead letters and timers can be changed. */
 export function canPick(site: Site, { dead, timers = false }: Place): boolean {
   return (dead || timers) && site.options.write === true;
 }
@@ -344,7 +345,7 @@ function selectionActions(site: Site, { queue, timers }: Place): Html {
   `;
 }
 
-/** One page of a list. */
+/** One page of a message list, with its rows already rendered. */
 export interface ListView {
   readonly place: Place;
   readonly where: string;
@@ -362,9 +363,9 @@ export interface ListView {
 /** Renders a page of messages, with its toolbar and paging links. */
 export function messageList(
   site: Site,
-  { place, where, rows, newest, first, more, cursor }: ListView,
+  { place, where, rows, newest, first: isFirstPage, more: hasMore, cursor }: ListView,
 ): Html {
-  if (rows.length === 0 && first) return emptyList(site, place, where);
+  if (rows.length === 0 && isFirstPage) return emptyList(site, place, where);
   const pageLink = (name: string, after?: string, isNewestFirst = newest): Html => {
     const href = site.link("messages", { ...place, where, newest: isNewestFirst, after });
     return html`<a class="button" href="${href}">${name}</a>`;
@@ -372,13 +373,16 @@ export function messageList(
   const sortLink = place.timers
     ? undefined
     : pageLink(newest ? "Show in queue order" : "Show newest first", undefined, !newest);
-  const next = cursor === undefined
+  const nextPage = cursor === undefined
     ? "There are more. Filter to see them."
     : pageLink("Next page", cursor);
-  const prefix = first ? more ? newest ? "Newest " : "First " : "" : "Next ";
+  // The heading reads "First 50 messages" or "Next 50 messages". A single page has no prefix.
+  const prefix = isFirstPage ? hasMore ? newest ? "Newest " : "First " : "" : "Next ";
   const summary = prefix +
     counted(rows.length, place.timers ? "timer" : place.dead ? "dead letter" : "message");
-  const pager = html`<p class="foot">${!first && pageLink("First page")} ${more && next}</p>`;
+  const pager = html`<p class="foot">${!isFirstPage && pageLink("First page")} ${
+    hasMore && nextPage
+  }</p>`;
   return html`
     <section class="card">
       ${toolbar(
@@ -390,7 +394,7 @@ export function messageList(
       )}
       ${canPick(site, place) && selectionActions(site, place)}
       ${messageTable(place, rows)}
-      ${(more || !first) && pager}
+      ${(hasMore || !isFirstPage) && pager}
     </section>
   `;
 }

@@ -1,6 +1,6 @@
 /**
- * A fast path of `reading.ts` for envelopes that are not written exactly as the encoder writes
- * them, for example because of their extensions, whitespace, escapes or field order.
+ * A fast path of `reading.ts` for envelopes that differ from the encoder's basic compact layout,
+ * for example because of their extensions, whitespace, escapes or field order.
  *
  * The wire contract requires a type check of every occurrence of a known field, and forbids `1.0`
  * for an integer. `layout.ts` checks that exactly, but has to scan all of `data`. To avoid that:

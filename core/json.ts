@@ -146,8 +146,8 @@ function checkNestingAndPortability(
 ): string | undefined {
   if (text === undefined) return text;
   const enclosingLevels = pointer.split("/").length - 1;
-  // A value is _portable_ if the .NET SDK can read it. That limit is lower than `MAX_NESTING`, so
-  // a value within it needs no further check.
+  // `PORTABLE_NESTING` is the .NET SDK's limit. It is lower than `MAX_NESTING`, so a value within
+  // it needs no second check of its depth.
   const portableLevels = PORTABLE_NESTING - enclosingLevels;
   if (onFault) {
     // These walks only warn, so a getter that throws must not fail the publish.

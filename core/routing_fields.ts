@@ -190,7 +190,7 @@ function isTailAt(text: string, index: number): boolean {
   return TAIL_PATTERN.test(text);
 }
 
-/** The envelope fields that are needed to route a message. Null or `""` means absent. */
+/** The envelope fields that are needed to route a message. Null or `""` means no usable value. */
 export interface RoutingFields {
   readonly urn: string;
   readonly traceId: string | null;

@@ -198,10 +198,10 @@ export function editText(text: string | null, edit: Edit): string {
   const attempts = lastMember(layout, "attempts");
   const deadLetter = lastMember(layout, "dead_letter");
   const hasValidJob = isIdentity(stringOf(text, job));
-  const hasValidUrn = hasValidJob || isIdentity(stringOf(text, urn));
+  const hasValidJobOrAlias = hasValidJob || isIdentity(stringOf(text, urn));
   // If only the alias `urn` has a valid URN, its value moves to `job`. `urn` is then removed, as it
   // is when `job` is valid. If neither is valid, both stay as they are.
-  const jobFromAlias = !hasValidJob && hasValidUrn && urn !== undefined
+  const jobFromAlias = !hasValidJob && hasValidJobOrAlias && urn !== undefined
     ? sliceValue(text, urn)
     : undefined;
   const newBlock = edit.deadLetter ? JSON.stringify(edit.deadLetter) : undefined;
@@ -216,7 +216,7 @@ export function editText(text: string | null, edit: Edit): string {
     change(member) {
       switch (member.name) {
         case "urn":
-          return hasValidUrn ? null : undefined;
+          return hasValidJobOrAlias ? null : undefined;
         case "timestamp":
           return null;
         case "job":

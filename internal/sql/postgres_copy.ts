@@ -40,7 +40,7 @@ export function followCopy(
 }
 
 /**
- * Patches a query's `readable()` to reset the transaction's idle timeout first. The server sees
+ * Patches a query's `readable()` to lift the transaction's own idle timeout first. The server sees
  * the transaction as idle once the rows are in the socket buffers, but no heartbeat can be sent
  * until the reader has consumed them. A slow reader would therefore run into the timeout.
  */

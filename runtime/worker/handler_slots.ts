@@ -204,7 +204,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     // With a free slot, `consume()` could find the queue empty and stop before this run is over.
     if (mode.endsWithQueue) return;
     const sharesSlotWithBatch = run.call !== undefined;
-    // A suspect must run alone, and so must a run during a pause, which may be the breaker's probe.
+    // A suspect runs apart from other messages, and a run during a pause may be the probe.
     const mustRunAlone = active.placement.suspect || gate.paused;
     const mustSettleInOrder = order.source.cumulative;
     if (sharesSlotWithBatch || mustRunAlone || mustSettleInOrder) return;

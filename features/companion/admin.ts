@@ -194,7 +194,7 @@ class Admin implements CompanionAdmin {
     const { reason, by } = checkOptions(options, { reason: text, by: text });
     const key = this.#pauseKey(queue);
     const existing = (await this.pauses()).find((other) => this.#pauseKey(other.queue) === key);
-    // An existing pause keeps its start time and its `by`. Only the reason is replaced.
+    // An existing pause keeps its start time, and its `by` if it has one. A new reason wins.
     const pause: Pause = {
       queue,
       sinceMs: this.#nowMs,

@@ -5,7 +5,7 @@
  * Near that limit, the transport requeues the message by publishing a _copy_, whose count starts
  * from zero. The count is also the only evidence of a crash, but a requeue raises it too. So a copy
  * on its first delivery is requeued only as another copy. If the broker does redeliver a copy, a
- * worker must have received it and never settled it, which counts as a crash.
+ * worker may have died while handling it, so the redelivery is taken as a sign of a crash.
  *
  * A message that may have crashed a worker is a _suspect_, and the worker runs it alone.
  *

@@ -16,7 +16,7 @@ import { backOffMs, firstOf } from "../../internal/util/time_outs.ts";
 /** The cap on the default backoff between two dials. */
 const MAX_RECONNECT_DELAY_MS = 2_000;
 
-/** A state change of a supervised connection. `failures` counts the consecutive failed dials. */
+/** A state change of a supervised connection. Each reconnect loop counts its own `failures`. */
 export type ConnectionStateEvent =
   | { readonly code: "up" }
   | { readonly code: "lost"; readonly error: Error }

@@ -32,7 +32,7 @@ import { MemoryQueue } from "./queue.ts";
 export class MemoryStore {
   readonly #queues: Map<string, MemoryQueue> = new Map();
   /**
-   * The sequence number (`order`) at which a new queue starts. It also serves as a message's id in
+   * The sequence number (`order`) at which a new queue starts. A message's `order` is its id in
    * `peek` and `remove`, so a queue that is deleted and created again must not reuse old numbers.
    */
   #firstOrderForNewQueues = 0;

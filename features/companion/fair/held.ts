@@ -97,8 +97,8 @@ export class Held {
 
   /**
    * Adds messages to the waiting list, and sorts it so that every key's first message precedes any
-   * key's second. A message that has not had its turn (`isDue`) also ranks after its key's entries
-   * in the line.
+   * key's second. Unless a message has already had its turn (`isDue`), it also ranks after its
+   * key's entries in the line.
    */
   unreserve(messages: readonly HeldMessage[]): void {
     const countByKey = new Map<string | undefined, number>();

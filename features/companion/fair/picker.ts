@@ -23,7 +23,7 @@ import { type Key, Turns } from "./turns.ts";
 /** A claim of this size is cheap and may find new keys, so caps never shrink a claim below it. */
 const SMALL_CLAIM_SIZE = 20;
 
-/** After a costly claim, the next waits for this fraction of the quickest key's mean run time. */
+/** After a costly claim, the next waits up to this fraction of the quickest key's mean run. */
 const GAP_FRACTION = 1 / 20;
 
 interface ClaimedEntry {

@@ -48,7 +48,10 @@ interface LastRun {
   readonly rerunOf?: number | undefined;
   /** When the last run ended. A run that failed because a dependency was down does not count. */
   readonly endedAtMs: number;
-  /** Ticks that started but never succeeded. Retries, redeliveries and redrives aren't skipped. */
+  /**
+   * Ticks that started but have not succeeded. Their retries, redeliveries and redrives are not
+   * skipped.
+   */
   readonly unfinished: readonly number[];
 }
 

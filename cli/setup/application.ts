@@ -24,6 +24,7 @@ import { EXIT, UsageError } from "../terminal/exit.ts";
 import { maskEncrypted, type Reveal } from "../text/secrets.ts";
 import type { Session } from "./session.ts";
 
+/** The config's `schemas`, and the plugin that the CLI creates to validate against them. */
 interface ConfiguredSchemas {
   readonly provider: SchemaProvider;
   readonly plugin: Plugin;
@@ -37,8 +38,7 @@ export class Application {
    */
   readonly plugins: readonly (Plugin | Middleware)[];
   readonly #definitions: readonly MessageDefinition<unknown, unknown>[];
-  readonly #encryption: Plugin | undefined;
-  /** The config's `schemas`, and the plugin that was created to apply them. */
+  readonly #gdprPlugin: Plugin | undefined;
   readonly #schemas: ConfiguredSchemas | undefined;
 
   constructor(
@@ -49,33 +49,32 @@ export class Application {
     this.#schemas = schemas;
     this.plugins = plugins;
     this.#definitions = definitions;
-    this.#encryption = findPlugin(plugins, "gdpr");
+    this.#gdprPlugin = findPlugin(plugins, "gdpr");
   }
 
   /** True if the config has a `cipher` or its own `gdpr` plugin. */
   get encrypts(): boolean {
-    return this.#encryption !== undefined;
+    return this.#gdprPlugin !== undefined;
   }
 
-  /** Returns the config's definition of a URN. */
   definitionOf(urn: string): MessageDefinition<unknown, unknown> | undefined {
     return this.#definitions.find((definition) => definition.urn === urn);
   }
 
-  /** Returns the queue in the URN's definition, if any. */
+  /** Returns the queue that the URN's definition names, if any. */
   queueOf(urn: string): string | undefined {
     return this.definitionOf(urn)?.queue;
   }
 
   /**
-   * Returns false if `check` has nothing to apply to this URN, and so accepts any data. A `check`
-   * in the config's own `plugins` always counts, because a plugin does not say which URNs it knows.
+   * Returns true if `check` has any rule for this URN. A user's plugin with a `check` hook counts
+   * as a rule for every URN, because a plugin does not declare which URNs it validates.
    */
   async validates(urn: string): Promise<boolean> {
-    const hasOwnCheck = this.plugins.some((plugin) =>
+    const hasUserCheckHook = this.plugins.some((plugin) =>
       plugin !== this.#schemas?.plugin && typeof plugin !== "function" && plugin.check !== undefined
     );
-    if (hasOwnCheck || this.definitionOf(urn) !== undefined) return true;
+    if (hasUserCheckHook || this.definitionOf(urn) !== undefined) return true;
     const urnSchema = await this.#schemas?.provider.schemaFor(urn);
     return urnSchema !== undefined && urnSchema !== null;
   }
@@ -99,23 +98,23 @@ export class Application {
   }
 
   /**
-   * Calls `work` with the decrypted data. If `work` rejects, the decrypted values are removed from
-   * the error, because validators quote the values that they refuse.
+   * Calls `usePlaintext` with the decrypted data. If it rejects, the decrypted values are removed
+   * from the error, because validators quote the values that they refuse.
    */
   async withClear<T>(
     urn: string,
     data: JsonObject,
-    work: (plaintext: JsonObject) => Promise<T>,
+    usePlaintext: (plaintext: JsonObject) => Promise<T>,
   ): Promise<T> {
     let plaintext = data;
     let redact = (error: unknown): unknown => error;
-    // The plugin passes a function to `cleanErrors` that removes decrypted values from an error.
+    // The hook gives `ctx.cleanErrors` a function that removes the decrypted values from an error.
     const ctx: unknown = { urn, data, cleanErrors: (cleaner: typeof redact) => redact = cleaner };
-    await this.#encryption?.handle?.(ctx as HandlerContext, (decrypted) => {
+    await this.#gdprPlugin?.handle?.(ctx as HandlerContext, (decrypted) => {
       plaintext = decrypted as JsonObject | undefined ?? data;
       return Promise.resolve();
     });
-    return await work(plaintext).catch((error) => Promise.reject(redact(error)));
+    return await usePlaintext(plaintext).catch((error) => Promise.reject(redact(error)));
   }
 
   /** Throws unless the data can be stored as is: it is valid, and marked fields are encrypted. */
@@ -131,8 +130,8 @@ export class Application {
   /** Returns the data with its marked fields encrypted, as a publish would send it. */
   async encrypt(urn: string, data: JsonObject): Promise<JsonObject> {
     let encrypted = data;
-    await this.#encryption?.publish?.({ urn, data } as PublishContext, (changed) => {
-      encrypted = changed?.data ?? data;
+    await this.#gdprPlugin?.publish?.({ urn, data } as PublishContext, (overrides) => {
+      encrypted = overrides?.data ?? data;
       return Promise.resolve("");
     });
     return encrypted;
@@ -141,22 +140,22 @@ export class Application {
 
 /**
  * Returns the path of the first field that should be encrypted but is not. It compares the data as
- * given (`stored`), after decryption (`plaintext`), and after encrypting that again (`encrypted`).
+ * given (`stored`), after decryption (`plaintext`), and after a new encryption (`reencrypted`).
  */
 function findUnencrypted(
   stored: unknown,
   plaintext: unknown,
-  encrypted: unknown,
+  reencrypted: unknown,
   path: string,
 ): string | undefined {
-  if (encrypted === plaintext || plaintext === null) return undefined;
-  if (typeof encrypted === "string") {
+  if (reencrypted === plaintext || plaintext === null) return undefined;
+  if (typeof reencrypted === "string") {
     // Encryption changed this field, so it is a marked one. Its stored value is a ciphertext only
     // if it differs from the decrypted value.
     return typeof stored === "string" && stored !== plaintext ? undefined : path;
   }
-  if (typeof encrypted !== "object" || encrypted === null) return undefined;
-  return Object.entries(encrypted).map(([name, member]) =>
+  if (typeof reencrypted !== "object" || reencrypted === null) return undefined;
+  return Object.entries(reencrypted).map(([name, member]) =>
     findUnencrypted(Object(stored)[name], Object(plaintext)[name], member, `${path}.${name}`)
   ).find((fieldPath) => fieldPath !== undefined);
 }
@@ -169,14 +168,14 @@ function findPlugin(plugins: readonly (Plugin | Middleware)[], name: string): Pl
 
 /** Creates an {@linkcode Application} from the session's config. */
 export async function applicationOf(session: Session): Promise<Application> {
-  const { definitions = [], schemas, cipher, plugins: ownPlugins = [] } = await session.config();
+  const { definitions = [], schemas, cipher, plugins: userPlugins = [] } = await session.config();
   const onWarning = (message: string): void => session.out.problem("warning", message);
-  const configuredSchemas = schemas && !findPlugin(ownPlugins, "schema")
+  const configuredSchemas = schemas && !findPlugin(userPlugins, "schema")
     ? { provider: schemas, plugin: schema(schemas, { onWarning }) }
     : undefined;
-  const plugins = configuredSchemas ? [configuredSchemas.plugin, ...ownPlugins] : [...ownPlugins];
+  const plugins = configuredSchemas ? [configuredSchemas.plugin, ...userPlugins] : [...userPlugins];
   if (cipher !== undefined) {
-    if (findPlugin(ownPlugins, "gdpr")) {
+    if (findPlugin(userPlugins, "gdpr")) {
       throw new UsageError("Cannot use the config: it has 'cipher' and the gdpr plugin; keep one");
     }
     if (schemas === undefined && definitions.length === 0) {
@@ -191,7 +190,7 @@ export async function applicationOf(session: Session): Promise<Application> {
 
 /**
  * Returns the function that prepares data for display. It masks encrypted fields, or decrypts them
- * with `--reveal`. Data that cannot be decrypted stays masked, and the command exits "partly done".
+ * with `--reveal`. Data that cannot be decrypted stays masked, and the exit code becomes 3.
  */
 export async function revealOf(session: Session, reveal: boolean | undefined): Promise<Reveal> {
   if (!reveal) return ({ data }) => Promise.resolve(maskEncrypted(data));

@@ -10,10 +10,11 @@ import { optionalPackage } from "./optional_package.ts";
 import { VERSION } from "./version.ts";
 
 /** A pattern that recognises the broker's URLs, its package name after `@bq/`, and a loader. */
-type Broker = readonly [start: RegExp, name: string, load: () => Promise<unknown>];
+type BrokerPackage = readonly [start: RegExp, name: string, load: () => Promise<unknown>];
 
-// `optional_package.ts` explains why these imports need `as string` and `catch`.
-const BROKERS: readonly Broker[] = [
+// `as string` stops Deno from downloading every transport at startup, and `catch` lets a bundler
+// accept a missing package. See `optional_package.ts`.
+const BROKER_PACKAGES: readonly BrokerPackage[] = [
   [/^redis[\w+-]*:\/\//i, "redis", () => import("@bq/redis" as string).catch(rethrow)],
   [/^amqps?:\/\//i, "rabbitmq", () => import("@bq/rabbitmq" as string).catch(rethrow)],
   [/^kafka[\w+]*:\/\//i, "kafka", () => import("@bq/kafka" as string).catch(rethrow)],
@@ -36,7 +37,7 @@ export async function transportOf(rawUrl: string): Promise<Transport> {
 
 /** Imports the transport package for a URL. */
 export async function packageOf(url: string): Promise<unknown> {
-  const [, name, load] = BROKERS.find(([pattern]) => pattern.test(url)) ?? [];
+  const [, name, load] = BROKER_PACKAGES.find(([pattern]) => pattern.test(url)) ?? [];
   if (load === undefined) {
     throw new UsageError(
       "Cannot use the broker's URL: it must begin with redis://, rediss://, amqp://, amqps://, " +

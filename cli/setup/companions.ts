@@ -20,23 +20,25 @@ export interface OpenCompanion {
   close?(): void | Promise<void>;
 }
 
+/** An open SQL database, whichever driver it uses. */
 interface Database {
   readonly executor: SqlExecutor;
   close(): void | Promise<void>;
 }
 
-interface Endable {
+interface ClosablePool {
   end(): Promise<void>;
 }
 
+// The drivers are optional packages, so the parts that this file uses are declared here.
 interface PgModule {
   readonly Pool: new (
     options: object,
-  ) => PgPool<PgPooled> & Endable & { on(event: "error", listener: () => void): void };
+  ) => PgPool<PgPooled> & ClosablePool & { on(event: "error", listener: () => void): void };
 }
 
 interface MysqlModule {
-  createPool(url: string): MysqlPool<MysqlPooled> & Endable;
+  createPool(url: string): MysqlPool<MysqlPooled> & ClosablePool;
 }
 
 /** Opens the companion at a URL. Errors never quote a URL that may contain a password. */
@@ -107,6 +109,7 @@ async function openSqlite(path: string): Promise<Database> {
     : ["node:sqlite", "DatabaseSync"];
   try {
     const database = new (await import(moduleName))[className](path);
+    // Workers use the same file, so wait up to 4 seconds for their locks.
     database.exec("PRAGMA busy_timeout = 4000");
     return { executor: sqliteExecutor(database), close: () => database.close() };
   } catch (cause) {

@@ -16,7 +16,7 @@ import { UsageError } from "../terminal/exit.ts";
 import type { Io } from "../terminal/io.ts";
 import { labelForm } from "../text/label.ts";
 
-/** The default export of `bq.config.ts`. */
+/** The default export of `bq.config.ts`, which tells the CLI about your broker and application. */
 export interface Config {
   /** The broker's URL. `--url` and `BQ_URL` take precedence. */
   readonly url?: string | undefined;
@@ -44,7 +44,10 @@ export interface Config {
   readonly schemas?: SchemaProvider;
   /** The cipher for encrypted fields: an `AesGcmCipher`, a `keyRing`, or your own. */
   readonly cipher?: Cipher;
-  /** The keys that sign the marker of `redrive --bypass`, for workers with a `replayGuard`. */
+  /**
+   * The keys with which `redrive --bypass` signs its marker, a header that makes `ctx.effect` skip
+   * side effects. Workers verify the signature with `replayGuard`.
+   */
   readonly bypass?: SignedBypassOptions;
   /** The application's plugins, in the order in which it uses them. */
   readonly plugins?: readonly (Plugin | Middleware)[];
@@ -53,8 +56,8 @@ export interface Config {
 /**
  * Returns the config unchanged, so that TypeScript checks it and editors can complete it.
  *
- * @param config The config.
- * @returns The same config.
+ * @param config The settings to type-check. They are validated when the CLI loads the file.
+ * @returns The same object, to use as the file's default export.
  *
  * @example bq.config.ts exports this as its default
  * ```ts
@@ -78,25 +81,25 @@ function mustBe(expected: string, isValid: (value: unknown) => boolean): OptionC
     if (!isValid(value)) throw new Error(`'${name}' must be ${expected}`);
   };
 }
-const has = (member: string) => (value: unknown): boolean => member in Object(value);
-const listOf = (isValid: (value: unknown) => boolean) => (value: unknown): boolean =>
+const hasMember = (member: string) => (value: unknown): boolean => member in Object(value);
+const isListOf = (isValid: (value: unknown) => boolean) => (value: unknown): boolean =>
   Array.isArray(value) && value.every(isValid);
 const isString = (value: unknown): boolean => typeof value === "string";
 const isFunction = (value: unknown): boolean => typeof value === "function";
 
-const CHECKS: Record<keyof Config, OptionCheck> = {
+const CONFIG_CHECKS: Record<keyof Config, OptionCheck> = {
   url: mustBe("a string", isString),
   transport: mustBe(
     "a transport, or a function that creates one",
-    (value) => isFunction(value) || has("subscribe")(value),
+    (value) => isFunction(value) || hasMember("subscribe")(value),
   ),
   label: labelForm,
   options: mustBe("an object", (value) => typeof value === "object"),
-  queues: mustBe("a list of names", listOf(isString)),
-  definitions: mustBe("a list of what defineMessage returns", listOf(has("urn"))),
-  schemas: mustBe("a schema provider, such as mapProvider(…)", has("schemaFor")),
-  cipher: mustBe("a cipher, such as new AesGcmCipher(key)", has("decrypt")),
-  bypass: mustBe("an object with 'keys'", has("keys")),
+  queues: mustBe("a list of names", isListOf(isString)),
+  definitions: mustBe("a list of what defineMessage returns", isListOf(hasMember("urn"))),
+  schemas: mustBe("a schema provider, such as mapProvider(…)", hasMember("schemaFor")),
+  cipher: mustBe("a cipher, such as new AesGcmCipher(key)", hasMember("decrypt")),
+  bypass: mustBe("an object with 'keys'", hasMember("keys")),
   plugins: mustBe("a list of plugins", Array.isArray),
 };
 
@@ -112,7 +115,7 @@ export async function loadConfig(io: Io, explicitFile: string | undefined): Prom
     if (typeof exported !== "object" || exported === null) {
       throw new Error("it must have an object as its default export");
     }
-    const config = checkOptions(exported as Config, CHECKS) as Config;
+    const config = checkOptions(exported as Config, CONFIG_CHECKS) as Config;
     if (config.url !== undefined && config.transport !== undefined) {
       throw new Error("it has 'url' and 'transport'; keep one");
     }

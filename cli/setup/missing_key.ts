@@ -10,7 +10,7 @@ import { type Cipher, protect, sensitivePaths } from "@bq/core/gdpr";
 import { definitionProvider, type JsonSchema } from "@bq/core/schema";
 import type { Session } from "./session.ts";
 
-/** Warns if `data` has a marked field. Call it only if the config cannot encrypt. */
+/** Warns if `data` has a field marked for encryption. Call it only if there is no cipher. */
 export async function warnOfMissingKey(
   session: Session,
   urn: string,
@@ -18,7 +18,8 @@ export async function warnOfMissingKey(
 ): Promise<void> {
   const { definitions = [], schemas } = await session.config();
   const urnDefinitions = definitions.filter((definition) => definition.urn === urn);
-  // Without encryption, publishing needs no JSON Schema, so a failed lookup must not stop it.
+  // Either the config's schemas or its definitions may mark a field. Failed lookups are ignored,
+  // because they only serve this warning and must not stop the publish.
   const lookups = await Promise.allSettled(
     [() => schemas, () => definitionProvider(urnDefinitions)].map(async (getProvider) =>
       await hasMarkedValue(data, await getProvider()?.schemaFor(urn) ?? {})
@@ -35,11 +36,11 @@ export async function warnOfMissingKey(
 
 async function hasMarkedValue(data: JsonObject, schema: JsonSchema): Promise<boolean> {
   if (sensitivePaths(schema).length === 0) return false;
-  const refuse = (): never => {
+  const throwNoKey = (): never => {
     throw new Error("there is no key");
   };
   // `protect` calls the cipher only for marked fields that are present in the data. With a cipher
   // that always throws, a rejection therefore signals such a field.
-  const cipher: Cipher = { encrypt: refuse, decrypt: refuse };
-  return await protect(structuredClone(data), schema, cipher).then(() => false, () => true);
+  const throwingCipher: Cipher = { encrypt: throwNoKey, decrypt: throwNoKey };
+  return await protect(structuredClone(data), schema, throwingCipher).then(() => false, () => true);
 }

@@ -16,8 +16,8 @@ import { importClient } from "@bq/core/transport";
 const IS_FROM_REGISTRY: boolean = /^https?:/.test(import.meta.url);
 
 /**
- * Imports the installed package. If that fails and the CLI runs from a registry, it downloads the
- * package from a registry too.
+ * Imports the installed package. If that fails and the CLI itself runs from a registry, it imports
+ * `specifier` instead, which downloads the package.
  *
  * @param name The package's name, for error messages.
  * @param importInstalled Imports the package by its bare name.

@@ -12,17 +12,17 @@ import type { Transport } from "@bq/core/transport";
  */
 export function isSameBroker(a: Transport, b: Transport): boolean {
   // Two host lists that overlap refer to the same cluster.
-  return a.name === b.name && settingsOf(a) === settingsOf(b) &&
-    hostsOf(a).some((host) => hostsOf(b).includes(host));
+  return a.name === b.name && serializeQueueSettings(a) === serializeQueueSettings(b) &&
+    normalizedHosts(a).some((host) => normalizedHosts(b).includes(host));
 }
 
-function hostsOf({ forTools }: Transport): string[] {
+function normalizedHosts({ forTools }: Transport): string[] {
   const hosts = forTools?.location().host?.split(",") ?? [];
   return hosts.map((host) => host.replace(/^localhost(?=:|$)/, "127.0.0.1"));
 }
 
-/** Serialises the location's settings, except the consumer group, whose key is `groups.noun`. */
-function settingsOf({ forTools }: Transport): string {
+/** Serialises the settings without the consumer group, whose setting is named by `groups.noun`. */
+function serializeQueueSettings({ forTools }: Transport): string {
   const settings = Object.entries(forTools?.location().settings ?? {});
   return JSON.stringify(settings.filter(([name]) => name !== forTools?.groups?.noun));
 }

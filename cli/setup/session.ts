@@ -46,13 +46,13 @@ export class Session {
    * `babelqueue` may have an unrelated program named `bq`.
    */
   readonly name: NonNullable<Io["name"]>;
-  /** Set before a command runs. */
+  /** The parsed global options. `run.ts` replaces this default before a command runs. */
   options: GlobalOptions = { timeout: 8 };
   /** The exit code, unless the command throws. */
   exitCode: number = EXIT.done;
   /**
-   * Set by a command that keeps running while the companion is down, to print outages as warnings.
-   * Other commands report an outage in their result.
+   * If true, companion outages are printed as warnings. `bq timers run` sets it, because it keeps
+   * running during an outage. Other commands report an outage in their result.
    */
   warnsOfCompanion = false;
   /**
@@ -66,18 +66,18 @@ export class Session {
   readsAsGroup = false;
   /** The broker's label, such as `production:red`. Set when the client is created. */
   label: string | undefined;
-  /** The companion's URL without credentials or query, if a flag or variable supplied one. */
+  /** The companion's URL for display, without credentials or query. Set by a flag or variable. */
   companionPlace: string | undefined;
   #mayGuessCompanion = false;
   /** True if the client has `companion: true`, the default companion on the broker's server. */
   #usesDefaultCompanion = false;
-  #openCompanion: OpenCompanion | undefined;
+  #companionConnection: OpenCompanion | undefined;
   #config: Promise<Config> | undefined;
   #client: Promise<BabelQueue> | undefined;
   #stdinChunks: AsyncIterator<Uint8Array> | undefined;
   #bufferedInput = "";
-  /** Set only while `client` waits for the connection. Aborting it gives up the wait. */
-  #connecting: AbortController | undefined;
+  /** Set only while `client()` waits for the connection. Aborting it stops the wait. */
+  #connectController: AbortController | undefined;
 
   constructor(io: Io) {
     this.io = io;
@@ -93,15 +93,15 @@ export class Session {
   /** Returns the connected client. It gives up at the first failure, because a user is waiting. */
   async client(): Promise<BabelQueue> {
     const bq = await this.unconnectedClient();
-    const connecting = this.#connecting = new AbortController();
-    const timer = setTimeout(() => connecting.abort(), this.options.timeout * 1_000);
-    const { signal, end: removeListeners } = firstOf([connecting.signal, this.io.signal]);
+    const controller = this.#connectController = new AbortController();
+    const timer = setTimeout(() => controller.abort(), this.options.timeout * 1_000);
+    const { signal, end: removeListeners } = firstOf([controller.signal, this.io.signal]);
     try {
       await bq.connect({ signal });
     } finally {
       clearTimeout(timer);
       removeListeners();
-      this.#connecting = undefined;
+      this.#connectController = undefined;
     }
     return bq;
   }
@@ -112,7 +112,7 @@ export class Session {
   }
 
   /**
-   * Allows the default companion on the broker's own server to be used if none is configured. Call
+   * If no companion is configured, falls back to the default one on the broker's own server. Call
    * it before the client is created. It is not meant for publishing, because the workers may
    * have no companion, and would then never send a delayed message that was stored there.
    */
@@ -121,8 +121,8 @@ export class Session {
   }
 
   /**
-   * Returns a client that has a companion, or throws. It connects to the broker only for the
-   * default companion on the broker's server, so any other works while the broker is down.
+   * Returns a client that has a companion, or throws. It connects to the broker only if the client
+   * uses the default companion there, so that a separate companion works while the broker is down.
    *
    * @param action Completes "Cannot …" in the error, such as `list jobs`.
    */
@@ -158,9 +158,9 @@ export class Session {
   /** Closes the client and the companion's database, if they were opened. */
   async close(): Promise<void> {
     await this.#client?.then((bq) => bq.close()).catch(() => {});
-    if (this.#openCompanion?.close === undefined) return;
+    if (this.#companionConnection?.close === undefined) return;
     // Closing a pool waits for its pending connections, which may never be established.
-    const closed = Promise.resolve().then(this.#openCompanion.close).catch(() => {});
+    const closed = Promise.resolve().then(this.#companionConnection.close).catch(() => {});
     let timer: ReturnType<typeof setTimeout> | undefined;
     await Promise.race([closed, new Promise((done) => timer = setTimeout(done, CLOSE_TIMEOUT_MS))]);
     clearTimeout(timer);
@@ -173,9 +173,9 @@ export class Session {
     await this.#warnOfEnvOverrides(config, transport);
     const companion = await this.#resolveCompanion(config, transport);
     this.#usesDefaultCompanion = companion === true;
-    const { companion: _, ...options } = config.options ?? {};
+    const { companion: _, ...clientOptions } = config.options ?? {};
     return new BabelQueue(transport, {
-      ...options,
+      ...clientOptions,
       ...(companion !== undefined && { companion }),
       shutdownTimeoutMs: CLOSE_TIMEOUT_MS,
       onEvent: (event) => {
@@ -203,35 +203,36 @@ export class Session {
     candidate: string | Config["transport"],
     inUse: Transport,
   ): Promise<boolean> {
-    const url = this.options.url ?? this.io.env["BQ_URL"];
-    if (!candidate || !url || candidate === url) return true;
+    const overridingUrl = this.options.url ?? this.io.env["BQ_URL"];
+    if (!candidate || !overridingUrl || candidate === overridingUrl) return true;
     try {
       if (typeof candidate === "string") return isSameBroker(await transportOf(candidate), inUse);
       return isSameBroker(typeof candidate === "function" ? await candidate() : candidate, inUse);
     } catch {
-      // The candidate's package or settings may be missing, if this run does not use that broker.
+      // A broker that this run does not use may be missing its package or its settings.
       return false;
     }
   }
 
   /**
-   * Warns if an environment variable overrides the command line's apparent target. For example, a
-   * `BQ_URL` that is still exported for production redirects a command with a staging `--config`.
+   * Warns if an environment variable silently changes the command's target. For example, a `BQ_URL`
+   * that is still exported for production takes precedence over the URL in a staging `--config`.
    */
   async #warnOfEnvOverrides(config: Config, transport: Transport): Promise<void> {
     const { BQ_URL, BQ_COMPANION } = this.io.env;
     const { url, companion, config: configFile } = this.options;
-    const usesOtherBroker = async (): Promise<boolean> =>
+    const differsFromConfigBroker = async (): Promise<boolean> =>
       !await this.#isBrokerInUse(config.url ?? config.transport, transport);
     const warn = (text: string): void => this.out.problem("warning", text);
-    if (BQ_URL && configFile && !url && await usesOtherBroker()) {
+    if (BQ_URL && configFile && !url && await differsFromConfigBroker()) {
       warn(`BQ_URL overrules the broker of '${configFile}'. Unset BQ_URL to use the config's.`);
     }
-    // If BQ_URL is set, BQ_COMPANION belongs to that broker, and `#resolveCompanion` checks this.
-    // Otherwise its broker is unknown, so warn if it conflicts with `--url` or `--config`.
+    // If `BQ_URL` is set, `BQ_COMPANION` belongs to that broker, which `#resolveCompanion` checks.
+    // Otherwise the variable's broker is unknown, so warn if `--url` or `--config` suggests a
+    // mismatch. A companion with the same URL as the broker cannot be a mismatch.
     if (BQ_URL || !BQ_COMPANION || companion || BQ_COMPANION === (url ?? config.url)) return;
     const remedy = "Unset it, or confirm it with --companion.";
-    if (await usesOtherBroker()) {
+    if (await differsFromConfigBroker()) {
       warn(`BQ_COMPANION is used, although --url names another broker than the config. ${remedy}`);
     } else if (configFile && config.options?.companion) {
       warn(`BQ_COMPANION overrules the companion of '${configFile}'. ${remedy}`);
@@ -246,11 +247,11 @@ export class Session {
     const envUrl = this.io.env["BQ_URL"];
     const url = this.options.url ?? (envUrl || config.url);
     const configHasBroker = config.url !== undefined || config.transport !== undefined;
-    const matchesConfig = configHasBroker ? url === config.url : this.options.url === undefined;
-    const matchesEnv = !envUrl || url === envUrl;
+    const isConfigBroker = configHasBroker ? url === config.url : this.options.url === undefined;
+    const isEnvBroker = !envUrl || url === envUrl;
     const envLabel = this.io.env["BQ_LABEL"];
     const label = this.options.label ??
-      ((matchesEnv && envLabel) || (matchesConfig ? config.label : undefined));
+      ((isEnvBroker && envLabel) || (isConfigBroker ? config.label : undefined));
     // `labelForm` throws if the label is malformed.
     if (label !== undefined) labelForm("label", label);
     return label;
@@ -273,9 +274,13 @@ export class Session {
   }
 
   /**
-   * Chooses the client's `companion` option, and records the choice in the session's fields.
-   * `BQ_COMPANION` belongs to `BQ_URL`. The config's companion belongs to the config's broker, or
-   * to `BQ_URL` if the config names no broker.
+   * Chooses the client's `companion` option, and records the choice in the session's fields. It
+   * takes the first of these that applies:
+   *
+   * 1. `--companion`.
+   * 2. `BQ_COMPANION`, unless `BQ_URL` names a broker other than the one in use.
+   * 3. The config's companion, unless the config (or failing that, `BQ_URL`) names another broker.
+   * 4. The default companion on the broker's server (`true`), if `guessCompanion` was called.
    */
   async #resolveCompanion(
     config: Config,
@@ -286,13 +291,13 @@ export class Session {
       this.io.env["BQ_COMPANION"],
       config.options?.companion,
     ];
-    const url = this.options.companion ??
+    const companionUrl = this.options.companion ??
       (envCompanion && await this.#isBrokerInUse(envUrl, transport) ? envCompanion : undefined);
-    if (url !== undefined) {
-      for (const secret of secretsOf(url)) this.out.secrets.add(secret);
-      this.#openCompanion = await companionOf(url, this.io.cwd);
-      this.companionPlace = url.replace(/\/\/.*@/s, "//").replace(/\?.*/s, "");
-      return this.#openCompanion.companion;
+    if (companionUrl !== undefined) {
+      for (const secret of secretsOf(companionUrl)) this.out.secrets.add(secret);
+      this.#companionConnection = await companionOf(companionUrl, this.io.cwd);
+      this.companionPlace = companionUrl.replace(/\/\/.*@/s, "//").replace(/\?.*/s, "");
+      return this.#companionConnection.companion;
     }
     const canHostCompanion = transport.forCompanion?.ownCompanion !== undefined;
     // `companion: true` means "on the broker's own server", so it fits whichever broker is in use.
@@ -316,7 +321,8 @@ export class Session {
   #handleEvent(event: BabelQueueEvent): void {
     const isCompanionDown = event.type === "warning" && event.code === "companionDown";
     if (isCompanionDown && !this.warnsOfCompanion) return;
-    if (event.type === "disconnected" && this.#connecting) this.#connecting.abort();
+    // The client would keep trying to connect, but `client()` gives up at the first failure.
+    if (event.type === "disconnected" && this.#connectController) this.#connectController.abort();
     else if (event.level === "warn" || event.level === "error") {
       this.out.problem("warning", describeEvent(event));
     }

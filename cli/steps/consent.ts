@@ -37,8 +37,8 @@ export async function agrees(session: Session, question: string): Promise<boolea
 }
 
 /**
- * Returns the options for an operation that browses a queue. If browsing has side effects on this
- * broker, it first prints them and asks for consent, unless a flag has given it (`hasConsent`).
+ * Returns the options for browsing a queue. If browsing has side effects on this broker, it first
+ * prints them and asks for consent, unless a flag such as `--receive` has set `hasConsent`.
  */
 export async function mayLook(
   session: Session,
@@ -53,19 +53,21 @@ export async function mayLook(
     }
     if (!hasConsent) await confirm(session, "Browse the messages?");
   }
+  // Browsing can miss messages that others hold. The operation calls `onUnseen` if the broker
+  // counts those messages, and `onUnsure` if only the number of workers is known.
   const onUnseen = (count: number): void => {
     session.out.note({ text: unseenText(count), style: "yellow" });
     session.exitCode = EXIT.partly;
   };
-  const onUnsure = (workers: number): void => {
-    session.out.note({ text: unsureText(workers), style: "yellow" });
+  const onUnsure = (workerCount: number): void => {
+    session.out.note({ text: unsureText(workerCount), style: "yellow" });
   };
   const onWholeQueue = wholeQueueNotice(session);
   const { signal } = session.io;
   return { receive: sideEffects !== undefined, signal, onUnseen, onUnsure, onWholeQueue };
 }
 
-/** Returns a callback that announces that an operation will cycle through a whole queue. */
+/** Returns a callback that warns before an operation republishes a whole queue's messages. */
 export function wholeQueueNotice({ out }: Session): (count: number, queue: string) => void {
   return (count, queue) => {
     const text = `This goes through the whole of '${queue}', and republishes up to ${
@@ -75,7 +77,7 @@ export function wholeQueueNotice({ out }: Session): (count: number, queue: strin
   };
 }
 
-/** Like `mayLook`, but for planning a change. A plan itself warns if it may be incomplete. */
+/** Like `mayLook`, but without `onUnsure`, because a plan of a change has its own such warning. */
 export async function mayPlan(
   session: Session,
   bq: BabelQueue,

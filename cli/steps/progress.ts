@@ -12,7 +12,7 @@ import { duration, number } from "../text/words.ts";
 export type ShowProgress = (done: number, total?: number) => void;
 
 const BAR_WIDTH = 24;
-const REDRAW_MS = 100;
+const MIN_REDRAW_INTERVAL_MS = 100;
 
 /** Formats the progress line. Without a `total`, it shows only the count and the rate. */
 export function progressText(done: number, total: number | undefined, elapsedMs: number): string {
@@ -36,7 +36,7 @@ export async function withProgress<Result>(
   const columns = stderr.columns || 80;
   const stream = { columns, write: (text: string) => stderr.write(text) };
   // Keep the cursor visible, because a hidden cursor would stay hidden if the process were killed.
-  const line = createLogUpdate(stream as unknown as Parameters<typeof createLogUpdate>[0], {
+  const drawLine = createLogUpdate(stream as unknown as Parameters<typeof createLogUpdate>[0], {
     showCursor: true,
   });
   const startMs = performance.now();
@@ -44,11 +44,11 @@ export async function withProgress<Result>(
   try {
     return await work((done, total) => {
       const nowMs = performance.now();
-      if (nowMs - lastDrawnAtMs < REDRAW_MS) return;
+      if (nowMs - lastDrawnAtMs < MIN_REDRAW_INTERVAL_MS) return;
       lastDrawnAtMs = nowMs;
-      line(cut(progressText(done, total, nowMs - startMs), columns - 1));
+      drawLine(cut(progressText(done, total, nowMs - startMs), columns - 1));
     });
   } finally {
-    line.clear();
+    drawLine.clear();
   }
 }

@@ -1,6 +1,6 @@
 /**
- * The last step of a command that changes a queue (see `writer.ts`): prints what was changed,
- * explains how to finish an incomplete run, and sets the exit code.
+ * Reports the outcome of a _plan_, the previewed change to a queue (see `writer.ts`). It prints
+ * what was changed, explains how to finish an incomplete run, and sets the exit code.
  *
  * @module
  */
@@ -38,22 +38,23 @@ export function reportNoChange(session: Session, proposal: Proposal): void {
     });
   } else if (dryRun) out.note("Dry run: nothing was changed.");
   else out.line("Nothing was changed.");
+  // The command selected messages, but could change none of them.
   if (skipsAny(plan) && !dryRun) session.exitCode = EXIT.failed;
 }
 
-/** Reports the result of applying a plan. `keep` is the backup file of `--keep`. */
+/** Reports the result of applying a plan. `file` is the backup that `--keep` names. */
 export function reportChange(
   session: Session,
   proposal: Proposal,
   report: Report,
   range: Range,
-  keep: ExportFile | undefined,
+  file: ExportFile | undefined,
 ): void {
   const { out } = session;
   const { plan, action, noun } = proposal;
   const { done, failed, stopped, error, missing = 0 } = report;
   const errorMessage = error === undefined ? null : out.redact(error.message);
-  const result = `${VERBS[action].past} ${number(done)} of ${counted(plan.count, noun)}` +
+  const summary = `${VERBS[action].past} ${number(done)} of ${counted(plan.count, noun)}` +
     (failed > 0 ? `; ${number(failed)} failed.` : ".");
   if (out.json) {
     out.value({
@@ -64,7 +65,7 @@ export function reportChange(
       stopped,
       error: errorMessage,
     });
-  } else out.line(result);
+  } else out.line(summary);
   if (errorMessage !== null) out.problem("error", errorMessage);
   if (stopped || error !== undefined || failed > 0) {
     out.note(`${stopped ? "Interrupted. " : ""}Nothing is lost. ${resumeHint(report, range)}`);
@@ -77,13 +78,14 @@ export function reportChange(
       } of the plan ${explanation}. Run the command again to see what is left.`,
     );
   }
-  if (keep !== undefined && keep.added > done) {
+  // Messages are saved before they are removed, so the file can get ahead of the removals.
+  if (file !== undefined && file.added > done) {
     out.note(
-      `'${keep.name}' also holds ${counted(keep.added - done)} that this run has not removed, ` +
+      `'${file.name}' also holds ${counted(file.added - done)} that this run has not removed, ` +
         "so importing it can create duplicates.",
     );
   }
-  session.exitCode = exitCodeOfReport(report, skipsAny(plan) || missing > 0);
+  session.exitCode = chooseExitCode(report, skipsAny(plan) || missing > 0);
 }
 
 /** Explains why planned messages were no longer found when the plan was applied. */
@@ -100,11 +102,11 @@ function whyMissing({ plan, action }: Proposal): string {
  * messages than the user intended, so the hint lowers it.
  */
 function resumeHint({ done, total, skip }: Report, { max, skip: initialSkip = 0 }: Range): string {
-  // Only an import reports `skip`: the value of `--skip` that resumes it.
+  // An import resumes at a position in its file, so only its report has `skip`: that position.
   const remaining = total - (skip === undefined ? done : skip - initialSkip);
   if (remaining === 0) return "No message of the plan is left to send.";
-  // Only a job retry can exceed `max`, because it adds each job's parts (child jobs). Its report
-  // does not say how many parent jobs remain, so no new `--max` can be suggested.
+  // `total` exceeds `max` only in a job retry, whose plan also includes each job's child jobs. The
+  // report does not say how many parent jobs remain, so no new `--max` can be suggested.
   if (max !== undefined && total > max && remaining < total) {
     return "For the rest, run the command again and check its plan: --max starts counting again.";
   }
@@ -116,7 +118,7 @@ function resumeHint({ done, total, skip }: Report, { max, skip: initialSkip = 0 
     : `For the rest, run the command with ${flags.join(" ")}.`;
 }
 
-function exitCodeOfReport(
+function chooseExitCode(
   { done, failed, stopped, error }: Report,
   hasSkippedOrMissing: boolean,
 ): number {

@@ -39,39 +39,43 @@ export function checkShellSlips(
           `If that is the value, write ${option.long}=${value}`,
       );
     }
-    if (option.long === "--where") checkWhere(session, value);
+    if (option.long === "--where") checkFilterIsIntact(session, value);
     else if (isWindows() && value.startsWith("'")) reportSingleQuotes(session, option);
   }
 }
 
 /**
- * Finds the option in an argument such as `--max`, `--max=5`, `-n`, `-n5` or `-yn5`. `attached` is
- * the value, if the same argument contains it.
+ * Finds the option in an argument such as `--max`, `--max=5`, `-n`, `-n5` or `-yn5`, skipping any
+ * leading `-y` (`--yes`). `attached` is the option's value, if the same argument contains it.
  */
 function parseOption(
-  word: string,
+  arg: string,
   options: readonly Option[],
 ): { readonly option: Option | undefined; readonly attached: string | undefined } {
-  const [, name, attached] = /^--([^=]+)(?:=(.*))?$/s.exec(word) ?? /^-y*(\w)(.+)?$/s.exec(word) ??
+  const [, name, attached] = /^--([^=]+)(?:=(.*))?$/s.exec(arg) ?? /^-y*(\w)(.+)?$/s.exec(arg) ??
     [];
   const option = options.find(({ long, short }) => long === `--${name}` || short === `-${name}`);
   return { option, attached };
 }
 
-/** Returns true for a flag. `-network` is a negated filter word, although it starts like `-n5`. */
-function isFlag(word: string, options: readonly Option[]): boolean {
-  const { option, attached } = parseOption(word, options);
+/**
+ * Returns true if the argument is an option. A negated filter word such as `-network` would parse
+ * as `-n` with a value, so among short options with a value, only `-n` with digits counts.
+ */
+function isFlag(arg: string, options: readonly Option[]): boolean {
+  const { option, attached } = parseOption(arg, options);
   if (option === undefined) return false;
-  return attached === undefined || word.startsWith("--") || /^-y?n\d+$/.test(word);
+  return attached === undefined || arg.startsWith("--") || /^-y?n\d+$/.test(arg);
 }
 
-function checkWhere({ io, out }: Session, filter: string): void {
+function checkFilterIsIntact({ io, out }: Session, filter: string): void {
   // A bare field name with redirected output suggests that the shell took `>30d` as a redirect.
   if (/^[-!]?(age|attempts|due)$/i.test(filter) && !io.stdout.isTTY) {
     const example = shellWord(`${filter}>${/attempts/i.test(filter) ? "3" : "30d"}`);
-    const wordSearch = shellFilter(filter.replace(/\w+/, '"$&"'));
+    const wordSearchExample = shellFilter(filter.replace(/\w+/, '"$&"'));
     const advice = `the shell may have cut it at '>'. Put it in quotes, as in ${example}. ` +
-      `To search for the word, write ${wordSearch}`;
+      `To search for the word, write ${wordSearchExample}`;
+    // A negated name, which starts with `-` or `!`, only gets a warning.
     if (/^\w/.test(filter)) throw new UsageError(`Cannot use the filter '${filter}': ${advice}`);
     out.problem("warning", `The filter is only '${filter}': ${advice}`);
   }
@@ -83,6 +87,7 @@ function checkWhere({ io, out }: Session, filter: string): void {
   }
 }
 
+/** Refuses leftover quotes in a value that would be written to messages, and otherwise warns. */
 function reportSingleQuotes({ out }: Session, { long }: Option): void {
   if (long === "--set" || long === "--header") {
     throw new UsageError(`Cannot use ${long}: ${SINGLE_QUOTES}`);

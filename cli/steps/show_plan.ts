@@ -34,7 +34,7 @@ export interface Proposal {
   readonly noun: "job" | "timer" | "message";
   /** The `--where` filter, exactly as the shell passed it. */
   readonly where: string | undefined;
-  /** Extra lines to print in the plan. */
+  /** Command-specific lines to print in the plan, such as where dropped messages are kept. */
   readonly details: readonly string[];
   readonly dryRun: boolean;
 }
@@ -45,12 +45,12 @@ export function showPlan(session: Session, bq: BabelQueue, proposal: Proposal): 
   const { plan, action, where, dryRun } = proposal;
   // In a dry run without `--json`, the plan is the result and goes to stdout. Otherwise it goes to
   // stderr, so that the user still sees what they are confirming if stdout is piped.
-  const isResult = dryRun && !out.json;
-  const print = isResult ? out.line.bind(out) : out.note.bind(out);
-  const { isTTY = false } = session.io[isResult ? "stdout" : "stderr"];
-  // `mayLook` has already printed the side effects of browsing, so do not repeat that note.
+  const printsToStdout = dryRun && !out.json;
+  const print = printsToStdout ? out.line.bind(out) : out.note.bind(out);
+  const { isTTY = false } = session.io[printsToStdout ? "stdout" : "stderr"];
+  // The plan's notes repeat the side effects of browsing (`lookCost`), which were already printed.
   const planToShow = { ...plan, notes: plan.notes.filter((note) => note !== lookCost(bq)) };
-  const [title, ...lines] = planLines(out, { ...proposal, plan: planToShow }, isTTY);
+  const [title, ...lines] = formatPlanLines(out, { ...proposal, plan: planToShow }, isTTY);
   print(title!);
   print(...placeLine(session, plan.location));
   if ((plan.timers || action === "retry") && session.companionPlace) {
@@ -81,33 +81,33 @@ export function planValue(session: Session, { plan, action, dryRun }: Proposal):
   };
 }
 
-function planLines(
+function formatPlanLines(
   out: Output,
   { plan, action, noun, details }: Proposal,
   isTerminal: boolean,
 ): Part[] {
   const { queue, count, examined, skipped, targets, notes, sample } = plan;
-  const source = action === "import" ? "" : ` of ${number(examined)} examined in '${queue}'`;
-  const shorten = (text: string): string =>
+  const sourceSuffix = action === "import" ? "" : ` of ${number(examined)} examined in '${queue}'`;
+  const truncateOnTerminal = (text: string): string =>
     isTerminal ? cut(printable(text.slice(0, 500)), 100) : text;
-  const errorOf = ({ deadLetter }: FoundMessage): string =>
+  const formatError = ({ deadLetter }: FoundMessage): string =>
     out.redact(withoutFrames(deadLetter?.error ?? ""));
   return [
     {
-      text: `Plan: ${VERBS[action].ask.toLowerCase()} ${counted(count, noun)}${source}`,
+      text: `Plan: ${VERBS[action].ask.toLowerCase()} ${counted(count, noun)}${sourceSuffix}`,
       style: "bold",
     },
-    ...Object.entries(targets).map(([target, sent]) => `  ${number(sent)} to '${target}'`),
-    ...Object.entries(plan.groups).map(([group, sent]) =>
-      `  ${number(sent)} only for '${group}', where they failed`
+    ...Object.entries(targets).map(([target, total]) => `  ${number(total)} to '${target}'`),
+    ...Object.entries(plan.groups).map(([group, total]) =>
+      `  ${number(total)} only for '${group}', where they failed`
     ),
     ...details.map((detail) => `  ${detail}`),
     ...Object.entries(skipped).map(([reason, skippedCount]): Part => (
       { text: `  ${number(skippedCount)} skipped: ${whySkipped(reason, action)}`, style: "yellow" }
     )),
     ...sample.slice(0, MAX_SAMPLE_MESSAGES).map((message): Part => ({
-      text: shorten(
-        `  such as ${nameOf(message)}  ${message.urn}  ${errorOf(message)}`.trimEnd(),
+      text: truncateOnTerminal(
+        `  such as ${nameOf(message)}  ${message.urn}  ${formatError(message)}`.trimEnd(),
       ),
       style: "dim",
     })),

@@ -28,17 +28,17 @@ export function placeValue(
 /**
  * After an empty result, prints the broker that was searched and the likely causes.
  *
- * @param missing The queues that the command has already reported as missing.
+ * @param reportedMissing Queues already reported as missing, so that the warning is not repeated.
  */
 export async function explainEmpty(
   session: Session,
   bq: BabelQueue,
   queues: readonly string[],
-  missing: readonly string[] = [],
+  reportedMissing: readonly string[] = [],
 ): Promise<void> {
   const { out, io: { signal } } = session;
   const causes = (await whyEmpty(bq, queues, { signal }))
-    .filter((cause) => !missing.some((queue) => cause === `'${queue}' does not exist.`));
+    .filter((cause) => !reportedMissing.some((queue) => cause === `'${queue}' does not exist.`));
   if (causes.length === 0 && out.json) return;
   out.note(
     ...placeLine(session, queues[0] === undefined ? locationOf(bq) : await locate(bq, queues[0])),

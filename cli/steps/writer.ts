@@ -23,7 +23,7 @@ import { withCompanionHint } from "../text/companion_hint.ts";
 import { type Proposal, showPlan, VERBS } from "./show_plan.ts";
 import { counted } from "../text/words.ts";
 
-/** The command-line options that {@linkcode write} uses. */
+/** The flags that all commands that change messages have in common. */
 export interface WriterOptions extends Range {
   readonly where?: string | undefined;
   readonly yes?: true | undefined;
@@ -55,11 +55,11 @@ export function keepOption(): Option<"--keep <file>"> {
 
 /** The command-specific part of a change. */
 export interface Writer {
-  /** Builds the plan. `keep`, if given, saves messages before they are dropped. */
+  /** Builds the plan. The `keep` callback, if given, saves messages before they are dropped. */
   plan(bq: BabelQueue, keep: DropOptions["keep"]): Promise<Plan>;
   /** Replaces `session.client()`, for a command that needs the companion (timer and job store). */
   client?(): Promise<BabelQueue>;
-  /** Overrides the plan's action. The plan of a job retry calls itself a redrive. */
+  /** Overrides `plan.action` in the output, because a job retry's plan has the action "redrive". */
   readonly action?: "retry";
   /** Replaces the default hint for a plan that neither changes nor skips any message. */
   onNoMatch?(plan: Plan): void;
@@ -77,9 +77,9 @@ export async function drop(
   options: WriterOptions & { readonly keep?: string },
   writer: Writer,
 ): Promise<void> {
-  const keep = options.keep === undefined ? undefined : new ExportFile(session.io, options.keep);
-  const details = [keep ? `kept in '${keep.name}'` : "permanently; --keep FILE would keep a copy"];
-  await write(session, options, { ...writer, details, keep }).finally(() => keep?.close());
+  const file = options.keep === undefined ? undefined : new ExportFile(session.io, options.keep);
+  const details = [file ? `kept in '${file.name}'` : "permanently; --keep FILE would keep a copy"];
+  await write(session, options, { ...writer, details, keep: file }).finally(() => file?.close());
 }
 
 /** Throws if the change needs confirmation but there is no terminal to ask on. */
@@ -97,9 +97,9 @@ export async function write(
 ): Promise<void> {
   checkCanAsk(session, options);
   const { where, dryRun = false } = options;
-  const { keep, details = [] } = writer;
+  const { keep: backupFile, details = [] } = writer;
   const bq = await (writer.client?.() ?? session.client());
-  const rawPlan = await writer.plan(bq, keep && ((lines) => keep.add(lines)));
+  const rawPlan = await writer.plan(bq, backupFile && ((lines) => backupFile.add(lines)));
   session.io.signal.throwIfAborted();
   const plan = session.guessesCompanion && !rawPlan.timers
     ? withoutNoWorkerClaims(rawPlan)
@@ -111,8 +111,8 @@ export async function write(
   showPlan(session, bq, proposal);
   explainEmptyPlan(session, proposal, writer);
   if (dryRun || plan.count === 0) return reportNoChange(session, proposal);
-  const report = await askAndApply(session, proposal, options, keep);
-  reportChange(session, proposal, report, options, keep);
+  const report = await askAndApply(session, proposal, options, backupFile);
+  reportChange(session, proposal, report, options, backupFile);
 }
 
 /** Prints a hint if the command selected no messages at all. */
@@ -139,24 +139,24 @@ async function askAndApply(
   session: Session,
   { plan, action, noun }: Proposal,
   { yes, rate }: WriterOptions,
-  keep: ExportFile | undefined,
+  backupFile: ExportFile | undefined,
 ): Promise<Report> {
   const { count } = plan;
   const { signal } = session.io;
   if (!yes) await confirm(session, `${VERBS[action].ask} ${counted(count, noun)}?`);
-  await keep?.open("append");
-  return await withProgress(session, (show) => {
-    show(0, count);
+  await backupFile?.open("append");
+  return await withProgress(session, (showProgress) => {
+    showProgress(0, count);
     const onProgress = ({ done, failed }: Pick<Report, "done" | "failed">): void =>
-      show(done + failed, count);
+      showProgress(done + failed, count);
     return plan.apply({ signal, onProgress, rate });
   });
 }
 
 /**
  * Removes a plan's claims that a queue has no workers: counts of 0 become null (unknown), and the
- * warnings are dropped. Workers register in a companion store, and if the CLI has only guessed
- * which one, their absence from it proves nothing.
+ * warnings are dropped. Workers register in a store called the companion. If the CLI has only
+ * guessed which store that is, their absence from it proves nothing.
  */
 function withoutNoWorkerClaims(plan: Plan): Plan {
   const consumers = Object.entries(plan.consumers).map(([name, count]) => [name, count || null]);

@@ -8,7 +8,7 @@ import { durationOf, momentOf } from "@bq/core/operations";
 import { InvalidArgumentError } from "@commander-js/extra-typings";
 import { isWindows } from "../text/shell.ts";
 
-/** Parses a whole number of 1 or more. */
+/** Parses a whole number of 1 or more. At most 15 digits are allowed, so it is a safe integer. */
 export function count(text: string): number {
   if (/^[1-9]\d{0,14}$/.test(text)) return Number(text);
   throw new InvalidArgumentError("It must be a whole number of 1 or more, such as 100.");
@@ -37,11 +37,11 @@ export function instant(text: string): Date {
 }
 
 /** Collects the values of a repeatable option into an array. */
-export function repeated(text: string, earlier: readonly string[] | undefined): string[] {
-  return [...earlier ?? [], text];
+export function repeated(text: string, previousValues: readonly string[] | undefined): string[] {
+  return [...previousValues ?? [], text];
 }
 
-/** Formats examples for `addHelpText("after", …)`. On Windows, it switches to double quotes. */
+/** Formats examples for help text. Windows gets double quotes, as cmd.exe keeps single ones. */
 export function examples(...lines: readonly string[]): string {
   const quoted = isWindows() ? lines.map((line) => line.replace(/'([^'"]*)'/g, '"$1"')) : lines;
   return `\nExamples:\n${quoted.map((line) => `  ${line}`).join("\n")}`;

@@ -6,11 +6,11 @@
 
 /** The part of `process.stdout` and `process.stderr` that `bq` uses. */
 export interface OutputStream {
-  /** True if the stream is a terminal. */
+  /** True if the stream is a terminal. Only then does `bq` use colours. */
   readonly isTTY?: boolean;
-  /** The terminal's width, in characters. */
+  /** The terminal's width, in characters. If it is missing or 0, tables assume 80. */
   readonly columns?: number;
-  /** Writes text. A result of false means that the buffer is full, so wait for `done`. */
+  /** Writes text. Returns false if the buffer is full, and the caller should wait for `done`. */
   write(text: string, done?: (error?: Error | null) => void): boolean;
   /** Listens for failed writes. */
   on(event: "error", listener: (error: Error) => void): unknown;
@@ -18,15 +18,15 @@ export interface OutputStream {
 
 /** The streams and environment of one command. */
 export interface Io {
-  /** Standard input. */
+  /** Supplies piped input, and the answers to confirmation prompts. */
   readonly stdin: AsyncIterable<Uint8Array> & { readonly isTTY?: boolean };
   /** Receives results. */
   readonly stdout: OutputStream;
   /** Receives notes, questions, progress and errors. */
   readonly stderr: OutputStream;
-  /** The environment variables. */
+  /** The environment variables, such as `BQ_URL` and `NO_COLOR`. */
   readonly env: Readonly<Record<string, string | undefined>>;
-  /** The working directory. */
+  /** The directory in which `bq` looks for its config, and against which it resolves paths. */
   readonly cwd: string;
   /** Aborted by Ctrl-C. */
   readonly signal: AbortSignal;

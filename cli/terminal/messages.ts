@@ -20,21 +20,21 @@ import { age, due, moment, number, utc } from "../text/words.ts";
  */
 export interface Shown extends Omit<FoundMessage, "body" | "key" | "cursor"> {
   readonly key: string | { readonly base64: string } | null;
-  /** The size of the body. */
+  /** The length of the omitted raw body. */
   readonly bytes: number;
-  /** This field and the next two are set only for a timer (a delayed message in the companion). */
+  /** When the message is due. Set only for a _timer_, a delayed message in the companion store. */
   readonly dueAtMs?: number;
   readonly cancelable?: boolean;
-  /** If workers have stopped trying to send the timer, the reason why. */
+  /** Why workers have stopped trying to send the timer, if they have. */
   readonly parked?: string;
 }
 
-/** Prepares a message for printing. */
+/** Prepares a message for printing. `reveal` masks or decrypts its encrypted fields. */
 export async function shownOf(message: FoundMessage | FoundTimer, reveal: Reveal): Promise<Shown> {
   const { queue, state, ref, id, urn, traceId, attempts, createdAtMs } = message;
   const { problem, deadLetter, headers, key = null, body } = message;
-  const revealed = await reveal(message);
-  const data: JsonObject | null = revealed && withExactNumbers(revealed, body);
+  const displayData = await reveal(message);
+  const data: JsonObject | null = displayData && withExactNumbers(displayData, body);
   return {
     ...{ queue, state, ref, id, urn, traceId, attempts, createdAtMs, data, problem, deadLetter },
     headers,
@@ -103,7 +103,7 @@ export const COLUMNS: Readonly<
 };
 
 /** Number of rows buffered so that their columns can be aligned. It bounds the memory used. */
-const PAGE_ROWS = 1_000;
+const ROWS_PER_PAGE = 1_000;
 
 /** Prints messages as they are read, and returns how many were printed. */
 export async function printList(
@@ -122,7 +122,7 @@ export async function printList(
     for await (const message of messages) {
       rows.push(await shownOf(message, reveal));
       total++;
-      if (out.json || rows.length === PAGE_ROWS) flushRows();
+      if (out.json || rows.length === ROWS_PER_PAGE) flushRows();
       if (!await out.ready()) break;
     }
   } finally {
@@ -142,40 +142,40 @@ const MAX_FIELD_LENGTH = 8_000;
 /**
  * Prints every field of one message. Long texts are truncated, except with `--json`.
  *
- * @param isFull Disables truncation. Set it for `--full`, or if stdout is not a terminal.
+ * @param showsFullText Disables truncation. Set it for `--full`, or if stdout is not a terminal.
  */
 export async function printMessage(
   out: Output,
   message: FoundMessage,
   reveal: Reveal,
-  isFull: boolean,
+  showsFullText: boolean,
 ): Promise<void> {
-  const shown = await shownOf(message, reveal);
-  if (out.json) return out.value(shown);
-  const { deadLetter, key } = shown;
+  const view = await shownOf(message, reveal);
+  if (out.json) return out.value(view);
+  const { deadLetter, key } = view;
   const fields: readonly (readonly [string, string | null | undefined])[] = [
-    ["id", shown.id],
-    ["ref", `ref:${shown.ref}`],
-    ["urn", shown.urn],
-    ["trace", shown.traceId],
-    ["created", shown.createdAtMs === null ? null : moment(shown.createdAtMs)],
-    ["attempts", number(deadLetter?.attempts ?? shown.attempts)],
+    ["id", view.id],
+    ["ref", `ref:${view.ref}`],
+    ["urn", view.urn],
+    ["trace", view.traceId],
+    ["created", view.createdAtMs === null ? null : moment(view.createdAtMs)],
+    ["attempts", number(deadLetter?.attempts ?? view.attempts)],
     ["failed", deadLetter && moment(deadLetter.failedAtMs)],
     ["from", deadLetter?.originalQueue],
     ["reason", deadLetter?.reason],
     ["exception", deadLetter?.exception],
     ["error", deadLetter?.error],
-    ["problem", shown.problem],
+    ["problem", view.problem],
     ["key", key === null ? null : jsonText(key)],
-    ...Object.entries(shown.headers ?? {}).map(([name, value]) =>
+    ...Object.entries(view.headers ?? {}).map(([name, value]) =>
       ["header", `${name}: ${value}`] as const
     ),
-    ["size", `${number(shown.bytes)} bytes`],
+    ["size", `${number(view.bytes)} bytes`],
   ];
   const printTruncated = (text: string, max: number, write: (visible: string) => void): void => {
-    const isCut = !isFull && text.length > max;
-    write(isCut ? `${text.slice(0, max).toWellFormed()}…` : text);
-    if (isCut) {
+    const isTruncated = !showsFullText && text.length > max;
+    write(isTruncated ? `${text.slice(0, max).toWellFormed()}…` : text);
+    if (isTruncated) {
       out.note(`The first ${number(max)} of ${number(text.length)} characters; --full shows all.`);
     }
   };
@@ -191,9 +191,9 @@ export async function printMessage(
         ),
     );
   }
-  out.line({ text: shown.data === null ? "body" : "data", style: "dim" });
-  if (shown.data !== null) {
-    return printTruncated(jsonText(shown.data, 2), MAX_DATA_LENGTH, (visible) => out.text(visible));
+  out.line({ text: view.data === null ? "body" : "data", style: "dim" });
+  if (view.data !== null) {
+    return printTruncated(jsonText(view.data, 2), MAX_DATA_LENGTH, (visible) => out.text(visible));
   }
   printTruncated(
     maskEncryptedText(new TextDecoder().decode(message.body)),

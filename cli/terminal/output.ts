@@ -16,7 +16,6 @@ export type Style = "bold" | "dim" | "red" | "green" | "yellow" | "cyan" | "blue
 /** A piece of a line, either plain or styled. */
 export type Part = string | { readonly text: string; readonly style: Style };
 
-/** A column of a table. */
 export interface Column<Row> {
   readonly title: string;
   cell(row: Row): Part;
@@ -30,11 +29,12 @@ export interface Column<Row> {
 
 const GAP = "  ";
 const MIN_COLUMN_WIDTH = 6;
+/** On a terminal, a cell is cut to this many characters before it is escaped and measured. */
 const MAX_CELL_LENGTH = 1_000;
 
 /** Writes results to standard output, and notes, questions and errors to standard error. */
 export class Output {
-  /** True with `--json`. */
+  /** True if `--json` was passed, so results must be printed as JSON. */
   json = false;
   /** Known secrets, such as a URL's password, which `redact` and `problem` mask. */
   readonly secrets: Set<string> = new Set();
@@ -54,12 +54,12 @@ export class Output {
 
   /** Prints one line of the result. */
   line(...parts: readonly Part[]): void {
-    this.#write(`${this.#render(parts, this.#io.stdout)}\n`);
+    this.#writeStdout(`${this.#render(parts, this.#io.stdout)}\n`);
   }
 
   /** Prints multi-line text, such as a document, keeping its line breaks. */
   text(text: string): void {
-    this.#write(`${text.split("\n").map(printable).join("\n")}\n`);
+    this.#writeStdout(`${text.split("\n").map(printable).join("\n")}\n`);
   }
 
   /** Prints a value as one line of JSON. */
@@ -72,24 +72,24 @@ export class Output {
     if (this.json) return rows.forEach((row) => this.value(row));
     if (rows.length === 0) return;
     const { isTTY, columns: terminalWidth } = this.#io.stdout;
-    const cells = [
+    const styledRows = [
       columns.map(({ title }): Part => ({ text: title, style: "bold" })),
       ...rows.map((row) =>
         columns.map(({ cell, redacted }) => redacted ? this.redact(textOf(cell(row))) : cell(row))
       ),
     ];
-    const texts = cells.map((row) =>
+    const escapedRows = styledRows.map((row) =>
       row.map((part) => printable(isTTY ? textOf(part).slice(0, MAX_CELL_LENGTH) : textOf(part)))
     );
     const widths = columns.map((_, col) =>
-      texts.reduce((widest, row) => Math.max(widest, widthOf(row[col]!)), 0)
+      escapedRows.reduce((widest, row) => Math.max(widest, widthOf(row[col]!)), 0)
     );
     // Some terminals report no width, so assume 80.
     if (isTTY) shrink(widths, columns, terminalWidth || 80);
-    texts.forEach((row, rowIndex) => {
+    escapedRows.forEach((row, rowIndex) => {
       if (rowIndex === 0 && !showTitles) return;
       const parts = row.flatMap((fullText, col): Part[] => {
-        const [part, text] = [cells[rowIndex]![col]!, cut(fullText, widths[col]!)];
+        const [part, text] = [styledRows[rowIndex]![col]!, cut(fullText, widths[col]!)];
         const styled = typeof part === "string" ? text : { ...part, text };
         const isLast = col === row.length - 1;
         const pad = isLast && !columns[col]!.right ? "" : " ".repeat(widths[col]! - widthOf(text));
@@ -102,12 +102,12 @@ export class Output {
   /** Prints one line for the user on standard error. */
   note(...parts: readonly Part[]): void {
     this.ask(...parts);
-    this.#writeError("\n");
+    this.#writeStderr("\n");
   }
 
   /** Like `note`, but without the line break, as for a prompt. */
   ask(...parts: readonly Part[]): void {
-    this.#writeError(this.#render(parts, this.#io.stderr));
+    this.#writeStderr(this.#render(parts, this.#io.stderr));
   }
 
   /** Prints an error or a warning on standard error, without secrets. */
@@ -151,7 +151,7 @@ export class Output {
     }).join("");
   }
 
-  #write(text: string): void {
+  #writeStdout(text: string): void {
     if (this.#stdoutError !== undefined) return;
     this.#lastWrite = new Promise((resolve) => {
       const done = (error?: unknown): void => {
@@ -166,7 +166,7 @@ export class Output {
     });
   }
 
-  #writeError(text: string): void {
+  #writeStderr(text: string): void {
     try {
       this.#io.stderr.write(text);
     } catch {
@@ -182,16 +182,17 @@ function textOf(part: Part): string {
 /** Reduces `widths` in place, always taking from the widest column, until the table fits. */
 function shrink<Row>(widths: number[], columns: readonly Column<Row>[], maxWidth: number): void {
   let excess = widths.reduce((sum, width) => sum + width + GAP.length, -GAP.length) - maxWidth;
-  // First spare the `whole` columns, then include them, and finally go below the minimum width.
+  // Each pass runs only if the table is still too wide. The first spares the `whole` columns, which
+  // users copy from. The second shrinks those too, and the third goes below the minimum width.
   const passes = [[false, MIN_COLUMN_WIDTH], [true, MIN_COLUMN_WIDTH], [true, 1]] as const;
-  for (const [includesWhole, minWidth] of passes) {
+  for (const [shrinksAllColumns, minWidth] of passes) {
     for (; excess > 0; excess--) {
-      const candidates = widths.map((width, index) =>
-        includesWhole || !columns[index]!.whole ? width : 0
+      const shrinkableWidths = widths.map((width, index) =>
+        shrinksAllColumns || !columns[index]!.whole ? width : 0
       );
-      const widest = Math.max(...candidates);
+      const widest = Math.max(...shrinkableWidths);
       if (widest <= minWidth) break;
-      widths[candidates.indexOf(widest)]!--;
+      widths[shrinkableWidths.indexOf(widest)]!--;
     }
   }
 }

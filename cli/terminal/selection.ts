@@ -22,9 +22,9 @@ export function whereOption(): Option<"-w, --where <filter>", undefined, undefin
   return new Option(
     "-w, --where <filter>",
     `a filter, such as ${shellWord("urn:orders:* data.shop:7 error~timeout age>1h")}`,
-  ).argParser((text, earlier: string | undefined) => {
+  ).argParser((text, previousFilter: string | undefined) => {
     checkFilter(text);
-    return earlier === undefined ? text : `${earlier} ${text}`;
+    return previousFilter === undefined ? text : `${previousFilter} ${text}`;
   });
 }
 
@@ -33,7 +33,7 @@ export function maxOption(help: string): Option<"-n, --max <count>", undefined, 
   return new Option("-n, --max <count>", help).argParser(count);
 }
 
-/** Creates the `--receive` option. */
+/** Creates the `--receive` option, which consents in advance to the side effects of browsing. */
 export function receiveOption(): Option<"--receive"> {
   return new Option(
     "--receive",
@@ -67,7 +67,7 @@ export class FilterUsageError extends UsageError {
 function checkFilter(text: string): void {
   // An empty filter matches everything, and may come from an unset variable in a script.
   if (text.trim() === "") throw new UsageError("Cannot use --where: it is empty");
-  if (isWindows() && isQuotedTerm(text)) {
+  if (isWindows() && hasLeftoverQuotes(text)) {
     throw new UsageError(`Cannot use --where: ${SINGLE_QUOTES}`);
   }
   try {
@@ -78,10 +78,10 @@ function checkFilter(text: string): void {
 }
 
 /**
- * Returns true for a field term that is still in single quotes, such as `'urn:a'`. The closing
+ * Returns true if a filter on a field is still in single quotes, such as `'urn:a'`. The closing
  * quote is optional, because cmd.exe may have split the filter at a space.
  */
-function isQuotedTerm(text: string): boolean {
+function hasLeftoverQuotes(text: string): boolean {
   const firstWord = /^'([^'\s]+)(?:\s[^']*)?'?$/.exec(text)?.[1] ?? "";
   try {
     return parseFilter(firstWord).terms.some(({ field }) => field !== "text");
@@ -97,12 +97,12 @@ export function selectionOf(
   id?: string,
 ): { readonly where: string; readonly max?: number } {
   if (id?.trim() === "") throw new UsageError("Cannot find a message: its id is empty");
-  const idTerm = id === undefined ? "" : exactTerm(id);
+  const idTerm = id === undefined ? "" : exactMatchTerm(id);
   return { where: `${where} ${idTerm}`.trim(), ...(max === undefined ? {} : { max }) };
 }
 
-/** Returns the filter term for an id or a `ref:…`. With `=`, any `*` or `,` in it is literal. */
-function exactTerm(id: string): string {
+/** Returns the filter term for an id or a `ref:<hash>`. With `=`, `*` and `,` match literally. */
+function exactMatchTerm(id: string): string {
   const [field, value] = id.startsWith("ref:") ? ["ref", id.slice("ref:".length)] : ["id", id];
   return `${field}=${JSON.stringify(value)}`;
 }

@@ -13,19 +13,19 @@ const BAR_COUNT = 60;
 const BAR_GLYPHS = "▁▂▃▄▅▆▇█";
 const LABEL_WIDTH = 10;
 
-/** Each chart's title, and the number of minutes per bar. */
-const SPANS = [["Last hour", 1], ["Last day", 24]] as const;
+/** Each chart's title and minutes per bar, chosen so that `BAR_COUNT` bars cover its period. */
+const CHARTS = [["Last hour", 1], ["Last day", 24]] as const;
 
 /** Returns the lines of two charts: one for the last hour, and one for the last day. */
 export function chartLines(minutes: readonly MinuteCount[], nowMs: number): Part[][] {
   if (minutes.length === 0) return [["No handler has finished in the last day."]];
-  return SPANS.flatMap(([span, minutesPerBar]): Part[][] => {
+  return CHARTS.flatMap(([title, minutesPerBar]): Part[][] => {
     const bars = barsOf(minutes, nowMs, BAR_COUNT, minutesPerBar);
     const [handled, failed] = [bars.map((bar) => bar.handled), bars.map((bar) => bar.failed)];
     const barDuration = minutesPerBar === 1 ? "a minute" : `${minutesPerBar} minutes`;
     return [
       [
-        `${span}: ${number(sum(handled))} handled, ${number(sum(failed))} failed`,
+        `${title}: ${number(sum(handled))} handled, ${number(sum(failed))} failed`,
         { text: `; a bar is ${barDuration}, the last is now`, style: "dim" },
       ],
       sparkline("handled", handled, "green"),
@@ -38,6 +38,7 @@ function sum(values: readonly number[]): number {
   return values.reduce((total, value) => total + value, 0);
 }
 
+/** Draws one row of bars, scaled to the highest value, which is printed at the end of the row. */
 function sparkline(label: string, values: readonly number[], style: "green" | "red"): Part[] {
   const peak = Math.max(...values);
   const bars = values.map((value) =>

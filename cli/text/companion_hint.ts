@@ -1,9 +1,9 @@
 /**
- * The hint for an empty answer from a guessed companion, shared by the commands and the inspector.
+ * Warns that an empty result may come from the wrong companion, in the commands and the inspector.
  *
  * A _companion_ is the store for timers, jobs and worker status. If none is configured, `bq` reads
- * the default one on the broker's own server. Workers with another server or key prefix store
- * nothing there, so an empty answer may be wrong.
+ * the default one on the broker's own server, which is only a guess. Workers with another server or
+ * key prefix store nothing there, so an empty result may be wrong.
  *
  * @module
  */
@@ -11,7 +11,7 @@
 const HINT = "No companion was named, so bq used the default one on the broker's server. " +
   "If your workers use another, pass --companion or set BQ_COMPANION.";
 
-/** Appends the hint to a message that reports an empty answer, if the companion was guessed. */
+/** Appends the hint to a message that reports an empty result, if the companion was guessed. */
 export function withCompanionHint(
   { guessesCompanion }: { readonly guessesCompanion: boolean },
   message: string,

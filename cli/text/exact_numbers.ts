@@ -21,8 +21,8 @@ export function isExactNumber(value: unknown): boolean {
 }
 
 /**
- * Returns `data`, for printing only, with each rounded number replaced by its digits in `body`. A
- * number that no longer equals the body's value is left unchanged.
+ * Returns a copy of `data` for printing, in which each rounded number has its original digits from
+ * `body`. A number that was changed since it was parsed from `body` is left as it is.
  */
 export function withExactNumbers(data: JsonObject, body: Uint8Array): JsonObject {
   const text = new TextDecoder().decode(body);
@@ -41,6 +41,7 @@ function keepDigits(_: string, value: unknown, { source = "" }: { source?: strin
     : value;
 }
 
+/** Copies `value`, taking each exact number from the same position in the reparsed `exact`. */
 function overlay(value: unknown, exact: unknown): unknown {
   if (isExactNumber(exact)) return value === Number(JSON.stringify(exact)) ? exact : value;
   if (typeof value !== "object" || value === null) return value;

@@ -6,12 +6,12 @@
  */
 
 /**
- * The first frame of a JavaScript, Java or .NET stack trace. A line of the message can also begin
- * with "at", so this frame must show a call or a source position. Later frames need not, because
- * the last one may be truncated.
+ * The first frame of a JavaScript, Java or .NET stack trace. A line of the error message can also
+ * begin with "at", so this frame must show a call, `<anonymous>` or a source position.
  */
 const FIRST_FRAME =
   /[ \t]+at (?:(?:async |new |get |set )*[^\s(]+(?: \[as \S+\])? ?\(|<anonymous>|.*[^\s\d]\d*:\d+:\d+\)?$).*/;
+/** A later frame or Java's `... 3 more`. It is lenient, because the last frame may be truncated. */
 const NEXT_FRAME = /[ \t]+(?:at |\.\.\. \d+ ).*/;
 
 /** Consecutive frames, each with the line break before it. */

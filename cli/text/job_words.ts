@@ -22,11 +22,11 @@ export const JOB_STATES: readonly FoundJob["state"][] = [
 /** Shown when a search by state reaches the read limit of one request. */
 export const SEARCH_CUT = "Incomplete: there are more records than one request reads.";
 
-/** Shown when a search cannot continue exactly where it stopped, so its next page skips records. */
+/** Shown when the next page of a search must skip records that have the same timestamp. */
 export const SEARCH_SKIPS =
   "Other queues have too many records of one millisecond. The search skips the rest of it, and may miss a job there.";
 
-/** Shown when the list of active jobs has not read all of the older records. */
+/** Shown when older records went unread, so the list of active jobs may miss a hung job. */
 export const STUCK_JOBS = "A job that has hung for over five minutes may be missing.";
 
 /** Shown when a search for unfinished jobs reaches its read limit among finished ones. */
@@ -52,7 +52,7 @@ export function noJobs(urn: string | undefined): string {
   return `No job${urn === undefined ? "" : " with this URN"} runs, and none waits for its parts.`;
 }
 
-/** Shown when the list of active jobs has reached its read limit. */
+/** Shown when the list of active jobs is incomplete, because it reached its read limit. */
 export const SOME_JOBS =
   "Incomplete: there are too many records to read them all. The oldest runs of each worker are listed, and any job can be shown by its id.";
 
@@ -95,12 +95,12 @@ export function cancelEffect({ state, parts }: FoundJob): string {
     : jobEffect;
 }
 
-/** Returns the command line that retries a job. `command` is the program's name. */
-export function retryLine(command: string, { id }: FoundJob): string {
-  return `${command} jobs retry ${id.startsWith("-") ? "-- " : ""}${shellWord(id)}`;
+/** Returns the command line that retries a job. `--` stops an id from being read as an option. */
+export function retryLine(programName: string, { id }: FoundJob): string {
+  return `${programName} jobs retry ${id.startsWith("-") ? "-- " : ""}${shellWord(id)}`;
 }
 
-/** Returns the filter that selects a job's dead letter. */
+/** Returns the `--where` filter that selects a job's dead letter, quoting the id if necessary. */
 export function filterOf({ id }: FoundJob): string {
   return `id=${/^[\w.:-]+$/.test(id) ? id : `"${id.replace(/["\\]/g, "\\$&")}"`}`;
 }

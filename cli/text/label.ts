@@ -9,12 +9,12 @@ import { type OptionCheck, refuseOption } from "@bq/core/transport";
 
 const COLOURS = ["red", "yellow", "green", "blue"] as const;
 
-/** A parsed label. */
 export interface Label {
   readonly text: string;
   readonly colour: (typeof COLOURS)[number];
 }
 
+/** Captures a name of up to 40 characters, and the optional colour after a colon. */
 const LABEL_PATTERN = new RegExp(`^([^:\\s][^:\\n]{0,39})(?::(${COLOURS.join("|")}))?$`);
 
 /** Throws unless the value has the form `name` or `name:colour`. */

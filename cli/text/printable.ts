@@ -8,7 +8,7 @@ import { unicodeEscape } from "@bq/core/transport";
 import stringWidth from "string-width";
 
 /** Control characters (C0, DEL, C1), text direction marks, and Unicode's line separators. */
-const CONTROLS = /[\p{Cc}\p{Bidi_Control}\u2028\u2029]/gu;
+const CONTROL_CHARACTERS = /[\p{Cc}\p{Bidi_Control}\u2028\u2029]/gu;
 const SHORT_ESCAPES: Readonly<Record<string, string>> = { "\n": "\\n", "\r": "\\r", "\t": "\\t" };
 
 function escapeControl(control: string): string {
@@ -16,14 +16,14 @@ function escapeControl(control: string): string {
 }
 
 /**
- * Replaces control characters, including line breaks, with JSON escapes. A line of JSON still
- * parses to the same value.
+ * Replaces control characters, including line breaks, with JSON escapes. If the text is one line of
+ * JSON, the result parses to the same value.
  */
 export function printable(text: string): string {
-  return text.replace(CONTROLS, escapeControl);
+  return text.replace(CONTROL_CHARACTERS, escapeControl);
 }
 
-/** Serialises a value, including any `bigint`, as JSON. The result still needs `printable`. */
+/** Serialises a value as JSON, with a `bigint` as a number and an error as its message. */
 export function jsonText(value: unknown, indent?: number): string {
   const { rawJSON } = JSON as unknown as { rawJSON(text: string): unknown };
   return JSON.stringify(value, (_, member) => {
@@ -32,7 +32,7 @@ export function jsonText(value: unknown, indent?: number): string {
   }, indent);
 }
 
-/** Returns the number of terminal columns that a printable text occupies. */
+/** Returns how many terminal columns an escaped text occupies. ASCII takes one per character. */
 export function widthOf(text: string): number {
   return /^[ -~]*$/.test(text) ? text.length : stringWidth(text);
 }
@@ -40,10 +40,10 @@ export function widthOf(text: string): number {
 /** Truncates a printable text to `width` columns, including the ellipsis. */
 export function cut(text: string, width: number): string {
   if (widthOf(text) <= width) return text;
-  let [kept, usedWidth] = ["", 0];
+  let [prefix, usedWidth] = ["", 0];
   for (const { segment } of new Intl.Segmenter().segment(text)) {
     if ((usedWidth += widthOf(segment)) >= width) break;
-    kept += segment;
+    prefix += segment;
   }
-  return `${kept}…`;
+  return `${prefix}…`;
 }

@@ -1,5 +1,6 @@
 /**
- * Describes where a trace search did and did not look, for both the commands and the inspector.
+ * Describes which _places_ a trace search covered and missed, for the commands and the inspector. A
+ * place is a queue, a dead-letter queue, the timers or the running handlers.
  *
  * @module
  */
@@ -12,7 +13,7 @@ type Place = Pick<SearchedPlace, "kind" | "queue">;
 /** Maximum number of queues named on one line. */
 const MAX_NAMES = 8;
 
-const NOUNS: Readonly<Record<PlaceKind, string>> = {
+const PLACE_NOUNS: Readonly<Record<PlaceKind, string>> = {
   timers: "timers",
   queue: "queue",
   handlers: "running handlers",
@@ -41,10 +42,11 @@ function groupBy<T>(items: readonly T[], keyOf: (item: T) => string): T[][] {
   return [...new Set(items.map(keyOf))].map((key) => items.filter((item) => keyOf(item) === key));
 }
 
+/** Names places of one kind. `queue` is null for timers and handlers, which span all queues. */
 function describePlaces(places: readonly Place[]): string {
   const { kind, queue } = places[0]!;
-  if (queue === null) return `the ${NOUNS[kind]}`;
+  if (queue === null) return `the ${PLACE_NOUNS[kind]}`;
   const names = places.slice(0, MAX_NAMES).map((place) => `'${place.queue}'`).join(", ");
   const more = places.length > MAX_NAMES ? ` and ${number(places.length - MAX_NAMES)} more` : "";
-  return `the ${NOUNS[kind]}${places.length > 1 ? "s" : ""} ${names}${more}`;
+  return `the ${PLACE_NOUNS[kind]}${places.length > 1 ? "s" : ""} ${names}${more}`;
 }

@@ -27,13 +27,13 @@ function isCiphertext(text: string): boolean {
     return false;
   }
   // Require both upper and lower case, which rules out hex digests and single-case names.
-  return /[a-z]/.test(text) && /[A-Z]/.test(text) && !readsAsWords(text);
+  return /[a-z]/.test(text) && /[A-Z]/.test(text) && !looksLikePathOrName(text);
 }
 
 /** The probability of each character class in random Base64: lowercase, uppercase, digit, slash. */
 const PROBABILITY_IN_RANDOM = [26 / 64, 26 / 64, 10 / 64, 1 / 64] as const;
 /** In a path or name, the probability that one class (row) is followed by another (column). */
-const PROBABILITY_IN_WORDS = [
+const TRANSITION_PROBABILITY = [
   [0.8, 0.11, 0.03, 0.06],
   [0.7, 0.2, 0.06, 0.04],
   [0.07, 0.08, 0.7, 0.15],
@@ -42,9 +42,9 @@ const PROBABILITY_IN_WORDS = [
 
 /**
  * Returns true if the text is over a million times more likely to be a path or name than random
- * Base64. At that threshold, at most one ciphertext in a million is mistaken for words.
+ * Base64. At that threshold, at most one ciphertext in a million is mistaken for a path or name.
  */
-function readsAsWords(text: string): boolean {
+function looksLikePathOrName(text: string): boolean {
   if (/[+=]/.test(text)) return false;
   // Map each character to its class's index in the tables above.
   const classes = Array.from(
@@ -54,7 +54,7 @@ function readsAsWords(text: string): boolean {
   // Because of the `slice`, `classes[index]` is the class of the previous character.
   const likelihoodRatio = classes.slice(1).reduce<number>(
     (ratio, charClass, index) =>
-      ratio * PROBABILITY_IN_WORDS[classes[index]!][charClass] / PROBABILITY_IN_RANDOM[charClass],
+      ratio * TRANSITION_PROBABILITY[classes[index]!][charClass] / PROBABILITY_IN_RANDOM[charClass],
     1,
   );
   return likelihoodRatio > 1e6;
@@ -85,18 +85,19 @@ function maskValue(value: JsonValue | undefined): unknown {
 /**
  * Matches a URL's login up to the last `@`, because a password may contain unescaped characters.
  * Without a scheme, it matches `user:password@` but not an install command's `npm:name@version`.
- * When dead letters are grouped by error, the end of the password and the host may already have
- * been replaced with `<email>`, so that ends a login too.
+ * The placeholder `<email>` also ends a login, because grouping dead letters by error may already
+ * have mistaken `password@host` for an email address and replaced it.
  */
 const LOGIN = /:\/\/\S*(?:@|<email>)|(?<![^\s'"/@])(?!npm:)[^\s'"/@:]*:(?!\/\/)\S*@/g;
-/** The start of a login that is only punctuation, and stays visible: `://`, `:"` or `:`. */
+/** The punctuation at the start of a `LOGIN` match, which stays visible: `://`, `:"` or `:`. */
 const LOGIN_PUNCTUATION = /^:(?:\/\/|\\*")?/;
 /** The position before a JSON member, also in JSON that is quoted inside a string. */
-const JSON_MEMBER = /(?=[,{]\\*"[^\s"]*":)/;
+const JSON_MEMBER_BOUNDARY = /(?=[,{]\\*"[^\s"]*":)/;
 /**
- * The start of a URL in which a later `@` belongs to the path: a `file:` URL, or a web URL whose
- * host contains a dot. A host without a dot may be a token that contains a slash. A port is left
- * out of the match, because `first.last:1234/abc@` may also be a user and a password.
+ * The start of a URL in which a later `@` belongs to the path, and must not be masked as a login: a
+ * `file:` URL, or a web URL whose host contains a dot. Without a dot, the apparent host may be the
+ * start of a token that contains a slash. A port is left out of the match so that `LOGIN` still
+ * sees it, because `first.last:1234/abc@` may also be a user and a password.
  */
 const URL_WITHOUT_LOGIN =
   /\b(file:\/\/\/(?:[a-z]:(?=\/))?|https?:\/\/[\w-]+(?:\.[\w-]+)+(?:\/|(?=:\d+\/)))/i;
@@ -139,14 +140,14 @@ function tryDecode(text: string): string {
 export function redact(text: string, secrets: Iterable<string> = []): string {
   for (const secret of secrets) text = text.replaceAll(secret, "***");
   // Look for logins in each JSON member separately, so that a match cannot span several members.
-  return text.split(JSON_MEMBER).map(maskLogins).join("")
+  return text.split(JSON_MEMBER_BOUNDARY).map(maskLogins).join("")
     .replace(NAMED_SECRET, "$1***")
     .replace(QUERY_SECRET, "$1***")
     .replace(JSON_SECRET, "$1***");
 }
 
 function maskLogins(text: string): string {
-  // `split` puts the captured start of each URL at an odd index.
+  // `split` puts each `URL_WITHOUT_LOGIN` match at an odd index. Those parts are left unmasked.
   return text.split(URL_WITHOUT_LOGIN)
     .map((part, index) => index % 2 === 1 ? part : part.replace(LOGIN, maskLogin))
     .join("");

@@ -18,6 +18,7 @@ export function isWindows(): boolean {
  * and PowerShell, and otherwise PowerShell's single quotes.
  */
 export function shellWord(text: string): string {
+  // Plain words need no quotes, but a leading `@` is special in PowerShell.
   if (/^(?!@)[\w./:@-]+$/.test(text)) return text;
   if (!isWindows()) return `'${text.replaceAll("'", "'\\''")}'`;
   const isSafeInDoubleQuotes = !/["“”„$`]|%.*%|\\$/.test(text);
@@ -29,14 +30,15 @@ export function shellWord(text: string): string {
  * special characters in values with Unicode escapes, which the filter parser decodes again.
  */
 export function shellFilter(filter: string): string {
-  return shellWord(isWindows() ? parseFilter(filter).terms.map(windowsTerm).join(" ") : filter);
+  return shellWord(isWindows() ? parseFilter(filter).terms.map(toWindowsTerm).join(" ") : filter);
 }
 
-function windowsTerm({ negated, field, path, operator, values }: FilterTerm): string {
-  const sign = negated ? "-" : "";
-  if (field === "text") return sign + quoteAndEscape(values[0]!);
+/** Rebuilds one term of a filter with its values escaped. A `text` term has no field name. */
+function toWindowsTerm({ negated, field, path, operator, values }: FilterTerm): string {
+  const negation = negated ? "-" : "";
+  if (field === "text") return negation + quoteAndEscape(values[0]!);
   const name = [field, ...path.map(quoteAndEscape)].join(".");
-  return sign + name + operator + values.map(quoteAndEscape).join(",");
+  return negation + name + operator + values.map(quoteAndEscape).join(",");
 }
 
 function quoteAndEscape(value: string): string {

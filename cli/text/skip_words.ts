@@ -4,9 +4,10 @@
  * @module
  */
 
-type Reasons = Readonly<Record<string, string>>;
+/** Maps a skip reason, which is a key of a plan's `skipped` counts, to its explanation. */
+type Explanations = Readonly<Record<string, string>>;
 
-const REASONS: Reasons = {
+const EXPLANATIONS: Explanations = {
   unreadable: "not a valid envelope; export or drop them",
   tooLarge: "over the limits for a body; export or drop them",
   poison: "a complete one is sent only if a filter selects it, such as reason:poison",
@@ -21,8 +22,8 @@ const REASONS: Reasons = {
 };
 
 /** A job retry has additional reasons, and rewords some: it has no `--to` option, for example. */
-const RETRY_REASONS: Reasons = {
-  ...REASONS,
+const JOB_RETRY_EXPLANATIONS: Explanations = {
+  ...EXPLANATIONS,
   waiting: "the job is already waiting",
   running: "the job is running",
   retrying: "the job is waiting for its next attempt",
@@ -39,8 +40,8 @@ const RETRY_REASONS: Reasons = {
   noTarget: "its queue is unknown or cannot be published to, such as a Service Bus subscription",
 };
 
-/** Appends the explanation, if there is one, to a key of a plan's `skipped` counts. */
+/** Returns the skip reason, followed by its explanation in parentheses if there is one. */
 export function whySkipped(reason: string, action: string): string {
-  const reasons = action === "retry" ? RETRY_REASONS : REASONS;
-  return reason in reasons ? `${reason} (${reasons[reason]})` : reason;
+  const explanations = action === "retry" ? JOB_RETRY_EXPLANATIONS : EXPLANATIONS;
+  return reason in explanations ? `${reason} (${explanations[reason]})` : reason;
 }

@@ -16,13 +16,13 @@ export function counted(value: number, noun = "message"): string {
   return `${number(value)} ${noun}${value === 1 ? "" : "s"}`;
 }
 
-const UNITS = [["d", 86_400_000], ["h", 3_600_000], ["m", 60_000], ["s", 1_000]] as const;
+const DURATION_UNITS = [["d", 86_400_000], ["h", 3_600_000], ["m", 60_000], ["s", 1_000]] as const;
 
 /** Formats a duration in the largest unit that fits at least twice, such as `90s` or `12m`. */
 export function duration(ms: number | null | undefined): string {
   if (ms === null || ms === undefined) return "-";
-  const [unit, size] = UNITS.find(([, size]) => ms >= 2 * size) ?? UNITS[3];
-  return `${Math.floor(Math.max(0, ms) / size)}${unit}`;
+  const [unit, unitMs] = DURATION_UNITS.find(([, size]) => ms >= 2 * size) ?? DURATION_UNITS[3];
+  return `${Math.floor(Math.max(0, ms) / unitMs)}${unit}`;
 }
 
 /** Formats a handler's run time, such as `<1 ms`, `40 ms`, `2.5 s` or `12 min`. */
@@ -55,7 +55,7 @@ export function due(atMs: number | null | undefined): string {
   return remainingMs < 0 ? `${duration(-remainingMs)} ago` : `in ${duration(remainingMs)}`;
 }
 
-/** Formats a worker's state, with why it is paused or stalled: `paused (circuit open)`. */
+/** Formats a worker's state and why it is paused or stalled, such as `paused (circuit open)`. */
 export function workerState({ state, paused, stalled }: FoundWorker): string {
   const reason = paused ?? stalled?.reason;
   const name = stalled && state === "working" ? "stalled" : state;
@@ -69,15 +69,15 @@ export function statusReason({ reason, pausedUntilMs }: QueueStatus): string {
   return `${reason} The pause ends at ${utc(pausedUntilMs)} (${due(pausedUntilMs)}).`;
 }
 
-/** Reports that browsing missed about `count` messages. */
+/** Reports that browsing missed about `count` messages, because other consumers hold them. */
 export function unseenText(count: number): string {
   return `Incomplete: a worker or another operator holds about ${counted(count)} more.`;
 }
 
 /** Reports that browsing may have missed messages, on a broker that cannot count them. */
 export function unsureText(workers: number): string {
-  const who = workers === 1 ? "its worker holds" : `its ${number(workers)} workers hold`;
-  return `Possibly incomplete: the broker does not show the messages that ${who}.`;
+  const whoHolds = workers === 1 ? "its worker holds" : `its ${number(workers)} workers hold`;
+  return `Possibly incomplete: the broker does not show the messages that ${whoHolds}.`;
 }
 
 /** Describes the status of a queue that a planned change would send messages to. */
@@ -86,6 +86,6 @@ export function targetStatus({ statuses }: Plan, target: string): string {
   return `${statuses[target]!.label}. ${statuses[target]!.reason}`;
 }
 
-/** Describes the effect of removing a schedule. */
+/** The warning shown before a schedule is removed. A tick is one run of the schedule. */
 export const SCHEDULE_REMOVAL =
   "This drops its next tick and ends it in all instances, until one declares it again, as at a restart.";

@@ -13,7 +13,7 @@ import type { Site } from "../site.ts";
 import { counted, date, due, type Html, shown } from "./format.ts";
 import { layout, placeText } from "./layout.ts";
 
-/** Renders a table with each schedule's rule and its last and next run; undefined if empty. */
+/** Renders each schedule's rule and its last and next run. Returns undefined for an empty list. */
 export function scheduleList(site: Site, schedules: readonly Schedule[]): Html | undefined {
   if (schedules.length === 0) return undefined;
   const rows = schedules.map(({ name, queue, urn, nextAtMs, lastAtMs, rule }) =>
@@ -55,6 +55,7 @@ export function scheduleList(site: Site, schedules: readonly Schedule[]): Html |
   `;
 }
 
+/** "Run" opens the preview of sending the schedule's timer now. "Remove" opens `removalPage`. */
 function actionButtons(site: Site, schedule: string, queue: string): Html {
   const planUrl = site.link("plan", { queue, timers: true, schedule });
   return html`

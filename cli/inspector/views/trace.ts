@@ -16,8 +16,8 @@ import { emptyState, facts, type Frame, layout } from "./layout.ts";
 import { andMore } from "./message.ts";
 import { isTimer, stateChip, titleOf } from "./queue.ts";
 
-/** Maximum number of messages shown. The same limit applies separately to running handlers. */
-const MAX_STEPS = 200;
+/** Maximum number of messages listed and, separately, of running handlers. Jobs have no limit. */
+const MAX_STEPS_PER_KIND = 200;
 
 /** Wraps `content` in the trace page for `id`. `live` makes the page refresh itself. */
 export function tracePage(site: Site, id: string, content: Html, live?: Frame["live"]): Html {
@@ -33,7 +33,7 @@ export function tracePage(site: Site, id: string, content: Html, live?: Frame["l
   return layout(site, { title: "Trace", parents: [], ...(live && { live }) }, page);
 }
 
-/** Renders the self-refreshing page that is shown while the search is in progress. */
+/** Renders the search's progress. The page reloads by itself once the search has finished. */
 export function searchingPage(
   site: Site,
   id: string,
@@ -55,41 +55,41 @@ export function searchingPage(
  * Renders a search's results, with messages oldest first, and the places that it skipped (`gaps`).
  * If nothing was found, it also lists the places that were searched.
  *
- * @param current The message whose page embeds this list, if any.
+ * @param pageMessage Set if the list is part of a message's page. That message is highlighted.
  */
-export function traceList(site: Site, result: FindResult, current?: FoundMessage): Html {
+export function traceList(site: Site, result: FindResult, pageMessage?: FoundMessage): Html {
   const { messages, running, jobs = [] } = result;
   const total = messages.length + running.length + jobs.length;
   const paragraphs = (texts: readonly string[]): Html | undefined =>
     texts.length === 0
       ? undefined
       : html`${texts.map((text) => html`<p>${errorText(new Error(text), 1_000)}</p>`)}`;
-  const gapsFact = ["Not searched", paragraphs(gapLines(result))] as const;
+  const gapsRow = ["Not searched", paragraphs(gapLines(result))] as const;
   if (total === 0) {
-    const places = facts([["Searched", paragraphs(searchedLines(result))], gapsFact]);
+    const coverage = facts([["Searched", paragraphs(searchedLines(result))], gapsRow]);
     const nothingFound = emptyState("search", "Nothing found", NOT_FOUND);
-    return html`${nothingFound}<section class="card">${places}</section>`;
+    return html`${nothingFound}<section class="card">${coverage}</section>`;
   }
   const steps = [
     ...jobs.map((job) => jobStep(site, job)),
-    ...running.slice(0, MAX_STEPS).map((handler) => handlerStep(site, handler)),
-    ...messages.slice(0, MAX_STEPS).map((message) => {
-      // If browsing has side effects, cache the message so that its link can show it.
+    ...running.slice(0, MAX_STEPS_PER_KIND).map((handler) => handlerStep(site, handler)),
+    ...messages.slice(0, MAX_STEPS_PER_KIND).map((message) => {
+      // If browsing has side effects, cache the message so that its page need not browse again.
       site.remember(message);
-      const isCurrent = message.ref === current?.ref && message.queue === current.queue;
-      return messageStep(site, placeOfMessage(site, result, message), message, isCurrent);
+      const isCurrent = message.ref === pageMessage?.ref && message.queue === pageMessage.queue;
+      return messageStep(site, findListPlace(site, result, message), message, isCurrent);
     }),
   ];
   const gapsSection = result.gaps.length > 0 &&
-    (current ? facts([gapsFact]) : html`<section class="card">${facts([gapsFact])}</section>`);
+    (pageMessage ? facts([gapsRow]) : html`<section class="card">${facts([gapsRow])}</section>`);
   return html`<ol class="trace">${steps}</ol>${andMore(total - steps.length)}${gapsSection}`;
 }
 
 /**
- * Returns the list that a link to the message must open. The inspector addresses a dead-letter
- * queue by its work queue, so look for a work queue whose dead-letter queue holds the message.
+ * Returns the list (a queue, its dead letters or its timers) that a link to the message must name.
+ * Links address a dead-letter queue by its work queue, so that work queue has to be looked up.
  */
-function placeOfMessage(site: Site, { searched, gaps }: FindResult, message: FoundMessage): Place {
+function findListPlace(site: Site, { searched, gaps }: FindResult, message: FoundMessage): Place {
   if (isTimer(message)) return { queue: message.queue, dead: false, timers: true };
   const workQueue = [...searched, ...gaps].find(({ kind, queue }) =>
     kind === "queue" && site.nameOf({ queue: queue!, dead: true }) === message.queue

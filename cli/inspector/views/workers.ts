@@ -18,7 +18,7 @@ import { minuteChart, type Span } from "./minute_chart.ts";
 import { NUMBERS_MS, pause as liveSwitch } from "./overview.ts";
 import { targetQuery } from "./pause.ts";
 
-/** The user's choice of what the page shows. */
+/** The queue filter and the chart period that the user has selected. */
 export interface WorkersView {
   /** The only queue to show; undefined for all queues. */
   readonly queue: string | undefined;
@@ -32,14 +32,14 @@ const MAX_RUNNING_LISTED = 5;
 /** Wraps `content` in the self-refreshing workers page. */
 export function workersPage(site: Site, { queue, span }: WorkersView, content: Html): Html {
   const title = queue ? `Workers of ${shown(queue)}` : "Workers";
-  const tab = (tabSpan: Span): Html =>
+  const spanTab = (tabSpan: Span): Html =>
     html`
       <a href="${site.link("workers", { queue, span: tabSpan })}"
         aria-current="${tabSpan === span ? "page" : "false"}">Last ${tabSpan}</a>
     `;
   const page = html`
     <div class="heading"><h1>${title}</h1>${liveSwitch()}</div>
-    <nav class="tabs" aria-label="Time of the charts">${tab("hour")}${tab("day")}</nav>
+    <nav class="tabs" aria-label="Time of the charts">${spanTab("hour")}${spanTab("day")}</nav>
     <div id="workers" data-live>${content}</div>
   `;
   return layout(site, { title, parents: [], live: { everyMs: NUMBERS_MS } }, page);
@@ -88,20 +88,20 @@ function pauseAgeAndReason(site: Site, { sinceMs, reason }: Pause): Html {
   return html`${ago(sinceMs, site.now())}${reason ? `: ${shown(reason)}` : "."}`;
 }
 
-/** Renders a Pause or Resume button, unless the inspector is read-only. `null` means all queues. */
+/** Renders Pause or Resume, unless the inspector is read-only. A null `queue` means all queues. */
 function pauseLink(site: Site, queue: string | null, isPaused: boolean): Html | undefined {
   if (site.options.write !== true) return undefined;
   const href = site.link(isPaused ? "resume" : "pause", targetQuery(queue));
-  const name = queue === null ? "all" : html`<span class="unseen">${shown(queue)}</span>`;
+  const targetLabel = queue === null ? "all" : html`<span class="unseen">${shown(queue)}</span>`;
   return isPaused
-    ? html`<a class="button primary" href="${href}">${icon("play")}Resume ${name}</a>`
-    : html`<a class="button" href="${href}">${icon("stop")}Pause ${name}</a>`;
+    ? html`<a class="button primary" href="${href}">${icon("play")}Resume ${targetLabel}</a>`
+    : html`<a class="button" href="${href}">${icon("stop")}Pause ${targetLabel}</a>`;
 }
 
 function workCard(site: Site, { span }: WorkersView, work: QueueWork): Html {
   const { queue, pause, workers, silent = [], minutes } = work;
-  // `pause` may be the pause of all queues, which this card's button does not resume.
-  const ownPause = pause?.queue === null ? null : pause;
+  // A pause whose `queue` is null applies to all queues, and this card's button cannot resume it.
+  const queuePause = pause?.queue === null ? null : pause;
   const table = html`
     <table class="rows workers">
       <thead>
@@ -125,9 +125,9 @@ function workCard(site: Site, { span }: WorkersView, work: QueueWork): Html {
         <div class="meta">
           <h2><a class="title" href="${site.link("messages", { queue })}">${shown(queue)}</a></h2>
           ${pause && html`<span class="chip ready">paused</span>`}
-          ${ownPause && html`<span class="quiet">${pauseAgeAndReason(site, ownPause)}</span>`}
+          ${queuePause && html`<span class="quiet">${pauseAgeAndReason(site, queuePause)}</span>`}
         </div>
-        ${pauseLink(site, queue, ownPause !== null)}
+        ${pauseLink(site, queue, queuePause !== null)}
       </div>
       ${minuteChart(minutes, span, site.now())}
       ${workers.length + silent.length > 0
@@ -137,26 +137,27 @@ function workCard(site: Site, { span }: WorkersView, work: QueueWork): Html {
   `;
 }
 
-/** `isPaused` refers to the queue. `isSilent` marks a worker that has stopped reporting. */
+/** `isPaused` is true if the queue is paused, and `isSilent` if the worker stopped reporting. */
 function workerRow(site: Site, worker: FoundWorker, isPaused: boolean, isSilent = false): Html {
   const { name, group, sinceMs, state, paused, stalled, runningCount, concurrency } = worker;
-  const idLink = (id: string): Html | string =>
+  const traceLink = (id: string): Html | string =>
     id && html`<a href="${site.link("trace", { id, queue: worker.queue })}">${shown(id)}</a>`;
-  const running = worker.running.slice(0, MAX_RUNNING_LISTED).map((handler) =>
+  const runningItems = worker.running.slice(0, MAX_RUNNING_LISTED).map((handler) =>
     html`
       <li class="line">
         ${duration(site.now() - handler.sinceMs)}, attempt ${count(handler.attempt)}:
-        <code>${shown(handler.urn)} ${idLink(handler.messageId)}</code>
+        <code>${shown(handler.urn)} ${traceLink(handler.messageId)}</code>
       </li>
     `
   );
-  const unlisted = runningCount - running.length;
+  const unlistedCount = runningCount - runningItems.length;
   const stateText = isSilent
     ? `silent for ${duration(site.now() - worker.seenAtMs)}`
     : workerState(worker);
-  // A tone is the CSS class that colours the state's chip.
-  const liveTone = state === "working" && !stalled ? "inFlight" : "warn";
-  const tone = isSilent ? "warn" : paused === "manual" ? "ready" : liveTone;
+  // The CSS class colours the state's chip. `paused` holds a reason, and "manual" means a requested
+  // pause, which is not a fault. A worker confirms its queue's pause by reporting that reason.
+  const activeChipClass = state === "working" && !stalled ? "inFlight" : "warn";
+  const chipClass = isSilent ? "warn" : paused === "manual" ? "ready" : activeChipClass;
   return html`
     <tr>
       <th scope="row">
@@ -165,11 +166,11 @@ function workerRow(site: Site, worker: FoundWorker, isPaused: boolean, isSilent 
           sinceMs,
           site.now(),
         )}</span>
-        <ul class="quiet">${running}${unlisted > 0 &&
-          html`<li>and ${count(unlisted)} more</li>`}</ul>
+        <ul class="quiet">${runningItems}${unlistedCount > 0 &&
+          html`<li>and ${count(unlistedCount)} more</li>`}</ul>
       </th>
       <td data-label="State">
-        <span class="chip ${tone}">${shown(stateText)}</span>
+        <span class="chip ${chipClass}">${shown(stateText)}</span>
         ${isPaused && paused !== "manual" && html`<p class="quiet">pause not confirmed</p>`}
       </td>
       <td class="number" data-label="Running">${count(runningCount)} of ${count(concurrency)}</td>

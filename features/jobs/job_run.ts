@@ -124,8 +124,8 @@ export class JobRun {
 
   /**
    * Starts storing the state and progress periodically, and checking for a cancel. It also checks
-   * whenever this process writes the record through the same store. Returns a function that stops
-   * both the polling and the listening.
+   * whenever this process writes the record through the same companion. Returns a function that
+   * stops both the polling and the listening.
    */
   follow(): () => void {
     const { messageId } = this.#ctx;

@@ -51,7 +51,7 @@ export class JobWorker {
   readonly #retention: Retention;
   /** Keyed by `runOf(ctx)`, which stays the same object when a plugin copies the context. */
   readonly #jobRuns: WeakMap<object, JobRun> = new WeakMap();
-  /** `onFinalFailure` may run twice for a delivery, and by then the id may belong to a new job. */
+  /** `onFinalFailure` may run again for a delivery, and by then the id may belong to a new job. */
   readonly #deliveriesWithStoredFailure: WeakSet<object> = new WeakSet();
   #hasLastReadFailed = false;
   readonly #retryingContexts: Set<object> = new Set();

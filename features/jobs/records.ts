@@ -9,8 +9,8 @@
  * Each write is a compare-and-swap on the version. `replace` tries once, and `change` retries.
  *
  * Concurrent requests are batched into one call of the store. But some stores choose a tenant's
- * database by the async context, so they batch only requests with the same `batchKey`, which can be
- * any object. Code that polls records sleeps with `nextPoll` or `sleepUntilAligned`, so that its
+ * database by the async context, so for them only requests with the same `batchKey` (any object)
+ * are batched. Code that polls records sleeps with `nextPoll` or `sleepUntilAligned`, so that its
  * requests are concurrent and can be batched.
  *
  * @module

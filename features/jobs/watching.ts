@@ -3,7 +3,7 @@
  *
  * A new job may finish quickly, so it first gets _early_ reads, at short and growing intervals.
  * Then the watcher joins the client's shared poll (`Records.nextPoll`), and later skips every
- * second poll. A write by this process through the same store wakes the watcher immediately.
+ * second poll. A write by this process through the same companion wakes the watcher immediately.
  *
  * @module
  */

@@ -57,8 +57,8 @@ export interface ScheduleRecord extends Schedule {
   /** When an instance last confirmed that declaration. */
   readonly seenAtMs: number;
   /**
-   * When an instance last wrote the record after finding it declared differently, lost or ended.
-   * Instances with a different declaration may still have been running at that time.
+   * The last write by an instance that has ever seen a different declaration, or that found the
+   * record lost or ended. Instances with a different declaration may still have been running then.
    */
   readonly contestedAtMs?: number | undefined;
   /** Set by `unschedule`. The record stays for a day, so instances can tell this from data loss. */

@@ -16,7 +16,7 @@ import type { Timer } from "./timer.ts";
 /** The result of a publish, with one outcome for each message, in order. */
 export interface BatchResult {
   readonly outcomes: readonly PublishOutcome[];
-  /** True if the broker did not answer in time, so that no particular message is at fault. */
+  /** True if the broker was unreachable or did not answer, so no single message is at fault. */
   readonly isOutage: boolean;
 }
 

@@ -181,7 +181,7 @@ export class Retries {
       }
       // A `ClaimedError` means the idempotency claim or lease is taken, maybe by a dead worker.
       // A `consume` cannot wait for it to expire, and a copy would hide the crash, so leave the
-      // message with the broker. `floor` is the broker's own count of deliveries.
+      // message with the broker. `floor` is the broker's own count of earlier deliveries.
       const mayHaveCrashed = crashes > 0 ||
         (floor > 0 && (returnCounts || brokerCount === "beside"));
       if (mayHaveCrashed && isA(outcome.error, ClaimedError)) return false;

@@ -78,7 +78,7 @@ export function identityOf(body: Uint8Array): { id: string; version: string } | 
   });
 }
 
-/** Returns the changes that set an id's version counter (remove, then add) to outdate retries. */
+/** Returns changes that set an id's version counter (remove, then add), outdating lower ranks. */
 export function outdating(id: string, version: string): CounterChange[] {
   const key = counterKeyOf(id);
   return [{ key, by: null }, { key, by: rankOf(version) }];

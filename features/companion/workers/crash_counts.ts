@@ -88,8 +88,8 @@ export class CrashCounts {
   }
 
   /**
-   * Removes a delivery's counters after an ack, retry or dead letter. Otherwise the message will
-   * return, so this only undoes what the delivery has added.
+   * Removes a delivery's counters after an `ack`, `retry` or `deadLetter` settlement. Otherwise
+   * the message may return, so this only undoes what the delivery has added.
    *
    * @param settlement Undefined if the delivery was lost.
    * @returns A promise for the store's update, or undefined if the delivery was not counted.

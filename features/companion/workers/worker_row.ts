@@ -25,9 +25,9 @@ export const MAX_ROW_URNS = 20;
 export interface UrnWork {
   /** The message type that these statistics cover. */
   readonly urn: string;
-  /** The number of handler calls that returned. */
+  /** The number of attempts whose handler returned. */
   readonly handled: number;
-  /** The number of handler calls that threw, plus attempts that failed for lack of a handler. */
+  /** The number of attempts whose handler threw, or that failed because the URN had no handler. */
   readonly failed: number;
   /** The median duration of the last 15 runs. Absent if no handler has run. */
   readonly typicalMs?: number;
@@ -151,9 +151,9 @@ export interface WorkerQueue extends Pick<QueueHealth, "queue" | "state" | "paus
   readonly runningCount: number;
   /** Up to 20 of those messages, longest-running first. */
   readonly running: readonly RunningMessage[];
-  /** The number of handler calls that have returned since the worker started. */
+  /** The number of attempts whose handler has returned since the worker started. */
   readonly handled: number;
-  /** The number of handler calls that have thrown since the worker started. */
+  /** The number of attempts whose handler has thrown since the worker started. */
   readonly failed: number;
   /** Statistics on recent attempts. Older releases omit it. */
   readonly recent?: RecentWork;

@@ -270,7 +270,7 @@ function withTarget(bq: BabelQueue, line: Line, queue: string): TargetedLine {
     : { ...line, queue, uncountable: fault.problem };
 }
 
-/** Groups lines into batches. A batch is full at `size` lines or at `MAX_BATCH_BYTES`. */
+/** Groups lines into batches. A batch is full at `maxLines` lines or at `MAX_BATCH_BYTES`. */
 async function* inBatches(
   lines: AsyncIterable<TargetedLine>,
   maxLines: number,

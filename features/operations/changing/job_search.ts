@@ -82,7 +82,8 @@ const CLOCK_SKEW_MS = 60_000;
 
 /**
  * The length of the _last-day span_. With a `keepMs` of up to a day, finished jobs expire within
- * it. An unfinished job falls in it only on its record's last day, so such a search reads it last.
+ * it. An unfinished job falls in it only on its record's last day, so a search for unfinished jobs
+ * reads this span last.
  */
 const LAST_DAY_MS = 86_400_000 + CLOCK_SKEW_MS;
 const LAST_DAY_SPAN = 2;

@@ -53,7 +53,7 @@ export class RetryChoice {
     this.#scope = scope;
   }
 
-  /** Decides on the letters that match the user's filter, and on the failed parts of parents. */
+  /** Decides on letters that match the filter, and on the failed parts of parents among them. */
   async choose(letters: readonly Letter[]): Promise<void> {
     // The filter may match an old failure of a job, and only the job's other letters reveal that.
     // So decide on all letters of each wanted job, and then discard the unwanted letters.

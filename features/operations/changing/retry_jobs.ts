@@ -147,7 +147,7 @@ export async function planRetryJobs(
   const skipped = new Map<string, number>(letters.unseen > 0 ? [["unseen", letters.unseen]] : []);
   for (const reason of choice.skipped.values()) tally(skipped, reason);
   const writer = new RetryWriter(bq, records, retries, browseOptions);
-  // `apply` receives from the dead-letter queue, unless the broker can remove peeked messages.
+  // If the broker cannot remove peeked messages, `apply` must receive from the dead-letter queue.
   const queueToReceiveFrom = removesInPlace(bq.transport) ? undefined : source;
   return {
     action: "redrive",

@@ -28,7 +28,10 @@ export interface Letter
   /** The work queue on which the message failed. */
   readonly queue: string;
   readonly failedAtMs: number;
-  /** True if it has `dead_letter.failed_at`, which the broker's own dead-lettering does not add. */
+  /**
+   * True if it has `dead_letter.failed_at`. The broker's own dead-lettering does not add that, so
+   * another failure would then look the same.
+   */
   readonly isDated: boolean;
   /** True if it matches the user's id, URN and filter. */
   readonly isWanted: boolean;

@@ -141,7 +141,7 @@ export class Examined {
     return timeOrNull(this.#metaField(DUE_MEMBER));
   }
 
-  /** The time from which a filter's `age` counts. Republishing the message does not change it. */
+  /** When a filter's `age` counts from. Republishing keeps it, so a peek and a receive agree. */
   get atMs(): number | null {
     return this.deadLetter?.failedAtMs ?? this.createdAtMs;
   }

@@ -23,7 +23,7 @@ export interface LineLook extends LineRange {
 
 /** Returns true if `queue` is named like the dead-letter queue of some queue. */
 export function isDeadLetterQueue({ internals }: BabelQueue, queue: string): boolean {
-  // The dead-letter queue of the empty name is just the suffix.
+  // For the empty name this gives the suffix, or the whole name of a shared dead-letter queue.
   const suffix = internals.deadLetterQueueOf("");
   return internals.deadLetterQueueOf(queue.slice(0, -suffix.length)) === queue;
 }

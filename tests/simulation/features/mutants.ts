@@ -12,8 +12,8 @@ export const FEATURE_MUTANTS: readonly SimulationMutant[] = [
     name: "lets capped keys overfill the look-ahead together, as 0.8.0 did",
     file: "features/companion/fair/key_room.ts",
     symbol: "KeyRoom.add",
-    text: `this.#buffered++`,
-    instead: `this.#buffered = 0`,
+    text: `this.#totalBuffered++`,
+    instead: `this.#totalBuffered = 0`,
     seed: 2_000_029,
   },
 ];

@@ -183,7 +183,7 @@ async function runInTransaction<Client>(
     await runWithConflictRetries(ctx, snapshot.isComplete, tryOnce);
   } catch (error) {
     const isConnectionFault = lastTx?.lost === true || (isReadOnly(error) && !isInstruction(error));
-    // A transaction that could not begin is always an outage. An outage uses no attempt.
+    // Unless the signal aborted, a failure to begin is an outage. An outage uses no attempt.
     const isOutage = lastTx === undefined ||
       (isConnectionFault && incrementConnectionFaults(ctx) <= MAX_CONNECTION_FAULTS);
     if (signal.aborted || !isOutage) throw error;

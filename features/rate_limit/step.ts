@@ -14,7 +14,7 @@ import { integer, refuseOption } from "../../internal/util/option_checks.ts";
 export const MAX_NAME_BYTES = 255;
 /**
  * A limit stores about this many entries at most, each a group of starts that expire together. If
- * `max` is larger, start times are rounded up, so a start may count 0.1 % of `perMs` longer.
+ * `max` is larger, start times are rounded up, so a start counts up to 0.1 % of `perMs` longer.
  */
 const MAX_ENTRIES = 1_000;
 /** Periods and pauses are capped at this (over 300 years), so that times stay exact integers. */

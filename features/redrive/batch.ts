@@ -39,7 +39,7 @@ export interface Move {
   readonly to: string;
   /** The dead letter's body before the reset. */
   readonly body: Uint8Array;
-  /** The replay marker, a header that makes the handler skip its side effects. `""` for none. */
+  /** The replay marker, a header that lets the handler skip its side effects. `""` for none. */
   readonly marker: string;
   /** On Kafka and Pulsar, sends the message to every group, not only the one where it failed. */
   readonly everyGroup?: boolean | undefined;

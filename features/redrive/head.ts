@@ -18,7 +18,7 @@ const MAX_HELD_BYTES = 8 * MAX_BATCH_BYTES;
 /** Brokers take back messages that are held too long, so a pass stops holding after this time. */
 const MAX_HELD_MS = 60_000;
 
-/** Options for a pass that will probably need only the first few messages of its queue. */
+/** Options for a pass that will probably need only the first few dead letters of its queue. */
 export interface Few {
   /** The number of messages after which the pass expects to end. */
   readonly expected: number;

@@ -88,7 +88,7 @@ export class BrokerConnection {
   /** The latest connection error. It is cleared when the connection comes up. */
   #lastError: Error | undefined;
   #blockedReason: string | undefined;
-  /** True if retrying cannot fix the latest failure, so calls fail immediately until a connect. */
+  /** True if retrying cannot fix the latest failure. It is cleared when the connection comes up. */
   #isFatal = false;
   /** True if any redial since the last loss failed fatally. Later redials then wait the longest. */
   #hadFatalRedial = false;

@@ -169,7 +169,7 @@ interface OpenTransport extends SourceSetup {
    * acknowledgements use the separate `receiving` connection.
    */
   readonly publishing: ConnectionWithQueues;
-  /** Sends the user's publishes on its own channel, so they never delay retries or dead letters. */
+  /** Sends the user's publishes. Retries and dead letters bypass its backlog on another channel. */
   readonly publishes: Publisher;
   readonly books: ReadonlySet<Book<Arrived>>;
   readonly sources: WeakMap<Book<Arrived>, RabbitmqSource>;

@@ -147,8 +147,8 @@ export class Settles {
    */
   async #commitNacksOfEarlierConsumers(): Promise<void> {
     for (;;) {
-      const firstTag = this.#nacks[0]?.fields.consumerTag;
-      const count = this.#nacks.findIndex(({ fields }) => fields.consumerTag !== firstTag);
+      const firstConsumer = this.#nacks[0]?.fields.consumerTag;
+      const count = this.#nacks.findIndex(({ fields }) => fields.consumerTag !== firstConsumer);
       if (count < 0) return;
       // The flags are `upTo` (false) and `requeue` (true).
       for (const message of this.#nacks.splice(0, count)) this.#channel.nack(message, false, true);

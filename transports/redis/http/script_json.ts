@@ -34,7 +34,7 @@ export function toEvalCommand({ script, keys, args }: ScriptCall): string[] {
   try {
     return buildEval(script.source, args.map(argumentText));
   } catch {
-    // A raw message body is not valid UTF-8. Throwing would also fail the call's other timers.
+    // A raw message body may be invalid UTF-8. Throwing would also fail the call's other timers.
     return buildEval(RESTORE_BYTES_LUA + script.source, args.map(toLatin1String));
   }
 }

@@ -28,7 +28,10 @@ import {
   type ScriptCall,
 } from "../client.ts";
 
-/** A reserved job. Its member comes from the script's reply and is never rebuilt. Contract: R18. */
+/**
+ * A reserved job. Its member comes from the script's reply, and is never rebuilt from the parsed
+ * message. Contract: R18.
+ */
 export interface Reserved {
   readonly delivery: Delivery;
   /** End of the lease, in Unix milliseconds; Infinity without a lease. */

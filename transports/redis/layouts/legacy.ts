@@ -116,7 +116,7 @@ function toListElement(message: Outgoing): Uint8Array {
 function createPublish(readyKey: string): QueueLayout["publish"] {
   return (messages) => {
     const elements = messages.map(toListElement);
-    // `frame` returns the body itself if it is not UTF-8, in which case the headers are lost.
+    // `frame` returns the body itself if it is not UTF-8, or if none of the headers is usable.
     const dropsHeaders = messages.some((message, index) =>
       elements[index] === message.body && hasHeaders(message)
     );

@@ -236,7 +236,7 @@ function zsetQueue(
  *
  * - `s` (spliced): only the member. `lowered` restores the job by decrementing its `attempts`.
  * - `c` (re-encoded by cjson): the job, then the member.
- * - `k` (kept unchanged) or `p` (poison, or undecodable): one value, both the job and the member.
+ * - `k` (kept unchanged) or `p` (poison: undecodable): one value, both the job and the member.
  */
 function toReservations(
   queue: string,

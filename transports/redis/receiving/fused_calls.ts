@@ -35,7 +35,7 @@ interface CombinedCall {
 
 /**
  * Sends the script calls of one subscription. A settlement is queued until a microtask flushes it,
- * unless an earlier reserve includes it in its call. Nothing is retried here, and a failure rejects
+ * unless a reserve is sent first and carries it. Nothing is retried here, and a failure rejects
  * with the Redis client's own error.
  */
 export class FusedCalls {

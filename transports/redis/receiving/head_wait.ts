@@ -14,7 +14,8 @@ import type { Reserved } from "../layouts/layout.ts";
 
 /**
  * Maximum duration of one wait. After each wait, the worker tries to reserve (take) jobs, which
- * also recovers expired leases. That is two commands in this time, the same as a polling worker.
+ * also recovers expired leases. An idle worker thus sends two commands in this time, the same as a
+ * polling worker.
  */
 const MAX_WAIT_MS = 2_000;
 /** The first and the longest backoff after a wake-up that yielded no job. */

@@ -87,7 +87,7 @@ export class TokenWait {
         if (errorKindOf(error) !== "full") throw error;
       });
       void connection.call(["EXPIRE", cancelKey, CANCEL_KEY_TTL_SECONDS], key).catch(() => {});
-      // Wait for `BLPOP` to return, or for the push to fail, which would leave it blocked.
+      // Wait for `BLPOP` to return, unless the push fails for a reason other than memory.
       await sleep(clock, CANCEL_TIMEOUT_MS, Promise.race([pending, push.then(() => pending)]));
     }
     if (this.#pendingWait !== undefined) this.close();

@@ -56,7 +56,7 @@ export interface TopicPartition {
 
 /** A partition and an offset in it. */
 export interface PartitionOffset extends TopicPartition {
-  /** The offset of the next record to read. In a commit, it is the last handled offset plus 1. */
+  /** The offset of the next record to read. In a commit, it is where the group resumes. */
   readonly offset: bigint;
 }
 

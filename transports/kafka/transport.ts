@@ -249,7 +249,7 @@ async function listen(state: OpenState, book: Book<ReceivedBatch>): Promise<Kafk
   );
   const source = new KafkaSource(book, state);
   await source.start();
-  // A snapshot subscription browses a dead-letter topic, which has no retry tiers to check.
+  // A snapshot subscription reads a dead-letter topic, which has no retry tiers to check.
   if (!book.options.snapshot) void warnAboutTopics(state, queue);
   return source;
 }

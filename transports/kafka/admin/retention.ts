@@ -17,7 +17,7 @@ const CHECKED_SETTINGS = [
 ];
 
 /**
- * Returns a warning for each setting of a topic that can lose records, or that cannot be checked.
+ * Warns of retention and leader election settings that can lose records, and of unreported ones.
  *
  * @param role Selects the rule for `retention.ms`. The `work` topic, which workers consume, should
  *   keep at least the default, and dead letters should stay forever. A `tier`, in which retries

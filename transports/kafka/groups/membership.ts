@@ -110,7 +110,7 @@ export class Membership {
       this.#commitsDrained = undefined;
     },
   });
-  /** Measures how long the cluster has been denying access. Any fetch result resets it. */
+  /** Measures how long the cluster has been denying access. Fetched records reset it. */
   readonly #refusals: Refusals;
   readonly #logChanges: LogChanges = new LogChanges((message) =>
     this.#setup.warnOfTopicChange?.(message)

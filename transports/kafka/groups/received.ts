@@ -43,8 +43,8 @@ import {
 import { Tenure } from "./tenure.ts";
 
 /**
- * After two crashes close together, every record waits for a note that covers it. If a partition
- * may have several records in flight, one note covers up to this many.
+ * For one commit window after two crashes close together, each record waits for a note that covers
+ * it. If a partition may have several records in flight, one note covers up to this many.
  */
 const RECORDS_NOTED_PER_COMMIT = 16;
 
@@ -292,8 +292,7 @@ export class ReceivedRecords {
       return this.#prepareDelivery(suspectState) ? this.#deliverNext(suspectState) : undefined;
     }
     for (let remaining = this.#rotation.length; remaining > 0; remaining--) {
-      const state = this
-        .#rotation[this.#cursor = (this.#cursor + 1) % this.#rotation.length]!;
+      const state = this.#rotation[this.#cursor = (this.#cursor + 1) % this.#rotation.length]!;
       if (this.#prepareDelivery(state)) return this.#deliverNext(state);
     }
     return undefined;
@@ -404,7 +403,7 @@ export class ReceivedRecords {
     if (!advances && (tenure === undefined || hasNoOwnNote || text === tenure.written)) {
       return undefined;
     }
-    // `written` is the note that the broker has. It is unknown while a commit is in flight.
+    // `written` is the note of the last accepted or abandoned commit, and undefined during one.
     const setWritten = (written: string | undefined): void => {
       if (tenure !== undefined) tenure.written = written;
     };

@@ -11,8 +11,8 @@
  *    the suspect's crash count, in case the worker dies.
  * 4. Commits normally lag behind deliveries, so the record that caused a crash may lie beyond the
  *    noted reach. After two crashes close together, the next owner is therefore _careful_: it
- *    commits a note before each delivery, until it has delivered one _commit window_ of records
- *    (as many as a worker may deliver beyond its last commit).
+ *    delivers only records that a note already covers, until it has delivered one _commit window_
+ *    of records (as many as a worker may deliver beyond its last commit).
  *
  * @module
  */
@@ -135,7 +135,7 @@ export class Tenure {
 
   /**
    * Makes the next note name this holder and reach past `nextOffset`, or past `lastOffset` if the
-   * worker is careful. Returns true if that needs a new commit, and false if one was requested.
+   * worker is careful. Returns true if that needs a new commit, false if already requested.
    */
   request(nextOffset: bigint, lastOffset: bigint): boolean {
     if (this.#isHolder && nextOffset < this.#reach) return false;
@@ -145,7 +145,7 @@ export class Tenure {
   }
 
   /**
-   * Allows deliveries, once the commit of a note with this `reach` has succeeded or been given up.
+   * Allows deliveries, once a note with this `reach` has been committed, or cannot be.
    * A careful worker may then deliver the records below `reach`, and any other worker all records.
    */
   allow(reach: bigint = this.#reach): void {

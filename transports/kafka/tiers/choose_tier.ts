@@ -19,6 +19,7 @@ export const DEFAULT_RETRY_TIERS_MS: readonly number[] = Object.freeze([
   1_800_000,
 ]);
 
+/** A retry tier: a topic on which every record waits for the same delay. */
 export interface Tier {
   /** The tier's number, starting at 1. */
   readonly number: number;

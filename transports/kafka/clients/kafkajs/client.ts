@@ -229,7 +229,7 @@ export class Kafkajs implements KafkaClient {
         high: BigInt(high),
       }));
       if (skipLeaderless) return ranges;
-      // `fetchTopicOffsets` is patched to omit leaderless partitions, so a gap reveals one.
+      // The admin clients are patched to omit leaderless partitions, so a gap reveals one.
       const count = await partitionsOf(admin, topic) ?? 0;
       for (let partition = 0; ranges.length < count && partition < count; partition++) {
         if (ranges.some((range) => range.partition === partition)) continue;

@@ -23,8 +23,8 @@ import { Sockets } from "./sockets.ts";
 interface RetryOptions {
   readonly initialRetryTime: number;
   readonly maxRetryTime: number;
-  /** Jitter, as a fraction of the wait. Only kafkajs's own retrier applies it. */
   readonly multiplier: number;
+  /** Jitter, as a fraction of the wait. Only kafkajs's own retrier applies it. */
   readonly factor: number;
   readonly retries: number;
 }

@@ -132,9 +132,9 @@ export function addressTo(copy: PulsarOutgoing, addressee: Addressee): PulsarOut
 }
 
 /**
- * Builds the message with which a tool redrives or restores `original`. The result keeps the
- * original's mark if it is a `verbatim` copy, or goes to the topic that the mark names. With
- * `everyGroup`, which addresses every subscription, it never keeps the mark. Contract: P11a.
+ * Builds the message for a publish that derives from `original`, as in a redrive or a restore. It
+ * keeps the original's mark if it is a `verbatim` copy, or goes to the topic that the mark names.
+ * With `everyGroup`, which addresses every subscription, it never keeps the mark. Contract: P11a.
  *
  * @param markPrefix The prefix shared by all marks of the target topic.
  */

@@ -561,7 +561,7 @@ export class PulsarSource implements Source<Arrival> {
     const { publisher } = this.#setup;
     const isStillOurs = await this.#book.write(entry, queue, async (signal) => {
       if (queue === this.#book.queue) {
-        // Let a pending check of the original's partition finish before the copy is written.
+        // If the topic was deleted and created again, the copy must wait for its new subscription.
         const partitionCheck = this.#partitionWatch.check(entry.handle.received);
         if (partitionCheck !== undefined) await firstOf(partitionCheck, signal);
         return await publisher.publish(queue, [message], signal);

@@ -83,7 +83,7 @@ export function refusalOfPutBack(
 }
 
 function hasField(message: AmqpOutgoing, field: string): boolean {
-  // An already encoded message has only a body and this library's metadata, not broker fields.
+  // Only a new message is already encoded, so it has inherited none of the broker's fields.
   if (message instanceof Uint8Array) return false;
   return field.startsWith("m.")
     ? message.message_annotations?.[field.slice("m.".length)] !== undefined

@@ -407,7 +407,7 @@ export class CrashNotes {
   }
 
   /**
-   * Applies `changes` to the stored crash counts, and refreshes `#crashCounts` from the result.
+   * Applies `countChanges` to the stored crash counts, and refreshes `#crashCounts` from them.
    * Returns the ids of the transports that are recorded as being in a solo run.
    */
   #reviseCounts(

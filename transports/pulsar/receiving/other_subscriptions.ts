@@ -17,7 +17,7 @@ const LIST_TIMEOUT_MS = 5_000;
 export class OtherSubscriptions {
   readonly #admin: Admin;
   readonly #context: TransportContext;
-  /** Absent until a queue passes a check, "alone" after that, and "warned" once one has failed. */
+  /** Absent until a queue passes a check, then "alone", and "warned" once a later check fails. */
   readonly #stateByQueue: Map<string, "alone" | "warned"> = new Map();
 
   constructor(admin: Admin, context: TransportContext) {

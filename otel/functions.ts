@@ -160,8 +160,8 @@ function truncateError(error: Error): Error {
  * Calls `run` and then ends the span. An error is recorded and rethrown, but a deferral does not
  * count as a failure. Contract: C240.
  *
- * @param message The message, if `run` publishes one. It becomes `unsent` if another instance has
- *   already stored the same tick of a schedule. The span is then never ended, so never exported.
+ * @param message The message, if `run` publishes one. It becomes `unsent` if it proves needless, as
+ *   for a job that already exists. The span is then never ended, so it is never exported.
  */
 export async function runAndEndSpan<T>(
   conventions: Conventions,

@@ -34,7 +34,7 @@ export interface Batch extends OutboxClaim {
 
 /** The results of a batch so far. The relay removes each row from its list when it marks it. */
 export interface Outcome {
-  /** Identifies the claim, so that the store updates only rows that this relay still owns. */
+  /** Identifies the claim, so that a failure or release affects only rows that it still owns. */
   readonly token: string;
   /** Ids of the rows that the broker has confirmed. */
   readonly published: string[];
@@ -45,7 +45,7 @@ export interface Outcome {
    * sent during an outage, or failed together with other rows and were not resent alone.
    */
   readonly untried: string[];
-  /** Set if a publish failed because of a broker outage. */
+  /** Set if a publish failed because of a broker outage, or was uncertain and blamed on no row. */
   outage?: Error;
   /** Set if `markFinishedRows` rejected while the batch was still in flight. */
   markError?: Error;

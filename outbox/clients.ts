@@ -26,7 +26,7 @@ import { batchClientName } from "./batch_clients.ts";
 /** Calls `wake` for notifications on a PostgreSQL channel. Resolves when it stops listening. */
 export type Listen = (channel: string, wake: () => void, signal: AbortSignal) => Promise<void>;
 
-/** The members by which drivers are recognised. Only a `SqlRunner` has `dialect`. */
+/** The members by which drivers are recognised. A plain driver has no `dialect`. */
 interface DriverShape {
   readonly dialect?: unknown;
   readonly query?: unknown;

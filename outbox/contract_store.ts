@@ -32,7 +32,7 @@ export class ContractStore implements LeasingOutboxStore {
   readonly #clock: Clock;
   /** When each leased or failed row is due again, by `Clock.elapsed`. `Infinity` means parked. */
   readonly #dueAtMs: Map<string, number> = new BoundedMap(MAX_TRACKED_ROWS);
-  /** Leased, delayed or parked rows in the last fetch. The next fetch asks for that many extra. */
+  /** Rows in the last fetch that were not due. The next claim fetches that many extra. */
   #notDueCount = 0;
   /**
    * Row limit of the next claim. `fetchUnpublished` takes a row count but no byte limit, so this is

@@ -358,7 +358,7 @@ export class OutboxRelay {
       if (failure === undefined || signal.aborted) continue;
       if (isFatal(failure)) fatalError = failure;
       else {
-        // A read-only database suggests a failover. Retry sooner, to reach the new primary.
+        // A read-only database suggests a failover, and an early retry may reach the new primary.
         const maxWaitMs = isReadOnly(failure) ? MAX_READ_ONLY_WAIT_MS : undefined;
         const waitMs = backOffMs(failureStreak, this.#client.random(), maxWaitMs);
         this.#reportBlocked(failure, waitMs);

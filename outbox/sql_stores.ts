@@ -69,7 +69,7 @@ function createStore(
   const plainRunner = runnerOf(dialect, client);
   const isDriverClient = plainRunner !== client; // `runnerOf` returns a runner unchanged.
   // An executor is a runner that can also start transactions. Executors of one SQLite database wait
-  // for each other, which keeps the relay's statements out of the application's transactions.
+  // for each other, which keeps the relay's statements out of `executor.transaction()`.
   const runner: SqlRunner = isDriverClient && dialect === "sqlite"
     ? sqliteExecutor(client as SqliteDatabase)
     : plainRunner;

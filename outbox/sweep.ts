@@ -74,7 +74,7 @@ export class Sweep {
   #cursor = "0";
   /** Width of the next window during a scan, or 0 when not scanning. */
   #scanWidth = 0;
-  /** Grows with each skipped row, and shrinks with claims and time. At 0, the cursor rewinds. */
+  /** Grows with skipped rows, and shrinks with claims and time. At 0 or less, `next` rewinds. */
   #rereadDebt = 0;
   #lastClaimMs = 0;
   /** True if no claim has completed since the search started from the oldest row. */

@@ -69,7 +69,7 @@ const ROLE_CHECK_INTERVAL_MS = 2_500;
 const STATE_POLL_INTERVAL_MS = 250;
 /** After this long without a reply, the connection is probed before the next write. */
 const SILENCE_BEFORE_PROBE_MS = 10_000;
-/** A login that is refused for this long is fatal, unless a function supplies the credentials. */
+/** A login refused for this long on reconnects is fatal, unless credentials rotate. */
 const LOGIN_REFUSAL_TIMEOUT_MS = 30_000;
 
 const CLOSED_MESSAGE = "the connection is closed";

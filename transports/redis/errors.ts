@@ -155,9 +155,9 @@ export function isTransient(error: unknown): boolean {
 }
 
 /**
- * Returns true if a settlement (acknowledging or requeuing a message) that a script refused should
- * be retried while the worker still holds the message's lease. When the server is out of memory, a
- * settlement that writes a message fails instead, so that the worker can decide what to do. Only
+ * Returns true if a settlement (such as an acknowledgement) that a script refused should be retried
+ * while the worker still holds the message's lease. When the server is out of memory, a settlement
+ * that writes a message fails instead, so that the worker can decide what to do. Only
  * acknowledgements are retried then.
  */
 export function settlesLater(errorText: string, writesMessage: boolean): boolean {

@@ -110,7 +110,7 @@ const DIGIT_NINE = 0x39;
 const ATTEMPTS_KEY = ',"attempts":';
 const CLOSE_BRACE = 0x7d;
 
-/** Returns true if a body ends in `,"attempts":N}`, like every body that this library encodes. */
+/** Returns true if a body ends in `,"attempts":N}`, like every envelope from our codec. */
 export function endsInCount(body: Uint8Array): boolean {
   const lastIndex = body.length - 1;
   let digitsStart = lastIndex;

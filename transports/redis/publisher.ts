@@ -65,7 +65,7 @@ const UNSENT: SendState = { sent: false };
 export interface PublishConnection {
   /** True if a command can be sent now. */
   readonly up: boolean;
-  /** How often the client has disconnected. After that, it may resend commands by itself. */
+  /** Counts the disconnects of a user's client, which may then resend commands by itself. */
   readonly interruptions?: number;
   /** Sends a publish command, and resolves when the write is confirmed. */
   store(command: Command): Promise<unknown>;

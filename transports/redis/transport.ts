@@ -260,7 +260,7 @@ function memoizePerQueue<T>(create: (queue: string) => T): (queue: string) => T 
 /**
  * Creates a transport for the `bq` command. It accepts the same URLs as {@linkcode redis}.
  *
- * @param url A `redis://` or `rediss://` URL, with any options in its query.
+ * @param url A `redis://` or `rediss://` URL. Its query may set some of the options.
  * @returns The transport, not yet connected.
  * @throws {BabelQueueError} `invalid_option`. The message never contains a password.
  * @internal Exported for the packages of this library.

@@ -52,8 +52,8 @@ export interface Connection {
   readonly ended: AbortSignal;
   /**
    * Reports that a request timed out, so the connection may be dead. Reconnects if no delivery is
-   * unsettled. Otherwise it does nothing, because reconnecting would lose the message locks; if the
-   * connection is dead, `watchForSilence` will notice.
+   * unsettled. Otherwise it does nothing, because reconnecting would lose the message locks.
+   * `watchForSilence` still notices a dead connection, unless the user owns the client.
    */
   suspect(cause: Error): void;
   destroy(): void;

@@ -110,8 +110,9 @@ function buildNativeMessage(outgoing: Outgoing, baseTarget: Write): NativeMessag
 
 /**
  * Duplicate detection drops a message whose id it has seen, so only the first publish uses
- * `meta.id`. `writeIdOf` gives a dead letter and its redrive an id derived from `meta.id`. Any
- * other copy, or a message whose id is too long, gets a random id. Contract: A4.
+ * `meta.id`. `writeIdOf` gives a dead letter and its redrive an id derived from `meta.id`. A stored
+ * delayed message may bring its own. Otherwise, or if it is too long, the id is random.
+ * Contract: A4.
  */
 function chooseMessageId(outgoing: Outgoing, projection: Projection | null, target: Write): string {
   const id = writeIdOf(outgoing, projection?.messageId ?? "") ?? "";

@@ -77,7 +77,7 @@ interface SenderLink {
 }
 
 export class Publisher {
-  /** The error that is delaying sends, if any. It becomes the cause if a message times out. */
+  /** The error that is delaying sends, if any. It is the cause if an unsent message times out. */
   obstacle: unknown;
   readonly #queue: string;
   /** Completes the error message "Cannot …". */

@@ -223,7 +223,7 @@ class OpenBus {
     this.#publishWindow = new PublishWindow({
       closed,
       limits: ROUND_LIMITS,
-      // To keep order, a failed message also fails the later ones of its publish call and session.
+      // To keep order, a failure also fails the later unsent messages of its call and session.
       unitOf: ({ sessionId }) => sessionId,
       send: (queue, batch) => this.#getOrCreatePublisher(queue).send(batch, closed),
       obstacleOf: (queue) => this.#publishers.get(queue)?.obstacle,

@@ -30,7 +30,7 @@ const MAX_QUEUES_PER_PAGE = 100;
 const DESCRIPTION_TIMEOUT_MS = 10_000;
 /** How long the service asks a throttled client to wait. */
 const THROTTLE_RETRY_DELAY_MS = 2_000;
-const MAX_THROTTLE_RETRIES = 10;
+const MAX_THROTTLE_RETRIES_PER_PAGE = 10;
 
 /**
  * Peeks at up to `max` of an entity's messages in sequence order, starting at `fromSequence`.
@@ -59,7 +59,7 @@ export async function* browse(
         });
       page = await firstOf(peekRequest, ended);
     } catch (error) {
-      if (kindOf(error) !== "throttled" || ++throttleCount > MAX_THROTTLE_RETRIES) {
+      if (kindOf(error) !== "throttled" || ++throttleCount > MAX_THROTTLE_RETRIES_PER_PAGE) {
         throw connectionError(`peek at '${entity}'`, error);
       }
       await context.clock.sleep(THROTTLE_RETRY_DELAY_MS, connection.current?.ended);

@@ -25,7 +25,7 @@ import { isMissingQueue } from "../errors.ts";
 
 /** The longest retention that SQS allows: 14 days. */
 const MAX_RETENTION_SECONDS = 1_209_600;
-/** The SQS default: 4 days. Only a work queue with a shorter retention gets a warning. */
+/** The SQS default: 4 days. A work queue gets a warning only if its retention is shorter. */
 const DEFAULT_RETENTION_SECONDS = 345_600;
 
 /** Checks each queue's RedrivePolicy, dead-letter queue and retention, and then the local clock. */

@@ -65,7 +65,7 @@ export class Batches<Action extends BatchAction> {
   readonly #options: BatchOptions<Action>;
   readonly #pending: { readonly entry: Entry<Action>; readonly resolve: () => void }[] = [];
   #requestsInFlight = 0;
-  /** The number of requests in flight that are younger than `SLOW_REQUEST_MS`, retries included. */
+  /** The number of requests in flight whose first attempt began within `SLOW_REQUEST_MS`. */
   #recentRequests = 0;
 
   constructor(options: BatchOptions<Action>) {

@@ -52,7 +52,7 @@ export function fifoIds(
   const isFirstPublish = outgoing.from === undefined && outgoing.recordOf === undefined &&
     outgoing.timer?.writeId === undefined;
   if (options.contentBasedDeduplication && isFirstPublish) return { MessageGroupId };
-  // `writeIdOf` gives `meta.id`, or `<meta.id>:<failed_at>` for a dead letter or its redrive.
+  // A first publish uses `meta.id`, and a dead letter or its redrive `<meta.id>:<failed_at>`.
   const id = writeIdOf(outgoing, projection?.messageId ?? "") ?? "";
   return { MessageGroupId, MessageDeduplicationId: isFifoId(id) ? id : randomId() };
 }

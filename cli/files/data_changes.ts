@@ -96,7 +96,7 @@ export async function changeOf(
       for (const [keys, value, rawText] of assignments) {
         if (
           !warnedPaths.has(keys) &&
-          isAccidentalNumber(keys.reduce(getOwnMember, data), value, rawText)
+          mayBeMeantAsString(keys.reduce(getOwnMember, data), value, rawText)
         ) {
           warnedPaths.add(keys);
           const path = keys.join(".");
@@ -121,7 +121,7 @@ export async function changeOf(
  * Returns true if `--set` produces a number where the user may have meant a string: the field was a
  * string, or it was not a number and parsing changes the text, as when `1.10` becomes `1.1`.
  */
-function isAccidentalNumber(oldValue: unknown, value: unknown, rawText: string): boolean {
+function mayBeMeantAsString(oldValue: unknown, value: unknown, rawText: string): boolean {
   if (typeof value !== "number" && typeof value !== "bigint") return false;
   return typeof oldValue === "string" ||
     (typeof oldValue !== "number" && String(value) !== rawText);

@@ -170,7 +170,7 @@ export function addWriting(app: Hono, site: Site): void {
 
   app.get("/job", requireWriteOption, async (c) => {
     const trackedPlan = site.plans.get(c.req.query("id") ?? "");
-    // After a trial that has sent messages, look up what has happened to each one (its "fate").
+    // After a trial of anything but a drop, look up what has happened to each message (its "fate").
     const showsFates = trackedPlan.isTrial && trackedPlan.report !== undefined &&
       trackedPlan.plan.action !== "drop";
     return c.html(planPage(site, trackedPlan, showsFates ? await fatesOf(site, trackedPlan) : []));

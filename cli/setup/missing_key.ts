@@ -10,7 +10,7 @@ import { type Cipher, protect, sensitivePaths } from "@bq/core/gdpr";
 import { definitionProvider, type JsonSchema } from "@bq/core/schema";
 import type { Session } from "./session.ts";
 
-/** Warns if `data` has a field marked for encryption. Call it only if there is no cipher. */
+/** Warns if `data` has a field marked for encryption. Call only if the config cannot encrypt. */
 export async function warnOfMissingKey(
   session: Session,
   urn: string,

@@ -280,7 +280,8 @@ export class Session {
    * 1. `--companion`.
    * 2. `BQ_COMPANION`, unless `BQ_URL` names a broker other than the one in use.
    * 3. The config's companion, unless the config (or failing that, `BQ_URL`) names another broker.
-   * 4. The default companion on the broker's server (`true`), if `guessCompanion` was called.
+   *    `companion: true` applies to any broker that can host a companion.
+   * 4. The default companion (`true`), if `guessCompanion` was called and the broker can host it.
    */
   async #resolveCompanion(
     config: Config,

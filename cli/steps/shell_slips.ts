@@ -87,7 +87,7 @@ function checkFilterIsIntact({ io, out }: Session, filter: string): void {
   }
 }
 
-/** Refuses leftover quotes in a value that would be written to messages, and otherwise warns. */
+/** Refuses leftover quotes in `--set` and `--header`, and only warns for other options. */
 function reportSingleQuotes({ out }: Session, { long }: Option): void {
   if (long === "--set" || long === "--header") {
     throw new UsageError(`Cannot use ${long}: ${SINGLE_QUOTES}`);

@@ -23,7 +23,7 @@ import { withCompanionHint } from "../text/companion_hint.ts";
 import { type Proposal, showPlan, VERBS } from "./show_plan.ts";
 import { counted } from "../text/words.ts";
 
-/** The flags that all commands that change messages have in common. */
+/** The flags that {@linkcode write} reads. Not every command offers all of them. */
 export interface WriterOptions extends Range {
   readonly where?: string | undefined;
   readonly yes?: true | undefined;

@@ -24,6 +24,7 @@ export interface Shown extends Omit<FoundMessage, "body" | "key" | "cursor"> {
   readonly bytes: number;
   /** When the message is due. Set only for a _timer_, a delayed message in the companion store. */
   readonly dueAtMs?: number;
+  /** Set only for a timer. */
   readonly cancelable?: boolean;
   /** Why workers have stopped trying to send the timer, if they have. */
   readonly parked?: string;

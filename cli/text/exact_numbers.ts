@@ -21,7 +21,7 @@ export function isExactNumber(value: unknown): boolean {
 }
 
 /**
- * Returns a copy of `data` for printing, in which each rounded number has its original digits from
+ * Returns `data`, for printing only, with each rounded number restored to its original digits from
  * `body`. A number that was changed since it was parsed from `body` is left as it is.
  */
 export function withExactNumbers(data: JsonObject, body: Uint8Array): JsonObject {

@@ -23,7 +23,10 @@ export function printable(text: string): string {
   return text.replace(CONTROL_CHARACTERS, escapeControl);
 }
 
-/** Serialises a value as JSON, with a `bigint` as a number and an error as its message. */
+/**
+ * Serialises a value as JSON, with a `bigint` as a number and an error as its message. Pass the
+ * result through `printable` before writing it to a terminal.
+ */
 export function jsonText(value: unknown, indent?: number): string {
   const { rawJSON } = JSON as unknown as { rawJSON(text: string): unknown };
   return JSON.stringify(value, (_, member) => {

@@ -6,7 +6,7 @@
 
 import type { QueueStatus } from "@bq/core/operations";
 
-/** Returns true if the status has a remedy (`cure`) and is not intentional (`planned`). */
+/** Returns true if the status needs action (it has a `cure`) and is not intentional (`planned`). */
 export function isProblem({ cure, planned }: QueueStatus): boolean {
   return cure !== undefined && !planned;
 }

@@ -115,9 +115,9 @@ export function overviewPage(
   emptyReasons: readonly string[],
   schedules: Html | undefined,
 ): Html {
-  const deadLetterQueueCount = rows.filter(({ deadLetters }) => deadLetters).length;
+  const countWithDeadLetters = rows.filter(({ deadLetters }) => deadLetters).length;
   const summary = counted(rows.length, "queue") +
-    (deadLetterQueueCount ? `, ${deadLetterQueueCount} with dead letters` : "");
+    (countWithDeadLetters ? `, ${countWithDeadLetters} with dead letters` : "");
   const rank = ({ status, further, error, deadLetters }: QueueWithStatus): number => {
     const isInTrouble = error || [status, ...further].some(isProblem);
     return isInTrouble ? 0 : status.planned ? 1 : deadLetters ? 2 : 3;

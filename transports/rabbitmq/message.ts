@@ -27,7 +27,7 @@ import {
   type Settlement,
 } from "@bq/core/transport";
 import type { RabbitHeaders, RabbitMessage, RabbitProperties } from "./client.ts";
-import { routedToOf } from "./routed_to.ts";
+import { routedToOf } from "./receiving/routed_to.ts";
 
 /** The headers that the contract defines for the projection and for delays. Contract: Q1, Q5. */
 const CONTRACT_HEADERS: ReadonlySet<string> = /* @__PURE__ */ new Set([
@@ -43,7 +43,7 @@ const CONTRACT_HEADERS: ReadonlySet<string> = /* @__PURE__ */ new Set([
  * as a dead-letter cycle.
  *
  * Two of this library's headers match too, because a copy must not inherit their old values:
- * `bq-deliveries` (the original's delivery count) and `bq-routed-to` (see `routed_to.ts`).
+ * `bq-deliveries` (the original's delivery count) and `bq-routed-to` (see `receiving/routed_to.ts`).
  */
 const BROKER_HEADER_PATTERN =
   /^(CC|BCC|x-death|x-(first|last)-death-.*|x-delivery-count|x-acquired-count|bq-(deliveries|routed-to))$/;

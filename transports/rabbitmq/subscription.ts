@@ -76,7 +76,7 @@ import { type Draft, Publication } from "./publishing/publication.ts";
 import type { Publisher } from "./publisher.ts";
 import { PullConsumer } from "./receiving/pull.ts";
 import { PushConsumer } from "./receiving/push.ts";
-import { routedToOf, withRoutedTo } from "./routed_to.ts";
+import { routedToOf, withRoutedTo } from "./receiving/routed_to.ts";
 
 /**
  * Maximum time that a retry waits in this process if the broker cannot delay it. The message stays

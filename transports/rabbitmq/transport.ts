@@ -62,7 +62,12 @@ import { fromNative, REWRITE_CHANGES } from "./receiving/original.ts";
 import { rabbitmqPolicy } from "./policy.ts";
 import { Publication } from "./publishing/publication.ts";
 import { Publisher } from "./publisher.ts";
-import { carriedRoutedTo, routedToIfReturning, routedToOf, withRoutedTo } from "./routed_to.ts";
+import {
+  carriedRoutedTo,
+  routedToIfReturning,
+  routedToOf,
+  withRoutedTo,
+} from "./receiving/routed_to.ts";
 import { renewToken } from "./connecting/token_renewal.ts";
 import { type ConnectionWithQueues, RabbitmqSource, type SourceSetup } from "./subscription.ts";
 import { toolSupport } from "./admin/tool_support.ts";
@@ -321,7 +326,7 @@ function toPublication(transport: OpenTransport, queue: string, message: Outgoin
 /**
  * Returns the queue to which an exchange once routed a message that is being imported, put back,
  * moved, or released by the companion (`timer`). A later dead letter names that queue, so that a
- * redrive sends the message there. See `routed_to.ts`.
+ * redrive sends the message there. See `receiving/routed_to.ts`.
  */
 function findRoutedQueue(
   target: string,

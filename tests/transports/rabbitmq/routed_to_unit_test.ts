@@ -7,7 +7,7 @@
 
 import assert from "node:assert/strict";
 import type { RabbitHeaders } from "../../../transports/rabbitmq/client.ts";
-import { routedToOf } from "../../../transports/rabbitmq/routed_to.ts";
+import { routedToOf } from "../../../transports/rabbitmq/receiving/routed_to.ts";
 import { test } from "../../fixtures/harness.ts";
 
 interface Case {

@@ -9,7 +9,7 @@ import { type BrokerCause, isBytes, type Original } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import type { RabbitHeaders, RabbitMessage, RabbitProperties } from "../client.ts";
 import { deathOf, verbatimProperties } from "../message.ts";
-import { withRoutedTo } from "../routed_to.ts";
+import { withRoutedTo } from "./routed_to.ts";
 
 /** Tells an operator what a message loses when a tool browses it, which republishes it. */
 export const REWRITE_CHANGES: string =

@@ -13,7 +13,7 @@
  */
 
 import { HEADER_ROUTED_TO } from "@bq/core/transport";
-import type { RabbitHeaders, RabbitMessage, RabbitProperties } from "./client.ts";
+import type { RabbitHeaders, RabbitMessage, RabbitProperties } from "../client.ts";
 
 /**
  * Returns the queue to which an exchange routed a message, or undefined if it was published

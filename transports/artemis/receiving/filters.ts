@@ -9,7 +9,7 @@
  * @module
  */
 
-import { ConnectionError, type TransportContext } from "@bq/core/transport";
+import { ConnectionError, isBytes, type TransportContext } from "@bq/core/transport";
 import type { AmqpOutgoing } from "../client.ts";
 import type { CopyTarget, CopyTargets } from "./copy_targets.ts";
 
@@ -84,7 +84,7 @@ export function refusalOfPutBack(
 
 function hasField(message: AmqpOutgoing, field: string): boolean {
   // Only a new message is already encoded, so it has inherited none of the broker's fields.
-  if (message instanceof Uint8Array) return false;
+  if (isBytes(message)) return false;
   return field.startsWith("m.")
     ? message.message_annotations?.[field.slice("m.".length)] !== undefined
     : message.application_properties?.[field] !== undefined;

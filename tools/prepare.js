@@ -17,9 +17,9 @@ import process from "node:process";
 const NESTED_INSTALL_VARIABLE = "BQ_INSTALLS_WORKSPACES";
 
 const { env } = process;
-const { npm_command: command, npm_execpath: npmPath } = env;
+const { npm_command: npmCommand, npm_execpath: npmPath } = env;
 
-// npm sets this variable only in its temporary clone, where it is safe to rewrite files.
+// npm's package fetcher, pacote, sets this only in the temporary clone, which is safe to rewrite.
 const isInNpmClone = env["_PACOTE_NO_PREPARE_"] !== undefined;
 // In its temporary clone, pnpm finds npm's lock file and therefore installs with npm. It passes
 // its `strict_dep_builds` setting to that npm process.
@@ -31,12 +31,13 @@ if (isInNpmClone || isInPnpmClone) {
   compileInPlace();
 } else if (
   npmPath !== undefined &&
-  command !== undefined &&
-  ["ci", "install", "install-ci-test", "install-test"].includes(command) &&
+  npmCommand !== undefined &&
+  ["ci", "install", "install-ci-test", "install-test"].includes(npmCommand) &&
   env["npm_config_local_prefix"] === process.cwd() &&
   env[NESTED_INSTALL_VARIABLE] === undefined
 ) {
-  const installCommand = command.includes("ci") ? "ci" : "install";
+  // A developer is installing in this checkout (`local_prefix` is the project that npm installs).
+  const installCommand = npmCommand.includes("ci") ? "ci" : "install";
   const args = [npmPath, installCommand, "--workspaces", "--include-workspace-root"];
   const nestedEnv = { ...env, [NESTED_INSTALL_VARIABLE]: "1" };
   const { status } = spawnSync(process.execPath, args, { stdio: "inherit", env: nestedEnv });

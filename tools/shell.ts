@@ -17,10 +17,10 @@ export interface Finished {
   readonly seconds: number;
 }
 
-/** Options for {@linkcode run}. */
 export interface RunOptions {
   /** Defaults to the repository root. */
   readonly cwd?: string;
+  /** Variables to set in addition to the inherited environment. */
   readonly env?: Record<string, string>;
   /** How long the program may run before it is killed. Defaults to 10 minutes. */
   readonly timeoutMs?: number;
@@ -31,9 +31,9 @@ export const root: string = fileURLToPath(new URL("..", import.meta.url)).replac
 
 // The tools parse the output of child processes, so it must be free of color codes. `FORCE_COLOR`
 // overrides `NO_COLOR`, and has no value that Deno, Bun and Node all read as "off", so remove it.
-const FORCE_COLOR_ACCESS = { name: "env", variable: "FORCE_COLOR" } as const;
-if (globalThis.Deno?.permissions.querySync(FORCE_COLOR_ACCESS).state === "granted") {
-  Deno.env.delete(FORCE_COLOR_ACCESS.variable);
+const FORCE_COLOR_PERMISSION = { name: "env", variable: "FORCE_COLOR" } as const;
+if (globalThis.Deno?.permissions.querySync(FORCE_COLOR_PERMISSION).state === "granted") {
+  Deno.env.delete(FORCE_COLOR_PERMISSION.variable);
 }
 
 /** How long a program that has timed out may keep printing between SIGTERM and SIGKILL. */
@@ -71,13 +71,13 @@ export async function run(
     let hasExited = false;
     const status = child.status.finally(() => hasExited = true);
     forceStop.signal.addEventListener("abort", () => hasExited || child.kill("SIGKILL"));
-    const [out, err] = await Promise.all(
+    const [stdout, stderr] = await Promise.all(
       [child.stdout, child.stderr].map((stream) => readText(stream, forceStop.signal)),
     );
     const { code } = await status;
-    const output = `${out}${err}` +
+    const output = `${stdout}${stderr}` +
       (timeout.signal.aborted ? `\nkilled after ${timeoutMs} ms\n` : "");
-    return { code, output, stdout: out ?? "", seconds: elapsedSeconds() };
+    return { code, output, stdout: stdout ?? "", seconds: elapsedSeconds() };
   } catch (error) {
     if (!(error instanceof Deno.errors.NotFound)) throw error;
     return { code: 127, output: `${program}: not found\n`, stdout: "", seconds: elapsedSeconds() };
@@ -107,11 +107,11 @@ export function deno(args: readonly string[], options: RunOptions = {}): Promise
   return run(Deno.execPath(), args, options);
 }
 
-/** Prints the problems and exits with code 1. If there are none, prints `success` and returns. */
-export function report(problems: readonly string[], success: string): void {
+/** Prints the problems and exits with code 1. If there are none, prints `successMessage`. */
+export function report(problems: readonly string[], successMessage: string): void {
   for (const problem of problems) console.error(problem);
   if (problems.length > 0) Deno.exit(1);
-  console.log(success);
+  console.log(successMessage);
 }
 
 /** The fields of `deno.json` that the tools read. */
@@ -137,10 +137,10 @@ export interface Package {
 /** Returns every package of the repository, starting with the root package, `@bq/core`. */
 export function packages(): Package[] {
   const rootPackage = readPackage("");
-  const members = (rootPackage.config.workspace ?? []).map((path) =>
+  const memberFolders = (rootPackage.config.workspace ?? []).map((path) =>
     path.replace(/^\.\/|\/$/g, "")
   );
-  return [rootPackage, ...members.map((path) => readPackage(`${path}/`))];
+  return [rootPackage, ...memberFolders.map((path) => readPackage(`${path}/`))];
 }
 
 function readPackage(folder: string): Package {

@@ -23,6 +23,7 @@ report(problems, `${allPackages.length} packages, ${exportCount} exports, ${file
 function checkPackage(pkg: Package): void {
   const { config, folder, entries } = pkg;
   const addProblem = (problem: string): void => void problems.push(`${config.name}: ${problem}`);
+  // An entry is a file, or a folder if it ends in `/`. The default, `""`, is the whole package.
   const include = (config.publish?.include ?? [""]).map((entry) => folder + entry);
   const isPublished = (path: string): boolean =>
     include.some((entry) =>

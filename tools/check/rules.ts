@@ -12,7 +12,7 @@
 import { filesIn } from "../files.ts";
 import { report, root } from "../shell.ts";
 
-const RULE_BOOK = "docs/contract/";
+const RULE_BOOK_FOLDER = "docs/contract/";
 const SOURCE_FOLDERS: readonly string[] = [
   "core",
   "runtime",
@@ -26,14 +26,14 @@ const SOURCE_FOLDERS: readonly string[] = [
 
 const problems: string[] = [];
 const rules = readRuleBook();
-const sources = SOURCE_FOLDERS.flatMap((
+const sourcePaths = SOURCE_FOLDERS.flatMap((
   folder,
 ) => [...filesIn(folder, ".ts"), ...filesIn(folder, ".lua")]);
-const citedByCode = findCitations(sources, extractComments);
+const citedByCode = findCitations(sourcePaths, extractComments);
 const citedByTests = findCitations(filesIn("tests", ".ts"), (text) => text);
 for (const [rule, files] of citedByCode) {
   if (!rules.has(rule)) {
-    problems.push(`${files[0]} cites ${rule}, which ${RULE_BOOK} does not explain`);
+    problems.push(`${files[0]} cites ${rule}, which ${RULE_BOOK_FOLDER} does not explain`);
   }
 }
 
@@ -47,8 +47,9 @@ report(
 );
 
 /**
- * Maps each rule in the book to the file that defines it, in the book's order. Records a problem if
- * a rule is defined twice or spans several lines.
+ * Maps each rule to the chapter (file) that defines it, in the book's order. A definition is a list
+ * item or table row that starts with the rule's number in bold. Records a problem if a rule is
+ * defined twice or spans several lines.
  */
 function readRuleBook(): Map<string, string> {
   const chapterByRule = new Map<string, string>();
@@ -57,27 +58,28 @@ function readRuleBook(): Map<string, string> {
       problems.push(`${path}: write ${rule} on one line, so that a search prints all of it`);
     }
     for (const [, rule = ""] of read(path).matchAll(/^(?:- |\| )\*\*([A-Z]\d+[a-z]?)\*\*/gm)) {
-      const earlier = chapterByRule.get(rule);
-      if (earlier !== undefined) problems.push(`${path}: ${rule} stands in ${earlier} already`);
-      chapterByRule.set(rule, path.slice(RULE_BOOK.length));
+      const chapter = chapterByRule.get(rule);
+      if (chapter !== undefined) problems.push(`${path}: ${rule} stands in ${chapter} already`);
+      chapterByRule.set(rule, path.slice(RULE_BOOK_FOLDER.length));
     }
   }
   return chapterByRule;
 }
 
 /**
- * Maps each cited rule to the files that cite it. A range such as `R10–R16` cites every rule in it.
- * A rule that starts with T counts only directly after "Contract: ".
+ * Maps each cited rule to the files that cite it. A citation is a series letter, a number and an
+ * optional suffix letter. A range such as `R10–R16` cites every rule in it. The T series
+ * (conformance testing) counts only directly after "Contract: ".
  */
 function findCitations(
   paths: readonly string[],
-  textToSearch: (text: string) => string,
+  selectText: (text: string) => string,
 ): Map<string, string[]> {
   const filesByRule = new Map<string, string[]>();
   for (const path of paths) {
     const cited = new Set<string>();
     for (
-      const match of textToSearch(read(path)).matchAll(
+      const match of selectText(read(path)).matchAll(
         /\b([CGMRQKXSAP]|(?<=Contract: )T)(\d+)([a-z]?)(?:[–-]\1(\d+))?\b/g,
       )
     ) {
@@ -92,8 +94,8 @@ function findCitations(
 
 /** Returns the rules in a range. The numbering has gaps, so only defined rules are included. */
 function rulesInRange(letter: string, first: number, last: number): string[] {
-  const all = Array.from({ length: Math.max(0, last - first + 1) }, (_, n) => letter + (first + n));
-  return all.filter((rule) => rules.has(rule));
+  const ids = Array.from({ length: Math.max(0, last - first + 1) }, (_, n) => letter + (first + n));
+  return ids.filter((rule) => rules.has(rule));
 }
 
 /** Returns the comments of a TypeScript or Lua file, which is where source files cite rules. */
@@ -103,8 +105,8 @@ function extractComments(source: string): string {
 
 function renderTable(): string {
   const rows = [...rules].map(([rule, chapter]) =>
-    `| [${rule}](${chapter}) | ${linkTo(citedByCode.get(rule))} | ${
-      linkTo(citedByTests.get(rule))
+    `| [${rule}](${chapter}) | ${renderLinks(citedByCode.get(rule))} | ${
+      renderLinks(citedByTests.get(rule))
     } |`
   );
   return `
@@ -114,7 +116,7 @@ ${rows.join("\n")}
 `;
 }
 
-function linkTo(paths: readonly string[] = []): string {
+function renderLinks(paths: readonly string[] = []): string {
   return paths.map((path) => `[${path}](../../${path})`).join(", ");
 }
 

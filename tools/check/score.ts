@@ -1,8 +1,8 @@
 /**
  * `deno task score`: computes each package's score on the JSR registry, and fails if a point is
- * missing. It covers the points that depend on the repository. The others (provenance, description
- * and supported platforms) are set on JSR. It also fails if public docs cite a contract rule
- * number.
+ * missing. It covers the points that depend on the repository; provenance, description and
+ * supported platforms are set on JSR. It also fails if a public doc comment cites a numbered rule
+ * of the BabelQueue contract (`docs/contract/`), such as C45.
  *
  * @module
  */
@@ -17,7 +17,8 @@ interface Declaration {
   readonly def?: { readonly hasBody?: boolean };
 }
 
-interface Documentation {
+/** The output of `deno doc --json` for one entry point. */
+interface EntryPointDocs {
   readonly module_doc?: { readonly doc?: string };
   readonly symbols: readonly {
     readonly name: string;
@@ -29,7 +30,7 @@ interface Documentation {
  * Matches a citation of the contract, such as C45, with up to 50 preceding characters for context.
  * It skips a number in quotes or backticks, which is a value, and S3, which is the AWS service.
  */
-const RULE_NUMBER = /[^"]{0,50}(Contract: |(?<![`"])\b(?!S3\b)[CGMRQKXSAP]\d{1,3}[a-z]?\b)/g;
+const RULE_CITATION = /[^"]{0,50}(Contract: |(?<![`"])\b(?!S3\b)[CGMRQKXSAP]\d{1,3}[a-z]?\b)/g;
 
 const problems: string[] = [];
 const totals: string[] = [];
@@ -39,19 +40,19 @@ report(problems, totals.join("\n"));
 async function scorePackage({ config, folder, entries }: Package): Promise<void> {
   let points = 0;
   let maxPoints = 0;
-  const award = (worth: number, earned: number, criterion: string): void => {
-    maxPoints += worth;
+  const award = (max: number, earned: number, criterion: string): void => {
+    maxPoints += max;
     points += earned;
-    console.log(`${earned} of ${worth}  ${criterion}`);
-    if (earned < worth) problems.push(`${config.name} misses ${worth - earned}: ${criterion}`);
+    console.log(`${earned} of ${max}  ${criterion}`);
+    if (earned < max) problems.push(`${config.name} misses ${max - earned}: ${criterion}`);
   };
 
   const docs = await Promise.all(entries.map(([, path]) => readDocumentation(path)));
   // Drop file URLs, which can look like citations: an umlaut in a path is encoded as `%C3…`.
   const publicDocsText = JSON.stringify(docs).replaceAll(/"file:[^"]*"/g, '""');
-  for (const [cited] of publicDocsText.matchAll(RULE_NUMBER)) {
+  for (const [citation] of publicDocsText.matchAll(RULE_CITATION)) {
     problems.push(
-      `${config.name} shows a rule number to its users: '${cited}'; cite it below the doc comment`,
+      `${config.name} shows a rule number to its users: '${citation}'; cite it below the doc comment`,
     );
   }
   const mainDoc = docs[entries.findIndex(([name]) => name === ".")]?.module_doc?.doc ?? "";
@@ -85,18 +86,18 @@ async function scorePackage({ config, folder, entries }: Package): Promise<void>
   totals.push(`${config.name}: ${points} of the ${maxPoints} points that the repository decides`);
 }
 
-async function readDocumentation(path: string): Promise<Documentation> {
+async function readDocumentation(path: string): Promise<EntryPointDocs> {
   const { code, stdout, output } = await deno(["doc", "--json", path]);
   if (code !== 0) throw new Error(`Cannot read the documentation of '${path}': ${output}`);
-  const [node] = Object.values<Documentation>(JSON.parse(stdout).nodes);
+  const [node] = Object.values<EntryPointDocs>(JSON.parse(stdout).nodes);
   if (node === undefined) throw new Error(`Cannot find the documentation of '${path}'`);
   return node;
 }
 
-/** Counts symbols as JSR does: every public declaration except the implementation of overloads. */
+/** Counts public declarations, except overload bodies, as JSR does, and lists the undocumented. */
 function countSymbols(
   entryNames: readonly string[],
-  docs: readonly Documentation[],
+  docs: readonly EntryPointDocs[],
 ): { total: number; missing: string[] } {
   const missing: string[] = [];
   let total = 0;

@@ -8,6 +8,7 @@
 
 import { deno, report, root } from "../shell.ts";
 
+// A bundle's entry file is a concatenation of these statements.
 const PUBLISH_ONCE = 'export { publishOnce } from "../features/edge/mod.ts";';
 const PUBLISHER = 'export { BabelPublisher, defineMessage } from "../features/edge/mod.ts";';
 const CLIENT = 'export { BabelQueue } from "../mod.ts";';
@@ -15,7 +16,7 @@ const SQS_FETCH = 'export * from "../transports/sqs/fetch/mod.ts";';
 const REDIS_HTTP = 'export { redisHttp } from "../transports/redis/http/mod.ts";';
 const HTTP_COMPANION = 'export { redisHttpCompanion } from "../transports/redis/http/mod.ts";';
 const JOBS = 'export { Jobs } from "../features/jobs/mod.ts";';
-/** Includes the companion, because `companion: true` must also work in a single-file bundle. */
+/** The server-side transport. It includes the companion, so `companion: true` works in a bundle. */
 const FULL_REDIS = 'export { redis } from "../transports/redis/mod.ts";';
 const SERVICE_BUS = 'export * from "../transports/azure-service-bus/rest/mod.ts";';
 
@@ -33,13 +34,13 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 155],
 ];
 
-const passed: string[] = [];
+const withinBudgetLines: string[] = [];
 const problems: string[] = [];
 
 /** Bundles `source` and returns its gzipped size. Also records a problem for unwanted imports. */
 async function measureBundle(source: string): Promise<number> {
-  const [entry, bundle] = [`${root}.out/size_entry.ts`, `${root}.out/size_bundle.js`];
-  await Deno.writeTextFile(entry, source);
+  const [entryPath, bundlePath] = [`${root}.out/size_entry.ts`, `${root}.out/size_bundle.js`];
+  await Deno.writeTextFile(entryPath, source);
   const { code, output } = await deno([
     "bundle",
     "--platform=browser",
@@ -47,28 +48,28 @@ async function measureBundle(source: string): Promise<number> {
     "--external=ioredis",
     "--external=node:*",
     "-o",
-    bundle,
-    entry,
+    bundlePath,
+    entryPath,
   ]);
   if (code !== 0) throw new Error(`Cannot bundle ${source}: ${output}`);
-  const text = await Deno.readTextFile(bundle);
+  const bundleCode = await Deno.readTextFile(bundlePath);
   const isForEdge = !source.includes(FULL_REDIS);
-  if (isForEdge && /(from|import)\s*"node:/.test(text)) {
+  if (isForEdge && /(from|import)\s*"node:/.test(bundleCode)) {
     problems.push(`${source} needs Node's modules`);
   }
   // Only the companion emits the warning `companionDown`, so that string reveals its presence.
-  if (isForEdge && !source.includes(HTTP_COMPANION) && text.includes("companionDown")) {
+  if (isForEdge && !source.includes(HTTP_COMPANION) && bundleCode.includes("companionDown")) {
     problems.push(`${source} carries the companion`);
   }
-  const gzip = (await Deno.open(bundle)).readable.pipeThrough(new CompressionStream("gzip"));
+  const gzip = (await Deno.open(bundlePath)).readable.pipeThrough(new CompressionStream("gzip"));
   return (await new Response(gzip).bytes()).length;
 }
 
 await Deno.mkdir(`${root}.out`, { recursive: true });
 for (const [name, source, budgetKiB] of BUNDLES) {
-  const [bytes, budget] = [await measureBundle(source), budgetKiB * 1_024];
-  (bytes > budget ? problems : passed).push(
-    `${name}: ${bytes} bytes gzipped, budget ${budget}`,
+  const [bytes, budgetBytes] = [await measureBundle(source), budgetKiB * 1_024];
+  (bytes > budgetBytes ? problems : withinBudgetLines).push(
+    `${name}: ${bytes} bytes gzipped, budget ${budgetBytes}`,
   );
 }
-report(problems, passed.join("\n"));
+report(problems, withinBudgetLines.join("\n"));

@@ -33,6 +33,7 @@ const NARROW_SCREEN_CSS = `
 /** A symbol in the search index that `deno doc` generates. */
 interface SearchEntry {
   readonly name: string;
+  /** The entry point that exports the symbol, as a key of `SPECIFIER_BY_DOC_NAME`. */
   readonly file: string;
   readonly deprecated: boolean;
 }
@@ -41,7 +42,7 @@ interface SearchEntry {
  * Maps the name that `deno doc` gives an entry point to its import specifier. For the core package,
  * that name is the key in `exports` without its `./`. For other packages, it is the file's path.
  */
-const SPECIFIERS: ReadonlyMap<string, string> = new Map(
+const SPECIFIER_BY_DOC_NAME: ReadonlyMap<string, string> = new Map(
   packages().flatMap(({ config, folder, entries }) =>
     entries.map(([key, path]): [string, string] => [
       folder === "" ? key.replace("./", "") : path,
@@ -50,12 +51,15 @@ const SPECIFIERS: ReadonlyMap<string, string> = new Map(
   ),
 );
 
-/** Replaces the entry point names in a page's sample import, title and navigation links. */
+/**
+ * Replaces entry point names with import specifiers in three places, in this order: a page's sample
+ * import, its title, and its navigation links.
+ */
 function withImportSpecifiers(page: string): string {
-  const specifierOf = (name: string): string | undefined =>
-    SPECIFIERS.get(name === "default" ? "." : name);
+  const findSpecifier = (name: string): string | undefined =>
+    SPECIFIER_BY_DOC_NAME.get(name === "default" ? "." : name);
   const replaceName = (match: string, prefix: string, name: string): string =>
-    prefix + (specifierOf(name) ?? match.slice(prefix.length));
+    prefix + (findSpecifier(name) ?? match.slice(prefix.length));
   return page.replaceAll("&#x2F;", "/")
     .replace(
       /<div class="usageContent">[^]*?<\/pre>/,
@@ -69,10 +73,10 @@ function withImportSpecifiers(page: string): string {
 }
 
 /** Removes links to missing pages. `deno doc` links internal names, although they have no page. */
-function withoutDeadLinks(page: string, path: string, pages: ReadonlySet<string>): string {
+function withoutDeadLinks(page: string, path: string, pagePaths: ReadonlySet<string>): string {
   return page.replace(
     /(?<=<a (?:[^>]*? )?)href="([^":#]+\.html)[^"]*"/g,
-    (link, target: string) => pages.has(posix.join(path, "..", target)) ? link : "",
+    (link, target: string) => pagePaths.has(posix.join(path, "..", target)) ? link : "",
   );
 }
 
@@ -82,12 +86,13 @@ function renderNameIndex(): string {
   // The index is a script with the JSON embedded in it.
   const json = script.slice(script.indexOf('{"'), script.lastIndexOf("]}") + 2);
   const entries: readonly SearchEntry[] = JSON.parse(json).nodes;
-  return [...SPECIFIERS].map(([file, specifier]) => {
-    const names = entries.filter((entry) =>
+  return [...SPECIFIER_BY_DOC_NAME].map(([file, specifier]) => {
+    // A name with a dot, such as `BabelQueue.publish`, is a member.
+    const topLevelEntries = entries.filter((entry) =>
       entry.file === file && !entry.deprecated && !entry.name.includes(".")
     );
     const folder = file === "." ? "/api" : `/api/${file}`;
-    const links = [...new Set(names.map(({ name }) => name))].sort((a, b) =>
+    const links = [...new Set(topLevelEntries.map(({ name }) => name))].sort((a, b) =>
       a.localeCompare(b, "en")
     )
       .map((name) => `[\`${name}\`](${folder}/~/${name}.html)`);
@@ -96,19 +101,19 @@ function renderNameIndex(): string {
 }
 
 Deno.mkdirSync(OUTPUT_FOLDER, { recursive: true });
-const files = packages().flatMap(({ entries }) => entries.map(([, path]) => path));
+const entryPoints = packages().flatMap(({ entries }) => entries.map(([, path]) => path));
 const { code, output } = await deno([
   "doc",
   "--html",
   "--name=@bq",
   `--output=${OUTPUT_FOLDER}`,
-  ...files,
+  ...entryPoints,
 ]);
 if (code === 0) {
-  const pages = new Set(filesBelow(OUTPUT_FOLDER, ".html"));
-  for (const path of pages) {
+  const pagePaths = new Set(filesBelow(OUTPUT_FOLDER, ".html"));
+  for (const path of pagePaths) {
     const page = withImportSpecifiers(Deno.readTextFileSync(path));
-    Deno.writeTextFileSync(path, withoutDeadLinks(page, path, pages));
+    Deno.writeTextFileSync(path, withoutDeadLinks(page, path, pagePaths));
   }
   Deno.writeTextFileSync(`${OUTPUT_FOLDER}/page.css`, NARROW_SCREEN_CSS, { append: true });
   Deno.writeTextFileSync(`${OUTPUT_FOLDER}/index.md`, renderNameIndex());

@@ -48,9 +48,11 @@ export declare const OrderCreated: core.MessageDefinition<
 >;
 export declare const schemas: SchemaProvider;
 export declare const replayKeys: Record<string, string>;
+/** The reader's own Redis client. */
 export declare const mine: { sendRaw(args: readonly unknown[]): Promise<redisPackage.RedisReply> };
 export declare const ship: (order: unknown, signal?: AbortSignal) => Promise<void>;
 export declare const send: (to: string) => Promise<void>;
+/** The application's own HTTP handler, alongside which the inspector is mounted. */
 export declare const shop: (request: Request) => Response;
 export declare const isAdmin: (request: Request) => Promise<boolean>;
 export declare const readKey: () => Promise<string>;
@@ -79,6 +81,7 @@ export declare const DefaultAzureCredential: new () => {
   getToken(scope: string | string[]): Promise<{ token: string; expiresOnTimestamp: number }>;
 } & TokenCredential;
 export declare const generateAuthToken: (options: { region: string }) => Promise<{ token: string }>;
+/** The batch that Cloudflare Queues passes to a consumer. */
 export declare const batch: {
   messages: {
     body: string;
@@ -87,6 +90,8 @@ export declare const batch: {
     retry(options?: { delaySeconds: number }): void;
   }[];
 };
+
+// The official `@babelqueue/redis` SDK, which the migration guide starts from.
 export type Envelope = { data: Record<string, unknown> };
 export declare const RedisPublisher: {
   create(client: Redis, queue: string): { publish(urn: string, data: object): Promise<string> };

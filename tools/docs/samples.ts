@@ -65,8 +65,8 @@ function buildModules(path: string): [name: string, code: string][] {
       (specifier, name) => earlierFiles.has(name) ? specifier : `"../../${NAMES_FILE}"`,
     );
     const module = joinSamples(earlierFiles, rewritten);
-    const file = fileNameOf(code);
-    if (file) earlierFiles.set(file, rewritten);
+    const fileName = fileNameOf(code);
+    if (fileName) earlierFiles.set(fileName, rewritten);
     return [`${path.replace(/\W/g, "_")}_${line}.ts`, module];
   });
 }
@@ -83,15 +83,15 @@ function buildGlobalsModule(): string {
 
 /** Writes the modules. Returns the path of a module that type-checks them all but runs none. */
 export function writeSamples(): string {
-  const samples = documents().flatMap(buildModules);
-  if (samples.length === 0) throw new Error("Cannot check the samples: none is marked 'ts ignore'");
-  const files = new Map([["globals.ts", buildGlobalsModule()], ...samples]);
-  files.set(
+  const modules = documents().flatMap(buildModules);
+  if (modules.length === 0) throw new Error("Cannot check the samples: none is marked 'ts ignore'");
+  const codeByFileName = new Map([["globals.ts", buildGlobalsModule()], ...modules]);
+  codeByFileName.set(
     "all.ts",
-    [...files.keys()].map((name) => `import type {} from "./${name}";\n`).join(""),
+    [...codeByFileName.keys()].map((name) => `import type {} from "./${name}";\n`).join(""),
   );
   rmSync(root + OUTPUT_FOLDER, { recursive: true, force: true });
   mkdirSync(root + OUTPUT_FOLDER, { recursive: true });
-  for (const [name, code] of files) writeFileSync(root + OUTPUT_FOLDER + name, code);
+  for (const [name, code] of codeByFileName) writeFileSync(root + OUTPUT_FOLDER + name, code);
   return `${OUTPUT_FOLDER}all.ts`;
 }

@@ -25,16 +25,15 @@ async function exitOnFailure(command: Promise<Finished>): Promise<void> {
 }
 
 /**
- * `deno doc` links each name to its source file on this machine, which readers cannot open. Points
- * those links at `BQ_SITE_SOURCE`, or removes them if it is unset or the file is not in the
- * checkout.
+ * `deno doc` links each name to a local source file, which readers cannot open. Points those links
+ * at `BQ_SITE_SOURCE`, or removes them if that is unset or the file is outside the checkout.
  */
 function withSourceLinks(page: string): string {
-  const checkout = pathToFileURL(root).href;
+  const rootUrl = pathToFileURL(root).href;
   return page.replace(
     /<a\s+class="sourceButton"\s+href="([^"]*)"[^]*?<\/a>/g,
-    (link, file: string) =>
-      SOURCE_URL && file.startsWith(checkout) ? link.replace(checkout, `${SOURCE_URL}/`) : "",
+    (link, fileUrl: string) =>
+      SOURCE_URL && fileUrl.startsWith(rootUrl) ? link.replace(rootUrl, `${SOURCE_URL}/`) : "",
   );
 }
 
@@ -50,6 +49,7 @@ await Promise.all([
 await exitOnFailure(
   run("node", ["node_modules/vitepress/bin/vitepress.js", "build"], { cwd: VITEPRESS_FOLDER }),
 );
+// Copy the API reference into the site, and give each of its pages a link back to the manual.
 cpSync(`${root}.out/api`, `${SITE}/api`, { recursive: true });
 for (const path of filesBelow(`${SITE}/api`, ".html")) {
   const backLink = `<a href="${BASE_PATH}docs/reference/api.html" class="contextLink">Manual</a>`;
@@ -57,13 +57,14 @@ for (const path of filesBelow(`${SITE}/api`, ".html")) {
   Deno.writeTextFileSync(path, withSourceLinks(page));
 }
 
-const files = new Map(
+// The link check reads only HTML and CSS. For any other file, it needs just the path.
+const textByPath = new Map(
   filesBelow(SITE, "").map((path) => [
     path.slice(SITE.length + 1),
     /\.(html|css)$/.test(path) ? Deno.readTextFileSync(path) : "",
   ]),
 );
-report(faultsOfSite(files, BASE_PATH), "The site is in .out/site.");
+report(faultsOfSite(textByPath, BASE_PATH), "The site is in .out/site.");
 
 if (Deno.args.includes("--serve")) {
   // Use Vite's preview server because, unlike VitePress's, it listens only on loopback.

@@ -17,7 +17,7 @@ const SITE_ORIGIN = "https://site.invalid";
  * @param base The site's base path on its host, such as `/bq/`.
  */
 export function faultsOfSite(files: SiteFiles, base: string = "/"): string[] {
-  const faults = new Map<string, string>();
+  const faultByUrl = new Map<string, string>();
   for (const [path, text] of files) {
     for (const { address, isLoaded } of findUrls(path, text)) {
       const url = URL.parse(address, SITE_ORIGIN + base + path);
@@ -26,10 +26,10 @@ export function faultsOfSite(files: SiteFiles, base: string = "/"): string[] {
         : url.origin === SITE_ORIGIN
         ? findInternalFault(files, url, base)
         : findExternalFault(url, isLoaded);
-      if (fault) faults.set(url?.href ?? address, `${path}: '${address}' ${fault}`);
+      if (fault) faultByUrl.set(url?.href ?? address, `${path}: '${address}' ${fault}`);
     }
   }
-  return [...faults.values()];
+  return [...faultByUrl.values()];
 }
 
 /** Yields a file's URLs. `isLoaded` is true for a resource, such as an image, false for a link. */
@@ -40,6 +40,7 @@ function* findUrls(
   const pattern = path.endsWith(".css")
     ? /(url\(|@import ?(?=["']))["']?(?!["']|data:)([^"')]+)/g
     : /<(\w+)\s(?:[^>]*?\s)?(?:href|src)="([^"]*)"/g;
+  // In CSS, `tag` is `url(` or `@import`, so every URL there counts as a resource.
   for (const [, tag, address = ""] of text.matchAll(pattern)) {
     yield { address, isLoaded: tag !== "a" };
   }

@@ -13,11 +13,10 @@ export interface Place {
   /** The path relative to the repository root. */
   readonly path: string;
   /**
-   * The top-level folder, such as `core`, or a subfolder of one of the {@linkcode GROUPS}, such as
-   * `features/jobs`. All files at the repository root share the pseudo-folder `mod.ts`.
+   * The top-level folder, such as `core`, or a subfolder of one of the {@linkcode GROUPS},
+   * such as `features/jobs`. All files at the repository root share the pseudo-folder `mod.ts`.
    */
   readonly folder: string;
-  /** The file name, without any folder. */
   readonly name: string;
 }
 
@@ -65,8 +64,8 @@ export const WEB_ONLY: readonly string[] = [
 ];
 
 /**
- * The files of each folder, besides its `mod.ts`, that other folders of the same package may
- * import. Unlisted files are private to their folder, except in `internal/util` and at the root.
+ * The files that are _open_: other folders of the same package may import them. Every `mod.ts` is
+ * open too, as is every file in `internal/util` or at the root. The rest are private to a folder.
  */
 const OPEN: Readonly<Record<string, readonly string[]>> = {
   "internal/compat": [

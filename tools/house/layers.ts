@@ -19,7 +19,8 @@ const CLIENT = [...BASE, "runtime"] as const;
 
 /**
  * The other folders that each folder may import by relative path. An unlisted folder may import
- * any. The entry `transports` applies to every broker's package.
+ * any. The key `transports` applies to every broker's package, and `mod.ts` stands for the files at
+ * the repository root. The brokers and the CLI are separate packages, so their lists are empty.
  */
 const ALLOWED_IMPORTS: Readonly<Record<string, readonly string[]>> = {
   core: [],
@@ -64,7 +65,6 @@ const ENTRANCES: readonly string[] = [
   "features/testing/suite/test_transport.ts",
 ];
 
-/** Reports imports that break the layering. */
 export const layers: Deno.lint.Rule = {
   create(context) {
     const from = place(context.filename);

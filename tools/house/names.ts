@@ -1,6 +1,6 @@
 /**
- * Reads identifier names from the syntax tree. The lint rules compare names in code, because the
- * linter's attribute selectors are several times slower.
+ * Reads identifier names from the syntax tree. The lint rules compare these names themselves,
+ * because the linter's attribute selectors, such as `[name="Date"]`, are several times slower.
  *
  * @module
  */

@@ -7,7 +7,7 @@
 import { place, SHIPPED, WEB_ONLY, within } from "./folders.ts";
 import { nameOf } from "./names.ts";
 
-const SNAKE_CASE = /^[a-z0-9]+(_[a-z0-9]+)*(\.bench|\.d)?\.[jt]s$/;
+const SNAKE_CASE_FILE_NAME = /^[a-z0-9]+(_[a-z0-9]+)*(\.bench|\.d)?\.[jt]s$/;
 const UNFINISHED_MARKER = /\b(TODO|FIXME|XXX|HACK)\b/;
 
 /**
@@ -22,7 +22,7 @@ export const files: Deno.lint.Rule = {
       Program(node) {
         const report = (message: string, target: Deno.lint.Node = node): void =>
           context.report({ node: target, message });
-        if (!SNAKE_CASE.test(file.name)) report(`'${file.name}' is not snake_case`);
+        if (!SNAKE_CASE_FILE_NAME.test(file.name)) report(`'${file.name}' is not snake_case`);
         for (const statement of node.body) {
           const isImportOrExport = statement.type.startsWith("Export") ||
             statement.type.startsWith("Import");
@@ -57,13 +57,13 @@ export const purity: Deno.lint.Rule = {
     return {
       Program(node) {
         for (const statement of node.body) {
-          const declared = statement.type === "ExportNamedDeclaration"
+          const unwrapped = statement.type === "ExportNamedDeclaration"
             ? statement.declaration
             : statement;
-          const type = declared?.type ?? "";
+          const type = unwrapped?.type ?? "";
           if (/^(Expression|If|For|While|Try|Block|Switch|DoWhile|ForOf|ForIn)/.test(type)) {
             context.report({ node: statement, message: "an effect at import" });
-          } else if (declared?.type === "VariableDeclaration" && declared.kind !== "const") {
+          } else if (unwrapped?.type === "VariableDeclaration" && unwrapped.kind !== "const") {
             context.report({ node: statement, message: "state at module level" });
           }
         }
@@ -72,13 +72,14 @@ export const purity: Deno.lint.Rule = {
   },
 };
 
-/** Forbids syntax and built-ins that are missing or leak on Node 22, or that fail under jsdom. */
+/** Forbids syntax and built-ins that are missing or leak memory on Node 22, or fail under jsdom. */
 export const portable: Deno.lint.Rule = {
   create(context) {
     const file = place(context.filename);
     if (!within(file.folder, [...SHIPPED, "tests", "examples", "bench"])) return {};
     return {
       BinaryExpression(node) {
+        // jsdom replaces the global `Uint8Array`, so `instanceof` would be false for a `Buffer`.
         const isUint8ArrayCheck = node.operator === "instanceof" &&
           nameOf(node.right) === "Uint8Array";
         if (isUint8ArrayCheck && within(file.folder, SHIPPED)) {
@@ -91,11 +92,11 @@ export const portable: Deno.lint.Rule = {
         }
       },
       MemberExpression(node) {
-        const name = nameOf(node.property);
-        if (/^(to|from|setFrom)(Base64|Hex)$/.test(name)) {
+        const propertyName = nameOf(node.property);
+        if (/^(to|from|setFrom)(Base64|Hex)$/.test(propertyName)) {
           context.report({ node, message: "Node 22 has no base64 and hex on Uint8Array" });
         }
-        if (name !== "any" || nameOf(node.object) !== "AbortSignal") return;
+        if (propertyName !== "any" || nameOf(node.object) !== "AbortSignal") return;
         if (!within(file.folder, SHIPPED)) return;
         // `AbortSignal.any` retains memory on a long-lived signal. The `firstOf` helper does not.
         const message = "on Node 22 it leaves something on a signal that lives on: firstOf";

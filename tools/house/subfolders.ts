@@ -8,10 +8,9 @@ import type { Place } from "./folders.ts";
 
 /**
  * Each folder's subfolders, in rows from the lowest layer to the highest. A subfolder may import
- * only from earlier rows. Files directly in the folder count as a final row, so they may import
- * from all.
+ * only from earlier rows. Files directly in the folder count as a final row, above all subfolders.
  */
-const ROWS: Readonly<Record<string, readonly (readonly string[])[]>> = {
+const ROWS_BY_FOLDER: Readonly<Record<string, readonly (readonly string[])[]>> = {
   runtime: [
     ["api"],
     ["connection"],
@@ -46,27 +45,27 @@ const ROWS: Readonly<Record<string, readonly (readonly string[])[]>> = {
  * The top-level files of a transport that may import its `admin/` subfolder. The other top-level
  * files are used when publishing and receiving messages, and must not depend on `admin/`.
  */
-const MAY_IMPORT_ADMIN = /\/(mod|transport|compat)\.ts$/;
+const ADMIN_IMPORTER_PATH = /\/(mod|transport|compat)\.ts$/;
 
 /** Returns why an import within one folder is forbidden, or `null` if it is allowed. */
 export function findOrderProblem(from: Place, to: Place): string | null {
-  const rows = ROWS[from.folder];
+  const rows = ROWS_BY_FOLDER[from.folder];
   const [fromSubfolder, toSubfolder] = [subfolderOf(from), subfolderOf(to)];
   if (rows === undefined || fromSubfolder === toSubfolder) return null;
   if (from.folder.startsWith("transports/")) {
     // A transport's top-level files hold its options, errors and client, which all subfolders need.
     if (toSubfolder === "") return null;
-    if (fromSubfolder === "" && toSubfolder === "admin" && !MAY_IMPORT_ADMIN.test(from.path)) {
+    if (fromSubfolder === "" && toSubfolder === "admin" && !ADMIN_IMPORTER_PATH.test(from.path)) {
       return `${from.path} may not import ${to.path}: move what a worker needs out of admin/`;
     }
   }
-  const rowOf = (name: string): number =>
-    name === "" ? rows.length : rows.findIndex((row) => row.includes(name));
-  const unlisted = [fromSubfolder, toSubfolder].find((name) => rowOf(name) === -1);
-  if (unlisted !== undefined) {
-    return `${from.folder}/${unlisted}/ needs a row in tools/house/subfolders.ts`;
+  const findRowIndex = (subfolder: string): number =>
+    subfolder === "" ? rows.length : rows.findIndex((row) => row.includes(subfolder));
+  const unlistedSubfolder = [fromSubfolder, toSubfolder].find((name) => findRowIndex(name) === -1);
+  if (unlistedSubfolder !== undefined) {
+    return `${from.folder}/${unlistedSubfolder}/ needs a row in tools/house/subfolders.ts`;
   }
-  if (rowOf(toSubfolder) < rowOf(fromSubfolder)) return null;
+  if (findRowIndex(toSubfolder) < findRowIndex(fromSubfolder)) return null;
   return `${from.path} may not import ${to.path}, which is not in an earlier row of tools/house/subfolders.ts`;
 }
 

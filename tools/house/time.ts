@@ -11,22 +11,23 @@ import { nameOf } from "./names.ts";
 const FOLDERS = [...WEB_ONLY, "transports"].filter((folder) => folder !== "features/testing");
 const EXEMPT_FILE = "core/clock.ts";
 const FORBIDDEN = ["Date.now", "Math.random", "performance.now", "AbortSignal.timeout"];
-const TIMER = /^set(Timeout|Interval|Immediate)$/;
-const MESSAGE = "time and chance come from core/clock.ts and the transport's context";
+const SET_TIMER = /^set(Timeout|Interval|Immediate)$/;
+const LINT_MESSAGE = "time and chance come from core/clock.ts and the transport's context";
 
-/** Reports direct use of the system clock, timers and random numbers. */
 export const time: Deno.lint.Rule = {
   create(context) {
     const file = place(context.filename);
     if (!within(file.folder, FOLDERS) || file.path === EXEMPT_FILE) return {};
-    const report = (node: Deno.lint.Node): void => context.report({ node, message: MESSAGE });
+    const report = (node: Deno.lint.Node): void => context.report({ node, message: LINT_MESSAGE });
     const visitor: Deno.lint.LintVisitor = {
       MemberExpression(node) {
         const name = nameOf(node.property);
-        if (TIMER.test(name) || FORBIDDEN.includes(`${nameOf(node.object)}.${name}`)) report(node);
+        if (SET_TIMER.test(name) || FORBIDDEN.includes(`${nameOf(node.object)}.${name}`)) {
+          report(node);
+        }
       },
       CallExpression(node) {
-        if (TIMER.test(nameOf(node.callee))) report(node);
+        if (SET_TIMER.test(nameOf(node.callee))) report(node);
       },
       NewExpression(node) {
         const { callee } = node;

@@ -23,22 +23,23 @@ const EXTERNAL_CLIENT = "@platformatic/kafka";
  */
 export async function checkBundles(project: Project): Promise<void> {
   for (const splitting of [false, true]) {
-    const name = splitting ? "split" : "whole";
-    const folder = `${project.setup.scratch}/${name}`;
-    const bundled = await project.run(`${root}node_modules/esbuild/bin/esbuild`, [
+    const bundleName = splitting ? "split" : "whole";
+    const outputFolder = `${project.setup.scratch}/${bundleName}`;
+    const esbuildResult = await project.run(`${root}node_modules/esbuild/bin/esbuild`, [
       ...["message.ts", "clients.js", "--bundle", "--format=esm", "--platform=node"],
       `--splitting=${splitting}`,
       `--banner:js=${REQUIRE_BANNER}`,
       `--external:${EXTERNAL_CLIENT}`,
-      `--outdir=${folder}`,
+      `--outdir=${outputFolder}`,
     ]);
-    must("bundle", bundled);
-    await Deno.writeTextFile(`${folder}/package.json`, `{ "type": "module" }\n`);
-    await Deno.mkdir(`${folder}/node_modules/@platformatic`, { recursive: true });
+    must("bundle", esbuildResult);
+    await Deno.writeTextFile(`${outputFolder}/package.json`, `{ "type": "module" }\n`);
+    await Deno.mkdir(`${outputFolder}/node_modules/@platformatic`, { recursive: true });
     const externalPath = `node_modules/${EXTERNAL_CLIENT}`;
-    await Deno.symlink(`${project.folder}/${externalPath}`, `${folder}/${externalPath}`);
-    await project.expect("node22", [`../${name}/message.js`], HANDLED);
+    await Deno.symlink(`${project.folder}/${externalPath}`, `${outputFolder}/${externalPath}`);
+    await project.expect("node22", [`../${bundleName}/message.js`], HANDLED);
+    // `clients.js` prints "speaks" for each broker client that loaded and sent bytes to a server.
     const expectedLines = CLIENTS.map((client) => `${client}: speaks`);
-    await project.expect("node22", [`../${name}/clients.js`], expectedLines);
+    await project.expect("node22", [`../${bundleName}/clients.js`], expectedLines);
   }
 }

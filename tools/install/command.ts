@@ -24,7 +24,7 @@ export async function checkCommand(setup: Setup, tarballs: readonly string[]): P
     ...tarballs.filter((path) => /bq-(core|cli|redis)-\d/.test(path)),
     "pg@8",
   ]);
-  project.write("bq.config.ts", configSource(setup));
+  project.write("bq.config.ts", renderConfigFile(setup));
   const publish = ["publish", "urn:babel:orders:created", '{"order_id":1042}', "-q", "installed"];
   await project.expectOf(`${project.folder}/${BIN}`, publish, ["Published"]);
   const peek = ["peek", "installed"];
@@ -33,6 +33,7 @@ export async function checkCommand(setup: Setup, tarballs: readonly string[]): P
   const permissions = ["--allow-net=127.0.0.1", "--allow-env", "--allow-read", "--allow-sys"];
   await project.expect("deno", ["run", ...permissions, "npm:@bq/cli/bq", ...peek], [ORDER_JSON]);
 
+  // The completion script must register the name under which the CLI was started.
   const completion = ["completion", "bash"];
   await project.expectOf(`${project.folder}/${LONG_BIN}`, peek, [ORDER_JSON]);
   await project.expectOf(`${project.folder}/${LONG_BIN}`, completion, [BABELQUEUE_COMPLETION]);
@@ -53,16 +54,16 @@ export async function checkCommand(setup: Setup, tarballs: readonly string[]): P
     project.say(`without @bq/rabbitmq: exit code ${stats.code}\n${stats.output}`);
   }
 
-  // Nothing is installed in this project, so the executable has only what was compiled into it.
+  // Run the compiled CLI in a project with nothing installed, where it has only what it embeds.
   const emptyProject = new Project(setup, "command-compiled", "@bq/");
   const executable = `${emptyProject.folder}/babelqueue`;
-  const compile = [
+  const compileArgs = [
     "build",
     "--compile",
     "--compile-autoload-package-json",
     "node_modules/@bq/cli/bin.js",
   ];
-  await project.expect("bun", [...compile, "--outfile", executable]);
+  await project.expect("bun", [...compileArgs, "--outfile", executable]);
   await emptyProject.expectOf(executable, [...peek, "--url", setup.redisUrl], [ORDER_JSON]);
   await project.expectOf(executable, peek, [ORDER_JSON]);
   await emptyProject.expectOf(executable, completion, [BABELQUEUE_COMPLETION]);
@@ -82,10 +83,10 @@ export async function checkSqlClients(
   args: readonly string[],
   expectedByScheme: Readonly<Record<string, string>> = { postgres: REFUSED, mysql: REFUSED },
 ): Promise<void> {
-  const workers = [...args, "workers", "--url", project.setup.redisUrl];
+  const workersArgs = [...args, "workers", "--url", project.setup.redisUrl];
   for (const [scheme, expected] of Object.entries(expectedByScheme)) {
     const { output, seconds } = await project.run(program, [
-      ...workers,
+      ...workersArgs,
       `--companion=${scheme}://127.0.0.1:${findClosedPort()}/bq`,
     ]);
     if (output.includes(expected)) {
@@ -107,14 +108,14 @@ export async function checkCommandBesideGitUrl(
   tarballs: readonly string[],
 ): Promise<void> {
   await project.add(installer, tarballs.filter((path) => /bq-cli-\d/.test(path)));
-  const stats = ["stats", "beside-git", "--url", project.setup.redisUrl];
+  const statsArgs = ["stats", "beside-git", "--url", project.setup.redisUrl];
   const platform = installer === "npm" ? "node22" : "bun";
   for (const bin of [BIN, LONG_BIN]) {
-    await project.expect(platform, [bin, ...stats], ["beside-git.dlq"]);
+    await project.expect(platform, [bin, ...statsArgs], ["beside-git.dlq"]);
   }
 }
 
-function configSource({ redisUrl }: Setup): string {
+function renderConfigFile({ redisUrl }: Setup): string {
   return `import { defineConfig } from "@bq/cli";
 const url: string = ${JSON.stringify(redisUrl)};
 export default defineConfig({ url });

@@ -10,7 +10,10 @@ import { root } from "../shell.ts";
 import { entriesProgram } from "./programs.ts";
 import type { Project } from "./project.ts";
 
-/** Runs the linked `babelqueue` as a shell would, so that its shebang picks the platform. */
+/**
+ * Runs the installed `babelqueue` as a shell would, so that its shebang picks the platform. The
+ * install must not add the short name `bq`, which Google's Cloud SDK also uses.
+ */
 export async function checkGitCommand(project: Project): Promise<void> {
   const binFolder = `${project.folder}/node_modules/.bin`;
   const program = `${binFolder}/babelqueue`;
@@ -52,19 +55,19 @@ async function expectPage(
   text: string,
 ): Promise<void> {
   await using server = project.start(program, args);
-  let printed = "";
+  let stdout = "";
   for await (const chunk of server.stdout.values({ preventCancel: true })) {
-    printed += new TextDecoder().decode(chunk);
-    if (printed.includes("\n")) break;
+    stdout += new TextDecoder().decode(chunk);
+    if (stdout.includes("\n")) break;
   }
-  const address = URL.parse(printed.trim());
-  if (address === null) return project.say(`${args[0]} printed no address\n${printed}`);
+  const loginUrl = URL.parse(stdout.trim());
+  if (loginUrl === null) return project.say(`${args[0]} printed no address\n${stdout}`);
 
   // The URL contains a token, which the first request exchanges for a cookie.
-  const login = await fetch(address, { redirect: "manual" });
+  const login = await fetch(loginUrl, { redirect: "manual" });
   await login.body?.cancel();
   const cookie = login.headers.get("set-cookie")?.split(";")[0] ?? "";
-  const response = await fetch(address.origin, { headers: { cookie } });
+  const response = await fetch(loginUrl.origin, { headers: { cookie } });
   const page = await response.text();
   if (response.ok && page.includes(text)) console.log(`ok  ${project.name}: babelqueue ${args[0]}`);
   else project.say(`${args[0]}: status ${response.status}, expected '${text}'\n${page}`);

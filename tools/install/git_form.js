@@ -29,19 +29,19 @@ export function compileInPlace() {
   const sources = new Set([CLI_SOURCE]);
   for (const [name, source] of Object.entries(manifest.exports)) {
     sources.add(posix.normalize(source));
-    manifest.exports[name] = { types: inDist(source, ".d.ts"), default: inDist(source, ".js") };
+    manifest.exports[name] = { types: distPath(source, ".d.ts"), default: distPath(source, ".js") };
   }
   // Iterating a `Set` also visits the items added on the way, so this follows imports transitively.
   for (const source of sources) for (const imported of compile(source)) sources.add(imported);
 
   // npm links the `bin` path that it read before `prepare` ran, so overwrite the launcher in place.
-  const launcher = manifest.bin.babelqueue;
-  const compiledCli = inDist(CLI_SOURCE, ".js");
-  const specifier = posix.relative(posix.dirname(launcher), compiledCli);
-  writeFileSync(launcher, `#!/usr/bin/env node\nimport "${specifier}";\n`);
+  const launcherPath = manifest.bin.babelqueue;
+  const compiledCli = distPath(CLI_SOURCE, ".js");
+  const specifier = posix.relative(posix.dirname(launcherPath), compiledCli);
+  writeFileSync(launcherPath, `#!/usr/bin/env node\nimport "${specifier}";\n`);
 
-  const files = ["dist", posix.normalize(launcher), "CHANGELOG.md"];
-  const finalManifest = { ...manifest, sideEffects: [launcher, compiledCli], files };
+  const files = ["dist", posix.normalize(launcherPath), "CHANGELOG.md"];
+  const finalManifest = { ...manifest, sideEffects: [launcherPath, compiledCli], files };
   writeFileSync("package.json", JSON.stringify(finalManifest, null, 2) + "\n");
 }
 
@@ -63,17 +63,18 @@ function compile(fileName) {
   for (const { messageText } of [...code.diagnostics, ...types.diagnostics]) {
     throw new Error(`Cannot compile ${fileName}: ${ts.flattenDiagnosticMessageText(messageText)}`);
   }
-  mkdirSync(posix.dirname(inDist(fileName, ".js")), { recursive: true });
-  writeFileSync(inDist(fileName, ".js"), code.outputText);
-  writeFileSync(inDist(fileName, ".d.ts"), widened(types.outputText));
+  mkdirSync(posix.dirname(distPath(fileName, ".js")), { recursive: true });
+  writeFileSync(distPath(fileName, ".js"), code.outputText);
+  writeFileSync(distPath(fileName, ".d.ts"), widened(types.outputText));
   return imports.map((path) => posix.join(posix.dirname(fileName), path));
 }
 
 /**
+ * Returns the path in `dist/` of a source file's output.
+ *
  * @param {string} source
  * @param {string} extension Replaces `.ts`.
- * @returns {string} The path of the compiled file in `dist/`.
  */
-function inDist(source, extension) {
+function distPath(source, extension) {
   return `./${posix.join("dist", source.slice(0, -3))}${extension}`;
 }

@@ -20,13 +20,14 @@ const MAX_MEGABYTES = 30;
 export async function checkGitUrl(
   setup: Setup,
   repository: string,
-  tarballs: Promise<string[]>,
+  pendingTarballs: Promise<string[]>,
 ): Promise<void> {
   const url = `git+${pathToFileURL(repository)}`;
   for (const [installer, platform] of [["npm", "node22"], ["bun", "bun"]] as const) {
     const project = new Project(setup, `git-${installer}`, "@bq/core/");
     await project.add(installer, [url]);
     const megabytes = await project.megabytesOf("node_modules");
+    // The negation also catches `NaN`, which means that the size could not be measured.
     if (!(megabytes < MAX_MEGABYTES)) project.say(`${megabytes} MB, limit ${MAX_MEGABYTES} MB`);
     if (installer === "npm") await project.checkTypes("typescript", []);
 
@@ -39,9 +40,9 @@ export async function checkGitUrl(
     await project.expect(platform, ["main.ts"], HANDLED);
     await checkLibraryWithoutCli(project, platform);
     await checkGitCommand(project);
-    await checkCommandBesideGitUrl(project, installer, await tarballs);
+    await checkCommandBesideGitUrl(project, installer, await pendingTarballs);
     if (installer === "bun") {
-      await checkCompiled(project, installHints);
+      await checkBunCompile(project, installHints);
       await checkBunTypes(project);
     }
   }
@@ -77,7 +78,7 @@ async function checkBunTypes(project: Project): Promise<void> {
 }
 
 /** Compiles a program while only ioredis is installed. The other clients must fail on first use. */
-async function checkCompiled(project: Project, installHints: readonly string[]): Promise<void> {
+async function checkBunCompile(project: Project, installHints: readonly string[]): Promise<void> {
   // Nothing is installed in this project, so the executable has only what was compiled into it.
   const emptyProject = new Project(project.setup, "git-compiled", "@bq/core/");
   const executable = `${emptyProject.folder}/clients`;
@@ -87,8 +88,8 @@ async function checkCompiled(project: Project, installHints: readonly string[]):
 }
 
 /**
- * Returns a client's name and major version, such as `amqplib@2`, as a missing-client error must
- * give them. Returns `undefined` for `WebSocket`, which is not a package.
+ * Returns a client's name and major version, such as `amqplib@2`, as the install hint for a missing
+ * client must show them. Returns `undefined` for `WebSocket`, which is not a package.
  */
 function clientSpecifier(client: string): string | undefined {
   const range = clientRanges()[client];
@@ -97,11 +98,11 @@ function clientSpecifier(client: string): string | undefined {
 
 /** Commits the working tree, with uncommitted changes, to a new repository. Returns its path. */
 export async function commitWorkingTree(folder: string): Promise<string> {
-  const git = ["--git-dir", folder, "--work-tree", root];
-  const author = ["-c", "user.name=pack", "-c", "user.email=pack@localhost"];
+  const repositoryArgs = ["--git-dir", folder, "--work-tree", root];
+  const authorArgs = ["-c", "user.name=pack", "-c", "user.email=pack@localhost"];
   must("make a repository", await run("git", ["init", "--quiet", "--bare", folder]));
-  must("add the tree", await run("git", [...git, "add", "--all"]));
-  const commit = ["commit", "--quiet", "--no-gpg-sign", "--no-verify", "--message=The tree"];
-  must("commit the tree", await run("git", [...git, ...author, ...commit]));
+  must("add the tree", await run("git", [...repositoryArgs, "add", "--all"]));
+  const commitArgs = ["commit", "--quiet", "--no-gpg-sign", "--no-verify", "--message=The tree"];
+  must("commit the tree", await run("git", [...repositoryArgs, ...authorArgs, ...commitArgs]));
   return folder;
 }

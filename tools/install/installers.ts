@@ -51,8 +51,8 @@ async function installLatestInstallers(): Promise<void> {
 }
 
 /**
- * Creates a project, and runs the page's first `program` command that contains the git URL, with
- * the local repository in place of that URL.
+ * Creates a project and runs the install page's first `program` command that contains the git URL,
+ * with the local repository in its place. See {@linkcode Project} for `prefix`.
  */
 async function installFromPage(program: string, prefix: string = "@bq/core/"): Promise<Project> {
   const command = installPage.split("\n").find((line) =>
@@ -68,6 +68,7 @@ async function installFromPage(program: string, prefix: string = "@bq/core/"): P
 async function checkNpm(): Promise<void> {
   const project = await installFromPage("npm");
   await project.expect("node24", ["main.ts"], HANDLED);
+  // Apply the `.npmrc` setting that the page recommends, so that `npm ci` accepts the git URL.
   project.write(".npmrc", /Put `(.*?)` into your project's `\.npmrc`/.exec(installPage)![1]!);
   await project.expectOf("npm", ["ci"], []);
   await checkGitCommand(project);

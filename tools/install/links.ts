@@ -24,9 +24,9 @@ const DENO_CONFIG = {
 export async function checkLinks(setup: Setup, repository: string): Promise<void> {
   must("clone", await run("git", ["clone", "--quiet", repository, `${setup.scratch}/bq`]));
   // This stand-in for JSR is empty, so every `@bq` package must come from the clone.
-  const registry = startRegistry(setup.scratch);
+  const emptyRegistry = startRegistry(setup.scratch);
   try {
-    const project = new Project(setup, "links", "@bq/", { JSR_URL: registry.url });
+    const project = new Project(setup, "links", "@bq/", { JSR_URL: emptyRegistry.url });
     project.makeForDeno(DENO_CONFIG);
     const runArgs = ["run", "--allow-net=127.0.0.1", "--allow-env"];
     const output = await project.expect("deno", [...runArgs, "--check", "message.ts"], HANDLED);
@@ -35,19 +35,19 @@ export async function checkLinks(setup: Setup, repository: string): Promise<void
     await project.expect("deno", ["add", "npm:zod"]);
     project.write("later.ts", `import "zod";\nimport "./message.ts";\n`);
     await project.expect("deno", [...runArgs, "later.ts"], HANDLED);
-    const stats = ["jsr:@bq/cli/bin", "stats", "linked", "--url", setup.redisUrl];
-    await project.expect("deno", [...runArgs, "--allow-read", "--allow-sys", ...stats], [
+    const statsArgs = ["jsr:@bq/cli/bin", "stats", "linked", "--url", setup.redisUrl];
+    await project.expect("deno", [...runArgs, "--allow-read", "--allow-sys", ...statsArgs], [
       "linked.dlq",
     ]);
 
     // Until the packages are published, the README's quick start uses a linked clone too.
-    const texts = readTexts();
-    if (!isPublished(texts)) {
-      await checkQuickStart(texts.get("README.md")!, `${setup.scratch}/bq`, {
-        JSR_URL: registry.url,
+    const textByPath = readTexts();
+    if (!isPublished(textByPath)) {
+      await checkQuickStart(textByPath.get("README.md")!, `${setup.scratch}/bq`, {
+        JSR_URL: emptyRegistry.url,
       });
     }
   } finally {
-    await registry.stop();
+    await emptyRegistry.stop();
   }
 }

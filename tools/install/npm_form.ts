@@ -8,7 +8,7 @@ import { filesBelow } from "../files.ts";
 import { deno, type Finished, type Package, root, run } from "../shell.ts";
 import { widened } from "./widened_types.js";
 
-interface NpmFields {
+interface ManifestFields {
   readonly description?: string;
   readonly bin?: Readonly<Record<string, string>>;
   readonly engines?: Readonly<Record<string, string>>;
@@ -17,7 +17,6 @@ interface NpmFields {
   readonly peerDependenciesMeta?: Readonly<Record<string, unknown>>;
 }
 
-/** The result of packing a package. */
 export interface Packed {
   /** The tarball's absolute path. */
   readonly tarball: string;
@@ -32,37 +31,37 @@ export interface Packed {
  */
 export async function npmForm({ config, folder }: Package, scratch: string): Promise<Packed> {
   const { name, version } = config;
-  const file = `${name.replace("@", "").replace("/", "-")}-${version}.tgz`;
-  const tarball = `${root}.out/${file}`;
-  const workFolder = `${scratch}/${file}.d`;
-  const archive = `${workFolder}/${file}`;
+  const tarballName = `${name.replace("@", "").replace("/", "-")}-${version}.tgz`;
+  const tarball = `${root}.out/${tarballName}`;
+  const workFolder = `${scratch}/${tarballName}.d`;
+  const draftTarball = `${workFolder}/${tarballName}`;
   await Deno.mkdir(workFolder, { recursive: true });
   const cwd = `${root}${folder}`;
   must(
     "pack",
-    await deno(["pack", "--allow-dirty", "--no-source-maps", "--output", archive], { cwd }),
+    await deno(["pack", "--allow-dirty", "--no-source-maps", "--output", draftTarball], { cwd }),
   );
   // Use relative paths, because GNU tar mistakes the `C:` of a Windows path for a host name.
-  must("unpack", await run("tar", ["xzf", file], { cwd: workFolder }));
+  must("unpack", await run("tar", ["xzf", tarballName], { cwd: workFolder }));
 
   const manifestPath = `${workFolder}/package/package.json`;
   const packedManifest = JSON.parse(await Deno.readTextFile(manifestPath));
-  const sourceManifest: NpmFields = JSON.parse(await Deno.readTextFile(`${cwd}package.json`));
+  const sourceManifest: ManifestFields = JSON.parse(await Deno.readTextFile(`${cwd}package.json`));
   const { description, engines } = sourceManifest;
   // For installs from a git URL, the root manifest also lists the dependencies, peers and `bin` of
   // the brokers and the CLI. The core's tarball must not inherit them.
-  const ownFields: NpmFields = folder === "" ? {} : sourceManifest;
-  const { dependencies = {}, peerDependencies, peerDependenciesMeta } = ownFields;
-  const fields = { description, engines, sideEffects: false, dependencies, peerDependencies };
-  const binFields = await prepareExecutables(ownFields, `${workFolder}/package`);
-  const finalManifest = { ...packedManifest, ...fields, peerDependenciesMeta, ...binFields };
+  const keptFields: ManifestFields = folder === "" ? {} : sourceManifest;
+  const { dependencies = {}, peerDependencies, peerDependenciesMeta } = keptFields;
+  const addedFields = { description, engines, sideEffects: false, dependencies, peerDependencies };
+  const binFields = await prepareExecutables(keptFields, `${workFolder}/package`);
+  const finalManifest = { ...packedManifest, ...addedFields, peerDependenciesMeta, ...binFields };
   await Deno.writeTextFile(manifestPath, JSON.stringify(finalManifest, null, 2) + "\n");
   await Deno.copyFile(`${root}LICENSE`, `${workFolder}/package/LICENSE`);
   for (const typesPath of filesBelow(`${workFolder}/package`, ".d.ts")) {
     await Deno.writeTextFile(typesPath, widened(await Deno.readTextFile(typesPath)));
   }
-  must("pack again", await run("tar", ["czf", file, "package"], { cwd: workFolder }));
-  await Deno.copyFile(archive, tarball);
+  must("pack again", await run("tar", ["czf", tarballName, "package"], { cwd: workFolder }));
+  await Deno.copyFile(draftTarball, tarball);
 
   const declared = new Set([...Object.keys({ ...dependencies, ...peerDependencies }), name]);
   const problems = [...await findImportedPackages(`${workFolder}/package`)]
@@ -72,17 +71,17 @@ export async function npmForm({ config, folder }: Package, scratch: string): Pro
 }
 
 /** Adds a shebang to a package's executables, and returns the manifest fields that declare them. */
-async function prepareExecutables({ bin }: NpmFields, folder: string): Promise<object> {
+async function prepareExecutables({ bin }: ManifestFields, folder: string): Promise<object> {
   if (bin === undefined) return {};
-  const files = Object.entries(bin).map(([name, file]) => [name, file.replace(/\.ts$/, ".js")]);
+  const bins = Object.entries(bin).map(([name, file]) => [name, file.replace(/\.ts$/, ".js")]);
   // Several `bin` names can share one file, which must get only one shebang.
-  const programs = [...new Set(files.map(([, file]) => file))];
-  for (const file of programs) {
+  const executables = [...new Set(bins.map(([, file]) => file))];
+  for (const file of executables) {
     const path = `${folder}/${file}`;
     const text = `#!/usr/bin/env node\n${await Deno.readTextFile(path)}`;
     await Deno.writeTextFile(path, text, { mode: 0o755 });
   }
-  return { bin: Object.fromEntries(files), sideEffects: programs };
+  return { bin: Object.fromEntries(bins), sideEffects: executables };
 }
 
 /** Returns the names of the packages imported by a folder's `.js` and `.d.ts` files. */

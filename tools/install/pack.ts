@@ -45,13 +45,13 @@ async function packAll(): Promise<string[]> {
 async function packAndCheck(): Promise<void> {
   const redis = await startRedis();
   const setup: Setup = { scratch, redisUrl: redis.url, problems };
-  const packed = packAll();
-  const repository = commitWorkingTree(`${scratch}/repository.git`);
+  const pendingTarballs = packAll();
+  const pendingRepository = commitWorkingTree(`${scratch}/repository.git`);
   await waitForChecks(
-    repository.then((folder) => checkLinks(setup, folder)),
-    repository.then((folder) => checkGitUrl(setup, folder, packed)),
-    packed.then((tarballs) => checkCommand(setup, tarballs)),
-    packed.then(async (tarballs) => {
+    pendingRepository.then((folder) => checkLinks(setup, folder)),
+    pendingRepository.then((folder) => checkGitUrl(setup, folder, pendingTarballs)),
+    pendingTarballs.then((tarballs) => checkCommand(setup, tarballs)),
+    pendingTarballs.then(async (tarballs) => {
       const project = await installTarballs(setup, tarballs);
       await waitForChecks(checkBundles(project), checkTarballs(project, tarballs));
     }),

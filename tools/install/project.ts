@@ -36,7 +36,7 @@ export class Project {
   readonly #environment: Readonly<Record<string, string>>;
 
   /**
-   * @param prefix The part of an import specifier before a broker's name: `@bq/` or `@bq/core/`.
+   * @param prefix What precedes a broker's name in an import: `@bq/` or `@bq/core/`.
    * @param environment Environment variables for every program that runs in the project.
    */
   constructor(
@@ -112,33 +112,33 @@ export class Project {
         ]);
     // A new release may depend on a version that is missing from the installer's cached metadata,
     // so retry without the cache.
-    let installed = await install(true);
-    if (installed.code !== 0) installed = await install(false);
-    must(`install into '${this.name}'`, installed);
+    let result = await install(true);
+    if (result.code !== 0) result = await install(false);
+    must(`install into '${this.name}'`, result);
   }
 
   /** Like {@linkcode Project.expectOf}, with the executable of Deno, Bun or Node as the program. */
   expect(
     platform: Platform,
     args: readonly string[],
-    texts: readonly string[] = [],
+    expectedTexts: readonly string[] = [],
   ): Promise<string> {
-    return this.expectOf(requirePlatformPath(platform), args, texts, platform);
+    return this.expectOf(requirePlatformPath(platform), args, expectedTexts, platform);
   }
 
   /**
    * Runs a program and returns its output. Records a problem unless the program exits with code 0
-   * and prints every string in `texts`.
+   * and prints every string in `expectedTexts`.
    */
   async expectOf(
     program: string,
     args: readonly string[],
-    texts: readonly string[],
-    name: string = basename(program),
+    expectedTexts: readonly string[],
+    displayName: string = basename(program),
   ): Promise<string> {
     const { code, output, seconds } = await this.run(program, args);
-    const commandLine = `${name} ${args.join(" ").replace(root, "")}`;
-    const missing = texts.filter((text) => !output.includes(text));
+    const commandLine = `${displayName} ${args.join(" ").replace(root, "")}`;
+    const missing = expectedTexts.filter((text) => !output.includes(text));
     if (code !== 0 || missing.length > 0) {
       this.say(`${commandLine}: exit code ${code}, missing ${JSON.stringify(missing)}\n${output}`);
     } else console.log(`ok  ${this.name}: ${commandLine} (${seconds.toFixed(1)} s)`);
@@ -162,9 +162,9 @@ export class Project {
       types,
       typeRoots: [`${root}node_modules/@types`],
     };
-    const config = `${["tsconfig", ...types].join(".")}.json`;
-    this.write(config, JSON.stringify({ compilerOptions, files: ["main.ts"] }));
-    await this.expect("node22", [`${root}node_modules/${compiler}/bin/tsc`, "-p", config]);
+    const configFile = `${["tsconfig", ...types].join(".")}.json`;
+    this.write(configFile, JSON.stringify({ compilerOptions, files: ["main.ts"] }));
+    await this.expect("node22", [`${root}node_modules/${compiler}/bin/tsc`, "-p", configFile]);
   }
 }
 

@@ -7,7 +7,7 @@
 import { type History, simulate } from "./history.ts";
 import type { HistoryKind } from "./simulated_broker.ts";
 
-/** Simulates a seed. If it breaks a rule, throws an error with the full {@linkcode report}. */
+/** Simulates a seed. If the run breaks a rule, throws an error with the full {@linkcode report}. */
 export async function expectGreen(seed: number, kind: HistoryKind): Promise<History> {
   // Tracing is slow, so only a failed seed is run again with a trace.
   const history = await simulate(seed, false, kind);

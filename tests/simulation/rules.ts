@@ -29,7 +29,7 @@ export class Rules {
     this.#host = host;
   }
 
-  /** Logs a violation. It does not throw. */
+  /** Logs a violation of `rule`, without throwing. */
   broken(rule: string, detail: string): void {
     this.#host.simulated.log.broken(rule, `${this.#host.name}: ${detail}`);
   }
@@ -40,6 +40,7 @@ export class Rules {
     if (this.#host.closed) this.broken("nothing after close", `called ${callText}`);
   }
 
+  /** A worker may request only as many messages as it has free handler slots, plus its prefetch. */
   receive(subscription: SimSubscription, max: number, waitMs: number): void {
     this.called(`receive(${max}, ${waitMs})`);
     const { simulated } = this.#host;
@@ -77,7 +78,7 @@ export class Rules {
     }
   }
 
-  /** The broker is delivering a message. Its count of earlier deliveries must never decrease. */
+  /** Checks that a message's count of earlier deliveries (`reconciled`) never decreases. */
   taken({ item, reconciled }: Delivered): void {
     if (reconciled < item.counted) {
       const detail = `#${item.message.serial}: ${reconciled} after ${item.counted}`;
@@ -93,6 +94,7 @@ export class Rules {
     const callText = `settle(${delivered}, ${describe(settlement)})`;
     simulated.log.step(name, `calls ${callText}`);
     simulated.log.seen.add(`settlement ${settlement.kind}`);
+    // A `late` delivery arrived after its run had finished, so it may be settled after the close.
     if (closed && !delivered.late) this.broken("nothing after close", callText);
     // If an extension reported the loss in this step, the worker may not have seen it yet.
     if (delivered.lost && delivered.lostInStep < simulated.time.steps) {
@@ -108,7 +110,8 @@ export class Rules {
     delivered.lease.waits(); // No extension is due while the settle is pending.
 
     // A delivery is settled once, unless the write of its copy or dead letter fails. The worker may
-    // then repeat that write if the policy says so, and fall back once to keeping the original.
+    // then repeat that write if the policy is `again`. It may also fall back, once, to a settlement
+    // that keeps the original message: `return` or `leave`.
     const previous = delivered.settles.at(-1);
     const { writeFailed, shutdown } = simulated.plan.policy;
     const isRepeatedWrite = writeFailed.kind === "again" && previous?.answer === "write failed" &&
@@ -146,8 +149,9 @@ export class Rules {
       answeredAtMs: NaN,
     };
     delivered.settles.push(call);
-    // Bound the pending settles. Flow control and prefetch are exempt, because a pause or the end
-    // of prefetching requeues all waiting messages together.
+    // Check the number of pending settles that the worker made without a delay (`prompt`). Workers
+    // with flow control or prefetching are exempt, because they requeue all waiting messages
+    // together when they pause or stop prefetching.
     if (this.#host.flow || lookAheadOf(this.#host) > 0) return call;
     const { concurrency, options: { prefetch = concurrency } } = this.#host;
     // Blocked writes have a separate limit, which no simulated run is long enough to reach.
@@ -155,17 +159,17 @@ export class Rules {
       writeFailed.kind === "again" &&
       ["retry", "release", "deadLetter"].includes(settlement.kind) &&
       (answer === "write failed" || simulated.time.nowMs >= atMs + BLOCKED_AFTER_MS);
-    const pendingSettles =
+    const pendingSettleCount =
       subscription.delivered.filter(({ settles, surplus }) =>
         !surplus && !settles.some(isBlocked) &&
         settles.some(({ answer, atMs, prompt }) =>
           prompt && answer === "none" && simulated.time.nowMs < atMs + CALL_TIMEOUT_MS
         )
       ).length;
-    if (pendingSettles > concurrency + prefetch) {
+    if (pendingSettleCount > concurrency + prefetch) {
       this.broken(
         "settles ≤ concurrency + prefetch",
-        `${pendingSettles} of ${concurrency + prefetch}`,
+        `${pendingSettleCount} of ${concurrency + prefetch}`,
       );
     }
     return call;
@@ -194,7 +198,7 @@ export class Rules {
     }
   }
 
-  /** Records an extension's response: the new expiry on the wall clock, or null if it is lost. */
+  /** Records an extension's response: the new wall-clock expiry, or null if the lease is lost. */
   extended(delivered: Delivered, untilMs: number | null): void {
     const { simulated, name } = this.#host;
     const remainingMs = untilMs === null ? null : untilMs - this.#host.wallMs;
@@ -206,6 +210,7 @@ export class Rules {
     const lastSettle = delivered.settles.at(-1);
     if (lastSettle && lastSettle.answer !== "write failed") return;
     const { nowMs } = simulated.time;
+    // After the old expiry, the worker may or may not still accept the response.
     if (nowMs >= delivered.untilMs) delivered.doubtful = true;
     if (remainingMs === null) {
       delivered.lost = true;
@@ -239,9 +244,11 @@ export class Rules {
     const { simulated, name } = this.#host;
     const { nowMs } = simulated.time;
     simulated.log.step(name, `handler of ${delivered}, attempt ${attempt}`);
+    // A handler may run again after a `DependencyError` (`held`), a 429 or a failed circuit probe.
     if (delivered.handler && !delivered.handler.held && !delivered.wasTurnedAway(nowMs)) {
       this.broken("one handler a delivery", String(delivered));
     }
+    // Once the faults are off (`healed`), a last worker also handles the unknown URN.
     if (!delivered.dispatchable && !simulated.faults.healed) {
       this.broken("only messages with a handler are handled", String(delivered));
     }
@@ -262,8 +269,8 @@ export class Rules {
       endedAtMs: NaN,
       endedInStep: -1,
     };
-    // A suspect, which may have crashed a worker, must run alone. There are two exceptions:
-    // - Suspects with `mayJoin` may run together as a group.
+    // A suspect (a message that may have crashed a worker) must run alone, with two exceptions:
+    // - Suspects that have never crashed a worker while alone (`mayJoin`) may run as a group.
     // - Once a handler has run for 30 s, another may start alongside it, if each suspect among the
     //   two has `mayOverlap` (one more crash cannot dead-letter it) or `mayJoin`.
     const conflicting = subscription.ofItsWorker.flatMap((sibling) => sibling.delivered)
@@ -277,13 +284,13 @@ export class Rules {
       });
     if (conflicting) this.broken("a suspect runs alone", `${delivered} beside ${conflicting}`);
     delivered.handler = call;
-    const running =
+    const runningCount =
       subscription.delivered.filter((other) =>
         other.handler?.state === "running" && other.inSlot(nowMs)
       ).length;
     const { concurrency, flow } = this.#host;
-    if (!flow && running > concurrency) {
-      this.broken("handlers ≤ concurrency", `${running} of ${concurrency}`);
+    if (!flow && runningCount > concurrency) {
+      this.broken("handlers ≤ concurrency", `${runningCount} of ${concurrency}`);
     }
     return call;
   }

@@ -31,7 +31,7 @@ export class Script {
     return this.#processes;
   }
 
-  /** The processes that are alive, run a worker and have not been asked to stop. */
+  /** The processes that are alive, have a worker running and have not been asked to stop. */
   get working(): readonly Process[] {
     return this.#processes.filter((process) =>
       process.alive && process.wanted && process.runs.size > 0
@@ -66,11 +66,11 @@ export class Script {
     this.#scheduleFault("clock jumps", 3, () => this.#jumpClock(chance.pick(CLOCK_JUMPS_MS)));
     this.#scheduleFault("process killed", 2, () => {
       this.#pickWorker()?.kill();
-      this.#soonUnlessHealed(() => this.start());
+      this.#scheduleSoonUnlessHealed(() => this.start());
     });
     this.#scheduleFault("asked to stop", 2, () => {
       this.#requestStop();
-      this.#soonUnlessHealed(() => this.start());
+      this.#scheduleSoonUnlessHealed(() => this.start());
     });
     this.#scheduleFault("operator pauses", 8, () => this.#pickWorker()?.flow?.pauseAWhile());
     this.#scheduleFault("operator resumes", 4, () => this.#pickWorker()?.flow?.set("resume"));
@@ -90,13 +90,13 @@ export class Script {
       plan.flow !== undefined,
     );
     this.#processes.push(worker);
-    worker.replace = () => this.#soonUnlessHealed(() => this.start());
+    worker.replace = () => this.#scheduleSoonUnlessHealed(() => this.start());
     log.step(worker.name, "begins");
     worker.begin();
     worker.work();
   }
 
-  /** Starts the worker that drains the queues after the faults. It can settle every message. */
+  /** Starts the worker that drains the queues after the faults. It also handles `UNKNOWN_URN`. */
   startLast(): Process {
     const { plan } = this.#simulated;
     const { retry: _, ...options } = plan.options;
@@ -137,54 +137,54 @@ export class Script {
     const kind = chance.pick(UNUSUAL_KINDS);
     // If the broker cannot retry, a message with no handler would block its ordering unit forever.
     if (kind === "unknown" && plan.flow?.units && plan.policy.retry === "impossible") return "good";
-    // A `gated` message needs a broker that carries a schema version.
+    // A `gated` message has an unsupported schema version, which only some brokers can carry.
     return kind === "gated" && !plan.broker.gate ? "poison" : kind;
   }
 
   #pickWorker(): Process | undefined {
-    const alive = this.#processes.filter((process) => process.alive && process.runs.size > 0);
-    return alive.length === 0 ? undefined : this.#simulated.chance.pick(alive);
+    const liveWorkers = this.#processes.filter((process) => process.alive && process.runs.size > 0);
+    return liveWorkers.length === 0 ? undefined : this.#simulated.chance.pick(liveWorkers);
   }
 
   /** Schedules 1 to `maxTimes` occurrences of a fault, if it is enabled in this history. */
-  #scheduleFault(fault: Fault, maxTimes: number, run: () => void): void {
+  #scheduleFault(fault: Fault, maxTimes: number, injectFault: () => void): void {
     const { chance, time, plan, faults } = this.#simulated;
     if (!faults.knows(fault)) return;
     for (let i = chance.between(1, maxTimes); i > 0; i--) {
       time.at(chance.next() * plan.horizonMs, () => {
         if (faults.healed) return;
         faults.struck(fault);
-        run();
+        injectFault();
       });
     }
   }
 
-  #soonUnlessHealed(run: () => void): void {
+  #scheduleSoonUnlessHealed(action: () => void): void {
     const { chance, time, faults } = this.#simulated;
     time.at(chance.pick([0, 20, 800]), () => {
-      if (!faults.healed) run();
+      if (!faults.healed) action();
     });
   }
 
   #dropConnection(): void {
     const { chance } = this.#simulated;
-    const alive = this.#processes.filter((process) => process.alive && !process.closed);
-    if (alive.length === 0) return;
-    const process = chance.pick(alive);
+    const openProcesses = this.#processes.filter((process) => process.alive && !process.closed);
+    if (openProcesses.length === 0) return;
+    const process = chance.pick(openProcesses);
     this.#simulated.log.step(process.name, "loses its connection");
     process.transport.drop(chance.pick([0, 30, 2_000]));
   }
 
-  #jumpClock(ms: number): void {
+  #jumpClock(jumpMs: number): void {
     const process = this.#pickWorker();
     if (process === undefined) return;
-    this.#simulated.log.step(process.name, `has its clock set by ${ms} ms`);
-    process.clock.jump(ms);
+    this.#simulated.log.step(process.name, `has its clock set by ${jumpMs} ms`);
+    process.clock.jump(jumpMs);
     for (const { delivered } of process.transport.subscriptions) {
       for (const record of delivered) {
         // The worker has not seen this delivery yet. It will compare the lease's expiry with the
         // changed clock, so the lease that it perceives shifts by the jump.
-        if (record.deliveredInStep === this.#simulated.time.steps) record.untilMs -= ms;
+        if (record.deliveredInStep === this.#simulated.time.steps) record.untilMs -= jumpMs;
       }
     }
   }
@@ -206,7 +206,7 @@ export class Script {
         return process.signal(true);
       case 3:
         process.signal(false);
-        this.#soonUnlessHealed(() => process.signal(true));
+        this.#scheduleSoonUnlessHealed(() => process.signal(true));
         return;
       default:
         return void process.close().catch(() => {});

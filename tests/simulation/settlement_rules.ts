@@ -26,9 +26,11 @@ export function checkSettlement(
   if (delivered.handled && settlement.kind !== "ack" && handler!.endedInStep < steps) {
     reportViolation("a handled message is acknowledged", "");
   }
-  const isPremature = handler?.state === "running" && settlement.kind !== "return" &&
+  const isWhileHandlerRuns = handler?.state === "running" && settlement.kind !== "return" &&
     settlement.kind !== "leave" && nowMs < handler.startedAtMs + handler.timeoutMs;
-  if (isPremature) reportViolation("no settlement while the handler runs", "");
+  if (isWhileHandlerRuns) reportViolation("no settlement while the handler runs", "");
+  // The worker has a handler for a `dispatchable` message, but must not run it if the message is
+  // blamed for crashing workers (`neverSettled`).
   if (settlement.kind === "return" && delivered.dispatchable && !delivered.neverSettled) {
     if (handler === null && !settlement.unstarted) {
       reportViolation("what only waited goes back as such", "");
@@ -46,23 +48,27 @@ export function checkSettlement(
     }
     const isOrdered = delivery.orderingUnit !== undefined ||
       simulated.plan.flow!.byKey?.perKey === 1;
-    // Exception: an ordered message blocks those after it. Once it has repeatedly failed as a
-    // circuit breaker's probe or met a 429, its failure may count.
-    const isBrokenHead = isOrdered && delivered.turnedAway >= Math.max(2, options.maxAttempts ?? 3);
+    // A _probe_, the trial run that tests an open circuit, uses no attempt if it fails. But an
+    // ordered message blocks later ones, so after repeated probes or 429s its failure may count.
+    const mayCountProbe = isOrdered &&
+      delivered.turnedAway >= Math.max(2, options.maxAttempts ?? 3);
     if (
-      usesAttempt && handler?.probe && handler.state === "threw" && !handler.final && !isBrokenHead
+      usesAttempt && handler?.probe && handler.state === "threw" && !handler.final && !mayCountProbe
     ) {
       reportViolation("a probe uses no attempt", "");
     }
-    const isDeferredUnstarted = handler === null &&
+    // If the broker counts requeues, flow control may requeue a message that never started only on
+    // its first delivery. `floor` is the broker's count of earlier deliveries.
+    const isRequeuedUnstarted = handler === null &&
       (isUncountedRetry || settlement.kind === "release");
     if (
-      isDeferredUnstarted && simulated.plan.broker.returnCounts &&
+      isRequeuedUnstarted && simulated.plan.broker.returnCounts &&
       (delivery.counting.floor ?? 0) > 0
     ) {
       reportViolation("where a return counts, a limit gives back once", "");
     }
-    // A message that only has to wait may be retried with its attempt count unchanged.
+    // A message that only has to wait may be retried with its attempt count unchanged. `held` and
+    // `deferred` mean that its handler threw a `DependencyError` or a `DeferError`.
     const mayWait = handler === null || handler.held || handler.deferred || handler.wasProbe;
     if (isUncountedRetry && mayWait && (attemptsOf(settlement.body) ?? 0) === reconciled) return;
   }
@@ -83,7 +89,7 @@ export function checkSettlement(
       if (serialOf(settlement.body) !== message.serial) {
         reportViolation("a retry is the message", "");
       }
-      // Otherwise a handler would see an attempt number above `maxAttempts`.
+      // A retry at `maxAttempts` would give the next handler an attempt number above the limit.
       if (settlement.attempts >= (options.maxAttempts ?? 3)) {
         reportViolation("no retry at the cap", "");
       }

@@ -44,8 +44,8 @@ function settleOne(
   const { faults, broker, log } = subscription.host.simulated;
   const delivered = subscription.find(delivery)!;
   const call = rules.settle(subscription, delivered, settlement);
-  // A copy or dead letter is written before the original is removed. The write may be refused, or
-  // succeed without a confirmation, which leaves a duplicate (a _twin_) in the broker.
+  // Some settlements write a copy or dead letter before they remove the original. That write may be
+  // refused, or succeed without a confirmation, which leaves a duplicate (a _twin_) in the broker.
   const needsWrite = writes(settlement, broker.plan);
   const isWriteRefused = needsWrite && faults.strikes("settle write fails");
   const isWriteUnconfirmed = needsWrite && faults.strikes("settle write unsure");
@@ -77,7 +77,7 @@ function settleOne(
   });
 }
 
-/** Extends a lease. Resolves to its new expiry on the wall clock, or to null if it is lost. */
+/** Extends a lease. Resolves to its new wall-clock expiry, or to null if the lease is lost. */
 export function extend(
   subscription: SimSubscription,
   delivered: Delivered,

@@ -41,11 +41,11 @@ export interface SimulatedBroker {
   readonly limits: Limits;
 }
 
-/** Creates the shared state for a seed. With `traced`, the log keeps every step. */
-export function makeFixture(seed: number, traced: boolean, kind: HistoryKind): SimulatedBroker {
+/** Creates the shared state for a seed. With `isTraced`, the log keeps every step. */
+export function makeFixture(seed: number, isTraced: boolean, kind: HistoryKind): SimulatedBroker {
   const chance = new Chance(seed);
   const time = new Time(chance, kind === "flow" ? FLOW_MICROTASK_TURNS : undefined);
-  const log = new Log(time, traced);
+  const log = new Log(time, isTraced);
   const plan = kind === "flow" ? withFlow(drawPlan(chance), chance) : drawPlan(chance);
   const faults = new Faults(chance, log, kind === "flow");
   return {
@@ -69,15 +69,15 @@ export interface Host {
   readonly concurrency: number;
   /** Set only for a worker with flow control, in a `flow` history. */
   readonly flow: FlowControl | undefined;
-  /** False once the process has been killed. It then gets no more responses. */
+  /** False once the process has been killed. Its pending calls then never get a response. */
   readonly alive: boolean;
   /** True once the client's `close()` has resolved. */
   readonly closed: boolean;
   /** The process's wall-clock time, in Unix milliseconds. */
   readonly wallMs: number;
   /**
-   * Records that a broker call made in `step` has failed fatally. The run that made the call must
-   * now finish by a deadline. `pushed` identifies the run if it handles pushed (webhook) messages.
+   * Records a fatal error from a broker call made in `step` of virtual time. Its worker must
+   * now stop by a deadline. `pushed` identifies a worker that handles pushed (webhook) messages.
    */
   fatal(step: number, pushed: object | undefined): void;
 }

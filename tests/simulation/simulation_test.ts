@@ -23,9 +23,9 @@ const SEEDS = Number(environment("BQ_SIM_SEEDS") ?? (IS_SHORT_RUN ? 500 : 10_000
 const SEEDS_PER_TEST = 1_000;
 
 // A history with flow control takes longer to run, so it gets fewer seeds.
-for (const [kind, seeds] of [["plain", SEEDS], ["flow", Math.ceil(SEEDS * 0.3)]] as const) {
-  for (let first = 1; first <= seeds; first += SEEDS_PER_TEST) {
-    const last = Math.min(seeds, first + SEEDS_PER_TEST - 1);
+for (const [kind, seedCount] of [["plain", SEEDS], ["flow", Math.ceil(SEEDS * 0.3)]] as const) {
+  for (let first = 1; first <= seedCount; first += SEEDS_PER_TEST) {
+    const last = Math.min(seedCount, first + SEEDS_PER_TEST - 1);
     test(`every rule holds in the ${kind} histories of seeds ${first} to ${last}`, async () => {
       for (let seed = first; seed <= last; seed++) {
         await expectGreen(seed, kind);
@@ -53,32 +53,32 @@ test("a seed always gives the same simulated history", async () => {
 test(
   "the simulated histories reach every fault, every settlement and every end of a message",
   async () => {
-    const missing = new Set([
+    const unseenLabels = new Set([
       ...FAULTS.map((fault) => `fault ${fault}`),
-      ...SETTLEMENTS.map((settlement) => `settlement ${settlement}`),
+      ...SETTLEMENT_KINDS.map((settlement) => `settlement ${settlement}`),
       ...EVENTS.map((event) => `event ${event}`),
     ]);
     // The rarest fault occurs in one of 250 histories.
-    for (let seed = 1; seed <= 2_000 && missing.size > 0; seed++) {
-      for (const label of (await simulate(seed)).seen) missing.delete(label);
+    for (let seed = 1; seed <= 2_000 && unseenLabels.size > 0; seed++) {
+      for (const label of (await simulate(seed)).seen) unseenLabels.delete(label);
       if (seed % 50 === 0) await systemClock.sleep(0);
     }
-    assert.deepEqual([...missing], []);
+    assert.deepEqual([...unseenLabels], []);
   },
   { timeoutMs: 300_000 },
 );
 
 test("the flow histories reach every fault of the flow, probes and large batches", async () => {
-  const missing = new Set([
+  const unseenLabels = new Set([
     ...FLOW_FAULTS.map((fault) => `fault ${fault}`),
     ...FLOW_EVENTS.map((event) => `event ${event}`),
     "flow probe",
     "flow batch above the concurrency",
   ]);
-  for (let seed = 1; seed <= 300 && missing.size > 0; seed++) {
-    for (const label of (await simulate(seed, false, "flow")).seen) missing.delete(label);
+  for (let seed = 1; seed <= 300 && unseenLabels.size > 0; seed++) {
+    for (const label of (await simulate(seed, false, "flow")).seen) unseenLabels.delete(label);
   }
-  assert.deepEqual([...missing], []);
+  assert.deepEqual([...unseenLabels], []);
 }, { timeoutMs: 300_000 });
 
 test("the report of a simulated history ends with the command that plays it again", async () => {
@@ -128,8 +128,8 @@ export function fill(box: Box): void {
   assert.deepEqual([sourceOfSymbol("Box.empty"), sourceOfSymbol("empty")], ["none", "none"]);
 
   const fault = { name: "grows", file: "box.ts", text: "= size;", instead: "= size + 1;" };
-  const mutated = withFault({ ...fault, symbol: "fill" }, code);
-  assert.equal(mutated, code.replace(/= size;\n}\n$/, "= size + 1;\n}\n"));
+  const mutatedCode = withFault({ ...fault, symbol: "fill" }, code);
+  assert.equal(mutatedCode, code.replace(/= size;\n}\n$/, "= size + 1;\n}\n"));
   assert.throws(
     () => withFault({ ...fault, symbol: "Box.size" }, code),
     {
@@ -145,6 +145,8 @@ export function fill(box: Box): void {
 
 test("the table of states in the source has the moves that the simulation checks", () => {
   const path = new URL("../../runtime/delivery/active_delivery.ts", import.meta.url);
+  // Read the `text` block in that file's comment, without its heading row. A row has a state and,
+  // after two or more spaces, the states that may follow it, perhaps with a remark in parentheses.
   const table = /```text\n.*\n([^]*?) \* ```/.exec(readFileSync(path, "utf8"))![1]!;
   const rows = table.trim().split("\n").map((row) => {
     const [state, moves = ""] = row.replace(/^ ?\* /, "").split(/ {2,}/);
@@ -153,7 +155,7 @@ test("the table of states in the source has the moves that the simulation checks
   assert.deepEqual(Object.fromEntries(rows), MOVES);
 });
 
-const SETTLEMENTS = [
+const SETTLEMENT_KINDS = [
   "ack",
   "retry",
   "release",

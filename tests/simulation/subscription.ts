@@ -34,7 +34,7 @@ export class SimSubscription implements Subscription, Owner {
   readonly resize?: (window: number) => void;
   readonly cumulative: boolean | undefined;
   readonly lookAhead: number | undefined;
-  /** Identifies the run if it handles pushed (webhook) messages. Undefined for a normal worker. */
+  /** Identifies the worker if it handles pushed (webhook) messages. Otherwise undefined. */
   readonly pushed: object | undefined;
   readonly host: Host;
   readonly transport: SimTransport;
@@ -42,16 +42,16 @@ export class SimSubscription implements Subscription, Owner {
   readonly options: SubscribeOptions;
   /** Every delivery passed to the worker so far, in order, including the settled ones. */
   readonly delivered: Delivered[] = [];
-  /** The pending receives. */
-  readonly receives: Set<Receive> = new Set();
+  readonly receives: Set<Receive> = new Set(); // Only the pending ones.
   readonly bornAtMs: number;
-  /** When the run that owns this subscription finished. `Infinity` until then. */
+  /** When the worker that owns this subscription finished running. `Infinity` until then. */
   endedAtMs: number = Infinity;
   closed: boolean = false;
-  /** True while the worker still has to close it: from `subscribe` resolving until `close`. */
+  /** True from when `subscribe` resolves until the worker calls `close`, as it must. */
   owed: boolean = false;
-  /** The end of the backoff for the receive that failed in `failedInStep`. -1 means no backoff. */
+  /** When the backoff after a failed receive expires, or -1 if there is none. */
   quietUntilMs: number = -1;
+  /** The step in which the receive that started the backoff failed. */
   failedInStep: number = -1;
 
   constructor(
@@ -61,9 +61,9 @@ export class SimSubscription implements Subscription, Owner {
     options: SubscribeOptions,
     pushed: object | undefined,
   ) {
-    const flow = host.flow && host.simulated.plan.flow;
-    this.cumulative = flow?.cumulative;
-    this.lookAhead = flow?.lookAhead;
+    const flowPlan = host.flow && host.simulated.plan.flow;
+    this.cumulative = flowPlan?.cumulative;
+    this.lookAhead = flowPlan?.lookAhead;
     this.pushed = pushed;
     this.host = host;
     this.transport = transport;
@@ -101,7 +101,7 @@ export class SimSubscription implements Subscription, Owner {
     }
     const results = settle(this, batch);
     for (const { delivery, settlement } of batch) {
-      if (settlement.kind === "return") this.#rewindUnit(this.find(delivery)!);
+      if (settlement.kind === "return") this.#revokeLaterInUnit(this.find(delivery)!);
     }
     return results;
   }
@@ -112,6 +112,7 @@ export class SimSubscription implements Subscription, Owner {
     this.host.simulated.log.step(this.host.name, "calls subscription.close");
     this.owed = false;
     const { nowMs } = this.host.simulated.time;
+    // Ignore `surplus` deliveries, which exceeded a receive's `max` or may have missed its timeout.
     const active = this.delivered.find((record) => !record.surplus && record.isActive(nowMs));
     if (active) this.transport.rules.broken("no close with an active delivery", String(active));
     if (this.host.simulated.faults.strikes("subscription close throws")) {
@@ -190,7 +191,7 @@ export class SimSubscription implements Subscription, Owner {
     for (const delivered of this.delivered) if (!delivered.done) this.#reportLost(delivered, error);
   }
 
-  /** Closes the subscription at the broker, whether the worker closed it or the process died. */
+  /** Closes the subscription at the broker, because the worker closed it or the process died. */
   end(error: Error): void {
     if (this.closed) return;
     this.closed = true;
@@ -203,23 +204,23 @@ export class SimSubscription implements Subscription, Owner {
   /** Takes up to `max` messages from the broker. The worker gets them later, through `deliver`. */
   take(max: number): Delivered[] {
     const { broker } = this.host.simulated;
-    const taken: Delivered[] = [];
-    while (taken.length < max) {
+    const batch: Delivered[] = [];
+    while (batch.length < max) {
       const item = broker.take(this.queue, this);
       if (item === undefined) break;
       const delivered = deliver(this.host, item);
       this.transport.rules.taken(delivered);
-      taken.push(delivered);
+      batch.push(delivered);
     }
-    return taken;
+    return batch;
   }
 
   find(delivery: Delivery): Delivered | undefined {
     return this.delivered.find((delivered) => delivered.delivery === delivery);
   }
 
-  /** When a delivery is requeued, takes back the later unsettled ones of its ordering unit too. */
-  #rewindUnit({ delivery: { orderingUnit }, arrival }: Delivered): void {
+  /** Revokes the unsettled deliveries that follow a requeued one in its ordering unit. */
+  #revokeLaterInUnit({ delivery: { orderingUnit }, arrival }: Delivered): void {
     if (orderingUnit === undefined) return;
     const { broker } = this.host.simulated;
     for (const later of this.delivered.toReversed()) {

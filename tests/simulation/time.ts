@@ -44,10 +44,10 @@ export class Time {
   #blockedMs = 0;
   #steps = 0;
 
-  /** @param turns Microtask turns per step. `Infinity` waits until no microtask is left. */
-  constructor(chance: Chance, turns: number = DEFAULT_MICROTASK_TURNS) {
+  /** @param microtaskTurns The turns per step. `Infinity` waits until no microtask is left. */
+  constructor(chance: Chance, microtaskTurns: number = DEFAULT_MICROTASK_TURNS) {
     this.#chance = chance;
-    this.#microtaskTurns = turns;
+    this.#microtaskTurns = microtaskTurns;
   }
 
   /** The virtual time since the run began. */
@@ -55,7 +55,7 @@ export class Time {
     return this.#nowMs;
   }
 
-  /** The total time that has passed in `block`. */
+  /** The total time that `block` has skipped. */
   get blockedMs(): number {
     return this.#blockedMs;
   }
@@ -133,22 +133,22 @@ export class Time {
 /** One process's clock. Its wall time can jump, and its sleeps are cancelled when it dies. */
 export class ProcessClock implements Clock {
   readonly #time: Time;
-  readonly #sleeps: Set<Entry> = new Set();
+  readonly #pendingSleeps: Set<Entry> = new Set();
   #pendingYields = 0;
   readonly #nextLagMs: () => number;
-  #offsetMs: number;
+  #wallOffsetMs: number;
   #isFrozen = false;
 
-  /** @param lag Returns how late the next timer fires, which simulates a busy event loop. */
-  constructor(time: Time, offsetMs: number, lag: () => number) {
+  /** @param nextLagMs Returns how late the next timer fires, to simulate a busy event loop. */
+  constructor(time: Time, wallOffsetMs: number, nextLagMs: () => number) {
     this.#time = time;
-    this.#offsetMs = offsetMs;
-    this.#nextLagMs = lag;
+    this.#wallOffsetMs = wallOffsetMs;
+    this.#nextLagMs = nextLagMs;
   }
 
   /** The number of pending sleeps. */
   get sleeping(): number {
-    return this.#sleeps.size;
+    return this.#pendingSleeps.size;
   }
 
   /** True while a `sleep(0)` is pending. Like any other sleep, it may finish late. */
@@ -157,7 +157,7 @@ export class ProcessClock implements Clock {
   }
 
   now(): number {
-    return EPOCH_MS + this.#time.nowMs + this.#offsetMs;
+    return EPOCH_MS + this.#time.nowMs + this.#wallOffsetMs;
   }
 
   elapsed(): number {
@@ -173,24 +173,24 @@ export class ProcessClock implements Clock {
       const wake = (): void => {
         if (ms <= 0) this.#pendingYields--;
         this.#time.cancel(entry);
-        this.#sleeps.delete(entry);
+        this.#pendingSleeps.delete(entry);
         signal?.removeEventListener("abort", wake);
         resolve();
       };
-      this.#sleeps.add(entry);
+      this.#pendingSleeps.add(entry);
       signal?.addEventListener("abort", wake, { once: true });
     });
   }
 
   /** Shifts the wall clock by `ms`. Sleeps and `elapsed` are not affected. */
   jump(ms: number): void {
-    this.#offsetMs += ms;
+    this.#wallOffsetMs += ms;
   }
 
   /** Simulates the death of the process: no pending or future sleep resolves. */
   freeze(): void {
     this.#isFrozen = true;
-    for (const entry of this.#sleeps) this.#time.cancel(entry);
-    this.#sleeps.clear();
+    for (const entry of this.#pendingSleeps) this.#time.cancel(entry);
+    this.#pendingSleeps.clear();
   }
 }

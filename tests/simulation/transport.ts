@@ -33,7 +33,7 @@ export class SimTransport implements Transport {
   /** The simulated network. `line.ask` runs a function at the broker, with latency both ways. */
   readonly line: Line;
   readonly subscriptions: SimSubscription[] = [];
-  /** The number of deliveries so far. */
+  /** Counts the deliveries on all subscriptions, to number them in order of arrival. */
   arrivals = 0;
   readonly #host: Host;
   /** Set once `open` has succeeded. */
@@ -74,9 +74,9 @@ export class SimTransport implements Transport {
       });
     }
     this.line.up = true;
-    const fatal = faults.strikes("open fatal");
-    const refusal = fatal || faults.strikes("open rejects")
-      ? new ConnectionError("the broker refuses", { fatal })
+    const isFatal = faults.strikes("open fatal");
+    const refusal = isFatal || faults.strikes("open rejects")
+      ? new ConnectionError("the broker refuses", { fatal: isFatal })
       : undefined;
     return this.line.ask(() => {}, refusal ? { before: refusal } : {}).then(() => {
       this.#context = context;
@@ -94,16 +94,16 @@ export class SimTransport implements Transport {
     return publish(this.#host, this.line, queue, messages, options);
   }
 
-  /** @param pushed Identifies the run if it handles pushed (webhook) messages. */
+  /** @param pushed Identifies the worker if it handles pushed (webhook) messages. */
   subscribe(queue: string, options: SubscribeOptions, pushed?: object): Promise<Subscription> {
     const { faults, time } = this.#host.simulated;
     const calledInStep = time.steps;
     this.rules.called("subscribe");
     if (faults.strikes("subscribe throws")) throw new ConnectionError("no channel");
     if (faults.strikes("subscribe hangs")) return new Promise(() => {});
-    const fatal = faults.strikes("subscribe fatal");
-    const refusal = fatal || faults.strikes("subscribe rejects")
-      ? new ConnectionError("no such queue", { fatal })
+    const isFatal = faults.strikes("subscribe fatal");
+    const refusal = isFatal || faults.strikes("subscribe rejects")
+      ? new ConnectionError("no such queue", { fatal: isFatal })
       : undefined;
     const response = this.line.ask(() => {
       const subscription = new SimSubscription(this.#host, this, queue, options, pushed);
@@ -114,10 +114,10 @@ export class SimTransport implements Transport {
       subscription.owed = true; // The worker must now close it.
       return subscription;
     }, (error) => {
-      // A worker that has paused no longer awaits this response, so the error does not stop it.
-      // Its next subscribe gets the error again.
-      const mayStopRun = !this.#host.flow || !options.receiving.aborted;
-      if (mayStopRun && error instanceof ConnectionError && error.fatal) {
+      // A worker that has paused no longer awaits this response, so even a fatal error does not
+      // stop the worker. Its next subscribe gets the error again.
+      const mayStopWorker = !this.#host.flow || !options.receiving.aborted;
+      if (mayStopWorker && error instanceof ConnectionError && error.fatal) {
         this.#host.fatal(calledInStep, pushed);
       }
       throw error;
@@ -137,6 +137,7 @@ export class SimTransport implements Transport {
     const willReject = faults.strikes("transport close rejects");
     if (willHang) {
       await new Promise<void>((resolve) => {
+        // Half of the hangs ignore the abort signal.
         if (chance.hits(0.5)) return;
         options.signal?.addEventListener("abort", () => resolve(), { once: true });
       });

@@ -22,7 +22,7 @@ export interface Mutant {
 
 /** A mutant that the simulation must detect. */
 export interface SimulationMutant extends Mutant {
-  /** A seed that has detected it before. It is tried first, before a search from seed 1. */
+  /** A seed that has detected the mutant before. It is tried before a search from seed 1. */
   readonly seed?: number;
 }
 
@@ -37,12 +37,12 @@ export interface Token {
   readonly text: string;
   readonly from: number;
   readonly to: number;
-  /** The number of bracket pairs that enclose it. */
+  /** The number of bracket pairs that enclose the token. */
   readonly depth: number;
 }
 
 /** Matches a comment, a string (group 1 is its quote), an escape, a word or another character. */
-const TOKEN = /\/\/.*|\/\*[^]*?\*\/|(["'`])(?:\\.|(?!\1)[^\\])*\1|\\.|[\w$#]+|\S/g;
+const TOKEN_PATTERN = /\/\/.*|\/\*[^]*?\*\/|(["'`])(?:\\.|(?!\1)[^\\])*\1|\\.|[\w$#]+|\S/g;
 const OPENING_BRACKET = /^[([{]$/;
 const CLOSING_BRACKET = /^[)\]}]$/;
 
@@ -64,16 +64,16 @@ export function withFault(mutant: Mutant, code: string): string {
 export function placeOfFault(mutant: Mutant, code: string): { from: number; to: number } {
   const { name, file, symbol, text } = mutant;
   const createError = (why: string): Error => new Error(`Cannot make the fault '${name}': ${why}`);
-  const body = tokensOfSymbol(code, symbol);
-  if (body === undefined) throw createError(`${file} has no symbol ${symbol}`);
+  const tokens = tokensOfSymbol(code, symbol);
+  if (tokens === undefined) throw createError(`${file} has no symbol ${symbol}`);
   const pattern = tokensOf(text);
-  const starts = [...body.keys()].filter((index) =>
-    pattern.every((token, offset) => body[index + offset]?.text === token.text)
+  const starts = [...tokens.keys()].filter((index) =>
+    pattern.every((token, offset) => tokens[index + offset]?.text === token.text)
   );
   if (starts.length !== 1) {
     throw createError(`its text stands ${starts.length} times in ${symbol} of ${file}, not once`);
   }
-  const [first, last] = [body[starts[0]!]!, body[starts[0]! + pattern.length - 1]!];
+  const [first, last] = [tokens[starts[0]!]!, tokens[starts[0]! + pattern.length - 1]!];
   return { from: first.from, to: last.to };
 }
 
@@ -115,15 +115,15 @@ function findDeclaration(
 export function tokensOf(code: string): Token[] {
   const tokens: Token[] = [];
   let depth = 0;
-  for (const { 0: matched, 1: quote, index: from } of code.matchAll(TOKEN)) {
-    if (/^\/[/*]/.test(matched)) continue;
-    if (CLOSING_BRACKET.test(matched)) {
+  for (const { 0: rawText, 1: quote, index: from } of code.matchAll(TOKEN_PATTERN)) {
+    if (/^\/[/*]/.test(rawText)) continue;
+    if (CLOSING_BRACKET.test(rawText)) {
       depth--;
       if (tokens.at(-1)?.text === ",") tokens.pop();
     }
-    const text = quote === undefined ? matched : `"${matched.slice(1, -1)}"`;
-    tokens.push({ text, from, to: from + matched.length, depth });
-    if (OPENING_BRACKET.test(matched)) depth++;
+    const text = quote === undefined ? rawText : `"${rawText.slice(1, -1)}"`;
+    tokens.push({ text, from, to: from + rawText.length, depth });
+    if (OPENING_BRACKET.test(rawText)) depth++;
   }
   return tokens;
 }

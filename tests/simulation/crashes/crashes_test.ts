@@ -3,7 +3,8 @@
  * (called _poison_ here) without dead-lettering healthy messages or delaying them for long. A
  * _suspect_ is a message that may have crashed a worker.
  *
- * The first tests run each scenario of `rows.ts`, and compare its cost with that in release 0.5.0.
+ * The first tests run each scenario of `rows.ts`, and compare its `Cost` (dead-lettered healthy
+ * messages, crashes, seconds to clear the backlog, and longest wait) with that in release 0.5.0.
  *
  * @module
  * @level short
@@ -21,37 +22,38 @@ import { costOf, ROWS, supervise } from "./rows.ts";
  * The baseline: the output of `table.ts` for 0.5.0. A scenario is cut off after 1,000 s, so a cell
  * whose backlog had not cleared by then understates the crashes.
  */
-const [columns, ...lines] = readFileSync(new URL("costs_2e75915.txt", import.meta.url), "utf8")
+const [columns, ...rows] = readFileSync(new URL("costs_2e75915.txt", import.meta.url), "utf8")
   .trim().split("\n").map((line) => line.split(/ {2,}/));
 
-function baselineCost(row: string, broker: string) {
-  const cell = lines.find(([name]) => name === row)![columns!.indexOf(broker)]!;
+function baselineCost(rowName: string, broker: string) {
+  const cell = rows.find(([name]) => name === rowName)![columns!.indexOf(broker)]!;
   const [dead = NaN, crashes = NaN, seconds = NaN] = cell.split("/").map(Number);
   return { dead, crashes, seconds };
 }
 
-for (const [name, row] of Object.entries(ROWS)) {
-  for (const [broker, kind] of Object.entries(KINDS)) {
+for (const [name, scenario] of Object.entries(ROWS)) {
+  for (const [broker, model] of Object.entries(KINDS)) {
     test(`${broker}: ${name}`, async () => {
-      const [cost, baseline] = [await costOf(kind, row), baselineCost(name, broker)];
+      const [cost, baseline] = [await costOf(model, scenario), baselineCost(name, broker)];
       const assertAtMost = (field: keyof typeof cost, limit: number) =>
         assert.ok(cost[field] <= limit, `${field} is above ${limit}: ${JSON.stringify(cost)}`);
       assertAtMost("dead", baseline.dead);
       if (name === "1 eviction") assertAtMost("seconds", baseline.seconds);
       if (/evictions, .* s$/.test(name)) {
-        assertAtMost("seconds", 99 * row.workMs / 1_000);
+        assertAtMost("seconds", 99 * scenario.workMs / 1_000);
         // A new client waits five seconds before it runs suspects. With partitions or groups, new
         // messages also wait for the backlog, so their wait is not checked.
-        if (!kind.units) assertAtMost("waited", 6 + 2 * row.workMs / 1_000);
+        if (!model.units) assertAtMost("waited", 6 + 2 * scenario.workMs / 1_000);
       }
-      if (name.endsWith("long jobs") && !kind.units) assertAtMost("waited", 8);
-      if (name.startsWith("release,") && !kind.maxDeliveries) assertAtMost("dead", 0);
+      if (name.endsWith("long jobs") && !model.units) assertAtMost("waited", 8);
+      if (name.startsWith("release,") && !model.maxDeliveries) assertAtMost("dead", 0);
       if (!name.startsWith("poison")) return;
       assertAtMost("dead", 0);
       assertAtMost("seconds", 300);
       const crashesWhenAlone = baselineCost("poison alone", broker).crashes;
       // If the poison message is requeued as a copy, the broker counts its deliveries from 0 again.
-      const crashesOfCopy = name.includes("200") ? kind.maxDeliveries ?? 0 : 0;
+      // Among 200 messages, also allow log2(200) crashes for finding it among the suspects.
+      const crashesOfCopy = name.includes("200") ? model.maxDeliveries ?? 0 : 0;
       assertAtMost(
         "crashes",
         crashesWhenAlone + crashesOfCopy + (name.includes("200") ? Math.ceil(Math.log2(200)) : 0),
@@ -62,13 +64,13 @@ for (const [name, row] of Object.entries(ROWS)) {
 
 const QUEUES = ["default", "mails", "videos"];
 
-for (const [broker, kind] of Object.entries(KINDS)) {
+for (const [broker, model] of Object.entries(KINDS)) {
   for (const [poisonMs, workMs] of [[500, 40_000], [3_000, 5_000], [35_000, 50_000]] as const) {
     test(`${broker}: poison of ${poisonMs} ms spares the jobs of ${workMs} ms in other queues`, async () => {
-      for (const poisoned of QUEUES) {
-        const fleet = new Fleet(kind);
+      for (const poisonedQueue of QUEUES) {
+        const fleet = new Fleet(model);
         for (const queue of QUEUES) {
-          if (queue === poisoned) fleet.publish(1, poisonMs, { queue, isPoison: true });
+          if (queue === poisonedQueue) fleet.publish(1, poisonMs, { queue, isPoison: true });
           else fleet.publish(2, workMs, { queue });
         }
         supervise(fleet, 1, { queues: QUEUES });
@@ -80,7 +82,7 @@ for (const [broker, kind] of Object.entries(KINDS)) {
 
   test(`${broker}: poison is found although it and its neighbours wait for their dead claims`, async () => {
     for (const jitter of [0.1, 0.5, 0.9]) {
-      const fleet = new Fleet(kind);
+      const fleet = new Fleet(model);
       fleet.random = () => jitter;
       const store = new InMemoryStore({ clock: fleet.clock });
       fleet.equip = (bq, clock) => bq.use(idempotent(store, { clock }));
@@ -90,16 +92,16 @@ for (const [broker, kind] of Object.entries(KINDS)) {
       supervise(fleet, 1);
       await assertOnlyPoisonIsDead(fleet);
       // As above, allow for a copy whose delivery count restarts at 0.
-      const maxCrashes = baselineCost("poison alone", broker).crashes + (kind.maxDeliveries ?? 0) +
+      const maxCrashes = baselineCost("poison alone", broker).crashes + (model.maxDeliveries ?? 0) +
         Math.ceil(Math.log2(20));
       assert.ok(fleet.crashes <= maxCrashes, `${fleet.crashes} crashes`);
     }
   });
 
   // SQS and Service Bus are skipped, because they dead-letter such a message themselves.
-  if (!kind.maxDeliveries) {
+  if (!model.maxDeliveries) {
     test(`${broker}: a hook that crashes too is called once`, async () => {
-      const fleet = new Fleet(kind);
+      const fleet = new Fleet(model);
       let hookCalls = 0;
       fleet.hook = (kill) => (hookCalls++, kill(), new Promise(() => {}));
       fleet.publish(1, 400, { isPoison: true });
@@ -115,7 +117,7 @@ for (const [broker, kind] of Object.entries(KINDS)) {
   // The other brokers count a crash against every message that the worker holds.
   if (["redis", "zset", "pulsar", "kafka"].includes(broker)) {
     test(`${broker}: kills do not convict a suspect that only waits for a claim`, async () => {
-      const fleet = new Fleet(kind);
+      const fleet = new Fleet(model);
       const { clock } = fleet;
       const store = new InMemoryStore({ clock });
       fleet.equip = (bq, clock) => bq.use(idempotent(store, { clock, leaseMs: 200_000 }));
@@ -133,13 +135,13 @@ for (const [broker, kind] of Object.entries(KINDS)) {
   }
 
   test(`${broker}: a long suspect, and one that waits for it, do not halt a third queue`, async () => {
-    const fleet = new Fleet(kind);
+    const fleet = new Fleet(model);
     const { clock } = fleet;
     fleet.publish(1, 200_000, { queue: "videos" });
     fleet.publish(1, 20_000, { queue: "mails" });
     // Crash until two deliveries remain, or 3 times without `maxDeliveries`. That makes both
     // messages suspects, except on a quorum queue, whose threshold is higher.
-    for (let deliveriesLeft = kind.maxDeliveries ?? 5; deliveriesLeft > 2; deliveriesLeft--) {
+    for (let deliveriesLeft = model.maxDeliveries ?? 5; deliveriesLeft > 2; deliveriesLeft--) {
       const { bq, kill } = fleet.pod();
       void bq.run({ queues: QUEUES });
       await clock.advance(8_000);
@@ -148,9 +150,9 @@ for (const [broker, kind] of Object.entries(KINDS)) {
     }
     supervise(fleet, 1, { queues: QUEUES });
     await clock.advance(60_000);
-    const [fresh] = fleet.publish(1, 10);
+    const [newMessage] = fleet.publish(1, 10);
     await clock.advance(1_000);
-    assert.equal(fresh!.end?.as, "handled");
+    assert.equal(newMessage!.end?.as, "handled");
   });
 }
 

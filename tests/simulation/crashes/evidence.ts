@@ -23,7 +23,7 @@ export interface Marks {
   crashes: number;
   /** The number of those crashes in which the message was running alone. */
   alone: number;
-  /** For a republished copy: the count that it carries over from the original. */
+  /** For a republished copy: the count that its header carries over from the original. */
   carried?: number;
 }
 
@@ -40,10 +40,10 @@ export interface Kind extends Traits {
 }
 
 /**
- * The evidence of a transport that tracks crashes itself. It reports a suspect from the second
- * crash on, and counts 1 for all shared crashes together, plus 1 for each crash alone.
+ * Returns the evidence of a transport that tracks crashes itself. It reports a suspect from the
+ * second crash on. All crashes alongside other messages count as 1, and each crash alone adds 1.
  */
-const trackedCrashes = ({ crashes, alone }: Marks) => crashes >= 2 ? { crashes: 1 + alone } : {};
+const crashEvidence = ({ crashes, alone }: Marks) => crashes >= 2 ? { crashes: 1 + alone } : {};
 
 /** Counts a requeue. If `carried` is given, the requeue is a copy, whose count restarts at 0. */
 function recordRequeue(marks: Marks, carried: number | undefined): boolean {
@@ -52,7 +52,7 @@ function recordRequeue(marks: Marks, carried: number | undefined): boolean {
 }
 
 /** Models a broker that counts every delivery, and dead-letters at `maxDeliveries` itself. */
-function countingBroker(broker: Traits, maxDeliveries: number, canCopy = true): Kind {
+function modelCountingBroker(broker: Traits, maxDeliveries: number, canCopy = true): Kind {
   return {
     ...broker,
     maxDeliveries,
@@ -68,7 +68,8 @@ function countingBroker(broker: Traits, maxDeliveries: number, canCopy = true): 
   };
 }
 
-/** The delivery counts at which the RabbitMQ transport acts on a quorum queue, by default. */
+// The RabbitMQ transport's default thresholds on a quorum queue. From the delivery count `suspect`
+// a message runs alone, and from `last` the worker dead-letters it. `limit` is the broker's own.
 const QUORUM = countThresholdsOf({} as never, undefined);
 const quorumCount = ({ count, carried = 0 }: Marks) => count + Math.min(carried, QUORUM.last - 1);
 
@@ -77,16 +78,16 @@ const quorumCount = ({ count, carried = 0 }: Marks) => count + Math.min(carried,
  * which may need one or two more crashes.
  */
 export const KINDS: Readonly<Record<string, Kind>> = {
-  redis: { ...traits.REDIS, leaseMs: 4_000, evidence: trackedCrashes },
-  zset: { ...traits.REDIS_ZSET, leaseMs: 4_000, evidence: trackedCrashes },
-  pulsar: { ...traits.PULSAR, evidence: trackedCrashes },
-  kafka: { ...traits.KAFKA, units: 200, evidence: trackedCrashes },
+  redis: { ...traits.REDIS, leaseMs: 4_000, evidence: crashEvidence },
+  zset: { ...traits.REDIS_ZSET, leaseMs: 4_000, evidence: crashEvidence },
+  pulsar: { ...traits.PULSAR, evidence: crashEvidence },
+  kafka: { ...traits.KAFKA, units: 200, evidence: crashEvidence },
   artemis: {
     policy: artemisPolicy(),
     pushes: true,
     evidence: ({ count }) => ({
       counting: { floor: count },
-      deliveriesLeft: 9 - count,
+      deliveriesLeft: 9 - count, // The broker allows 10 deliveries, including this one.
       ...(count >= 2 && { crashes: 1 }),
     }),
   },
@@ -100,7 +101,8 @@ export const KINDS: Readonly<Record<string, Kind>> = {
       }
       return {
         deliveriesLeft: QUORUM.limit - marks.count,
-        ...(count >= QUORUM.suspect && { crashes: 1, deliveriesLeft: QUORUM.last - 1 - count }),
+        ...(count >= QUORUM.suspect &&
+          { crashes: 1, deliveriesLeft: QUORUM.last - 1 - count }),
       };
     },
     requeue(marks) {
@@ -109,7 +111,7 @@ export const KINDS: Readonly<Record<string, Kind>> = {
       return recordRequeue(marks, mustReturnAsCopy(count, QUORUM) ? carried : undefined);
     },
   },
-  sqs: countingBroker(traits.SQS_BUSY, 5),
-  fifo: { ...countingBroker(traits.SQS_FIFO, 5, false), units: 200 },
-  serviceBus: countingBroker(traits.SERVICE_BUS, 10),
+  sqs: modelCountingBroker(traits.SQS_BUSY, 5),
+  fifo: { ...modelCountingBroker(traits.SQS_FIFO, 5, false), units: 200 },
+  serviceBus: modelCountingBroker(traits.SERVICE_BUS, 10),
 };

@@ -15,7 +15,7 @@ import type { Kind, Marks } from "./evidence.ts";
 
 /** A published message and its current state. It is unrelated to the library's `Jobs`. */
 export interface Job extends Marks {
-  /** Its index in `Fleet.jobs`. */
+  /** The message's index in `Fleet.jobs`. */
   readonly n: number;
   readonly queue: string;
   readonly workMs: number;
@@ -24,7 +24,7 @@ export interface Job extends Marks {
   readonly publishedAtMs: number;
   /** The sort key in its queue. Lower positions are delivered first. */
   position: number;
-  /** True while it cannot be delivered, because it is in flight or delayed. */
+  /** True while the message cannot be delivered, because it is in flight or delayed. */
   isTaken: boolean;
   startedAtMs?: number;
   end?: { readonly as: "handled" | "dead"; readonly atMs: number };
@@ -37,12 +37,13 @@ export interface Pod {
   kill(): void;
 }
 
-const never = <T>(): Promise<T> => new Promise(() => {});
+const hangForever = <T>(): Promise<T> => new Promise(() => {});
 
 /** The broker, and a factory for the pods that consume from it. */
 export class Fleet {
   readonly clock: FakeClock = fakeClock();
   readonly jobs: Job[] = [];
+  /** The number of pods that have been killed. */
   crashes = 0;
   /** The clients' random source, which sets the jitter of each backoff. */
   random = (): number => 0.5;
@@ -50,14 +51,14 @@ export class Fleet {
   equip?: (bq: BabelQueue, clock: Clock) => void;
   /** The handler's `onFinalFailure` hook. Its argument kills the pod that it runs in. */
   hook?: (kill: () => void) => unknown;
-  readonly #kind: Kind;
-  #unfinished: Job[] = [];
+  readonly #brokerModel: Kind;
+  #unfinishedJobs: Job[] = [];
   #nextPosition = 0;
   /** Aborted and replaced whenever the queues change, which wakes the waiting receives. */
   #wakeup = new AbortController();
 
-  constructor(kind: Kind) {
-    this.#kind = kind;
+  constructor(brokerModel: Kind) {
+    this.#brokerModel = brokerModel;
   }
 
   publish(
@@ -78,7 +79,7 @@ export class Fleet {
       alone: 0,
     }));
     this.jobs.push(...jobs);
-    this.#unfinished.push(...jobs);
+    this.#unfinishedJobs.push(...jobs);
     this.#wakeReceives();
     return jobs;
   }
@@ -88,31 +89,31 @@ export class Fleet {
    * its receives and settles get no response.
    */
   pod(): Pod {
-    const [death, died] = [new AbortController(), Promise.withResolvers<void>()];
+    const [killer, died] = [new AbortController(), Promise.withResolvers<void>()];
     const held = new Map<Delivery, Job>();
     const runningAlone = new Set<Delivery>();
     const clock: Clock = {
       now: this.clock.now,
       elapsed: this.clock.elapsed,
       sleep: (ms, signal) =>
-        this.clock.sleep(ms, signal).then(() => death.signal.aborted ? never() : undefined),
+        this.clock.sleep(ms, signal).then(() => killer.signal.aborted ? hangForever() : undefined),
     };
     const kill = () => {
-      if (death.signal.aborted) return;
-      death.abort();
+      if (killer.signal.aborted) return;
+      killer.abort();
       this.crashes++;
       for (const [delivery, job] of held) {
         job.count++;
         job.crashes++;
         if (runningAlone.has(delivery)) job.alone++;
       }
-      void this.clock.sleep(this.#kind.leaseMs ?? 1).then(() => {
+      void this.clock.sleep(this.#brokerModel.leaseMs ?? 1).then(() => {
         for (const job of held.values()) job.isTaken = false;
         this.#wakeReceives();
       });
       died.resolve();
     };
-    const { policy, capabilities = memory().capabilities } = this.#kind;
+    const { policy, capabilities = memory().capabilities } = this.#brokerModel;
     const noop = () => Promise.resolve();
     const transport: Transport = {
       name: policy.broker,
@@ -121,7 +122,7 @@ export class Fleet {
       open: noop,
       close: noop,
       [Symbol.asyncDispose]: noop,
-      publish: never,
+      publish: hangForever,
       size: () => Promise.resolve({ ready: 0, delayed: 0, inFlight: 0 }),
       subscribe: (queue, { receiving }) =>
         Promise.resolve(this.#subscribe(queue, receiving, clock, held, runningAlone)),
@@ -140,7 +141,7 @@ export class Fleet {
       await clock.sleep(job.workMs);
       if (!job.isPoison) return;
       kill();
-      await never();
+      await hangForever();
     }, this.hook ? { onFinalFailure: () => this.hook!(kill) } : {});
     return { bq, kill, died: died.promise };
   }
@@ -152,12 +153,12 @@ export class Fleet {
     held: Map<Delivery, Job>,
     runningAlone: Set<Delivery>,
   ): Subscription {
-    const kind = this.#kind;
+    const kind = this.#brokerModel;
     // If the broker cannot cancel a pending receive, use a signal that never aborts.
-    const cancelReceive = kind.policy.pollsOutlast ? new AbortController().signal : receiving;
+    const cancelSignal = kind.policy.pollsOutlast ? new AbortController().signal : receiving;
     // A delivery that is settled with `leave` is requeued only when the subscription closes.
     const requeueOnClose: SettleEntry[] = [];
-    const settle = ({ delivery, settlement }: SettleEntry) => {
+    const applySettlement = ({ delivery, settlement }: SettleEntry) => {
       if (settlement.kind === "leave") {
         return void requeueOnClose.push({ delivery, settlement: { kind: "return" } });
       }
@@ -165,7 +166,7 @@ export class Fleet {
       held.delete(delivery);
       job.isTaken = false;
       if (settlement.kind === "release" || settlement.kind === "retry") {
-        // Assume the worst case: the delayed message is a copy, with no evidence of any crash.
+        // Assume the worst case: the message returns as a delayed copy with no evidence of a crash.
         Object.assign(job, { isTaken: true, count: 0, crashes: 0, alone: 0, carried: undefined });
         void this.clock.sleep(5_000).then(() => {
           job.isTaken = false;
@@ -175,9 +176,9 @@ export class Fleet {
         this.#finish(job, settlement.kind === "ack" ? "handled" : "dead");
       } else if (kind.requeue?.(job, delivery)) job.position = this.#nextPosition++;
     };
-    const send = async (batch: readonly SettleEntry[]) => {
+    const sendSettlements = async (batch: readonly SettleEntry[]) => {
       await clock.sleep(1);
-      batch.forEach(settle);
+      batch.forEach(applySettlement);
       this.#wakeReceives();
       return "settled" as const;
     };
@@ -190,26 +191,26 @@ export class Fleet {
       receive: async (max, waitMs) => {
         const untilMs = clock.elapsed() + waitMs;
         await clock.sleep(1);
-        while (!cancelReceive.aborted) {
+        while (!cancelSignal.aborted) {
           // A pushing broker sends messages one by one, so the first has started when the others
           // arrive. To model that, a pod that holds nothing receives only one message.
           const jobs = this.#collectReady(queue).slice(0, kind.pushes && held.size === 0 ? 1 : max);
           if (jobs.length > 0 || clock.elapsed() >= untilMs) {
             return jobs.map((job) => {
-              const delivery = this.#deliver(job);
+              const delivery = this.#createDelivery(job);
               held.set(delivery, job);
               return delivery;
             });
           }
           await clock.sleep(
             untilMs - clock.elapsed(),
-            AbortSignal.any([cancelReceive, this.#wakeup.signal]),
+            AbortSignal.any([cancelSignal, this.#wakeup.signal]),
           );
         }
         return [];
       },
-      settle: (batch) => Array(batch.length).fill(send(batch)),
-      close: async () => void await send(requeueOnClose),
+      settle: (batch) => Array(batch.length).fill(sendSettlements(batch)),
+      close: async () => void await sendSettlements(requeueOnClose),
     };
   }
 
@@ -218,45 +219,45 @@ export class Fleet {
    * dead-letters the messages that have reached the broker's delivery limit.
    */
   #collectReady(queue: string): Job[] {
-    const { units = Infinity, maxDeliveries = Infinity } = this.#kind;
-    for (const job of this.#unfinished) {
+    const { units = Infinity, maxDeliveries = Infinity } = this.#brokerModel;
+    for (const job of this.#unfinishedJobs) {
       if (!job.isTaken && job.count >= maxDeliveries) this.#finish(job, "dead");
     }
-    this.#unfinished = this.#unfinished.filter(({ end }) => !end).sort((a, b) =>
+    this.#unfinishedJobs = this.#unfinishedJobs.filter(({ end }) => !end).sort((a, b) =>
       a.position - b.position
     );
     // Without ordering units, `n % Infinity` is `n`, so each message forms its own group.
     const byUnit = Map.groupBy(
-      this.#unfinished.filter((job) => job.queue === queue),
+      this.#unfinishedJobs.filter((job) => job.queue === queue),
       ({ n }) => n % units,
     );
     return [...byUnit.values()].map(([head]) => head!).filter(({ isTaken }) => !isTaken);
   }
 
-  #deliver(job: Job): Delivery {
+  #createDelivery(job: Job): Delivery {
     job.isTaken = true;
-    const attempts = `${this.#kind.policy.brokerCount === "body" ? job.count : 0}`;
+    const attempts = `${this.#brokerModel.policy.brokerCount === "body" ? job.count : 0}`;
     // Replace the start of the fixture's message id, so that each message has a unique id.
-    const text = envelope({ data: `{"n":${job.n}}`, attempts }).replace(
+    const json = envelope({ data: `{"n":${job.n}}`, attempts }).replace(
       "6f1c2a3e",
       `${job.n}`.padStart(8, "0"),
     );
     return {
       queue: job.queue,
-      body: bytes(text),
+      body: bytes(json),
       headers: Object.create(null),
       counting: {},
-      ...this.#kind.evidence(job),
+      ...this.#brokerModel.evidence(job),
     };
   }
 
-  #finish(job: Job, as: "handled" | "dead"): void {
-    job.end ??= { as, atMs: this.clock.elapsed() };
+  #finish(job: Job, outcome: "handled" | "dead"): void {
+    job.end ??= { as: outcome, atMs: this.clock.elapsed() };
   }
 
   #wakeReceives(): void {
-    const previous = this.#wakeup;
+    const previousWakeup = this.#wakeup;
     this.#wakeup = new AbortController();
-    previous.abort(null);
+    previousWakeup.abort(null);
   }
 }

@@ -16,11 +16,11 @@ function printRow(name: string, cells: string[]): void {
 }
 
 printRow("dead/crashes/seconds/waited", Object.keys(KINDS));
-for (const [name, row] of Object.entries(ROWS)) {
+for (const [name, scenario] of Object.entries(ROWS)) {
   if (!name.includes(Deno.args[0] ?? "")) continue;
   const cells: string[] = [];
-  for (const kind of Object.values(KINDS)) {
-    cells.push(Object.values(await costOf(kind, row)).join("/"));
+  for (const model of Object.values(KINDS)) {
+    cells.push(Object.values(await costOf(model, scenario)).join("/"));
   }
   printRow(name, cells);
 }

@@ -2,9 +2,9 @@
  * The broker of the feature simulation. It has one queue, and never loses or duplicates a message.
  * `world.kind` decides how it orders messages and counts deliveries.
  *
- * A `Work` is one message id. Each time it is published, it enters the queue as a new `Item`, and
+ * A `Work` describes one message id. Each publish of that id adds a new `Item` to the queue, and
  * each delivery of an item is a `Taken`. An _ordering unit_ is a partition or a key, whose items
- * are delivered in order.
+ * are delivered in order. A _fair_ worker shares its handlers evenly among tenants.
  *
  * @module
  */
@@ -15,7 +15,7 @@ import type { Consumer } from "./transport.ts";
 import type { Work } from "./work.ts";
 import { type Period, QUEUE, type World } from "./world.ts";
 
-const PARTITIONS = 3;
+const PARTITION_COUNT = 3;
 
 /** The delay before an abandoned message, such as a killed worker's, is redelivered. */
 export const LEASE_MS = 3_000;
@@ -25,6 +25,7 @@ export interface Item {
   readonly work: Work;
   readonly body: Uint8Array;
   readonly key: string;
+  /** The item's ordering unit, or undefined if the broker does not keep order. */
   readonly unit: string | undefined;
   deliveries: number;
   /** The number of workers that died holding it, and how many of them were running it alone. */
@@ -32,8 +33,7 @@ export interface Item {
   crashesAlone: number;
   /** A `left` item is redelivered only when its consumer closes or replaces it with a copy. */
   state: "ready" | "delayed" | "taken" | "left" | "gone";
-  /** Its most recent delivery. */
-  taken?: Taken;
+  taken?: Taken; // The item's most recent delivery.
 }
 
 /** One delivery of an item. */
@@ -43,18 +43,18 @@ export interface Taken {
   readonly consumer: Consumer;
   readonly client: Client;
   readonly delivery: Delivery;
-  /** True while the user's handler or hook is running for it. */
+  /** True while the user's handler or hook is running for this delivery. */
   isRunning: boolean;
-  /** True until a fair worker's intake, which buffers deliveries, passes it on to the worker. */
+  /** True while a fair worker still buffers the delivery in its _intake_. */
   isInIntake: boolean;
-  /** When the intake passed it on. */
+  /** When the intake passed the delivery on to the worker. */
   passedOnAtMs?: number;
   /** True while the worker runs it alone, so that a crash would count against it. */
   isAlone?: boolean;
 }
 
 /** The initial fields of an item. It counts as `gone` until `#makeReady` adds it to the queue. */
-const UNDELIVERED = { deliveries: 0, crashes: 0, crashesAlone: 0, state: "gone" } as const;
+const NEW_ITEM_FIELDS = { deliveries: 0, crashes: 0, crashesAlone: 0, state: "gone" } as const;
 
 export class Broker {
   /** The queue, in delivery order. An item keeps its position while it is in flight. */
@@ -82,7 +82,8 @@ export class Broker {
     const { byId, works, kind, log } = this.#world;
     const body = withoutPadding(paddedBody);
     const { data, meta } = JSON.parse(new TextDecoder().decode(body));
-    // An id that is not known yet is matched by `data.n`. A message with neither is a new tick.
+    // Find the `Work` by its message id or, on its first publish, by its index in `data.n`. A
+    // message that matches neither was published by a schedule.
     const work = byId.get(meta.id) ?? works[data.n] ?? this.#addTick(data.durationMs);
     byId.set(work.id = meta.id, work);
     work.hasArrived = true;
@@ -90,7 +91,7 @@ export class Broker {
     const unit = kind.unit === "partition"
       ? `partition ${partitionOf(keyName)}`
       : kind.unit && keyName;
-    const item: Item = { work, body, key: keyName, unit, ...UNDELIVERED };
+    const item: Item = { work, body, key: keyName, unit, ...NEW_ITEM_FIELDS };
     if (log.traced) log.step("broker", `gets ${work} ${unit ?? ""} in ${delayMs} ms`);
     // A delayed message takes its position in the queue only when it is due.
     if (delayMs > 0) this.#world.plan(delayMs, () => this.#makeReady(item));
@@ -99,23 +100,24 @@ export class Broker {
 
   /** Delivers up to `max` ready items to a consumer, respecting the order within each unit. */
   take(consumer: Consumer, max: number): Taken[] {
-    const taken: Taken[] = [];
+    const batch: Taken[] = [];
     const blockedUnits = new Set<string>();
     for (const item of this.items) {
-      if (taken.length >= max) break;
+      if (batch.length >= max) break;
       const { unit } = item;
       if (unit !== undefined && blockedUnits.has(unit)) continue;
-      if (item.state === "ready") taken.push(this.#deliver(item, consumer));
+      if (item.state === "ready") batch.push(this.#deliver(item, consumer));
       // An item blocks the rest of its unit, unless this consumer has it and may take several.
-      const mayFollow = consumer.runsAhead && item.state === "taken" &&
+      const mayTakeNextInUnit = consumer.runsAhead && item.state === "taken" &&
         item.taken!.consumer === consumer;
-      if (unit !== undefined && !mayFollow) blockedUnits.add(unit);
+      if (unit !== undefined && !mayTakeNextInUnit) blockedUnits.add(unit);
     }
-    return taken;
+    return batch;
   }
 
   settle({ item, consumer }: Taken, settlement: Settlement): void {
     const { counts, policy } = this.#world.kind;
+    // Under this policy, the broker gets unfinished messages back only when the consumer closes.
     const waitsForClose = policy.shutdown === "leave";
     switch (settlement.kind) {
       case "retry":
@@ -210,13 +212,13 @@ export class Broker {
 
   #deliver(item: Item, consumer: Consumer): Taken {
     const { work, key, unit } = item;
-    const floor = item.deliveries++;
+    const priorCount = item.deliveries++;
     const delivery: Delivery = {
       queue: QUEUE,
       body: work.bytes > 0 ? withFakeLength(work.bytes, item.body) : item.body,
       // The simulation finds a handler's delivery by the identity of this object.
       headers: Object.create(null),
-      counting: this.#world.kind.counts && floor > 0 ? { floor } : {},
+      counting: this.#world.kind.counts && priorCount > 0 ? { floor: priorCount } : {},
       ...(this.#world.isFair && this.#crashEvidence(item)),
       ...(unit !== undefined && { key }),
       ...(consumer.runsAhead && { orderingUnit: unit! }),
@@ -238,6 +240,7 @@ export class Broker {
   #crashEvidence({ deliveries, crashes, crashesAlone }: Item): Partial<Delivery> {
     const { counts, flagsRedelivery } = this.#world.kind;
     if (flagsRedelivery) return deliveries > 1 ? { redelivered: true } : {};
+    // From the second crash on, report 1, plus 1 for each crash in which the item ran alone.
     return !counts && crashes >= 2 ? { crashes: 1 + crashesAlone } : {};
   }
 
@@ -250,12 +253,12 @@ export class Broker {
 }
 
 function partitionOf(key: string): number {
-  return [...key].reduce((sum, letter) => sum + letter.charCodeAt(0), 0) % PARTITIONS;
+  return [...key].reduce((sum, letter) => sum + letter.charCodeAt(0), 0) % PARTITION_COUNT;
 }
 
 /** Fakes a large body by overriding `length`, because parsing real megabytes would be slow. */
-function withFakeLength(bytes: number, body: Uint8Array): Uint8Array {
-  return Object.defineProperty(body.slice(), "length", { value: bytes });
+function withFakeLength(fakeLength: number, body: Uint8Array): Uint8Array {
+  return Object.defineProperty(body.slice(), "length", { value: fakeLength });
 }
 
 /** Removes the trailing zeros that a body gains when it is copied according to its fake length. */

@@ -28,7 +28,7 @@ export class Client {
   readonly latencyMs: number;
   readonly bq: BabelQueue;
   readonly jobs: Jobs | undefined;
-  /** True if the client has the option `fair`. */
+  /** True if the client sets `concurrency.fair`, so that tenants share its handlers evenly. */
   readonly isFair: boolean;
   /** The unsettled deliveries, keyed by their `headers` object. */
   readonly held: Map<object, Taken> = new Map();
@@ -39,28 +39,29 @@ export class Client {
   isPaused = false;
   isStopping = false;
   stoppedAtMs: number = Infinity;
-  /** True while the client reports that it has paused for a 429 or an open circuit. */
+  /** True while the client has paused itself because of a 429 or an open circuit breaker. */
   isGated = false;
-  /** True once it has warned that a fair backlog is full. No event reports when that is over. */
+  /** True once it has warned that a fair backlog is full. Stays true, as no event follows that. */
   hasMetFullLine = false;
   readonly #world: World;
   /** The deliveries that were unsettled when `stop` was called. */
-  #heldAtStop: Taken[] = [];
+  #unsettledAtStop: Taken[] = [];
   /** The shutdown deadline for handlers. `Infinity` until `stop` is called. */
-  #handlersUntilMs = Infinity;
+  #handlerDeadlineMs = Infinity;
   #wasCutOff = false;
-  readonly #ended: PromiseWithResolvers<void> = Promise.withResolvers();
+  readonly #exited: PromiseWithResolvers<void> = Promise.withResolvers();
 
-  constructor(world: World, name: string, connect: typeof transportOf = transportOf) {
+  constructor(world: World, name: string, createTransport: typeof transportOf = transportOf) {
     const { chance, time, stores, settings } = this.#world = world;
     this.name = name;
     this.clock = new ProcessClock(time, 0, () => 0); // No clock offset, and no timer lag.
     this.latencyMs = chance.pick([1, 1, 5]);
     const { fairShare = 0 } = settings;
+    // `fairShare` is the probability that a client is fair. If it is above 0, the first worker is.
     this.isFair = fairShare > 0 && (world.workers.length === 0 || chance.hits(fairShare));
-    this.bq = new BabelQueue(connect(world, this), {
+    this.bq = new BabelQueue(createTransport(world, this), {
       ...settings.options,
-      ...this.#flowOptions(),
+      ...this.#buildFlowOptions(),
       ...(world.has("companion") && { companion: defineCompanion(stores.companionOf(this)) }),
       queue: QUEUE,
       deadLetter: !world.has("drops"),
@@ -85,7 +86,7 @@ export class Client {
   }
 
   get isPastDeadline(): boolean {
-    return this.#world.time.nowMs >= this.#handlersUntilMs;
+    return this.#world.time.nowMs >= this.#handlerDeadlineMs;
   }
 
   pause(): void {
@@ -103,12 +104,12 @@ export class Client {
   async stop(): Promise<void> {
     this.#world.log.step(this.name, "is stopped");
     this.isStopping = true;
-    this.#heldAtStop = [...this.held.values()];
+    this.#unsettledAtStop = [...this.held.values()];
     const { time, settings: { options } } = this.#world;
-    this.#handlersUntilMs = planShutdown(time.nowMs, options.shutdownTimeoutMs!).handlersUntilMs;
+    this.#handlerDeadlineMs = planShutdown(time.nowMs, options.shutdownTimeoutMs!).handlersUntilMs;
     this.stoppedAtMs = time.nowMs;
     // The process may be killed while it closes, and then `close` never resolves.
-    await Promise.race([this.bq.close(), this.#ended.promise]);
+    await Promise.race([this.bq.close(), this.#exited.promise]);
     if (this.isAlive) this.#exit();
   }
 
@@ -132,7 +133,7 @@ export class Client {
       if (consumer.client === this) broker.release(consumer, LEASE_MS);
     }
     this.#world.tell((rule) => rule.ended?.(this, this.#wasCutOff));
-    this.#ended.resolve();
+    this.#exited.resolve();
   }
 
   /** Tells the rules that this worker's messages may now be delayed or duplicated. */
@@ -140,14 +141,15 @@ export class Client {
     const world = this.#world;
     this.#wasCutOff = true;
     world.troubled(world.time.nowMs + CLAIMS_EXPIRE_MS);
-    for (const taken of [...this.#heldAtStop, ...this.held.values()]) {
-      // The worker may already have stored a copy as a timer, or an idempotency claim or record.
+    for (const taken of [...this.#unsettledAtStop, ...this.held.values()]) {
+      // A _twin_ is a duplicate. The worker may already have stored a copy as a timer, or an
+      // idempotency claim or record.
       taken.work.hasTwin = true;
       world.tell((rule) => rule.cutOff?.(taken));
     }
   }
 
-  #flowOptions(): BabelQueueOptions {
+  #buildFlowOptions(): BabelQueueOptions {
     const { concurrency: max, perKey, limits } = this.#world.settings;
     const key = ({ data }: { readonly data: Record<string, unknown> }): unknown => data.tenant;
     const store = this.#world.stores.limitsOf(this);
@@ -169,11 +171,11 @@ export class Client {
     log.seen.add(`event ${event.type}`);
     const work = "messageId" in event ? byId.get(event.messageId) : undefined;
     if (log.traced) {
-      const { queue: _queue, urn: _urn, messageId: _id, ...rest } = event as Record<
+      const { queue: _queue, urn: _urn, messageId: _id, ...eventDetails } = event as Record<
         string,
         unknown
       >;
-      log.step(this.name, `${describeEvent(rest as BabelQueueEvent)} ${work ?? ""}`);
+      log.step(this.name, `${describeEvent(eventDetails as BabelQueueEvent)} ${work ?? ""}`);
     }
     if (work && (event.type === "handled" || event.type === "tickSkipped")) work.isHandled = true;
     if (event.type === "paused" || event.type === "resumed") this.isGated = event.type === "paused";

@@ -11,24 +11,24 @@
 import { CALM_MS } from "./retries.ts";
 import type { World } from "./world.ts";
 
-const RULE = "11 an erased job keeps no data";
+const ERASURE_RULE = "11 an erased job keeps no data";
 
 /** Erases every job that has no parent, then checks the status of all jobs. */
 export async function eraseJobs(world: World): Promise<void> {
   const { jobs, clock } = world.producer;
-  const works = [...world.byId.values()].filter(({ isJob }) => isJob);
-  if (works.length === 0) return;
+  const jobWorks = [...world.byId.values()].filter(({ isJob }) => isJob);
+  if (jobWorks.length === 0) return;
   // Turn off the other rules, and wait until every outage and lease is over.
   world.rules.length = 0;
   await clock.sleep(CALM_MS);
-  await Promise.all(works.filter(({ parent }) => !parent).map(({ id }) => jobs!.erase(id!)));
-  await Promise.all(works.map(async (work) => {
+  await Promise.all(jobWorks.filter(({ parent }) => !parent).map(({ id }) => jobs!.erase(id!)));
+  await Promise.all(jobWorks.map(async (work) => {
     const status = await jobs!.status(work.id!);
     if (status === undefined) return;
     const hasData = (status.result ?? status.progress ?? status.error) !== undefined;
     const allowedStates = work.parent ? ["cancelled"] : ["cancelled", "done"];
     if (hasData || !allowedStates.includes(status.state)) {
-      world.broken(RULE, `${work} is ${JSON.stringify(status)}`);
+      world.broken(ERASURE_RULE, `${work} is ${JSON.stringify(status)}`);
     }
   }));
 }

@@ -3,6 +3,7 @@
  *
  * A fair worker _moves_ the broker's backlog into the _line_, a list in the companion store in
  * which tenants take turns. It later _releases_ the messages by publishing them to the broker.
+ * A `Work` describes one message, and `world.moment()` draws a random time in the simulation.
  *
  * @module
  */
@@ -12,20 +13,19 @@ import { Client } from "./client.ts";
 import type { Work } from "./work.ts";
 import type { World } from "./world.ts";
 
-/** Exceeds the number of messages that may run twice when a worker is killed. */
-const LONG_BACKLOG = 700;
+/** A backlog size above the number of messages that may run twice when a worker is killed. */
+const LONG_BACKLOG_SIZE = 700;
 
-/** The time until a crashed worker is restarted. */
-const RESTART_MS = 1_000;
+const RESTART_DELAY_MS = 1_000;
 
 /** Gives the big tenant a backlog of several seconds. The small tenant publishes repeatedly. */
 export function addFairBacklog(world: World): void {
   const { chance, settings } = world;
-  const count = chance.hits(0.1) ? LONG_BACKLOG : chance.pick([40, 100, 150]);
+  const backlogSize = chance.hits(0.1) ? LONG_BACKLOG_SIZE : chance.pick([40, 100, 150]);
   const backlogMs = chance.pick([2_000, 12_000, 12_000]);
-  const durationMs = Math.min(500, Math.ceil(backlogMs * settings.concurrency / count));
-  const burstsMs = [0, chance.pick([0, 0, world.moment()])];
-  for (let n = 0; n < count; n++) world.addWork("big", chance.pick(burstsMs), durationMs);
+  const durationMs = Math.min(500, Math.ceil(backlogMs * settings.concurrency / backlogSize));
+  const burstTimesMs = [0, chance.pick([0, 0, world.moment()])];
+  for (let n = 0; n < backlogSize; n++) world.addWork("big", chance.pick(burstTimesMs), durationMs);
   for (const atMs of [1, world.moment(), world.moment()]) world.addWork("small", atMs, 2);
 }
 
@@ -58,7 +58,7 @@ export function addCrasher(world: World): void {
 /** Kills a worker from within its handler, and starts a replacement unless it was stopping. */
 export function crash(world: World, worker: Client): void {
   worker.kill();
-  if (!worker.isStopping) world.plan(RESTART_MS, () => Client.start(world));
+  if (!worker.isStopping) world.plan(RESTART_DELAY_MS, () => Client.start(world));
 }
 
 /** Replaces the workers one at a time. After a rollback, no new worker has the option `fair`. */
@@ -76,8 +76,9 @@ export function addDeploy(world: World, isRollback: boolean): void {
 /** Starts an outage of the companion exactly at a call that moves or releases messages. */
 export function addLineOutage(world: World): void {
   const { chance, stores } = world;
+  // With `isUncertain`, a write takes effect but reports failure. It is listed twice to favor it.
   const failure = chance.pick(["down", "hangs", "isFull", "isUncertain", "isUncertain"] as const);
-  const forMs = chance.pick([1, 500, 5_000, 25_000]);
+  const outageMs = chance.pick([1, 500, 5_000, 25_000]);
   const method = chance.pick(["put", "put", "claim", "remove"]);
   let callsLeft = chance.pick([1, 1, 2, 5]);
   stores.beforeCall = (calledMethod, args) => {
@@ -85,7 +86,7 @@ export function addLineOutage(world: World): void {
     if (!isMatch || !mayChangeLine(calledMethod, args) || --callsLeft > 0) return;
     stores.beforeCall = undefined;
     const fromMs = world.time.nowMs;
-    stores.begin({ store: "companion", how: failure, fromMs, untilMs: fromMs + forMs });
+    stores.begin({ store: "companion", how: failure, fromMs, untilMs: fromMs + outageMs });
   };
 }
 
@@ -117,7 +118,7 @@ export function timersOf(method: string, [firstArg]: readonly unknown[]): readon
   return ["put", "remove", "postpone"].includes(method) ? firstArg as StoredTimer[] : [];
 }
 
-/** Returns true if a queue name in the companion belongs to a line. Its entries are timers. */
+/** Returns true if a queue in the companion is a line. The store keeps its entries as timers. */
 export function isLine(queue: string): boolean {
   return queue.startsWith("line ");
 }

@@ -1,7 +1,7 @@
 /**
  * Runs the feature simulation on fixed seeds that have a fair queue. No rule may break, and the
- * seeds together must cover every listed case. The _line_ is the fair backlog in the companion, and
- * a _fleet_ has several fair workers and more than two tenants.
+ * seeds together must cover every listed case. The _line_ is the backlog that fair workers keep in
+ * the companion store. A _fleet_ has several fair workers and more than two tenants.
  *
  * @module
  * @level short
@@ -18,18 +18,18 @@ import { FIRST_FAIR_SEED, FIRST_FLEET_SEED } from "./seeds.ts";
 
 /** A seed with a fair queue takes about five times as long to run as any other. */
 const FAIR_SEEDS_PER_TEST = 250;
-const SHORT_FAIR_SEEDS = 40;
-const FAIR_SEEDS = SEEDS <= SHORT_SEEDS ? SHORT_FAIR_SEEDS : Math.ceil(SEEDS / 5);
-const SHORT_FLEET_SEEDS = 12;
-const FLEET_SEEDS = SEEDS <= SHORT_SEEDS ? SHORT_FLEET_SEEDS : Math.ceil(SEEDS / 40);
+const SHORT_RUN_FAIR_SEEDS = 40;
+const FAIR_SEEDS = SEEDS <= SHORT_SEEDS ? SHORT_RUN_FAIR_SEEDS : Math.ceil(SEEDS / 5);
+const SHORT_RUN_FLEET_SEEDS = 12;
+const FLEET_SEEDS = SEEDS <= SHORT_SEEDS ? SHORT_RUN_FLEET_SEEDS : Math.ceil(SEEDS / 40);
 
 for (let offset = 0; offset < FAIR_SEEDS; offset += FAIR_SEEDS_PER_TEST) {
-  const first = FIRST_FAIR_SEED + offset;
-  const last = FIRST_FAIR_SEED + Math.min(FAIR_SEEDS, offset + FAIR_SEEDS_PER_TEST) - 1;
+  const firstSeed = FIRST_FAIR_SEED + offset;
+  const lastSeed = FIRST_FAIR_SEED + Math.min(FAIR_SEEDS, offset + FAIR_SEEDS_PER_TEST) - 1;
   test(
-    `seeds ${first} to ${last} keep every rule with a fair queue, and reach all its ways`,
+    `seeds ${firstSeed} to ${lastSeed} keep every rule with a fair queue, and reach all its ways`,
     async () => {
-      const missing = new Set([
+      const unseenLabels = new Set([
         ...FEATURES.filter(isOfFairQueues).map(({ name }) => `feature ${name}`),
         ...FAIR_BROKERS.map(({ name }) => `line moved on ${name}`),
         ...["fair", "plain"].map((kind) => `line released by a ${kind} worker`),
@@ -38,21 +38,21 @@ for (let offset = 0; offset < FAIR_SEEDS; offset += FAIR_SEEDS_PER_TEST) {
           `store companion ${failure}`
         ),
       ]);
-      for (let seed = first; seed <= last; seed++) {
-        for (const label of (await expectGreen(seed, "features")).seen) missing.delete(label);
+      for (let seed = firstSeed; seed <= lastSeed; seed++) {
+        for (const label of (await expectGreen(seed, "features")).seen) unseenLabels.delete(label);
       }
-      assert.deepEqual([...missing], []);
+      assert.deepEqual([...unseenLabels], []);
     },
     { timeoutMs: 900_000 },
   );
 }
 
 test(`${FLEET_SEEDS} fleets keep every rule with unequal, hanging and capped tenants`, async () => {
-  const missing = new Set(FEATURES.filter(isOfFleets).map(({ name }) => `feature ${name}`));
+  const unseenLabels = new Set(FEATURES.filter(isOfFleets).map(({ name }) => `feature ${name}`));
   for (let seed = FIRST_FLEET_SEED; seed < FIRST_FLEET_SEED + FLEET_SEEDS; seed++) {
-    for (const label of (await expectGreen(seed, "features")).seen) missing.delete(label);
+    for (const label of (await expectGreen(seed, "features")).seen) unseenLabels.delete(label);
   }
-  assert.deepEqual([...missing], []);
+  assert.deepEqual([...unseenLabels], []);
 }, { timeoutMs: 900_000 });
 
 test("tenants whose calls hang leave room in the look-ahead", async () => {

@@ -13,7 +13,6 @@ import { inFlight, URN } from "../support/load.ts";
 import { publishByHand } from "./by_hand.ts";
 import { createClient, type Figure, ORDER, Order, type Setup, timed, WIDTH } from "./setup.ts";
 
-/** The name of the outbox table. */
 export const TABLE = "bench_outbox";
 
 /** The size of the database connection pool, and so the number of concurrent transactions. */
@@ -24,12 +23,15 @@ export async function ourPublisher(port: number, count: number, setup: Setup): P
   const bq = createClient(port, setup);
   await bq.connect();
   const message = setup.typed ? Order : URN;
-  const figure = await timed(count, () => inFlight(count, WIDTH, () => bq.publish(message, ORDER)));
+  const result = await timed(count, () => inFlight(count, WIDTH, () => bq.publish(message, ORDER)));
   await bq.close();
-  return figure;
+  return result;
 }
 
-/** Measures BullMQ's `add`. With `byHand`, each call also does the plugins' work (`by_hand.ts`). */
+/**
+ * Measures BullMQ's `add`. With `byHand`, each call also validates, traces and encrypts the order,
+ * as this library's plugins do (see `by_hand.ts`).
+ */
 export async function bullPublisher(
   port: number,
   count: number,
@@ -38,12 +40,12 @@ export async function bullPublisher(
   const connection = new Redis(port, "127.0.0.1");
   const queue = new Queue("orders", { connection });
   await queue.waitUntilReady();
-  const add = (data: object): Promise<unknown> => queue.add(URN, data);
-  const publish = (): Promise<unknown> => byHand ? publishByHand(add) : add(ORDER);
-  const figure = await timed(count, () => inFlight(count, WIDTH, publish));
+  const addJob = (data: object): Promise<unknown> => queue.add(URN, data);
+  const publish = (): Promise<unknown> => byHand ? publishByHand(addJob) : addJob(ORDER);
+  const result = await timed(count, () => inFlight(count, WIDTH, publish));
   await queue.close();
   connection.disconnect();
-  return figure;
+  return result;
 }
 
 /** Measures transactions that each write one message into the outbox. */
@@ -57,9 +59,9 @@ export async function outboxWriter(
   const outbox = new Outbox(bq, postgresStore(sql, { table: TABLE }));
   const message = setup.typed ? Order : URN;
   const write = (): Promise<unknown> => sql.begin((tx) => outbox.publish(tx, message, ORDER));
-  const figure = await timed(count, () => inFlight(count, POOL, write));
+  const result = await timed(count, () => inFlight(count, POOL, write));
   await bq.close();
-  return figure;
+  return result;
 }
 
 /** The baseline for `outboxWriter`: each transaction runs a plain INSERT into the same table. */

@@ -28,10 +28,11 @@ export interface Setup {
   readonly traced?: boolean;
   /** Adds the `gdpr` plugin, which encrypts the personal fields. */
   readonly encrypted?: boolean;
+  /** An idempotency plugin to add. The caller creates it, and so chooses its store. */
   readonly idempotency?: Plugin;
 }
 
-/** The result of one round. */
+/** The result of one measurement. */
 export interface Figure {
   /** Messages per second. */
   readonly rate: number;
@@ -68,7 +69,7 @@ const cipher = new AesGcmCipher(crypto.getRandomValues(new Uint8Array(32)));
 
 startTelemetry();
 
-/** Creates a client on Redis, and adds its plugins in the order that the manual uses. */
+/** Creates a client on Redis, and adds its plugins in the order that the docs use. */
 export function createClient(port: number, { traced, idempotency, encrypted }: Setup): BabelQueue {
   const bq = new BabelQueue(redis(`redis://127.0.0.1:${port}/0`), {
     queue: "orders",

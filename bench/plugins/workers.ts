@@ -12,8 +12,8 @@ import { processByHand, publishByHand } from "./by_hand.ts";
 import { createClient, type Figure, ORDER, Order, type Setup, timed } from "./setup.ts";
 
 /**
- * Returns a handler, and a `figure` that resolves after `count` calls of it. The timing runs from
- * the start of the first call to the end of the last.
+ * Returns a handler, and a `figure` (rate and CPU time) that resolves once the handler has run
+ * `count` times. The timing runs from the start of the first call to the end of the last.
  */
 function createTimedHandler(
   { count, handlerMs }: Load,
@@ -29,7 +29,7 @@ function createTimedHandler(
   };
 }
 
-/** Measures this library's worker. */
+/** Measures this library's worker, with the features that `setup` turns on. */
 export async function ourWorker(load: Load, setup: Setup): Promise<Figure> {
   const { port, workerPort = port, concurrency } = load;
   const producer = createClient(port, setup);
@@ -37,33 +37,34 @@ export async function ourWorker(load: Load, setup: Setup): Promise<Figure> {
     await producer.publishMany(Array.from({ length }, () => ({ message: URN, data: ORDER })));
   }
   await producer.close();
-  const bq = createClient(workerPort, setup);
+  const worker = createClient(workerPort, setup);
   const { handler, figure } = createTimedHandler(load);
-  if (setup.typed) bq.handle(Order, handler);
-  else bq.handle(URN, handler);
-  await Promise.all([bq.run({ concurrency }), figure.then(() => bq.close())]);
+  if (setup.typed) worker.handle(Order, handler);
+  else worker.handle(URN, handler);
+  await Promise.all([worker.run({ concurrency }), figure.then(() => worker.close())]);
   return await figure;
 }
 
 /**
  * Measures a BullMQ worker that removes its completed jobs. If `idempotencyStore` is given, the
- * worker also does the plugins' work (`by_hand.ts`), and records the handled ids there.
+ * worker also does what this library's plugins do (see `by_hand.ts`): it traces, decrypts and
+ * validates each job, and records the job's id in that store.
  */
 export async function bullWorker(load: Load, idempotencyStore?: Redis): Promise<Figure> {
   const { port, workerPort = port, concurrency } = load;
   const directConnection = new Redis(port, "127.0.0.1");
   const queue = new Queue("orders", { connection: directConnection });
-  const data = idempotencyStore ? await publishByHand((sealed) => sealed) : ORDER;
+  const data = idempotencyStore ? await publishByHand((encryptedOrder) => encryptedOrder) : ORDER;
   const job = { name: URN, data, opts: { removeOnComplete: true } };
   for (const length of pages(load)) await queue.addBulk(Array.from({ length }, () => job));
   await queue.close();
   directConnection.disconnect();
-  const connection = new Redis(workerPort, "127.0.0.1", { maxRetriesPerRequest: null });
+  const workerConnection = new Redis(workerPort, "127.0.0.1", { maxRetriesPerRequest: null });
   const { handler, figure } = createTimedHandler(load);
   const processor = idempotencyStore ? processByHand(idempotencyStore, handler) : handler;
-  const worker = new Worker("orders", processor, { connection, concurrency });
+  const worker = new Worker("orders", processor, { connection: workerConnection, concurrency });
   await figure;
   await worker.close();
-  connection.disconnect();
+  workerConnection.disconnect();
   return await figure;
 }

@@ -11,7 +11,7 @@ import { python } from "../../tests/fixtures/interop/python.ts";
 import { bareMessage } from "../support/bare_message.ts";
 import { countdown, dataOf, perSecond, URN } from "../support/load.ts";
 
-const DATA: object = dataOf(0);
+const PAYLOAD: object = dataOf(0);
 
 function openSocket(url: string): Promise<WebSocket> {
   return new Promise((resolve, reject) => {
@@ -22,11 +22,11 @@ function openSocket(url: string): Promise<WebSocket> {
 }
 
 /**
- * Builds a producer frame with the same body and properties that this library sends. `context` is
- * the request id that Pulsar echoes in its confirmation.
+ * Builds a producer frame with the same body and properties that this library sends. Pulsar echoes
+ * `requestId` in its confirmation.
  */
-export function bareFrame(context: number): string {
-  const { id, traceId, text } = bareMessage(URN, DATA);
+export function bareFrame(requestId: number): string {
+  const { id, traceId, text } = bareMessage(URN, PAYLOAD);
   return JSON.stringify({
     payload: Buffer.from(text).toString("base64"),
     properties: {
@@ -37,22 +37,22 @@ export function bareFrame(context: number): string {
       "bq-source-lang": "node",
       "bq-attempts": "0",
     },
-    context: String(context),
+    context: String(requestId),
   });
 }
 
-/** Measures publishing with up to `window` unconfirmed messages in flight. */
+/** Measures publishing with up to `maxInFlight` unconfirmed messages. */
 export async function barePublish(
   url: string,
   topic: string,
   count: number,
-  window: number,
+  maxInFlight: number,
 ): Promise<number> {
   const socket = await openSocket(`${url}/ws/v2/producer/persistent/public/default/${topic}`);
   const { done, tick } = countdown(count);
   let [sent, unconfirmed] = [0, 0];
-  const fillWindow = (): void => {
-    while (sent < count && unconfirmed < window) {
+  const sendUpToLimit = (): void => {
+    while (sent < count && unconfirmed < maxInFlight) {
       socket.send(bareFrame(sent++));
       unconfirmed++;
     }
@@ -61,10 +61,10 @@ export async function barePublish(
     if (JSON.parse(data).result !== "ok") throw new Error(data);
     unconfirmed--;
     tick();
-    fillWindow();
+    sendUpToLimit();
   };
   const startMs = performance.now();
-  fillWindow();
+  sendUpToLimit();
   await done;
   const elapsedMs = performance.now() - startMs;
   socket.close();
@@ -84,6 +84,7 @@ export async function bareReceive(url: string, topic: string, count: number): Pr
   );
   socket.onmessage = ({ data }): void => {
     const { messageId, payload } = JSON.parse(data);
+    // The result is unused. Parsing is part of the work that every measured consumer does.
     JSON.parse(Buffer.from(payload, "base64").toString());
     // A frame that holds only the id acknowledges the message.
     socket.send(JSON.stringify({ messageId }));
@@ -95,8 +96,8 @@ export async function bareReceive(url: string, topic: string, count: number): Pr
   return perSecond(count, elapsedMs);
 }
 
-/** The clock starts before `subscribe`, which already starts to prefetch 1,000 messages. */
-const PYTHON_CONSUMER = `
+/** Prints its rate. Timing starts before `subscribe`, which begins to prefetch 1,000 messages. */
+const PYTHON_CONSUMER_SCRIPT = `
 import json, sys, time, pulsar
 url, topic, subscription, count = sys.argv[1], sys.argv[2], sys.argv[3], int(sys.argv[4])
 client = pulsar.Client(url, logger=pulsar.ConsoleLogger(pulsar.LoggerLevel.Error))
@@ -120,7 +121,7 @@ export async function pythonReceive(
 ): Promise<number> {
   const { status, stdout, stderr } = spawnSync(
     "python3",
-    ["-c", PYTHON_CONSUMER, binaryUrl, topic, crypto.randomUUID(), `${count}`],
+    ["-c", PYTHON_CONSUMER_SCRIPT, binaryUrl, topic, crypto.randomUUID(), `${count}`],
     {
       encoding: "utf8",
       env: { PYTHONPATH: await python("pulsar"), PATH: process.env["PATH"] ?? "" },

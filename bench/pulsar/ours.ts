@@ -25,14 +25,14 @@ async function withClient<T>(
   }
 }
 
-/** Measures publishing with up to `window` unconfirmed messages in flight. */
+/** Measures publishing with up to `maxInFlight` unconfirmed messages. */
 export function publish(
   url: string,
   topic: string,
   count: number,
-  window: number,
+  maxInFlight: number,
 ): Promise<number> {
-  return withClient({ url }, topic, (bq) => publishes(bq, count, window));
+  return withClient({ url }, topic, (bq) => publishes(bq, count, maxInFlight));
 }
 
 /** Measures a worker that drains a backlog on a new subscription. The time includes subscribing. */
@@ -50,8 +50,8 @@ export function ourWorker(
 }
 
 /**
- * Like `ourWorker`, but each handler sleeps for `handlerMs`, and the clock starts only when the
- * first message arrives.
+ * Like `ourWorker`, but measures the steady state: the clock starts only when the first message
+ * arrives. Each handler sleeps for `handlerMs`.
  */
 export function ourSteadyWorker(
   options: PulsarOptions,
@@ -60,13 +60,14 @@ export function ourSteadyWorker(
 ): Promise<number> {
   return withClient({ ...options, subscription: crypto.randomUUID() }, topic, async (bq) => {
     const { promise: rate, resolve } = Promise.withResolvers<number>();
-    let handled = 0;
+    let handledCount = 0;
     let startMs: number | undefined;
     bq.handle(URN, async () => {
       startMs ??= performance.now();
       if (handlerMs > 0) await systemClock.sleep(handlerMs);
-      if (++handled === count) resolve(perSecond(count, performance.now() - startMs));
+      if (++handledCount === count) resolve(perSecond(count, performance.now() - startMs));
     });
+    // The race passes on the error if the worker fails. `withClient` stops the worker afterwards.
     await Promise.race([rate, bq.run({ concurrency })]);
     return await rate;
   });

@@ -1,7 +1,8 @@
 /**
  * Compares this library's publisher and worker on Pulsar, with default options, against a plain
  * WebSocket loop and Python's native client: first on loopback, then through a proxy that adds
- * latency. All consumers read the same backlog, each on a new subscription.
+ * latency. All consumers read the same backlog, each on a new subscription. A row titled "A / B"
+ * shows A's throughput divided by B's.
  *
  * @module
  */
@@ -20,55 +21,59 @@ import { ourSteadyWorker, ourWorker, publish } from "./ours.ts";
 import { roundsAndJobs } from "../support/rounds.ts";
 
 const [ROUNDS, JOBS] = roundsAndJobs(3, 6_000);
-const IN_FLIGHT = 100;
+const MAX_UNCONFIRMED = 100;
 const HANDLERS = 50;
 
 const broker = await startPulsar();
 const { url, binaryUrl } = broker;
-const newTopic = (): string => `bench-${crypto.randomUUID()}`;
+const newTopicName = (): string => `bench-${crypto.randomUUID()}`;
 
 /** Creates a client from npm's `pulsar-client`, if its native addon is built and loads. */
-async function nativeClient(): Promise<PulsarClient & { close(): Promise<void> } | undefined> {
+async function tryNativeClient(): Promise<PulsarClient & { close(): Promise<void> } | undefined> {
   if (await absent("pulsar-client", pulsarAddon)) return undefined;
-  const addon = await pulsarAddon();
+  const addonPath = await pulsarAddon();
   try {
-    return new (createRequire(import.meta.url)(addon).Client)({ serviceUrl: binaryUrl });
+    return new (createRequire(import.meta.url)(addonPath).Client)({ serviceUrl: binaryUrl });
   } catch (error) {
-    console.log(`pulsar-client is left out; try LD_LIBRARY_PATH=${addon}/../../lib: ${error}`);
+    console.log(`pulsar-client is left out; try LD_LIBRARY_PATH=${addonPath}/../../lib: ${error}`);
     return undefined;
   }
 }
 
 console.log(`Pulsar on ${platform}, ${ROUNDS} rounds of ${JOBS} messages: times as fast`);
 report(
-  `publish, ${IN_FLIGHT} unconfirmed / bare WebSocket`,
+  `publish, ${MAX_UNCONFIRMED} unconfirmed / bare WebSocket`,
   await ratioInTurn(
     ROUNDS,
-    () => publish(url, newTopic(), JOBS, IN_FLIGHT),
-    () => barePublish(url, newTopic(), JOBS, IN_FLIGHT),
+    () => publish(url, newTopicName(), JOBS, MAX_UNCONFIRMED),
+    () => barePublish(url, newTopicName(), JOBS, MAX_UNCONFIRMED),
   ),
 );
 
-const backlog = newTopic();
+const backlog = newTopicName();
 // This subscription is never consumed, so Pulsar retains the backlog for every later consumer.
 await admin(broker, "PUT", `${topicPath(backlog)}/subscription/keep`);
 await barePublish(url, backlog, JOBS, 500);
-const client = await nativeClient();
-/** Each consumer returns its rate. `undefined` means that its client is not available here. */
+const client = await tryNativeClient();
+/**
+ * Each consumer drains the backlog and returns its rate, or is `undefined` if its client is not
+ * available here. `webSocket` and `native` are this library's worker on its two Pulsar clients.
+ */
 const consumers: Record<string, (() => Promise<number>) | undefined> = {
   bare: () => bareReceive(url, backlog, JOBS),
   webSocket: () => ourWorker({ url }, backlog, JOBS, HANDLERS),
   python: await absentPython("pulsar") ? undefined : () => pythonReceive(binaryUrl, backlog, JOBS),
-  native: client && (() => ourWorker({ client }, backlog, JOBS, HANDLERS)),
+  native: client &&
+    (() => ourWorker({ client }, backlog, JOBS, HANDLERS)),
 };
-const rounds: Record<string, number>[] = [];
+const ratesByRound: Record<string, number>[] = [];
 for (let round = 0; round <= ROUNDS; round++) {
   const rates: Record<string, number> = {};
   for (const [name, consume] of Object.entries(consumers)) {
     if (consume) rates[name] = await consume();
   }
   // Round 0 is only a warm-up.
-  if (round > 0) rounds.push(rates);
+  if (round > 0) ratesByRound.push(rates);
 }
 for (
   const [title, ours, baseline] of [
@@ -80,7 +85,7 @@ for (
   if (consumers[ours] && consumers[baseline]) {
     report(
       title,
-      median(rounds.map((rates) => rates[ours]! / rates[baseline]!)),
+      median(ratesByRound.map((rates) => rates[ours]! / rates[baseline]!)),
     );
   }
 }
@@ -89,11 +94,11 @@ await client?.close();
 const proxy = await atDistance(broker.port);
 const proxyUrl = `ws://127.0.0.1:${proxy.port}`;
 report(
-  `publish, ${IN_FLIGHT} unconfirmed, ${AWAY} / bare WebSocket`,
+  `publish, ${MAX_UNCONFIRMED} unconfirmed, ${AWAY} / bare WebSocket`,
   await ratioInTurn(
     ROUNDS,
-    () => publish(proxyUrl, newTopic(), JOBS, IN_FLIGHT),
-    () => barePublish(proxyUrl, newTopic(), JOBS, IN_FLIGHT),
+    () => publish(proxyUrl, newTopicName(), JOBS, MAX_UNCONFIRMED),
+    () => barePublish(proxyUrl, newTopicName(), JOBS, MAX_UNCONFIRMED),
   ),
 );
 for (const [serviceUrl, titleSuffix] of [[url, ""], [proxyUrl, `, ${AWAY}`]] as const) {

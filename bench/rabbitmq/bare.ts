@@ -10,12 +10,12 @@ import { Buffer } from "node:buffer";
 import { bareData, bareMessage } from "../support/bare_message.ts";
 import { countdown, dataOf, perSecond, URN } from "../support/load.ts";
 
-const DATA: object = dataOf(0);
+const PAYLOAD: object = dataOf(0);
 
 /** Publishes or consumes `count` messages on a temporary queue. Returns messages per second. */
 export type Bench = (url: string, count: number) => Promise<number>;
 
-async function withQueue<T>(
+async function withTemporaryQueue<T>(
   url: string,
   use: (channel: ConfirmChannel, queue: string) => Promise<T>,
 ): Promise<T> {
@@ -33,7 +33,7 @@ async function withQueue<T>(
 
 /** Builds a message with fresh ids, and the same body and properties that this library sends. */
 function newMessage(): { readonly body: Buffer; readonly properties: object } {
-  const { id, traceId, text } = bareMessage(URN, DATA);
+  const { id, traceId, text } = bareMessage(URN, PAYLOAD);
   const properties = {
     type: URN,
     correlationId: traceId,
@@ -48,10 +48,10 @@ function newMessage(): { readonly body: Buffer; readonly properties: object } {
   return { body: Buffer.from(text), properties };
 }
 
-/** Measures publishing with up to `window` unconfirmed messages in flight. */
-export function barePublish(window: number): Bench {
+/** Measures publishing with up to `maxInFlight` unconfirmed messages. */
+export function barePublish(maxInFlight: number): Bench {
   return (url, count) =>
-    withQueue(url, async (channel, queue) => {
+    withTemporaryQueue(url, async (channel, queue) => {
       const { done, tick } = countdown(count);
       let sent = 0;
       const publishNext = (): void => {
@@ -63,10 +63,10 @@ export function barePublish(window: number): Bench {
           publishNext();
         });
       };
-      const startedMs = performance.now();
-      for (let n = 0; n < window; n++) publishNext();
+      const startMs = performance.now();
+      for (let n = 0; n < maxInFlight; n++) publishNext();
       await done;
-      return perSecond(count, performance.now() - startedMs);
+      return perSecond(count, performance.now() - startMs);
     });
 }
 
@@ -85,10 +85,10 @@ async function fillQueue(channel: ConfirmChannel, queue: string, count: number):
  * acknowledges each message.
  */
 export const bareConsume: Bench = (url, count) =>
-  withQueue(url, async (channel, queue) => {
+  withTemporaryQueue(url, async (channel, queue) => {
     await fillQueue(channel, queue, count);
     const { done, tick } = countdown(count);
-    const startedMs = performance.now();
+    const startMs = performance.now();
     await channel.consume(queue, (message) => {
       if (message === null) return;
       bareData(message.content.toString());
@@ -96,5 +96,5 @@ export const bareConsume: Bench = (url, count) =>
       tick();
     });
     await done;
-    return perSecond(count, performance.now() - startedMs);
+    return perSecond(count, performance.now() - startMs);
   });

@@ -30,9 +30,9 @@ async function withClient<T>(
   }
 }
 
-/** Measures publishing with up to `window` unconfirmed messages in flight. */
-export function publish(window: number): Bench {
-  return (url, count) => withClient(url, {}, (bq) => publishes(bq, count, window));
+/** Measures publishing with up to `maxInFlight` unconfirmed messages. */
+export function publish(maxInFlight: number): Bench {
+  return (url, count) => withClient(url, {}, (bq) => publishes(bq, count, maxInFlight));
 }
 
 /** Measures a worker with empty handlers. All other options keep their defaults. */

@@ -1,6 +1,7 @@
 /**
  * Compares this library's publisher and worker on RabbitMQ against amqplib with its default
- * settings plus `noDelay`: first on loopback, then through a proxy that adds latency.
+ * settings plus `noDelay`: first on loopback, then through a proxy that adds latency. A row titled
+ * "A / B" shows A's throughput divided by B's.
  *
  * @module
  */
@@ -21,7 +22,7 @@ const broker = await startRabbitmq();
 
 console.log(`RabbitMQ on ${platform}, ${ROUNDS} rounds of ${JOBS} messages: times as fast`);
 for (
-  const [title, ours, bare] of [
+  const [title, runOurs, runAmqplib] of [
     [`publish, ${IN_FLIGHT} unconfirmed`, publish(IN_FLIGHT), barePublish(IN_FLIGHT)],
     [`worker, ${HANDLERS} handlers`, ourWorker({ concurrency: HANDLERS }), bareConsume],
     ["worker, 1 handler", ourWorker({}), bareConsume],
@@ -31,7 +32,7 @@ for (
   const { url } = broker;
   report(
     `${title} / amqplib`,
-    await ratioInTurn(ROUNDS, () => ours(url, JOBS), () => bare(url, JOBS)),
+    await ratioInTurn(ROUNDS, () => runOurs(url, JOBS), () => runAmqplib(url, JOBS)),
   );
 }
 
@@ -46,10 +47,10 @@ report(
   ),
 );
 for (const concurrency of [1, 10, HANDLERS]) {
-  const ours = (): Promise<number> => ourWorker({ concurrency })(proxyUrl, JOBS);
+  const runOurs = (): Promise<number> => ourWorker({ concurrency })(proxyUrl, JOBS);
   report(
     `worker, ${concurrency} handler${concurrency > 1 ? "s" : ""}, ${AWAY} / amqplib`,
-    await ratioInTurn(ROUNDS, ours, () => bareConsume(proxyUrl, JOBS)),
+    await ratioInTurn(ROUNDS, runOurs, () => bareConsume(proxyUrl, JOBS)),
   );
 }
 report(

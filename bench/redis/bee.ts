@@ -9,11 +9,10 @@ import { countdown, dataOf, inFlight, pages, type Peer, pickUp } from "../suppor
 
 const DATA: object = dataOf(0);
 
-/** Runs `work` on a temporary queue, and then deletes the queue. */
-async function withQueue(port: number, work: (queue: Queue) => Promise<number>): Promise<number> {
+async function withNewQueue(port: number, use: (queue: Queue) => Promise<number>): Promise<number> {
   const queue = new Queue(`bee-${crypto.randomUUID()}`, { redis: { host: "127.0.0.1", port } });
   await queue.ready();
-  const result = await work(queue);
+  const result = await use(queue);
   await queue.destroy();
   await queue.close();
   return result;
@@ -21,7 +20,7 @@ async function withQueue(port: number, work: (queue: Queue) => Promise<number>):
 
 /** Fills a queue, and returns the messages per second at which a bee-queue worker drains it. */
 export const beeQueue: Peer = (load) =>
-  withQueue(load.port, async (queue) => {
+  withNewQueue(load.port, async (queue) => {
     const data = dataOf(load.pad);
     for (const length of pages(load)) {
       await queue.saveAll(Array.from({ length }, () => queue.createJob(data)));
@@ -35,19 +34,19 @@ export const beeQueue: Peer = (load) =>
 
 /** Returns the messages per second with 50 calls of `save` in flight. */
 export function publishBee(port: number, count: number): Promise<number> {
-  return withQueue(
+  return withNewQueue(
     port,
     async (queue) => count / await inFlight(count, 50, () => queue.createJob(DATA).save()) * 1_000,
   );
 }
 
 /** Returns the median time in milliseconds from `save` until an idle worker calls the handler. */
-export function pickUpBee(port: number, times: number): Promise<number> {
-  return withQueue(port, (queue) => {
+export function pickUpBee(port: number, samples: number): Promise<number> {
+  return withNewQueue(port, (queue) => {
     let onHandlerCalled: () => void = () => {};
     queue.process(() => Promise.resolve(onHandlerCalled()));
-    return pickUp(times, (handled) => {
-      onHandlerCalled = handled;
+    return pickUp(samples, (notifyHandled) => {
+      onHandlerCalled = notifyHandled;
       return queue.createJob(DATA).save();
     });
   });

@@ -15,10 +15,10 @@ import {
   pickUp,
 } from "../support/load.ts";
 
-const DATA: object = dataOf(0);
+const PAYLOAD: object = dataOf(0);
 
-async function fillQueue(name: string, load: Load): Promise<void> {
-  const { queue } = openQueue(load.port, name);
+async function fillQueue(queueName: string, load: Load): Promise<void> {
+  const { queue } = openQueue(load.port, queueName);
   const data = dataOf(load.pad);
   for (const length of pages(load)) {
     await queue.addBulk(Array.from({ length }, () => ({ name: "order", data })));
@@ -27,11 +27,11 @@ async function fillQueue(name: string, load: Load): Promise<void> {
 }
 
 /** Drains the queue and then deletes it. Returns how long the draining took, in milliseconds. */
-async function drainQueue(name: string, load: Load): Promise<number> {
+async function drainQueue(queueName: string, load: Load): Promise<number> {
   const { port, workerPort = port, count, concurrency } = load;
-  const { queue, connection } = openQueue(port, name);
+  const { queue, connection } = openQueue(port, queueName);
   const { done, tick } = countdown(count);
-  const worker = new Worker(name, () => Promise.resolve(tick()), {
+  const worker = new Worker(queueName, () => Promise.resolve(tick()), {
     connection: { ...connection, port: workerPort, maxRetriesPerRequest: null },
     concurrency,
     autorun: false,
@@ -49,32 +49,32 @@ async function drainQueue(name: string, load: Load): Promise<number> {
 
 /** Fills a queue, and returns the messages per second at which a BullMQ worker drains it. */
 export const bullmq: Peer = async (load) => {
-  const name = `bull-${crypto.randomUUID()}`;
-  await fillQueue(name, load);
-  return load.count / await drainQueue(name, load) * 1_000;
+  const queueName = `bull-${crypto.randomUUID()}`;
+  await fillQueue(queueName, load);
+  return load.count / await drainQueue(queueName, load) * 1_000;
 };
 
 /** Returns the messages per second with 50 calls of `add` in flight. */
 export async function publishBull(port: number, count: number): Promise<number> {
   const { queue } = openQueue(port);
   await queue.waitUntilReady();
-  const elapsedMs = await inFlight(count, 50, () => queue.add("order", DATA));
+  const elapsedMs = await inFlight(count, 50, () => queue.add("order", PAYLOAD));
   await queue.obliterate({ force: true });
   await queue.close();
   return count / elapsedMs * 1_000;
 }
 
 /** Returns the median time in milliseconds from `add` until an idle worker calls the handler. */
-export async function pickUpBull(port: number, times: number): Promise<number> {
+export async function pickUpBull(port: number, samples: number): Promise<number> {
   const { queue, connection } = openQueue(port);
   let onHandlerCalled: () => void = () => {};
   const worker = new Worker(queue.name, () => Promise.resolve(onHandlerCalled()), {
     connection: { ...connection, maxRetriesPerRequest: null },
   });
   await worker.waitUntilReady();
-  const medianMs = await pickUp(times, (handled) => {
-    onHandlerCalled = handled;
-    return queue.add("order", DATA);
+  const medianMs = await pickUp(samples, (notifyHandled) => {
+    onHandlerCalled = notifyHandled;
+    return queue.add("order", PAYLOAD);
   });
   await worker.close();
   await queue.obliterate({ force: true });

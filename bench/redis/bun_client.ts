@@ -11,15 +11,15 @@ import { ratioInTurn, report } from "../support/measure.ts";
 import { ourWorker, publishOurs } from "./ours.ts";
 
 /**
- * Reports the throughput with `Bun.redis` relative to ioredis: for a worker under each of `loads`,
- * whose keys are row titles, and then for a publisher.
+ * Reports the throughput with `Bun.redis` relative to ioredis. It measures a worker for each entry
+ * of `loadsByTitle`, on both of the transport's key layouts, and then a publisher.
  */
 export async function compareClients(
   rounds: number,
-  loads: Readonly<Record<string, Load>>,
+  loadsByTitle: Readonly<Record<string, Load>>,
   { port, count }: Load,
 ): Promise<void> {
-  for (const [title, load] of Object.entries(loads)) {
+  for (const [title, load] of Object.entries(loadsByTitle)) {
     for (const layout of ["legacy", "zset"] as const) {
       const [bun, ioredis] = [ourWorker({ layout, connect: bunRedis }), ourWorker({ layout })];
       const ratio = await ratioInTurn(rounds, () => bun(load), () => ioredis(load));

@@ -1,7 +1,7 @@
 /**
  * Measures how much CPU time the Redis server spends on a large message, with BullMQ and with each
- * of the transport's two key layouts. Every library has its default options, apart from the number
- * of handlers.
+ * of the transport's key layouts: `legacy` (plain lists) and `zset` (Laravel's sorted sets). Every
+ * library has its default options, apart from the number of handlers.
  *
  * @module
  */
@@ -18,7 +18,7 @@ import { serverCpuUs } from "./server_cpu.ts";
 const ROUNDS = 5;
 const CONCURRENCY = 10;
 const BYTES_PER_ROUND = 50_000_000;
-const BODY_BYTES: readonly number[] = [100_000, 300_000, 1_000_000];
+const BODY_SIZES: readonly number[] = [100_000, 300_000, 1_000_000];
 const QUEUE = "orders";
 
 interface Library {
@@ -29,15 +29,15 @@ interface Library {
 }
 
 /** The server's CPU time per message, in microseconds. */
-interface Cost {
+interface CostUs {
   readonly consuming: number;
   /** Publishing and consuming. */
   readonly total: number;
 }
 
 const broker = await startRedis({ own: true });
-const observer = new Redis(broker.url);
-const connection = { host: "127.0.0.1", port: broker.port };
+const adminClient = new Redis(broker.url);
+const bullConnection = { host: "127.0.0.1", port: broker.port };
 
 function ourLibrary(options: RedisOptions): Library {
   const createClient = (): BabelQueue =>
@@ -59,14 +59,14 @@ function ourLibrary(options: RedisOptions): Library {
 
 const bullMq: Library = {
   async publish(data, count): Promise<void> {
-    const queue = new Queue(QUEUE, { connection });
+    const queue = new Queue(QUEUE, { connection: bullConnection });
     for (let sent = 0; sent < count; sent++) await queue.add("order", data);
     await queue.close();
   },
   async consume(count): Promise<void> {
     const { done, tick } = countdown(count);
     const worker = new Worker(QUEUE, () => Promise.resolve(tick()), {
-      connection,
+      connection: bullConnection,
       concurrency: CONCURRENCY,
     });
     await done;
@@ -75,37 +75,38 @@ const bullMq: Library = {
 };
 
 /** Empties the server, fills a queue and drains it. Returns the server's cost per message. */
-async function measure(library: Library, bodyBytes: number): Promise<Cost> {
+async function measureCost(library: Library, bodyBytes: number): Promise<CostUs> {
   const count = Math.round(BYTES_PER_ROUND / bodyBytes);
-  await observer.flushall("SYNC");
-  const atStart = await serverCpuUs(observer);
+  await adminClient.flushall("SYNC");
+  const startUs = await serverCpuUs(adminClient);
   await library.publish(dataOf(bodyBytes), count);
-  const afterPublishing = await serverCpuUs(observer);
+  const afterPublishUs = await serverCpuUs(adminClient);
   await library.consume(count);
-  const atEnd = await serverCpuUs(observer);
-  return { consuming: (atEnd - afterPublishing) / count, total: (atEnd - atStart) / count };
+  const endUs = await serverCpuUs(adminClient);
+  return { consuming: (endUs - afterPublishUs) / count, total: (endUs - startUs) / count };
 }
 
 console.log(`Large bodies on ${platform}, ${ROUNDS} rounds: the server's CPU time per message`);
-for (const bodyBytes of BODY_BYTES) {
-  const rounds: Record<"base" | "legacy" | "zset", Cost>[] = [];
+for (const bodyBytes of BODY_SIZES) {
+  const costsByRound: Record<"base" | "legacy" | "zset", CostUs>[] = [];
+  // `base` is BullMQ's cost, the baseline for both layouts.
   for (let round = 0; round <= ROUNDS; round++) {
     const costs = {
-      base: await measure(bullMq, bodyBytes),
-      legacy: await measure(ourLibrary({}), bodyBytes),
-      zset: await measure(ourLibrary({ layout: "zset" }), bodyBytes),
+      base: await measureCost(bullMq, bodyBytes),
+      legacy: await measureCost(ourLibrary({}), bodyBytes),
+      zset: await measureCost(ourLibrary({ layout: "zset" }), bodyBytes),
     };
     // The first round only warms up.
-    if (round > 0) rounds.push(costs);
+    if (round > 0) costsByRound.push(costs);
   }
   for (const phase of ["total", "consuming"] as const) {
     const title = `${bodyBytes / 1_000} KB, ${phase}`;
-    report(`${title}: BullMQ, µs`, median(rounds.map(({ base }) => base[phase])));
+    report(`${title}: BullMQ, µs`, median(costsByRound.map(({ base }) => base[phase])));
     for (const layout of ["legacy", "zset"] as const) {
-      const ratios = rounds.map((costs) => costs[layout][phase] / costs.base[phase]);
+      const ratios = costsByRound.map((costs) => costs[layout][phase] / costs.base[phase]);
       report(`${title}: ${layout}, times as much as BullMQ`, median(ratios));
     }
   }
 }
-observer.disconnect();
+adminClient.disconnect();
 await broker.stop();

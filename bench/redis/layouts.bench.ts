@@ -1,6 +1,6 @@
 /**
- * Measures the Redis server's CPU time per message under each of the transport's two key layouts,
- * with many messages in flight and with large bodies.
+ * Measures the Redis server's CPU time per message, with many messages in flight and with large
+ * bodies, under both key layouts: `legacy` (plain lists) and `zset` (Laravel's sorted sets).
  *
  * @module
  */
@@ -19,7 +19,7 @@ const ROUNDS = 3;
  * Each handler sleeps for one to two times `waitMs`, so handlers finish out of order. `pad` is the
  * approximate number of extra bytes in each payload.
  */
-const CASES = [
+const SCENARIOS = [
   { title: "100 handlers, 0.3 KB", concurrency: 100, count: 5_000, pad: 0, waitMs: 5 },
   { title: "1,000 handlers, 0.3 KB", concurrency: 1_000, count: 5_000, pad: 0, waitMs: 50 },
   { title: "5,000 handlers, 0.3 KB", concurrency: 5_000, count: 15_000, pad: 0, waitMs: 250 },
@@ -27,12 +27,12 @@ const CASES = [
 ] as const;
 
 const broker = await startRedis({ own: true });
-const observer = new Redis(broker.url);
+const adminClient = new Redis(broker.url);
 
 /** Fills a queue and drains it. Returns the server's CPU time per message during the draining. */
 async function measureCpuUs(
   layout: "legacy" | "zset",
-  { concurrency, count, pad, waitMs }: typeof CASES[number],
+  { concurrency, count, pad, waitMs }: typeof SCENARIOS[number],
 ): Promise<number> {
   const queue = crypto.randomUUID();
   const bq = new BabelQueue(redis({ url: broker.url, layout }), { queue, onEvent() {} });
@@ -43,18 +43,18 @@ async function measureCpuUs(
     await new Promise((resolve) => setTimeout(resolve, waitMs * (1 + Math.random())));
     tick();
   });
-  const cpuAtStartUs = await serverCpuUs(observer);
+  const cpuAtStartUs = await serverCpuUs(adminClient);
   await Promise.all([bq.run({ concurrency }), done.then(() => bq.close())]);
-  return (await serverCpuUs(observer) - cpuAtStartUs) / count;
+  return (await serverCpuUs(adminClient) - cpuAtStartUs) / count;
 }
 
 console.log(`Redis layouts on ${platform}, ${ROUNDS} rounds: µs of the server's CPU a message`);
-for (const scenario of CASES) {
+for (const scenario of SCENARIOS) {
   for (const layout of ["legacy", "zset"] as const) {
-    const costs: number[] = [];
-    for (let round = 0; round < ROUNDS; round++) costs.push(await measureCpuUs(layout, scenario));
-    report(`${layout}, ${scenario.title}`, median(costs));
+    const costsUs: number[] = [];
+    for (let round = 0; round < ROUNDS; round++) costsUs.push(await measureCpuUs(layout, scenario));
+    report(`${layout}, ${scenario.title}`, median(costsUs));
   }
 }
-observer.disconnect();
+adminClient.disconnect();
 await broker.stop();

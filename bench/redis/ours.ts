@@ -10,7 +10,7 @@ import { drain } from "../support/broker_ours.ts";
 import { dataOf, inFlight, type Load, pages, type Peer, pickUp } from "../support/load.ts";
 
 const URN = "urn:babel:orders:created";
-const DATA: object = dataOf(0);
+const PAYLOAD: object = dataOf(0);
 
 function url(port: number): string {
   return `redis://127.0.0.1:${port}/0`;
@@ -35,7 +35,7 @@ async function fillQueue(queue: string, load: Load, options: TransportSetup): Pr
   await bq.close();
 }
 
-/** Drains the queue with a complete worker. Returns how long that took, in milliseconds. */
+/** Drains the queue with a worker. Returns how long that took, in milliseconds. */
 async function drainQueue(queue: string, load: Load, options: TransportSetup): Promise<number> {
   const { port, workerPort = port, count, concurrency, handlerMs } = load;
   const transport = createTransport(workerPort, options);
@@ -64,7 +64,7 @@ export async function publishOurs(
     queue: `b-${crypto.randomUUID()}`,
   });
   await bq.connect();
-  const elapsedMs = await inFlight(count, 50, () => bq.publish(URN, DATA));
+  const elapsedMs = await inFlight(count, 50, () => bq.publish(URN, PAYLOAD));
   await bq.close();
   return count / elapsedMs * 1_000;
 }
@@ -72,21 +72,21 @@ export async function publishOurs(
 /** Returns the median time in milliseconds from `publish` to an idle worker's handler. */
 export async function pickUpOurs(
   port: number,
-  times: number,
+  samples: number,
   options: TransportSetup,
 ): Promise<number> {
   const transport = createTransport(port, options);
   const bq = new BabelQueue(transport, { queue: `b-${crypto.randomUUID()}`, onEvent: () => {} });
   let onHandlerCalled: () => void = () => {};
   bq.handle(URN, () => onHandlerCalled());
-  const stop = new AbortController();
-  const running = bq.run({ signal: stop.signal });
-  const medianMs = await pickUp(times, (handled) => {
-    onHandlerCalled = handled;
-    return bq.publish(URN, DATA);
+  const stopController = new AbortController();
+  const workerStopped = bq.run({ signal: stopController.signal });
+  const medianMs = await pickUp(samples, (notifyHandled) => {
+    onHandlerCalled = notifyHandled;
+    return bq.publish(URN, PAYLOAD);
   });
-  stop.abort();
-  await running;
+  stopController.abort();
+  await workerStopped;
   await bq.close();
   return medianMs;
 }

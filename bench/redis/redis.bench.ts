@@ -2,10 +2,10 @@
  * The main Redis benchmark. It compares, in this order:
  *
  * 1. On Bun only, `Bun.redis` with ioredis. With the argument `clients`, it exits after that.
- * 2. Two ways for `zset_work.lua` to raise `attempts` when it reserves a message: `splice` edits
- *    the digits, and `cjson` decodes and re-encodes the body, as Laravel does.
+ * 2. Two ways for the script `zset_work.lua` to raise a message's `attempts` as it reserves the
+ *    message: `splice` edits the digits, and `cjson` re-encodes the whole body, as Laravel does.
  * 3. This library with BullMQ and bee-queue, all with default options, on loopback. `legacy` and
- *    `zset` are the transport's two key layouts.
+ *    `zset` are the transport's two key layouts: plain lists, and Laravel's sorted sets.
  * 4. This library with BullMQ, through a proxy that adds latency.
  * 5. A worker whose handlers sleep, with and without that proxy.
  *
@@ -31,42 +31,45 @@ const PAD_64_KB = 65_000;
 
 const broker = await startRedis();
 const { port } = broker;
-/** `pad` is the extra bytes per payload. Larger payloads get fewer messages, but at least 100. */
-const loadOf = (concurrency: number, pad = 0, count = JOBS): Load => ({
+/**
+ * `pad` is the extra bytes per payload. The message count shrinks as `pad` grows (4,000 bytes halve
+ * it), but never below 100.
+ */
+const newLoad = (concurrency: number, pad = 0, count = JOBS): Load => ({
   port,
   concurrency,
   pad,
   count: Math.max(100, Math.floor(count * 4_000 / (pad + 4_000))),
 });
 
-/** Competing measurements of one task, by name. Each returns a speed, so higher is better. */
-type Entrants = Readonly<Record<string, () => Promise<number>>>;
+/** Measurements of one task, keyed by layout or library. Each returns a speed: higher is better. */
+type Measurements = Readonly<Record<string, () => Promise<number>>>;
 
 /**
- * Runs every entrant once per round, after a warm-up round. Reports the median speed ratio of
- * each of `ours` to each of `others`. `task` and `size` only label the rows.
+ * Runs every measurement once per round, after a warm-up round. Reports the median speed ratio of
+ * each of our `layouts` to each of the `rivals`. `task` and `size` only label the rows.
  */
 async function compare(
   task: string,
   size: string,
-  ours: Entrants,
-  others: Entrants,
+  layouts: Measurements,
+  rivals: Measurements,
 ): Promise<void> {
-  const rounds: Record<string, number>[] = [];
+  const speedsByRound: Record<string, number>[] = [];
   for (let round = 0; round <= ROUNDS; round++) {
     const speeds: Record<string, number> = {};
-    for (const [name, run] of Object.entries({ ...others, ...ours })) speeds[name] = await run();
-    if (round > 0) rounds.push(speeds);
+    for (const [name, run] of Object.entries({ ...rivals, ...layouts })) speeds[name] = await run();
+    if (round > 0) speedsByRound.push(speeds);
   }
-  for (const layout of Object.keys(ours)) {
-    for (const other of Object.keys(others)) {
-      const ratios = rounds.map((speeds) => speeds[layout]! / speeds[other]!);
-      report(`${layout}, ${task} / ${other}, ${size}`, median(ratios));
+  for (const layout of Object.keys(layouts)) {
+    for (const library of Object.keys(rivals)) {
+      const ratios = speedsByRound.map((speeds) => speeds[layout]! / speeds[library]!);
+      report(`${layout}, ${task} / ${library}, ${size}`, median(ratios));
     }
   }
 }
 
-function ourLayouts(load: Load): Entrants {
+function ourWorkers(load: Load): Measurements {
   return { legacy: () => ourWorker({})(load), zset: () => ourWorker({ layout: "zset" })(load) };
 }
 
@@ -74,7 +77,7 @@ function compareWorkers(task: string, size: string, load: Load): Promise<void> {
   return compare(
     task,
     size,
-    ourLayouts(load),
+    ourWorkers(load),
     { BullMQ: () => bullmq(load), "bee-queue": () => beeQueue(load) },
   );
 }
@@ -82,25 +85,25 @@ function compareWorkers(task: string, size: string, load: Load): Promise<void> {
 console.log(`Redis on ${platform}, ${ROUNDS} rounds of ${JOBS} messages: times as fast`);
 if (IS_BUN) {
   await compareClients(ROUNDS, {
-    "50 handlers, 0.3 KB": loadOf(50),
-    "1 handler, 0.3 KB": loadOf(1, 0, JOBS / 4),
-    "50 handlers, 64 KB": loadOf(50, PAD_64_KB),
-  }, loadOf(50));
+    "50 handlers, 0.3 KB": newLoad(50),
+    "1 handler, 0.3 KB": newLoad(1, 0, JOBS / 4),
+    "50 handlers, 64 KB": newLoad(50, PAD_64_KB),
+  }, newLoad(50));
   if (process.argv.includes("clients")) {
     await broker.stop();
     process.exit();
   }
 }
 for (const [size, pad] of [["0.3 KB", 0], ["64 KB", PAD_64_KB]] as const) {
-  const scriptTime = (mode: "splice" | "cjson") => () =>
-    measureScriptUs(port, { mode, batch: 50, pad }, loadOf(1, pad).count);
+  const scriptTimer = (mode: "splice" | "cjson") => () =>
+    measureScriptUs(port, { mode, batch: 50, pad }, newLoad(1, pad).count);
   // These measure time rather than speed, so the order of the operands is the reverse of the title.
-  const ratio = await ratioInTurn(ROUNDS, scriptTime("cjson"), scriptTime("splice"));
+  const ratio = await ratioInTurn(ROUNDS, scriptTimer("cjson"), scriptTimer("splice"));
   report(`splice / cjson in the script, 50 a call, ${size}`, ratio);
 }
-await compareWorkers("50 handlers", "0.3 KB", loadOf(50));
-await compareWorkers("1 handler", "0.3 KB", loadOf(1, 0, JOBS / 4));
-await compareWorkers("50 handlers", "64 KB", loadOf(50, PAD_64_KB));
+await compareWorkers("50 handlers", "0.3 KB", newLoad(50));
+await compareWorkers("1 handler", "0.3 KB", newLoad(1, 0, JOBS / 4));
+await compareWorkers("50 handlers", "64 KB", newLoad(50, PAD_64_KB));
 await compare("publish, 50 in flight", "0.3 KB", { legacy: () => publishOurs(port, JOBS) }, {
   BullMQ: () => publishBull(port, JOBS),
   "bee-queue": () => publishBee(port, JOBS),
@@ -119,14 +122,14 @@ const viaProxy = (load: Load): Load => ({ ...load, workerPort: proxy.port });
 for (
   const [concurrency, task] of [[1, "1 handler"], [10, "10 handlers"], [50, "50 handlers"]] as const
 ) {
-  const load = viaProxy(loadOf(concurrency));
+  const load = viaProxy(newLoad(concurrency));
   // Each BullMQ handler waits for a round trip per message, so BullMQ needs fewer messages for a
   // run of similar length.
-  const bullLoad = viaProxy(loadOf(concurrency, 0, Math.min(JOBS, JOBS * concurrency / 16)));
-  await compare(`${task}, ${AWAY}`, "0.3 KB", ourLayouts(load), { BullMQ: () => bullmq(bullLoad) });
+  const bullLoad = viaProxy(newLoad(concurrency, 0, Math.min(JOBS, JOBS * concurrency / 16)));
+  await compare(`${task}, ${AWAY}`, "0.3 KB", ourWorkers(load), { BullMQ: () => bullmq(bullLoad) });
 }
-const large = viaProxy(loadOf(50, PAD_64_KB));
-await compare(`50 handlers, ${AWAY}`, "64 KB", ourLayouts(large), { BullMQ: () => bullmq(large) });
+const large = viaProxy(newLoad(50, PAD_64_KB));
+await compare(`50 handlers, ${AWAY}`, "64 KB", ourWorkers(large), { BullMQ: () => bullmq(large) });
 await compare(`publish, 50 in flight, ${AWAY}`, "0.3 KB", {
   legacy: () => publishOurs(proxy.port, JOBS),
 }, {
@@ -136,10 +139,10 @@ await compare(`idle pick-up, median, ${AWAY}`, "0.3 KB", {
   legacy: async () => 1 / await pickUpOurs(proxy.port, LATENCY_SAMPLES, {}),
   zset: async () => 1 / await pickUpOurs(proxy.port, LATENCY_SAMPLES, { layout: "zset" }),
 }, { BullMQ: async () => 1 / await pickUpBull(proxy.port, LATENCY_SAMPLES) });
-const busy = { ...loadOf(10, 0, JOBS / 2), handlerMs: 5 };
+const slow = { ...newLoad(10, 0, JOBS / 2), handlerMs: 5 };
 for (const layout of ["legacy", "zset"] as const) {
   const measure = ourWorker({ layout });
-  const ratio = await ratioInTurn(ROUNDS, () => measure(viaProxy(busy)), () => measure(busy));
+  const ratio = await ratioInTurn(ROUNDS, () => measure(viaProxy(slow)), () => measure(slow));
   report(`${layout}, 10 handlers of 5 ms, ${AWAY} / at no distance`, ratio);
 }
 await proxy.stop();

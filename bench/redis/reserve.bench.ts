@@ -21,7 +21,7 @@ const PERMISSIONS: readonly Deno.PermissionDescriptor[] = [
  * Connects to the Redis server that the tests use, or returns `undefined` if it cannot. A server
  * that has to be started here stops with this process.
  */
-async function connect(): Promise<RespClient | undefined> {
+async function tryConnect(): Promise<RespClient | undefined> {
   if (PERMISSIONS.some((needed) => Deno.permissions.querySync(needed).state !== "granted")) {
     console.error("To measure the Lua reserve on Redis too, run: deno bench -A");
     return undefined;
@@ -40,8 +40,9 @@ async function connect(): Promise<RespClient | undefined> {
   }
 }
 
-const client = await connect();
+const client = await tryConnect();
 if (client !== undefined) {
+  // The transport's two key layouts, plain lists and Laravel's sorted sets, have a script each.
   for (const layout of ["legacy", "zset"] as const) {
     for (const batch of BATCH_SIZES) {
       Deno.bench({

@@ -14,6 +14,7 @@ import { zsetLayout } from "../../transports/redis/layouts/zset.ts";
 import { resolveOptions } from "../../transports/redis/options.ts";
 import { dataOf } from "../support/load.ts";
 
+/** The transport's key layouts: plain lists (`legacy`), or Laravel's sorted sets (`zset`). */
 type LayoutName = "legacy" | "zset";
 
 /** The number of messages that one iteration reserves. */
@@ -38,19 +39,19 @@ function createQueueLayout(layout: LayoutName): QueueLayout {
 export async function reserveBacklog(
   client: RespClient,
   layout: LayoutName,
-  batch: number,
+  batchSize: number,
   timer: Deno.BenchContext,
 ): Promise<void> {
   const queue = createQueueLayout(layout);
   try {
-    // This call is built only to obtain the script's source.
+    // `settleAndReserve` only builds a script call. Here it is needed just for the script's source.
     await client.call("SCRIPT", "LOAD", queue.settleAndReserve(0, [], Date.now()).script.source);
     await client.call("RPUSH", queue.places.ready, ...BODIES);
-    // The zset layout also keeps a list of wake-up tokens, one for each message.
+    // The zset layout also keeps a list of tokens that wake idle workers, one for each message.
     if (queue.wakeKey) await client.call("RPUSH", queue.wakeKey, ...BODIES.map(() => "1"));
     timer.start();
-    for (let remaining = BACKLOG_SIZE; remaining > 0; remaining -= batch) {
-      await reserveBatch(client, queue, batch);
+    for (let remaining = BACKLOG_SIZE; remaining > 0; remaining -= batchSize) {
+      await reserveBatch(client, queue, batchSize);
     }
     timer.end();
   } finally {
@@ -58,12 +59,12 @@ export async function reserveBacklog(
   }
 }
 
-async function reserveBatch(client: RespClient, queue: QueueLayout, batch: number): Promise<void> {
-  const { script, keys, args, reserved } = queue.settleAndReserve(batch, [], Date.now());
+async function reserveBatch(client: RespClient, queue: QueueLayout, count: number): Promise<void> {
+  const { script, keys, args, reserved: toJobs } = queue.settleAndReserve(count, [], Date.now());
   const reply = await client.call("EVALSHA", script.sha, keys.length, ...keys, ...args);
   const { bodies, kinds, problem } = readWork(reply as RedisReply);
-  const { length } = reserved(bodies, kinds);
-  if (length !== batch) {
-    throw new Error(`Cannot reserve ${batch} messages: got ${length} ${problem}`);
+  const { length: reservedCount } = toJobs(bodies, kinds);
+  if (reservedCount !== count) {
+    throw new Error(`Cannot reserve ${count} messages: got ${reservedCount} ${problem}`);
   }
 }

@@ -1,6 +1,7 @@
 /**
  * Measures the time that the Redis server spends in `zset_work.lua`, the script that reserves
- * messages (_jobs_) in the zset layout. `redis.bench.ts` uses this to compare the script's modes.
+ * messages (_jobs_) in the zset layout, which stores a queue as Laravel does. `redis.bench.ts` uses
+ * this to compare the script's modes.
  *
  * @module
  */
@@ -11,7 +12,6 @@ import type { Script } from "../../transports/redis/client.ts";
 import { ZSET_WORK } from "../../transports/redis/lua/scripts.ts";
 import { dataOf } from "../support/load.ts";
 
-/** The parameters of one measurement. */
 export interface Options {
   /** How the script raises `attempts`: by editing the digits, or by re-encoding the whole body. */
   readonly mode: "splice" | "cjson";
@@ -21,7 +21,7 @@ export interface Options {
   readonly pad: number;
 }
 
-/** Has the length of the queue names in `ours.ts`, so that keys and bodies have the same sizes. */
+/** The name is as long as those in `ours.ts`, so that keys and bodies have the same sizes. */
 const QUEUE = `b-${crypto.randomUUID()}`;
 const QUEUE_KEYS: ZsetKeys = zsetKeys(QUEUE);
 /** The script's `KEYS`, in the order that it expects. */
@@ -33,30 +33,31 @@ const SCRIPT_KEYS: readonly string[] = [
 const NOW_S = "1760000000";
 
 /**
- * Returns the keys and arguments of a call that only reserves, and settles nothing. The header of
- * `zset_work.lua` explains each position.
+ * Returns the keys and arguments of a call that only reserves. After the keys come: the batch size,
+ * the time and the lease deadline in seconds, no limit on moving due jobs (-1), requeuing of
+ * expired leases (1), the byte limit, the mode, no `maxAttempts`, and no jobs to settle.
  */
 function keysAndArgs({ mode, batch }: Options): string[] {
   return [...SCRIPT_KEYS, String(batch), NOW_S, "1760000090", "-1", "1", "262144", mode, "", ""];
 }
 
 /** Builds an envelope whose ids contain `sequence`, so that every body is unique. */
-function buildBody(data: string, sequence: number): string {
+function buildBody(payloadJson: string, sequence: number): string {
   const id = String(sequence).padStart(12, "0");
   return `{"job":"urn:babel:orders:created","trace_id":"7b3f9c2a-e41d-4f88-9b2a-${id}",` +
-    `"data":${data},"meta":{"id":"f1e2d3c4-b5a6-4789-90ab-${id}",` +
+    `"data":${payloadJson},"meta":{"id":"f1e2d3c4-b5a6-4789-90ab-${id}",` +
     `"queue":"${QUEUE}","lang":"node","schema_version":1,"created_at":1749132727000},"attempts":0}`;
 }
 
-/** Resets the queue, and pushes `count` jobs, each with a wake-up token. */
-async function fillQueue(client: RespClient, count: number, pad: number): Promise<void> {
+/** Resets the queue, and pushes `count` jobs, each with a token that wakes an idle worker. */
+async function fillQueue(client: RespClient, count: number, padBytes: number): Promise<void> {
   await client.call("DEL", ...SCRIPT_KEYS);
-  const data = JSON.stringify(dataOf(pad));
+  const payloadJson = JSON.stringify(dataOf(padBytes));
   // Push at most 1,000 jobs, or about 1 MB, per command. The smallest job has about 300 bytes.
-  const pageSize = Math.max(1, Math.min(1_000, Math.floor(1_000_000 / (pad + 300))));
-  for (let pushed = 0; pushed < count; pushed += pageSize) {
-    const length = Math.min(pageSize, count - pushed);
-    const bodies = Array.from({ length }, (_, index) => buildBody(data, pushed + index));
+  const jobsPerPush = Math.max(1, Math.min(1_000, Math.floor(1_000_000 / (padBytes + 300))));
+  for (let pushed = 0; pushed < count; pushed += jobsPerPush) {
+    const length = Math.min(jobsPerPush, count - pushed);
+    const bodies = Array.from({ length }, (_, index) => buildBody(payloadJson, pushed + index));
     await client.call("RPUSH", QUEUE_KEYS.ready, ...bodies);
     await client.call("RPUSH", QUEUE_KEYS.notify, ...bodies.map(() => "1"));
   }
@@ -66,19 +67,19 @@ async function fillQueue(client: RespClient, count: number, pad: number): Promis
 export async function measureScriptUs(
   port: number,
   options: Options,
-  jobs: number,
+  jobCount: number,
 ): Promise<number> {
   const client = await RespClient.connect(port);
   try {
-    await fillQueue(client, jobs, options.pad);
+    await fillQueue(client, jobCount, options.pad);
     await client.call("SCRIPT", "LOAD", ZSET_WORK.source);
     await client.call("CONFIG", "RESETSTAT");
-    const calls = Math.ceil(jobs / options.batch);
+    const callCount = Math.ceil(jobCount / options.batch);
     // Pipeline up to 16 calls at a time.
-    for (let sent = 0; sent < calls; sent += 16) {
+    for (let sent = 0; sent < callCount; sent += 16) {
       await Promise.all(
         Array.from(
-          { length: Math.min(16, calls - sent) },
+          { length: Math.min(16, callCount - sent) },
           () => runScript(client, ZSET_WORK, options),
         ),
       );
@@ -86,7 +87,7 @@ export async function measureScriptUs(
     const stats = await client.text("INFO", "commandstats");
     const spentUs = Number(/cmdstat_evalsha:calls=\d+,usec=(\d+)/.exec(stats)?.[1]);
     // The script's byte limit can cut a batch short, so leave out the jobs that are still queued.
-    return spentUs / (jobs - Number(await client.call("LLEN", QUEUE_KEYS.ready)));
+    return spentUs / (jobCount - Number(await client.call("LLEN", QUEUE_KEYS.ready)));
   } finally {
     await client.call("DEL", ...SCRIPT_KEYS);
     await client.close();

@@ -1,6 +1,6 @@
 /**
  * Compares this library's publisher and worker against the Azure SDK with its default settings.
- * Both run on the _test peer_, the emulator of Service Bus that this project's tests use.
+ * Both run against the emulator of Service Bus that this project's tests use.
  *
  * @module
  */
@@ -28,7 +28,7 @@ const HANDLERS = 50;
 const CLOSE_TIMEOUT_MS = 500;
 
 /** A baseline that uses only the Azure SDK. It returns messages per second. */
-type BareLoop = (client: ServiceBusClient, queue: string) => Promise<number>;
+type SdkBaseline = (client: ServiceBusClient, queue: string) => Promise<number>;
 
 function newMessage(): ServiceBusMessage {
   const { id, traceId, createdAtMs, text } = bareMessage(URN, dataOf(0));
@@ -46,17 +46,17 @@ function newMessage(): ServiceBusMessage {
   };
 }
 
-const barePublish: BareLoop = async (client, queue) => {
+const publishWithSdk: SdkBaseline = async (client, queue) => {
   const sender = client.createSender(queue);
   // Creating a batch opens the sender's link before the clock starts.
   await sender.createMessageBatch();
-  const send = (): Promise<void> =>
+  const sendBatch = (): Promise<void> =>
     sender.sendMessages(Array.from({ length: BATCH_SIZE }, newMessage));
-  return perSecond(JOBS, await inFlight(JOBS / BATCH_SIZE, 1, send));
+  return perSecond(JOBS, await inFlight(JOBS / BATCH_SIZE, 1, sendBatch));
 };
 
-const bareConsume: BareLoop = async (client, queue) => {
-  await barePublish(client, queue);
+const consumeWithSdk: SdkBaseline = async (client, queue) => {
+  await publishWithSdk(client, queue);
   const { done, tick } = countdown(JOBS);
   const startMs = performance.now();
   client.createReceiver(queue, { skipParsingBodyAsJson: true })
@@ -71,14 +71,13 @@ const bareConsume: BareLoop = async (client, queue) => {
   return perSecond(JOBS, performance.now() - startMs);
 };
 
-const peer = await startPeer();
-
-const proxy = await atDistance(peer.port);
-const proxyUrl = peer.url.replace(`:${peer.port}`, `:${proxy.port}`);
+const emulator = await startPeer();
+const proxy = await atDistance(emulator.port);
+const proxyUrl = emulator.url.replace(`:${emulator.port}`, `:${proxy.port}`);
 
 /** Runs `use` with a client of this library on a new queue, and then closes the client. */
 async function withClient(url: string, use: (bq: BabelQueue) => Promise<number>): Promise<number> {
-  const fixture = await new Fixture(peer.url).create();
+  const fixture = await new Fixture(emulator.url).create();
   const bq = new BabelQueue(fixture.make({ url }), {
     queue: fixture.queue,
     concurrency: HANDLERS,
@@ -90,20 +89,20 @@ async function withClient(url: string, use: (bq: BabelQueue) => Promise<number>)
 /** Measures this library and the SDK in alternating rounds, and prints the ratio as one row. */
 async function compare(
   title: string,
-  ours: (bq: BabelQueue) => Promise<number>,
-  bare: BareLoop,
-  url: string = peer.url,
+  measureOurs: (bq: BabelQueue) => Promise<number>,
+  measureSdk: SdkBaseline,
+  url: string = emulator.url,
 ): Promise<void> {
-  const ratio = await ratioInTurn(ROUNDS, () => withClient(url, ours), async () => {
-    const { queue } = await new Fixture(peer.url).create();
+  const ratio = await ratioInTurn(ROUNDS, () => withClient(url, measureOurs), async () => {
+    const { queue } = await new Fixture(emulator.url).create();
     const client = new ServiceBusClient(url);
-    // Our transport's `connect` disables Nagle's algorithm. Give the SDK the same advantage, so
-    // that this TCP option does not skew the ratio.
+    // This library's `connect` disables Nagle's algorithm on the SDK's socket. Give the baseline
+    // the same advantage, so that this TCP option does not skew the ratio.
     await connect(client as unknown as SdkClient, new AbortController().signal, () => {});
     // Through the proxy, the SDK's `close` can wait a long time for a reply.
     const close = (): Promise<void> =>
       Promise.race([client.close().catch(() => {}), delay(CLOSE_TIMEOUT_MS)]);
-    return await bare(client, queue).finally(close);
+    return await measureSdk(client, queue).finally(close);
   });
   report(`${title} / Azure SDK`, ratio);
 }
@@ -112,23 +111,23 @@ console.log(`Service Bus on ${platform}, ${ROUNDS} rounds of ${JOBS} messages: t
 await compare(
   `publishMany of ${BATCH_SIZE}`,
   (bq) => publishesMany(bq, JOBS, BATCH_SIZE),
-  barePublish,
+  publishWithSdk,
 );
-await compare(`worker, ${HANDLERS} handlers`, (bq) => works(bq, JOBS), bareConsume);
+await compare(`worker, ${HANDLERS} handlers`, (bq) => works(bq, JOBS), consumeWithSdk);
 await compare(
   `worker, ${HANDLERS} handlers, ${AWAY}`,
   (bq) => works(bq, JOBS),
-  bareConsume,
+  consumeWithSdk,
   proxyUrl,
 );
-const busyWorker = (url: string) => (): Promise<number> =>
+const sleepingWorker = (url: string) => (): Promise<number> =>
   withClient(url, (bq) => worksBusily(bq, JOBS));
 report(
   `${BUSY_TITLE}, ${AWAY} / at no distance`,
-  await ratioInTurn(ROUNDS, busyWorker(proxyUrl), busyWorker(peer.url)),
+  await ratioInTurn(ROUNDS, sleepingWorker(proxyUrl), sleepingWorker(emulator.url)),
 );
 
 await proxy.stop();
-await peer.stop();
+await emulator.stop();
 // An SDK `close` that is still waiting for its reply would keep the process alive.
 process.exit(0);

@@ -1,7 +1,7 @@
 /**
  * Compares this library's worker against plain receive-and-delete loops on the AWS SDK, with the
- * SDK's default HTTP handler. The baseline runs one loop for every ten of the worker's handlers.
- * The broker is ElasticMQ, an SQS emulator.
+ * SDK's default HTTP handler. A receive returns at most ten messages, so the baseline runs one loop
+ * for every ten of the worker's handlers. The broker is ElasticMQ, an SQS emulator.
  *
  * @module
  */
@@ -28,7 +28,7 @@ import { roundsAndJobs } from "../support/rounds.ts";
 const [ROUNDS, JOBS] = roundsAndJobs(3, 1_500);
 
 const broker = await startSqs();
-const peer = new Peer(broker.url);
+const admin = new Peer(broker.url);
 const proxy = await atDistance(broker.port);
 const proxyUrl = Object.assign(new URL(broker.url), { port: proxy.port }).origin;
 const producer = new BabelQueue(sqs(optionsFor(broker.url)));
@@ -69,8 +69,8 @@ async function runSdkLoops({ url, queueUrl: QueueUrl, concurrency, tick }: Round
         }),
       );
       if (Messages.length === 0) return;
-      const Entries = Messages.map(parseBody).map(({ ReceiptHandle }, n) => ({
-        Id: `${n}`,
+      const Entries = Messages.map(parseBody).map(({ ReceiptHandle }, index) => ({
+        Id: `${index}`,
         ReceiptHandle,
       }));
       await client.send(new DeleteMessageBatchCommand({ QueueUrl, Entries }));
@@ -80,6 +80,7 @@ async function runSdkLoops({ url, queueUrl: QueueUrl, concurrency, tick }: Round
   client.destroy();
 }
 
+/** Parses the body only to incur the cost that a real consumer has, and returns the message. */
 function parseBody(message: Message): Message {
   bareData(message.Body!);
   return message;
@@ -92,23 +93,23 @@ async function measureRate(
   url: string,
 ): Promise<number> {
   const queue = freshQueue();
-  await peer.create(queue);
-  for (const page of items(JOBS, 500)) {
-    await producer.publishMany(page.map((item) => ({ ...item, queue })));
+  await admin.create(queue);
+  for (const batch of items(JOBS, 500)) {
+    await producer.publishMany(batch.map((item) => ({ ...item, queue })));
   }
-  const round = { url, queue, queueUrl: await peer.urlOf(queue), concurrency, ...countdown(JOBS) };
+  const round = { url, queue, queueUrl: await admin.urlOf(queue), concurrency, ...countdown(JOBS) };
   const startMs = performance.now();
-  const running = consume(round);
-  await Promise.race([round.done, running]);
+  const consumerStopped = consume(round);
+  await Promise.race([round.done, consumerStopped]);
   const elapsedMs = performance.now() - startMs;
-  await running;
+  await consumerStopped;
   return perSecond(JOBS, elapsedMs);
 }
 
 /** Returns the messages per second of a worker whose handlers sleep (see `busy_work.ts`). */
 async function measureBusyRate(url: string): Promise<number> {
   const queue = freshQueue();
-  await peer.create(queue);
+  await admin.create(queue);
   const bq = new BabelQueue(sqs(optionsFor(url)), { queue, onEvent() {} });
   return await worksBusily(bq, JOBS).finally(() => bq.close());
 }

@@ -8,7 +8,7 @@ import { setTimeout as delay } from "node:timers/promises";
 import type { BabelQueue, RunOptions } from "@bq/core";
 import { countdown, dataOf, inFlight, perSecond, URN } from "./load.ts";
 
-const DATA: object = dataOf(0);
+const PAYLOAD: object = dataOf(0);
 
 /** Yields `count` messages for `publishMany`, in batches of at most `batchSize`. */
 export function* items(
@@ -18,18 +18,19 @@ export function* items(
   for (let remaining = count; remaining > 0; remaining -= batchSize) {
     yield Array.from(
       { length: Math.min(remaining, batchSize) },
-      () => ({ message: URN, data: DATA }),
+      () => ({ message: URN, data: PAYLOAD }),
     );
   }
 }
 
-/**
- * Returns the messages per second with `window` calls of `publish` in flight. An untimed first
- * publish serves as a warm-up.
- */
-export async function publishes(bq: BabelQueue, count: number, window: number): Promise<number> {
-  await bq.publish(URN, DATA);
-  return perSecond(count, await inFlight(count, window, () => bq.publish(URN, DATA)));
+/** Returns messages per second with `maxInFlight` concurrent publishes, after one to warm up. */
+export async function publishes(
+  bq: BabelQueue,
+  count: number,
+  maxInFlight: number,
+): Promise<number> {
+  await bq.publish(URN, PAYLOAD);
+  return perSecond(count, await inFlight(count, maxInFlight, () => bq.publish(URN, PAYLOAD)));
 }
 
 /** Returns the messages per second of sequential `publishMany` calls, after one warm-up publish. */
@@ -38,7 +39,7 @@ export async function publishesMany(
   count: number,
   batchSize: number,
 ): Promise<number> {
-  await bq.publish(URN, DATA);
+  await bq.publish(URN, PAYLOAD);
   const startMs = performance.now();
   for (const batch of items(count, batchSize)) await bq.publishMany(batch);
   return perSecond(count, performance.now() - startMs);
@@ -64,12 +65,12 @@ export async function drain(
   const { done, tick } = countdown(count);
   bq.handle(urn, handlerMs > 0 ? () => delay(handlerMs).then(tick) : tick);
   await bq.connect();
-  const stop = new AbortController();
+  const stopController = new AbortController();
   const startMs = performance.now();
-  const running = bq.run({ ...options, signal: stop.signal });
+  const workerStopped = bq.run({ ...options, signal: stopController.signal });
   await done;
   const elapsedMs = performance.now() - startMs;
-  stop.abort();
-  await running;
+  stopController.abort();
+  await workerStopped;
   return elapsedMs;
 }

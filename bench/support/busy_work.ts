@@ -11,10 +11,10 @@ import { items } from "./broker_ours.ts";
 import { countdown, perSecond, URN } from "./load.ts";
 
 const HANDLERS = 10;
-const HANDLER_MS = 5;
+const HANDLER_SLEEP_MS = 5;
 
 /** The title prefix of the result rows that `worksBusily` produces. */
-export const BUSY_TITLE: string = `worker, ${HANDLERS} handlers of ${HANDLER_MS} ms`;
+export const BUSY_TITLE: string = `worker, ${HANDLERS} handlers of ${HANDLER_SLEEP_MS} ms`;
 
 /** Fills and drains the queue. Returns messages per second, timed from the first handler call. */
 export async function worksBusily(bq: BabelQueue, count: number): Promise<number> {
@@ -23,13 +23,13 @@ export async function worksBusily(bq: BabelQueue, count: number): Promise<number
   let startMs: number | undefined;
   bq.handle(URN, async () => {
     startMs ??= performance.now();
-    await new Promise((resolve) => setTimeout(resolve, HANDLER_MS));
+    await new Promise((resolve) => setTimeout(resolve, HANDLER_SLEEP_MS));
     tick();
   });
-  const running = bq.run({ concurrency: HANDLERS });
+  const workerStopped = bq.run({ concurrency: HANDLERS });
   await done;
   const elapsedMs = performance.now() - startMs!;
   await bq.stop();
-  await running;
+  await workerStopped;
   return perSecond(count, elapsedMs);
 }

@@ -1,6 +1,6 @@
 /**
- * Simulates a remote broker, as in any cloud, with a proxy that adds network latency. The proxy
- * runs in its own process, so that it takes no time from the client being measured.
+ * Simulates a remote broker with a proxy that adds network latency. The proxy runs in its own
+ * process, so that it takes no event-loop time from the client being measured.
  *
  * @module
  */
@@ -22,9 +22,9 @@ export function atDistance(
   port: number,
   roundTripMs: number = DISTANCE_MS,
 ): Promise<Listener> {
-  const program = fileURLToPath(new URL("./distance_program.ts", import.meta.url));
+  const programPath = fileURLToPath(new URL("./distance_program.ts", import.meta.url));
   return startListener(
     "node",
-    ["--experimental-strip-types", "--no-warnings", program, String(port), String(roundTripMs)],
+    ["--experimental-strip-types", "--no-warnings", programPath, String(port), String(roundTripMs)],
   );
 }

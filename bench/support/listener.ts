@@ -8,7 +8,6 @@ import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { createInterface } from "node:readline";
 
-/** A running server. */
 export interface Listener {
   /** The server's port on 127.0.0.1. */
   readonly port: number;
@@ -23,13 +22,13 @@ export interface Listener {
 export async function startListener(command: string, args: readonly string[]): Promise<Listener> {
   const child = spawn(command, args, { stdio: ["pipe", "pipe", "inherit"] });
   const exited = once(child, "exit");
-  const listening = once(createInterface({ input: child.stdout }), "line");
-  const [line] = await Promise.race([listening, exited.then(() => [])]);
-  if (line === undefined) {
+  const firstLine = once(createInterface({ input: child.stdout }), "line");
+  const [portLine] = await Promise.race([firstLine, exited.then(() => [])]);
+  if (portLine === undefined) {
     throw new Error(`Cannot run '${command} ${args.join(" ")}': it printed no port`);
   }
   return {
-    port: Number(line),
+    port: Number(portLine),
     async stop(): Promise<void> {
       child.stdin.end();
       await exited;

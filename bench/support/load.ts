@@ -20,7 +20,7 @@ export interface Load {
   readonly handlerMs?: number;
 }
 
-/** The URN of every message. */
+/** The message type (URN) of the sample messages. */
 export const URN = "urn:babel:bench:order";
 
 /** Fills a queue, then times one library's worker as it drains it. Returns messages per second. */
@@ -31,10 +31,10 @@ const BASE_ORDER = { order_id: 1042, customer: "c-77", total_cents: 12_990, paid
 /** The approximate size of one order item as JSON. */
 const ITEM_BYTES = 105;
 
-/** Returns a sample order, padded with about `pad` bytes of items. */
-export function dataOf(pad: number): object {
-  if (pad < ITEM_BYTES) return BASE_ORDER;
-  const items = Array.from({ length: Math.floor(pad / ITEM_BYTES) }, (_, n) => ({
+/** Returns a sample order, padded with about `padBytes` of items. */
+export function dataOf(padBytes: number): object {
+  if (padBytes < ITEM_BYTES) return BASE_ORDER;
+  const items = Array.from({ length: Math.floor(padBytes / ITEM_BYTES) }, (_, n) => ({
     sku: `A-${1_000 + n}`,
     title: `A plain title of some length ${n}`,
     quantity: n % 7,
@@ -55,8 +55,8 @@ export function countdown(
 
 /** Yields the batch sizes for filling a queue. Each is at most 500 messages, or about 500 KB. */
 export function* pages({ count, pad }: Load): Generator<number> {
-  const pageSize = Math.max(1, Math.min(500, Math.floor(500_000 / (pad + 1))));
-  for (let offset = 0; offset < count; offset += pageSize) yield Math.min(pageSize, count - offset);
+  const batchSize = Math.max(1, Math.min(500, Math.floor(500_000 / (pad + 1))));
+  for (let sent = 0; sent < count; sent += batchSize) yield Math.min(batchSize, count - sent);
 }
 
 /** Calls `send` `count` times, `concurrency` at a time, and returns the elapsed milliseconds. */
@@ -75,11 +75,11 @@ export async function inFlight(
 
 /**
  * Returns the median time in milliseconds from a publish until an idle worker calls the handler.
- * `publish` must send one message, and arrange for the handler to call `handled`.
+ * `publish` must send one message, and arrange for the handler to call `notifyHandled`.
  */
 export async function pickUp(
   samples: number,
-  publish: (handled: () => void) => Promise<unknown>,
+  publish: (notifyHandled: () => void) => Promise<unknown>,
 ): Promise<number> {
   const latenciesMs: number[] = [];
   for (let sample = 0; sample < samples; sample++) {
@@ -87,10 +87,10 @@ export async function pickUp(
     await new Promise((resolve) => setTimeout(resolve, 15));
     const { promise: handlerCalled, resolve } = Promise.withResolvers<void>();
     const startMs = performance.now();
-    const sent = publish(resolve);
+    const publishFinished = publish(resolve);
     await handlerCalled;
     latenciesMs.push(performance.now() - startMs);
-    await sent;
+    await publishFinished;
   }
   return median(latenciesMs);
 }

@@ -22,18 +22,17 @@ const WARM_UP_MS = 60;
 /** Receives every result, so that the engine cannot optimize the measured work away. */
 let sink: unknown;
 
-/** Calls `work` `calls` times, and returns the mean time per call. */
-function timePerCallMs(work: () => unknown, calls: number): number {
+function meanCallTimeMs(work: () => unknown, callCount: number): number {
   const startMs = performance.now();
-  for (let call = 0; call < calls; call++) sink = work();
-  return (performance.now() - startMs) / calls;
+  for (let call = 0; call < callCount; call++) sink = work();
+  return (performance.now() - startMs) / callCount;
 }
 
 /** Returns how many calls of `work` take about `ROUND_MS`. This also warms up the JIT compiler. */
-function calibrateCalls(work: () => unknown): number {
+function calibrateCallsPerRound(work: () => unknown): number {
   let calls = 1;
   for (let spentMs = 0;;) {
-    const batchMs = timePerCallMs(work, calls) * calls;
+    const batchMs = meanCallTimeMs(work, calls) * calls;
     spentMs += batchMs;
     if (spentMs > WARM_UP_MS) return Math.max(1, Math.round((calls * ROUND_MS) / batchMs));
     if (batchMs < ROUND_MS) calls *= 2;
@@ -45,12 +44,12 @@ function calibrateCalls(work: () => unknown): number {
  * between them and compares their fastest rounds, which reduces noise.
  */
 export function ratio(baseline: () => unknown, candidate: () => unknown): number {
-  const baselineCalls = calibrateCalls(baseline);
-  const candidateCalls = calibrateCalls(candidate);
+  const baselineCalls = calibrateCallsPerRound(baseline);
+  const candidateCalls = calibrateCallsPerRound(candidate);
   let [bestBaselineMs, bestCandidateMs] = [Infinity, Infinity];
   for (let round = 0; round < ROUNDS; round++) {
-    bestBaselineMs = Math.min(bestBaselineMs, timePerCallMs(baseline, baselineCalls));
-    bestCandidateMs = Math.min(bestCandidateMs, timePerCallMs(candidate, candidateCalls));
+    bestBaselineMs = Math.min(bestBaselineMs, meanCallTimeMs(baseline, baselineCalls));
+    bestCandidateMs = Math.min(bestCandidateMs, meanCallTimeMs(candidate, candidateCalls));
   }
   return bestBaselineMs / bestCandidateMs;
 }
@@ -65,22 +64,23 @@ export async function ratioInTurn(
   candidate: () => Promise<number>,
   baseline: () => Promise<number>,
 ): Promise<number> {
-  const pairs: { own: number; base: number }[] = [];
+  // In each pair of rates, `own` is the candidate's and `base` is the baseline's.
+  const ratePairs: { own: number; base: number }[] = [];
   for (let round = 0; round <= rounds; round++) {
     const pair = { base: await baseline(), own: await candidate() };
-    if (round > 0) pairs.push(pair);
+    if (round > 0) ratePairs.push(pair);
   }
   if (process.env.BQ_BENCH_RATES) {
     const medianRate = (side: "own" | "base"): number =>
-      Number(median(pairs.map((pair) => pair[side])).toPrecision(3));
+      Number(median(ratePairs.map((pair) => pair[side])).toPrecision(3));
     console.log(`  rates of the next row: ${medianRate("own")} / ${medianRate("base")}`);
   }
-  return median(pairs.map((pair) => pair.own / pair.base));
+  return median(ratePairs.map((pair) => pair.own / pair.base));
 }
 
 /** Times three single calls of `work`, and returns the fastest time in milliseconds. */
 export function timeOnce(work: () => unknown): number {
-  return Math.min(timePerCallMs(work, 1), timePerCallMs(work, 1), timePerCallMs(work, 1));
+  return Math.min(meanCallTimeMs(work, 1), meanCallTimeMs(work, 1), meanCallTimeMs(work, 1));
 }
 
 /** Prints one result. `title` matches the result's row in `docs/contributing/benchmarks.md`. */

@@ -6,8 +6,11 @@
 
 import process from "node:process";
 
-/** Returns the number of rounds and of messages per round. The arguments are the defaults. */
-export function roundsAndJobs(rounds: number, jobs: number): [rounds: number, jobs: number] {
+/** Returns the number of rounds, and the number of messages (jobs) per round. */
+export function roundsAndJobs(
+  defaultRounds: number,
+  defaultJobs: number,
+): [rounds: number, jobs: number] {
   const { BQ_BENCH_ROUNDS, BQ_BENCH_JOBS } = process.env;
-  return [Number(BQ_BENCH_ROUNDS ?? rounds), Number(BQ_BENCH_JOBS ?? jobs)];
+  return [Number(BQ_BENCH_ROUNDS ?? defaultRounds), Number(BQ_BENCH_JOBS ?? defaultJobs)];
 }

@@ -16,10 +16,10 @@ import { countdown, perSecond, URN } from "../support/load.ts";
 import { platform, ratioInTurn, report } from "../support/measure.ts";
 import { roundsAndJobs } from "../support/rounds.ts";
 
-const [ROUNDS, JOBS] = roundsAndJobs(3, 3_000);
-const LIMIT = { max: 100, perMs: 1_000 };
+const [ROUNDS, ROWS] = roundsAndJobs(3, 3_000);
+const RATE_LIMIT = { max: 100, perMs: 1_000 };
 /** The first 100 messages start immediately, and the rest fill ten full periods of the limit. */
-const LIMITED_JOBS = 1_100;
+const RATE_LIMITED_MESSAGES = 1_100;
 
 const database = await startSql("postgres", { own: true });
 const broker = await startRedis({ own: true });
@@ -29,13 +29,13 @@ const sql = postgres(database.url, { onnotice: () => {} });
  * Runs four worker processes that share the rate limit through the store at `url`. Returns the
  * start times of all their handler calls, sorted.
  */
-async function recordLimitedStarts(client: "redis" | "postgres", url: string): Promise<number[]> {
+async function recordStartTimes(client: "redis" | "postgres", url: string): Promise<number[]> {
   const queue = tableName();
   const store = { client, url, table: queue };
-  const plan = { redisUrl: broker.url, queue, urn: URN, store, ...LIMIT, workers: 4 };
+  const plan = { redisUrl: broker.url, queue, urn: URN, store, ...RATE_LIMIT, workers: 4 };
   const runtime = platform === "node" ? "node24" : platform as "deno" | "bun";
-  const reports = await runLimitedWorkers(runtime, plan, LIMITED_JOBS);
-  return reports.flatMap(({ starts }) => starts).sort((a, b) => a - b);
+  const workerReports = await runLimitedWorkers(runtime, plan, RATE_LIMITED_MESSAGES);
+  return workerReports.flatMap(({ starts }) => starts).sort((a, b) => a - b);
 }
 
 /**
@@ -46,8 +46,8 @@ async function measureInserts(isBatched: boolean, concurrency: number): Promise<
   const table = tableName();
   await sql`CREATE TABLE ${sql(table)} (id text PRIMARY KEY, customer text, total_cents int)`;
   const bq = new BabelQueue(redis(broker.url), { queue: table, deadLetter: true, concurrency });
-  for (const page of items(JOBS, 500)) await bq.publishMany(page);
-  const { done, tick } = countdown(JOBS);
+  for (const batch of items(ROWS, 500)) await bq.publishMany(batch);
+  const { done, tick } = countdown(ROWS);
   const insert = async (
     orders: readonly { data: Record<string, unknown>; ctx: { messageId: string } }[],
   ): Promise<void> => {
@@ -61,29 +61,29 @@ async function measureInserts(isBatched: boolean, concurrency: number): Promise<
   };
   if (isBatched) bq.handleBatch(URN, insert);
   else bq.handle(URN, (data, ctx) => insert([{ data, ctx }]));
-  const stop = new AbortController();
+  const stopController = new AbortController();
   const startMs = performance.now();
-  const running = bq.run({ signal: stop.signal });
+  const workerStopped = bq.run({ signal: stopController.signal });
   await done;
   const elapsedMs = performance.now() - startMs;
-  stop.abort();
-  await running;
+  stopController.abort();
+  await workerStopped;
   await bq.close();
-  return perSecond(JOBS, elapsedMs);
+  return perSecond(ROWS, elapsedMs);
 }
 
-console.log(`Flow control on ${platform}, ${ROUNDS} rounds of ${JOBS} rows`);
+console.log(`Flow control on ${platform}, ${ROUNDS} rounds of ${ROWS} rows`);
 const STORES = [["Redis", "redis", broker], ["PostgreSQL", "postgres", database]] as const;
 for (const [title, client, { url }] of STORES) {
-  const starts = await recordLimitedStarts(client, url);
+  const startsMs = await recordStartTimes(client, url);
   // For each start, count the starts in the one-second window that begins with it.
-  const windowCounts = starts.map((fromMs, index) =>
-    starts.findLastIndex((ms) => ms < fromMs + 1_000) - index + 1
+  const windowCounts = startsMs.map((fromMs, index) =>
+    startsMs.findLastIndex((ms) => ms < fromMs + 1_000) - index + 1
   );
   report(`limit of 100 in ${title}: most starts in a second`, Math.max(...windowCounts));
   // The first 100 messages do not have to wait, so counting them would inflate the average.
-  const average = perSecond(starts.length - LIMIT.max, starts.at(-1)! - starts[0]!);
-  report(`limit of 100 in ${title}: starts a second on average`, average);
+  const meanRate = perSecond(startsMs.length - RATE_LIMIT.max, startsMs.at(-1)! - startsMs[0]!);
+  report(`limit of 100 in ${title}: starts a second on average`, meanRate);
 }
 for (const [title, concurrency] of [["1 handler", 1], ["10 handlers", 10]] as const) {
   report(

@@ -10,7 +10,6 @@ import { platform, report } from "../support/measure.ts";
 
 const URN = "urn:babel:orders:created";
 
-/** The number of messages in one measurement. */
 const MESSAGES_PER_ROUND = 50_000;
 
 /**
@@ -20,17 +19,17 @@ const MESSAGES_PER_ROUND = 50_000;
  */
 async function measureWorkerUs(backlogSize: number): Promise<number> {
   const bq = new BabelQueue(memory(), { queue: "orders", deadLetter: true });
-  let handled = 0;
+  let handledCount = 0;
   bq.handle(URN, async (order) => {
-    if (typeof order.order_id === "number") handled++;
+    if (typeof order.order_id === "number") handledCount++;
     await bq.publish(URN, order);
   });
-  const items = Array.from(
+  const batch = Array.from(
     { length: 1_000 },
     (_, id) => ({ message: URN, data: { order_id: id } }),
   );
-  for (let remaining = backlogSize; remaining > 0; remaining -= items.length) {
-    await bq.publishMany(items);
+  for (let remaining = backlogSize; remaining > 0; remaining -= batch.length) {
+    await bq.publishMany(batch);
   }
   let fastestMs = Infinity;
   for (let round = 0; round < 4; round++) {
@@ -39,8 +38,8 @@ async function measureWorkerUs(backlogSize: number): Promise<number> {
     fastestMs = Math.min(fastestMs, performance.now() - startMs);
   }
   await bq.close();
-  if (handled !== 4 * MESSAGES_PER_ROUND) {
-    throw new Error(`handled ${handled} of ${4 * MESSAGES_PER_ROUND}`);
+  if (handledCount !== 4 * MESSAGES_PER_ROUND) {
+    throw new Error(`handled ${handledCount} of ${4 * MESSAGES_PER_ROUND}`);
   }
   return fastestMs / MESSAGES_PER_ROUND * 1_000;
 }
@@ -55,21 +54,22 @@ async function measurePublishUs(): Promise<number> {
   return elapsedMs / MESSAGES_PER_ROUND * 1_000;
 }
 
-/** Returns the microseconds per message of parsing and handling it without this library. */
-function measureBareUs(messages: number): number {
-  let handled = 0;
+/** Returns the microseconds that it takes to parse and handle a message without this library. */
+function measurePlainHandlerUs(messageCount: number): number {
+  let handledCount = 0;
   const handler = (order: { order_id?: unknown }): void => {
-    if (typeof order.order_id === "number") handled++;
+    if (typeof order.order_id === "number") handledCount++;
   };
   const text = JSON.stringify({ order_id: 1 });
   const startMs = performance.now();
-  for (let n = 0; n < messages; n++) handler(JSON.parse(text));
-  if (handled !== messages) throw new Error("unreachable");
-  return (performance.now() - startMs) / messages * 1_000;
+  for (let n = 0; n < messageCount; n++) handler(JSON.parse(text));
+  // Reading the count keeps the engine from optimizing the handler away.
+  if (handledCount !== messageCount) throw new Error("unreachable");
+  return (performance.now() - startMs) / messageCount * 1_000;
 }
 
 console.log(`Worker on memory, on ${platform}`);
-const baselineUs = measureBareUs(1_000_000) +
+const baselineUs = measurePlainHandlerUs(1_000_000) +
   Math.min(await measurePublishUs(), await measurePublishUs());
 report(
   "µs that the worker adds to a message, 10,000 waiting",

@@ -17,6 +17,7 @@ import { roundsAndJobs } from "../support/rounds.ts";
 const [ROUNDS, JOBS] = roundsAndJobs(5, 400);
 
 const broker = await startRedis({ own: true });
+// The threads read the broker's address from this variable.
 process.env["BQ_BENCH_URL"] = broker.url;
 const publisher = new BabelQueue(redis(broker.url));
 
@@ -32,7 +33,7 @@ async function measureRate(threadCount: number): Promise<number> {
   });
   await allConnected.done;
   const startMs = performance.now();
-  for (const page of items(JOBS, 500)) await publisher.publishMany(page);
+  for (const batch of items(JOBS, 500)) await publisher.publishMany(batch);
   await allHandled.done;
   const rate = perSecond(JOBS, performance.now() - startMs);
   await threads.stop();

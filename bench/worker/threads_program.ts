@@ -12,15 +12,15 @@ import { redis } from "@bq/redis";
 import { URN } from "../support/load.ts";
 
 /**
- * Loop iterations per message, which take a few milliseconds. The amount of work is fixed, rather
- * than its duration, because a fixed duration would hide that two threads share one core.
+ * The loop takes a few milliseconds. The amount of work is fixed, rather than its duration, because
+ * with a fixed duration two threads would look twice as fast even if they shared one core.
  */
-const STEPS = 3_000_000;
+const STEPS_PER_MESSAGE = 3_000_000;
 
 const bq = new BabelQueue(redis(process.env["BQ_BENCH_URL"]!), { deadLetter: true });
 bq.handle(URN, () => {
   let state = 1;
-  for (let step = 0; step < STEPS; step++) state = Math.imul(state, 48_271) ^ step;
+  for (let step = 0; step < STEPS_PER_MESSAGE; step++) state = Math.imul(state, 48_271) ^ step;
   // Store the result, so that the engine cannot optimize the loop away.
   Object.assign(globalThis, { state });
 });

@@ -17,18 +17,19 @@ import { type Contest, fillQueue, limitConcurrency, PREFETCH, runOurWorker } fro
 export async function start(): Promise<Contest> {
   const broker = await startArtemis();
   const proxy = await atDistance(broker.port);
-  const url = (port: number): string => `artemis://127.0.0.1:${port}`;
+  const urlForPort = (port: number): string => `artemis://127.0.0.1:${port}`;
   return {
     ours: (round) =>
       onQueue(broker.port, async (queue) => {
-        await fillQueue(artemis(url(broker.port)), round.count, queue);
-        await runOurWorker(artemis(url(proxy.port)), queue, round);
+        await fillQueue(artemis(urlForPort(broker.port)), round.count, queue);
+        await runOurWorker(artemis(urlForPort(proxy.port)), queue, round);
       }),
     usual: (round) =>
       onQueue(broker.port, async (queue) => {
-        await fillQueue(artemis(url(broker.port)), round.count, queue);
+        await fillQueue(artemis(urlForPort(broker.port)), round.count, queue);
         const connection = await connect(proxy.port);
         const handle = limitConcurrency(round);
+        // Grant credit manually, so that at most `PREFETCH` messages are unacknowledged.
         const receiver = connection.open_receiver({
           source: { address: queue, capabilities: ["queue"] },
           autoaccept: false,

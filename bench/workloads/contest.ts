@@ -1,6 +1,7 @@
 /**
  * Defines what each broker must provide to `workloads.bench.ts`, and helpers that the brokers
- * share. A _contest_ has two _sides_: this library's worker, and the broker's usual client.
+ * share. A _contest_ has two _sides_: this library's worker, and the client commonly used with the
+ * broker (the _usual client_).
  *
  * @module
  */
@@ -12,7 +13,7 @@ import type { Workload } from "./meter.ts";
 
 /** One run of a workload by one side. */
 export interface Round extends Workload {
-  /** Does the workload's work and measures it. The side must call it once per message. */
+  /** The instrumented handler. A side must call it once per message. */
   handle(): Promise<void>;
   /** Resolves when the last message has been handled. */
   readonly done: Promise<unknown>;
@@ -34,7 +35,7 @@ export interface Contest {
   stop(): Promise<void>;
 }
 
-/** The usual client's limit on unacknowledged messages, if the broker pushes: 5 × 50 handlers. */
+/** The usual client's prefetch on brokers that push: five messages for each of 50 handlers. */
 export const PREFETCH = 250;
 
 /** Publishes `count` messages to a queue, and returns the queue's name. */
@@ -44,7 +45,7 @@ export async function fillQueue(
   queue: string = `bench-${crypto.randomUUID()}`,
 ): Promise<string> {
   const bq = new BabelQueue(transport, { queue, onEvent() {} });
-  for (const page of items(count, 500)) await bq.publishMany(page);
+  for (const batch of items(count, 500)) await bq.publishMany(batch);
   await bq.close();
   return queue;
 }
@@ -66,13 +67,13 @@ export async function runOurWorker(
  * such limit of its own. A slot is freed when the handler returns, before the acknowledgement.
  */
 export function limitConcurrency({ handle, handlers }: Round): () => Promise<void> {
-  const waiting: (() => void)[] = [];
+  const slotWaiters: (() => void)[] = [];
   // When this is negative, it counts the calls that are waiting for a slot.
   let freeSlots = handlers;
   return async () => {
-    if (freeSlots-- <= 0) await new Promise<void>((resolve) => waiting.push(resolve));
+    if (freeSlots-- <= 0) await new Promise<void>((resolve) => slotWaiters.push(resolve));
     await handle();
     freeSlots++;
-    waiting.shift()?.();
+    slotWaiters.shift()?.();
   };
 }

@@ -19,14 +19,14 @@ import { type Contest, type Round, runOurWorker } from "./contest.ts";
  * broker advertises the proxy's address, because clients would otherwise bypass the proxy.
  */
 export async function start(): Promise<Contest> {
-  const port = await freePort();
-  const proxy = await atDistance(port);
-  const broker = await startKafka({ proxied: { port, proxyPort: proxy.port } });
+  const brokerPort = await freePort();
+  const proxy = await atDistance(brokerPort);
+  const broker = await startKafka({ proxied: { port: brokerPort, proxyPort: proxy.port } });
   const proxyAddress = `127.0.0.1:${proxy.port}`;
   // Each workload's topic is filled once. Every round rereads it with a new consumer group.
-  const topics: Record<string, Promise<string>> = {};
+  const topicsByWorkload: Record<string, Promise<string>> = {};
   const topicFor = ({ title, count, handlers }: Round): Promise<string> =>
-    topics[title] ??= filledTopic({
+    topicsByWorkload[title] ??= filledTopic({
       port: broker.port,
       count,
       batch: 100,

@@ -54,7 +54,6 @@ export const TEN_WAITING_HANDLERS: Workload = {
  */
 const UNTIMED_FRACTION = 0.15;
 
-/** The result of a round. */
 export interface Reading {
   /** Messages per second. */
   readonly rate: number;
@@ -69,35 +68,36 @@ export interface Reading {
   readonly cpuUs: number;
 }
 
-/** Returns an instrumented handler, and a reading that resolves after `count` calls of it. */
+/** Returns an instrumented handler, and a reading that resolves once it has run `count` times. */
 export function createMeter(
   { count, work }: Workload,
 ): { handle(): Promise<void>; readonly reading: Promise<Reading> } {
   const { promise: reading, resolve } = Promise.withResolvers<Reading>();
   const untimedPerEnd = Math.ceil(count * UNTIMED_FRACTION);
   const timedCount = count - 2 * untimedPerEnd;
-  let [handled, running, peak, workMs] = [0, 0, 0, 0];
+  let [handledCount, activeCalls, peak, workMs] = [0, 0, 0, 0];
   const snapshot = (): { ms: number; workMs: number; cpuUs: number } => {
     const { user, system } = process.cpuUsage();
     return { ms: performance.now(), workMs, cpuUs: user + system };
   };
-  let [atStart, atEnd] = [snapshot(), snapshot()];
+  // These are placeholders. The handler replaces them when the timed part starts and ends.
+  let [firstSnapshot, lastSnapshot] = [snapshot(), snapshot()];
   const handle = async (): Promise<void> => {
-    peak = Math.max(peak, ++running);
+    peak = Math.max(peak, ++activeCalls);
     const startMs = performance.now();
     const pendingWork = work();
     if (pendingWork) await pendingWork;
     workMs += performance.now() - startMs;
-    running--;
-    if (++handled === untimedPerEnd) atStart = snapshot();
-    if (handled === count - untimedPerEnd) atEnd = snapshot();
-    if (handled !== count) return;
-    const elapsedMs = atEnd.ms - atStart.ms;
+    activeCalls--;
+    if (++handledCount === untimedPerEnd) firstSnapshot = snapshot();
+    if (handledCount === count - untimedPerEnd) lastSnapshot = snapshot();
+    if (handledCount !== count) return;
+    const elapsedMs = lastSnapshot.ms - firstSnapshot.ms;
     resolve({
       rate: perSecond(timedCount, elapsedMs),
       peak,
-      meanAtWork: (atEnd.workMs - atStart.workMs) / elapsedMs,
-      cpuUs: (atEnd.cpuUs - atStart.cpuUs) / timedCount,
+      meanAtWork: (lastSnapshot.workMs - firstSnapshot.workMs) / elapsedMs,
+      cpuUs: (lastSnapshot.cpuUs - firstSnapshot.cpuUs) / timedCount,
     });
   };
   return { handle, reading };

@@ -34,9 +34,9 @@ export async function start(): Promise<Contest> {
     await admin(broker, "PUT", `${topicPath(topic)}/subscription/keep`);
     return await fillQueue(pulsar({ url: broker.url }), count, topic);
   };
-  const topics: Record<string, Promise<string>> = {};
+  const topicsByWorkload: Record<string, Promise<string>> = {};
   const topicFor = ({ title, count }: Round): Promise<string> =>
-    topics[title] ??= createBacklog(count);
+    topicsByWorkload[title] ??= createBacklog(count);
   return await createContest(broker, topicFor);
 }
 
@@ -45,9 +45,9 @@ export async function start(): Promise<Contest> {
  * fake reads the size of the backlog from the topic's name.
  */
 export async function startStandIn(): Promise<Contest> {
-  const program = fileURLToPath(new URL("../pulsar/stand_in_program.ts", import.meta.url));
-  const standIn = await startListener(platformPath("bun") ?? "bun", [program]);
-  return await createContest(standIn, ({ count }) => Promise.resolve(String(count)));
+  const programPath = fileURLToPath(new URL("../pulsar/stand_in_program.ts", import.meta.url));
+  const fakeBroker = await startListener(platformPath("bun") ?? "bun", [programPath]);
+  return await createContest(fakeBroker, ({ count }) => Promise.resolve(String(count)));
 }
 
 async function createContest(
@@ -57,8 +57,8 @@ async function createContest(
   const proxy = await atDistance(broker.port);
   const url = `ws://127.0.0.1:${proxy.port}`;
   return {
-    // Pulsar's receiver queue grows with the number of handlers, so a medium-sized worker behaves
-    // differently from the common workloads.
+    // The transport sizes its receiver queue by the worker's prefetch, which grows with the number
+    // of handlers. Ten handlers therefore behave differently from the common 1 and 50.
     extraWorkloads: [TEN_WAITING_HANDLERS],
     async ours(round) {
       await runOurWorker(

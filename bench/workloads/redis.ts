@@ -27,8 +27,8 @@ export async function start(): Promise<Contest> {
         connection: { host, port: broker.port },
         defaultJobOptions: { removeOnComplete: true },
       });
-      for (const page of items(count, 500)) {
-        await queue.addBulk(page.map(({ message, data }) => ({ name: message, data })));
+      for (const batch of items(count, 500)) {
+        await queue.addBulk(batch.map(({ message, data }) => ({ name: message, data })));
       }
       const worker = new Worker(queue.name, handle, {
         connection: { host, port: proxy.port, maxRetriesPerRequest: null },

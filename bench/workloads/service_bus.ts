@@ -1,6 +1,6 @@
 /**
  * The Service Bus entry of `workloads.bench.ts`: this library's worker against the Azure SDK's
- * `subscribe`. The broker is the _test peer_, the emulator that this project's tests use.
+ * `subscribe`. The broker is the emulator that this project's tests use.
  *
  * @module
  */
@@ -23,7 +23,7 @@ const CLOSE_TIMEOUT_MS = 200;
 export async function start(): Promise<Contest> {
   const broker = await startPeer();
   const proxy = await atDistance(broker.port);
-  const url = broker.url.replace(`:${broker.port}`, `:${proxy.port}`);
+  const proxyUrl = broker.url.replace(`:${broker.port}`, `:${proxy.port}`);
   const createBacklog = async (count: number): Promise<string> => {
     const fixture = await new Fixture(broker.url).create();
     return await fillQueue(fixture.make(), count, fixture.queue);
@@ -32,15 +32,15 @@ export async function start(): Promise<Contest> {
     maxCount: 3_000,
     async ours(round) {
       await runOurWorker(
-        serviceBus({ url, sessions: false }),
+        serviceBus({ url: proxyUrl, sessions: false }),
         await createBacklog(round.count),
         round,
       );
     },
     async usual({ count, handlers, handle, done }) {
       const queue = await createBacklog(count);
-      const client = new ServiceBusClient(url);
-      // Our transport's `connect` disables Nagle's algorithm. Give the SDK the same advantage.
+      const client = new ServiceBusClient(proxyUrl);
+      // This library's `connect` disables Nagle's algorithm. Give the baseline the same advantage.
       await connect(client as unknown as SdkClient, new AbortController().signal, () => {});
       client.createReceiver(queue, { skipParsingBodyAsJson: true }).subscribe({
         processMessage({ body }) {

@@ -30,10 +30,10 @@ async function receiveLoop(
       }),
     );
     if (Messages.length === 0) return;
-    const Entries = await Promise.all(Messages.map(async ({ Body, ReceiptHandle }, n) => {
+    const Entries = await Promise.all(Messages.map(async ({ Body, ReceiptHandle }, index) => {
       bareData(Body!);
       await handle();
-      return { Id: String(n), ReceiptHandle };
+      return { Id: String(index), ReceiptHandle };
     }));
     await client.send(new DeleteMessageBatchCommand({ QueueUrl, Entries }));
   }
@@ -42,12 +42,12 @@ async function receiveLoop(
 /** Starts the broker behind a proxy that adds latency, and returns the two sides to compare. */
 export async function start(): Promise<Contest> {
   const broker = await startSqs();
-  const peer = new Peer(broker.url);
+  const sqsAdmin = new Peer(broker.url);
   const proxy = await atDistance(broker.port);
   const endpoint = Object.assign(new URL(broker.url), { port: proxy.port }).origin;
   const createBacklog = async (count: number): Promise<string> => {
     const queue = freshQueue();
-    for (const name of [queue, `${queue}-dlq`]) await peer.create(name);
+    for (const name of [queue, `${queue}-dlq`]) await sqsAdmin.create(name);
     return await fillQueue(sqs(optionsFor(broker.url)), count, queue);
   };
   return {
@@ -56,7 +56,7 @@ export async function start(): Promise<Contest> {
       await runOurWorker(sqs(optionsFor(endpoint)), await createBacklog(round.count), round);
     },
     async usual(round) {
-      const queueUrl = await peer.urlOf(await createBacklog(round.count));
+      const queueUrl = await sqsAdmin.urlOf(await createBacklog(round.count));
       const client = new SQSClient({ endpoint, region: "us-east-1", credentials: CREDENTIALS });
       const handle = limitConcurrency(round);
       // Run one loop for every ten handlers, plus a spare. The spare's messages keep the handlers

@@ -1,6 +1,7 @@
 /**
- * Compares two _sides_ on every broker: this library's worker, and the broker's usual client with
- * the same concurrency. Handlers sleep or compute (`meter.ts`), and a proxy adds network latency.
+ * Compares two _sides_ on every broker, at the same concurrency: this library's worker (`ours`),
+ * and the client commonly used with that broker (`usual`). Handlers sleep or compute (see
+ * `meter.ts`), and a proxy adds network latency.
  *
  * Arguments select brokers by name, and `--chart` runs only the workload in the README's chart. The
  * program fails if either side's peak concurrency differs from what the workload specifies, because
@@ -31,31 +32,31 @@ const BROKERS: Readonly<Record<string, () => Promise<{ start(): Promise<Contest>
 const [ROUNDS, MAX_JOBS] = roundsAndJobs(3, Infinity);
 const SIDES = ["ours", "usual"] as const;
 
-type Pair = Record<typeof SIDES[number], Reading>;
+type ReadingPair = Record<typeof SIDES[number], Reading>;
 
 /** Runs one round of each side. The order alternates, because a broker gets faster as it runs. */
-async function runPair(contest: Contest, workload: Workload, round: number): Promise<Pair> {
-  const capped = {
+async function runPair(contest: Contest, workload: Workload, round: number): Promise<ReadingPair> {
+  const cappedWorkload = {
     ...workload,
     count: Math.min(workload.count, contest.maxCount ?? Infinity, MAX_JOBS),
   };
-  const pair: Partial<Pair> = {};
+  const readings: Partial<ReadingPair> = {};
   for (const side of round % 2 === 0 ? SIDES : SIDES.toReversed()) {
-    const { handle, reading } = createMeter(capped);
-    await contest[side]({ ...capped, handle, done: reading });
-    pair[side] = await reading;
+    const { handle, reading } = createMeter(cappedWorkload);
+    await contest[side]({ ...cappedWorkload, handle, done: reading });
+    readings[side] = await reading;
   }
-  return pair as Pair;
+  return readings as ReadingPair;
 }
 
 /** Measures and prints one workload. Returns whether both sides had the expected concurrency. */
-async function compare(broker: string, contest: Contest, workload: Workload): Promise<boolean> {
-  const pairs: Pair[] = [];
+async function compare(brokerName: string, contest: Contest, workload: Workload): Promise<boolean> {
+  const pairs: ReadingPair[] = [];
   for (let round = 0; round < ROUNDS; round++) pairs.push(await runPair(contest, workload, round));
   const ratios = pairs.map(({ ours, usual }) => ours.rate / usual.rate);
   const rates = SIDES.map((side) => Math.round(median(pairs.map((pair) => pair[side].rate))));
   const peaks = SIDES.map((side) => Math.max(...pairs.map((pair) => pair[side].peak)));
-  report(`${broker}, ${workload.title}`, median(ratios));
+  report(`${brokerName}, ${workload.title}`, median(ratios));
   const ratioList = ratios.map((ratio) => ratio.toFixed(2)).join(", ");
   console.log(`  ${rates.join(" / ")} a second; ${peaks.join(" / ")} at work; rounds ${ratioList}`);
   const cpuUs = SIDES.map((side) => Math.round(median(pairs.map((pair) => pair[side].cpuUs))));

@@ -1,7 +1,8 @@
 /**
  * Chooses the messages, features and faults of a _history_: one simulated run, determined by a
  * seed. The aim is to test features in combination. A `Work` is one message, and the _partner_ is
- * the external service that handlers call.
+ * the external service that handlers call. The checks in `rules/` report a message that waits too
+ * long, so a fault calls `world.troubled` to excuse the waits that it causes.
  *
  * To add a feature, add a row to `FEATURES`, and put any user code that it needs in `handlers.ts`.
  *
@@ -26,7 +27,7 @@ import { HORIZON_MS, type World } from "./world.ts";
 
 interface Feature {
   readonly name: string;
-  /** Its probability, if `needs` is met. With 0, only `drawRequiredFeatures` selects it. */
+  /** Its probability, if `needs` is met. With 0, it occurs only through `drawRequiredFeatures`. */
   readonly share: number;
   /** The history must have at least one of these features, which come earlier in the table. */
   readonly needs?: readonly string[];
@@ -45,7 +46,7 @@ const LARGE_BODY_BYTES = 3 * 2 ** 20;
 const MAX_LARGE_BODIES = 200;
 const OUTAGE_LENGTHS_MS = [500, 5_000, 25_000];
 
-/** The features, in drawing order. One without `add` takes effect through `world.has`. */
+/** The features, in the order they are drawn. Other files ask for a feature with `world.has`. */
 export const FEATURES: readonly Feature[] = [
   {
     name: "fair",
@@ -184,7 +185,7 @@ export const FEATURES: readonly Feature[] = [
     name: "breaker",
     share: 0.15,
     add(world): void {
-      // Count only partner errors, or a message that always fails would be the probe forever.
+      // Count only partner errors, or a message that always fails would fail every circuit probe.
       const when = (error: unknown): boolean => error instanceof PartnerError;
       const circuitBreaker = { window: 6, maxOpenMs: 4_000, when };
       world.settings.options = { ...world.settings.options, circuitBreaker };
@@ -230,8 +231,8 @@ export const FEATURES: readonly Feature[] = [
 ];
 
 /**
- * Features that share a kind of wait but rarely meet by chance. Half of the histories without a
- * fair queue get one of these sets.
+ * Sets of features that make messages wait in related ways, but are rarely drawn together. Half of
+ * the histories without a fair queue get one of these sets.
  */
 const COMBINATIONS: readonly (readonly string[])[] = [
   ["backlog", "companion", "jobs", "hesitation", "companion outage"],
@@ -245,7 +246,7 @@ const COMBINATIONS: readonly (readonly string[])[] = [
   ["companion", "jobs", "group", "companion outage", "unknown URNs"],
 ];
 
-/** Every history with a fleet of fair workers gets one of these sets. */
+/** Every history with a _fleet_ (several workers on one fair queue) gets one of these sets. */
 const FLEET_COMBINATIONS: readonly (readonly string[])[] = [
   ["unequal tenants"],
   ["hanging tenants", "capped tenants"],
@@ -262,11 +263,11 @@ export function drawFeatures(world: World): void {
     world.addWork(chance.hits(0.75) ? "big" : "small", atMs, chance.pick(durationsMs));
   }
   const required = drawRequiredFeatures(world);
-  // With few other features, the rules accept few excuses for a waiting message, and are stricter.
-  const density = chance.pick([0.3, 1]);
+  // Some histories get fewer features. Fewer waits then have an excuse, so the checks are stricter.
+  const shareFactor = chance.pick([0.3, 1]);
   for (const { name, share, needs, add } of FEATURES) {
     if (needs?.some((needed) => world.has(needed)) === false) continue;
-    if (!required.includes(name) && !chance.hits(share * density)) continue;
+    if (!required.includes(name) && !chance.hits(share * shareFactor)) continue;
     world.features.add(name);
     world.log.seen.add(`feature ${name}`);
     add?.(world);
@@ -290,7 +291,7 @@ function addBacklog(world: World): void {
   world.addWork("small", 100, 2);
 }
 
-/** Adds a parent job and the jobs that it waits for, its parts. */
+/** Adds a parent job and its _parts_, the jobs that it waits for. */
 function addGroup(world: World): void {
   const parent = world.addWork("big", world.moment(), 2);
   parent.kind = "parent";
@@ -303,11 +304,11 @@ function addGroup(world: World): void {
 }
 
 function addCancels(world: World): void {
-  const chosen = [
+  const candidates = [
     ...sampleWorks(world, 0.1),
     ...world.works.filter(({ kind }) => kind === "parent"),
   ];
-  for (const work of chosen.filter(({ isJob }) => isJob)) {
+  for (const work of candidates.filter(({ isJob }) => isJob)) {
     world.plan(work.publishAtMs + 1 + world.chance.between(0, 2_000), () => {
       if (work.id === undefined) return;
       world.log.step("producer", `cancels ${work}`);
@@ -324,13 +325,13 @@ function addDuplicates(world: World): void {
     ? Array<Work>(chance.pick([12, MAX_DUPLICATES])).fill(works[0]!)
     : [works[0]!, ...sampleWorks(world, chance.pick([0.3, 1]))];
   const keepsKey = chance.hits(0.5);
-  const afterMs = chance.pick([1, 300]);
+  const duplicateDelayMs = chance.pick([1, 300]);
   for (const [index, work] of originals.entries()) {
     if (work.kind === "parent" || work.parent) continue;
     work.hasTwin = true;
     const key = keepsKey ? work.key : `twin-${index}`;
     world.plan(
-      work.publishAtMs + afterMs,
+      work.publishAtMs + duplicateDelayMs,
       () => world.producer.bq.publish(work.urn, work.data, { messageId: work.id!, key }),
     );
   }

@@ -44,16 +44,16 @@ test("an ended job restarts beside jobs that a killed worker has left waiting", 
 test("a seed always gives the same history of features", async () => {
   const seeds = Array.from({ length: 30 }, (_, index) => index + 1);
   for (const seed of [...seeds, FIRST_FAIR_SEED, FIRST_FAIR_SEED + 1, FIRST_FLEET_SEED]) {
-    const first = await simulate(seed, true, "features");
-    assert.deepEqual((await simulate(seed, true, "features")).trace, first.trace);
-    assert.equal((await simulate(seed, false, "features")).steps, first.steps);
+    const firstRun = await simulate(seed, true, "features");
+    assert.deepEqual((await simulate(seed, true, "features")).trace, firstRun.trace);
+    assert.equal((await simulate(seed, false, "features")).steps, firstRun.steps);
   }
 }, { timeoutMs: 300_000 });
 
 test(
   "the seeds of the short run reach every row of the table of waits, feature and broker",
   async () => {
-    const missing = new Set([
+    const unreached = new Set([
       ...Object.keys(WAITS).map((state) => `state ${state}`),
       ...FEATURES.filter((feature) => !isOfFairQueues(feature) && !isOfFleets(feature))
         .map(({ name }) => `feature ${name}`),
@@ -69,10 +69,10 @@ test(
       "event writeFailed",
       "event rateLimitStoreFailed",
     ]);
-    for (let seed = 1; seed <= SHORT_SEEDS && missing.size > 0; seed++) {
-      for (const label of (await simulate(seed, false, "features")).seen) missing.delete(label);
+    for (let seed = 1; seed <= SHORT_SEEDS && unreached.size > 0; seed++) {
+      for (const label of (await simulate(seed, false, "features")).seen) unreached.delete(label);
     }
-    assert.deepEqual([...missing], []);
+    assert.deepEqual([...unreached], []);
   },
   { timeoutMs: 300_000 },
 );

@@ -26,9 +26,9 @@ export function addHandlers(world: World, client: Client): void {
   const { bq, jobs, clock } = client;
   const { middleware, batchSize } = world.settings;
   const userCode = new UserCode(world, client);
-  const around = (ctx: HandlerContext, next: () => Promise<void>): Promise<void> =>
+  const userMiddleware = (ctx: HandlerContext, next: () => Promise<void>): Promise<void> =>
     userCode.middleware(ctx, next);
-  if (middleware === "outside") bq.use(around);
+  if (middleware === "outside") bq.use(userMiddleware);
   if (world.has("idempotent")) {
     bq.use(idempotent(world.stores.claimsOf(client), {
       clock,
@@ -37,7 +37,7 @@ export function addHandlers(world: World, client: Client): void {
       onStoreError(): void {},
     }));
   }
-  if (middleware === "inside") bq.use(around);
+  if (middleware === "inside") bq.use(userMiddleware);
   const options = world.has("onFinalFailure") ? { onFinalFailure: () => userCode.hook() } : {};
   for (const kind of ["plain", "tick"] as const) {
     bq.handle(urnOf(kind), (_, ctx) => userCode.handle(ctx), options);
@@ -135,13 +135,14 @@ class UserCode {
     }
     if (heldItems.some(({ taken }) => taken.work.crashesWorker)) {
       crash(world, client);
+      // The process is dead, so the handler never finishes.
       await new Promise(() => {});
     }
     const partnerWaitMs = world.isIn(partner.slow) ? partner.slow!.untilMs - time.nowMs : 0;
-    const hangsMs = heldItems.map(({ taken }) => taken.work.hangsUntilMs - time.nowMs);
+    const remainingHangsMs = heldItems.map(({ taken }) => taken.work.hangsUntilMs - time.nowMs);
     const sleepMs = Math.max(
       partnerWaitMs,
-      ...hangsMs,
+      ...remainingHangsMs,
       ...heldItems.map(({ taken }) => taken.work.durationMs),
     );
     client.busy++;
@@ -167,7 +168,7 @@ class UserCode {
     if (world.isIn(world.partner.failing)) return new PartnerError("the partner is down");
     if (work.tooManyRequests && work.tooManyRequests.times-- > 0) {
       const { forMs, keyOnly } = work.tooManyRequests;
-      // Record the pause here, because a store passes it on to workers that emit no event for it.
+      // Record the pause now. Other workers may learn of it through the store, without an event.
       if (keyOnly) world.keyPausedUntilMs[work.tenant] = world.time.nowMs + forMs;
       else world.troubled(world.time.nowMs + forMs);
       return new RateLimitError(forMs, { keyOnly });

@@ -36,9 +36,9 @@ import { World } from "./world.ts";
 const RULES = [Repeats, Starts, Memory, Progress, FinalStates, SignsOfLife];
 const FAIR_RULES = [...RULES, Line, Turns];
 
-/** How often the rules inspect the whole history. */
+/** The interval between calls to each rule's `look`, its periodic check. */
 const CHECK_INTERVAL_MS = 500;
-/** A history that exceeds either of these bounds has a message that never finishes. */
+/** A history that exceeds either bound is reported as having a message that never finishes. */
 const MAX_DURATION_MS = 1_800_000;
 const MAX_STEPS = 300_000;
 
@@ -51,12 +51,12 @@ export async function simulateFeatures(seed: number, traced = false): Promise<Hi
       (move) => world.broken("6 a delivery moves by its table", move),
       () => withStateTracking(world, () => withIntakeTracking(world, () => play(world))),
     );
-  const unhandled = await unhandledIn(() =>
-    withSeededIds(seed, playInstrumented).catch((error) =>
+  const rejections = await unhandledIn(() =>
+    withSeededRandomness(seed, playInstrumented).catch((error) =>
       log.broken("the simulation runs", describeError(error))
     )
   );
-  for (const reason of unhandled) log.broken("every rejection is handled", describeError(reason));
+  for (const reason of rejections) log.broken("every rejection is handled", describeError(reason));
   return { seed, violations: log.violations, trace: log.lines, steps: time.steps, seen: log.seen };
 }
 
@@ -71,6 +71,7 @@ async function play(world: World): Promise<void> {
   );
   log.step("plan", JSON.stringify({ ...world.settings, ...world.partner, full: broker.full }));
   world.producer = new Client(world, "producer");
+  // A job that has a parent is published together with that parent.
   const bursts = Map.groupBy(works.filter(({ parent }) => !parent), (work) => work.publishAtMs);
   for (const [atMs, burst] of bursts) world.plan(atMs, () => publish(world, burst));
   const fleetSize = world.settings.fleetSize ?? chance.pick([1, 1, 2, 3]);
@@ -97,7 +98,7 @@ async function play(world: World): Promise<void> {
   await advanceUntil(world, () => world.planned === 0);
 }
 
-/** A cancelled job counts as finished, because its message may have been deleted as a timer. */
+/** A cancelled job counts as finished, because the cancel may have deleted its waiting message. */
 function isUnfinished({ hasEnded, isCancelled }: Work): boolean {
   return !hasEnded && !isCancelled;
 }
@@ -124,19 +125,19 @@ function publish({ producer: { bq, jobs }, byId }: World, burst: Work[]): Promis
 }
 
 /**
- * Patches `ActiveDelivery` during `run`, to record the states that deliveries reach and notify the
- * rules of each `runBegins`. Events are not enough: none says which of two duplicates is waiting.
+ * Patches `ActiveDelivery` during `run`, to record the states that deliveries reach and to call the
+ * rules' `runBegins`. Events are not enough, because none says which of two duplicates is waiting.
  */
 async function withStateTracking(world: World, run: () => Promise<void>): Promise<void> {
   const { moveTo } = ActiveDelivery.prototype;
-  const states = new Set<string>();
+  const reachedStates = new Set<string>();
   const waitedForClaim = new Set<ActiveDelivery>();
   ActiveDelivery.prototype.moveTo = function (this: ActiveDelivery, state) {
-    states.add(this.state).add(state);
+    reachedStates.add(this.state).add(state);
     if (state === "awaitingClaim") waitedForClaim.add(this);
     if (state === "running") {
       const [taken, hasWaitedForClaim] = [
-        findTaken(world, this.delivery),
+        findHeldDelivery(world, this.delivery),
         waitedForClaim.delete(this),
       ];
       if (taken) world.tell((rule) => rule.runBegins?.(taken, hasWaitedForClaim));
@@ -147,17 +148,17 @@ async function withStateTracking(world: World, run: () => Promise<void>): Promis
     await run();
   } finally {
     ActiveDelivery.prototype.moveTo = moveTo;
-    for (const state of states) world.log.seen.add(`state ${state}`);
+    for (const state of reachedStates) world.log.seen.add(`state ${state}`);
   }
 }
 
-/** Records when deliveries leave a fair worker's _intake_, its buffer in front of the broker. */
+/** Patches `Intake`, a fair worker's receive buffer, to record when each delivery leaves it. */
 async function withIntakeTracking(world: World, run: () => Promise<void>): Promise<void> {
   if (!world.isFair) return await run();
   const { receive } = Intake.prototype;
   Intake.prototype.receive = async function (this: Intake, max, waitMs) {
     const deliveries = await receive.call(this, max, waitMs);
-    for (const taken of deliveries.map((delivery) => findTaken(world, delivery))) {
+    for (const taken of deliveries.map((delivery) => findHeldDelivery(world, delivery))) {
       if (taken === undefined) continue;
       taken.isInIntake = false;
       taken.passedOnAtMs = world.time.nowMs;
@@ -174,15 +175,15 @@ async function withIntakeTracking(world: World, run: () => Promise<void>): Promi
   }
 }
 
-function findTaken({ workers }: World, { headers }: Delivery): Taken | undefined {
+function findHeldDelivery({ workers }: World, { headers }: Delivery): Taken | undefined {
   return workers.find(({ held }) => held.has(headers))?.held.get(headers);
 }
 
 /**
  * Makes the global sources of randomness deterministic during `run`. Ids decide the order of
- * timers, and no option replaces the source of ids, or of the jitter of a schedule's tick.
+ * timers, and the library has no option to inject ids or the jitter of a schedule's tick.
  */
-async function withSeededIds(seed: number, run: () => Promise<void>): Promise<void> {
+async function withSeededRandomness(seed: number, run: () => Promise<void>): Promise<void> {
   const chance = new Chance(-seed);
   const hex = (digits: number): string =>
     Math.floor(chance.next() * 16 ** digits).toString(16).padStart(digits, "0");

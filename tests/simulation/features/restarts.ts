@@ -1,8 +1,9 @@
 /**
- * Rule 12: with `restart: "finished"`, each burst of publishes runs a finished job once more, and
- * yields that run's result. Only a killed worker may cause an extra run.
+ * Checks rule 12 of the feature simulation: when producers concurrently publish a finished job's id
+ * with `restart: "finished"`, the job runs once more and has that run's result. Only a killed
+ * worker may cause an extra run.
  *
- * The check follows the main simulation, so it does not change what a seed draws before it.
+ * The check runs after the main simulation, so that its random draws do not affect that run.
  *
  * @module
  */
@@ -14,8 +15,8 @@ import type { World } from "./world.ts";
 const RULE = "12 a finished job runs once for each restart";
 
 const ROUNDS = [1, 2, 3];
-/** Long enough for a run to outlast all the publishes of its burst. */
-const RUN_MS = 500;
+/** The handler's duration. It is long enough for both publishes of a round to finish first. */
+const HANDLER_MS = 500;
 
 /**
  * Restarts one job in three rounds, in each of which two producers race to publish its id. The
@@ -27,30 +28,33 @@ export async function restartJobs(world: World): Promise<void> {
     job.isJob && !job.parent && !job.isCancelled && !job.isLeftWaiting
   );
   if (work === undefined) return;
+  // Turn off the rules of the main simulation, which forbid running a finished job again.
   world.rules.length = 0;
 
   const roundsRun: unknown[] = [];
-  const rival = new Client(world, "second producer");
+  const producer2 = new Client(world, "second producer");
   const options = { messageId: work.id!, key: work.key, restart: "finished" } as const;
   const shouldKill = chance.hits(0.5);
   let worker = startWorker(world, work, roundsRun);
   for (const round of ROUNDS) {
     const data = { ...work.data, round };
-    await Promise.all([producer, rival].map(({ jobs }) => jobs!.publish(work.urn, data, options)));
-    const isKilled = shouldKill && round === 2;
-    if (isKilled) {
-      await producer.clock.sleep(chance.between(0, 4 * RUN_MS));
+    await Promise.all(
+      [producer, producer2].map(({ jobs }) => jobs!.publish(work.urn, data, options)),
+    );
+    const killsWorker = shouldKill && round === 2;
+    if (killsWorker) {
+      await producer.clock.sleep(chance.between(0, 4 * HANDLER_MS));
       worker.kill();
       worker = startWorker(world, work, roundsRun);
     }
-    const result = await rival.jobs!.result(work.id!).catch(String);
-    const runCount = roundsRun.filter((ran) => ran === round).length;
-    if (result !== round || (runCount > 1 && !isKilled)) {
+    const result = await producer2.jobs!.result(work.id!).catch(String);
+    const runCount = roundsRun.filter((runRound) => runRound === round).length;
+    if (result !== round || (runCount > 1 && !killsWorker)) {
       world.broken(RULE, `start ${round} of ${work} gives ${result} after ${runCount} runs`);
     }
-    log.seen.add(`restarted ${isKilled ? "after a kill" : work.kind}`);
+    log.seen.add(`restarted ${killsWorker ? "after a kill" : work.kind}`);
   }
-  await Promise.all([worker.stop(), rival.stop()]);
+  await Promise.all([worker.stop(), producer2.stop()]);
 }
 
 function startWorker(world: World, { urn }: Work, roundsRun: unknown[]): Client {
@@ -58,7 +62,7 @@ function startWorker(world: World, { urn }: Work, roundsRun: unknown[]): Client 
   worker.jobs!.handle(urn, async ({ round }, ctx) => {
     if (round === 2 && ctx.attempt === 1) throw new Error("not yet");
     roundsRun.push(round);
-    await worker.clock.sleep(RUN_MS);
+    await worker.clock.sleep(HANDLER_MS);
     return round;
   }, { maxAttempts: 5 });
   void worker.bq.run();

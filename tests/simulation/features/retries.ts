@@ -1,8 +1,9 @@
 /**
- * Rule 10: `planRetryJobs` completes every failed job that has a dead letter, and runs nothing
- * else. A job may run twice only if an _operator_, a client that applies the plan, is killed.
+ * Checks rule 10 of the feature simulation: `planRetryJobs` completes every failed job that has a
+ * dead letter, and runs nothing else. A job may run twice only if an _operator_, a client that
+ * applies the plan, is killed.
  *
- * The check follows the main simulation, so it does not change what a seed draws before it.
+ * The check runs after the main simulation, so that its random draws do not affect that run.
  *
  * @module
  */
@@ -29,36 +30,36 @@ export async function retryFailedJobs(world: World): Promise<void> {
   const { broker, chance, log, producer, stores } = world;
   const deadLettered = new Set([...broker.deadLetters].map(({ work }) => work));
   if (![...deadLettered].some(({ isJob }) => isJob)) return;
-  world.rules.length = 0;
+  world.rules.length = 0; // Turns off the rules of the main simulation.
   await producer.clock.sleep(CALM_MS);
-  const stateOf = async (work: Work | undefined): Promise<string | undefined> =>
+  const fetchState = async (work: Work | undefined): Promise<string | undefined> =>
     work && (await producer.jobs!.status(work.id!))?.state;
-  const failed = new Set<Work>();
+  const retriableJobs = new Set<Work>();
   for (const work of deadLettered) {
-    if (await stateOf(work) === "failed" && await stateOf(work.parent) !== "cancelled") {
-      failed.add(work);
+    if (await fetchState(work) === "failed" && await fetchState(work.parent) !== "cancelled") {
+      retriableJobs.add(work);
     }
   }
-  const expectedLetters = broker.deadLetters.size - failed.size;
+  const expectedLetterCount = broker.deadLetters.size - retriableJobs.size;
 
   const runs: Work[] = [];
   const worker = startWorker(world, runs);
   const killAfterMs = chance.hits(0.5) ? chance.between(0, 40) : undefined;
-  const finished = await Promise.all(
+  const didFinish = await Promise.all(
     [1, 2].map((n) => runOperator(world, `operator${n}`, killAfterMs)),
   );
-  const wasKilled = finished.includes(false);
+  const wasKilled = didFinish.includes(false);
   if (wasKilled) await runOperator(world, "operator3");
-  // Wait for an empty queue. `planned` counts delayed copies, and 1 for this function itself.
+  // Wait until no message is left. `planned` counts delayed messages, plus this running check.
   do await producer.clock.sleep(POLL_INTERVAL_MS); while (
     await stores.hasTimers() || broker.items.size > 0 || world.planned > 1
   );
   await worker.stop();
 
-  for (const work of new Set([...failed, ...runs])) {
+  for (const work of new Set([...retriableJobs, ...runs])) {
     log.seen.add(`retried ${wasKilled ? "after a kill" : work.kind}`);
-    const [state, count] = [await stateOf(work), runs.filter((ran) => ran === work).length];
-    if (!failed.has(work)) world.broken(RULE, `${work} was to be left alone`);
+    const [state, count] = [await fetchState(work), runs.filter((job) => job === work).length];
+    if (!retriableJobs.has(work)) world.broken(RULE, `${work} was to be left alone`);
     if (state !== "done" || count === 0 || count > (wasKilled ? 2 : 1)) {
       world.broken(RULE, `${work} is ${state} after ${count} runs`);
     }
@@ -68,13 +69,13 @@ export async function retryFailedJobs(world: World): Promise<void> {
   }
   // A dead letter that the broker itself created has no timestamp. After a kill, the next retry
   // cannot distinguish it from a new failure of the job, and so keeps it.
-  const undated = [...broker.deadLetters].filter(({ work, body }) =>
-    failed.has(work) && JSON.parse(text(body)).dead_letter === undefined
+  const undatedLetters = [...broker.deadLetters].filter(({ work, body }) =>
+    retriableJobs.has(work) && JSON.parse(text(body)).dead_letter === undefined
   );
-  const allowedExtra = wasKilled ? new Set(undated.map(({ work }) => work)).size : 0;
+  const allowedExtra = wasKilled ? new Set(undatedLetters.map(({ work }) => work)).size : 0;
   const { size } = broker.deadLetters;
-  if (size < expectedLetters || size > expectedLetters + allowedExtra) {
-    world.broken(RULE, `${size} dead letters are left, not ${expectedLetters}`);
+  if (size < expectedLetterCount || size > expectedLetterCount + allowedExtra) {
+    world.broken(RULE, `${size} dead letters are left, not ${expectedLetterCount}`);
   }
 }
 
@@ -91,7 +92,7 @@ function startWorker(world: World, runs: Work[]): Client {
 async function runOperator(world: World, name: string, killAfterMs?: number): Promise<boolean> {
   const operator = new Client(world, name, withDeadLetters);
   const retry = async (): Promise<boolean> => {
-    // The first operator tries one job before the rest.
+    // The first operator retries a single job as a trial, before it retries all the others.
     const trials = name === "operator1" ? [{ where: "urn:*", max: 1 }] : [];
     for (const selection of [...trials, {}]) {
       const plan = await planRetryJobs(operator.bq, { queue: QUEUE, ...selection });

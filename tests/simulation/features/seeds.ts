@@ -8,10 +8,10 @@
 /** This seed and all higher ones have a fair queue. Lower seeds do not. */
 export const FIRST_FAIR_SEED = 1_000_001;
 
-/** From this seed on, histories also have a fleet of workers and more than two tenants. */
+/** From this seed on, histories also have a _fleet_: several workers, and over two tenants. */
 export const FIRST_FLEET_SEED = 2_000_001;
 
-/** Yields seeds forever. Of every ten, one has a fleet, and one has only a fair queue. */
+/** Yields seeds forever: one with a fleet, one with only a fair queue, then eight with neither. */
 export function* mixedSeeds(): Generator<number, never, void> {
   let plainSeed = 1;
   for (let offset = 0;; offset++) {

@@ -31,7 +31,7 @@ export type StoreName = "companion" | "claims" | "limits";
 
 export interface Outage extends Period {
   readonly store: StoreName;
-  /** `hangs`: a call has no effect and never returns. `isUncertain`: it writes, then fails. */
+  /** With `hangs`, a call has no effect and never returns. `isUncertain` writes, then throws. */
   readonly how: "down" | "slow" | "refusesWrites" | "hangs" | "isFull" | "isUncertain";
 }
 
@@ -54,7 +54,7 @@ export class Stores {
   readonly outages: Outage[] = [];
   /** The one-way latency of a healthy store. */
   readonly latencyMs: number;
-  /** On a fair queue, runs before each worker's call to the companion. It may start an outage. */
+  /** If the queue is fair, called before each companion call of a worker. May start an outage. */
   beforeCall: ((method: string, args: readonly unknown[]) => void) | undefined;
   readonly #world: World;
   readonly #stores: Record<StoreName, object> & { readonly companion: WatchedTimers };
@@ -89,13 +89,13 @@ export class Stores {
     );
   }
 
-  /** Records an outage that begins now, and excuses the delays that it may cause. */
+  /** Records an outage that begins now, and tells the rules that it may delay messages. */
   begin(outage: Outage): void {
     const { store, how, untilMs } = outage;
     if (!this.outages.includes(outage)) this.outages.push(outage);
     this.#world.log.step(store, `${how} until ${untilMs} ms`);
     this.#world.log.seen.add(`store ${store} ${how}`);
-    // A companion that fails immediately is no general excuse: messages other than jobs continue.
+    // If companion calls fail immediately, messages other than jobs must still run.
     const delaysCalls = how === "slow" || how === "hangs";
     if (store !== "companion" || delaysCalls) this.#world.troubled(untilMs + RECOVERY_MS);
   }
@@ -152,13 +152,13 @@ export class Stores {
   ): Promise<unknown> {
     const world = this.#world;
     const { chance, log, producer } = world;
-    if (client === producer) return effect();
-    const isWatched = store === "companion" && world.isFair && client.isAlive;
-    if (isWatched) {
+    if (client === producer) return effect(); // The producer has no latency and no outages.
+    const notifiesRules = store === "companion" && world.isFair && client.isAlive;
+    if (notifiesRules) {
       this.beforeCall?.(method, args);
       world.tell((rule) => rule.called?.(client, method, args));
     }
-    if (isWatched && method === "claim" && this.#countClaim() > MAX_CLAIMS_PER_INSTANT) {
+    if (notifiesRules && method === "claim" && this.#countClaim() > MAX_CLAIMS_PER_INSTANT) {
       // Block the worker. If the store has no latency, its loop would stop virtual time forever.
       world.broken("no worker spins", `${client.name} claims without a pause`);
       await new Promise(() => {});
@@ -177,7 +177,7 @@ export class Stores {
       throw markFull(new Error("the store is full"));
     }
     const answer = await effect();
-    if (isWatched) world.tell((rule) => rule.stored?.(client, method, args, answer));
+    if (notifiesRules) world.tell((rule) => rule.stored?.(client, method, args, answer));
     if (oneWayMs > 0) await client.clock.sleep(oneWayMs);
     if (how === "isUncertain" && isWrite) {
       log.step(client.name, `gets no answer from the store: ${store}.${method}`);
@@ -187,7 +187,10 @@ export class Stores {
   }
 }
 
-/** Sets `hasTwin` for a message whose timer is claimed twice, as it may be published twice. */
+/**
+ * The companion store. A timer that is claimed twice may be published twice, so this class then
+ * sets the message's `hasTwin`, which tells the rules that a duplicate may exist.
+ */
 class WatchedTimers extends MemoryCompanionStore {
   readonly #world: World;
   readonly #claimedVersions: Set<string> = new Set();
@@ -198,11 +201,11 @@ class WatchedTimers extends MemoryCompanionStore {
   }
 
   override put(timers: readonly StoredTimer[]): Promise<void> {
-    return super.put(timers.map(unpadded));
+    return super.put(timers.map(stripPadding));
   }
 
   override swap(swaps: readonly TimerSwap[]): Promise<readonly boolean[]> {
-    return super.swap(swaps.map((swap) => ({ ...swap, timers: swap.timers.map(unpadded) })));
+    return super.swap(swaps.map((swap) => ({ ...swap, timers: swap.timers.map(stripPadding) })));
   }
 
   override async claim(claim: TimerClaim): ReturnType<CompanionStore["claim"]> {
@@ -220,12 +223,12 @@ class WatchedTimers extends MemoryCompanionStore {
   }
 }
 
-/** Strips the zeros that appear when a body with a faked large `length` is copied. */
-function unpadded(timer: StoredTimer): StoredTimer {
+/** A large body is simulated by a fake `length`. Strips the zeros that copying it adds. */
+function stripPadding(timer: StoredTimer): StoredTimer {
   return { ...timer, data: withoutPadding(timer.data) };
 }
 
-/** An exact sliding-window store. During a pause, it responds as the built-in stores do. */
+/** An exact sliding-window store. Like the built-in stores, it reports `unused` during a pause. */
 class SharedLimits implements RateLimitStore {
   readonly #world: World;
   readonly #grantTimesMs: Map<string, number[]> = new Map();
@@ -237,10 +240,10 @@ class SharedLimits implements RateLimitStore {
 
   take(name: string, { count, max, perMs }: RateLimitRequest): Promise<RateLimitGrant> {
     const { time: { nowMs }, log } = this.#world;
-    const pausedMs = (this.#pausedUntilMs.get(name) ?? 0) - nowMs;
+    const pauseLeftMs = (this.#pausedUntilMs.get(name) ?? 0) - nowMs;
     const grants = this.#grantTimesMs.get(name)?.filter((atMs) => atMs > nowMs - perMs) ?? [];
-    if (pausedMs > 0) {
-      const waitMs = Math.max(pausedMs, grants.length < max ? 0 : grants[0]! + perMs - nowMs);
+    if (pauseLeftMs > 0) {
+      const waitMs = Math.max(pauseLeftMs, grants.length < max ? 0 : grants[0]! + perMs - nowMs);
       return Promise.resolve(withUnused({ taken: 0, left: 0, waitMs }, max - grants.length));
     }
     const taken = Math.min(count, max - grants.length);

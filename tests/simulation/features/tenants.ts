@@ -8,8 +8,8 @@
 import type { World } from "./world.ts";
 
 /**
- * The times until which calls hang. They hang for longer than rule 4 (`rules/progress.ts`) lets a
- * message wait, even when measured from the start of the last fault.
+ * The times until which handlers hang. Rule 4 (`rules/progress.ts`) limits how long a message may
+ * wait, and each hang exceeds that limit even when measured from the start of the last fault.
  */
 const HANG_END_TIMES_MS = [30_000, 60_000];
 
@@ -25,11 +25,11 @@ export function addFleet(world: World): void {
 /** Adds tenants with a backlog of slow jobs, or of mixed slow and quick jobs. */
 export function addUnequalTenants(world: World): void {
   const { chance, settings } = world;
-  for (let tenant = chance.pick([1, 1, 3]); tenant > 0; tenant--) {
+  for (let tenantNumber = chance.pick([1, 1, 3]); tenantNumber > 0; tenantNumber--) {
     const durationsMs = chance.pick([[1_500], [5_000], [20, 20, 15_000]]);
     const atMs = chance.pick([0, world.moment()]);
     for (let n = 10 + 3 * settings.concurrency; n > 0; n--) {
-      world.addWork(`slow ${tenant}`, atMs, chance.pick(durationsMs));
+      world.addWork(`slow ${tenantNumber}`, atMs, chance.pick(durationsMs));
     }
   }
 }
@@ -38,12 +38,12 @@ export function addUnequalTenants(world: World): void {
 export function addHangingTenants(world: World): void {
   const { chance } = world;
   const hangsUntilMs = chance.pick(HANG_END_TIMES_MS);
-  const count = chance.pick([15, 30]);
+  const messagesPerTenant = chance.pick([15, 30]);
   const failingShare = chance.pick([0, 0, 0.5]);
-  for (let tenant = chance.pick([1, 4, 8, 8]); tenant > 0; tenant--) {
+  for (let tenantNumber = chance.pick([1, 4, 8, 8]); tenantNumber > 0; tenantNumber--) {
     const atMs = chance.pick([0, world.moment()]);
-    for (let n = 0; n < count; n++) {
-      const work = world.addWork(`hanging ${tenant}`, atMs, 2);
+    for (let n = 0; n < messagesPerTenant; n++) {
+      const work = world.addWork(`hanging ${tenantNumber}`, atMs, 2);
       work.hangsUntilMs = hangsUntilMs;
       work.failures = chance.hits(failingShare) ? 1 : 0;
     }

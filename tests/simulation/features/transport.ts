@@ -23,9 +23,9 @@ import type { Taken } from "./broker.ts";
 import type { Client } from "./client.ts";
 import type { World } from "./world.ts";
 
-const CAPABILITIES = memory().capabilities;
+const DEFAULT_CAPABILITIES = memory().capabilities;
 
-/** The longest interval at which a stopped consumer checks for an idle one. */
+/** How often a consumer that has stopped receiving checks whether another consumer is idle. */
 const HAND_OVER_INTERVAL_MS = 1_000;
 
 export function transportOf(world: World, client: Client): Transport {
@@ -36,7 +36,7 @@ export function transportOf(world: World, client: Client): Transport {
     name: kind.policy.broker,
     policy: kind.policy,
     capabilities: {
-      ...kind.capabilities ?? CAPABILITIES,
+      ...kind.capabilities ?? DEFAULT_CAPABILITIES,
       keys: true,
       peek: false,
       size: supportsSize,
@@ -55,9 +55,9 @@ export function transportOf(world: World, client: Client): Transport {
       return Promise.resolve(messages.map(() => ({ status: "confirmed" })));
     },
     async size() {
-      const ready = [...broker.items].filter(({ state }) => state === "ready").length;
+      const readyCount = [...broker.items].filter(({ state }) => state === "ready").length;
       await client.clock.sleep(client.latencyMs);
-      return { ready, delayed: 0, inFlight: 0 };
+      return { ready: readyCount, delayed: 0, inFlight: 0 };
     },
     subscribe: (_queue, options) =>
       Promise.resolve(new Consumer(world, client, options).subscription),
@@ -79,7 +79,7 @@ export class Consumer {
   readonly runsAhead: boolean;
   /** True if, after it stops receiving, it hands its leftover messages over to other consumers. */
   readonly handsOver: boolean;
-  /** True if a pause or a shutdown stopped it, and not the worker's own decision. */
+  /** True if it stopped receiving because the user paused or stopped the client. */
   wasInterrupted = false;
   /** When `receive` was last called. */
   askedAtMs = 0;
@@ -88,6 +88,7 @@ export class Consumer {
   readonly #unsettled: Map<Delivery, Taken> = new Map();
   readonly #pendingReceives: PendingReceive[] = [];
   readonly #pendingReplies: (() => void)[] = [];
+  /** The maximum number of unsettled deliveries, if the broker enforces one (`keepsWindow`). */
   #window: number;
 
   constructor(world: World, client: Client, options: SubscribeOptions) {
@@ -103,7 +104,8 @@ export class Consumer {
       ...kind.subscription,
       ...(kind.pushes && { resize: (window) => this.#resize(window) }),
       receive: (max, waitMs) => this.#receive(max, waitMs),
-      ...(world.isFair && { runsAlone: (delivery, isAlone) => this.#runsAlone(delivery, isAlone) }),
+      ...(world.isFair &&
+        { runsAlone: (delivery, isAlone) => this.#setAlone(delivery, isAlone) }),
       settle: (batch) => this.#settle(batch),
       close: () => Promise.resolve(this.#close()),
     };
@@ -118,8 +120,8 @@ export class Consumer {
   }
 
   /**
-   * Imitates `transports/pulsar/receiving/hand_over.ts`. Items in the state `left` are stuck here
-   * until this consumer closes, so once another consumer is idle, they are replaced with copies.
+   * Imitates `transports/pulsar/receiving/hand_over.ts`. The broker redelivers an item in the state
+   * `left` only when this consumer closes. So once another consumer is idle, republish those items.
    */
   #scheduleHandOver(): void {
     const { broker, time, log } = this.#world;
@@ -149,13 +151,13 @@ export class Consumer {
     while (this.#pendingReceives.length > 0) {
       const receive = this.#pendingReceives[0]!;
       const room = kind.keepsWindow ? this.#window - this.#unsettled.size : Infinity;
-      const taken = broker.take(this, Math.min(receive.max, room));
-      if (taken.length === 0) return;
-      this.#completeReceive(receive, taken);
+      const batch = broker.take(this, Math.min(receive.max, room));
+      if (batch.length === 0) return;
+      this.#completeReceive(receive, batch);
     }
   }
 
-  #runsAlone(delivery: Delivery, isAlone = true): Promise<void> {
+  #setAlone(delivery: Delivery, isAlone = true): Promise<void> {
     const taken = this.#unsettled.get(delivery);
     if (taken) taken.isAlone = isAlone;
     return Promise.resolve();
@@ -207,9 +209,9 @@ export class Consumer {
     const requeued: Taken[] = [];
     const results = batch.map((entry) => this.#settleOne(entry, requeued));
     for (const taken of requeued) this.#rewindUnit(taken);
-    const answered = new Promise<void>((resolve) => this.#sendReply(resolve));
+    const replyArrival = new Promise<void>((resolve) => this.#sendReply(resolve));
     return results.map(async (result) => {
-      await answered;
+      await replyArrival;
       if (result instanceof Error) throw result;
       return result;
     });
@@ -237,7 +239,7 @@ export class Consumer {
     return "settled";
   }
 
-  /** A requeue in place also takes back the later deliveries of the same ordering unit. */
+  /** After an item is requeued, takes back the later deliveries of its ordering unit too. */
   #rewindUnit({ item }: Taken): void {
     if (!this.runsAhead) return;
     const unitItems = [...this.#world.broker.items].filter(({ unit }) => unit === item.unit);

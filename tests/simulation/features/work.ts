@@ -10,15 +10,15 @@ export type WorkKind = "plain" | "job" | "parent" | "batch" | "tick";
 /** Most messages belong to the big tenant. Numbered tenants are added by `tenants.ts`. */
 export type Tenant = "big" | "small" | `${"slow" | "hanging"} ${number}`;
 
-/** One message id. All its duplicates, retries and timers share the same `Work`. */
+/** The plan and the history of one message id. Its duplicates, retries and timers all share it. */
 export class Work {
   /** Its index in `world.works`. A job returns it as its result. */
   readonly n: number;
   readonly tenant: Tenant;
   kind: WorkKind = "plain";
   publishAtMs: number;
-  /** The message key. */
   key: string;
+  /** How long its handler takes. */
   durationMs: number;
   /** The handler does not finish before this time, unless it is aborted. */
   hangsUntilMs = 0;
@@ -39,6 +39,7 @@ export class Work {
   crashesWorker = false;
 
   // The remaining fields record what happens during the simulation.
+  /** The message id. Undefined until the message is published. */
   id: string | undefined;
   /** True once it has reached the broker. */
   hasArrived = false;
@@ -78,7 +79,7 @@ export class Work {
     return urnOf(this.isUnknown ? "unknown" : this.kind);
   }
 
-  /** True if a delivery may run into an idempotency record or claim, or a schedule tick's lease. */
+  /** True if an idempotency record or claim, or a tick's lease, may stop a delivery's run. */
   get mayBeSkipped(): boolean {
     return this.hasTwin || this.hasFailedCommit || this.kind === "tick";
   }
@@ -88,7 +89,7 @@ export class Work {
   }
 
   get data(): Readonly<Record<string, string | number>> {
-    // The decoder would scan the whole faked size for long integers. These digits end it early.
+    // The decoder scans a body for long integers. Including one ends a large body's scan early.
     const digits = this.bytes > 0 && { digits: ",12345678901234567890," };
     return { n: this.n, tenant: this.tenant, ...digits };
   }

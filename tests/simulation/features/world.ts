@@ -1,7 +1,7 @@
 /**
  * The shared state of one _history_: a simulated run in virtual time, determined by a seed.
  * `features.ts` fills it in, `history.ts` plays it, and the classes in `rules/` check it. A `Work`
- * is one message id, and a `Taken` is one delivery of it.
+ * is one message id, a `Taken` is one delivery of it, and a _feature_ is an option or a fault.
  *
  * @module
  */
@@ -20,7 +20,7 @@ import { type Tenant, Work } from "./work.ts";
 
 export const QUEUE = "work";
 
-/** The times drawn for publishes and faults fall within this time from the start. */
+/** The times drawn for publishes and faults lie between 0 and this value. */
 export const HORIZON_MS = 10_000;
 
 /** The lease of an idempotency claim, and the interval at which a duplicate checks it again. */
@@ -39,6 +39,7 @@ export interface Limit {
 /** How the workers are set up. The features fill it in. */
 export interface Settings {
   concurrency: number;
+  /** The options `concurrency.perKey` and `concurrency.lookAhead`. The key is the tenant. */
   perKey?: { readonly perKey: number; readonly lookAhead: number };
   /** The chance that a new worker has the option `fair`. If above 0, the first worker has it. */
   fairShare?: number;
@@ -56,7 +57,7 @@ export interface Rule {
   delivered?(taken: Taken): void;
   /** `settlement` is undefined if the subscription closed with the delivery unsettled. */
   settled?(taken: Taken, settlement: Settlement | undefined): void;
-  /** `metClaim` is true if the run follows a wait for a claim, which the event `deferred` shows. */
+  /** A delivery enters the state `running`. `metClaim`: it had waited for an idempotency claim. */
   runBegins?(taken: Taken, metClaim: boolean): void;
   middlewareBegins?(taken: Taken): void;
   /** The user's middleware has thrown after the handler returned. */
@@ -72,7 +73,7 @@ export interface Rule {
   event?(client: Client, event: BabelQueueEvent): void;
   /** A worker has exited. `wasCutOff` is true after a kill or a shutdown timeout. */
   ended?(client: Client, wasCutOff: boolean): void;
-  /** `cancel` has returned true. */
+  /** A call to cancel the message has returned true. */
   cancelled?(work: Work): void;
   /** A worker calls the companion store. Reported only if the queue is fair. */
   called?(client: Client, method: string, args: readonly unknown[]): void;
@@ -97,6 +98,7 @@ export class World {
   readonly time: Time;
   readonly log: Log;
   readonly isFair: boolean;
+  /** True if the history has several workers on a fair queue, and more than two tenants. */
   readonly isFleet: boolean;
   /** The real broker that `broker` imitates. */
   readonly kind: BrokerKind;
@@ -119,15 +121,15 @@ export class World {
   readonly partner: { slow?: Period; failing?: Period; down?: Period } = {};
   /** When each tenant's pause after a 429 ends. */
   readonly keyPausedUntilMs: Record<Tenant, number> = { big: 0, small: 0 };
-  /** The number of actions from `plan` that have not finished. */
+  /** The number of actions scheduled with `plan` that have not finished. */
   planned = 0;
   /** Until this time, a fault or the backoff after it may keep any message from starting. */
   troubledUntilMs = 0;
 
-  constructor(seed: number, traced: boolean) {
+  constructor(seed: number, isTraced: boolean) {
     const chance = this.chance = new Chance(seed);
     this.time = new Time(chance, Infinity); // Each step runs until no microtask is left.
-    this.log = new Log(this.time, traced);
+    this.log = new Log(this.time, isTraced);
     this.isFair = seed >= FIRST_FAIR_SEED;
     this.isFleet = seed >= FIRST_FLEET_SEED;
     this.kind = chance.pick(this.isFair ? FAIR_BROKERS : BROKERS);
@@ -183,7 +185,7 @@ export class World {
       this.time.nowMs < period.untilMs;
   }
 
-  /** Excuses every waiting message until `untilMs`, because of a fault. */
+  /** Tells the rules that a fault may keep any message from starting until `untilMs`. */
   troubled(untilMs: number): void {
     this.troubledUntilMs = Math.max(this.troubledUntilMs, untilMs);
   }
@@ -194,8 +196,7 @@ export class World {
     this.log.seen.add(`broken ${rule}`);
   }
 
-  /** Notifies every rule. */
-  tell(call: (rule: Rule) => void): void {
-    this.rules.forEach(call);
+  tell(notify: (rule: Rule) => void): void {
+    this.rules.forEach(notify);
   }
 }

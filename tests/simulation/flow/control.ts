@@ -13,15 +13,15 @@ import { Pauses } from "./pauses.ts";
 import { keyOf } from "./plan.ts";
 import { checkReceive } from "./rules.ts";
 
-/** Limits the listener's pauses and resumes. Each one emits events, so it could loop forever. */
+/** Limits how often the event listener pauses or resumes. Both emit events, so it could loop. */
 const MAX_REACTIONS = 20;
 
-/** Pauses and resumes a client, and keeps each queue's `Pauses` model in step with it. */
+/** Pauses and resumes a client, and updates `Pauses`, the model of each queue's expected state. */
 export class FlowControl {
   readonly options: FlowOptions;
   readonly #process: Process;
   readonly #pauses: Map<string, Pauses>;
-  #reactions = 0;
+  #reactionCount = 0;
 
   constructor(process: Process) {
     const { plan, limits } = process.simulated;
@@ -47,7 +47,7 @@ export class FlowControl {
     return this.#pauses.get(queue)!;
   }
 
-  /** Checks a receive. `requested` is the total of all pending receives, including this one. */
+  /** Checks a receive. `requested` is the sum of `max` over this and all other pending receives. */
   receives(subscription: SimSubscription, requested: number): void {
     checkReceive(this.#process, subscription, requested);
   }
@@ -80,12 +80,12 @@ export class FlowControl {
     if ("queue" in event) this.#pauses.get(event.queue)?.note(event);
     // These events can fire while a message or batch is starting, too late for a pause to stop it.
     if (event.type === "warning" || event.type === "leaseLost") return;
-    if (this.#reactions >= MAX_REACTIONS) return;
+    if (this.#reactionCount >= MAX_REACTIONS) return;
     const [shouldPause, shouldResume] = [
       faults.strikes("listener pauses"),
       faults.strikes("listener resumes"),
     ];
-    if (shouldPause || shouldResume) this.#reactions++;
+    if (shouldPause || shouldResume) this.#reactionCount++;
     if (shouldPause) this.pauseAWhile();
     if (shouldResume) this.set("resume");
     if (faults.strikes("listener stops")) this.#process.stop().catch(() => {});

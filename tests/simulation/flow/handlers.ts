@@ -16,15 +16,15 @@ import { Outage } from "./pauses.ts";
 import { checkCall } from "./rules.ts";
 
 /**
- * The plugin sees each message separately, even in a batch, so it records where a run begins and
- * ends. It also checks that the outcome it sees is the one that the handler chose.
+ * Registers the handlers, and a plugin around them. The plugin sees each message separately, even
+ * in a batch, so it records each run's start and end, and checks that it sees the right outcome.
  */
 export class Handlers {
   readonly #process: Process;
   readonly #timeoutsMs: Map<string, number> = new Map();
   /** The outcome that the handler chose. A run without an entry must throw. */
   readonly #expectedOutcomes: WeakMap<HandlerCall, "returned" | "threw"> = new WeakMap();
-  /** Resolves when the serial plugin is free for one more message. */
+  /** In its `serial` mode the plugin runs one message at a time. Resolves when the next may run. */
   #serialTail: Promise<unknown> = Promise.resolve();
 
   constructor(process: Process) {
@@ -32,7 +32,6 @@ export class Handlers {
     process.client.use({ name: "simulated", handle: (ctx, next) => this.#trackRun(ctx, next) });
   }
 
-  /** Registers the handler of a URN. */
   add(urn: string, timeoutMs: number): void {
     const { client, simulated: { plan }, transport: { rules } } = this.#process;
     const batch = plan.flow!.batches[urn];
@@ -79,17 +78,17 @@ export class Handlers {
     }
   }
 
-  /** Runs `next` behind the plugin's simulated delays and faults. */
+  /** Calls `next` after the plugin's simulated delays, unless a fault makes the plugin throw. */
   async #runPlugin(ctx: HandlerContext, next: () => Promise<void>): Promise<void> {
     const { plan, faults, chance } = this.#process.simulated;
-    const kind = faults.healed ? "prompt" : plan.flow!.plugin;
-    const done = Promise.withResolvers<void>();
+    const pluginMode = faults.healed ? "prompt" : plan.flow!.plugin;
+    const finished = Promise.withResolvers<void>();
     try {
-      if (kind === "slow") await this.#process.wait(chance.pick([0, 0, 5, 30, 1_500]));
-      if (kind === "serial") {
+      if (pluginMode === "slow") await this.#process.wait(chance.pick([0, 0, 5, 30, 1_500]));
+      if (pluginMode === "serial") {
         const previous = this.#serialTail;
-        this.#serialTail = previous.then(() => done.promise);
-        ctx.signal.addEventListener("abort", () => done.resolve(), { once: true });
+        this.#serialTail = previous.then(() => finished.promise);
+        ctx.signal.addEventListener("abort", () => finished.resolve(), { once: true });
         await previous;
         await this.#process.wait(0);
       }
@@ -97,25 +96,25 @@ export class Handlers {
       if (faults.strikes("plugin lacks a dependency")) throw new DependencyError("no store");
       await next();
     } finally {
-      done.resolve();
+      finished.resolve();
     }
   }
 
-  /** Handles a batch, or a single message, which has no `fail`. */
+  /** Runs the handler for a batch or a single message. Only batch items have a `fail` method. */
   async #runHandler(
     items: readonly (Omit<BatchItem, "fail"> & Partial<BatchItem>)[],
   ): Promise<void> {
     const process = this.#process;
     const { transport, simulated: { faults, log, time } } = process;
-    const lookups = items.map(({ ctx }) => transport.find(ctx.headers));
-    const members = lookups.map(([, delivered]) => delivered);
+    const deliveryLookups = items.map(({ ctx }) => transport.find(ctx.headers));
+    const members = deliveryLookups.map(([, delivered]) => delivered);
     const calls = members.map(({ handler }) => handler!);
     log.step(process.name, `call with [${members.join(", ")}]`);
     for (const [index, call] of calls.entries()) {
-      const runsSingly = call.batchThrew === true && items.length === 1;
+      const isRerunAlone = call.batchThrew === true && items.length === 1;
       call.batchThrew = false;
       // After a batch throws, the worker may rerun its messages singly, each with a full timeout.
-      if (runsSingly) {
+      if (isRerunAlone) {
         call.timeoutMs = this.#timeoutsMs.get(items[index]!.ctx.urn)! + time.nowMs -
           call.startedAtMs;
       } else if (call.inCall) {
@@ -124,10 +123,10 @@ export class Handlers {
       if (items[index]!.data.serial !== members[index]!.item.message.serial) {
         transport.rules.broken("a handler gets the data of its message", String(members[index]));
       }
-      // The first member's record identifies the handler call that the whole batch shares.
+      // All messages of a batch get the same `inCall`, so that the checks count one handler call.
       call.inCall ??= calls[0]!;
     }
-    checkCall(process, lookups[0]![0], members, items[0]!.fail !== undefined);
+    checkCall(process, deliveryLookups[0]![0], members, items[0]!.fail !== undefined);
     if (faults.strikes("handler pauses")) process.flow!.pauseAWhile();
     try {
       await act(process, items[0]!.ctx, members[0]!, () => {});

@@ -19,9 +19,10 @@ export class Pauses {
   byHand = false;
   readonly #host: Host;
   /** The pause that the last `paused` event announced. Undefined after `resumed`. */
-  #announced: { readonly reason: string; readonly untilMs: number } | undefined;
-  /** The `RateLimitError`s thrown since the last `resume()`, and when their pause ends. */
+  #currentPause: { readonly reason: string; readonly untilMs: number } | undefined;
+  /** The `RateLimitError`s that were thrown since the last `resume()`. */
   #rateLimitErrors: WeakSet<object> = new WeakSet();
+  /** When the pause that a `RateLimitError` asked for ends. `-Infinity` if there is none. */
   #retryAfterUntilMs = -Infinity;
   #probe: Delivered | undefined;
   #failuresInARow = 0;
@@ -37,7 +38,6 @@ export class Pauses {
     this.byHand = false;
   }
 
-  /** Records the error that a handler or plugin has thrown. */
   threw(error: unknown): void {
     if (error instanceof RateLimitError) this.#rateLimitErrors.add(error);
   }
@@ -46,12 +46,12 @@ export class Pauses {
   note(event: BabelQueueEvent): void {
     const { time: { nowMs }, plan } = this.#host.simulated;
     if (event.type === "paused") {
-      this.#announced = {
+      this.#currentPause = {
         reason: event.reason,
         untilMs: nowMs + ("forMs" in event ? event.forMs! : 0),
       };
     } else if (event.type === "resumed") {
-      this.#announced = undefined;
+      this.#currentPause = undefined;
       if (this.#probe?.handler) this.#probe.handler.probe = false;
       this.#probe = undefined;
     } else if (event.type === "deferred" && this.#rateLimitErrors.has(event.error as object)) {
@@ -60,7 +60,7 @@ export class Pauses {
         nowMs + (event.error as RateLimitError).delayMs,
       );
     }
-    if (this.#announced || event.type === "handled" || event.type === "resumed") {
+    if (this.#currentPause || event.type === "handled" || event.type === "resumed") {
       this.#failuresInARow = 0;
     } else if (event.type === "failed" && event.error instanceof Outage) {
       if (++this.#failuresInARow > plan.flow!.breaker!.window) {
@@ -76,11 +76,11 @@ export class Pauses {
     if (nowMs < this.#retryAfterUntilMs) {
       this.#reportViolation("no start before a Retry-After", String(delivered));
     }
-    if (this.#announced === undefined) return;
-    if (this.#announced.reason !== "circuitOpen" || nowMs < this.#announced.untilMs) {
+    if (this.#currentPause === undefined) return;
+    if (this.#currentPause.reason !== "circuitOpen" || nowMs < this.#currentPause.untilMs) {
       return this.#reportViolation(
         "no start while paused",
-        `${delivered}, ${this.#announced.reason}`,
+        `${delivered}, ${this.#currentPause.reason}`,
       );
     }
     if (this.#probe !== delivered && this.#probe?.atWork(nowMs)) {
@@ -88,6 +88,7 @@ export class Pauses {
     }
     log.seen.add("flow probe");
     this.#probe = delivered;
+    // `turnedAway` counts probes and 429s. `probe`, unlike `wasProbe`, is reset on `resumed`.
     delivered.turnedAway++;
     delivered.handler!.wasProbe = delivered.handler!.probe = true;
   }

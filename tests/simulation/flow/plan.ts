@@ -22,14 +22,16 @@ export interface LimitPlan {
   readonly name: string;
 }
 
-/** How the workers of a history control their flow. */
+/** The flow-control settings that all workers of a history use. */
 export interface FlowPlan {
   /** The number of keys, and of the broker's ordering units, such as partitions (0 for none). */
   readonly keys: number;
   readonly units: number;
-  /** The values of `Subscription.cumulative` and `Subscription.lookAhead`. */
+  /** True if the broker keeps one offset, so that a requeue also redelivers all later messages. */
   readonly cumulative: boolean;
+  /** The value of `Subscription.lookAhead`. */
   readonly lookAhead: number;
+  /** The per-key options of `concurrency`, or undefined if keys have no concurrency limit. */
   readonly byKey: Pick<ConcurrencyOptions, "perKey" | "lookAhead"> | undefined;
   /** True if a `key` function reads the key from the payload, false if the broker carries it. */
   readonly takesKey: boolean;
@@ -120,7 +122,7 @@ export function keyOf({ keys }: FlowPlan, serial: number): string | undefined {
   return serial % 7 === 6 ? undefined : `key${serial % keys}`;
 }
 
-/** Returns a message's ordering unit, if any. The shift makes units cut across keys. */
+/** Returns a message's ordering unit. Every 11th has none. The shift decouples units from keys. */
 export function unitOf({ units }: FlowPlan, serial: number): string | undefined {
   return units === 0 || serial % 11 === 10 ? undefined : `unit${(serial >> 1) % units}`;
 }

@@ -1,6 +1,7 @@
 /**
  * The flow-control simulation's checks on handler slots, keys, ordering units, batches and pauses.
- * They run at each handler call, at each receive, and while a worker is at rest.
+ * They run at each handler call, at each receive, and while a worker has only timers pending.
+ * An _ordering unit_ is a group of messages, such as a partition, that the broker keeps in order.
  *
  * @module
  */
@@ -22,7 +23,7 @@ const TIMER_SLACK_MS = 100;
 /** The time after which the worker abandons a receive, plus a margin. */
 const RECEIVE_TIMEOUT_MS = 40_000;
 
-/** The longest receive without a fault, plus the time to the worker's next review and a margin. */
+/** The longest receive without a fault, plus the time to the worker's next check and a margin. */
 const ORDINARY_RECEIVE_MS = 7_000;
 
 /** Returns the unsettled deliveries that the subscription's worker owns, in order of arrival. */
@@ -44,16 +45,16 @@ function sharesKey(
   subject: Delivered,
   { simulated: { plan } }: Process,
 ): boolean {
-  const [a, b] = [subject, other].map(({ item }) => keyOf(plan.flow!, item.message.serial));
+  const [keyA, keyB] = [subject, other].map(({ item }) => keyOf(plan.flow!, item.message.serial));
   const canRun = other.dispatchable && !other.neverSettled;
-  return plan.flow!.byKey !== undefined && canRun && a !== undefined && a === b;
+  return plan.flow!.byKey !== undefined && canRun && keyA !== undefined && keyA === keyB;
 }
 
 function sharesUnit({ delivery }: Delivered, { delivery: { orderingUnit } }: Delivered): boolean {
   return orderingUnit !== undefined && delivery.orderingUnit === orderingUnit;
 }
 
-/** Checks a handler call for concurrency and order. Its members must already have `inCall` set. */
+/** Checks a handler call for concurrency and order. `inCall` must already identify the call. */
 export function checkCall(
   process: Process,
   subscription: SimSubscription,
@@ -100,10 +101,11 @@ export function checkReceive(
   const maxBatchSize = Math.max(1, ...Object.values(batches).map(({ maxSize }) => maxSize));
   const keyLookAhead = byKey?.lookAhead ??
     (byKey || limits.some((limit) => limit.byKey) ? DEFAULT_LOOK_AHEAD : 0);
-  // Each URN gathers its own batch. A failed circuit probe makes room for another ordering unit.
-  const gathering = Object.values(batches).reduce((sum, { maxSize }) => sum + maxSize, 0);
-  const blocked = Math.max(keyLookAhead, lookAhead, breaker ? DEFAULT_LOOK_AHEAD : 0);
-  const room = concurrency * maxBatchSize + gathering + blocked + lookAheadOf(process);
+  // Each URN fills its own batch. After a circuit's trial message fails, the worker may receive
+  // further messages to try another ordering unit.
+  const batchRoom = Object.values(batches).reduce((sum, { maxSize }) => sum + maxSize, 0);
+  const blockedRoom = Math.max(keyLookAhead, lookAhead, breaker ? DEFAULT_LOOK_AHEAD : 0);
+  const room = concurrency * maxBatchSize + batchRoom + blockedRoom + lookAheadOf(process);
   // A delivery that has not started may already be deferred by a limit, and waiting in a local
   // delay. If that is possible, count only running deliveries.
   const mayBeDeferred = limits.length > 0 || plan.policy.maxHoldMs !== undefined;
@@ -114,13 +116,13 @@ export function checkReceive(
   if (requested + held > room) {
     rules.broken("receive asks for free slots only", `${requested} and ${held} held, of ${room}`);
   }
-  const used = subscription.ofItsWorker.filter(({ delivered }) => delivered.length > 0);
-  if (plan.policy.staysWhenPaused && used.some((other) => other !== subscription)) {
+  const subsInUse = subscription.ofItsWorker.filter(({ delivered }) => delivered.length > 0);
+  if (plan.policy.staysWhenPaused && subsInUse.some((other) => other !== subscription)) {
     rules.broken("a pause keeps the subscription that has to stay", subscription.queue);
   }
 }
 
-/** Checks a worker at rest, when only timers are pending. The worker must not be stopping. */
+/** Checks a worker that has only timers pending. The worker must not be stopping. */
 export function checkRest(
   process: Process,
   subscription: SimSubscription,
@@ -134,27 +136,28 @@ export function checkRest(
     if (state !== "paused") rules.broken("health tells a pause", state);
     // On Pulsar no message can be requeued while an ordered handler runs, so the worker keeps its
     // consumer until that handler finishes.
-    const isPinned = choicesOf(plan.policy).resubscribe === "afterClose" && concurrency > 1 &&
+    const mustStayOpen = choicesOf(plan.policy).resubscribe === "afterClose" && concurrency > 1 &&
       active.some((entry) =>
         entry.delivery.orderingUnit !== undefined && entry.mayBeAtWork(time.nowMs - TIMER_SLACK_MS)
       );
-    if (!plan.policy.staysWhenPaused && !isPinned && !subscription.options.receiving.aborted) {
+    if (!plan.policy.staysWhenPaused && !mustStayOpen && !subscription.options.receiving.aborted) {
       rules.broken("a pause ends the subscription", subscription.queue);
     }
     const isReceiving = subscription.ofItsWorker.some(({ receives }) => receives.size > 0);
     // Waiting messages are requeued together with the result of a pending receive. Messages that a
     // limit has deferred may still be in their local delay.
-    if (!cumulative && !isPinned && !isReceiving && waiting.length > delayedLocally) {
+    if (!cumulative && !mustStayOpen && !isReceiving && waiting.length > delayedLocally) {
       rules.broken("a pause returns what waits", `${waiting}`);
     }
   }
   const allDeliveries = subscription.ofItsWorker.flatMap(({ delivered }) => delivered);
+  // Next, check that no message waits in the worker for much longer than `maxHoldMs`.
   if (faults.knows("handler blocks")) return;
   // A receive that hangs delays the requeue until the worker abandons that receive.
   const mayHang = faults.knows("receive hangs") || faults.knows("receive late");
-  const longestMs = (plan.policy.maxHoldMs ?? Infinity) +
+  const maxWaitingMs = (plan.policy.maxHoldMs ?? Infinity) +
     (mayHang ? RECEIVE_TIMEOUT_MS : ORDINARY_RECEIVE_MS);
-  const overdue = waiting.filter(({ deliveredAtMs }) => time.nowMs > deliveredAtMs + longestMs);
+  const overdue = waiting.filter(({ deliveredAtMs }) => time.nowMs > deliveredAtMs + maxWaitingMs);
   if (!cumulative && overdue.length > delayedLocally) {
     rules.broken("nothing waits for the broker's timeout", `${overdue}`);
   }

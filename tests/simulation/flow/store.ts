@@ -18,14 +18,14 @@ const STORE_TIMEOUT_MS = 5_000;
 
 /** Tracks the grants and the starts of all processes in one simulated run. */
 export class Limits {
-  /** The times of recent grants and starts, by the name of the counter that they belong to. */
-  readonly #grants: Map<string, number[]> = new Map();
-  readonly #starts: Map<string, number[]> = new Map();
+  /** The times of recent grants and starts, per limit, and per key if the limit has keys. */
+  readonly #grantTimesMs: Map<string, number[]> = new Map();
+  readonly #startTimesMs: Map<string, number[]> = new Map();
   /** The number of grants received but not yet used, per process and limit. */
   readonly #unusedGrants: Map<string, number> = new Map();
   readonly #pausedUntilMs: Map<string, number> = new Map();
   /** The longest time that any store call so far may have kept its caller waiting. */
-  #slowestMs = 0;
+  #longestWaitMs = 0;
 
   /** Returns one process's connection to the store. */
   storeOf(host: Host): RateLimitStore {
@@ -52,13 +52,15 @@ export class Limits {
         log.broken("a start has a grant of the store", localName);
       }
       // A start may lag behind its grant until the stores of all limits have replied.
-      const lateMs = shared ? flow!.limits.length * (this.#slowestMs + lagMs) + time.blockedMs : 0;
+      const maxLagMs = shared
+        ? flow!.limits.length * (this.#longestWaitMs + lagMs) + time.blockedMs
+        : 0;
       const starts = pruneTimes(
-        this.#starts,
+        this.#startTimesMs,
         shared ? name : localName,
-        time.nowMs - perMs + lateMs,
+        time.nowMs - perMs + maxLagMs,
       );
-      if (starts.push(time.nowMs) > max && lateMs < perMs) {
+      if (starts.push(time.nowMs) > max && maxLagMs < perMs) {
         log.broken("starts ≤ rate limit", `${localName}: ${starts.length} of ${max}`);
       }
     }
@@ -73,9 +75,9 @@ export class Limits {
 
   #take(host: Host, name: string, { count, max, perMs }: RateLimitRequest): RateLimitGrant {
     const { nowMs } = host.simulated.time;
-    const pausedMs = (this.#pausedUntilMs.get(name) ?? 0) - nowMs;
-    if (pausedMs > 0) return { taken: 0, left: 0, waitMs: pausedMs };
-    const grants = pruneTimes(this.#grants, name, nowMs - perMs);
+    const pauseLeftMs = (this.#pausedUntilMs.get(name) ?? 0) - nowMs;
+    if (pauseLeftMs > 0) return { taken: 0, left: 0, waitMs: pauseLeftMs };
+    const grants = pruneTimes(this.#grantTimesMs, name, nowMs - perMs);
     const taken = Math.min(count, max - grants.length);
     grants.push(...Array.from({ length: taken }, () => nowMs));
     this.#adjustUnused(`${host.name} ${name}`, taken);
@@ -89,15 +91,15 @@ export class Limits {
     if (host.closed) log.broken("nothing after close", `${host.name}: store.${description}`);
     if (faults.strikes("store throws")) throw new Error("no connection to the store");
     if (faults.strikes("store hangs")) return new Promise(() => {});
-    const fails = faults.strikes("store rejects");
-    const lateMs = faults.strikes("store late") ? chance.pick([100, 2_000, 8_000]) : 0;
+    const shouldReject = faults.strikes("store rejects");
+    const extraDelayMs = faults.strikes("store late") ? chance.pick([100, 2_000, 8_000]) : 0;
     const [requestMs, replyMs] = [
       drawLatencyMs(host.simulated),
-      drawLatencyMs(host.simulated) + lateMs,
+      drawLatencyMs(host.simulated) + extraDelayMs,
     ];
-    // A caller may wait for the calls of all handler slots, at most four, and then for its own.
-    this.#slowestMs = Math.max(
-      this.#slowestMs,
+    // A caller may wait for the calls of up to four handler slots and then its own: five in all.
+    this.#longestWaitMs = Math.max(
+      this.#longestWaitMs,
       5 * Math.min(requestMs + replyMs, STORE_TIMEOUT_MS),
     );
     return new Promise((resolve, reject) => {
@@ -107,9 +109,9 @@ export class Limits {
           if (!host.alive) return;
           log.step(
             host.name,
-            `gets store.${description}: ${fails ? "an error" : JSON.stringify(answer)}`,
+            `gets store.${description}: ${shouldReject ? "an error" : JSON.stringify(answer)}`,
           );
-          if (fails) reject(new Error("the store failed"));
+          if (shouldReject) reject(new Error("the store failed"));
           else resolve(answer);
         });
       });
@@ -121,7 +123,7 @@ function drawLatencyMs({ chance, plan, faults }: SimulatedBroker): number {
   return faults.healed ? 0 : chance.between(0, plan.flow!.storeLatencyMs);
 }
 
-/** Drops the times up to `sinceMs`, and returns the stored list, which the caller may extend. */
+/** Drops the times up to `sinceMs`. Returns the stored list itself, so the caller can add to it. */
 function pruneTimes(times: Map<string, number[]>, name: string, sinceMs: number): number[] {
   const recent = times.get(name)?.filter((atMs) => atMs > sinceMs) ?? [];
   times.set(name, recent);

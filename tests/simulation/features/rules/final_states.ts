@@ -10,19 +10,19 @@ import type { Client } from "../client.ts";
 import type { Work } from "../work.ts";
 import type { Rule, World } from "../world.ts";
 
-/** A worker retries a write within this time after an outage: a call's timeout, plus a pause. */
+/** A worker retries a failed write within this time after an outage: a timeout plus a backoff. */
 const WRITE_RETRY_MS = 8_000;
 
 /**
- * Allows one exception. A message without a handler is settled even while the companion store is
- * down. If its worker exits before it can repeat the write, the job stays `waiting`.
+ * The rule has one exception. A job without a handler is settled even while the companion store is
+ * down. If the worker exits before it can retry storing the final state, the job stays `waiting`.
  */
 export class FinalStates implements Rule {
   readonly #world: World;
   /** For each message without a handler, the workers that have received it. */
-  readonly #receivedBy: Map<Work, Set<Client>> = new Map();
+  readonly #receivers: Map<Work, Set<Client>> = new Map();
   /** The workers that exited before `WRITE_RETRY_MS` had passed after a companion outage. */
-  readonly #exitedEarly: Set<Client> = new Set();
+  readonly #exitedBeforeRetry: Set<Client> = new Set();
 
   constructor(world: World) {
     this.#world = world;
@@ -31,7 +31,7 @@ export class FinalStates implements Rule {
   event(client: Client, event: BabelQueueEvent): void {
     if (event.type !== "unknown_urn") return;
     const work = this.#world.byId.get(event.messageId)!;
-    this.#receivedBy.set(work, (this.#receivedBy.get(work) ?? new Set<Client>()).add(client));
+    this.#receivers.set(work, (this.#receivers.get(work) ?? new Set<Client>()).add(client));
   }
 
   look(): void {
@@ -40,7 +40,7 @@ export class FinalStates implements Rule {
       store === "companion" && fromMs <= nowMs && nowMs < untilMs + WRITE_RETRY_MS
     );
     if (mayHavePendingWrites) {
-      for (const worker of workers) if (!worker.isAlive) this.#exitedEarly.add(worker);
+      for (const worker of workers) if (!worker.isAlive) this.#exitedBeforeRetry.add(worker);
     }
   }
 
@@ -54,8 +54,8 @@ export class FinalStates implements Rule {
       if (work.isUnknown) log.seen.add(`unknown job ${status?.state}`);
       if (work.isDropped) log.seen.add(`dropped job ${status?.state}`);
       if (matchesOutcome(status, work)) continue;
-      const isWriteLost = [...this.#receivedBy.get(work) ?? []].some((worker) =>
-        this.#exitedEarly.has(worker)
+      const isWriteLost = [...this.#receivers.get(work) ?? []].some((worker) =>
+        this.#exitedBeforeRetry.has(worker)
       );
       work.isLeftWaiting = isWriteLost && status?.state === "waiting";
       if (work.isLeftWaiting) continue;

@@ -35,7 +35,7 @@ export class Line implements Rule {
   readonly #world: World;
   /** The entries of the line, by timer version. */
   readonly #entries: Map<string, LineEntry> = new Map();
-  /** The timers outside the line that workers have stored, such as retries, by version. */
+  /** The timers outside the line, such as retries, and the workers that stored them, by version. */
   readonly #otherTimers: Map<string, { readonly work: Work | undefined; readonly client: Client }> =
     new Map();
   /**
@@ -69,15 +69,15 @@ export class Line implements Rule {
     for (const [index, timer] of timersOf(method, args).entries()) {
       if (method === "swap" && (answer as boolean[])[index] === false) continue;
       // A swap that replaces a known entry puts it back into the line, perhaps with a new version.
-      const replaced = isLine(timer.queue) &&
+      const oldEntry = isLine(timer.queue) &&
         this.#entries.get(swaps[index]?.expected?.version ?? "");
-      if (replaced) {
-        if (replaced.owner?.isAlive === false) log.seen.add("line recovered");
-        if (replaced.owner === client && swaps[index]!.expected!.version === timer.version) {
-          replaced.owner = undefined;
+      if (oldEntry) {
+        if (oldEntry.owner?.isAlive === false) log.seen.add("line recovered");
+        if (oldEntry.owner === client && swaps[index]!.expected!.version === timer.version) {
+          oldEntry.owner = undefined;
         }
         this.#entries.delete(swaps[index]!.expected!.version);
-        this.#entries.set(timer.version, replaced);
+        this.#entries.set(timer.version, oldEntry);
         continue;
       }
       const entry = this.#entries.get(timer.version);
@@ -101,22 +101,23 @@ export class Line implements Rule {
   }
 
   settled(taken: Taken, settlement: Settlement | undefined): void {
-    // With or without a line, a copy that waits for a limit loses the broker's evidence of crashes.
+    // A retry or release may publish a copy, which loses the broker's count of crashes.
     const isCopied = settlement?.kind === "retry" || settlement?.kind === "release";
     if (isCopied) this.#crashCounts.delete(taken.work);
     if (isCopied) this.#retriedBy.set(taken.work, taken.client);
     else if (this.#retriedBy.get(taken.work) === taken.client) this.#retriedBy.delete(taken.work);
-    // A move settles a delivery while it is in the _intake_, a fair worker's receive buffer.
+    // The remaining checks concern moves, which settle a delivery in the worker's receive buffer.
     if (!taken.isInIntake) return;
     const { work, item, client } = taken;
     if (settlement?.kind === "ack") {
-      const unclaimed = [...this.#entries.values()].filter((entry) =>
+      const unclaimedEntries = [...this.#entries.values()].filter((entry) =>
         entry.work === work && !entry.isClaimed
       );
-      for (const entry of unclaimed) if (entry.owner === client) entry.owner = undefined;
+      for (const entry of unclaimedEntries) if (entry.owner === client) entry.owner = undefined;
       return;
     }
-    // A message that cannot be moved must be requeued, even if that uses an attempt.
+    // If the broker counts deliveries, a requeue uses an attempt. Allow it only if a move may be
+    // impossible: after a redelivery, a companion outage or the shutdown deadline.
     const mayRequeue = item.deliveries > 1 || this.#world.stores.hasFailed("companion");
     if (!this.#world.kind.counts || mayRequeue || client.isPastDeadline) return;
     this.#world.broken("7 a move uses no attempt", `${client.name} gives ${work} back`);
@@ -154,8 +155,8 @@ export class Line implements Rule {
   }
 
   /**
-   * Allows the worker's entries to repeat if it was cut off, or stopped during a store outage.
-   * It could then neither withdraw an uncertain move nor remove an entry that it had released.
+   * Allows the worker's entries to repeat if it was killed, its shutdown timed out, or it stopped
+   * during an outage. It could then neither undo an uncertain move nor remove a released entry.
    */
   ended(client: Client, wasCutOff: boolean): void {
     if (wasCutOff) this.#kills++;
@@ -182,6 +183,7 @@ export class Line implements Rule {
     if (work) work.hasTwin = true;
   }
 
+  /** Finds a timer's message by the `meta.id` near the start of the stored envelope. */
   #findWork({ data }: StoredTimer): Work | undefined {
     const text = new TextDecoder().decode(data.subarray(0, 2_000));
     const id = /"meta":\{[^}]*?"id":"([^"]+)"/.exec(text)?.[1];

@@ -1,6 +1,6 @@
 /**
- * Rule 3: a worker's memory is bounded. The bodies that wait without a handler slot share one limit
- * in bytes, and while job results cannot be stored, only a few new handlers start.
+ * Rule 3: a worker's memory is bounded. All messages that wait without a handler slot share one
+ * limit on their body bytes. While job results cannot be stored, only a few new handlers start.
  *
  * @module
  */
@@ -11,7 +11,7 @@ import type { Rule, World } from "../world.ts";
 const MIB = 2 ** 20;
 export const MAX_WAITING_BYTES: number = 64 * MIB;
 const MAX_PREFETCH_BYTES = 8 * MIB;
-/** What a fair worker buffers during a _sweep_ of the broker's backlog, plus one more receive. */
+/** What a fair worker buffers in a _sweep_ (moving a backlog to its store), plus one receive. */
 const MAX_SWEPT_BYTES = 20 * MIB;
 
 /** Maximum finished jobs per slot whose result is not stored. About three are expected. */
@@ -20,7 +20,7 @@ const MAX_UNSTORED_PER_SLOT = 4;
 export class Memory implements Rule {
   readonly #world: World;
   /** The jobs whose handler returned while the companion store was not accepting writes. */
-  readonly #unstored: Set<Taken> = new Set();
+  readonly #unstoredJobs: Set<Taken> = new Set();
 
   constructor(world: World) {
     this.#world = world;
@@ -38,8 +38,8 @@ export class Memory implements Rule {
       slotBytes + MAX_PREFETCH_BYTES,
       (options.prefetch ?? 0) * work.bytes,
     );
-    // When the bound is reached, another window of messages may still be settling. A full queue
-    // refuses all their copies, so they stay in the worker too.
+    // At the bound, each slot's previous messages may still be settling. A full queue refuses the
+    // copies that requeue messages, so a whole prefetch window may then stay in the worker.
     const settlingBytes = this.#world.broker.full ? windowBytes : slotBytes;
     const sweptBytes = client.isFair ? MAX_SWEPT_BYTES + work.bytes : 0;
     if (heldBytes <= MAX_WAITING_BYTES + windowBytes + settlingBytes + sweptBytes) return;
@@ -50,10 +50,10 @@ export class Memory implements Rule {
     const { stores, settings } = this.#world;
     const how = stores.outageOf("companion")?.how;
     if (!taken.work.isJob || how === undefined || how === "slow") return;
-    this.#unstored.add(taken);
+    this.#unstoredJobs.add(taken);
     const { held, name } = taken.client;
-    const count = [...held.values()].filter((job) => this.#unstored.has(job)).length;
-    if (count <= MAX_UNSTORED_PER_SLOT * settings.concurrency) return;
-    this.#world.broken("3 few results are unstored", `${name} has ${count}`);
+    const unstoredCount = [...held.values()].filter((job) => this.#unstoredJobs.has(job)).length;
+    if (unstoredCount <= MAX_UNSTORED_PER_SLOT * settings.concurrency) return;
+    this.#world.broken("3 few results are unstored", `${name} has ${unstoredCount}`);
   }
 }

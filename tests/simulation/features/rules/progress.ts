@@ -19,7 +19,7 @@ import type { Tenant, Work } from "../work.ts";
 import { CLAIM_DEFER_MS, CLAIM_LEASE_MS, type Rule, type World } from "../world.ts";
 import { MAX_WAITING_BYTES } from "./memory.ts";
 
-/** The longest wait without an excuse. It exceeds every retry delay and the poll timeout. */
+/** The longest wait without a reason (an _excuse_). Exceeds retry delays and the poll timeout. */
 const MAX_WAIT_MS = 12_000;
 /** A limit counts as exhausted if half of it was used within its last period plus this time. */
 const LIMIT_SLACK_MS = 2_000;
@@ -31,11 +31,11 @@ const KEYED_LIMIT_LOOK_AHEAD = 100;
 /** Periodically checks whether anything excuses each message's wait, and times unexcused waits. */
 export class Progress implements Rule {
   readonly #world: World;
-  /** Since when a `Work` has waited, or a duplicate `Item` has blocked its partition, unexcused. */
+  /** When each `Work` began to wait without an excuse, or a duplicate `Item` to block others. */
   #unexcusedSinceMs: Map<Work | Item, number> = new Map();
-  /** Possible charges to a rate limit: each handler start, and a duplicate's first wait and end. */
+  /** What may have used a rate limit: handler starts, and a duplicate's first wait and its end. */
   readonly #charges: { readonly tenant: Tenant; readonly atMs: number }[] = [];
-  /** For each message, how many of its deliveries may still be charged for a wait. */
+  /** For each message, how many of its deliveries may still add a charge by being deferred. */
   readonly #unchargedDeliveries: Map<Work, number> = new Map();
   /** For each requeued message, when its turn under a rate limit comes. It may wait until then. */
   readonly #dueAtMs: Map<Work, number> = new Map();
@@ -64,6 +64,7 @@ export class Progress implements Rule {
       const delayMs = Math.min(event.delayMs, this.#maxExcusedDelayMs());
       this.#dueAtMs.set(this.#world.byId.get(event.messageId)!, this.#world.time.nowMs + delayMs);
     }
+    // A message that is skipped or deferred as a duplicate may still have used the rate limit.
     if (type !== "handled" && type !== "tickSkipped" && type !== "deferred") return;
     const work = this.#world.byId.get(event.messageId)!;
     if (!work.mayBeSkipped || work.isCancelled) return;
@@ -77,24 +78,24 @@ export class Progress implements Rule {
 
   look(): void {
     const { time: { nowMs }, troubledUntilMs } = this.#world;
-    const previous = this.#unexcusedSinceMs;
+    const previousSinceMs = this.#unexcusedSinceMs;
     this.#unexcusedSinceMs = new Map();
-    // All waits restart after a fault, or while a worker may be isolating a message that crashes.
+    // Reset all waits during a fault, or while a worker may be isolating a message that crashes.
     if (nowMs < troubledUntilMs || this.#world.broker.hasSuspect) return;
     // Returns the length of the wait, and carries it over to the next check.
     const trackWait = (subject: Work | Item): number => {
-      const sinceMs = previous.get(subject) ?? nowMs;
+      const sinceMs = previousSinceMs.get(subject) ?? nowMs;
       this.#unexcusedSinceMs.set(subject, sinceMs);
       return nowMs - sinceMs;
     };
-    const view = new View(this.#world, this.#findLimitedTenants());
+    const snapshot = new View(this.#world, this.#findLimitedTenants());
     for (const work of this.#world.works) {
       if (nowMs < (this.#dueAtMs.get(work) ?? 0)) continue;
-      if (!view.mayStart(work) || trackWait(work) <= MAX_WAIT_MS) continue;
-      const detail = `${work} ${view.placeOf(work)}; ${view.idleWorkers}`;
+      if (!snapshot.mayStart(work) || trackWait(work) <= MAX_WAIT_MS) continue;
+      const detail = `${work} ${snapshot.placeOf(work)}; ${snapshot.idleWorkers}`;
       this.#world.broken("4 a message that may start does", detail);
     }
-    for (const item of view.blockingDuplicates()) {
+    for (const item of snapshot.blockingDuplicates()) {
       if (trackWait(item) <= CLAIM_LEASE_MS + CLAIM_DEFER_MS) continue;
       this.#world.broken("4 a duplicate steps aside", `${item.work} blocks ${item.unit}`);
     }
@@ -107,8 +108,8 @@ export class Progress implements Rule {
    */
   #maxExcusedDelayMs(): number {
     const { settings: { limits }, works } = this.#world;
-    const starts = 2 * works.length + MAX_DUPLICATES;
-    return Math.max(0, ...limits.map(({ max, perMs }) => Math.floor(starts / max) * perMs));
+    const maxStarts = 2 * works.length + MAX_DUPLICATES;
+    return Math.max(0, ...limits.map(({ max, perMs }) => Math.floor(maxStarts / max) * perMs));
   }
 
   /** Returns the tenants that a rate limit or a 429 may hold back now. */
@@ -116,10 +117,10 @@ export class Progress implements Rule {
     const { settings: { limits }, time: { nowMs }, keyPausedUntilMs, tenants } = this.#world;
     return [...tenants].filter((tenant) =>
       nowMs < (keyPausedUntilMs[tenant] ?? 0) || limits.some(({ max, perMs, isKeyed }) => {
-        const recent = this.#charges.filter((charge) =>
+        const recentCharges = this.#charges.filter((charge) =>
           charge.atMs > nowMs - perMs - LIMIT_SLACK_MS && (!isKeyed || charge.tenant === tenant)
         );
-        return recent.length >= max / 2;
+        return recentCharges.length >= max / 2;
       })
     );
   }
@@ -136,13 +137,13 @@ function isCompanionImpairedAt({ stores }: World, atMs: number): boolean {
   );
 }
 
-/** A snapshot of the broker and the workers, which decides whether a message could start now. */
+/** The state of the broker and the workers at one check. Decides whether a message could start. */
 class View {
   readonly #world: World;
   readonly #limitedTenants: readonly Tenant[];
   readonly #itemsByWork: Map<Work, Item[]>;
   /** The items that wait behind an earlier item of their ordering unit. */
-  readonly #behindInUnit: Set<Item> = new Set();
+  readonly #blockedItems: Set<Item> = new Set();
   /** True while jobs and timers wait for the companion, or for the backoff after its outage. */
   readonly #isCompanionImpaired: boolean;
   /** The workers with a free slot, and the subset that also has room to receive. */
@@ -155,10 +156,10 @@ class View {
     const { broker, time: { nowMs }, workers, settings } = this.#world = world;
     this.#limitedTenants = limitedTenants;
     this.#itemsByWork = Map.groupBy(broker.items, ({ work }) => work);
-    const units = new Set<string | undefined>();
+    const seenUnits = new Set<string | undefined>();
     for (const item of broker.items) {
-      if (item.unit !== undefined && units.has(item.unit)) this.#behindInUnit.add(item);
-      units.add(item.unit);
+      if (item.unit !== undefined && seenUnits.has(item.unit)) this.#blockedItems.add(item);
+      seenUnits.add(item.unit);
     }
     this.#isCompanionImpaired = isCompanionImpairedAt(world, nowMs);
     this.#freeWorkers = workers.filter((worker) =>
@@ -184,7 +185,6 @@ class View {
     return items.every((item) => this.#mayStartItem(item));
   }
 
-  /** Describes the workers that have a free slot. */
   get idleWorkers(): string {
     return this.#freeWorkers.map(({ name, busy, held }) =>
       `${name} runs ${busy} of its ${held.size}`
@@ -202,18 +202,18 @@ class View {
   /** Returns the duplicates of running messages that block others at a Kafka partition's head. */
   blockingDuplicates(): Item[] {
     if (this.#world.kind.unit !== "partition" || this.#isCompanionImpaired) return [];
-    const blocked = new Set([...this.#behindInUnit].map(({ unit }) => unit));
+    const blockedUnits = new Set([...this.#blockedItems].map(({ unit }) => unit));
     return [...this.#world.broker.items].filter((item) =>
       item.state === "taken" && item.work.running > 0 && !item.taken!.isRunning &&
-      blocked.has(item.unit) && !this.#limitedTenants.includes(item.work.tenant) &&
+      blockedUnits.has(item.unit) && !this.#limitedTenants.includes(item.work.tenant) &&
       this.#mayStartItem(item)
     );
   }
 
   #mayStartItem(item: Item): boolean {
-    if (this.#behindInUnit.has(item)) return false;
+    if (this.#blockedItems.has(item)) return false;
     const { state, taken } = item;
-    // A fair worker's _intake_ buffer stands in for the broker, but serves only that worker.
+    // A delivery in a fair worker's receive buffer is like a queued one, but only for that worker.
     if (state === "taken" && taken!.isInIntake) {
       return this.#receivers.includes(taken!.client) && !this.#isAtKeyCap(taken!.client, item);
     }
@@ -232,13 +232,13 @@ class View {
     return this.#hasReceiverFor(item.work);
   }
 
-  /** Counts jobs that wait for the companion in a slot, as they do beyond half the byte limit. */
+  /** Counts jobs that wait for the companion in a slot. Jobs past half the byte limit do so. */
   #countJobsInSlots({ held }: Client): number {
     if (!this.#isCompanionImpaired || !this.#world.has("large bodies")) return 0;
     const waiting = [...held.values()].filter(({ isRunning }) => !isRunning);
     let bytes = 0;
-    const beyond = waiting.filter(({ work }) => (bytes += work.bytes) > MAX_WAITING_BYTES / 2);
-    return Math.min(beyond.length, waiting.filter(({ work }) => work.isJob).length);
+    const overLimit = waiting.filter(({ work }) => (bytes += work.bytes) > MAX_WAITING_BYTES / 2);
+    return Math.min(overLimit.length, waiting.filter(({ work }) => work.isJob).length);
   }
 
   #hasReceiverFor(work: Work): boolean {
@@ -253,17 +253,17 @@ class View {
    * that many. Running deliveries may be later ones that overtook this one at a rate limit.
    */
   #isAtKeyCap({ held }: Client, subject: Pick<Taken, "work">): boolean {
-    let remaining = this.#world.settings.perKey?.perKey ?? Infinity;
-    if (remaining === Infinity) return false;
+    let freeKeySlots = this.#world.settings.perKey?.perKey ?? Infinity;
+    if (freeKeySlots === Infinity) return false;
     const running = [...held.values()].filter(({ work, isRunning }) =>
       isRunning && work.tenant === subject.work.tenant
     );
-    if (running.length >= remaining) return true;
+    if (running.length >= freeKeySlots) return true;
     for (const other of held.values()) {
       if (other === subject) break;
-      if (other.work.tenant === subject.work.tenant && !other.isInIntake) remaining--;
+      if (other.work.tenant === subject.work.tenant && !other.isInIntake) freeKeySlots--;
     }
-    return remaining <= 0;
+    return freeKeySlots <= 0;
   }
 
   /** Returns true if so many messages wait in the worker that it need not receive more. */
@@ -274,8 +274,8 @@ class View {
     if (waiting.reduce((sum, { work }) => sum + work.bytes, 0) >= MAX_WAITING_BYTES) return true;
     const inWindow = held.filter((taken) => !this.#waitsOutsideWindow(taken));
     // The option `prefetch` also counts a job that has only its last write left.
-    const counted = held.filter((taken) => inWindow.includes(taken) || isFinishing(taken.work));
-    if (counted.length >= (options.prefetch ?? Infinity)) return true;
+    const prefetched = held.filter((taken) => inWindow.includes(taken) || isFinishing(taken.work));
+    if (prefetched.length >= (options.prefetch ?? Infinity)) return true;
     const lookAhead = Math.max(
       perKey?.lookAhead ?? (limits.some(({ isKeyed }) => isKeyed) ? KEYED_LIMIT_LOOK_AHEAD : 0),
       kind.subscription?.lookAhead ?? 0,
@@ -285,7 +285,7 @@ class View {
     return blocked.filter((taken) => !this.#belongsInLine(taken)).length > lookAhead;
   }
 
-  /** Returns true if a fair worker could have moved this capped delivery to the line on receipt. */
+  /** Returns true if a fair worker could have moved the delivery, at its key's cap, to the line. */
   #belongsInLine(taken: Taken): boolean {
     const { client, delivery: { redelivered, crashes, counting }, passedOnAtMs } = taken;
     if (!client.isFair || client.hasMetFullLine || this.#isCompanionImpaired) return false;
@@ -295,16 +295,16 @@ class View {
     return this.#isAtKeyCap(client, taken);
   }
 
-  /** Returns true if the delivery waits for a claim or the companion, and so takes up no room. */
+  /** Returns true if it waits for a claim or the companion, and so uses no prefetch capacity. */
   #waitsOutsideWindow(taken: Taken): boolean {
     const { work, item, client, isRunning } = taken;
-    if (isRunning || this.#behindInUnit.has(item) || this.#isAtKeyCap(client, taken)) return false;
+    if (isRunning || this.#blockedItems.has(item) || this.#isAtKeyCap(client, taken)) return false;
     // A duplicate discovers the idempotency claim only once its rate limit lets it run.
     const waitsForClaim = work.running > 0 && !this.#limitedTenants.includes(work.tenant);
     return waitsForClaim || (work.isJob && this.#isCompanionImpaired);
   }
 
-  /** Returns true for an unordered delivery whose key is delayed only by its rate limit. */
+  /** Returns true if a timer could hold it: it is unordered, and delayed only by a key's limit. */
   #belongsInTimer({ work: { tenant }, client }: Taken): boolean {
     const { settings: { perKey, limits }, kind } = this.#world;
     const isOrdered = kind.unit !== undefined || perKey?.perKey === 1;
@@ -312,9 +312,9 @@ class View {
     if (!limits.some(({ isKeyed }) => isKeyed) || !this.#limitedTenants.includes(tenant)) {
       return false;
     }
-    const active = [...client.held.values()].filter(({ work }) =>
+    const activeForTenant = [...client.held.values()].filter(({ work }) =>
       work.tenant === tenant && (work.running > 0 || work.kind === "tick")
     );
-    return active.length < (perKey?.perKey ?? Infinity);
+    return activeForTenant.length < (perKey?.perKey ?? Infinity);
   }
 }

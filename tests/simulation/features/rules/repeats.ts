@@ -1,6 +1,6 @@
 /**
  * Rule 1: a message whose handler and middleware have succeeded never runs again, however the
- * stores fail. The only excuses are a crash, a lost lease, and a shutdown that times out.
+ * stores fail. The only exceptions are a crash, a lost lease, and a shutdown that times out.
  *
  * @module
  */
@@ -9,12 +9,13 @@ import type { Taken } from "../broker.ts";
 import type { Work } from "../work.ts";
 import type { Rule, World } from "../world.ts";
 
-/** Calling `consume` or reaching `maxHoldMs` would also excuse a repeat, but no run does so. */
+/** `consume` and `maxHoldMs` can also cause a repeat, but the simulation has no such case. */
 export class Repeats implements Rule {
   readonly #world: World;
   /** Per message, the deliveries whose handler returned, unless the middleware then failed. */
   readonly #successes: Map<Work, Set<Taken>> = new Map();
-  readonly #cutOff: Set<Taken> = new Set();
+  /** The deliveries that one of the three exceptions applies to. */
+  readonly #interruptedDeliveries: Set<Taken> = new Set();
 
   constructor(world: World) {
     this.#world = world;
@@ -32,21 +33,21 @@ export class Repeats implements Rule {
   }
 
   cutOff(taken: Taken): void {
-    this.#cutOff.add(taken);
+    this.#interruptedDeliveries.add(taken);
   }
 
   handlerBegins({ work, item }: Taken): void {
     const { stores } = this.#world;
-    // Only an idempotency record keeps a second copy (a twin) from running. A cancelled job gets no
-    // record, so a later message with its id runs.
+    // Only an idempotency record keeps a duplicate from running. A cancelled job gets no record,
+    // so a later message with its id runs.
     const hasRecord = this.#world.has("idempotent") && !stores.hasFailed("claims") &&
       !work.isCancelled;
-    for (const earlier of this.#successes.get(work) ?? []) {
-      if (this.#cutOff.has(earlier)) continue;
-      if (earlier.item !== item && work.hasTwin && !hasRecord) continue;
+    for (const success of this.#successes.get(work) ?? []) {
+      if (this.#interruptedDeliveries.has(success)) continue;
+      if (success.item !== item && work.hasTwin && !hasRecord) continue;
       this.#world.broken(
         "1 a success never runs again",
-        `${work} had succeeded in ${earlier.client.name}`,
+        `${work} had succeeded in ${success.client.name}`,
       );
     }
   }

@@ -9,20 +9,19 @@ import type { Taken } from "../broker.ts";
 import type { Client } from "../client.ts";
 import type { Rule, World } from "../world.ts";
 
-/** The option `stallAfterMs` when long jobs report progress. It is shorter than those jobs. */
+/** The workers' `stallAfterMs` when long jobs report progress. Those jobs run for longer. */
 export const STALL_AFTER_MS = 10_000;
 
 export class SignsOfLife implements Rule {
   readonly #world: World;
-  /** When each delivery last reported progress. */
-  readonly #progressAtMs: Map<Taken, number> = new Map();
+  readonly #lastProgressAtMs: Map<Taken, number> = new Map();
 
   constructor(world: World) {
     this.#world = world;
   }
 
   progressed(taken: Taken): void {
-    this.#progressAtMs.set(taken, this.#world.time.nowMs);
+    this.#lastProgressAtMs.set(taken, this.#world.time.nowMs);
   }
 
   event(client: Client, event: BabelQueueEvent): void {
@@ -30,7 +29,7 @@ export class SignsOfLife implements Rule {
     const world = this.#world;
     world.log.seen.add("stall behind silent handlers");
     for (const taken of client.held.values()) {
-      const lastProgressMs = this.#progressAtMs.get(taken) ?? -Infinity;
+      const lastProgressMs = this.#lastProgressAtMs.get(taken) ?? -Infinity;
       if (!taken.isRunning || world.time.nowMs - lastProgressMs >= STALL_AFTER_MS) continue;
       world.broken("9 progress is a sign of life", `${client.name} runs ${taken.work}`);
     }

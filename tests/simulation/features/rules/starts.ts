@@ -1,7 +1,7 @@
 /**
  * Rule 2: no period has more starts than its rate limit allows, and the limit is charged only for
- * handlers that run, except for duplicates. Charges are visible only for a shared limit, as the
- * _grants_ of its store. Without a store, wasted charges show up as waits that break rule 4.
+ * handlers that run, except for duplicates. Charges are visible only for a shared limit, whose
+ * store gives a _grant_ per start. Other wasted charges show up as long waits in `progress.ts`.
  *
  * @module
  */
@@ -22,40 +22,40 @@ export class Starts implements Rule {
   readonly #world: World;
   /** Recent start times per limit, split by worker unless it is shared, and by tenant if keyed. */
   readonly #startTimes: Map<string, number[]> = new Map();
-  /** The deliveries whose current run is not counted yet, and the point at which it will be. */
-  readonly #countsAt: Map<Taken, "userCode" | "handler"> = new Map();
+  /** For each delivery whose run has not been counted yet, the point that counts as its start. */
+  readonly #pendingStarts: Map<Taken, "userCode" | "handler"> = new Map();
   readonly #deliveries: Taken[] = [];
   /**
    * Counts the duplicates that waited for a claim and then got no start at the handler. Such a
    * duplicate requests a grant before its next run, and that run may not reach the handler.
    */
   #refusedAtHandler = 0;
-  /** Backlog messages that were requeued while a slow store may have been granting their start. */
+  /** How many messages a fair queue deferred while a slow store may have been granting a start. */
   #deferredWhileSlow = 0;
-  #grants = 0;
+  #grantCount = 0;
   #handlerRuns = 0;
-  /** The number of pauses. Each may keep a worker from using the grants that it was waiting for. */
-  #interruptions = 0;
+  /** Each pause may keep a worker from using the grants that it was waiting for. */
+  #pauseCount = 0;
 
   constructor(world: World) {
     this.#world = world;
   }
 
   runBegins(taken: Taken, metClaim: boolean): void {
-    if (!metClaim && this.#countsAt.get(taken) === "handler") this.#refusedAtHandler++;
-    this.#countsAt.set(taken, metClaim ? "handler" : "userCode");
+    if (!metClaim && this.#pendingStarts.get(taken) === "handler") this.#refusedAtHandler++;
+    this.#pendingStarts.set(taken, metClaim ? "handler" : "userCode");
   }
 
   middlewareBegins(taken: Taken): void {
-    if (this.#countsAt.get(taken) !== "userCode") return;
-    this.#countsAt.delete(taken);
+    if (this.#pendingStarts.get(taken) !== "userCode") return;
+    this.#pendingStarts.delete(taken);
     this.#recordStart(taken);
   }
 
   handlerBegins(taken: Taken): void {
     this.#handlerRuns++;
-    if (this.#countsAt.delete(taken)) this.#recordStart(taken);
-    if (this.#world.has("shared limit") && this.#handlerRuns > this.#grants) {
+    if (this.#pendingStarts.delete(taken)) this.#recordStart(taken);
+    if (this.#world.has("shared limit") && this.#handlerRuns > this.#grantCount) {
       this.#world.broken("2 a start has a grant", String(taken.work));
     }
   }
@@ -63,15 +63,15 @@ export class Starts implements Rule {
   #recordStart({ client, work }: Taken): void {
     const { settings, time: { nowMs } } = this.#world;
     for (const limit of settings.limits) {
-      const name = [limit.isShared ? "" : client.name, limit.name, limit.isKeyed ? work.tenant : ""]
+      const key = [limit.isShared ? "" : client.name, limit.name, limit.isKeyed ? work.tenant : ""]
         .join(" ").trim();
       const sinceMs = nowMs - limit.perMs + this.#maxLagMs(limit);
-      const times = [...this.#startTimes.get(name) ?? [], nowMs].filter((atMs) => atMs > sinceMs);
-      this.#startTimes.set(name, times);
+      const times = [...this.#startTimes.get(key) ?? [], nowMs].filter((atMs) => atMs > sinceMs);
+      this.#startTimes.set(key, times);
       if (times.length <= limit.max) continue;
       this.#world.broken(
         "2 starts keep to their limit",
-        `${name}: ${times.length} of ${limit.max}`,
+        `${key}: ${times.length} of ${limit.max}`,
       );
     }
   }
@@ -84,7 +84,7 @@ export class Starts implements Rule {
   }
 
   granted(count: number): void {
-    this.#grants += count;
+    this.#grantCount += count;
   }
 
   delivered(taken: Taken): void {
@@ -94,28 +94,28 @@ export class Starts implements Rule {
   event(_client: Client, event: BabelQueueEvent): void {
     const isKeyPause = event.type === "deferred" && event.error instanceof Error &&
       event.error.name === "RateLimitError";
-    if (event.type === "paused" || isKeyPause) this.#interruptions++;
+    if (event.type === "paused" || isKeyPause) this.#pauseCount++;
     const isSlow = this.#world.isFair && this.#world.stores.outageOf("limits")?.how === "slow";
     if (isSlow && event.type === "deferred") this.#deferredWhileSlow++;
   }
 
   end(): void {
     const { settings: { limits, concurrency, batchSize }, workers, stores } = this.#world;
-    // A second limit may refuse what the first has granted.
+    // Check only a single, shared limit, because a second limit may refuse what the first granted.
     if (limits.length !== 1 || !limits[0]!.isShared) return;
     const hasOutage = stores.hasFailed("companion") || stores.hasFailed("claims");
-    // Each such delivery may be charged once before it finds that it must wait, or need not run.
-    const mayWasteOne =
+    // A possible duplicate, or any delivery if a store failed, may get one grant and then not run.
+    const wastefulDeliveries =
       this.#deliveries.filter(({ work }) => work.mayBeSkipped || hasOutage).length;
-    // A worker may waste one round of grants when it exits, and one before it sees a cancelled job.
-    const rounds = this.#interruptions + workers.length * (this.#world.has("cancel") ? 2 : 1);
-    const allowed = mayWasteOne + this.#refusedAtHandler + this.#deferredWhileSlow +
-      rounds * concurrency * batchSize;
-    const unused = this.#grants - this.#handlerRuns;
-    if (unused <= allowed) return;
+    // A worker may waste a round of grants at a pause, at exit, and before it sees a cancellation.
+    const wastedRounds = this.#pauseCount + workers.length * (this.#world.has("cancel") ? 2 : 1);
+    const maxUnusedGrants = wastefulDeliveries + this.#refusedAtHandler + this.#deferredWhileSlow +
+      wastedRounds * concurrency * batchSize;
+    const unusedGrants = this.#grantCount - this.#handlerRuns;
+    if (unusedGrants <= maxUnusedGrants) return;
     this.#world.broken(
       "2 only a handler pays",
-      `${unused} grants had no handler, ${allowed} are excused`,
+      `${unusedGrants} grants had no handler, ${maxUnusedGrants} are excused`,
     );
   }
 }

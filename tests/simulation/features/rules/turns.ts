@@ -1,7 +1,7 @@
 /**
  * Rule 8: while the companion store is up and every worker has the option `fair`, a message of the
- * small tenant does not wait for another tenant's backlog. Fair workers _sweep_ a backlog from the
- * broker into the _line_, a list in the companion from which the tenants take turns.
+ * lightly loaded tenant "small" does not wait for another tenant's backlog. Fair workers _sweep_ a
+ * backlog from the broker into the _line_, a list in the companion where the tenants take turns.
  *
  * @module
  */
@@ -18,7 +18,7 @@ const SWEEP_MS = 3_000;
 /** Within this time, the workers notice that an outage is over. */
 const OUTAGE_GRACE_MS = 8_000;
 /** How many messages of one key may wait in a worker with `perKey`. */
-const KEY_BUFFER = 20;
+const MAX_WAITING_PER_KEY = 20;
 
 /** The wait of one message of the small tenant. */
 interface Wait {
@@ -31,9 +31,9 @@ interface Wait {
 /** Counts the first runs that overtake a small tenant's message, once it has waited `SWEEP_MS`. */
 export class Turns implements Rule {
   readonly #world: World;
-  /** The messages that have started, or that count as having had their turn. */
-  readonly #started: Set<Work> = new Set();
-  /** When each message first returned from the line. That was its turn, even if it moves again. */
+  /** The messages that have started, or that are exempt from the rule. */
+  readonly #hadTurn: Set<Work> = new Set();
+  /** When each message first came back from the line. That is its turn, even if swept again. */
   readonly #releasedAtMs: Map<Work, number> = new Map();
   #waits: Map<Work, Wait> = new Map();
   /** True once the line was full, which lets messages run in the broker's order. */
@@ -49,7 +49,7 @@ export class Turns implements Rule {
     // waits for the turn that the limit gave it, so it is exempt from this rule.
     if (event.type !== "deferred" || !this.#world.stores.hasFailed("companion")) return;
     const work = this.#world.byId.get(event.messageId)!;
-    if (work.tenant === "small") this.#started.add(work);
+    if (work.tenant === "small") this.#hadTurn.add(work);
   }
 
   delivered({ work }: Taken): void {
@@ -68,7 +68,7 @@ export class Turns implements Rule {
       ? []
       : works.filter((work) =>
         work.tenant === "small" && work.hasArrived && !work.hasEnded && !work.isCancelled &&
-        !work.isUnknown && !work.mayBeSkipped && !prefetched.has(work) && !this.#started.has(work)
+        !work.isUnknown && !work.mayBeSkipped && !prefetched.has(work) && !this.#hadTurn.has(work)
       );
     const newWait = (): Wait => ({
       sinceMs: nowMs,
@@ -80,27 +80,28 @@ export class Turns implements Rule {
 
   handlerBegins({ work, item, passedOnAtMs = 0 }: Taken): void {
     const world = this.#world;
-    const isFirstRun = !this.#started.has(work) && item.deliveries === 1;
-    this.#started.add(work);
+    const isFirstRun = !this.#hadTurn.has(work) && item.deliveries === 1;
+    this.#hadTurn.add(work);
     if (this.#waits.delete(work) || work.tenant === "small" || !isFirstRun) return;
     for (const [smallWork, wait] of this.#waits) {
+      // A message that was never in the line got its turn when it left the worker's receive buffer.
       const turnAtMs = this.#releasedAtMs.get(work) ?? passedOnAtMs;
       if (turnAtMs < wait.sinceMs + SWEEP_MS) continue;
-      const count = (wait.passed.get(work.tenant) ?? 0) + 1;
-      wait.passed.set(work.tenant, count);
-      if (count > wait.mayPass) {
+      const overtakes = (wait.passed.get(work.tenant) ?? 0) + 1;
+      wait.passed.set(work.tenant, overtakes);
+      if (overtakes > wait.mayPass) {
         world.broken("8 the keys take turns", `${smallWork} is passed by ${work}`);
       }
     }
   }
 
-  /** Allows for what the workers already hold, and one turn per message of the small tenant. */
+  /** Returns the limit per tenant: what the workers may hold, plus a turn per "small" message. */
   #allowedOvertakes(): number {
     const { settings: { concurrency, batchSize, perKey, options }, workers, works } = this.#world;
     const window = Math.max(2 * concurrency * batchSize, options.prefetch ?? 0);
     const turns = works.filter(({ tenant, hasEnded }) => tenant === "small" && !hasEnded).length;
     const duplicates = this.#world.has("duplicates") ? turns + MAX_DUPLICATES : 0;
-    const perWorker = window + turns + duplicates + (perKey ? KEY_BUFFER : 0);
+    const perWorker = window + turns + duplicates + (perKey ? MAX_WAITING_PER_KEY : 0);
     return perWorker * workers.filter(({ isWorking }) => isWorking).length;
   }
 

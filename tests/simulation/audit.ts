@@ -2,8 +2,9 @@
  * Checks the state of a simulated process while it is idle, when a _run_ (a call of `run`,
  * `consume` or `consumeFrom`) finishes, and after its client has closed. Violations go to the log.
  *
- * `process.flow` is set if the simulation includes flow control, such as pauses and rate limits. A
- * _step_ is one event in virtual time. The worker may not yet have seen what this step delivered.
+ * `process.flow` is set if the simulation includes flow control, such as pauses and rate limits.
+ * A _step_ is one event in virtual time. The worker may not yet have seen the deliveries of the
+ * current step, so the checks for active (unsettled and still leased) deliveries may skip them.
  *
  * @module
  */
@@ -33,11 +34,12 @@ export function checkRunEnded(process: Process, run: Run): void {
   );
   for (const subscription of runSubscriptions) subscription.endedAtMs = time.nowMs;
   const deliveries = runSubscriptions.flatMap((subscription) => subscription.delivered);
-  // A message that was requeued without starting does not count towards `maxMessages`.
+  // Three kinds of delivery do not count towards `maxMessages`: a surplus one (beyond its receive's
+  // `max` or timeout), one that never started under flow control, and one that was handed back.
   const consumedCount =
-    deliveries.filter(({ surplus, handler, settles: [first] }) =>
+    deliveries.filter(({ surplus, handler, settles: [firstSettle] }) =>
       !surplus && (handler || !process.flow) &&
-      !["return", "leave"].includes(first?.settlement.kind ?? "")
+      !["return", "leave"].includes(firstSettle?.settlement.kind ?? "")
     ).length;
   if (consumedCount > run.maxMessages) {
     log.broken("consume keeps its maximum", `${name}: ${consumedCount} of ${run.maxMessages}`);
@@ -66,9 +68,9 @@ export function checkIdleWorkers(process: Process): void {
   for (const health of process.client.health().queues) {
     if (health.state === "working") checkFreeSlotsAreRequested(process, health);
     if (health.state === "stopping") checkNoLocalDelays(process, health);
-    checkNoneForgotten(process, health);
-    const latest = process.flow && currentSubscriptions(process, health.queue).at(-1);
-    if (latest && health.state !== "stopping") checkRest(process, latest, health);
+    checkNoDeliveryForgotten(process, health);
+    const newest = process.flow && currentSubscriptions(process, health.queue).at(-1);
+    if (newest && health.state !== "stopping") checkRest(process, newest, health);
   }
 }
 
@@ -86,20 +88,22 @@ function checkFreeSlotsAreRequested(process: Process, health: QueueHealth): void
   if (process.flow && simulated.plan.flow!.limits.length > 0) return;
   const subscriptions = currentSubscriptions(process, queue);
   // After a suspect (a message that may have crashed a worker), the worker raises the number of
-  // messages that it holds only gradually. And after it stops receiving to requeue messages, the
-  // requeues must reach the broker before the next receive.
-  const hadSuspect = subscriptions.some(({ delivered }) => delivered.some((one) => one.isMarked));
+  // messages that it holds only gradually, so it may leave slots unused.
+  const hadSuspect = subscriptions.some(({ delivered }) =>
+    delivered.some((record) => record.isMarked)
+  );
+  // If the worker stopped receiving to requeue messages, the requeues must reach the broker first.
   const isRequeueing = subscriptions.at(-1)?.options.receiving.aborted &&
     (settling > 0 || subscriptions.some(isBusy));
   if (isRequeueing || (hadSuspect && inFlight + settling > 0)) return;
-  // The worker may requeue a suspect and stop receiving, either in the client's first 5 s (checked
-  // here with a margin of 250 ms) or while another queue runs its own suspects.
-  const hasRequeued = subscriptions.at(-1)?.receives.size === 0;
+  // The worker may requeue a suspect and stop receiving, either in the client's 5 s startup period
+  // (checked here with a margin of 250 ms) or while another queue runs its own suspects.
+  const hasNoPendingReceive = subscriptions.at(-1)?.receives.size === 0;
   const isClientNew = simulated.time.nowMs < process.bornAtMs + 5_000 + 250;
   const hadSuspectElsewhere = process.transport.subscriptions.some((other) =>
     other.queue !== queue && other.delivered.some(({ isMarked }) => isMarked)
   );
-  if (hadSuspect && hasRequeued && (isClientNew || hadSuspectElsewhere)) return;
+  if (hadSuspect && hasNoPendingReceive && (isClientNew || hadSuspectElsewhere)) return;
   // Each pending settle beyond the first `prefetch` takes up a handler slot.
   const freeSlots = Math.min(concurrency, concurrency + prefetch - settling) - inFlight;
   // The worker may yield to the event loop before it receives.
@@ -117,10 +121,10 @@ function checkFreeSlotsAreRequested(process: Process, health: QueueHealth): void
 /** Returns true if a subscription is open, or has a pending receive or an active delivery. */
 function isBusy({ receives, closed, delivered, host }: SimSubscription): boolean {
   return receives.size > 0 || !closed ||
-    delivered.some((one) => one.isActive(host.simulated.time.nowMs));
+    delivered.some((record) => record.isActive(host.simulated.time.nowMs));
 }
 
-/** Checks that a stopping worker has cancelled its local delays (waits before a settle). */
+/** Checks that a stopping worker no longer keeps any message in memory to wait out a delay. */
 function checkNoLocalDelays(
   { name, simulated }: Process,
   { queue, delayedLocally }: QueueHealth,
@@ -134,7 +138,7 @@ function checkNoLocalDelays(
 }
 
 /** Checks that the worker's health accounts for every delivery that it has yet to settle. */
-function checkNoneForgotten(
+function checkNoDeliveryForgotten(
   process: Process,
   { queue, inFlight, delayedLocally }: QueueHealth,
 ): void {
@@ -143,7 +147,7 @@ function checkNoneForgotten(
   if ([...runs].some(({ call }) => call.bounds.some(({ reached }) => reached))) return;
   const activeCount = currentSubscriptions(process, queue)
     .flatMap((subscription) => subscription.delivered)
-    .filter((one) => one.isActive(time.nowMs) && one.deliveredInStep < time.steps).length;
+    .filter((record) => record.isActive(time.nowMs) && record.deliveredInStep < time.steps).length;
   const reportedCount = inFlight + delayedLocally;
   if (activeCount > reportedCount) {
     log.broken(
@@ -159,11 +163,11 @@ export function checkConsumeCounts(
   counts: ConsumeResult,
 ): void {
   for (const [type, count] of Object.entries(counts)) {
-    const emitted = events.get(type) ?? 0;
-    if (emitted === count) continue;
+    const emittedCount = events.get(type) ?? 0;
+    if (emittedCount === count) continue;
     simulated.log.broken(
       "consume counts what was emitted",
-      `${name}: ${type} ${count}, emitted ${emitted}`,
+      `${name}: ${type} ${count}, emitted ${emittedCount}`,
     );
   }
 }
@@ -174,8 +178,8 @@ export function checkCleanClose(process: Process): void {
   const { log } = simulated;
   if (clock.sleeping > 0) log.broken("no timer after close", `${name}: ${clock.sleeping}`);
   for (const { label } of calls.open) log.broken("no promise after close", `${name}: ${label}`);
-  const listeners = signals.reduce((sum, signal) => sum + signal.listeners, 0);
-  if (listeners > 0) log.broken("no listener after close", `${name}: ${listeners}`);
+  const listenerCount = signals.reduce((sum, signal) => sum + signal.listeners, 0);
+  if (listenerCount > 0) log.broken("no listener after close", `${name}: ${listenerCount}`);
   process.publisher.afterClose(simulated.plan.queues[0]!);
   const { state, queues } = client.health();
   if (state !== "closed" || queues.length > 0) {
@@ -216,20 +220,20 @@ const END_EVENTS: readonly string[] = [
  */
 export function checkEndEvents(process: Process): void {
   const { events, unfinished, transport, name, simulated } = process;
-  const emitted = END_EVENTS.reduce((sum, type) => sum + (events.get(type) ?? 0), 0);
-  const ranges = transport.subscriptions.flatMap((subscription) =>
-    subscription.delivered.map(expectedEnds)
+  const emittedCount = END_EVENTS.reduce((sum, type) => sum + (events.get(type) ?? 0), 0);
+  const expectedRanges = transport.subscriptions.flatMap((subscription) =>
+    subscription.delivered.map(expectedEndEventRange)
   );
-  const least = ranges.reduce((sum, { least }) => sum + least, 0);
-  const most = ranges.reduce((sum, { most }) => sum + most, 0);
-  const detail = `${name}: ${emitted} emitted, ${unfinished} unfinished, of ${least} to ${most}`;
-  if (emitted > most) simulated.log.broken("an end is emitted once", detail);
-  if (emitted + unfinished < least) simulated.log.broken("every end is emitted", detail);
+  const min = expectedRanges.reduce((sum, { least }) => sum + least, 0);
+  const max = expectedRanges.reduce((sum, { most }) => sum + most, 0);
+  const detail = `${name}: ${emittedCount} emitted, ${unfinished} unfinished, of ${min} to ${max}`;
+  if (emittedCount > max) simulated.log.broken("an end is emitted once", detail);
+  if (emittedCount + unfinished < min) simulated.log.broken("every end is emitted", detail);
 }
 
 /** Returns the minimum and maximum number of `END_EVENTS` that a delivery may have emitted. */
-function expectedEnds(delivered: Delivered): { least: number; most: number } {
-  // A delivery that arrives after its run has finished is requeued without an event.
+function expectedEndEventRange(delivered: Delivered): { least: number; most: number } {
+  // A delivery that arrives after its run has finished may be requeued without an event.
   if (delivered.late) return { least: 0, most: 1 };
   const lastSettle = delivered.settles.at(-1);
   // Requeueing a message also takes back the later messages of its ordering unit (such as a

@@ -22,7 +22,7 @@ export interface Stored {
   readonly message: Message;
   readonly queue: string;
   readonly headers: Readonly<Record<string, string>>;
-  /** True if the broker's metadata carries a schema version that the library does not support. */
+  /** True if its broker metadata (not its body) has a schema version that the library rejects. */
   readonly gated: boolean;
   body: Uint8Array;
   /** The delivery count. Only some brokers report it to the worker. */
@@ -31,14 +31,15 @@ export interface Stored {
   crashes: number;
   /** Its sort key in the queue. The lowest is delivered first. */
   place: number;
-  /** The attempt count in a copy's header, reported as `Counting.replaces`. */
+  /** The attempt count in a retry's header, which overrides the body's (`Counting.replaces`). */
   header: number | undefined;
-  /** The attempt count stored outside the body, reported as `Counting.beside`. */
+  /** The attempt count kept outside the body, for when the body has none (`Counting.beside`). */
   beside: number | undefined;
-  /** The attempt count as of the last delivery or retry. The rules check that it never falls. */
+  /** The attempt count as of the last delivery or retry. `rules.ts` checks that it never falls. */
   counted: number;
+  /** `taken` means delivered but not yet settled. `gone` means that it is not in the broker. */
   state: "ready" | "delayed" | "taken" | "gone";
-  /** Set while the state is `taken`. `leasedTo` changes with every delivery. */
+  /** The subscription and the delivery that hold the message. Null unless the state is `taken`. */
   owner: Owner | null;
   leasedTo: Delivery | null;
   /** Fires when the lease expires (in the state `taken`) or the delay is over (`delayed`). */
@@ -48,7 +49,7 @@ export interface Stored {
 /** Faults may duplicate one message at most this many times. More would only add noise. */
 export const MAX_TWINS = 3;
 
-/** Creates an item for `Broker.put`. Until it is put, its state is `gone`. */
+/** Creates a message to pass to `Broker.put`. Until then, its state is `gone`. */
 export function stored(
   message: Message,
   queue: string,
@@ -87,7 +88,7 @@ export class Broker {
   readonly #readyByQueue: Map<string, Stored[]> = new Map();
   readonly #items: Set<Stored> = new Set();
   readonly #readyListeners: Set<() => void> = new Set();
-  #lastPlace = 0;
+  #lastSortKey = 0;
 
   constructor(plan: BrokerPlan, time: Time, log: Log) {
     this.plan = plan;
@@ -155,7 +156,7 @@ export class Broker {
   /** Requeues all the messages that `owner` holds, as after a crash. */
   giveBackOf(owner: Owner): void {
     for (const item of [...this.#items].reverse()) {
-      if (item.state === "taken" && item.owner === owner) this.#recover(item);
+      if (item.state === "taken" && item.owner === owner) this.#requeueUnsettled(item);
     }
   }
 
@@ -163,7 +164,7 @@ export class Broker {
    * Requeues a message that was never settled. If the broker counts deliveries in the body, as the
    * Redis layout `zset` does, this uses an attempt. Contract: R47.
    */
-  #recover(item: Stored): void {
+  #requeueUnsettled(item: Stored): void {
     if (this.plan.counting === "body") item.body = incrementAttempts(item.body);
     item.crashes++;
     this.giveBack(item);
@@ -182,11 +183,11 @@ export class Broker {
     item.timer = this.#time.at(this.plan.leaseMs * this.plan.leaseDrift, () => {
       this.#log.step("broker", `lease of #${item.message.serial} ends`);
       if (item.leasedTo) item.owner?.leaseEnds(item.leasedTo);
-      this.#recover(item);
+      this.#requeueUnsettled(item);
     });
   }
 
-  #enqueue(item: Stored, delayMs: number, keepsPlace: boolean): void {
+  #enqueue(item: Stored, delayMs: number, keepsPosition: boolean): void {
     this.#clearOwnerAndTimer(item);
     if (delayMs > 0) {
       item.state = "delayed";
@@ -194,10 +195,10 @@ export class Broker {
       return;
     }
     item.state = "ready";
-    let queue = this.#readyByQueue.get(item.queue);
-    if (queue === undefined) this.#readyByQueue.set(item.queue, queue = []);
-    if (!keepsPlace) item.place = ++this.#lastPlace;
-    queue.splice(queue.findLastIndex(({ place }) => place < item.place) + 1, 0, item);
+    let readyItems = this.#readyByQueue.get(item.queue);
+    if (readyItems === undefined) this.#readyByQueue.set(item.queue, readyItems = []);
+    if (!keepsPosition) item.place = ++this.#lastSortKey;
+    readyItems.splice(readyItems.findLastIndex(({ place }) => place < item.place) + 1, 0, item);
     const listeners = [...this.#readyListeners];
     this.#readyListeners.clear();
     for (const wake of listeners) wake();

@@ -11,7 +11,7 @@ import type { SimulatedBroker } from "./simulated_broker.ts";
 const HUNG_AFTER_MS = 10_000;
 
 /** How many consecutive timers a call may depend on. Each may fire up to `plan.lagMs` late. */
-const LATE_TIMERS = 2;
+const MAX_CHAINED_TIMERS = 2;
 
 /** A deadline in virtual time. */
 export class Bound {
@@ -19,10 +19,10 @@ export class Bound {
   readonly #blockedMsAtStart: number;
   readonly #deadlineMs: number;
 
-  constructor(simulated: SimulatedBroker, ms: number) {
+  constructor(simulated: SimulatedBroker, timeoutMs: number) {
     this.#simulated = simulated;
     this.#blockedMsAtStart = simulated.time.blockedMs;
-    this.#deadlineMs = simulated.time.nowMs + ms;
+    this.#deadlineMs = simulated.time.nowMs + timeoutMs;
   }
 
   /** True once the deadline has passed, with no allowance for blocking or late timers. */
@@ -30,10 +30,10 @@ export class Bound {
     return this.#simulated.time.nowMs >= this.#deadlineMs;
   }
 
-  /** The time past the deadline, minus event-loop blocking and timer lag. Above 0 is a miss. */
+  /** How far the deadline is overrun, excusing event-loop blocks and timer lag. Above 0: missed. */
   get overMs(): number {
     const { nowMs, blockedMs } = this.#simulated.time;
-    const timerLagMs = LATE_TIMERS * this.#simulated.plan.lagMs;
+    const timerLagMs = MAX_CHAINED_TIMERS * this.#simulated.plan.lagMs;
     return nowMs - this.#deadlineMs - (blockedMs - this.#blockedMsAtStart) - timerLagMs;
   }
 }
@@ -49,7 +49,7 @@ export interface OpenCall {
 export class Calls {
   readonly #simulated: SimulatedBroker;
   readonly #name: string;
-  readonly #open: Set<OpenCall> = new Set();
+  readonly #pendingCalls: Set<OpenCall> = new Set();
   #isKilled = false;
 
   constructor(simulated: SimulatedBroker, name: string) {
@@ -59,7 +59,7 @@ export class Calls {
 
   /** A snapshot of the pending calls. */
   get open(): readonly OpenCall[] {
-    return [...this.#open];
+    return [...this.#pendingCalls];
   }
 
   /**
@@ -73,12 +73,12 @@ export class Calls {
     onFinished?: (error: unknown) => void,
   ): OpenCall {
     const call: OpenCall = { label, bounds: [] };
-    this.#open.add(call);
+    this.#pendingCalls.add(call);
     this.#simulated.log.step(this.#name, label);
     if (timeoutMs !== null) this.limit(call, timeoutMs);
     const finish = (outcome: string, error: unknown): void => {
       if (this.#isKilled) return;
-      this.#open.delete(call);
+      this.#pendingCalls.delete(call);
       this.#simulated.log.step(this.#name, `${label} ${outcome}`);
       const overMs = Math.max(...call.bounds.map((bound) => bound.overMs));
       if (overMs > 0) {
@@ -100,7 +100,7 @@ export class Calls {
     const bound = new Bound(this.#simulated, ms);
     call.bounds.push(bound);
     this.#simulated.time.at(ms + HUNG_AFTER_MS, () => {
-      if (this.#isKilled || !this.#open.has(call)) return;
+      if (this.#isKilled || !this.#pendingCalls.has(call)) return;
       if (bound.overMs > 0) this.#logViolation("calls end", `${call.label} has not ended`);
     });
   }
@@ -108,7 +108,7 @@ export class Calls {
   /** Stops checking calls, because the process was killed. */
   forget(): void {
     this.#isKilled = true;
-    this.#open.clear();
+    this.#pendingCalls.clear();
   }
 
   #logViolation(rule: string, detail: string): void {

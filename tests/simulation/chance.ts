@@ -31,7 +31,6 @@ export class Chance {
     return min + Math.floor(this.next() * (max - min + 1));
   }
 
-  /** Returns a random element of the list. */
   pick<T>(list: readonly T[]): T {
     return list[Math.floor(this.next() * list.length)]!;
   }

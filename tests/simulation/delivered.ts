@@ -7,6 +7,7 @@
  * - A _suspect_ is a message that may have crashed a worker. The crash-related getters mirror
  *   `runtime/isolation/verdict.ts`.
  * - A _probe_ is the trial message that tests an open circuit breaker.
+ * - A _settle_ is the call that tells the broker a delivery's outcome, such as an ack or a retry.
  *
  * @module
  */
@@ -34,7 +35,7 @@ export interface SettleCall {
   readonly unclear: boolean;
   /** True if the worker settled as soon as the work was over, without a delay. */
   readonly prompt: boolean;
-  /** `none` while the call is pending. `answeredAtMs` is then NaN. */
+  /** The result of the call. While the call is pending, it is `none` and `answeredAtMs` is NaN. */
   answer: "none" | "settled" | "expired" | "write failed" | "failed";
   answeredAtMs: number;
 }
@@ -46,7 +47,7 @@ export interface HandlerCall {
   state: "running" | "returned" | "threw";
   /** True if it threw a `NonRetriableError`. */
   final: boolean;
-  /** NaN and -1 while the handler is running. */
+  /** The time and the step at which the handler finished. NaN and -1 while it is running. */
   endedAtMs: number;
   endedInStep: number;
   /** True if it threw a `DependencyError`. The message may then wait in the worker to run again. */
@@ -59,9 +60,9 @@ export interface HandlerCall {
   wasProbe?: boolean;
   /** True if it started as a probe, and the circuit is still open. */
   probe?: boolean;
-  /** Identifies the call that a plugin passed this message on to. A batch shares one value. */
+  /** Identifies the handler call that a plugin passed the message on to. A batch shares one. */
   inCall?: object;
-  /** True if that call threw for a batch of several, so this message may be rerun on its own. */
+  /** True if that call threw for a batch of several, so this message may be run again alone. */
   batchThrew?: boolean;
 }
 
@@ -75,9 +76,9 @@ export function isDeadLetterOff({ onUnknownUrn, deadLetter }: BabelQueueOptions)
 export class Delivered {
   readonly delivery: Delivery;
   readonly item: Stored;
-  /** The message's kind, with `bare` (no attempt count) resolved as this worker must treat it. */
+  /** The message's kind, except that `bare` (no attempt count) becomes `poison` or `foreign`. */
   readonly kind: Exclude<MessageKind, "bare">;
-  /** The number of earlier deliveries, as the worker must compute it. */
+  /** The number of earlier deliveries, as the worker must compute it from the body and metadata. */
   readonly reconciled: number;
   /** When the worker believes that the lease expires, in virtual time. Infinity without a lease. */
   untilMs: number = Infinity;
@@ -92,8 +93,8 @@ export class Delivered {
   /** True once it is settled or lost, as far as the transport is concerned. */
   done = false;
   /**
-   * True if an extension's reply came at or after `untilMs`. Whether the worker accepts the reply
-   * depends on whether its own expiry timer has fired yet.
+   * True if the reply to a lease extension came at or after `untilMs`. The worker then keeps the
+   * lease only if its own expiry timer has not fired yet.
    */
   doubtful = false;
   /** The step in which the worker received it, or -1 until then. */
@@ -132,12 +133,14 @@ export class Delivered {
     this.reconciled = reconcile(isReadable ? attemptsOf(delivery.body) : null, delivery.counting);
   }
 
-  /** True if it is blamed for crashing workers, so that no handler may run for it. */
+  /** True if the worker must blame it for crashes, and fail it (`never_settled`) without a run. */
   get neverSettled(): boolean {
     if (this.kind === "poison" || this.kind === "gated") return false;
     const { crashes = 0 } = this.delivery;
     // `crashes` is 1 for all crashes shared with other messages, plus 1 for each crash alone.
+    // Shared crashes also raise a count in the body, but must not get the message blamed.
     const hasOnlySharedCrashes = this.#brokerCount === "body" && crashes === 1;
+    // The worker needs at least 3 crashes to blame a message, even if `maxAttempts` is lower.
     return (this.#crashEvidenceCount > this.#maxAttempts && !hasOnlySharedCrashes) ||
       (this.#keepsDeadLetters && crashes >= Math.max(3, this.#maxAttempts));
   }
@@ -166,7 +169,7 @@ export class Delivered {
     return this.isSuspect && this.delivery.crashes === 1 && !this.isAnnounced;
   }
 
-  /** True once the worker has called the transport's `runsAlone` for it. */
+  /** True once the worker has told the transport, with `runsAlone`, that it will run it alone. */
   isAnnounced = false;
 
   /** True if one more crash cannot dead-letter this suspect, so a long job may run alongside it. */
@@ -185,7 +188,7 @@ export class Delivered {
     }[this.#brokerCount];
   }
 
-  /** Returns true if its last call was rate-limited or was a failed probe, so it may run again. */
+  /** Returns true if its last handler call was rate-limited or a failed probe, so it may rerun. */
   wasTurnedAway(nowMs: number): boolean {
     const { handler } = this;
     if (!handler?.wasProbe) return handler?.met429 === true;
@@ -212,7 +215,7 @@ export class Delivered {
     return state === "running" && nowMs < startedAtMs + timeoutMs;
   }
 
-  /** True if it waits for its handler to start, either at first or after a `DependencyError`. */
+  /** True if it awaits a handler call: its first, or the next one after a `DependencyError`. */
   get waits(): boolean {
     const { handler } = this;
     if (handler === null) return this.dispatchable;

@@ -18,7 +18,7 @@ export function writes(settlement: Settlement, plan: BrokerPlan): boolean {
   return plan.copies && (settlement.kind === "retry" || settlement.kind === "release");
 }
 
-/** Applies a settlement. `write only` simulates a fault: the write succeeds, the original stays. */
+/** Applies a settlement. `write only` is a fault: the write succeeds, but the original stays. */
 export function applySettlement(
   broker: Broker,
   delivered: Delivered,
@@ -28,7 +28,7 @@ export function applySettlement(
   const { item } = delivered;
   const { message, queue, headers, gated } = item;
   const { counting, copies, marks, returnCounts, returnsToEnd } = broker.plan;
-  // A message that is released with no delay would loop forever while hardly any time passes.
+  // Delay a release by at least 50 ms, or its message could loop while hardly any time passes.
   const releaseDelayMs = settlement.kind === "release" ? Math.max(50, settlement.delayMs) : 0;
   switch (settlement.kind) {
     case "ack":
@@ -36,8 +36,8 @@ export function applySettlement(
     case "retry":
       if (copies) {
         const { attempts } = settlement;
-        const header = counting === "replaces" ? { header: attempts } : {};
-        const fields = { headers, gated, beside: attempts, counted: attempts, ...header };
+        const headerField = counting === "replaces" ? { header: attempts } : {};
+        const fields = { headers, gated, beside: attempts, counted: attempts, ...headerField };
         broker.put(stored(message, queue, settlement.body.slice(), fields), settlement.delayMs);
         if (extent === "all") broker.remove(item);
         return;
@@ -64,8 +64,9 @@ export function applySettlement(
       }
       return broker.putAgain(item, releaseDelayMs);
     case "return":
-      // On a quorum queue (`marks`), a requeue counts until the transport republishes the message,
-      // which resets the count. Elsewhere, undo this delivery's count unless requeues count.
+      // On a quorum queue (`marks`), a requeue raises the delivery count. At a threshold, the
+      // transport republishes the message instead, which resets the count. On other brokers, undo
+      // this delivery's count, unless the plan says that requeues count.
       if (marks && mustReturnAsCopy(item.delivered - 1, marks)) item.delivered = 0;
       else if (!marks && !returnCounts) item.delivered--;
       if (returnsToEnd && !(settlement.unstarted && delivered.mayKeepPlace)) {
@@ -75,6 +76,7 @@ export function applySettlement(
     case "leave":
       return;
     case "deadLetter":
+      // Count the dead letter only if it still identifies its message, so a bad one counts as lost.
       if (serialOf(settlement.record) === message.serial) message.records++;
       broker.put(stored(message, settlement.queue, settlement.record, { gated }), 0);
       if (extent === "all") broker.remove(item);

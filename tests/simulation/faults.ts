@@ -8,7 +8,14 @@
 import type { Chance } from "./chance.ts";
 import type { Log } from "./log.ts";
 
-/** Everything that can go wrong during an `await`, or between two of them. */
+/**
+ * The faults that any history may have. Most are named after the call that fails, and how:
+ *
+ * - `throws` fails synchronously, `rejects` asynchronously, and `fatal` with a fatal error.
+ * - `hangs` gets no reply, and `late` gets a delayed one.
+ * - `before` and `after` say whether the call took effect at the broker before it went wrong.
+ * - A handler that is `deaf` ignores its abort signal, and an `odd` one throws a non-`Error`.
+ */
 export const FAULTS = [
   "open throws",
   "open rejects",
@@ -90,14 +97,13 @@ export const FLOW_FAULTS = [
   "work is pushed",
 ] as const;
 
-/** One thing that can go wrong. */
 export type Fault = typeof FAULTS[number] | typeof FLOW_FAULTS[number];
 
-/** Choices for `drawFaults`: -1 means "just a few faults". Four of them make up half the draws. */
-const JUST_A_FEW: readonly number[] = [-1, -1, -1, -1];
+/** Makes `drawFaults` enable just one to four faults. These entries are half of its choices. */
+const FEW_FAULTS_SENTINELS: readonly number[] = [-1, -1, -1, -1];
 
 /** Each of these faults ends a whole `run` or `consume` call, so they are kept rare. */
-const STOPPING_FAULTS: ReadonlySet<Fault> = new Set<Fault>([
+const RUN_ENDING_FAULTS: ReadonlySet<Fault> = new Set<Fault>([
   "open fatal",
   "subscribe fatal",
   "receive fatal",
@@ -112,33 +118,33 @@ const STOPPING_FAULTS: ReadonlySet<Fault> = new Set<Fault>([
  */
 export class Faults {
   readonly #chance: Chance;
-  readonly #rates: Map<Fault, number> = new Map();
+  readonly #probabilities: Map<Fault, number> = new Map();
   readonly #log: Log;
   #isHealed = false;
 
   constructor(chance: Chance, log: Log, hasFlowControl: boolean) {
     this.#chance = chance;
     this.#log = log;
-    const share = hasFlowControl ? chance.pick([0.1, 0.3, 0.5]) : 0;
+    const flowFaultShare = hasFlowControl ? chance.pick([0.1, 0.3, 0.5]) : 0;
     for (
       const fault of [
         ...drawFaults(chance),
-        ...FLOW_FAULTS.filter(() => chance.hits(share)),
+        ...FLOW_FAULTS.filter(() => chance.hits(flowFaultShare)),
       ]
     ) {
-      const rate = chance.pick([0.02, 0.1, 0.3]);
-      this.#rates.set(fault, STOPPING_FAULTS.has(fault) ? rate / 5 : rate);
+      const probability = chance.pick([0.02, 0.1, 0.3]);
+      this.#probabilities.set(fault, RUN_ENDING_FAULTS.has(fault) ? probability / 5 : probability);
     }
   }
 
-  /** The enabled faults. */
+  /** The faults that are enabled in this history. */
   get known(): readonly Fault[] {
-    return [...this.#rates.keys()];
+    return [...this.#probabilities.keys()];
   }
 
   /** Returns true if the fault is enabled. */
   knows(fault: Fault): boolean {
-    return this.#rates.has(fault);
+    return this.#probabilities.has(fault);
   }
 
   /** Records a fault that `script.ts` has injected on its own schedule, without `strikes`. */
@@ -149,8 +155,8 @@ export class Faults {
   /** Decides at random whether the fault occurs now. If so, logs it and returns true. */
   strikes(fault: Fault): boolean {
     if (this.#isHealed) return false;
-    const rate = this.#rates.get(fault);
-    if (rate === undefined || !this.#chance.hits(rate)) return false;
+    const probability = this.#probabilities.get(fault);
+    if (probability === undefined || !this.#chance.hits(probability)) return false;
     this.#log.step("fault", fault);
     this.#log.seen.add(`fault ${fault}`);
     return true;
@@ -161,7 +167,6 @@ export class Faults {
     this.#isHealed = true;
   }
 
-  /** True once `heal` has been called. */
   get healed(): boolean {
     return this.#isHealed;
   }
@@ -169,7 +174,7 @@ export class Faults {
 
 /** Chooses the faults to enable: none, a random share of all, or one to four. */
 function drawFaults(chance: Chance): readonly Fault[] {
-  const share = chance.pick([0, 0.15, 0.3, 0.6, ...JUST_A_FEW]);
-  if (share >= 0) return FAULTS.filter(() => chance.hits(share));
+  const enabledShare = chance.pick([0, 0.15, 0.3, 0.6, ...FEW_FAULTS_SENTINELS]);
+  if (enabledShare >= 0) return FAULTS.filter(() => chance.hits(enabledShare));
   return Array.from({ length: chance.between(1, 4) }, () => chance.pick(FAULTS));
 }

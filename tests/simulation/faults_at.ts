@@ -1,6 +1,7 @@
 /**
- * Chooses at random how a simulated settle or lease extension fails on the network. A `deaf` call
- * stays pending even if the connection breaks. `line.ts` describes the other fields.
+ * Chooses at random how a simulated settle or lease extension fails on the network. The call fails
+ * or hangs either `before` or `after` it takes effect at the broker, or its reply is `lateMs` late.
+ * A `deaf` call stays pending even if the connection breaks.
  *
  * @module
  */
@@ -8,7 +9,7 @@
 import { type Fault, LATE_MS } from "./line.ts";
 import type { SimulatedBroker } from "./simulated_broker.ts";
 
-/** Chooses a settle's fault. `settling.ts` has the faults of writing a copy or a dead letter. */
+/** Chooses a settle's fault. `settling.ts` adds the faults of writing a copy or a dead letter. */
 export function faultOfSettle({ faults, chance }: SimulatedBroker): Fault {
   const error = new Error("the settle failed");
   const deaf = chance.hits(0.3);

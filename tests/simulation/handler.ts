@@ -47,11 +47,11 @@ export function act(
 ): unknown {
   const { chance, faults, time } = process.simulated;
   if (faults.strikes("handler blocks")) time.block(chance.pick([1, 40, 400, 3_000]));
-  if (chance.hits(0.2)) return actSync(process, onFinish);
-  return actAsync(process, ctx, delivered, onFinish);
+  if (chance.hits(0.2)) return workSynchronously(process, onFinish);
+  return workAsynchronously(process, ctx, delivered, onFinish);
 }
 
-function actSync(
+function workSynchronously(
   process: Process,
   onFinish: (state: "returned" | "threw", error?: unknown) => void,
 ): void {
@@ -63,7 +63,7 @@ function actSync(
   onFinish("returned");
 }
 
-async function actAsync(
+async function workAsynchronously(
   process: Process,
   ctx: HandlerContext,
   delivered: Delivered,
@@ -88,6 +88,7 @@ async function actAsync(
     if (ignoresAbort || faults.strikes("handler slow")) {
       const signal = ignoresAbort ? undefined : ctx.signal;
       await process.wait(chance.pick([20, 300, 4_000, 40_000]), signal);
+      // By the time the delivery is settled or its lease is lost, the signal must have aborted.
       if (signal && !signal.aborted && delivered.takenAway(time)) {
         transport.rules.broken(
           "a handler is aborted when its message is taken away",

@@ -44,7 +44,7 @@ export interface History {
   readonly seen: ReadonlySet<string>;
 }
 
-/** Simulates one seed. The same seed always produces the same history. */
+/** Simulates one seed, with a trace if `traced`. The same seed always produces the same history. */
 export async function simulate(
   seed: number,
   traced = false,
@@ -54,13 +54,13 @@ export async function simulate(
   const simulated = makeFixture(seed, traced, kind);
   const { log, time } = simulated;
   if (traced) logPlan(simulated);
-  const unhandled = await unhandledIn(() =>
+  const rejections = await unhandledIn(() =>
     checkingMoves(
       (move) => log.broken("a delivery moves by its table", move),
-      () => play(simulated),
+      () => runPhases(simulated),
     ).catch((error) => logUnexpectedError(simulated, error))
   );
-  for (const reason of unhandled) log.broken("every rejection is handled", describeError(reason));
+  for (const error of rejections) log.broken("every rejection is handled", describeError(error));
   return { seed, violations: log.violations, trace: log.lines, steps: time.steps, seen: log.seen };
 }
 
@@ -72,7 +72,7 @@ function describeError(error: unknown): string {
   return error instanceof Error ? error.stack ?? error.message : String(error);
 }
 
-async function play(simulated: SimulatedBroker): Promise<void> {
+async function runPhases(simulated: SimulatedBroker): Promise<void> {
   const { plan, time, faults, broker, log } = simulated;
   const script = new Script(simulated);
   script.write();
@@ -83,7 +83,7 @@ async function play(simulated: SimulatedBroker): Promise<void> {
     }
   };
   await advanceUntil(simulated, () => false, plan.horizonMs);
-  if (simulated.chance.hits(0.5)) await recover(simulated, script);
+  if (simulated.chance.hits(0.5)) await healAndCheckRecovery(simulated, script);
   log.step("simulated", "closes everybody");
   script.closeAll();
   const allClosed = (): boolean => script.processes.every(({ alive, closed }) => closed || !alive);
@@ -111,7 +111,7 @@ async function play(simulated: SimulatedBroker): Promise<void> {
 }
 
 /** Turns the faults off, and checks that running workers get through the waiting messages. */
-async function recover(simulated: SimulatedBroker, script: Script): Promise<void> {
+async function healAndCheckRecovery(simulated: SimulatedBroker, script: Script): Promise<void> {
   const { faults, log, time, plan } = simulated;
   log.step("simulated", "heals");
   faults.heal();
@@ -157,7 +157,8 @@ function hasReadyMessage({ broker, plan }: SimulatedBroker): boolean {
 /** Returns true if a delivery is waiting in this process for its handler to start. */
 function hasWaitingDelivery({ transport, simulated: { time } }: Process): boolean {
   return transport.subscriptions.some(({ delivered, endedAtMs }) =>
-    endedAtMs === Infinity && delivered.some((one) => one.waits && one.isActive(time.nowMs))
+    endedAtMs === Infinity &&
+    delivered.some((record) => record.waits && record.isActive(time.nowMs))
   );
 }
 
@@ -170,7 +171,7 @@ function describeRemaining(simulated: SimulatedBroker): string {
     .map(({ message, state, queue }) => `#${message.serial} ${state} on ${queue}`).join(", ");
 }
 
-/** Checks that every confirmed message reached an outcome, and that no refused message did. */
+/** Checks that confirmed messages were handled, dead-lettered or dropped, and refused ones not. */
 function checkMessageOutcomes({ messages, log }: SimulatedBroker): void {
   for (const { serial, kind, published, handled, records, dropped } of messages.all) {
     const detail = `#${serial} (${kind}), ${published}, handled ${handled}, records ${records}, ` +

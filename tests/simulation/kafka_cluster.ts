@@ -23,13 +23,13 @@ export const TOPIC = "orders";
 /** The session timeout, after which the group evicts a killed member. */
 export const SESSION_MS = 30_000;
 
-/** A partition's records. Offsets may have gaps, and a transaction marker may precede `end`. */
+/** A partition's records. Offsets may have gaps. A transaction marker may precede `end`. */
 export interface Log {
   readonly records: readonly IncomingRecord[];
   readonly end: bigint;
 }
 
-/** The probability of each kind of request failure. */
+/** The probability that a commit fails, that a commit stalls for up to 25 s, or a write fails. */
 export interface FailureRates {
   failedCommits: number;
   stalledCommits: number;
@@ -52,7 +52,7 @@ interface Member {
   readonly events: ConsumerEvents;
   /** Resolves at the member's first assignment, or rejects if it is disconnected before that. */
   readonly started: PromiseWithResolvers<void>;
-  /** In a rebalance: `joining`, then `joined`, and `stable` again once all members have joined. */
+  /** A rebalance moves it to `joining`, then `joined`, and to `stable` once all have joined. */
   state: "stable" | "joining" | "joined";
 }
 
@@ -60,7 +60,7 @@ interface Member {
 export class Cluster {
   /** The group's committed offsets, indexed by partition. */
   readonly committed: bigint[];
-  readonly #commits: Map<number, PartitionCommit> = new Map();
+  readonly #lastCommitByPartition: Map<number, PartitionCommit> = new Map();
   readonly #logs: readonly Log[];
   readonly #time: Time;
   readonly #chance: Chance;
@@ -103,7 +103,7 @@ export class Cluster {
           this.#logs.map(({ end }, partition) => ({ partition, low: 0n, high: end }))
         ),
       committed: () => networkDelay().then(() => new Map(this.committed.entries())),
-      commits: () => networkDelay().then(() => [...this.#commits.values()]),
+      commits: () => networkDelay().then(() => [...this.#lastCommitByPartition.values()]),
       consumer: ({ events }) => this.#createConsumer(peer, events),
       send: async (records) => {
         await networkDelay();
@@ -121,7 +121,7 @@ export class Cluster {
     peer.killed = true;
     peer.clock.freeze();
     for (const member of this.#members) {
-      if (member.peer === peer) this.#time.at(SESSION_MS, () => this.#remove(member));
+      if (member.peer === peer) this.#time.at(SESSION_MS, () => this.#removeMember(member));
     }
   }
 
@@ -132,7 +132,7 @@ export class Cluster {
       const error = new Error("the connection broke");
       member.started.reject(error);
       member.events.failed(error);
-      this.#remove(member);
+      this.#removeMember(member);
     }
   }
 
@@ -167,7 +167,7 @@ export class Cluster {
           peer.refusedCommits++;
           throw error;
         }),
-      stop: () => this.#networkDelay(peer).then(() => this.#remove(member)),
+      stop: () => this.#networkDelay(peer).then(() => this.#removeMember(member)),
     };
   }
 
@@ -178,18 +178,19 @@ export class Cluster {
       await member.peer.clock.sleep(this.#chance.between(500, 25_000));
     }
     if (this.#chance.hits(this.#failureRates.failedCommits)) throw new Error("the commit was lost");
+    // Like Kafka, refuse the commit if a rebalance completed meanwhile or the member has left.
     if (generation !== this.#generation || !this.#members.has(member)) {
       throw Object.assign(new Error("the group has moved on"), { type: "ILLEGAL_GENERATION" });
     }
     for (const commit of offsets) {
       this.#onCommit(commit);
       this.committed[commit.partition] = commit.offset;
-      this.#commits.set(commit.partition, commit);
+      this.#lastCommitByPartition.set(commit.partition, commit);
     }
     await this.#networkDelay(member.peer);
   }
 
-  #remove(member: Member): void {
+  #removeMember(member: Member): void {
     if (this.#members.delete(member)) this.rebalance();
   }
 
@@ -212,30 +213,31 @@ export class Cluster {
     for (const member of members) {
       member.state = "stable";
       if (member.peer.killed) continue;
-      const owned = [...owners.keys()].filter((partition) => owners[partition] === member);
-      const assignment = owned.map((partition) => ({ topic: TOPIC, partition }));
+      const partitions = [...owners.keys()].filter((partition) => owners[partition] === member);
+      const assignment = partitions.map((partition) => ({ topic: TOPIC, partition }));
       const resumeOffsets = member.events.assigned(member.id, assignment);
       member.started.resolve();
-      for (const partition of owned) {
-        const resume = resumeOffsets.find((place) => place.partition === partition);
-        void this.#fetch(member, partition, resume?.offset ?? this.committed[partition]!);
+      for (const partition of partitions) {
+        const resumePoint = resumeOffsets.find((entry) => entry.partition === partition);
+        void this.#fetch(member, partition, resumePoint?.offset ?? this.committed[partition]!);
       }
     }
   }
 
   /** Delivers random-sized batches until the partition ends, or the member loses its assignment. */
-  async #fetch(member: Member, partition: number, from: bigint): Promise<void> {
+  async #fetch(member: Member, partition: number, startOffset: bigint): Promise<void> {
     const generation = this.#generation;
     const { records, end } = this.#logs[partition]!;
-    for (let position = from; position < end;) {
+    for (let position = startOffset; position < end;) {
       await this.#networkDelay(member.peer);
       if (generation !== this.#generation || !this.#members.has(member)) return;
       const batch = records.filter(({ offset }) => offset >= position)
         .slice(0, this.#chance.between(1, records.length));
       // The final transaction marker is fetched either with the last records or on its own.
-      const last = batch.at(-1);
-      const reachesEnd = last === undefined || (last === records.at(-1) && this.#chance.hits(0.5));
-      position = reachesEnd ? end : last.offset + 1n;
+      const lastRecord = batch.at(-1);
+      const reachesEnd = lastRecord === undefined ||
+        (lastRecord === records.at(-1) && this.#chance.hits(0.5));
+      position = reachesEnd ? end : lastRecord.offset + 1n;
       await member.events.records({ topic: TOPIC, partition }, batch, position);
     }
   }

@@ -28,7 +28,7 @@ const URN = "urn:babel:orders:created";
 /** The documented limit on a partition's uncommitted records. */
 const COMMIT_WINDOW = 1_000;
 /** A phase of a history that takes longer than this is reported as stuck. */
-const STUCK_MS = 1_200_000;
+const PHASE_TIMEOUT_MS = 1_200_000;
 /**
  * How many microtask turns pass before virtual time advances. This is above the default, because a
  * close is one long promise chain through the client, the transport kit and the driver.
@@ -45,7 +45,7 @@ interface Job {
   readonly n: number;
   readonly partition: number;
   readonly offset: bigint;
-  /** Jobs in one partition with the same unit must run in order. Undefined means unordered. */
+  /** The key, or `"all"`. A partition's jobs with the same unit, if any, must run in order. */
   readonly unit: string | undefined;
   /** The preceding job in the same unit. */
   readonly previous: Job | undefined;
@@ -55,7 +55,7 @@ interface Job {
 
 interface Process extends Peer {
   readonly bq: BabelQueue;
-  /** The jobs that this process has started, and whether the latest run of each has finished. */
+  /** Maps each job that this process has started to whether its latest run here has finished. */
   readonly begun: Map<Job, boolean>;
   /** True once the client has emitted the warning `commitFailed`. */
   warned: boolean;
@@ -79,40 +79,41 @@ class History {
   readonly #failureRates: FailureRates = { ...NO_FAILURES };
   readonly #jobs: Job[] = [];
   readonly #processes: Set<Process> = new Set();
-  readonly #running: Set<{ job: Job; process: Process; signal: AbortSignal }> = new Set();
+  readonly #runs: Set<{ job: Job; process: Process; signal: AbortSignal }> = new Set();
   readonly #violations: string[] = [];
   readonly #seen: Set<string> = new Set();
   readonly #order: "key" | "partition";
-  readonly #commit: "background" | "each";
-  readonly #onFailure: "return" | "deadLetter" | "retry";
+  readonly #commitMode: "background" | "each";
+  /** What becomes of a failed job: it is requeued, dead-lettered, or sent to a retry topic. */
+  readonly #failureRoute: "return" | "deadLetter" | "retry";
   readonly #concurrency: number;
   /** True if nothing fails. Workers only start, stop and rebalance, so no job may run twice. */
-  readonly #isClean: boolean;
-  /** True if there is one partition, longer than the commit window, and commits stall at first. */
-  readonly #isLong: boolean;
+  readonly #isFaultless: boolean;
+  /** True if the history tests `COMMIT_WINDOW`: its one partition is longer, and commits stall. */
+  readonly #fillsWindow: boolean;
   #handlerFailRate = 0;
   #closingCount = 0;
 
   constructor(seed: number) {
     const chance = this.#chance = new Chance(seed);
     const time = this.#time = new Time(chance, MICROTASKS_PER_STEP);
-    this.#isLong = seed % 20 === 0;
-    this.#isClean = !this.#isLong && chance.hits(0.35);
+    this.#fillsWindow = seed % 20 === 0;
+    this.#isFaultless = !this.#fillsWindow && chance.hits(0.35);
     this.#order = chance.hits(0.65) ? "key" : "partition";
-    const commitsEach = this.#order === "partition" && !this.#isClean && !this.#isLong &&
-      chance.hits(0.3);
-    this.#commit = commitsEach ? "each" : "background";
-    this.#onFailure = chance.pick(["return", "return", "deadLetter", "retry"] as const);
+    const commitsEach = this.#order === "partition" && !this.#isFaultless &&
+      !this.#fillsWindow && chance.hits(0.3);
+    this.#commitMode = commitsEach ? "each" : "background";
+    this.#failureRoute = chance.pick(["return", "return", "deadLetter", "retry"] as const);
     this.#concurrency = chance.pick([1, 3, 8, 20]);
-    if (!this.#isClean) {
-      this.#handlerFailRate = this.#isLong ? 0.002 : chance.pick([0, 0.05, 0.2]);
+    if (!this.#isFaultless) {
+      this.#handlerFailRate = this.#fillsWindow ? 0.002 : chance.pick([0, 0.05, 0.2]);
       this.#failureRates.failedCommits = chance.pick([0, 0.1, 0.6]);
-      this.#failureRates.stalledCommits = this.#isLong ? 1 : chance.pick([0, 0.05]);
+      this.#failureRates.stalledCommits = this.#fillsWindow ? 1 : chance.pick([0, 0.05]);
       this.#failureRates.failedWrites = chance.pick([0, 0.3]);
     }
     const logs = Array.from(
-      { length: this.#isLong ? 1 : chance.between(1, 4) },
-      (_, partition) => this.#createLog(partition),
+      { length: this.#fillsWindow ? 1 : chance.between(1, 4) },
+      (_, partition) => this.#createPartitionLog(partition),
     );
     const world = { time, chance, trouble: this.#failureRates };
     this.#cluster = new Cluster(logs, world, (commit) => this.#checkCommit(commit));
@@ -121,12 +122,12 @@ class History {
   async play(): Promise<KafkaResult> {
     const time = this.#time;
     this.#startWorker();
-    let atMs = this.#isLong ? 20_000 : 0;
+    let disruptionAtMs = this.#fillsWindow ? 20_000 : 0;
     for (let remaining = this.#chance.between(0, 8); remaining > 0; remaining--) {
-      time.at(atMs += this.#chance.pick([20, 100, 300, 1_500]), () => this.#disrupt());
+      time.at(disruptionAtMs += this.#chance.pick([20, 100, 300, 1_500]), () => this.#disrupt());
     }
     let isHealed = false;
-    time.at(atMs + 3_000, () => {
+    time.at(disruptionAtMs + 3_000, () => {
       isHealed = true;
       this.#handlerFailRate = 0;
       Object.assign(this.#failureRates, NO_FAILURES);
@@ -135,25 +136,25 @@ class History {
     for (const process of [...this.#processes]) this.#stopWorker(process);
     await this.#runUntil("the workers have stopped", () => this.#closingCount === 0);
     for (const { n, finished } of this.#jobs) {
-      if (finished === 0) this.#fail(`job ${n} is lost`);
-      if (finished > 1 && this.#isClean) this.#fail(`job ${n} is repeated without a failure`);
+      if (finished === 0) this.#report(`job ${n} is lost`);
+      if (finished > 1 && this.#isFaultless) this.#report(`job ${n} is repeated without a failure`);
     }
     return { violations: this.#violations, seen: this.#seen };
   }
 
   /** Advances virtual time until `isDone` returns true or a rule is violated. */
   async #runUntil(goal: string, isDone: () => boolean): Promise<void> {
-    const endMs = this.#time.nowMs + STUCK_MS;
+    const endMs = this.#time.nowMs + PHASE_TIMEOUT_MS;
     await this.#time.pause();
     while (!isDone() && this.#violations.length === 0) {
       if (!await this.#time.step() || this.#time.nowMs > endMs) {
-        this.#fail(`stuck before ${goal}`);
+        this.#report(`stuck before ${goal}`);
       }
     }
   }
 
   /** Records a violation, up to three per history. It does not throw. */
-  #fail(detail: string): void {
+  #report(detail: string): void {
     if (this.#violations.length < 3) this.#violations.push(`${this.#time.nowMs} ms: ${detail}`);
   }
 
@@ -161,16 +162,16 @@ class History {
    * Generates a partition's records and jobs. It has compaction gaps, retry copies that are meant
    * for another consumer group, and sometimes a transaction marker at its end.
    */
-  #createLog(partition: number): Log {
+  #createPartitionLog(partition: number): Log {
     const chance = this.#chance;
     const keyCount = chance.pick([1, 3, 20]);
     const lastJobByUnit = new Map<string | undefined, Job>();
     const records: IncomingRecord[] = [];
     let offset = 0n;
     for (
-      let left = this.#isLong ? 1.3 * COMMIT_WINDOW : chance.between(1, 60);
-      left > 0;
-      left--, offset++
+      let remaining = this.#fillsWindow ? 1.3 * COMMIT_WINDOW : chance.between(1, 60);
+      remaining > 0;
+      remaining--, offset++
     ) {
       if (chance.hits(0.1)) offset += BigInt(chance.pick([1, 2, 5_000]));
       const key = chance.hits(0.1) ? null : Uint8Array.of(0x80 + chance.between(1, keyCount));
@@ -192,8 +193,8 @@ class History {
   }
 
   #disrupt(): void {
-    const failures = this.#isClean ? [] : ["kill", "disconnect"];
-    const action = this.#chance.pick(["start", "stop", "rebalance", ...failures]);
+    const failureActions = this.#isFaultless ? [] : ["kill", "disconnect"];
+    const action = this.#chance.pick(["start", "stop", "rebalance", ...failureActions]);
     const process = this.#chance.pick([...this.#processes]);
     if (!this.#cluster.drained) this.#seen.add(action);
     if (action === "start") this.#startWorker();
@@ -215,29 +216,29 @@ class History {
       refusedCommits: 0,
       wrote: ({ value }) => {
         const { data } = JSON.parse(decoder.decode(value!)) as { data: { n: number } };
-        this.#finish(process, this.#jobs[data.n]!);
+        this.#markFinished(process, this.#jobs[data.n]!);
       },
     };
     const transport = kafka({
       client: this.#cluster.client(peer),
       order: this.#order,
-      commit: this.#commit,
+      commit: this.#commitMode,
       sessionTimeoutMs: SESSION_MS,
-      ...(this.#onFailure === "retry" && { retryTiersMs: [1_000], reinject: false }),
+      ...(this.#failureRoute === "retry" && { retryTiersMs: [1_000], reinject: false }),
     });
     const bq = new BabelQueue(transport, {
       queue: TOPIC,
       clock,
       random: () => this.#chance.next(),
       deadLetter: true,
-      maxAttempts: this.#onFailure === "deadLetter" ? 1 : 3,
+      maxAttempts: this.#failureRoute === "deadLetter" ? 1 : 3,
       onEvent: (event) => {
         const kind = event.type === "warning" ? event.code : event.type;
         this.#seen.add(kind);
         process.warned ||= kind === "commitFailed";
         const failureKinds = ["commitFailed", "leaseLost", "expired", "shutdownTimedOut"];
-        if (this.#isClean && failureKinds.includes(kind)) {
-          this.#fail(`${describeEvent(event)}, without a failure`);
+        if (this.#isFaultless && failureKinds.includes(kind)) {
+          this.#report(`${describeEvent(event)}, without a failure`);
         }
       },
     });
@@ -245,77 +246,78 @@ class History {
     const process: Process = Object.assign(peer, { bq, begun, warned: false });
     bq.handle(URN, (data, { signal }) => this.#handle(process, data.n as number, signal));
     bq.run({ concurrency: this.#concurrency })
-      .catch((error) => this.#fail(`a worker failed: ${error}`));
+      .catch((error) => this.#report(`a worker failed: ${error}`));
     this.#processes.add(process);
   }
 
   #stopWorker(process: Process): void {
     this.#processes.delete(process);
     this.#closingCount++;
-    const mustWarn = process.refusedCommits > 0 && this.#commit === "background";
-    void process.bq.close().catch((error) => this.#fail(`a close failed: ${error}`)).then(() => {
-      this.#closingCount--;
-      if (mustWarn && !process.warned) this.#fail("a commit failed without a warning");
-    });
+    const mustWarn = process.refusedCommits > 0 && this.#commitMode === "background";
+    void process.bq.close().catch((error) => this.#report(`a close failed: ${error}`))
+      .then(() => {
+        this.#closingCount--;
+        if (mustWarn && !process.warned) this.#report("a commit failed without a warning");
+      });
   }
 
   async #handle(process: Process, n: number, signal: AbortSignal): Promise<void> {
     const job = this.#jobs[n];
-    if (job === undefined) return this.#fail("a copy for another group was handled");
-    this.#checkStart(process, job);
+    if (job === undefined) return this.#report("a copy for another group was handled");
+    this.#checkHandlerStart(process, job);
     const run = { job, process, signal };
-    this.#running.add(run);
+    this.#runs.add(run);
     process.begun.set(job, false);
-    const isSlow = !this.#isClean && !this.#isLong && this.#chance.hits(0.02);
-    const ms = isSlow ? 8_000 : this.#chance.pick(this.#isLong ? [0, 0, 1] : [0, 1, 5, 40]);
+    const isSlow = !this.#isFaultless && !this.#fillsWindow && this.#chance.hits(0.02);
+    const ms = isSlow ? 8_000 : this.#chance.pick(this.#fillsWindow ? [0, 0, 1] : [0, 1, 5, 40]);
     if (ms > 0) await process.clock.sleep(ms, signal);
-    this.#running.delete(run);
+    this.#runs.delete(run);
     signal.throwIfAborted();
     if (this.#chance.hits(this.#handlerFailRate)) throw new Error("the handler failed");
-    this.#finish(process, job);
+    this.#markFinished(process, job);
   }
 
-  #finish(process: Process, job: Job): void {
+  #markFinished(process: Process, job: Job): void {
     job.finished++;
     process.begun.set(job, true);
   }
 
   /** Checks order, concurrency and the commit window when a handler starts. */
-  #checkStart(process: Process, job: Job): void {
+  #checkHandlerStart(process: Process, job: Job): void {
     const { n, partition, unit, previous } = job;
-    const committed = this.#cluster.committed[partition]!;
-    // An uncommitted previous job must have finished. If this process never started it, any
-    // process's run counts, because commit metadata may have told this process about that run.
+    const committedOffset = this.#cluster.committed[partition]!;
+    // Unless the unit's previous job is committed, it must have finished in this process. If this
+    // process never started it, a run elsewhere counts too, as commit metadata may report that run.
     if (
-      previous && previous.offset >= committed &&
+      previous && previous.offset >= committedOffset &&
       !(process.begun.get(previous) ?? previous.finished > 0)
     ) {
-      this.#fail(`job ${n} is out of order: job ${previous.n} has not finished`);
+      this.#report(`job ${n} is out of order: job ${previous.n} has not finished`);
     }
-    const running = [...this.#running].filter((run) => !run.signal.aborted && !run.process.killed);
-    const samePartition = running.filter((run) => run.job.partition === partition);
-    if (samePartition.length > 0) this.#seen.add("side by side");
-    if (unit !== undefined && samePartition.some((run) => run.job.unit === unit)) {
-      this.#fail(`job ${n} runs beside another one of its unit`);
+    const liveRuns = [...this.#runs].filter((run) => !run.signal.aborted && !run.process.killed);
+    const runsInPartition = liveRuns.filter((run) => run.job.partition === partition);
+    if (runsInPartition.length > 0) this.#seen.add("side by side");
+    if (unit !== undefined && runsInPartition.some((run) => run.job.unit === unit)) {
+      this.#report(`job ${n} runs beside another one of its unit`);
     }
-    if (running.filter((run) => run.process === process).length >= this.#concurrency) {
-      this.#fail(`job ${n} exceeds the concurrency`);
+    if (liveRuns.filter((run) => run.process === process).length >= this.#concurrency) {
+      this.#report(`job ${n} exceeds the concurrency`);
     }
-    if (!this.#isLong) return;
-    const firstUncommitted = this.#jobs.findIndex(({ offset }) => offset >= committed);
+    if (!this.#fillsWindow) return;
+    const firstUncommitted = this.#jobs.findIndex(({ offset }) => offset >= committedOffset);
     if (n - firstUncommitted >= COMMIT_WINDOW) {
-      this.#fail(`job ${n} is ${n - firstUncommitted} ahead of the commit`);
+      this.#report(`job ${n} is ${n - firstUncommitted} ahead of the commit`);
     }
     if (n - firstUncommitted >= 0.9 * COMMIT_WINDOW) this.#seen.add("full window");
   }
 
   #checkCommit({ partition, offset }: PartitionOffset): void {
-    if (offset < this.#cluster.committed[partition]! && this.#commit === "background") {
-      this.#fail(`a commit moves partition ${partition} back`);
+    if (offset < this.#cluster.committed[partition]! && this.#commitMode === "background") {
+      this.#report(`a commit moves partition ${partition} back`);
     }
-    const skipped = this.#jobs.find((job) =>
+    const skippedJob = this.#jobs.find((job) =>
       job.finished === 0 && job.partition === partition && job.offset < offset
     );
-    if (skipped) this.#fail(`a commit passes job ${skipped.n}, which has not finished`);
+    if (skippedJob) this.#report(`a commit passes job ${skippedJob.n}, which has not finished`);
   }
 }

@@ -17,10 +17,10 @@ import { Cluster, TOPIC } from "./kafka_cluster.ts";
 import { simulateKafka } from "./kafka_history.ts";
 import { ProcessClock, Time } from "./time.ts";
 
-const SEEDS = Number(environment("BQ_SIM_SEEDS") ?? (IS_SHORT_RUN ? 100 : 2_000));
+const SEED_COUNT = Number(environment("BQ_SIM_SEEDS") ?? (IS_SHORT_RUN ? 100 : 2_000));
 
-/** Each of these must occur for at least one seed, or the test would prove little. */
-const MUST_OCCUR = [
+/** Each of these disruptions and events must occur for some seed, or the test proves little. */
+const REQUIRED_COVERAGE = [
   ...["start", "stop", "rebalance", "kill", "disconnect", "side by side", "full window"],
   ...["commitFailed", "writeFailed", "leaseLost", "returned", "retried", "deadLettered"],
 ];
@@ -28,15 +28,15 @@ const MUST_OCCUR = [
 test(
   "nothing is lost when Kafka commits in the background, and no key is out of order",
   async () => {
-    const reached = new Set<string>();
-    for (let seed = 1; seed <= SEEDS; seed++) {
+    const coveredKinds = new Set<string>();
+    for (let seed = 1; seed <= SEED_COUNT; seed++) {
       const { violations, seen } = await simulateKafka(seed);
       assert.deepEqual(violations, [], `seed ${seed}: ${violations.join("; ")}`);
-      for (const kind of seen) reached.add(kind);
+      for (const kind of seen) coveredKinds.add(kind);
       // The simulation runs only on microtasks, so let the real event loop run now and then.
       if (seed % 20 === 0) await systemClock.sleep(0);
     }
-    assert.deepEqual(MUST_OCCUR.filter((kind) => !reached.has(kind)), []);
+    assert.deepEqual(REQUIRED_COVERAGE.filter((kind) => !coveredKinds.has(kind)), []);
   },
   { timeoutMs: 900_000 },
 );
@@ -66,17 +66,18 @@ test("with order by key about 64 MiB wait behind a busy key, and the rest follow
     clock,
     onEvent: () => {},
   });
-  const busy = Promise.withResolvers<void>();
-  bq.handle(urn, () => busy.promise);
+  const handlerGate = Promise.withResolvers<void>();
+  bq.handle(urn, () => handlerGate.promise);
   const runUntil = async (isDone: () => boolean): Promise<void> => {
     await time.pause();
     while (!isDone()) assert.ok(await time.step() && time.nowMs < 60_000, "stuck");
   };
   const run = bq.run();
   await runUntil(() => time.nowMs > 5_000);
-  // One message is running, and 64 more fill the 64 MiB limit on all that wait without a slot.
+  // All records share one key, so one message runs. The 64 that wait for it fill the 64 MiB limit
+  // on messages that wait without a handler slot.
   assert.equal(bq.health().queues[0]!.inFlight, 64 + 1);
-  busy.resolve();
+  handlerGate.resolve();
   await runUntil(() => cluster.drained);
   let isClosed = false;
   void bq.close().then(() => isClosed = true);

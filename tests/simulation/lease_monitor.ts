@@ -7,10 +7,10 @@
 import type { SimulatedBroker } from "./simulated_broker.ts";
 
 /** The worker's minimum wait between two attempts to extend the same lease. */
-const MIN_WAIT_MS = 20;
+const MIN_INTERVAL_MS = 20;
 
 /** How many consecutive timers may precede an extension. Each may fire up to `plan.lagMs` late. */
-const LATE_TIMERS = 2;
+const MAX_CHAINED_TIMERS = 2;
 
 /** The allowance for rounding errors. */
 const ROUNDING_MS = 5;
@@ -22,7 +22,7 @@ const ROUNDING_MS = 5;
 export class LeaseMonitor {
   readonly #simulated: SimulatedBroker;
   /** When the next extension is due. Infinity while none is expected. */
-  #dueMs = Infinity;
+  #extensionDueMs = Infinity;
   #leaseEndMs = Infinity;
   #blockedMsAtStart = 0;
 
@@ -30,25 +30,26 @@ export class LeaseMonitor {
     this.#simulated = simulated;
   }
 
-  /** Starts the countdown: the worker knows when the lease expires, and awaits no reply. */
+  /** Starts the countdown, once the worker has learned that the lease expires at `untilMs`. */
   known(untilMs: number): void {
     const { time: { nowMs, blockedMs }, plan: { broker } } = this.#simulated;
     const remainingMs = untilMs - nowMs;
     if (!broker.extend || remainingMs <= 0) return;
-    this.#dueMs = nowMs + Math.max(remainingMs / 2, Math.min(remainingMs, MIN_WAIT_MS));
+    this.#extensionDueMs = nowMs +
+      Math.max(remainingMs / 2, Math.min(remainingMs, MIN_INTERVAL_MS));
     this.#leaseEndMs = untilMs;
     this.#blockedMsAtStart = blockedMs;
   }
 
   /** Stops the countdown while the worker waits for the reply to an extension or a settle. */
   waits(): void {
-    this.#dueMs = Infinity;
+    this.#extensionDueMs = Infinity;
   }
 
-  /** True if the extension is late. Time after the lease expired is ignored: the worker gave up. */
+  /** True if the extension is late. Time after the lease's end is ignored: the worker gave up. */
   get overdue(): boolean {
     const { time: { nowMs, blockedMs }, plan: { lagMs } } = this.#simulated;
-    const excusedMs = blockedMs - this.#blockedMsAtStart + LATE_TIMERS * lagMs + ROUNDING_MS;
-    return Math.min(nowMs, this.#leaseEndMs) > this.#dueMs + excusedMs;
+    const excusedMs = blockedMs - this.#blockedMsAtStart + MAX_CHAINED_TIMERS * lagMs + ROUNDING_MS;
+    return Math.min(nowMs, this.#leaseEndMs) > this.#extensionDueMs + excusedMs;
   }
 }

@@ -23,7 +23,7 @@ export interface Fault {
   readonly deaf?: boolean;
 }
 
-interface Call {
+interface PendingCall {
   readonly deaf: boolean;
   /** The timer for the arrival of the request, and later of the reply. */
   next: Entry | null;
@@ -36,7 +36,7 @@ export const LATE_MS: readonly number[] = [100, 2_000, 12_000, 45_000];
 /** The connection of one process to the broker. */
 export class Line {
   readonly #host: Host;
-  readonly #pendingCalls: Set<Call> = new Set();
+  readonly #pendingCalls: Set<PendingCall> = new Set();
   /** True while connected. The transport sets it. */
   up = false;
 
@@ -53,27 +53,27 @@ export class Line {
     );
   }
 
-  /** Makes a call: waits for the request to arrive, runs `effect`, and waits for the reply. */
+  /** Simulates a round trip: sends a request, runs `effect` at the broker, and sends the reply. */
   ask<T>(effect: () => T, fault: Fault = {}): Promise<T> {
     const { time } = this.#host.simulated;
     return new Promise((resolve, reject) => {
-      const finish = (answer: () => void): void => {
+      const finish = (settlePromise: () => void): void => {
         if (!this.#pendingCalls.delete(call)) return;
-        if (this.#host.alive) answer();
+        if (this.#host.alive) settlePromise();
       };
-      const call: Call = {
+      const call: PendingCall = {
         deaf: fault.deaf ?? false,
         next: null,
         reject: (error) => finish(() => reject(error)),
       };
       this.#pendingCalls.add(call);
-      const wasSent = this.up;
-      const sendReply = (answer: () => void): void => {
-        call.next = time.at(this.wayMs + (fault.lateMs ?? 0), () => finish(answer));
+      const wasConnected = this.up;
+      const sendReply = (settlePromise: () => void): void => {
+        call.next = time.at(this.wayMs + (fault.lateMs ?? 0), () => finish(settlePromise));
       };
       call.next = time.at(this.wayMs, () => {
         if (fault.hangs === "before") return;
-        const error = wasSent ? fault.before : new ConnectionError("the connection is down");
+        const error = wasConnected ? fault.before : new ConnectionError("the connection is down");
         if (error) return sendReply(() => reject(error));
         let result: T;
         try {
@@ -82,8 +82,8 @@ export class Line {
           return sendReply(() => reject(error));
         }
         if (fault.hangs === "after") return;
-        const { after } = fault;
-        sendReply(() => after ? reject(after) : resolve(result));
+        const { after: errorAfterEffect } = fault;
+        sendReply(() => errorAfterEffect ? reject(errorAfterEffect) : resolve(result));
       });
     });
   }

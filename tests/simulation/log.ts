@@ -9,7 +9,7 @@ import type { Time } from "./time.ts";
 /** The rule violations, and optionally a trace of every action. */
 export class Log {
   readonly #time: Time;
-  readonly #lines: string[] | null;
+  readonly #traceLines: string[] | null;
   readonly violations: string[] = [];
   /** The kinds of faults, events and settlements that occurred, for coverage checks. */
   readonly seen: Set<string> = new Set();
@@ -17,29 +17,28 @@ export class Log {
   /** Tracing is optional, because it costs more than the simulation itself. */
   constructor(time: Time, traced: boolean) {
     this.#time = time;
-    this.#lines = traced ? [] : null;
+    this.#traceLines = traced ? [] : null;
   }
 
-  /** True if a trace is kept. */
   get traced(): boolean {
-    return this.#lines !== null;
+    return this.#traceLines !== null;
   }
 
   /** The trace so far. Empty if tracing is off. */
   get lines(): readonly string[] {
-    return this.#lines ?? [];
+    return this.#traceLines ?? [];
   }
 
   /** Adds a line to the trace, if tracing is on. */
   step(actor: string, action: string): void {
-    this.#lines?.push(`${this.#timestamp()} ${actor.padEnd(8)} ${action}`);
+    this.#traceLines?.push(`${this.#timestamp()} ${actor.padEnd(8)} ${action}`);
   }
 
   /** Records a violation of a rule. It does not throw. */
   broken(rule: string, detail: string): void {
     const line = `${this.#timestamp()} BROKEN   ${rule}: ${detail}`;
     this.violations.push(line);
-    this.#lines?.push(line);
+    this.#traceLines?.push(line);
   }
 
   #timestamp(): string {

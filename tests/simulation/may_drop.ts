@@ -17,7 +17,9 @@ export function mayDrop(
 ): boolean {
   const { onUnknownUrn = "fail", maxAttempts = 3 } = options;
   const deadLetterOff = isDeadLetterOff(options);
+  // `reconciled` is the number of earlier deliveries.
   const isLastAttempt = delivered.reconciled + 1 >= maxAttempts;
+  // `exhaustedOff`, `poison.off` and `gatedOff` say what the transport does without dead letters.
   const dropsOnFailure = deadLetterOff && policy.exhaustedOff === "drop" && isLastAttempt;
   switch (delivered.kind) {
     case "good":
@@ -28,7 +30,7 @@ export function mayDrop(
       // `final` means that the handler threw a `NonRetriableError`.
       return dropsOnFailure ||
         (delivered.handler.final && deadLetterOff && policy.exhaustedOff === "drop");
-    case "unknown":
+    case "unknown": // No handler is registered for its URN.
       if (onUnknownUrn === "delete") return true;
       if (onUnknownUrn === "dead_letter") return deadLetterOff;
       if (onUnknownUrn === "release") return dropsOnFailure && policy.release === "counted";
@@ -36,10 +38,10 @@ export function mayDrop(
     case "poison": {
       if (policy.poison.deletable && onUnknownUrn === "delete") return true;
       if (!deadLetterOff) return false;
-      const route = onUnknownUrn === "dead_letter" ? policy.poison.optedOut : policy.poison.off;
-      return route === "drop" || (route === "retry" && isLastAttempt);
+      const action = onUnknownUrn === "dead_letter" ? policy.poison.optedOut : policy.poison.off;
+      return action === "drop" || (action === "retry" && isLastAttempt);
     }
-    case "gated":
+    case "gated": // Its broker metadata has an unsupported schema version.
       return onUnknownUrn === "delete" ||
         (deadLetterOff && (policy.gatedOff ?? "drop") === "drop");
   }

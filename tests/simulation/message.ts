@@ -17,7 +17,7 @@ import { bytes, text } from "../fixtures/bytes.ts";
  */
 export type MessageKind = "good" | "foreign" | "bare" | "unknown" | "poison" | "gated";
 
-/** The URNs that workers have handlers for. */
+/** The URNs that workers have handlers for. The `patient` handler has its own timeout. */
 export const KNOWN_URNS: readonly string[] = ["urn:sim:plain", "urn:sim:patient"];
 /** Only the worker that empties the queues at the end has a handler for this URN. */
 export const UNKNOWN_URN = "urn:sim:unknown";
@@ -73,15 +73,15 @@ export class Messages {
 
 /** Returns the serial number in a body or a dead letter, or -1 if there is none. */
 export function serialOf(body: Uint8Array): number {
-  const json = text(body);
-  const match = /serial\W*(\d+)/.exec(json) ?? /serial\W*(\d+)/.exec(decodeRawBody(json));
+  const bodyText = text(body);
+  const match = /serial\W*(\d+)/.exec(bodyText) ?? /serial\W*(\d+)/.exec(decodeRawBody(bodyText));
   return match ? Number(match[1]) : -1;
 }
 
 /** Decodes the base64 in which a dead letter stores a body that is not text, or returns `""`. */
-function decodeRawBody(text: string): string {
-  const raw = /^\{"raw":"([A-Za-z0-9+/=]*)","raw_encoding":"base64"/.exec(text);
-  return raw ? atob(raw[1]!) : "";
+function decodeRawBody(deadLetterText: string): string {
+  const match = /^\{"raw":"([A-Za-z0-9+/=]*)","raw_encoding":"base64"/.exec(deadLetterText);
+  return match ? atob(match[1]!) : "";
 }
 
 /** Returns a body's `attempts`, or null if it is missing or the body is not JSON. */
@@ -117,7 +117,7 @@ export function recordedAttemptsOf(record: Uint8Array): number | null {
   }
 }
 
-/** Builds a body that this library would not publish. `variant` selects among those of its kind. */
+/** Builds a body that this library would not publish. `variant` picks its URN, count or defect. */
 export function foreignBody(message: Message, variant: number, queue: string): Uint8Array {
   const { serial, kind } = message;
   const envelope = {

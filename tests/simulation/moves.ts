@@ -10,7 +10,7 @@ import {
   type ActiveDeliveryState,
 } from "../../runtime/delivery/active_delivery.ts";
 
-/** The table's rows, in its order. `isAllowed` adds the moves to `deciding` and `gone`. */
+/** The states that each state may move to. The order of the rows matters to `isAllowed`. */
 export const MOVES: Readonly<Record<ActiveDeliveryState, readonly ActiveDeliveryState[]>> = {
   arrived: ["ready"],
   ready: ["running", "queued", "rateLimited"],
@@ -30,13 +30,13 @@ export const MOVES: Readonly<Record<ActiveDeliveryState, readonly ActiveDelivery
   gone: [],
 };
 
-const STATES = Object.keys(MOVES);
+const STATES_IN_TABLE_ORDER = Object.keys(MOVES);
 
 function isAllowed(from: ActiveDeliveryState, to: ActiveDeliveryState): boolean {
   if (to === "gone") return from !== "gone";
   // Every state that is listed above `deciding` has no outcome yet, and may move to `deciding`.
   return MOVES[from].includes(to) ||
-    (to === "deciding" && STATES.indexOf(from) < STATES.indexOf(to));
+    (to === "deciding" && STATES_IN_TABLE_ORDER.indexOf(from) < STATES_IN_TABLE_ORDER.indexOf(to));
 }
 
 /** Patches `ActiveDelivery.moveTo` while `work` runs, in order to report every illegal move. */

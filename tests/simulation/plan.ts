@@ -29,8 +29,8 @@ export interface BrokerPlan {
   readonly extend: boolean;
   readonly maxConcurrentReceives: number;
   /**
-   * Where the broker counts: nowhere (`none`), in its own delivery counter (`floor`), in the body's
-   * `attempts` (`body`), or in a header on a retry's copy that overrides the body (`replaces`).
+   * Where the broker counts attempts: nowhere (`none`), in its delivery counter (`floor`), in the
+   * body's `attempts` (`body`), or in a retry's header that overrides the body (`replaces`).
    */
   readonly counting: "none" | "floor" | "body" | "replaces";
   /** True if a retry publishes a copy and then acknowledges, so one can fail without the other. */
@@ -48,8 +48,8 @@ export interface BrokerPlan {
   readonly deliveryLimit: number;
   /**
    * Set for a RabbitMQ quorum queue, where a requeue counts towards `deliveryLimit` but is not an
-   * attempt. From these counts on, the transport requeues a message as a copy, or suspects it of
-   * crashing workers.
+   * attempt. These are the delivery counts at which the transport starts to requeue a message as a
+   * copy, and to suspect it of crashing workers.
    */
   readonly marks?: CountThresholds;
   /** True if the broker pushes messages, so the worker tells it how many to send (`resize`). */
@@ -94,7 +94,7 @@ const QUORUM: CountThresholds = {
   last: Infinity,
 };
 
-const PROFILES: readonly BrokerProfile[] = [
+const BROKER_PROFILES: readonly BrokerProfile[] = [
   { policy: memoryPolicy, leases: true, counting: "none", copies: false },
   // The arguments are `policy`, `leases`, `counting` and `copies`.
   profile(() => redisPolicy({ layout: "legacy" }), true, "none", true),
@@ -109,7 +109,7 @@ const PROFILES: readonly BrokerProfile[] = [
   profile(artemisPolicy, false, "floor", false),
 ];
 
-/** Returns the policy's `brokerCount`. If requeues raise a counter, it cannot reveal crashes. */
+/** Returns which count reveals crashes to the worker. A count that requeues also raise cannot. */
 function brokerCountFor(
   counting: BrokerPlan["counting"],
   returnCounts: boolean,
@@ -129,13 +129,13 @@ function profile(
 
 /** Chooses a plan. Most mimic a real broker, but some mix traits as no real broker does yet. */
 export function drawPlan(chance: Chance): Plan {
-  const base = chance.pick(PROFILES);
-  const isMixed = chance.hits(0.25);
-  const leases = isMixed ? chance.hits(0.5) : base.leases;
+  const base = chance.pick(BROKER_PROFILES);
+  const isHybrid = chance.hits(0.25);
+  const hasLeases = isHybrid ? chance.hits(0.5) : base.leases;
   // The longest horizon exceeds every timeout of the worker.
   const horizonMs = chance.pick([500, 5_000, 5_000, 40_000, 40_000, 120_000]);
-  const isLong = horizonMs > 60_000;
-  const counting = isMixed ? chance.pick(["none", "floor", "replaces"] as const) : base.counting;
+  const isLongRun = horizonMs > 60_000;
+  const counting = isHybrid ? chance.pick(["none", "floor", "replaces"] as const) : base.counting;
   const returnCounts = chance.hits(0.3);
   const returnsInPlace = !returnCounts && chance.hits(0.6);
   const prefetches = (returnsInPlace || returnCounts) && chance.hits(0.5);
@@ -147,27 +147,27 @@ export function drawPlan(chance: Chance): Plan {
     maxLookAhead: prefetches ? chance.pick([2, 6]) : 0,
   };
   const broker: BrokerPlan = {
-    leaseMs: leases ? chance.pick(isLong ? [2_000, 30_000] : [60, 300, 2_000, 30_000]) : null,
+    leaseMs: hasLeases ? chance.pick(isLongRun ? [2_000, 30_000] : [60, 300, 2_000, 30_000]) : null,
     leaseDrift: chance.pick([1, 1, 1, 0.9, 1.1]),
-    extend: leases && chance.hits(0.8),
+    extend: hasLeases && chance.hits(0.8),
     maxConcurrentReceives: chance.between(1, 3),
     counting,
     // A broker's own delivery counter would restart with every copy, so the two are never combined.
-    copies: isMixed ? counting !== "floor" && chance.hits(0.5) : base.copies,
+    copies: isHybrid ? counting !== "floor" && chance.hits(0.5) : base.copies,
     returnCounts,
     returnsToEnd: chance.hits(0.3),
     marksCrashes: counting !== "floor" && chance.hits(0.3),
     deliveryLimit: counting === "floor" && returnCounts ? chance.pick([6, Infinity]) : Infinity,
-    resizes: !leases && chance.hits(0.5),
+    resizes: !hasLeases && chance.hits(0.5),
     gate: policy.gatedOff !== undefined && chance.hits(0.7),
     latencyMs: chance.pick([0, 1, 5, 50, 300]),
   };
-  const isQuorum = !leases && counting === "none" && broker.copies && !broker.marksCrashes &&
+  const isQuorum = !hasLeases && counting === "none" && broker.copies && !broker.marksCrashes &&
     broker.latencyMs > 1;
   return {
     policy,
     broker: isQuorum ? { ...broker, marks: QUORUM, deliveryLimit: QUORUM.limit } : broker,
-    options: drawOptions(chance, isLong),
+    options: drawOptions(chance, isLongRun),
     handlerTimeoutMs: chance.pick([50, 500, 5_000, 60_000]),
     messages: chance.between(1, 16),
     horizonMs,
@@ -177,7 +177,7 @@ export function drawPlan(chance: Chance): Plan {
   };
 }
 
-function drawOptions(chance: Chance, isLong: boolean): BabelQueueOptions {
+function drawOptions(chance: Chance, isLongRun: boolean): BabelQueueOptions {
   const onUnknownUrn = chance.pick(
     [undefined, "fail", "delete", "release", "dead_letter"] as const,
   );
@@ -196,7 +196,7 @@ function drawOptions(chance: Chance, isLong: boolean): BabelQueueOptions {
     ...(chance.hits(0.5) ? { prefetch: chance.between(1, 4) } : {}),
     strict: chance.hits(0.2),
     handlerTimeoutMs: chance.pick([200, 2_000, 60_000]),
-    pollTimeoutMs: chance.pick(isLong ? [1_000, 5_000] : [100, 1_000, 5_000]),
+    pollTimeoutMs: chance.pick(isLongRun ? [1_000, 5_000] : [100, 1_000, 5_000]),
   };
 }
 

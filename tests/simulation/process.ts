@@ -21,7 +21,7 @@ import { ProcessClock } from "./time.ts";
 import { SimTransport } from "./transport.ts";
 import type { Host, SimulatedBroker } from "./simulated_broker.ts";
 
-/** A pending call of `run`, `consume` or `consumeFrom`. The last of these is _pushed work_. */
+/** A pending call of `run`, `consume` or `consumeFrom`. The last handles _pushed work_. */
 export interface Run {
   readonly call: OpenCall;
   readonly queues: readonly string[];
@@ -50,7 +50,7 @@ export class Process implements Host {
   /** The pending `run` and `consume` calls. Pushed work is in `pushes`. */
   readonly runs: Set<Run> = new Set();
   readonly pushes: Set<Run> = new Set();
-  /** The signals created for the client's calls. Each run adds a stop and then a force signal. */
+  /** The signals given to the client. Each run adds its stop signal, and then its force signal. */
   readonly signals: CountedAbort[] = [];
   /** The number of events emitted, by type. */
   readonly events: Map<string, number> = new Map();
@@ -85,6 +85,7 @@ export class Process implements Host {
     const { time, chance, plan } = simulated;
     this.clock = new ProcessClock(
       time,
+      // The process's wall clock is off by up to 5 s, and its timers may fire late.
       chance.between(-5_000, 5_000),
       () => plan.lagMs === 0 ? 0 : chance.between(0, plan.lagMs),
     );
@@ -100,10 +101,11 @@ export class Process implements Host {
       onEvent: (event) => this.#recordEvent(event),
     });
     const { handlerTimeoutMs = 1_800_000 } = options;
-    const handlers = this.flow && new Handlers(this);
+    const flowHandlers = this.flow && new Handlers(this);
     for (const urn of urns) {
+      // `urn:sim:patient` has its own timeout.
       const timeoutMs = urn === KNOWN_URNS[1] ? plan.handlerTimeoutMs : handlerTimeoutMs;
-      if (handlers) handlers.add(urn, timeoutMs);
+      if (flowHandlers) flowHandlers.add(urn, timeoutMs);
       else {this.client.handle(urn, (data, ctx) => handle(this, data, ctx, timeoutMs), {
           timeoutMs,
         });}
@@ -119,41 +121,41 @@ export class Process implements Host {
     const { chance } = this.simulated;
     if (chance.hits(0.2)) this.calls.follow("connect()", this.client.connect(), 30_000);
     if (!chance.hits(0.2)) return;
-    const read = async (): Promise<void> => {
+    const readAllEvents = async (): Promise<void> => {
       for await (const _ of this.client.events());
     };
-    this.calls.follow("events()", read(), null);
+    this.calls.follow("events()", readAllEvents(), null);
   }
 
-  /** Calls `run`, or sometimes `consume`. With `drain`, always calls `run` and never restarts. */
+  /** Starts a worker that restarts when it finishes. With `drain`, it uses `run` and runs once. */
   work(drain = false): void {
     if (!this.alive || !this.wanted) return;
     const { chance, plan, time, faults } = this.simulated;
-    const stop = new CountedAbort();
-    const force = new CountedAbort();
-    this.signals.push(stop, force);
+    const stopController = new CountedAbort();
+    const forceController = new CountedAbort();
+    this.signals.push(stopController, forceController);
     const usesConsume = !drain && plan.queues.length === 1 && chance.hits(0.25);
     const maxMessages = usesConsume && chance.hits(0.5) ? chance.between(1, 6) : Infinity;
     const isFirstRun = this.signals.length === 2;
-    if (!drain && chance.hits(0.02)) stop.abort();
-    const flow = plan.flow?.repeatsOptions ? this.flow?.options : {};
+    if (!drain && chance.hits(0.02)) stopController.abort();
+    const repeatedFlowOptions = plan.flow?.repeatsOptions ? this.flow?.options : {};
     const promise: Promise<unknown> = usesConsume
       ? this.client.consume({
-        ...flow,
+        ...repeatedFlowOptions,
         waitMs: chance.pick([1, 200, 2_000]),
-        signal: stop.signal,
+        signal: stopController.signal,
         ...(maxMessages < Infinity ? { maxMessages } : {}),
       }).then((counts) => {
-        // Only the first run's counts can be compared, as later runs share `events` with others.
+        // `events` counts for the whole process, so only a first run without pushed work matches.
         if (isFirstRun && this.alive && !faults.knows("work is pushed")) {
           checkConsumeCounts(this, counts);
         }
       })
       : this.client.run({
-        ...flow,
+        ...repeatedFlowOptions,
         queues: plan.queues,
-        signal: stop.signal,
-        forceSignal: force.signal,
+        signal: stopController.signal,
+        forceSignal: forceController.signal,
       });
     const label = usesConsume ? `consume(${maxMessages})` : "run()";
     const call = this.calls.follow(label, promise, null, () => {
@@ -185,8 +187,8 @@ export class Process implements Host {
       this.pushes.delete(run);
       checkRunEnded(this, run);
     });
-    const since = { sinceMs: time.nowMs, sinceStep: time.steps };
-    const run: Run = { call, queues: [queue], ...since, maxMessages, forcible: false, pushed };
+    const startPoint = { sinceMs: time.nowMs, sinceStep: time.steps };
+    const run: Run = { call, queues: [queue], ...startPoint, maxMessages, forcible: false, pushed };
     this.pushes.add(run);
   }
 
@@ -233,8 +235,8 @@ export class Process implements Host {
     const promise = this.client.close();
     const remainingMs = this.#stopDeadlineMs - this.simulated.time.nowMs;
     // A deadline that has already passed belongs to an earlier stop, so it does not apply.
-    const boundMs = remainingMs > 0 ? Math.min(this.stopBoundMs, remainingMs) : this.stopBoundMs;
-    this.calls.follow("close()", promise, boundMs, () => {
+    const timeoutMs = remainingMs > 0 ? Math.min(this.stopBoundMs, remainingMs) : this.stopBoundMs;
+    this.calls.follow("close()", promise, timeoutMs, () => {
       if (this.closed) return;
       this.closed = true;
       this.simulated.time.at(0, () => checkCleanClose(this));

@@ -15,8 +15,8 @@ import type { Host } from "./simulated_broker.ts";
 /** On a raw publish, this header simulates broker metadata with an unsupported schema version. */
 export const GATE_HEADER = "x-schema-version";
 
-/** What the broker does with a message. Neither `mute` (stored) nor `loses` is reported back. */
-type Reaction = "stores" | "refuses" | "mute" | "loses";
+/** What the broker does with a message. `mute` stores it and `loses` does not; neither confirms. */
+type BrokerReaction = "stores" | "refuses" | "mute" | "loses";
 
 /** Publishes a batch, and returns an outcome for each message. Rejects only if nothing was sent. */
 export async function publish(
@@ -31,7 +31,7 @@ export async function publish(
   if (!line.up) throw new ConnectionError("the connection is down");
   if (signal?.aborted) throw new Error("called off before anything was sent");
   const error = new Error("the broker did not say");
-  const reactions = messages.map((): Reaction => {
+  const reactions = messages.map((): BrokerReaction => {
     if (faults.strikes("publish fails")) return "refuses";
     if (!faults.strikes("publish uncertain")) return "stores";
     return chance.hits(0.5) ? "mute" : "loses";
@@ -53,7 +53,7 @@ export async function publish(
     ...(faults.strikes("publish late") ? { lateMs: chance.pick(LATE_MS) } : {}),
   });
   const outcomes = reply.then(
-    () => reactions.map((reaction) => outcomeOf(reaction, error)),
+    () => reactions.map((reaction) => toPublishOutcome(reaction, error)),
     (cause) => messages.map((): PublishOutcome => ({ status: "uncertain", error: cause })),
   );
   if (deaf || signal === undefined) return await outcomes;
@@ -66,7 +66,7 @@ export async function publish(
   ]);
 }
 
-function outcomeOf(reaction: Reaction, error: Error): PublishOutcome {
+function toPublishOutcome(reaction: BrokerReaction, error: Error): PublishOutcome {
   if (reaction === "stores") return { status: "confirmed" };
   return { status: reaction === "refuses" ? "failed" : "uncertain", error };
 }

@@ -18,17 +18,17 @@ const GRACE_MS = 1_000;
 /** Handlers stop publishing once the simulation has more messages than this. */
 const MAX_MESSAGES = 60;
 /** Codes for an unsupported delay and a publish after `close()`, which emit no `publishFailed`. */
-const CALLER_ERRORS: readonly unknown[] = ["unsupported", "closed"];
+const UNREPORTED_ERROR_CODES: readonly unknown[] = ["unsupported", "closed"];
 
 /** Publishes new messages with each of the client's publish methods. */
 export class Publisher {
   readonly #process: Process;
   /**
-   * Counts the messages whose callers got an error. Those in `surely` must be reported by a
-   * `publishFailed` event. Those in `cancelled` may be, because they may have failed before the
-   * caller aborted.
+   * Counts the messages whose callers got an error. A `publishFailed` event must report those in
+   * `surely`. It may report those in `cancelled` (the caller aborted), because they may have failed
+   * before the abort.
    */
-  readonly #failures = { surely: 0, cancelled: 0 };
+  readonly #failureCounts = { surely: 0, cancelled: 0 };
 
   constructor(process: Process) {
     this.#process = process;
@@ -44,15 +44,16 @@ export class Publisher {
     const options = {
       timeoutMs,
       delayMs: chance.hits(0.2) ? chance.pick([1, 300, 4_000]) : 0,
-      ...(chance.hits(0.1) ? this.#abortOptions() : {}),
+      ...(chance.hits(0.1) ? this.#createAbortOptions() : {}),
     };
+    // `publish` creates only valid messages. One with an unknown URN can be published either way.
     const isRaw = kind !== "good" && !(kind === "unknown" && chance.hits(0.5));
     const urn = kind === "unknown" ? UNKNOWN_URN : chance.pick(KNOWN_URNS);
-    const headers = kind === "gated" ? { headers: { [GATE_HEADER]: "2" } } : {};
+    const headerOptions = kind === "gated" ? { headers: { [GATE_HEADER]: "2" } } : {};
     const promise = isRaw
       ? client.publishRaw(queue, foreignBody(message, chance.between(0, 29), queue), {
         ...options,
-        ...headers,
+        ...headerOptions,
       })
       : client.publish(urn, { serial: message.serial }, { queue, ...options });
     this.#trackResult(message, promise, timeoutMs, options.signal);
@@ -110,22 +111,22 @@ export class Publisher {
   }
 
   /** Checks the total from the `publishFailed` events against the errors that callers received. */
-  checkFailures(reported: number): void {
-    const { surely, cancelled } = this.#failures;
-    if (reported >= surely && reported <= surely + cancelled) return;
+  checkFailures(reportedCount: number): void {
+    const { surely, cancelled } = this.#failureCounts;
+    if (reportedCount >= surely && reportedCount <= surely + cancelled) return;
     const { simulated, name } = this.#process;
-    const detail = `${name}: ${reported} reported, ${surely} failed, ${cancelled} cancelled`;
+    const detail = `${name}: ${reportedCount} reported, ${surely} failed, ${cancelled} cancelled`;
     simulated.log.broken("every failed publish is counted once", detail);
   }
 
   #countFailure(error: unknown, signal?: AbortSignal): void {
-    if (!CALLER_ERRORS.includes(codeOf(error))) {
-      this.#failures[signal?.aborted ? "cancelled" : "surely"]++;
+    if (!UNREPORTED_ERROR_CODES.includes(codeOf(error))) {
+      this.#failureCounts[signal?.aborted ? "cancelled" : "surely"]++;
     }
   }
 
   /** Returns options with a signal that is already aborted, or will be soon. */
-  #abortOptions(): { readonly signal: AbortSignal } {
+  #createAbortOptions(): { readonly signal: AbortSignal } {
     const { simulated, signals } = this.#process;
     const { chance, time } = simulated;
     const controller = new CountedAbort();

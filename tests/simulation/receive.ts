@@ -17,7 +17,7 @@ import type { SimSubscription } from "./subscription.ts";
 import type { Entry } from "./time.ts";
 
 /** How long after `waitMs` the worker stops waiting for the reply. */
-const TIMEOUT_MS = 30_000;
+const REPLY_TIMEOUT_MS = 30_000;
 
 /** The callbacks that resolve or reject the promise of `receive`. */
 export interface Answer {
@@ -25,7 +25,7 @@ export interface Answer {
   reject(error: Error): void;
 }
 
-/** A pending `receive` call. It is answered at most once, by `#finish`. */
+/** A pending `receive` call, which the constructor starts. `#finish` answers it at most once. */
 export class Receive {
   readonly max: number;
   readonly waitMs: number;
@@ -40,7 +40,8 @@ export class Receive {
   /** True if the call stays pending when the connection breaks or the subscription closes. */
   readonly #ignoresDisconnect: boolean;
   /** The deliveries that the broker has taken from the queue for this call's reply. */
-  #taken: Delivered[] = [];
+  #takenDeliveries: Delivered[] = [];
+  /** Fires when the request or the reply that is in transit arrives. */
   #transitTimer: Entry | null = null;
   #isFinished = false;
 
@@ -55,12 +56,12 @@ export class Receive {
     this.#hangs = faults.strikes("receive hangs");
     this.#lateMs = faults.strikes("receive late") ? chance.pick(LATE_MS) : 0;
     this.#ignoresDisconnect = (this.#hangs || this.#lateMs > 0) && chance.hits(0.5);
-    this.#schedule(subscription.transport.line.wayMs, () => this.#arriveAtBroker());
+    this.#scheduleArrival(subscription.transport.line.wayMs, () => this.#arriveAtBroker());
   }
 
   /** True once the call has taken so long that the worker may have timed it out. */
   get givenUp(): boolean {
-    return this.ageMs >= TIMEOUT_MS;
+    return this.ageMs >= REPLY_TIMEOUT_MS;
   }
 
   /** How long the call has taken beyond `waitMs`. Negative before that. */
@@ -68,7 +69,7 @@ export class Receive {
     return this.#subscription.host.simulated.time.nowMs - this.issuedAtMs - this.waitMs;
   }
 
-  /** Called when the connection breaks. */
+  /** Rejects the call because the connection broke, unless a fault makes the call ignore that. */
   cut(error: Error): void {
     if (!this.#ignoresDisconnect) this.#reject(error);
   }
@@ -78,10 +79,10 @@ export class Receive {
     for (const cleanup of this.#waitCleanups.splice(0)) cleanup();
     if (this.#ignoresDisconnect) return;
     const { broker, chance } = this.#subscription.host.simulated;
-    for (const { item, delivery } of this.#taken) {
+    for (const { item, delivery } of this.#takenDeliveries) {
       if (broker.isLeasedTo(item, delivery)) broker.giveBack(item);
     }
-    this.#taken = [];
+    this.#takenDeliveries = [];
     if (chance.hits(0.5)) this.#finish(() => this.#answer.reject(error));
     else this.#finish(() => this.#answer.resolve([]));
   }
@@ -98,6 +99,7 @@ export class Receive {
     if (this.#subscription.closed || options.receiving.aborted) return this.#sendReply();
     if (this.#tryTakeAndReply()) return;
     const { time, broker } = host.simulated;
+    // The queue is empty. Wait for a message, until `waitMs` passes or the worker stops receiving.
     const endWait = (): void => this.#sendReply();
     options.receiving.addEventListener("abort", endWait, { once: true });
     const timer = time.at(this.waitMs, endWait);
@@ -121,11 +123,12 @@ export class Receive {
   #tryTakeAndReply(): boolean {
     const { chance, faults, broker, plan } = this.#subscription.host.simulated;
     // Real brokers often return fewer messages than they have.
-    const wanted = chance.hits(0.3) ? chance.between(1, this.max) : this.max;
-    const excess = faults.strikes("receive gives more") ? chance.between(1, 3) : 0;
-    this.#taken = this.#subscription.take(wanted + excess);
-    if (this.#taken.length === 0) return false;
-    const { item } = chance.pick(this.#taken);
+    const requestedCount = chance.hits(0.3) ? chance.between(1, this.max) : this.max;
+    const excessCount = faults.strikes("receive gives more") ? chance.between(1, 3) : 0;
+    this.#takenDeliveries = this.#subscription.take(requestedCount + excessCount);
+    if (this.#takenDeliveries.length === 0) return false;
+    // At-least-once brokers may duplicate a message. The duplicate keeps the original's counts.
+    const { item } = chance.pick(this.#takenDeliveries);
     if (item.message.twins < MAX_TWINS && faults.strikes("message doubled")) {
       item.message.twins++;
       const { message, queue, body, headers, gated, header, beside, counted } = item;
@@ -147,16 +150,16 @@ export class Receive {
   #sendReply(): void {
     for (const cleanup of this.#waitCleanups.splice(0)) cleanup();
     const subscription = this.#subscription;
-    this.#schedule(subscription.transport.line.wayMs + this.#lateMs, () => {
-      this.#finish(() => this.#answer.resolve(subscription.deliver(this.#taken, this)));
+    this.#scheduleArrival(subscription.transport.line.wayMs + this.#lateMs, () => {
+      this.#finish(() => this.#answer.resolve(subscription.deliver(this.#takenDeliveries, this)));
       // One read from the socket can contain both a delivery and the notice that its lease is lost.
       const { faults } = subscription.host.simulated;
-      if (this.#taken.length > 0 && faults.strikes("lock lost")) subscription.loseOne();
+      if (this.#takenDeliveries.length > 0 && faults.strikes("lock lost")) subscription.loseOne();
     });
   }
 
   #sendError(error: Error): void {
-    this.#schedule(
+    this.#scheduleArrival(
       this.#subscription.transport.line.wayMs + this.#lateMs,
       () => this.#reject(error),
     );
@@ -176,17 +179,17 @@ export class Receive {
     });
   }
 
-  #finish(answer: () => void): void {
+  #finish(settlePromise: () => void): void {
     if (this.#isFinished) return;
     this.#isFinished = true;
     for (const cleanup of this.#waitCleanups.splice(0)) cleanup();
     const { host, receives } = this.#subscription;
     if (this.#transitTimer) host.simulated.time.cancel(this.#transitTimer);
     receives.delete(this);
-    if (host.alive) answer();
+    if (host.alive) settlePromise();
   }
 
-  #schedule(ms: number, run: () => void): void {
-    this.#transitTimer = this.#subscription.host.simulated.time.at(ms, run);
+  #scheduleArrival(latencyMs: number, onArrival: () => void): void {
+    this.#transitTimer = this.#subscription.host.simulated.time.at(latencyMs, onArrival);
   }
 }

@@ -12,50 +12,50 @@ import { atDistance, AWAY } from "../support/distance.ts";
 import { platform, ratioInTurn, report } from "../support/measure.ts";
 import { roundsAndJobs } from "../support/rounds.ts";
 
-const [ROUNDS, COUNT] = roundsAndJobs(3, 5_000);
-/** Maximum number of unconfirmed publishes. */
-const WINDOW = 100;
+const [ROUNDS, MESSAGE_COUNT] = roundsAndJobs(3, 5_000);
+const MAX_UNCONFIRMED = 100;
 
 const broker = await startArtemis();
 const { port } = broker;
 const proxy = await atDistance(port);
 
-/** Prints one row of results. The measured client connects to `viaPort`. */
+/** Prints a row with our speed relative to rhea's. `viaPort` is the broker's or the proxy's. */
 async function row(title: string, viaPort: number, ours: Scenario, bare: Scenario): Promise<void> {
   const ratio = await ratioInTurn(
     ROUNDS,
-    () => ours(port, COUNT, viaPort),
-    () => bare(port, COUNT, viaPort),
+    () => ours(port, MESSAGE_COUNT, viaPort),
+    () => bare(port, MESSAGE_COUNT, viaPort),
   );
   report(`${title} / rhea`, ratio);
 }
 
-console.log(`Artemis on ${platform}, ${ROUNDS} rounds of ${COUNT} messages: times as fast`);
-for (const [viaPort, where] of [[port, ""], [proxy.port, `, ${AWAY}`]] as const) {
+console.log(`Artemis on ${platform}, ${ROUNDS} rounds of ${MESSAGE_COUNT} messages: times as fast`);
+for (const [viaPort, latencySuffix] of [[port, ""], [proxy.port, `, ${AWAY}`]] as const) {
   await row(
-    `publish, ${WINDOW} unconfirmed${where}`,
+    `publish, ${MAX_UNCONFIRMED} unconfirmed${latencySuffix}`,
     viaPort,
-    publish(WINDOW),
-    barePublish(WINDOW),
+    publish(MAX_UNCONFIRMED),
+    barePublish(MAX_UNCONFIRMED),
   );
   for (const concurrency of [50, 10]) {
     await row(
-      `worker, ${concurrency} handlers${where}`,
+      `worker, ${concurrency} handlers${latencySuffix}`,
       viaPort,
       work({ concurrency }),
       bareReceive,
     );
   }
-  await row(`worker, 1 handler${where}`, viaPort, work({}), bareReceive);
+  await row(`worker, 1 handler${latencySuffix}`, viaPort, work({}), bareReceive);
 }
 await row("worker, 1 handler, prefetch 1,000", port, work({ prefetch: 1_000 }), bareReceive);
-const busyWorker = work({ concurrency: 10 }, 5);
+// This last comparison is of our worker with itself, to show how much the latency slows it.
+const workerWith5MsHandlers = work({ concurrency: 10 }, 5);
 report(
   `10 handlers of 5 ms, ${AWAY} / at no distance`,
   await ratioInTurn(
     ROUNDS,
-    () => busyWorker(port, COUNT / 2, proxy.port),
-    () => busyWorker(port, COUNT / 2, port),
+    () => workerWith5MsHandlers(port, MESSAGE_COUNT / 2, proxy.port),
+    () => workerWith5MsHandlers(port, MESSAGE_COUNT / 2, port),
   ),
 );
 await proxy.stop();

@@ -1,5 +1,5 @@
 /**
- * The baseline for `artemis.bench.ts`: publishes and receives with rhea alone.
+ * The baseline for `artemis.bench.ts`: publishes and receives with only rhea, an AMQP client.
  *
  * @module
  */
@@ -23,9 +23,9 @@ export async function onQueue<T>(port: number, use: (queue: string) => Promise<T
   try {
     return await use(queue);
   } finally {
-    const peer = await Peer.connect(port);
-    await peer.manage("broker", "destroyQueue", queue);
-    await peer.close();
+    const admin = await Peer.connect(port);
+    await admin.manage("broker", "destroyQueue", queue);
+    await admin.close();
   }
 }
 
@@ -70,17 +70,17 @@ async function openSender(connection: rhea.Connection, queue: string): Promise<r
 /** Sends `count` messages, and resolves once the broker has accepted all of them. */
 async function sendAll(sender: rhea.Sender, count: number, maxUnconfirmed: number): Promise<void> {
   const { done, tick } = countdown(count);
-  let [sent, unconfirmed] = [0, 0];
+  let [sentCount, unconfirmedCount] = [0, 0];
   const sendMore = (): void => {
-    while (sent < count && unconfirmed < maxUnconfirmed && sender.sendable()) {
+    while (sentCount < count && unconfirmedCount < maxUnconfirmed && sender.sendable()) {
       sender.send(createMessage() as never);
-      sent++;
-      unconfirmed++;
+      sentCount++;
+      unconfirmedCount++;
     }
   };
   sender.on("sendable", sendMore);
   sender.on("accepted", () => {
-    unconfirmed--;
+    unconfirmedCount--;
     tick();
     sendMore();
   });
@@ -88,7 +88,7 @@ async function sendAll(sender: rhea.Sender, count: number, maxUnconfirmed: numbe
   await done;
 }
 
-/** Measures publishing with rhea. */
+/** Measures publishing with rhea, with at most `maxUnconfirmed` messages awaiting the broker. */
 export function barePublish(maxUnconfirmed: number): Scenario {
   return (port, count, viaPort) =>
     onQueue(port, (queue) =>
@@ -100,7 +100,7 @@ export function barePublish(maxUnconfirmed: number): Scenario {
       }));
 }
 
-/** Measures receiving with rhea's defaults: a credit of 1,000, and messages accepted on arrival. */
+/** Fills a queue, then measures receiving with rhea's defaults: a credit of 1,000, auto-accept. */
 export const bareReceive: Scenario = (port, count, viaPort) =>
   onQueue(port, async (queue) => {
     await withConnection(port, async (connection) =>
@@ -117,11 +117,11 @@ export const bareReceive: Scenario = (port, count, viaPort) =>
       });
       await done;
       const rate = perSecond(count, performance.now() - startedMs);
-      const closed = new Promise((resolve) =>
+      const receiverClosed = new Promise((resolve) =>
         receiver.on("receiver_close", resolve)
       );
       receiver.close();
-      await closed;
+      await receiverClosed;
       return rate;
     });
   });

@@ -25,7 +25,7 @@ async function withClient<T>(
   }
 }
 
-/** Measures publishing, with at most `window` calls in flight. */
+/** Measures publishing, with at most `window` concurrent `publish` calls. */
 export function publish(window: number): Scenario {
   return (port, count, viaPort) =>
     onQueue(port, (queue) => withClient(viaPort, { queue }, (bq) => publishes(bq, count, window)));
@@ -41,8 +41,8 @@ export function work(
       await withClient(port, { queue }, async (bq) => {
         for (const batch of items(count, 500)) await bq.publishMany(batch);
       });
-      const tookMs = await withClient(viaPort, { ...options, queue }, (bq) =>
+      const elapsedMs = await withClient(viaPort, { ...options, queue }, (bq) =>
         drain(bq, URN, count, {}, handlerMs));
-      return perSecond(count, tookMs);
+      return perSecond(count, elapsedMs);
     });
 }

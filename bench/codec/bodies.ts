@@ -1,5 +1,6 @@
 /**
- * Generates the message bodies for the codec benchmarks.
+ * Generates the message bodies for the codec benchmarks. A body is a JSON _envelope_: an object
+ * that holds the payload in `data`, along with the message's type and metadata.
  *
  * @module
  */
@@ -22,10 +23,10 @@ export type Size =
   | "64 KB containers"
   | "128 KB flat list";
 
-/** The kinds that are shaped like database rows. Each item has a `null`. */
+/** The kinds whose payload looks like database rows: every item has a `null` column. */
 export const ROWS = ["2 KB date and nulls", "2 KB class and nulls"] as const;
 
-/** The kinds that are not _canonical_: their layout differs from what the encoder writes. */
+/** The kinds that differ from what our encoder writes: they have extra or reordered members. */
 export const FOREIGN = [
   "2 KB with meta.ext",
   "2 KB in another order",
@@ -42,13 +43,13 @@ const DEAD_LETTER = {
   lang: "php",
 };
 
-const COPIES = 16;
-const ORDER_LINES = 13;
-const LIST_ROWS = 3_200;
+const COPY_COUNT = 16;
+const ORDER_LINE_COUNT = 13;
+const FLAT_LIST_LENGTH = 3_200;
 const encoder = new TextEncoder();
 const decoder = new TextDecoder();
 
-function createEnvelope(data: object, meta: object): object {
+function createEnvelope(data: object, extraMeta: object): object {
   return {
     job: "urn:babel:orders:created",
     trace_id: crypto.randomUUID(),
@@ -59,7 +60,7 @@ function createEnvelope(data: object, meta: object): object {
       lang: "node",
       schema_version: 1,
       created_at: 1749132727000,
-      ...meta,
+      ...extraMeta,
     },
     attempts: 0,
   };
@@ -84,57 +85,59 @@ class OrderLine {
   }
 }
 
-function createPayload(size: Size): object {
-  if (size === "128 KB flat list") {
+function createPayload(kind: Size): object {
+  if (kind === "128 KB flat list") {
     const createRow = (index: number): object => ({
       sku: `A-${1000 + index}`,
       amount: index % 7,
       cents: 1299 + index,
     });
-    return { rows: Array.from({ length: LIST_ROWS }, (_, index) => createRow(index)) };
+    return { rows: Array.from({ length: FLAT_LIST_LENGTH }, (_, index) => createRow(index)) };
   }
-  if (size === "2 KB date and nulls" || size === "2 KB class and nulls") {
-    const items = Array.from({ length: ORDER_LINES }, (_, index) => new OrderLine(index));
-    if (size === "2 KB class and nulls") return { order_id: 1042, items };
+  if (kind === "2 KB date and nulls" || kind === "2 KB class and nulls") {
+    const items = Array.from({ length: ORDER_LINE_COUNT }, (_, index) => new OrderLine(index));
+    if (kind === "2 KB class and nulls") return { order_id: 1042, items };
     const plainItems = items.map((item) => ({ ...item }));
     return { order_id: 1042, placed_at: new Date(1749132727000), items: plainItems };
   }
-  if (size === "0.3 KB") {
+  if (kind === "0.3 KB") {
     return { order_id: 1042, customer: "c-77", total_cents: 12990, paid: true };
   }
   const items: unknown[] = [];
-  const limit = size.startsWith("64") ? 65_536 : 2_048;
+  const maxBytes = kind.startsWith("64") ? 65_536 : 2_048;
   const data = { order_id: 1042, items };
-  const usesContainers = size === "64 KB containers";
-  // Adds items up to the size limit. The initial 280 bytes allow for the rest of the envelope.
-  for (let index = 0, length = 280; length < limit; index++) {
-    const item = usesContainers ? { a: [index], b: {} } : createItem(index);
-    length += encoder.encode(JSON.stringify(item)).length + 1;
-    if (length < limit) items.push(item);
+  const hasNestedItems = kind === "64 KB containers";
+  // Add items until the body is full. The initial 280 bytes allow for the rest of the envelope.
+  for (let index = 0, bodyBytes = 280; bodyBytes < maxBytes; index++) {
+    const item = hasNestedItems ? { a: [index], b: {} } : createItem(index);
+    bodyBytes += encoder.encode(JSON.stringify(item)).length + 1;
+    if (bodyBytes < maxBytes) items.push(item);
   }
   return data;
 }
 
-function applyLayout(envelope: object, size: Size): object {
-  if (size === "2 KB with dead_letter") return { ...envelope, dead_letter: DEAD_LETTER };
-  if (size !== "2 KB in another order") return envelope;
+function applyLayout(envelope: object, kind: Size): object {
+  if (kind === "2 KB with dead_letter") return { ...envelope, dead_letter: DEAD_LETTER };
+  if (kind !== "2 KB in another order") return envelope;
   return Object.fromEntries(Object.entries(envelope).reverse());
 }
 
-/** Creates a source of bodies of the given kind. */
-export function bodiesOf(size: Size): Sample {
-  const meta = size === "2 KB with meta.ext" ? { ext: { acme: { tenant: 7 } } } : {};
-  const copies = Array.from({ length: COPIES }, () => {
-    const data = createPayload(size);
-    const bytes = encoder.encode(JSON.stringify(applyLayout(createEnvelope(data, meta), size)));
-    // Parsing would turn the dates into strings, and the instances into plain objects.
-    if (ROWS.some((kind) => kind === size)) return { bytes, data };
+export function bodiesOf(kind: Size): Sample {
+  const extraMeta = kind === "2 KB with meta.ext" ? { ext: { acme: { tenant: 7 } } } : {};
+  const copies = Array.from({ length: COPY_COUNT }, () => {
+    const data = createPayload(kind);
+    const bytes = encoder.encode(
+      JSON.stringify(applyLayout(createEnvelope(data, extraMeta), kind)),
+    );
+    // A payload is normally parsed back from its body. Row payloads are kept as they were built,
+    // because parsing would turn their dates into strings and their instances into plain objects.
+    if (ROWS.some((rowKind) => rowKind === kind)) return { bytes, data };
     return { bytes, data: (JSON.parse(decoder.decode(bytes)) as { data: object }).data };
   });
-  let position = 0;
+  let copyIndex = 0;
   const nextCopy = (): (typeof copies)[number] => {
-    position = (position + 1) % COPIES;
-    return copies[position] as (typeof copies)[number];
+    copyIndex = (copyIndex + 1) % COPY_COUNT;
+    return copies[copyIndex] as (typeof copies)[number];
   };
   return { bytes: () => nextCopy().bytes, data: () => nextCopy().data };
 }
@@ -144,20 +147,20 @@ export function bodiesOf(size: Size): Sample {
  * recursion, regex backtracking and repeated copying in a parser.
  */
 export function hostileBodies(): readonly (readonly [string, (size: number) => string])[] {
-  const inEnvelope = (data: string): string =>
-    JSON.stringify(createEnvelope({}, {})).replace('"data":{}', () => `"data":${data}`);
+  const wrapInEnvelope = (dataJson: string): string =>
+    JSON.stringify(createEnvelope({}, {})).replace('"data":{}', () => `"data":${dataJson}`);
   return [
     ["[[[…", (size) => "[".repeat(size)],
-    ["[[[… in data", (size) => inEnvelope(`{"a":${"[".repeat(size)}}`)],
+    ["[[[… in data", (size) => wrapInEnvelope(`{"a":${"[".repeat(size)}}`)],
     ['"\\\\\\\\… without an end', (size) => `{"job":"${"\\".repeat(size)}`],
-    ['"\\\\\\\\… in data', (size) => inEnvelope(`{"a":"${"\\".repeat(size - (size % 2))}"}`)],
+    ['"\\\\\\\\… in data', (size) => wrapInEnvelope(`{"a":"${"\\".repeat(size - (size % 2))}"}`)],
     ["members", (size) => `{"job":"u"${',"a":0'.repeat(size / 6)}}`],
     ["members, each another", (size) => {
       const members = Array.from({ length: size / 12 }, (_, index) => `"m${index}":0`);
       return `{"job":"u",${members.join(",")}}`;
     }],
     ["urn members", (size) => `{"urn":"u"${',"urn":"u"'.repeat(size / 10)}}`],
-    ["one number in data", (size) => inEnvelope(`{"n":${"1".repeat(size)}}`)],
+    ["one number in data", (size) => wrapInEnvelope(`{"n":${"1".repeat(size)}}`)],
     ["one number elsewhere", (size) => `{"job":"u","n":${"1".repeat(size)}}`],
     ["white space", (size) => `${" ".repeat(size)}{`],
   ];

@@ -1,7 +1,7 @@
 /**
- * Compares the envelope codec with `JSON.parse` and `JSON.stringify`. It needs no permissions.
- * Under `deno bench`, each comparison is a group. Run as a program on any platform, it prints the
- * speed ratios instead.
+ * Compares the codec for _envelopes_, the JSON bodies of messages, with plain `JSON.parse` and
+ * `JSON.stringify`. Under `deno bench`, each comparison is a group. When run as a program on any
+ * runtime, this file prints the speed ratios instead. It needs no permissions.
  *
  * @module
  */
@@ -11,16 +11,15 @@ import { EncodeMemo, encodeNew } from "../../core/encode.ts";
 import { keep, platform, ratio, report } from "../support/measure.ts";
 import { bodiesOf, FOREIGN, ROWS, type Size } from "./bodies.ts";
 
-/** One side of a comparison. */
 type Contender = readonly [name: string, work: () => unknown];
 
 const IS_DENO_BENCH: boolean = platform === "deno" && !import.meta.main;
-const ENCODED_SIZES: readonly Size[] = ["0.3 KB", "2 KB", ...ROWS, "64 KB containers"];
+const KINDS_TO_ENCODE: readonly Size[] = ["0.3 KB", "2 KB", ...ROWS, "64 KB containers"];
 const encoder = new TextEncoder();
 const decoder = new TextDecoder();
 const URN = "urn:babel:orders:created";
 
-function stringifyNew(data: object): string {
+function stringifyEnvelope(data: object): string {
   return JSON.stringify({
     job: URN,
     trace_id: crypto.randomUUID(),
@@ -44,8 +43,8 @@ function addAttempt(text: string): string {
 
 /** Reads only the fields needed to route a message, so that its payload is never parsed. */
 function readRoutingFields(body: string | Uint8Array): unknown {
-  const reading = readEnvelope(body);
-  return reading.attempts !== null && reading.urn + reading.messageId;
+  const envelope = readEnvelope(body);
+  return envelope.attempts !== null && envelope.urn + envelope.messageId;
 }
 
 function readValidPayload(body: string | Uint8Array): unknown {
@@ -56,61 +55,62 @@ function readValidPayload(body: string | Uint8Array): unknown {
     : null;
 }
 
-function compare(size: Size, [name, ours]: Contender, [baseName, base]: Contender): void {
-  const group = `${name} / ${baseName}, ${size}`;
-  if (!IS_DENO_BENCH) return report(group, ratio(base, ours));
+function compare(kind: Size, [name, ours]: Contender, [baselineName, baseline]: Contender): void {
+  const group = `${name} / ${baselineName}, ${kind}`;
+  if (!IS_DENO_BENCH) return report(group, ratio(baseline, ours));
   // The names share a prefix, so that `--filter` selects a benchmark together with its baseline.
-  Deno.bench(`${name}, ${size}: JSON`, { group, baseline: true }, () => keep(base()));
-  Deno.bench(`${name}, ${size}: @bq`, { group }, () => keep(ours()));
+  Deno.bench(`${name}, ${kind}: JSON`, { group, baseline: true }, () => keep(baseline()));
+  Deno.bench(`${name}, ${kind}: @bq`, { group }, () => keep(ours()));
 }
 
 if (!IS_DENO_BENCH) console.log(`Codec on ${platform}: times as fast as the way behind the slash`);
-for (const size of ["2 KB", ...FOREIGN] as const) {
-  const text = decoder.decode(bodiesOf(size).bytes());
+for (const kind of ["2 KB", ...FOREIGN] as const) {
+  const text = decoder.decode(bodiesOf(kind).bytes());
   compare(
-    size,
+    kind,
     ["decode + accepts, text", () => EnvelopeCodec.accepts(EnvelopeCodec.decode(text))],
     ["JSON.parse", () => JSON.parse(text)],
   );
 }
-for (const size of ["0.3 KB", "2 KB", ...FOREIGN, "128 KB flat list"] as const) {
-  const { bytes } = bodiesOf(size);
+for (const kind of ["0.3 KB", "2 KB", ...FOREIGN, "128 KB flat list"] as const) {
+  const { bytes } = bodiesOf(kind);
   compare(
-    size,
+    kind,
     ["validate, bytes", () => readValidPayload(bytes())],
     ["TextDecoder, JSON.parse", () => JSON.parse(decoder.decode(bytes()))],
   );
 }
-const large = bodiesOf("64 KB");
+const bodies64K = bodiesOf("64 KB");
 compare(
   "64 KB",
-  ["readEnvelope, no data", () => readRoutingFields(large.bytes())],
-  ["TextDecoder, JSON.parse of all", () => JSON.parse(decoder.decode(large.bytes()))],
+  ["readEnvelope, no data", () => readRoutingFields(bodies64K.bytes())],
+  ["TextDecoder, JSON.parse of all", () => JSON.parse(decoder.decode(bodies64K.bytes()))],
 );
-const medium = bodiesOf("2 KB");
+const bodies2K = bodiesOf("2 KB");
 compare(
   "2 KB",
-  ["copy for a retry, validated", () => reemit(medium.bytes(), { attempts: 1, canonical: true })],
-  ["parse, change, stringify", () => encoder.encode(addAttempt(decoder.decode(medium.bytes())))],
+  ["copy for a retry, validated", () => reemit(bodies2K.bytes(), { attempts: 1, canonical: true })],
+  ["parse, change, stringify", () => encoder.encode(addAttempt(decoder.decode(bodies2K.bytes())))],
 );
-for (const size of ENCODED_SIZES) {
-  const { data } = bodiesOf(size);
+for (const kind of KINDS_TO_ENCODE) {
+  const { data } = bodiesOf(kind);
   compare(
-    size,
+    kind,
     ["make + encode, text", () => EnvelopeCodec.encode(EnvelopeCodec.make(URN, data()))],
-    ["object, stringify", () => stringifyNew(data())],
+    ["object, stringify", () => stringifyEnvelope(data())],
   );
 }
-for (const size of ENCODED_SIZES) {
-  const { data } = bodiesOf(size);
-  // Mirrors the call in runtime/publish/publisher.ts, including its options.
+for (const kind of KINDS_TO_ENCODE) {
+  const { data } = bodiesOf(kind);
+  // Pass the same options as runtime/publish/publisher.ts. `memo` caches the envelope text that
+  // repeats between messages, and `notPortable` is a warning callback.
   const memo = new EncodeMemo();
   const notPortable = (): void => {};
   const encodeForPublish = (): Uint8Array =>
     encodeNew(URN, data(), { queue: "default", nowMs: Date.now(), memo, notPortable }).body;
   compare(
-    size,
+    kind,
     ["body of a publish", encodeForPublish],
-    ["object, stringify, TextEncoder", () => encoder.encode(stringifyNew(data()))],
+    ["object, stringify, TextEncoder", () => encoder.encode(stringifyEnvelope(data()))],
   );
 }

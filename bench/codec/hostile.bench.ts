@@ -10,18 +10,18 @@ import { readEnvelope } from "../../core/reading.ts";
 import { hostileBodies } from "./bodies.ts";
 import { platform, report, timeOnce } from "../support/measure.ts";
 
-const POISON = poisonBlock({ cause: "x", originalQueue: "orders", attempts: 0, failedAtMs: 1 });
+const FAILURE = poisonBlock({ cause: "x", originalQueue: "orders", attempts: 0, failedAtMs: 1 });
 
-function timeBodyMs(text: string): number {
+function rejectionMs(text: string): number {
   const body = new TextEncoder().encode(text);
   return timeOnce(() => {
     readEnvelope(body).validate();
-    poisonRecord(body, POISON);
+    poisonRecord(body, FAILURE);
   });
 }
 
 console.log(`Hostile bodies on ${platform}: time at 10 MB / at 1 MB; 10 is linear, 100 quadratic`);
 for (const [name, generate] of hostileBodies()) {
   // The floor of 0.1 ms keeps a near-zero time at 1 MB from inflating the ratio.
-  report(name, timeBodyMs(generate(10_000_000)) / Math.max(timeBodyMs(generate(1_000_000)), 0.1));
+  report(name, rejectionMs(generate(10_000_000)) / Math.max(rejectionMs(generate(1_000_000)), 0.1));
 }

@@ -24,35 +24,36 @@ import { roundsAndJobs } from "../support/rounds.ts";
 const [ROUNDS] = roundsAndJobs(9, 1);
 const ROOT = fileURLToPath(new URL("../..", import.meta.url));
 
+/** Bundles the function `<name>.ts` with Bun, and returns the bundle's path. */
 function bundle(name: string): string {
-  const file = `${ROOT}.out/cold_start/${name}.mjs`;
-  const args = ["build", "--target=node", "--minify", `--outfile=${file}`];
+  const bundlePath = `${ROOT}.out/cold_start/${name}.mjs`;
+  const args = ["build", "--target=node", "--minify", `--outfile=${bundlePath}`];
   execFileSync(platformPath("bun")!, [...args, `${ROOT}bench/cold_start/${name}.ts`]);
-  return file;
+  return bundlePath;
 }
 
 /** Runs a bundle, and returns the milliseconds until its first output. */
-async function timeColdStart(file: string, port: number): Promise<number> {
+async function timeColdStart(bundlePath: string, port: number): Promise<number> {
   const runtimeArgs = platform === "deno" ? ["run", "-A", "--no-config"] : [];
   const startMs = performance.now();
-  const child = spawn(process.execPath, [...runtimeArgs, file, `${port}`], {
+  const child = spawn(process.execPath, [...runtimeArgs, bundlePath, `${port}`], {
     stdio: ["ignore", "pipe", "inherit"],
   });
   const closed = once(child, "close");
   const [output] = await Promise.race([once(child.stdout, "data"), closed.then(() => [])]);
   const elapsedMs = performance.now() - startMs;
   await closed;
-  if (output === undefined) throw new Error(`Cannot measure ${file}: it has not published`);
+  if (output === undefined) throw new Error(`Cannot measure ${bundlePath}: it has not published`);
   return elapsedMs;
 }
 
 /**
- * Runs the functions in turn, and prints each one's median time. `functions` maps titles to file
- * names. The first round only warms the caches, and is not counted.
+ * Runs the functions in alternation, through a proxy that adds latency, and prints each one's
+ * median time. The first round only warms the caches, and is not counted.
  */
-async function compare(port: number, functions: Readonly<Record<string, string>>): Promise<void> {
+async function compare(port: number, fileByTitle: Readonly<Record<string, string>>): Promise<void> {
   const proxy = await atDistance(port);
-  const contenders = Object.entries(functions)
+  const contenders = Object.entries(fileByTitle)
     .map(([title, name]) => ({ title, file: bundle(name), times: [] as number[] }));
   for (let round = 0; round <= ROUNDS; round++) {
     for (const { file, times } of contenders) times.push(await timeColdStart(file, proxy.port));

@@ -1,11 +1,11 @@
 /**
  * Measures the CPU load that a fleet of idle workers puts on their _companion_, the store alongside
  * the broker that holds _timers_ (delayed messages) and other shared state. It also measures what a
- * monitoring client, the _tool_, costs that store.
+ * monitoring client costs that store.
  *
- * The fleet is 100 instances in this process, with 50 queues each. Their broker is in memory, so
- * the store, Redis or PostgreSQL, has no other load. PostgreSQL's CPU time is read from `/proc`,
- * which requires Linux.
+ * The fleet is 100 _instances_ (clients that each run a worker on 50 queues) in this process. Their
+ * broker is in memory, so the store, Redis or PostgreSQL, has no other load. PostgreSQL's CPU time
+ * is read from `/proc`, which requires Linux.
  *
  * The arguments `redis` and `postgresql` select stores. `BQ_BENCH_JOBS` sets the fleet's size.
  *
@@ -29,24 +29,25 @@ import { roundsAndJobs } from "../support/rounds.ts";
 const [ROUNDS, INSTANCES] = roundsAndJobs(3, 100);
 const QUEUES = Array.from({ length: 50 }, (_, index) => `queue${index}`);
 const UNSERVED_QUEUES = Array.from({ length: 10 }, (_, index) => `other${index}`);
-const TIMERS = 45_000;
+const TIMER_COUNT = 45_000;
 const WARM_UP_MS = 4_000;
 const ROUND_MS = 4_000;
 /** Slightly longer than the five seconds for which `monitor` caches the counts of a scrape. */
 const SCRAPE_GAP_MS = 5_100;
 const DAY_MS = 86_400_000;
 const URN = "urn:babel:trials:ends";
+/** Makes a queue _fair_: its backlog is kept in the companion, and served tenant by tenant. */
 const FAIR_CONCURRENCY = { max: 1, key: (): string => "tenant", fair: true };
 
-/** A running database server. Its first companion is the tool's, and the rest are the fleet's. */
+/** A running database server. The monitoring client must be the first to call `companion`. */
 interface Store {
   /** Creates a companion with its own connection. */
   companion(): Companion;
   /**
-   * Returns the server's CPU time so far. PostgreSQL counts only the fleet's connections, or with
-   * `forTool` only the tool's. Redis counts the whole server.
+   * Returns the server's CPU time so far. On PostgreSQL this covers only the fleet's connections,
+   * or only the monitoring client's if `forMonitor` is true. On Redis it covers the whole server.
    */
-  cpuMs(forTool?: boolean): Promise<number>;
+  cpuMs(forMonitor?: boolean): Promise<number>;
   /** Closes the fleet's connections. */
   disband(): Promise<void>;
   /** Runs the maintenance that the server would eventually run by itself, such as a vacuum. */
@@ -62,30 +63,34 @@ console.log(`${INSTANCES} idle instances with ${QUEUES.length} queues each, on $
 for (const [name, startStore] of STORES) {
   if (selectedStores.length > 0 && !selectedStores.includes(name.toLowerCase())) continue;
   const store = await startStore();
-  const tool = createClient(store);
+  const monitorClient = createClient(store);
   try {
-    await tool.size();
+    await monitorClient.size();
     report(`cores for 100 instances, no timers, ${name}`, await idleCores(store, false));
     report(
       `cores for 100 instances, no timers, fair queues, ${name}`,
       await idleCores(store, true),
     );
-    await storeTimers(tool);
+    await storeTimers(monitorClient);
     await store.settle();
-    report(`cores for 100 instances, ${TIMERS} timers, ${name}`, await idleCores(store, false));
-    const metrics = monitor(tool, { queues: QUEUES });
+    report(
+      `cores for 100 instances, ${TIMER_COUNT} timers, ${name}`,
+      await idleCores(store, false),
+    );
+    const handleMetricsRequest = monitor(monitorClient, { queues: QUEUES });
     const scrape = async (): Promise<unknown> =>
-      await metrics(new Request("http://localhost/metrics"));
-    report(`ms of CPU for a first scrape, ${name}`, await toolCpuMs(store, scrape));
+      await handleMetricsRequest(new Request("http://localhost/metrics"));
+    report(`ms of CPU for a first scrape, ${name}`, await measureMonitorCpuMs(store, scrape));
     await systemClock.sleep(SCRAPE_GAP_MS);
-    report(`ms of CPU for the next, ${name}`, await toolCpuMs(store, scrape));
-    const readStatuses = (): Promise<unknown> => statuses(tool, { queues: QUEUES, cheap: true });
+    report(`ms of CPU for the next, ${name}`, await measureMonitorCpuMs(store, scrape));
+    const readStatuses = (): Promise<unknown> =>
+      statuses(monitorClient, { queues: QUEUES, cheap: true });
     report(
       `ms of CPU for all statuses, without workers, ${name}`,
-      await toolCpuMs(store, readStatuses),
+      await measureMonitorCpuMs(store, readStatuses),
     );
   } finally {
-    await tool.close();
+    await monitorClient.close();
     await store.stop();
   }
 }
@@ -110,7 +115,8 @@ async function startRedisStore(): Promise<Store> {
 
 async function startPostgresStore(): Promise<Store> {
   const server = await startSql("postgres", { own: true });
-  // Each pool has one lasting connection. `pid` is the PostgreSQL process that serves it.
+  // Each pool keeps one connection open, and `pid` is the PostgreSQL process that serves it. The
+  // first pool is the monitoring client's, and the others are the fleet's.
   const pools: { readonly pool: pg.Pool; pid?: number }[] = [];
   const closePoolsFrom = (firstIndex: number): Promise<unknown> =>
     Promise.all(pools.splice(firstIndex).map(({ pool }) => pool.end()));
@@ -119,14 +125,14 @@ async function startPostgresStore(): Promise<Store> {
       const pool = new pg.Pool({ connectionString: server.url, max: 1, idleTimeoutMillis: 0 });
       const entry: typeof pools[number] = { pool };
       pool.on("connect", (client) => entry.pid = Reflect.get(client, "processID"));
-      // The server may stop before the last connection has closed.
+      // Ignore connection errors, because the server may stop before every connection has closed.
       pool.on("error", () => {});
       pools.push(entry);
       return sqlCompanion(pgExecutor(pool));
     },
-    cpuMs(forTool): Promise<number> {
+    cpuMs(forMonitor): Promise<number> {
       // The first field of `schedstat` is the process's CPU time in nanoseconds.
-      const times = (forTool ? pools.slice(0, 1) : pools.slice(1))
+      const times = (forMonitor ? pools.slice(0, 1) : pools.slice(1))
         .map(({ pid }) => Number(readFileSync(`/proc/${pid}/schedstat`, "utf8").split(" ")[0]));
       return Promise.resolve(times.reduce((sum, ns) => sum + ns / 1e6, 0));
     },
@@ -146,20 +152,17 @@ function createClient(store: Store): BabelQueue {
   });
 }
 
-/**
- * Stores timers. Those in the fleet's queues are due tomorrow. The remaining sixth are due now, but
- * in queues that the fleet does not serve.
- */
+/** Stores timers that are due tomorrow, and a sixth that are due now but in unserved queues. */
 async function storeTimers(bq: BabelQueue): Promise<void> {
   const queues = [...QUEUES, ...UNSERVED_QUEUES];
   for (const queue of queues) {
     const delayMs = QUEUES.includes(queue) ? DAY_MS : 1;
     const timer = { message: URN, data: {}, queue, delayMs, cancelable: true };
-    await bq.publishMany(Array(TIMERS / queues.length).fill(timer));
+    await bq.publishMany(Array(TIMER_COUNT / queues.length).fill(timer));
   }
 }
 
-async function toolCpuMs(store: Store, work: () => Promise<unknown>): Promise<number> {
+async function measureMonitorCpuMs(store: Store, work: () => Promise<unknown>): Promise<number> {
   const cpuMsBefore = await store.cpuMs(true);
   await work();
   return await store.cpuMs(true) - cpuMsBefore;

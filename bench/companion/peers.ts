@@ -26,7 +26,7 @@ export interface Producer {
 /** One of the compared libraries. */
 export interface DelayPeer {
   producer(port: number): Promise<Producer>;
-  /** Connects a worker. Resolves to a function that starts it and returns a function to stop it. */
+  /** Connects a worker, and resolves to its `start` function. `start` returns a `stop` function. */
   worker(port: number, handle: (dueAtMs: number) => void): Promise<() => () => Promise<void>>;
 }
 
@@ -35,7 +35,7 @@ function createClient(port: number): BabelQueue {
   return new BabelQueue(redis(`redis://127.0.0.1:${port}`), options);
 }
 
-function dataFor(delayMs: number): Record<string, unknown> {
+function payload(delayMs: number): Record<string, unknown> {
   return { ...DATA, dueAtMs: Date.now() + delayMs };
 }
 
@@ -44,14 +44,14 @@ const ours: DelayPeer = {
     const bq = createClient(port);
     return Promise.resolve({
       add: (length, delayMs) =>
-        Promise.all(Array.from({ length }, () => bq.publish(URN, dataFor(delayMs), { delayMs }))),
+        Promise.all(Array.from({ length }, () => bq.publish(URN, payload(delayMs), { delayMs }))),
       close: () => bq.close(),
     });
   },
   async worker(port, handle) {
     const bq = createClient(port);
     bq.handle(URN, ({ dueAtMs }) => handle(dueAtMs as number));
-    // Opens the connection before the timing starts.
+    // This query only opens the connection, so that connecting is not timed.
     await bq.size(QUEUE);
     return () => {
       const running = bq.run({ concurrency: CONCURRENCY });
@@ -69,17 +69,17 @@ export async function release(port: number, isDone: () => Promise<boolean>): Pro
   const admin = await companionAdmin(bq);
   await bq.size(QUEUE);
   const startMs = performance.now();
-  const stop = new AbortController();
-  const running = admin.runTimers({ queues: [QUEUE], signal: stop.signal });
+  const stopController = new AbortController();
+  const running = admin.runTimers({ queues: [QUEUE], signal: stopController.signal });
   while (!await isDone()) await systemClock.sleep(10);
-  const tookMs = performance.now() - startMs;
-  stop.abort();
+  const elapsedMs = performance.now() - startMs;
+  stopController.abort();
   await running;
   await bq.close();
-  return tookMs;
+  return elapsedMs;
 }
 
-/** BullMQ is imported on first use, so that it does not add to the memory of our worker. */
+/** Imports BullMQ on first use, so that it adds no memory to the process that runs our worker. */
 const bullmq: DelayPeer = {
   async producer(port) {
     const { Queue } = await import("bullmq");
@@ -87,7 +87,7 @@ const bullmq: DelayPeer = {
     return {
       add: (length, delay) =>
         queue.addBulk(
-          Array.from({ length }, () => ({ name: "order", data: dataFor(delay), opts: { delay } })),
+          Array.from({ length }, () => ({ name: "order", data: payload(delay), opts: { delay } })),
         ),
       close: () => queue.close(),
     };

@@ -13,19 +13,19 @@ import { countdown } from "../support/load.ts";
 const [library, port, burstCount, singleCount] = process.argv.slice(2);
 const [burst, singles] = [countdown(Number(burstCount)), countdown(Number(singleCount))];
 const lateMs: number[] = [];
-let handled = 0;
+let handledCount = 0;
 
-const start = await PEERS[library!]!.worker(Number(port), (dueAtMs) => {
-  if (handled++ < Number(burstCount)) return burst.tick();
+const startWorker = await PEERS[library!]!.worker(Number(port), (dueAtMs) => {
+  if (handledCount++ < Number(burstCount)) return burst.tick();
   lateMs.push(Date.now() - dueAtMs);
   singles.tick();
 });
 const [startMs, cpuBefore] = [performance.now(), process.cpuUsage()];
-const stop = start();
+const stopWorker = startWorker();
 await burst.done;
 const [tookMs, cpuAfter] = [performance.now() - startMs, process.cpuUsage()];
 const cpuMicros = cpuAfter.user + cpuAfter.system - cpuBefore.user - cpuBefore.system;
 console.log(JSON.stringify({ tookMs, cpuMicros, rss: process.memoryUsage().rss }));
 await singles.done;
 console.log(JSON.stringify(lateMs));
-await stop();
+await stopWorker();

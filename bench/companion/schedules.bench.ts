@@ -20,12 +20,12 @@ import { median } from "../support/load.ts";
 import { platform, report } from "../support/measure.ts";
 import { roundsAndJobs } from "../support/rounds.ts";
 
-const [ROUNDS, DUE_SCHEDULES] = roundsAndJobs(3, 10_000);
-const IDLE_SCHEDULES = 1_000;
+const [ROUNDS, DUE_SCHEDULE_COUNT] = roundsAndJobs(3, 10_000);
+const IDLE_SCHEDULE_COUNT = 1_000;
 const IDLE_MS = 60_000;
 const HALF_DAY_MS = 43_200_000;
-/** The time allowed for declaring the schedules before they are due. */
-const LEAD_MS = 40_000;
+/** How long before their due time the benchmark starts to declare the schedules. */
+const LEAD_TIME_MS = 40_000;
 /** The benchmark fails if a tick has not run this long after its due time. */
 const MAX_LATE_MS = 120_000;
 const CONCURRENCY = 20;
@@ -45,7 +45,7 @@ interface Fixture {
   readonly warnings: readonly string[];
 }
 
-interface Round {
+interface BurstResult {
   readonly seconds: number;
   readonly cpuSeconds: number;
   readonly warnings: number;
@@ -53,21 +53,21 @@ interface Round {
 
 type StartStore = (brokerPort: number) => Promise<Store>;
 
-const STORES = [["Redis", "commands", inRedis], ["PostgreSQL", "statements", inPostgres]] as const;
+const STORES = [["Redis", "commands", useRedis], ["PostgreSQL", "statements", usePg]] as const;
 
 console.log(`Schedules on ${platform}`);
 // This measurement counts calls instead of timing them, so both stores can run concurrently.
-await Promise.all(STORES.map(async ([name, unit, start]) => {
+await Promise.all(STORES.map(async ([name, unit, startStore]) => {
   report(
-    `${unit} a second, ${IDLE_SCHEDULES} idle schedules, ${name}`,
-    await withClient(start, measureIdle),
+    `${unit} a second, ${IDLE_SCHEDULE_COUNT} idle schedules, ${name}`,
+    await withClient(startStore, measureIdleCallRate),
   );
 }));
-for (const [name, , start] of STORES) {
-  const rounds: Round[] = [];
-  while (rounds.length < ROUNDS) rounds.push(await withClient(start, measureBurst));
+for (const [name, , startStore] of STORES) {
+  const rounds: BurstResult[] = [];
+  while (rounds.length < ROUNDS) rounds.push(await withClient(startStore, measureBurst));
   report(
-    `s for ${DUE_SCHEDULES} ticks that are due together, ${name}`,
+    `s for ${DUE_SCHEDULE_COUNT} ticks that are due together, ${name}`,
     median(rounds.map((round) => round.seconds)),
   );
   report(
@@ -77,7 +77,7 @@ for (const [name, , start] of STORES) {
   report(`warnings meanwhile, ${name}`, Math.max(...rounds.map((round) => round.warnings)));
 }
 
-async function inRedis(brokerPort: number): Promise<Store> {
+async function useRedis(brokerPort: number): Promise<Store> {
   const server = await RespClient.connect(brokerPort);
   return {
     companion: true,
@@ -86,33 +86,33 @@ async function inRedis(brokerPort: number): Promise<Store> {
   };
 }
 
-async function inPostgres(): Promise<Store> {
+async function usePg(): Promise<Store> {
   const server = await startSql("postgres", { own: true });
   const pool = new pg.Pool({ connectionString: server.url });
-  let statements = 0;
+  let statementCount = 0;
   pool.on("connect", (client: pg.PoolClient) => {
     client.query = new Proxy(client.query, {
       apply(query, self, args): unknown {
-        statements++;
+        statementCount++;
         return Reflect.apply(query, self, args);
       },
     });
   });
-  // The server may stop before the last connection has closed.
+  // Ignore connection errors, because the server may stop before every connection has closed.
   pool.on("error", () => {});
   return {
     companion: sqlCompanion(pgExecutor(pool)),
-    calls: () => Promise.resolve(statements),
+    calls: () => Promise.resolve(statementCount),
     stop: () => pool.end().then(() => server.stop()),
   };
 }
 
 async function withClient<T>(
-  start: StartStore,
+  startStore: StartStore,
   work: (fixture: Fixture) => Promise<T>,
 ): Promise<T> {
   const broker = await startRedis({ own: true });
-  const store = await start(broker.port);
+  const store = await startStore(broker.port);
   const warnings: string[] = [];
   const bq = new BabelQueue(redis(broker.url), {
     deadLetter: true,
@@ -135,11 +135,11 @@ async function declareDaily(bq: BabelQueue, count: number, dueAtMs: number): Pro
   const time = new Date(dueAtMs).toLocaleTimeString("en-GB", { timeZone: timezone });
   // "HH:MM:SS" reversed gives the first three cron fields: second, minute and hour.
   const daily = new Cron(`${time.split(":").map(Number).reverse().join(" ")} * * *`, { timezone });
-  let declared = 0;
+  let declaredCount = 0;
   // Declares up to 250 schedules concurrently.
   await Promise.all(Array.from({ length: 250 }, async () => {
-    while (declared < count) {
-      await bq.schedule(`digest-${++declared}`, daily, URN, { customer: declared });
+    while (declaredCount < count) {
+      await bq.schedule(`digest-${++declaredCount}`, daily, URN, { customer: declaredCount });
     }
   }));
   if (Date.now() >= dueAtMs) {
@@ -148,14 +148,14 @@ async function declareDaily(bq: BabelQueue, count: number, dueAtMs: number): Pro
 }
 
 /** Returns the store's calls per second while no schedule is due. */
-async function measureIdle({ bq, store }: Fixture): Promise<number> {
-  await declareDaily(bq, IDLE_SCHEDULES, Date.now() + HALF_DAY_MS);
+async function measureIdleCallRate({ bq, store }: Fixture): Promise<number> {
+  await declareDaily(bq, IDLE_SCHEDULE_COUNT, Date.now() + HALF_DAY_MS);
   const [callsBefore, startMs] = [await store.calls(), performance.now()];
   await systemClock.sleep(IDLE_MS);
   return (await store.calls() - callsBefore) * 1_000 / (performance.now() - startMs);
 }
 
-function cpuSeconds(): number {
+function processCpuSeconds(): number {
   const { user, system } = process.cpuUsage();
   return (user + system) / 1e6;
 }
@@ -163,24 +163,25 @@ function cpuSeconds(): number {
 /** Measures from the moment when all schedules are due until every tick has been handled. */
 async function measureBurst(
   { bq, warnings }: Fixture,
-): Promise<Round> {
+): Promise<BurstResult> {
   const servedCustomers = new Set<unknown>();
   bq.handle(URN, ({ customer }) => void servedCustomers.add(customer));
   void bq.run();
-  const dueAtMs = Math.ceil(Date.now() / 1_000) * 1_000 + LEAD_MS;
-  await declareDaily(bq, DUE_SCHEDULES, dueAtMs);
+  // Round up to a whole second, because a cron expression cannot be more precise.
+  const dueAtMs = Math.ceil(Date.now() / 1_000) * 1_000 + LEAD_TIME_MS;
+  await declareDaily(bq, DUE_SCHEDULE_COUNT, dueAtMs);
   const warningsBefore = warnings.length;
   await systemClock.sleep(Math.max(0, dueAtMs - Date.now()));
-  const cpuBefore = cpuSeconds();
-  while (servedCustomers.size < DUE_SCHEDULES) {
+  const cpuBefore = processCpuSeconds();
+  while (servedCustomers.size < DUE_SCHEDULE_COUNT) {
     if (Date.now() > dueAtMs + MAX_LATE_MS) {
-      throw new Error(`Only ${servedCustomers.size} of ${DUE_SCHEDULES} ticks have run`);
+      throw new Error(`Only ${servedCustomers.size} of ${DUE_SCHEDULE_COUNT} ticks have run`);
     }
     await systemClock.sleep(20);
   }
   return {
     seconds: (Date.now() - dueAtMs) / 1_000,
-    cpuSeconds: cpuSeconds() - cpuBefore,
+    cpuSeconds: processCpuSeconds() - cpuBefore,
     warnings: warnings.length - warningsBefore,
   };
 }

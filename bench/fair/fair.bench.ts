@@ -5,8 +5,8 @@
  * A fair worker _moves_ the backlog from the broker into the _companion_, a store alongside it, and
  * from there serves the tenants in turn. A job behind the backlog therefore waits for that move.
  *
- * The arguments `redis` and `rabbitmq` select a broker. `near` selects loopback, and `away` added
- * latency. `fleet` runs only the throughput comparison with three workers.
+ * The arguments `redis` and `rabbitmq` select a broker. `near` selects direct connections, and
+ * `away` proxies that add latency. `fleet` runs only the throughput comparison with three workers.
  *
  * @module
  */
@@ -28,7 +28,7 @@ const [ROUNDS, BACKLOG] = roundsAndJobs(1, 5_000);
 const CONCURRENCY = 20;
 const BATCH_SIZE = 500;
 /** How many of the small tenant's jobs are timed after the backlog has moved. */
-const SAMPLES = 9;
+const WAIT_SAMPLE_COUNT = 9;
 
 /** The addresses of a broker (`url`) and of its companion (`storeUrl`). */
 interface Servers {
@@ -41,7 +41,7 @@ interface Servers {
 interface Trial {
   /** The time from the worker's start until it has finished the backlog. */
   readonly total: Promise<number>;
-  /** The time from the worker's start until it starts the small tenant's job behind the backlog. */
+  /** The time from the worker's start until it starts the small tenant's job, published last. */
   readonly firstWait: Promise<number>;
   /** Publishes another job for the small tenant, and returns the time until that job starts. */
   wait(): Promise<number>;
@@ -62,27 +62,30 @@ if (isSelected("rabbitmq", "redis")) {
   await Promise.all([broker.stop(), store.stop()]);
 }
 
-/** Of two alternatives, `name` runs unless the arguments select only `other`. */
-function isSelected(name: string, other: string): boolean {
-  return process.argv.includes(name) || !process.argv.includes(other);
+/** Returns whether to run `name`: always, unless the command line names only its `alternative`. */
+function isSelected(name: string, alternative: string): boolean {
+  return process.argv.includes(name) || !process.argv.includes(alternative);
 }
 
 async function measureBroker(name: string, direct: Servers): Promise<void> {
-  const [plain, fair] = [
+  const [plainStarts, fairStarts] = [
     await countFleetStarts(direct, false),
     await countFleetStarts(direct, true),
   ];
-  report(`starts of three workers with / without fair, ${name}`, fair / plain);
+  report(`starts of three workers with / without fair, ${name}`, fairStarts / plainStarts);
   if (process.argv.includes("fleet")) return;
   if (isSelected("near", "away")) await measureWaits(name, direct, direct);
   if (!isSelected("away", "near")) return;
-  const [broker, store] = [await startProxy(direct.url), await startProxy(direct.storeUrl)];
+  const [brokerProxy, storeProxy] = [
+    await startProxy(direct.url),
+    await startProxy(direct.storeUrl),
+  ];
   await measureWaits(`${name}, ${AWAY}`, direct, {
     ...direct,
-    url: broker.url,
-    storeUrl: store.url,
+    url: brokerProxy.url,
+    storeUrl: storeProxy.url,
   });
-  await Promise.all([broker.stop(), store.stop()]);
+  await Promise.all([brokerProxy.stop(), storeProxy.stop()]);
 }
 
 /**
@@ -119,10 +122,10 @@ async function countFleetStarts(
   };
   // Give the backlog time to move before counting.
   await publishAndCountStarts(5_000);
-  const counted = await publishAndCountStarts(10_000);
+  const measuredStarts = await publishAndCountStarts(10_000);
   await Promise.all([...[publisher, ...workers].map((client) => client.close()), ...running]);
   await Promise.all(stores.map((store) => store.close?.()));
-  return counted;
+  return measuredStarts;
 }
 
 async function startProxy(url: string): Promise<{ url: string; stop(): Promise<void> }> {
@@ -132,17 +135,17 @@ async function startProxy(url: string): Promise<{ url: string; stop(): Promise<v
 }
 
 /**
- * Reports the waits for one setup. The publisher connects to `direct`, and the worker to
- * `forWorker`, whose addresses may be those of proxies.
+ * Reports how long the small tenant waits. The publisher connects to `direct`, and the
+ * worker to `forWorker`, which are either the same addresses or proxies to them.
  */
 async function measureWaits(name: string, direct: Servers, forWorker: Servers): Promise<void> {
   for (const handlerMs of [50, 5]) {
     const rounds: Record<"plainWait" | "fairWait" | "ratio", number>[] = [];
     const runTrial = async (fair: boolean): Promise<{ wait: number; total: number }> => {
       const trial = await startTrial(direct, forWorker, { count: BACKLOG, handlerMs, fair });
-      const figures = { wait: await trial.firstWait, total: await trial.total };
+      const timings = { wait: await trial.firstWait, total: await trial.total };
       await trial.close();
-      return figures;
+      return timings;
     };
     while (rounds.length < ROUNDS) {
       const [plain, fair] = [await runTrial(false), await runTrial(true)];
@@ -163,14 +166,15 @@ async function measureWaits(name: string, direct: Servers, forWorker: Servers): 
     fair: true,
   });
   report(`ms of wait while ${10 * BACKLOG} jobs move, ${name}`, await trial.firstWait);
+  // Treat the move as complete once at most one batch is left on the broker.
   while (await trial.onBroker() > BATCH_SIZE) await systemClock.sleep(100);
-  const waits: number[] = [];
-  while (waits.length < SAMPLES) {
+  const waitsMs: number[] = [];
+  while (waitsMs.length < WAIT_SAMPLE_COUNT) {
     await systemClock.sleep(170);
-    waits.push(await trial.wait());
+    waitsMs.push(await trial.wait());
   }
-  report(`ms of wait once they have moved, median, ${name}`, median(waits));
-  report(`ms of wait once they have moved, longest, ${name}`, Math.max(...waits));
+  report(`ms of wait once they have moved, median, ${name}`, median(waitsMs));
+  report(`ms of wait once they have moved, longest, ${name}`, Math.max(...waitsMs));
   await trial.close();
 }
 
@@ -206,8 +210,8 @@ async function startTrial(
     if (tenant === "big") backlog.tick();
   });
   await worker.connect();
-  const timeUntil = (end: Promise<unknown>, startMs = performance.now()): Promise<number> =>
-    end.then(() => performance.now() - startMs);
+  const timeUntil = (event: Promise<unknown>, startMs = performance.now()): Promise<number> =>
+    event.then(() => performance.now() - startMs);
   const [total, firstWait] = [timeUntil(backlog.done), timeUntil(smallJobStarted.promise)];
   const running = worker.run();
   return {
@@ -215,9 +219,9 @@ async function startTrial(
     firstWait,
     async wait(): Promise<number> {
       smallJobStarted = Promise.withResolvers();
-      const wait = timeUntil(smallJobStarted.promise);
+      const elapsedMs = timeUntil(smallJobStarted.promise);
       await publisher.publish(URN, { tenant: "small" });
-      return await wait;
+      return await elapsedMs;
     },
     onBroker: async () => (await publisher.size()).ready,
     async close(): Promise<void> {

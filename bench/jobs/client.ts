@@ -1,5 +1,6 @@
 /**
- * The client and the job handler that the benchmarks in this directory share.
+ * The client and the handler that this directory's benchmarks share. They measure _jobs_: messages
+ * whose state and result are recorded in a store.
  *
  * @module
  */

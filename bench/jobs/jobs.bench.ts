@@ -3,7 +3,7 @@
  *
  * - one worker's throughput, compared with BullMQ's;
  * - the throughput of a _group_, in which a _parent_ job waits for many _parts_, compared with that
- *   of independent jobs;
+ *   of independent (_single_) jobs;
  * - the store calls made by 1,000 watchers, each of which follows one job with `jobs.watch`.
  *
  * @module
@@ -27,8 +27,8 @@ import { roundsAndJobs } from "../support/rounds.ts";
 import { clientOf, CONCURRENCY, PARENT, type QueueLocation, work } from "./client.ts";
 
 const [ROUNDS, JOB_COUNT] = roundsAndJobs(3, 10_000);
-const WORKERS = 4;
-const WATCHERS = 1_000;
+const WORKER_COUNT = 4;
+const WATCHER_COUNT = 1_000;
 /** Watchers poll more often at first, so counting starts only after `WARM_UP_MS`. */
 const [WARM_UP_MS, WATCH_MS] = [3_000, 3_000];
 const BATCH_SIZE = 500;
@@ -39,7 +39,7 @@ console.log(`Jobs on ${platform}`);
 const broker = await startRedis({ own: true });
 const proxy = await atDistance(broker.port);
 const proxyUrl = broker.url.replace(`${broker.port}`, `${proxy.port}`);
-report(`jobs / BullMQ with results, ${AWAY}`, await ratioInTurn(ROUNDS, ourRate, bullRate));
+report(`jobs / BullMQ with results, ${AWAY}`, await ratioInTurn(ROUNDS, ourRate, bullMqRate));
 await proxy.stop();
 
 const database = await startSql("postgres", { own: true });
@@ -61,7 +61,7 @@ function newLocation(storeUrl?: string): QueueLocation {
   return { url: broker.url, queue: `jobs-${crypto.randomUUID()}`, storeUrl };
 }
 
-async function publishSingles(jobs: Jobs, count: number): Promise<string[]> {
+async function publishSingleJobs(jobs: Jobs, count: number): Promise<string[]> {
   const ids: string[] = [];
   while (ids.length < count) {
     const length = Math.min(BATCH_SIZE, count - ids.length);
@@ -83,7 +83,7 @@ function createMeteredHandler(): { handler: () => Promise<object>; rate: Promise
 async function ourRate(): Promise<number> {
   const location = newLocation();
   const [publisher, worker] = [clientOf(location), clientOf({ ...location, url: proxyUrl })];
-  await publishSingles(publisher.jobs, JOB_COUNT);
+  await publishSingleJobs(publisher.jobs, JOB_COUNT);
   const { handler, rate } = createMeteredHandler();
   worker.jobs.handle(URN, handler);
   const running = worker.bq.run();
@@ -92,7 +92,7 @@ async function ourRate(): Promise<number> {
   return rate;
 }
 
-async function bullRate(): Promise<number> {
+async function bullMqRate(): Promise<number> {
   const connect = (url: string): Redis => new Redis(url, { maxRetriesPerRequest: null });
   const [direct, proxied] = [connect(broker.url), connect(proxyUrl)];
   const queue = new Queue(newLocation().queue, { connection: direct });
@@ -111,26 +111,27 @@ async function bullRate(): Promise<number> {
  */
 async function fleetRate(location: QueueLocation, isGroup: boolean): Promise<number> {
   const { jobs, close } = clientOf(location);
-  const after = Array.from({ length: JOB_COUNT }, () => ({ message: URN, data: DATA }));
-  await (isGroup ? jobs.publish(PARENT, {}, { after }) : publishSingles(jobs, JOB_COUNT));
+  const parts = Array.from({ length: JOB_COUNT }, () => ({ message: URN, data: DATA }));
+  await (isGroup ? jobs.publish(PARENT, {}, { after: parts }) : publishSingleJobs(jobs, JOB_COUNT));
   await close();
 
-  const [ready, allDone] = [countdown(WORKERS), Promise.withResolvers<void>()];
-  let finished = 0;
-  // Each worker prints "ready", "parent", or the number of jobs finished since its last count.
+  const [workersReady, allDone] = [countdown(WORKER_COUNT), Promise.withResolvers<void>()];
+  let finishedCount = 0;
+  // A worker prints "ready" once connected, "parent" when it starts the parent job, and otherwise
+  // the number of jobs that it has finished since its previous line of that kind.
   const onWorkerLine = (line: string): void => {
-    if (line === "ready") ready.tick();
-    else if (line === "parent" || (!isGroup && (finished += Number(line)) >= JOB_COUNT)) {
+    if (line === "ready") workersReady.tick();
+    else if (line === "parent" || (!isGroup && (finishedCount += Number(line)) >= JOB_COUNT)) {
       allDone.resolve();
     }
   };
   const args = [...platform === "deno" ? ["run", "-A"] : [], PROGRAM, JSON.stringify(location)];
-  const workers = Array.from({ length: WORKERS }, () => {
+  const workers = Array.from({ length: WORKER_COUNT }, () => {
     const child = spawn(process.execPath, args, { stdio: ["pipe", "pipe", "inherit"] });
     createInterface({ input: child.stdout }).on("line", onWorkerLine);
     return child;
   });
-  await ready.done;
+  await workersReady.done;
   const startMs = performance.now();
   for (const { stdin } of workers) stdin.write("go\n");
   await allDone.promise;
@@ -142,21 +143,21 @@ async function fleetRate(location: QueueLocation, isGroup: boolean): Promise<num
 /** Returns the watchers' store calls per second. Their starts are staggered, like real requests. */
 async function watcherCallRate(location: QueueLocation): Promise<number> {
   const { bq, jobs, close } = clientOf(location);
-  const stop = new AbortController();
+  const stopController = new AbortController();
   const watchers: Promise<unknown>[] = [];
-  for (const id of await publishSingles(jobs, WATCHERS)) {
-    watchers.push(Array.fromAsync(jobs.watch(id, { signal: stop.signal })));
+  for (const id of await publishSingleJobs(jobs, WATCHER_COUNT)) {
+    watchers.push(Array.fromAsync(jobs.watch(id, { signal: stopController.signal })));
     await systemClock.sleep(1);
   }
   await systemClock.sleep(WARM_UP_MS);
   // Count the store calls by wrapping the internal method that makes them.
   const { calls } = await bq.internals.companion as Link;
   const originalCall = calls.call.bind(calls);
-  let count = 0;
-  calls.call = (...args) => (count++, originalCall(...args));
+  let callCount = 0;
+  calls.call = (...args) => (callCount++, originalCall(...args));
   await systemClock.sleep(WATCH_MS);
-  const rate = perSecond(count, WATCH_MS);
-  stop.abort();
+  const rate = perSecond(callCount, WATCH_MS);
+  stopController.abort();
   await Promise.all(watchers);
   await close();
   return rate;

@@ -17,7 +17,7 @@ import { median, URN } from "../support/load.ts";
 import { platform, report } from "../support/measure.ts";
 import { clientOf, work } from "./client.ts";
 
-const REQUESTS = 41;
+const REQUEST_COUNT = 41;
 const REQUEST_GAP_MS = 30;
 
 if (process.argv[2] === "worker") await runWorkers(Number(process.argv[3]));
@@ -32,6 +32,7 @@ else {
   }
 }
 
+/** Returns the queue's name, and Redis's address for this library (`url`) and for BullMQ. */
 function connectionSettings(
   port: number,
 ): { url: string; queue: string; connection: { host: string; port: number } } {
@@ -54,34 +55,34 @@ async function runWorkers(port: number): Promise<void> {
 
 async function compare(port: number, label: string): Promise<void> {
   const args = [...platform === "deno" ? ["run", "-A"] : [], fileURLToPath(import.meta.url)];
-  const child = spawn(process.execPath, [...args, "worker", `${port}`], {
+  const workerProcess = spawn(process.execPath, [...args, "worker", `${port}`], {
     stdio: ["pipe", "inherit", "inherit"],
   });
   const { connection, ...location } = connectionSettings(port);
   const { jobs, close } = clientOf(location);
-  const [queue, events] = [
+  const [bullQueue, bullEvents] = [
     new Queue(location.queue, { connection }),
     new QueueEvents(location.queue, { connection }),
   ];
-  await events.waitUntilReady();
+  await bullEvents.waitUntilReady();
   const contenders: Record<string, () => Promise<unknown>> = {
-    "BullMQ": async () => await (await queue.add("quote", {})).waitUntilFinished(events),
+    "BullMQ": async () => await (await bullQueue.add("quote", {})).waitUntilFinished(bullEvents),
     "ours": async () => await jobs.result(await jobs.publish(URN, {})),
     "ours with a messageId": async () =>
       await jobs.result(await jobs.publish(URN, {}, { messageId: crypto.randomUUID() })),
   };
-  const waitsMs = Object.keys(contenders).map((): number[] => []);
-  for (let request = 0; request < REQUESTS; request++) {
+  const waitsMsByContender = Object.keys(contenders).map((): number[] => []);
+  for (let request = 0; request < REQUEST_COUNT; request++) {
     for (const [index, requestResult] of Object.values(contenders).entries()) {
       await systemClock.sleep(REQUEST_GAP_MS);
       const startMs = performance.now();
       await requestResult();
-      waitsMs[index]!.push(performance.now() - startMs);
+      waitsMsByContender[index]!.push(performance.now() - startMs);
     }
   }
   for (const [index, name] of Object.keys(contenders).entries()) {
-    report(`milliseconds to a result, ${name}, ${label}`, median(waitsMs[index]!));
+    report(`milliseconds to a result, ${name}, ${label}`, median(waitsMsByContender[index]!));
   }
-  child.stdin.end();
-  await Promise.all([close(), queue.close(), events.close(), once(child, "exit")]);
+  workerProcess.stdin.end();
+  await Promise.all([close(), bullQueue.close(), bullEvents.close(), once(workerProcess, "exit")]);
 }

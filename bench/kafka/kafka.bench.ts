@@ -20,19 +20,19 @@ import {
 import { platform, ratioInTurn, report } from "../support/measure.ts";
 import { roundsAndJobs } from "../support/rounds.ts";
 
-const [ROUNDS, MESSAGES] = roundsAndJobs(3, 20_000);
+const [ROUNDS, MESSAGE_COUNT] = roundsAndJobs(3, 20_000);
 
 // A Kafka client connects to the address that the broker advertises. The broker therefore gets a
 // second listener that advertises the proxy, so that a proxied client does not bypass it.
 const listenerPort = await freePort();
 const proxy = await atDistance(listenerPort);
 const broker = await startKafka({ proxied: { port: listenerPort, proxyPort: proxy.port } });
-const load: KafkaLoad = { port: broker.port, count: MESSAGES, batch: 100, partitions: 3 };
-const produceLoad: KafkaLoad = { ...load, count: MESSAGES / 2 };
-const emptyHandlers: Backlog = { ...load, topic: await filledTopic(load), handlerMs: 0 };
-const slowHandlers: Backlog = { ...emptyHandlers, count: MESSAGES / 10, handlerMs: 5 };
+const baseLoad: KafkaLoad = { port: broker.port, count: MESSAGE_COUNT, batch: 100, partitions: 3 };
+const produceLoad: KafkaLoad = { ...baseLoad, count: MESSAGE_COUNT / 2 };
+const emptyHandlers: Backlog = { ...baseLoad, topic: await filledTopic(baseLoad), handlerMs: 0 };
+const slowHandlers: Backlog = { ...emptyHandlers, count: MESSAGE_COUNT / 10, handlerMs: 5 };
 
-console.log(`Kafka on ${platform}, ${ROUNDS} rounds of ${MESSAGES} messages: times as fast`);
+console.log(`Kafka on ${platform}, ${ROUNDS} rounds of ${MESSAGE_COUNT} messages: times as fast`);
 report(
   "produce, 100 calls at a time / one kafkajs call of 100",
   await ratioInTurn(ROUNDS, () => produceOurs(produceLoad), () => produceBare(produceLoad)),
@@ -41,6 +41,7 @@ report(
   "worker, empty handlers / kafkajs eachMessage",
   await ratioInTurn(ROUNDS, () => consumeOurs(emptyHandlers), () => consumeBare(emptyHandlers)),
 );
+// kafkajs runs only one handler per partition, so it is timed on fewer messages.
 report(
   "worker, order by key, 50 handlers of 5 ms / kafkajs with 3",
   await ratioInTurn(
@@ -49,19 +50,18 @@ report(
     () => consumeBare({ ...slowHandlers, count: slowHandlers.count / 5 }),
   ),
 );
-// The `far` loads connect through the proxy.
-const farProduce: KafkaLoad = { ...produceLoad, port: proxy.port };
+const proxiedProduce: KafkaLoad = { ...produceLoad, port: proxy.port };
 report(
   `produce, 100 calls at a time, ${AWAY} / one kafkajs call of 100`,
-  await ratioInTurn(ROUNDS, () => produceOurs(farProduce), () => produceBare(farProduce)),
+  await ratioInTurn(ROUNDS, () => produceOurs(proxiedProduce), () => produceBare(proxiedProduce)),
 );
-const farConsume: Backlog = { ...emptyHandlers, port: proxy.port };
+const proxiedConsume: Backlog = { ...emptyHandlers, port: proxy.port };
 report(
   `worker, empty handlers / kafkajs eachMessage, ${AWAY}`,
-  await ratioInTurn(ROUNDS, () => consumeOurs(farConsume), () => consumeBare(farConsume)),
+  await ratioInTurn(ROUNDS, () => consumeOurs(proxiedConsume), () => consumeBare(proxiedConsume)),
 );
 // Compares our worker with and without latency. The 10 passed to `consumeOurs` is the concurrency.
-const tenPartitions: Backlog = {
+const tenPartitionLoad: Backlog = {
   ...slowHandlers,
   topic: await filledTopic({ ...slowHandlers, partitions: 10 }),
   count: slowHandlers.count * 3 / 4,
@@ -70,8 +70,8 @@ report(
   `worker, 10 handlers of 5 ms, ${AWAY} / at no distance`,
   await ratioInTurn(
     ROUNDS,
-    () => consumeOurs({ ...tenPartitions, port: farConsume.port }, {}, 10),
-    () => consumeOurs(tenPartitions, {}, 10),
+    () => consumeOurs({ ...tenPartitionLoad, port: proxiedConsume.port }, {}, 10),
+    () => consumeOurs(tenPartitionLoad, {}, 10),
   ),
 );
 await proxy.stop();

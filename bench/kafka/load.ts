@@ -16,7 +16,6 @@ import kafkajs from "kafkajs";
 /** The parameters of one benchmark round. */
 export interface KafkaLoad {
   readonly port: number;
-  /** The total number of messages. */
   readonly count: number;
   /** The number of messages published at a time. */
   readonly batch: number;
@@ -25,7 +24,7 @@ export interface KafkaLoad {
   readonly evenly?: boolean;
 }
 
-/** A filled topic. Each round times its first `count` messages, in a new consumer group. */
+/** A round for a consumer: a new consumer group reads the first `count` messages of `topic`. */
 export interface Backlog extends KafkaLoad {
   readonly topic: string;
   /** How long each handler waits. */
@@ -33,7 +32,6 @@ export interface Backlog extends KafkaLoad {
 }
 
 const DATA = { pad: "" };
-
 const DISTINCT_KEYS = 1_000;
 
 function createKafkajs({ port }: KafkaLoad): kafkajs.Kafka {
@@ -62,6 +60,7 @@ async function measureRate(count: number, work: () => Promise<void>): Promise<nu
 /** Measures this library's publisher, with `batch` concurrent `publish` calls at a time. */
 export async function produceOurs(load: KafkaLoad): Promise<number> {
   const bq = createBabelQueue(load, await createTopic(load));
+  // An untimed first publish warms up the client.
   await bq.publish(URN, DATA, { key: "warm" });
   const rate = await measureRate(load.count, async () => {
     for (let sent = 0; sent < load.count; sent += load.batch) {
@@ -93,52 +92,52 @@ function createRecord(key: string): kafkajs.Message {
 
 /** Measures the kafkajs producer, with one `send` call per batch. */
 export async function produceBare(load: KafkaLoad): Promise<number> {
-  return await fill(load, await createTopic(load));
+  return await fillTopic(load, await createTopic(load));
 }
 
 /** Creates and fills a topic, and returns its name. */
 export async function filledTopic(load: KafkaLoad): Promise<string> {
   const topic = await createTopic(load);
-  await fill(load, topic);
+  await fillTopic(load, topic);
   return topic;
 }
 
-/** Fills a topic with kafkajs, and returns the rate. An extra first message is not timed. */
-async function fill(load: KafkaLoad, topic: string): Promise<number> {
+/** Fills a topic with kafkajs, and returns messages per second. A warm-up message goes first. */
+async function fillTopic(load: KafkaLoad, topic: string): Promise<number> {
   const producer = createKafkajs(load).producer();
   await producer.connect();
-  const send = (first: number, length: number): Promise<unknown> =>
+  const sendBatch = (firstIndex: number, length: number): Promise<unknown> =>
     producer.send({
       topic,
       messages: Array.from({ length }, (_, n) => ({
-        ...createRecord(`${(first + n) % DISTINCT_KEYS}`),
-        ...(load.evenly && { partition: (first + n) % load.partitions }),
+        ...createRecord(`${(firstIndex + n) % DISTINCT_KEYS}`),
+        ...(load.evenly && { partition: (firstIndex + n) % load.partitions }),
       })),
     });
-  await send(0, 1);
+  await sendBatch(0, 1);
   const rate = await measureRate(load.count, async () => {
-    for (let sent = 0; sent < load.count; sent += load.batch) await send(sent, load.batch);
+    for (let sent = 0; sent < load.count; sent += load.batch) await sendBatch(sent, load.batch);
   });
   await producer.disconnect();
   return rate;
 }
 
-/** Returns a handler, and its rate from its first call until `count` calls have finished. */
+/** Returns a handler, and its calls per second from its first call until `count` have finished. */
 function createMeteredHandler(
   { count, handlerMs }: Backlog,
 ): { handle(): Promise<void>; rate: Promise<number> } {
   const { promise: rate, resolve } = Promise.withResolvers<number>();
-  let handled = 0;
+  let handledCount = 0;
   let startMs: number | undefined;
   const handle = async (): Promise<void> => {
     startMs ??= performance.now();
     if (handlerMs > 0) await systemClock.sleep(handlerMs);
-    if (++handled === count) resolve(count / (performance.now() - startMs) * 1_000);
+    if (++handledCount === count) resolve(count / (performance.now() - startMs) * 1_000);
   };
   return { handle, rate };
 }
 
-/** Measures this library's worker. */
+/** Measures this library's worker. `options` configure its Kafka transport. */
 export async function consumeOurs(
   backlog: Backlog,
   options: KafkaOptions = {},

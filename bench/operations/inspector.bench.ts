@@ -17,15 +17,16 @@ import { dataOf, URN } from "../support/load.ts";
 import { platform, report } from "../support/measure.ts";
 
 const QUEUES = Array.from({ length: 1_000 }, (_, n) => `queue-${`${n}`.padStart(3, "0")}`);
-const WORKERS = 500;
+const WORKER_COUNT = 500;
 const TIMERS_EACH = 1_000;
 const MINUTE_MS = 60_000;
 const DAY_MS = 1_440 * MINUTE_MS;
 
 const broker = await startRedis({ own: true });
 const bq = new BabelQueue(redis(broker.url), { companion: true, onEvent(): void {} });
-// The setup writes directly to the store that holds the timers and the workers' status records.
-const { calls, names } = await bq.internals.companion as Link;
+// The setup writes directly to the _companion_, the store for timers and workers' status records.
+// `storeCalls` runs operations on that store, and `queueNames` gives a queue's full name in it.
+const { calls: storeCalls, names: queueNames } = await bq.internals.companion as Link;
 
 /**
  * Stores the status record of a fake worker with two queues, valid for a day so that it outlasts
@@ -45,15 +46,15 @@ async function addWorker(workerIndex: number): Promise<void> {
   };
   const queues = QUEUES.slice(2 * workerIndex, 2 * workerIndex + 2).map((queue) => ({
     queue,
-    fullName: names.of(queue),
+    fullName: queueNames.of(queue),
     ...queueStatus,
   }));
   const [id, untilMs] = [`worker-${workerIndex}`, nowMs + DAY_MS];
-  const row = JSON.stringify({
+  const statusRecord = JSON.stringify({
     v: 1,
     id,
     name: id,
-    scope: names.scope,
+    scope: queueNames.scope,
     sinceMs: nowMs,
     seenAtMs: untilMs,
     queues,
@@ -64,9 +65,9 @@ async function addWorker(workerIndex: number): Promise<void> {
       return { queue: fullName, minuteMs, handled: 100 + minutesAgo % 50, failed: minutesAgo % 3 };
     })
   );
-  await calls.call(
+  await storeCalls.call(
     "report a worker",
-    (store, signal) => store.report({ id, row, nowMs, untilMs, counts }, signal),
+    (store, signal) => store.report({ id, row: statusRecord, nowMs, untilMs, counts }, signal),
   );
 }
 
@@ -78,40 +79,40 @@ async function addTimers(queue: string): Promise<void> {
   );
   const timer = {
     version: "1",
-    queue: names.of(queue),
+    queue: queueNames.of(queue),
     dueAtMs,
     data: encodeTimer({ queue, dueAtMs, message: { body } }),
   };
   const timers = Array.from({ length: TIMERS_EACH }, (_, n) => ({ ...timer, id: `${queue} ${n}` }));
-  await calls.call("store timers", (store, signal) => store.put(timers, signal));
+  await storeCalls.call("store timers", (store, signal) => store.put(timers, signal));
 }
 
 for (const queue of QUEUES) {
   await bq.publish(URN, dataOf(0), { queue });
   await addTimers(queue);
 }
-for (let n = 0; n < WORKERS; n++) await addWorker(n);
+for (let n = 0; n < WORKER_COUNT; n++) await addWorker(n);
 assert.equal((await bq.size(QUEUES[0])).timers, TIMERS_EACH);
 
 console.log(`The inspector on ${platform}`);
-const handler = inspector(bq, { authorize: () => true });
+const handleRequest = inspector(bq, { authorize: () => true });
 const PAGES = [["first page", "/"], ["workers, last hour", "/workers"], [
   "workers, last day",
   "/workers?span=day",
 ]];
 for (const [name, path] of PAGES) {
-  const times: number[] = [];
-  let bytes = 0;
+  const timesMs: number[] = [];
+  let pageBytes = 0;
   for (let round = 0; round < 5; round++) {
     const startMs = performance.now();
-    const response = await handler(new Request(`http://localhost${path}`));
-    bytes = (await response.arrayBuffer()).byteLength;
+    const response = await handleRequest(new Request(`http://localhost${path}`));
+    pageBytes = (await response.arrayBuffer()).byteLength;
     assert.equal(response.status, 200);
-    times.push(performance.now() - startMs);
+    timesMs.push(performance.now() - startMs);
   }
   // Index 2 is the median of the five rounds.
-  report(`ms of ${name}`, times.sort((a, b) => a - b)[2]!);
-  report(`kB of ${name}`, bytes / 1_000);
+  report(`ms of ${name}`, timesMs.sort((a, b) => a - b)[2]!);
+  report(`kB of ${name}`, pageBytes / 1_000);
 }
 
 await bq.close();

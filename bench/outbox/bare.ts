@@ -22,24 +22,24 @@ export async function bareRelay(
   const redis = new Redis(port, "127.0.0.1");
   await redis.ping();
   const startMs = performance.now();
-  let count = 0;
+  let relayedCount = 0;
   // Stops after the first empty batch. The -1 only lets the loop begin.
   for (let lastBatchSize = -1; lastBatchSize !== 0;) {
     await sql.begin(async (tx) => {
-      const locked = await tx`SELECT id, body FROM ${tx(table)} WHERE status = 'pending'
+      const lockedRows = await tx`SELECT id, body FROM ${tx(table)} WHERE status = 'pending'
         ORDER BY id LIMIT ${batchSize} FOR UPDATE SKIP LOCKED`;
-      lastBatchSize = locked.length;
+      lastBatchSize = lockedRows.length;
       if (lastBatchSize === 0) return;
-      count += lastBatchSize;
+      relayedCount += lastBatchSize;
       const pipeline = redis.pipeline();
-      for (const row of locked) pipeline.rpush(queue, row["body"] as string);
+      for (const row of lockedRows) pipeline.rpush(queue, row["body"] as string);
       await pipeline.exec();
       await tx`DELETE FROM ${tx(table)} WHERE id = ANY(${
-        locked.map((row) => row["id"] as string)
+        lockedRows.map((row) => row["id"] as string)
       })`;
     });
   }
-  const rate = perSecond(count, performance.now() - startMs);
+  const rate = perSecond(relayedCount, performance.now() - startMs);
   redis.disconnect();
   return rate;
 }

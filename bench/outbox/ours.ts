@@ -47,25 +47,25 @@ export async function ourRelay(
   const bq = createClient(port, queue);
   await bq.connect();
   const store = postgresStore(sql, { table });
-  const { pending } = await store.backlog();
-  const stop = new AbortController();
+  const { pending: rowCount } = await store.backlog();
+  const stopController = new AbortController();
   const startMs = performance.now();
-  let remaining = pending;
+  let remainingRows = rowCount;
   const { promise: allPublished, resolve } = Promise.withResolvers<void>();
   bq.use({
     name: "count",
     event: (event) => {
-      if (event.type === "outboxPublished" && (remaining -= event.count) === 0) resolve();
+      if (event.type === "outboxPublished" && (remainingRows -= event.count) === 0) resolve();
     },
   });
   const running = new OutboxRelay(bq, store, { batchSize, backlogIntervalMs: 0 }).run({
-    signal: stop.signal,
+    signal: stopController.signal,
   });
   await allPublished;
   // The timing includes the shutdown, so that it covers marking the last rows as published.
-  stop.abort();
+  stopController.abort();
   await running;
-  const rate = perSecond(pending, performance.now() - startMs);
+  const rate = perSecond(rowCount, performance.now() - startMs);
   await bq.close();
   return rate;
 }

@@ -11,7 +11,7 @@ import { fill, ourRelay } from "./ours.ts";
 import { platform, ratioInTurn, report } from "../support/measure.ts";
 import { roundsAndJobs } from "../support/rounds.ts";
 
-const [ROUNDS, MESSAGES] = roundsAndJobs(9, 20_000);
+const [ROUNDS, MESSAGE_COUNT] = roundsAndJobs(9, 20_000);
 const BATCH_SIZE = 100;
 
 const database = await startSql("postgres", { own: true });
@@ -19,17 +19,17 @@ const broker = await startRedis({ own: true });
 const sql = postgres(database.url, { onnotice: () => {}, max: 10 });
 const uniqueName = (): string => `t_${crypto.randomUUID().slice(0, 8)}`;
 
-async function filledTable(): Promise<string> {
+async function newFullTable(): Promise<string> {
   const table = uniqueName();
-  await fill(sql, table, MESSAGES);
+  await fill(sql, table, MESSAGE_COUNT);
   return table;
 }
 
-console.log(`Outbox on ${platform}, ${ROUNDS} rounds of ${MESSAGES} messages: times as fast`);
+console.log(`Outbox on ${platform}, ${ROUNDS} rounds of ${MESSAGE_COUNT} messages: times as fast`);
 const ratio = await ratioInTurn(
   ROUNDS,
-  async () => await ourRelay(sql, broker.port, await filledTable(), uniqueName(), BATCH_SIZE),
-  async () => await bareRelay(sql, broker.port, await filledTable(), uniqueName(), BATCH_SIZE),
+  async () => await ourRelay(sql, broker.port, await newFullTable(), uniqueName(), BATCH_SIZE),
+  async () => await bareRelay(sql, broker.port, await newFullTable(), uniqueName(), BATCH_SIZE),
 );
 report(`relay / bare loop, ${BATCH_SIZE} rows a batch`, ratio);
 

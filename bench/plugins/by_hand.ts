@@ -33,11 +33,11 @@ const key = await crypto.subtle.generateKey(
 );
 const tracer = trace.getTracer("by-hand");
 const meter = metrics.getMeter("by-hand");
-const sent = meter.createCounter("sent");
-const consumed = meter.createCounter("consumed");
-const running = meter.createUpDownCounter("in_flight");
-const duration = meter.createHistogram("duration");
-const lag = meter.createHistogram("lag");
+const sentCounter = meter.createCounter("sent");
+const consumedCounter = meter.createCounter("consumed");
+const inFlightCounter = meter.createUpDownCounter("in_flight");
+const durationHistogram = meter.createHistogram("duration");
+const lagHistogram = meter.createHistogram("lag");
 
 function metricLabels(operation: string): Attributes {
   return {
@@ -47,7 +47,7 @@ function metricLabels(operation: string): Attributes {
   };
 }
 
-/** Returns nine attributes, to match the nine to eleven on a span from the `otel()` plugin. */
+/** Returns nine attributes, because a span from the `otel()` plugin has nine to eleven. */
 function spanAttributes(operation: string, id: string, conversationId: string): Attributes {
   return {
     "messaging.system": "redis",
@@ -75,37 +75,38 @@ async function decrypt(text: string): Promise<string> {
   return Buffer.from(plain).toString();
 }
 
-/** Validates and encrypts an order, and passes it to `add` inside a producer span. */
-export function publishByHand<T>(add: (data: Sealed) => T | Promise<T>): Promise<T> {
+/** Validates and encrypts the sample order, and passes it to `enqueue` inside a producer span. */
+export function publishByHand<T>(enqueue: (data: Sealed) => T | Promise<T>): Promise<T> {
   const order = orderSchema.parse(ORDER);
   const id = crypto.randomUUID();
   const options = { kind: SpanKind.PRODUCER, attributes: spanAttributes("send", id, id) };
   return tracer.startActiveSpan("send orders", options, async (span) => {
     const [name, email] = await Promise.all([encrypt(order.name), encrypt(order.email)]);
     const { traceId, spanId } = span.spanContext();
+    // The W3C Trace Context format: version, trace id, span id and flags (01 means sampled).
     const traceparent = `00-${traceId}-${spanId}-01`;
-    const added = await add({ traceparent, order: { ...order, name, email } });
-    sent.add(1, SEND_LABELS);
+    const result = await enqueue({ traceparent, order: { ...order, name, email } });
+    sentCounter.add(1, SEND_LABELS);
     span.end();
-    return added;
+    return result;
   });
 }
 
 /** Runs `work` in a child span of the publisher's span, and records the delivery's metrics. */
 function runTraced(job: Job<Sealed>, work: () => Promise<void>): Promise<void> {
   const [, traceId = "", spanId = "", flags] = job.data.traceparent.split("-");
-  const remote = { traceId, spanId, traceFlags: Number(flags), isRemote: true };
-  const parent = trace.setSpanContext(context.active(), remote);
+  const publisherSpanContext = { traceId, spanId, traceFlags: Number(flags), isRemote: true };
+  const parent = trace.setSpanContext(context.active(), publisherSpanContext);
   const attributes = spanAttributes("process", job.id!, traceId);
   const options = { kind: SpanKind.CONSUMER, attributes };
   return tracer.startActiveSpan("process orders", options, parent, async (span) => {
     const startMs = performance.now();
-    consumed.add(1, PROCESS_LABELS);
-    lag.record((Date.now() - job.timestamp) / 1_000, PROCESS_LABELS);
-    running.add(1, PROCESS_LABELS);
+    consumedCounter.add(1, PROCESS_LABELS);
+    lagHistogram.record((Date.now() - job.timestamp) / 1_000, PROCESS_LABELS);
+    inFlightCounter.add(1, PROCESS_LABELS);
     await work();
-    running.add(-1, PROCESS_LABELS);
-    duration.record((performance.now() - startMs) / 1_000, PROCESS_LABELS);
+    inFlightCounter.add(-1, PROCESS_LABELS);
+    durationHistogram.record((performance.now() - startMs) / 1_000, PROCESS_LABELS);
     span.end();
   });
 }
@@ -118,7 +119,7 @@ export function processByHand(
   return (job) =>
     runTraced(job, async () => {
       const claimKey = `seen:${job.id}`;
-      // The claim returns null if this id is already running or done.
+      // `SET NX` returns null if the key exists, which means that the job is running or done.
       if (await store.set(claimKey, "running", "PX", CLAIM_TTL_MS, "NX") === null) return;
       const { order } = job.data;
       const [name, email] = await Promise.all([decrypt(order.name), decrypt(order.email)]);

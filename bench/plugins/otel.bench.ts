@@ -12,12 +12,12 @@ import { platform, report } from "../support/measure.ts";
 import { startTelemetry } from "./telemetry.ts";
 
 const URN = "urn:babel:orders:created";
-const MESSAGES = 5_000;
+const MESSAGES_PER_ROUND = 5_000;
 const ROUNDS = 15;
 /** Uncounted rounds that let the JIT compiler optimize all the code involved. */
 const WARM_UP_ROUNDS = 8;
 
-/** Creates a client whose `round` returns the microseconds to publish and handle one message. */
+/** Creates a client. Its `round` publishes and handles messages, and returns the µs per message. */
 function createClient(usesOtel: boolean): { round(): Promise<number>; close(): Promise<void> } {
   const bq = new BabelQueue(memory(), { queue: "orders", deadLetter: true, concurrency: 10 });
   if (usesOtel) bq.use(otel());
@@ -25,9 +25,9 @@ function createClient(usesOtel: boolean): { round(): Promise<number>; close(): P
   return {
     async round() {
       const startMs = performance.now();
-      for (let n = 0; n < MESSAGES; n++) await bq.publish(URN, { order_id: n });
+      for (let n = 0; n < MESSAGES_PER_ROUND; n++) await bq.publish(URN, { order_id: n });
       await bq.consume({ waitMs: 0 });
-      return (performance.now() - startMs) / MESSAGES * 1_000;
+      return (performance.now() - startMs) / MESSAGES_PER_ROUND * 1_000;
     },
     close: () => bq.close(),
   };
@@ -36,15 +36,15 @@ function createClient(usesOtel: boolean): { round(): Promise<number>; close(): P
 /** Alternates rounds with and without the plugin, and returns the median difference in µs. */
 async function measureOverhead(): Promise<number> {
   const [plain, traced] = [createClient(false), createClient(true)];
-  const differences: number[] = [];
+  const overheadsMicros: number[] = [];
   for (let round = -WARM_UP_ROUNDS; round < ROUNDS; round++) {
     const plainMicros = await plain.round();
-    const difference = await traced.round() - plainMicros;
-    if (round >= 0) differences.push(difference);
+    const overheadMicros = await traced.round() - plainMicros;
+    if (round >= 0) overheadsMicros.push(overheadMicros);
   }
   await plain.close();
   await traced.close();
-  return median(differences);
+  return median(overheadsMicros);
 }
 
 console.log(`Tracing on ${platform}`);

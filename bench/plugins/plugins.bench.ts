@@ -1,6 +1,6 @@
 /**
- * Measures the overhead of the plugins (tracing, field encryption and idempotency) and of typed
- * messages. Redis and PostgreSQL are behind proxies that add network latency.
+ * Measures the overhead of the plugins (tracing, field encryption and idempotency) and of _typed_
+ * messages, which are validated against a schema. Proxies add latency to Redis and PostgreSQL.
  *
  * Arguments select the tables to print. The default is all four:
  *
@@ -34,44 +34,44 @@ import { type Figure, type Setup, TTL_MS, WIDTH } from "./setup.ts";
 import { bullWorker, ourWorker } from "./workers.ts";
 
 const [ROUNDS, JOBS] = roundsAndJobs(3, 6_000);
-const TRANSACTIONS = Math.ceil(JOBS / 10);
+const TRANSACTION_COUNT = Math.ceil(JOBS / 10);
 /** Everything except idempotency, which needs a store and applies only to workers. */
 const ALL_FEATURES: Setup = { typed: true, traced: true, encrypted: true };
 const selectedTables = process.argv.slice(2);
 
 const broker = await startRedis({ own: true });
 const database = await startSql("postgres", { own: true });
-const url = new URL(database.url);
+const proxiedDatabaseUrl = new URL(database.url);
 const [brokerProxy, databaseProxy] = [
   await atDistance(broker.port),
-  await atDistance(Number(url.port)),
+  await atDistance(Number(proxiedDatabaseUrl.port)),
 ];
-url.port = String(databaseProxy.port);
-const sql = postgres(url.href, { onnotice: () => {}, max: POOL });
+proxiedDatabaseUrl.port = String(databaseProxy.port);
+const sql = postgres(proxiedDatabaseUrl.href, { onnotice: () => {}, max: POOL });
 const ioredis = new Redis(brokerProxy.port, "127.0.0.1");
 const postgresIdStore = sqlStore(postgresExecutor(sql));
 await postgresIdStore.migrate();
 await postgresStore(sql, { table: TABLE }).migrate();
 
 /**
- * Measures the rows in turn, after one warm-up round, and prints each row's medians. A ratio
- * compares a row with the first row of the same round.
+ * Prints one table. Each round runs every row's measurement once, and round 0 is a warm-up. Each
+ * printed value is a median. A row's `ratio` is its rate divided by the first row's in that round.
  */
 async function runTable(name: string, rows: Record<string, () => Promise<Figure>>): Promise<void> {
   if (selectedTables.length > 0 && !selectedTables.includes(name)) return;
-  const figures: (Figure & { title: string; ratio: number })[] = [];
+  const results: (Figure & { title: string; ratio: number })[] = [];
   for (let round = 0; round <= ROUNDS; round++) {
     let baseline: Figure | undefined;
     for (const [title, measure] of Object.entries(rows)) {
       await ioredis.flushall();
-      const figure = await measure();
-      baseline ??= figure;
-      if (round > 0) figures.push({ ...figure, title, ratio: figure.rate / baseline.rate });
+      const result = await measure();
+      baseline ??= result;
+      if (round > 0) results.push({ ...result, title, ratio: result.rate / baseline.rate });
     }
   }
   console.log(`${name} on ${platform}, ${AWAY}: times as fast, messages a second, µs of CPU`);
   for (const title of Object.keys(rows)) {
-    const samples = figures.filter((figure) => figure.title === title);
+    const samples = results.filter((figure) => figure.title === title);
     const cells = (["ratio", "rate", "cpuUs"] as const).map((field) =>
       median(samples.map((figure) => figure[field])).toFixed(field === "ratio" ? 2 : 0).padStart(8)
     );
@@ -81,9 +81,11 @@ async function runTable(name: string, rows: Record<string, () => Promise<Figure>
 
 const { port } = brokerProxy;
 const load: Load = { port: broker.port, workerPort: port, count: JOBS, concurrency: WIDTH, pad: 0 };
+// These two setups add the idempotency plugin, and differ in where it records the handled ids.
 const onRedis = (): Setup => ({ idempotency: idempotent(redisStore(ioredis), { ttlMs: TTL_MS }) });
 const onPostgres = (): Setup => ({ idempotency: idempotent(postgresIdStore, { ttlMs: TTL_MS }) });
 
+// Given a Redis client, `bullWorker` also does the plugins' work by hand (see `by_hand.ts`).
 await runTable("worker", {
   "BullMQ, without plugins": () => bullWorker(load),
   "bare": () => ourWorker(load, {}),
@@ -95,11 +97,11 @@ await runTable("worker", {
   "typed, and all three": () => ourWorker(load, { ...ALL_FEATURES, ...onRedis() }),
   "BullMQ, the same by hand": () => bullWorker(load, ioredis),
 });
-const waiting: Load = { ...load, count: Math.ceil(JOBS / 4), concurrency: 10, handlerMs: 5 };
+const slowLoad: Load = { ...load, count: Math.ceil(JOBS / 4), concurrency: 10, handlerMs: 5 };
 await runTable("waiting", {
-  "BullMQ, without plugins": () => bullWorker(waiting),
-  "typed, and all three": () => ourWorker(waiting, { ...ALL_FEATURES, ...onRedis() }),
-  "BullMQ, the same by hand": () => bullWorker(waiting, ioredis),
+  "BullMQ, without plugins": () => bullWorker(slowLoad),
+  "typed, and all three": () => ourWorker(slowLoad, { ...ALL_FEATURES, ...onRedis() }),
+  "BullMQ, the same by hand": () => bullWorker(slowLoad, ioredis),
 });
 await runTable("publish", {
   "BullMQ, without plugins": () => bullPublisher(port, JOBS),
@@ -110,9 +112,9 @@ await runTable("publish", {
   "BullMQ, the same by hand": () => bullPublisher(port, JOBS, { byHand: true }),
 });
 await runTable("outbox", {
-  "INSERT by hand": () => bareWriter(sql, TRANSACTIONS),
-  "bare": () => outboxWriter(sql, port, TRANSACTIONS, {}),
-  "typed, otel and gdpr": () => outboxWriter(sql, port, TRANSACTIONS, ALL_FEATURES),
+  "INSERT by hand": () => bareWriter(sql, TRANSACTION_COUNT),
+  "bare": () => outboxWriter(sql, port, TRANSACTION_COUNT, {}),
+  "typed, otel and gdpr": () => outboxWriter(sql, port, TRANSACTION_COUNT, ALL_FEATURES),
 });
 
 ioredis.disconnect();

@@ -15,7 +15,6 @@ import { run } from "../shell.ts";
 
 const TIMEOUT_MS = 120_000;
 
-/** The working directory and environment variables of a shell. */
 interface Terminal {
   readonly cwd: string;
   readonly env: Record<string, string>;
@@ -43,33 +42,35 @@ function quickStartBlocks(readme: string): string[] {
   return [...section.matchAll(/^```\w.*\n([^]*?)^```/gm)].map(([, code]) => code!);
 }
 
+/** Follows the quick start: handle a message, make another one fail, then redrive it. */
 async function runSteps(blocks: readonly string[], initialTerminal: Terminal): Promise<void> {
-  const [install = "", program = "", start = "", failing = "", redrive = "", ...rest] = blocks;
-  assert.deepEqual(rest, [], "the quick start has blocks that this check does not run");
+  const [install = "", program = "", start = "", failingCode = "", redrive = "", ...extra] = blocks;
+  assert.deepEqual(extra, [], "the quick start has blocks that this check does not run");
 
   const installOutput = await runScript(`${install}pwd`, initialTerminal);
   // The install block changes directory, so continue in the one that the appended `pwd` printed.
   const terminal = { ...initialTerminal, cwd: installOutput.trim().split("\n").at(-1)! };
-  const command = start.replace(/^docker run .*\n/, "");
+  const startCommand = start.replace(/^docker run .*\n/, "");
   const runProgramWith = (extraLines: string, expected: string): Promise<void> => {
     const code = program.replace("await bq.run(", `${extraLines}await bq.run(`);
     Deno.writeTextFileSync(`${terminal.cwd}/main.ts`, code);
-    return runUntil(command, expected, terminal);
+    return runUntil(startCommand, expected, terminal);
   };
 
   await runProgramWith("", "order 1042");
-  await runProgramWith(failing, "orders.dlq");
+  // The handler throws on every attempt, so its message moves to the dead-letter queue.
+  await runProgramWith(failingCode, "orders.dlq");
   assert.match(await runScript(`${redrive.trimEnd()} --yes`, terminal), /the ledger is down/);
   // As the README instructs, fix the handler and stop publishing. The redriven message then runs.
-  const fixedHandler = failing.replace(/^ *(throw|await bq\.publish).*\n/gm, "");
+  const fixedHandler = failingCode.replace(/^ *(throw|await bq\.publish).*\n/gm, "");
   await runProgramWith(fixedHandler, "payment 1042, attempt 1");
 }
 
 /** Runs a script and returns its standard output. Throws if a command fails. */
 async function runScript(script: string, terminal: Terminal): Promise<string> {
-  const finished = await run("bash", ["-ec", script], { ...terminal, timeoutMs: TIMEOUT_MS });
-  must("follow the quick start", finished);
-  return finished.stdout;
+  const result = await run("bash", ["-ec", script], { ...terminal, timeoutMs: TIMEOUT_MS });
+  must("follow the quick start", result);
+  return result.stdout;
 }
 
 /** Runs a command until it prints `expected`, then sends Ctrl-C and requires a clean exit. */
@@ -81,12 +82,12 @@ async function runUntil(command: string, expected: string, terminal: Terminal): 
     stdout: "piped",
     signal: AbortSignal.timeout(TIMEOUT_MS),
   }).spawn();
-  let printed = "";
+  let output = "";
   for await (const text of child.stdout.pipeThrough(new TextDecoderStream())) {
-    const wasSeen = printed.includes(expected);
-    printed += text;
-    if (!wasSeen && printed.includes(expected)) child.kill("SIGINT");
+    const wasInterrupted = output.includes(expected);
+    output += text;
+    if (!wasInterrupted && output.includes(expected)) child.kill("SIGINT");
   }
   const { success } = await child.status;
-  assert.ok(success && printed.includes(expected), `expected '${expected}', and got:\n${printed}`);
+  assert.ok(success && output.includes(expected), `expected '${expected}', and got:\n${output}`);
 }

@@ -28,7 +28,7 @@ const redis = await startRedis();
 try {
   const setup: Setup = { scratch, redisUrl: redis.url, problems };
   await publishAll(registry);
-  await checkCommand(setup, registry);
+  await checkCli(setup, registry);
   await checkPackages(setup, registry);
   await checkReadme(registry);
 } finally {
@@ -57,18 +57,18 @@ function createProject(setup: Setup, name: string, { url }: Registry): Project {
 }
 
 /** Checks that the CLI runs without an install, and fetches only the broker package it needs. */
-async function checkCommand(setup: Setup, registry: Registry): Promise<void> {
+async function checkCli(setup: Setup, registry: Registry): Promise<void> {
   const project = createProject(setup, "command", registry);
-  const command = [...RUN_ARGS, "jsr:@bq/cli/bin"];
+  const cliArgs = [...RUN_ARGS, "jsr:@bq/cli/bin"];
   const urlArgs = ["--url", setup.redisUrl];
-  await project.expect("deno", [...command, "stats", "orders", ...urlArgs], ["orders.dlq"]);
+  await project.expect("deno", [...cliArgs, "stats", "orders", ...urlArgs], ["orders.dlq"]);
   const fetched = packageNames.filter((name) => registry.requests.includes(`/${name}/meta.json`));
   // `project.say` records a problem, which fails the run at the end.
   if (fetched.join() !== "@bq/core,@bq/redis,@bq/cli") project.say(`fetched ${fetched.join(", ")}`);
   const megabytes = await project.megabytesOf(".cache");
   if (megabytes < MAX_CACHE_MEGABYTES) console.log(`ok  command: ${megabytes} MB in the cache`);
   else project.say(`${megabytes} MB in the cache, limit ${MAX_CACHE_MEGABYTES} MB`);
-  await checkSqlClients(project, Deno.execPath(), command);
+  await checkSqlClients(project, Deno.execPath(), cliArgs);
 }
 
 /** Runs the README's quick start as it will read after publication. */
@@ -77,6 +77,7 @@ async function checkReadme({ url }: Registry): Promise<void> {
   await checkQuickStart(readme, scratch, { JSR_URL: url, DENO_DIR: `${scratch}/command/.cache` });
 }
 
+/** Checks that the core works alone, then that all packages work together. */
 async function checkPackages(setup: Setup, registry: Registry): Promise<void> {
   const project = createProject(setup, "packages", registry);
   await project.expect("deno", ["add", "jsr:@bq/core"]);

@@ -28,15 +28,15 @@ export interface Registry {
   stop(): Promise<void>;
 }
 
-/** Starts an empty registry, which unpacks its uploads below `scratch`. */
-export function startRegistry(scratch: string): Registry {
-  // Response bodies by URL path: each package's files, and the metadata that JSR would serve.
-  const files = new Map<string, string | Uint8Array<ArrayBuffer>>();
+/** Starts an empty registry, which unpacks its uploads in `scratchFolder`. */
+export function startRegistry(scratchFolder: string): Registry {
+  // The bodies to serve: each package's files, and the metadata that JSR would generate for it.
+  const bodiesByPath = new Map<string, string | Uint8Array<ArrayBuffer>>();
   const published: string[] = [];
   const requests: string[] = [];
 
   const publish = async (name: string, version: string, tarball: Uint8Array): Promise<void> => {
-    const folder = await Deno.makeTempDir({ dir: scratch });
+    const folder = await Deno.makeTempDir({ dir: scratchFolder });
     await Deno.writeFile(`${folder}.tgz`, tarball);
     must(`unpack ${name}`, await run("tar", ["xzf", `${folder}.tgz`, "-C", folder]));
     const manifest: Record<string, object> = {};
@@ -44,13 +44,13 @@ export function startRegistry(scratch: string): Registry {
       const [path, bytes] = [file.slice(folder.length), await Deno.readFile(file)];
       const checksum = `sha256-${createHash("sha256").update(bytes).digest("hex")}`;
       manifest[path] = { size: bytes.length, checksum };
-      files.set(`/${name}/${version}${path}`, bytes);
+      bodiesByPath.set(`/${name}/${version}${path}`, bytes);
     }
-    const declared = JSON.parse(await Deno.readTextFile(`${folder}/deno.json`)).exports;
-    const exports = typeof declared === "string" ? { ".": declared } : declared;
-    files.set(`/${name}/${version}_meta.json`, JSON.stringify({ manifest, exports }));
+    const rawExports = JSON.parse(await Deno.readTextFile(`${folder}/deno.json`)).exports;
+    const exports = typeof rawExports === "string" ? { ".": rawExports } : rawExports;
+    bodiesByPath.set(`/${name}/${version}_meta.json`, JSON.stringify({ manifest, exports }));
     const versions = { [version]: {} };
-    files.set(`/${name}/meta.json`, JSON.stringify({ latest: version, versions }));
+    bodiesByPath.set(`/${name}/meta.json`, JSON.stringify({ latest: version, versions }));
     published.push(name);
   };
 
@@ -60,8 +60,8 @@ export function startRegistry(scratch: string): Registry {
     if (PACKAGE_ROUTE.test(pathname)) return Response.json({});
     const [, scope, name, version] = UPLOAD_ROUTE.exec(pathname) ?? [];
     if (request.method !== "POST" || version === undefined) {
-      const file = files.get(pathname);
-      return file === undefined ? errorResponse(404, "notFound") : new Response(file);
+      const body = bodiesByPath.get(pathname);
+      return body === undefined ? errorResponse(404, "notFound") : new Response(body);
     }
     if (request.headers.get("authorization") !== `Bearer ${TOKEN}`) {
       return errorResponse(401, "invalidBearerToken");

@@ -18,6 +18,7 @@ export async function installTarballs(setup: Setup, tarballs: readonly string[])
 /** Runs and type-checks a project from `installTarballs`, then tries the tarballs with Bun. */
 export async function checkTarballs(project: Project, tarballs: readonly string[]): Promise<void> {
   checkCoreManifest(project);
+  // `Project` generates `main.ts`, which handles a message and prints the `HANDLED` lines.
   await project.expect("node22", ["main.ts"], HANDLED);
   await project.expect("node24", ["main.ts"], HANDLED);
   const permissions = ["--allow-net", "--allow-env"];
@@ -30,12 +31,13 @@ export async function checkTarballs(project: Project, tarballs: readonly string[
   const bunProject = new Project(project.setup, "tarballs-bun", "@bq/");
   await bunProject.add("bun", tarballs);
   await bunProject.expect("bun", ["main.ts"], HANDLED);
+  // `clients.js` prints this line for each broker client that loads and sends bytes to a socket.
   await bunProject.expect("bun", ["clients.js"], CLIENTS.map((client) => `${client}: speaks`));
 }
 
 /**
- * The root `package.json` also serves the broker packages and the CLI. Records a problem if their
- * dependencies or `bin` entries have leaked into the packed core.
+ * Records a problem if the packed core has dependencies or `bin` entries. They could leak in from
+ * the root `package.json`, which also declares those of the broker packages and the CLI.
  */
 function checkCoreManifest(project: Project): void {
   const path = `${project.folder}/node_modules/@bq/core/package.json`;

@@ -14,17 +14,17 @@
  * - Without Node's types, `node:buffer` does not exist, so `Buffer` falls back to `Uint8Array`.
  * - `AsyncDisposable` is in a separate lib, so a file that uses it gets a reference to that lib.
  *
- * @param {string} types The text of a `.d.ts` file.
+ * @param {string} declarations The text of a `.d.ts` file.
  * @returns {string}
  */
-export function widened(types) {
-  const text = types
+export function widened(declarations) {
+  const rewritten = declarations
     .replaceAll("Uint8Array<ArrayBuffer>", 'ReturnType<InstanceType<typeof TextEncoder>["encode"]>')
     .replaceAll(/(?<=[:|] )CryptoKey\b/g, "Parameters<typeof crypto.subtle.encrypt>[1]")
     .replace(
       /\bimport (?:type )?\{ *(?:type )?Buffer *\} from "node:buffer";/,
       "type Buffer = typeof globalThis extends { Buffer: { alloc(size: number): infer B } } ? B : Uint8Array;",
     );
-  const usesDisposable = /\bAsyncDisposable\b|\basyncDispose\b/.test(text);
-  return usesDisposable ? `/// <reference lib="esnext.disposable" />\n${text}` : text;
+  const usesDisposable = /\bAsyncDisposable\b|\basyncDispose\b/.test(rewritten);
+  return usesDisposable ? `/// <reference lib="esnext.disposable" />\n${rewritten}` : rewritten;
 }

@@ -5,7 +5,7 @@
  * @module
  */
 
-/** One replacement in a Markdown page. */
+/** One replacement in the Markdown page at `path`, which is relative to the repository root. */
 export interface Passage {
   readonly path: string;
   /** Matches the text to replace. The rewrite fails if there is no match. */
@@ -52,6 +52,7 @@ export const PASSAGES: readonly Passage[] = [
       ),
     ],
   },
+  // Once step 1 installs from JSR, only step 4 needs separate instructions for PowerShell.
   { path: "README.md", old: /steps 1 and 4 have/, paragraphs: ["step 4 has"] },
   {
     path: INSTALL_PAGE,
@@ -80,6 +81,7 @@ export const PASSAGES: readonly Passage[] = [
     path: INSTALL_PAGE,
     old: / After `bun add`, .*\n\n## Deno$/m,
     paragraphs: [
+      // The match starts in the middle of a paragraph. This empty entry ends that paragraph.
       "",
       "## From JSR",
       "Add the core and [your broker's package](../../README.md#transports) with the line for your platform:",

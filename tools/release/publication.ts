@@ -8,7 +8,7 @@
 import { type Passage, passageOfPackage, PASSAGES } from "./passages.ts";
 import { isHistory, mapTexts, type Texts } from "./texts.ts";
 
-const UNPUBLISHED = /packages are not published|<git URL>|Bun and Node: "@bq\//;
+const OLD_WORDING = /packages are not published|<git URL>|Bun and Node: "@bq\//;
 const PACKAGE_README = /^transports\/([\w-]+)\/README\.md$/;
 /** The comment that gives an import's path on Bun and Node, on its own line or after the import. */
 const IMPORT_NOTE = /^\/\/ Bun and Node: "@bq\/.*\n| \/\/ (on )?Bun and Node: "@bq\/.*/gm;
@@ -20,7 +20,7 @@ export function isPublished(texts: Texts): boolean {
 
 /** Returns the paths of the pages that still have pre-publication wording. */
 export function unpublishedPages(texts: Texts): string[] {
-  return [...texts].filter(([path, text]) => !isHistory(path) && UNPUBLISHED.test(text)).map((
+  return [...texts].filter(([path, text]) => !isHistory(path) && OLD_WORDING.test(text)).map((
     [path],
   ) => path);
 }
@@ -28,15 +28,16 @@ export function unpublishedPages(texts: Texts): string[] {
 /**
  * Returns the files as they should read once the packages are published.
  *
- * @param address The repository's web URL, such as `https://github.com/owner/name`.
+ * @param repoUrl The repository's web URL, such as `https://github.com/owner/name`.
  */
-export function forRegistry(texts: Texts, address: string): Texts {
-  const repository = address.replace(/(\.git)?\/?$/, "");
+export function forRegistry(texts: Texts, repoUrl: string): Texts {
+  const repository = repoUrl.replace(/(\.git)?\/?$/, "");
   if (!/^https:\/\/[\w.-]+\/[\w.-]+\/[\w.-]+$/.test(repository)) {
-    throw new Error(`Cannot link '${address}': a repository has the form https://host/owner/name`);
+    throw new Error(`Cannot link '${repoUrl}': a repository has the form https://host/owner/name`);
   }
   return mapTexts(texts, (text, path) => {
     if (isHistory(path) || !path.endsWith(".md")) return text;
+    // Each passage matches only the old wording, so applying it a second time would throw.
     const passages = isPublished(texts) ? [] : passagesForPage(path);
     const page = passages.reduce(applyPassage, text)
       .replace(IMPORT_NOTE, "")

@@ -41,14 +41,15 @@ export function filesOfOtherVersion(texts: Texts, version: string): string[] {
 /** Returns a message for each way in which the files disagree with a tag such as `v1.2.3`. */
 export function faultsOfTag(texts: Texts, tag: string): string[] {
   const version = tag.replace(/^v/, "");
-  const faults = filesOfOtherVersion(texts, version).map((path) =>
+  const errors = filesOfOtherVersion(texts, version).map((path) =>
     `${path} names another version than ${version}`
   );
   const newest = /^## ([^,\s]+)/m.exec(texts.get("CHANGELOG.md")!)?.[1];
-  if (newest !== version) faults.push(`CHANGELOG.md begins with ${newest}, not with ${version}`);
-  return faults;
+  if (newest !== version) errors.push(`CHANGELOG.md begins with ${newest}, not with ${version}`);
+  return errors;
 }
 
+/** Sets every mention of our version in a file, unless the file describes earlier releases. */
 function replaceVersion(text: string, path: string, version: string): string {
   if (isHistory(path)) return text;
   const prefix = VERSION_PREFIXES[path.split(".").at(-1)!]!;

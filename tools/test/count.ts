@@ -11,6 +11,7 @@ export interface Counts {
   readonly skipped: number;
 }
 
+/** The patterns for one tool's final summary. The first group of each captures the count. */
 interface SummaryFormat {
   readonly passed: RegExp;
   readonly failed: RegExp;
@@ -32,7 +33,7 @@ const SUMMARY_FORMATS: readonly SummaryFormat[] = [
   { passed: /^(\d+) passed, \d+ failed$/m, failed: /^\d+ passed, (\d+) failed$/m },
 ];
 
-/** Matches the result line of one test. Steps and subtests are indented, so they do not match. */
+/** Matches a test's result line on Node, Bun or Deno, but not an indented step or subtest. */
 const RESULT_LINES: Readonly<Record<keyof Counts, RegExp>> = {
   passed: /^(?:✔ .*|\(pass\) .*|\S.* \.\.\. ok \(.*\))$/gm,
   failed: /^(?:✖ .*|\(fail\) .*|\S.* \.\.\. FAILED \(.*\))$/gm,

@@ -13,12 +13,12 @@ export type Level = "unit" | "quick" | "short" | "long" | "live";
 
 /** The tags of one test file. */
 export interface Tags {
-  /** `@level`. */
+  /** `@level`: the only required tag. */
   readonly level: Level;
   /**
-   * `@portable`: the level from which the file also runs on Bun and Node. `smoke` marks a transport
-   * suite: Bun and Node 22 run a few of its cases in the short run, and all of them in the long
-   * run. The quick run treats its own files as the short run does.
+   * `@portable`: the smallest run in which the file also runs on Bun and Node. For this tag, the
+   * quick run counts as `short`. `smoke` marks a transport suite: Bun and Node 22 run a few of its
+   * cases in the short run, and all of them in the long run.
    */
   readonly portable: "short" | "smoke" | "long" | undefined;
   /** `@browser`: the file runs only on Node, because on Deno Playwright needs every permission. */

@@ -35,7 +35,7 @@ const COMPOSE_SKIP_NOTICE = /needs (redis|rabbitmq|Kafka 4\S*|artemis|pulsar|ela
 const DOCKER_COMMAND =
   "docker compose up --wait && env $(cat tests/fixtures/brokers/compose.env) npm test -- --short";
 
-const namedBrokerList = namedBrokers();
+const brokersWithUrl = namedBrokers();
 const { run: runName, jobs: selectedJobs } = await readSelection();
 const isQuick = runName === "quick";
 /** True for every run but the long one, including the quick run. */
@@ -46,6 +46,7 @@ const FILE_TIMEOUT_MS = isShort ? 1_200_000 : 3_600_000;
 
 await installPlatforms();
 await Deno.mkdir(`${root}.out/tests`, { recursive: true });
+// Only `--all` can be resumed. A job that already passed keeps its saved counts and is not rerun.
 const progress = Deno.args.includes("--all") ? await loadProgress() : undefined;
 const results: (Job & Counts)[] = [];
 const jobsToRun: Job[] = [];
@@ -58,6 +59,7 @@ if (results.length > 0) {
   console.log(`${results.length} files have passed on these sources; '--fresh' runs them again`);
 }
 
+/** The distinct "skipped, needs …" lines of all jobs, which are repeated in the final report. */
 const skipNotices = new Set<string>();
 const files = jobsToRun.map(({ file }) => file);
 const installation = new Installation(new Map(files.map((file) => [file, serversToInstall(file)])));
@@ -79,9 +81,9 @@ const nodePath = platformPath("node22");
 if (nodePath !== null && nodePath === platformPath("node24")) {
   console.log(`${nodePath} stood in for Node 22 and Node 24, which npm installs on Linux x64 only`);
 }
-for (const skip of [...skipNotices].sort()) console.log(skip);
+for (const notice of [...skipNotices].sort()) console.log(notice);
 if (isQuick) printQuickRunOmissions();
-else if ([...skipNotices].some((skip) => COMPOSE_SKIP_NOTICE.test(skip))) {
+else if ([...skipNotices].some((notice) => COMPOSE_SKIP_NOTICE.test(notice))) {
   console.log(`Docker can serve the brokers too: ${DOCKER_COMMAND}`);
 }
 for (const { runner, file } of results.filter(({ failed }) => failed > 0)) {
@@ -93,8 +95,9 @@ Deno.exit(sum(results, "failed") === 0 ? 0 : 1);
 /** Parses the command line and checks the broker URLs that it needs. Exits if either is invalid. */
 async function readSelection(): Promise<Selection> {
   try {
-    const selection = select(Deno.args, namedBrokerList);
-    for (const broker of namedBrokerList) {
+    const selection = select(Deno.args, brokersWithUrl);
+    for (const broker of brokersWithUrl) {
+      // The SQS tests run against the ElasticMQ emulator, so `serversOf` lists that name.
       const server = broker === "sqs" ? "elasticmq" : broker;
       const isUsed = selection.jobs.some(({ file }) => serversOf(file, true).includes(server));
       if (isUsed) await prepareUrl(broker);
@@ -113,8 +116,8 @@ async function readSelection(): Promise<Selection> {
 function serversToInstall(file: string): string[] {
   if (Deno.env.get("BQ_TEST_INSTALL") === "0") return [];
   if (!isQuick) return serversOf(file, isShort);
-  if (namedBrokerList.map(suiteOf).includes(file)) return [];
-  return serversOf(file, isShort).filter((server) => !namedBrokerList.includes(server));
+  if (brokersWithUrl.map(suiteOf).includes(file)) return [];
+  return serversOf(file, isShort).filter((server) => !brokersWithUrl.includes(server));
 }
 
 function printQuickRunOmissions(): void {
@@ -122,7 +125,7 @@ function printQuickRunOmissions(): void {
     results.some(({ file, passed, failed }) => file === suiteOf(broker) && passed + failed > 0)
   );
   const untested = BROKERS.filter((broker) => !tested.includes(broker));
-  const { length } = select(["--rest"], namedBrokerList).jobs;
+  const { length } = select(["--rest"], brokersWithUrl).jobs;
   console.log(`This quick run met ${tested.length === 0 ? "no broker" : tested.join(", ")}.`);
   console.log(
     `It left out these brokers, with the conformance cases that need them: ${untested.join(", ")}.`,
@@ -136,15 +139,15 @@ function printQuickRunOmissions(): void {
 
 /** Hashes the working tree and loads the saved results. Returns `undefined` if git fails. */
 async function loadProgress(): Promise<Progress | undefined> {
-  const listed = await run("git", ["ls-files", "-z", "--cached", "--others", "--exclude-standard"]);
-  if (listed.code !== 0) {
-    console.log(`The run cannot be resumed, because git lists no files: ${listed.output}`);
+  const git = await run("git", ["ls-files", "-z", "--cached", "--others", "--exclude-standard"]);
+  if (git.code !== 0) {
+    console.log(`The run cannot be resumed, because git lists no files: ${git.output}`);
     return undefined;
   }
   const read = (path: string): Promise<string | undefined> =>
     Deno.readTextFile(path).catch(() => undefined);
   const tree = new Map<string, string>();
-  for (const path of listed.stdout.split("\0")) tree.set(path, await read(root + path) ?? "");
+  for (const path of git.stdout.split("\0")) tree.set(path, await read(root + path) ?? "");
   return new Progress(tree, Deno.args.includes("--fresh") ? undefined : await read(PROGRESS_FILE));
 }
 
@@ -153,10 +156,11 @@ async function runJob(job: Job, env: Record<string, string>): Promise<void> {
   const program = platformPath(runner.platform);
   if (program === null) {
     skipNotices.add(`skipped, needs ${runner.platform}: run 'npm ci' with Node 22.18 or newer`);
+    // With `BQ_REQUIRE_BROKERS=1`, a missing platform fails the run, just as a missing broker does.
     const failed = Deno.env.get("BQ_REQUIRE_BROKERS") === "1" ? 1 : 0;
     return reportResult(job, `${runner.name} ${file}`, { passed: 0, failed, skipped: 1 });
   }
-  const { code, output, seconds } = await run(program, jobArgs(job), {
+  const { code: exitCode, output, seconds } = await run(program, jobArgs(job), {
     env: { ...env, BQ_TEST_SHORT: isShort ? "1" : "0", NODE_COMPILE_CACHE: `${root}.out/node` },
     timeoutMs: FILE_TIMEOUT_MS,
   });
@@ -164,8 +168,8 @@ async function runJob(job: Job, env: Record<string, string>): Promise<void> {
   const logPath = `${root}.out/tests/${runner.name}-${file.replaceAll("/", "-")}.log`;
   await Deno.writeTextFile(logPath, `${title}\n${output}`);
   const notices = output.match(/skipped, needs .*/g) ?? [];
-  for (const skip of notices) skipNotices.add(skip);
-  const counts = count(output, code);
+  for (const notice of notices) skipNotices.add(notice);
+  const counts = count(output, exitCode);
   reportResult(job, title, counts);
   if (counts.failed > 0) console.log(`FAILED ${title}\n${withoutPassed(output)}`);
   if (progress !== undefined) {
@@ -192,8 +196,8 @@ function reportResult(job: Job, title: string, counts: Counts): void {
   console.log(`${results.length}/${selectedJobs.length} ${title}: ${formatSummary([counts])}`);
 }
 
-function sum(counts: readonly Counts[], name: keyof Counts): number {
-  return counts.reduce((total, jobCounts) => total + jobCounts[name], 0);
+function sum(counts: readonly Counts[], outcome: keyof Counts): number {
+  return counts.reduce((total, jobCounts) => total + jobCounts[outcome], 0);
 }
 
 function formatSummary(counts: readonly Counts[]): string {

@@ -53,12 +53,11 @@ const COPIED_PATHS = [
   "types.ts",
 ];
 
-/** How many seeds the simulation tries per mutant. */
-const DEFAULT_SEEDS = 20_000;
+const DEFAULT_SEEDS_PER_MUTANT = 20_000;
 /** The CI machine has two cores. */
 const DEFAULT_JOBS = 2;
 /** Timeout for one run of the simulation, over all of its seeds. */
-const SEARCH_TIMEOUT_MS = 600_000;
+const SIM_TIMEOUT_MS = 600_000;
 /** Shorter than a test's own timeout, so that a hang does not count as a failed test. */
 const TEST_FILE_TIMEOUT_MS = 60_000;
 
@@ -67,29 +66,30 @@ const readOption = (name: string): string | undefined => {
   return index < 0 ? undefined : Deno.args[index + 1];
 };
 
-const seeds = Number(readOption("--seeds") ?? DEFAULT_SEEDS);
+const seeds = Number(readOption("--seeds") ?? DEFAULT_SEEDS_PER_MUTANT);
 const jobs = Number(readOption("--jobs") ?? DEFAULT_JOBS);
 const filterText = readOption("--only") ?? "";
-const selected = [...MUTANTS, ...TRAIT_MUTANTS].filter((mutant: AnyMutant) =>
+const mutants = [...MUTANTS, ...TRAIT_MUTANTS].filter((mutant: AnyMutant) =>
   [mutant.name, mutant.symbol, "killedBy" in mutant ? mutant.killedBy : "tests/simulation"]
     .some((text) => text.includes(filterText))
 );
-if (![seeds, jobs, selected.length].every((count) => Number.isSafeInteger(count) && count > 0)) {
-  console.error(`Cannot search: ${seeds} seeds for ${selected.length} faults in ${jobs} processes`);
+if (![seeds, jobs, mutants.length].every((n) => Number.isSafeInteger(n) && n > 0)) {
+  console.error(`Cannot search: ${seeds} seeds for ${mutants.length} faults in ${jobs} processes`);
   Deno.exit(2);
 }
 
-/** The run of each test file without a mutant. A file that fails anyway proves nothing. */
+/** Each test file's run on the unchanged source, which must pass for a kill to mean anything. */
 const baselines = new Map<string, Promise<Finished>>();
 const failures: string[] = [];
-const uncheckedMutants = selected.values();
-await Promise.all(Array.from({ length: Math.min(jobs, selected.length) }, checkInCopy));
+/** One iterator, shared by all workers, so that each mutant is checked once. */
+const uncheckedMutants = mutants.values();
+await Promise.all(Array.from({ length: Math.min(jobs, mutants.length) }, runWorker));
 for (const failure of failures) console.log(`\n${failure}`);
-console.log(`\n${selected.length - failures.length} passed, ${failures.length} failed`);
+console.log(`\n${mutants.length - failures.length} passed, ${failures.length} failed`);
 Deno.exit(failures.length === 0 ? 0 : 1);
 
-/** Copies the source, then checks mutants in the copy until the shared iterator is exhausted. */
-async function checkInCopy(): Promise<void> {
+/** Checks mutants one at a time, in this worker's own copy of the source, until none remain. */
+async function runWorker(): Promise<void> {
   const copy = await Deno.makeTempDir({ prefix: "bq-mutants-" });
   try {
     for (const path of COPIED_PATHS) await copyTree(`${root}${path}`, `${copy}/${path}`);
@@ -125,16 +125,16 @@ async function runTests(copy: string, mutant: TraitMutant): Promise<Verdict> {
   return { isKilled: true, detail: failedTest };
 }
 
-/** Replays the seed that killed the mutant before, if any. If that passes, searches for another. */
+/** Replays the seed that killed the mutant before, if any. If it survives, tries other seeds. */
 function simulate(copy: string, mutant: SimulationMutant): Promise<Verdict> {
   const simArgs = ["run", "--no-check", "--allow-env=BQ_*", "tools/test/sim.ts"];
   if (FLOW_MUTANTS.includes(mutant)) simArgs.push("--flow");
   if (FEATURE_MUTANTS.includes(mutant)) simArgs.push("--features");
-  const play = (...args: string[]): Promise<Finished> =>
-    deno([...simArgs, ...args], { cwd: copy, timeoutMs: SEARCH_TIMEOUT_MS });
+  const runSim = (...args: string[]): Promise<Finished> =>
+    deno([...simArgs, ...args], { cwd: copy, timeoutMs: SIM_TIMEOUT_MS });
   return withMutant(copy, mutant, async () => {
-    const replay = mutant.seed === undefined ? undefined : await play("--seed", `${mutant.seed}`);
-    const { code, output } = replay?.code ? replay : await play("--seeds", `${seeds}`);
+    const replay = mutant.seed === undefined ? undefined : await runSim("--seed", `${mutant.seed}`);
+    const { code, output } = replay?.code ? replay : await runSim("--seeds", `${seeds}`);
     if (code === 0) return { isKilled: false, detail: `it survives ${seeds} seeds` };
     const rule = /BROKEN +(.*?): /.exec(output)?.[1];
     const seed = /^seed (\d+) breaks/m.exec(output)?.[1];

@@ -53,11 +53,11 @@ export async function prepareUrl(broker: string): Promise<void> {
  *
  * @throws {Error} If the port alone would not lead to the same server and database as the URL.
  */
-export function testUrl(broker: string, text: string): string {
+export function testUrl(broker: string, rawUrl: string): string {
   const example = new URL(EXAMPLE_URLS[broker]!);
-  const urlError = (why: string): Error =>
-    new Error(`Cannot use ${urlVariable(broker)}: ${why}, as in ${EXAMPLE_URLS[broker]}`);
-  const url = URL.parse(text);
+  const urlError = (reason: string): Error =>
+    new Error(`Cannot use ${urlVariable(broker)}: ${reason}, as in ${EXAMPLE_URLS[broker]}`);
+  const url = URL.parse(rawUrl);
   if (!url?.hostname) throw urlError("it must be a URL");
   if (!["127.0.0.1", "localhost"].includes(url.hostname)) {
     throw urlError("the broker must be on this machine");

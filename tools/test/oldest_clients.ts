@@ -44,8 +44,9 @@ function writeLock(folder: string, ranges: Readonly<Record<string, string>>): st
   const [{ imports }, repoLock] = [readJson("deno.json"), readJson("deno.lock")];
   const pinnedByRange = new Map<string, string>();
   for (const [name, range] of Object.entries(ranges)) {
-    const ranged = Object.keys(repoLock.specifiers).find((key) => key.startsWith(`npm:${name}@`));
-    if (ranged) pinnedByRange.set(ranged, imports[name] = `npm:${name}@${/[\d.]+/.exec(range)}`);
+    const spec = Object.keys(repoLock.specifiers).find((key) => key.startsWith(`npm:${name}@`));
+    // The first number in a range, such as `1.2.3` in `^1.2.3`, is its lowest version.
+    if (spec) pinnedByRange.set(spec, imports[name] = `npm:${name}@${/[\d.]+/.exec(range)}`);
   }
   Deno.mkdirSync(root + folder, { recursive: true });
   writeJson(`${folder}/deno.json`, { imports, nodeModulesDir: "none" });
@@ -56,7 +57,7 @@ function writeLock(folder: string, ranges: Readonly<Record<string, string>>): st
     throw new Error(`Cannot lock the oldest clients: ${new TextDecoder().decode(stderr)}`);
   }
   const lock = readJson(`${folder}/deno.lock`);
-  for (const [ranged, pinned] of pinnedByRange) lock.specifiers[ranged] = lock.specifiers[pinned]!;
+  for (const [spec, pinned] of pinnedByRange) lock.specifiers[spec] = lock.specifiers[pinned]!;
   writeJson(`${folder}/deno.lock`, { ...lock, workspace: repoLock.workspace });
   return `${folder}/deno.lock`;
 }

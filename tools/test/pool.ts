@@ -30,28 +30,28 @@ export async function runAll<Job>(
   fixedLimit?: number,
   isReady: (job: Job) => boolean = () => true,
 ): Promise<void> {
-  const waiting = [...jobs];
+  const pendingJobs = [...jobs];
   const { promise, resolve, reject } = Promise.withResolvers<void>();
   let running = 0;
   let limit = fixedLimit ?? MIN_JOBS;
   const startReadyJobs = (): void => {
     while (running < limit) {
-      const nextIndex = waiting.findIndex(isReady);
+      const nextIndex = pendingJobs.findIndex(isReady);
       if (nextIndex === -1) break;
       running++;
-      run(waiting.splice(nextIndex, 1)[0]!).then(() => {
+      run(pendingJobs.splice(nextIndex, 1)[0]!).then(() => {
         running--;
         startReadyJobs();
       }, reject);
     }
-    if (running === 0 && waiting.length === 0) resolve();
+    if (running === 0 && pendingJobs.length === 0) resolve();
   };
-  let previous = cpuTimes();
+  let lastSample = sampleCpuTimes();
   const timer = setInterval(() => {
-    const current = cpuTimes();
+    const sample = sampleCpuTimes();
     const hasIdleCpu =
-      current.idle - previous.idle > MIN_IDLE_FRACTION * (current.all - previous.all);
-    previous = current;
+      sample.idle - lastSample.idle > MIN_IDLE_FRACTION * (sample.all - lastSample.all);
+    lastSample = sample;
     // When the cores are busy, the limit falls so that the next job to finish is not replaced.
     limit = fixedLimit ?? Math.min(MAX_JOBS, Math.max(MIN_JOBS, running + (hasIdleCpu ? 1 : -1)));
     startReadyJobs();
@@ -60,7 +60,7 @@ export async function runAll<Job>(
   await promise.finally(() => clearInterval(timer));
 }
 
-function cpuTimes(): { idle: number; all: number } {
+function sampleCpuTimes(): { idle: number; all: number } {
   let [idle, all] = [0, 0];
   for (const { times } of cpus()) {
     idle += times.idle;

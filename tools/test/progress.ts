@@ -1,10 +1,10 @@
 /**
  * Remembers which test files have passed, so that an interrupted long run can be resumed.
  *
- * Each pass is saved with a digest of the sources that the test may depend on, and holds while that
- * digest is unchanged. For most tests, the digest covers the test file, the code outside `tests/`,
- * `bench/` and `docs/`, and the helpers of each _area_ (a folder of `tests/`; see `areaOf`) that
- * the test is in or refers to.
+ * Each pass is saved with a digest of the sources that the test may depend on, and stays valid
+ * while that digest is unchanged. For most tests, the digest covers the test file, the code outside
+ * `tests/`, `bench/` and `docs/`, and the helpers of each _area_ (a folder of `tests/`; see
+ * `areaOf`) that the test is in or refers to.
  *
  * @module
  */
@@ -29,17 +29,17 @@ const QUOTED_PATH = /["'`]((?:\.\.?|tests)\/[\w./-]*)/g;
 export class Progress {
   readonly #tree: Tree;
   /** Keyed by runner name and file. */
-  readonly #passed: Map<string, Passed>;
+  readonly #savedPasses: Map<string, Passed>;
   readonly #wholeTreeDigest: string;
   /** The digest of everything except Markdown files, `tests/`, `bench/` and `docs/`. */
   readonly #sharedDigest: string;
   /** The paths of the tests' helpers, programs and data, grouped by area. */
   readonly #helpersByArea: ReadonlyMap<string, readonly string[]>;
 
-  /** @param saved The result of {@linkcode toString} in an earlier run. */
-  constructor(tree: Tree, saved: string = "{}") {
+  /** @param savedJson The result of {@linkcode toString} in an earlier run. */
+  constructor(tree: Tree, savedJson: string = "{}") {
     this.#tree = tree;
-    this.#passed = new Map(Object.entries(JSON.parse(saved)));
+    this.#savedPasses = new Map(Object.entries(JSON.parse(savedJson)));
     const paths = [...tree.keys()].sort();
     this.#wholeTreeDigest = this.#digest(paths);
     const nonMarkdown = paths.filter((path) => !path.endsWith(".md"));
@@ -54,8 +54,8 @@ export class Progress {
 
   /** Returns a file's saved counts, if it passed and its dependencies have not changed since. */
   find(runner: string, file: string): Counts | undefined {
-    const passed = this.#passed.get(`${runner} ${file}`);
-    return passed?.sources === this.#dependencyDigest(file) ? passed : undefined;
+    const pass = this.#savedPasses.get(`${runner} ${file}`);
+    return pass?.sources === this.#dependencyDigest(file) ? pass : undefined;
   }
 
   /**
@@ -66,13 +66,13 @@ export class Progress {
    */
   record(runner: string, file: string, counts: Counts, isComplete: boolean): void {
     const key = `${runner} ${file}`;
-    if (counts.failed > 0 || !isComplete) this.#passed.delete(key);
-    else this.#passed.set(key, { ...counts, sources: this.#dependencyDigest(file) });
+    if (counts.failed > 0 || !isComplete) this.#savedPasses.delete(key);
+    else this.#savedPasses.set(key, { ...counts, sources: this.#dependencyDigest(file) });
   }
 
   /** Serializes the passes as JSON, for saving. */
   toString(): string {
-    return JSON.stringify(Object.fromEntries(this.#passed), null, 2);
+    return JSON.stringify(Object.fromEntries(this.#savedPasses), null, 2);
   }
 
   /**
@@ -94,15 +94,15 @@ export class Progress {
    */
   #testDependencies(file: string): string[] {
     const helpersIn = (area: string): readonly string[] => this.#helpersByArea.get(area) ?? [];
-    const reached = new Set([file, ...helpersIn(areaOf(file))]);
+    const reachablePaths = new Set([file, ...helpersIn(areaOf(file))]);
     // The loop also visits the paths that it adds to the set.
-    for (const path of reached) {
-      for (const [, quoted = ""] of this.#tree.get(path)?.matchAll(QUOTED_PATH) ?? []) {
-        const target = quoted.startsWith(".") ? posix.join(posix.dirname(path), quoted) : quoted;
-        if (target.startsWith("tests/")) reached.add(target);
+    for (const path of reachablePaths) {
+      for (const [, literal = ""] of this.#tree.get(path)?.matchAll(QUOTED_PATH) ?? []) {
+        const target = literal.startsWith(".") ? posix.join(posix.dirname(path), literal) : literal;
+        if (target.startsWith("tests/")) reachablePaths.add(target);
       }
     }
-    return [file, ...[...new Set([...reached].map(areaOf))].sort().flatMap(helpersIn)];
+    return [file, ...[...new Set([...reachablePaths].map(areaOf))].sort().flatMap(helpersIn)];
   }
 
   #digest(paths: readonly string[]): string {

@@ -2,7 +2,8 @@
  * Defines the _runners_. Each is one way to run tests: a platform, its arguments and a set of jobs.
  *
  * A _job_ runs in its own process. It is usually the path of a test file, but can also be the name
- * of a group of files or of a task. Throughout, `short` is true for every run but the long one.
+ * of a group of files or of a task. `levels.ts` defines the quick, short and long runs. Throughout,
+ * `isShort` is true for every run but the long one.
  *
  * @module
  */
@@ -20,9 +21,9 @@ export interface Runner {
   readonly name: string;
   readonly platform: Platform;
   /** Lists the runner's jobs. */
-  files(short: boolean): readonly string[];
+  files(isShort: boolean): readonly string[];
   /** Returns the arguments to the platform's executable for one job. May write files to `.out/`. */
-  args(file: string, short: boolean): string[];
+  args(job: string, isShort: boolean): string[];
 }
 
 /** The permissions of tests on Deno, which start the other platforms and write to `.out/`. */
@@ -73,15 +74,15 @@ export const RUNNERS: readonly Runner[] = [
     platform: "deno",
     files: () => DENO_UNIT_JOBS.map(([job]) => job),
     args: (
-      file,
-    ) => ["test", "--no-check", file.startsWith(UNIT_TESTS) ? writeUnitTestModule(file) : file],
+      job,
+    ) => ["test", "--no-check", job.startsWith(UNIT_TESTS) ? writeUnitTestModule(job) : job],
   },
   {
     name: "deno",
     platform: "deno",
-    files: (short) =>
+    files: (isShort) =>
       filesWhere(({ level, browser }) =>
-        !browser && (level === "quick" || level === "short" || (level === "long" && !short))
+        !browser && (level === "quick" || level === "short" || (level === "long" && !isShort))
       ),
     args: (file) => ["test", "--no-check", ...PERMISSIONS, file],
   },
@@ -89,14 +90,14 @@ export const RUNNERS: readonly Runner[] = [
   {
     name: "oldest",
     platform: "deno",
-    files: (short) => short ? [] : filesWhere(({ portable }) => portable === "smoke"),
+    files: (isShort) => isShort ? [] : filesWhere(({ portable }) => portable === "smoke"),
     args: (file) => ["test", "--no-check", ...PERMISSIONS, `--lock=${oldestLock()}`, file],
   },
   {
     name: "ioredis5",
     platform: "deno",
-    files: (short) =>
-      short
+    files: (isShort) =>
+      isShort
         ? []
         : filesWhere(({ level }) => level === "quick" || level === "short").filter((file) =>
           file.startsWith("tests/transports/redis/")
@@ -117,13 +118,13 @@ export const RUNNERS: readonly Runner[] = [
     name: "doc",
     platform: "deno",
     files: () => [DOC_EXAMPLES_JOB],
-    args: (file) => [
+    args: (job) => [
       "test",
       "--doc",
       "--no-prompt",
-      ...(file === DOC_EXAMPLES_JOB
+      ...(job === DOC_EXAMPLES_JOB
         ? [...publishedSources(), "README.md", ...filesIn("docs", ".md"), writeSamples()]
-        : [file]),
+        : [job]),
     ],
   },
   {
@@ -131,38 +132,35 @@ export const RUNNERS: readonly Runner[] = [
     platform: "bun",
     files: portableJobs,
     // Bun ignores a hook's own timeout and allows five seconds, but a broker takes longer to start.
-    args: (
-      file,
-      short,
-    ) => [
+    args: (job, isShort) => [
       "test",
       "--timeout",
       "300000",
-      ...smokeFilter(file, short),
-      ...filesOfJob(file, short).map((path) => `./${path}`),
+      ...smokeFilter(job, isShort),
+      ...filesOfJob(job, isShort).map((path) => `./${path}`),
     ],
   },
   {
     name: "node22",
     platform: "node22",
-    files: (short) => [
-      ...portableJobs(short),
-      ...filesWhere(({ browser, level }) => browser && (level === "short" || !short)),
+    files: (isShort) => [
+      ...portableJobs(isShort),
+      ...filesWhere(({ browser, level }) => browser && (level === "short" || !isShort)),
     ],
-    args: (file, short) => nodeArgs(filesOfJob(file, short), smokeFilter(file, short)),
+    args: (job, isShort) => nodeArgs(filesOfJob(job, isShort), smokeFilter(job, isShort)),
   },
   {
     name: "node24",
     platform: "node24",
-    files: (short) => short ? [] : portableJobs(short),
+    files: (isShort) => isShort ? [] : portableJobs(isShort),
     // `true` limits transport suites to their smoke cases even in the long run, because Node 22
     // runs the whole suites with the same clients.
-    args: (file, short) => nodeArgs(filesOfJob(file, short), smokeFilter(file, true)),
+    args: (job, isShort) => nodeArgs(filesOfJob(job, isShort), smokeFilter(job, true)),
   },
   {
     name: "task",
     platform: "deno",
-    files: (short) => short ? [] : ["mutants", "registry", "installers"],
+    files: (isShort) => isShort ? [] : ["mutants", "registry", "installers"],
     args: (task) => ["task", task],
   },
 ];
@@ -189,23 +187,24 @@ function filesWhere(matches: (tags: Tags) => boolean): string[] {
   return [...TEST_FILES].filter(([, tags]) => matches(tags)).map(([file]) => file);
 }
 
-function isPortable({ portable }: Tags, short: boolean): boolean {
-  return portable !== undefined && (portable !== "long" || !short);
+function isPortable({ portable }: Tags, isShort: boolean): boolean {
+  return portable !== undefined && (portable !== "long" || !isShort);
 }
 
-/** The jobs for Bun and Node. Unit tests share one, as most take less time than starting Node. */
-function portableJobs(short: boolean): string[] {
-  return [UNIT_TESTS, ...filesWhere((tags) => tags.level !== "unit" && isPortable(tags, short))];
+/** Bun's and Node's jobs. Unit tests share a job, as most take less time than starting Node. */
+function portableJobs(isShort: boolean): string[] {
+  return [UNIT_TESTS, ...filesWhere((tags) => tags.level !== "unit" && isPortable(tags, isShort))];
 }
 
-function filesOfJob(file: string, short: boolean): string[] {
-  if (file !== UNIT_TESTS) return [file];
-  return filesWhere((tags) => tags.level === "unit" && isPortable(tags, short));
+function filesOfJob(job: string, isShort: boolean): string[] {
+  if (job !== UNIT_TESTS) return [job];
+  return filesWhere((tags) => tags.level === "unit" && isPortable(tags, isShort));
 }
 
 function nodeArgs(files: readonly string[], filter: readonly string[]): string[] {
   return [
     "--disable-warning=ExperimentalWarning",
+    // Several files (the unit tests) run in this one process, instead of one process each.
     ...files.length > 1 ? ["--test", "--experimental-test-isolation=none"] : [],
     "--test-reporter=spec",
     ...filter,
@@ -214,14 +213,15 @@ function nodeArgs(files: readonly string[], filter: readonly string[]): string[]
 }
 
 /** In the short run, returns the flag that limits a transport suite to a few smoke cases. */
-function smokeFilter(file: string, short: boolean): string[] {
-  const isSmoke = short && TEST_FILES.get(file)?.portable === "smoke";
+function smokeFilter(job: string, isShort: boolean): string[] {
+  const isSmoke = isShort && TEST_FILES.get(job)?.portable === "smoke";
   return isSmoke ? [`--test-name-pattern=${SMOKE_SET}`] : [];
 }
 
 /** Lists the published source files and folders, whose doc comment examples run as tests. */
 function publishedSources(): string[] {
   return packages().flatMap(({ config, folder }) =>
+    // `""` stands for the whole folder, for a package that does not list its published files.
     (config.publish?.include ?? [""])
       .filter((path) => path === "" || path.endsWith("/") || path.endsWith(".ts"))
       .map((path) => folder + path)

@@ -39,24 +39,25 @@ const RUN_FLAGS: ReadonlyMap<string, RunName> = new Map([
  * @throws {Error} If an argument is unknown, or no test file matches.
  */
 export function select(args: readonly string[], brokers: readonly string[] = []): Selection {
-  const separator = args.includes("--") ? args.indexOf("--") : args.length;
-  const words = args.slice(0, separator).filter((word) => word !== "--fresh");
-  const paths = args.slice(separator + 1).map((path) => path.replace(/^\.\/|\/$/g, ""));
-  const runners = words.filter((word) => !RUN_FLAGS.has(word));
+  const separatorIndex = args.includes("--") ? args.indexOf("--") : args.length;
+  // `--fresh` does not affect the selection. `main.ts` reads it.
+  const words = args.slice(0, separatorIndex).filter((word) => word !== "--fresh");
+  const paths = args.slice(separatorIndex + 1).map((path) => path.replace(/^\.\/|\/$/g, ""));
+  const runnerNames = words.filter((word) => !RUN_FLAGS.has(word));
   const flags = words.filter((word) => RUN_FLAGS.has(word));
 
-  const known = RUNNERS.map(({ name }) => name);
-  const unknown = runners.find((name) => !known.includes(name));
-  if (unknown !== undefined) {
+  const knownNames = RUNNERS.map(({ name }) => name);
+  const unknownName = runnerNames.find((name) => !knownNames.includes(name));
+  if (unknownName !== undefined) {
     throw new Error(
-      `Cannot run '${unknown}': choose of ${[...RUN_FLAGS.keys(), ...known].join(", ")}`,
+      `Cannot run '${unknownName}': choose of ${[...RUN_FLAGS.keys(), ...knownNames].join(", ")}`,
     );
   }
   if (flags.length > 1) throw new Error(`Cannot run '${flags.join(" ")}': choose one of them`);
 
   const run = RUN_FLAGS.get(flags[0] ?? "") ??
-    (runners.length + paths.length === 0 ? "quick" : "long");
-  const jobs = listJobs(runners, paths, run !== "long").filter((job) =>
+    (runnerNames.length + paths.length === 0 ? "quick" : "long");
+  const jobs = listJobs(runnerNames, paths, run !== "long").filter((job) =>
     run === "quick" ? isInQuickRun(job, brokers) : run !== "rest" || !isInQuickRun(job, brokers)
   );
   if (jobs.length === 0) throw new Error(`Cannot run '${args.join(" ")}': no test file fits`);
@@ -83,19 +84,20 @@ function startsOwnRedis(file: string): boolean {
 
 function listJobs(runners: readonly string[], paths: readonly string[], isShort: boolean): Job[] {
   // Given paths but no runner, run each file once: on Deno, or on Node if it drives a browser.
-  const runsOnce = runners.length === 0 && paths.length > 0;
-  const selected = runsOnce ? ["deno", "node22"] : runners;
-  return RUNNERS.filter(({ name }) => selected.length === 0 || selected.includes(name))
+  const runsFilesOnce = runners.length === 0 && paths.length > 0;
+  const selectedNames = runsFilesOnce ? ["deno", "node22"] : runners;
+  return RUNNERS.filter(({ name }) => selectedNames.length === 0 || selectedNames.includes(name))
     .flatMap((runner) => listFiles(runner, paths, isShort).map((file) => ({ runner, file })))
     .filter(({ runner, file }) => {
       if (TEST_FILES.get(file)?.browser) return runner.platform.startsWith("node");
-      return !runsOnce || runner.name === "deno";
+      return !runsFilesOnce || runner.name === "deno";
     });
 }
 
 /** Expands the command line's paths into a runner's jobs. With no paths, returns all its jobs. */
 function listFiles(runner: Runner, paths: readonly string[], isShort: boolean): readonly string[] {
   if (paths.length === 0) return runner.files(isShort);
+  // These runners take names that are not test files, such as a Markdown page or a task.
   if (runner.name === "doc" || runner.name === "task") return paths;
   if (runner.name === "plain" && paths.join() === UNIT_TESTS) return runner.files(isShort);
   return paths.flatMap((path) =>
@@ -109,8 +111,8 @@ function listFiles(runner: Runner, paths: readonly string[], isShort: boolean): 
 
 /**
  * Spreads each folder's jobs evenly over the run, so that CPU-bound tests run alongside tests that
- * mostly wait. A job's sort key is its relative position in its folder, from 0 to 1, plus an offset
- * per folder of less than half a step.
+ * mostly wait. A job's sort key, `place`, is its relative position in its folder, from 0 to 1. A
+ * small offset per folder, less than half the gap between its jobs, staggers the folders.
  */
 function interleaveFolders(jobs: readonly Job[]): Job[] {
   const folders = [...Map.groupBy(jobs, ({ file }) => folderOf(file)).values()];

@@ -13,8 +13,9 @@ import { root } from "../shell.ts";
 const INSTALLER = "tests/fixtures/brokers/install.ts";
 
 /**
- * A test calls a function such as `absentRedis` to learn whether it must skip. This maps each such
- * function to the servers that it looks for, under the installer's names.
+ * Maps a fixture function to the installer's names for the servers that it looks for. A test calls
+ * a function such as `absentRedis` to learn whether it must skip, or `clientsOfFile` to get its SQL
+ * clients, so these calls reveal which servers the test needs.
  */
 const SERVERS_BY_FUNCTION: Readonly<Record<string, readonly string[]>> = {
   absentActivemq: ["activemq"],
@@ -42,7 +43,8 @@ const SERVERS_BY_FUNCTION: Readonly<Record<string, readonly string[]>> = {
 const LAUNCHER = /^tests\/fixtures\/(brokers\/(?!.*_test\.ts$)|databases\.ts$)/;
 
 /** Returns the servers that a test file may need, by scanning it and the helpers it imports. */
-export function serversOf(file: string, short: boolean): string[] {
+export function serversOf(file: string, isShort: boolean): string[] {
+  // The SQS tests run against the ElasticMQ emulator.
   const servers = new Set(brokersOf(file).map((name) => name === "sqs" ? "elasticmq" : name));
   const filesToScan = new Set([file]);
   for (const path of filesToScan) {
@@ -52,12 +54,12 @@ export function serversOf(file: string, short: boolean): string[] {
       for (const server of SERVERS_BY_FUNCTION[name] ?? []) servers.add(server);
     }
     if (source.includes('"valkey"')) servers.add("valkey");
-    for (const [, imported] of source.matchAll(/(?:from |import[ (])"(\.[^"]+)"/g)) {
-      filesToScan.add(join(dirname(path), imported!));
+    for (const [, specifier] of source.matchAll(/(?:from |import[ (])"(\.[^"]+)"/g)) {
+      filesToScan.add(join(dirname(path), specifier!));
     }
   }
   // Only the long run tests RabbitMQ 3.
-  if (short) servers.delete("rabbitmq3");
+  if (isShort) servers.delete("rabbitmq3");
   return [...servers];
 }
 
@@ -100,6 +102,7 @@ export class Installation {
         this.#pending.delete(/^\[\d+\/\d+\] ([\w-]+): /.exec(line)?.[1] ?? "");
       }
     }
+    // The installer's output has ended, so stop waiting for servers that it never reported.
     this.#pending.clear();
   }
 }

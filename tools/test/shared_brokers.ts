@@ -22,7 +22,8 @@ import { environment } from "../../tests/fixtures/harness.ts";
 const LAUNCHERS: ReadonlyMap<string, () => Promise<RunningBroker>> = new Map([
   ["artemis", () => startArtemis()],
   // The shared Kafka is never killed, so a long session timeout is safe. It keeps the controller
-  // from fencing the broker when the machine stalls. Passing `conf` would bypass the user's URL.
+  // from fencing the broker when the machine stalls. If the user has set a URL, `conf` is left out,
+  // because `startKafka` would otherwise ignore that URL.
   [
     "kafka",
     () =>
@@ -58,7 +59,7 @@ export class SharedBrokers {
     }
   }
 
-  /** Starts a file's shared brokers if needed, and calls `run` with their URLs as variables. */
+  /** Starts a file's shared brokers if needed, and passes `run` their URLs as env variables. */
   async serve<T>(file: string, run: (env: Record<string, string>) => Promise<T>): Promise<T> {
     const names = brokersOf(file).filter((name) => this.#remainingFiles.has(name));
     const env: Record<string, string> = {};
@@ -78,12 +79,12 @@ export class SharedBrokers {
   }
 
   #getOrStart(name: string): Promise<RunningBroker | undefined> {
-    const broker = this.#launches.get(name) ?? LAUNCHERS.get(name)!().catch((error: unknown) => {
+    const launch = this.#launches.get(name) ?? LAUNCHERS.get(name)!().catch((error: unknown) => {
       // Without a shared broker, each file looks for one itself, and skips or fails with a reason.
       if (!(error instanceof BrokerAbsentError)) console.error(error);
       return undefined;
     });
-    this.#launches.set(name, broker);
-    return broker;
+    this.#launches.set(name, launch);
+    return launch;
   }
 }

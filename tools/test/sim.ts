@@ -1,6 +1,6 @@
 /**
  * The entry point of `deno task sim`. Runs the real runtime against a simulated broker and clock.
- * Each seed determines one _history_ (a simulated run), which fails if it breaks a rule.
+ * Each seed determines one _history_ (a simulated run), which fails if it breaks an invariant.
  *
  * - `--seeds 10000` runs that many histories, starting at the seed `--from`.
  * - `--seed 1234` replays one history, and `--trace` prints every step.
@@ -19,9 +19,9 @@ import { commandOf } from "../../tests/simulation/report.ts";
 const options = new Map<string, string>();
 for (let i = 0; i < Deno.args.length; i++) {
   const arg = Deno.args[i]!;
-  const next = Deno.args[i + 1];
+  const nextArg = Deno.args[i + 1];
   const isFlag = arg === "--trace" || arg === "--flow" || arg === "--features";
-  options.set(arg, isFlag || next === undefined ? "" : next);
+  options.set(arg, isFlag || nextArg === undefined ? "" : nextArg);
   if (!isFlag) i++;
 }
 const readInteger = (name: string, fallback: number): number => {
@@ -36,22 +36,23 @@ const isSingleSeed = options.has("--seed");
 const firstSeed = readInteger(isSingleSeed ? "--seed" : "--from", 1);
 const seedCount = isSingleSeed ? 1 : readInteger("--seeds", 1_000);
 const maxFailures = readInteger("--failures", 1);
+// Only very high seeds have a fair queue, so counting up from 1 would not test one.
 const mixesSeedRanges = kind === "features" && !isSingleSeed && !options.has("--from");
 const seeds = mixesSeedRanges
   ? mixedSeeds().take(seedCount)
   : Array.from({ length: seedCount }, (_, index) => firstSeed + index);
 const startedAtMs = performance.now();
-let failures = 0;
-let steps = 0;
-let played = 0;
+let failureCount = 0;
+let stepCount = 0;
+let historyCount = 0;
 for (const seed of seeds) {
-  if (failures >= maxFailures) break;
+  if (failureCount >= maxFailures) break;
   const history = await simulate(seed, options.has("--trace"), kind);
-  played++;
-  steps += history.steps;
+  historyCount++;
+  stepCount += history.steps;
   for (const line of history.trace) console.log(line);
   if (history.violations.length === 0) continue;
-  failures++;
+  failureCount++;
   if (!options.has("--trace")) {
     // Tracing was off, so replay the seed to get the steps that led to the failure. If `--failures`
     // is above 1, only the violations are printed.
@@ -62,8 +63,8 @@ for (const seed of seeds) {
 }
 const elapsedMs = performance.now() - startedAtMs;
 console.log(
-  `${played} histories, ${steps} steps, ${failures} failures, ${
-    (elapsedMs / played).toFixed(1)
+  `${historyCount} histories, ${stepCount} steps, ${failureCount} failures, ${
+    (elapsedMs / historyCount).toFixed(1)
   } ms each`,
 );
-Deno.exit(failures === 0 ? 0 : 1);
+Deno.exit(failureCount === 0 ? 0 : 1);

@@ -22,11 +22,11 @@ const base = process.env["BQ_SITE_BASE"] || "/";
  */
 async function checkSearch({ outDir }) {
   const folder = `${outDir}/assets/chunks`;
-  const file = readdirSync(folder).find((name) => name.startsWith("@localSearchIndex"));
-  const { default: json } = await import(pathToFileURL(`${folder}/${file}`).href);
+  const indexFile = readdirSync(folder).find((name) => name.startsWith("@localSearchIndex"));
+  const { default: json } = await import(pathToFileURL(`${folder}/${indexFile}`).href);
   const { search } = Search.loadJSON(json, { fields: ["title", "titles", "text"] });
-  const faults = faultsOfSearch(search);
-  if (faults.length > 0) throw new Error(faults.join("\n"));
+  const misses = faultsOfSearch(search);
+  if (misses.length > 0) throw new Error(misses.join("\n"));
 }
 
 export default {
@@ -41,6 +41,7 @@ export default {
   // `tools/docs/site.ts` checks the links later, including anchors and the API reference.
   ignoreDeadLinks: true,
   buildEnd: checkSearch,
+  // An empty icon stops browsers from requesting `/favicon.ico`.
   head: [["link", { rel: "icon", href: "data:," }]],
   markdown: {
     html: false,
@@ -49,7 +50,7 @@ export default {
     config: asInRepository(base, process.env["BQ_SITE_SOURCE"]),
   },
   // The pages are outside `tools/site/`, where Vue is installed, so they need an alias to find it.
-  // The second alias makes the search box use our ranking.
+  // The second alias replaces MiniSearch with `search.js`, so that the search box uses our ranking.
   vite: {
     resolve: {
       alias: [{

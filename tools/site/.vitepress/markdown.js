@@ -12,8 +12,8 @@ import { isPage, ROOT } from "./pages.js";
 import { withTabs } from "./tabs.js";
 
 /**
- * Maps a page to the list that the site appends to it. `tools/docs/api_reference.ts` and
- * `tools/check/rules.ts` generate the lists.
+ * Maps a page to the generated Markdown list that the site appends to it: the API index from
+ * `tools/docs/api_reference.ts`, or the contract's rules from `tools/check/rules.ts`.
  */
 const GENERATED_LISTS = new Map([
   ["docs/reference/api.md", ".out/api/index.md"],
@@ -82,14 +82,15 @@ export function asInRepository(base, sourceUrl) {
 const pagePath = ({ env }) => relative(ROOT, env.realPath ?? env.path ?? ROOT);
 
 /**
- * Points a relative link at the site's page or, for any other file, at the repository.
+ * Points a relative link at a page of the site. A link to any other file points at `sourceUrl`
+ * instead, or becomes plain text if there is no such URL. Throws if the file does not exist.
  *
  * @param {Token} link The link's opening token, which is changed in place.
- * @param {Token[]} following The tokens from `link` onward, which include its closing token.
+ * @param {Token[]} tokensFromLink The tokens from `link` onward, which include its closing token.
  * @param {string} file The page that contains the link.
  * @param {string | undefined} sourceUrl
  */
-function rewriteLink(link, following, file, sourceUrl) {
+function rewriteLink(link, tokensFromLink, file, sourceUrl) {
   const href = link.attrGet("href") ?? "";
   const [path = "", anchor] = href.split("#");
   const target = posix.join(posix.dirname(file), decodeURIComponent(path));
@@ -102,7 +103,7 @@ function rewriteLink(link, following, file, sourceUrl) {
   }
   if (sourceUrl) return link.attrSet("href", `${sourceUrl}/${target}${hash}`);
   link.attrs = [["title", `${target} in the repository`]];
-  for (const token of [link, following.find(({ type }) => type === "link_close")]) {
+  for (const token of [link, tokensFromLink.find(({ type }) => type === "link_close")]) {
     if (token) token.tag = "span";
   }
 }

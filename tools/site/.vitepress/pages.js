@@ -49,7 +49,7 @@ export function isForUsers(path) {
 /** @returns {Record<string, Section[]>} The sidebars, keyed by the URL prefix of their pages. */
 export function sidebars() {
   const sections = readFileSync(`${ROOT}docs/README.md`, "utf8").split(/^## /m).slice(1);
-  const manual = sections
+  const manualSidebar = sections
     .map((text) =>
       buildSection(text.split("\n")[0] ?? "", linkedPages(text, "docs").filter(isForUsers))
     )
@@ -58,16 +58,17 @@ export function sidebars() {
   const contributorPages = linkedPages(sections.at(-1) ?? "", "docs").filter((path) =>
     !path.startsWith(CONTRACT)
   );
-  const contributing = [
+  const contributorSidebar = [
     buildSection("For contributors", [...contributorPages, ...pagesIn("docs/contributing/")]),
   ];
+  // The contract's sidebar lists the pages in the order of its README, then any remaining pages.
   const readme = `${CONTRACT}README.md`;
-  const linked = linkedPages(readFileSync(ROOT + readme, "utf8"), CONTRACT)
+  const inOrder = linkedPages(readFileSync(ROOT + readme, "utf8"), CONTRACT)
     .filter((path) => path.startsWith(CONTRACT));
   return {
-    "/": manual,
-    [`/${CONTRACT}`]: [buildSection("Wire contract", [readme, ...linked, ...pagesIn(CONTRACT)])],
-    ...Object.fromEntries(CONTRIBUTOR_PREFIXES.map((prefix) => [`/${prefix}`, contributing])),
+    "/": manualSidebar,
+    [`/${CONTRACT}`]: [buildSection("Wire contract", [readme, ...inOrder, ...pagesIn(CONTRACT)])],
+    ...Object.fromEntries(CONTRIBUTOR_PREFIXES.map((prefix) => [`/${prefix}`, contributorSidebar])),
   };
 }
 
@@ -86,18 +87,18 @@ function linkedPages(text, folder) {
 
 /**
  * @param {string} title
- * @param {string[]} paths
+ * @param {string[]} paths If a path is repeated, its first position counts.
  * @returns {Section}
  */
 function buildSection(title, paths) {
-  return { text: title, collapsed: false, items: [...new Set(paths)].map(linkTo) };
+  return { text: title, collapsed: false, items: [...new Set(paths)].map(buildLink) };
 }
 
 /**
  * @param {string} path
- * @returns {Link}
+ * @returns {Link} A sidebar entry, labelled with the page's title.
  */
-function linkTo(path) {
+function buildLink(path) {
   if (path === "README.md") {
     return { text: "Overview and quick start", link: "/README" };
   }

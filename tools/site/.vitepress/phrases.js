@@ -73,14 +73,14 @@ const PHRASES = {
  * @returns {string[]} A message for each phrase that does not find its page.
  */
 export function faultsOfSearch(search, phrasesByPage = PHRASES) {
-  const faults = [];
+  const misses = [];
   for (const [page, phrases] of Object.entries(phrasesByPage)) {
     for (const phrase of phrases) {
       const urls = search(phrase).slice(0, TOP_HIT_COUNT).map(({ id }) => id);
       if (urls.some((url) => url.includes(`/docs/${page}.html`))) continue;
       const actualHits = urls.join(", ") || "nothing";
-      faults.push(`The search for '${phrase}' misses docs/${page}.md, and finds ${actualHits}`);
+      misses.push(`The search for '${phrase}' misses docs/${page}.md, and finds ${actualHits}`);
     }
   }
-  return faults;
+  return misses;
 }

@@ -30,7 +30,7 @@ const SAME_PAGE_WEIGHT = 0.5;
 /** The options used both to build the index and to load it. */
 export const INDEX_OPTIONS = {
   /** @type {(text: string) => string[]} */
-  tokenize: (text) => [...splitWords(text), ...joinedWords(text), ...camelCaseParts(text)],
+  tokenize: (text) => [...splitWords(text), ...joinCompoundWords(text), ...splitCamelCase(text)],
   /** @type {(word: string) => string} */
   processTerm: (word) => stemmer(word),
 };
@@ -44,7 +44,7 @@ const splitWords = (text) => text.match(/[\p{L}\p{N}]+/gu) ?? [];
  *
  * @type {(text: string) => string[]}
  */
-const joinedWords = (text) =>
+const joinCompoundWords = (text) =>
   (text.match(/\p{L}+[-.]\p{L}+/gu) ?? []).map((pair) => splitWords(pair).join(""));
 
 /**
@@ -52,7 +52,7 @@ const joinedWords = (text) =>
  *
  * @type {(text: string) => string[]}
  */
-const camelCaseParts = (text) =>
+const splitCamelCase = (text) =>
   (text.match(/\b[a-z]+[A-Z]\w*/g) ?? []).flatMap((name) => name.split(/(?=[A-Z])/));
 
 /** @type {(query: string) => string[]} */
@@ -71,7 +71,7 @@ function pageWeight(url) {
   return /\/docs\/(guides|operations)\//.test(url) ? 1.8 : 1;
 }
 
-/** @type {(hits: Hit[]) => Hit[]} */
+/** @type {(hits: Hit[]) => Hit[]} Applies `SAME_PAGE_WEIGHT` to hits sorted best first. */
 function spreadOverPages(hits) {
   const hitsPerPage = new Map();
   return hits.map((hit) => {
@@ -86,6 +86,7 @@ function spreadOverPages(hits) {
 const QUERY_OPTIONS = {
   combineWith: "OR",
   tokenize: tokenizeQuery,
+  // VitePress's fields: `title` is a section's heading, and `titles` are the headings above it.
   boost: { title: 3, titles: 2, text: 2 },
   boostDocument: pageWeight,
   // Longer words also match as prefixes, as does the last word, which may still be incomplete.

@@ -13,12 +13,13 @@
  * Node, the other packages are subpaths of the core: `@bq/redis` becomes `@bq/core/redis`.
  */
 const SUBPATH_POSITION = /(?<=from "@bq\/)(?!core\b)/g;
+/** Matches a sample's comment that gives the import path for Bun and Node. Tabs replace it. */
 const IMPORT_NOTE = / \/\/ (on )?Bun and Node: .*/g;
 
 /** Every tab group has exactly these tabs, so that the reader's choice applies to all groups. */
 const PLATFORMS = ["Deno", "Bun", "Node"];
 
-/** @type {Record<string, string>} */
+/** @type {Record<string, string>} The tab for a command line, keyed by its first word. */
 const TAB_LABELS = {
   deno: "Deno",
   bun: "Bun",
@@ -48,11 +49,11 @@ export function withTabs(page, importsDiffer = true) {
 
 /** @type {(code: string) => Tab[]} */
 function programTabs(code) {
-  const onDeno = code.replace(IMPORT_NOTE, "");
-  const onBunAndNode = onDeno.replace(SUBPATH_POSITION, "core/");
+  const denoCode = code.replace(IMPORT_NOTE, "");
+  const bunAndNodeCode = denoCode.replace(SUBPATH_POSITION, "core/");
   // No tabs if the imports are the same everywhere, or if the code uses one platform's own API.
-  if (onBunAndNode === onDeno || /\b(Deno|Bun)\./.test(code)) return [];
-  return [["Deno", onDeno], ["Bun", onBunAndNode], ["Node", onBunAndNode]];
+  if (bunAndNodeCode === denoCode || /\b(Deno|Bun)\./.test(code)) return [];
+  return [["Deno", denoCode], ["Bun", bunAndNodeCode], ["Node", bunAndNodeCode]];
 }
 
 /**

@@ -140,7 +140,7 @@ export class Delivered {
     // `crashes` is 1 for all crashes shared with other messages, plus 1 for each crash alone.
     // Shared crashes also raise a count in the body, but must not get the message blamed.
     const hasOnlySharedCrashes = this.#brokerCount === "body" && crashes === 1;
-    // The worker needs at least 3 crashes to blame a message, even if `maxAttempts` is lower.
+    // On its own, `crashes` must reach at least 3 to get it blamed, even if `maxAttempts` is lower.
     return (this.#crashEvidenceCount > this.#maxAttempts && !hasOnlySharedCrashes) ||
       (this.#keepsDeadLetters && crashes >= Math.max(3, this.#maxAttempts));
   }

@@ -11,9 +11,9 @@ import type { Log } from "./log.ts";
 /**
  * The faults that any history may have. Most are named after the call that fails, and how:
  *
- * - `throws` fails synchronously, `rejects` asynchronously, and `fatal` with a fatal error.
+ * - A transport call `throws` synchronously or `rejects` asynchronously. `fatal` is a fatal error.
  * - `hangs` gets no reply, and `late` gets a delayed one.
- * - `before` and `after` say whether the call took effect at the broker before it went wrong.
+ * - A call goes wrong either `before` or `after` it takes effect at the broker.
  * - A handler that is `deaf` ignores its abort signal, and an `odd` one throws a non-`Error`.
  */
 export const FAULTS = [

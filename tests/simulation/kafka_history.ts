@@ -89,7 +89,7 @@ class History {
   readonly #concurrency: number;
   /** True if nothing fails. Workers only start, stop and rebalance, so no job may run twice. */
   readonly #isFaultless: boolean;
-  /** True if the history tests `COMMIT_WINDOW`: its one partition is longer, and commits stall. */
+  /** True if there is one partition, longer than `COMMIT_WINDOW`, and commits stall at first. */
   readonly #fillsWindow: boolean;
   #handlerFailRate = 0;
   #closingCount = 0;

@@ -30,7 +30,7 @@ export class LeaseMonitor {
     this.#simulated = simulated;
   }
 
-  /** Starts the countdown, once the worker has learned that the lease expires at `untilMs`. */
+  /** Starts the countdown: the worker knows the lease's expiry, `untilMs`, and awaits no reply. */
   known(untilMs: number): void {
     const { time: { nowMs, blockedMs }, plan: { broker } } = this.#simulated;
     const remainingMs = untilMs - nowMs;

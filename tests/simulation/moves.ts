@@ -10,7 +10,7 @@ import {
   type ActiveDeliveryState,
 } from "../../runtime/delivery/active_delivery.ts";
 
-/** The states that each state may move to. The order of the rows matters to `isAllowed`. */
+/** Each state's next states. `isAllowed` adds `gone` and, by the order of the rows, `deciding`. */
 export const MOVES: Readonly<Record<ActiveDeliveryState, readonly ActiveDeliveryState[]>> = {
   arrived: ["ready"],
   ready: ["running", "queued", "rateLimited"],

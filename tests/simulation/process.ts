@@ -127,7 +127,7 @@ export class Process implements Host {
     this.calls.follow("events()", readAllEvents(), null);
   }
 
-  /** Starts a worker that restarts when it finishes. With `drain`, it uses `run` and runs once. */
+  /** Calls `run` or `consume`, and again whenever it finishes. With `drain`, calls `run` once. */
   work(drain = false): void {
     if (!this.alive || !this.wanted) return;
     const { chance, plan, time, faults } = this.simulated;

@@ -127,7 +127,7 @@ export class Receive {
     const excessCount = faults.strikes("receive gives more") ? chance.between(1, 3) : 0;
     this.#takenDeliveries = this.#subscription.take(requestedCount + excessCount);
     if (this.#takenDeliveries.length === 0) return false;
-    // At-least-once brokers may duplicate a message. The duplicate keeps the original's counts.
+    // At-least-once brokers may duplicate a message. The duplicate keeps the attempt count.
     const { item } = chance.pick(this.#takenDeliveries);
     if (item.message.twins < MAX_TWINS && faults.strikes("message doubled")) {
       item.message.twins++;

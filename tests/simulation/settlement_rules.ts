@@ -57,8 +57,8 @@ export function checkSettlement(
     ) {
       reportViolation("a probe uses no attempt", "");
     }
-    // If the broker counts requeues, flow control may requeue a message that never started only on
-    // its first delivery. `floor` is the broker's count of earlier deliveries.
+    // If the broker counts requeues, flow control may `retry` or `release` a message that never
+    // started only on its first delivery. `floor` is the broker's count of earlier deliveries.
     const isRequeuedUnstarted = handler === null &&
       (isUncountedRetry || settlement.kind === "release");
     if (

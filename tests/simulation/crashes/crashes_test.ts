@@ -3,8 +3,8 @@
  * (called _poison_ here) without dead-lettering healthy messages or delaying them for long. A
  * _suspect_ is a message that may have crashed a worker.
  *
- * The first tests run each scenario of `rows.ts`, and compare its `Cost` (dead-lettered healthy
- * messages, crashes, seconds to clear the backlog, and longest wait) with that in release 0.5.0.
+ * The first tests run each scenario of `rows.ts`, and check its `Cost` (dead-lettered healthy
+ * messages, crashes, time to clear the backlog, longest wait) against release 0.5.0 or a bound.
  *
  * @module
  * @level short

@@ -39,7 +39,7 @@ export class Client {
   isPaused = false;
   isStopping = false;
   stoppedAtMs: number = Infinity;
-  /** True while the client has paused itself because of a 429 or an open circuit breaker. */
+  /** True between the events `paused` and `resumed`, as after a 429 or an open circuit breaker. */
   isGated = false;
   /** True once it has warned that a fair backlog is full. Stays true, as no event follows that. */
   hasMetFullLine = false;

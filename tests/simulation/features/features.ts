@@ -246,7 +246,7 @@ const COMBINATIONS: readonly (readonly string[])[] = [
   ["companion", "jobs", "group", "companion outage", "unknown URNs"],
 ];
 
-/** Every history with a _fleet_ (several workers on one fair queue) gets one of these sets. */
+/** Every history with a _fleet_ (several fair workers, over two tenants) gets one of these sets. */
 const FLEET_COMBINATIONS: readonly (readonly string[])[] = [
   ["unequal tenants"],
   ["hanging tenants", "capped tenants"],

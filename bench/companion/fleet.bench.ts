@@ -152,7 +152,7 @@ function createClient(store: Store): BabelQueue {
   });
 }
 
-/** Stores timers that are due tomorrow, and a sixth that are due now but in unserved queues. */
+/** Stores timers: five sixths due tomorrow in the fleet's queues, the rest due now in others. */
 async function storeTimers(bq: BabelQueue): Promise<void> {
   const queues = [...QUEUES, ...UNSERVED_QUEUES];
   for (const queue of queues) {

@@ -14,7 +14,7 @@ import { createInterface } from "node:readline";
 import { URN } from "../support/load.ts";
 import { clientOf, PARENT, work } from "./client.ts";
 
-const INTERVAL_MS = 20;
+const REPORT_MS = 20;
 
 const { bq, jobs, close } = clientOf(JSON.parse(process.argv[2]!));
 let finished = 0;
@@ -25,7 +25,7 @@ await bq.connect();
 const input = createInterface({ input: process.stdin });
 console.log("ready");
 await once(input, "line");
-const reportTimer = setInterval(() => (console.log(String(finished)), finished = 0), INTERVAL_MS);
+const reportTimer = setInterval(() => (console.log(String(finished)), finished = 0), REPORT_MS);
 const running = bq.run();
 await once(input, "close");
 clearInterval(reportTimer);

@@ -63,8 +63,7 @@ const consumers: Record<string, (() => Promise<number>) | undefined> = {
   bare: () => bareReceive(url, backlog, JOBS),
   webSocket: () => ourWorker({ url }, backlog, JOBS, HANDLERS),
   python: await absentPython("pulsar") ? undefined : () => pythonReceive(binaryUrl, backlog, JOBS),
-  native: client &&
-    (() => ourWorker({ client }, backlog, JOBS, HANDLERS)),
+  native: client && (() => ourWorker({ client }, backlog, JOBS, HANDLERS)),
 };
 const ratesByRound: Record<string, number>[] = [];
 for (let round = 0; round <= ROUNDS; round++) {

@@ -19,9 +19,9 @@ import { type Contest, type Round, runOurWorker } from "./contest.ts";
  * broker advertises the proxy's address, because clients would otherwise bypass the proxy.
  */
 export async function start(): Promise<Contest> {
-  const brokerPort = await freePort();
-  const proxy = await atDistance(brokerPort);
-  const broker = await startKafka({ proxied: { port: brokerPort, proxyPort: proxy.port } });
+  const listenerPort = await freePort();
+  const proxy = await atDistance(listenerPort);
+  const broker = await startKafka({ proxied: { port: listenerPort, proxyPort: proxy.port } });
   const proxyAddress = `127.0.0.1:${proxy.port}`;
   // Each workload's topic is filled once. Every round rereads it with a new consumer group.
   const topicsByWorkload: Record<string, Promise<string>> = {};

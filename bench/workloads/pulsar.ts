@@ -58,7 +58,7 @@ async function createContest(
   const url = `ws://127.0.0.1:${proxy.port}`;
   return {
     // The transport sizes its receiver queue by the worker's prefetch, which grows with the number
-    // of handlers. Ten handlers therefore behave differently from the common 1 and 50.
+    // of handlers. Ten waiting handlers therefore behave differently from 1 or 50.
     extraWorkloads: [TEN_WAITING_HANDLERS],
     async ours(round) {
       await runOurWorker(

@@ -16,7 +16,7 @@ const SQS_FETCH = 'export * from "../transports/sqs/fetch/mod.ts";';
 const REDIS_HTTP = 'export { redisHttp } from "../transports/redis/http/mod.ts";';
 const HTTP_COMPANION = 'export { redisHttpCompanion } from "../transports/redis/http/mod.ts";';
 const JOBS = 'export { Jobs } from "../features/jobs/mod.ts";';
-/** The server-side transport. It includes the companion, so `companion: true` works in a bundle. */
+/** Includes the companion, because `companion: true` must also work in a single-file bundle. */
 const FULL_REDIS = 'export { redis } from "../transports/redis/mod.ts";';
 const SERVICE_BUS = 'export * from "../transports/azure-service-bus/rest/mod.ts";';
 

@@ -33,7 +33,7 @@ export async function checkCommand(setup: Setup, tarballs: readonly string[]): P
   const permissions = ["--allow-net=127.0.0.1", "--allow-env", "--allow-read", "--allow-sys"];
   await project.expect("deno", ["run", ...permissions, "npm:@bq/cli/bq", ...peek], [ORDER_JSON]);
 
-  // The completion script must register the name under which the CLI was started.
+  // The completion script must register the name that started the CLI, or the one in `--name`.
   const completion = ["completion", "bash"];
   await project.expectOf(`${project.folder}/${LONG_BIN}`, peek, [ORDER_JSON]);
   await project.expectOf(`${project.folder}/${LONG_BIN}`, completion, [BABELQUEUE_COMPLETION]);

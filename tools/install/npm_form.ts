@@ -34,12 +34,12 @@ export async function npmForm({ config, folder }: Package, scratch: string): Pro
   const tarballName = `${name.replace("@", "").replace("/", "-")}-${version}.tgz`;
   const tarball = `${root}.out/${tarballName}`;
   const workFolder = `${scratch}/${tarballName}.d`;
-  const draftTarball = `${workFolder}/${tarballName}`;
+  const workTarball = `${workFolder}/${tarballName}`;
   await Deno.mkdir(workFolder, { recursive: true });
   const cwd = `${root}${folder}`;
   must(
     "pack",
-    await deno(["pack", "--allow-dirty", "--no-source-maps", "--output", draftTarball], { cwd }),
+    await deno(["pack", "--allow-dirty", "--no-source-maps", "--output", workTarball], { cwd }),
   );
   // Use relative paths, because GNU tar mistakes the `C:` of a Windows path for a host name.
   must("unpack", await run("tar", ["xzf", tarballName], { cwd: workFolder }));
@@ -61,7 +61,7 @@ export async function npmForm({ config, folder }: Package, scratch: string): Pro
     await Deno.writeTextFile(typesPath, widened(await Deno.readTextFile(typesPath)));
   }
   must("pack again", await run("tar", ["czf", tarballName, "package"], { cwd: workFolder }));
-  await Deno.copyFile(draftTarball, tarball);
+  await Deno.copyFile(workTarball, tarball);
 
   const declared = new Set([...Object.keys({ ...dependencies, ...peerDependencies }), name]);
   const problems = [...await findImportedPackages(`${workFolder}/package`)]

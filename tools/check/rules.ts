@@ -80,7 +80,7 @@ function findCitations(
     const cited = new Set<string>();
     for (
       const match of selectText(read(path)).matchAll(
-        /\b([CGMRQKXSAP]|(?<=Contract: )T)(\d+)([a-z]?)(?:[–-]\1(\d+))?\b/g,
+        /\b([CGMRQKXSAP]|(?<=Contract: )T)(\d{1,3})([a-z]?)(?:[–-]\1(\d+))?\b/g,
       )
     ) {
       const [, letter = "", first = "", suffix = "", last] = match;

@@ -12,10 +12,10 @@ import { Command, CommanderError, type CommandUnknownOpts } from "@commander-js/
 import { examples, positive } from "./terminal/arguments.ts";
 import { addChecks } from "./commands/checks.ts";
 import { addCompletion } from "./commands/completion.ts";
-import { addDlqLook } from "./commands/dlq_look.ts";
+import { addDlqRead } from "./commands/dlq_look.ts";
 import { addDlqWrite } from "./commands/dlq_write.ts";
 import { addJobs } from "./commands/jobs.ts";
-import { addLook } from "./commands/look.ts";
+import { addStatsAndPeek } from "./commands/look.ts";
 import { addPauses } from "./commands/pauses.ts";
 import { addPublish } from "./commands/publish.ts";
 import { addSchedules } from "./commands/schedules.ts";
@@ -30,7 +30,7 @@ import { codeOf, EXIT, exitCodeOf } from "./terminal/exit.ts";
 import type { Io } from "./terminal/io.ts";
 import { secretsOf } from "./text/secrets.ts";
 import { FilterUsageError } from "./terminal/selection.ts";
-import { checkShellSlips } from "./steps/shell_slips.ts";
+import { checkShellMistakes } from "./steps/shell_slips.ts";
 import { Session } from "./setup/session.ts";
 import { VERSION } from "./setup/version.ts";
 
@@ -108,7 +108,7 @@ function createProgram(session: Session, args: readonly string[]): CommandUnknow
       ) + `\n${EXIT_CODES_HELP}`,
     );
   program.hook("preAction", (_, command) => {
-    checkShellSlips(session, command, args); // Detects option values that the shell has mangled.
+    checkShellMistakes(session, command, args); // Detects option values that the shell has mangled.
     session.options = program.opts();
     // On Kafka and Pulsar, what a command sees of a queue depends on the consumer group or
     // subscription, so the session warns if the URL names none. The commands listed here browse no
@@ -120,13 +120,13 @@ function createProgram(session: Session, args: readonly string[]): CommandUnknow
       );
     out.json = program.opts().json ?? false;
   });
-  addLook(program, session);
+  addStatsAndPeek(program, session);
   addTrace(program, session);
   addPublish(program, session);
   const dlq = program.command("dlq")
     .description("group, list, show, redrive, drop and edit dead letters")
     .addHelpText("after", examples("bq dlq groups orders.dlq", "bq dlq redrive --help"));
-  addDlqLook(dlq, session);
+  addDlqRead(dlq, session);
   addDlqWrite(dlq, session);
   addTransfer(program, session);
   addWorkers(program, session);

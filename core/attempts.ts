@@ -27,7 +27,7 @@ export interface Counting {
  * @param count The count. A negative value, or a value that is not a number, becomes 0.
  * @returns A whole number within the range.
  */
-export function saturate(count: number): number {
+export function clampAttempts(count: number): number {
   if (typeof count !== "number" || !(count > 0)) return 0;
   return count >= MAX_ATTEMPTS ? MAX_ATTEMPTS : Math.floor(count);
 }
@@ -41,8 +41,8 @@ export function saturate(count: number): number {
  * @internal Exported for the packages of this library.
  */
 export function reconcile(bodyAttempts: number | null, counting: Counting): number {
-  const storedCount = saturate(counting.replaces ?? bodyAttempts ?? counting.beside ?? 0);
-  return Math.max(storedCount, saturate(counting.floor ?? 0));
+  const storedCount = clampAttempts(counting.replaces ?? bodyAttempts ?? counting.beside ?? 0);
+  return Math.max(storedCount, clampAttempts(counting.floor ?? 0));
 }
 
 /**
@@ -55,7 +55,7 @@ export function reconcile(bodyAttempts: number | null, counting: Counting): numb
  */
 export function nativeCounting(count: unknown, first: 0 | 1): Counting {
   const earlierDeliveries = (parseInteger(count) ?? 0) - first;
-  return earlierDeliveries > 0 ? { floor: saturate(earlierDeliveries) } : {};
+  return earlierDeliveries > 0 ? { floor: clampAttempts(earlierDeliveries) } : {};
 }
 
 /**
@@ -66,7 +66,7 @@ export function nativeCounting(count: unknown, first: 0 | 1): Counting {
  */
 export function readCount(count: unknown): number | null {
   const value = parseInteger(count);
-  return value === null ? null : saturate(value);
+  return value === null ? null : clampAttempts(value);
 }
 
 /** Reads a whole number, a `bigint`, or decimal digits with an optional sign, or returns null. */

@@ -11,7 +11,7 @@
 
 import { isObject } from "./fold.ts";
 import { hasTooManyValues } from "./limits.ts";
-import { splitsPair } from "./surrogates.ts";
+import { hasLoneSurrogateEscape } from "./surrogates.ts";
 import { orUndefined } from "./thrown.ts";
 
 const CLOSE_BRACE = 0x7d;
@@ -39,7 +39,7 @@ export function countFaultOf(body: Uint8Array, queue: string): CountFault | unde
   const text = new TextDecoder("utf-8", { ignoreBOM: true }).decode(body);
   const envelope: unknown = orUndefined(() => JSON.parse(text));
   if (!isObject(envelope)) return { problem: "is not a JSON object" };
-  if (splitsPair(text) || !canRedisEncode(envelope, 1)) {
+  if (hasLoneSurrogateEscape(text) || !canRedisEncode(envelope, 1)) {
     return { problem: "has a lone surrogate, an infinite number or too many levels" };
   }
   if (typeof envelope["attempts"] === "number") return undefined;

@@ -75,17 +75,17 @@ function waitForTimer(
 /**
  * Returns true if a test runner seems to have installed fake timers, which fire only when the test
  * advances them. Jest, Vitest and Bun add a `clock` property to their `setTimeout`. Other runners
- * only replace the function. A spy or a tracer does that too, so use `timersRun` to be sure.
+ * only replace the function. A spy or a tracer does that too, so use `timersFireOnTheirOwn` to be sure.
  */
 export function timersAreFake(): boolean {
   return setTimeout !== setTimeoutAtLoad || "clock" in setTimeout;
 }
 
-/** Bounds the wait in `timersRun`, in case `setTimeoutAtLoad` is itself fake and never fires. */
+/** Bounds the wait in `timersFireOnTheirOwn`, in case `setTimeoutAtLoad` is itself fake and never fires. */
 const MAX_PROBE_TURNS = 2_000;
 
 /** Returns true if a replaced `setTimeout` still fires on its own, as with a spy or a tracer. */
-export async function timersRun(): Promise<boolean> {
+export async function timersFireOnTheirOwn(): Promise<boolean> {
   if ("clock" in setTimeout) return false;
   let [hasProbeFired, isProbeDue] = [false, false];
   // Set a probe with the current `setTimeout`, then a reference timer with the original. Timers
@@ -125,7 +125,7 @@ export function systemRandom(): number {
  * Resolves in the next turn of the event loop, after all pending microtasks have run. It prefers
  * `setImmediate`, which takes microseconds, to a 0 ms timer, which takes over a millisecond.
  */
-export function turn(): Promise<void> {
+export function nextEventLoopTurn(): Promise<void> {
   const { setImmediate } = globalThis as { setImmediate?: (run: () => void) => unknown };
   if (setImmediate === undefined || timersAreFake()) return systemClock.sleep(0);
   return new Promise((resolve) => void setImmediate(() => resolve()));
@@ -139,5 +139,5 @@ const IO_TURN_MS = 3;
 
 /** Lets the event loop serve sockets, timers and signals. It never waits for a fake timer. */
 export async function ioTurn(): Promise<void> {
-  await systemClock.sleep(!timersAreFake() || await timersRun() ? IO_TURN_MS : 0);
+  await systemClock.sleep(!timersAreFake() || await timersFireOnTheirOwn() ? IO_TURN_MS : 0);
 }

@@ -19,9 +19,9 @@ import { systemClock } from "./clock.ts";
 import { FORBIDDEN_META, SCHEMA_VERSION, SOURCE_LANG } from "./contract.ts";
 import type { Envelope, EnvelopeWarning, IncomingEnvelope, JsonObject } from "./envelope.ts";
 import { BabelQueueError, EnvelopeKeyError } from "./errors.ts";
-import { isObject, own, urnOrEmpty } from "./fold.ts";
+import { isObject, ownProperty, urnOrEmpty } from "./fold.ts";
 import { applyToJson, assertWritable, toJson } from "./json.ts";
-import { checkedData, checkedQueue, checkedUrn, extensionsOf, traceIdOf } from "./make.ts";
+import { checkedData, checkedExtensions, checkedQueue, checkedUrn, traceIdOf } from "./make.ts";
 import type { PolyglotMessage } from "./polyglot_message.ts";
 import { decodeBody } from "./reading.ts";
 import { encodeUtf8 } from "./text.ts";
@@ -206,7 +206,7 @@ function make(
 ): Envelope {
   const newId = options.newId ?? uuid;
   const job = checkedUrn(urn);
-  const extensions = options.meta && extensionsOf(options.meta);
+  const extensions = options.meta && checkedExtensions(options.meta);
   if (extensions) assertWritable(extensions, "/meta");
   const payload = checkedData(data);
   assertWritable(payload, "/data");
@@ -249,7 +249,7 @@ const FORBIDDEN_PATHS: readonly (readonly string[])[] = /* @__PURE__ */ [["times
 function encode(input: IncomingEnvelope): string {
   const envelope = resolveToJsonMethods(input);
   for (const [rootKey = "", nestedKey] of FORBIDDEN_PATHS) {
-    const parent = nestedKey === undefined ? envelope : own(envelope, rootKey);
+    const parent = nestedKey === undefined ? envelope : ownProperty(envelope, rootKey);
     if (isObject(parent) && Object.hasOwn(parent, nestedKey ?? rootKey)) {
       const pointer = nestedKey === undefined ? `/${rootKey}` : `/${rootKey}/${nestedKey}`;
       throw new EnvelopeKeyError(pointer, `Cannot encode ${pointer}: the field is forbidden`);
@@ -268,7 +268,7 @@ function resolveToJsonMethods(input: unknown): Record<string, unknown> {
   if (!isObject(envelope)) {
     throw new BabelQueueError("invalid_envelope", "Cannot encode an envelope: it is not an object");
   }
-  const meta = own(envelope, "meta");
+  const meta = ownProperty(envelope, "meta");
   const jsonMeta = applyToJson(meta, "meta", "/meta");
   return jsonMeta === meta ? envelope : { ...envelope, meta: jsonMeta };
 }
@@ -307,12 +307,12 @@ function findRejectReason(envelope: unknown): RejectReason | null {
 
 function findRejectReasonOrThrow(envelope: unknown): RejectReason | null {
   if (urnOrEmpty(envelope) === "") return "missing_urn";
-  const meta = own(envelope, "meta");
+  const meta = ownProperty(envelope, "meta");
   if (!isObject(meta)) return "missing_meta";
-  if (own(meta, "schema_version") !== SCHEMA_VERSION) return "unsupported_schema_version";
-  if (!isObject(own(envelope, "data"))) return "invalid_data";
-  const traceId = own(envelope, "trace_id");
+  if (ownProperty(meta, "schema_version") !== SCHEMA_VERSION) return "unsupported_schema_version";
+  if (!isObject(ownProperty(envelope, "data"))) return "invalid_data";
+  const traceId = ownProperty(envelope, "trace_id");
   // A blank trace id has no reason of its own, and counts as missing.
   if (typeof traceId !== "string" || isBlank(traceId)) return "missing_trace_id";
-  return Number.isInteger(own(envelope, "attempts")) ? null : "invalid_attempts";
+  return Number.isInteger(ownProperty(envelope, "attempts")) ? null : "invalid_attempts";
 }

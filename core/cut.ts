@@ -5,8 +5,8 @@
  * The wire contract requires a type check of every occurrence of a known field, and forbids `1.0`
  * for an integer. `layout.ts` checks that exactly, but has to scan all of `data`. To avoid that:
  *
- * 1. `cutOf` guesses the _cut_: where `data` begins and ends.
- * 2. `parseAround` parses the rest of the envelope, and checks the types of the parsed values.
+ * 1. `guessCut` guesses the _cut_: where `data` begins and ends.
+ * 2. `parseWithoutData` parses the rest of the envelope, and checks the types of the parsed values.
  * 3. The caller parses `data` separately, which confirms the guess.
  *
  * If a step fails, the caller falls back to the exact check. Contract: C46, C65.
@@ -15,7 +15,7 @@
  */
 
 import { MAX_NESTING } from "./contract.ts";
-import { type Kinds, kindsInside, ROOT_KINDS } from "./layout.ts";
+import { type FieldTypes, ROOT_TYPES, typesInside } from "./layout.ts";
 import { endOfContainer, nestsTooDeep, skipSpace } from "./scan.ts";
 
 /** The position of `data` in a body's text. It is only a guess until that range has been parsed. */
@@ -37,7 +37,7 @@ const QUOTE = 0x22;
  * Guesses the cut by matching braces, even those inside strings. Returns null if it finds no `data`
  * object, or if too much text lies outside it.
  */
-export function cutOf(text: string): Cut | null {
+export function guessCut(text: string): Cut | null {
   DATA_KEY_PATTERN.lastIndex = 0;
   if (!DATA_KEY_PATTERN.test(text)) return null;
   const dataStart = DATA_KEY_PATTERN.lastIndex - 1;
@@ -58,7 +58,7 @@ export function cutOf(text: string): Cut | null {
  *   every known field has the required type.
  * @throws {SyntaxError} if the text around the cut is not JSON.
  */
-export function parseAround(text: string, cut: Cut): Record<string, unknown> | null {
+export function parseWithoutData(text: string, cut: Cut): Record<string, unknown> | null {
   const head = text.slice(0, cut.dataStart);
   const isHeadFlat = !head.includes("{", 1);
   // The guess may have found a nested `data` key. The key is at the top level if appending one `}`
@@ -70,7 +70,7 @@ export function parseAround(text: string, cut: Cut): Record<string, unknown> | n
   // `JSON.parse` hides a duplicate key, and an integer that is written as `1.0`. To detect both,
   // count _marks_ in the text and in the parsed value: one per object member, plus one if its value
   // is a number with a fraction. Parsing loses a mark in either case, so the counts then differ.
-  return countMarksInValue(parsed, ROOT_KINDS) === countMarksInText(skeleton) ? parsed : null;
+  return countMarksInValue(parsed, ROOT_TYPES) === countMarksInText(skeleton) ? parsed : null;
 }
 
 /**
@@ -98,7 +98,7 @@ function countMarksInText(text: string): number {
  * Counts the marks in a parsed value, and checks the types of its known fields along the way. If a
  * type may be wrong, it returns NaN, which makes the total unequal to any count.
  */
-function countMarksInValue(container: object, fieldTypes: Kinds | undefined): number {
+function countMarksInValue(container: object, fieldTypes: FieldTypes | undefined): number {
   const marksPerMember = Array.isArray(container) ? 0 : 1;
   let marks = 0;
   for (const name of Object.keys(container)) {
@@ -108,7 +108,7 @@ function countMarksInValue(container: object, fieldTypes: Kinds | undefined): nu
     if (value === null) continue;
     if (typeof value === "object") {
       if (expected !== undefined && (expected !== "an object" || Array.isArray(value))) return NaN;
-      marks += countMarksInValue(value, expected && kindsInside(name));
+      marks += countMarksInValue(value, expected && typesInside(name));
     } else if (expected === undefined) {
       if (typeof value === "number" && value % 1) marks += marksPerMember;
     } else if (

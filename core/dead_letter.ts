@@ -5,7 +5,7 @@
  * @module
  */
 
-import { saturate } from "./attempts.ts";
+import { clampAttempts } from "./attempts.ts";
 import { systemClock } from "./clock.ts";
 import { BabelQueueError } from "./errors.ts";
 import { isObject } from "./fold.ts";
@@ -96,7 +96,7 @@ export function annotate<E extends IncomingEnvelope>(
   }
   const { dead_letter: _, ...otherFields } = envelope;
   const envelopeAttempts = envelope["attempts"];
-  const dead_letter = block({
+  const dead_letter = createDeadLetterBlock({
     reason,
     error: describeOrNull(options.error),
     exception: describeOrNull(options.exception),
@@ -120,7 +120,7 @@ export function annotate<E extends IncomingEnvelope>(
 // Contract: C101, C102, C108.
 export function deadLetterBlock(options: DeadLetterOptions): DeadLetter {
   const { error } = options;
-  return block({
+  return createDeadLetterBlock({
     ...options,
     error: error === null ? null : failureTextOf(error),
     exception: error === null ? null : typeNameOf(error),
@@ -139,14 +139,14 @@ interface BlockFields extends Omit<DeadLetterOptions, "error"> {
 }
 
 /** Builds a block in the wire's field order. Unpaired surrogates become U+FFFD. Contract: C101. */
-export function block(fields: BlockFields): DeadLetter {
+export function createDeadLetterBlock(fields: BlockFields): DeadLetter {
   return {
     reason: fields.reason,
     error: fields.error?.toWellFormed() ?? null,
     exception: fields.exception?.toWellFormed() ?? null,
     failed_at: fields.failedAtMs,
     original_queue: fields.originalQueue.toWellFormed(),
-    attempts: saturate(fields.attempts),
+    attempts: clampAttempts(fields.attempts),
     lang: SOURCE_LANG,
   };
 }

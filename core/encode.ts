@@ -10,11 +10,11 @@
  * @module
  */
 
-import { checkedData, checkedQueue, checkedUrn, extensionsOf, traceIdOf } from "./make.ts";
+import { checkedData, checkedExtensions, checkedQueue, checkedUrn, traceIdOf } from "./make.ts";
 import { SCHEMA_VERSION, SOURCE_LANG } from "./contract.ts";
 import { toJson } from "./json.ts";
-import type { Fault, NotPortable } from "./portable.ts";
-import { splitsPair } from "./surrogates.ts";
+import type { Fault, PortabilityFaultListener } from "./portable.ts";
+import { hasLoneSurrogateEscape } from "./surrogates.ts";
 import { encodeUtf8 } from "./text.ts";
 import { uuid } from "./uuid.ts";
 
@@ -60,7 +60,7 @@ export interface EncodeNewOptions {
    *
    * @default {undefined}
    */
-  readonly notPortable?: NotPortable | undefined;
+  readonly notPortable?: PortabilityFaultListener | undefined;
 }
 
 /** A new message, encoded. */
@@ -103,8 +103,8 @@ export function encodeNewText(
   options: EncodeNewOptions,
 ): Omit<EncodedMessage, "body"> {
   const { traceId: givenTraceId, messageId, meta, newId = uuid, memo, notPortable } = options;
-  const head = memo ? memo.head.of(urn) : headOf(urn);
-  const middle = memo ? memo.middle.of(options.queue) : encodeMiddle(options.queue);
+  const head = memo ? memo.head.get(urn) : encodeHead(urn);
+  const middle = memo ? memo.middle.get(options.queue) : encodeMiddle(options.queue);
   const onFault = notPortable && ((fault: Fault) => notPortable(fault, urn));
   const extensionsJson = meta ? encodeExtensions(meta, onFault) : "";
   const dataJson = toJson(checkedData(data), "/data", onFault);
@@ -120,7 +120,7 @@ export function encodeNewText(
   const text =
     `${head}${escapedTraceId}","data":${dataJson},"meta":{"id":"${escapedId}${middle}${createdAt}` +
     `${extensionsJson}},"attempts":0}`;
-  if (notPortable && splitsPair(text)) notPortable("surrogate", urn);
+  if (notPortable && hasLoneSurrogateEscape(text)) notPortable("surrogate", urn);
   return { text, id, traceId };
 }
 
@@ -130,7 +130,7 @@ function escapeString(value: string): string {
 }
 
 /** Returns the head: the envelope's text up to and including the trace id's opening quote. */
-export function headOf(urn: string): string {
+export function encodeHead(urn: string): string {
   return `{"job":${JSON.stringify(checkedUrn(urn))},"trace_id":"`;
 }
 
@@ -142,10 +142,10 @@ function encodeMiddle(queue: string): string {
 
 /**
  * Caches the head and the middle of the last message, because a publisher usually sends the same
- * URN to the same queue. Benchmark: the codec's `body of a publish`, at 0.3 KB.
+ * URN to the same queue. Benchmark: the codec's `body get a publish`, at 0.3 KB.
  */
 export class EncodeMemo {
-  readonly head: LastText = new LastText(headOf);
+  readonly head: LastText = new LastText(encodeHead);
   readonly middle: LastText = new LastText(encodeMiddle);
 }
 
@@ -160,7 +160,7 @@ class LastText {
   }
 
   /** Returns `render(input)`, reusing the previous result if the input is the same. */
-  of(input: string): string {
+  get(input: string): string {
     if (input !== this.#lastInput) {
       this.#lastOutput = this.#render(input);
       this.#lastInput = input;
@@ -174,6 +174,6 @@ function encodeExtensions(
   meta: Readonly<Record<string, unknown>>,
   onFault?: (fault: Fault) => void,
 ): string {
-  const text = toJson(extensionsOf(meta), "/meta", onFault) ?? "{}";
+  const text = toJson(checkedExtensions(meta), "/meta", onFault) ?? "{}";
   return text === "{}" ? "" : `,${text.slice(1, -1)}`;
 }

@@ -13,18 +13,18 @@ import { FORBIDDEN_META } from "./contract.ts";
 import type { EnvelopeWarning, IncomingEnvelope } from "./envelope.ts";
 
 /** A normalized envelope, and the warnings that normalizing it produced. */
-export interface Folded {
+export interface NormalizedEnvelope {
   readonly envelope: IncomingEnvelope;
   readonly warnings: readonly EnvelopeWarning[];
 }
 
 /** Returns true for a non-blank string, which is what a valid URN must be. Contract: C45. */
-export function isIdentity(value: unknown): value is string {
+export function isNonBlankString(value: unknown): value is string {
   return typeof value === "string" && !isBlank(value);
 }
 
 /** Reads an own property. Returns undefined if it is inherited or `value` is not an object. */
-export function own(value: unknown, name: string): unknown {
+export function ownProperty(value: unknown, name: string): unknown {
   return typeof value === "object" && value !== null && Object.hasOwn(value, name)
     ? (value as Record<string, unknown>)[name]
     : undefined;
@@ -37,20 +37,20 @@ export function isObject(value: unknown): value is Record<string, unknown> {
 
 /** Returns the first of `job` and `urn` that is a non-blank string, or `""`. Contract: C99. */
 export function urnOrEmpty(envelope: unknown): string {
-  const job = own(envelope, "job");
-  if (isIdentity(job)) return job;
-  const urn = own(envelope, "urn");
-  return isIdentity(urn) ? urn : "";
+  const job = ownProperty(envelope, "job");
+  if (isNonBlankString(job)) return job;
+  const urn = ownProperty(envelope, "urn");
+  return isNonBlankString(urn) ? urn : "";
 }
 
 /** Normalizes an envelope without modifying it. If nothing needs to change, no copy is made. */
-export function fold(parsed: IncomingEnvelope): Folded {
+export function normalizeEnvelope(parsed: IncomingEnvelope): NormalizedEnvelope {
   const warnings: EnvelopeWarning[] = [];
   let envelope = resolveUrnAlias(parsed, warnings);
   if (Object.hasOwn(envelope, "timestamp")) {
     envelope = removeForbidden(envelope, ["timestamp"], "", warnings);
   }
-  const meta = own(envelope, "meta");
+  const meta = ownProperty(envelope, "meta");
   if (isObject(meta) && FORBIDDEN_META.some((name) => Object.hasOwn(meta, name))) {
     envelope = { ...envelope, meta: removeForbidden(meta, FORBIDDEN_META, "/meta", warnings) };
   }
@@ -58,7 +58,7 @@ export function fold(parsed: IncomingEnvelope): Folded {
 }
 
 function resolveUrnAlias(parsed: IncomingEnvelope, warnings: EnvelopeWarning[]): IncomingEnvelope {
-  const { job, urn } = { job: own(parsed, "job"), urn: own(parsed, "urn") };
+  const { job, urn } = { job: ownProperty(parsed, "job"), urn: ownProperty(parsed, "urn") };
   if (Object.hasOwn(parsed, "job") && typeof job !== "string") {
     warnings.push({
       code: "jobIgnored",
@@ -67,7 +67,7 @@ function resolveUrnAlias(parsed: IncomingEnvelope, warnings: EnvelopeWarning[]):
     });
   }
   if (!Object.hasOwn(parsed, "urn")) return parsed;
-  if (isIdentity(job)) {
+  if (isNonBlankString(job)) {
     warnings.push({
       code: "urnAlias",
       pointer: "/urn",
@@ -76,7 +76,7 @@ function resolveUrnAlias(parsed: IncomingEnvelope, warnings: EnvelopeWarning[]):
     return omit(parsed, ["urn"]);
   }
   // Neither field holds a valid URN, so leave the envelope as it arrived.
-  if (!isIdentity(urn)) return parsed;
+  if (!isNonBlankString(urn)) return parsed;
   return { job: urn, ...omit(parsed, ["urn", "job"]) };
 }
 

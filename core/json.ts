@@ -14,7 +14,12 @@
 import { BabelQueueError } from "./errors.ts";
 import { MAX_NESTING } from "./contract.ts";
 import { isObject } from "./fold.ts";
-import { type Fault, hasBytes, isShallow, PORTABLE_NESTING } from "./portable.ts";
+import {
+  type Fault,
+  hasBytes,
+  isCertainlyShallowAndNotBinary,
+  PORTABLE_NESTING,
+} from "./portable.ts";
 import { nestsTooDeep } from "./scan.ts";
 import { messageOf, orUndefined } from "./thrown.ts";
 
@@ -44,11 +49,11 @@ export function toJson(
     text = JSON.stringify(value);
   } catch (cause) {
     // `JSON.stringify` throws for a `bigint`. If that was the cause, retry with a replacer.
-    if (!failsOnlyForBigint(value, pointer)) throw unwritable(pointer, cause);
+    if (!failsOnlyForBigint(value, pointer)) throw createEncodeError(pointer, cause);
     try {
       text = JSON.stringify(value, bigintReplacer);
     } catch (retryError) {
-      throw unwritable(pointer, retryError);
+      throw createEncodeError(pointer, retryError);
     }
     return checkNestingAndPortability(text, value, pointer, onFault);
   }
@@ -75,7 +80,7 @@ export function assertWritable(value: object, pointer: string): void {
   } catch (cause) {
     // A getter threw. Let `toJson` report it, and throw here if the getter succeeds that time.
     toJson(value, pointer);
-    throw unwritable(pointer, cause);
+    throw createEncodeError(pointer, cause);
   }
   toJson(value, pointer);
 }
@@ -151,7 +156,9 @@ function checkNestingAndPortability(
   const portableLevels = PORTABLE_NESTING - enclosingLevels;
   if (onFault) {
     // These walks only warn, so a getter that throws must not fail the publish.
-    if (orUndefined(() => isShallow(value as object, portableLevels))) return text;
+    if (orUndefined(() => isCertainlyShallowAndNotBinary(value as object, portableLevels))) {
+      return text;
+    }
     if (orUndefined(() => hasBytes(value, portableLevels))) onFault("bytes");
     if (!nestsTooDeep(text, portableLevels)) return text;
   }
@@ -167,7 +174,7 @@ function checkNestingAndPortability(
 }
 
 /** Creates the error for a value that made serialization throw, for example in a getter. */
-export function unwritable(pointer: string, cause: unknown): BabelQueueError {
+export function createEncodeError(pointer: string, cause: unknown): BabelQueueError {
   return new BabelQueueError(
     "invalid_data",
     `Cannot encode ${pointer || "the envelope"}: reading it failed: ${messageOf(cause)}`,
@@ -192,7 +199,7 @@ export function applyToJson(value: unknown, key: string, pointer: string): unkno
     const { toJSON: _, ...members } = result;
     return members;
   } catch (cause) {
-    throw unwritable(pointer, cause);
+    throw createEncodeError(pointer, cause);
   }
 }
 
@@ -278,7 +285,7 @@ function checkEveryValue(root: unknown, pointer: string): boolean {
   const ancestors = new Set<object>();
   let hasBigint = false;
   const currentPointer = (): string =>
-    pointer + stack.map(({ keys, next }) => `/${escape(keys[next - 1] ?? "")}`).join("");
+    pointer + stack.map(({ keys, next }) => `/${escapePointerKey(keys[next - 1] ?? "")}`).join("");
   const refuse = (reason: string): never => {
     throw new BabelQueueError(
       "invalid_data",
@@ -361,6 +368,6 @@ function resolveJsonValue(value: unknown, key: string): unknown {
 }
 
 /** Escapes a key for use in an RFC 6901 pointer. Contract: C53. */
-export function escape(name: string): string {
+export function escapePointerKey(name: string): string {
   return name.replaceAll("~", "~0").replaceAll("/", "~1");
 }

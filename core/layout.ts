@@ -11,10 +11,10 @@
 
 import { FORBIDDEN_META, MAX_NESTING } from "./contract.ts";
 import {
+  groupNamesByLength,
   MALFORMED,
   type Member,
-  type Names,
-  namesOf,
+  type NamesByLength,
   type ObjectSpan,
   scanObject,
   skipSpace,
@@ -26,10 +26,10 @@ import {
 type FieldType = "a string" | "an object" | "a 64-bit integer";
 
 /** Maps the names of an object's fields to their required types. */
-export type Kinds = ReadonlyMap<string, FieldType>;
+export type FieldTypes = ReadonlyMap<string, FieldType>;
 
 /** The required types of an envelope's top-level fields. */
-export const ROOT_KINDS: Kinds = new Map<string, FieldType>([
+export const ROOT_TYPES: FieldTypes = new Map<string, FieldType>([
   ["trace_id", "a string"],
   ["data", "an object"],
   ["meta", "an object"],
@@ -37,7 +37,7 @@ export const ROOT_KINDS: Kinds = new Map<string, FieldType>([
   ["dead_letter", "an object"],
 ]);
 
-const META_TYPES: Kinds = new Map<string, FieldType>([
+const META_TYPES: FieldTypes = new Map<string, FieldType>([
   ["id", "a string"],
   ["queue", "a string"],
   ["lang", "a string"],
@@ -45,7 +45,7 @@ const META_TYPES: Kinds = new Map<string, FieldType>([
   ["created_at", "a 64-bit integer"],
 ]);
 
-const DEAD_LETTER_TYPES: Kinds = new Map<string, FieldType>([
+const DEAD_LETTER_TYPES: FieldTypes = new Map<string, FieldType>([
   ["reason", "a string"],
   ["error", "a string"],
   ["exception", "a string"],
@@ -56,14 +56,14 @@ const DEAD_LETTER_TYPES: Kinds = new Map<string, FieldType>([
 ]);
 
 // The fields whose positions a scan records. It skips all others.
-const ROOT_NAMES = /* @__PURE__ */ namesOf([
-  ...ROOT_KINDS.keys(),
+const ROOT_NAMES = /* @__PURE__ */ groupNamesByLength([
+  ...ROOT_TYPES.keys(),
   "job",
   "urn",
   "timestamp",
 ]);
-const META_NAMES = /* @__PURE__ */ namesOf([...META_TYPES.keys(), ...FORBIDDEN_META]);
-const DEAD_LETTER_NAMES = /* @__PURE__ */ namesOf([...DEAD_LETTER_TYPES.keys()]);
+const META_NAMES = /* @__PURE__ */ groupNamesByLength([...META_TYPES.keys(), ...FORBIDDEN_META]);
+const DEAD_LETTER_NAMES = /* @__PURE__ */ groupNamesByLength([...DEAD_LETTER_TYPES.keys()]);
 
 /** PHP encodes an empty associative array as `[]`, where the envelope needs `{}`. */
 const EMPTY_ARRAY_HINT = " but []; PHP's json_encode writes {} for (object) []";
@@ -75,7 +75,7 @@ const QUOTE = 0x22;
  * Locates the known top-level fields of a body. If the body is not a single JSON object, returns
  * the reason as a string. Values are not parsed, so success does not prove that the JSON is valid.
  */
-export function layoutOf(text: string): ObjectSpan | string {
+export function scanLayout(text: string): ObjectSpan | string {
   const start = skipSpace(text, 0);
   if (start === text.length) return "the body is empty";
   if (text.charCodeAt(start) === 0xfeff) return "the body begins with a byte order mark";
@@ -93,7 +93,7 @@ export function metaSpan(text: string, meta: Member): ObjectSpan | null {
   return scanNestedObject(text, meta, META_NAMES);
 }
 
-function scanNestedObject(text: string, member: Member, names: Names): ObjectSpan | null {
+function scanNestedObject(text: string, member: Member, names: NamesByLength): ObjectSpan | null {
   if (text.charCodeAt(member.valueStart) !== OPEN_BRACE) return null;
   const span = scanObject(text, member.valueStart, names, MAX_NESTING);
   // A number is one of the error codes `MALFORMED` and `TOO_DEEP`.
@@ -106,27 +106,27 @@ export function lastMember(span: ObjectSpan, name: string): Member | undefined {
 }
 
 /** Reads a field's value as a string. Returns undefined if it is absent or not a string. */
-export function stringOf(text: string, member: Member | undefined): string | undefined {
+export function readStringField(text: string, member: Member | undefined): string | undefined {
   return member && stringAt(text, member.valueStart, member.valueEnd);
 }
 
 /** Reads a field's value as an integer. Returns null if it is absent or not an int64 literal. */
-export function integerOf(text: string, member: Member | undefined): number | null {
+export function readIntegerField(text: string, member: Member | undefined): number | null {
   if (member === undefined) return null;
   const literal = text.slice(member.valueStart, member.valueEnd);
   return isInt64(literal) ? Number(literal) : null;
 }
 
 /** Describes the first field that has the wrong type, or returns null. Contract: C46, C65. */
-export function illTyped(text: string, root: ObjectSpan): string | null {
+export function findTypeError(text: string, root: ObjectSpan): string | null {
   for (const member of root.members) {
-    const expected = ROOT_KINDS.get(member.name);
+    const expected = ROOT_TYPES.get(member.name);
     if (expected !== undefined && !matchesType(text, member, expected)) {
       const isEmptyArray = expected === "an object" && text[member.valueStart] === "[" &&
         text[skipSpace(text, member.valueStart + 1)] === "]";
       return `${member.name} is not ${expected}${isEmptyArray ? EMPTY_ARRAY_HINT : ""}`;
     }
-    const nestedFieldTypes = kindsInside(member.name);
+    const nestedFieldTypes = typesInside(member.name);
     const problem = nestedFieldTypes && findNestedTypeError(text, member, nestedFieldTypes);
     if (problem) return problem;
   }
@@ -134,11 +134,11 @@ export function illTyped(text: string, root: ObjectSpan): string | null {
 }
 
 /** Returns the required types inside the top-level field `name`, if it has any. */
-export function kindsInside(name: string): Kinds | undefined {
+export function typesInside(name: string): FieldTypes | undefined {
   return name === "meta" ? META_TYPES : name === "dead_letter" ? DEAD_LETTER_TYPES : undefined;
 }
 
-function findNestedTypeError(text: string, parent: Member, fieldTypes: Kinds): string | null {
+function findNestedTypeError(text: string, parent: Member, fieldTypes: FieldTypes): string | null {
   const names = fieldTypes === META_TYPES ? META_NAMES : DEAD_LETTER_NAMES;
   for (const member of scanNestedObject(text, parent, names)?.members ?? []) {
     const expected = fieldTypes.get(member.name);

@@ -51,12 +51,12 @@ const CLOSE_BRACE = 0x7d;
  * shorter than twice `maxValues` cannot have too many. The default nesting limit needs no scan
  * either, because `reading.ts` enforces it anyway.
  */
-export function excessOf(body: Uint8Array, limits: Required<BodyLimits>): string | null {
+export function findExceededLimit(body: Uint8Array, limits: Required<BodyLimits>): string | null {
   const { maxBytes, maxValues, maxNesting } = limits;
   const { length } = body;
   if (length > maxBytes) return `the body has ${length} bytes, limits.maxBytes is ${maxBytes}`;
   if (length < 2 * maxValues && maxNesting >= MAX_NESTING) return null;
-  const { values, nesting } = measure(body, maxValues, maxNesting);
+  const { values, nesting } = countValuesAndDepth(body, maxValues, maxNesting);
   if (values > maxValues) {
     return `the body has more than ${maxValues} values, which is limits.maxValues`;
   }
@@ -64,7 +64,7 @@ export function excessOf(body: Uint8Array, limits: Required<BodyLimits>): string
 }
 
 /** Counts the values and the nesting depth of JSON. It stops once either exceeds its maximum. */
-export function measure(
+export function countValuesAndDepth(
   json: Uint8Array,
   maxValues: number,
   maxNesting: number,
@@ -96,7 +96,7 @@ export function measure(
  */
 export function hasTooManyValues(body: Uint8Array, limits?: BodyLimits): boolean {
   const maxValues = limits?.maxValues ?? DEFAULT_LIMITS.maxValues;
-  return excessOf(body, { ...DEFAULT_LIMITS, maxValues, maxBytes: Infinity }) !== null;
+  return findExceededLimit(body, { ...DEFAULT_LIMITS, maxValues, maxBytes: Infinity }) !== null;
 }
 
 /** Returns the index of the quote that closes the string at `index`, or the body's length. */

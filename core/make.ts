@@ -9,7 +9,7 @@ import { trimAscii } from "./blank.ts";
 import { CORE_META, DEFAULT_QUEUE, FORBIDDEN_META } from "./contract.ts";
 import { BabelQueueError, EnvelopeKeyError } from "./errors.ts";
 import { isObject } from "./fold.ts";
-import { applyToJson, escape } from "./json.ts";
+import { applyToJson, escapePointerKey } from "./json.ts";
 
 /** Trims the URN, and throws if it is then empty or is not a string. Contract: C90. */
 export function checkedUrn(urn: string): string {
@@ -68,13 +68,13 @@ function toJsonObject(input: unknown, name: string): Record<string, unknown> {
  * Returns the user's extension fields for `meta`, after any `toJSON`. Throws if an extension has
  * the name of a core or forbidden field. Contract: C51, C52.
  */
-export function extensionsOf(
+export function checkedExtensions(
   meta: Readonly<Record<string, unknown>>,
 ): Readonly<Record<string, unknown>> {
   const extensions = toJsonObject(meta, "meta");
   for (const name of Object.keys(extensions)) {
     if (!CORE_META.includes(name) && !FORBIDDEN_META.includes(name)) continue;
-    const pointer = `/meta/${escape(name)}`;
+    const pointer = `/meta/${escapePointerKey(name)}`;
     throw new EnvelopeKeyError(
       pointer,
       `Cannot write ${pointer}: ${

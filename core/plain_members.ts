@@ -59,7 +59,7 @@ export interface PlainMembers extends RoutingFields {
 }
 
 /** Reads a plain envelope, given the position of its `data`. Returns null for any other body. */
-export function plainMembersOf(text: string, { dataStart, dataTail }: Cut): PlainMembers | null {
+export function readPlainMembers(text: string, { dataStart, dataTail }: Cut): PlainMembers | null {
   const skeleton = `${text.slice(0, dataStart)}null${text.slice(text.length - dataTail)}`;
   let [urn, traceId, idStart, attempts, seenMask, pos] = ["", "", 0, 0, 0, 0];
   // Each iteration matches the field after `pos`, which is at the opening brace or a comma. The

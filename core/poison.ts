@@ -8,11 +8,11 @@
  */
 
 import { toBase64 } from "./base64.ts";
-import { block } from "./dead_letter.ts";
+import { createDeadLetterBlock } from "./dead_letter.ts";
 import type { DeadLetter } from "./envelope.ts";
-import { lastMember, layoutOf } from "./layout.ts";
+import { lastMember, scanLayout } from "./layout.ts";
 import { escapedParts, everyPiece, joinParts } from "./pieces.ts";
-import { splitsPair } from "./surrogates.ts";
+import { hasLoneSurrogateEscape } from "./surrogates.ts";
 import { orUndefined } from "./thrown.ts";
 
 const QUOTE = 0x22;
@@ -44,7 +44,7 @@ export interface PoisonOptions {
  */
 // Contract: C119.
 export function poisonBlock(options: PoisonOptions): DeadLetter {
-  return block({
+  return createDeadLetterBlock({
     reason: "poison",
     error: `Undecodable BabelQueue body: ${options.cause}`,
     exception: "BabelQueueError",
@@ -101,8 +101,8 @@ export function poisonRecord(body: Uint8Array, block: DeadLetter): Uint8Array<Ar
  * that field nor an escaped lone surrogate. Contract: C112, C116.
  */
 function isSpliceable(text: string): boolean {
-  const layoutOrProblem = layoutOf(text);
+  const layoutOrProblem = scanLayout(text);
   return typeof layoutOrProblem !== "string" &&
     lastMember(layoutOrProblem, "dead_letter") === undefined &&
-    !splitsPair(text) && orUndefined(() => JSON.parse(text)) !== undefined;
+    !hasLoneSurrogateEscape(text) && orUndefined(() => JSON.parse(text)) !== undefined;
 }

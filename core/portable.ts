@@ -22,10 +22,10 @@ const FAULT_DESCRIPTIONS: Readonly<Record<Fault, string>> = {
 };
 
 /** Called by the encoder when a new message is not portable. */
-export type NotPortable = (fault: Fault, urn: string) => void;
+export type PortabilityFaultListener = (fault: Fault, urn: string) => void;
 
 /** Creates a callback that warns once per kind of fault, naming the first message that has it. */
-export function warnOnceEach(warn: (message: string) => void): NotPortable {
+export function warnOnceEach(warn: (message: string) => void): PortabilityFaultListener {
   const warnedFaults = new Once();
   return (fault, urn) => {
     if (!warnedFaults.first(fault)) return;
@@ -39,21 +39,27 @@ export function warnOnceEach(warn: (message: string) => void): NotPortable {
  *
  * On a list of 100 objects, this walk is ten times faster than a scan of their JSON text.
  */
-export function isShallow(value: object, maxDepth: number): boolean {
+export function isCertainlyShallowAndNotBinary(value: object, maxDepth: number): boolean {
   if (maxDepth === 0) return false;
   // A `Date` serializes to a string, but any other `toJSON` could return anything.
   if ((value as { toJSON?: unknown }).toJSON !== undefined) return value instanceof Date;
   if (Array.isArray(value)) {
     for (let index = 0; index < value.length; index++) {
       const item: unknown = value[index];
-      if (typeof item === "object" && item !== null && !isShallow(item, maxDepth - 1)) return false;
+      if (
+        typeof item === "object" && item !== null &&
+        !isCertainlyShallowAndNotBinary(item, maxDepth - 1)
+      ) return false;
     }
     return true;
   }
   if (ArrayBuffer.isView(value)) return false;
   for (const key in value) {
     const field = (value as Record<string, unknown>)[key];
-    if (typeof field === "object" && field !== null && !isShallow(field, maxDepth - 1)) {
+    if (
+      typeof field === "object" && field !== null &&
+      !isCertainlyShallowAndNotBinary(field, maxDepth - 1)
+    ) {
       return false;
     }
   }

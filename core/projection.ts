@@ -6,10 +6,10 @@
  */
 
 import { SCHEMA_VERSION } from "./contract.ts";
-import { own } from "./fold.ts";
+import { ownProperty } from "./fold.ts";
 import { frameOfBytes } from "./routing_fields.ts";
 import { validateBody } from "./reading.ts";
-import { DEFAULT_LIMITS, excessOf } from "./limits.ts";
+import { DEFAULT_LIMITS, findExceededLimit } from "./limits.ts";
 
 /** The envelope fields that transports copy into native metadata. Absent fields are not copied. */
 export interface Projection {
@@ -44,7 +44,7 @@ export interface Projection {
 export function projectionOf(body: Uint8Array, canonical: boolean = false): Projection | null {
   // A body that exceeds the limits is too costly to parse, but still gets here when its dead letter
   // is published. Read only its _frame_, the text before and after `data`, which needs no parsing.
-  const mustNotParse = !canonical && excessOf(body, DEFAULT_LIMITS) !== null;
+  const mustNotParse = !canonical && findExceededLimit(body, DEFAULT_LIMITS) !== null;
   const frame = canonical || mustNotParse ? frameOfBytes(body) : null;
   if (frame !== null) {
     const { urn, traceId, messageId, metaQueue, lang, createdAt, attempts } = frame;
@@ -62,15 +62,15 @@ export function projectionOf(body: Uint8Array, canonical: boolean = false): Proj
   if (mustNotParse) return null;
   const { status, meta, route: routingFields } = validateBody(body);
   if (status !== "ok") return null;
-  const lang = own(meta, "lang");
+  const lang = ownProperty(meta, "lang");
   return {
     urn: routingFields.urn,
     traceId: routingFields.traceId,
     messageId: routingFields.messageId,
     queue: routingFields.metaQueue,
     lang: typeof lang === "string" ? lang : "",
-    schemaVersion: toNumberOrNull(own(meta, "schema_version")),
-    createdAtMs: toNumberOrNull(own(meta, "created_at")),
+    schemaVersion: toNumberOrNull(ownProperty(meta, "schema_version")),
+    createdAtMs: toNumberOrNull(ownProperty(meta, "created_at")),
     attempts: routingFields.attempts ?? 0,
   };
 }

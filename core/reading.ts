@@ -14,12 +14,12 @@
  */
 
 import { MAX_NESTING } from "./contract.ts";
-import { cutOf, parseAround } from "./cut.ts";
+import { guessCut, parseWithoutData } from "./cut.ts";
 import type { JsonObject } from "./envelope.ts";
-import { fold, type Folded, isObject } from "./fold.ts";
-import { illTyped, lastMember, layoutOf } from "./layout.ts";
+import { isObject, type NormalizedEnvelope, normalizeEnvelope } from "./fold.ts";
+import { findTypeError, lastMember, scanLayout } from "./layout.ts";
 import { holdsLongInteger, mayHoldLongInteger, overflows, parseExactly } from "./numbers.ts";
-import { plainMembersOf } from "./plain_members.ts";
+import { readPlainMembers } from "./plain_members.ts";
 import {
   type Frame,
   frameOfText,
@@ -30,7 +30,7 @@ import {
   routingFieldsOfLayout,
 } from "./routing_fields.ts";
 import { nestsTooDeep, type ObjectSpan, skipSpace } from "./scan.ts";
-import { splitsPair } from "./surrogates.ts";
+import { hasLoneSurrogateEscape } from "./surrogates.ts";
 import { textOf } from "./text.ts";
 import { orUndefined } from "./thrown.ts";
 import {
@@ -181,7 +181,7 @@ const FRAMED_DECODE_LENGTH_LIMIT = 1_024;
  * Parses a body, renames the alias `urn` to `job` and removes forbidden fields. Any JSON object is
  * decoded, even if it is not a valid envelope. Returns null for any other body.
  */
-export function decodeBody(body: Uint8Array | string, bigint: boolean): Folded | null {
+export function decodeBody(body: Uint8Array | string, bigint: boolean): NormalizedEnvelope | null {
   const text = textOf(body);
   if (text === null) return null;
   const frame = text.length < FRAMED_DECODE_LENGTH_LIMIT ? frameOfText(text) : null;
@@ -196,7 +196,7 @@ export function decodeBody(body: Uint8Array | string, bigint: boolean): Folded |
   const parsed: unknown = nestsTooDeep(text, MAX_NESTING)
     ? null
     : orUndefined(() => JSON.parse(text));
-  return isObject(parsed) ? fold(parsed) : null;
+  return isObject(parsed) ? normalizeEnvelope(parsed) : null;
 }
 
 /** Validates a body immediately, for callers that do not need a lazy reader. Never throws. */
@@ -221,18 +221,20 @@ export function validateQuickly(
   frame: Frame | null,
   { bigint = false, wide = false }: ReadOptions,
 ): DetailedValidation | null {
-  const cut = frame ?? cutOf(text);
+  const cut = frame ?? guessCut(text);
   if (cut === null) return null;
   const dataText = text.slice(cut.dataStart, text.length - cut.dataTail);
   if (nestsTooDeep(dataText, MAX_DATA_NESTING) || overflows(dataText)) return null;
   // A frame cannot contain escapes or very long numbers, so only its `data` needs checking.
-  if (wide && (frame ? splitsPair(dataText) : findWideViolation(text) !== null)) return null;
+  if (wide && (frame ? hasLoneSurrogateEscape(dataText) : findWideViolation(text) !== null)) {
+    return null;
+  }
   const parseData = bigint && mayHoldLongInteger(body) ? parseExactly : JSON.parse;
   try {
     if (frame) return new CanonicalValidation(body, frame, parseData(dataText) as JsonObject);
-    const members = plainMembersOf(text, cut);
+    const members = readPlainMembers(text, cut);
     if (members) return new PlainValidation(members, parseData(dataText) as JsonObject, dataText);
-    const envelope = parseAround(text, cut);
+    const envelope = parseWithoutData(text, cut);
     if (envelope === null) return null;
     envelope["data"] = parseData(dataText);
     return buildReadableResult(envelope, dataText, routingFieldsOfEnvelope(envelope), null);
@@ -248,7 +250,7 @@ export function validateExactly(
   text: string,
   { bigint = false, wide = false }: ReadOptions,
 ): DetailedValidation {
-  const layout = layoutOf(text);
+  const layout = scanLayout(text);
   if (typeof layout === "string") {
     // The string says why the text is not a JSON object. `null` counts as an object with no URN.
     return isJsonNull(text)
@@ -261,7 +263,7 @@ export function validateExactly(
   } catch {
     return buildUnreadableResult("poison", CAUSE_INVALID_JSON);
   }
-  const cause = illTyped(text, layout) ??
+  const cause = findTypeError(text, layout) ??
     (hasOverflowInData(text, layout) ? CAUSE_OVERFLOW_IN_DATA : null) ??
     (wide ? findWideViolation(text) : null);
   // The parsed values can be used only if the fields have the required types.
@@ -307,7 +309,7 @@ function hasOverflowInData(text: string, layout: ObjectSpan): boolean {
  */
 function findWideViolation(text: string): string | null {
   if (overflows(text)) return CAUSE_OVERFLOW_IN_BODY;
-  return splitsPair(text) ? CAUSE_LONE_SURROGATE : null;
+  return hasLoneSurrogateEscape(text) ? CAUSE_LONE_SURROGATE : null;
 }
 
 function isJsonNull(text: string): boolean {

@@ -15,13 +15,13 @@
  * @module
  */
 
-import { saturate } from "./attempts.ts";
+import { clampAttempts } from "./attempts.ts";
 import { isBlank } from "./blank.ts";
 import type { IncomingEnvelope } from "./envelope.ts";
-import { isIdentity, own, urnOrEmpty } from "./fold.ts";
-import { integerOf, lastMember, layoutOf, metaSpan, stringOf } from "./layout.ts";
+import { isNonBlankString, ownProperty, urnOrEmpty } from "./fold.ts";
+import { lastMember, metaSpan, readIntegerField, readStringField, scanLayout } from "./layout.ts";
 import type { ObjectSpan } from "./scan.ts";
-import { decodeWindow, textOf } from "./text.ts";
+import { decodeUtf8Lossy, textOf } from "./text.ts";
 
 // `[ !#-[\]-\uffff]` is any character that needs no escape: not a quote, a backslash or a control
 // character. The URN and the trace id must begin with a non-space, so that they cannot be blank.
@@ -151,9 +151,9 @@ export function frameOfText(text: string): Frame | null {
 export function frameOfBytes(bytes: Uint8Array): Frame | null {
   // Neither pattern matches a line feed, so no match can span the gap between the two ends.
   const text = bytes.length <= MAX_SHORT_BODY_LENGTH
-    ? decodeWindow(bytes)
-    : `${decodeWindow(bytes.subarray(0, HEAD_WINDOW_BYTES))}\n${
-      decodeWindow(bytes.subarray(-TAIL_WINDOW_BYTES))
+    ? decodeUtf8Lossy(bytes)
+    : `${decodeUtf8Lossy(bytes.subarray(0, HEAD_WINDOW_BYTES))}\n${
+      decodeUtf8Lossy(bytes.subarray(-TAIL_WINDOW_BYTES))
     }`;
   const frame = frameOfText(text);
   if (frame === null) return null;
@@ -215,7 +215,7 @@ export function routingFieldsOf(body: Uint8Array | string): RoutingFields {
   if (frame !== null) return frame;
   const text = textOf(body);
   if (text === null) return NO_ROUTING_FIELDS;
-  const layout = layoutOf(text);
+  const layout = scanLayout(text);
   return typeof layout === "string" ? NO_ROUTING_FIELDS : routingFieldsOfLayout(text, layout);
 }
 
@@ -223,32 +223,32 @@ export function routingFieldsOf(body: Uint8Array | string): RoutingFields {
 export function routingFieldsOfLayout(text: string, layout: ObjectSpan): RoutingFields {
   const metaMember = lastMember(layout, "meta");
   const metaLayout = metaMember === undefined ? null : metaSpan(text, metaMember);
-  const attempts = integerOf(text, lastMember(layout, "attempts"));
+  const attempts = readIntegerField(text, lastMember(layout, "attempts"));
   return {
-    urn: nonBlankOrNull(stringOf(text, lastMember(layout, "job"))) ??
-      nonBlankOrNull(stringOf(text, lastMember(layout, "urn"))) ?? "",
-    traceId: nonBlankOrNull(stringOf(text, lastMember(layout, "trace_id"))),
-    messageId: (metaLayout && stringOf(text, lastMember(metaLayout, "id"))) ?? "",
-    metaQueue: nonBlankOrNull(metaLayout && stringOf(text, lastMember(metaLayout, "queue"))),
-    attempts: attempts === null ? null : saturate(attempts),
+    urn: nonBlankOrNull(readStringField(text, lastMember(layout, "job"))) ??
+      nonBlankOrNull(readStringField(text, lastMember(layout, "urn"))) ?? "",
+    traceId: nonBlankOrNull(readStringField(text, lastMember(layout, "trace_id"))),
+    messageId: (metaLayout && readStringField(text, lastMember(metaLayout, "id"))) ?? "",
+    metaQueue: nonBlankOrNull(metaLayout && readStringField(text, lastMember(metaLayout, "queue"))),
+    attempts: attempts === null ? null : clampAttempts(attempts),
   };
 }
 
 /** Reads the routing fields of a parsed envelope whose fields have the required types. */
 export function routingFieldsOfEnvelope(envelope: IncomingEnvelope): RoutingFields {
-  const meta = own(envelope, "meta");
-  const id = own(meta, "id");
-  const attempts = own(envelope, "attempts");
+  const meta = ownProperty(envelope, "meta");
+  const id = ownProperty(meta, "id");
+  const attempts = ownProperty(envelope, "attempts");
   return {
     urn: urnOrEmpty(envelope),
-    traceId: nonBlankOrNull(own(envelope, "trace_id")),
+    traceId: nonBlankOrNull(ownProperty(envelope, "trace_id")),
     messageId: typeof id === "string" ? id : "",
-    metaQueue: nonBlankOrNull(own(meta, "queue")),
-    attempts: typeof attempts === "number" ? saturate(attempts) : null,
+    metaQueue: nonBlankOrNull(ownProperty(meta, "queue")),
+    attempts: typeof attempts === "number" ? clampAttempts(attempts) : null,
   };
 }
 
 /** In a received message, a blank URN, trace id or queue name counts as missing. */
 function nonBlankOrNull(value: unknown): string | null {
-  return isIdentity(value) ? value : null;
+  return isNonBlankString(value) ? value : null;
 }

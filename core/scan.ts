@@ -33,10 +33,10 @@ export const TOO_DEEP = -2;
 const MAX_ESCAPED_KEY_LENGTH = 86;
 
 /** The wanted names, grouped by length: element `n` lists the names that have `n` characters. */
-export type Names = readonly (readonly string[] | undefined)[];
+export type NamesByLength = readonly (readonly string[] | undefined)[];
 
 /** Groups names by length, for use with {@linkcode scanObject}. */
-export function namesOf(names: readonly string[]): Names {
+export function groupNamesByLength(names: readonly string[]): NamesByLength {
   const byLength: string[][] = [];
   for (const name of names) (byLength[name.length] ??= []).push(name);
   return byLength;
@@ -146,7 +146,7 @@ function endOfValue(text: string, start: number, maxDepth: number): number {
 export function scanObject(
   text: string,
   objectStart: number,
-  names: Names,
+  names: NamesByLength,
   maxDepth: number,
 ): ObjectSpan | typeof MALFORMED | typeof TOO_DEEP {
   if (text.charCodeAt(objectStart) !== OPEN_OBJECT) return MALFORMED;
@@ -199,7 +199,12 @@ export function scanObject(
 }
 
 /** Returns the wanted name that equals the key from `start` to `end` (with quotes), if any. */
-function matchKey(text: string, start: number, end: number, names: Names): string | undefined {
+function matchKey(
+  text: string,
+  start: number,
+  end: number,
+  names: NamesByLength,
+): string | undefined {
   const literalMatch = names[end - start - 2]?.find((name) => text.startsWith(name, start + 1));
   if (literalMatch !== undefined || end - start > MAX_ESCAPED_KEY_LENGTH) return literalMatch;
   // The key may still match once it is unescaped. Keys are short, so searching for a backslash in

@@ -6,9 +6,9 @@
  */
 
 /** Maximum length of a name or an id. */
-export const MAX_NAME = 256;
+export const MAX_NAME_LENGTH = 256;
 /** Maximum length of an error message in a log or a span. */
-export const MAX_MESSAGE = 2_000;
+export const MAX_MESSAGE_LENGTH = 2_000;
 
 /**
  * Truncates text to at most `max` characters, including a final `…` if anything was removed. Never
@@ -21,7 +21,7 @@ export const MAX_MESSAGE = 2_000;
  * Words end at whitespace, control characters and double quotes. Without the quotes, compact JSON
  * that contains an email address would look like one long `user:password@`.
  */
-export function shortened(text: string, max: number): string {
+export function truncateText(text: string, max: number): string {
   if (text.length <= max) return text;
   const cutIndex = max - 1;
   let wordStart = cutIndex;

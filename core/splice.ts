@@ -12,12 +12,12 @@
  */
 
 import { isBytes } from "./bytes.ts";
-import { saturate } from "./attempts.ts";
+import { clampAttempts } from "./attempts.ts";
 import { FORBIDDEN_META } from "./contract.ts";
 import type { DeadLetter, IncomingEnvelope } from "./envelope.ts";
 import { BabelQueueError } from "./errors.ts";
-import { isIdentity, isObject } from "./fold.ts";
-import { lastMember, layoutOf, metaSpan, stringOf } from "./layout.ts";
+import { isNonBlankString, isObject } from "./fold.ts";
+import { lastMember, metaSpan, readStringField, scanLayout } from "./layout.ts";
 import type { Member, ObjectSpan } from "./scan.ts";
 import { decodeUtf8, encodeUtf8, textOf } from "./text.ts";
 
@@ -179,7 +179,7 @@ function replaceTail(body: Uint8Array, countStart: number, edit: Edit): Uint8Arr
 
 /** Builds a canonical body's new tail: the count, any `dead_letter` field and the closing brace. */
 function buildTail({ attempts, deadLetter }: Edit, readOldCount: () => string): string {
-  const count = attempts === undefined ? readOldCount() : String(saturate(attempts));
+  const count = attempts === undefined ? readOldCount() : String(clampAttempts(attempts));
   return deadLetter ? `${count},"dead_letter":${JSON.stringify(deadLetter)}}` : `${count}}`;
 }
 
@@ -197,15 +197,15 @@ export function editText(text: string | null, edit: Edit): string {
   const urn = lastMember(layout, "urn");
   const attempts = lastMember(layout, "attempts");
   const deadLetter = lastMember(layout, "dead_letter");
-  const hasValidJob = isIdentity(stringOf(text, job));
-  const hasValidJobOrAlias = hasValidJob || isIdentity(stringOf(text, urn));
+  const hasValidJob = isNonBlankString(readStringField(text, job));
+  const hasValidJobOrAlias = hasValidJob || isNonBlankString(readStringField(text, urn));
   // If only the alias `urn` has a valid URN, its value moves to `job`. `urn` is then removed, as it
   // is when `job` is valid. If neither is valid, both stay as they are.
   const jobFromAlias = !hasValidJob && hasValidJobOrAlias && urn !== undefined
     ? sliceValue(text, urn)
     : undefined;
   const newBlock = edit.deadLetter ? JSON.stringify(edit.deadLetter) : undefined;
-  const newCount = edit.attempts === undefined ? undefined : String(saturate(edit.attempts));
+  const newCount = edit.attempts === undefined ? undefined : String(clampAttempts(edit.attempts));
   const addedAttempts = newCount !== undefined && attempts === undefined
     ? `"attempts":${newCount}`
     : undefined;
@@ -299,7 +299,7 @@ function sliceValue(text: string, member: Member): string {
 
 /** Locates a body's fields, and throws unless the body is a single valid JSON object. */
 function scanValidObject(text: string): ObjectSpan {
-  let layoutOrCause: string | ObjectSpan = layoutOf(text);
+  let layoutOrCause: string | ObjectSpan = scanLayout(text);
   if (typeof layoutOrCause !== "string") {
     try {
       JSON.parse(text);

@@ -15,7 +15,7 @@ const LOW_SURROGATE = /^\\u[dD][c-fC-F]/;
  * It steps from one backslash to the next. A regular expression that matched whole strings would
  * overflow the stack on a long string, and take quadratic time on an unterminated one.
  */
-export function splitsPair(text: string): boolean {
+export function hasLoneSurrogateEscape(text: string): boolean {
   if (!text.includes("\\") || !ANY_SURROGATE_ESCAPE.test(text)) return false;
   for (let index = text.indexOf("\\"); index >= 0; index = text.indexOf("\\", index)) {
     // One `\uXXXX` escape has 6 characters, so a pair has 12.

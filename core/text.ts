@@ -22,7 +22,7 @@ export function decodeUtf8(bytes: Uint8Array): string | null {
 }
 
 /** Decodes bytes that may begin or end in mid-character. Invalid sequences become U+FFFD. */
-export function decodeWindow(bytes: Uint8Array): string {
+export function decodeUtf8Lossy(bytes: Uint8Array): string {
   return lenientDecoder.decode(bytes);
 }
 

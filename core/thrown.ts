@@ -5,7 +5,7 @@
  * @module
  */
 
-import { MAX_NAME, shortened } from "./shorten.ts";
+import { MAX_NAME_LENGTH, truncateText } from "./shorten.ts";
 
 /**
  * Returns an `Error` unchanged, and wraps any other thrown value in an `Error` as its `cause`.
@@ -13,11 +13,14 @@ import { MAX_NAME, shortened } from "./shorten.ts";
  * @internal Exported for the packages of this library.
  */
 export function asError(thrown: unknown): Error {
-  return isA(thrown, Error) ? thrown : new Error(messageOf(thrown), { cause: thrown });
+  return isInstanceOf(thrown, Error) ? thrown : new Error(messageOf(thrown), { cause: thrown });
 }
 
 /** Like `instanceof`, but returns false if the test throws, as it can for a proxy. */
-export function isA<T>(thrown: unknown, type: abstract new (...args: never[]) => T): thrown is T {
+export function isInstanceOf<T>(
+  thrown: unknown,
+  type: abstract new (...args: never[]) => T,
+): thrown is T {
   return orUndefined(() => thrown instanceof type) ?? false;
 }
 
@@ -46,7 +49,7 @@ export function messageOf(thrown: unknown): string {
 function describeConnectErrors(thrown: unknown): string {
   const isConnectError = (inner: unknown): boolean =>
     orUndefined(() => (inner as { syscall?: unknown }).syscall) === "connect";
-  return (partsOf(thrown) ?? []).filter(isConnectError).map(readMessage).join("; ");
+  return (innerErrorsOf(thrown) ?? []).filter(isConnectError).map(readMessage).join("; ");
 }
 
 /** Returns a value's `message`, or else the value as a string. Ignores any inner errors. */
@@ -62,9 +65,9 @@ function readMessage(thrown: unknown): string {
 export function typeNameOf(thrown: unknown): string {
   if (!isObjectOrFunction(thrown)) return typeof thrown;
   const name = orUndefined(() => (thrown as { name?: unknown }).name);
-  if (typeof name === "string" && name !== "") return shortened(name, MAX_NAME);
+  if (typeof name === "string" && name !== "") return truncateText(name, MAX_NAME_LENGTH);
   const className = orUndefined(() => (thrown.constructor as { name?: unknown }).name);
-  return (typeof className === "string" && shortened(className, MAX_NAME)) || "Object";
+  return (typeof className === "string" && truncateText(className, MAX_NAME_LENGTH)) || "Object";
 }
 
 function isObjectOrFunction(value: unknown): value is object {
@@ -87,10 +90,10 @@ const MAX_FRAMES_LENGTH = 4_000;
  * Returns the `at …` lines of an error's stack trace, each preceded by a line break. The start of
  * the trace is left out, because it repeats the message.
  */
-export function framesOf(error: unknown): string {
+export function formatStackFrames(error: unknown): string {
   const stack = orUndefined(() => (error as Error).stack!.replace(readMessage(error), "")) ??
     "";
-  return shortened((stack.match(/\n[ \t]+at .*/g) ?? []).join(""), MAX_FRAMES_LENGTH)
+  return truncateText((stack.match(/\n[ \t]+at .*/g) ?? []).join(""), MAX_FRAMES_LENGTH)
     .toWellFormed();
 }
 
@@ -102,7 +105,9 @@ export function stackOf(error: unknown, maxMessageLength: number): string | unde
   const stack = orUndefined(() => (error as Error).stack);
   if (typeof stack !== "string") return undefined;
   if (stack.length <= maxMessageLength + MAX_FRAMES_LENGTH) return stack;
-  return `${typeNameOf(error)}: ${shortened(messageOf(error), maxMessageLength)}${framesOf(error)}`;
+  return `${typeNameOf(error)}: ${truncateText(messageOf(error), maxMessageLength)}${
+    formatStackFrames(error)
+  }`;
 }
 
 /** Maximum number of causes and inner errors that are shown for one error. */
@@ -111,7 +116,7 @@ const MAX_CAUSES = 8;
 export const MAX_CAUSE_LENGTH = 500;
 
 /** Returns up to `MAX_CAUSES` inner errors of an `AggregateError`, and otherwise undefined. */
-export function partsOf(error: unknown): unknown[] | undefined {
+export function innerErrorsOf(error: unknown): unknown[] | undefined {
   return orUndefined(() =>
     error instanceof AggregateError ? Array.from(error.errors.slice(0, MAX_CAUSES)) : undefined
   );
@@ -121,20 +126,22 @@ export function partsOf(error: unknown): unknown[] | undefined {
  * Describes an error's chain of causes, including the inner errors of any `AggregateError`. Each
  * gets a "Caused by" line, preceded by a line break. `format` is applied to each description.
  */
-export function causesOf(error: unknown, format: (text: string) => string = String): string {
+export function describeCauses(error: unknown, format: (text: string) => string = String): string {
   const visited = new Set([error]);
   let lines = "";
   // Iterating a `Set` also visits entries that are added meanwhile, so this walks breadth first.
   for (const parent of visited) {
-    for (const cause of [orUndefined(() => (parent as Error).cause), ...partsOf(parent) ?? []]) {
+    for (
+      const cause of [orUndefined(() => (parent as Error).cause), ...innerErrorsOf(parent) ?? []]
+    ) {
       if (cause === undefined || cause === null || visited.has(cause)) continue;
       if (visited.size > MAX_CAUSES) return `${lines}\n    Caused by: more errors`;
       visited.add(cause);
-      const description = isA(cause, Error)
+      const description = isInstanceOf(cause, Error)
         ? `${typeNameOf(cause)}: ${readMessage(cause)}`
         : describeNonError(cause);
       lines += `\n    Caused by: ${
-        format(shortened(description, MAX_CAUSE_LENGTH).toWellFormed())
+        format(truncateText(description, MAX_CAUSE_LENGTH).toWellFormed())
       }`;
     }
   }
@@ -157,7 +164,7 @@ function describeNonError(value: unknown): string {
  */
 export function failureTextOf(thrown: unknown): string {
   const message = readMessage(thrown);
-  return /^\[object \w+\]$/.test(message) && !isA(thrown, Error)
+  return /^\[object \w+\]$/.test(message) && !isInstanceOf(thrown, Error)
     ? describeNonError(thrown)
     : message;
 }

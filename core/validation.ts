@@ -11,7 +11,7 @@
 
 import { SCHEMA_VERSION } from "./contract.ts";
 import type { EnvelopeWarning, IncomingEnvelope, JsonObject } from "./envelope.ts";
-import { fold, isIdentity, isObject, own } from "./fold.ts";
+import { isNonBlankString, isObject, normalizeEnvelope, ownProperty } from "./fold.ts";
 import { holdsLongInteger, mayHoldLongInteger } from "./numbers.ts";
 import type { PlainMembers } from "./plain_members.ts";
 import type { Frame, RoutingFields } from "./routing_fields.ts";
@@ -212,11 +212,11 @@ export class FullValidation implements DetailedValidation {
   readonly #dataText: string;
 
   constructor(input: FullValidationInput) {
-    const { envelope, warnings } = fold(input.parsed);
-    const data = own(envelope, "data");
-    const meta = own(envelope, "meta");
-    const attempts = own(envelope, "attempts");
-    const version = own(meta, "schema_version") ?? null;
+    const { envelope, warnings } = normalizeEnvelope(input.parsed);
+    const data = ownProperty(envelope, "data");
+    const meta = ownProperty(envelope, "meta");
+    const attempts = ownProperty(envelope, "attempts");
+    const version = ownProperty(meta, "schema_version") ?? null;
     this.status = input.status;
     this.cause = input.cause;
     this.data = isObject(data) ? data as JsonObject : null;
@@ -246,12 +246,12 @@ export class FullValidation implements DetailedValidation {
 /** Lists the required fields that an envelope does not have. Contract: C48. */
 function listMissingFields(envelope: IncomingEnvelope): readonly string[] {
   const missing: string[] = [];
-  if (!isIdentity(own(envelope, "trace_id"))) missing.push("trace_id");
+  if (!isNonBlankString(ownProperty(envelope, "trace_id"))) missing.push("trace_id");
   for (const name of ["data", "meta", "attempts"]) {
-    if ((own(envelope, name) ?? null) === null) missing.push(name);
+    if ((ownProperty(envelope, name) ?? null) === null) missing.push(name);
   }
-  const meta = own(envelope, "meta");
-  if (isObject(meta) && (own(meta, "schema_version") ?? null) === null) {
+  const meta = ownProperty(envelope, "meta");
+  if (isObject(meta) && (ownProperty(meta, "schema_version") ?? null) === null) {
     missing.push("meta.schema_version");
   }
   return missing.length === 0 ? EMPTY_LIST : missing;

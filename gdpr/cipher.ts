@@ -119,8 +119,8 @@ class GcmKey {
   }
 
   /** Decrypts bytes that are laid out as nonce, encrypted bytes, tag. */
-  open(bytes: Uint8Array<ArrayBuffer>): Promise<ArrayBuffer> {
-    if (this.#cryptoKey === undefined) return this.#importKey().then(() => this.open(bytes));
+  decrypt(bytes: Uint8Array<ArrayBuffer>): Promise<ArrayBuffer> {
+    if (this.#cryptoKey === undefined) return this.#importKey().then(() => this.decrypt(bytes));
     const iv = bytes.subarray(0, NONCE_BYTES);
     const data = bytes.subarray(NONCE_BYTES);
     return this.#waves.join(crypto.subtle.decrypt({ name: "AES-GCM", iv }, this.#cryptoKey, data));
@@ -158,7 +158,7 @@ async function decryptWithAnyKey(
     const tagLastBytes = isPhpLayout ? withTagAtEnd(bytes) : bytes;
     for (const key of keys) {
       try {
-        return new Uint8Array(await key.open(tagLastBytes));
+        return new Uint8Array(await key.decrypt(tagLastBytes));
       } catch (error) {
         // Pure hex is also valid base64, but is probably an unencrypted token or hash. The chance
         // that a real ciphertext has only hex digits is below 10^-18.

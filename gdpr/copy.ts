@@ -14,7 +14,7 @@ const MAX_DEPTH = 64;
  * Returns a deep copy. `structuredClone` is slow, so it is only the fallback for data that contains
  * other kinds of objects than plain objects and arrays.
  */
-export function copyOf<T extends object>(data: T): T {
+export function deepCopy<T extends object>(data: T): T {
   return orUndefined(() => copyPlainData(data, 0) as T) ?? structuredClone(data);
 }
 

@@ -6,12 +6,12 @@
  */
 
 import { InvalidPayloadError } from "../core/errors.ts";
-import { isA } from "../core/thrown.ts";
-import type { ErrorCleaner } from "../runtime/api/context.ts";
-import { forWorker } from "../runtime/delivery/outage.ts";
+import { isInstanceOf } from "../core/thrown.ts";
+import type { ErrorRedactor } from "../runtime/api/context.ts";
+import { toDependencyError } from "../runtime/delivery/outage.ts";
 import { keysOf, type MarkedValue } from "./marks.ts";
 import type { Marks } from "./places.ts";
-import type { Opened } from "./protect.ts";
+import type { DecryptionResult } from "./protect.ts";
 import { REDACTED } from "./quotes.ts";
 import { redact } from "./redact.ts";
 
@@ -23,14 +23,17 @@ const RECEIVED_VALUE =
   /( received |\(was )(?!(?:string|number|boolean|bigint|null|undefined|array|object)$).*/is;
 
 /** Creates the function that removes one delivery's personal values from an error. */
-export function createErrorCleaner(marks: Marks, { values, recall }: Opened): ErrorCleaner {
+export function createErrorCleaner(
+  marks: Marks,
+  { values, getPlaintexts: recall }: DecryptionResult,
+): ErrorRedactor {
   let lastCleaned: { readonly error: unknown } | undefined;
   const clean = (thrown: unknown, extraValues: readonly unknown[] = []): unknown => {
     // An error propagates through every plugin, so skip it if it has just been cleaned.
     if (lastCleaned !== undefined && lastCleaned.error === thrown && extraValues.length === 0) {
       return thrown;
     }
-    const error = redactReceivedValue(forWorker(thrown), values);
+    const error = redactReceivedValue(toDependencyError(thrown), values);
     // Field names that the schema declares are not personal. Other keys of a value may be.
     lastCleaned = {
       error: redact(error, [...recall(), ...extraValues], (name) => marks.graph.declares(name)),
@@ -45,7 +48,9 @@ export function createErrorCleaner(marks: Marks, { values, recall }: Opened): Er
  * A validator may quote the value after transforming it, so a search for the original would fail.
  */
 function redactReceivedValue(error: unknown, markedFields: readonly MarkedValue[]): unknown {
-  if (!isA(error, InvalidPayloadError) || !RECEIVED_VALUE.test(error.violation)) return error;
+  if (!isInstanceOf(error, InvalidPayloadError) || !RECEIVED_VALUE.test(error.violation)) {
+    return error;
+  }
   const { urn, violation } = error;
   const isAboutMarkedField = markedFields.some((field) => {
     const path = keysOf(field).join(".");

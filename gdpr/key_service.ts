@@ -10,7 +10,7 @@
  */
 
 import { codeOf, messageOf, orUndefined, typeNameOf } from "../core/thrown.ts";
-import { forWorker, isInstruction, outage } from "../runtime/delivery/outage.ts";
+import { isInstruction, tagAsOutage, toDependencyError } from "../runtime/delivery/outage.ts";
 import type { Cipher } from "./cipher.ts";
 import { redact } from "./redact.ts";
 
@@ -61,7 +61,7 @@ export class OutageAwareCipher {
       ]);
       const isOutage = indicatesOutage(thrown) ||
         !await succeeds(() => this.#cipher.encrypt(probeBytes()));
-      throw isOutage ? outage(error, OUTAGE_ACTION) : error;
+      throw isOutage ? tagAsOutage(error, OUTAGE_ACTION) : error;
     }
   }
 
@@ -76,7 +76,7 @@ export class OutageAwareCipher {
         // These errors are conclusive: the value is bad, or the error tells the worker what to do.
         if (codeOf(error) === "decrypt_failed" || isInstruction(error)) throw error;
         if (indicatesOutage(error) || (isFirstTry && !await checkHealth())) {
-          throw forWorker(outage(error, OUTAGE_ACTION));
+          throw toDependencyError(tagAsOutage(error, OUTAGE_ACTION));
         }
         // The service may have recovered between the error and the health check, so retry once.
         if (!isFirstTry) throw error;

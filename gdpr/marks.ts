@@ -14,7 +14,7 @@ import { applyToJson } from "../core/json.ts";
 import type { MarkFault } from "../features/schema/mark_faults.ts";
 import { MarkGraph, markOf } from "../features/schema/marks.ts";
 import { memberPath } from "../features/schema/subschemas.ts";
-import type { Place } from "./places.ts";
+import type { PayloadPosition } from "./places.ts";
 
 /** A JSON Schema that may mark fields with `x-gdpr-sensitive`. */
 export type MarkedSchema = { readonly [keyword: string]: unknown };
@@ -39,7 +39,7 @@ export interface MarkedValue {
   /** The reference to `holder`, or `undefined` if `holder` is the payload itself. */
   readonly parent: MarkedValue | undefined;
   /** What the schema says about this position. */
-  readonly place: Place;
+  readonly place: PayloadPosition;
 }
 
 /**
@@ -102,14 +102,19 @@ export function refuseFaults([fault]: readonly MarkFault[], action: string): voi
  *   in the result of a `toJSON`.
  */
 export function markedValues(
-  root: Place | undefined,
+  root: PayloadPosition | undefined,
   data: unknown,
   includeNested = false,
   onUnmarked?: (member: MarkedValue) => void,
 ): MarkedValue[] {
   const matches: MarkedValue[] = [];
   // `outer` is the place of `value`, and `place` is the place of one of its fields or items.
-  const descend = (outer: Place, value: unknown, depth: number, parent?: MarkedValue): void => {
+  const descend = (
+    outer: PayloadPosition,
+    value: unknown,
+    depth: number,
+    parent?: MarkedValue,
+  ): void => {
     if (typeof value !== "object" || value === null) return;
     if (depth === MAX_NESTING) throwTooDeep();
     const holder = value as MarkedValue["holder"];
@@ -132,7 +137,11 @@ export function markedValues(
  * Throws if only `toJSON` exposes a field that is marked or leads to a mark. An ORM model keeps
  * its fields elsewhere, so the walk would miss them, and `toJSON` would write them unencrypted.
  */
-function refuseHiddenFields(outer: Place, holder: object, parent: MarkedValue | undefined): void {
+function refuseHiddenFields(
+  outer: PayloadPosition,
+  holder: object,
+  parent: MarkedValue | undefined,
+): void {
   const serialized = applyToJson(holder, String(parent?.key ?? ""), "");
   if (typeof serialized !== "object" || serialized === null) return;
   for (const [key, value] of Object.entries(serialized)) {
@@ -186,11 +195,11 @@ export function pathOf(value: MarkedValue): string {
 }
 
 /** Reads the current value from the payload. */
-export function valueOf({ holder, key }: MarkedValue): unknown {
+export function readField({ holder, key }: MarkedValue): unknown {
   return holder[key];
 }
 
 /** Overwrites the value in the payload. The key is an own property, so `__proto__` is safe too. */
-export function replace({ holder, key }: MarkedValue, newValue: unknown): void {
+export function writeField({ holder, key }: MarkedValue, newValue: unknown): void {
   holder[key] = newValue;
 }

@@ -7,14 +7,14 @@
 
 import { isObject } from "../features/schema/json_schema.ts";
 import { MarkGraph, markOf } from "../features/schema/marks.ts";
-import { schemaOf } from "../features/schema/provider.ts";
+import { parseSchema } from "../features/schema/provider.ts";
 import {
   checkNesting,
   type MarkedSchema,
   markedValues,
+  readField,
   refuseFaults,
-  replace,
-  valueOf,
+  writeField,
 } from "./marks.ts";
 import { Marks } from "./places.ts";
 
@@ -44,7 +44,7 @@ export const PERSONAL_NAMES: RegExp =
  */
 // A mask is `***`, after the first character if the value is a string. Contract: C275.
 export function mask(data: unknown, schema: MarkedSchema): unknown {
-  const { root, faults } = new Marks(schemaOf(schema, "a payload"));
+  const { root, faults } = new Marks(parseSchema(schema, "a payload"));
   if (root?.marked) return maskValue(data);
   refuseFaults(faults, "mask a payload");
   checkNesting(data);
@@ -52,7 +52,7 @@ export function mask(data: unknown, schema: MarkedSchema): unknown {
   // happen on the original, because the clone has no `toJSON`.
   markedValues(root, data);
   const copy: unknown = structuredClone(data);
-  for (const field of markedValues(root, copy)) replace(field, maskValue(valueOf(field)));
+  for (const field of markedValues(root, copy)) writeField(field, maskValue(readField(field)));
   return copy;
 }
 

@@ -18,7 +18,7 @@ import { orUndefined } from "../core/thrown.ts";
 import { isObject, type JsonSchema } from "../features/schema/json_schema.ts";
 import { type MarkFault, markFaults } from "../features/schema/mark_faults.ts";
 import { MarkGraph, markOf } from "../features/schema/marks.ts";
-import { REFERENCES, type Subschema } from "../features/schema/subschemas.ts";
+import { REFERENCE_KEYWORDS, type Subschema } from "../features/schema/subschemas.ts";
 
 /** The analysis of one schema's marks. */
 export class Marks {
@@ -26,10 +26,10 @@ export class Marks {
   /** The marks that cannot be applied, such as a misspelt one. */
   readonly faults: readonly MarkFault[];
   /** The place of the whole payload, or `undefined` if the schema marks nothing. */
-  readonly root: Place | undefined;
+  readonly root: PayloadPosition | undefined;
   readonly #schemaIds: Map<JsonSchema, number> = new Map();
   /** Every place so far, keyed by the ids of its schemas and of its portable schema. */
-  readonly #places: Map<string, Place> = new Map();
+  readonly #places: Map<string, PayloadPosition> = new Map();
 
   constructor(schema: JsonSchema) {
     this.graph = new MarkGraph(schema);
@@ -43,7 +43,7 @@ export class Marks {
    *
    * @param portableCandidate The subschema that other SDKs find at this position, if any.
    */
-  placeOf(schemas: readonly JsonSchema[], portableCandidate: unknown): Place | undefined {
+  placeOf(schemas: readonly JsonSchema[], portableCandidate: unknown): PayloadPosition | undefined {
     const markingSchemas = this.graph.together(schemas).filter((schema) =>
       this.graph.leadsToMark(schema)
     );
@@ -53,7 +53,7 @@ export class Marks {
       portableSchema && this.#getOrAssignId(portableSchema)
     }`;
     if (!this.#places.has(key)) {
-      this.#places.set(key, new Place(this, markingSchemas, portableSchema));
+      this.#places.set(key, new PayloadPosition(this, markingSchemas, portableSchema));
     }
     return this.#places.get(key);
   }
@@ -68,7 +68,7 @@ export class Marks {
 type Rule<Key> = readonly [schema: JsonSchema, covers: (key: Key) => boolean];
 
 /** A position in a payload that is marked, or has a mark below it. */
-export class Place {
+export class PayloadPosition {
   /** True if the value at this position is to be encrypted. */
   readonly marked: boolean;
   /** True if the mark is on the portable subschema, so that other SDKs find it too. */
@@ -83,7 +83,7 @@ export class Place {
   /** The number of leading items that may each have their own place. Later items share one. */
   #tupleLength = 0;
   /** The cache of child places. An `undefined` entry means that the child leads to no mark. */
-  readonly #children: Map<string | number, Place | undefined> = new Map();
+  readonly #children: Map<string | number, PayloadPosition | undefined> = new Map();
 
   constructor(marks: Marks, schemas: readonly JsonSchema[], portable: JsonSchema | undefined) {
     this.#marks = marks;
@@ -98,7 +98,7 @@ export class Place {
   }
 
   /** Returns the place of a field, or `undefined` if no mark is at or below it. */
-  member(name: string): Place | undefined {
+  member(name: string): PayloadPosition | undefined {
     const declaredSchemas = this.#schemasByName.get(name);
     if (declaredSchemas === undefined && this.#memberRules.length === 0) return undefined;
     const ruleMatches = this.#memberRules.map(([, covers]) => covers(name));
@@ -115,7 +115,7 @@ export class Place {
   }
 
   /** Returns the place of an array item, or `undefined` if no mark is at or below it. */
-  item(index: number): Place | undefined {
+  item(index: number): PayloadPosition | undefined {
     return this.#cachedChild(Math.min(index, this.#tupleLength), () => {
       const ruleSchemas = this.#itemRules.filter(([, covers]) => covers(index)).map(([schema]) =>
         schema
@@ -124,7 +124,10 @@ export class Place {
     });
   }
 
-  #cachedChild(key: string | number, compute: () => Place | undefined): Place | undefined {
+  #cachedChild(
+    key: string | number,
+    compute: () => PayloadPosition | undefined,
+  ): PayloadPosition | undefined {
     if (!this.#children.has(key)) this.#children.set(key, compute());
     return this.#children.get(key);
   }
@@ -162,7 +165,7 @@ export class Place {
 }
 
 function alwaysApplies({ keyword }: Subschema): boolean {
-  return keyword === "allOf" || REFERENCES.includes(keyword);
+  return keyword === "allOf" || REFERENCE_KEYWORDS.includes(keyword);
 }
 
 /** Returns a predicate for the names that `properties` or `patternProperties` declare. */

@@ -3,7 +3,7 @@
  *
  * A _mark_ is the keyword `x-gdpr-sensitive` on a field of a JSON Schema. For each message, the
  * plugin looks up the schema of its URN (its type), and copies the payload. It then encrypts
- * (`seal`) or decrypts (`open`) the marked fields of the copy in place, and passes the copy on.
+ * (`encryptFields`) or decrypts (`decryptFields`) the marked fields of the copy in place, and passes the copy on.
  *
  * `Marks` is the analysis of one schema. Its `graph` links the subschemas. Its `root` leads to the
  * marked fields, if there are any. Its `faults` are marks that cannot be applied, such as misspelt
@@ -19,7 +19,7 @@ import { BabelQueueError, DependencyError } from "../core/errors.ts";
 import { DEFAULT_LIMITS } from "../core/limits.ts";
 import { type HandlerContext, MessageContext } from "../runtime/api/context.ts";
 import type { MessageDefinition } from "../runtime/api/message.ts";
-import { ownMiddleware, type Plugin } from "../runtime/api/plugin.ts";
+import { markBuiltInMiddleware, type Plugin } from "../runtime/api/plugin.ts";
 import { repeatCheck } from "../runtime/api/repeated_plugins.ts";
 import { isObject } from "../features/schema/json_schema.ts";
 import {
@@ -28,18 +28,24 @@ import {
   ROOT_MARK_ADVICE,
   type UnfollowedMark,
 } from "../features/schema/mark_faults.ts";
-import { forWorker } from "../runtime/delivery/outage.ts";
-import { lookUp, type SchemaProvider } from "../features/schema/provider.ts";
-import { providerOf } from "../features/schema/standard.ts";
-import { REFERENCES } from "../features/schema/subschemas.ts";
+import { toDependencyError } from "../runtime/delivery/outage.ts";
+import { fetchSchema, type SchemaProvider } from "../features/schema/provider.ts";
+import { toProvider } from "../features/schema/standard.ts";
+import { REFERENCE_KEYWORDS } from "../features/schema/subschemas.ts";
 import { callable, checkOptions, flag } from "../internal/util/option_checks.ts";
 import type { Cipher } from "./cipher.ts";
-import { copyOf } from "./copy.ts";
+import { deepCopy } from "./copy.ts";
 import { createErrorCleaner } from "./delivery_errors.ts";
 import { OutageAwareCipher } from "./key_service.ts";
 import { type MarkedSchema, markedValues, pathOf, refuseFaults } from "./marks.ts";
 import { Marks } from "./places.ts";
-import { acceptClearCheck, open, type Opened, seal, type UnprotectOptions } from "./protect.ts";
+import {
+  acceptClearCheck,
+  decryptFields,
+  type DecryptionResult,
+  encryptFields,
+  type UnprotectOptions,
+} from "./protect.ts";
 import { type GdprSetup, watchRepeat } from "./repeated.ts";
 import { IS_GDPR, UnusedMarks } from "./unused_marks.ts";
 
@@ -111,7 +117,7 @@ export interface GdprOptions<Schemas = SchemaProvider>
 export function gdpr(
   options: GdprOptions<SchemaProvider | readonly MessageDefinition<unknown, unknown>[]>,
 ): Plugin {
-  const schemaProvider = providerOf(options?.schemas);
+  const schemaProvider = toProvider(options?.schemas);
   const cipher = options?.cipher;
   if (typeof schemaProvider?.schemaFor !== "function" || typeof cipher?.encrypt !== "function") {
     throw new BabelQueueError(
@@ -137,7 +143,7 @@ export function gdpr(
 
   /** Returns the marks of a URN's schema, if there is one, and warns once about their problems. */
   const loadMarks = async (urn: string): Promise<Marks | undefined> => {
-    const schema = await lookUp(schemaProvider, urn);
+    const schema = await fetchSchema(schemaProvider, urn);
     if (schema === undefined) return undefined;
     // A definition's schema library may drop marks when it exports a JSON Schema.
     unusedMarks.warnIfExportLostMarks(urn, schema);
@@ -151,7 +157,10 @@ export function gdpr(
   };
 
   /** Reports marked fields that arrived unencrypted (`clear`), and integers that lost precision. */
-  const reportDecryption = (ctx: MessageContext, { clear, rounded }: Opened): void => {
+  const reportDecryption = (
+    ctx: MessageContext,
+    { clear, wasRounded: rounded }: DecryptionResult,
+  ): void => {
     const { queue, urn, messageId, attempt } = ctx;
     const subject = { queue, urn, messageId, attempt };
     if (clear.length > 0) {
@@ -187,9 +196,9 @@ export function gdpr(
     // The command-line tool also calls this middleware, with a minimal context and no worker.
     const workerCtx = ctx instanceof MessageContext ? ctx : undefined;
     // Decrypt a copy, so that `ctx.envelope.data` stays encrypted.
-    const data = copyOf(ctx.data);
+    const data = deepCopy(ctx.data);
     const limits = workerCtx?.limits ?? DEFAULT_LIMITS;
-    const decryption = await open(data, marks, outageAwareCipher.forMessage(), limits, {
+    const decryption = await decryptFields(data, marks, outageAwareCipher.forMessage(), limits, {
       acceptClear,
       bigint: workerCtx?.bigint,
     });
@@ -210,7 +219,7 @@ export function gdpr(
     // `runState.call` is set for a batch handler, which may modify its data and then throw. The
     // worker then reruns the message alone, so keep an unmodified copy of the plaintext for that.
     runState.plaintext = data;
-    await next(copyOf(data));
+    await next(deepCopy(data));
   };
 
   const publish: NonNullable<Plugin["publish"]> = async (message, next) => {
@@ -218,8 +227,8 @@ export function gdpr(
     if (marks === undefined) unusedMarks.warnIfDefinitionHasMarks(message);
     else refuseFaults(marks.faults, `publish '${message.urn}'`);
     if (marks?.root === undefined) return await next();
-    const data = copyOf(message.data);
-    await seal(
+    const data = deepCopy(message.data);
+    await encryptFields(
       data,
       marks,
       outageAwareCipher.forMessage(),
@@ -242,11 +251,11 @@ export function gdpr(
     // protect the same field with the same key.
     ...repeatCheck({ factory: "gdpr", setup, watch: watchRepeat }),
     ...(encrypt && { publish }),
-    // `ownMiddleware` tells the worker that this is the library's code, and not the user's.
-    handle: ownMiddleware((ctx, next) =>
+    // `markBuiltInMiddleware` tells the worker that this is the library's code, and not the user's.
+    handle: markBuiltInMiddleware((ctx, next) =>
       decryptAndHandle(ctx, next).catch((error) => {
         // Turn an outage of the key service or the schema provider into a `DependencyError`.
-        throw forWorker(error);
+        throw toDependencyError(error);
       })
     ),
   };
@@ -273,7 +282,7 @@ function foreignMarkWarning(urn: string, mark: ForeignMark): string {
 function adviceFor({ keyword, atRoot }: UnfollowedMark): string {
   if (atRoot) return `To share the message, ${ROOT_MARK_ADVICE}`;
   const markToOuterField = `the mark to the field that has '${keyword}'`;
-  return REFERENCES.includes(keyword)
+  return REFERENCE_KEYWORDS.includes(keyword)
     ? `Replace the reference with the schema that it points to, such as a nested model of pydantic, or move ${markToOuterField}`
     : `Move ${markToOuterField}`;
 }

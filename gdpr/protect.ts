@@ -1,8 +1,8 @@
 /**
  * Encrypts and decrypts, in place, the payload fields that a schema marks with `x-gdpr-sensitive`.
  *
- * `protect` and `unprotect` are the public functions. They analyze the schema and then call `seal`
- * and `open`, which the `gdpr` plugin calls directly with a cached analysis. _Clear_ means
+ * `protect` and `unprotect` are the public functions. They analyze the schema and then call `encryptFields`
+ * and `decryptFields`, which the `gdpr` plugin calls directly with a cached analysis. _Clear_ means
  * unencrypted.
  *
  * @module
@@ -11,11 +11,11 @@
 import { MAX_NESTING } from "../core/contract.ts";
 import { BabelQueueError, DecryptError, MalformedCiphertextError } from "../core/errors.ts";
 import { toJson } from "../core/json.ts";
-import { type BodyLimits, DEFAULT_LIMITS, measure } from "../core/limits.ts";
+import { type BodyLimits, countValuesAndDepth, DEFAULT_LIMITS } from "../core/limits.ts";
 import { holdsLongInteger, mayHoldLongInteger, parseExactly } from "../core/numbers.ts";
 import { codeOf, orUndefined } from "../core/thrown.ts";
 import { isInstruction } from "../runtime/delivery/outage.ts";
-import { schemaOf } from "../features/schema/provider.ts";
+import { parseSchema } from "../features/schema/provider.ts";
 import { checkOptions, flag, type OptionCheck } from "../internal/util/option_checks.ts";
 import type { Cipher } from "./cipher.ts";
 import {
@@ -25,9 +25,9 @@ import {
   type MarkedValue,
   markedValues,
   pathOf,
+  readField,
   refuseFaults,
-  replace,
-  valueOf,
+  writeField,
 } from "./marks.ts";
 import { Marks } from "./places.ts";
 
@@ -101,17 +101,17 @@ export async function protect(
   cipher: Cipher | null | undefined,
 ): Promise<void> {
   if (!schema || !cipher) return;
-  const marks = new Marks(schemaOf(schema, "a payload"));
+  const marks = new Marks(parseSchema(schema, "a payload"));
   refuseFaults(marks.faults, "encrypt a payload");
   checkNesting(data);
-  await seal(data, marks, cipher);
+  await encryptFields(data, marks, cipher);
 }
 
 /**
  * Encrypts the marked fields of `data`, in place. `onUnmarked` is called for each field that could
  * contain marked values, but has none.
  */
-export async function seal(
+export async function encryptFields(
   data: unknown,
   marks: Marks,
   cipher: Cipher,
@@ -144,23 +144,29 @@ export async function unprotect(
   if (!schema || !cipher) return;
   // Match `protect`, which accepts any number of values and does not count the envelope as a level.
   const limits = { ...DEFAULT_LIMITS, maxValues: Infinity, maxNesting: MAX_NESTING + 1 };
-  await open(data, new Marks(schemaOf(schema, "a payload")), cipher, limits, checkedOptions);
+  await decryptFields(
+    data,
+    new Marks(parseSchema(schema, "a payload")),
+    cipher,
+    limits,
+    checkedOptions,
+  );
 }
 
 /** The result of decrypting a payload. */
-export interface Opened {
+export interface DecryptionResult {
   /** The marked values, now unencrypted. A value inside another marked value is not listed. */
   readonly values: readonly MarkedValue[];
   /** The subset of `values` that arrived unencrypted. */
   readonly clear: readonly MarkedValue[];
   /** Returns the plaintext values for redaction, even if a handler has since changed its data. */
-  readonly recall: () => unknown[];
+  readonly getPlaintexts: () => unknown[];
   /** True if an integer beyond 2^53 was rounded. */
-  readonly rounded: boolean;
+  readonly wasRounded: boolean;
 }
 
 /** Decrypts the marked fields of `data`, in place. `limits` apply to all plaintexts together. */
-export async function open(
+export async function decryptFields(
   data: unknown,
   marks: Marks,
   cipher: Cipher,
@@ -168,7 +174,7 @@ export async function open(
   { acceptClear, bigint }: {
     readonly [Name in keyof UnprotectOptions]?: UnprotectOptions[Name] | undefined;
   },
-): Promise<Opened> {
+): Promise<DecryptionResult> {
   // Search inside marked objects too. Such an object may arrive unencrypted but with encrypted
   // fields, if it was published when only those fields were marked.
   const fields = markedValues(marks.root, data, true);
@@ -181,38 +187,41 @@ export async function open(
     wasRounded ||= bigint === false;
     return bigint === false ? JSON.parse(json) : parseExactly(json, bigint === undefined);
   };
-  await replaceAll(fields.filter((value) => typeof valueOf(value) === "string"), async (value) => {
-    const text = valueOf(value) as string;
-    if (typeof acceptClear === "function" && acceptClear(text)) return text;
-    let plaintext: Uint8Array;
-    try {
-      plaintext = await cipher.decrypt(text);
-    } catch (cause) {
-      // An error that tells the worker what to do, such as an outage, must reach it unchanged.
-      if (isInstruction(cause)) throw cause;
-      const looksClear = cause instanceof MalformedCiphertextError || !ENCODED_TAG.test(text);
-      // By default, accept clear text only in a field that some producers might leave unencrypted.
-      if (looksClear && (acceptClear ?? !isEncryptedEverywhere(value))) return text;
-      const hint = looksClear ? "; if it was sent in clear, set the option 'acceptClear'" : "";
-      throwDecryptError(value, describeCipherError(cause) + hint, { cause });
-    }
-    checkLimits(value, plaintext);
-    try {
-      const json = decoder.decode(plaintext);
-      decryptedJson.set(value, json);
-      return parse(json);
-    } catch {
-      // Drop the parser's error, because it quotes the plaintext.
-      throwDecryptError(value, "what was encrypted is no JSON");
-    }
-  });
+  await replaceAll(
+    fields.filter((value) => typeof readField(value) === "string"),
+    async (value) => {
+      const text = readField(value) as string;
+      if (typeof acceptClear === "function" && acceptClear(text)) return text;
+      let plaintext: Uint8Array;
+      try {
+        plaintext = await cipher.decrypt(text);
+      } catch (cause) {
+        // An error that tells the worker what to do, such as an outage, must reach it unchanged.
+        if (isInstruction(cause)) throw cause;
+        const looksClear = cause instanceof MalformedCiphertextError || !ENCODED_TAG.test(text);
+        // By default, accept clear text only in a field that some producers might leave unencrypted.
+        if (looksClear && (acceptClear ?? !isEncryptedEverywhere(value))) return text;
+        const hint = looksClear ? "; if it was sent in clear, set the option 'acceptClear'" : "";
+        throwDecryptError(value, describeCipherError(cause) + hint, { cause });
+      }
+      checkLimits(value, plaintext);
+      try {
+        const json = decoder.decode(plaintext);
+        decryptedJson.set(value, json);
+        return parse(json);
+      } catch {
+        // Drop the parser's error, because it quotes the plaintext.
+        throwDecryptError(value, "what was encrypted is no JSON");
+      }
+    },
+  );
   const outermostFields = fields.filter((value) => !isInsideMarked(value));
   const clearFields = outermostFields.filter((value) => !decryptedJson.has(value));
   // The plaintexts are needed again only to redact an error, so keep them as JSON text, which takes
   // far less memory than a copy. Clear values have no such text, and must be copied.
-  const clearCopies = clearFields.map((value) => structuredClone(valueOf(value)));
+  const clearCopies = clearFields.map((value) => structuredClone(readField(value)));
   const recall = (): unknown[] => [...clearCopies, ...Array.from(decryptedJson.values(), parse)];
-  return { values: outermostFields, clear: clearFields, recall, rounded: wasRounded };
+  return { values: outermostFields, clear: clearFields, getPlaintexts: recall, wasRounded };
 }
 
 /**
@@ -224,7 +233,7 @@ function createLimitCheck(
 ): (field: MarkedValue, plaintext: Uint8Array) => void {
   let remainingValues = maxValues;
   return (field, plaintext) => {
-    const { values, nesting } = measure(plaintext, remainingValues, maxNesting);
+    const { values, nesting } = countValuesAndDepth(plaintext, remainingValues, maxNesting);
     if ((remainingValues -= values) < 0) {
       throwDecryptError(
         field,
@@ -280,12 +289,12 @@ async function replaceAll(
   if (failures.length > 0) {
     throw failures.find((error) => codeOf(error) === "dependency") ?? failures[0];
   }
-  fields.forEach((field, index) => replace(field, results[index]));
+  fields.forEach((field, index) => writeField(field, results[index]));
 }
 
 /** Serializes a value as the envelope codec would. */
 function serializeField(field: MarkedValue): string {
-  const clearValue = valueOf(field);
+  const clearValue = readField(field);
   // Drop the codec's error, because it would name fields inside the personal value.
   const json = typeof clearValue === "string"
     ? JSON.stringify(clearValue)

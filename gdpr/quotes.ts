@@ -21,7 +21,7 @@ const MIN_IN_WORD_LENGTH = 4;
 /** Two adjacent characters of one word. Only ASCII counts, as other scripts may not use spaces. */
 const SAME_WORD = /^([a-z]{2}|\d{2})$/;
 
-/** A case-insensitive search of fixed texts. `add` every value, then call `removeFrom`. */
+/** A case-insensitive search of fixed texts. `add` every value, then call `redactIn`. */
 export class Quotes {
   readonly #texts: readonly string[];
   /** All fragments of the texts, by length. Each set is built on first use. */
@@ -56,7 +56,7 @@ export class Quotes {
   }
 
   /** Replaces each quote with `REDACTED`. `text` must be one of the texts, or a part of one. */
-  removeFrom(text: string): string {
+  redactIn(text: string): string {
     const foldedText = foldCase(text);
     const isInsideWord = (index: number): boolean =>
       SAME_WORD.test(foldedText.charAt(index - 1) + foldedText.charAt(index));

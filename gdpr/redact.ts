@@ -10,7 +10,7 @@
 
 import { isBytes } from "../core/bytes.ts";
 import { BabelQueueError } from "../core/errors.ts";
-import { isA, orUndefined } from "../core/thrown.ts";
+import { isInstanceOf, orUndefined } from "../core/thrown.ts";
 import { isInstruction } from "../runtime/delivery/outage.ts";
 import { Quotes, REDACTED } from "./quotes.ts";
 
@@ -52,15 +52,15 @@ export function redact(
     }
   }
   // A text that the first pass did not see has not been searched, so redact all of it.
-  const copier = new EditingCopier((text) => texts.has(text) ? quotes.removeFrom(text) : REDACTED);
+  const copier = new EditingCopier((text) => texts.has(text) ? quotes.redactIn(text) : REDACTED);
   const copy = copier.copy(thrown, 0);
-  return copier.changed ? copy : thrown;
+  return copier.hasChanged ? copy : thrown;
 }
 
 /** Deep-copies a value within the limits, and passes each string and number through `edit`. */
 class EditingCopier {
   /** True if anything was edited or left out. */
-  changed = false;
+  hasChanged = false;
   readonly #edit: (text: string) => string;
   readonly #copies: Map<object, unknown> = new Map();
   #valueCount = 0;
@@ -80,7 +80,7 @@ class EditingCopier {
     // `copy` is falsy if a limit is reached, or if reading the object throws.
     const copy = depth < MAX_DEPTH && this.#valueCount < MAX_VALUES &&
       orUndefined(() => this.#copyObject(value, depth + 1));
-    this.changed ||= !copy;
+    this.hasChanged ||= !copy;
     return copy || REDACTED;
   }
 
@@ -92,12 +92,12 @@ class EditingCopier {
     );
     this.#characterCount += truncated.length;
     const edited = this.#edit(truncated) + (truncated.length < text.length ? REDACTED : "");
-    this.changed ||= edited !== text;
+    this.hasChanged ||= edited !== text;
     return edited;
   }
 
   #copyObject(value: object, depth: number): unknown {
-    if (isA(value, Error)) return this.#copyError(value, depth);
+    if (isInstanceOf(value, Error)) return this.#copyError(value, depth);
     if (isBytes(value) || value instanceof URL || value instanceof Date) {
       const text = isBytes(value)
         ? new TextDecoder().decode(value.subarray(0, MAX_CHARACTERS))
@@ -114,7 +114,7 @@ class EditingCopier {
     if (value instanceof Request || value instanceof Response) members.push(["url", value.url]);
     for (const [name, member] of members) {
       if (this.#valueCount++ >= MAX_VALUES) {
-        this.changed = true;
+        this.hasChanged = true;
         break;
       }
       setOwn(copy, isCollection ? name : this.#copyText(name), this.copy(member, depth), true);

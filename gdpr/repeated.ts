@@ -6,11 +6,11 @@
  */
 
 import { DecryptError } from "../core/errors.ts";
-import { isA } from "../core/thrown.ts";
-import { ownMiddleware } from "../runtime/api/plugin.ts";
+import { isInstanceOf } from "../core/thrown.ts";
+import { markBuiltInMiddleware } from "../runtime/api/plugin.ts";
 import type { ReportHarm, Watcher } from "../runtime/api/repeated_plugins.ts";
 import type { Cipher } from "./cipher.ts";
-import { type MarkedValue, pathOf, valueOf } from "./marks.ts";
+import { type MarkedValue, pathOf, readField } from "./marks.ts";
 
 /** What one plugin protects, for comparison with the client's other `gdpr` plugins. */
 export interface GdprSetup {
@@ -34,9 +34,11 @@ export function watchRepeat(
     }
     return await next();
   };
-  const handle = ownMiddleware((ctx, next) =>
+  const handle = markBuiltInMiddleware((ctx, next) =>
     next().catch(async (error) => {
-      if (isA(error, DecryptError) && await isAlreadyDecrypted(ctx.urn, ctx.envelope.data)) {
+      if (
+        isInstanceOf(error, DecryptError) && await isAlreadyDecrypted(ctx.urn, ctx.envelope.data)
+      ) {
         report(`'${ctx.urn}' fails at its second decryption`);
       }
       throw error;
@@ -61,7 +63,7 @@ function createOverlapTest(
     const sharedValue = (await setup.findMarkedValues(urn, data)).find((value) =>
       otherPaths.has(pathOf(value))
     );
-    const ciphertext = sharedValue && valueOf(sharedValue);
+    const ciphertext = sharedValue && readField(sharedValue);
     if (typeof ciphertext !== "string") return false;
     if (!resultsByUrn.has(urn)) resultsByUrn.set(urn, canDecrypt(setup.cipher, ciphertext));
     return await resultsByUrn.get(urn)!;

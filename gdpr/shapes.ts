@@ -10,11 +10,11 @@
 
 import type { MarkGraph } from "../features/schema/marks.ts";
 import type { Subschema } from "../features/schema/subschemas.ts";
-import { keysOf, type MarkedValue, valueOf } from "./marks.ts";
+import { keysOf, type MarkedValue, readField } from "./marks.ts";
 
 /** Returns a field's JSON type. A falsy, `true` or empty value is not personal, and has none. */
-export function shapeOf(field: MarkedValue): string | undefined {
-  const value = valueOf(field);
+export function jsonTypeOf(field: MarkedValue): string | undefined {
+  const value = readField(field);
   if (!value || value === true) return undefined;
   if (typeof value !== "object") return typeof value === "string" ? "string" : "number";
   if (Object.keys(value).length === 0) return undefined;

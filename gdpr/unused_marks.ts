@@ -12,14 +12,14 @@ import { Once } from "../core/once.ts";
 import { orUndefined } from "../core/thrown.ts";
 import type { JsonSchema } from "../features/schema/json_schema.ts";
 import { isMarked } from "../features/schema/library_export.ts";
-import { definitionProvider, lostMarksOf } from "../features/schema/standard.ts";
+import { definitionProvider, getLostMarksWarning } from "../features/schema/standard.ts";
 import type { StandardSchema } from "../runtime/api/message.ts";
 import type { PublishContext, PublishOrigin } from "../runtime/api/plugin.ts";
 import { originOf } from "../runtime/api/other_releases.ts";
 import type { HandlerContext } from "../runtime/api/context.ts";
-import { type MarkedValue, markedValues, pathOf, valueOf } from "./marks.ts";
-import { Marks, type Place } from "./places.ts";
-import { isUndeclaredShape, shapeOf } from "./shapes.ts";
+import { type MarkedValue, markedValues, pathOf, readField } from "./marks.ts";
+import { Marks, type PayloadPosition } from "./places.ts";
+import { isUndeclaredShape, jsonTypeOf } from "./shapes.ts";
 
 /**
  * Identifies a `gdpr` plugin even if it was renamed. It is a global symbol, because the plugin can
@@ -37,9 +37,9 @@ export class UnusedMarks {
   readonly #warnOnce: Once = new Once();
   readonly #isMarkedBySchema: WeakMap<StandardSchema, boolean> = new WeakMap();
   /** The starting point for finding a definition's marked fields, or `undefined` if it has none. */
-  readonly #rootsByDefinition: WeakMap<object, Place | undefined> = new WeakMap();
+  readonly #rootsByDefinition: WeakMap<object, PayloadPosition | undefined> = new WeakMap();
   /** For each position in a schema, the pairs of JSON type and URN that have been checked. */
-  readonly #checkedShapes: WeakMap<Place, Set<string>> = new WeakMap();
+  readonly #checkedShapes: WeakMap<PayloadPosition, Set<string>> = new WeakMap();
 
   constructor(onWarning: (message: string) => void) {
     this.#onWarning = onWarning;
@@ -47,7 +47,7 @@ export class UnusedMarks {
 
   /** Warns if a definition's schema library dropped marks when it exported this JSON Schema. */
   warnIfExportLostMarks(urn: string, schema: JsonSchema): void {
-    const lossDescription = lostMarksOf(schema);
+    const lossDescription = getLostMarksWarning(schema);
     if (lossDescription === undefined || !this.#warnOnce.first(urn)) return;
     void this.#warn(`In the schema of '${urn}', ${lossDescription}. ${ROLLOUT_ADVICE}`);
   }
@@ -90,7 +90,7 @@ export class UnusedMarks {
    * such as a single object where the schema marks the items of an array.
    */
   warnIfShapeHidesMark(urn: string, field: MarkedValue, { graph }: Marks): void {
-    const shape = shapeOf(field);
+    const shape = jsonTypeOf(field);
     const checkedShapes = this.#checkedShapes.get(field.place) ?? new Set();
     if (shape === undefined || checkedShapes.has(`${shape} ${urn}`)) return;
     this.#checkedShapes.set(field.place, checkedShapes.add(`${shape} ${urn}`));
@@ -119,7 +119,7 @@ function hasSeveralGdprPlugins({ plugins }: PublishOrigin): boolean {
 }
 
 /** Returns the root place of a definition's schema, if it has marks and exports to JSON Schema. */
-function compileRootPlace(definition: PublishOrigin["definition"]): Place | undefined {
+function compileRootPlace(definition: PublishOrigin["definition"]): PayloadPosition | undefined {
   return orUndefined(() =>
     new Marks(definitionProvider([definition]).schemaFor(definition.urn) as JsonSchema).root
   );
@@ -130,7 +130,7 @@ function compileRootPlace(definition: PublishOrigin["definition"]): Place | unde
  * key id and a colon. Both letter cases must occur, which rules out a hex digest.
  */
 function looksEncrypted(field: MarkedValue): boolean {
-  const value = valueOf(field);
+  const value = readField(field);
   if (typeof value !== "string") return false;
   const text = value.slice(value.lastIndexOf(":") + 1);
   return text.length % 4 === 0 && /^(?=.*[a-z])(?=.*[A-Z])[A-Za-z0-9+/]{38,}={0,2}$/.test(text);

@@ -10,7 +10,7 @@
 
 import { isBlank } from "../core/blank.ts";
 import { BabelQueueError } from "../core/errors.ts";
-import { MAX_MESSAGE, MAX_NAME, shortened } from "../core/shorten.ts";
+import { MAX_MESSAGE_LENGTH, MAX_NAME_LENGTH, truncateText } from "../core/shorten.ts";
 import { asError, codeOf, orUndefined, typeNameOf } from "../core/thrown.ts";
 import { text } from "../internal/util/option_checks.ts";
 import type { Attributes, Span, SpanOptions } from "./api.ts";
@@ -99,7 +99,7 @@ interface ContractTable {
    * True if a publish keeps a `trace_id` that is not a UUID. A consumer then warns when it has to
    * hash such an id.
    */
-  readonly keepsTextIds: boolean;
+  readonly keepsCustomTraceIds: boolean;
 }
 
 const METRIC_ATTRIBUTES_1_8: AttributeSources = {
@@ -153,7 +153,7 @@ const TABLES_BY_VERSION: Readonly<Record<NonNullable<ShapeOptions["contract"]>, 
     hasDeadLetterReason: true,
     omitsBlank: false,
     prefersErrorCode: true,
-    keepsTextIds: false,
+    keepsCustomTraceIds: false,
   },
   "1.9": {
     schemaUrl: "https://opentelemetry.io/schemas/1.44.0",
@@ -181,7 +181,7 @@ const TABLES_BY_VERSION: Readonly<Record<NonNullable<ShapeOptions["contract"]>, 
     hasDeadLetterReason: false,
     omitsBlank: true,
     prefersErrorCode: false,
-    keepsTextIds: true,
+    keepsCustomTraceIds: true,
   },
 };
 
@@ -199,7 +199,7 @@ export class Conventions {
   /** @throws {BabelQueueError} `invalid_option` for an unknown contract or a non-string name. */
   constructor(options: ShapeOptions) {
     const { contract = "1.8", system, consumerGroup } = options;
-    oneOf("contract", contract, ...Object.keys(TABLES_BY_VERSION));
+    checkOneOf("contract", contract, ...Object.keys(TABLES_BY_VERSION));
     if (system) text("system", system);
     if (consumerGroup) text("consumerGroup", consumerGroup);
     this.table = TABLES_BY_VERSION[contract];
@@ -232,7 +232,7 @@ export class Conventions {
   addIds(span: Span, ids: Partial<Record<ValueSource, string>>): void {
     for (const name in this.table.send) {
       const id = ids[this.table.send[name]!];
-      if (id !== undefined) span.setAttribute(name, shortened(id, MAX_MESSAGE));
+      if (id !== undefined) span.setAttribute(name, truncateText(id, MAX_MESSAGE_LENGTH));
     }
   }
 
@@ -248,7 +248,7 @@ export class Conventions {
       ? codeOf(error)
       : orUndefined(() => errorObject.constructor.name);
     return typeof type === "string" && type !== ""
-      ? shortened(type, MAX_NAME)
+      ? truncateText(type, MAX_NAME_LENGTH)
       : typeNameOf(errorObject);
   }
 
@@ -276,7 +276,9 @@ export class Conventions {
     if (source === "group") return this.#options.consumerGroup || undefined;
     const value = facts[source];
     if (typeof value !== "string") return value;
-    return this.table.omitsBlank && isBlank(value) ? undefined : shortened(value, MAX_MESSAGE);
+    return this.table.omitsBlank && isBlank(value)
+      ? undefined
+      : truncateText(value, MAX_MESSAGE_LENGTH);
   }
 }
 
@@ -292,7 +294,7 @@ export function factsOfMeta(
 }
 
 /** Throws `invalid_option` unless `value` is one of the allowed values. */
-export function oneOf(option: string, value: string, ...allowed: readonly string[]): void {
+export function checkOneOf(option: string, value: string, ...allowed: readonly string[]): void {
   if (allowed.includes(value)) return;
   throw new BabelQueueError(
     "invalid_option",

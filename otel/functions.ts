@@ -11,11 +11,11 @@ import { EnvelopeCodec } from "../core/codec.ts";
 import { SCHEMA_VERSION } from "../core/contract.ts";
 import type { Envelope } from "../core/envelope.ts";
 import { checkedQueue } from "../core/make.ts";
-import { MAX_MESSAGE, MAX_NAME, shortened } from "../core/shorten.ts";
+import { MAX_MESSAGE_LENGTH, MAX_NAME_LENGTH, truncateText } from "../core/shorten.ts";
 import { asError, codeOf, messageOf, orUndefined, stackOf, typeNameOf } from "../core/thrown.ts";
 import { type Span, type Tracer, withoutSpan, withSpan } from "./api.ts";
-import { digitsOf, uuidOf } from "./ids.ts";
-import { injectTraceparent, isValid } from "./traceparent.ts";
+import { parseUuidDigits, uuidOf } from "./ids.ts";
+import { hasValidIds, injectTraceparent } from "./traceparent.ts";
 import { activeContext, within } from "../internal/util/trace_context.ts";
 import { chooseParentContext } from "./parent.ts";
 import { Conventions, factsOfMeta, type ShapeOptions } from "./conventions.ts";
@@ -100,7 +100,7 @@ export async function publish<R>(
   const span = tracer.startSpan(spanSpec.name, spanSpec.options, callerContext);
   return await runAndEndSpan(conventions, span, async () => {
     const spanContext = span.spanContext();
-    const keepsCallerTraceId = !isValid(spanContext) ||
+    const keepsCallerTraceId = !hasValidIds(spanContext) ||
       isCustomTraceId(conventions, options.traceId ?? "");
     const traceId = keepsCallerTraceId ? options.traceId : uuidOf(spanContext.traceId);
     if (options.headers) injectTraceparent(options.headers, spanContext);
@@ -122,7 +122,7 @@ export async function publish<R>(
  * id instead of replacing it with the span's trace id. Contract: C245.
  */
 export function isCustomTraceId({ table }: Conventions, traceId: string): boolean {
-  return table.keepsTextIds && !isBlank(traceId) && digitsOf(traceId) === undefined;
+  return table.keepsCustomTraceIds && !isBlank(traceId) && parseUuidDigits(traceId) === undefined;
 }
 
 /** Returns true for a `DeferError`, which postpones a message and is not a failure. */
@@ -146,9 +146,9 @@ function truncateError(error: Error): Error {
   const code = codeOf(error);
   const truncatedFields = {
     name: typeNameOf(error),
-    message: shortened(messageOf(error), MAX_MESSAGE),
-    stack: stackOf(error, MAX_MESSAGE),
-    code: typeof code === "string" ? shortened(code, MAX_NAME) : code,
+    message: truncateText(messageOf(error), MAX_MESSAGE_LENGTH),
+    stack: stackOf(error, MAX_MESSAGE_LENGTH),
+    code: typeof code === "string" ? truncateText(code, MAX_NAME_LENGTH) : code,
   };
   const isUnchanged = Object.entries(truncatedFields).every(([name, value]) =>
     orUndefined(() => Reflect.get(error, name)) === value

@@ -31,14 +31,14 @@ const ZERO_SPAN_ID = "0".repeat(16);
  */
 // An id of all zeros is invalid, so such a hash becomes 1. Contract: C241, C244.
 export async function traceIdOf(traceId: string): Promise<string> {
-  const digits = digitsOf(traceId);
+  const digits = parseUuidDigits(traceId);
   if (digits !== undefined) return digits;
   const hash = (await sha256Hex(traceId)).slice(0, 32);
   return hash === ZERO_TRACE_ID ? `${ZERO_TRACE_ID.slice(1)}1` : hash;
 }
 
 /** Returns the 32 hex digits of a UUID-like `trace_id`, or `undefined` if it has to be hashed. */
-export function digitsOf(traceId: string): string | undefined {
+export function parseUuidDigits(traceId: string): string | undefined {
   const digits = traceId.replaceAll("-", "").toLowerCase();
   return /^[0-9a-f]{32}$/.test(digits) && digits !== ZERO_TRACE_ID ? digits : undefined;
 }

@@ -8,12 +8,12 @@ import type { Clock } from "../core/clock.ts";
 import { codeOf } from "../core/thrown.ts";
 import type { HandlerContext } from "../runtime/api/context.ts";
 import type { BabelQueueEvent } from "../runtime/api/events.ts";
-import { forWorker } from "../runtime/delivery/outage.ts";
+import { toDependencyError } from "../runtime/delivery/outage.ts";
 import type { PublishContext } from "../runtime/api/plugin.ts";
 import type { Attributes, Counter, Meter } from "./api.ts";
 import { isDeferred } from "./functions.ts";
 import { createOutboxRecorder } from "./outbox_metrics.ts";
-import { Labels } from "./labels.ts";
+import { CardinalityLimiter } from "./labels.ts";
 import { type Conventions, factsOfMeta } from "./conventions.ts";
 
 /** The histogram buckets that OpenTelemetry's semantic conventions advise for durations. */
@@ -49,7 +49,7 @@ export interface Instruments {
   /** Calls `work`, and records the delivery, the message's age (lag) and the handler's duration. */
   measureHandler(ctx: HandlerContext, clock: Clock, work: () => Promise<void>): Promise<void>;
   /** Updates the metrics for a client event, if there are any for its type. */
-  count(event: BabelQueueEvent): void;
+  recordEvent(event: BabelQueueEvent): void;
 }
 
 /** Lists `[event type, counter name, description]`. A counter without a name is not created. */
@@ -111,17 +111,24 @@ export function createInstruments(meter: Meter, conventions: Conventions): Instr
     ) => [type, counterIfNamed(name, description)]),
   );
   const [publishedUrns, handledUrns] = [
-    new Labels(MAX_DISTINCT_NAMES),
-    new Labels(MAX_DISTINCT_NAMES),
+    new CardinalityLimiter(MAX_DISTINCT_NAMES),
+    new CardinalityLimiter(MAX_DISTINCT_NAMES),
   ];
-  const [publishQueues, errorTypes] = [new Labels(MAX_DISTINCT_NAMES), new Labels(MAX_ERROR_TYPES)];
-  const metaQueues = new Labels(MAX_DISTINCT_NAMES);
-  const errorTypeLabel = (error: unknown): string => errorTypes.add(conventions.errorType(error));
+  const [publishQueues, errorTypes] = [
+    new CardinalityLimiter(MAX_DISTINCT_NAMES),
+    new CardinalityLimiter(MAX_ERROR_TYPES),
+  ];
+  const metaQueues = new CardinalityLimiter(MAX_DISTINCT_NAMES);
+  const errorTypeLabel = (error: unknown): string =>
+    errorTypes.register(conventions.errorType(error));
   // Created at the first outbox event, because most clients have no outbox.
   let recordOutboxEvent: ((event: BabelQueueEvent) => void) | undefined;
   return {
     async measurePublish(message, send) {
-      const [urn, queue] = [publishedUrns.add(message.urn), publishQueues.add(message.queue)];
+      const [urn, queue] = [
+        publishedUrns.register(message.urn),
+        publishQueues.register(message.queue),
+      ];
       const attributes = conventions.labels("send", { urn, queue, destination: queue });
       try {
         const id = await send();
@@ -136,9 +143,9 @@ export function createInstruments(meter: Meter, conventions: Conventions): Instr
       const { queue } = ctx;
       // Any producer can put anything in `meta.queue`, so limit its cardinality too.
       const metaQueue = factsOfMeta(ctx.envelope.meta).destination;
-      const destination = metaQueue === queue ? queue : metaQueues.add(metaQueue);
+      const destination = metaQueue === queue ? queue : metaQueues.register(metaQueue);
       const attributes = conventions.labels("process", {
-        urn: handledUrns.add(ctx.urn),
+        urn: handledUrns.register(ctx.urn),
         queue,
         destination,
       });
@@ -153,7 +160,7 @@ export function createInstruments(meter: Meter, conventions: Conventions): Instr
       try {
         await work();
       } catch (error) {
-        willRepeatAttempt = isDeferred(error) || codeOf(forWorker(error)) === "dependency";
+        willRepeatAttempt = isDeferred(error) || codeOf(toDependencyError(error)) === "dependency";
         if (!isDeferred(error)) errorAttributes = { "error.type": errorTypeLabel(error) };
         throw error;
       } finally {
@@ -169,18 +176,18 @@ export function createInstruments(meter: Meter, conventions: Conventions): Instr
         });
       }
     },
-    count(event) {
+    recordEvent(event) {
       // Only outbox events have a `table`.
       if ("table" in event) {
         (recordOutboxEvent ??= createOutboxRecorder(meter, conventions.system))(event);
       }
       // Only a URN that has a handler can fail, so failed URNs are few enough to register. Other
       // events may name any URN that a producer chose, and must not create a time series for it.
-      if (event.type === "failed") handledUrns.add(event.urn);
+      if (event.type === "failed") handledUrns.register(event.urn);
       const counter = countersByEvent.get(event.type);
       if (counter === undefined || !("urn" in event)) return;
       const { type, queue } = event;
-      const facts = { urn: handledUrns.of(event.urn), queue, destination: queue };
+      const facts = { urn: handledUrns.labelFor(event.urn), queue, destination: queue };
       const attributes = conventions.labels(table.settle, facts);
       if ("reason" in event && (type !== "deadLettered" || table.hasDeadLetterReason)) {
         attributes["messaging.babelqueue.reason"] = event.reason;

@@ -20,7 +20,7 @@ import { SCHEMA_VERSION } from "../core/contract.ts";
 import { type HandlerContext, MessageContext } from "../runtime/api/context.ts";
 import type { ClientInternals } from "../runtime/api/internals.ts";
 import {
-  ownMiddleware,
+  markBuiltInMiddleware,
   type Plugin,
   type PublishChange,
   type PublishContext,
@@ -37,12 +37,18 @@ import {
   withSpan,
 } from "./api.ts";
 import { isCustomTraceId, runAndEndSpan } from "./functions.ts";
-import { digitsOf, traceIdOf, uuidOf } from "./ids.ts";
+import { parseUuidDigits, traceIdOf, uuidOf } from "./ids.ts";
 import { createInstruments, type Instruments } from "./metrics.ts";
-import { Conventions, factsOfMeta, oneOf, type ShapeOptions } from "./conventions.ts";
-import { ProcessSpans, withSubscriptionSpans } from "./subscription.ts";
-import { injectTraceparent, isValid, producerSpanOf } from "./traceparent.ts";
-import { activeContext, extract, inject, ROOT, within } from "../internal/util/trace_context.ts";
+import { checkOneOf, Conventions, factsOfMeta, type ShapeOptions } from "./conventions.ts";
+import { HandlerSpans, withSubscriptionSpans } from "./subscription.ts";
+import { hasValidIds, injectTraceparent, producerSpanOf } from "./traceparent.ts";
+import {
+  activeContext,
+  extract,
+  inject,
+  ROOT_CONTEXT,
+  within,
+} from "../internal/util/trace_context.ts";
 import { chooseParentContext, standInProducerSpanOf } from "./parent.ts";
 import { type OtelSetup, watchRepeat } from "./repeated.ts";
 import { firstOf } from "../internal/util/time_outs.ts";
@@ -116,14 +122,14 @@ const KNOWN_OPTIONS: readonly string[] = [
 // Implements the contract's rules for OpenTelemetry. Contract: C237–C253.
 export function otel(options: OtelOptions = {}): Plugin {
   const { relation = "parent", detail = "messages" } = options;
-  oneOf("relation", relation, "parent", "link");
-  oneOf("detail", detail, "messages", "all");
+  checkOneOf("relation", relation, "parent", "link");
+  checkOneOf("detail", detail, "messages", "all");
   const conventions = new Conventions(options);
   const { schemaUrl } = conventions.table;
   const hasExplicitTracerOrMeter = options.tracer !== undefined || options.meter !== undefined;
   const currentTracer = (): Tracer | undefined => options.tracer ?? registeredTracer(schemaUrl);
   // Remembers each handler's span, as the parent of the span that settles its message.
-  const handlerSpans = detail === "all" ? new ProcessSpans() : undefined;
+  const handlerSpans = detail === "all" ? new HandlerSpans() : undefined;
   let instruments: Instruments | undefined;
   /** Creates the instruments lazily, because a provider may be registered after the plugin. */
   const currentInstruments = (): Instruments | undefined => {
@@ -180,8 +186,8 @@ export function otel(options: OtelOptions = {}): Plugin {
       const metrics = currentInstruments();
       return metrics === undefined ? await send() : await metrics.measurePublish(message, send);
     },
-    // `ownMiddleware` tells the worker that this is the library's code, and not the user's.
-    handle: ownMiddleware(async (ctx, next) => {
+    // `markBuiltInMiddleware` tells the worker that this is the library's code, and not the user's.
+    handle: markBuiltInMiddleware(async (ctx, next) => {
       const tracer = currentTracer();
       const metrics = currentInstruments();
       if (tracer !== undefined) warnIfHashed(ctx);
@@ -210,7 +216,7 @@ export function otel(options: OtelOptions = {}): Plugin {
       subscription: (subscription, queue) =>
         withSubscriptionSpans(conventions, subscription, queue, handlerSpans, currentTracer),
     }),
-    event: (event) => currentInstruments()?.count(event),
+    event: (event) => currentInstruments()?.recordEvent(event),
   };
 }
 
@@ -231,7 +237,7 @@ async function publishInSpan(
   const span = tracer.startSpan(name, options, callerContext);
   const spanContext = span.spanContext();
   // A no-op tracer returns a span without valid ids, so there is no trace to propagate.
-  if (!isValid(spanContext)) {
+  if (!hasValidIds(spanContext)) {
     span.end();
     return await next();
   }
@@ -241,10 +247,10 @@ async function publishInSpan(
   inject(publishContext, headers);
   injectTraceparent(headers, spanContext);
   // A consumer that gets no headers finds the trace by `trace_id`, so set it to the span's trace.
-  // Keep a custom id, or an id that already maps to this trace. Trying `digitsOf` first avoids
+  // Keep a custom id, or an id that already maps to this trace. Trying `parseUuidDigits` first avoids
   // an `await` for a UUID, which needs no hashing.
   const keepsTraceId = isCustomTraceId(conventions, traceId) ||
-    (digitsOf(traceId) ?? await traceIdOf(traceId)) === spanContext.traceId;
+    (parseUuidDigits(traceId) ?? await traceIdOf(traceId)) === spanContext.traceId;
   const traceIdChange = keepsTraceId ? {} : { traceId: uuidOf(spanContext.traceId) };
   conventions.addIds(span, traceIdChange);
   // `message` is passed so that the span is discarded if the publish proves needless (`unsent`), as
@@ -267,14 +273,14 @@ async function handleInSpan(
   relation: "parent" | "link",
   ctx: HandlerContext,
   next: () => Promise<void>,
-  handlerSpans: ProcessSpans | undefined,
+  handlerSpans: HandlerSpans | undefined,
 ): Promise<void> {
   const { headers, urn, queue, messageId: id, envelope: { meta, attempts } } = ctx;
   // If the message had no `trace_id`, the worker has generated one, which identifies no producer.
   const traceId = ctx.traceIdIsNew ? "" : ctx.traceId;
   // Start from the empty context, because the active one belongs to the code that started the
   // worker. `extract` adds what the user's propagators read from the headers, such as baggage.
-  const base = withoutSpan(extract(ROOT, headers));
+  const base = withoutSpan(extract(ROOT_CONTEXT, headers));
   const { destination, version } = factsOfMeta(meta);
   const facts = {
     destination,
@@ -299,6 +305,6 @@ async function handleInSpan(
     if (producerSpan !== null) options.links = [{ context: producerSpan }];
   }
   const span = tracer.startSpan(name, options, parentContext);
-  handlerSpans?.started(ctx, span);
+  handlerSpans?.record(ctx, span);
   await runAndEndSpan(conventions, span, () => within(withSpan(parentContext, span), next));
 }

@@ -6,7 +6,7 @@
  * @module
  */
 
-import { ownMiddleware } from "../runtime/api/plugin.ts";
+import { markBuiltInMiddleware } from "../runtime/api/plugin.ts";
 import type { ReportHarm, Watcher } from "../runtime/api/repeated_plugins.ts";
 
 /** What one plugin records and where, for comparison with the client's other `otel` plugins. */
@@ -35,6 +35,6 @@ export function watchRepeat(
   };
   return {
     publish: (_message, next) => checkAndContinue(next),
-    handle: ownMiddleware((_ctx, next) => checkAndContinue(next)),
+    handle: markBuiltInMiddleware((_ctx, next) => checkAndContinue(next)),
   };
 }

@@ -19,24 +19,24 @@ import {
   withRemoteSpan,
 } from "./api.ts";
 import { parseTraceparent } from "./traceparent.ts";
-import { ROOT } from "../internal/util/trace_context.ts";
+import { ROOT_CONTEXT } from "../internal/util/trace_context.ts";
 import { recordFailure } from "./functions.ts";
 import type { Conventions } from "./conventions.ts";
 
 const CLIENT_SPAN_KIND = 2;
 
 /** Remembers each delivery's handler span, which becomes the parent of its settlement span. */
-export class ProcessSpans {
+export class HandlerSpans {
   readonly #spans: WeakMap<Delivery, SpanContext> = new WeakMap();
 
   /** Remembers `span` as the handler span of the delivery that `ctx` belongs to. */
-  started(ctx: HandlerContext, span: Span): void {
+  record(ctx: HandlerContext, span: Span): void {
     const delivery = deliveryOf(ctx);
     if (delivery !== undefined) this.#spans.set(delivery, span.spanContext());
   }
 
   /** Returns the handler's span or, if no handler ran, the span in the `traceparent` header. */
-  of(delivery: Delivery): SpanContext | null {
+  parentFor(delivery: Delivery): SpanContext | null {
     return this.#spans.get(delivery) ?? parseTraceparent(delivery.headers[HEADER_TRACEPARENT]);
   }
 }
@@ -50,7 +50,7 @@ export function withSubscriptionSpans(
   conventions: Conventions,
   subscription: Subscription,
   queue: string,
-  handlerSpans: ProcessSpans,
+  handlerSpans: HandlerSpans,
   currentTracer: () => Tracer | undefined,
 ): Subscription {
   const { extend } = subscription;
@@ -78,8 +78,10 @@ export function withSubscriptionSpans(
       const settleSpans = batch.map(({ delivery, settlement }) => {
         const attributes = commonAttributes(conventions, "settle", queue);
         attributes["messaging.babelqueue.settlement"] = settlement.kind;
-        const parentSpan = handlerSpans.of(delivery);
-        const context = parentSpan === null ? ROOT : withRemoteSpan(ROOT, parentSpan);
+        const parentSpan = handlerSpans.parentFor(delivery);
+        const context = parentSpan === null
+          ? ROOT_CONTEXT
+          : withRemoteSpan(ROOT_CONTEXT, parentSpan);
         return tracer.startSpan(`settle ${queue}`, { kind: CLIENT_SPAN_KIND, attributes }, context);
       });
       let results: readonly Promise<SettleResult>[];
@@ -121,7 +123,7 @@ function recordReceiveSpan(
     return context === null ? [] : [{ context }];
   });
   const options = { kind: CLIENT_SPAN_KIND, attributes, links, startTime };
-  endSpan(conventions, tracer.startSpan(`receive ${queue}`, options, ROOT), error);
+  endSpan(conventions, tracer.startSpan(`receive ${queue}`, options, ROOT_CONTEXT), error);
 }
 
 function commonAttributes({ system }: Conventions, operation: string, queue: string): Attributes {

@@ -41,11 +41,11 @@ export function parseTraceparent(text: string | null | undefined): SpanContext |
     return null;
   }
   const context = { traceId, spanId, traceFlags: parseInt(flags, 16), isRemote: true };
-  return isValid(context) ? context : null;
+  return hasValidIds(context) ? context : null;
 }
 
 /** Returns true if both ids are lowercase hexadecimal of the right length, and not all zeros. */
-export function isValid({ traceId, spanId }: SpanContext): boolean {
+export function hasValidIds({ traceId, spanId }: SpanContext): boolean {
   return /^[0-9a-f]{32}$/.test(traceId) && /[1-9a-f]/.test(traceId) &&
     /^[0-9a-f]{16}$/.test(spanId) && /[1-9a-f]/.test(spanId);
 }
@@ -59,7 +59,7 @@ export function isValid({ traceId, spanId }: SpanContext): boolean {
  */
 // The version is always `00`, and an empty `tracestate` is omitted. Contract: C246.
 export function injectTraceparent(headers: Record<string, string>, context: SpanContext): void {
-  if (!isValid(context)) return;
+  if (!hasValidIds(context)) return;
   const flags = (context.traceFlags & 0xff).toString(16).padStart(2, "0");
   headers[HEADER_TRACEPARENT] = `00-${context.traceId}-${context.spanId}-${flags}`;
   const traceState = parseTracestate(context.traceState?.serialize() || headers[HEADER_TRACESTATE]);

@@ -17,10 +17,10 @@ import type { ClientInternals } from "../runtime/api/internals.ts";
 import type { ResolvedRelayOptions } from "./relay_options.ts";
 import type { RelayStop } from "./relay_stop.ts";
 import {
+  classifyFailure,
   describeFailure,
   type FailureKind,
-  failureKind,
-  messageOfRow,
+  rowToMessage,
   whyUnpublishable,
 } from "./rows.ts";
 import type { OutboxClaim, OutboxFailure, OutboxRecord } from "./store.ts";
@@ -29,7 +29,7 @@ import type { SharedTimer } from "./shared_timer.ts";
 /** The rows that a relay has _claimed_: leased, so that no other relay gets them for `leaseMs`. */
 export interface Batch extends OutboxClaim {
   /** When the claim was requested, by `Clock.elapsed`. The lease is counted from this time. */
-  readonly sinceMs: number;
+  readonly claimedAtMs: number;
 }
 
 /** The results of a batch so far. The relay removes each row from its list when it marks it. */
@@ -44,7 +44,7 @@ export interface Outcome {
    * Ids of the rows to release unchanged, without counting an attempt. They were never sent, were
    * sent during an outage, or failed together with other rows and were not resent alone.
    */
-  readonly untried: string[];
+  readonly toRelease: string[];
   /** Set if a publish failed because of a broker outage, or was uncertain and blamed on no row. */
   outage?: Error;
   /** Set if `markFinishedRows` rejected while the batch was still in flight. */
@@ -103,20 +103,20 @@ export class BatchPublisher {
    * @returns The results that the caller still has to mark.
    */
   async publish(
-    { token, records, sinceMs }: Batch,
+    { token, records, claimedAtMs: sinceMs }: Batch,
     markFinishedRows: (outcome: Outcome) => Promise<void>,
     stop?: RelayStop,
   ): Promise<Outcome> {
-    const outcome: Outcome = { token, published: [], failed: [], untried: [] };
+    const outcome: Outcome = { token, published: [], failed: [], toRelease: [] };
     const publishableRows = records.filter((record) => this.#validateOrPark(record, outcome));
     const { leaseMs, timeoutMs } = this.#options;
     // Do not send if the lease could expire before the broker answers.
     const maySend = (): boolean =>
       !stop?.stopping.aborted && this.#client.clock.elapsed() < sinceMs + leaseMs - timeoutMs;
     if (publishableRows.length === 0 || !maySend()) {
-      return { ...outcome, untried: publishableRows.map(({ id }) => id) };
+      return { ...outcome, toRelease: publishableRows.map(({ id }) => id) };
     }
-    const send: SendRows = (rows) => this.#sendToQueue(rows, outcome, stop?.leavesBroker);
+    const send: SendRows = (rows) => this.#sendToQueue(rows, outcome, stop?.abandonBroker);
     const allSent = this.#sendAll(publishableRows, outcome, send, maySend);
     try {
       while (!await this.#timer.settledWithin(allSent, MARK_INTERVAL_MS)) {
@@ -205,7 +205,7 @@ export class BatchPublisher {
     // No fault was proven for the remaining rows, so they are not charged an attempt.
     for (const failure of [...uncertainResends, ...suspects]) {
       if (failure.kind === "outage") this.#recordFailure(failure, outcome);
-      else outcome.untried.push(failure.record.id);
+      else outcome.toRelease.push(failure.record.id);
     }
   }
 
@@ -217,7 +217,7 @@ export class BatchPublisher {
   ): Promise<UnconfirmedRow[]> {
     const { timeoutMs } = this.#options;
     const options = { timeoutMs, ...(signal && { signal }) };
-    const results = await this.#client.sendEncoded(rows.map(messageOfRow), options).catch(asError);
+    const results = await this.#client.sendEncoded(rows.map(rowToMessage), options).catch(asError);
     // A closed client rejects the whole call. Treat that as an outage, so that the rows are
     // released and need not wait for their lease to expire.
     if (results instanceof Error) {
@@ -236,7 +236,7 @@ export class BatchPublisher {
       const { error } = result;
       const uncertain = result.status === "uncertain";
       // If the relay cancelled the publish in order to stop, the broker has not refused the row.
-      const kind = uncertain || signal?.aborted ? "outage" : failureKind(error, isConnected);
+      const kind = uncertain || signal?.aborted ? "outage" : classifyFailure(error, isConnected);
       failures.push({ record, error, uncertain, kind });
     });
     const [table, count] = [this.#table, rows.length - failures.length];
@@ -284,7 +284,7 @@ export class BatchPublisher {
     const counted = kind !== "outage";
     if (!counted && !uncertain) {
       outcome.outage = error;
-      outcome.untried.push(record.id);
+      outcome.toRelease.push(record.id);
       return;
     }
     // An uncertain publish also makes the relay back off, but a definite outage's error wins.

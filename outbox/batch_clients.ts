@@ -7,7 +7,7 @@
  */
 
 import type { SqlDialect, SqlRow, SqlRunner, SqlValue } from "../internal/sql/mod.ts";
-import { numbered } from "../internal/sql/placeholders.ts";
+import { numberPlaceholders } from "../internal/sql/placeholders.ts";
 
 interface D1Client {
   prepare(sql: string): {
@@ -46,7 +46,11 @@ const RUN_STATEMENT_BY_CLIENT: Readonly<Record<BatchClientName, RunStatement>> =
   },
   async Neon(client, sql, values) {
     const options = { fullResults: true, arrayMode: false } as const;
-    const { rows, rowCount } = await (client as NeonClient).query(numbered(sql), values, options);
+    const { rows, rowCount } = await (client as NeonClient).query(
+      numberPlaceholders(sql),
+      values,
+      options,
+    );
     return { rows, changed: rowCount ?? 0 };
   },
   async libSQL(client, sql, args) {

@@ -7,7 +7,7 @@
 
 import { BabelQueueError } from "../core/errors.ts";
 import type { SqlRow, SqlRunner } from "../internal/sql/mod.ts";
-import { storedName, storeRows } from "../internal/sql/names.ts";
+import { queryStoreRows, storedName } from "../internal/sql/names.ts";
 
 /** Identifies a table. An undefined `schema` means the connection's current schema. */
 export interface TableLocation {
@@ -22,7 +22,7 @@ export interface TableLocation {
  * @throws {BabelQueueError} `invalid_option`.
  */
 export async function checkRowFormat(db: SqlRunner): Promise<void> {
-  const [row] = await storeRows(db, "SELECT 1 AS message_key");
+  const [row] = await queryStoreRows(db, "SELECT 1 AS message_key");
   if (Number(row?.["message_key"]) === 1) return;
   throw new BabelQueueError(
     "invalid_option",
@@ -82,7 +82,7 @@ function queryCatalogue(
   { schema, table }: TableLocation,
 ): Promise<readonly SqlRow[]> {
   const storedNames = [schema, table].map((name) => name ? storedName(db.dialect, name) : null);
-  return storeRows(db, sql, storedNames);
+  return queryStoreRows(db, sql, storedNames);
 }
 
 function lowerCaseNames(rows: readonly SqlRow[]): Set<string> {

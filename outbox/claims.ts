@@ -14,7 +14,7 @@
  */
 
 import type { SqlRow, SqlRunner } from "../internal/sql/mod.ts";
-import { storeRows } from "../internal/sql/names.ts";
+import { queryStoreRows } from "../internal/sql/names.ts";
 import { MAX_BATCH_BYTES } from "./batch_bytes.ts";
 import { checkRowFormat, indexNames, mysqlIndexes } from "./catalogue.ts";
 import { compareIds, toRecord } from "./columns.ts";
@@ -26,11 +26,11 @@ import {
   DIALECTS,
   firstRows,
   idList,
-  ms,
   recordColumns,
+  wholeMs,
 } from "./statements.ts";
 import type { OutboxRecord } from "./store.ts";
-import type { ClaimedRow, SweepSteps, Window } from "./sweep.ts";
+import type { ClaimedRow, ClaimQueries, Window } from "./sweep.ts";
 
 /** On MySQL, two relays can select the same candidates. The loser then tries again. */
 const MAX_CLAIM_TRIES = 3;
@@ -48,7 +48,7 @@ export interface ClaimRequest {
    * PostgreSQL only: SQL that marks earlier rows as published. To save a round trip, it runs inside
    * the first claim statement, as the common table expression `marked_rows`.
    */
-  readonly marking: string | undefined;
+  readonly markSql: string | undefined;
 }
 
 /**
@@ -91,14 +91,14 @@ export class Claims {
   }
 
   /** Returns the queries that `Sweep` calls, possibly several times, to carry out one claim. */
-  steps(request: ClaimRequest): SweepSteps<ClaimedRecord> {
-    let { marking: markSql } = request;
+  queriesFor(request: ClaimRequest): ClaimQueries<ClaimedRecord> {
+    let { markSql } = request;
     return {
       claim: async (window, ids, withNextId) => {
         const rows = await this.#prepareAndRun(() =>
           this.#db.dialect === "mysql"
             ? this.#claimByToken(request, window, ids, withNextId)
-            : this.#claimInOneStatement({ ...request, marking: markSql }, window, ids, withNextId)
+            : this.#claimInOneStatement({ ...request, markSql }, window, ids, withNextId)
         );
         markSql = undefined;
         this.#wasLastClaimFull = rows.length === request.limit;
@@ -147,7 +147,7 @@ export class Claims {
     window: Window,
     margin: number,
   ): Promise<{ id: string; rows: number } | undefined> {
-    const [row] = await storeRows(
+    const [row] = await queryStoreRows(
       this.#db,
       `SELECT ${this.#dialect.id} AS last_id, count(*) OVER () AS rows_there ` +
         `FROM ${this.#windowSql("id", window, "")} ORDER BY id DESC LIMIT 1 OFFSET ${margin}`,
@@ -162,7 +162,7 @@ export class Claims {
     ids: readonly string[],
     withNextId: boolean,
   ): Promise<readonly SqlRow[]> {
-    const { marking: markSql, limit } = request;
+    const { markSql, limit } = request;
     // A statement does not see its own changes, so exclude the rows that it marks as published.
     const excludeMarkedSql = markSql === undefined
       ? ""
@@ -171,7 +171,7 @@ export class Claims {
     // On SQLite, an UPDATE takes the write lock even if it matches no row, which can fail the
     // writes of other connections. So check with a read first, unless rows are likely.
     if (this.#db.dialect === "sqlite" && !this.#wasLastClaimFull) {
-      const probeRows = await storeRows(this.#db, this.#candidatesSql(window, ids, 1, ""));
+      const probeRows = await queryStoreRows(this.#db, this.#candidatesSql(window, ids, 1, ""));
       if (probeRows.length === 0) return [];
     }
     // With ARRAY, PostgreSQL selects the candidates once. A join could rerun the subquery and get
@@ -179,7 +179,7 @@ export class Claims {
     const inCandidates = this.#db.dialect === "postgres"
       ? `= ANY(ARRAY(${withinByteLimit(`${candidatesSql} FOR UPDATE OF o SKIP LOCKED`)}))`
       : `IN (${withinByteLimit(candidatesSql)})`;
-    return await storeRows(
+    return await queryStoreRows(
       this.#db,
       (markSql === undefined ? "" : `WITH marked_rows AS (${markSql} RETURNING id) `) +
         `${this.#leaseSql(request)} WHERE status = 'pending' AND id ${inCandidates} ` +
@@ -198,17 +198,17 @@ export class Claims {
     ids: readonly string[],
     withNextId: boolean,
   ): Promise<readonly SqlRow[]> {
-    const { among, text } = this.#dialect;
+    const { idIn: among, literal: text } = this.#dialect;
     for (let tries = 1;; tries++) {
       const candidatesSql = this.#candidatesSql(window, ids, request.limit, "");
-      const candidateRows = await storeRows(this.#db, withinByteLimit(candidatesSql));
+      const candidateRows = await queryStoreRows(this.#db, withinByteLimit(candidatesSql));
       if (candidateRows.length === 0) return [];
       const isCandidateSql = among(candidateRows.map((row) => String(row["id"])));
       const leasedCount = await this.#db.execute(
         `${this.#leaseSql(request)} WHERE ${isCandidateSql} AND ${this.#isDueSql}`,
       );
       if (leasedCount === 0 && tries < MAX_CLAIM_TRIES) continue;
-      return await storeRows(
+      return await queryStoreRows(
         this.#db,
         `SELECT ${this.#selectList(withNextId)} FROM ${this.#table.quoted} FORCE INDEX (PRIMARY) ` +
           `WHERE ${isCandidateSql} AND claimed_by = ${text(request.token)}`,
@@ -217,9 +217,9 @@ export class Claims {
   }
 
   #leaseSql({ token, leaseMs }: ClaimRequest): string {
-    const { now, text } = this.#dialect;
+    const { now, literal: text } = this.#dialect;
     return `${changePrefixes(this.#db.dialect, this.#tableForIdLookup()).update} ` +
-      `SET claimed_by = ${text(token)}, claimed_until = ${now} + ${ms(leaseMs)}`;
+      `SET claimed_by = ${text(token)}, claimed_until = ${now} + ${wholeMs(leaseMs)}`;
   }
 
   /** Returns the select list for a claimed row. `next_id` is the next pending row of its key. */

@@ -45,7 +45,7 @@ interface DriverShape {
  * @throws {BabelQueueError} `invalid_option` if `client` does not belong to this kind of database,
  *   or is a client of D1, Neon or libSQL.
  */
-export function runnerOf(dialect: SqlDialect, client: unknown): SqlRunner {
+export function toRunner(dialect: SqlDialect, client: unknown): SqlRunner {
   const shape = toDriverShape(client);
   const isFunction = (member: unknown): boolean => typeof member === "function";
   if (shape.dialect === dialect && isFunction(shape.query) && isFunction(shape.execute)) {
@@ -99,7 +99,7 @@ interface PgListener extends PgConnection {
 }
 
 /** Returns the `Listen` function for a PostgreSQL client, or undefined if it cannot listen. */
-export function listenerOf(client: unknown): Listen | undefined {
+export function createListener(client: unknown): Listen | undefined {
   const { unsafe, listen, connect, totalCount, options } = toDriverShape(client);
   if (typeof unsafe === "function" && typeof listen === "function") {
     return (channel, wake, signal) =>

@@ -78,7 +78,7 @@ export function toRecord(row: SqlRow): OutboxRecord {
 }
 
 /** Truncates an error message to fit its column, and replaces NUL, which PostgreSQL rejects. */
-export function errorText(error: string): string {
+export function toErrorColumn(error: string): string {
   return error.slice(0, MAX_ERROR_LENGTH).replaceAll("\0", " ");
 }
 

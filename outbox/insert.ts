@@ -6,24 +6,24 @@
  */
 
 import type { SqlDialect } from "../internal/sql/mod.ts";
-import { numbered, splitAtPlaceholders } from "../internal/sql/placeholders.ts";
+import { numberPlaceholders, splitAtPlaceholders } from "../internal/sql/placeholders.ts";
 import { toColumns } from "./columns.ts";
 import { DIALECTS } from "./statements.ts";
 import type { OutboxDetails, OutboxStatement } from "./store.ts";
 
-/** The columns that the INSERT sets, in the order of the expressions from `newRow`. */
+/** The columns that the INSERT sets, in the order of the expressions from `buildRowValues`. */
 export const WRITTEN_COLUMNS =
   "queue, body, status, attempts, created_at, message_key, key_type, headers, deliver_at";
 
 /** Returns a SQL expression for each of `WRITTEN_COLUMNS`, and the values of the placeholders. */
-export function newRow(
+export function buildRowValues(
   dialect: SqlDialect,
   encodedEnvelope: string,
   queue: string,
   details: OutboxDetails,
 ): { expressions: string; values: OutboxStatement["params"] } {
   const { key, keyType, headers, delayMs } = toColumns(queue, details);
-  const { now, stamp } = DIALECTS[dialect];
+  const { now, timestampNow: stamp } = DIALECTS[dialect];
   const deliverAt = delayMs === null ? "NULL" : `${now} + ?`;
   return {
     expressions: `?, ?, 'pending', 0, ${stamp}, ?, ?, ?, ${deliverAt}`,
@@ -43,13 +43,13 @@ export function withNotify(insert: string, channel: string): string {
 }
 
 /** Converts SQL with `?` placeholders to the database's own syntax, and to template tag strings. */
-export function statementTexts(
+export function formatStatement(
   dialect: SqlDialect,
   sql: string,
 ): Pick<OutboxStatement, "sql" | "strings"> {
   const parts = splitAtPlaceholders(sql);
   return {
-    sql: dialect === "postgres" ? numbered(sql) : sql,
+    sql: dialect === "postgres" ? numberPlaceholders(sql) : sql,
     strings: Object.assign([...parts], { raw: parts }),
   };
 }

@@ -21,7 +21,7 @@
  * @module
  */
 
-import { turn } from "../core/clock.ts";
+import { nextEventLoopTurn } from "../core/clock.ts";
 import { BabelQueueError } from "../core/errors.ts";
 import { asError, messageOf } from "../core/thrown.ts";
 import type { BabelQueue } from "../runtime/babel_queue.ts";
@@ -38,7 +38,7 @@ import {
   type ResolvedRelayOptions,
   resolveRelayOptions,
 } from "./relay_options.ts";
-import { type RelayStop, relayStop } from "./relay_stop.ts";
+import { createRelayStop, type RelayStop } from "./relay_stop.ts";
 import { refusesAll } from "./rows.ts";
 import type { LeasingOutboxStore, OutboxStore } from "./store.ts";
 import { SharedTimer } from "./shared_timer.ts";
@@ -173,7 +173,7 @@ export class OutboxRelay {
     if (this.#stopSignals !== undefined) {
       throw new BabelQueueError("invalid_option", "Cannot run the relay: it is already running");
     }
-    const stop = relayStop(this.#client, signals);
+    const stop = createRelayStop(this.#client, signals);
     this.#stopSignals = stop;
     this.#unhealthyReason = "the database has not answered yet";
     const waker = new Waker(this.#client.clock);
@@ -304,7 +304,9 @@ export class OutboxRelay {
 
   /** Deletes published rows whose retention has expired, one chunk per step. */
   async #purge(shouldContinue: (steps: number) => boolean): Promise<void> {
-    for (let steps = 0; shouldContinue(steps) && await this.#store.purge?.(); steps++) await turn();
+    for (let steps = 0; shouldContinue(steps) && await this.#store.purge?.(); steps++) {
+      await nextEventLoopTurn();
+    }
   }
 
   /** The loop of `run`. It backs off after a failure, and throws only if the failure is fatal. */
@@ -325,7 +327,7 @@ export class OutboxRelay {
         const sleepUnlessWoken = waker.arm();
         const batch = await (prefetchedClaim ?? this.#claim(store, batchSize, true));
         const isStoreStillSearching = batch.more;
-        if (isStoreStillSearching) await turn();
+        if (isStoreStillSearching) await nextEventLoopTurn();
         else if (batch.records.length === 0) {
           // A prefetched claim ran while the previous batch still blocked the later rows of its
           // keys. Those may be due now, so sleep only after a fresh claim has found nothing.
@@ -342,7 +344,7 @@ export class OutboxRelay {
             // Yield the event loop so that the claim query is sent, and runs while the relay
             // publishes. Without this, the relay reaches only 60% of the throughput of a
             // hand-written loop (`relay / bare loop` in `bench/outbox/`).
-            await turn().then(turn);
+            await nextEventLoopTurn().then(nextEventLoopTurn);
           }
           const outcome = await this.#batchPublisher.publish(batch, this.#markFinishedRows, stop);
           failure = outcome.outage ?? outcome.markError;
@@ -398,7 +400,7 @@ export class OutboxRelay {
 
   /** Claims until the store has finished searching, so an empty batch means that no row is due. */
   async #claimUntilSearchEnds(limit: number): Promise<Batch> {
-    for (;; await turn()) {
+    for (;; await nextEventLoopTurn()) {
       const batch = await this.#claim(this.#store, limit, false);
       if (!batch.more) return batch;
     }
@@ -432,14 +434,14 @@ export class OutboxRelay {
     try {
       if (publishedIds.length > 0 && store.markAndClaim !== undefined) {
         const claim = await store.markAndClaim(publishedIds, limit, leaseMs, maySkipBlocked);
-        return { ...claim, sinceMs };
+        return { ...claim, claimedAtMs: sinceMs };
       }
       if (publishedIds.length > 0) await store.published(publishedIds);
     } catch (error) {
       this.#unmarkedIds.unshift(...publishedIds);
       throw error;
     }
-    return { ...await store.claim(limit, leaseMs, maySkipBlocked), sinceMs };
+    return { ...await store.claim(limit, leaseMs, maySkipBlocked), claimedAtMs: sinceMs };
   }
 
   /** Marks every row whose result is known so far. `run` calls it while a batch is in flight. */
@@ -450,7 +452,7 @@ export class OutboxRelay {
   };
 
   /** Records the failed rows in the store, and releases the untried rows. */
-  async #markFailedAndRelease({ token, failed, untried }: Outcome): Promise<void> {
+  async #markFailedAndRelease({ token, failed, toRelease: untried }: Outcome): Promise<void> {
     if (failed.length > 0) await this.#store.failed(token, failed.splice(0));
     if (untried.length > 0) await this.#store.release(token, untried.splice(0));
   }

@@ -22,7 +22,7 @@ export interface RelayStop {
    * Aborts when the relay must stop waiting for the broker: the stop is forced, or the broker is
    * down while the relay is stopping.
    */
-  readonly leavesBroker: AbortSignal;
+  readonly abandonBroker: AbortSignal;
   /** Aborts when the relay must stop waiting for the database. Undefined without `forceSignal`. */
   readonly forcedStopTimedOut: AbortSignal | undefined;
   /** Aborts `stopping`, awaits `backgroundTasks`, and then removes all listeners and timers. */
@@ -30,7 +30,7 @@ export interface RelayStop {
 }
 
 /** Creates the signals. The caller must call `abortAndAwait` once its relay loop has exited. */
-export function relayStop(
+export function createRelayStop(
   { clock, connected }: ClientInternals,
   { signal, forceSignal }: OutboxRunOptions,
 ): RelayStop {
@@ -62,7 +62,7 @@ export function relayStop(
   const watchers = Promise.all([watchBroker(), enforceForcedStopTimeout()]);
   return {
     stopping: stopping.signal,
-    leavesBroker: abandonBroker.signal,
+    abandonBroker: abandonBroker.signal,
     forcedStopTimedOut: forceSignal && forcedStopTimeout.signal,
     async abortAndAwait(backgroundTasks): Promise<void> {
       relayLoopExited.abort();

@@ -12,7 +12,7 @@
 
 import { uuid } from "../core/uuid.ts";
 import type { SqlRunner, SqlValue } from "../internal/sql/mod.ts";
-import { storeRows } from "../internal/sql/names.ts";
+import { queryStoreRows } from "../internal/sql/names.ts";
 import { DIALECTS } from "./statements.ts";
 import type { OutboxReservation } from "./store.ts";
 
@@ -64,8 +64,8 @@ export class Reservation implements OutboxReservation {
     this.#db = db;
     this.#transaction = Object(transaction);
     this.#table = table;
-    const { id, stamp } = DIALECTS.sqlite;
-    this.#insertedId = storeRows(
+    const { id, timestampNow: stamp } = DIALECTS.sqlite;
+    this.#insertedId = queryStoreRows(
       db,
       `INSERT INTO ${table} (queue, message_key, body, status, attempts, created_at, last_error, claimed_by) ` +
         `VALUES (?, ?, '', 'parked', 0, ${stamp}, ?, ?) RETURNING ${id} AS id`,

@@ -21,7 +21,7 @@ export function whyUnpublishable({ body, queue, broken }: OutboxRecord): string 
 }
 
 /** Converts a row to a message. The stored body is published byte for byte. Contract: C224. */
-export function messageOfRow(record: OutboxRecord): EncodedMessage {
+export function rowToMessage(record: OutboxRecord): EncodedMessage {
   const { id, queue, body, key, headers, delayMs } = record;
   return {
     id,
@@ -59,7 +59,7 @@ const MAX_CAUSES = 10;
 export type FailureKind = "final" | "refused" | "outage";
 
 /** Classifies a failed publish. `isConnected` is whether the broker's connection is still up. */
-export function failureKind(error: unknown, isConnected: boolean): FailureKind {
+export function classifyFailure(error: unknown, isConnected: boolean): FailureKind {
   if (!isConnected || refusesAll(error)) return "outage";
   for (const cause of errorChain(error)) {
     const code: unknown = sqlCodeOf(cause);

@@ -34,7 +34,7 @@ export interface OutboxTableOptions {
 /** A validated table name, in each form that is needed. */
 export interface TableName extends TableLocation {
   /** Qualified by the schema, if any, and unquoted. For error messages and events. */
-  readonly full: string;
+  readonly qualified: string;
   /** Qualified by the schema, if any, and quoted where necessary. For SQL. */
   readonly quoted: string;
   /** Like `quoted`, but without the schema. */
@@ -65,9 +65,11 @@ export function resolveTableName(
   }
   // No reserved word contains "outbox", so such names can stay unquoted in the printed schema.
   const quotedTable = /outbox/i.test(table) ? table : quotedName(dialect, table);
-  if (schema === undefined) return { schema, table, full: table, quoted: quotedTable, quotedTable };
+  if (schema === undefined) {
+    return { schema, table, qualified: table, quoted: quotedTable, quotedTable };
+  }
   const quoted = `${quotedName(dialect, schema)}.${quotedTable}`;
-  return { schema, table, full: `${schema}.${table}`, quoted, quotedTable };
+  return { schema, table, qualified: `${schema}.${table}`, quoted, quotedTable };
 }
 
 type Columns = readonly (readonly [name: string, type: string])[];

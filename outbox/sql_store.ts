@@ -20,15 +20,21 @@ import {
   refuseOption,
   text,
 } from "../internal/util/option_checks.ts";
-import { retryingConflicts } from "../internal/sql/conflicts.ts";
+import { withConflictRetries } from "../internal/sql/conflicts.ts";
 import type { SqlDialect, SqlRow, SqlRunner } from "../internal/sql/mod.ts";
-import { storeRows } from "../internal/sql/names.ts";
+import { queryStoreRows } from "../internal/sql/names.ts";
 import { MAX_BATCH_BYTES } from "./batch_bytes.ts";
 import { batchClientRunner } from "./batch_clients.ts";
 import { Claims } from "./claims.ts";
-import { type Listen, runnerOf } from "./clients.ts";
-import { errorText, toColumns, toRecord } from "./columns.ts";
-import { insertInto, newRow, statementTexts, withNotify, WRITTEN_COLUMNS } from "./insert.ts";
+import { type Listen, toRunner } from "./clients.ts";
+import { toColumns, toErrorColumn, toRecord } from "./columns.ts";
+import {
+  buildRowValues,
+  formatStatement,
+  insertInto,
+  withNotify,
+  WRITTEN_COLUMNS,
+} from "./insert.ts";
 import { mayBeSynchronous, Reservation } from "./reservation.ts";
 import { migrate, type OutboxTableOptions, resolveTableName, type TableName } from "./schema.ts";
 import {
@@ -37,8 +43,8 @@ import {
   type Dialect,
   DIALECTS,
   firstRows,
-  ms,
   recordColumns,
+  wholeMs,
 } from "./statements.ts";
 import { WAKE_INTERVAL_MS } from "./waker.ts";
 import { Sweep, totalBodyBytes } from "./sweep.ts";
@@ -146,7 +152,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     this.#retentionMs = keepPublishedMs;
     this.#isNotifyEnabled = notify && kind === "postgres";
     this.#parkedStopsKey = parkedStopsKey;
-    this.table = this.#tableName.full;
+    this.table = this.#tableName.qualified;
     this.#prefixes = changePrefixes(kind, this.#tableName.quoted);
     if (listen !== undefined && this.#isNotifyEnabled) {
       this.listen = (wake, signal) => listen(this.#channel, wake, signal);
@@ -155,7 +161,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
 
   /** The channel on which a write notifies relays. PostgreSQL allows 63 characters. */
   get #channel(): string {
-    return this.#tableName.full.replace(".", "_").toLowerCase().slice(0, 63);
+    return this.#tableName.qualified.replace(".", "_").toLowerCase().slice(0, 63);
   }
 
   get #claims(): Claims {
@@ -164,7 +170,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
 
   /** The runner, with retries after a deadlock or a serialization failure. */
   get #db(): SqlRunner {
-    return retryingConflicts(this.#requiredRunner);
+    return withConflictRetries(this.#requiredRunner);
   }
 
   get #requiredRunner(): SqlRunner {
@@ -184,7 +190,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   async migrate(client?: unknown): Promise<void> {
     const runner = client === undefined
       ? this.#db
-      : batchClientRunner(this.#dialectName, client) ?? runnerOf(this.#dialectName, client);
+      : batchClientRunner(this.#dialectName, client) ?? toRunner(this.#dialectName, client);
     await migrate(runner, this.#tableName);
   }
 
@@ -207,15 +213,15 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   ): Promise<string> {
     const target = transaction instanceof Reservation
       ? transaction
-      : runnerOf(this.#dialectName, transaction);
-    const { expressions, values } = newRow(this.#dialectName, encoded, queue, details);
+      : toRunner(this.#dialectName, transaction);
+    const { expressions, values } = buildRowValues(this.#dialectName, encoded, queue, details);
     if (target instanceof Reservation) {
       return await target.fill(WRITTEN_COLUMNS, expressions, values);
     }
     const insert = insertInto(this.#tableName.quoted, expressions);
     if (this.#dialectName === "mysql") {
       await target.execute(insert, values);
-      return String((await storeRows(target, "SELECT LAST_INSERT_ID() AS id"))[0]?.["id"]);
+      return String((await queryStoreRows(target, "SELECT LAST_INSERT_ID() AS id"))[0]?.["id"]);
     }
     // Throttle NOTIFY, because PostgreSQL commits that include one wait for each other.
     const nowMs = systemClock.elapsed();
@@ -224,7 +230,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     const sql = shouldNotify
       ? withNotify(insert, this.#channel)
       : `${insert} RETURNING ${this.#dialect.id} AS id`;
-    return String((await storeRows(target, sql, values))[0]?.["id"]);
+    return String((await queryStoreRows(target, sql, values))[0]?.["id"]);
   }
 
   /**
@@ -240,11 +246,11 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     queue: string,
     details: OutboxDetails,
   ): Omit<OutboxStatement, "id"> {
-    const { expressions, values } = newRow(this.#dialectName, encoded, queue, details);
+    const { expressions, values } = buildRowValues(this.#dialectName, encoded, queue, details);
     const insert = insertInto(this.#tableName.quoted, expressions);
     // The store cannot know when the statement will run, so it cannot throttle the notification.
     const sql = this.#isNotifyEnabled ? withNotify(insert, this.#channel) : insert;
-    return { ...statementTexts(this.#dialectName, sql), params: values };
+    return { ...formatStatement(this.#dialectName, sql), params: values };
   }
 
   /**
@@ -265,7 +271,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   ): OutboxReservation | undefined {
     if (this.#dialectName !== "sqlite" || !mayBeSynchronous(transaction)) return undefined;
     const { key } = toColumns(queue, details);
-    const runner = runnerOf(this.#dialectName, transaction);
+    const runner = toRunner(this.#dialectName, transaction);
     return new Reservation(runner, transaction, this.#tableName.quoted, [queue, key]);
   }
 
@@ -303,10 +309,10 @@ export class SqlOutboxStore implements LeasingOutboxStore {
       ? this.#markPublishedSql(ids)
       : undefined;
     if (markSql === undefined) await this.published(ids);
-    else this.#sweep.ended(ids);
+    else this.#sweep.onRowsFinished(ids);
     const rowLimit = Math.min(limit, this.#maxRows);
-    const queries = this.#claims.steps({ token, limit: rowLimit, leaseMs, marking: markSql });
-    const claimedRows = await this.#sweep.next(rowLimit, quick, queries);
+    const queries = this.#claims.queriesFor({ token, limit: rowLimit, leaseMs, markSql });
+    const claimedRows = await this.#sweep.claimNext(rowLimit, quick, queries);
     if (claimedRows === undefined) return { token, records: [], more: true };
     const isAtByteLimit = totalBodyBytes(claimedRows) >= MAX_BATCH_BYTES;
     this.#maxRows = isAtByteLimit ? 2 * claimedRows.length : Infinity;
@@ -327,11 +333,11 @@ export class SqlOutboxStore implements LeasingOutboxStore {
       ? await this.#claims.changePending((prefixes) => this.#markPublishedSql(ids, prefixes))
       : 0;
     if (markedCount < ids.length) await this.#db.execute(this.#markPublishedSql(ids));
-    this.#sweep.ended(ids);
+    this.#sweep.onRowsFinished(ids);
   }
 
   #markPublishedSql(ids: readonly string[], prefixes: ChangePrefixes = this.#prefixes): string {
-    const { stamp, among } = this.#dialect;
+    const { timestampNow: stamp, idIn: among } = this.#dialect;
     return this.#retentionMs === 0
       ? `${prefixes.delete} ${among(ids)}`
       : `${prefixes.update} SET status = 'published', published_at = ${stamp}, ` +
@@ -345,7 +351,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    * @param failures One failure per row.
    */
   async failed(token: string, failures: readonly OutboxFailure[]): Promise<void> {
-    const { now, stamp } = this.#dialect;
+    const { now, timestampNow: stamp } = this.#dialect;
     const failureGroups = Map.groupBy(
       failures,
       ({ error, counted, retryInMs }) => JSON.stringify([error, counted, retryInMs]),
@@ -354,17 +360,17 @@ export class SqlOutboxStore implements LeasingOutboxStore {
       const { error, counted, retryInMs } = group[0]!;
       const setOutcome = retryInMs === null
         ? "status = 'parked', available_at = NULL"
-        : `available_at = ${now} + ${ms(retryInMs)}`;
+        : `available_at = ${now} + ${wholeMs(retryInMs)}`;
       const addAttempt = counted ? ", attempts = attempts + 1" : "";
-      const errorLiteral = this.#dialect.text(errorText(error));
+      const errorLiteral = this.#dialect.literal(toErrorColumn(error));
       const ids = group.map(({ id }) => id);
       await this.#updateClaimed(
         token,
         ids,
         `last_error = ${errorLiteral}, failed_at = ${stamp}${addAttempt}, ${setOutcome}`,
       );
-      if (retryInMs === null) this.#sweep.ended(ids);
-      else this.#sweep.released(ids, retryInMs);
+      if (retryInMs === null) this.#sweep.onRowsFinished(ids);
+      else this.#sweep.onRowsReleased(ids, retryInMs);
     }
   }
 
@@ -377,12 +383,12 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   async release(token: string, ids: readonly string[]): Promise<void> {
     if (ids.length === 0) return;
     await this.#updateClaimed(token, ids, "status = status"); // Changes nothing except the lease.
-    this.#sweep.released(ids, 0);
+    this.#sweep.onRowsReleased(ids, 0);
   }
 
   /** Applies `assignments` to the rows that still belong to the claim, and ends their lease. */
   async #updateClaimed(token: string, ids: readonly string[], assignments: string): Promise<void> {
-    const { among, text } = this.#dialect;
+    const { idIn: among, literal: text } = this.#dialect;
     await this.#claims.changePending(({ update }) =>
       `${update} SET ${assignments}, claimed_by = NULL, claimed_until = NULL ` +
       `WHERE ${among(ids)} AND claimed_by = ${text(token)}`
@@ -399,9 +405,9 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     const countColumns = ["pending", "parked"].map((status) =>
       `(SELECT count(*) FROM ${this.#tableName.quoted} WHERE status = '${status}') AS ${status}`
     );
-    const [counts] = await storeRows(this.#db, `SELECT ${countColumns.join(", ")}`);
+    const [counts] = await queryStoreRows(this.#db, `SELECT ${countColumns.join(", ")}`);
     const countOf = (status: string): number => Number(counts?.[status] ?? 0);
-    const [oldest] = await storeRows(
+    const [oldest] = await queryStoreRows(
       this.#db,
       `SELECT ${this.#dialect.age} AS age_ms FROM ${this.#tableName.quoted} WHERE status = 'pending' ORDER BY id LIMIT 1`,
     );
@@ -415,9 +421,11 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    */
   async purge(): Promise<boolean> {
     if (this.#retentionMs === 0) return false;
-    const { id, older, among } = this.#dialect;
-    const isExpired = `status = 'published' AND ${older("published_at", ms(this.#retentionMs))}`;
-    const isRecent = `NOT (${older("created_at", ms(this.#retentionMs))})`;
+    const { id, isOlderThan: older, idIn: among } = this.#dialect;
+    const isExpired = `status = 'published' AND ${
+      older("published_at", wholeMs(this.#retentionMs))
+    }`;
+    const isRecent = `NOT (${older("created_at", wholeMs(this.#retentionMs))})`;
     const rows = await this.#readChunk(
       `${id} AS row_id, CASE WHEN ${isExpired} THEN 'expired' WHEN ${isRecent} THEN 'young' END AS state`,
       `id > ${this.#purgeCursor}`,
@@ -441,7 +449,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     const select = "SELECT id, status, created_at, published_at " +
       `FROM ${this.#tableName.quoted} WHERE ${condition}`;
     const chunkSql = firstRows(this.#dialectName, select, CHUNK_ROWS);
-    return storeRows(this.#db, `SELECT ${columns} FROM ${chunkSql} ORDER BY id`);
+    return queryStoreRows(this.#db, `SELECT ${columns} FROM ${chunkSql} ORDER BY id`);
   }
 
   /**
@@ -451,7 +459,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    * @returns The rows, oldest first, each with its last error.
    */
   async parked(limit: number = 100): Promise<(OutboxRecord & { readonly lastError: string })[]> {
-    const rows = await storeRows(
+    const rows = await queryStoreRows(
       this.#db,
       `SELECT ${recordColumns(this.#dialect)}, last_error FROM ${this.#tableName.quoted} o ` +
         "WHERE status = 'parked' ORDER BY o.id LIMIT ?",
@@ -498,7 +506,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     const db = this.#dialectName === "mysql" ? this.#requiredRunner : this.#db;
     let count = 0;
     for (let offset = 0; offset < ids.length; offset += CHUNK_ROWS) {
-      const inChunk = this.#dialect.among(ids.slice(offset, offset + CHUNK_ROWS));
+      const inChunk = this.#dialect.idIn(ids.slice(offset, offset + CHUNK_ROWS));
       count += await db.execute(`${statementPrefix} ${inChunk} AND status = 'parked'`);
       this.#sweep.rewind();
     }

@@ -11,7 +11,7 @@ import {
   type SqlRunner,
 } from "../internal/sql/mod.ts";
 import { batchClientRunner } from "./batch_clients.ts";
-import { listenerOf, runnerOf } from "./clients.ts";
+import { createListener, toRunner } from "./clients.ts";
 import { type SqlOutboxOptions, SqlOutboxStore } from "./sql_store.ts";
 
 /**
@@ -66,13 +66,13 @@ function createStore(
   if (batchRunner !== undefined) {
     return new SqlOutboxStore(dialect, batchRunner, undefined, options);
   }
-  const plainRunner = runnerOf(dialect, client);
+  const plainRunner = toRunner(dialect, client);
   const isDriverClient = plainRunner !== client; // `runnerOf` returns a runner unchanged.
   // An executor is a runner that can also start transactions. Executors of one SQLite database wait
   // for each other, which keeps the relay's statements out of `executor.transaction()`.
   const runner: SqlRunner = isDriverClient && dialect === "sqlite"
     ? sqliteExecutor(client as SqliteDatabase)
     : plainRunner;
-  const listen = isDriverClient && dialect === "postgres" ? listenerOf(client) : undefined;
+  const listen = isDriverClient && dialect === "postgres" ? createListener(client) : undefined;
   return new SqlOutboxStore(dialect, runner, listen, options);
 }

@@ -18,19 +18,19 @@ export interface Dialect {
   /** The current time in Unix milliseconds. */
   readonly now: string;
   /** The current time for timestamp columns, such as `created_at`. */
-  readonly stamp: string;
+  readonly timestampNow: string;
   /** The row's age in milliseconds. */
   readonly age: string;
   /** Returns the condition that a timestamp column is more than `ms` milliseconds in the past. */
-  older(column: string, ms: number): string;
+  isOlderThan(column: string, ms: number): string;
   /** The row's id as text. */
   readonly id: string;
   /** The size of the row's body in bytes. */
   readonly size: string;
   /** Returns the condition that the row's id is in `ids`. */
-  among(ids: readonly string[]): string;
+  idIn(ids: readonly string[]): string;
   /** Returns a safe SQL literal for any string. */
-  text(value: string): string;
+  literal(value: string): string;
 }
 
 /** Joins ids for inlining, and drops any that are not all digits. If none is left, returns `-1`. */
@@ -49,38 +49,40 @@ export const DIALECTS: Readonly<Record<SqlDialect, Dialect>> = {
   postgres: {
     // As a subquery, this runs once per statement. `date_part` avoids the slow `numeric` type.
     now: "(SELECT (date_part('epoch', statement_timestamp()) * 1000)::bigint)",
-    stamp: "statement_timestamp()",
+    timestampNow: "statement_timestamp()",
     age: "(date_part('epoch', statement_timestamp() - created_at) * 1000)::bigint",
-    older: (column, ms) => `${column} < statement_timestamp() - INTERVAL '1 millisecond' * ${ms}`,
+    isOlderThan: (column, ms) =>
+      `${column} < statement_timestamp() - INTERVAL '1 millisecond' * ${ms}`,
     id: "id::text",
     size: "COALESCE(octet_length(body::text), 0)",
     // The subquery keeps the planner from computing an estimate for each id.
-    among: (ids) => `id = ANY((SELECT '{${idList(ids)}}'::bigint[])::bigint[])`,
-    text: (value) =>
+    idIn: (ids) => `id = ANY((SELECT '{${idList(ids)}}'::bigint[])::bigint[])`,
+    literal: (value) =>
       /^[\w-]*$/.test(value)
         ? `'${value}'`
         : `convert_from(decode('${toUtf8Hex(value)}', 'hex'), 'UTF8')`,
   },
   mysql: {
     now: "(TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(3)) DIV 1000)",
-    stamp: "UTC_TIMESTAMP(3)",
+    timestampNow: "UTC_TIMESTAMP(3)",
     age: "(TIMESTAMPDIFF(MICROSECOND, created_at, UTC_TIMESTAMP(3)) DIV 1000)",
-    older: (column, ms) => `${column} < UTC_TIMESTAMP(3) - INTERVAL ${ms * 1_000} MICROSECOND`,
+    isOlderThan: (column, ms) =>
+      `${column} < UTC_TIMESTAMP(3) - INTERVAL ${ms * 1_000} MICROSECOND`,
     id: "CAST(id AS CHAR)",
     size: "COALESCE(LENGTH(body), 0)",
-    among: idInListSql,
-    text: (value) => `_utf8mb4 X'${toUtf8Hex(value)}'`,
+    idIn: idInListSql,
+    literal: (value) => `_utf8mb4 X'${toUtf8Hex(value)}'`,
   },
   sqlite: {
     // 2440587.5 is the Julian day of the Unix epoch, and a day has 86400000 ms.
     now: "CAST((julianday('now') - 2440587.5) * 86400000 AS INTEGER)",
-    stamp: "strftime('%Y-%m-%dT%H:%M:%fZ', 'now')",
+    timestampNow: "strftime('%Y-%m-%dT%H:%M:%fZ', 'now')",
     age: "CAST((julianday('now') - julianday(created_at)) * 86400000 AS INTEGER)",
-    older: (column, ms) => `julianday(${column}) < julianday('now') - ${ms} / 86400000.0`,
+    isOlderThan: (column, ms) => `julianday(${column}) < julianday('now') - ${ms} / 86400000.0`,
     id: "CAST(id AS TEXT)",
     size: "COALESCE(length(CAST(body AS BLOB)), 0)",
-    among: idInListSql,
-    text: (value) => `'${value.replaceAll("'", "''")}'`,
+    idIn: idInListSql,
+    literal: (value) => `'${value.replaceAll("'", "''")}'`,
   },
 };
 
@@ -106,7 +108,7 @@ export function changePrefixes(kind: SqlDialect, table: string): ChangePrefixes 
 }
 
 /** Rounds a duration up to whole milliseconds, for use in a statement. */
-export function ms(value: number): number {
+export function wholeMs(value: number): number {
   return Math.ceil(value);
 }
 

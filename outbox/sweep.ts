@@ -55,7 +55,7 @@ export interface ClaimedRow {
 }
 
 /** The database queries for one claim, which `claims.ts` implements. */
-export interface SweepSteps<T> {
+export interface ClaimQueries<T> {
   /**
    * Claims the oldest claimable rows among those in `window` and those in `ids`, and returns them
    * oldest first. Looks up `nextId` only if `withNext` is true.
@@ -74,7 +74,7 @@ export class Sweep {
   #cursor = "0";
   /** Width of the next window during a scan, or 0 when not scanning. */
   #scanWidth = 0;
-  /** Grows with skipped rows, and shrinks with claims and time. At 0 or less, `next` rewinds. */
+  /** Grows with skipped rows, and shrinks with claims and time. At 0 or less, `claimNext` rewinds. */
   #rereadDebt = 0;
   #lastClaimMs = 0;
   /** True if no claim has completed since the search started from the oldest row. */
@@ -96,10 +96,10 @@ export class Sweep {
    * @param maySkipBlocked If true, may return empty without rechecking rows before the cursor.
    * @returns The rows, or undefined if none was found and the search is still unfinished.
    */
-  async next<T extends ClaimedRow>(
+  async claimNext<T extends ClaimedRow>(
     limit: number,
     maySkipBlocked: boolean,
-    queries: SweepSteps<T>,
+    queries: ClaimQueries<T>,
   ): Promise<T[] | undefined> {
     if (this.#mayHaveMissedRow) this.rewind();
     if (this.#scanWidth === 0) {
@@ -130,7 +130,7 @@ export class Sweep {
   }
 
   /** Records that rows were published or parked (given up on), which may free their successors. */
-  ended(ids: readonly string[]): void {
+  onRowsFinished(ids: readonly string[]): void {
     for (const id of ids) {
       const nextId = this.#successors.get(id);
       if (nextId === UNKNOWN_SUCCESSOR) this.#mayHaveMissedRow = true;
@@ -140,7 +140,7 @@ export class Sweep {
   }
 
   /** Records that claimed rows become claimable again after `waitMs`. */
-  released(ids: readonly string[], waitMs: number): void {
+  onRowsReleased(ids: readonly string[], waitMs: number): void {
     // Add 1 ms, because the database counts in whole milliseconds.
     const dueMs = waitMs === 0 ? 0 : systemClock.elapsed() + waitMs + 1;
     for (const id of ids) {
@@ -152,7 +152,7 @@ export class Sweep {
   /** Claims from one window, moves the cursor, and decides whether the next window is a scan. */
   async #claimFromWindow<T extends ClaimedRow>(
     limit: number,
-    queries: SweepSteps<T>,
+    queries: ClaimQueries<T>,
     previousWasEmpty: boolean,
   ): Promise<T[]> {
     const baseWidth = Math.max(limit, Math.min(MAX_WINDOW_WIDTH, limit * BATCHES_PER_WINDOW));
@@ -203,7 +203,7 @@ export class Sweep {
   /** Claims from a window and from the freed rows that are due, and remembers the successors. */
   async #claimWithFreedRows<T extends ClaimedRow>(
     limit: number,
-    queries: SweepSteps<T>,
+    queries: ClaimQueries<T>,
     window: Window,
   ): Promise<T[]> {
     const nowMs = systemClock.elapsed();

@@ -6,7 +6,7 @@
  */
 
 import { ConnectionError } from "../core/errors.ts";
-import { firstOf, promiseOf } from "../internal/util/time_outs.ts";
+import { callAsPromise, firstOf } from "../internal/util/time_outs.ts";
 import type { LeasingOutboxStore, OutboxClaim } from "./store.ts";
 import type { SharedTimer } from "./shared_timer.ts";
 
@@ -43,7 +43,7 @@ export function timedStore(
     call: () => Promise<T>,
     onLateResult?: (result: T) => Promise<void>,
   ): Promise<T> {
-    const response = promiseOf(call);
+    const response = callAsPromise(call);
     const abandonSignal = getAbandonSignal();
     const responseOrAbandon = abandonSignal === undefined
       ? response

@@ -15,8 +15,8 @@
  */
 
 import { withDeprecatedHealth } from "../internal/compat/health.ts";
-import { warningOfData } from "../internal/compat/middleware.ts";
-import { consumingSide } from "../internal/compat/transport.ts";
+import { warnIfDataReplaced } from "../internal/compat/middleware.ts";
+import { adaptConsumerApi } from "../internal/compat/transport.ts";
 import type { Transport as DeprecatedTransport } from "../internal/compat/transport_types.ts";
 import { BabelQueueError } from "../core/errors.ts";
 import type { JsonObject } from "../core/envelope.ts";
@@ -43,22 +43,27 @@ import {
 } from "./delivery/companion_link.ts";
 import { deadLetterQueueOf } from "./delivery/decide.ts";
 import { type BabelQueueEvent, EventHub } from "./api/events.ts";
-import { assertFair, assertKeys, assertPushable, obstacleToFairness } from "./api/flow_options.ts";
+import {
+  assertFair,
+  assertKeySource,
+  assertPushable,
+  obstacleToFairness,
+} from "./api/flow_options.ts";
 import { addPlugin, type HandlerRunner } from "./delivery/handler.ts";
 import type { ReportedHealth } from "./api/health.ts";
 import type { ClientInternals } from "./api/internals.ts";
-import { type Inspection, peekAt, sizeOf } from "./inspect.ts";
+import { countQueue, type InspectionDeps, peekQueue } from "./inspect.ts";
 import { type MessageDefinition, queueOf } from "./api/message.ts";
 import { type BabelQueueOptions, type ResolvedOptions, resolveOptions } from "./api/options.ts";
 import {
   attachPlugin,
-  isOwnObserver,
+  isBuiltInObserver,
   type Middleware,
   type Plugin,
-  pluginOf,
+  toPlugin,
 } from "./api/plugin.ts";
-import { watchMiddleware, watchPublish } from "./api/missing_next.ts";
-import { type AddedPlugins, watcherFor } from "./api/repeated_plugins.ts";
+import { watchMiddlewareForMissingNext, watchPublishForMissingNext } from "./api/missing_next.ts";
+import { type AddedPlugins, registerPlugin } from "./api/repeated_plugins.ts";
 import type {
   PublishItem,
   PublishOptions,
@@ -72,9 +77,9 @@ import { type HandleBatchOptions, type HandleOptions, Router } from "./api/route
 import {
   type ConsumeOptions,
   type ConsumeResult,
+  resolveConsumeOptions,
+  resolveRunOptions,
   type RunOptions,
-  workerOfConsume,
-  workersOfRun,
 } from "./api/run_options.ts";
 import { announceRun } from "./api/stop_signal.ts";
 import { assertTransport } from "./connection/transport_argument.ts";
@@ -115,7 +120,7 @@ export class BabelQueue implements AsyncDisposable {
   readonly #deadlines: Deadlines;
   readonly #publisher: Publisher;
   readonly #router: Router = new Router();
-  readonly #inspection: Inspection;
+  readonly #inspection: InspectionDeps;
   /** Records the plugins that should be added only once, in order to warn about duplicates. */
   readonly #addedPlugins: AddedPlugins = new Map();
   /** The plugins and settings that every handler runs with. `use` adds to it. */
@@ -144,7 +149,7 @@ export class BabelQueue implements AsyncDisposable {
   constructor(transport: unknown, options: BabelQueueOptions = {}) {
     assertTransport(transport);
     this.#options = resolveOptions(options);
-    assertKeys(this.#options, transport);
+    assertKeySource(this.#options, transport);
     assertFair(this.#options, transport, Boolean(this.#options.companion));
     const { clock, random, onEvent, queue, limits, maxAttempts, stallAfterMs } = this.#options;
     this.transport = transport;
@@ -157,7 +162,7 @@ export class BabelQueue implements AsyncDisposable {
     const [connection, deadlines] = [this.#connection, this.#deadlines];
     const emit = (event: BabelQueueEvent): void => this.#hub.emit(event);
     // The transport may implement the deprecated interface, so workers use it through an adapter.
-    const consumingTransport = consumingSide(transport);
+    const consumingTransport = adaptConsumerApi(transport);
     const companion = this.#companion = this.#options.companion
       ? companionSlot(this.#options.companion, {
         transport,
@@ -222,7 +227,7 @@ export class BabelQueue implements AsyncDisposable {
       warned: new Set(),
       staysInPlace: (name) => transport.forCompanion?.staysInPlace?.(name) === true,
       sourceOf: (name) => transport.forCompanion?.sourceOf?.(name),
-      countWaiting: async (name) => (await sizeOf(this.#inspection, name)).ready,
+      countWaiting: async (name) => (await countQueue(this.#inspection, name)).ready,
       supportsFairOption: (name) => obstacleToFairness(transport, name) === undefined,
       runner: this.#handlerRunner,
     }, hasDeadLetterChoice);
@@ -542,7 +547,7 @@ export class BabelQueue implements AsyncDisposable {
     }
     // `args` is `[message, handler, options, …]`. If the options or the definition name a queue, a
     // `run` that is already in progress might not be consuming that queue.
-    if ((args[2].queue ?? queueOf(args[0])) !== undefined) this.#pool.warnOfUnread();
+    if ((args[2].queue ?? queueOf(args[0])) !== undefined) this.#pool.warnOfUnreadQueues();
   }
 
   /**
@@ -573,24 +578,28 @@ export class BabelQueue implements AsyncDisposable {
    */
   use(plugin: Plugin | Middleware | Omit<Plugin, "attach">): this {
     const { emit } = this.internals;
-    let normalized = pluginOf(plugin);
+    let normalized = toPlugin(plugin);
     if (typeof plugin === "function") {
-      // `watchMiddleware` reports a forgotten `next()`, and `warningOfData` a value passed to it.
+      // `watchMiddlewareForMissingNext` reports a forgotten `next()`, and `warnIfDataReplaced` a value passed to it.
       // The former inspects the parameters of the user's function, so it must be the inner wrapper.
-      normalized = pluginOf(
-        warningOfData(watchMiddleware(normalized, plugin, emit), plugin.name, emit),
+      normalized = toPlugin(
+        warnIfDataReplaced(
+          watchMiddlewareForMissingNext(normalized, plugin, emit),
+          plugin.name,
+          emit,
+        ),
       );
     }
     attachPlugin(normalized, { transport: this.transport.name, emit });
     // Adding a built-in plugin twice can do harm, as when `gdpr` encrypts a field twice. A repeated
     // plugin therefore gets an extra plugin in front of it, which warns if the harm occurs.
-    const duplicateWatcher = watcherFor(normalized, this.#addedPlugins, emit);
+    const duplicateWatcher = registerPlugin(normalized, this.#addedPlugins, emit);
     if (duplicateWatcher !== undefined) this.use(duplicateWatcher);
     addPlugin(this.#handlerRunner, normalized, this.internals);
     if (normalized.event) {
-      this.#hub.observe((event) => normalized.event!(event), isOwnObserver(normalized.event));
+      this.#hub.observe((event) => normalized.event!(event), isBuiltInObserver(normalized.event));
     }
-    this.#publisher.use(watchPublish(normalized, emit));
+    this.#publisher.use(watchPublishForMissingNext(normalized, emit));
     return this;
   }
 
@@ -615,7 +624,11 @@ export class BabelQueue implements AsyncDisposable {
    * ```
    */
   async run(options: RunOptions = {}): Promise<void> {
-    const [checkedOptions, workerOptions] = workersOfRun(options, this.#options, this.transport);
+    const [checkedOptions, workerOptions] = resolveRunOptions(
+      options,
+      this.#options,
+      this.transport,
+    );
     // A signal from `shutdownSignal()` keeps track of the clients that it will stop.
     announceRun(checkedOptions.signal, this);
     const workers = this.#pool.start(workerOptions);
@@ -645,7 +658,11 @@ export class BabelQueue implements AsyncDisposable {
    * ```
    */
   async consume(options: ConsumeOptions = {}): Promise<ConsumeResult> {
-    const [checkedOptions, workerOptions] = workerOfConsume(options, this.#options, this.transport);
+    const [checkedOptions, workerOptions] = resolveConsumeOptions(
+      options,
+      this.#options,
+      this.transport,
+    );
     announceRun(checkedOptions.signal, this);
     const [worker] = this.#pool.start([workerOptions]);
     await this.#pool.run([worker!], checkedOptions.signal);
@@ -675,7 +692,7 @@ export class BabelQueue implements AsyncDisposable {
    * ```
    */
   peek(queue: string = this.#options.queue, options: PeekOptions = {}): AsyncIterable<Peeked> {
-    return peekAt(this.#inspection, queue, options);
+    return peekQueue(this.#inspection, queue, options);
   }
 
   /**
@@ -701,7 +718,7 @@ export class BabelQueue implements AsyncDisposable {
    * ```
    */
   size(queue: string = this.#options.queue, options?: SizeOptions | number): Promise<QueueSize> {
-    return sizeOf(this.#inspection, queue, typeof options === "number" ? undefined : options);
+    return countQueue(this.#inspection, queue, typeof options === "number" ? undefined : options);
   }
 
   /**
@@ -822,7 +839,8 @@ export class BabelQueue implements AsyncDisposable {
     const shutdownReason = state === "closed" || state === "stopping"
       ? `the client is ${state}`
       : [];
-    const reasons = [shutdownReason, this.#connection.trouble ?? [], this.#pool.troubles].flat();
+    const reasons = [shutdownReason, this.#connection.downReason ?? [], this.#pool.notReadyReasons]
+      .flat();
     return {
       ok: reasons.length === 0,
       reasons,

@@ -10,7 +10,7 @@
 import type { Clock } from "../core/clock.ts";
 import { BabelQueueError, ConnectionError } from "../core/errors.ts";
 import { checkOptions, integer, plainName, text } from "../internal/util/option_checks.ts";
-import { promiseOf, withTimeout } from "../internal/util/time_outs.ts";
+import { callAsPromise, withTimeout } from "../internal/util/time_outs.ts";
 import type {
   Peeked,
   PeekOptions,
@@ -27,7 +27,7 @@ const PEEK_OPTION_CHECKS = { max: integer(1), after: text };
 const RESPONSE_TIMEOUT_MS = 30_000;
 
 /** The parts of a client that `peek` and `size` need. */
-export interface Inspection {
+export interface InspectionDeps {
   readonly transport: Transport;
   readonly connection: Connection;
   readonly clock: Clock;
@@ -35,8 +35,8 @@ export interface Inspection {
 }
 
 /** Yields a queue's messages. They are read lazily, so the result is not a snapshot. */
-export async function* peekAt(
-  client: Inspection,
+export async function* peekQueue(
+  client: InspectionDeps,
   queue: string,
   uncheckedOptions: PeekOptions,
 ): AsyncGenerator<Peeked, void, void> {
@@ -49,7 +49,7 @@ export async function* peekAt(
 }
 
 async function* peekOnBroker(
-  client: Inspection,
+  client: InspectionDeps,
   queue: string,
   options: PeekOptions,
 ): AsyncGenerator<Peeked, void, void> {
@@ -65,13 +65,13 @@ async function* peekOnBroker(
     }
   } finally {
     // The iterator may be stuck in a call that has timed out, so do not wait for its cleanup.
-    promiseOf(async () => await messages.return?.()).catch(() => {});
+    callAsPromise(async () => await messages.return?.()).catch(() => {});
   }
 }
 
 /** Counts a queue's messages, including the delayed messages in the companion. */
-export async function sizeOf(
-  client: Inspection,
+export async function countQueue(
+  client: InspectionDeps,
   queue: string,
   options?: SizeOptions,
 ): Promise<QueueSize> {
@@ -82,7 +82,7 @@ export async function sizeOf(
 }
 
 async function sizeOnBroker(
-  client: Inspection,
+  client: InspectionDeps,
   queue: string,
   options?: SizeOptions,
 ): Promise<QueueSize> {
@@ -98,7 +98,7 @@ async function sizeOnBroker(
  * completes the error message "Cannot …".
  */
 async function callTransport<T>(
-  { connection, clock }: Inspection,
+  { connection, clock }: InspectionDeps,
   action: string,
   call: () => Promise<T>,
 ): Promise<T> {
@@ -119,6 +119,9 @@ async function callTransport<T>(
   });
 }
 
-function unsupportedError({ transport: { name } }: Inspection, action: string): BabelQueueError {
+function unsupportedError(
+  { transport: { name } }: InspectionDeps,
+  action: string,
+): BabelQueueError {
   return new BabelQueueError("unsupported", `Cannot ${action}: '${name}' does not support it`);
 }

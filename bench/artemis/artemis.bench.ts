@@ -7,7 +7,7 @@
 
 import { startArtemis } from "../../tests/fixtures/brokers/mod.ts";
 import { barePublish, bareReceive, type Scenario } from "./bare.ts";
-import { publish, work } from "./ours.ts";
+import { ourPublish, ourWorker } from "./ours.ts";
 import { atDistance, AWAY } from "../support/distance.ts";
 import { platform, ratioInTurn, report } from "../support/measure.ts";
 import { roundsAndJobs } from "../support/rounds.ts";
@@ -34,22 +34,22 @@ for (const [viaPort, latencySuffix] of [[port, ""], [proxy.port, `, ${AWAY}`]] a
   await row(
     `publish, ${MAX_UNCONFIRMED} unconfirmed${latencySuffix}`,
     viaPort,
-    publish(MAX_UNCONFIRMED),
+    ourPublish(MAX_UNCONFIRMED),
     barePublish(MAX_UNCONFIRMED),
   );
   for (const concurrency of [50, 10]) {
     await row(
       `worker, ${concurrency} handlers${latencySuffix}`,
       viaPort,
-      work({ concurrency }),
+      ourWorker({ concurrency }),
       bareReceive,
     );
   }
-  await row(`worker, 1 handler${latencySuffix}`, viaPort, work({}), bareReceive);
+  await row(`worker, 1 handler${latencySuffix}`, viaPort, ourWorker({}), bareReceive);
 }
-await row("worker, 1 handler, prefetch 1,000", port, work({ prefetch: 1_000 }), bareReceive);
+await row("worker, 1 handler, prefetch 1,000", port, ourWorker({ prefetch: 1_000 }), bareReceive);
 // This last comparison is of our worker with itself, to show how much the latency slows it.
-const workerWith5MsHandlers = work({ concurrency: 10 }, 5);
+const workerWith5MsHandlers = ourWorker({ concurrency: 10 }, 5);
 report(
   `10 handlers of 5 ms, ${AWAY} / at no distance`,
   await ratioInTurn(

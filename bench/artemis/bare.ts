@@ -18,7 +18,10 @@ const DATA: object = dataOf(0);
 export type Scenario = (port: number, count: number, viaPort: number) => Promise<number>;
 
 /** Calls `use` with a new queue name, then deletes the queue so that it cannot slow later runs. */
-export async function onQueue<T>(port: number, use: (queue: string) => Promise<T>): Promise<T> {
+export async function withTemporaryQueue<T>(
+  port: number,
+  use: (queue: string) => Promise<T>,
+): Promise<T> {
   const queue = `bench-${crypto.randomUUID()}`;
   try {
     return await use(queue);
@@ -91,7 +94,7 @@ async function sendAll(sender: rhea.Sender, count: number, maxUnconfirmed: numbe
 /** Measures publishing with rhea, with at most `maxUnconfirmed` messages awaiting the broker. */
 export function barePublish(maxUnconfirmed: number): Scenario {
   return (port, count, viaPort) =>
-    onQueue(port, (queue) =>
+    withTemporaryQueue(port, (queue) =>
       withConnection(viaPort, async (connection) => {
         const sender = await openSender(connection, queue);
         const startedMs = performance.now();
@@ -102,9 +105,11 @@ export function barePublish(maxUnconfirmed: number): Scenario {
 
 /** Fills a queue, then measures receiving with rhea's defaults: a credit of 1,000, auto-accept. */
 export const bareReceive: Scenario = (port, count, viaPort) =>
-  onQueue(port, async (queue) => {
-    await withConnection(port, async (connection) =>
-      await sendAll(await openSender(connection, queue), count, 500));
+  withTemporaryQueue(port, async (queue) => {
+    await withConnection(
+      port,
+      async (connection) => await sendAll(await openSender(connection, queue), count, 500),
+    );
     return await withConnection(viaPort, async (connection) => {
       const { done, tick } = countdown(count);
       const startedMs = performance.now();
@@ -117,9 +122,7 @@ export const bareReceive: Scenario = (port, count, viaPort) =>
       });
       await done;
       const rate = perSecond(count, performance.now() - startedMs);
-      const receiverClosed = new Promise((resolve) =>
-        receiver.on("receiver_close", resolve)
-      );
+      const receiverClosed = new Promise((resolve) => receiver.on("receiver_close", resolve));
       receiver.close();
       await receiverClosed;
       return rate;

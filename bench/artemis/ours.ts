@@ -6,7 +6,7 @@
 
 import { artemis } from "@bq/artemis";
 import { BabelQueue, type BabelQueueOptions } from "@bq/core";
-import { onQueue, type Scenario } from "./bare.ts";
+import { type Scenario, withTemporaryQueue } from "./bare.ts";
 import { drain, items, publishes } from "../support/broker_ours.ts";
 import { perSecond, URN } from "../support/load.ts";
 
@@ -25,19 +25,22 @@ async function withClient<T>(
   }
 }
 
-/** Measures publishing, with at most `window` concurrent `publish` calls. */
-export function publish(window: number): Scenario {
+/** Measures publishing, with at most `window` concurrent `ourPublish` calls. */
+export function ourPublish(window: number): Scenario {
   return (port, count, viaPort) =>
-    onQueue(port, (queue) => withClient(viaPort, { queue }, (bq) => publishes(bq, count, window)));
+    withTemporaryQueue(
+      port,
+      (queue) => withClient(viaPort, { queue }, (bq) => publishes(bq, count, window)),
+    );
 }
 
 /** Fills a queue, then measures a worker that drains it. Each handler waits for `handlerMs`. */
-export function work(
+export function ourWorker(
   options: Pick<BabelQueueOptions, "concurrency" | "prefetch">,
   handlerMs: number = 0,
 ): Scenario {
   return (port, count, viaPort) =>
-    onQueue(port, async (queue) => {
+    withTemporaryQueue(port, async (queue) => {
       await withClient(port, { queue }, async (bq) => {
         for (const batch of items(count, 500)) await bq.publishMany(batch);
       });

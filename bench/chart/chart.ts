@@ -6,12 +6,12 @@
  */
 
 import { readFileSync, writeFileSync } from "node:fs";
-import { chartOf, headlinesOf, imageOf } from "./headlines.ts";
+import { parseHeadlines, renderChart, renderImageLink } from "./headlines.ts";
 
-const headlines = headlinesOf(readFileSync("docs/benchmarks.md", "utf8"));
-writeFileSync("docs/headlines.svg", chartOf(headlines));
+const headlines = parseHeadlines(readFileSync("docs/benchmarks.md", "utf8"));
+writeFileSync("docs/headlines.svg", renderChart(headlines));
 const readme = readFileSync("README.md", "utf8");
 writeFileSync(
   "README.md",
-  readme.replace(/^!\[.*\]\(docs\/headlines\.svg\)$/m, imageOf(headlines)),
+  readme.replace(/^!\[.*\]\(docs\/headlines\.svg\)$/m, renderImageLink(headlines)),
 );

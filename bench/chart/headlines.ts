@@ -12,13 +12,13 @@ const HEADING = "50 handlers wait 5 ms";
 export interface Headline {
   readonly broker: string;
   /** The name of the client that this library is compared with. */
-  readonly beside: string;
+  readonly comparedWith: string;
   readonly deno: number;
   readonly bun: number;
 }
 
 /** Parses the text of `docs/benchmarks.md`, and returns the rows of the charted table. */
-export function headlinesOf(markdown: string): Headline[] {
+export function parseHeadlines(markdown: string): Headline[] {
   const table = markdown.split("\n\n").find((block) => block.includes(`| ${HEADING} `));
   if (table === undefined) throw new Error(`Cannot draw the chart: no column '${HEADING}'`);
   // The skipped second line is the table's `| --- |` separator.
@@ -27,7 +27,7 @@ export function headlinesOf(markdown: string): Headline[] {
     const [broker = "", beside = ""] = cells;
     const [deno, bun] = cells[headings.indexOf(HEADING)]?.split("/").map(Number) ?? [];
     if (!deno || !bun) throw new Error(`Cannot draw '${broker}': its cell lacks a figure`);
-    return { broker, beside, deno, bun };
+    return { broker, comparedWith: beside, deno, bun };
   });
 }
 
@@ -36,8 +36,8 @@ function splitCells(line: string): string[] {
 }
 
 /** Returns the Markdown that embeds the chart, with the figures as its alt text. */
-export function imageOf(headlines: readonly Headline[]): string {
-  const descriptions = headlines.map(({ broker, beside, deno, bun }) =>
+export function renderImageLink(headlines: readonly Headline[]): string {
+  const descriptions = headlines.map(({ broker, comparedWith: beside, deno, bun }) =>
     `${broker}, beside ${beside}: ${formatRatio(deno)} on Deno, ${formatRatio(bun)} on Bun`
   );
   return `![${descriptions.join("; ")}](docs/headlines.svg)`;
@@ -48,7 +48,7 @@ const [BAR_LEFT, FIRST_ROW_TOP, ROW_HEIGHT, MAX_BAR_WIDTH] = [200, 46, 42, 420];
 const [DENO_COLOR, BUN_COLOR, GREY] = ["#2f81f7", "#d29922", "#59636e"];
 
 /** Returns the SVG: two bars per broker, starting at zero, and a vertical line at a ratio of 1. */
-export function chartOf(headlines: readonly Headline[]): string {
+export function renderChart(headlines: readonly Headline[]): string {
   const unitWidth = MAX_BAR_WIDTH /
     Math.max(1, ...headlines.flatMap(({ deno, bun }) => [deno, bun]));
   const baselineX = BAR_LEFT + Math.round(unitWidth);
@@ -58,7 +58,7 @@ export function chartOf(headlines: readonly Headline[]): string {
     return drawBox(BAR_LEFT, y, width, fill) +
       drawText(Math.max(baselineX, BAR_LEFT + width) + 6, y + 11, formatRatio(ratio));
   };
-  const rows = headlines.map(({ broker, beside, deno, bun }, index) => {
+  const rows = headlines.map(({ broker, comparedWith: beside, deno, bun }, index) => {
     const y = FIRST_ROW_TOP + ROW_HEIGHT * index;
     return drawText(12, y + 12, broker, ` font-size="14"`) +
       drawText(12, y + 28, `beside ${beside}`, ` fill="${GREY}"`) +

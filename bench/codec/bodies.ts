@@ -6,7 +6,7 @@
  */
 
 /** A source of bodies. Calls cycle through several copies, to defeat the engine's caches. */
-export interface Sample {
+export interface BodySource {
   /** Returns an encoded envelope. */
   bytes(): Uint8Array;
   /** Returns a payload, ready to be encoded. */
@@ -14,20 +14,20 @@ export interface Sample {
 }
 
 /** A kind of body, named for its approximate size and for what is special about it. */
-export type Size =
+export type BodyKind =
   | "0.3 KB"
   | "2 KB"
-  | (typeof FOREIGN)[number]
-  | (typeof ROWS)[number]
+  | (typeof NON_CANONICAL_KINDS)[number]
+  | (typeof ROW_KINDS)[number]
   | "64 KB"
   | "64 KB containers"
   | "128 KB flat list";
 
 /** The kinds whose payload looks like database rows: every item has a `null` column. */
-export const ROWS = ["2 KB date and nulls", "2 KB class and nulls"] as const;
+export const ROW_KINDS = ["2 KB date and nulls", "2 KB class and nulls"] as const;
 
 /** The kinds that differ from what our encoder writes: they have extra or reordered members. */
-export const FOREIGN = [
+export const NON_CANONICAL_KINDS = [
   "2 KB with meta.ext",
   "2 KB in another order",
   "2 KB with dead_letter",
@@ -85,7 +85,7 @@ class OrderLine {
   }
 }
 
-function createPayload(kind: Size): object {
+function createPayload(kind: BodyKind): object {
   if (kind === "128 KB flat list") {
     const createRow = (index: number): object => ({
       sku: `A-${1000 + index}`,
@@ -116,13 +116,13 @@ function createPayload(kind: Size): object {
   return data;
 }
 
-function applyLayout(envelope: object, kind: Size): object {
+function applyLayout(envelope: object, kind: BodyKind): object {
   if (kind === "2 KB with dead_letter") return { ...envelope, dead_letter: DEAD_LETTER };
   if (kind !== "2 KB in another order") return envelope;
   return Object.fromEntries(Object.entries(envelope).reverse());
 }
 
-export function bodiesOf(kind: Size): Sample {
+export function createBodySource(kind: BodyKind): BodySource {
   const extraMeta = kind === "2 KB with meta.ext" ? { ext: { acme: { tenant: 7 } } } : {};
   const copies = Array.from({ length: COPY_COUNT }, () => {
     const data = createPayload(kind);
@@ -131,7 +131,7 @@ export function bodiesOf(kind: Size): Sample {
     );
     // A payload is normally parsed back from its body. Row payloads are kept as they were built,
     // because parsing would turn their dates into strings and their instances into plain objects.
-    if (ROWS.some((rowKind) => rowKind === kind)) return { bytes, data };
+    if (ROW_KINDS.some((rowKind) => rowKind === kind)) return { bytes, data };
     return { bytes, data: (JSON.parse(decoder.decode(bytes)) as { data: object }).data };
   });
   let copyIndex = 0;

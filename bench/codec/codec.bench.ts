@@ -9,12 +9,12 @@
 import { EnvelopeCodec, readEnvelope, reemit } from "@bq/core/codec";
 import { EncodeMemo, encodeNew } from "../../core/encode.ts";
 import { keep, platform, ratio, report } from "../support/measure.ts";
-import { bodiesOf, FOREIGN, ROWS, type Size } from "./bodies.ts";
+import { type BodyKind, createBodySource, NON_CANONICAL_KINDS, ROW_KINDS } from "./bodies.ts";
 
 type Contender = readonly [name: string, work: () => unknown];
 
 const IS_DENO_BENCH: boolean = platform === "deno" && !import.meta.main;
-const KINDS_TO_ENCODE: readonly Size[] = ["0.3 KB", "2 KB", ...ROWS, "64 KB containers"];
+const KINDS_TO_ENCODE: readonly BodyKind[] = ["0.3 KB", "2 KB", ...ROW_KINDS, "64 KB containers"];
 const encoder = new TextEncoder();
 const decoder = new TextDecoder();
 const URN = "urn:babel:orders:created";
@@ -55,7 +55,11 @@ function readValidPayload(body: string | Uint8Array): unknown {
     : null;
 }
 
-function compare(kind: Size, [name, ours]: Contender, [baselineName, baseline]: Contender): void {
+function compare(
+  kind: BodyKind,
+  [name, ours]: Contender,
+  [baselineName, baseline]: Contender,
+): void {
   const group = `${name} / ${baselineName}, ${kind}`;
   if (!IS_DENO_BENCH) return report(group, ratio(baseline, ours));
   // The names share a prefix, so that `--filter` selects a benchmark together with its baseline.
@@ -64,36 +68,36 @@ function compare(kind: Size, [name, ours]: Contender, [baselineName, baseline]: 
 }
 
 if (!IS_DENO_BENCH) console.log(`Codec on ${platform}: times as fast as the way behind the slash`);
-for (const kind of ["2 KB", ...FOREIGN] as const) {
-  const text = decoder.decode(bodiesOf(kind).bytes());
+for (const kind of ["2 KB", ...NON_CANONICAL_KINDS] as const) {
+  const text = decoder.decode(createBodySource(kind).bytes());
   compare(
     kind,
     ["decode + accepts, text", () => EnvelopeCodec.accepts(EnvelopeCodec.decode(text))],
     ["JSON.parse", () => JSON.parse(text)],
   );
 }
-for (const kind of ["0.3 KB", "2 KB", ...FOREIGN, "128 KB flat list"] as const) {
-  const { bytes } = bodiesOf(kind);
+for (const kind of ["0.3 KB", "2 KB", ...NON_CANONICAL_KINDS, "128 KB flat list"] as const) {
+  const { bytes } = createBodySource(kind);
   compare(
     kind,
     ["validate, bytes", () => readValidPayload(bytes())],
     ["TextDecoder, JSON.parse", () => JSON.parse(decoder.decode(bytes()))],
   );
 }
-const bodies64K = bodiesOf("64 KB");
+const bodies64K = createBodySource("64 KB");
 compare(
   "64 KB",
   ["readEnvelope, no data", () => readRoutingFields(bodies64K.bytes())],
   ["TextDecoder, JSON.parse of all", () => JSON.parse(decoder.decode(bodies64K.bytes()))],
 );
-const bodies2K = bodiesOf("2 KB");
+const bodies2K = createBodySource("2 KB");
 compare(
   "2 KB",
   ["copy for a retry, validated", () => reemit(bodies2K.bytes(), { attempts: 1, canonical: true })],
   ["parse, change, stringify", () => encoder.encode(addAttempt(decoder.decode(bodies2K.bytes())))],
 );
 for (const kind of KINDS_TO_ENCODE) {
-  const { data } = bodiesOf(kind);
+  const { data } = createBodySource(kind);
   compare(
     kind,
     ["make + encode, text", () => EnvelopeCodec.encode(EnvelopeCodec.make(URN, data()))],
@@ -101,7 +105,7 @@ for (const kind of KINDS_TO_ENCODE) {
   );
 }
 for (const kind of KINDS_TO_ENCODE) {
-  const { data } = bodiesOf(kind);
+  const { data } = createBodySource(kind);
   // Pass the same options as runtime/publish/publisher.ts. `memo` caches the envelope text that
   // repeats between messages, and `notPortable` is a warning callback.
   const memo = new EncodeMemo();

@@ -18,7 +18,7 @@ import { fileURLToPath } from "node:url";
 import { systemClock } from "@bq/core/codec";
 import { startRedis } from "../../tests/fixtures/brokers/redis.ts";
 import { RespClient } from "../../tests/fixtures/brokers/resp.ts";
-import { PEERS, type Producer, QUEUE, release } from "./peers.ts";
+import { LIBRARIES, type Producer, QUEUE, timeRelease } from "./peers.ts";
 import { atDistance, AWAY } from "../support/distance.ts";
 import { median, perSecond } from "../support/load.ts";
 import { platform, report } from "../support/measure.ts";
@@ -56,7 +56,7 @@ interface RoundResult {
 
 console.log(`Timers on ${platform}`);
 const contenders = await Promise.all(
-  Object.entries(PEERS).map(async ([name, peer]) => {
+  Object.entries(LIBRARIES).map(async ([name, peer]) => {
     const broker = await startRedis({ own: true });
     const [server, proxy] = [
       await RespClient.connect(broker.port),
@@ -124,7 +124,7 @@ async function measureReleaseRate(contender: Contender, port: number): Promise<n
     Number(await contender.server.text("LLEN", QUEUE)) >= BURST_SIZE;
   for (let round = 0; round < ROUNDS; round++) {
     await addDelayed(contender, BURST_SIZE, 1);
-    rates.push(perSecond(BURST_SIZE, await release(port, isBurstReleased)));
+    rates.push(perSecond(BURST_SIZE, await timeRelease(port, isBurstReleased)));
     await contender.server.text("DEL", QUEUE);
   }
   return median(rates);

@@ -49,9 +49,9 @@ interface Store {
    */
   cpuMs(forMonitor?: boolean): Promise<number>;
   /** Closes the fleet's connections. */
-  disband(): Promise<void>;
+  closeFleetConnections(): Promise<void>;
   /** Runs the maintenance that the server would eventually run by itself, such as a vacuum. */
-  settle(): Promise<void>;
+  runMaintenance(): Promise<void>;
   stop(): Promise<void>;
 }
 
@@ -72,7 +72,7 @@ for (const [name, startStore] of STORES) {
       await idleCores(store, true),
     );
     await storeTimers(monitorClient);
-    await store.settle();
+    await store.runMaintenance();
     report(
       `cores for 100 instances, ${TIMER_COUNT} timers, ${name}`,
       await idleCores(store, false),
@@ -104,8 +104,8 @@ async function startRedisStore(): Promise<Store> {
       const times = (await admin.text("INFO", "cpu")).matchAll(/^used_cpu_(?:sys|user):([\d.]+)/gm);
       return [...times].reduce((sum, [, seconds]) => sum + 1_000 * Number(seconds), 0);
     },
-    disband: () => Promise.resolve(),
-    settle: () => Promise.resolve(),
+    closeFleetConnections: () => Promise.resolve(),
+    runMaintenance: () => Promise.resolve(),
     async stop(): Promise<void> {
       await admin.close();
       await server.stop();
@@ -136,8 +136,8 @@ async function startPostgresStore(): Promise<Store> {
         .map(({ pid }) => Number(readFileSync(`/proc/${pid}/schedstat`, "utf8").split(" ")[0]));
       return Promise.resolve(times.reduce((sum, ns) => sum + ns / 1e6, 0));
     },
-    disband: async () => void await closePoolsFrom(1),
-    settle: async () => void await pools[0]!.pool.query("VACUUM ANALYZE"),
+    closeFleetConnections: async () => void await closePoolsFrom(1),
+    runMaintenance: async () => void await pools[0]!.pool.query("VACUUM ANALYZE"),
     stop: () => closePoolsFrom(0).then(() => server.stop()),
   };
 }
@@ -198,6 +198,6 @@ async function idleCores(store: Store, isFair: boolean): Promise<number> {
     return median(coresByRound) * 100 / fleet.length;
   } finally {
     await Promise.all(fleet.map((bq) => bq.close()));
-    await store.disband();
+    await store.closeFleetConnections();
   }
 }

@@ -64,7 +64,7 @@ const ours: DelayPeer = {
  * Moves due _timers_ (this library's delayed messages) into the queue, as `bq timers run` does,
  * until `isDone` returns true. Returns the elapsed milliseconds.
  */
-export async function release(port: number, isDone: () => Promise<boolean>): Promise<number> {
+export async function timeRelease(port: number, isDone: () => Promise<boolean>): Promise<number> {
   const bq = createClient(port);
   const admin = await companionAdmin(bq);
   await bq.size(QUEUE);
@@ -108,4 +108,4 @@ const bullmq: DelayPeer = {
 };
 
 /** The compared libraries, keyed by the names used in the report. */
-export const PEERS: Readonly<Record<string, DelayPeer>> = { ours, BullMQ: bullmq };
+export const LIBRARIES: Readonly<Record<string, DelayPeer>> = { ours, BullMQ: bullmq };

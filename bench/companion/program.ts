@@ -7,7 +7,7 @@
  */
 
 import process from "node:process";
-import { PEERS } from "./peers.ts";
+import { LIBRARIES } from "./peers.ts";
 import { countdown } from "../support/load.ts";
 
 const [library, port, burstCount, singleCount] = process.argv.slice(2);
@@ -15,7 +15,7 @@ const [burst, singles] = [countdown(Number(burstCount)), countdown(Number(single
 const lateMs: number[] = [];
 let handledCount = 0;
 
-const startWorker = await PEERS[library!]!.worker(Number(port), (dueAtMs) => {
+const startWorker = await LIBRARIES[library!]!.worker(Number(port), (dueAtMs) => {
   if (handledCount++ < Number(burstCount)) return burst.tick();
   lateMs.push(Date.now() - dueAtMs);
   singles.tick();

@@ -40,13 +40,13 @@ interface Servers {
 /** A worker that has just started on the big tenant's backlog. All times are in milliseconds. */
 interface Trial {
   /** The time from the worker's start until it has finished the backlog. */
-  readonly total: Promise<number>;
+  readonly totalMs: Promise<number>;
   /** The time from the worker's start until it starts the small tenant's job, published last. */
-  readonly firstWait: Promise<number>;
+  readonly firstWaitMs: Promise<number>;
   /** Publishes another job for the small tenant, and returns the time until that job starts. */
-  wait(): Promise<number>;
+  timeSmallJob(): Promise<number>;
   /** Counts the ready messages on the broker, excluding those that have moved to the companion. */
-  onBroker(): Promise<number>;
+  countOnBroker(): Promise<number>;
   close(): Promise<void>;
 }
 
@@ -143,7 +143,7 @@ async function measureWaits(name: string, direct: Servers, forWorker: Servers): 
     const rounds: Record<"plainWait" | "fairWait" | "ratio", number>[] = [];
     const runTrial = async (fair: boolean): Promise<{ wait: number; total: number }> => {
       const trial = await startTrial(direct, forWorker, { count: BACKLOG, handlerMs, fair });
-      const timings = { wait: await trial.firstWait, total: await trial.total };
+      const timings = { wait: await trial.firstWaitMs, total: await trial.totalMs };
       await trial.close();
       return timings;
     };
@@ -165,13 +165,13 @@ async function measureWaits(name: string, direct: Servers, forWorker: Servers): 
     handlerMs: 50,
     fair: true,
   });
-  report(`ms of wait while ${10 * BACKLOG} jobs move, ${name}`, await trial.firstWait);
+  report(`ms of wait while ${10 * BACKLOG} jobs move, ${name}`, await trial.firstWaitMs);
   // Treat the move as complete once at most one batch is left on the broker.
-  while (await trial.onBroker() > BATCH_SIZE) await systemClock.sleep(100);
+  while (await trial.countOnBroker() > BATCH_SIZE) await systemClock.sleep(100);
   const waitsMs: number[] = [];
   while (waitsMs.length < WAIT_SAMPLE_COUNT) {
     await systemClock.sleep(170);
-    waitsMs.push(await trial.wait());
+    waitsMs.push(await trial.timeSmallJob());
   }
   report(`ms of wait once they have moved, median, ${name}`, median(waitsMs));
   report(`ms of wait once they have moved, longest, ${name}`, Math.max(...waitsMs));
@@ -215,15 +215,15 @@ async function startTrial(
   const [total, firstWait] = [timeUntil(backlog.done), timeUntil(smallJobStarted.promise)];
   const running = worker.run();
   return {
-    total,
-    firstWait,
-    async wait(): Promise<number> {
+    totalMs: total,
+    firstWaitMs: firstWait,
+    async timeSmallJob(): Promise<number> {
       smallJobStarted = Promise.withResolvers();
       const elapsedMs = timeUntil(smallJobStarted.promise);
       await publisher.publish(URN, { tenant: "small" });
       return await elapsedMs;
     },
-    onBroker: async () => (await publisher.size()).ready,
+    countOnBroker: async () => (await publisher.size()).ready,
     async close(): Promise<void> {
       await Promise.all([worker.close(), publisher.close(), running]);
       await store.close?.();

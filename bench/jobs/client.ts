@@ -11,7 +11,7 @@ import { redis } from "@bq/redis";
 import { companionAt } from "../../tests/promises/companion_at.ts";
 
 /** The URN of a parent job, which runs after all the jobs in its group have finished. */
-export const PARENT = "urn:babel:bench:report";
+export const PARENT_URN = "urn:babel:bench:report";
 export const CONCURRENCY = 50;
 const HANDLER_MS = 5;
 
@@ -28,7 +28,7 @@ export interface Client {
   close(): Promise<void>;
 }
 
-export function clientOf({ url, queue, storeUrl }: QueueLocation): Client {
+export function createClient({ url, queue, storeUrl }: QueueLocation): Client {
   const store = storeUrl === undefined ? undefined : companionAt(storeUrl);
   const bq = new BabelQueue(redis(url), {
     queue,

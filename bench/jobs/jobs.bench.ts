@@ -24,7 +24,7 @@ import { atDistance, AWAY } from "../support/distance.ts";
 import { countdown, dataOf, median, perSecond, URN } from "../support/load.ts";
 import { platform, ratioInTurn, report } from "../support/measure.ts";
 import { roundsAndJobs } from "../support/rounds.ts";
-import { clientOf, CONCURRENCY, PARENT, type QueueLocation, work } from "./client.ts";
+import { CONCURRENCY, createClient, PARENT_URN, type QueueLocation, work } from "./client.ts";
 
 const [ROUNDS, JOB_COUNT] = roundsAndJobs(3, 10_000);
 const WORKER_COUNT = 4;
@@ -82,7 +82,10 @@ function createMeteredHandler(): { handler: () => Promise<object>; rate: Promise
 
 async function ourRate(): Promise<number> {
   const location = newLocation();
-  const [publisher, worker] = [clientOf(location), clientOf({ ...location, url: proxyUrl })];
+  const [publisher, worker] = [
+    createClient(location),
+    createClient({ ...location, url: proxyUrl }),
+  ];
   await publishSingleJobs(publisher.jobs, JOB_COUNT);
   const { handler, rate } = createMeteredHandler();
   worker.jobs.handle(URN, handler);
@@ -110,9 +113,11 @@ async function bullMqRate(): Promise<number> {
  * last independent job has finished or, for a group, when the parent starts.
  */
 async function fleetRate(location: QueueLocation, isGroup: boolean): Promise<number> {
-  const { jobs, close } = clientOf(location);
+  const { jobs, close } = createClient(location);
   const parts = Array.from({ length: JOB_COUNT }, () => ({ message: URN, data: DATA }));
-  await (isGroup ? jobs.publish(PARENT, {}, { after: parts }) : publishSingleJobs(jobs, JOB_COUNT));
+  await (isGroup
+    ? jobs.publish(PARENT_URN, {}, { after: parts })
+    : publishSingleJobs(jobs, JOB_COUNT));
   await close();
 
   const [workersReady, allDone] = [countdown(WORKER_COUNT), Promise.withResolvers<void>()];
@@ -142,7 +147,7 @@ async function fleetRate(location: QueueLocation, isGroup: boolean): Promise<num
 
 /** Returns the watchers' store calls per second. Their starts are staggered, like real requests. */
 async function watcherCallRate(location: QueueLocation): Promise<number> {
-  const { bq, jobs, close } = clientOf(location);
+  const { bq, jobs, close } = createClient(location);
   const stopController = new AbortController();
   const watchers: Promise<unknown>[] = [];
   for (const id of await publishSingleJobs(jobs, WATCHER_COUNT)) {

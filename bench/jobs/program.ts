@@ -12,14 +12,14 @@ import { once } from "node:events";
 import process from "node:process";
 import { createInterface } from "node:readline";
 import { URN } from "../support/load.ts";
-import { clientOf, PARENT, work } from "./client.ts";
+import { createClient, PARENT_URN, work } from "./client.ts";
 
 const REPORT_MS = 20;
 
-const { bq, jobs, close } = clientOf(JSON.parse(process.argv[2]!));
+const { bq, jobs, close } = createClient(JSON.parse(process.argv[2]!));
 let finished = 0;
 jobs.handle(URN, () => work().finally(() => finished++));
-jobs.handle(PARENT, () => console.log("parent"));
+jobs.handle(PARENT_URN, () => console.log("parent"));
 await bq.connect();
 
 const input = createInterface({ input: process.stdin });

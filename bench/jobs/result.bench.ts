@@ -15,7 +15,7 @@ import { startRedis } from "../../tests/fixtures/brokers/mod.ts";
 import { atDistance, AWAY } from "../support/distance.ts";
 import { median, URN } from "../support/load.ts";
 import { platform, report } from "../support/measure.ts";
-import { clientOf, work } from "./client.ts";
+import { createClient, work } from "./client.ts";
 
 const REQUEST_COUNT = 41;
 const REQUEST_GAP_MS = 30;
@@ -46,7 +46,7 @@ function connectionSettings(
 /** Runs one worker of each library until stdin closes. */
 async function runWorkers(port: number): Promise<void> {
   const { connection, ...location } = connectionSettings(port);
-  const { bq, jobs, close } = clientOf(location);
+  const { bq, jobs, close } = createClient(location);
   jobs.handle(URN, work);
   const [running, bullWorker] = [bq.run(), new Worker(location.queue, work, { connection })];
   await once(process.stdin.resume(), "end");
@@ -59,7 +59,7 @@ async function compare(port: number, label: string): Promise<void> {
     stdio: ["pipe", "inherit", "inherit"],
   });
   const { connection, ...location } = connectionSettings(port);
-  const { jobs, close } = clientOf(location);
+  const { jobs, close } = createClient(location);
   const [bullQueue, bullEvents] = [
     new Queue(location.queue, { connection }),
     new QueueEvents(location.queue, { connection }),

@@ -12,7 +12,7 @@ import {
   type Backlog,
   consumeBare,
   consumeOurs,
-  filledTopic,
+  createFilledTopic,
   type KafkaLoad,
   produceBare,
   produceOurs,
@@ -29,7 +29,11 @@ const proxy = await atDistance(listenerPort);
 const broker = await startKafka({ proxied: { port: listenerPort, proxyPort: proxy.port } });
 const baseLoad: KafkaLoad = { port: broker.port, count: MESSAGE_COUNT, batch: 100, partitions: 3 };
 const produceLoad: KafkaLoad = { ...baseLoad, count: MESSAGE_COUNT / 2 };
-const emptyHandlers: Backlog = { ...baseLoad, topic: await filledTopic(baseLoad), handlerMs: 0 };
+const emptyHandlers: Backlog = {
+  ...baseLoad,
+  topic: await createFilledTopic(baseLoad),
+  handlerMs: 0,
+};
 const slowHandlers: Backlog = { ...emptyHandlers, count: MESSAGE_COUNT / 10, handlerMs: 5 };
 
 console.log(`Kafka on ${platform}, ${ROUNDS} rounds of ${MESSAGE_COUNT} messages: times as fast`);
@@ -63,7 +67,7 @@ report(
 // Compares our worker with and without latency. The 10 passed to `consumeOurs` is the concurrency.
 const tenPartitionLoad: Backlog = {
   ...slowHandlers,
-  topic: await filledTopic({ ...slowHandlers, partitions: 10 }),
+  topic: await createFilledTopic({ ...slowHandlers, partitions: 10 }),
   count: slowHandlers.count * 3 / 4,
 };
 report(

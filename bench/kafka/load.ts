@@ -96,7 +96,7 @@ export async function produceBare(load: KafkaLoad): Promise<number> {
 }
 
 /** Creates and fills a topic, and returns its name. */
-export async function filledTopic(load: KafkaLoad): Promise<string> {
+export async function createFilledTopic(load: KafkaLoad): Promise<string> {
   const topic = await createTopic(load);
   await fillTopic(load, topic);
   return topic;

@@ -21,7 +21,7 @@ function createClient(port: number, queue: string): BabelQueue {
 }
 
 /** Creates an outbox table with `count` pending rows, by publishing one row and copying it. */
-export async function fill(
+export async function createFilledTable(
   sql: postgres.Sql,
   table: string,
   count: number,

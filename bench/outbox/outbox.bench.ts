@@ -7,7 +7,7 @@
 import postgres from "postgres";
 import { startRedis, startSql } from "../../tests/fixtures/brokers/mod.ts";
 import { bareRelay } from "./bare.ts";
-import { fill, ourRelay } from "./ours.ts";
+import { createFilledTable, ourRelay } from "./ours.ts";
 import { platform, ratioInTurn, report } from "../support/measure.ts";
 import { roundsAndJobs } from "../support/rounds.ts";
 
@@ -21,7 +21,7 @@ const uniqueName = (): string => `t_${crypto.randomUUID().slice(0, 8)}`;
 
 async function newFullTable(): Promise<string> {
   const table = uniqueName();
-  await fill(sql, table, MESSAGE_COUNT);
+  await createFilledTable(sql, table, MESSAGE_COUNT);
   return table;
 }
 

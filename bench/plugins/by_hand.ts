@@ -16,7 +16,7 @@ import { URN } from "../support/load.ts";
 import { ORDER, orderSchema, TTL_MS } from "./setup.ts";
 
 /** A job's data: the trace context, and an order whose `name` and `email` are encrypted. */
-export interface Sealed {
+export interface EncryptedJobData {
   readonly traceparent: string;
   readonly order: { readonly name: string; readonly email: string };
 }
@@ -76,7 +76,7 @@ async function decrypt(text: string): Promise<string> {
 }
 
 /** Validates and encrypts the sample order, and passes it to `enqueue` inside a producer span. */
-export function publishByHand<T>(enqueue: (data: Sealed) => T | Promise<T>): Promise<T> {
+export function publishByHand<T>(enqueue: (data: EncryptedJobData) => T | Promise<T>): Promise<T> {
   const order = orderSchema.parse(ORDER);
   const id = crypto.randomUUID();
   const options = { kind: SpanKind.PRODUCER, attributes: spanAttributes("send", id, id) };
@@ -93,7 +93,7 @@ export function publishByHand<T>(enqueue: (data: Sealed) => T | Promise<T>): Pro
 }
 
 /** Runs `work` in a child span of the publisher's span, and records the delivery's metrics. */
-function runTraced(job: Job<Sealed>, work: () => Promise<void>): Promise<void> {
+function runTraced(job: Job<EncryptedJobData>, work: () => Promise<void>): Promise<void> {
   const [, traceId = "", spanId = "", flags] = job.data.traceparent.split("-");
   const publisherSpanContext = { traceId, spanId, traceFlags: Number(flags), isRemote: true };
   const parent = trace.setSpanContext(context.active(), publisherSpanContext);
@@ -115,7 +115,7 @@ function runTraced(job: Job<Sealed>, work: () => Promise<void>): Promise<void> {
 export function processByHand(
   store: Redis,
   handler: (order: object) => Promise<void>,
-): (job: Job<Sealed>) => Promise<void> {
+): (job: Job<EncryptedJobData>) => Promise<void> {
   return (job) =>
     runTraced(job, async () => {
       const claimKey = `seen:${job.id}`;

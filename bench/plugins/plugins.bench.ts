@@ -26,11 +26,11 @@ import {
   bareWriter,
   bullPublisher,
   ourPublisher,
+  OUTBOX_TABLE,
   outboxWriter,
-  POOL,
-  TABLE,
+  POOL_SIZE,
 } from "./publishers.ts";
-import { type Figure, type Setup, TTL_MS, WIDTH } from "./setup.ts";
+import { CONCURRENCY, type Measurement, type Setup, TTL_MS } from "./setup.ts";
 import { bullWorker, ourWorker } from "./workers.ts";
 
 const [ROUNDS, JOBS] = roundsAndJobs(3, 6_000);
@@ -47,21 +47,24 @@ const [brokerProxy, databaseProxy] = [
   await atDistance(Number(proxiedDatabaseUrl.port)),
 ];
 proxiedDatabaseUrl.port = String(databaseProxy.port);
-const sql = postgres(proxiedDatabaseUrl.href, { onnotice: () => {}, max: POOL });
+const sql = postgres(proxiedDatabaseUrl.href, { onnotice: () => {}, max: POOL_SIZE });
 const ioredis = new Redis(brokerProxy.port, "127.0.0.1");
 const postgresIdStore = sqlStore(postgresExecutor(sql));
 await postgresIdStore.migrate();
-await postgresStore(sql, { table: TABLE }).migrate();
+await postgresStore(sql, { table: OUTBOX_TABLE }).migrate();
 
 /**
  * Prints one table. Each round runs every row's measurement once, and round 0 is a warm-up. Each
  * printed value is a median. A row's `ratio` is its rate divided by the first row's in that round.
  */
-async function runTable(name: string, rows: Record<string, () => Promise<Figure>>): Promise<void> {
+async function runTable(
+  name: string,
+  rows: Record<string, () => Promise<Measurement>>,
+): Promise<void> {
   if (selectedTables.length > 0 && !selectedTables.includes(name)) return;
-  const results: (Figure & { title: string; ratio: number })[] = [];
+  const results: (Measurement & { title: string; ratio: number })[] = [];
   for (let round = 0; round <= ROUNDS; round++) {
-    let baseline: Figure | undefined;
+    let baseline: Measurement | undefined;
     for (const [title, measure] of Object.entries(rows)) {
       await ioredis.flushall();
       const result = await measure();
@@ -80,7 +83,13 @@ async function runTable(name: string, rows: Record<string, () => Promise<Figure>
 }
 
 const { port } = brokerProxy;
-const load: Load = { port: broker.port, workerPort: port, count: JOBS, concurrency: WIDTH, pad: 0 };
+const load: Load = {
+  port: broker.port,
+  workerPort: port,
+  count: JOBS,
+  concurrency: CONCURRENCY,
+  pad: 0,
+};
 // These two setups add the idempotency plugin, and differ in where it records the handled ids.
 const onRedis = (): Setup => ({ idempotency: idempotent(redisStore(ioredis), { ttlMs: TTL_MS }) });
 const onPostgres = (): Setup => ({ idempotency: idempotent(postgresIdStore, { ttlMs: TTL_MS }) });

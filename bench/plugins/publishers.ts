@@ -11,19 +11,34 @@ import { Redis } from "ioredis";
 import type postgres from "postgres";
 import { inFlight, URN } from "../support/load.ts";
 import { publishByHand } from "./by_hand.ts";
-import { createClient, type Figure, ORDER, Order, type Setup, timed, WIDTH } from "./setup.ts";
+import {
+  CONCURRENCY,
+  createClient,
+  measure,
+  type Measurement,
+  ORDER,
+  Order,
+  type Setup,
+} from "./setup.ts";
 
-export const TABLE = "bench_outbox";
+export const OUTBOX_TABLE = "bench_outbox";
 
 /** The size of the database connection pool, and so the number of concurrent transactions. */
-export const POOL = 10;
+export const POOL_SIZE = 10;
 
 /** Measures this library's `publish`. */
-export async function ourPublisher(port: number, count: number, setup: Setup): Promise<Figure> {
+export async function ourPublisher(
+  port: number,
+  count: number,
+  setup: Setup,
+): Promise<Measurement> {
   const bq = createClient(port, setup);
   await bq.connect();
   const message = setup.typed ? Order : URN;
-  const result = await timed(count, () => inFlight(count, WIDTH, () => bq.publish(message, ORDER)));
+  const result = await measure(
+    count,
+    () => inFlight(count, CONCURRENCY, () => bq.publish(message, ORDER)),
+  );
   await bq.close();
   return result;
 }
@@ -36,13 +51,13 @@ export async function bullPublisher(
   port: number,
   count: number,
   { byHand }: { byHand?: boolean } = {},
-): Promise<Figure> {
+): Promise<Measurement> {
   const connection = new Redis(port, "127.0.0.1");
   const queue = new Queue("orders", { connection });
   await queue.waitUntilReady();
   const addJob = (data: object): Promise<unknown> => queue.add(URN, data);
   const publish = (): Promise<unknown> => byHand ? publishByHand(addJob) : addJob(ORDER);
-  const result = await timed(count, () => inFlight(count, WIDTH, publish));
+  const result = await measure(count, () => inFlight(count, CONCURRENCY, publish));
   await queue.close();
   connection.disconnect();
   return result;
@@ -54,21 +69,21 @@ export async function outboxWriter(
   port: number,
   count: number,
   setup: Setup,
-): Promise<Figure> {
+): Promise<Measurement> {
   const bq = createClient(port, setup);
-  const outbox = new Outbox(bq, postgresStore(sql, { table: TABLE }));
+  const outbox = new Outbox(bq, postgresStore(sql, { table: OUTBOX_TABLE }));
   const message = setup.typed ? Order : URN;
   const write = (): Promise<unknown> => sql.begin((tx) => outbox.publish(tx, message, ORDER));
-  const result = await timed(count, () => inFlight(count, POOL, write));
+  const result = await measure(count, () => inFlight(count, POOL_SIZE, write));
   await bq.close();
   return result;
 }
 
 /** The baseline for `outboxWriter`: each transaction runs a plain INSERT into the same table. */
-export function bareWriter(sql: postgres.Sql, count: number): Promise<Figure> {
+export function bareWriter(sql: postgres.Sql, count: number): Promise<Measurement> {
   const write = (): Promise<unknown> =>
     sql.begin((tx) =>
-      tx`INSERT INTO ${tx(TABLE)} (queue, body) VALUES ('orders', ${JSON.stringify(ORDER)})`
+      tx`INSERT INTO ${tx(OUTBOX_TABLE)} (queue, body) VALUES ('orders', ${JSON.stringify(ORDER)})`
     );
-  return timed(count, () => inFlight(count, POOL, write));
+  return measure(count, () => inFlight(count, POOL_SIZE, write));
 }

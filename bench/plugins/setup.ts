@@ -15,7 +15,7 @@ import { dataOf, perSecond, URN } from "../support/load.ts";
 import { startTelemetry } from "./telemetry.ts";
 
 /** The number of concurrent handlers, or of concurrent publishes. */
-export const WIDTH = 50;
+export const CONCURRENCY = 50;
 
 /** How long an idempotency store remembers the id of a handled message. */
 export const TTL_MS = 60_000;
@@ -33,7 +33,7 @@ export interface Setup {
 }
 
 /** The result of one measurement. */
-export interface Figure {
+export interface Measurement {
   /** Messages per second. */
   readonly rate: number;
   /** This process's CPU time per message, summed over all its threads, in microseconds. */
@@ -83,7 +83,7 @@ export function createClient(port: number, { traced, idempotency, encrypted }: S
 }
 
 /** Times `work`, which must process `count` messages. */
-export async function timed(count: number, work: () => Promise<unknown>): Promise<Figure> {
+export async function measure(count: number, work: () => Promise<unknown>): Promise<Measurement> {
   const [startMs, cpuAtStart] = [performance.now(), process.cpuUsage()];
   await work();
   const { user, system } = process.cpuUsage(cpuAtStart);

@@ -9,7 +9,7 @@ import { Queue, Worker } from "bullmq";
 import { Redis } from "ioredis";
 import { countdown, type Load, pages, URN } from "../support/load.ts";
 import { processByHand, publishByHand } from "./by_hand.ts";
-import { createClient, type Figure, ORDER, Order, type Setup, timed } from "./setup.ts";
+import { createClient, measure, type Measurement, ORDER, Order, type Setup } from "./setup.ts";
 
 /**
  * Returns a handler, and a `figure` (rate and CPU time) that resolves once the handler has run
@@ -17,7 +17,7 @@ import { createClient, type Figure, ORDER, Order, type Setup, timed } from "./se
  */
 function createTimedHandler(
   { count, handlerMs }: Load,
-): { handler: () => Promise<void>; figure: Promise<Figure> } {
+): { handler: () => Promise<void>; figure: Promise<Measurement> } {
   const [firstStarted, allFinished] = [countdown(1), countdown(count)];
   return {
     async handler(): Promise<void> {
@@ -25,12 +25,12 @@ function createTimedHandler(
       if (handlerMs) await new Promise((resolve) => setTimeout(resolve, handlerMs));
       allFinished.tick();
     },
-    figure: firstStarted.done.then(() => timed(count, () => allFinished.done)),
+    figure: firstStarted.done.then(() => measure(count, () => allFinished.done)),
   };
 }
 
 /** Measures this library's worker, with the features that `setup` turns on. */
-export async function ourWorker(load: Load, setup: Setup): Promise<Figure> {
+export async function ourWorker(load: Load, setup: Setup): Promise<Measurement> {
   const { port, workerPort = port, concurrency } = load;
   const producer = createClient(port, setup);
   for (const length of pages(load)) {
@@ -50,7 +50,7 @@ export async function ourWorker(load: Load, setup: Setup): Promise<Figure> {
  * worker also does what this library's plugins do (see `by_hand.ts`): it traces, decrypts and
  * validates each job, and records the job's id in that store.
  */
-export async function bullWorker(load: Load, idempotencyStore?: Redis): Promise<Figure> {
+export async function bullWorker(load: Load, idempotencyStore?: Redis): Promise<Measurement> {
   const { port, workerPort = port, concurrency } = load;
   const directConnection = new Redis(port, "127.0.0.1");
   const queue = new Queue("orders", { connection: directConnection });

@@ -26,7 +26,7 @@ async function withClient<T>(
 }
 
 /** Measures publishing with up to `maxInFlight` unconfirmed messages. */
-export function publish(
+export function ourPublish(
   url: string,
   topic: string,
   count: number,

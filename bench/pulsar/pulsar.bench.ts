@@ -17,7 +17,7 @@ import { atDistance, AWAY } from "../support/distance.ts";
 import { median } from "../support/load.ts";
 import { platform, ratioInTurn, report } from "../support/measure.ts";
 import { barePublish, bareReceive, pythonReceive } from "./bare.ts";
-import { ourSteadyWorker, ourWorker, publish } from "./ours.ts";
+import { ourPublish, ourSteadyWorker, ourWorker } from "./ours.ts";
 import { roundsAndJobs } from "../support/rounds.ts";
 
 const [ROUNDS, JOBS] = roundsAndJobs(3, 6_000);
@@ -45,7 +45,7 @@ report(
   `publish, ${MAX_UNCONFIRMED} unconfirmed / bare WebSocket`,
   await ratioInTurn(
     ROUNDS,
-    () => publish(url, newTopicName(), JOBS, MAX_UNCONFIRMED),
+    () => ourPublish(url, newTopicName(), JOBS, MAX_UNCONFIRMED),
     () => barePublish(url, newTopicName(), JOBS, MAX_UNCONFIRMED),
   ),
 );
@@ -96,7 +96,7 @@ report(
   `publish, ${MAX_UNCONFIRMED} unconfirmed, ${AWAY} / bare WebSocket`,
   await ratioInTurn(
     ROUNDS,
-    () => publish(proxyUrl, newTopicName(), JOBS, MAX_UNCONFIRMED),
+    () => ourPublish(proxyUrl, newTopicName(), JOBS, MAX_UNCONFIRMED),
     () => barePublish(proxyUrl, newTopicName(), JOBS, MAX_UNCONFIRMED),
   ),
 );

@@ -31,7 +31,7 @@ async function withClient<T>(
 }
 
 /** Measures publishing with up to `maxInFlight` unconfirmed messages. */
-export function publish(maxInFlight: number): Bench {
+export function ourPublish(maxInFlight: number): Bench {
   return (url, count) => withClient(url, {}, (bq) => publishes(bq, count, maxInFlight));
 }
 

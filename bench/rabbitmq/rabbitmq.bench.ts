@@ -10,7 +10,7 @@ import { startRabbitmq } from "../../tests/fixtures/brokers/mod.ts";
 import { BUSY_TITLE } from "../support/busy_work.ts";
 import { atDistance, AWAY } from "../support/distance.ts";
 import { bareConsume, barePublish } from "./bare.ts";
-import { ourBusyWorker, ourWorker, publish } from "./ours.ts";
+import { ourBusyWorker, ourPublish, ourWorker } from "./ours.ts";
 import { platform, ratioInTurn, report } from "../support/measure.ts";
 import { roundsAndJobs } from "../support/rounds.ts";
 
@@ -23,7 +23,7 @@ const broker = await startRabbitmq();
 console.log(`RabbitMQ on ${platform}, ${ROUNDS} rounds of ${JOBS} messages: times as fast`);
 for (
   const [title, runOurs, runAmqplib] of [
-    [`publish, ${IN_FLIGHT} unconfirmed`, publish(IN_FLIGHT), barePublish(IN_FLIGHT)],
+    [`publish, ${IN_FLIGHT} unconfirmed`, ourPublish(IN_FLIGHT), barePublish(IN_FLIGHT)],
     [`worker, ${HANDLERS} handlers`, ourWorker({ concurrency: HANDLERS }), bareConsume],
     ["worker, 1 handler", ourWorker({}), bareConsume],
     ["worker, 1 handler, prefetch 1,000", ourWorker({ prefetch: 1_000 }), bareConsume],
@@ -42,7 +42,7 @@ report(
   `publish, ${IN_FLIGHT} unconfirmed, ${AWAY} / amqplib`,
   await ratioInTurn(
     ROUNDS,
-    () => publish(IN_FLIGHT)(proxyUrl, JOBS),
+    () => ourPublish(IN_FLIGHT)(proxyUrl, JOBS),
     () => barePublish(IN_FLIGHT)(proxyUrl, JOBS),
   ),
 );

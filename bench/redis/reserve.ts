@@ -8,7 +8,7 @@
 import type { RespClient } from "../../tests/fixtures/brokers/resp.ts";
 import { EnvelopeCodec } from "@bq/core/codec";
 import type { RedisReply } from "../../transports/redis/client.ts";
-import { type QueueLayout, readWork } from "../../transports/redis/layouts/layout.ts";
+import { parseWorkReply, type QueueLayout } from "../../transports/redis/layouts/layout.ts";
 import { legacyLayout } from "../../transports/redis/layouts/legacy.ts";
 import { zsetLayout } from "../../transports/redis/layouts/zset.ts";
 import { resolveOptions } from "../../transports/redis/options.ts";
@@ -46,7 +46,7 @@ export async function reserveBacklog(
   try {
     // `settleAndReserve` only builds a script call. Here it is needed just for the script's source.
     await client.call("SCRIPT", "LOAD", queue.settleAndReserve(0, [], Date.now()).script.source);
-    await client.call("RPUSH", queue.places.ready, ...BODIES);
+    await client.call("RPUSH", queue.keysByState.ready, ...BODIES);
     // The zset layout also keeps a list of tokens that wake idle workers, one for each message.
     if (queue.wakeKey) await client.call("RPUSH", queue.wakeKey, ...BODIES.map(() => "1"));
     timer.start();
@@ -62,7 +62,7 @@ export async function reserveBacklog(
 async function reserveBatch(client: RespClient, queue: QueueLayout, count: number): Promise<void> {
   const { script, keys, args, reserved: toJobs } = queue.settleAndReserve(count, [], Date.now());
   const reply = await client.call("EVALSHA", script.sha, keys.length, ...keys, ...args);
-  const { bodies, kinds, problem } = readWork(reply as RedisReply);
+  const { bodies, kinds, problem } = parseWorkReply(reply as RedisReply);
   const { length: reservedCount } = toJobs(bodies, kinds);
   if (reservedCount !== count) {
     throw new Error(`Cannot reserve ${count} messages: got ${reservedCount} ${problem}`);

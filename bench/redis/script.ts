@@ -12,7 +12,7 @@ import type { Script } from "../../transports/redis/client.ts";
 import { ZSET_WORK } from "../../transports/redis/lua/scripts.ts";
 import { dataOf } from "../support/load.ts";
 
-export interface Options {
+export interface ScriptOptions {
   /** How the script raises `attempts`: by editing the digits, or by re-encoding the whole body. */
   readonly mode: "splice" | "cjson";
   /** Jobs reserved per call. */
@@ -37,7 +37,7 @@ const NOW_S = "1760000000";
  * the time and the lease deadline in seconds, no limit on moving due jobs (-1), requeuing of
  * expired leases (1), the byte limit, the mode, no `maxAttempts`, and no jobs to settle.
  */
-function keysAndArgs({ mode, batch }: Options): string[] {
+function keysAndArgs({ mode, batch }: ScriptOptions): string[] {
   return [...SCRIPT_KEYS, String(batch), NOW_S, "1760000090", "-1", "1", "262144", mode, "", ""];
 }
 
@@ -66,7 +66,7 @@ async function fillQueue(client: RespClient, count: number, padBytes: number): P
 /** Returns the server's time per reserved job in microseconds, according to `INFO commandstats`. */
 export async function measureScriptUs(
   port: number,
-  options: Options,
+  options: ScriptOptions,
   jobCount: number,
 ): Promise<number> {
   const client = await RespClient.connect(port);
@@ -94,6 +94,10 @@ export async function measureScriptUs(
   }
 }
 
-async function runScript(client: RespClient, script: Script, options: Options): Promise<void> {
+async function runScript(
+  client: RespClient,
+  script: Script,
+  options: ScriptOptions,
+): Promise<void> {
   await client.call("EVALSHA", script.sha, SCRIPT_KEYS.length, ...keysAndArgs(options));
 }

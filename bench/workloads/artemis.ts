@@ -8,7 +8,7 @@ import { artemis } from "@bq/artemis";
 import type rhea from "rhea";
 import { startArtemis } from "../../tests/fixtures/brokers/mod.ts";
 import { connect, disconnect } from "../../tests/transports/artemis/peer.ts";
-import { onQueue } from "../artemis/bare.ts";
+import { withTemporaryQueue } from "../artemis/bare.ts";
 import { bareData } from "../support/bare_message.ts";
 import { atDistance } from "../support/distance.ts";
 import { type Contest, fillQueue, limitConcurrency, PREFETCH, runOurWorker } from "./contest.ts";
@@ -20,12 +20,12 @@ export async function start(): Promise<Contest> {
   const urlForPort = (port: number): string => `artemis://127.0.0.1:${port}`;
   return {
     ours: (round) =>
-      onQueue(broker.port, async (queue) => {
+      withTemporaryQueue(broker.port, async (queue) => {
         await fillQueue(artemis(urlForPort(broker.port)), round.count, queue);
         await runOurWorker(artemis(urlForPort(proxy.port)), queue, round);
       }),
     usual: (round) =>
-      onQueue(broker.port, async (queue) => {
+      withTemporaryQueue(broker.port, async (queue) => {
         await fillQueue(artemis(urlForPort(broker.port)), round.count, queue);
         const connection = await connect(proxy.port);
         const handle = limitConcurrency(round);

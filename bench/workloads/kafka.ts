@@ -9,7 +9,7 @@ import { kafka } from "@bq/kafka";
 import kafkajs from "kafkajs";
 import { startKafka } from "../../tests/fixtures/brokers/mod.ts";
 import { freePort } from "../../tests/fixtures/brokers/port.ts";
-import { filledTopic } from "../kafka/load.ts";
+import { createFilledTopic } from "../kafka/load.ts";
 import { bareData } from "../support/bare_message.ts";
 import { atDistance } from "../support/distance.ts";
 import { type Contest, type Round, runOurWorker } from "./contest.ts";
@@ -26,7 +26,7 @@ export async function start(): Promise<Contest> {
   // Each workload's topic is filled once. Every round rereads it with a new consumer group.
   const topicsByWorkload: Record<string, Promise<string>> = {};
   const topicFor = ({ title, count, handlers }: Round): Promise<string> =>
-    topicsByWorkload[title] ??= filledTopic({
+    topicsByWorkload[title] ??= createFilledTopic({
       port: broker.port,
       count,
       batch: 100,

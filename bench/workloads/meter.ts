@@ -17,7 +17,7 @@ export interface Workload {
    * The peak number of concurrent handler calls that a valid round must show. It is 1 for CPU-bound
    * work, because a single thread runs only one such call at a time.
    */
-  readonly overlap: number;
+  readonly expectedPeak: number;
   /** Messages per round: enough for about a second of steady work. */
   readonly count: number;
   work(): Promise<void> | void;
@@ -34,16 +34,28 @@ function spinOneMs(): void {
 
 /** The largest workload comes first, because it is also used to warm up the broker and clients. */
 export const WORKLOADS: readonly Workload[] = [
-  { title: "50 handlers wait 5 ms", handlers: 50, overlap: 50, count: 10_000, work: sleepFiveMs },
-  { title: "1 handler waits 5 ms", handlers: 1, overlap: 1, count: 200, work: sleepFiveMs },
-  { title: "10 handlers compute 1 ms", handlers: 10, overlap: 1, count: 1_300, work: spinOneMs },
+  {
+    title: "50 handlers wait 5 ms",
+    handlers: 50,
+    expectedPeak: 50,
+    count: 10_000,
+    work: sleepFiveMs,
+  },
+  { title: "1 handler waits 5 ms", handlers: 1, expectedPeak: 1, count: 200, work: sleepFiveMs },
+  {
+    title: "10 handlers compute 1 ms",
+    handlers: 10,
+    expectedPeak: 1,
+    count: 1_300,
+    work: spinOneMs,
+  },
 ];
 
 /** An extra workload that only some brokers run. */
 export const TEN_WAITING_HANDLERS: Workload = {
   title: "10 handlers wait 5 ms",
   handlers: 10,
-  overlap: 10,
+  expectedPeak: 10,
   count: 2_000,
   work: sleepFiveMs,
 };
@@ -61,9 +73,9 @@ export interface Reading {
   readonly peak: number;
   /**
    * The mean number of concurrent handler calls. A low mean shows that handlers were starved of
-   * messages. A mean near `overlap` with a low `rate` shows that their timers fired late.
+   * messages. A mean near `expectedPeak` with a low `rate` shows that their timers fired late.
    */
-  readonly meanAtWork: number;
+  readonly meanConcurrency: number;
   /** This process's CPU time per message, in microseconds. */
   readonly cpuUs: number;
 }
@@ -96,7 +108,7 @@ export function createMeter(
     resolve({
       rate: perSecond(timedCount, elapsedMs),
       peak,
-      meanAtWork: (lastSnapshot.workMs - firstSnapshot.workMs) / elapsedMs,
+      meanConcurrency: (lastSnapshot.workMs - firstSnapshot.workMs) / elapsedMs,
       cpuUs: (lastSnapshot.cpuUs - firstSnapshot.cpuUs) / timedCount,
     });
   };

@@ -60,13 +60,15 @@ async function compare(brokerName: string, contest: Contest, workload: Workload)
   const ratioList = ratios.map((ratio) => ratio.toFixed(2)).join(", ");
   console.log(`  ${rates.join(" / ")} a second; ${peaks.join(" / ")} at work; rounds ${ratioList}`);
   const cpuUs = SIDES.map((side) => Math.round(median(pairs.map((pair) => pair[side].cpuUs))));
-  const means = SIDES.map((side) => median(pairs.map((pair) => pair[side].meanAtWork)).toFixed(1));
+  const means = SIDES.map((side) =>
+    median(pairs.map((pair) => pair[side].meanConcurrency)).toFixed(1)
+  );
   console.log(
     `  ${cpuUs.join(" / ")} µs of CPU a message; ${means.join(" / ")} at work on average`,
   );
-  const isFair = peaks.every((peak) => peak === workload.overlap);
+  const isFair = peaks.every((peak) => peak === workload.expectedPeak);
   if (!isFair) {
-    console.error(`  This does not count: each side must have ${workload.overlap} at work`);
+    console.error(`  This does not count: each side must have ${workload.expectedPeak} at work`);
   }
   return isFair;
 }

@@ -10,8 +10,8 @@ import { type ConnectionError, type Finding, fromBase64 } from "@bq/core/transpo
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import { examples } from "../terminal/arguments.ts";
 import { EXIT, exitCodeOf, UsageError } from "../terminal/exit.ts";
-import { refusal } from "../files/files.ts";
-import { valuesOf } from "../files/json_values.ts";
+import { readErrorThrower } from "../files/files.ts";
+import { readJsonValues } from "../files/json_values.ts";
 import type { Part } from "../terminal/output.ts";
 import type { Session } from "../setup/session.ts";
 import { counted, number } from "../text/words.ts";
@@ -47,12 +47,12 @@ async function checkFiles(session: Session, files: readonly string[]): Promise<v
   let [envelopeCount, invalidCount] = [0, 0];
   for (const file of files) {
     const countBeforeFile = envelopeCount;
-    for await (const { line, text } of valuesOf(io, file)) {
+    for await (const { line, text } of readJsonValues(io, file)) {
       const problems = checkEnvelope(extractBody(text));
       const isValid = problems.every(({ level }) => level !== "error");
       envelopeCount++;
       if (!isValid) invalidCount++;
-      if (out.json) out.value({ file, line, valid: isValid, problems });
+      if (out.json) out.jsonLine({ file, line, valid: isValid, problems });
       else {
         for (const { rule, level, message } of problems) {
           out.line(
@@ -65,7 +65,7 @@ async function checkFiles(session: Session, files: readonly string[]): Promise<v
       // Keep checking even if the output pipe has closed, because the exit code covers all input.
       await out.ready();
     }
-    if (envelopeCount === countBeforeFile) refusal(file)("it holds no envelope");
+    if (envelopeCount === countBeforeFile) readErrorThrower(file)("it holds no envelope");
   }
   const summary = `${counted(envelopeCount, "envelope")}: ${
     number(envelopeCount - invalidCount)
@@ -102,7 +102,7 @@ async function runDoctor(session: Session, queues: readonly string[]): Promise<v
     const { level, check, queue } = finding;
     const message = out.redact(finding.message);
     const cure = finding.cure && out.redact(finding.cure);
-    if (out.json) out.value({ ...finding, message, cure });
+    if (out.json) out.jsonLine({ ...finding, message, cure });
     else {
       out.line(
         // `unchecked` means that a setting could not be read. The padding of 9 aligns the labels.

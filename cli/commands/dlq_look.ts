@@ -1,8 +1,8 @@
 /**
  * The read-only commands for dead letters: `dlq groups`, `dlq ls` and `dlq show`.
  *
- * Some brokers can only browse by receiving and requeuing messages. On those, `mayLook` gets the
- * user's consent first. It returns the options for browsing, or throws. `revealOf` returns a
+ * Some brokers can only browse by receiving and requeuing messages. On those, `confirmBrowse` gets the
+ * user's consent first. It returns the options for browsing, or throws. `createRevealer` returns a
  * function that masks encrypted fields for display, or decrypts them if `--reveal` is set.
  *
  * @module
@@ -10,10 +10,10 @@
 
 import { type Group, groups, search } from "@bq/core/operations";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
-import { revealOf } from "../setup/application.ts";
+import { createRevealer } from "../setup/application.ts";
 import { examples } from "../terminal/arguments.ts";
-import { mayLook } from "../steps/consent.ts";
-import { COLUMNS, printList, printMessage, shownOf } from "../terminal/messages.ts";
+import { confirmBrowse } from "../steps/consent.ts";
+import { COLUMNS, printList, printMessage, toPrintable } from "../terminal/messages.ts";
 import type { Column } from "../terminal/output.ts";
 import { withProgress } from "../steps/progress.ts";
 import {
@@ -53,13 +53,13 @@ function printCauses(out: Session["out"], errorGroups: readonly Group[]): void {
 }
 
 /** The default of `--max` for a table on a terminal. Piped and JSON output have no limit. */
-export const TERMINAL_ROWS = 50;
+export const MAX_TTY_ROWS = 50;
 
 /** Registers `groups`, `ls` and `show` under `dlq`. */
-export function addDlqLook(dlq: CommandUnknownOpts, session: Session): void {
+export function addDlqRead(dlq: CommandUnknownOpts, session: Session): void {
   const { out, io, name } = session;
   const defaultMax = (): number | undefined =>
-    io.stdout.isTTY && !out.json ? TERMINAL_ROWS : undefined;
+    io.stdout.isTTY && !out.json ? MAX_TTY_ROWS : undefined;
   const reportNoMessages = async (queue: string, filter: unknown): Promise<void> => {
     const suffix = filter ? " matches" : "";
     out.note(`No message in '${queue}'${suffix}. '${name} stats' lists the dead-letter queues.`);
@@ -71,7 +71,7 @@ export function addDlqLook(dlq: CommandUnknownOpts, session: Session): void {
     .argument("<queue>", "the dead-letter queue")
     .addOption(whereOption())
     .addOption(
-      maxOption(`the maximum number of groups (default: ${TERMINAL_ROWS} on a terminal, else all)`),
+      maxOption(`the maximum number of groups (default: ${MAX_TTY_ROWS} on a terminal, else all)`),
     )
     .addOption(revealOption())
     .addOption(receiveOption())
@@ -80,9 +80,12 @@ export function addDlqLook(dlq: CommandUnknownOpts, session: Session): void {
       examples("bq dlq groups orders.dlq", "bq dlq groups orders.dlq -w 'age<1h'"),
     )
     .action(async (queue, { where, max = defaultMax(), ...options }) => {
-      const reveal = await revealOf(session, options.reveal);
+      const reveal = await createRevealer(session, options.reveal);
       const bq = await session.client();
-      const browse = { ...selectionOf({ where }), ...await mayLook(session, bq, options.receive) };
+      const browse = {
+        ...selectionOf({ where }),
+        ...await confirmBrowse(session, bq, options.receive),
+      };
       const result = await withProgress(
         session,
         (showProgress) => groups(bq, queue, { ...browse, onProgress: showProgress }),
@@ -93,7 +96,9 @@ export function addDlqLook(dlq: CommandUnknownOpts, session: Session): void {
         out.note(`${counted(result.ungrouped)} with rarer causes are not grouped.`);
       }
       if (out.json) {
-        for (const row of largest) out.value({ ...row, sample: await shownOf(row.sample, reveal) });
+        for (const row of largest) {
+          out.jsonLine({ ...row, sample: await toPrintable(row.sample, reveal) });
+        }
         return;
       }
       out.table(GROUP_COLUMNS, largest);
@@ -117,7 +122,7 @@ export function addDlqLook(dlq: CommandUnknownOpts, session: Session): void {
     .argument("<queue>", "the dead-letter queue")
     .addOption(whereOption())
     .addOption(
-      maxOption(`the maximum number to list (default: ${TERMINAL_ROWS} on a terminal, else all)`),
+      maxOption(`the maximum number to list (default: ${MAX_TTY_ROWS} on a terminal, else all)`),
     )
     .addOption(revealOption())
     .addOption(receiveOption())
@@ -127,9 +132,9 @@ export function addDlqLook(dlq: CommandUnknownOpts, session: Session): void {
     )
     .action(async (queue, options) => {
       const { where, max = defaultMax() } = options;
-      const reveal = await revealOf(session, options.reveal);
+      const reveal = await createRevealer(session, options.reveal);
       const bq = await session.client();
-      const browse = await mayLook(session, bq, options.receive);
+      const browse = await confirmBrowse(session, bq, options.receive);
       const messages = search(bq, queue, { ...selectionOf({ where, max }), ...browse });
       const total = await printList(out, COLUMNS.dead, messages, reveal);
       if (total === 0) await reportNoMessages(queue, where);
@@ -153,9 +158,9 @@ export function addDlqLook(dlq: CommandUnknownOpts, session: Session): void {
     )
     .action(async (queue, id, options) => {
       const selection = selectionOf({ ...options, max: 1 }, id);
-      const reveal = await revealOf(session, options.reveal);
+      const reveal = await createRevealer(session, options.reveal);
       const bq = await session.client();
-      const browse = await mayLook(session, bq, options.receive);
+      const browse = await confirmBrowse(session, bq, options.receive);
       const [message] = await Array.fromAsync(search(bq, queue, { ...selection, ...browse }));
       if (message === undefined) {
         await explainEmpty(session, bq, [queue]);

@@ -3,7 +3,7 @@
  *
  * Each command only builds a _plan_, a preview of the change. `write` or `drop` then shows the
  * plan, asks for confirmation, applies it and reports the result. If the broker can only browse by
- * receiving, `mayPlan` gets the user's consent for that before the plan is built.
+ * receiving, `confirmBrowseForPlan` gets the user's consent for that before the plan is built.
  *
  * @module
  */
@@ -11,10 +11,10 @@
 import type { JsonObject } from "@bq/core";
 import { type FoundMessage, planDrop, planEdit, planRedrive } from "@bq/core/operations";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
-import { applicationOf } from "../setup/application.ts";
+import { loadApplication } from "../setup/application.ts";
 import { examples, repeated } from "../terminal/arguments.ts";
-import { mayPlan } from "../steps/consent.ts";
-import { changeOf, refuseClearValues } from "../files/data_changes.ts";
+import { confirmBrowseForPlan } from "../steps/consent.ts";
+import { assertStaysEncrypted, parseEditOptions } from "../files/data_changes.ts";
 import { UsageError } from "../terminal/exit.ts";
 import {
   idArgument,
@@ -73,7 +73,7 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
         plan: async (bq) =>
           planRedrive(bq, queue, {
             ...selectionOf(options, id),
-            ...await mayPlan(session, bq, options.receive ?? options.yes),
+            ...await confirmBrowseForPlan(session, bq, options.receive ?? options.yes),
             toQueue: to,
             everyGroup: options.everyGroup,
             bypass: bypass && (signingOptions ?? true),
@@ -93,7 +93,7 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
         plan: async (bq, keep) =>
           planDrop(bq, queue, {
             ...selectionOf(options, id),
-            ...await mayPlan(session, bq, options.receive ?? options.yes),
+            ...await confirmBrowseForPlan(session, bq, options.receive ?? options.yes),
             keep,
           }),
       });
@@ -118,14 +118,18 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
     )
     .action(async (queue, id, { to, ...options }) => {
       const warn = (text: string): void => session.out.problem("warning", text);
-      const { steps: details, apply: applyEdits } = await changeOf(session.io, options, warn);
-      const application = await applicationOf(session);
+      const { steps: details, apply: applyEdits } = await parseEditOptions(
+        session.io,
+        options,
+        warn,
+      );
+      const application = await loadApplication(session);
       // Decrypts, edits, validates and re-encrypts one payload. Without a cipher, the edit must not
       // replace an encrypted value with plaintext, unless the user passed `--not-encrypted`.
       const change = (data: JsonObject, { urn }: FoundMessage): Promise<JsonObject> =>
-        application.withClear(urn, data, async (decrypted) => {
+        application.withDecrypted(urn, data, async (decrypted) => {
           const edited = applyEdits(decrypted);
-          if (!application.encrypts && !options.notEncrypted) refuseClearValues(data, edited);
+          if (!application.encrypts && !options.notEncrypted) assertStaysEncrypted(data, edited);
           await application.check(urn, edited);
           return await application.encrypt(urn, edited);
         });
@@ -135,7 +139,7 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
         plan: async (bq) =>
           planEdit(bq, queue, {
             ...selectionOf(options, id),
-            ...await mayPlan(session, bq, options.receive ?? options.yes),
+            ...await confirmBrowseForPlan(session, bq, options.receive ?? options.yes),
             toQueue: to,
             everyGroup: options.everyGroup,
             change,

@@ -28,27 +28,27 @@ import {
   isUnfinished,
   JOB_STATES,
   jobProgress,
+  LIST_INCOMPLETE,
+  MAY_MISS_OLD_JOBS,
+  MAY_MISS_STUCK_JOBS,
   NO_RECORD,
   noJobs,
   noneFound,
-  OLD_JOBS,
   partCounts,
   progressOf,
   retryLine,
   SEARCH_CUT,
   SEARCH_SKIPS,
-  SOME_JOBS,
-  STUCK_JOBS,
 } from "../text/job_words.ts";
 import type { Column } from "../terminal/output.ts";
 import { maxOption } from "../terminal/selection.ts";
 import type { Session } from "../setup/session.ts";
 import { withCompanionHint } from "../text/companion_hint.ts";
-import { placeLine, placeValue } from "../steps/whereabouts.ts";
+import { locationJson, locationLine } from "../steps/whereabouts.ts";
 import { shellFilter, shellWord } from "../text/shell.ts";
 import { age, due, number, utc } from "../text/words.ts";
 import { checkCanAsk, dryRunOption, type WriterOptions, yesOption } from "../steps/writer.ts";
-import { TERMINAL_ROWS } from "./dlq_look.ts";
+import { MAX_TTY_ROWS } from "./dlq_look.ts";
 import { addJobsRetry } from "./jobs_retry.ts";
 
 interface ListOptions {
@@ -96,7 +96,7 @@ export function addJobs(program: CommandUnknownOpts, session: Session): void {
     .addOption(new Option("--state <state>", "list the jobs in this state").choices(JOB_STATES))
     .option("--urn <urn>", "only the jobs with this URN, which may be short or have a *")
     .addOption(
-      maxOption(`with --state: the maximum number (default: ${TERMINAL_ROWS} on a terminal)`),
+      maxOption(`with --state: the maximum number (default: ${MAX_TTY_ROWS} on a terminal)`),
     )
     .option("--after <place>", "with --state: go on where the last answer has stopped")
     .addHelpText("after", examples("bq jobs list", "bq jobs list exports --state failed"))
@@ -114,7 +114,7 @@ export function addJobs(program: CommandUnknownOpts, session: Session): void {
     .action(async (id) => {
       const bq = await session.companionClient("show a job");
       const job = await requireJob(session, bq, id, "show");
-      if (out.json) out.value(job);
+      if (out.json) out.jsonLine(job);
       else printJob(session, bq, job);
     });
 
@@ -142,10 +142,11 @@ async function listActive(
   const result = await listJobs(bq, { queues, urn, signal });
   out.table(progressColumns(result.jobs), result.jobs);
   if (!result.isComplete) {
-    out.note({ text: SOME_JOBS, style: "yellow" });
+    out.note({ text: LIST_INCOMPLETE, style: "yellow" });
     session.exitCode = EXIT.partly;
-  } else if (result.mayLackStuck) out.note(`${STUCK_JOBS} To find it, add --state running`);
-  else if (result.jobs.length === 0) {
+  } else if (result.mayLackStuck) {
+    out.note(`${MAY_MISS_STUCK_JOBS} To find it, add --state running`);
+  } else if (result.jobs.length === 0) {
     out.note(
       `${withCompanionHint(session, noJobs(urn))} To see others, add --state, as in --state failed`,
     );
@@ -161,7 +162,7 @@ async function listByState(
 ): Promise<readonly JobDetails[]> {
   const { out, io: { signal } } = session;
   const { queues, urn, after } = options;
-  const max = options.max ?? (session.io.stdout.isTTY && !out.json ? TERMINAL_ROWS : undefined);
+  const max = options.max ?? (session.io.stdout.isTTY && !out.json ? MAX_TTY_ROWS : undefined);
   const bq = await session.companionClient("list jobs");
   const { jobs, next, isCut, skips, mayLackOld } = await searchJobs(bq, state, {
     queues,
@@ -188,7 +189,7 @@ async function listByState(
     out.note(`${FAILURES_EXPIRE}: ${session.name} dlq ls <dead-letter queue>`);
   }
   // `mayLackOld` means that the search may have missed jobs that have not changed for six days.
-  if (mayLackOld) out.note(OLD_JOBS);
+  if (mayLackOld) out.note(MAY_MISS_OLD_JOBS);
   // `isCut` means that the search reached its read limit before it found `max` jobs. `skips` means
   // that continuing from the cursor `next` will skip some records.
   if (isCut) {
@@ -302,13 +303,13 @@ async function runCancel(session: Session, id: string, options: WriterOptions): 
   const print = dryRun && !out.json ? out.line.bind(out) : out.note.bind(out);
   const queueSuffix = job.queue === null ? "" : ` of '${job.queue}'`;
   print({ text: `Plan: cancel the ${job.state} job '${id}'${queueSuffix}`, style: "bold" });
-  print(...placeLine(session, location));
-  if (session.companionPlace) print(`  in the companion ${out.redact(session.companionPlace)}`);
+  print(...locationLine(session, location));
+  if (session.companionAddress) print(`  in the companion ${out.redact(session.companionAddress)}`);
   print(`  ${cancelEffect(job)}`);
   if (!yes && !dryRun) await confirm(session, "Cancel the job?");
   session.io.signal.throwIfAborted();
   const cancelled = !dryRun && await cancelJob(bq, id, queueScope);
-  if (out.json) out.value({ ...job, ...placeValue(session, location), dryRun, cancelled });
+  if (out.json) out.jsonLine({ ...job, ...locationJson(session, location), dryRun, cancelled });
   else if (dryRun) out.note("Dry run: nothing was changed.");
   else out.line(cancelled ? `Cancelled '${id}'.` : `'${id}' had ended already.`);
   // If the job finished on its own after the plan was shown, the cancellation has failed.

@@ -11,7 +11,7 @@
 import { findJob, planRetryJobs } from "@bq/core/operations";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import type { Session } from "../setup/session.ts";
-import { mayPlan } from "../steps/consent.ts";
+import { confirmBrowseForPlan } from "../steps/consent.ts";
 import { dryRunOption, rateOption, write, yesOption } from "../steps/writer.ts";
 import { examples } from "../terminal/arguments.ts";
 import { EXIT, UsageError } from "../terminal/exit.ts";
@@ -70,7 +70,7 @@ export function addJobsRetry(jobs: CommandUnknownOpts, session: Session): void {
             where,
             max,
             ...queueScope,
-            ...await mayPlan(session, bq, options.receive ?? options.yes),
+            ...await confirmBrowseForPlan(session, bq, options.receive ?? options.yes),
           });
           if (!session.guessesCompanion) return plan;
           // A missing record may mean that the guess is wrong, and the record is in another store.

@@ -19,9 +19,9 @@ import {
 } from "@bq/core/operations";
 import { messageOf } from "@bq/core/transport";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
-import { revealOf } from "../setup/application.ts";
+import { createRevealer } from "../setup/application.ts";
 import { examples, positive } from "../terminal/arguments.ts";
-import { mayLook } from "../steps/consent.ts";
+import { confirmBrowse } from "../steps/consent.ts";
 import { codeOf, EXIT, exitCodeOf, UsageError } from "../terminal/exit.ts";
 import { COLUMNS, printList } from "../terminal/messages.ts";
 import type { Column, Output, Part } from "../terminal/output.ts";
@@ -36,8 +36,8 @@ import type { Session } from "../setup/session.ts";
 import { withCompanionHint } from "../text/companion_hint.ts";
 import { explainEmpty } from "../steps/whereabouts.ts";
 import { counted, due, duration, moment, number, runTime } from "../text/words.ts";
-import { type Round, watchStats } from "./stats_watch.ts";
-import { statusParts } from "./workers.ts";
+import { type Snapshot, watchStats } from "./stats_watch.ts";
+import { formatStatus } from "./workers.ts";
 
 type Row = Omit<QueueWithStatus, "error" | "timersError">;
 
@@ -72,7 +72,7 @@ const BASE_COLUMNS: readonly Column<Row>[] = [
       dead ? { text: number(dead), style: "red" } : dead === 0 ? "0" : UNKNOWN,
     right: true,
   },
-  { title: "STATUS", cell: ({ status }) => statusParts(status)[0], whole: true },
+  { title: "STATUS", cell: ({ status }) => formatStatus(status)[0], whole: true },
   { title: "DEAD-LETTER QUEUE", cell: ({ deadLetterQueue }) => deadLetterQueue },
 ];
 
@@ -109,7 +109,7 @@ const DEFAULT_PEEK_MAX = 20;
 const WATCH_SECONDS = 2;
 
 /** Registers `stats` and `peek`. */
-export function addLook(program: CommandUnknownOpts, session: Session): void {
+export function addStatsAndPeek(program: CommandUnknownOpts, session: Session): void {
   const { out, io: { signal } } = session;
 
   program.command("stats")
@@ -148,14 +148,14 @@ export function addLook(program: CommandUnknownOpts, session: Session): void {
     .option("--timers", "only the timers, which wait in the companion")
     .addHelpText("after", examples("bq peek orders", "bq peek orders --where 'data.shop:7' --json"))
     .action(async (queue, options) => {
-      const reveal = await revealOf(session, options.reveal);
+      const reveal = await createRevealer(session, options.reveal);
       session.guessCompanion();
       const bq = await (options.timers ? session.companionClient("list timers") : session.client());
       const { where, max = DEFAULT_PEEK_MAX } = selectionOf(options);
       // List the broker's messages first, then fill the rest of `max` with timers.
       let [total, noun] = [0, options.timers ? "timer" : "message"];
       if (!options.timers) {
-        const browseOptions = await mayLook(session, bq, options.receive);
+        const browseOptions = await confirmBrowse(session, bq, options.receive);
         const messages = search(bq, queue, { where, max, ...browseOptions });
         total = await printList(out, COLUMNS.peek, messages, reveal);
       }
@@ -235,7 +235,7 @@ function printUrns(out: Output, { queue, urns }: Row): void {
   }
 }
 
-interface StatsSnapshot extends Round<Row> {
+interface StatsSnapshot extends Snapshot<Row> {
   /** One error for each queue that could not be counted. */
   readonly errors: readonly Error[];
 }
@@ -272,7 +272,7 @@ async function countQueues(
     // If a queue's status has a suggested fix (`cure`), print it and the queue's other problems.
     for (const { queue, status, further } of out.json ? [] : results) {
       for (const problem of status.cure ? [status, ...further] : []) {
-        out.line(`${queue}: `, ...statusParts(problem));
+        out.line(`${queue}: `, ...formatStatus(problem));
         if (problem.cure) out.line({ text: "  cure   ", style: "cyan" }, problem.cure);
       }
     }

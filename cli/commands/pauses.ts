@@ -21,10 +21,10 @@ import { examples } from "../terminal/arguments.ts";
 import { canAsk, confirm } from "../steps/consent.ts";
 import { EXIT, UsageError } from "../terminal/exit.ts";
 import type { Session } from "../setup/session.ts";
-import { placeLine, placeValue } from "../steps/whereabouts.ts";
+import { locationJson, locationLine } from "../steps/whereabouts.ts";
 import { counted, number } from "../text/words.ts";
 import { dryRunOption, type WriterOptions, yesOption } from "../steps/writer.ts";
-import { pauseText } from "./workers.ts";
+import { describePause } from "./workers.ts";
 
 /** The wording for each action: `asks` starts the prompt, and the others start the result. */
 const WORDING = {
@@ -100,16 +100,16 @@ async function changePause(
   // In a dry run the plan is the result, so it goes to stdout, unless `--json` reserves stdout.
   const print = dryRun && !out.json ? out.line.bind(out) : out.note.bind(out);
   print({ text: `Plan: ${action} ${what} in ${counted(workers.length, "worker")}`, style: "bold" });
-  print(...placeLine(session, plan.location));
-  const { companionPlace } = session;
+  print(...locationLine(session, plan.location));
+  const { companionAddress: companionPlace } = session;
   if (companionPlace !== undefined) print(`  through the companion ${out.redact(companionPlace)}`);
-  if (pause !== null) print(`  ${pauseText(pause)}`);
+  if (pause !== null) print(`  ${describePause(pause)}`);
   for (const worker of workers) print(`  ${nameOf(worker)}`);
   for (const warning of warnings) out.problem("warning", warning);
   const planJson = {
     action,
     queue,
-    ...placeValue(session, plan.location),
+    ...locationJson(session, plan.location),
     workers,
     silent,
     warnings,
@@ -117,7 +117,7 @@ async function changePause(
   };
   if (dryRun) {
     return out.json
-      ? out.value({ ...planJson, changed: false })
+      ? out.jsonLine({ ...planJson, changed: false })
       : out.note("Dry run: nothing was changed.");
   }
   if (!yes) await confirm(session, `${WORDING[action].asks} ${what}?`);
@@ -125,7 +125,7 @@ async function changePause(
   const report = await plan.apply({ signal });
   const { changed, followed: confirmedWorkers, pending: unconfirmedWorkers, error } = report;
   const errorMessage = error === undefined ? null : out.redact(error.message);
-  if (out.json) out.value({ ...planJson, ...report, error: errorMessage });
+  if (out.json) out.jsonLine({ ...planJson, ...report, error: errorMessage });
   else {
     out.line(`${WORDING[action][changed ? "done" : "unchanged"]} ${what}.`);
     for (const worker of confirmedWorkers) {

@@ -6,10 +6,10 @@
  */
 
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
-import { type Application, applicationOf } from "../setup/application.ts";
+import { type Application, loadApplication } from "../setup/application.ts";
 import { warnOfMissingKey } from "../setup/missing_key.ts";
 import { durationMs, examples, instant, repeated } from "../terminal/arguments.ts";
-import { objectOf, pairOf } from "../files/data_changes.ts";
+import { parseNameValue, readJsonArgument } from "../files/data_changes.ts";
 import { UsageError } from "../terminal/exit.ts";
 import type { Session } from "../setup/session.ts";
 
@@ -43,15 +43,22 @@ export function addPublish(program: CommandUnknownOpts, session: Session): void 
       if (at && at.getTime() < Date.now()) {
         out.problem("warning", "the time of --at has passed, so the message is due at once");
       }
-      const data = await objectOf(io, input, "the data", (await session.config()).options?.limits);
-      const headers = Object.fromEntries((header ?? []).map((pair) => pairOf(pair, "--header")));
-      const application = await applicationOf(session);
+      const data = await readJsonArgument(
+        io,
+        input,
+        "the data",
+        (await session.config()).options?.limits,
+      );
+      const headers = Object.fromEntries(
+        (header ?? []).map((pair) => parseNameValue(pair, "--header")),
+      );
+      const application = await loadApplication(session);
       await application.check(urn, data);
       if (!application.encrypts) await warnOfMissingKey(session, urn, data);
       if (dryRun) {
         // Encrypt and discard the result, so that a dry run also reports encryption errors.
         await application.encrypt(urn, data);
-        if (out.json) return out.value({ urn, dryRun });
+        if (out.json) return out.jsonLine({ urn, dryRun });
         return out.line(`${await describeValidation(application, urn)} Nothing was sent.`);
       }
       const bq = await session.client();
@@ -75,7 +82,7 @@ export function addPublish(program: CommandUnknownOpts, session: Session): void 
         ...(delay === undefined ? {} : { delayMs: delay }),
         ...(at && { at }),
       });
-      if (out.json) return out.value({ id, urn, queue });
+      if (out.json) return out.jsonLine({ id, urn, queue });
       out.line(id);
       out.note(`Published to '${queue}'.`);
     });

@@ -18,7 +18,7 @@ import { codeOf, UsageError } from "../terminal/exit.ts";
 import type { Column } from "../terminal/output.ts";
 import type { Session } from "../setup/session.ts";
 import { withCompanionHint } from "../text/companion_hint.ts";
-import { placeLine, placeValue } from "../steps/whereabouts.ts";
+import { locationJson, locationLine } from "../steps/whereabouts.ts";
 import { due, SCHEDULE_REMOVAL, utc } from "../text/words.ts";
 import {
   checkCanAsk,
@@ -109,13 +109,13 @@ async function remove(session: Session, name: string, options: WriterOptions): P
   // In a dry run the plan is the result, so it goes to stdout, unless `--json` reserves stdout.
   const print = dryRun && !out.json ? out.line.bind(out) : out.note.bind(out);
   print({ text: `Plan: remove the schedule '${name}' of '${schedule.queue}'`, style: "bold" });
-  print(...placeLine(session, location));
-  if (session.companionPlace) print(`  in the companion ${out.redact(session.companionPlace)}`);
+  print(...locationLine(session, location));
+  if (session.companionAddress) print(`  in the companion ${out.redact(session.companionAddress)}`);
   print(`  ${SCHEDULE_REMOVAL}`);
   if (!yes && !dryRun) await confirm(session, "Remove it?");
   session.io.signal.throwIfAborted();
   const removed = !dryRun && await bq.unschedule(name);
-  if (out.json) out.value({ ...schedule, ...placeValue(session, location), dryRun, removed });
+  if (out.json) out.jsonLine({ ...schedule, ...locationJson(session, location), dryRun, removed });
   else if (dryRun) out.note("Dry run: nothing was changed.");
   else out.line(removed ? `Removed '${name}'.` : `'${name}' had been removed meanwhile.`);
 }

@@ -7,7 +7,7 @@
 
 import type { BabelQueue, JsonObject } from "@bq/core";
 import { type CommandUnknownOpts, InvalidArgumentError } from "@commander-js/extra-typings";
-import { applicationOf } from "../setup/application.ts";
+import { loadApplication } from "../setup/application.ts";
 import { examples } from "../terminal/arguments.ts";
 import { UsageError } from "../terminal/exit.ts";
 import type { serveInspector } from "../inspector/serve.ts";
@@ -47,7 +47,7 @@ export function addServe(program: CommandUnknownOpts, session: Session): void {
         );
       }
       const metricsToken = readMetricsToken(session);
-      const application = await applicationOf(session);
+      const application = await loadApplication(session);
       // Rejects a payload that is invalid, or that has plaintext in a field that must be encrypted.
       const check = (urn: string, data: unknown): Promise<void> =>
         application.checkStored(urn, data as JsonObject);
@@ -112,7 +112,7 @@ async function runInspector(
   const server = await (await import("../inspector/serve.ts")).serveInspector(bq, options);
   const { url, port } = server;
   if (out.json) {
-    out.value({ url, write: options.write ?? false, ...(options.publicUrl && { port }) });
+    out.jsonLine({ url, write: options.write ?? false, ...(options.publicUrl && { port }) });
   } else out.line(url);
   if (options.publicUrl) out.note(`The proxy must pass its requests to port ${port}.`);
   if (options.metricsToken) out.note("Prometheus may scrape /metrics with BQ_METRICS_TOKEN.");

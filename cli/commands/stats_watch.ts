@@ -83,7 +83,7 @@ const RATE_COLUMNS: readonly Column<Rates>[] = [
 const CLEAR_SCREEN = "\x1b[H\x1b[J";
 
 /** One snapshot of the queues' counts. */
-export interface Round<Row> {
+export interface Snapshot<Row> {
   readonly rows: readonly Row[];
   /** Prints `rows` with the standard and the extra columns, then this snapshot's problems. */
   print<Shown extends Row>(rows: readonly Shown[], extraColumns: readonly Column<Shown>[]): void;
@@ -96,7 +96,7 @@ export interface Round<Row> {
 export async function watchStats<Row extends Counts>(
   { io, out }: Session,
   intervalMs: number,
-  countOnce: () => Promise<Round<Row>>,
+  countOnce: () => Promise<Snapshot<Row>>,
 ): Promise<void> {
   const meter = new RateMeter();
   const canRedraw = io.stdout.isTTY && !out.json && io.env["TERM"] !== "dumb";

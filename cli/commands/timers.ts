@@ -17,7 +17,7 @@ import {
   searchTimers,
 } from "@bq/core/operations";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
-import { revealOf } from "../setup/application.ts";
+import { createRevealer } from "../setup/application.ts";
 import { examples } from "../terminal/arguments.ts";
 import { COLUMNS, printList } from "../terminal/messages.ts";
 import type { Column } from "../terminal/output.ts";
@@ -26,9 +26,9 @@ import type { Session } from "../setup/session.ts";
 import { withCompanionHint } from "../text/companion_hint.ts";
 import { counted } from "../text/words.ts";
 import { drop, dryRunOption, keepOption, rateOption, write, yesOption } from "../steps/writer.ts";
-import { TERMINAL_ROWS } from "./dlq_look.ts";
+import { MAX_TTY_ROWS } from "./dlq_look.ts";
 import { SCHEDULE_COLUMNS } from "./schedules.ts";
-import { exportTo } from "./transfer.ts";
+import { writeExport } from "./transfer.ts";
 
 const QUEUE: Column<{ readonly queue: string }> = { title: "QUEUE", cell: ({ queue }) => queue };
 
@@ -45,13 +45,13 @@ export function addTimers(program: CommandUnknownOpts, session: Session): void {
     .argument("[queues...]", "default: all that have timers")
     .addOption(whereOption())
     .addOption(
-      maxOption(`the maximum number to list (default: ${TERMINAL_ROWS} on a terminal, else all)`),
+      maxOption(`the maximum number to list (default: ${MAX_TTY_ROWS} on a terminal, else all)`),
     )
     .addOption(revealOption())
     .addHelpText("after", examples("bq timers list", "bq timers list mail --where 'due<1h'"))
     .action(async (namedQueues, options) => {
-      const { where, max = stdout.isTTY && !out.json ? TERMINAL_ROWS : Infinity } = options;
-      const reveal = await revealOf(session, options.reveal);
+      const { where, max = stdout.isTTY && !out.json ? MAX_TTY_ROWS : Infinity } = options;
+      const reveal = await createRevealer(session, options.reveal);
       const bq = await session.companionClient("list timers");
       const admin = await companionAdmin(bq);
       async function* matchingTimers(remaining: number): AsyncGenerator<FoundTimer> {
@@ -124,7 +124,7 @@ export function addTimers(program: CommandUnknownOpts, session: Session): void {
     .addHelpText("after", examples("bq timers export mail --out timers.ndjson"))
     .action(async (queue, options) => {
       const bq = await session.companionClient("export timers");
-      await exportTo(
+      await writeExport(
         session,
         exportTimers(bq, queue, { ...selectionOf(options), signal }),
         options.out,
@@ -143,7 +143,7 @@ export function addTimers(program: CommandUnknownOpts, session: Session): void {
       // Query the companion once, so that a wrong address fails immediately. After that, an outage
       // only causes warnings, and the command keeps running.
       await admin.queues();
-      session.warnsOfCompanion = true;
+      session.warnsOfCompanionOutage = true;
       const queueList = namedQueues.length > 0
         ? namedQueues.map((queue) => `'${queue}'`).join(", ")
         : "all queues";
@@ -152,7 +152,7 @@ export function addTimers(program: CommandUnknownOpts, session: Session): void {
         signal,
         ...(namedQueues.length > 0 && { queues: namedQueues }),
       });
-      if (out.json) out.value({ released });
+      if (out.json) out.jsonLine({ released });
       else out.line(`Released ${counted(released, "timer")}.`);
     });
 }

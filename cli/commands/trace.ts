@@ -16,7 +16,7 @@ import {
   lookCost,
 } from "@bq/core/operations";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
-import { revealOf } from "../setup/application.ts";
+import { createRevealer } from "../setup/application.ts";
 import { examples } from "../terminal/arguments.ts";
 import { agrees, canAsk, wholeQueueNotice } from "../steps/consent.ts";
 import { EXIT } from "../terminal/exit.ts";
@@ -61,7 +61,7 @@ export function addTrace(program: CommandUnknownOpts, session: Session): void {
     .addOption(receiveOption())
     .addHelpText("after", examples("bq trace 7b3f9c2a-e41d-4f88-9b2a-1c0d5e6f7a8b orders mail"))
     .action(async (id, namedQueues, options) => {
-      const reveal = await revealOf(session, options.reveal);
+      const reveal = await createRevealer(session, options.reveal);
       session.guessCompanion();
       const bq = await session.client();
       const { queues } = await session.queues(namedQueues);

@@ -10,13 +10,13 @@ import { exportMessages, type ImportOptions, type Plan, planImport } from "@bq/c
 import { hasTooManyValues, readJsonFile, unicodeEscape } from "@bq/core/transport";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import { count, examples } from "../terminal/arguments.ts";
-import { mayLook } from "../steps/consent.ts";
+import { confirmBrowse } from "../steps/consent.ts";
 import { EXIT } from "../terminal/exit.ts";
 import { ExportFile } from "../files/export_file.ts";
 import { FAILED_JOBS_HINT, holdsFailedJobs } from "../files/failed_jobs.ts";
 import { rereadable } from "../files/files.ts";
 import { heapProblem } from "../files/heap.ts";
-import { valuesOf } from "../files/json_values.ts";
+import { readJsonValues } from "../files/json_values.ts";
 import { type ShowProgress, withProgress } from "../steps/progress.ts";
 import { maxOption, receiveOption, selectionOf, whereOption } from "../terminal/selection.ts";
 import type { Session } from "../setup/session.ts";
@@ -45,7 +45,7 @@ export function addTransfer(program: CommandUnknownOpts, session: Session): void
     )
     .action(async (queue, options) => {
       const bq = await session.client();
-      const browse = await mayLook(session, bq, options.receive);
+      const browse = await confirmBrowse(session, bq, options.receive);
       // Some brokers hide the messages that workers hold. On those, this is called if the queue has
       // workers, because the export may then be incomplete.
       const onUnsure = (workerCount: number): void => {
@@ -60,7 +60,7 @@ export function addTransfer(program: CommandUnknownOpts, session: Session): void
           yield line;
         }
       }
-      await exportTo(session, trackedLines(), options.out);
+      await writeExport(session, trackedLines(), options.out);
       if (isEmpty && !io.signal.aborted) await explainEmpty(session, bq, [queue]);
     });
 
@@ -105,7 +105,7 @@ async function planFileImport(
 ): Promise<Plan> {
   let [lastLine, nthInLine, lastText] = [0, 0, ""];
   async function* readLines(): AsyncGenerator<string> {
-    for await (const { line, text } of valuesOf(io, path, name, bq.internals.limits)) {
+    for await (const { line, text } of readJsonValues(io, path, name, bq.internals.limits)) {
       [lastLine, nthInLine, lastText] = [line, line === lastLine ? nthInLine + 1 : 1, text];
       const problem = heapProblem(text);
       if (problem) throw new Error(`Cannot import line ${line}: ${problem}. Nothing was sent.`);
@@ -122,7 +122,7 @@ async function planFileImport(
     // Add a hint if the file is a dump of Laravel's `failed_jobs` table, unless `reason` already
     // mentions that table.
     const isFailedJobsDump = !reason.includes("failed_jobs") &&
-      await holdsFailedJobs(valuesOf(io, path, name, bq.internals.limits)).catch(() => false);
+      await holdsFailedJobs(readJsonValues(io, path, name, bq.internals.limits)).catch(() => false);
     const hint = isFailedJobsDump ? `; ${FAILED_JOBS_HINT}` : "";
     const throwImportError = (detail: string): never => {
       throw new Error(`Cannot import ${position}: ${detail}${hint}. Nothing was sent.`, { cause });
@@ -147,7 +147,7 @@ async function planFileImport(
 }
 
 /** Writes an export's lines to the new file `fileName`, or else to standard output. */
-export async function exportTo(
+export async function writeExport(
   session: Session,
   lines: AsyncIterable<string>,
   fileName: string | undefined,
@@ -187,7 +187,7 @@ export async function exportTo(
   }
   if (!await out.flush()) return;
   const stopped = io.signal.aborted;
-  if (file && out.json) out.value({ file: fileName, done: written, stopped });
+  if (file && out.json) out.jsonLine({ file: fileName, done: written, stopped });
   out.note(
     `${stopped ? "Interrupted. " : ""}Exported ${counted(written)}${
       file ? ` to '${fileName}'` : ""

@@ -74,10 +74,10 @@ export function addWorkers(program: CommandUnknownOpts, session: Session): void 
       const activeRows = statusRows.filter(({ ready, inFlight }) => ready + inFlight > 0);
       const queues = requested ?? [...knownQueues, ...activeRows.map(({ queue }) => queue)].sort();
       const report = await workers(bq, { queues, signal });
-      if (report.pauseOfAll) out.note(`All queues are ${pauseText(report.pauseOfAll)}.`);
+      if (report.pauseOfAll) out.note(`All queues are ${describePause(report.pauseOfAll)}.`);
       report.queues.forEach((work, index) => {
         const status = statusRows.find(({ queue }) => queue === work.queue)?.status;
-        if (out.json) return out.value({ ...work, status });
+        if (out.json) return out.jsonLine({ ...work, status });
         if (index > 0) out.line();
         printQueue(out, work, status, session.io.stdout.isTTY ? MAX_RUNNING_ROWS : Infinity);
       });
@@ -113,7 +113,7 @@ async function tryReadStatuses(
 }
 
 /** Formats a queue's status as two parts: its label, highlighted for a problem, and its reason. */
-export function statusParts(status: QueueStatus): [Part, Part] {
+export function formatStatus(status: QueueStatus): [Part, Part] {
   const { label } = status;
   return [
     isProblem(status) ? { text: label, style: "yellow" } : label,
@@ -122,7 +122,7 @@ export function statusParts(status: QueueStatus): [Part, Part] {
 }
 
 /** Describes a pause, such as `paused for 3m: deploy`. */
-export function pauseText({ sinceMs, reason }: Pause): string {
+export function describePause({ sinceMs, reason }: Pause): string {
   return `paused for ${age(sinceMs)}${reason ? `: ${reason}` : ""}`;
 }
 
@@ -133,8 +133,8 @@ function printQueue(
   maxRunningRows: number,
 ): void {
   const { queue, pause, workers, silent = [], minutes } = work;
-  const fallback = pause ? pauseText(pause) : "unknown";
-  out.line({ text: queue, style: "bold" }, "  ", ...status ? statusParts(status) : [fallback]);
+  const fallback = pause ? describePause(pause) : "unknown";
+  out.line({ text: queue, style: "bold" }, "  ", ...status ? formatStatus(status) : [fallback]);
   out.table(WORKER_COLUMNS, [...workers, ...silent.map((row) => ({ ...row, isSilent: true }))]);
   const running = workers.flatMap(({ name, running }) => running.map((run) => ({ ...run, name })))
     .sort((a, b) => a.sinceMs - b.sinceMs).slice(0, maxRunningRows);

@@ -6,7 +6,7 @@
  */
 
 import type { JsonSchema } from "@bq/core/schema";
-import { movedTo } from "./references.ts";
+import { relocateSchema } from "./references.ts";
 
 /** The `info` object of the AsyncAPI document, from `--title` and `--doc-version`. */
 export interface DocumentInfo {
@@ -39,9 +39,11 @@ export function toAsyncApi(schemas: ReadonlyMap<string, JsonSchema>, info: Docum
         name: urn,
         payload: { $ref: `#/components/schemas/${id}` },
       })),
-      // AsyncAPI tools support neither `$id` nor anchors. `movedTo` removes them, and rewrites each
+      // AsyncAPI tools support neither `$id` nor anchors. `relocateSchema` removes them, and rewrites each
       // `$ref` within the schema as a pointer from the root of this document.
-      schemas: toObjectById(({ id, schema }) => movedTo(`#/components/schemas/${id}`, schema)),
+      schemas: toObjectById(({ id, schema }) =>
+        relocateSchema(`#/components/schemas/${id}`, schema)
+      ),
     },
   };
 }

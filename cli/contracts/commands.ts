@@ -183,6 +183,6 @@ function writeOutputFile({ io, out }: Session, file: string, text: string): void
   } catch (cause) {
     throw new Error(`Cannot write '${file}': ${reasonOf(cause)}`, { cause });
   }
-  if (out.json) out.value({ file });
+  if (out.json) out.jsonLine({ file });
   else out.line(file);
 }

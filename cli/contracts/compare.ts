@@ -18,8 +18,8 @@ import { withoutReferences } from "./references.ts";
 import {
   alternativesOf,
   asSchema,
-  haveOwnTypes,
-  looksAround,
+  dependsOnApplicators,
+  haveDisjointTypes,
   matches,
   Members,
   typesOf,
@@ -95,9 +95,9 @@ function* compareSchemas(
   const [old, next] = [asSchema(rawOld), asSchema(rawNext)];
   if (seen.some(([a, b]) => a === old && b === next) || isDeepStrictEqual(old, next)) return;
   seen.push([old, next]);
-  // `looksAround` is true if a schema combines `unevaluated…` with a keyword such as `allOf`. Which
+  // `dependsOnApplicators` is true if a schema combines `unevaluated…` with a keyword such as `allOf`. Which
   // fields or items count as unevaluated then depends on other schemas.
-  if (looksAround(old) || looksAround(next)) {
+  if (dependsOnApplicators(old) || dependsOnApplicators(next)) {
     return yield undecided(path, "it changes beside unevaluated fields or items");
   }
   if (alternativesOf(old) || alternativesOf(next)) {
@@ -145,7 +145,7 @@ function* compareAlternatives(
     JsonSchema[],
     JsonSchema[],
   ];
-  if (haveOwnTypes(oldAlts) && haveOwnTypes(nextAlts)) {
+  if (haveDisjointTypes(oldAlts) && haveDisjointTypes(nextAlts)) {
     const shareType = (a: JsonSchema, b: JsonSchema): boolean =>
       typesOf(a).some((type) => typesOf(b).includes(type));
     const [pairs, removedAlts, addedAlts] = [
@@ -244,7 +244,7 @@ function* compareKeyword(
 }
 
 /**
- * Compares the fields of two object schemas: first the additional fields (`further` is their
+ * Compares the fields of two object schemas: first the additional fields (`additional` is their
  * schema, and `false` forbids them), then the pattern fields, then the named fields.
  */
 function* compareObjects(
@@ -254,21 +254,21 @@ function* compareObjects(
   seen: SeenPairs,
 ): Generator<BreakingChange> {
   const childPath = (name: string): string => path === "" ? name : `${path}.${name}`;
-  if ((old.further === false) !== (next.further === false)) {
-    const change = `${next.further === false ? "refuses" : "allows"} further fields now`;
-    yield { path, change, breaks: next.further === false ? PRODUCERS : CONSUMERS };
-  } else yield* compareSchemas(old.further, next.further, childPath("*"), seen);
+  if ((old.additional === false) !== (next.additional === false)) {
+    const change = `${next.additional === false ? "refuses" : "allows"} further fields now`;
+    yield { path, change, breaks: next.additional === false ? PRODUCERS : CONSUMERS };
+  } else yield* compareSchemas(old.additional, next.additional, childPath("*"), seen);
   const names = new Set(
     [old, next].flatMap(({ declared, required }) => [...declared.keys(), ...required]),
   );
   for (const pattern of new Set([...old.patterns.keys(), ...next.patterns.keys()])) {
     const patternPath = childPath(`/${pattern}/`);
     // In a version without this pattern, the fields that match it count as additional fields, so
-    // `further` applies. But a declared name or another pattern may also cover such a field, which
-    // exempts it from `further`. If that is possible, compare with `true` (any value) as well.
+    // `additional` applies. But a declared name or another pattern may also cover such a field, which
+    // exempts it from `additional`. If that is possible, compare with `true` (any value) as well.
     const mayOverlap = [...names].some((name) => matches(pattern, name)) ||
       old.patterns.size + next.patterns.size > 1;
-    const schemasForPattern = ({ patterns, further }: Members): unknown[] =>
+    const schemasForPattern = ({ patterns, additional: further }: Members): unknown[] =>
       patterns.has(pattern)
         ? [patterns.get(pattern)]
         : mayOverlap && further !== undefined

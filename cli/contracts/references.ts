@@ -13,7 +13,7 @@ import { isSchema, mapInner, mapSchemas } from "./schema_tree.ts";
  * `#/components/schemas/order`. References within the schema become pointers from the document's
  * root, and `$id`, `$anchor` and `$schema` are removed. Other references stay as they are.
  */
-export function movedTo(location: string, root: JsonSchema): unknown {
+export function relocateSchema(location: string, root: JsonSchema): unknown {
   const pointersByIdOrAnchor = new Map<string, string>();
   // A `$ref` that is only a fragment is relative to its _resource_: the nearest enclosing schema
   // with an `$id`, or else the root, whose pointer is "".
@@ -55,7 +55,7 @@ export function withoutReferences(
   schema: JsonSchema,
   shouldKeep: (keyword: string) => boolean,
 ): { readonly graph: unknown; readonly unresolved: readonly string[] } {
-  const root = movedTo("#", schema);
+  const root = relocateSchema("#", schema);
   const copies = new Map<object, Record<string, unknown>>();
   const unresolved = new Set<string>();
   const copyResolved = (value: unknown): unknown => {

@@ -44,7 +44,7 @@ export function valuesOf(schema: JsonSchema): readonly unknown[] | undefined {
  * Returns true if `unevaluatedProperties` or `unevaluatedItems` appears next to an applicator such
  * as `allOf`. Its meaning then depends on other schemas, so this one cannot be judged alone.
  */
-export function looksAround(schema: JsonSchema): boolean {
+export function dependsOnApplicators(schema: JsonSchema): boolean {
   const hasUnevaluated = "unevaluatedProperties" in schema || "unevaluatedItems" in schema;
   return hasUnevaluated && APPLICATORS.some((keyword) => keyword in schema);
 }
@@ -55,11 +55,11 @@ export function alternativesOf(schema: JsonSchema): readonly JsonSchema[] | unde
   const list = schema[keyword];
   if (others.length > 0 || !/^(any|one)Of$/.test(keyword) || !Array.isArray(list)) return undefined;
   const alternatives = list.map(asSchema);
-  return keyword === "anyOf" || haveOwnTypes(alternatives) ? alternatives : undefined;
+  return keyword === "anyOf" || haveDisjointTypes(alternatives) ? alternatives : undefined;
 }
 
 /** Returns true if no two of the schemas allow the same type. */
-export function haveOwnTypes(schemas: readonly JsonSchema[]): boolean {
+export function haveDisjointTypes(schemas: readonly JsonSchema[]): boolean {
   const types = schemas.flatMap(typesOf);
   return new Set(types).size === types.length;
 }
@@ -72,7 +72,7 @@ export class Members {
   readonly patterns: ReadonlyMap<string, unknown>;
   readonly required: readonly string[];
   /** The schema for additional members: those that match no declared name and no pattern. */
-  readonly further: unknown;
+  readonly additional: unknown;
 
   constructor(schema: JsonSchema) {
     const { properties, patternProperties, required, additionalProperties, unevaluatedProperties } =
@@ -80,13 +80,13 @@ export class Members {
     this.declared = new Map(Object.entries(isSchema(properties) ? properties : {}));
     this.patterns = new Map(Object.entries(isSchema(patternProperties) ? patternProperties : {}));
     this.required = Array.isArray(required) ? required.map(String) : [];
-    this.further = additionalProperties ?? unevaluatedProperties;
+    this.additional = additionalProperties ?? unevaluatedProperties;
   }
 
   /** Returns the schemas that would apply to a member if it were not in `properties`. */
   undeclared(name: string): unknown[] {
     const matching = [...this.patterns].filter(([pattern]) => matches(pattern, name));
-    return matching.length > 0 ? matching.map(([, schema]) => schema) : [this.further];
+    return matching.length > 0 ? matching.map(([, schema]) => schema) : [this.additional];
   }
 }
 

@@ -15,7 +15,7 @@ import {
 import { statSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { UsageError } from "../terminal/exit.ts";
-import { readJson, refusal } from "../files/files.ts";
+import { readErrorThrower, readJson } from "../files/files.ts";
 import type { Io } from "../terminal/io.ts";
 import type { Session } from "../setup/session.ts";
 import { isSchema } from "./schema_tree.ts";
@@ -28,7 +28,7 @@ export async function schemasAt(io: Io, source: string): Promise<Schemas> {
   const isFolder = statSync(resolve(io.cwd, source), { throwIfNoEntry: false })?.isDirectory();
   const path = isFolder ? join(source, "registry.json") : source;
   const value = await readJson(io, path);
-  if (!isSchema(value)) return refusal(path)("it is not a JSON object");
+  if (!isSchema(value)) return readErrorThrower(path)("it is not a JSON object");
   if (!("schemas" in value)) {
     // Only a registry has the field `schemas`, so this is a standalone schema.
     // `schemaFile` reads the path again, and embeds the files that the schema refers to. Standard
@@ -36,7 +36,9 @@ export async function schemasAt(io: Io, source: string): Promise<Schemas> {
     const isFile = path !== "-" && statSync(resolve(io.cwd, path)).isFile();
     return new Map([["", isFile ? schemaFile(resolve(io.cwd, path)) : value]]);
   }
-  if (path === "-") refusal(path)("a registry refers to files beside it, so give its path");
+  if (path === "-") {
+    readErrorThrower(path)("a registry refers to files beside it, so give its path");
+  }
   return await collectSchemas([directoryProvider(resolve(io.cwd, path))]);
 }
 
@@ -45,7 +47,7 @@ export async function messageSchemas(session: Session, path: string | undefined)
   if (path !== undefined) {
     const schemas = await schemasAt(session.io, path);
     return schemas.has("")
-      ? refusal(path)("it is not a registry: it has no field 'schemas'")
+      ? readErrorThrower(path)("it is not a registry: it has no field 'schemas'")
       : schemas;
   }
   const { definitions = [], schemas } = await session.config();

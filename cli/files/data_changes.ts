@@ -9,7 +9,7 @@ import type { BabelQueueOptions, JsonObject } from "@bq/core";
 import { mergePatch } from "@bq/core/operations";
 import { hasTooManyValues, readJsonFile } from "@bq/core/transport";
 import { UsageError } from "../terminal/exit.ts";
-import { readText, refusal } from "./files.ts";
+import { readErrorThrower, readText } from "./files.ts";
 import type { Io } from "../terminal/io.ts";
 import { jsonText } from "../text/printable.ts";
 import { MASK, maskEncrypted } from "../text/secrets.ts";
@@ -27,14 +27,14 @@ function parseWithBigInts(text: string): unknown {
  * Reads a JSON object from an argument: literal JSON, `@file`, or `-` for standard input. Errors
  * refer to literal JSON as `description`. `maxBytes` has the same default as in the client.
  */
-export async function objectOf(
+export async function readJsonArgument(
   io: Io,
   input: string,
   description: string,
   { maxBytes = 2 ** 26, ...limits }: BabelQueueOptions["limits"] = {},
 ): Promise<JsonObject> {
   const path = input === "-" ? input : input.startsWith("@") ? input.slice(1) : undefined;
-  const refuse = path !== undefined ? refusal(path) : (why: string): never => {
+  const refuse = path !== undefined ? readErrorThrower(path) : (why: string): never => {
     throw new UsageError(`Cannot read ${description}: ${why}; to read a file, write @file`);
   };
   const text = path === undefined ? input : await readText(io, path, maxBytes);
@@ -49,7 +49,10 @@ export async function objectOf(
 }
 
 /** Splits `name=value` at the first `=`. `option` names the option in the error message. */
-export function pairOf(text: string, option: string): readonly [name: string, value: string] {
+export function parseNameValue(
+  text: string,
+  option: string,
+): readonly [name: string, value: string] {
   const index = text.indexOf("=");
   if (index < 1) throw new UsageError(`Cannot use ${option}: it must have the form name=value`);
   return [text.slice(0, index), text.slice(index + 1)];
@@ -64,7 +67,7 @@ export interface Change {
 }
 
 /** Reads `--patch`, `--set` and `--unset`, which apply in this order. */
-export async function changeOf(
+export async function parseEditOptions(
   io: Io,
   options: {
     readonly patch?: readonly string[] | undefined;
@@ -75,9 +78,9 @@ export async function changeOf(
 ): Promise<Change> {
   const [lastPatch, ...ignored] = options.patch?.toReversed() ?? [];
   if (ignored.length > 0) warn("Only the last --patch is applied. Merge them into one object.");
-  const patch = lastPatch === undefined ? {} : await objectOf(io, lastPatch, "--patch");
+  const patch = lastPatch === undefined ? {} : await readJsonArgument(io, lastPatch, "--patch");
   const assignments = (options.set ?? []).map((text) => {
-    const [path, value] = pairOf(text, "--set");
+    const [path, value] = parseNameValue(text, "--set");
     return [parsePath(path), parseValue(value), value] as const;
   });
   const removals = (options.unset ?? []).map(parsePath);
@@ -186,7 +189,7 @@ function removeAtPath(data: unknown, keys: readonly string[]): void {
  * Throws if an edit replaces a value that looks encrypted with one that does not. Used when the
  * config has no cipher, because the new value would then be stored as plaintext.
  */
-export function refuseClearValues(before: JsonObject, after: JsonObject): void {
+export function assertStaysEncrypted(before: JsonObject, after: JsonObject): void {
   const visit = (oldValue: unknown, newValue: unknown, path: string): void => {
     if (oldValue === MASK && newValue !== undefined && newValue !== MASK) {
       throw new Error(

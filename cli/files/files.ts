@@ -28,7 +28,7 @@ export function reasonOf(error: unknown): string {
 }
 
 /** Returns a function that takes a reason and throws the error "Cannot read <path>: <reason>". */
-export function refusal(path: string): (why: string) => never {
+export function readErrorThrower(path: string): (why: string) => never {
   return (why) => {
     throw new Error(`Cannot read ${path === "-" ? "standard input" : `'${path}'`}: ${why}`);
   };
@@ -41,7 +41,7 @@ export async function* chunksOf(io: Io, path: string): AsyncGenerator<Uint8Array
     const input = io.stdin[Symbol.asyncIterator]();
     for (let chunk; (chunk = await nextChunk(input, io.signal)) !== undefined;) yield chunk;
   } catch (error) {
-    refusal(path)(reasonOf(error));
+    readErrorThrower(path)(reasonOf(error));
   }
   io.signal.throwIfAborted();
 }
@@ -109,7 +109,7 @@ export async function readBytes(
   let length = 0;
   for await (const chunk of chunksOf(io, path)) {
     if ((length += chunk.length) > maxBytes) {
-      refusal(path)(`it has more than ${maxBytes} bytes, which is limits.maxBytes`);
+      readErrorThrower(path)(`it has more than ${maxBytes} bytes, which is limits.maxBytes`);
     }
     chunks.push(chunk);
   }
@@ -118,10 +118,10 @@ export async function readBytes(
 
 /** Reads a UTF-8 or UTF-16 text file, and drops its byte order mark. */
 export async function readText(io: Io, path: string, maxBytes?: number): Promise<string> {
-  return readTextFile(await readBytes(io, path, maxBytes), refusal(path));
+  return readTextFile(await readBytes(io, path, maxBytes), readErrorThrower(path));
 }
 
 /** Reads a JSON file. A syntax error is reported with its line and column. */
 export async function readJson(io: Io, path: string): Promise<unknown> {
-  return readJsonFile(await readBytes(io, path), refusal(path));
+  return readJsonFile(await readBytes(io, path), readErrorThrower(path));
 }

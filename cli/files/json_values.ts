@@ -7,7 +7,7 @@
 
 import { Buffer } from "node:buffer";
 import { LINE_START } from "./export_file.ts";
-import { chunksOf, refusal } from "./files.ts";
+import { chunksOf, readErrorThrower } from "./files.ts";
 import type { Io } from "../terminal/io.ts";
 
 /**
@@ -30,13 +30,13 @@ interface MessageLimits {
 }
 
 /** Yields the values in a UTF-8 or UTF-16 file. Error messages call the file `name`. */
-export async function* valuesOf(
+export async function* readJsonValues(
   io: Io,
   path: string,
   name: string = path,
   { maxValues, maxBytes }: MessageLimits = { maxValues: Infinity, maxBytes: Infinity },
 ): AsyncGenerator<FileValue> {
-  const refuse = refusal(name);
+  const refuse = readErrorThrower(name);
   const splitter = new Splitter();
   const decoder = new TextDecoder("utf-8", { fatal: true });
   let lineNumber = 0;

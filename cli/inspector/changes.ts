@@ -44,7 +44,7 @@ function reviveBigInt(
  * @param isFullData True if the text replaces one message's data; false if it is a merge patch.
  * @throws {BabelQueueError} `invalid_data` if the text is not a JSON object.
  */
-export function changeOf(text: string, isFullData: boolean): (data: JsonObject) => JsonObject {
+export function parseEdit(text: string, isFullData: boolean): (data: JsonObject) => JsonObject {
   let input: unknown;
   try {
     input = JSON.parse(text, reviveBigInt);

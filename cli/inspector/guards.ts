@@ -25,20 +25,20 @@ const SECURITY_HEADERS: Readonly<Record<string, string>> = {
 };
 
 /** Adds the security headers, and forbids caching unless the response has its own policy. */
-export function secured(response: Response): Response {
+export function withSecurityHeaders(response: Response): Response {
   for (const [name, value] of Object.entries(SECURITY_HEADERS)) response.headers.set(name, value);
   if (!response.headers.has("cache-control")) response.headers.set("cache-control", "no-store");
   return response;
 }
 
 /** Creates a plain-text error response, for a request that is refused before it reaches a page. */
-export function refusal(
+export function plainTextError(
   status: number,
   text: string,
   extraHeaders: Record<string, string> = {},
 ): Response {
   const headers = { "content-type": "text/plain; charset=utf-8", ...extraHeaders };
-  return secured(new Response(`${text}\n`, { status, headers }));
+  return withSecurityHeaders(new Response(`${text}\n`, { status, headers }));
 }
 
 function requestHost(request: Request): string {

@@ -10,16 +10,16 @@ import { Hono } from "hono";
 import { bodyLimit } from "hono/body-limit";
 import { HTTPException } from "hono/http-exception";
 import { ASSETS } from "./assets/files.ts";
-import { isKnownHost, isSameOrigin, refusal, secured } from "./guards.ts";
+import { isKnownHost, isSameOrigin, plainTextError, withSecurityHeaders } from "./guards.ts";
 import { addJobRoutes } from "./job_routes.ts";
 import { checkedOptions, type InspectorOptions } from "./options.ts";
-import { addReading } from "./reading.ts";
+import { addReadRoutes } from "./reading.ts";
 import { Scrapes } from "./scrapes.ts";
 import { Site } from "./site.ts";
 import { errorPage, statusOf } from "./views/error.ts";
-import { addTracing } from "./tracing.ts";
-import { addWorking } from "./working.ts";
-import { addWriting } from "./writing.ts";
+import { addTraceRoutes } from "./tracing.ts";
+import { addWorkerRoutes } from "./working.ts";
+import { addPlanRoutes } from "./writing.ts";
 
 /** Maximum size of a form. The largest message data that can be edited fits, percent-encoded. */
 const MAX_FORM_BYTES = 2 ** 20;
@@ -50,30 +50,30 @@ export function inspector(
   bq: BabelQueue,
   options: InspectorOptions,
 ): (request: Request) => Promise<Response> {
-  return handlerOf(new Site(bq, checkedOptions(options)));
+  return createHandler(new Site(bq, checkedOptions(options)));
 }
 
 /** Creates the fetch handler for a `Site`, the state that an inspector's pages share. */
-export function handlerOf(site: Site): (request: Request) => Promise<Response> {
+export function createHandler(site: Site): (request: Request) => Promise<Response> {
   const app = createApp(site);
   const hosts = (site.options.hosts ?? []).map((name) => name.toLowerCase());
   return async (request) => {
     if (!isKnownHost(request, hosts)) {
-      return refusal(
+      return plainTextError(
         403,
         "Cannot open the inspector: this host name is not in its option 'hosts'; 'bq serve' takes it as --public-url",
       );
     }
     if (!["GET", "HEAD"].includes(request.method) && !isSameOrigin(request, hosts)) {
-      return refusal(
+      return plainTextError(
         403,
         "Cannot accept this request: it does not come from a page of the inspector",
       );
     }
     const verdict = await site.options.authorize(request);
     if (isResponse(verdict)) return verdict;
-    if (verdict !== true) return refusal(403, "Cannot open the inspector: access is denied");
-    return secured(await app.fetch(request));
+    if (verdict !== true) return plainTextError(403, "Cannot open the inspector: access is denied");
+    return withSecurityHeaders(await app.fetch(request));
   };
 }
 
@@ -91,10 +91,10 @@ function createApp(site: Site): Hono {
   }
   const scrapes = new Scrapes(site);
   app.get("/metrics", () => scrapes.answer());
-  addReading(app, site);
-  addTracing(app, site);
-  addWriting(app, site);
-  addWorking(app, site);
+  addReadRoutes(app, site);
+  addTraceRoutes(app, site);
+  addPlanRoutes(app, site);
+  addWorkerRoutes(app, site);
   addJobRoutes(app, site);
   app.notFound(() => {
     const message =

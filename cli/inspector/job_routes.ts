@@ -24,7 +24,7 @@ import { jobSearchPage, jobsPage, jobsWithoutCompanion } from "./views/job_list.
 import { retryConsentPage, retryOrigin } from "./views/job_retry.ts";
 import { cancelPage, jobStatusPage } from "./views/job_status.ts";
 import { PAGE_SIZE } from "./views/pager.ts";
-import { planningOf, writableOn } from "./writing.ts";
+import { createPlanningSignal, requireWrite } from "./writing.ts";
 
 /** Adds the job routes. Retry and cancel are refused unless the `write` option is set. */
 export function addJobRoutes(app: Hono, site: Site): void {
@@ -53,7 +53,7 @@ export function addJobRoutes(app: Hono, site: Site): void {
 
   // Planning a retry browses dead letters. If that has side effects on this broker, ask first.
   // Otherwise there is nothing to confirm, so redirect to the job or to the list of failed jobs.
-  app.get("/retry", writableOn(site), async (c) => {
+  app.get("/retry", requireWrite(site), async (c) => {
     const scope = await readRetryScope(c, site);
     if (site.receiveWarning !== undefined) {
       return c.html(retryConsentPage(site, scope, site.receiveWarning));
@@ -62,7 +62,7 @@ export function addJobRoutes(app: Hono, site: Site): void {
   });
 
   // Only creates the plan (a preview). `writing.ts` shows it at `/job` and applies it at `/apply`.
-  app.post("/retry", writableOn(site), async (c) => {
+  app.post("/retry", requireWrite(site), async (c) => {
     const scope = await readRetryScope(c, site);
     const form = new URLSearchParams(await c.req.text());
     // A trial retries only the first few matching jobs, so that the user can check the outcome.
@@ -71,7 +71,7 @@ export function addJobRoutes(app: Hono, site: Site): void {
     const selection = scope.id === undefined ? { ...scope, urn: scope.urn ?? "*", max } : scope;
     await site.connect();
     // The plan outlives this request, so the request can abort `signal` only until `end` runs.
-    const { signal, end } = planningOf(c);
+    const { signal, end } = createPlanningSignal(c);
     const plan = await planRetryJobs(bq, { ...selection, queues, receive: true, signal }).finally(
       end,
     );
@@ -88,7 +88,7 @@ export function addJobRoutes(app: Hono, site: Site): void {
     return c.redirect(site.link("job", { id: tracked.id }), 303);
   });
 
-  app.get("/cancel", writableOn(site), async (c) => {
+  app.get("/cancel", requireWrite(site), async (c) => {
     const job = await requireJob(c, site);
     // The dry run throws if an unfinished part of the job is in a queue outside `queues`.
     await cancelJob(bq, job.id, { queues, dryRun: true });
@@ -96,7 +96,7 @@ export function addJobRoutes(app: Hono, site: Site): void {
     return c.redirect(site.link("jobs", { id: job.id }), 303);
   });
 
-  app.post("/cancel", writableOn(site), async (c) => {
+  app.post("/cancel", requireWrite(site), async (c) => {
     const { id } = await requireJob(c, site);
     await cancelJob(bq, id, { queues });
     return c.redirect(site.link("jobs", { id }), 303);
@@ -112,7 +112,7 @@ async function readRetryScope(c: Context, site: Site): Promise<RetryScope> {
     const { urn, queue, where } = c.req.query();
     return {
       urn: urn?.trim() || undefined,
-      queue: queue === undefined ? undefined : site.allowed(queue),
+      queue: queue === undefined ? undefined : site.requireAllowedQueue(queue),
       where: where?.trim() || undefined,
     };
   }

@@ -7,7 +7,7 @@
 
 import type { QueueWithStatus } from "@bq/core/operations";
 import { isProblem } from "../text/problems.ts";
-import { isKnown } from "./views/overview.ts";
+import { isCountComplete } from "./views/overview.ts";
 
 /** A snapshot of the queues and of the _companion_, the database alongside the broker. */
 export interface Reading {
@@ -58,7 +58,7 @@ function problemSamples(row: QueueWithStatus): Sample[] {
 function depthSamples(row: QueueWithStatus): Sample[] {
   const { queue, deadLetters, missing } = row;
   const samples = (["ready", "delayed", "inFlight"] as const)
-    .filter((state) => !missing && isKnown(row, state))
+    .filter((state) => !missing && isCountComplete(row, state))
     .map((state): Sample => [{ queue, state }, row[state]]);
   if (deadLetters !== null) samples.push([{ queue, state: "deadLettered" }, deadLetters]);
   return samples;
@@ -68,7 +68,7 @@ function depthSamples(row: QueueWithStatus): Sample[] {
 function ageSamples(row: QueueWithStatus): Sample[] {
   const { queue, ready, oldestAgeMs, missing } = row;
   if (oldestAgeMs !== null) return [[{ queue }, oldestAgeMs / 1_000]];
-  return ready === 0 && !missing && isKnown(row, "ready") ? [[{ queue }, 0]] : [];
+  return ready === 0 && !missing && isCountComplete(row, "ready") ? [[{ queue }, 0]] : [];
 }
 
 function gauge(suffix: string, help: string, samples: readonly Sample[]): string {

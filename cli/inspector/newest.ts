@@ -36,7 +36,7 @@ function parseCursor(cursor: string): SortKey {
 }
 
 /** Returns the rows of the `max` newest messages that follow the cursor `after`, newest first. */
-export async function newestOf<Row>(
+export async function listNewest<Row>(
   messages: AsyncIterable<FoundMessage>,
   max: number,
   after: string | undefined,

@@ -13,7 +13,7 @@ import {
   plainName,
   refuseOption,
 } from "@bq/core/transport";
-import { labelForm } from "../text/label.ts";
+import { checkLabel } from "../text/label.ts";
 
 /** Access control and permissions of the inspector. */
 export interface InspectorOptions {
@@ -72,7 +72,7 @@ const OPTION_CHECKS: Readonly<Record<string, OptionCheck>> = {
   write: flag,
   queues: listOf(plainName),
   hosts: listOf(matching(/^[\w.-]+$/, "a name such as 'ops.example.com', without scheme and port")),
-  label: labelForm,
+  label: checkLabel,
   check: callable,
 };
 

@@ -10,7 +10,7 @@ import type { Clock } from "@bq/core";
 import type { Plan, Progress, Report } from "@bq/core/operations";
 import { asError } from "@bq/core/transport";
 import { HTTPException } from "hono/http-exception";
-import { Shelf } from "./shelf.ts";
+import { ExpiringCache } from "./shelf.ts";
 
 const MAX_CACHED_PLANS = 20;
 const MAX_RUNNING_PLANS = 4;
@@ -64,11 +64,11 @@ export function actionOf(
 
 /** The plans of one inspector. Cached plans expire, but a plan is always found while it runs. */
 export class Plans {
-  readonly #cache: Shelf<TrackedPlan>;
+  readonly #cache: ExpiringCache<TrackedPlan>;
   readonly #running: Map<TrackedPlan, Promise<void>> = new Map();
 
   constructor(clock: Clock) {
-    this.#cache = new Shelf(clock, MAX_CACHED_PLANS);
+    this.#cache = new ExpiringCache(clock, MAX_CACHED_PLANS);
   }
 
   add(fields: Omit<TrackedPlan, "id" | "stop">): TrackedPlan {

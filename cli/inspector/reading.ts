@@ -1,7 +1,7 @@
 /**
  * The inspector's web pages that show queues and messages, and their downloads.
  *
- * Most requests name a `Place`: the messages of a queue, its dead letters, or its _timers_. Timers
+ * Most requests name a `MessageLocation`: the messages of a queue, its dead letters, or its _timers_. Timers
  * are delayed messages that wait in the _companion_, a database alongside the broker. The parameter
  * `where` is a filter, and `ref` identifies one message. `Site` has the client and the caches that
  * all pages share.
@@ -34,18 +34,18 @@ import {
 import type { Context, Hono } from "hono";
 import { html, raw } from "hono/html";
 import { HTTPException } from "hono/http-exception";
-import { labelOf } from "../text/label.ts";
+import { parseLabel } from "../text/label.ts";
 import { unseenText, unsureText } from "../text/words.ts";
-import { newestOf } from "./newest.ts";
-import type { Place, Site } from "./site.ts";
-import { findOn, tryWithin } from "./tracing.ts";
+import { listNewest } from "./newest.ts";
+import type { MessageLocation, Site } from "./site.ts";
+import { searchQueuesForId, tryWithin } from "./tracing.ts";
 import { filterProblem } from "./views/error.ts";
 import type { Html } from "./views/format.ts";
-import { askToLook, lookedAt, warningList } from "./views/layout.ts";
+import { browseConsentPrompt, cachedBrowseResult, warningList } from "./views/layout.ts";
 import { messageDetails, messagePage } from "./views/message.ts";
 import { overviewPage } from "./views/overview.ts";
 import {
-  canPick,
+  canSelectRows,
   causeList,
   messageList,
   messageRow,
@@ -61,7 +61,7 @@ const PAGE_SIZE = 50;
 const TRACE_TIMEOUT_MS = 2_000;
 
 /** Adds the read-only routes. */
-export function addReading(app: Hono, site: Site): void {
+export function addReadRoutes(app: Hono, site: Site): void {
   const getAndPost = ["GET", "POST"];
 
   app.get("/", async (c) => {
@@ -196,13 +196,17 @@ export function addReading(app: Hono, site: Site): void {
 }
 
 /** Reads the place from the query string. Throws if this inspector may not open its queue. */
-export function placeOf(c: Context, site: Site): Place {
-  const queue = site.allowed(c.req.query("queue"));
+export function placeOf(c: Context, site: Site): MessageLocation {
+  const queue = site.requireAllowedQueue(c.req.query("queue"));
   const dead = c.req.query("dead") === "true";
   return { queue, dead, timers: !dead && c.req.query("timers") === "true" };
 }
 
-function messagesAt(site: Site, place: Place, options: SearchOptions): AsyncIterable<FoundMessage> {
+function messagesAt(
+  site: Site,
+  place: MessageLocation,
+  options: SearchOptions,
+): AsyncIterable<FoundMessage> {
   if (!place.timers) return search(site.bq, site.nameOf(place), options);
   // These callbacks report messages that a search misses because consumers hold them. That cannot
   // happen to timers.
@@ -217,7 +221,7 @@ function messagesAt(site: Site, place: Place, options: SearchOptions): AsyncIter
  */
 export async function findWithoutReceiving(
   site: Site,
-  place: Place,
+  place: MessageLocation,
   ref: string,
 ): Promise<FoundMessage> {
   const message = site.receiveWarningFor(place) === undefined
@@ -266,10 +270,12 @@ async function browseWithConsent(
     return c.redirect(site.link(route, { ...query, look: newCacheId }), 303);
   }
   const cached = site.cachedPages.get(cacheId);
-  // `of` is the URL that the HTML was rendered for. `askToLook` renders the warning and the button,
-  // and `lookedAt` shows cached content with its age and a button to browse again.
-  if (cached?.of !== pageUrl) return c.html(toPage(askToLook(pageUrl, receiveWarning)));
-  return c.html(toPage(lookedAt(site, pageUrl, receiveWarning, cached.atMs, raw(cached.content))));
+  // `of` is the URL that the HTML was rendered for. `browseConsentPrompt` renders the warning and the button,
+  // and `cachedBrowseResult` shows cached content with its age and a button to browse again.
+  if (cached?.of !== pageUrl) return c.html(toPage(browseConsentPrompt(pageUrl, receiveWarning)));
+  return c.html(
+    toPage(cachedBrowseResult(site, pageUrl, receiveWarning, cached.atMs, raw(cached.content))),
+  );
 }
 
 /** Renders one page of messages, starting after the cursor `after`. */
@@ -283,18 +289,22 @@ async function renderList(
   const max = PAGE_SIZE + 1;
   const renderRow = (message: FoundMessage): Html => {
     site.remember(message);
-    return messageRow(site, place, message, canPick(site, place));
+    return messageRow(site, place, message, canSelectRows(site, place));
   };
   // Render messages as they arrive, so that fifty large bodies are never in memory together.
   const entries = newest
-    ? await newestOf(messagesAt(site, place, { ...browseOptions, where }), max, after, renderRow)
+    ? await listNewest(messagesAt(site, place, { ...browseOptions, where }), max, after, renderRow)
     : await Array.fromAsync(
       messagesAt(site, place, { ...browseOptions, where, max, ...(after ? { after } : {}) }),
       (message) => ({ cursor: message.cursor, row: renderRow(message) }),
     );
   const shown = entries.slice(0, PAGE_SIZE);
   const rows = shown.map(({ row }) => row);
-  const paging = { first: !after, more: entries.length === max, cursor: shown.at(-1)?.cursor };
+  const paging = {
+    isFirstPage: !after,
+    hasMore: entries.length === max,
+    cursor: shown.at(-1)?.cursor,
+  };
   return await explainIfEmpty(
     site,
     place,
@@ -306,7 +316,7 @@ async function renderList(
 /** If no message was found, puts the likely reasons above the content. */
 async function explainIfEmpty(
   site: Site,
-  place: Place,
+  place: MessageLocation,
   count: number,
   content: Html,
 ): Promise<Html> {
@@ -316,7 +326,7 @@ async function explainIfEmpty(
 
 async function findMessage(
   site: Site,
-  place: Place,
+  place: MessageLocation,
   ref: string,
   browseOptions: Look,
 ): Promise<FoundMessage> {
@@ -346,12 +356,12 @@ export function refFilter(ref: string): string {
  */
 async function renderInlineTrace(
   site: Site,
-  place: Place,
+  place: MessageLocation,
   message: FoundMessage,
 ): Promise<Html | null> {
   if (site.receiveWarning !== undefined || message.traceId === "") return null;
   const searchTrace = (signal: AbortSignal): Promise<FindResult> =>
-    findOn(site, message.traceId, place.queue, { signal });
+    searchQueuesForId(site, message.traceId, place.queue, { signal });
   // An error can be ignored here, because the linked page repeats the search and reports it.
   const result = await tryWithin(site, TRACE_TIMEOUT_MS, searchTrace);
   return result ? traceList(site, result, message) : null;
@@ -361,7 +371,7 @@ async function renderInlineTrace(
 function downloadHeaders(site: Site, subject: string, extension: string): Record<string, string> {
   const { label } = site.options;
   const time = new Date(site.now()).toISOString().replace(/[-:]|\.\d+/g, "");
-  const prefix = label === undefined ? subject : `${labelOf(label).text}-${subject}`;
+  const prefix = label === undefined ? subject : `${parseLabel(label).text}-${subject}`;
   const name = `${prefix.replace(/^\.|[^\w.-]/g, "_").slice(0, 180)}-${time}.${extension}`;
   return {
     "content-type": "application/octet-stream",

@@ -15,8 +15,8 @@ import { createHash, randomBytes, timingSafeEqual } from "node:crypto";
 import { once } from "node:events";
 import { createServer } from "node:http";
 import { type AddressInfo, isIP } from "node:net";
-import { refusal, secured } from "./guards.ts";
-import { handlerOf } from "./inspector.ts";
+import { plainTextError, withSecurityHeaders } from "./guards.ts";
+import { createHandler } from "./inspector.ts";
 import { checkedOptions, type InspectorOptions } from "./options.ts";
 import { Scrapes } from "./scrapes.ts";
 import { Site } from "./site.ts";
@@ -104,7 +104,10 @@ export async function serveInspector(
     checkedOptions({ ...rest, hosts: [...configuredHosts, ...impliedHosts], basePath, authorize }),
     { guessesCompanion },
   );
-  const [handlePage, handleMetrics] = [handlerOf(site), createMetricsHandler(site, metricsToken)];
+  const [handlePage, handleMetrics] = [
+    createHandler(site),
+    createMetricsHandler(site, metricsToken),
+  ];
   const listener = getRequestListener(
     (request) => site.pathOf(request) === "/metrics" ? handleMetrics(request) : handlePage(request),
     { overrideGlobalObjects: false },
@@ -170,14 +173,14 @@ function createMetricsHandler(
   return async ({ method, headers }) => {
     const bearerToken = /^Bearer +(\S+)$/i.exec(headers.get("authorization") ?? "")?.[1];
     if (!token || !matchesSecret(bearerToken ?? "", token)) {
-      return refusal(
+      return plainTextError(
         401,
         "Cannot give the metrics: start 'bq serve' with BQ_METRICS_TOKEN, and send that as a bearer token",
         { "www-authenticate": "Bearer" },
       );
     }
-    if (method === "GET" || method === "HEAD") return secured(await scrapes.answer());
-    return refusal(405, "Cannot give the metrics: use GET", { allow: "GET, HEAD" });
+    if (method === "GET" || method === "HEAD") return withSecurityHeaders(await scrapes.answer());
+    return plainTextError(405, "Cannot give the metrics: use GET", { allow: "GET, HEAD" });
   };
 }
 
@@ -202,7 +205,7 @@ function createAuthorizer(
       return true;
     }
     if (!isToken(urlToken) || !["GET", "HEAD"].includes(request.method)) {
-      return refusal(
+      return plainTextError(
         401,
         "Cannot open the inspector: use the address that bq printed, with its token",
       );
@@ -218,6 +221,6 @@ function createAuthorizer(
       location: proxyUrl ? toPublicUrl(proxyUrl, url) : url.href,
       "set-cookie": cookie,
     };
-    return secured(new Response(null, { status: 303, headers }));
+    return withSecurityHeaders(new Response(null, { status: 303, headers }));
   };
 }

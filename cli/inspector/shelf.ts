@@ -7,7 +7,7 @@
 import type { Clock } from "@bq/core";
 
 /** How long an entry lives after it was last set. */
-export const KEPT_MS: number = 15 * 60_000;
+export const CACHE_TTL_MS: number = 15 * 60_000;
 
 interface Entry<Value> {
   readonly value: Value;
@@ -20,7 +20,7 @@ interface Entry<Value> {
  * The oldest entries are evicted first, and reading an entry does not renew it. The newest entry is
  * kept even if it alone exceeds `maxWeight`.
  */
-export class Shelf<Value> {
+export class ExpiringCache<Value> {
   /** Ordered oldest first, because `set` deletes a key before it inserts it. */
   readonly #entries: Map<string, Entry<Value>> = new Map();
   readonly #clock: Clock;
@@ -56,7 +56,7 @@ export class Shelf<Value> {
       const { size } = this.#entries;
       const isOverLimit = size > this.#maxCount ||
         (size > 1 && this.#totalWeight > this.#maxWeight);
-      if (!isOverLimit && this.#clock.elapsed() - atMs < KEPT_MS) return;
+      if (!isOverLimit && this.#clock.elapsed() - atMs < CACHE_TTL_MS) return;
       this.delete(key);
     }
   }

@@ -1,6 +1,6 @@
 /**
  * The state that all pages of one inspector share: the client, URL building, and short-lived caches
- * (each a `Shelf`).
+ * (each a `ExpiringCache`).
  *
  * The _companion_ is an optional database alongside the broker. It stores _timers_ (delayed
  * messages), schedules, pauses and the list of workers.
@@ -24,7 +24,7 @@ import { messageOf } from "@bq/core/transport";
 import { HTTPException } from "hono/http-exception";
 import { Plans } from "./plans.ts";
 import type { InspectorOptions } from "./options.ts";
-import { Shelf } from "./shelf.ts";
+import { ExpiringCache } from "./shelf.ts";
 
 /** How long a page waits for a connection. */
 const CONNECT_TIMEOUT_MS = 3_000;
@@ -36,7 +36,7 @@ const STATS_TIMEOUT_MS = 15_000;
 const CHART_SPAN_MS = 120_000;
 
 /** A work queue's messages, its dead letters (if `dead` is true), or its timers. */
-export interface Place {
+export interface MessageLocation {
   readonly queue: string;
   readonly dead: boolean;
   readonly timers?: boolean;
@@ -64,17 +64,17 @@ export class Site {
    * Pages that could be rendered only by receiving messages, because the broker cannot peek. They
    * are cached so that a refresh does not receive again. `of` is the page's URL.
    */
-  readonly cachedPages: Shelf<
+  readonly cachedPages: ExpiringCache<
     { readonly of: string; readonly atMs: number; readonly content: string }
   >;
   /** The messages on those pages, up to 32 MiB, so that opening one needs no receive either. */
-  readonly #cachedMessages: Shelf<FoundMessage>;
+  readonly #cachedMessages: ExpiringCache<FoundMessage>;
   /**
    * The queues seen in the companion, for a broker that cannot list its queues. None is ever
    * removed, because a queue must stay in the metrics and alerts after its last worker has stopped.
    */
   readonly #discoveredQueues: Set<string> = new Set();
-  readonly #depthHistory: Shelf<readonly Depth[]>;
+  readonly #depthHistory: ExpiringCache<readonly Depth[]>;
 
   constructor(
     bq: BabelQueue,
@@ -88,9 +88,9 @@ export class Site {
     this.base = new URL(options.basePath ?? "/", "http://localhost").pathname.replace(/\/$/, "");
     this.plans = new Plans(clock);
     // The numbers limit each cache's entries and, for messages, the total size of their bodies.
-    this.cachedPages = new Shelf(clock, 20);
-    this.#cachedMessages = new Shelf(clock, 1_000, 32 * 2 ** 20);
-    this.#depthHistory = new Shelf(clock, 2_000);
+    this.cachedPages = new ExpiringCache(clock, 20);
+    this.#cachedMessages = new ExpiringCache(clock, 1_000, 32 * 2 ** 20);
+    this.#depthHistory = new ExpiringCache(clock, 2_000);
   }
 
   /**
@@ -102,7 +102,7 @@ export class Site {
   }
 
   /** Like `receiveWarning`, but undefined for timers, since reading them has no side effects. */
-  receiveWarningFor({ timers }: Place): string | undefined {
+  receiveWarningFor({ timers }: MessageLocation): string | undefined {
     return timers ? undefined : this.receiveWarning;
   }
 
@@ -126,7 +126,7 @@ export class Site {
   }
 
   /** Returns the name. Throws if it is empty, or if this inspector may not open that queue. */
-  allowed(queue: string | undefined): string {
+  requireAllowedQueue(queue: string | undefined): string {
     if (!queue) throw new HTTPException(400, { message: "Cannot open a queue: no name is given." });
     if (this.options.queues?.includes(queue) ?? true) return queue;
     const message = `Cannot open '${queue}': it is not among the queues of this inspector.`;
@@ -134,7 +134,7 @@ export class Site {
   }
 
   /** Returns the broker's name for a place: the work queue or its dead-letter queue. */
-  nameOf({ queue, dead }: Place): string {
+  nameOf({ queue, dead }: MessageLocation): string {
     return dead ? this.bq.internals.deadLetterQueueOf(queue) : queue;
   }
 
@@ -145,7 +145,7 @@ export class Site {
   }
 
   /** Returns a message that `remember` cached, or undefined if it is not in the cache. */
-  recall(place: Place, ref: string): FoundMessage | undefined {
+  recall(place: MessageLocation, ref: string): FoundMessage | undefined {
     return place.timers ? undefined : this.#cachedMessages.get(`${ref} ${this.nameOf(place)}`);
   }
 
@@ -155,7 +155,7 @@ export class Site {
   }
 
   /** Removes a warning's "nearest name" hint if it names a queue that this inspector must hide. */
-  discreet(warning: string): string {
+  hideOtherQueueHint(warning: string): string {
     const { queues } = this.options;
     return warning.replace(
       / The nearest name is '(.*?)'\./,

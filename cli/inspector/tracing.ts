@@ -24,11 +24,11 @@ import {
 import type { Hono } from "hono";
 import { html } from "hono/html";
 import { HTTPException } from "hono/http-exception";
-import { Shelf } from "./shelf.ts";
+import { ExpiringCache } from "./shelf.ts";
 import type { Site } from "./site.ts";
 import type { Html } from "./views/format.ts";
 import { jobStatusPage } from "./views/job_status.ts";
-import { askToLook, lookedAt } from "./views/layout.ts";
+import { browseConsentPrompt, cachedBrowseResult } from "./views/layout.ts";
 import { searchingPage, traceList, tracePage } from "./views/trace.ts";
 
 /** How long a request waits for a search before it shows the progress. */
@@ -50,15 +50,15 @@ interface Search {
 }
 
 /** Adds the `/trace` route. */
-export function addTracing(app: Hono, site: Site): void {
-  const searches = new Shelf<Search>(site.bq.internals.clock, MAX_CACHED_SEARCHES);
+export function addTraceRoutes(app: Hono, site: Site): void {
+  const searches = new ExpiringCache<Search>(site.bq.internals.clock, MAX_CACHED_SEARCHES);
 
   app.on(["GET", "POST"], "/trace", async (c) => {
     const id = c.req.query("id")?.trim() ?? "";
     if (id === "") {
       throw new HTTPException(400, { message: "Cannot find a message: no id is given." });
     }
-    const queue = c.req.query("queue") && site.allowed(c.req.query("queue"));
+    const queue = c.req.query("queue") && site.requireAllowedQueue(c.req.query("queue"));
     const query = { id, queue, all: c.req.query("all") === "true" };
     const pageUrl = site.link("trace", query);
 
@@ -77,16 +77,16 @@ export function addTracing(app: Hono, site: Site): void {
         const message = "Cannot finish the search: its page was closed. Search again.";
         throw new HTTPException(410, { message });
       };
-      const content = findOn(site, id, queue, { receive, onProgress }).then((result) => {
+      const content = searchQueuesForId(site, id, queue, { receive, onProgress }).then((result) => {
         const hasSkippedQueues = result.gaps.some(({ reason }) => reason === "needsReceive");
-        // `askToLook` renders a button that widens the search: to dead letters, then live queues.
+        // `browseConsentPrompt` renders a button that widens the search: to dead letters, then live queues.
         const widerSearchPrompt = receive
-          ? askToLook(
+          ? browseConsentPrompt(
             site.link("trace", { ...query, all: true }),
             site.receiveWarning!,
             "Search live queues",
           )
-          : askToLook(
+          : browseConsentPrompt(
             site.link("trace", { id, queue }),
             site.receiveWarning!,
             "Search the dead letters",
@@ -107,7 +107,7 @@ export function addTracing(app: Hono, site: Site): void {
         tracePage(
           site,
           id,
-          lookedAt(site, pageUrl, site.receiveWarning ?? "", cached.atMs, content),
+          cachedBrowseResult(site, pageUrl, site.receiveWarning ?? "", cached.atMs, content),
         ),
       );
     }
@@ -141,7 +141,7 @@ async function tryFindJob(site: Site, id: string): Promise<JobDetails | undefine
  * Searches this inspector's queues for an id. If none are configured and the broker cannot list its
  * queues, searches `fallbackQueue` and the client's own queue.
  */
-export async function findOn(
+export async function searchQueuesForId(
   site: Site,
   id: string,
   fallbackQueue: string | undefined,

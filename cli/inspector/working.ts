@@ -14,12 +14,12 @@ import { SPANS } from "./views/minute_chart.ts";
 import { paged } from "./views/pager.ts";
 import { pausePage } from "./views/pause.ts";
 import { noCompanion, unknownWorkers, workersPage, workList } from "./views/workers.ts";
-import { writableOn } from "./writing.ts";
+import { requireWrite } from "./writing.ts";
 
 /** Adds the worker routes. Pause and resume are refused unless the `write` option is set. */
-export function addWorking(app: Hono, site: Site): void {
+export function addWorkerRoutes(app: Hono, site: Site): void {
   app.get("/workers", async (c) => {
-    const queue = c.req.query("queue") && site.allowed(c.req.query("queue"));
+    const queue = c.req.query("queue") && site.requireAllowedQueue(c.req.query("queue"));
     const view = { queue, span: c.req.query("span") === "day" ? "day" : "hour" } as const;
     if (!hasCompanion(site.bq)) return c.html(workersPage(site, view, noCompanion()));
     const { signal } = c.req.raw;
@@ -47,11 +47,11 @@ export function addWorking(app: Hono, site: Site): void {
 
   // The GET shows a plan (a preview) for confirmation. The POST plans again and applies the change.
   for (const [action, createPlan] of [["pause", planPause], ["resume", planResume]] as const) {
-    app.get(`/${action}`, writableOn(site), async (c) => {
+    app.get(`/${action}`, requireWrite(site), async (c) => {
       return c.html(pausePage(site, await createPlan(site.bq, readTargetQueue(c, site))));
     });
 
-    app.post(`/${action}`, writableOn(site), async (c) => {
+    app.post(`/${action}`, requireWrite(site), async (c) => {
       const queue = readTargetQueue(c, site);
       const reason = new URLSearchParams(await c.req.text()).get("reason")?.trim();
       const pauseDetails = { by: "A user of the inspector", reason: reason || undefined };
@@ -68,7 +68,7 @@ export function addWorking(app: Hono, site: Site): void {
  * given, so that a missing name never means "all", or if the `queues` option excludes the target.
  */
 function readTargetQueue(c: Context, site: Site): string | null {
-  if (c.req.query("all") !== "true") return site.allowed(c.req.query("queue"));
+  if (c.req.query("all") !== "true") return site.requireAllowedQueue(c.req.query("queue"));
   if (site.options.queues === undefined) return null;
   const message = "Cannot change all queues: this inspector is limited to some of them.";
   throw new HTTPException(403, { message });

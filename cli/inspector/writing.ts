@@ -28,18 +28,18 @@ import {
 } from "@bq/core/operations";
 import type { Context, Hono, MiddlewareHandler } from "hono";
 import { HTTPException } from "hono/http-exception";
-import { changeOf } from "./changes.ts";
+import { parseEdit } from "./changes.ts";
 import { selectsOnlyJobs } from "./job_selection.ts";
 import { TRIAL_SIZE } from "./plans.ts";
 import { findWithoutReceiving, placeOf, refFilter } from "./reading.ts";
-import type { Place, Site } from "./site.ts";
+import type { MessageLocation, Site } from "./site.ts";
 import { fatesOf } from "./trial.ts";
 import { editableText, editPage } from "./views/edit.ts";
 import { planPage } from "./views/plan.ts";
 import { removalPage } from "./views/schedules.ts";
 
 /** Creates middleware that responds with 403 unless the `write` option is set. */
-export function writableOn(site: Site): MiddlewareHandler {
+export function requireWrite(site: Site): MiddlewareHandler {
   return (_, next) => {
     if (site.options.write === true) return next();
     const message = "Cannot change anything: this inspector is read-only. " +
@@ -52,7 +52,7 @@ export function writableOn(site: Site): MiddlewareHandler {
  * Returns a signal for creating a plan. It aborts if the request is aborted before `end` is called.
  * The request's own signal is unsuitable, because the plan is applied after the request finishes.
  */
-export function planningOf(c: Context): { readonly signal: AbortSignal; end(): void } {
+export function createPlanningSignal(c: Context): { readonly signal: AbortSignal; end(): void } {
   const controller = new AbortController();
   const abort = (): void => controller.abort();
   c.req.raw.signal.addEventListener("abort", abort);
@@ -63,8 +63,8 @@ export function planningOf(c: Context): { readonly signal: AbortSignal; end(): v
 }
 
 /** Adds the routes described above. They respond with 403 unless the `write` option is set. */
-export function addWriting(app: Hono, site: Site): void {
-  const requireWriteOption = writableOn(site);
+export function addPlanRoutes(app: Hono, site: Site): void {
+  const requireWriteOption = requireWrite(site);
 
   app.get("/edit", requireWriteOption, async (c) => {
     const selection = readSelection(c, site);
@@ -94,7 +94,7 @@ export function addWriting(app: Hono, site: Site): void {
     const isTrial = form.get("trial") === "true";
     const max = Math.min(refs.length || Infinity, isTrial ? TRIAL_SIZE : Infinity);
     const requestedTarget = form.get("to")?.trim();
-    const toQueue = requestedTarget ? site.allowed(requestedTarget) : undefined;
+    const toQueue = requestedTarget ? site.requireAllowedQueue(requestedTarget) : undefined;
     const action = form.get("action");
     const text = form.get("text") ?? "";
     const isWholeData = form.get("whole") === "true" && ref !== "";
@@ -102,7 +102,7 @@ export function addWriting(app: Hono, site: Site): void {
 
     await site.connect();
 
-    const planning = planningOf(c);
+    const planning = createPlanningSignal(c);
     const targetOptions = { toQueue, everyGroup: form.get("everyGroup") === "true" };
     const scanOptions = {
       where,
@@ -137,7 +137,7 @@ export function addWriting(app: Hono, site: Site): void {
         plan = await planEdit(site.bq, deadLetterQueue, {
           ...scanOptions,
           ...targetOptions,
-          change: changeOf(text, isWholeData),
+          change: parseEdit(text, isWholeData),
           check,
         });
       } else {
@@ -224,7 +224,7 @@ async function requireSchedule(c: Context, site: Site): Promise<Schedule> {
 }
 
 /** Returns the ticked rows' refs. Throws if there are none, since no refs would select all. */
-function readTickedRefs(form: URLSearchParams, place: Place): string[] {
+function readTickedRefs(form: URLSearchParams, place: MessageLocation): string[] {
   const refs = form.getAll("ref");
   refs.forEach(refFilter);
   if (refs.length > 0) return refs;

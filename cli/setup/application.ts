@@ -30,7 +30,7 @@ interface ConfiguredSchemas {
   readonly plugin: Plugin;
 }
 
-/** The application's validation and encryption rules. Create it with {@linkcode applicationOf}. */
+/** The application's validation and encryption rules. Create it with {@linkcode loadApplication}. */
 export class Application {
   /**
    * The plugins to publish with, in order: the one that validates against the config's `schemas`,
@@ -94,14 +94,14 @@ export class Application {
 
   /** Returns the data decrypted, as a handler would receive it. */
   decrypt(urn: string, data: JsonObject): Promise<JsonObject> {
-    return this.withClear(urn, data, (plaintext) => Promise.resolve(plaintext));
+    return this.withDecrypted(urn, data, (plaintext) => Promise.resolve(plaintext));
   }
 
   /**
    * Calls `usePlaintext` with the decrypted data. If it rejects, the decrypted values are removed
    * from the error, because validators quote the values that they refuse.
    */
-  async withClear<T>(
+  async withDecrypted<T>(
     urn: string,
     data: JsonObject,
     usePlaintext: (plaintext: JsonObject) => Promise<T>,
@@ -119,7 +119,7 @@ export class Application {
 
   /** Throws unless the data can be stored as is: it is valid, and marked fields are encrypted. */
   checkStored(urn: string, data: JsonObject): Promise<void> {
-    return this.withClear(urn, data, async (plaintext) => {
+    return this.withDecrypted(urn, data, async (plaintext) => {
       await this.check(urn, plaintext);
       const path = findUnencrypted(data, plaintext, await this.encrypt(urn, plaintext), "data");
       if (path === undefined) return;
@@ -167,7 +167,7 @@ function findPlugin(plugins: readonly (Plugin | Middleware)[], name: string): Pl
 }
 
 /** Creates an {@linkcode Application} from the session's config. */
-export async function applicationOf(session: Session): Promise<Application> {
+export async function loadApplication(session: Session): Promise<Application> {
   const { definitions = [], schemas, cipher, plugins: userPlugins = [] } = await session.config();
   const onWarning = (message: string): void => session.out.problem("warning", message);
   const configuredSchemas = schemas && !findPlugin(userPlugins, "schema")
@@ -192,9 +192,12 @@ export async function applicationOf(session: Session): Promise<Application> {
  * Returns the function that prepares data for display. It masks encrypted fields, or decrypts them
  * with `--reveal`. Data that cannot be decrypted stays masked, and the exit code becomes 3.
  */
-export async function revealOf(session: Session, reveal: boolean | undefined): Promise<Reveal> {
+export async function createRevealer(
+  session: Session,
+  reveal: boolean | undefined,
+): Promise<Reveal> {
   if (!reveal) return ({ data }) => Promise.resolve(maskEncrypted(data));
-  const application = await applicationOf(session);
+  const application = await loadApplication(session);
   if (!application.encrypts) {
     session.out.problem(
       "warning",

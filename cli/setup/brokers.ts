@@ -31,12 +31,12 @@ const BROKER_PACKAGES: readonly BrokerPackage[] = [
 /** Creates the transport for a URL. Errors never quote the URL, which may contain a password. */
 export async function transportOf(rawUrl: string): Promise<Transport> {
   const url = cleanUrl("url", rawUrl);
-  const brokerPackage = await packageOf(url);
+  const brokerPackage = await importTransport(url);
   return (brokerPackage as { transportFromUrl(url: string): Transport }).transportFromUrl(url);
 }
 
 /** Imports the transport package for a URL. */
-export async function packageOf(url: string): Promise<unknown> {
+export async function importTransport(url: string): Promise<unknown> {
   const [, name, load] = BROKER_PACKAGES.find(([pattern]) => pattern.test(url)) ?? [];
   if (load === undefined) {
     throw new UsageError(

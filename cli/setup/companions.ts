@@ -10,7 +10,7 @@ import type { MysqlPool, MysqlPooled, PgPool, PgPooled, SqlExecutor } from "@bq/
 import { cleanUrl, messageOf, rethrow } from "@bq/core/transport";
 import { existsSync } from "node:fs";
 import { resolve } from "node:path";
-import { packageOf } from "./brokers.ts";
+import { importTransport } from "./brokers.ts";
 import { UsageError } from "../terminal/exit.ts";
 import { optionalPackage } from "./optional_package.ts";
 
@@ -42,10 +42,10 @@ interface MysqlModule {
 }
 
 /** Opens the companion at a URL. Errors never quote a URL that may contain a password. */
-export async function companionOf(rawUrl: string, cwd: string): Promise<OpenCompanion> {
+export async function openCompanion(rawUrl: string, cwd: string): Promise<OpenCompanion> {
   const url = cleanUrl("companion", rawUrl);
   if (/^redis[\w+-]*:\/\//i.test(url)) {
-    const redisPackage = await packageOf(url) as { redisCompanion(url: string): Companion };
+    const redisPackage = await importTransport(url) as { redisCompanion(url: string): Companion };
     return { companion: redisPackage.redisCompanion(url) };
   }
   const { executor, close } = await openDatabase(url, cwd);

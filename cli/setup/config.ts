@@ -14,7 +14,7 @@ import { join, resolve } from "node:path";
 import { pathToFileURL } from "node:url";
 import { UsageError } from "../terminal/exit.ts";
 import type { Io } from "../terminal/io.ts";
-import { labelForm } from "../text/label.ts";
+import { checkLabel } from "../text/label.ts";
 
 /** The default export of `bq.config.ts`, which tells the CLI about your broker and application. */
 export interface Config {
@@ -93,7 +93,7 @@ const CONFIG_CHECKS: Record<keyof Config, OptionCheck> = {
     "a transport, or a function that creates one",
     (value) => isFunction(value) || hasMember("subscribe")(value),
   ),
-  label: labelForm,
+  label: checkLabel,
   options: mustBe("an object", (value) => typeof value === "object"),
   queues: mustBe("a list of names", isListOf(isString)),
   definitions: mustBe("a list of what defineMessage returns", isListOf(hasMember("urn"))),

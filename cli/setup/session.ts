@@ -14,12 +14,12 @@ import { BabelQueue, type BabelQueueEvent, type BabelQueueOptions, describeEvent
 import { hasCompanion } from "@bq/core/operations";
 import { firstOf, type Transport } from "@bq/core/transport";
 import { transportOf } from "./brokers.ts";
-import { companionOf, type OpenCompanion } from "./companions.ts";
+import { type OpenCompanion, openCompanion } from "./companions.ts";
 import { type Config, loadConfig } from "./config.ts";
 import { EXIT, UsageError } from "../terminal/exit.ts";
 import { nextChunk } from "../files/files.ts";
 import type { Io } from "../terminal/io.ts";
-import { labelForm } from "../text/label.ts";
+import { checkLabel } from "../text/label.ts";
 import { Output } from "../terminal/output.ts";
 import { isSameBroker } from "./same_broker.ts";
 import { secretsOf } from "../text/secrets.ts";
@@ -54,7 +54,7 @@ export class Session {
    * If true, companion outages are printed as warnings. `bq timers run` sets it, because it keeps
    * running during an outage. Other commands report an outage in their result.
    */
-  warnsOfCompanion = false;
+  warnsOfCompanionOutage = false;
   /**
    * True if the run has fallen back to the default companion on the broker's server, which the
    * workers may not use. See `guessCompanion`.
@@ -67,7 +67,7 @@ export class Session {
   /** The broker's label, such as `production:red`. Set when the client is created. */
   label: string | undefined;
   /** The companion's URL for display, without credentials or query. Set by a flag or variable. */
-  companionPlace: string | undefined;
+  companionAddress: string | undefined;
   #mayGuessCompanion = false;
   /** True if the client has `companion: true`, the default companion on the broker's server. */
   #usesDefaultCompanion = false;
@@ -143,7 +143,7 @@ export class Session {
   }
 
   /** Reads a line from standard input, with its line break. Returns `""` on Ctrl-C or Ctrl-D. */
-  async answer(): Promise<string> {
+  async readLine(): Promise<string> {
     const chunks = this.#stdinChunks ??= this.io.stdin[Symbol.asyncIterator]();
     while (!this.#bufferedInput.includes("\n")) {
       const chunk = await nextChunk(chunks, this.io.signal);
@@ -252,8 +252,8 @@ export class Session {
     const envLabel = this.io.env["BQ_LABEL"];
     const label = this.options.label ??
       ((isEnvBroker && envLabel) || (isConfigBroker ? config.label : undefined));
-    // `labelForm` throws if the label is malformed.
-    if (label !== undefined) labelForm("label", label);
+    // `checkLabel` throws if the label is malformed.
+    if (label !== undefined) checkLabel("label", label);
     return label;
   }
 
@@ -296,8 +296,8 @@ export class Session {
       (envCompanion && await this.#isBrokerInUse(envUrl, transport) ? envCompanion : undefined);
     if (companionUrl !== undefined) {
       for (const secret of secretsOf(companionUrl)) this.out.secrets.add(secret);
-      this.#companionConnection = await companionOf(companionUrl, this.io.cwd);
-      this.companionPlace = companionUrl.replace(/\/\/.*@/s, "//").replace(/\?.*/s, "");
+      this.#companionConnection = await openCompanion(companionUrl, this.io.cwd);
+      this.companionAddress = companionUrl.replace(/\/\/.*@/s, "//").replace(/\?.*/s, "");
       return this.#companionConnection.companion;
     }
     const canHostCompanion = transport.forCompanion?.ownCompanion !== undefined;
@@ -321,7 +321,7 @@ export class Session {
 
   #handleEvent(event: BabelQueueEvent): void {
     const isCompanionDown = event.type === "warning" && event.code === "companionDown";
-    if (isCompanionDown && !this.warnsOfCompanion) return;
+    if (isCompanionDown && !this.warnsOfCompanionOutage) return;
     // The client would keep trying to connect, but `client()` gives up at the first failure.
     if (event.type === "disconnected" && this.#connectController) this.#connectController.abort();
     else if (event.level === "warn" || event.level === "error") {

@@ -28,8 +28,8 @@ export async function confirm(session: Session, question: string): Promise<void>
 
 /** Asks a yes/no question. Anything but yes, including the end of input, counts as no. */
 export async function agrees(session: Session, question: string): Promise<boolean> {
-  session.out.ask({ text: `${question} [y/N] `, style: "bold" });
-  const answer = await session.answer();
+  session.out.prompt({ text: `${question} [y/N] `, style: "bold" });
+  const answer = await session.readLine();
   // After Ctrl-C or Ctrl-D the cursor is still on the question's line, so start a new line.
   if (!answer.endsWith("\n")) session.out.note();
   session.io.signal.throwIfAborted();
@@ -40,7 +40,7 @@ export async function agrees(session: Session, question: string): Promise<boolea
  * Returns the options for browsing a queue. If browsing has side effects on this broker, it first
  * prints them and asks for consent, unless a flag such as `--receive` has set `hasConsent`.
  */
-export async function mayLook(
+export async function confirmBrowse(
   session: Session,
   bq: BabelQueue,
   hasConsent: boolean | undefined,
@@ -77,11 +77,11 @@ export function wholeQueueNotice({ out }: Session): (count: number, queue: strin
   };
 }
 
-/** Like `mayLook`, but without `onUnsure`, because a plan of a change has its own such warning. */
-export async function mayPlan(
+/** Like `confirmBrowse`, but without `onUnsure`, because a plan of a change has its own such warning. */
+export async function confirmBrowseForPlan(
   session: Session,
   bq: BabelQueue,
   hasConsent: boolean | undefined,
 ): Promise<Omit<Look, "where">> {
-  return { ...await mayLook(session, bq, hasConsent), onUnsure: undefined };
+  return { ...await confirmBrowse(session, bq, hasConsent), onUnsure: undefined };
 }

@@ -10,7 +10,7 @@ import type { ExportFile } from "../files/export_file.ts";
 import type { Session } from "../setup/session.ts";
 import { EXIT, exitCodeOf } from "../terminal/exit.ts";
 import { counted, number } from "../text/words.ts";
-import { planValue, type Proposal, VERBS } from "./show_plan.ts";
+import { planJson, type Proposal, VERBS } from "./show_plan.ts";
 
 /** The values of `--max` and `--skip`. */
 export interface Range {
@@ -28,8 +28,8 @@ export function reportNoChange(session: Session, proposal: Proposal): void {
   const { out } = session;
   const { plan, dryRun } = proposal;
   if (out.json) {
-    out.value({
-      ...planValue(session, proposal),
+    out.jsonLine({
+      ...planJson(session, proposal),
       done: 0,
       failed: 0,
       missing: 0,
@@ -57,8 +57,8 @@ export function reportChange(
   const summary = `${VERBS[action].past} ${number(done)} of ${counted(plan.count, noun)}` +
     (failed > 0 ? `; ${number(failed)} failed.` : ".");
   if (out.json) {
-    out.value({
-      ...planValue(session, proposal),
+    out.jsonLine({
+      ...planJson(session, proposal),
       done,
       failed,
       missing,

@@ -19,7 +19,7 @@ import { SINGLE_QUOTES } from "../terminal/selection.ts";
  * Throws or warns if an option's value seems to have been mangled by the shell. It reads the raw
  * arguments, because parsing loses their order.
  */
-export function checkShellSlips(
+export function checkShellMistakes(
   session: Session,
   command: CommandUnknownOpts,
   args: readonly string[],

@@ -13,7 +13,7 @@ import { withoutFrames } from "../text/frames.ts";
 import { cut, printable } from "../text/printable.ts";
 import { whySkipped } from "../text/skip_words.ts";
 import { counted, number, targetStatus } from "../text/words.ts";
-import { placeLine, placeValue } from "./whereabouts.ts";
+import { locationJson, locationLine } from "./whereabouts.ts";
 
 /** Each action's verb, as used in the confirmation question and in the final report. */
 export const VERBS = {
@@ -52,9 +52,9 @@ export function showPlan(session: Session, bq: BabelQueue, proposal: Proposal): 
   const planToShow = { ...plan, notes: plan.notes.filter((note) => note !== lookCost(bq)) };
   const [title, ...lines] = formatPlanLines(out, { ...proposal, plan: planToShow }, isTTY);
   print(title!);
-  print(...placeLine(session, plan.location));
-  if ((plan.timers || action === "retry") && session.companionPlace) {
-    print(`  in the companion ${out.redact(session.companionPlace)}`);
+  print(...locationLine(session, plan.location));
+  if ((plan.timers || action === "retry") && session.companionAddress) {
+    print(`  in the companion ${out.redact(session.companionAddress)}`);
   }
   if (where !== undefined) print(`  filter: ${where}`);
   for (const line of lines) print(line);
@@ -62,7 +62,7 @@ export function showPlan(session: Session, bq: BabelQueue, proposal: Proposal): 
 }
 
 /** Returns the plan's fields for `--json` output. */
-export function planValue(session: Session, { plan, action, dryRun }: Proposal): object {
+export function planJson(session: Session, { plan, action, dryRun }: Proposal): object {
   const { queue, count, examined, skipped, targets, notes } = plan;
   return {
     action,
@@ -72,7 +72,7 @@ export function planValue(session: Session, { plan, action, dryRun }: Proposal):
     skipped,
     targets,
     notes,
-    ...placeValue(session, plan.location),
+    ...locationJson(session, plan.location),
     consumers: plan.consumers,
     statuses: plan.statuses,
     groups: plan.groups,

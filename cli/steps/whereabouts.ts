@@ -6,23 +6,23 @@
 
 import type { BabelQueue } from "@bq/core";
 import { locate, type Location, locationOf, whyEmpty } from "@bq/core/operations";
-import { labelOf } from "../text/label.ts";
+import { parseLabel } from "../text/label.ts";
 import type { Part } from "../terminal/output.ts";
 import type { Session } from "../setup/session.ts";
 
 /** Returns the line that names the broker, preceded by its coloured label if it has one. */
-export function placeLine({ label }: Session, { text }: Location): Part[] {
+export function locationLine({ label }: Session, { text }: Location): Part[] {
   if (label === undefined) return [`  on ${text}`];
-  const { text: name, colour } = labelOf(label);
+  const { text: name, colour } = parseLabel(label);
   return ["  on ", { text: `[${name}]`, style: colour }, ` ${text}`];
 }
 
-/** Returns the same information as {@linkcode placeLine}, as fields for `--json` output. */
-export function placeValue(
+/** Returns the same information as {@linkcode locationLine}, as fields for `--json` output. */
+export function locationJson(
   { label }: Session,
   location: Location,
 ): { readonly label: string | null; readonly location: Location } {
-  return { label: label === undefined ? null : labelOf(label).text, location };
+  return { label: label === undefined ? null : parseLabel(label).text, location };
 }
 
 /**
@@ -41,7 +41,10 @@ export async function explainEmpty(
     .filter((cause) => !reportedMissing.some((queue) => cause === `'${queue}' does not exist.`));
   if (causes.length === 0 && out.json) return;
   out.note(
-    ...placeLine(session, queues[0] === undefined ? locationOf(bq) : await locate(bq, queues[0])),
+    ...locationLine(
+      session,
+      queues[0] === undefined ? locationOf(bq) : await locate(bq, queues[0]),
+    ),
   );
   for (const cause of causes) out.problem("warning", cause);
 }

@@ -18,7 +18,7 @@ import { age, due, moment, number, utc } from "../text/words.ts";
  * A message prepared for printing. Its `data` is masked or decrypted, and its raw body is omitted
  * because that contains the ciphertexts.
  */
-export interface Shown extends Omit<FoundMessage, "body" | "key" | "cursor"> {
+export interface PrintableMessage extends Omit<FoundMessage, "body" | "key" | "cursor"> {
   readonly key: string | { readonly base64: string } | null;
   /** The length of the omitted raw body. */
   readonly bytes: number;
@@ -31,7 +31,10 @@ export interface Shown extends Omit<FoundMessage, "body" | "key" | "cursor"> {
 }
 
 /** Prepares a message for printing. `reveal` masks or decrypts its encrypted fields. */
-export async function shownOf(message: FoundMessage | FoundTimer, reveal: Reveal): Promise<Shown> {
+export async function toPrintable(
+  message: FoundMessage | FoundTimer,
+  reveal: Reveal,
+): Promise<PrintableMessage> {
   const { queue, state, ref, id, urn, traceId, attempts, createdAtMs } = message;
   const { problem, deadLetter, headers, key = null, body } = message;
   const displayData = await reveal(message);
@@ -54,20 +57,24 @@ export function nameOf({ id, ref }: Pick<FoundMessage, "id" | "ref">): string {
   return /^[\w.-]{1,40}$/.test(id) ? id : `ref:${ref}`;
 }
 
-const ID: Column<Shown> = { title: "ID", cell: nameOf, whole: true };
-const URN: Column<Shown> = { title: "URN", cell: ({ urn }) => urn || "-" };
-const AGE: Column<Shown> = { title: "AGE", cell: (row) => age(row.createdAtMs), right: true };
-const DATA: Column<Shown> = {
+const ID: Column<PrintableMessage> = { title: "ID", cell: nameOf, whole: true };
+const URN: Column<PrintableMessage> = { title: "URN", cell: ({ urn }) => urn || "-" };
+const AGE: Column<PrintableMessage> = {
+  title: "AGE",
+  cell: (row) => age(row.createdAtMs),
+  right: true,
+};
+const DATA: Column<PrintableMessage> = {
   title: "DATA",
   cell: ({ data, problem }) => problem === null ? jsonText(data) : { text: problem, style: "red" },
 };
-const ERROR: Column<Shown> = {
+const ERROR: Column<PrintableMessage> = {
   title: "ERROR",
   cell: ({ deadLetter, problem }) =>
     withoutFrames(deadLetter?.error || deadLetter?.reason || problem || "-"),
   redacted: true,
 };
-const STATE: Column<Shown> = {
+const STATE: Column<PrintableMessage> = {
   title: "STATE",
   cell({ state, dueAtMs, parked, deadLetter }): string {
     if (dueAtMs !== undefined) return parked ? "timer, parked" : `timer, due ${due(dueAtMs)}`;
@@ -77,7 +84,7 @@ const STATE: Column<Shown> = {
 
 /** The table columns for each kind of message list. */
 export const COLUMNS: Readonly<
-  Record<"peek" | "timers" | "dead" | "trace", readonly Column<Shown>[]>
+  Record<"peek" | "timers" | "dead" | "trace", readonly Column<PrintableMessage>[]>
 > = {
   peek: [ID, URN, { title: "STATE", cell: ({ state }) => state }, AGE, DATA],
   timers: [
@@ -109,11 +116,11 @@ const ROWS_PER_PAGE = 1_000;
 /** Prints messages as they are read, and returns how many were printed. */
 export async function printList(
   out: Output,
-  columns: readonly Column<Shown>[],
+  columns: readonly Column<PrintableMessage>[],
   messages: AsyncIterable<FoundMessage> | Iterable<FoundMessage>,
   reveal: Reveal,
 ): Promise<number> {
-  let [rows, total] = [[] as Shown[], 0];
+  let [rows, total] = [[] as PrintableMessage[], 0];
   const flushRows = (): void => {
     // Only the first page gets column titles.
     out.table(columns, rows, total === rows.length);
@@ -121,7 +128,7 @@ export async function printList(
   };
   try {
     for await (const message of messages) {
-      rows.push(await shownOf(message, reveal));
+      rows.push(await toPrintable(message, reveal));
       total++;
       if (out.json || rows.length === ROWS_PER_PAGE) flushRows();
       if (!await out.ready()) break;
@@ -151,8 +158,8 @@ export async function printMessage(
   reveal: Reveal,
   showsFullText: boolean,
 ): Promise<void> {
-  const view = await shownOf(message, reveal);
-  if (out.json) return out.value(view);
+  const view = await toPrintable(message, reveal);
+  if (out.json) return out.jsonLine(view);
   const { deadLetter, key } = view;
   const fields: readonly (readonly [string, string | null | undefined])[] = [
     ["id", view.id],

@@ -63,13 +63,13 @@ export class Output {
   }
 
   /** Prints a value as one line of JSON. */
-  value(value: unknown): void {
+  jsonLine(value: unknown): void {
     this.line(jsonText(value));
   }
 
   /** Prints a table that fits the terminal, or with `--json`, one line of JSON per row. */
   table<Row>(columns: readonly Column<Row>[], rows: readonly Row[], showTitles = true): void {
-    if (this.json) return rows.forEach((row) => this.value(row));
+    if (this.json) return rows.forEach((row) => this.jsonLine(row));
     if (rows.length === 0) return;
     const { isTTY, columns: terminalWidth } = this.#io.stdout;
     const styledRows = [
@@ -101,12 +101,12 @@ export class Output {
 
   /** Prints one line for the user on standard error. */
   note(...parts: readonly Part[]): void {
-    this.ask(...parts);
+    this.prompt(...parts);
     this.#writeStderr("\n");
   }
 
   /** Like `note`, but without the line break, as for a prompt. */
-  ask(...parts: readonly Part[]): void {
+  prompt(...parts: readonly Part[]): void {
     this.#writeStderr(this.#render(parts, this.#io.stderr));
   }
 

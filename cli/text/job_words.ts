@@ -27,10 +27,10 @@ export const SEARCH_SKIPS =
   "Other queues have too many records of one millisecond. The search skips the rest of it, and may miss a job there.";
 
 /** Shown when older records went unread, so the list of active jobs may miss a hung job. */
-export const STUCK_JOBS = "A job that has hung for over five minutes may be missing.";
+export const MAY_MISS_STUCK_JOBS = "A job that has hung for over five minutes may be missing.";
 
 /** Shown when a search for unfinished jobs reaches its read limit among finished ones. */
-export const OLD_JOBS =
+export const MAY_MISS_OLD_JOBS =
   "The search skipped the oldest records, which are mostly finished jobs. A job that has not changed for six days may be missing.";
 
 /** Explains why old failures are missing from a list. The caller completes the sentence. */
@@ -53,7 +53,7 @@ export function noJobs(urn: string | undefined): string {
 }
 
 /** Shown when the list of active jobs is incomplete, because it reached its read limit. */
-export const SOME_JOBS =
+export const LIST_INCOMPLETE =
   "Incomplete: there are too many records to read them all. The oldest runs of each worker are listed, and any job can be shown by its id.";
 
 /** The likely reason why a job id was not found. */

@@ -18,7 +18,7 @@ export interface Label {
 const LABEL_PATTERN = new RegExp(`^([^:\\s][^:\\n]{0,39})(?::(${COLOURS.join("|")}))?$`);
 
 /** Throws unless the value has the form `name` or `name:colour`. */
-export const labelForm: OptionCheck = (name, value) => {
+export const checkLabel: OptionCheck = (name, value) => {
   if (typeof value === "string" && LABEL_PATTERN.test(value)) return;
   const expected =
     `a name of at most 40 characters, such as 'staging' or 'live:red'; the colours are ${
@@ -28,7 +28,7 @@ export const labelForm: OptionCheck = (name, value) => {
 };
 
 /** Parses a valid label. The colour defaults to red for `prod…` and `live…`, and otherwise blue. */
-export function labelOf(label: string): Label {
+export function parseLabel(label: string): Label {
   const [, text = "", colour] = LABEL_PATTERN.exec(label) ?? [];
   return {
     text,

@@ -21,10 +21,10 @@ import {
 import { firstOf, sleep } from "../../internal/util/time_outs.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import type { Finding, PeekOptions } from "../../transports/kit/transport.ts";
-import { BATCH, Line } from "./fair/line.ts";
+import { Line, MAX_BATCH_SIZE } from "./fair/line.ts";
 import type { Link } from "./link.ts";
 import { Releaser } from "./timers/releaser.ts";
-import { reportsOf, rowsAt } from "./workers/reports.ts";
+import { readWorkerRows, reportsOf } from "./workers/reports.ts";
 import { readRecords, type Schedule } from "./ticks/record.ts";
 import { KEPT_MS, type MinuteCount, type TimerCount } from "./store/store.ts";
 import { StoredQueues } from "./timers/stored_queues.ts";
@@ -150,7 +150,7 @@ class Admin implements CompanionAdmin {
   }
 
   workers(): Promise<readonly WorkerRow[]> {
-    return rowsAt(this.#link, this.#nowMs);
+    return readWorkerRows(this.#link, this.#nowMs);
   }
 
   async silentWorkers(): Promise<readonly WorkerRow[]> {
@@ -332,8 +332,8 @@ class Admin implements CompanionAdmin {
       if (queuesWithWorker.includes(fullName)) continue;
       const line = new Line(this.#link, queue);
       do {
-        const entries = await line.claim(BATCH);
-        await line.handOver(entries);
+        const entries = await line.claim(MAX_BATCH_SIZE);
+        await line.convertToTimers(entries);
         line.totals.released(entries);
       } while (line.hasWaiting && !stop.aborted && clock.elapsed() < untilMs);
       // Store the line's new size. If it has not changed, recover the claims of dead workers.

@@ -17,7 +17,7 @@ import { BabelQueueError } from "../../core/errors.ts";
 import { asError, codeOf, orUndefined } from "../../core/thrown.ts";
 import { tickIn } from "../../internal/util/tick_meta.ts";
 import { firstOf, sleep } from "../../internal/util/time_outs.ts";
-import { REUSED_COUNT } from "../../internal/util/reused_count.ts";
+import { REUSED_COUNT_NOTE } from "../../internal/util/reused_count.ts";
 import { messageId } from "../../runtime/api/publish_options.ts";
 import type {
   CompanionHost,
@@ -35,7 +35,7 @@ import type {
   Subscription,
 } from "../../transports/kit/transport.ts";
 import { CrashCounts } from "./workers/crash_counts.ts";
-import { Environment } from "./store/environment.ts";
+import { DeploymentChecks } from "./store/environment.ts";
 import { Durations } from "./fair/durations.ts";
 import { Intake } from "./fair/intake.ts";
 import type { Line } from "./fair/line.ts";
@@ -43,21 +43,21 @@ import { Lines } from "./fair/lines.ts";
 import { isLineCursor, lineAgeMsOf, linePages } from "./fair/waiting.ts";
 import { LateSchedules } from "./ticks/late_schedules.ts";
 import { Names } from "./store/names.ts";
-import { keepsPublishDelay } from "./timers/own_way.ts";
+import { canBrokerDelayPublish } from "./timers/own_way.ts";
 import { Presence } from "./workers/presence.ts";
 import { RecentRuns } from "./workers/recent_runs.ts";
 import { Releaser } from "./timers/releaser.ts";
 import { Retries } from "./timers/retries.ts";
 import { asHandlerOf } from "./timers/running_versions.ts";
-import { LastRuns } from "./schedules/last_run.ts";
-import { SharedCalls } from "./ticks/shared_calls.ts";
+import { OverlapGuard } from "./schedules/last_run.ts";
+import { ScheduleCalls } from "./ticks/shared_calls.ts";
 import { Scheduler } from "./schedules/scheduler.ts";
 import type { CompanionStore } from "./store/store.ts";
 import { CALL_TIMEOUT_MS, StoreCalls } from "./store/store_calls.ts";
 import { withCompanion } from "./subscription.ts";
 import { MAX_CHEAP_COUNT, TimerCounts } from "./timers/timer_counts.ts";
 import { TimerWriter } from "./timers/timer_writer.ts";
-import { outdating, spareIdOf } from "./timers/versions.ts";
+import { spareIdOf, versionCounterChanges } from "./timers/versions.ts";
 import { isTimerCursor, overdueMsOf, waitingTimers } from "./timers/waiting_timers.ts";
 
 /** The minimum time that `leave` allows for the timer releases that are still in progress. */
@@ -84,17 +84,17 @@ export class Link implements CompanionLink {
   readonly waitingPolicyOf: CompanionLink["waitingPolicyOf"];
   readonly asHandlerOf: CompanionLink["asHandlerOf"] = asHandlerOf;
   readonly lateSchedules: CompanionLink["lateSchedules"];
-  readonly environment: Environment;
+  readonly environment: DeploymentChecks;
   readonly scheduler: Scheduler;
   /** Batches the store calls of many schedules. */
-  readonly shared: SharedCalls;
+  readonly shared: ScheduleCalls;
   /** Listeners for changes of job records, by id in the store. Shared by a companion's clients. */
   readonly jobListeners: Map<string, Set<() => void>>;
   /** Set by `Jobs`. `close` waits for it to remove the fallback timers of jobs sent directly. */
   jobSpares: { close(signal: AbortSignal): Promise<void> } | undefined;
   /** True on platforms where a client lives for one request. See `CompanionStore.isAtEdge`. */
   readonly isAtEdge: boolean;
-  readonly #lastRuns: LastRuns;
+  readonly #lastRuns: OverlapGuard;
   readonly writer: TimerWriter;
   readonly #retries: Retries;
   readonly releaser: Releaser;
@@ -116,7 +116,7 @@ export class Link implements CompanionLink {
     this.host = host;
     this.#detach = detach;
     const names = this.names = new Names(host.transport);
-    this.environment = new Environment(store, host, names.scope);
+    this.environment = new DeploymentChecks(store, host, names.scope);
     this.isAtEdge = store.isAtEdge === true;
     const calls = this.calls = new StoreCalls(store, host, () => {
       // After storing or claiming timers, check for clock skew and for brokers sharing the store.
@@ -132,11 +132,11 @@ export class Link implements CompanionLink {
     );
     this.writer = new TimerWriter(calls, names, host, this.releaser);
     const retries = this.#retries = new Retries(host, calls, this.writer);
-    const shared = this.shared = new SharedCalls(calls, host.clock);
+    const shared = this.shared = new ScheduleCalls(calls, host.clock);
     this.scheduler = new Scheduler({ calls, shared, host, names, writer: this.writer });
     const lateSchedules = new LateSchedules(calls, names, host.clock);
     this.lateSchedules = (queue) => lateSchedules.of(queue);
-    this.#lastRuns = new LastRuns(shared, host, names, () => this.writer.nextId());
+    this.#lastRuns = new OverlapGuard(shared, host, names, () => this.writer.nextId());
     this.#presence = new Presence(calls, host, names, processName);
     this.decide = retries.decide.bind(retries);
     this.waitingPolicyOf = retries.waitingPolicyOf.bind(retries);
@@ -177,7 +177,11 @@ export class Link implements CompanionLink {
       if (!isMainCancelled && !isSpareCancelled) return false;
       // An earlier version of the message may be running, and may yet fail. Mark it as outdated, so
       // that its retry is dropped. The cancel has succeeded even if the store refuses this write.
-      await store.change(outdating(timerId, version), Math.floor(this.host.clock.now()), callSignal)
+      await store.change(
+        versionCounterChanges(timerId, version),
+        Math.floor(this.host.clock.now()),
+        callSignal,
+      )
         .catch(() => {});
       // If only the retry was cancelled and a timer still has the message's id, then that timer is
       // claimed and on its way to the broker, so the cancel came too late.
@@ -276,7 +280,7 @@ export class Link implements CompanionLink {
     try {
       const { timers, line, isLowerBound, isReused } = await this.counts.of(queue, isCheap);
       const boundNote = `it counts at most ${MAX_CHEAP_COUNT} timers of a queue in a SQL companion`;
-      const limitation = [size.limitation, isLowerBound && boundNote, isReused && REUSED_COUNT]
+      const limitation = [size.limitation, isLowerBound && boundNote, isReused && REUSED_COUNT_NOTE]
         .filter(Boolean).join("; ");
       return {
         ...size,
@@ -341,7 +345,7 @@ export class Link implements CompanionLink {
     if (cancelId !== undefined || delayMs === 0) return cancelId !== undefined;
     const { capabilities, forCompanion } = this.host.transport;
     const brokerDelay = forCompanion?.publishDelayOf?.(queue) ?? capabilities.publishDelay;
-    return !keepsPublishDelay(delayMs, brokerDelay, forCompanion?.delayStepMs ?? 0);
+    return !canBrokerDelayPublish(delayMs, brokerDelay, forCompanion?.delayStepMs ?? 0);
   }
 
   /** Stores some messages as timers and publishes the rest. Outcomes keep the messages' order. */

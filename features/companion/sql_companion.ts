@@ -5,7 +5,7 @@
  */
 
 import { checkTableName, type SqlDialect, type SqlExecutor } from "../../internal/sql/executor.ts";
-import { type TableName, tableOf } from "../../internal/sql/store_table.ts";
+import { checkStoreTable, type TableName } from "../../internal/sql/store_table.ts";
 import {
   checkOptions,
   flag,
@@ -17,7 +17,7 @@ import {
 import type { Companion } from "../../runtime/api/options.ts";
 import { type CompanionOptions, defineCompanion } from "./companion.ts";
 import { SqlCompanionStore } from "./sql/sql_store.ts";
-import { creationsOf, makeTables, MAX_TABLE_LENGTH } from "./sql/sql_tables.ts";
+import { createStatements, createTables, MAX_TABLE_PREFIX_LENGTH } from "./sql/sql_tables.ts";
 
 /** The location of a companion's tables. */
 export interface SqlCompanionTables {
@@ -58,8 +58,8 @@ const DEFAULT_TABLE_PREFIX = "babelqueue_companion";
 const TABLE_CHECKS: Record<keyof SqlCompanionTables, OptionCheck> = {
   table: (name, value) => {
     checkTableName(value);
-    if (value.length > MAX_TABLE_LENGTH) {
-      refuseOption(name, value, `a name of at most ${MAX_TABLE_LENGTH} characters`);
+    if (value.length > MAX_TABLE_PREFIX_LENGTH) {
+      refuseOption(name, value, `a name of at most ${MAX_TABLE_PREFIX_LENGTH} characters`);
     }
   },
   schema: (_name, value) => checkTableName(value),
@@ -94,11 +94,11 @@ export function sqlCompanion(
 ): SqlCompanion {
   const checks = { ...TABLE_CHECKS, name: text, migrate: flag };
   const { name, migrate = true, ...tables } = checkOptions(options, checks);
-  const baseName = tableOf(executor, tables, DEFAULT_TABLE_PREFIX);
+  const baseName = checkStoreTable(executor, tables, DEFAULT_TABLE_PREFIX);
   const store = new SqlCompanionStore(executor, baseName, migrate);
   return {
     ...defineCompanion(store, name === undefined ? {} : { name }),
-    migrate: () => makeTables(executor, baseName),
+    migrate: () => createTables(executor, baseName),
   };
 }
 
@@ -114,5 +114,5 @@ export function sqlCompanionDdl(dialect: SqlDialect, options: SqlCompanionTables
   oneOf("postgres", "mysql", "sqlite")("dialect", dialect);
   const { table = DEFAULT_TABLE_PREFIX, schema } = checkOptions(options, TABLE_CHECKS);
   const baseName: TableName = { table, schema };
-  return creationsOf(dialect, baseName).map(({ sql }) => sql);
+  return createStatements(dialect, baseName).map(({ sql }) => sql);
 }

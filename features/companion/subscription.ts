@@ -12,7 +12,7 @@
  * @module
  */
 
-import { promiseOf } from "../../internal/util/time_outs.ts";
+import { callAsPromise } from "../../internal/util/time_outs.ts";
 import type {
   Delivery,
   SettleEntry,
@@ -120,7 +120,7 @@ export function withCompanion(
     ...(intake && source.resize && { resize: (window) => intake.resize(window) }),
     async close(options): Promise<void> {
       await intake?.close(options?.signal);
-      await promiseOf(() => source.close(options)).finally(() => crashCounts?.close());
+      await callAsPromise(() => source.close(options)).finally(() => crashCounts?.close());
     },
   };
   // A copy of `source` would not do: its members may change at any time, and may need its `this`.

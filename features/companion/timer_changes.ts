@@ -15,7 +15,12 @@ import type { Link } from "./link.ts";
 import { isTick, readRecord, readRecords } from "./ticks/record.ts";
 import type { StoredTimer } from "./store/store.ts";
 import { decodeTimer, encodeTimer, PARKED_AT_MS, type Timer } from "./timers/timer.ts";
-import { hasMessageId, identityOf, outdatedAmong, outdating } from "./timers/versions.ts";
+import {
+  findOutdatedRetries,
+  hasMessageId,
+  identityOf,
+  versionCounterChanges,
+} from "./timers/versions.ts";
 import { PAGE_BYTES, type WaitingTimer } from "./timers/waiting_timers.ts";
 
 /** A decoded timer, together with its record in the store. */
@@ -158,7 +163,7 @@ export async function sendTimers(
     // Like a worker, drop a retry whose message was cancelled or sent in a newer version.
     const retries = [...decoded.values()].filter(({ retryOf }) => retryOf);
     if (retries.length > 0) {
-      const outdated = await outdatedAmong(store, retries, nowMs, signal);
+      const outdated = await findOutdatedRetries(store, retries, nowMs, signal);
       if (outdated.size > 0) {
         await store.remove(records.filter((record) => outdated.has(decoded.get(record)!)), signal);
       }
@@ -185,7 +190,7 @@ export async function sendTimers(
     // Record each cancelable message's version, so that retries of older versions are dropped.
     const changes = confirmed.flatMap((record) => {
       const { messageVersion, retryOf } = decoded.get(record)!;
-      return messageVersion && !retryOf ? outdating(record.id, messageVersion) : [];
+      return messageVersion && !retryOf ? versionCounterChanges(record.id, messageVersion) : [];
     });
     await calls.call("remove released timers", async (store, signal) => {
       if (changes.length > 0) await store.change(changes, nowMs, signal).catch(() => {});

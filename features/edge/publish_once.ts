@@ -8,10 +8,14 @@ import { systemClock, systemRandom } from "../../core/clock.ts";
 import { encodeNew } from "../../core/encode.ts";
 import { sanitizeHeaders } from "../../core/headers.ts";
 import { warnOnceEach } from "../../core/portable.ts";
-import { delayOf, PUBLISH_CHECKS, type PublishOptions } from "../../runtime/api/publish_options.ts";
+import {
+  PUBLISH_CHECKS,
+  type PublishOptions,
+  resolveDelayMs,
+} from "../../runtime/api/publish_options.ts";
 import { checkOptions } from "../../internal/util/option_checks.ts";
 import { withTimeout } from "../../internal/util/time_outs.ts";
-import { assertCanDelay, cancelableRefusal } from "../../transports/kit/rules.ts";
+import { assertCanDelay, cancelableUnsupportedError } from "../../transports/kit/rules.ts";
 import type { Transport } from "../../transports/kit/transport.ts";
 
 const warn = (message: string): void => console.warn(`BabelQueue: ${message}`);
@@ -50,7 +54,7 @@ export async function publishOnce(
 ): Promise<string> {
   const checkedOptions = checkOptions(options, PUBLISH_CHECKS);
   const { queue = "default", timeoutMs = 30_000, key, headers } = checkedOptions;
-  if (checkedOptions.cancelable) throw cancelableRefusal(queue, transport);
+  if (checkedOptions.cancelable) throw cancelableUnsupportedError(queue, transport);
   const clock = systemClock;
   const { body, id } = encodeNew(urn, data, {
     ...checkedOptions,
@@ -60,7 +64,7 @@ export async function publishOnce(
   });
   const message = {
     body,
-    delayMs: delayOf(checkedOptions, clock),
+    delayMs: resolveDelayMs(checkedOptions, clock),
     headers: sanitizeHeaders(headers),
     canonical: true, // Tells the transport that this library encoded the body.
     ...(key !== undefined && { key }),

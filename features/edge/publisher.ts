@@ -17,8 +17,13 @@ import { sleep } from "../../internal/util/time_outs.ts";
 import { EventHub } from "../../runtime/api/events.ts";
 import type { MessageDefinition } from "../../runtime/api/message.ts";
 import type { BabelQueueOptions } from "../../runtime/api/options.ts";
-import { attachPlugin, isOwnObserver, type Plugin, pluginOf } from "../../runtime/api/plugin.ts";
-import { type AddedPlugins, watcherFor } from "../../runtime/api/repeated_plugins.ts";
+import {
+  attachPlugin,
+  isBuiltInObserver,
+  type Plugin,
+  toPlugin,
+} from "../../runtime/api/plugin.ts";
+import { type AddedPlugins, registerPlugin } from "../../runtime/api/repeated_plugins.ts";
 import type {
   PublishItem,
   PublishOptions,
@@ -133,15 +138,17 @@ export class BabelPublisher implements AsyncDisposable {
    * @throws {BabelQueueError} `invalid_option` for a plugin that would have no effect here.
    */
   use(plugin: Plugin): this {
-    const hooks = pluginOf(plugin);
+    const hooks = toPlugin(plugin);
     if (!hooks.check && !hooks.publish && !hooks.event) {
       refuseOption("plugin", hooks.name, "one with 'check', 'publish' or 'event'");
     }
     attachPlugin(hooks, { transport: this.#transportName, emit: (event) => this.#hub.emit(event) });
     // Adding a built-in plugin twice can do harm. The watcher is a plugin that warns if it does.
-    const watcher = watcherFor(hooks, this.#plugins, (event) => this.#hub.emit(event));
+    const watcher = registerPlugin(hooks, this.#plugins, (event) => this.#hub.emit(event));
     if (watcher !== undefined) this.#publisher.use(watcher);
-    if (hooks.event) this.#hub.observe((event) => hooks.event!(event), isOwnObserver(hooks.event));
+    if (hooks.event) {
+      this.#hub.observe((event) => hooks.event!(event), isBuiltInObserver(hooks.event));
+    }
     this.#publisher.use(hooks);
     return this;
   }

@@ -5,7 +5,7 @@
  * @module
  */
 
-import { turn } from "../../core/clock.ts";
+import { nextEventLoopTurn } from "../../core/clock.ts";
 import { outsideTrace } from "../../internal/util/trace_context.ts";
 import { isWorkerd } from "../../internal/util/workerd.ts";
 
@@ -22,7 +22,7 @@ export interface Write {
  * Adds a write to a batch, and resolves with its result. `undefined` means that the caller must
  * send the write by itself, in which case any error belongs to that write alone.
  */
-export type Batched<Result> = (write: Write) => Promise<Result | undefined>;
+export type Batcher<Result> = (write: Write) => Promise<Result | undefined>;
 
 interface Batch<Result> {
   readonly writes: Map<string, Write>;
@@ -43,17 +43,17 @@ const MAX_BATCH_SIZE = 64;
  *   it before the turn ends. That keeps batches small, which helps because handlers whose claims
  *   share a call also finish together, and then occupy their slots while they wait for the CPU.
  */
-export function batched<Result>(
+export function createBatcher<Result>(
   hasFixedTarget: () => boolean,
   send: (writes: readonly Write[]) => Promise<readonly Result[]>,
   maxEarlyCalls: number = 0,
-): Batched<Result> {
+): Batcher<Result> {
   let openBatch: Batch<Result> | undefined;
   let callsInFlight = 0;
   const startBatch = (): Batch<Result> => {
     const writes = new Map<string, Write>();
     const { promise: timeToSend, resolve: sendNow } = Promise.withResolvers<void>();
-    void turn().then(sendNow);
+    void nextEventLoopTurn().then(sendNow);
     const results = timeToSend.then(async () => {
       if (openBatch?.writes === writes) openBatch = undefined;
       // A lone write gets no result, which makes its caller send it individually.

@@ -13,12 +13,12 @@
 import { BabelQueueError, DependencyError } from "../../core/errors.ts";
 import { codeOf, messageOf, orUndefined } from "../../core/thrown.ts";
 import { uuid } from "../../core/uuid.ts";
-import { countedMs, STEP_MS } from "../../internal/util/time_outs.ts";
+import { chargedStepMs, STORE_TIMEOUT_STEP_MS } from "../../internal/util/time_outs.ts";
 import { deliveryOf, type HandlerContext, MessageContext } from "../../runtime/api/context.ts";
 import type { Middleware } from "../../runtime/api/plugin.ts";
 import { ClaimedError } from "../../runtime/delivery/claimed_error.ts";
 import { CLAIMED_WITH_WARNING, FULL_WARNING } from "./full_server.ts";
-import { isOfTheMessage } from "./message_faults.ts";
+import { isMessageFault } from "./message_faults.ts";
 import type { ResolvedIdempotentOptions } from "./options.ts";
 import {
   type ClaimingStore,
@@ -37,7 +37,7 @@ export interface Claim {
   readonly ttlMs: number;
   readonly leaseMs: number;
   /** True once the handler's transaction has committed the mark. */
-  marked: boolean;
+  isMarked: boolean;
   /** True if the handler was aborted during that commit, which does not mean later work failed. */
   wasAbortedInCommit?: boolean;
   /**
@@ -56,7 +56,7 @@ const heldClaims: WeakMap<object, readonly Claim[]> = new WeakMap();
 const unreleasedTokens: WeakMap<object, Map<ClaimingStore, string>> = new WeakMap();
 
 /** Returns the claim that the delivery of `ctx` already holds in `store`, if any. */
-export function claimOf(ctx: HandlerContext, store: ClaimingStore): Claim | undefined {
+export function findHeldClaim(ctx: HandlerContext, store: ClaimingStore): Claim | undefined {
   const delivery = deliveryOf(ctx);
   return delivery && heldClaims.get(delivery)?.findLast((claim) => claim.store === store);
 }
@@ -82,11 +82,11 @@ export async function runWithClaim(
   if (!isUsableId(ctx.messageId)) return await work();
   const id = keyOfMessage(ctx.messageId, ctx.envelope?.meta);
   const { ttlMs, leaseMs, deferMs, onDuplicate, onStoreError } = options;
-  const claim: Claim = { store, id, token: uuid(), ttlMs, leaseMs, marked: false };
+  const claim: Claim = { store, id, token: uuid(), ttlMs, leaseMs, isMarked: false };
   const delivery = deliveryOf(ctx);
   // A message may free its slot before its mark is written. The next message in that slot may be a
   // duplicate, whose claim must not overtake the mark.
-  if (options.marking.has(id)) await options.marking.get(id);
+  if (options.marksInFlight.has(id)) await options.marksInFlight.get(id);
   const claimResult = await acquireClaim(claim, options, delivery ?? ctx);
   if (claimResult.kind === "done") return void orUndefined(() => onDuplicate(ctx));
   if (claimResult.kind === "inProgress") {
@@ -112,12 +112,12 @@ export async function runWithClaim(
   void keepExtending(claim, options, ctx, stopExtending.promise);
   const writeMark = async (): Promise<void> => {
     // The handler's effects have happened, so a store error must no longer fail the message.
-    if (!claim.marked) {
+    if (!claim.isMarked) {
       const markWrite = tryStoreCall(() => store.remember(id, ttlMs));
-      options.marking.set(id, markWrite);
+      options.marksInFlight.set(id, markWrite);
       if (middleware && ctx instanceof MessageContext) ctx.leaveSlot(middleware);
       await markWrite;
-      options.marking.delete(id);
+      options.marksInFlight.delete(id);
     }
     // Delete the lease row, if an extension wrote one. Releasing does not affect the mark.
     if (claim.extendBeside && await claim.extending) await release();
@@ -130,7 +130,7 @@ export async function runWithClaim(
     hasWorkReturned = true;
     // `reason` is set if the handler was aborted, in which case it may have skipped some work.
     if (ctx instanceof MessageContext && ctx["~run"].reason) {
-      if (!claim.marked) warnOfIgnoredAbort(ctx);
+      if (!claim.isMarked) warnOfIgnoredAbort(ctx);
       else if (!claim.wasAbortedInCommit) warnOfFailureAfterMark(ctx);
     }
     // A job's result must be stored before the mark. If that fails, the mark may be postponed.
@@ -138,7 +138,7 @@ export async function runWithClaim(
       ctx.beforeMark(middleware);
     if (writeBeforeMark) lateMark = (await writeBeforeMark)?.later;
   } catch (error) {
-    if (claim.marked && !hasWorkReturned) warnOfFailureAfterMark(ctx);
+    if (claim.isMarked && !hasWorkReturned) warnOfFailureAfterMark(ctx);
     if (!await release()) recordUnreleasedClaim(claim, delivery ?? ctx);
     throw error;
   } finally {
@@ -176,7 +176,7 @@ async function acquireClaim(
     return await withStoreTimeout(request, options);
   } catch (cause) {
     // If the store works but rejects this message, the failure must not count as an outage.
-    if (isOfTheMessage(cause)) throw cause;
+    if (isMessageFault(cause)) throw cause;
     if (request !== undefined) {
       // The store may have granted the claim, or may still do so after the timeout.
       recordUnreleasedClaim(claim, delivery);
@@ -191,7 +191,7 @@ function recordUnreleasedClaim({ store, token }: Claim, delivery: object): void 
 }
 
 /**
- * Waits up to `storeTimeoutMs` for a store call. The time is counted in steps of `STEP_MS`, so that
+ * Waits up to `storeTimeoutMs` for a store call. The time is counted in steps of `STORE_TIMEOUT_STEP_MS`, so that
  * a stall of this process, which is not the store's fault, counts as at most two steps.
  */
 async function withStoreTimeout<T>(
@@ -201,8 +201,8 @@ async function withStoreTimeout<T>(
   if (!(result instanceof Promise)) return await result;
   for (let remainingMs = storeTimeoutMs; remainingMs > 0;) {
     const startMs = elapsed();
-    if (await wait(Math.min(remainingMs, STEP_MS), result)) return await result;
-    remainingMs -= countedMs(elapsed() - startMs);
+    if (await wait(Math.min(remainingMs, STORE_TIMEOUT_STEP_MS), result)) return await result;
+    remainingMs -= chargedStepMs(elapsed() - startMs);
   }
   throw new DependencyError(`no answer within storeTimeoutMs, which is ${storeTimeoutMs}`);
 }

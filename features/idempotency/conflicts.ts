@@ -10,7 +10,7 @@
  */
 
 import { systemClock, systemRandom } from "../../core/clock.ts";
-import { againAfterConflict, isConflict } from "../../internal/sql/conflicts.ts";
+import { isConflict, retryOnConflict } from "../../internal/sql/conflicts.ts";
 import { type HandlerContext, MessageContext } from "../../runtime/api/context.ts";
 import { RerunError } from "../../runtime/delivery/rerun_error.ts";
 
@@ -33,7 +33,7 @@ export async function runWithConflictRetries(
   const run = ctx instanceof MessageContext ? ctx["~run"] : undefined;
   // Without `rerunCount`, as in a hook, there is no way to ask the worker for a rerun.
   if (run?.rerunCount === undefined || (canRestoreData && !run.hasRateLimit)) {
-    return await againAfterConflict(transaction);
+    return await retryOnConflict(transaction);
   }
   try {
     await transaction();

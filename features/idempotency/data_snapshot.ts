@@ -17,7 +17,7 @@ export interface Snapshot {
  * Records the arrays, plain objects and dates in `data`. An instance of any other class may have
  * hidden state, so it is skipped and makes the snapshot incomplete.
  */
-export function snapshotOf(data: unknown): Snapshot {
+export function takeSnapshot(data: unknown): Snapshot {
   let isComplete = true;
   const copies = new Map<object, object>();
   const dateTimes = new Map<Date, number>();

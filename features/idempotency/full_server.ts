@@ -26,14 +26,14 @@ export class FullServerWarning {
   /** Returns the result for a successful claim. That result carries the warning if it is due. */
   claimed(isFull: boolean): ClaimResult {
     this.#hasClaimed = true;
-    if (isFull) this.noteFull();
+    if (isFull) this.recordFullServer();
     if (this.#state !== "due") return { kind: "claimed" };
     this.#state = "given";
     return CLAIMED_WITH_WARNING;
   }
 
   /** Records a write to a full server. If the store has never claimed, warns on the console. */
-  noteFull(): void {
+  recordFullServer(): void {
     if (this.#state !== "none") return;
     this.#state = this.#hasClaimed ? "due" : "given";
     if (!this.#hasClaimed) console.warn(`BabelQueue: ${FULL_WARNING}`);

@@ -25,7 +25,7 @@ const MESSAGE_FAULT_CODES: ReadonlySet<unknown> = new Set([
 const DATA_EXCEPTION_PATTERN = /^22[0-9A-Z]{3}$/;
 
 /** Returns true if the error means that the store works, but rejects this message or its id. */
-export function isOfTheMessage(error: unknown): boolean {
+export function isMessageFault(error: unknown): boolean {
   const state = orUndefined(() => (error as { sqlState?: unknown }).sqlState) ?? sqlCodeOf(error);
   return MESSAGE_FAULT_CODES.has(sqlCodeOf(error)) ||
     (typeof state === "string" && DATA_EXCEPTION_PATTERN.test(state)) ||

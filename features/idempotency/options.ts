@@ -4,7 +4,7 @@
  * @module
  */
 
-import { MAX_NAME, shortened } from "../../core/shorten.ts";
+import { MAX_NAME_LENGTH, truncateText } from "../../core/shorten.ts";
 import { type Clock, systemClock } from "../../core/clock.ts";
 import { BabelQueueError } from "../../core/errors.ts";
 import type { HandlerContext } from "../../runtime/api/context.ts";
@@ -14,7 +14,7 @@ import {
   type OptionCheck,
   refuseOption,
 } from "../../internal/util/option_checks.ts";
-import { type Wait, waitsOn } from "./waits.ts";
+import { createWait, type Wait } from "./waits.ts";
 
 /** Options of {@linkcode idempotent} and {@linkcode withTransaction}. */
 export interface IdempotentOptions {
@@ -75,7 +75,7 @@ export type ResolvedIdempotentOptions = Required<Omit<IdempotentOptions, "clock"
   /** Returns the monotonic time, or always 0 if the clock has only `sleep`. */
   readonly elapsed: () => number;
   /** The store calls in flight that record a message as handled, by message id. */
-  readonly marking: Map<string, Promise<unknown>>;
+  readonly marksInFlight: Map<string, Promise<unknown>>;
 };
 
 /** 100 years, which every store can add to the current time. */
@@ -116,15 +116,15 @@ export function resolveOptions(options: IdempotentOptions): ResolvedIdempotentOp
     storeTimeoutMs: 10_000,
     onDuplicate: () => {},
     onStoreError: logStoreError,
-    wait: waitsOn(clock),
+    wait: createWait(clock),
     elapsed: () => clock.elapsed?.() ?? 0,
-    marking: new Map(),
+    marksInFlight: new Map(),
     ...overrides,
   };
 }
 
 function logStoreError(messageId: string, error: unknown): void {
-  const id = shortened(messageId, MAX_NAME);
+  const id = truncateText(messageId, MAX_NAME_LENGTH);
   console.warn(
     `BabelQueue: the idempotency store did not answer for '${id}'; it may be handled again`,
     error,

@@ -4,7 +4,7 @@
  * @module
  */
 
-import { type Middleware, ownMiddleware, type Plugin } from "../../runtime/api/plugin.ts";
+import { markBuiltInMiddleware, type Middleware, type Plugin } from "../../runtime/api/plugin.ts";
 import { repeatCheck } from "../../runtime/api/repeated_plugins.ts";
 import { runWithClaim } from "./claims.ts";
 import { checkStore, type IdempotentOptions, resolveOptions } from "./options.ts";
@@ -62,7 +62,7 @@ export const CLAIMING_STORE_METHODS: readonly string[] = [
 export function idempotent(store: ClaimingStore, options: IdempotentOptions = {}): Plugin {
   checkStore(store, CLAIMING_STORE_METHODS);
   const settings = resolveOptions(options);
-  const handle: Middleware = ownMiddleware((ctx, next) =>
+  const handle: Middleware = markBuiltInMiddleware((ctx, next) =>
     runWithClaim(store, settings, ctx, () => next(), handle)
   );
   return {

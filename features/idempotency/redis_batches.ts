@@ -7,8 +7,8 @@
  */
 
 import { messageOf } from "../../core/thrown.ts";
-import { type Batched, batched, type Write } from "./batches.ts";
-import { numberOf, type RedisCommand } from "./redis_client.ts";
+import { type Batcher, createBatcher, type Write } from "./batches.ts";
+import { parseInteger, type RedisCommand } from "./redis_client.ts";
 
 /** Precedes the token in a claim's value, so that a claim cannot be mistaken for a mark. */
 export const CLAIM_PREFIX = "claim:";
@@ -92,7 +92,7 @@ const MAX_EARLY_CALLS = 2;
  */
 export class RedisBatches {
   /** Adds a write to a batch. Undefined while the keys may be on several servers. */
-  add: Batched<number | undefined> | undefined;
+  add: Batcher<number | undefined> | undefined;
   readonly #send: RedisCommand;
   readonly #hasOneServer: () => boolean;
   readonly #probeKeys: Set<string> = new Set();
@@ -104,15 +104,19 @@ export class RedisBatches {
   }
 
   /** Records a mark that was written individually, and probes if it is time. Never rejects. */
-  async noteMark(key: string): Promise<void> {
+  async recordMark(key: string): Promise<void> {
     if (this.add || !this.#hasOneServer()) return;
     if (this.#marksUntilNextProbe-- > 0 || this.#probeKeys.add(key).size < PROBE_KEY_COUNT) return;
     const keys = [...this.#probeKeys];
     this.#probeKeys.clear();
     this.#marksUntilNextProbe = MARKS_BETWEEN_PROBES;
-    const reply = await this.#runScript(PROBE_SCRIPT, keys, []).then(numberOf).catch(() => 0);
+    const reply = await this.#runScript(PROBE_SCRIPT, keys, []).then(parseInteger).catch(() => 0);
     if (reply !== 1) return;
-    this.add = batched(this.#hasOneServer, (writes) => this.#writeBatch(writes), MAX_EARLY_CALLS);
+    this.add = createBatcher(
+      this.#hasOneServer,
+      (writes) => this.#writeBatch(writes),
+      MAX_EARLY_CALLS,
+    );
   }
 
   async #writeBatch(writes: readonly Write[]): Promise<(number | undefined)[]> {
@@ -122,7 +126,7 @@ export class RedisBatches {
     ]);
     try {
       const replies = await this.#runScript(BATCH_SCRIPT, writes.map(({ key }) => key), args);
-      return (replies as unknown[]).map(numberOf).map((code) =>
+      return (replies as unknown[]).map(parseInteger).map((code) =>
         code === WRITE_FAILED ? undefined : code
       );
     } catch (error) {

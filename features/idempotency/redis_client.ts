@@ -7,7 +7,7 @@
 import { isBytes } from "../../core/bytes.ts";
 import { BabelQueueError } from "../../core/errors.ts";
 import { messageOf } from "../../core/thrown.ts";
-import { surviveErrors } from "../../internal/util/client_errors.ts";
+import { ignoreErrorEvents } from "../../internal/util/client_errors.ts";
 import { type ClientKind, isPlainClient } from "../../internal/util/plain_client.ts";
 
 /** Sends one Redis command, to adapt any other client. `key` lets a cluster route the command. */
@@ -29,7 +29,7 @@ type ClientMethods = Record<
 >;
 
 /** Parses an integer reply. Some clients can be configured to return text, bytes or bigints. */
-export function numberOf(reply: unknown): number {
+export function parseInteger(reply: unknown): number {
   const value = isBytes(reply) ? new TextDecoder().decode(reply) : reply;
   const integer = value === "" ? NaN : Number(value ?? NaN);
   if (Number.isInteger(integer)) return integer;
@@ -64,7 +64,7 @@ export function hasOneServer(client: RedisStoreClient): boolean {
  *
  * @throws {BabelQueueError} `invalid_option` if the client is not supported.
  */
-export function commandOf(client: unknown): RedisCommand {
+export function createCommandSender(client: unknown): RedisCommand {
   if (typeof client === "function") return client as RedisCommand;
   const { call, callBuffer, sendCommand, send, connect, masters } = (client ?? {}) as Record<
     string,
@@ -82,7 +82,7 @@ export function commandOf(client: unknown): RedisCommand {
     return async ([command, ...args]) => await methods.sendCommand(command, args);
   }
   if (typeof sendCommand === "function") {
-    surviveErrors(client);
+    ignoreErrorEvents(client);
     // A node-redis cluster, which has `masters`, needs the key in order to route the command.
     return masters === undefined
       ? async (args) => await methods.sendCommand([...args])

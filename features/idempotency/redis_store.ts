@@ -17,7 +17,12 @@ import {
   SET_FUNCTION,
   WRITTEN_WHILE_FULL,
 } from "./redis_batches.ts";
-import { commandOf, hasOneServer, numberOf, type RedisStoreClient } from "./redis_client.ts";
+import {
+  createCommandSender,
+  hasOneServer,
+  parseInteger,
+  type RedisStoreClient,
+} from "./redis_client.ts";
 import { type ClaimingStore, type ClaimResult, storedId } from "./store.ts";
 import { EXACT, idOfVersion, versionedStores } from "./versions.ts";
 
@@ -101,14 +106,14 @@ export function redisStore(
   client: RedisStoreClient,
   options: RedisStoreOptions = {},
 ): ClaimingStore {
-  const send = commandOf(client);
+  const send = createCommandSender(client);
   const { prefix = DEFAULT_PREFIX } = checkOptions(options, { prefix: namePart });
   const batches = new RedisBatches(send, () => hasOneServer(client));
   const fullServerWarning = new FullServerWarning();
   const toKey = async (id: string): Promise<string> => prefix + await storedId(id, MAX_ID_BYTES);
   const runScript = async (script: string, id: string, ...args: string[]): Promise<number> => {
     const key = await toKey(id);
-    return numberOf(await send(["EVAL", script, "1", key, ...args], key));
+    return parseInteger(await send(["EVAL", script, "1", key, ...args], key));
   };
   const readVersionIds = async (id: string): Promise<string[]> => {
     const key = await toKey(id + VERSIONS_SUFFIX);
@@ -133,15 +138,15 @@ export function redisStore(
       const expiryArgs = ttlMs > 0 ? ["PX", formatMs(ttlMs)] : [];
       const ms = ttlMs > 0 ? ttlMs : null;
       const reply = batches.add && await batches.add({ key, token: null, ms });
-      if (reply === WRITTEN_WHILE_FULL) fullServerWarning.noteFull();
+      if (reply === WRITTEN_WHILE_FULL) fullServerWarning.recordFullServer();
       if (reply === undefined) {
         // No batch wrote the mark. Use a plain SET, and the script only if the server is full.
         await send(["SET", key, "1", ...expiryArgs], key).catch((error) => {
           if (!/\bOOM /.test(messageOf(error))) throw error;
-          fullServerWarning.noteFull();
+          fullServerWarning.recordFullServer();
           return runScript(MARK_SCRIPT, id, ...expiryArgs);
         });
-        await batches.noteMark(key);
+        await batches.recordMark(key);
       }
       // If `id` names a version, add that version to its message's list.
       const messageId = idOfVersion(id);

@@ -6,9 +6,9 @@
  * @module
  */
 
-import { isA } from "../../core/thrown.ts";
+import { isInstanceOf } from "../../core/thrown.ts";
 import { uuid } from "../../core/uuid.ts";
-import { ownMiddleware } from "../../runtime/api/plugin.ts";
+import { markBuiltInMiddleware } from "../../runtime/api/plugin.ts";
 import type { ReportHarm, Watcher } from "../../runtime/api/repeated_plugins.ts";
 import { ClaimedError } from "../../runtime/delivery/claimed_error.ts";
 import type { ResolvedIdempotentOptions } from "./options.ts";
@@ -38,9 +38,9 @@ export function watchRepeat(
       hasStartedComparison = false;
     }
   };
-  const handle = ownMiddleware((_ctx, next) =>
+  const handle = markBuiltInMiddleware((_ctx, next) =>
     next().catch(async (error) => {
-      if (!hasStartedComparison && isA(error, ClaimedError)) {
+      if (!hasStartedComparison && isInstanceOf(error, ClaimedError)) {
         await wait(storeTimeoutMs, compareStores());
       }
       throw error;

@@ -8,8 +8,8 @@
 import { isBytes } from "../../core/bytes.ts";
 import { sqlCodeOf } from "../../internal/util/sql_errors.ts";
 import { hasOneDatabase, type SqlRunner, type SqlValue } from "../../internal/sql/executor.ts";
-import { storeRows } from "../../internal/sql/names.ts";
-import { type Batched, batched, type Write } from "./batches.ts";
+import { queryStoreRows } from "../../internal/sql/names.ts";
+import { type Batcher, createBatcher, type Write } from "./batches.ts";
 import type { Statements } from "./sql_text.ts";
 
 /** The errors that PostgreSQL gives a batch if the id column is not text, for example `uuid`. */
@@ -20,8 +20,8 @@ const TYPE_MISMATCH_CODES: ReadonlySet<unknown> = new Set(["42804", "42883"]);
  * store resends it individually, which is harmless, so a failed batch just returns no results.
  */
 export class SqlBatches {
-  readonly claim: Batched<boolean> = this.#createBatcher((writes) => this.#claimBatch(writes));
-  readonly mark: Batched<boolean> = this.#createBatcher((writes) => this.#markBatch(writes));
+  readonly claim: Batcher<boolean> = this.#createBatcher((writes) => this.#claimBatch(writes));
+  readonly mark: Batcher<boolean> = this.#createBatcher((writes) => this.#markBatch(writes));
   readonly #db: SqlRunner;
   readonly #sql: Statements;
   /** Set by a type mismatch. From then on, every write is sent individually. */
@@ -32,8 +32,8 @@ export class SqlBatches {
     this.#sql = sql;
   }
 
-  #createBatcher(send: (writes: readonly Write[]) => Promise<boolean[]>): Batched<boolean> {
-    return batched(() => hasOneDatabase(this.#db), async (writes) => {
+  #createBatcher(send: (writes: readonly Write[]) => Promise<boolean[]>): Batcher<boolean> {
+    return createBatcher(() => hasOneDatabase(this.#db), async (writes) => {
       try {
         return this.#hasNonTextIds ? [] : await send(writes);
       } catch (error) {
@@ -91,7 +91,7 @@ export class SqlBatches {
 
   /** Runs a query, and maps each row's id to its _owner_: the claim's token, or null for a mark. */
   async #queryOwners(sql: string, values: readonly SqlValue[]): Promise<Map<string, unknown>> {
-    const rows = await storeRows(this.#db, sql, values);
+    const rows = await queryStoreRows(this.#db, sql, values);
     return new Map(rows.map((row) => [keyOfRow(row), row["claimed_by"]]));
   }
 

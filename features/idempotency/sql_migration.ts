@@ -8,9 +8,9 @@
 import { runMigration, type SqlRunner } from "../../internal/sql/executor.ts";
 import { quotedName } from "../../internal/sql/names.ts";
 import {
-  expiryIndexOf,
-  mysqlHas,
-  postgresParts,
+  expiryIndexName,
+  findExistingPostgresParts,
+  mysqlTableExists,
   type TableName,
 } from "../../internal/sql/store_table.ts";
 import { MAX_ID_BYTES } from "./sql_text.ts";
@@ -25,11 +25,11 @@ export async function migrate(db: SqlRunner, name: TableName): Promise<void> {
 async function pendingStatements(db: SqlRunner, name: TableName): Promise<readonly string[]> {
   const { dialect } = db;
   const table = quotedName(dialect, name.table, name.schema);
-  const indexName = expiryIndexOf(name);
+  const indexName = expiryIndexName(name);
   const createTable = `CREATE TABLE IF NOT EXISTS ${table}`;
   switch (dialect) {
     case "postgres": {
-      const existingParts = await postgresParts(db, name, "claimed_by");
+      const existingParts = await findExistingPostgresParts(db, name, "claimed_by");
       const statementByPart = {
         table:
           `${createTable} (message_id TEXT PRIMARY KEY, created_at TIMESTAMPTZ NOT NULL DEFAULT now(), ` +
@@ -42,7 +42,7 @@ async function pendingStatements(db: SqlRunner, name: TableName): Promise<readon
         .map(([, sql]) => sql);
     }
     case "mysql": {
-      return await mysqlHas(db, name) ? [] : [
+      return await mysqlTableExists(db, name) ? [] : [
         // A binary column keeps ids distinct that differ only in case or by a trailing space.
         `${createTable} (message_id VARBINARY(${MAX_ID_BYTES}) NOT NULL PRIMARY KEY, ` +
         "created_at DATETIME(3) NOT NULL, expires_at DATETIME(3) NULL, " +

@@ -7,7 +7,7 @@
  */
 
 import { systemClock } from "../../core/clock.ts";
-import { retryingConflicts } from "../../internal/sql/conflicts.ts";
+import { withConflictRetries } from "../../internal/sql/conflicts.ts";
 import {
   refuseTransaction,
   type SqlExecutor,
@@ -15,17 +15,21 @@ import {
   type SqlTransaction,
   type SqlValue,
 } from "../../internal/sql/executor.ts";
-import { storeRows } from "../../internal/sql/names.ts";
-import { type TableName, tableOf, unreadable } from "../../internal/sql/store_table.ts";
-import { isOfTheMessage } from "./message_faults.ts";
+import { queryStoreRows } from "../../internal/sql/names.ts";
+import {
+  checkStoreTable,
+  missingColumnError,
+  type TableName,
+} from "../../internal/sql/store_table.ts";
+import { isMessageFault } from "./message_faults.ts";
 import { keyOfRow, SqlBatches } from "./sql_batches.ts";
 import { migrate } from "./sql_migration.ts";
 import {
+  buildStatements,
   LEASE_PREFIX,
   MAX_ID_BYTES,
   PURGE_ROWS,
   type Statements,
-  statementsOf,
 } from "./sql_text.ts";
 import { type ClaimingStore, type ClaimResult, type MaybePromise, storedId } from "./store.ts";
 import { EXACT, idOfVersion, versionedStores } from "./versions.ts";
@@ -122,7 +126,7 @@ export function sqlStore<Client>(
   executor: SqlExecutor<Client>,
   options: SqlStoreOptions = {},
 ): SqlStore<Client> {
-  return new TableStore(executor, tableOf(executor, options, DEFAULT_TABLE));
+  return new TableStore(executor, checkStoreTable(executor, options, DEFAULT_TABLE));
 }
 
 class TableStore<Client> implements SqlStore<Client> {
@@ -135,9 +139,9 @@ class TableStore<Client> implements SqlStore<Client> {
 
   constructor(executor: SqlExecutor<Client>, name: TableName) {
     this.executor = executor;
-    this.#db = retryingConflicts(executor);
+    this.#db = withConflictRetries(executor);
     this.#tableName = name;
-    this.#sql = statementsOf(name, executor.dialect);
+    this.#sql = buildStatements(name, executor.dialect);
     this.#batches = new SqlBatches(executor, this.#sql);
     versionedStores.add(this);
   }
@@ -173,9 +177,12 @@ class TableStore<Client> implements SqlStore<Client> {
     const storedKey = await toRowKey(id);
     // A version starts with a digit, so its key is in this range. Unlike LIKE, a range can use the
     // primary key under any collation.
-    const rows = await storeRows(this.#db, this.#sql.between, [`${storedKey}@`, `${storedKey}@a`])
+    const rows = await queryStoreRows(this.#db, this.#sql.idsInRange, [
+      `${storedKey}@`,
+      `${storedKey}@a`,
+    ])
       // If the column cannot hold such a key, no version can have been stored.
-      .catch((error) => isOfTheMessage(error) ? [] : Promise.reject(error));
+      .catch((error) => isMessageFault(error) ? [] : Promise.reject(error));
     return rows.map(keyOfRow).filter((key) => idOfVersion(key) === id);
   }
 
@@ -187,13 +194,13 @@ class TableStore<Client> implements SqlStore<Client> {
       const insertedRows = await this.#db.execute(this.#sql.claim, [key, leaseMs, token]);
       // MySQL's row count does not show which claim owns the row.
       if (insertedRows > 0 && this.executor.dialect !== "mysql") return { kind: "claimed" };
-      const [row] = await storeRows(this.#db, this.#sql.look, [key]);
+      const [row] = await queryStoreRows(this.#db, this.#sql.readRow, [key]);
       if (row?.["claimed_by"] === token) return { kind: "claimed" };
       if (row !== undefined) {
         const { claimed_by: owner, left_ms: rowLeftMs, lease_ms: leaseLeftMs } = row;
         // `left_ms` is missing only if the client renames columns. Fail, because every message
         // would otherwise seem to be claimed. Null means no expiry, or no separate lease row.
-        if (rowLeftMs === undefined) throw unreadable(row);
+        if (rowLeftMs === undefined) throw missingColumnError(row);
         const forMs = Math.max(Number(rowLeftMs ?? Infinity), Number(leaseLeftMs ?? 0));
         if (forMs > 0) return owner === null ? { kind: "done" } : { kind: "inProgress", forMs };
         await this.#deleteExpired([key]);
@@ -206,7 +213,7 @@ class TableStore<Client> implements SqlStore<Client> {
   async extend(id: string, token: string, leaseMs: number, beside = false): Promise<boolean> {
     if (beside) {
       const values = [LEASE_PREFIX + token, leaseMs, token];
-      await this.#db.execute(this.#sql.extendBeside, values);
+      await this.#db.execute(this.#sql.writeLeaseRow, values);
       return true;
     }
     const key = await toRowKey(id);
@@ -220,7 +227,7 @@ class TableStore<Client> implements SqlStore<Client> {
 
   async purge(): Promise<number> {
     for (let total = 0;;) {
-      const rows = await storeRows(this.#db, this.#sql.expired);
+      const rows = await queryStoreRows(this.#db, this.#sql.expiredIds);
       if (rows.length === 0) return total;
       // Pad to a fixed number of values, so that the database prepares only one statement.
       const keys = Array.from({ length: PURGE_ROWS }, (_, n) => rows[n]?.["message_id"] ?? null);

@@ -28,27 +28,27 @@ export const PURGE_ROWS = 500;
 interface TimeExpressions {
   readonly now: string;
   /** The time `?` milliseconds from now. */
-  readonly ahead: string;
+  readonly fromNow: string;
   /** The milliseconds from now until the time in `column`. */
-  left(column: string): string;
+  msUntil(column: string): string;
 }
 
 const TIME_EXPRESSIONS: Readonly<Record<SqlDialect, TimeExpressions>> = {
   postgres: {
     now: "now()",
-    ahead: "now() + CAST(? AS double precision) * interval '1 millisecond'",
-    left: (column) => `EXTRACT(EPOCH FROM (${column} - now())) * 1000`,
+    fromNow: "now() + CAST(? AS double precision) * interval '1 millisecond'",
+    msUntil: (column) => `EXTRACT(EPOCH FROM (${column} - now())) * 1000`,
   },
   mysql: {
     now: "UTC_TIMESTAMP(3)",
-    ahead: "DATE_ADD(UTC_TIMESTAMP(3), INTERVAL (? * 1000) MICROSECOND)",
-    left: (column) => `TIMESTAMPDIFF(MICROSECOND, UTC_TIMESTAMP(3), ${column}) / 1000`,
+    fromNow: "DATE_ADD(UTC_TIMESTAMP(3), INTERVAL (? * 1000) MICROSECOND)",
+    msUntil: (column) => `TIMESTAMPDIFF(MICROSECOND, UTC_TIMESTAMP(3), ${column}) / 1000`,
   },
   // SQLite stores Unix milliseconds. 2440587.5 is the Julian day of the Unix epoch.
   sqlite: {
     now: "CAST((julianday('now') - 2440587.5) * 86400000 AS INTEGER)",
-    ahead: "CAST((julianday('now') - 2440587.5) * 86400000 + ? AS INTEGER)",
-    left: (column) => `${column} - CAST((julianday('now') - 2440587.5) * 86400000 AS INTEGER)`,
+    fromNow: "CAST((julianday('now') - 2440587.5) * 86400000 + ? AS INTEGER)",
+    msUntil: (column) => `${column} - CAST((julianday('now') - 2440587.5) * 86400000 AS INTEGER)`,
   },
 };
 
@@ -72,7 +72,7 @@ export interface Statements {
    * Selects `claimed_by`, the time until the row expires (`left_ms`, null for never), and the time
    * until its lease row expires (`lease_ms`, null if there is none). Values: id.
    */
-  readonly look: string;
+  readonly readRow: string;
   /** Returns a row if the id has an unexpired mark. Values: id. */
   readonly seen: string;
   /** Writes a mark, replacing any existing row. Values: id, TTL (if any). */
@@ -82,22 +82,22 @@ export interface Statements {
   /** Extends a claim in its own row. Values: lease in ms, id, token. */
   readonly extend: string;
   /** Writes a lease row. Values: the lease row's id, lease in ms, token. */
-  readonly extendBeside: string;
+  readonly writeLeaseRow: string;
   /** Deletes a claim and its lease row. Values: id, the lease row's id, token. */
   readonly release: string;
   /** Deletes a claim or a mark. Values: id. */
   readonly forget: string;
   /** Selects each `message_id` in a range. Values: the lower and upper bounds, both exclusive. */
-  readonly between: string;
+  readonly idsInRange: string;
   /** Selects the `message_id` of up to {@linkcode PURGE_ROWS} expired rows. */
-  readonly expired: string;
+  readonly expiredIds: string;
   /** Deletes the given rows if they have expired. Values: `count` ids. */
   deleteExpired(count: number): string;
 }
 
 /** Builds the statements. The columns are the Go SDK's, plus `claimed_by`. Contract: C218. */
-export function statementsOf(name: TableName, dialect: SqlDialect): Statements {
-  const { now, ahead: fromNow, left } = TIME_EXPRESSIONS[dialect];
+export function buildStatements(name: TableName, dialect: SqlDialect): Statements {
+  const { now, fromNow, msUntil: left } = TIME_EXPRESSIONS[dialect];
   const isMysql = dialect === "mysql";
   const table = quotedName(dialect, name.table, name.schema);
   const expiry = (hasTtl: boolean): string => hasTtl ? fromNow : "NULL";
@@ -139,7 +139,7 @@ export function statementsOf(name: TableName, dialect: SqlDialect): Statements {
     owners: (count) =>
       `SELECT message_id, claimed_by FROM ${table} ` +
       `WHERE message_id IN (${Array(count).fill("?").join(", ")})`,
-    look:
+    readRow:
       `SELECT claimed_by, ${left("c.expires_at")} AS left_ms, ${left(leaseExpiry)} AS lease_ms ` +
       `FROM ${table} c WHERE message_id = ?`,
     seen: `SELECT 1 AS found FROM ${table} ` +
@@ -149,11 +149,11 @@ export function statementsOf(name: TableName, dialect: SqlDialect): Statements {
       `UPDATE ${table} SET claimed_by = NULL, created_at = ${now}, expires_at = ${expiry(ttl)} ` +
       "WHERE message_id = ? AND claimed_by = ?",
     extend: `UPDATE ${table} SET expires_at = ${fromNow} WHERE message_id = ? AND claimed_by = ?`,
-    extendBeside: insert(fromNow, "?") + overwriteClause(dialect),
+    writeLeaseRow: insert(fromNow, "?") + overwriteClause(dialect),
     release: `DELETE FROM ${table} WHERE message_id IN (?, ?) AND claimed_by = ?${limitOnMysql(2)}`,
     forget: `DELETE FROM ${table} WHERE message_id = ?`,
-    between: `SELECT message_id FROM ${table} WHERE message_id > ? AND message_id < ?`,
-    expired: `SELECT message_id FROM ${table} c WHERE expires_at <= ${now} ` +
+    idsInRange: `SELECT message_id FROM ${table} WHERE message_id > ? AND message_id < ?`,
+    expiredIds: `SELECT message_id FROM ${table} c WHERE expires_at <= ${now} ` +
       `AND COALESCE(${leaseExpiry}, c.expires_at) <= ${now} ORDER BY expires_at LIMIT ${PURGE_ROWS}`,
     deleteExpired: (count) =>
       `DELETE FROM ${table} WHERE message_id IN (${Array(count).fill("?").join(", ")}) ` +

@@ -13,11 +13,17 @@ import { deliveryOf, type HandlerContext, MessageContext } from "../../runtime/a
 import { isInstruction } from "../../runtime/delivery/outage.ts";
 import type { SqlTransaction } from "../../internal/sql/executor.ts";
 import { isReadOnly } from "../../internal/util/sql_errors.ts";
-import { firstOf, promiseOf } from "../../internal/util/time_outs.ts";
+import { callAsPromise, firstOf } from "../../internal/util/time_outs.ts";
 import { boundedTransaction } from "./bounded_transaction.ts";
-import { type Claim, claimOf, lostClaimError, runWithClaim, storeOutageError } from "./claims.ts";
+import {
+  type Claim,
+  findHeldClaim,
+  lostClaimError,
+  runWithClaim,
+  storeOutageError,
+} from "./claims.ts";
 import { runWithConflictRetries } from "./conflicts.ts";
-import { type Snapshot, snapshotOf } from "./data_snapshot.ts";
+import { type Snapshot, takeSnapshot } from "./data_snapshot.ts";
 import { checkStore, type IdempotentOptions, resolveOptions } from "./options.ts";
 import { CLAIMING_STORE_METHODS } from "./plugin.ts";
 import type { SqlStore } from "./sql_store.ts";
@@ -112,10 +118,10 @@ export function withTransaction<
         ctx,
         claim,
         claim?.leaseMs ?? settings.leaseMs,
-        snapshotOf(data),
+        takeSnapshot(data),
         runHandler,
       );
-    const heldClaim = claimOf(ctx, store);
+    const heldClaim = findHeldClaim(ctx, store);
     const storesInUse = storesUsedBy(ctx);
     if (storesInUse.has(store) && isUsableId(ctx.messageId)) warnOfSecondTransaction(ctx);
     storesInUse.add(store);
@@ -168,7 +174,7 @@ async function runInTransaction<Client>(
     await boundedTransaction(store.executor, leaseMs, signal, async (tx) => {
       lastTx = tx;
       // Race against the signal here too, because a custom executor may ignore it.
-      await firstOf(promiseOf(async () => await runHandler(tx)), signal);
+      await firstOf(callAsPromise(async () => await runHandler(tx)), signal);
       signal.throwIfAborted();
       if (claim === undefined) return;
       // Write the mark last, so that its row is locked as briefly as possible.
@@ -190,7 +196,7 @@ async function runInTransaction<Client>(
     throw storeOutageError(`run the transaction of message '${ctx.messageId}'`, error);
   }
   if (claim === undefined) return;
-  claim.marked = true;
+  claim.isMarked = true;
   claim.wasAbortedInCommit = signal.aborted;
   if (ctx instanceof MessageContext) ctx["~run"].hasMark = true;
 }

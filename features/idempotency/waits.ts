@@ -13,7 +13,7 @@ import { sleep } from "../../internal/util/time_outs.ts";
 export type Wait = (ms: number, awaited: Promise<unknown>) => Promise<boolean>;
 
 /** Creates a {@linkcode Wait} function that measures time on `clock`. */
-export function waitsOn(clock: Clock): Wait {
+export function createWait(clock: Clock): Wait {
   // The `clock` option requires only `sleep`. Without `elapsed`, each wait needs its own timer.
   if (typeof clock.elapsed !== "function") return (ms, awaited) => sleep(clock, ms, awaited);
   let deadlines = new Deadlines(clock);

@@ -6,8 +6,8 @@
  */
 
 import { orUndefined } from "../../core/thrown.ts";
-import { outage } from "../../runtime/delivery/outage.ts";
-import { isOfTheMessage } from "./message_faults.ts";
+import { tagAsOutage } from "../../runtime/delivery/outage.ts";
+import { isMessageFault } from "./message_faults.ts";
 import { checkStore } from "./options.ts";
 import { isUsableId, keyOfMessage, type Store } from "./store.ts";
 import { isMarked } from "./versions.ts";
@@ -68,8 +68,10 @@ export function wrap<E extends { readonly meta?: unknown }, R>(
     try {
       if (await isMarked(store, key)) return undefined;
     } catch (error) {
-      // `outage` tags the error, so that a worker backs off instead of using an attempt.
-      if (!isOfTheMessage(error)) outage(error, `ask the idempotency store for message '${id}'`);
+      // `tagAsOutage` tags the error, so that a worker backs off instead of using an attempt.
+      if (!isMessageFault(error)) {
+        tagAsOutage(error, `ask the idempotency store for message '${id}'`);
+      }
       throw error;
     }
     const result = await handler(envelope);

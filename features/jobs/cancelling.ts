@@ -15,8 +15,8 @@
 import { projectionOf } from "../../core/projection.ts";
 import { decodeTimer } from "../companion/timers/timer.ts";
 import { type Groups, partIdsOf } from "./groups.ts";
-import { isFinal, type JobRecord, UNFINISHED_MS } from "./record.ts";
-import type { Found, Records } from "./records.ts";
+import { isFinal, type JobRecord, UNFINISHED_RETENTION_MS } from "./record.ts";
+import type { Records, VersionedRecord } from "./records.ts";
 import { belongsToOtherStart } from "./starts.ts";
 
 /**
@@ -27,7 +27,7 @@ export async function cancelJob(records: Records, groups: Groups, id: string): P
   const { found: job, wasUnfinished } = await markCancelled(records, id);
   const { state, group } = job.record!;
   if (state !== "cancelled") return false;
-  await groups.partChanged(id, job.record!);
+  await groups.recordPartChange(id, job.record!);
   // Writes that pass the same object as their key may be batched into one call of the store.
   const batchKey = {};
   await Promise.all(
@@ -38,7 +38,11 @@ export async function cancelJob(records: Records, groups: Groups, id: string): P
 }
 
 /** Drops the message of a cancelled job, if that message is still a timer in the store. */
-export async function dropIfStillTimer(records: Records, id: string, job: Found): Promise<void> {
+export async function dropIfStillTimer(
+  records: Records,
+  id: string,
+  job: VersionedRecord,
+): Promise<void> {
   const { timerId } = job.record!;
   const timer = timerId === undefined ? undefined : await records.readTimer(timerId);
   if (
@@ -51,7 +55,7 @@ export async function dropIfStillTimer(records: Records, id: string, job: Found)
 }
 
 /** What is known about a dropped message: its `created_at`, and in `run`, its handler's outcome. */
-export interface Dropped {
+export interface DroppedMessage {
   readonly createdAtMs?: number | null | undefined;
   readonly run?: Pick<JobRecord, "attempt" | "result"> | undefined;
 }
@@ -63,8 +67,8 @@ export interface Dropped {
 export async function markDropped(
   records: Records,
   id: string,
-  job: Found,
-  { createdAtMs, run }: Dropped = {},
+  job: VersionedRecord,
+  { createdAtMs, run }: DroppedMessage = {},
 ): Promise<void> {
   await records.change(id, (record) => {
     if (record?.state !== "cancelled" || belongsToOtherStart(record, job.record!)) {
@@ -134,14 +138,14 @@ async function markCancelled(
   records: Records,
   id: string,
   batchKey?: object,
-): Promise<{ found: Found; wasUnfinished: boolean }> {
+): Promise<{ found: VersionedRecord; wasUnfinished: boolean }> {
   let original: JobRecord | undefined;
   const job = await records.change(
     id,
     (record) => {
       original = record;
       const updatedAtMs = records.now();
-      const expiresAtMs = Math.max(record?.expiresAtMs ?? 0, updatedAtMs + UNFINISHED_MS);
+      const expiresAtMs = Math.max(record?.expiresAtMs ?? 0, updatedAtMs + UNFINISHED_RETENTION_MS);
       // Another message may have been published since the last cancel, so advance the cancel's
       // time. A part has only one message, and does not need this.
       if (record?.state === "cancelled" && record.parentId === undefined) {

@@ -17,9 +17,9 @@
 
 import { backOffMs, sleep } from "../../internal/util/time_outs.ts";
 import type { ClientInternals, EncodedMessage } from "../../runtime/api/internals.ts";
-import { CallLine } from "../companion/store/call_line.ts";
+import { CallBatcher } from "../companion/store/call_line.ts";
 import type { StoredTimer, TimerVersion } from "../companion/store/store.ts";
-import type { Found, Records } from "./records.ts";
+import type { Records, VersionedRecord } from "./records.ts";
 import { PendingFallbacks } from "./spares.ts";
 
 /** The longest that `send` keeps its caller waiting. The work then continues in the background. */
@@ -31,7 +31,7 @@ export class DirectSends {
   readonly pendingFallbacks: PendingFallbacks;
   readonly #client: ClientInternals;
   readonly #records: Records;
-  readonly #removalBatcher: CallLine<TimerVersion, undefined>;
+  readonly #removalBatcher: CallBatcher<TimerVersion, undefined>;
   /** The number of sends that are still running after `MAX_CALLER_WAIT_MS`. */
   #overdueSendCount = 0;
   #hasEverConnected = false;
@@ -43,7 +43,7 @@ export class DirectSends {
     this.pendingFallbacks = records.link.jobSpares as PendingFallbacks;
     this.#client = client;
     this.#records = records;
-    this.#removalBatcher = new CallLine<TimerVersion, undefined>(
+    this.#removalBatcher = new CallBatcher<TimerVersion, undefined>(
       records.link.calls,
       records.clock,
       {
@@ -69,7 +69,7 @@ export class DirectSends {
   /** Sends a message whose record (`storedJob`) and fallback are stored. It never rejects. */
   async send(
     message: EncodedMessage,
-    storedJob: Found,
+    storedJob: VersionedRecord,
     fallback: StoredTimer,
     timeoutMs: number,
   ): Promise<void> {
@@ -85,7 +85,7 @@ export class DirectSends {
   /** Returns false if the job may run twice: the broker may have it, and the fallback remains. */
   async #sendAndSettleFallback(
     message: EncodedMessage,
-    storedJob: Found,
+    storedJob: VersionedRecord,
     fallback: StoredTimer,
     timeoutMs: number,
   ): Promise<boolean> {
@@ -97,7 +97,11 @@ export class DirectSends {
   }
 
   /** Makes the fallback due now. If that fails, it is still sent at its original time. */
-  async #handOverToFallback(id: string, storedJob: Found, fallback: StoredTimer): Promise<void> {
+  async #handOverToFallback(
+    id: string,
+    storedJob: VersionedRecord,
+    fallback: StoredTimer,
+  ): Promise<void> {
     const records = this.#records;
     const dueAtMs = records.now();
     await records.call(
@@ -143,7 +147,7 @@ export class DirectSends {
     // Requests with the same `caller` object may be batched into one call of the store.
     const batchKey = {};
     return Promise.all(
-      timers.map((timer) => this.#removalBatcher.ask(timer, { id: timer.id, caller: batchKey })),
+      timers.map((timer) => this.#removalBatcher.submit(timer, { id: timer.id, caller: batchKey })),
     )
       .then(() => true, () => false);
   }

@@ -7,7 +7,7 @@
 
 import { markDropped } from "./cancelling.ts";
 import type { Groups } from "./groups.ts";
-import { expiryOf, failureOf, isFinal, MAX_ID_LENGTH, type Retention } from "./record.ts";
+import { expiryOf, isFinal, MAX_ID_LENGTH, type Retention, toErrorFields } from "./record.ts";
 import type { Records } from "./records.ts";
 import { belongsToOtherStart } from "./starts.ts";
 
@@ -28,7 +28,7 @@ export interface EndedMessage {
  * @param batchKey Any object. Calls that pass the same object may share a store call.
  * @returns True if this call failed a job.
  */
-export async function endJobOf(
+export async function failJobOfMessage(
   records: Records,
   groups: Groups,
   { id, queue, urn, messageVersion, error }: EndedMessage,
@@ -50,7 +50,7 @@ export async function endJobOf(
       return {
         record: {
           ...failedRecord,
-          ...failureOf(error, failedRecord.updatedAtMs, records.link.host),
+          ...toErrorFields(error, failedRecord.updatedAtMs, records.link.host),
           expiresAtMs: expiryOf(failedRecord, retention),
         },
       };
@@ -59,7 +59,7 @@ export async function endJobOf(
     batchKey,
   );
   if (!isSameJob) return false;
-  await groups.partChanged(id, job.record!);
+  await groups.recordPartChange(id, job.record!);
   // If the job was cancelled, its message is now gone, which frees the id. Otherwise a no-op.
   await markDropped(records, id, job);
   return wasUnfinished;

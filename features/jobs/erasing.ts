@@ -37,7 +37,7 @@ export async function eraseJob(records: Records, groups: Groups, id: string): Pr
   // Erase the parent first, so that it cannot be retried once a part has lost its result.
   const job = await eraseRecord(id);
   if (job === undefined) return true;
-  await groups.partChanged(id, job);
+  await groups.recordPartChange(id, job);
   const partIds = job.group ? partIdsOf(job.group) : [];
   const parts = await Promise.all(partIds.map((partId) => eraseRecord(partId, job)));
   return ![job, ...parts].some(mayStillRun);

@@ -23,8 +23,14 @@ import { isWorkerd } from "../../internal/util/workerd.ts";
 import type { StoredTimer } from "../companion/store/store.ts";
 import { decodeTimer, DUE_MEMBER, encodeTimer } from "../companion/timers/timer.ts";
 import { withMeta } from "../companion/timers/versions.ts";
-import { type Group, isFinal, type JobRecord, statusOf, UNFINISHED_MS } from "./record.ts";
-import type { Edit, Found, Records, Write } from "./records.ts";
+import {
+  type Group,
+  isFinal,
+  type JobRecord,
+  statusOf,
+  UNFINISHED_RETENTION_MS,
+} from "./record.ts";
+import type { Edit, Records, VersionedRecord, Write } from "./records.ts";
 import type { JobState, JobStatus } from "./types.ts";
 
 /** The id of a part is a UUID whose last hexadecimal digits are its index. */
@@ -99,7 +105,7 @@ interface WriteQueue {
   /** Resolves when the last queued write has finished. It never rejects. */
   tail: Promise<unknown>;
   /** The parent's record after the previous write, which saves the next write a read. */
-  cachedParent?: Found;
+  cachedParent?: VersionedRecord;
 }
 
 /** Reads and updates parents and their parts for one client. */
@@ -116,7 +122,7 @@ export class Groups {
    * parent's record, so each worker makes one write at a time, with all the changes that have
    * accumulated. The benchmark `a group of 10,000 parts` measures this.
    */
-  partChanged(
+  recordPartChange(
     id: string,
     { parentId, state }: Pick<JobRecord, "parentId" | "state">,
   ): Promise<void> {
@@ -165,8 +171,8 @@ export class Groups {
   async #storeChanges(
     parentId: string,
     changes: readonly PartChange[],
-    cachedParent?: Found,
-  ): Promise<Found> {
+    cachedParent?: VersionedRecord,
+  ): Promise<VersionedRecord> {
     const edit: Edit = (parent) => parent && this.#buildParentWrite(parent, changes);
     const newParent = await this.#records.change(parentId, edit, cachedParent);
     // `change` returns `cachedParent` itself if the edit found nothing to write. The store has not
@@ -219,7 +225,7 @@ export class Groups {
     return (await this.#readPartsWithoutBit(group)).some(({ record }) => !isFinal(record?.state));
   }
 
-  #readPartsWithoutBit(group: Group): Promise<(Found & { id: string })[]> {
+  #readPartsWithoutBit(group: Group): Promise<(VersionedRecord & { id: string })[]> {
     const endedBits = fromBase64(group.bits)!;
     return this.#readRecords(partIdsOf(group).filter((_, index) => !hasBit(endedBits, index)));
   }
@@ -256,7 +262,7 @@ export class Groups {
   }
 
   /** Reads the parts' statuses. A part whose publisher died before storing it is `waiting`. */
-  async partsOf({ group, updatedAtMs }: JobRecord): Promise<JobStatus[]> {
+  async readPartStatuses({ group, updatedAtMs }: JobRecord): Promise<JobStatus[]> {
     return (await this.#readParts(group)).map(({ id, record }) =>
       record ? statusOf(id, record) : { id, state: "waiting", attempt: 0, updatedAtMs }
     );
@@ -280,11 +286,11 @@ export class Groups {
     }
   }
 
-  #readParts(group: Group | undefined): Promise<(Found & { id: string })[]> {
+  #readParts(group: Group | undefined): Promise<(VersionedRecord & { id: string })[]> {
     return this.#readRecords(group ? partIdsOf(group) : []);
   }
 
-  #readRecords(ids: readonly string[]): Promise<(Found & { id: string })[]> {
+  #readRecords(ids: readonly string[]): Promise<(VersionedRecord & { id: string })[]> {
     // Reads with the same key may be batched into one call of the store.
     const batchKey = {};
     return Promise.all(ids.map(async (id) => ({ id, ...await this.#records.read(id, batchKey) })));
@@ -329,8 +335,9 @@ function deadlineAfterRedrive(
   { group, state, attempt, expiresAtMs }: JobRecord,
   nowMs: number,
 ): number {
-  // The record of a waiting parent expires `UNFINISHED_MS` after its original deadline.
-  const { deadlineMs = DEFAULT_DEADLINE_MS, deadlineAtMs = expiresAtMs - UNFINISHED_MS } = group!;
+  // The record of a waiting parent expires `UNFINISHED_RETENTION_MS` after its original deadline.
+  const { deadlineMs = DEFAULT_DEADLINE_MS, deadlineAtMs = expiresAtMs - UNFINISHED_RETENTION_MS } =
+    group!;
   const hasRun = state === "failed" || attempt > 0;
   return hasRun ? Math.max(deadlineAtMs, nowMs + deadlineMs) : deadlineAtMs;
 }

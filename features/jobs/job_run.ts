@@ -17,8 +17,8 @@ import type { MessageContext } from "../../runtime/api/context.ts";
 import { runOf } from "../../runtime/api/other_releases.ts";
 import { versionOf } from "../companion/timers/versions.ts";
 import { precedesCancel } from "./cancelling.ts";
-import { expiryOf, failureOf, type JobRecord, type Retention } from "./record.ts";
-import type { Edit, Found, Records } from "./records.ts";
+import { expiryOf, type JobRecord, type Retention, toErrorFields } from "./record.ts";
+import type { Edit, Records, VersionedRecord } from "./records.ts";
 import { belongsToOtherStart } from "./starts.ts";
 
 /** A _heartbeat_ stores the state `running`. A job that finishes before the first one skips it. */
@@ -26,21 +26,21 @@ const FIRST_HEARTBEAT_MS = 200;
 const HEARTBEAT_INTERVAL_MS = 30_000;
 
 /** The fields of a record that a run sets. */
-export interface Change extends Pick<JobRecord, "state" | "result"> {
+export interface RunChange extends Pick<JobRecord, "state" | "result"> {
   /** What a failed attempt threw. It is wrapped because the thrown value can be undefined. */
   readonly failure?: { readonly error: unknown };
 }
 
 export class JobRun {
   /** The record and its version, as this run last read or wrote them. */
-  found: Found;
+  storedJob: VersionedRecord;
   /** True once a write of this run has completed, even if it had nothing to change. */
   hasWritten = false;
   hasStarted = false;
   /** True once the handler has reported new progress after its signal aborted. */
   hasLateProgress = false;
   /** Set when the handler has returned. It is `{}` if there is no result to store. */
-  returned: Pick<JobRecord, "result"> | undefined;
+  handlerOutput: Pick<JobRecord, "result"> | undefined;
   readonly #records: Records;
   readonly #ctx: MessageContext;
   readonly #retention: Retention;
@@ -52,34 +52,39 @@ export class JobRun {
   #hasStoppedPolling = false;
   #messageVersion: string | undefined;
 
-  constructor(records: Records, ctx: MessageContext, storedJob: Found, retention: Retention) {
+  constructor(
+    records: Records,
+    ctx: MessageContext,
+    storedJob: VersionedRecord,
+    retention: Retention,
+  ) {
     this.#records = records;
     this.#ctx = ctx;
     this.#retention = retention;
-    this.found = storedJob;
+    this.storedJob = storedJob;
     this.#wasFailedAtStart = storedJob.record?.state === "failed";
     this.#rememberAndAbortIfCancelled(storedJob);
   }
 
   get isCancelled(): boolean {
-    return this.found.record?.state === "cancelled";
+    return this.storedJob.record?.state === "cancelled";
   }
 
   /** True if this message was cancelled, and the id has since been restarted as a new job. */
   get isSuperseded(): boolean {
-    return !this.isCancelled && precedesCancel(this.found.record, this.#ctx.delivery.body);
+    return !this.isCancelled && precedesCancel(this.storedJob.record, this.#ctx.delivery.body);
   }
 
   /** True when the handler has returned a result, and the record is `done` without one. */
-  get lacksResult(): boolean {
-    const { record } = this.found;
+  get isResultMissing(): boolean {
+    const { record } = this.storedJob;
     return record?.state === "done" && record.result === undefined &&
-      this.returned?.result !== undefined;
+      this.handlerOutput?.result !== undefined;
   }
 
   /** The stored progress from which the handler may resume, if any. */
   get lastProgress(): unknown {
-    return this.#findResumableProgress(this.found.record);
+    return this.#findResumableProgress(this.storedJob.record);
   }
 
   get createdAtMs(): number | undefined {
@@ -127,10 +132,10 @@ export class JobRun {
    * whenever this process writes the record through the same companion. Returns a function that
    * stops both the polling and the listening.
    */
-  follow(): () => void {
+  startPolling(): () => void {
     const { messageId } = this.#ctx;
     const stopListening = this.#records.listen(messageId, () => {
-      if (this.#writeQueueTail === undefined) void this.look();
+      if (this.#writeQueueTail === undefined) void this.checkForCancel();
     });
     void this.#poll();
     return () => {
@@ -153,28 +158,30 @@ export class JobRun {
           () => heartbeatAtMs = clock.elapsed() + HEARTBEAT_INTERVAL_MS,
           () => {},
         );
-      } else if (poll % 2 === 0 && this.hasWritten && this.found.record?.state !== "done") {
+      } else if (poll % 2 === 0 && this.hasWritten && this.storedJob.record?.state !== "done") {
         // Check for a cancel on even polls only, so that the reads of all runs share a batch.
-        void this.look();
+        void this.checkForCancel();
       }
     }
   }
 
   /** Reads the record, to notice a cancel. It never rejects. */
-  async look(): Promise<void> {
-    const jobBeforeRead = this.found;
+  async checkForCancel(): Promise<void> {
+    const jobBeforeRead = this.storedJob;
     const fetchedJob = await this.#records.read(this.#ctx.messageId).catch(() => jobBeforeRead);
     // The id may be restarted as soon as this job is done. Keep the old record then, because this
     // run still needs it to expire the job's parts.
-    if (this.found.record?.state === "done" && belongsToOtherStart(fetchedJob.record, this)) return;
-    // If `this.found` changed during the read, the result may be stale. Then accept only a cancel.
-    if (this.found === jobBeforeRead || fetchedJob.record?.state === "cancelled") {
+    if (this.storedJob.record?.state === "done" && belongsToOtherStart(fetchedJob.record, this)) {
+      return;
+    }
+    // If `this.storedJob` changed during the read, the result may be stale. Then accept only a cancel.
+    if (this.storedJob === jobBeforeRead || fetchedJob.record?.state === "cancelled") {
       this.#rememberAndAbortIfCancelled(fetchedJob);
     }
   }
 
-  #rememberAndAbortIfCancelled(storedJob: Found): void {
-    this.found = storedJob;
+  #rememberAndAbortIfCancelled(storedJob: VersionedRecord): void {
+    this.storedJob = storedJob;
     if (!this.isCancelled) return;
     const message = `Cannot go on with job '${this.#ctx.messageId}': it was cancelled`;
     // The handler may ignore the abort for a long time. Store its attempt number now, so that the
@@ -185,7 +192,7 @@ export class JobRun {
     runOf(this.#ctx).cancel(new BabelQueueError("job_cancelled", message));
   }
 
-  #storeAttemptOfCancelledJob(storedJob: Found): Promise<unknown> {
+  #storeAttemptOfCancelledJob(storedJob: VersionedRecord): Promise<unknown> {
     const { messageId, attempt } = this.#ctx;
     const edit: Edit = (record) =>
       record?.state === "cancelled" && record.attempt < attempt &&
@@ -196,15 +203,17 @@ export class JobRun {
   }
 
   /** Queues a change of the record. It is skipped if `#nextRecord` finds it no longer applies. */
-  write(change: Change): Promise<void> {
+  write(change: RunChange): Promise<void> {
     const edit: Edit = (record) => {
       const next = this.#nextRecord(record, change);
       return next && { record: next };
     };
-    return this.#enqueueWrite(() => this.#records.change(this.#ctx.messageId, edit, this.found));
+    return this.#enqueueWrite(() =>
+      this.#records.change(this.#ctx.messageId, edit, this.storedJob)
+    );
   }
 
-  #enqueueWrite(write: () => Promise<Found>): Promise<void> {
+  #enqueueWrite(write: () => Promise<VersionedRecord>): Promise<void> {
     const writing = (this.#writeQueueTail ?? Promise.resolve()).then(async () => {
       const progress = this.#progress;
       const storedJob = await write();
@@ -222,24 +231,24 @@ export class JobRun {
    * Stores the last progress of an interrupted run, and sets a requeued job back to `waiting`. It
    * does not retry after a conflict, so that it never overwrites a later run.
    */
-  saveLast(isRequeued: boolean): Promise<unknown> | undefined {
+  saveInterrupted(isRequeued: boolean): Promise<unknown> | undefined {
     if (!this.hasNewProgress && !(isRequeued && this.hasWritten)) return this.#writeQueueTail;
     return this.#enqueueWrite(async () => {
-      const record = this.#nextRecord(this.found.record, {
+      const record = this.#nextRecord(this.storedJob.record, {
         state: isRequeued ? "waiting" : "running",
       });
       const id = this.#ctx.messageId;
       // The final `true` allows the write even if the store has reached its size limit.
       const storedJob = record &&
-        await this.#records.replace(id, this.found, { record }, undefined, true);
-      return storedJob ?? this.found;
+        await this.#records.replace(id, this.storedJob, { record }, undefined, true);
+      return storedJob ?? this.storedJob;
     });
   }
 
   /** Returns the record with `change` applied, or undefined if the record must stay as it is. */
   #nextRecord(
     record: JobRecord | undefined,
-    { failure, ...change }: Change,
+    { failure, ...change }: RunChange,
   ): JobRecord | undefined {
     if (belongsToOtherStart(record, this)) return undefined;
     const { attempt, queue, urn } = this.#ctx;
@@ -253,7 +262,7 @@ export class JobRun {
     }
     // A success overrides `failed`: a duplicate may have failed or been dropped during this run.
     const mayLeaveFailed = this.#isRevivingFailedJob ||
-      (change.state === "done" && this.returned !== undefined);
+      (change.state === "done" && this.handlerOutput !== undefined);
     if (state === "done" || state === "cancelled" || (state === "failed" && !mayLeaveFailed)) {
       return undefined;
     }
@@ -277,7 +286,7 @@ export class JobRun {
       urn,
       ...keptFields,
       ...change,
-      ...(failure && failureOf(failure.error, updatedAtMs, this.#records.link.host)),
+      ...(failure && toErrorFields(failure.error, updatedAtMs, this.#records.link.host)),
       attempt,
       queue,
       progress,

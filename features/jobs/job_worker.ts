@@ -3,10 +3,10 @@
  * result). A plugin or a schema can finish a message before its handler runs, so `Jobs` hooks in
  * three times:
  *
- * - `around` is a middleware outside all plugins. It drops a cancelled job, and stores how an
+ * - `runDelivery` is a middleware outside all plugins. It drops a cancelled job, and stores how an
  *   attempt ended. User middleware can still fail after the handler, so a job is `done` only when
  *   all middleware has returned.
- * - `inside` wraps the handler itself, and captures its result.
+ * - `callHandler` wraps the handler itself, and captures its result.
  * - `failed` is the `onFinalFailure` hook.
  *
  * The idempotency plugin writes a _mark_ when a message is handled, and skips marked messages. No
@@ -24,11 +24,11 @@ import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
 import { runOf, setSaveProgress } from "../../runtime/api/other_releases.ts";
 import { ClaimedError } from "../../runtime/delivery/claimed_error.ts";
-import { endsForGood } from "../../runtime/delivery/decide.ts";
-import { forWorker, PartialOutageError } from "../../runtime/delivery/outage.ts";
+import { isFinalFailure } from "../../runtime/delivery/decide.ts";
+import { PartialOutageError, toDependencyError } from "../../runtime/delivery/outage.ts";
 import { inheritedCancelTime, isNewJobAfterCancel, markDropped } from "./cancelling.ts";
 import type { Groups } from "./groups.ts";
-import { type Change, JobRun } from "./job_run.ts";
+import { JobRun, type RunChange } from "./job_run.ts";
 import {
   expiryOf,
   isFinal,
@@ -37,8 +37,8 @@ import {
   type Retention,
   toStorable,
 } from "./record.ts";
-import type { Found, Records } from "./records.ts";
-import { letPartsStart, REDRIVE_WAIT_MS } from "./redrive_wait.ts";
+import type { Records, VersionedRecord } from "./records.ts";
+import { REDRIVE_WAIT_MS, waitForRedrivenParts } from "./redrive_wait.ts";
 import { belongsToOtherStart } from "./starts.ts";
 import type { JobContext, JobHandler } from "./types.ts";
 
@@ -72,7 +72,7 @@ export class JobWorker {
    *
    * @param freeSlot Frees the worker's concurrency slot once only writes remain.
    */
-  async around(
+  async runDelivery(
     ctx: MessageContext,
     next: () => Promise<void>,
     maxAttempts: number,
@@ -81,7 +81,7 @@ export class JobWorker {
     if (!hasUsableId(ctx)) return await next();
     const run = await awaitStore(ctx, this.#beginRun(ctx));
     if (run.isSuperseded) return;
-    const { record } = run.found;
+    const { record } = run.storedJob;
     if (record?.state === "failed" || record?.group) {
       await this.#reviveOrAwaitParts(ctx, run, record);
     }
@@ -95,10 +95,10 @@ export class JobWorker {
     runOf(ctx).beforeMark = async (isMarkLastStep) => {
       if (isMarkLastStep) {
         freeSlot();
-        await this.#writeWithRetries(ctx, () => run.write({ ...run.returned, state: "done" }));
-      } else if (run.returned?.result === undefined) {
+        await this.#writeWithRetries(ctx, () => run.write({ ...run.handlerOutput, state: "done" }));
+      } else if (run.handlerOutput?.result === undefined) {
         // With no result to write, only a read can reveal a cancel. Skip it if the store is down.
-        if (!this.#records.link.calls.isDown) await ctx.untimed(run.look());
+        if (!this.#records.link.calls.isDown) await ctx.untimed(run.checkForCancel());
       } else if (!await tryStoreResult(ctx, run)) postponedMark ??= Promise.withResolvers();
       // Throwing prevents the mark, so that the id of a cancelled job can be used again.
       if (run.isCancelled) throw runOf(ctx).reason;
@@ -109,7 +109,7 @@ export class JobWorker {
       freeSlot();
       await this.#writeWithRetries(
         ctx,
-        () => this.#finishJob(ctx, run, { ...run.returned, state: "done" }),
+        () => this.#finishJob(ctx, run, { ...run.handlerOutput, state: "done" }),
       );
       postponedMark?.resolve(!run.isCancelled);
     } finally {
@@ -128,15 +128,15 @@ export class JobWorker {
       // still `failed`, so the next worker repeats both.
       await awaitStore(
         ctx,
-        this.#groups.partChanged(ctx.messageId, { ...record, state: "running" }),
+        this.#groups.recordPartChange(ctx.messageId, { ...record, state: "running" }),
       );
       // Parts that were redriven together with this parent start at about the same time.
       if (record.group?.failed) {
-        await ctx.untimed(letPartsStart(this.#records.clock, ctx.signal));
+        await ctx.untimed(waitForRedrivenParts(this.#records.clock, ctx.signal));
       }
       await awaitStore(ctx, run.write({ state: "running" }));
     }
-    const currentRecord = run.found.record!;
+    const currentRecord = run.storedJob.record!;
     if (isFinal(currentRecord.state)) return;
     if (!await awaitStore(ctx, this.#groups.awaitsParts(currentRecord, ctx.delivery.body))) return;
     if (currentRecord.state === "running") await awaitStore(ctx, run.write({ state: "waiting" }));
@@ -174,7 +174,7 @@ export class JobWorker {
   }
 
   /** Replaces a cancelled record with a `waiting` one if this message is a new job with that id. */
-  #restartIfNewMessage(ctx: MessageContext, job: Found): Promise<Found> {
+  #restartIfNewMessage(ctx: MessageContext, job: VersionedRecord): Promise<VersionedRecord> {
     const { messageId, queue, urn, delivery: { body } } = ctx;
     return this.#records.change(messageId, (record) => {
       if (!isNewJobAfterCancel(record, body)) return undefined;
@@ -197,12 +197,12 @@ export class JobWorker {
     next: () => Promise<void>,
     maxAttempts: number,
   ): Promise<void> {
-    const stopPolling = run.follow();
+    const stopPolling = run.startPolling();
     const stopTracking = (): void => {
       stopPolling();
       setSaveProgress(runOf(ctx), undefined);
     };
-    setSaveProgress(runOf(ctx), (isRequeued) => run.saveLast(isRequeued));
+    setSaveProgress(runOf(ctx), (isRequeued) => run.saveInterrupted(isRequeued));
     const handling = next();
     try {
       // Do not wait past an abort, because a handler that has timed out may never return.
@@ -216,19 +216,23 @@ export class JobWorker {
       await handling.catch(() => {});
       // The abort may have rolled back a transaction in user middleware, so discard the result,
       // unless the handler has already committed its work together with the mark.
-      if (ctx.hasUserMiddleware && !runOf(ctx).hasMark) run.returned = undefined;
+      if (ctx.hasUserMiddleware && !runOf(ctx).hasMark) run.handlerOutput = undefined;
     } finally {
       stopTracking();
     }
   }
 
   /** Calls the user's handler with a `JobContext`, and keeps its result in the run. */
-  async inside(handler: JobHandler<unknown>, data: unknown, ctx: MessageContext): Promise<void> {
+  async callHandler(
+    handler: JobHandler<unknown>,
+    data: unknown,
+    ctx: MessageContext,
+  ): Promise<void> {
     const run = this.#jobRuns.get(runOf(ctx));
     if (run) run.hasStarted = true;
     const result = this.#toStorableResult(await handler(data, this.#toJobContext(ctx, run)), ctx);
     // A handler that was skipped because of its mark returns nothing. Keep the stored result then.
-    if (run) run.returned = result === undefined ? {} : { result };
+    if (run) run.handlerOutput = result === undefined ? {} : { result };
     if (run?.hasLateProgress && !run.isCancelled) warnOfLateProgress(ctx);
     if (runOf(ctx).reason) throw runOf(ctx).reason;
     // If `withTransaction` has committed the mark, store the result now: middleware may still fail.
@@ -262,18 +266,18 @@ export class JobWorker {
   }
 
   /** Stores the final state, unless the job is done or cancelled, and updates its parent. */
-  async #finishJob(ctx: MessageContext, run: JobRun, change: Change): Promise<void> {
+  async #finishJob(ctx: MessageContext, run: JobRun, change: RunChange): Promise<void> {
     const id = ctx.messageId;
-    const mayChangeState = !isFinal(run.found.record?.state) ||
-      run.found.record!.state === "failed";
-    if (mayChangeState || run.lacksResult) await run.write(change);
-    const record = run.found.record!;
+    const mayChangeState = !isFinal(run.storedJob.record?.state) ||
+      run.storedJob.record!.state === "failed";
+    if (mayChangeState || run.isResultMissing) await run.write(change);
+    const record = run.storedJob.record!;
     if (belongsToOtherStart(record, run)) return;
-    if (record.parentId !== undefined) await this.#groups.partChanged(id, record);
+    if (record.parentId !== undefined) await this.#groups.recordPartChange(id, record);
     if (run.isCancelled) {
       // The cancel may have come too late, so record how far the job got.
-      const outcome = run.hasStarted ? { attempt: ctx.attempt, ...run.returned } : undefined;
-      await markDropped(this.#records, id, run.found, {
+      const outcome = run.hasStarted ? { attempt: ctx.attempt, ...run.handlerOutput } : undefined;
+      await markDropped(this.#records, id, run.storedJob, {
         createdAtMs: run.createdAtMs,
         run: outcome,
       });
@@ -305,8 +309,10 @@ export class JobWorker {
           Promise.resolve();
       },
       parts: async (): Promise<never[]> => {
-        const record = run?.found.record;
-        return record ? await this.#groups.partsOf(record).catch(throwStoreOutage) as never[] : [];
+        const record = run?.storedJob.record;
+        return record
+          ? await this.#groups.readPartStatuses(record).catch(throwStoreOutage) as never[]
+          : [];
       },
     });
   }
@@ -318,8 +324,8 @@ export class JobWorker {
  * the write fails.
  */
 async function tryStoreResult(ctx: MessageContext, run: JobRun): Promise<boolean> {
-  if (run.returned?.result === undefined) return true;
-  const writing = ctx.untimed(run.write({ ...run.returned, state: "running" }));
+  if (run.handlerOutput?.result === undefined) return true;
+  const writing = ctx.untimed(run.write({ ...run.handlerOutput, state: "running" }));
   return await writing.then(() => true, () => false);
 }
 
@@ -342,16 +348,16 @@ function changeAfterError(
   ctx: MessageContext,
   run: JobRun,
   maxAttempts: number,
-): Change | undefined {
+): RunChange | undefined {
   const { reason } = runOf(ctx);
   // After a lost lease or a shutdown, the job belongs to the next worker.
   if (reason !== undefined && codeOf(reason) !== "handler_timeout") return undefined;
-  const code = codeOf(forWorker(error));
+  const code = codeOf(toDependencyError(error));
   // A deferral or an outage uses no attempt, so the job goes back to `waiting`.
   if (code === "deferred" || code === "dependency") {
     return run.hasWritten || run.hasNewProgress ? { state: "waiting" } : undefined;
   }
-  if (endsForGood(error, ctx.attempt, maxAttempts)) {
+  if (isFinalFailure(error, ctx.attempt, maxAttempts)) {
     // `JobWorker.failed` stores the final failure in a new run, so save this run's progress now.
     return run.hasNewProgress ? { state: "running" } : undefined;
   }

@@ -25,12 +25,12 @@ import { markCurrentJobs } from "../../runtime/api/other_releases.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import type { Link } from "../companion/link.ts";
 import { cancelJob } from "./cancelling.ts";
-import { endJobOf } from "./ending.ts";
+import { failJobOfMessage } from "./ending.ts";
 import { eraseJob } from "./erasing.ts";
 import { Groups } from "./groups.ts";
 import { JobWorker } from "./job_worker.ts";
 import { MessageEnds } from "./message_ends.ts";
-import { checkedOptions, JobPublisher } from "./publishing.ts";
+import { checkJobOptions, JobPublisher } from "./publishing.ts";
 import { MAX_ID_LENGTH, type Retention, statusOf } from "./record.ts";
 import { Records } from "./records.ts";
 import { snapshotOf, withSnapshots } from "./snapshot.ts";
@@ -52,7 +52,7 @@ import type {
   JobStatus,
   JobWatchOptions,
 } from "./types.ts";
-import { changesOf, unknownJob } from "./watching.ts";
+import { unknownJobError, watchJob } from "./watching.ts";
 
 type Message = string | MessageDefinition<unknown, unknown>;
 
@@ -61,7 +61,7 @@ interface Services {
   readonly records: Records;
   readonly groups: Groups;
   readonly publisher: JobPublisher;
-  readonly ends: MessageEnds;
+  readonly messageEnds: MessageEnds;
   worker?: JobWorker;
 }
 
@@ -123,8 +123,8 @@ export class Jobs {
     // Fail a job whose message is dead-lettered or dropped without an `onFinalFailure` call.
     this.#client.beforeEnd?.((...args) =>
       this.#services
-        ? this.#services.ends.note(...args)
-        : this.#loadServices().then(({ ends }) => ends.note(...args), () => {})
+        ? this.#services.messageEnds.recordEnd(...args)
+        : this.#loadServices().then(({ messageEnds: ends }) => ends.recordEnd(...args), () => {})
     );
   }
 
@@ -183,7 +183,7 @@ export class Jobs {
     const asMessageContext = (ctx: HandlerContext): MessageContext => ctx as MessageContext;
     const jobMiddleware: Middleware = async (ctx, next) =>
       await (this.#services?.worker ?? await this.#loadWorker())
-        .around(
+        .runDelivery(
           asMessageContext(ctx),
           next,
           maxAttempts,
@@ -195,7 +195,11 @@ export class Jobs {
       markCurrentJobs(jobMiddleware),
       message as Message,
       (data, ctx) =>
-        this.#services!.worker!.inside(handler as JobHandler<unknown>, data, asMessageContext(ctx)),
+        this.#services!.worker!.callHandler(
+          handler as JobHandler<unknown>,
+          data,
+          asMessageContext(ctx),
+        ),
       {
         ...options,
         onFinalFailure: async (error, ctx) => {
@@ -260,7 +264,7 @@ export class Jobs {
     data: NoInfer<Input>,
     options: JobPublishOptions = {},
   ): Promise<string> {
-    let settings = checkedOptions(options);
+    let settings = checkJobOptions(options);
     if (this.#services === undefined) {
       // The caller may modify these objects while the companion loads.
       data = snapshotOf(data);
@@ -333,8 +337,8 @@ export class Jobs {
   async parts<Result = unknown>(id: string): Promise<JobStatus<Result>[]> {
     const { records, groups } = await this.#loadServices();
     const { record } = await records.read(validateId(id));
-    if (record === undefined) throw unknownJob(id);
-    return await groups.partsOf(record) as JobStatus<Result>[];
+    if (record === undefined) throw unknownJobError(id);
+    return await groups.readPartStatuses(record) as JobStatus<Result>[];
   }
 
   /** Yields the status of a job, and then each change, until the job has ended. */
@@ -382,7 +386,7 @@ export class Jobs {
       ifUnknown: oneOf("throw", "wait"),
     });
     const { records } = await this.#loadServices();
-    yield* changesOf(records, validateId(id), settings) as AsyncGenerator<JobStatus<Result>, void>;
+    yield* watchJob(records, validateId(id), settings) as AsyncGenerator<JobStatus<Result>, void>;
   }
 
   /**
@@ -514,11 +518,11 @@ export class Jobs {
     const groups = new Groups(records);
     const ends = new MessageEnds(
       records.link,
-      (message) => endJobOf(records, groups, message, this.#retention),
+      (message) => failJobOfMessage(records, groups, message, this.#retention),
     );
     // A timer that cannot be published is parked (set aside), which fails its job too.
-    records.link.releaser.beforePark = (...args) => ends.note(...args);
-    return this.#services = { records, groups, publisher, ends };
+    records.link.releaser.beforePark = (...args) => ends.recordEnd(...args);
+    return this.#services = { records, groups, publisher, messageEnds: ends };
   }
 }
 

@@ -12,7 +12,7 @@
 import { frameOfBytes } from "../../core/routing_fields.ts";
 import { sleep } from "../../internal/util/time_outs.ts";
 import { isWorkerd } from "../../internal/util/workerd.ts";
-import type { EndListener } from "../../runtime/api/internals.ts";
+import type { FinalFailureListener } from "../../runtime/api/internals.ts";
 import type { Link } from "../companion/link.ts";
 import { CALL_TIMEOUT_MS } from "../companion/store/store_calls.ts";
 import { versionOf } from "../companion/timers/versions.ts";
@@ -43,9 +43,9 @@ export class MessageEnds {
   }
 
   /** The `ClientInternals.beforeEnd` listener. The worker awaits it, then settles the message. */
-  note(
-    ...[{ queue, id, body }, urn, error, isDeleted]: Parameters<EndListener>
-  ): ReturnType<EndListener> {
+  recordEnd(
+    ...[{ queue, id, body }, urn, error, isDeleted]: Parameters<FinalFailureListener>
+  ): ReturnType<FinalFailureListener> {
     // `isDeleted` means that the message is dropped for its unknown URN. Where several consumer
     // groups can read one topic (Kafka and Pulsar, which have `copyFor`), the job may belong to
     // another group that still runs it.

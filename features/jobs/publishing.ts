@@ -35,20 +35,20 @@ import {
 import type { ClientInternals, EncodedMessage } from "../../runtime/api/internals.ts";
 import { type MessageDefinition, queueOf } from "../../runtime/api/message.ts";
 import {
-  anything,
+  acceptAnyValue,
   PUBLISH_CHECKS,
   type PublishOptions,
 } from "../../runtime/api/publish_options.ts";
-import { namingItem, reportThrown } from "../../runtime/publish/publish_errors.ts";
+import { reportThrown, rethrowWithIndex } from "../../runtime/publish/publish_errors.ts";
 import type { StoredTimer, TimerVersion } from "../companion/store/store.ts";
 import { isUncertain } from "../companion/store/store_calls.ts";
 import { inheritedCancelTime } from "./cancelling.ts";
 import { DirectSends } from "./direct_sends.ts";
 import { DEFAULT_DEADLINE_MS, isMissingParts, newGroup, partIdsOf } from "./groups.ts";
-import { isFinal, type JobRecord, statusOf, UNFINISHED_MS } from "./record.ts";
-import type { Found, Records } from "./records.ts";
+import { isFinal, type JobRecord, statusOf, UNFINISHED_RETENTION_MS } from "./record.ts";
+import type { Records, VersionedRecord } from "./records.ts";
 import { withSnapshots } from "./snapshot.ts";
-import { newStart } from "./starts.ts";
+import { addMessageVersion } from "./starts.ts";
 import type { JobPart, JobPublishOptions } from "./types.ts";
 
 const MAX_PARTS = 20_000;
@@ -81,22 +81,22 @@ function checkRestart(name: string, value: unknown): void {
  *
  * @throws {BabelQueueError} `invalid_option`.
  */
-export function checkedOptions(rawOptions: JobPublishOptions): JobPublishOptions {
+export function checkJobOptions(rawOptions: JobPublishOptions): JobPublishOptions {
   const refuseCancelable = forbiddenOption("left out, because jobs.cancel() cancels any job");
   const { timeoutMs: _timeoutMs, signal: _signal, ...messageChecks } = PUBLISH_CHECKS;
   const partChecks = {
     ...messageChecks,
     cancelable: refuseCancelable,
     messageId: forbiddenOption("left out, because the id of a part is derived from its job"),
-    message: anything,
-    data: anything,
+    message: acceptAnyValue,
+    data: acceptAnyValue,
   };
   const checks = {
     ...PUBLISH_CHECKS,
     cancelable: refuseCancelable,
     restart: checkRestart,
     deadlineMs: duration(1),
-    after: anything,
+    after: acceptAnyValue,
   };
   const { after, ...options } = checkOptions(rawOptions, checks);
   if (options.restart !== undefined && options.messageId === undefined) {
@@ -152,7 +152,7 @@ export class JobPublisher {
       const dueAtMs = this.#computeDueTime(prepared);
       const hasGivenId = messageId !== undefined;
       // The first try assumes an unused id, which saves a read. A conflict reads and tries again.
-      for (let existingJob: Found = {};; existingJob = await records.read(id)) {
+      for (let existingJob: VersionedRecord = {};; existingJob = await records.read(id)) {
         if (!shouldStart(prepared, existingJob.record, restart)) return "unsent";
         const route = hasGivenId ? this.#routeForGivenId(prepared, existingJob, restart) : "plain";
         const timerDueAtMs = route === "timer" ? dueAtMs : dueAtMs + timeoutMs + FALLBACK_MARGIN_MS;
@@ -207,7 +207,7 @@ export class JobPublisher {
 
   #routeForGivenId(
     { delayMs, key }: PreparedMessage,
-    existingJob: Found,
+    existingJob: VersionedRecord,
     restart: Restart,
   ): Route {
     const isIdUsed = existingJob.version !== undefined;
@@ -311,7 +311,7 @@ export class JobPublisher {
     prepared: PreparedMessage,
     partCount: number,
     deadlineMs: number,
-    existingJob: Found,
+    existingJob: VersionedRecord,
   ): { record: JobRecord; timers: StoredTimer[] } {
     const notBeforeMs = this.#computeDueTime(prepared);
     const dueAtMs = Math.max(notBeforeMs, partCount > 0 ? this.#records.now() + deadlineMs : 0);
@@ -359,7 +359,9 @@ export class JobPublisher {
     const results = await Promise.allSettled(
       parts.map(({ message, data, ...partOptions }, index) => {
         const options = { ...inherited, ...partOptions, messageId: ids[index] } as PublishOptions;
-        return this.#prepare(message as Message, data, options).catch(namingItem(index, "after"));
+        return this.#prepare(message as Message, data, options).catch(
+          rethrowWithIndex(index, "after"),
+        );
       }),
     );
     return results.map((result) => {
@@ -388,7 +390,7 @@ export class JobPublisher {
    */
   #withMessageVersion(prepared: PreparedMessage, restart: Restart): PreparedMessage {
     if (restart !== "finished") return prepared;
-    return { ...prepared, ...newStart(prepared.body, this.#records.link) };
+    return { ...prepared, ...addMessageVersion(prepared.body, this.#records.link) };
   }
 
   #computeDueTime({ dueAtMs, delayMs = 0 }: PreparedMessage): number {
@@ -399,7 +401,7 @@ export class JobPublisher {
   #buildTimer(
     { queue, body, headers, key }: PreparedMessage,
     dueAtMs: number,
-    existingJob?: Found,
+    existingJob?: VersionedRecord,
   ): StoredTimer {
     const { writer } = this.#records.link;
     const message = {
@@ -419,7 +421,7 @@ export class JobPublisher {
     extraFields: Partial<JobRecord>,
   ): JobRecord {
     const updatedAtMs = this.#records.now();
-    const expiresAtMs = dueAtMs + UNFINISHED_MS;
+    const expiresAtMs = dueAtMs + UNFINISHED_RETENTION_MS;
     return {
       state: "waiting",
       attempt: 0,

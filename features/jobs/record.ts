@@ -9,14 +9,14 @@
  */
 
 import { NonRetriableError } from "../../core/errors.ts";
-import { shortened } from "../../core/shorten.ts";
+import { truncateText } from "../../core/shorten.ts";
 import { messageOf, orUndefined, typeNameOf } from "../../core/thrown.ts";
 import type { CompanionHost } from "../../runtime/delivery/companion_link.ts";
 import { causeText } from "../companion/workers/error_text.ts";
 import type { JobsOptions, JobState, JobStatus } from "./types.ts";
 
 /** Unfinished and cancelled records are kept this long past the due time, to outlast a backlog. */
-export const UNFINISHED_MS: number = 7 * 86_400_000;
+export const UNFINISHED_RETENTION_MS: number = 7 * 86_400_000;
 
 /** The default of the option `keepMs`: how long a finished job's record is kept. */
 export const DEFAULT_KEEP_MS = 3_600_000;
@@ -110,7 +110,7 @@ export function expiryOf(
     (state === "done" || (state === "failed" && group === undefined));
   return usesKeepOptions
     ? updatedAtMs + Math.ceil(state === "failed" ? keepFailedMs : keepMs)
-    : Math.max(expiresAtMs, updatedAtMs + UNFINISHED_MS);
+    : Math.max(expiresAtMs, updatedAtMs + UNFINISHED_RETENTION_MS);
 }
 
 export function encodeRecord(record: JobRecord): Uint8Array {
@@ -144,12 +144,12 @@ function toPartCounts({ total, ended, failed }: Group): NonNullable<JobStatus["p
 }
 
 /** Builds a record's error fields. Plugins have already removed personal data from `thrown`. */
-export function failureOf(
+export function toErrorFields(
   thrown: unknown,
   updatedAtMs: number,
   { storesCauses }: Pick<CompanionHost, "storesCauses">,
 ): Pick<JobRecord, "error" | "cause"> {
-  const message = shortened(messageOf(thrown), MAX_ERROR_MESSAGE_LENGTH).toWellFormed();
+  const message = truncateText(messageOf(thrown), MAX_ERROR_MESSAGE_LENGTH).toWellFormed();
   const causes = storesCauses && causeText(thrown);
   return {
     error: { name: typeNameOf(thrown), message },

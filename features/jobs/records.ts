@@ -19,9 +19,9 @@
 import type { Clock } from "../../core/clock.ts";
 import { BabelQueueError } from "../../core/errors.ts";
 import { sleep } from "../../internal/util/time_outs.ts";
-import { ROOT, within } from "../../internal/util/trace_context.ts";
+import { ROOT_CONTEXT, within } from "../../internal/util/trace_context.ts";
 import { isWorkerd } from "../../internal/util/workerd.ts";
-import { CallLine } from "../companion/store/call_line.ts";
+import { CallBatcher } from "../companion/store/call_line.ts";
 import type { Link } from "../companion/link.ts";
 import type { CompanionStore, StoredTimer, TimerSwap } from "../companion/store/store.ts";
 import { decodeRecord, encodeRecord, type JobRecord, recordIdOf } from "./record.ts";
@@ -39,7 +39,7 @@ const MAX_SWEEP_BYTES = 4_194_304;
  * A record and its version, as last read or written. Both are absent if nothing is stored. An
  * expired or unreadable record has only a version, which is needed to overwrite it.
  */
-export interface Found {
+export interface VersionedRecord {
   readonly record?: JobRecord | undefined;
   readonly version?: string | undefined;
 }
@@ -63,8 +63,8 @@ export class Records {
   /** Set by `JobWorker` once this client has a job handler. */
   runsJobs = false;
   readonly #recordQueue: string;
-  readonly #readBatcher: CallLine<string, Omit<StoredTimer, "dueAtMs"> | undefined>;
-  readonly #swapBatcher: CallLine<TimerSwap, boolean>;
+  readonly #readBatcher: CallBatcher<string, Omit<StoredTimer, "dueAtMs"> | undefined>;
+  readonly #swapBatcher: CallBatcher<TimerSwap, boolean>;
   #pollSleep: Promise<number> | undefined;
   #pollCount = 0;
   readonly #alignedSleepsByInterval: Map<number, Promise<unknown>> = new Map();
@@ -82,10 +82,10 @@ export class Records {
     }
     this.clock = clock;
     this.#recordQueue = names.jobs;
-    this.#readBatcher = new CallLine(calls, clock, {
+    this.#readBatcher = new CallBatcher(calls, clock, {
       call: (ids) => this.call("read jobs", (store, signal) => store.find!(ids, signal)),
     });
-    this.#swapBatcher = new CallLine(calls, clock, {
+    this.#swapBatcher = new CallBatcher(calls, clock, {
       call: (swaps, evenIfFull) =>
         this.call("store jobs", (store, signal) => store.swap!(swaps, signal, evenIfFull)),
       // Two swaps of the same record go into separate calls.
@@ -107,11 +107,11 @@ export class Records {
     action: string,
     work: (store: CompanionStore, signal: AbortSignal) => Promise<T>,
   ): Promise<T> {
-    return within(ROOT, () => this.link.calls.call(action, work));
+    return within(ROOT_CONTEXT, () => this.link.calls.call(action, work));
   }
 
   /** Reads a job's record. An expired record counts as absent, even before it is swept. */
-  async read(id: string, batchKey?: object): Promise<Found> {
+  async read(id: string, batchKey?: object): Promise<VersionedRecord> {
     const entry = await this.readTimer(this.#toTimerId(id), batchKey);
     const record = entry && decodeRecord(entry.data);
     const isLive = record !== undefined && record.expiresAtMs > this.now();
@@ -120,7 +120,7 @@ export class Records {
 
   /** Reads any entry of the store, whether it holds a record or a message. */
   readTimer(timerId: string, batchKey?: object): Promise<Omit<StoredTimer, "dueAtMs"> | undefined> {
-    return this.#readBatcher.ask(timerId, { id: timerId, caller: batchKey });
+    return this.#readBatcher.submit(timerId, { id: timerId, caller: batchKey });
   }
 
   /**
@@ -131,7 +131,12 @@ export class Records {
    *   record exists.
    * @returns The written record, or the current record if `edit` left it unchanged.
    */
-  async change(id: string, edit: Edit, cached?: Found, batchKey?: object): Promise<Found> {
+  async change(
+    id: string,
+    edit: Edit,
+    cached?: VersionedRecord,
+    batchKey?: object,
+  ): Promise<VersionedRecord> {
     for (let current = cached;; current = undefined) {
       current ??= await this.read(id, batchKey);
       const write = await edit(current.record);
@@ -149,11 +154,11 @@ export class Records {
    */
   async replace(
     id: string,
-    { version }: Found,
+    { version }: VersionedRecord,
     { record, timers = [] }: Write,
     batchKey?: object,
     evenIfFull?: boolean,
-  ): Promise<Found | undefined> {
+  ): Promise<VersionedRecord | undefined> {
     const { writer, releaser, jobListeners } = this.link;
     const entry: StoredTimer = {
       id: this.#toTimerId(id),
@@ -166,7 +171,7 @@ export class Records {
     const bytes = timers.reduce((sum, { data }) => sum + data.length, entry.data.length);
     const swap = { expected, timers: [entry, ...timers] };
     const batchingOptions = { id: entry.id, bytes, caller: batchKey, evenIfFull };
-    const isSwapped = await this.#swapBatcher.ask(swap, batchingOptions);
+    const isSwapped = await this.#swapBatcher.submit(swap, batchingOptions);
     if (!isSwapped) return undefined;
     // The releaser is the loop that sends due timers to the broker. It may have to wake early.
     for (const timer of timers) releaser.stored(timer);

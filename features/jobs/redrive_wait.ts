@@ -5,7 +5,7 @@
  * @module
  */
 
-import { type Clock, systemClock, timersAreFake, timersRun } from "../../core/clock.ts";
+import { type Clock, systemClock, timersAreFake, timersFireOnTheirOwn } from "../../core/clock.ts";
 import { sleep, withTimeout } from "../../internal/util/time_outs.ts";
 
 /** How long a parent waits before it checks for redriven parts, and between later checks. */
@@ -16,8 +16,8 @@ export const REDRIVE_WAIT_MS = 1_000;
  * because a test that awaits `drain` or `consume` cannot advance its fake clock. Under a test
  * runner's fake timers there is no real time either, so the parts get one event-loop turn.
  */
-export async function letPartsStart(clock: Clock, signal: AbortSignal): Promise<void> {
-  if (timersAreFake() && !await timersRun()) return await systemClock.sleep(0);
+export async function waitForRedrivenParts(clock: Clock, signal: AbortSignal): Promise<void> {
+  if (timersAreFake() && !await timersFireOnTheirOwn()) return await systemClock.sleep(0);
   const sleepOnClientClock = (timeoutSignal: AbortSignal): Promise<void> =>
     sleep(clock, REDRIVE_WAIT_MS, timeoutSignal);
   await withTimeout(REDRIVE_WAIT_MS, systemClock, signal, sleepOnClientClock);

@@ -15,11 +15,11 @@
  * @module
  */
 
-import { decodeWindow } from "../../core/text.ts";
+import { decodeUtf8Lossy } from "../../core/text.ts";
 import type { StoredTimer } from "../companion/store/store.ts";
 import { MAX_POSTPONED_MS, type Timer } from "../companion/timers/timer.ts";
 import { DEFAULT_DEADLINE_MS, type Groups, isPartOf } from "./groups.ts";
-import { isFinal, type JobRecord, UNFINISHED_MS } from "./record.ts";
+import { isFinal, type JobRecord, UNFINISHED_RETENTION_MS } from "./record.ts";
 import type { Records, Write } from "./records.ts";
 
 /**
@@ -32,7 +32,7 @@ export const SEND_WITHIN_MS = 20_000;
 export interface JobRetry extends Required<Pick<JobRecord, "queue" | "urn" | "retried">> {
   readonly id: string;
   /** The failed record as the operator saw it; undefined for an id without a record. */
-  readonly seen: JobRecord | undefined;
+  readonly seenFailure: JobRecord | undefined;
   readonly message: Timer["message"];
 }
 
@@ -59,7 +59,7 @@ export async function retryJob(
   retry: JobRetry,
   batchKey: object,
 ): Promise<StoredTimer | "awaitsParts" | "changed"> {
-  const { id, seen } = retry;
+  const { id, seenFailure: seen } = retry;
   // An interrupted retry may have left a failed part marked as unfinished. Correct that, or this
   // parent would wait for it until the deadline.
   if (seen?.group) await groups.recount(id);
@@ -70,7 +70,7 @@ export async function retryJob(
     if (!isSameFailure(record, seen)) {
       // Another operator has retried this part first. If that run ended before this loop marked the
       // part as unfinished, the mark is wrong, so report the end to the parent again.
-      if (isMarkedUnfinished && isFinal(record?.state)) await groups.partChanged(id, record!);
+      if (isMarkedUnfinished && isFinal(record?.state)) await groups.recordPartChange(id, record!);
       return "changed";
     }
     if (record?.parentId !== undefined) {
@@ -78,7 +78,7 @@ export async function retryJob(
       if (!isPartOf(id, parent.record)) return "changed";
       // Update the parent first. If the process dies between the two writes, the part is still
       // `failed`, and the operator can retry it again.
-      await groups.partChanged(id, { ...record, state: "waiting" });
+      await groups.recordPartChange(id, { ...record, state: "waiting" });
       isMarkedUnfinished = true;
     }
     const write = buildRetryWrite(records, record, retry);
@@ -105,7 +105,7 @@ function buildRetryWrite(
   const sendsNow = !hasUnfinishedParts || !canAppendToMeta(message.body);
   const timer = records.link.writer.timerOf(queue, message, sendsNow ? nowMs : deadlineAtMs, {});
   // A part's expiry must not shrink, because its parent will read the record. Any other record must
-  // expire exactly `UNFINISHED_MS` after it is due, since listings derive the due time from that.
+  // expire exactly `UNFINISHED_RETENTION_MS` after it is due, since listings derive the due time from that.
   const minExpiresAtMs = keptFields.parentId === undefined ? 0 : keptFields.expiresAtMs!;
   const record: JobRecord = {
     ...keptFields,
@@ -125,7 +125,7 @@ function buildRetryWrite(
         deadlineAtMs: sendsNow && hasUnfinishedParts ? deadlineAtMs : undefined,
       },
     updatedAtMs: nowMs,
-    expiresAtMs: Math.max(minExpiresAtMs, Math.ceil(deadlineAtMs) + UNFINISHED_MS),
+    expiresAtMs: Math.max(minExpiresAtMs, Math.ceil(deadlineAtMs) + UNFINISHED_RETENTION_MS),
   };
   // If the tool sends the message, postpone the timer so that no worker sends it meanwhile.
   return {
@@ -140,6 +140,6 @@ function buildRetryWrite(
  * it. Fields are spliced into `meta` as text, and an SDK in another language may use another order.
  */
 function canAppendToMeta(body: Uint8Array): boolean {
-  const text = decodeWindow(body);
+  const text = decodeUtf8Lossy(body);
   return text.endsWith('},"attempts":0}') && Object.keys(JSON.parse(text)).at(-2) === "meta";
 }

@@ -15,7 +15,7 @@ import { withMeta } from "../companion/timers/versions.ts";
 import type { JobRecord } from "./record.ts";
 
 /** Adds a new version to an encoded message. It runs after plugins, which may replace `meta`. */
-export function newStart(
+export function addMessageVersion(
   body: Uint8Array,
   { writer }: Link,
 ): { body: Uint8Array; messageVersion: string } {

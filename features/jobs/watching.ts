@@ -24,7 +24,7 @@ const MIN_EARLY_INTERVAL_MS = 4;
 const MAX_EARLY_INTERVAL_MS = 128;
 
 /** Yields each change of a job. It keeps polling during a store outage, and returns on an abort. */
-export async function* changesOf(
+export async function* watchJob(
   records: Records,
   id: string,
   { signal, ifUnknown }: JobWatchOptions,
@@ -46,7 +46,7 @@ export async function* changesOf(
       const record = readResult?.record;
       // `ifUnknown: "wait"` waits for a record to appear, but not for one that has disappeared.
       if (readResult && !record && (ifUnknown !== "wait" || lastStatusJson !== undefined)) {
-        throw unknownJob(id);
+        throw unknownJobError(id);
       }
       if (record !== undefined) {
         // A job can finish and be restarted between two reads. Report how the watched job ended.
@@ -93,7 +93,7 @@ function chooseEarlyInterval(
   return intervalMs <= MAX_EARLY_INTERVAL_MS ? intervalMs : undefined;
 }
 
-export function unknownJob(id: string): BabelQueueError {
+export function unknownJobError(id: string): BabelQueueError {
   return new BabelQueueError(
     "unknown_job",
     `Cannot follow job '${id}': it has no record; that has expired, or the message was not published as a job and has not run yet; ifUnknown: "wait" waits for it`,

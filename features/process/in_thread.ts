@@ -42,7 +42,7 @@ const FREQUENT_EVENTS: readonly string[] = [
 const MAX_BUFFERED_EVENTS = 500;
 
 /** A worker thread's connection to its parent. */
-export class Parent {
+export class ParentConnection {
   readonly #port: Port<ToThread, FromThread>;
   readonly #clients: Set<BabelQueue> = new Set();
   /** `#events` and `#firstStarts` (first attempts of messages) are buffered for the next report. */
@@ -149,7 +149,9 @@ export class Parent {
 }
 
 /** Returns the connection to the parent, or `undefined` outside a thread of `runThreads`. */
-export function parentOfThread(): Parent | undefined {
+export function connectToParent(): ParentConnection | undefined {
   const { workerData, parentPort } = workerThreads() ?? {};
-  return parentPort && MODULE_KEY in Object(workerData) ? new Parent(parentPort) : undefined;
+  return parentPort && MODULE_KEY in Object(workerData)
+    ? new ParentConnection(parentPort)
+    : undefined;
 }

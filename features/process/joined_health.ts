@@ -19,7 +19,7 @@ const STATE_PRECEDENCE: readonly ReportedQueueHealth["state"][] = [
 const SUMMED_FIELDS = ["window", "inFlight", "delayedLocally", "settling", "lateResults"] as const;
 
 /** Combines the threads' latest reports. A thread without a report makes the result unhealthy. */
-export function joinedHealth(
+export function combineHealth(
   threads: readonly Pick<Thread, "report" | "error" | "hasEnded">[],
   isStopping: boolean,
 ): ReportedHealth {

@@ -7,7 +7,7 @@
 import { systemClock } from "../../core/clock.ts";
 import { ON_RUN } from "../../runtime/api/stop_signal.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
-import { parentOfThread } from "./in_thread.ts";
+import { connectToParent } from "./in_thread.ts";
 import { globalProcess, processSignals, setUnrefTimeout } from "./platform.ts";
 
 /** Two signals for `run`: one for a graceful stop, and one for a forced stop. */
@@ -54,7 +54,7 @@ const DUPLICATE_SIGNAL_MS = 500;
  */
 export function shutdownSignal(): ShutdownSignals {
   const [stop, force] = [new AbortController(), new AbortController()];
-  const parent = parentOfThread();
+  const parent = connectToParent();
   if (parent !== undefined) {
     // `run` passes its client to the signal's `ON_RUN` hook, so the thread can report on it.
     const stopSignal = Object.assign(stop.signal, {

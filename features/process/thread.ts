@@ -20,7 +20,7 @@ import {
   type FromThread,
   MODULE_KEY,
   type Report,
-  type SentError,
+  type SerializedError,
   serializeError,
   type ToThread,
 } from "./thread_messages.ts";
@@ -61,11 +61,11 @@ export interface ThreadSetup {
   readonly force: AbortSignal;
   /** How long after `stop` the thread is terminated if it is still running. */
   readonly stopTimeoutMs: number;
-  reported(report: Report): void;
+  onReport(report: Report): void;
   /** Called when the thread has crashed and will be restarted after `backOffMs`. */
-  died(error: Error, backOffMs: number): void;
+  onCrash(error: Error, backOffMs: number): void;
   /** Called when the thread is about to be terminated because it did not stop in time. */
-  timedOut(): void;
+  onStopTimeout(): void;
 }
 
 /**
@@ -112,7 +112,7 @@ export class Thread {
         }
         if (systemClock.elapsed() - startedAtMs >= BACKOFF_RESET_MS) crashCount = 1;
         const waitMs = Math.ceil(backOffMs(crashCount, systemRandom()));
-        this.#setup.died(error, waitMs);
+        this.#setup.onCrash(error, waitMs);
         await sleep(systemClock, waitMs, stop);
       }
     } finally {
@@ -133,7 +133,7 @@ export class Thread {
   }
 
   /** Runs one native thread. Resolves with its error, or `undefined` if it did not crash. */
-  async #runOnce(): Promise<SentError | undefined> {
+  async #runOnce(): Promise<SerializedError | undefined> {
     const { platform, module, stop, force, stopTimeoutMs } = this.#setup;
     const options = {
       eval: true,
@@ -144,12 +144,12 @@ export class Thread {
       FromThread,
       ToThread
     >;
-    const { promise: outcome, resolve: end } = Promise.withResolvers<SentError | undefined>();
+    const { promise: outcome, resolve: end } = Promise.withResolvers<SerializedError | undefined>();
     const timerCancellers: (() => void)[] = [];
     // Resolving `outcome` makes the code at the end of this method terminate the native thread.
     const terminateAfter = (delayMs: number, isTimeout: boolean): void =>
       void timerCancellers.push(setUnrefTimeout(delayMs, () => {
-        if (isTimeout) this.#setup.timedOut();
+        if (isTimeout) this.#setup.onStopTimeout();
         end(undefined);
       }));
     let [isListening, hasTopLevelFinished, isExitGraceRunning] = [false, false, false];
@@ -207,7 +207,7 @@ export class Thread {
     if (message.is === "report") {
       this.#hasEverReported = true;
       this.error = undefined;
-      this.#setup.reported(this.report = convertErrors(message, deserializeError));
+      this.#setup.onReport(this.report = convertErrors(message, deserializeError));
     } else if (message.is === "size") {
       const query = this.#pendingQueries.get(message.id);
       this.#pendingQueries.delete(message.id);

@@ -12,14 +12,14 @@
  * @module
  */
 
-import { causesOf, messageOf, orUndefined } from "../../core/thrown.ts";
+import { describeCauses, messageOf, orUndefined } from "../../core/thrown.ts";
 import type { BabelQueueEvent, ReportedHealth } from "../../runtime/mod.ts";
 
 /** The `workerData` key for the module's URL. Its presence identifies a thread of `runThreads`. */
 export const MODULE_KEY = "babelQueueModule";
 
 /** An error as plain data. A structured clone of an `Error` would lose its `code`, and may fail. */
-export interface SentError {
+export interface SerializedError {
   readonly name: string;
   readonly message: string;
   readonly stack: string | undefined;
@@ -47,13 +47,13 @@ export interface Report {
 
 export type FromThread =
   | { readonly is: "listening" | "loaded" }
-  | { readonly is: "failed"; readonly error: SentError }
+  | { readonly is: "failed"; readonly error: SerializedError }
   | Report
   | {
     readonly is: "size";
     readonly id: number;
     readonly size?: unknown;
-    readonly error?: SentError;
+    readonly error?: SerializedError;
   };
 
 export type ToThread =
@@ -66,7 +66,7 @@ export type ToThread =
   };
 
 /** Converts any thrown value to plain data, even if its getters throw. */
-export function serializeError(thrown: unknown): SentError {
+export function serializeError(thrown: unknown): SerializedError {
   const { name, stack, code, fatal } = orUndefined(() => {
     const { name, stack, code, fatal } = Object(thrown);
     return { name, stack, code, fatal };
@@ -76,7 +76,7 @@ export function serializeError(thrown: unknown): SentError {
   return {
     name: stringOrUndefined(name) ?? "Error",
     message: messageOf(thrown),
-    stack: stringOrUndefined(stack)?.concat(causesOf(thrown)),
+    stack: stringOrUndefined(stack)?.concat(describeCauses(thrown)),
     code: stringOrUndefined(code),
     fatal: fatal === true,
   };
@@ -84,8 +84,8 @@ export function serializeError(thrown: unknown): SentError {
 
 /** Rebuilds an `Error` from its plain data. The original class is not restored. */
 export function deserializeError(
-  { message, ...otherFields }: SentError,
-): Error & Pick<SentError, "code" | "fatal"> {
+  { message, ...otherFields }: SerializedError,
+): Error & Pick<SerializedError, "code" | "fatal"> {
   return Object.assign(new Error(message), otherFields, { stack: otherFields.stack ?? message });
 }
 

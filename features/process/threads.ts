@@ -26,7 +26,7 @@ import {
   type Plugin,
   type ReportedHealth,
 } from "../../runtime/mod.ts";
-import { joinedHealth } from "./joined_health.ts";
+import { combineHealth } from "./joined_health.ts";
 import { workerThreads } from "./platform.ts";
 import { shutdownSignal } from "./shutdown_signal.ts";
 import { Thread } from "./thread.ts";
@@ -158,7 +158,7 @@ export function runThreads(module: URL | string, options: ThreadsOptions = {}): 
       stop: stop.signal,
       force: force.signal,
       stopTimeoutMs,
-      reported({ events, starts }): void {
+      onReport({ events, starts }): void {
         // Replay the thread's handler starts and events for the metrics plugin of `monitor`.
         for (const plugin of monitorPlugins) {
           for (const start of starts) {
@@ -169,12 +169,12 @@ export function runThreads(module: URL | string, options: ThreadsOptions = {}): 
           emit(event, index + 1);
         }
       },
-      died: (error, backOffMs) =>
+      onCrash: (error, backOffMs) =>
         warnAndEmit(
           { level: "error", type: "threadDied", thread: index + 1, error, backOffMs },
           index + 1,
         ),
-      timedOut: () =>
+      onStopTimeout: () =>
         warnAndEmit({
           level: "error",
           type: "shutdownTimedOut",
@@ -193,7 +193,7 @@ export function runThreads(module: URL | string, options: ThreadsOptions = {}): 
       processSignals?.dispose();
       if (firstFailure) throw firstFailure.error;
     });
-  const health = (): ReportedHealth => joinedHealth(threads, stop.signal.aborted);
+  const health = (): ReportedHealth => combineHealth(threads, stop.signal.aborted);
   // Let a `shutdownSignal` print the threads' in-flight messages after Ctrl-C.
   announceRun(checked.signal ?? processSignals?.stop, { health });
   return Object.assign(allThreadsEnded, {

@@ -5,7 +5,11 @@
  * @module
  */
 
-import { commandOf, numberOf, type RedisStoreClient } from "../idempotency/redis_client.ts";
+import {
+  createCommandSender,
+  parseInteger,
+  type RedisStoreClient,
+} from "../idempotency/redis_client.ts";
 import { type RateLimitStore, withUnused } from "../../runtime/api/rate_limit_store.ts";
 import { checkOptions, namePart } from "../../internal/util/option_checks.ts";
 import { createStore } from "./step.ts";
@@ -99,14 +103,18 @@ export function redisRateLimitStore(
   client: RedisStoreClient,
   options: RedisRateLimitStoreOptions = {},
 ): Required<RateLimitStore> {
-  const send = commandOf(client);
+  const send = createCommandSender(client);
   const { prefix = DEFAULT_PREFIX } = checkOptions(options, { prefix: namePart });
   return createStore(async (name, { count, max, perMs, grainMs, pauseMs }) => {
     const key = prefix + name;
     const args = [count, max, perMs, grainMs, pauseMs].map(String);
     const reply = await send(["EVAL", STEP_SCRIPT, "1", key, ...args], key);
     const [taken, left, waitMs, unused = 0]: unknown[] = Array.isArray(reply) ? reply : [];
-    const grant = { taken: numberOf(taken), left: numberOf(left), waitMs: numberOf(waitMs) };
-    return withUnused(grant, numberOf(unused));
+    const grant = {
+      taken: parseInteger(taken),
+      left: parseInteger(left),
+      waitMs: parseInteger(waitMs),
+    };
+    return withUnused(grant, parseInteger(unused));
   });
 }

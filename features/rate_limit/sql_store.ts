@@ -14,12 +14,16 @@ import { ConnectionError } from "../../core/errors.ts";
 import { codeOf } from "../../core/thrown.ts";
 import { uuid } from "../../core/uuid.ts";
 import type { RateLimitGrant, RateLimitStore } from "../../runtime/api/rate_limit_store.ts";
-import { againAfterConflict, isConflict } from "../../internal/sql/conflicts.ts";
+import { isConflict, retryOnConflict } from "../../internal/sql/conflicts.ts";
 import { runMigration, type SqlExecutor } from "../../internal/sql/executor.ts";
 import { warnIfReadOnly } from "../../internal/sql/failover.ts";
-import { storeRows } from "../../internal/sql/names.ts";
-import { type TableName, tableOf, unreadable } from "../../internal/sql/store_table.ts";
-import { migrationStatements, PURGE_ROWS, type Statements, statementsOf } from "./sql_text.ts";
+import { queryStoreRows } from "../../internal/sql/names.ts";
+import {
+  checkStoreTable,
+  missingColumnError,
+  type TableName,
+} from "../../internal/sql/store_table.ts";
+import { buildStatements, migrationStatements, PURGE_ROWS, type Statements } from "./sql_text.ts";
 import { createStore, type Step } from "./step.ts";
 import { advance, entriesFromText, entriesToText, type Window } from "./window.ts";
 
@@ -88,7 +92,7 @@ export function sqlRateLimitStore(
   executor: SqlExecutor,
   options: SqlRateLimitStoreOptions = {},
 ): SqlRateLimitStore {
-  const table = new WindowTable(executor, tableOf(executor, options, DEFAULT_TABLE));
+  const table = new WindowTable(executor, checkStoreTable(executor, options, DEFAULT_TABLE));
   return {
     ...createStore((name, step, signal) => table.apply(name, step, signal)),
     migrate: () => table.migrate(),
@@ -106,7 +110,7 @@ class WindowTable {
   constructor(db: SqlExecutor, name: TableName) {
     this.#db = db;
     this.#tableName = name;
-    this.#sql = statementsOf(name, db.dialect);
+    this.#sql = buildStatements(name, db.dialect);
   }
 
   migrate(): Promise<void> {
@@ -145,8 +149,10 @@ class WindowTable {
   }
 
   async #read(name: string): Promise<{ before: Window; revision: string | null; nowMs: number }> {
-    const [row = {}] = await againAfterConflict(() => storeRows(this.#db, this.#sql.read, [name]));
-    if (row["now_ms"] === undefined) throw unreadable(row);
+    const [row = {}] = await retryOnConflict(() =>
+      queryStoreRows(this.#db, this.#sql.read, [name])
+    );
+    if (row["now_ms"] === undefined) throw missingColumnError(row);
     return {
       before: {
         entries: entriesFromText(String(row["starts"] ?? "[]")),
@@ -179,6 +185,6 @@ class WindowTable {
 
   #deleteExpired(): Promise<number> {
     this.#insertsUntilPurge = INSERTS_BETWEEN_PURGES;
-    return againAfterConflict(() => this.#db.execute(this.#sql.purge));
+    return retryOnConflict(() => this.#db.execute(this.#sql.purge));
   }
 }

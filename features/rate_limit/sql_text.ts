@@ -8,9 +8,9 @@
 import type { SqlDialect, SqlRunner } from "../../internal/sql/executor.ts";
 import { quotedName } from "../../internal/sql/names.ts";
 import {
-  expiryIndexOf,
-  mysqlHas,
-  postgresParts,
+  expiryIndexName,
+  findExistingPostgresParts,
+  mysqlTableExists,
   type TableName,
 } from "../../internal/sql/store_table.ts";
 import { MAX_NAME_BYTES } from "./step.ts";
@@ -41,7 +41,7 @@ export interface Statements {
 }
 
 /** Builds the statements for a table. */
-export function statementsOf(name: TableName, dialect: SqlDialect): Statements {
+export function buildStatements(name: TableName, dialect: SqlDialect): Statements {
   const table = quotedName(dialect, name.table, name.schema);
   const isExpiredSql = `expires_at <= ${NOW_MS_SQL[dialect]}`;
   const whereOldestExpired = `WHERE ${isExpiredSql} ORDER BY expires_at LIMIT ${PURGE_ROWS}`;
@@ -70,13 +70,13 @@ export async function migrationStatements(
 ): Promise<readonly string[]> {
   const { dialect } = db;
   const table = quotedName(dialect, name.table, name.schema);
-  const indexName = expiryIndexOf(name);
+  const indexName = expiryIndexName(name);
   const createTable = (nameType: string, indexClause: string = ""): string =>
     `CREATE TABLE IF NOT EXISTS ${table} (name ${nameType} NOT NULL PRIMARY KEY, starts TEXT NOT NULL, ` +
     `paused_until BIGINT NOT NULL, expires_at BIGINT NOT NULL, revision VARCHAR(36) NOT NULL${indexClause})`;
   switch (dialect) {
     case "postgres": {
-      const existingParts = await postgresParts(db, name, "revision");
+      const existingParts = await findExistingPostgresParts(db, name, "revision");
       return [
         ...existingParts.has("table") ? [] : [createTable("TEXT")],
         ...existingParts.has("index")
@@ -85,7 +85,7 @@ export async function migrationStatements(
       ];
     }
     case "mysql":
-      if (await mysqlHas(db, name)) return [];
+      if (await mysqlTableExists(db, name)) return [];
       // A binary column keeps names distinct that differ only in case, accents or trailing spaces.
       return [createTable(`VARBINARY(${MAX_NAME_BYTES})`, `, INDEX ${indexName} (expires_at)`)];
     case "sqlite":

@@ -18,10 +18,10 @@ import { HEADER_REPLAY_BYPASS, isReplay } from "../../core/headers.ts";
 import { resetForRedrive } from "../../core/splice.ts";
 import { firstOf, sleep } from "../../internal/util/time_outs.ts";
 import type { Delivery, Outgoing } from "../../transports/kit/transport.ts";
-import { Head, type Staying } from "./head.ts";
+import { Head, type HoldOptions } from "./head.ts";
 import type { ResolvedOptions } from "./options.ts";
 import type { RedriveItem } from "./result.ts";
-import { InPlace, type Source } from "./source.ts";
+import { PeekedDelivery, type Source } from "./source.ts";
 
 /**
  * Maximum number of messages in a batch. It also bounds the duplicates after a crash, except when
@@ -31,7 +31,7 @@ export const MAX_BATCH_SIZE = 100;
 /** With a `rate`, each second's messages are spread over this many batches. */
 const BATCHES_PER_SECOND = 10;
 
-/** Threshold of `isScattered`. Each in-place removal must walk past the messages that stay. */
+/** Threshold of `isInPlaceTooCostly`. Each in-place removal must walk past the messages that stay. */
 const MAX_SCATTERED_REMOVALS = 4_000;
 
 /** An instruction to reset a dead letter and publish it to the queue `to`. */
@@ -52,7 +52,7 @@ export interface Step {
 }
 
 /** The settings of a pass. */
-export interface Pass<S extends Step> extends Staying {
+export interface Pass<S extends Step> extends HoldOptions {
   /** Returns a step for each delivery. If it rejects, the whole batch is left unchanged. */
   decide(deliveries: readonly Delivery[]): Promise<readonly S[]>;
   /**
@@ -92,7 +92,7 @@ export interface BatchResult<S extends Step> {
 }
 
 /** Runs a pass. Yields each batch's result once its deliveries are settled, or held by `Head`. */
-export async function* batchesOf<S extends Step>(
+export async function* runPass<S extends Step>(
   source: Source,
   pass: Pass<S>,
 ): AsyncGenerator<BatchResult<S>> {
@@ -102,13 +102,13 @@ export async function* batchesOf<S extends Step>(
   let [examinedCount, hasFailed] = [0, false];
   const expectedRemaining = (): number => (few?.expected ?? max) - examinedCount;
   const batches = inPlace
-    ? source.inPlace(batchSize, max)
-    : source.batches(batchSize, max, keepsOrder, expectedRemaining);
+    ? source.peekDeliveries(batchSize, max)
+    : source.receiveBatches(batchSize, max, keepsOrder, expectedRemaining);
   try {
     for await (const deliveries of batches) {
       const startMs = source.clock.elapsed();
       const batch = await moveBatch(source, deliveries, pass, head);
-      examinedCount += deliveries.length - head.passed;
+      examinedCount += deliveries.length - head.passedOverCount;
       hasFailed ||= batch.errors.length > 0;
       let shouldContinue = false;
       try {
@@ -116,7 +116,7 @@ export async function* batchesOf<S extends Step>(
         shouldContinue = examinedCount < max;
       } finally {
         // This also runs if the caller leaves its loop at the `yield`.
-        if (!shouldContinue && keepsOrder && !hasFailed && head.needsRest) {
+        if (!shouldContinue && keepsOrder && !hasFailed && head.mustRestoreRest) {
           // Stops `expectedRemaining` from limiting the size of the remaining batches.
           examinedCount = Infinity;
           await restoreAll(source, batches, pass, head);
@@ -124,7 +124,7 @@ export async function* batchesOf<S extends Step>(
       }
       if (!shouldContinue && keepsOrder) return;
       // Wait between batches, so that the wait does not use up a batch's leases.
-      await keepRate(source, rate, batch.done.size, startMs, stop);
+      await throttle(source, rate, batch.done.size, startMs, stop);
     }
   } finally {
     await head.end();
@@ -132,7 +132,7 @@ export async function* batchesOf<S extends Step>(
 }
 
 /** Returns true if removing messages in place costs more than one receiving pass. */
-export function isScattered(removedCount: number, stayingCount: number): boolean {
+export function isInPlaceTooCostly(removedCount: number, stayingCount: number): boolean {
   return removedCount > MAX_SCATTERED_REMOVALS && stayingCount > 2 * MAX_SCATTERED_REMOVALS;
 }
 
@@ -160,7 +160,7 @@ export function batchSizeOf(rate: number): number {
 }
 
 /** Throttles to `rate` messages per second, given `count` messages processed since `startMs`. */
-export async function keepRate(
+export async function throttle(
   { clock }: Source,
   rate: number,
   count: number,
@@ -175,7 +175,7 @@ export async function keepRate(
  * Creates the move for a dead letter whose target `plan` has chosen. The move gets a replay marker
  * only if the transport carries headers. Contract: C191, C202.
  */
-export async function moveOf(
+export async function createMove(
   item: RedriveItem,
   body: Uint8Array,
   { transport, clock }: Source,
@@ -217,7 +217,7 @@ async function moveBatch<S extends Step>(
   };
 
   // `head` may pick messages that are at the broker's delivery limit, to be restored unexamined.
-  const passedOver = head.came(deliveries);
+  const passedOver = head.recordBatch(deliveries);
   const examined = deliveries.filter((delivery) => !passedOver.includes(delivery));
   let toSettle = deliveries;
   let steps: readonly S[] = [];
@@ -240,7 +240,7 @@ async function moveBatch<S extends Step>(
   if (!pass.inPlace) {
     const staying = steps.map(({ delivery }) => delivery)
       .filter((delivery) => !removable.has(delivery) && !source.lost.has(delivery));
-    const toRestore = await head.keep(staying, passedOver).catch((
+    const toRestore = await head.holdOrRestore(staying, passedOver).catch((
       error,
     ) => (errors.push(error), []));
     await publishCopies(source.queue, toRestore.map(toVerbatimCopy));
@@ -290,7 +290,7 @@ function toRedrivenCopy({ delivery: from, marker, body, everyGroup }: Move & Ste
     from,
     ...(everyGroup && { everyGroup }),
     // The transport can copy the key only from a message that it has delivered, not a peeked one.
-    ...(from instanceof InPlace && from.key !== null && { key: from.key }),
+    ...(from instanceof PeekedDelivery && from.key !== null && { key: from.key }),
     // An empty value clears a marker that another SDK copied into the dead letter.
     ...((marker !== "" || isReplay(from.headers)) &&
       { headers: { [HEADER_REPLAY_BYPASS]: marker } }),

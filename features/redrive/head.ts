@@ -19,7 +19,7 @@ const MAX_HELD_BYTES = 8 * MAX_BATCH_BYTES;
 const MAX_HELD_MS = 60_000;
 
 /** Options for a pass that will probably need only the first few dead letters of its queue. */
-export interface Few {
+export interface ShortPass {
   /** The number of messages after which the pass expects to end. */
   readonly expected: number;
   /** If true, the pass may end in the middle of a long queue even after restoring messages. */
@@ -32,20 +32,20 @@ export interface Few {
 }
 
 /** The settings of a pass that affect the messages that stay. */
-export interface Staying {
+export interface HoldOptions {
   /** Maximum number of messages to examine. */
   readonly max: number;
   /** The queue's length when the pass started. */
   readonly length?: number | undefined;
   /** Enables holding. Without it, every message that stays is restored. */
-  readonly few?: Few | undefined;
+  readonly few?: ShortPass | undefined;
   /** Called at most once, before the pass starts to republish the whole queue. */
   readonly onWholeQueue?: ((count: number, queue: string) => unknown) | undefined;
 }
 
 /**
- * The messages that one pass holds at the head of the queue. For each batch, the pass calls `came`
- * and then `keep`. Holding stops permanently when it exceeds a limit on count, bytes or time, or
+ * The messages that one pass holds at the head of the queue. For each batch, the pass calls `recordBatch`
+ * and then `holdOrRestore`. Holding stops permanently when it exceeds a limit on count, bytes or time, or
  * when a message to hold is at the broker's delivery limit. The held messages are then restored,
  * and so is every later message that stays.
  */
@@ -53,17 +53,17 @@ export class Head {
   /** The number of messages chosen for restoring so far. */
   #restoredCount = 0;
   /** The number of messages in the latest batch that were passed over. */
-  passed = 0;
+  passedOverCount = 0;
   #receivedCount = 0;
   readonly #source: Source;
-  readonly #options: Staying;
+  readonly #options: HoldOptions;
   readonly #startMs: number;
   readonly #held: Delivery[] = [];
   #heldBytes = 0;
   #isHolding: boolean;
   #hasAnnouncedWholeQueue = false;
 
-  constructor(source: Source, options: Staying) {
+  constructor(source: Source, options: HoldOptions) {
     this.#source = source;
     this.#options = options;
     this.#startMs = source.clock.elapsed();
@@ -71,7 +71,7 @@ export class Head {
   }
 
   /** True if the pass must also restore the rest of the queue to keep its order. */
-  get needsRest(): boolean {
+  get mustRestoreRest(): boolean {
     return this.#restoredCount > 0 && this.#source.isOrdered && !this.#mayReorder;
   }
 
@@ -83,12 +83,12 @@ export class Head {
   }
 
   /** Counts a received batch, and returns the messages to pass over. */
-  came(deliveries: readonly Delivery[]): Delivery[] {
+  recordBatch(deliveries: readonly Delivery[]): Delivery[] {
     this.#receivedCount += deliveries.length;
     const mayPassOver = this.#options.few?.takesAny && this.#mayReorder &&
       this.#receivedCount <= MAX_HELD;
     const passedOver = mayPassOver ? deliveries.filter(isAtDeliveryLimit) : [];
-    this.passed = passedOver.length;
+    this.passedOverCount = passedOver.length;
     return passedOver;
   }
 
@@ -102,7 +102,10 @@ export class Head {
    *
    * @returns The messages to restore now, in queue order, except any that the broker took back.
    */
-  async keep(staying: readonly Delivery[], passedOver: readonly Delivery[]): Promise<Delivery[]> {
+  async holdOrRestore(
+    staying: readonly Delivery[],
+    passedOver: readonly Delivery[],
+  ): Promise<Delivery[]> {
     this.#held.push(...staying);
     for (const { body } of staying) this.#heldBytes += body.length;
     this.#isHolding &&= this.#held.length <= MAX_HELD && this.#heldBytes <= MAX_HELD_BYTES &&
@@ -136,7 +139,9 @@ export class Head {
   async #announceWholeQueue(): Promise<void> {
     const { max, length, onWholeQueue } = this.#options;
     const mayReachEnd = max === Infinity && (!this.#mayReorder || this.#receivedCount > MAX_HELD);
-    if (this.#hasAnnouncedWholeQueue || length === undefined || !(this.needsRest || mayReachEnd)) {
+    if (
+      this.#hasAnnouncedWholeQueue || length === undefined || !(this.mustRestoreRest || mayReachEnd)
+    ) {
       return;
     }
     this.#hasAnnouncedWholeQueue = true;

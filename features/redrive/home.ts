@@ -23,7 +23,10 @@ export function queueNameOf(nameOrUrl: string): string {
  * @param lastQueue The queue that the broker recorded.
  * @param metaQueue The envelope's `meta.queue`, which the producer wrote.
  */
-export function homeOf(lastQueue: string | undefined, metaQueue: string | null): string | null {
+export function resolveOriginQueue(
+  lastQueue: string | undefined,
+  metaQueue: string | null,
+): string | null {
   if (lastQueue === undefined || lastQueue === metaQueue) return metaQueue;
   const symfonyRoute = SYMFONY_DELAY_QUEUE.exec(lastQueue)?.[1];
   if (symfonyRoute !== undefined) {

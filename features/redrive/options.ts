@@ -23,7 +23,7 @@ import { assertQueueName } from "../../transports/kit/rules.ts";
 import { MarkerKeys, type ReplayKeys, type SignedFields } from "./marker.ts";
 import type { RedriveCounts, RedriveItem } from "./result.ts";
 import { type BodyLimits, DEFAULT_LIMITS } from "../../core/limits.ts";
-import { limitsOf } from "../../runtime/api/options.ts";
+import { resolveLimits } from "../../runtime/api/options.ts";
 
 /** Options of a signed replay marker. */
 export interface SignedBypassOptions {
@@ -178,7 +178,7 @@ export function resolveOptions(
   // so that messages can be rescued from a misnamed queue.
   if (toQueue === undefined) plainName("deadLetterQueue", queue);
   if (toQueue === queue) refuseOption("toQueue", toQueue, "a queue other than the source");
-  const limits = limitsOf(options.limits, defaultLimits);
+  const limits = resolveLimits(options.limits, defaultLimits);
   return {
     ...options,
     max: max || Infinity,

@@ -13,11 +13,11 @@ import type { DeadLetter, Envelope } from "../../core/envelope.ts";
 import { versionGate } from "../../core/version_gate.ts";
 import { readEnvelope } from "../../core/reading.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
-import { homeOf, queueNameOf } from "./home.ts";
+import { queueNameOf, resolveOriginQueue } from "./home.ts";
 import type { ResolvedOptions } from "./options.ts";
 import type { RedriveItem, SkipReason } from "./result.ts";
 import type { TargetCheck } from "./targets.ts";
-import { excessOf } from "../../core/limits.ts";
+import { findExceededLimit } from "../../core/limits.ts";
 
 /**
  * Plans one message of the dead-letter queue `from`. Unless the result has `skipped`, the caller
@@ -31,7 +31,7 @@ export async function plan(
   { select, toQueue, dryRun, limits }: ResolvedOptions,
   checkTarget: TargetCheck,
 ): Promise<RedriveItem> {
-  const isTooLarge = excessOf(message.body, limits) !== null;
+  const isTooLarge = findExceededLimit(message.body, limits) !== null;
   // An oversized body must not be parsed, so an empty one stands in for it.
   const reader = readEnvelope(isTooLarge ? "" : message.body);
   const body = reader.validate();
@@ -59,7 +59,7 @@ export async function plan(
   const to = toQueue ??
     (recordedQueue
       ? queueNameOf(recordedQueue)
-      : homeOf(nonBlank(brokerCause?.queue), reader.metaQueue));
+      : resolveOriginQueue(nonBlank(brokerCause?.queue), reader.metaQueue));
   if (select) {
     // Fill in `data` and `meta`, so that one foreign message without them cannot make every
     // filter throw.

@@ -12,12 +12,12 @@ import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import { firstOf } from "../../internal/util/time_outs.ts";
 import type { Delivery, Transport } from "../../transports/kit/transport.ts";
 import {
-  batchesOf,
   type BatchResult,
-  isScattered,
+  createMove,
+  isInPlaceTooCostly,
   MAX_BATCH_SIZE,
   type Move,
-  moveOf,
+  runPass,
   type Step,
 } from "./batch.ts";
 import { GroupWarnings } from "./group_warnings.ts";
@@ -25,7 +25,7 @@ import { type RedriveOptions, type ResolvedOptions, resolveOptions } from "./opt
 import { plan } from "./plan.ts";
 import { RedriveError, type RedriveItem, type RedriveResult } from "./result.ts";
 import { isReady, removesInPlace, Source } from "./source.ts";
-import { targetCheckOf } from "./targets.ts";
+import { createTargetCheck } from "./targets.ts";
 
 interface FinishedBatch extends Omit<BatchResult<Step>, "steps" | "done" | "contested"> {
   readonly items: readonly RedriveItem[];
@@ -123,7 +123,7 @@ async function lockQueue(
   stop: AbortSignal,
 ): Promise<void> {
   try {
-    await source.takeTurn();
+    await source.lock();
   } catch (error) {
     if (select !== undefined || dryRun || stop.aborted) throw error;
     source.warn(
@@ -142,7 +142,7 @@ async function* redriveBatches(
 ): AsyncGenerator<FinishedBatch> {
   const { queue, transport } = source;
   const { dryRun, max, rate } = options;
-  const checkTarget = targetCheckOf(transport, queue);
+  const checkTarget = createTargetCheck(transport, queue);
   if (dryRun && transport.capabilities.peek) {
     for await (const messages of source.peek(MAX_BATCH_SIZE, max)) {
       const plans = Promise.all(
@@ -165,7 +165,7 @@ async function* redriveBatches(
         return { delivery, item };
       }
       groupWarnings.noteMoved(delivery, item.to);
-      return { delivery, item, action: await moveOf(item, delivery.body, source, options) };
+      return { delivery, item, action: await createMove(item, delivery.body, source, options) };
     }));
   // With `select`, first try an in-place pass, which peeks and leaves unselected messages
   // untouched. With `max`, skipped messages must instead go to the end of the queue, so that the
@@ -177,7 +177,7 @@ async function* redriveBatches(
     // A dry run must keep the queue's order. A real run need not, and with `max` it must bring new
     // messages to the front.
     const pass = { decide, max, rate, stop, inPlace, keepsOrder: dryRun };
-    for await (const batch of batchesOf(source, pass)) {
+    for await (const batch of runPass(source, pass)) {
       const items = batch.steps.map(({ delivery, item, action }): RedriveItem =>
         batch.done.has(delivery)
           ? { ...item, redriven: true, bypassed: (action as Move).marker !== "" }
@@ -188,7 +188,8 @@ async function* redriveBatches(
       // Start over with a receiving pass if removing in place has become too expensive, or if
       // another redrive is taking the same messages. Leases let the two share the rest.
       restarts = inPlace &&
-        (batch.contested || isScattered(movedCount, examinedCount - movedCount)) && !stop.aborted;
+        (batch.contested || isInPlaceTooCostly(movedCount, examinedCount - movedCount)) &&
+        !stop.aborted;
       yield { ...batch, items, restarts };
       if (restarts) break;
     }

@@ -3,14 +3,14 @@
  * dead-letter queue. Every broker call that the run waits for has a timeout.
  *
  * A run must end even if messages keep arriving, including those that it republishes itself. So
- * `batches` receives from a _snapshot_: a subscription that delivers only the messages that were in
+ * `receiveBatches` receives from a _snapshot_: a subscription that delivers only the messages that were in
  * the queue when it began. If the transport has no snapshots, the queue's initial length bounds the
- * run. `inPlace` peeks instead of subscribing, and stops at `max` or else at that length.
+ * run. `peekDeliveries` peeks instead of subscribing, and stops at `max` or else at that length.
  *
  * @module
  */
 
-import { consumingSide } from "../../internal/compat/transport.ts";
+import { adaptConsumerApi } from "../../internal/compat/transport.ts";
 import { type Clock, systemClock, systemRandom } from "../../core/clock.ts";
 import { BabelQueueError, ConnectionError } from "../../core/errors.ts";
 import { asError } from "../../core/thrown.ts";
@@ -18,7 +18,7 @@ import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import { EventHub } from "../../runtime/api/events.ts";
 import { EventLoopYield } from "../../internal/util/event_loop_yield.ts";
 import { isOpenAlready } from "../../transports/kit/rules.ts";
-import { promiseOf, withTimeout } from "../../internal/util/time_outs.ts";
+import { callAsPromise, withTimeout } from "../../internal/util/time_outs.ts";
 import type {
   Counting,
   Delivery,
@@ -42,7 +42,7 @@ const IDLE_TIMEOUT_MS = 3_000;
 export const MAX_BATCH_BYTES = 4_194_304;
 
 /** A peeked message presented as a delivery. It has no lease, and acknowledging it removes it. */
-export class InPlace implements Delivery {
+export class PeekedDelivery implements Delivery {
   readonly queue: string;
   readonly body: Uint8Array;
   readonly headers: Readonly<Record<string, string>>;
@@ -131,7 +131,7 @@ export class Source {
   }
 
   /** Waits for the queue's lock against other operators, if the broker needs one. */
-  async takeTurn(): Promise<void> {
+  async lock(): Promise<void> {
     const { forLooks } = this.transport;
     if (forLooks?.takeTurn === undefined) return;
     let lockRequest: Promise<() => Promise<void>> | undefined;
@@ -186,7 +186,7 @@ export class Source {
     } finally {
       eventLoop.close();
       // After a timeout, `iterator.return` hangs too. Ignore its outcome, to report the timeout.
-      const closing = promiseOf(async () => await iterator.return?.()).catch(() => {});
+      const closing = callAsPromise(async () => await iterator.return?.()).catch(() => {});
       // Some transports peek by receiving. Let them requeue the messages before the run continues.
       if (this.transport.capabilities.peekReceives) {
         await this.#call("requeue the messages", () => closing).catch(() => {});
@@ -195,14 +195,14 @@ export class Source {
   }
 
   /** Yields up to `max` of the messages that are ready now, in batches, without receiving them. */
-  async *inPlace(batchSize: number, max: number): AsyncGenerator<readonly Delivery[]> {
+  async *peekDeliveries(batchSize: number, max: number): AsyncGenerator<readonly Delivery[]> {
     // Stop at the current length, so that a redriven message that fails again is not seen twice.
     // Contract: C185.
     let remaining = max < Infinity ? max : (await this.size()).ready;
     if (remaining === 0) return;
     for await (const batch of this.peek(batchSize, Infinity)) {
       const ready = batch.filter(isReady).slice(0, remaining);
-      if (ready.length > 0) yield ready.map((peeked) => new InPlace(this.queue, peeked));
+      if (ready.length > 0) yield ready.map((peeked) => new PeekedDelivery(this.queue, peeked));
       if ((remaining -= ready.length) === 0) return;
     }
   }
@@ -215,7 +215,7 @@ export class Source {
    *   that the caller can republish the remaining messages and keep their order.
    * @param demand Limits the size of the next batch, unless it returns 0 or less.
    */
-  async *batches(
+  async *receiveBatches(
     batchSize: number,
     max: number,
     mayExceedMax: boolean,
@@ -270,15 +270,15 @@ export class Source {
 
   /**
    * Acknowledges (`ack`) or requeues (`return`) deliveries, and returns the result or error of
-   * each. `InPlace` messages never left the queue, so requeueing them gives an empty array.
+   * each. `PeekedDelivery` messages never left the queue, so requeueing them gives an empty array.
    */
   async settle(
     deliveries: readonly Delivery[],
     kind: "ack" | "return",
   ): Promise<(SettleResult | Error)[]> {
     if (deliveries.length === 0) return [];
-    if (deliveries[0] instanceof InPlace) {
-      return kind === "ack" ? await this.#remove(deliveries as readonly InPlace[]) : [];
+    if (deliveries[0] instanceof PeekedDelivery) {
+      return kind === "ack" ? await this.#remove(deliveries as readonly PeekedDelivery[]) : [];
     }
     const entries = deliveries.map((delivery) => ({ delivery, settlement: { kind } }));
     return await this.#call(
@@ -302,7 +302,7 @@ export class Source {
   }
 
   /** Removes peeked messages. One that is already gone counts as `expired`, like a lost lease. */
-  #remove(messages: readonly InPlace[]): Promise<(SettleResult | Error)[]> {
+  #remove(messages: readonly PeekedDelivery[]): Promise<(SettleResult | Error)[]> {
     const peeked = messages.map((message) => message.peeked);
     return this.#call("remove", () => this.transport.remove!(this.queue, peeked)).then(
       (removed) => removed.map((wasRemoved) => wasRemoved ? "settled" : "expired"),
@@ -315,7 +315,7 @@ export class Source {
     const options = { prefetch, snapshot, receiving: this.#stop, lost };
     this.#subscription = await this.#callUntilStopped(
       "subscribe",
-      () => this.#subscribeCall = consumingSide(this.transport).subscribe(this.queue, options),
+      () => this.#subscribeCall = adaptConsumerApi(this.transport).subscribe(this.queue, options),
     );
   }
 

@@ -22,7 +22,7 @@ export type TargetCheck = (target: string, mayBeTemporaryQueue: boolean) => Prom
  * Creates the check for one dead-letter queue. It queries the broker once per name. If the broker
  * cannot answer, the target is accepted unchanged.
  */
-export function targetCheckOf({ forTools }: Transport, deadLetterQueue: string): TargetCheck {
+export function createTargetCheck({ forTools }: Transport, deadLetterQueue: string): TargetCheck {
   const owner = /^(.+)[.-](?:dlq|dead)$/s.exec(deadLetterQueue)?.[1];
   const existsCache = new Map<string, Promise<boolean | undefined>>();
   const queryExists = async (queue: string): Promise<boolean> =>

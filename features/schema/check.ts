@@ -6,7 +6,7 @@
 
 import { InvalidPayloadError } from "../../core/errors.ts";
 import { type JsonSchema, validateSchema } from "./json_schema.ts";
-import { lookUp, type SchemaProvider } from "./provider.ts";
+import { fetchSchema, type SchemaProvider } from "./provider.ts";
 import { uncheckedWarning } from "./unchecked.ts";
 
 /** Maximum number of warnings from one {@linkcode Checker}, which keeps each text in memory. */
@@ -45,7 +45,7 @@ export class Checker {
 
   /** Returns the first violation, or `null` if the data is valid or the URN has no schema. */
   async check(urn: string, data: unknown): Promise<string | null> {
-    const schema = await lookUp(this.#provider, urn);
+    const schema = await fetchSchema(this.#provider, urn);
     if (schema === undefined) return null;
     this.inspect(urn, schema);
     return validateSchema(schema, data);

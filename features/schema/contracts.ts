@@ -7,7 +7,7 @@
 import { BabelQueueError } from "../../core/errors.ts";
 import { isObject, type JsonSchema, type TypeName, typesOf } from "./json_schema.ts";
 import { markOf } from "./marks.ts";
-import { schemaOf } from "./provider.ts";
+import { parseSchema } from "./provider.ts";
 
 /**
  * Generates a TypeScript module with a message definition for each URN. Each definition is typed
@@ -39,7 +39,7 @@ import { schemaOf } from "./provider.ts";
 export function contractsModule(schemas: Readonly<Record<string, JsonSchema>>): string {
   const urnsByName = new Map<string, string>();
   const declarations = Object.entries(schemas).map(([urn, rawSchema]) => {
-    const schema = schemaOf(rawSchema, `'${urn}'`);
+    const schema = parseSchema(rawSchema, `'${urn}'`);
     const name = urnToIdentifier(urn);
     const conflictingUrn = urnsByName.get(name);
     if (name === "" || conflictingUrn !== undefined) {

@@ -14,9 +14,9 @@ import { isObject, type JsonSchema } from "./json_schema.ts";
 import {
   describeUrnTypo,
   hasLostKey,
+  parseSchema,
   refuse,
   registerUrns,
-  schemaOf,
   type SchemaProvider,
 } from "./provider.ts";
 
@@ -102,7 +102,7 @@ function readBundledSchema(path: string, describeFile: (path: string) => string)
     path,
     findFile,
     (filePath) =>
-      schemaOf(
+      parseSchema(
         readText(fs, filePath, `the schema of ${describeFile(filePath)}`),
         describeFile(filePath),
       ),

@@ -20,8 +20,8 @@ import { isObject, type JsonSchema } from "./json_schema.ts";
 import { hasMarks, MarkGraph, markOf } from "./marks.ts";
 import { checkOpaqueTypes } from "./opaque_types.ts";
 import { type Converter, marksToCarry, TARGET_DRAFT, withMarks } from "./piped_marks.ts";
-import { containsMark, exportValibot, withLaterMarks } from "./valibot_export.ts";
-import { exportZod, forgetsMarks } from "./zod_export.ts";
+import { containsMark, exportValibot, withPipeMarks } from "./valibot_export.ts";
+import { exportZod, isZodThatDropsMarks } from "./zod_export.ts";
 
 export interface LibraryExport {
   /** The library's export of the schema's input, plus the marks found on its output. */
@@ -58,7 +58,7 @@ export function exportWithMarks(schema: StandardSchema): LibraryExport {
     throw new Error(`${vendor} offers no Standard JSON Schema${advice}`);
   }
   if (!hasLenientExport(vendor)) return { exported: exportStrictly(converter, vendor) };
-  const oldZodWarning = forgetsMarks(schema) ? OLD_ZOD_WARNING : undefined;
+  const oldZodWarning = isZodThatDropsMarks(schema) ? OLD_ZOD_WARNING : undefined;
   const strictSchema = orUndefined(() => exportStrictly(converter, vendor));
   if (!isObject(strictSchema)) {
     return { exported: exportLeniently(converter, vendor, checkOpaqueTypes), loss: oldZodWarning };
@@ -114,7 +114,7 @@ function exportLeniently(
   checkInput: (input: JsonSchema) => JsonSchema,
 ): JsonSchema {
   if (vendor === "zod") return checkInput(exportZod(converter, "lenient"));
-  return withLaterMarks(converter, checkInput(exportValibot(converter)));
+  return withPipeMarks(converter, checkInput(exportValibot(converter)));
 }
 
 /** Lists the paths of the outermost marked fields, except at or below a path in `excluded`. */

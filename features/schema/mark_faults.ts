@@ -12,7 +12,7 @@
 
 import type { JsonSchema } from "./json_schema.ts";
 import { isPortable, MARK, type MarkGraph, markOf } from "./marks.ts";
-import { pathBelow, REFERENCES } from "./subschemas.ts";
+import { extendPath, REFERENCE_KEYWORDS } from "./subschemas.ts";
 
 /** A reason why personal data could stay unencrypted. */
 export interface MarkFault {
@@ -55,7 +55,7 @@ export function markFaults(graph: MarkGraph): MarkFault[] {
     for (const step of graph.steps(schema)) {
       // The target `"nothing"` means that the subschema describes no value, as under `not`.
       if (step.target === "nothing" || pathsBySchema.has(step.schema)) continue;
-      pathsBySchema.set(step.schema, pathBelow(path, step));
+      pathsBySchema.set(step.schema, extendPath(path, step));
     }
   }
   return faults;
@@ -85,7 +85,7 @@ function* faultsAt(graph: MarkGraph, schema: JsonSchema, location: string): Gene
     if (resemblesMark(keyword, value)) {
       yield { kind: "misspelt", text: `'${keyword}' ${location} is not a mark; write '${MARK}'` };
     }
-    const isReference = REFERENCES.includes(keyword) && typeof value === "string";
+    const isReference = REFERENCE_KEYWORDS.includes(keyword) && typeof value === "string";
     if (isReference && graph.references.resolve(schema, value) === undefined) {
       const text =
         `the reference '${value}' ${location} points to nothing in the schema, so its marks are ` +
@@ -189,7 +189,7 @@ export function foreignMarks(graph: MarkGraph): ForeignMark[] {
     else {
       for (const step of graph.steps(schema)) {
         if (!unfollowed.has(step.schema)) {
-          unfollowed.set(step.schema, { ...mark, path: pathBelow(path, step) });
+          unfollowed.set(step.schema, { ...mark, path: extendPath(path, step) });
         }
       }
     }

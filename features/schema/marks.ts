@@ -7,7 +7,7 @@
 
 import type { JsonSchema } from "./json_schema.ts";
 import { References } from "./references.ts";
-import { pathBelow, REFERENCES, type Subschema, subschemasOf } from "./subschemas.ts";
+import { extendPath, REFERENCE_KEYWORDS, type Subschema, subschemasOf } from "./subschemas.ts";
 
 /** The keyword that marks personal data. */
 export const MARK = "x-gdpr-sensitive";
@@ -50,7 +50,7 @@ export class MarkGraph {
     const parentsBySchema = new Map<JsonSchema, JsonSchema[]>([[root, []]]);
     for (const schema of parentsBySchema.keys()) {
       const steps = subschemasOf(schema).filter(({ target }) => target !== "definition");
-      for (const keyword of REFERENCES) {
+      for (const keyword of REFERENCE_KEYWORDS) {
         const reference = schema[keyword];
         if (typeof reference !== "string") continue;
         for (const referencedSchema of this.references.resolve(schema, reference) ?? []) {
@@ -120,7 +120,7 @@ export class MarkGraph {
       if (ancestors.has(schema) || !visit(schema, path, steps)) return;
       ancestors.add(schema);
       for (const step of this.steps(schema)) {
-        if (step.target !== "nothing") enter(step.schema, pathBelow(path, step), [...steps, step]);
+        if (step.target !== "nothing") enter(step.schema, extendPath(path, step), [...steps, step]);
       }
       ancestors.delete(schema);
     };

@@ -11,7 +11,7 @@
 
 import type { JsonSchema } from "./json_schema.ts";
 import { MARK, MarkGraph, markOf } from "./marks.ts";
-import { mapSubschemas, pathBelow } from "./subschemas.ts";
+import { extendPath, mapSubschemas } from "./subschemas.ts";
 
 /** The keyword that tags an opaque type. Its value is the library's name for the type. */
 export const OPAQUE_TAG = "x-bq-opaque";
@@ -40,7 +40,7 @@ export function checkOpaqueTypes(exported: JsonSchema): JsonSchema {
       if (!isHarmless) throw new Error(describeOpaqueType(String(type), path));
       for (const step of graph.steps(schema)) {
         if (step.target === "self" || pathsByField.has(step.schema)) continue;
-        pathsByField.set(step.schema, pathBelow(path, step));
+        pathsByField.set(step.schema, extendPath(path, step));
       }
     }
   }

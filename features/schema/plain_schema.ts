@@ -16,7 +16,7 @@ import { mapSubschemas, subschemasOf } from "./subschemas.ts";
  * A recursive reference cannot be inlined. If its target leads to no mark, it becomes `{}`, which
  * accepts any value. Otherwise it stays a reference, into the result's `definitions`.
  */
-export function plainSchema(exported: JsonSchema): JsonSchema {
+export function simplifySchema(exported: JsonSchema): JsonSchema {
   const graph = new MarkGraph(exported);
   const recursiveNames = new Map<JsonSchema, string>();
 

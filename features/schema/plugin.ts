@@ -7,14 +7,14 @@
 import { InvalidPayloadError } from "../../core/errors.ts";
 import { messageOf } from "../../core/thrown.ts";
 import type { MessageDefinition } from "../../runtime/api/message.ts";
-import { ownMiddleware, type Plugin } from "../../runtime/api/plugin.ts";
+import { markBuiltInMiddleware, type Plugin } from "../../runtime/api/plugin.ts";
 import { callable, checkOptions } from "../../internal/util/option_checks.ts";
 import { Checker } from "./check.ts";
 import type { JsonSchema } from "./json_schema.ts";
-import { forWorker } from "../../runtime/delivery/outage.ts";
+import { toDependencyError } from "../../runtime/delivery/outage.ts";
 import type { SchemaOptions } from "./options.ts";
-import { refuse, type SchemaProvider, urnsOf } from "./provider.ts";
-import { providerOf } from "./standard.ts";
+import { builtInUrns, refuse, type SchemaProvider } from "./provider.ts";
+import { toProvider } from "./standard.ts";
 
 /**
  * Creates a plugin that validates a client's payloads, in unencrypted form, on publish and before
@@ -51,7 +51,7 @@ export function schema(
   schemas: SchemaProvider | readonly MessageDefinition<unknown, unknown>[],
   options: SchemaOptions = {},
 ): Plugin {
-  const provider = providerOf(schemas);
+  const provider = toProvider(schemas);
   if (typeof provider?.schemaFor !== "function") {
     refuse(
       "the schema provider",
@@ -62,9 +62,9 @@ export function schema(
     onWarning: callable,
   });
   const checker = new Checker(provider, onWarning);
-  // Warn at startup rather than at the first message. `urnsOf` lists the URNs of built-in providers
+  // Warn at startup rather than at the first message. `builtInUrns` lists the URNs of built-in providers
   // only, whose `schemaFor` is synchronous.
-  for (const urn of urnsOf(provider)) {
+  for (const urn of builtInUrns(provider)) {
     try {
       checker.inspect(urn, provider.schemaFor(urn) as JsonSchema);
     } catch (error) {
@@ -78,9 +78,9 @@ export function schema(
       if (violation !== null) throw new InvalidPayloadError(urn, violation);
     },
     // If the provider failed, rethrow as a `DependencyError`, so that no attempt is used up.
-    handle: ownMiddleware((_ctx, next) =>
+    handle: markBuiltInMiddleware((_ctx, next) =>
       next().catch((error) => {
-        throw forWorker(error);
+        throw toDependencyError(error);
       })
     ),
   };

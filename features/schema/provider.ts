@@ -7,10 +7,10 @@
 
 import { BabelQueueError } from "../../core/errors.ts";
 import { readJsonFile } from "../../internal/util/text_file.ts";
-import { slipOf, visible } from "../../internal/util/typed_text.ts";
+import { escapeInvisible, slipOf } from "../../internal/util/typed_text.ts";
 import { isObject, type JsonSchema } from "./json_schema.ts";
 import { MARK } from "./marks.ts";
-import { outage } from "../../runtime/delivery/outage.ts";
+import { tagAsOutage } from "../../runtime/delivery/outage.ts";
 
 /** Provides the schema of each URN. */
 // The specification shared by all SDKs requires only `schemaFor`. Contract: C288.
@@ -58,7 +58,7 @@ export function mapProvider(
     Object.entries(schemas).map(([urn, schema]) => {
       const typo = describeUrnTypo(urn);
       if (typo !== undefined) refuse("the schemas", typo);
-      return [urn, schemaOf(schema, `'${urn}'`)];
+      return [urn, parseSchema(schema, `'${urn}'`)];
     }),
   );
   const urns = [...schemasByUrn.keys()];
@@ -77,7 +77,7 @@ export function registerUrns<Provider extends SchemaProvider>(
 }
 
 /** Returns the URNs of a built-in provider, or an empty list for a custom provider. */
-export function urnsOf(provider: SchemaProvider): readonly string[] {
+export function builtInUrns(provider: SchemaProvider): readonly string[] {
   return urnsByProvider.get(provider) ?? [];
 }
 
@@ -86,7 +86,7 @@ export function describeUrnTypo(urn: string): string | undefined {
   // The ranges are invisible characters. `slipOf` finds stray characters, but allows inner spaces.
   const innerSpaceTypo = /^urn:.*[\s\u200b-\u200f\u2060]/is.test(urn) ? "has a space" : undefined;
   const typo = urn === "" ? "is empty" : slipOf(urn) ?? innerSpaceTypo;
-  return typo && `the URN '${visible(urn)}' ${typo}`;
+  return typo && `the URN '${escapeInvisible(urn)}' ${typo}`;
 }
 
 export function refuse(what: string, why: string): never {
@@ -100,7 +100,7 @@ export function refuse(what: string, why: string): never {
  * @throws {BabelQueueError} `invalid_option` if the schema is not a JSON object, is a validator or
  *   a message definition, or has lost an encryption mark to a duplicate key.
  */
-export function schemaOf(schema: unknown, label: string): JsonSchema {
+export function parseSchema(schema: unknown, label: string): JsonSchema {
   const fail: (why: string) => never = (why) => refuse(`the schema of ${label}`, why);
   const parsed = typeof schema === "string" ? readJsonFile(schema, fail) : schema;
   if (!isObject(parsed)) fail("it is not a JSON object");
@@ -140,14 +140,14 @@ export function hasLostKey(key: string, text: string, parsed: unknown): boolean 
  *
  * @throws the provider's error, tagged as an outage so that the message loses no attempt.
  */
-export async function lookUp(
+export async function fetchSchema(
   provider: SchemaProvider,
   urn: string,
 ): Promise<JsonSchema | undefined> {
   try {
     const schema = await provider.schemaFor(urn) ?? undefined;
-    return schema === undefined ? undefined : schemaOf(schema, `'${urn}'`);
+    return schema === undefined ? undefined : parseSchema(schema, `'${urn}'`);
   } catch (error) {
-    throw outage(error, `get the schema of '${urn}'`);
+    throw tagAsOutage(error, `get the schema of '${urn}'`);
   }
 }

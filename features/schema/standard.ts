@@ -21,8 +21,8 @@ import { exportWithMarks, type LibraryExport } from "./library_export.ts";
 import { foreignMarks, markFaults, ROOT_MARK_ADVICE, type UnfollowedMark } from "./mark_faults.ts";
 import { MARK, MarkGraph } from "./marks.ts";
 import type { SchemaOptions } from "./options.ts";
-import { plainSchema } from "./plain_schema.ts";
-import { mapProvider, schemaOf, type SchemaProvider } from "./provider.ts";
+import { simplifySchema } from "./plain_schema.ts";
+import { mapProvider, parseSchema, type SchemaProvider } from "./provider.ts";
 import { uncheckedWarning } from "./unchecked.ts";
 
 /** A Standard Schema that can export itself as JSON Schema (Standard JSON Schema, version 1). */
@@ -71,7 +71,7 @@ export function standardSchema<Data>(
   schema: JsonSchema,
   options: SchemaOptions = {},
 ): StandardJsonSchema<Data, Data> {
-  const parsed = schemaOf(schema, "a definition");
+  const parsed = parseSchema(schema, "a definition");
   const { onWarning = console.warn } = checkOptions(options, { onWarning: callable });
   const { title } = parsed;
   const warning = uncheckedWarning(
@@ -153,7 +153,7 @@ function findUnfollowedMark(schema: JsonSchema): UnfollowedMark | undefined {
 const lostMarkWarnings: WeakMap<JsonSchema, string> = new WeakMap();
 
 /** Returns a warning, with the fix, if exporting this schema dropped marks of its definition. */
-export function lostMarksOf(schema: JsonSchema): string | undefined {
+export function getLostMarksWarning(schema: JsonSchema): string | undefined {
   return lostMarkWarnings.get(schema);
 }
 
@@ -196,9 +196,9 @@ function exportDefinition(
   for (const { kind, text } of markFaults(new MarkGraph(exported))) {
     if (kind === "misspelt" || kind === "misplaced") refuseExport(urn, text);
   }
-  const simplified = plainSchema(exported);
+  const simplified = simplifySchema(exported);
   if (lostMarksWarning !== undefined) lostMarkWarnings.set(simplified, lostMarksWarning);
-  return equivalent === undefined ? [simplified] : [simplified, plainSchema(equivalent)];
+  return equivalent === undefined ? [simplified] : [simplified, simplifySchema(equivalent)];
 }
 
 /**
@@ -244,7 +244,7 @@ export function definitionProvider(
 }
 
 /** Wraps a list of definitions in a provider. Returns any other value unchanged. */
-export function providerOf(
+export function toProvider(
   schemas: SchemaProvider | readonly MessageDefinition<unknown, unknown>[],
 ): SchemaProvider {
   return Array.isArray(schemas) && !("schemaFor" in schemas)

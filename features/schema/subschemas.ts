@@ -74,7 +74,7 @@ const SCHEMA_MAP_KEYWORDS: readonly string[] = [
 ];
 
 /** Keywords whose value is a reference to another schema. */
-export const REFERENCES: readonly string[] = ["$ref", "$dynamicRef", "$recursiveRef"];
+export const REFERENCE_KEYWORDS: readonly string[] = ["$ref", "$dynamicRef", "$recursiveRef"];
 
 /** Lists a schema's direct subschemas in key order. Skips the schemas `true` and `false`. */
 export function subschemasOf(schema: JsonSchema): Subschema[] {
@@ -117,7 +117,7 @@ export function mapSubschemas(
 }
 
 /** Extends a data path by one subschema: `a.b`, `a[]`, `a[1]`, or `a.*` for members of any name. */
-export function pathBelow(path: string, { target, key }: Subschema): string {
+export function extendPath(path: string, { target, key }: Subschema): string {
   switch (target) {
     case "member":
       return memberPath(path, key as string);

@@ -5,7 +5,7 @@
  * @module
  */
 
-import { escape } from "../../core/json.ts";
+import { escapePointerKey } from "../../core/json.ts";
 import { isObject, isTypeName, type JsonSchema, TYPES, typesOf } from "./json_schema.ts";
 import { subschemasOf } from "./subschemas.ts";
 
@@ -25,9 +25,9 @@ interface KeywordRule {
   /** The schema's `type` must include one of these. Absent if the keyword needs no `type`. */
   readonly types?: readonly unknown[];
   /** Returns true if the value is valid for this keyword. */
-  readonly takes: (value: unknown) => boolean;
+  readonly accepts: (value: unknown) => boolean;
   /** Describes the valid values, for the warning. */
-  readonly wanted: string;
+  readonly expected: string;
 }
 
 const isNumber = (value: unknown): boolean => typeof value === "number";
@@ -35,31 +35,31 @@ const isSchema = (value: unknown): boolean => isObject(value) || value === true;
 
 const RULES: ReadonlyMap<string, KeywordRule> = new Map<string, KeywordRule>([
   ["type", {
-    takes: (value) =>
+    accepts: (value) =>
       isTypeName(value) || Array.isArray(value) && value.length > 0 && value.every(isTypeName),
-    wanted: `one of ${Object.keys(TYPES).join(", ")}, or a list of them`,
+    expected: `one of ${Object.keys(TYPES).join(", ")}, or a list of them`,
   }],
-  ["const", { takes: () => true, wanted: "a value" }],
-  ["enum", { takes: Array.isArray, wanted: "a list" }],
+  ["const", { accepts: () => true, expected: "a value" }],
+  ["enum", { accepts: Array.isArray, expected: "a list" }],
   ["required", {
     types: ["object"],
-    takes: (value) => Array.isArray(value) && value.every((name) => typeof name === "string"),
-    wanted: "a list of names",
+    accepts: (value) => Array.isArray(value) && value.every((name) => typeof name === "string"),
+    expected: "a list of names",
   }],
   ["properties", {
     types: ["object"],
-    takes: (value) => isObject(value) && Object.values(value).every(isSchema),
-    wanted: "an object with a schema object for each field",
+    accepts: (value) => isObject(value) && Object.values(value).every(isSchema),
+    expected: "an object with a schema object for each field",
   }],
   ["additionalProperties", {
     types: ["object"],
-    takes: (value) => value === false || isSchema(value),
-    wanted: "false or a schema object",
+    accepts: (value) => value === false || isSchema(value),
+    expected: "false or a schema object",
   }],
-  ["items", { types: ["array"], takes: isSchema, wanted: "one schema object" }],
-  ["minLength", { types: ["string"], takes: isNumber, wanted: "a number" }],
-  ["maxLength", { types: ["string"], takes: isNumber, wanted: "a number" }],
-  ["minimum", { types: ["integer", "number"], takes: isNumber, wanted: "a number" }],
+  ["items", { types: ["array"], accepts: isSchema, expected: "one schema object" }],
+  ["minLength", { types: ["string"], accepts: isNumber, expected: "a number" }],
+  ["maxLength", { types: ["string"], accepts: isNumber, expected: "a number" }],
+  ["minimum", { types: ["integer", "number"], accepts: isNumber, expected: "a number" }],
 ]);
 
 const MAX_RULES_PER_WARNING = 20;
@@ -77,14 +77,14 @@ export function uncheckedWarning(schema: JsonSchema, label: string): string | un
   for (const [subschema, pointer] of pointers) {
     for (const [keyword, value] of Object.entries(subschema)) {
       const reason = whyUnchecked(subschema, keyword, value);
-      if (reason !== undefined) findings.push(`${pointer}/${escape(keyword)} ${reason}`);
+      if (reason !== undefined) findings.push(`${pointer}/${escapePointerKey(keyword)} ${reason}`);
     }
     for (const { keyword, key, schema: inner } of subschemasOf(subschema)) {
       // An unsupported keyword or a tuple is already reported as a whole, so do not descend.
       if (!RULES.has(keyword) || Array.isArray(subschema[keyword]) || pointers.has(inner)) continue;
       pointers.set(
         inner,
-        `${pointer}/${keyword}${key === undefined ? "" : `/${escape(`${key}`)}`}`,
+        `${pointer}/${keyword}${key === undefined ? "" : `/${escapePointerKey(`${key}`)}`}`,
       );
     }
   }
@@ -103,9 +103,9 @@ function whyUnchecked(schema: JsonSchema, keyword: string, value: unknown): stri
   }
   const rule = RULES.get(keyword);
   if (rule === undefined) return "is not supported";
-  if (!rule.takes(value)) {
+  if (!rule.accepts(value)) {
     const actualValueClause = typeof value === "string" ? ` is "${value}" and` : "";
-    return `${actualValueClause} must be ${rule.wanted}`.trimStart();
+    return `${actualValueClause} must be ${rule.expected}`.trimStart();
   }
   const { types } = rule;
   if (types === undefined || typesOf(schema).some((type) => types.includes(type))) return undefined;

@@ -48,7 +48,7 @@ export function exportValibot(converter: Converter): JsonSchema {
 }
 
 /** Adds the marks from the later steps of the schema's pipes to its exported input. */
-export function withLaterMarks(converter: Converter, input: JsonSchema): JsonSchema {
+export function withPipeMarks(converter: Converter, input: JsonSchema): JsonSchema {
   // The converter writes all schemas of a pipe into one object. It never writes `then`, so nesting
   // each result under `then` keeps the next schema from overwriting it.
   const overrideSchema = (context: SchemaContext): JsonSchema => ({

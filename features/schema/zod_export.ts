@@ -31,7 +31,7 @@ interface ZodSchema {
 const OPAQUE_TYPES: readonly string[] = ["custom", "map", "set", "function"];
 
 /** Returns true for zod 4.2, which drops a mark without a trace if a check (`.max()`) follows. */
-export function forgetsMarks(schema: object): boolean {
+export function isZodThatDropsMarks(schema: object): boolean {
   const version = (schema as ZodSchema)._zod?.version;
   return version?.major === 4 && version.minor === 2;
 }

@@ -6,7 +6,7 @@
  * @module
  */
 
-import { systemClock, timersAreFake, timersRun } from "../../core/clock.ts";
+import { systemClock, timersAreFake, timersFireOnTheirOwn } from "../../core/clock.ts";
 import { messageOf } from "../../core/thrown.ts";
 import { flag } from "../../internal/util/option_checks.ts";
 import type { BabelQueue, ConsumeResult } from "../../runtime/mod.ts";
@@ -170,7 +170,8 @@ async function consumeReady(bq: BabelQueue, options: DrainOptions): Promise<Cons
   while (true) {
     await systemClock.sleep(0);
     // A spy or a tracer also replaces `setTimeout`, but its timers still fire.
-    const isTimeRunning = !hasFinished && internals.clock === systemClock && await timersRun();
+    const isTimeRunning = !hasFinished && internals.clock === systemClock &&
+      await timersFireOnTheirOwn();
     if (hasFinished) return await pendingCounts;
     if (!isTimeRunning) internals.endIfWaiting(options.queue ?? internals.queue);
   }

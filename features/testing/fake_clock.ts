@@ -4,7 +4,7 @@
  * @module
  */
 
-import { type Clock, systemClock, turn } from "../../core/clock.ts";
+import { type Clock, nextEventLoopTurn, systemClock } from "../../core/clock.ts";
 
 /** A clock that moves only when a test advances it. */
 export interface FakeClock extends Clock {
@@ -70,8 +70,10 @@ export function fakeClock(startMs: number = 1_760_000_000_000): FakeClock {
 
   /** Lets all pending work run, including work that yields to the event loop. */
   async function runPendingWork(): Promise<void> {
-    await turn();
-    for (let turns = 0; pendingYields > 0 && turns < MAX_YIELD_TURNS; turns++) await turn();
+    await nextEventLoopTurn();
+    for (let turns = 0; pendingYields > 0 && turns < MAX_YIELD_TURNS; turns++) {
+      await nextEventLoopTurn();
+    }
   }
 
   return {
@@ -86,7 +88,7 @@ export function fakeClock(startMs: number = 1_760_000_000_000): FakeClock {
         // `Clock.sleep` must not resolve before the next event-loop turn, even for 0 ms or NaN.
         if (!(ms > 0)) {
           pendingYields++;
-          return resolve(turn().finally(() => pendingYields--));
+          return resolve(nextEventLoopTurn().finally(() => pendingYields--));
         }
         const wake = (): void => {
           sleepers.splice(sleepers.indexOf(sleeper), 1);

@@ -39,7 +39,7 @@ export class BacklogAge {
   }
 
   /** Records a delivery, whatever its outcome. */
-  delivered(): void {
+  recordDelivery(): void {
     this.#deliveryCount++;
   }
 
@@ -52,7 +52,7 @@ export class BacklogAge {
   }
 
   /** Records a reading of the queue's depth, and returns the backlog's age in milliseconds. */
-  counted(readyCount: number): number {
+  recordDepth(readyCount: number): number {
     const nowMs = this.#clock.elapsed();
     const goneAt = this.#deliveryCount + readyCount;
     const keptReadings: Reading[] = [];

@@ -9,7 +9,7 @@
 import { Once } from "../../core/once.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import type { CompanionLink } from "../../runtime/delivery/companion_link.ts";
-import { REUSED_COUNT } from "../../internal/util/reused_count.ts";
+import { REUSED_COUNT_NOTE } from "../../internal/util/reused_count.ts";
 import { sleep } from "../../internal/util/time_outs.ts";
 import type { QueueSize } from "../../transports/kit/transport.ts";
 import type { BacklogAge } from "./backlog_age.ts";
@@ -63,7 +63,7 @@ export class Depths {
   async #querySize(queue: string): Promise<QueueSize> {
     const { limitation: notes, ...size } = await this.#bq.size(queue, { gaps: true, cheap: true });
     // A SQL companion may reuse its count if there are many timers. That is normal, so do not warn.
-    const limitation = notes?.split("; ").filter((note) => note !== REUSED_COUNT).join("; ");
+    const limitation = notes?.split("; ").filter((note) => note !== REUSED_COUNT_NOTE).join("; ");
     if (!limitation) return size;
     if (this.#warnedLimitations.first(limitation)) {
       const message = `bq_queue_depth is not exact: ${limitation}`;
@@ -112,7 +112,7 @@ export class Depths {
           }
         }
         if (size.unknown?.includes("ready")) return;
-        const estimatedAgeMs = this.#getBacklogAge(queue).counted(size.ready);
+        const estimatedAgeMs = this.#getBacklogAge(queue).recordDepth(size.ready);
         ages.push([
           { queue },
           Math.max(estimatedAgeMs, await this.#fairBacklogAgeMs(queue, size)) / 1_000,

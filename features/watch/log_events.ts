@@ -5,9 +5,13 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
-import { MAX_MESSAGE, shortened } from "../../core/shorten.ts";
-import { outlineOfError } from "../../runtime/api/event_json.ts";
-import { type BabelQueueEvent, describeEvent, linesOfError } from "../../runtime/api/events.ts";
+import { MAX_MESSAGE_LENGTH, truncateText } from "../../core/shorten.ts";
+import { toErrorSummary } from "../../runtime/api/event_json.ts";
+import {
+  type BabelQueueEvent,
+  describeEvent,
+  formatStackAndCauses,
+} from "../../runtime/api/events.ts";
 import { checkOptions, oneOf } from "../../internal/util/option_checks.ts";
 
 /** A logger with a method for each level, such as `console`, pino, LogTape or winston. */
@@ -97,7 +101,7 @@ function detectCallingConvention(
       event,
     ) => [
       "%s",
-      line + linesOfError(Object(event).error, Object(error).stack),
+      line + formatStackAndCauses(Object(event).error, Object(error).stack),
     ];
   }
   return (line, fields) => [line, fields];
@@ -108,7 +112,7 @@ function toLogFields(event: BabelQueueEvent): Fields {
   const { level: _level, message: _message, ...untruncated } = event as Fields & BabelQueueEvent;
   const fields = truncateFields(untruncated);
   if (!("error" in event)) return fields;
-  const error = outlineOfError(event.error);
+  const error = toErrorSummary(event.error);
   // A deferral's error only explains why the message waits, so its stack is omitted.
   const isDeferral = event.type === "deferred" && typeof error === "object";
   return { ...fields, error: isDeferral ? { ...error, stack: undefined } : error };
@@ -118,7 +122,7 @@ function toLogFields(event: BabelQueueEvent): Fields {
 function truncateFields(fields: object): Fields {
   const entries = Object.entries(fields).map(([name, value]) => {
     if (name === "subject" && value) return [name, truncateFields(value)];
-    return [name, typeof value === "string" ? shortened(value, MAX_MESSAGE) : value];
+    return [name, typeof value === "string" ? truncateText(value, MAX_MESSAGE_LENGTH) : value];
   });
   return Object.fromEntries(entries);
 }

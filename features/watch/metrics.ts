@@ -7,7 +7,7 @@
 
 import type { Clock } from "../../core/clock.ts";
 import type { BabelQueueEvent } from "../../runtime/api/events.ts";
-import { ownObserver, type Plugin } from "../../runtime/api/plugin.ts";
+import { markBuiltInObserver, type Plugin } from "../../runtime/api/plugin.ts";
 import { BacklogAge } from "./backlog_age.ts";
 import { OutboxMetrics } from "./outbox_metrics.ts";
 import { Counter, Histogram, LabelValues } from "./prometheus.ts";
@@ -83,7 +83,7 @@ export class WorkerMetrics implements Plugin {
   }
 
   /** Returns a queue's backlog tracker. It sees only the deliveries after the first such call. */
-  ageOf(queue: string): BacklogAge {
+  getBacklogAge(queue: string): BacklogAge {
     if (!this.#backlogAges.has(queue)) this.#backlogAges.set(queue, new BacklogAge(this.#clock));
     return this.#backlogAges.get(queue)!;
   }
@@ -100,8 +100,8 @@ export class WorkerMetrics implements Plugin {
     return next();
   };
 
-  /** Updates the metrics. `ownObserver` exempts the hook from the throttling of `publishFailed`. */
-  readonly event: (event: BabelQueueEvent) => void = ownObserver((event) => {
+  /** Updates the metrics. `markBuiltInObserver` exempts the hook from the throttling of `publishFailed`. */
+  readonly event: (event: BabelQueueEvent) => void = markBuiltInObserver((event) => {
     if (event.type === "started") return event.queues.forEach((queue) => this.startAtZero(queue));
     if (event.type === "threadDied") return this.#threadDeaths.add({});
     if (event.type === "publishFailed") return this.#publishFailures.add(event.queue, event.count);
@@ -110,7 +110,7 @@ export class WorkerMetrics implements Plugin {
     const { type } = event;
     // A scheduled message that was skipped has no outcome event, but it has left the backlog too.
     if (OUTCOME_EVENTS.includes(type) || type === "tickSkipped") {
-      this.#backlogAges.get(event.queue)?.delivered();
+      this.#backlogAges.get(event.queue)?.recordDelivery();
     }
     const queue = this.#queueLabels.of(event.queue);
     if (SETTLEMENT_EVENTS.includes(type)) this.#settlements.add({ queue, settlement: type });
@@ -141,8 +141,8 @@ export class WorkerMetrics implements Plugin {
   }
 
   /** Starts a queue's failed-publish counter at 0. */
-  mayPublishTo(queue: string): void {
-    this.#publishFailures.expect(queue);
+  initPublishFailures(queue: string): void {
+    this.#publishFailures.startAtZero(queue);
   }
 
   /**
@@ -151,7 +151,7 @@ export class WorkerMetrics implements Plugin {
    * PromQL queries on that counter must allow for the missing 0.
    */
   startAtZero(queueName: string): void {
-    this.mayPublishTo(queueName);
+    this.initPublishFailures(queueName);
     const queue = this.#queueLabels.of(queueName);
     for (const settlement of SETTLEMENT_EVENTS) this.#settlements.add({ queue, settlement }, 0);
     for (const problem of PROBLEM_EVENTS) this.#problems.add({ queue, problem }, 0);

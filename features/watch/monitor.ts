@@ -81,12 +81,14 @@ export function monitor(
     refuseOption("maxStallMs", maxStallMs, `at least the client's stallAfterMs, ${stallAfterMs}`);
   }
   const metrics = new WorkerMetrics(clock);
-  const depths = new Depths(bq, (queue) => metrics.ageOf(queue));
+  const depths = new Depths(bq, (queue) => metrics.getBacklogAge(queue));
   const startTime: Sample = [{}, clock.now() / 1_000];
   bq.use({ name: metrics.name, handle: metrics.handle, event: metrics.event });
   for (const { queue } of bq.health().queues) metrics.startAtZero(queue);
   // Start the failed-publish counters at 0. The threads of `runThreads` have no default queue.
-  for (const queue of [bq.internals.queue ?? [], queues ?? []].flat()) metrics.mayPublishTo(queue);
+  for (const queue of [bq.internals.queue ?? [], queues ?? []].flat()) {
+    metrics.initPublishFailures(queue);
+  }
 
   async function scrape(): Promise<string> {
     const { ok, connected, companion, queues: workers } = bq.health();

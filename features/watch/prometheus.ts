@@ -4,7 +4,7 @@
  * @module
  */
 
-import { MAX_MESSAGE, shortened } from "../../core/shorten.ts";
+import { MAX_MESSAGE_LENGTH, truncateText } from "../../core/shorten.ts";
 
 /** Maximum number of distinct values for a label such as `queue` or `urn`. */
 const MAX_LABEL_VALUES = 100;
@@ -32,7 +32,7 @@ export class LabelValues {
 
   /** Registers a value and returns its label. Once the limit is reached, new values get `other`. */
   of(value: string): string {
-    const label = shortened(value, MAX_MESSAGE);
+    const label = truncateText(value, MAX_MESSAGE_LENGTH);
     if (this.#knownValues.size < MAX_LABEL_VALUES) this.#knownValues.add(label);
     return this.#knownValues.has(label) ? label : "other";
   }

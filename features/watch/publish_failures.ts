@@ -14,7 +14,7 @@ export class PublishFailures {
   readonly #unscrapedQueues: Set<string> = new Set();
 
   /** Starts a queue's series at 0 before anything fails. */
-  expect(queueName: string): void {
+  startAtZero(queueName: string): void {
     const queue = this.#queueLabels.of(queueName);
     if (!this.#countByQueue.has(queue)) this.#countByQueue.set(queue, 0);
   }

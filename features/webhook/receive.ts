@@ -24,8 +24,8 @@ import {
   type PushResult,
   receivePushed,
 } from "./messages.ts";
-import { readSecrets, readSigned, verify } from "./signature.ts";
-import { DEFAULT_LIMITS, excessOf } from "../../core/limits.ts";
+import { readSecrets, readSignatureHeaders, verify } from "./signature.ts";
+import { DEFAULT_LIMITS, findExceededLimit } from "../../core/limits.ts";
 
 /**
  * Remembers accepted requests, so that a captured request cannot be replayed. Any store from
@@ -130,7 +130,7 @@ export async function receiveWebhook(
   }
 
   if (request.method !== "POST") return refuse(405, "the method must be POST", { allow: "POST" });
-  const signed = readSigned(request.headers);
+  const signed = readSignatureHeaders(request.headers);
   if (signed === undefined) {
     return refuse(
       401,
@@ -155,7 +155,7 @@ export async function receiveWebhook(
   // the client's limits to each message.
   const maxValues = Math.max(bq.internals.limits.maxValues, DEFAULT_LIMITS.maxValues);
   const limits = { maxBytes: maxBodyBytes, maxValues, maxNesting: Infinity };
-  const limitError = isBatch(body) ? excessOf(body, limits) : null;
+  const limitError = isBatch(body) ? findExceededLimit(body, limits) : null;
   if (limitError !== null) return refuse(413, limitError);
 
   let messages: PushedMessage[];

@@ -40,7 +40,7 @@ export interface SignWebhookOptions {
 }
 
 /** A request's parsed signature headers. */
-export interface Signed {
+export interface SignatureHeaders {
   readonly id: string;
   /** Unix seconds, as the sender wrote them. */
   readonly timestamp: string;
@@ -120,7 +120,7 @@ export function readSecrets(option: unknown): Bytes[] {
  * Parses the signature headers, named either `webhook-*` as in the standard or `svix-*`. Returns
  * undefined if a header is missing or malformed.
  */
-export function readSigned(headers: Headers): Signed | undefined {
+export function readSignatureHeaders(headers: Headers): SignatureHeaders | undefined {
   const prefix = headers.has("webhook-signature") ? "webhook" : "svix";
   const id = headers.get(`${prefix}-id`) ?? "";
   const timestamp = headers.get(`${prefix}-timestamp`) ?? "";
@@ -134,7 +134,7 @@ export function readSigned(headers: Headers): Signed | undefined {
 
 /** Returns true if any of the signatures was created with any of the keys. */
 export async function verify(
-  { id, timestamp, signatures }: Signed,
+  { id, timestamp, signatures }: SignatureHeaders,
   body: Uint8Array,
   keys: readonly Bytes[],
 ): Promise<boolean> {

@@ -15,7 +15,7 @@ import {
 import type { Clock } from "../../core/clock.ts";
 import { firstOf, sleep } from "../util/time_outs.ts";
 import type { Settlement } from "../../transports/kit/transport.ts";
-import { currentPolicy } from "./transport.ts";
+import { toCurrentPolicy } from "./transport.ts";
 import type { SettlementPolicy } from "./transport_types.ts";
 
 export type { Verdict } from "./transport_types.ts";
@@ -148,7 +148,7 @@ export function decide(
   const { settlement, localDelayMs, ...otherFields } = currentDecide(
     outcome.kind === "unknownUrn" ? { ...outcome, kind: "unknown_urn" } : outcome,
     subject,
-    currentPolicy(policy),
+    toCurrentPolicy(policy),
     { ...options, retry: { ...backoff, maxLocalDelayMs: maxHoldMs } },
   );
   return { verdict: settlement, holdMs: localDelayMs, ...otherFields };

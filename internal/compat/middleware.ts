@@ -16,7 +16,7 @@ import type { Middleware } from "../../runtime/api/plugin.ts";
  *
  * @param name The middleware's name for the warning. It may be empty.
  */
-export function warningOfData(
+export function warnIfDataReplaced(
   middleware: Middleware,
   name: string,
   emit: (event: BabelQueueEvent) => void,

@@ -5,7 +5,7 @@
  */
 
 import { duration, plainName } from "../util/option_checks.ts";
-import { refuseTogether, respellOptions } from "./respell.ts";
+import { refuseConflictingOptions, respellOptions } from "./respell.ts";
 
 /**
  * The deprecated options of a client.
@@ -44,7 +44,7 @@ export interface DeprecatedRetryOptions {
 }
 
 /** Translates `maxHoldMs` in the retry options to `maxLocalDelayMs`. */
-export function currentRetry<Options>(retry: Options): Options {
+export function toCurrentRetryOptions<Options>(retry: Options): Options {
   return respellOptions(retry, {
     maxHoldMs(name, maxLocalDelayMs) {
       duration(0)(`retry.${name}`, maxLocalDelayMs);
@@ -63,14 +63,16 @@ export function currentRetry<Options>(retry: Options): Options {
  * @throws {BabelQueueError} `invalid_option` if a deprecated option is invalid, or is combined with
  *   a `deadLetter` that is not a boolean.
  */
-export function splitOptions<Options extends { readonly deadLetter?: unknown }>(
+export function splitDeprecatedOptions<Options extends { readonly deadLetter?: unknown }>(
   options: Options,
 ): [current: Options, resolved: DeprecatedOptions] {
   const deprecated: Record<string, unknown> = {};
   const validateAndExtract = (name: string, value: unknown): object => {
     // Only `deadLetterQueue` may be null. Any other value must pass the check for a queue name.
     if (value !== null || name !== "deadLetterQueue") plainName(name, value);
-    if (typeof (options.deadLetter ?? false) !== "boolean") refuseTogether(name, "deadLetter");
+    if (typeof (options.deadLetter ?? false) !== "boolean") {
+      refuseConflictingOptions(name, "deadLetter");
+    }
     deprecated[name] = value;
     // Returning no replacement makes `respellOptions` simply remove the option.
     return {};

@@ -34,7 +34,7 @@ export function respellOptions<Options>(
       if (existing === undefined) translated[target] = value;
       else if (deprecatedNameByTarget.has(target) && isObject(existing) && isObject(value)) {
         translated[target] = { ...existing, ...value };
-      } else refuseTogether(name, deprecatedNameByTarget.get(target) ?? target);
+      } else refuseConflictingOptions(name, deprecatedNameByTarget.get(target) ?? target);
       deprecatedNameByTarget.set(target, name);
     }
   }
@@ -43,7 +43,7 @@ export function respellOptions<Options>(
 }
 
 /** Throws because a deprecated option is combined with another option that sets the same thing. */
-export function refuseTogether(name: string, otherName: string): never {
+export function refuseConflictingOptions(name: string, otherName: string): never {
   throw new BabelQueueError(
     "invalid_option",
     `Cannot use the options '${name}' and '${otherName}' together: they set the same thing`,

@@ -3,7 +3,7 @@
  * The deprecated form has `intake` for `receiving` and `lanes` for `maxConcurrentReceives`, settles
  * one delivery per call instead of a batch, and differs in three fields of the policy.
  *
- * - `consumingSide` lets the runtime use a custom transport that has the deprecated form.
+ * - `adaptConsumerApi` lets the runtime use a custom transport that has the deprecated form.
  * - `withDeprecatedCalls` lets code written for that form use this library's transports.
  *
  * @module
@@ -25,10 +25,12 @@ import type * as old from "./transport_types.ts";
  * Takes a transport of either form, and returns its `policy` and `subscribe` in the current form.
  * A transport's other members need no adapter.
  */
-export function consumingSide(transport: old.Transport): Pick<Transport, "policy" | "subscribe"> {
+export function adaptConsumerApi(
+  transport: old.Transport,
+): Pick<Transport, "policy" | "subscribe"> {
   return {
     get policy(): SettlementPolicy {
-      return currentPolicy(transport.policy);
+      return toCurrentPolicy(transport.policy);
     },
     async subscribe(queue, options): Promise<Subscription> {
       const subscription = await transport.subscribe(queue, {
@@ -41,7 +43,7 @@ export function consumingSide(transport: old.Transport): Pick<Transport, "policy
 }
 
 /** Converts a policy to the current form. A policy that is already current is returned as is. */
-export function currentPolicy(policy: old.SettlementPolicy): SettlementPolicy {
+export function toCurrentPolicy(policy: old.SettlementPolicy): SettlementPolicy {
   const { retryDelay, writeFailed, brokerCount } = policy;
   if (brokerCount !== undefined && retryDelay.kind !== "held" && !("holdMs" in writeFailed)) {
     return policy as SettlementPolicy;

@@ -8,7 +8,7 @@
 const lastWorkByClient: WeakMap<object, Promise<unknown>> = new WeakMap();
 
 /** Runs `work` once all earlier work on the same client has succeeded or failed. */
-export function alone<T>(client: object, work: () => Promise<T>): Promise<T> {
+export function runExclusively<T>(client: object, work: () => Promise<T>): Promise<T> {
   const result = (lastWorkByClient.get(client) ?? Promise.resolve()).then(work);
   lastWorkByClient.set(client, result.catch(() => {}));
   return result;

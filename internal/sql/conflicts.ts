@@ -8,10 +8,10 @@
 import { systemClock, systemRandom } from "../../core/clock.ts";
 import { BabelQueueError } from "../../core/errors.ts";
 import { orUndefined } from "../../core/thrown.ts";
-import { promiseOf } from "../util/time_outs.ts";
+import { callAsPromise } from "../util/time_outs.ts";
 import { sqlCodeOf } from "../util/sql_errors.ts";
 import type { SqlRunner } from "./executor.ts";
-import { passingOn, warnIfReadOnly } from "./failover.ts";
+import { rethrowAfter, warnIfReadOnly } from "./failover.ts";
 
 const CONFLICT_CODES: ReadonlySet<unknown> = new Set([
   "40001", // The SQLSTATE of a serialization failure
@@ -59,7 +59,7 @@ function readPrismaSqlState(error: unknown): unknown {
  * Runs a statement or a whole transaction, and retries it after a conflict. The first retry is
  * immediate, and later retries back off.
  */
-export async function againAfterConflict<T>(run: () => Promise<T>): Promise<T> {
+export async function retryOnConflict<T>(run: () => Promise<T>): Promise<T> {
   for (let tries = 1;; tries++) {
     try {
       return await run();
@@ -80,12 +80,12 @@ export async function againAfterConflict<T>(run: () => Promise<T>): Promise<T> {
 async function retryStatement<T>(run: () => Promise<T>): Promise<T> {
   let lastConflict: unknown;
   const tryOnce = (): Promise<T> =>
-    promiseOf(run).catch((error) => {
+    callAsPromise(run).catch((error) => {
       if (isConflict(error)) lastConflict = error;
       throw error;
     });
   try {
-    return await againAfterConflict(tryOnce);
+    return await retryOnConflict(tryOnce);
   } catch (error) {
     throw listPossibleCodes(error).includes(IN_FAILED_TRANSACTION) ? lastConflict ?? error : error;
   }
@@ -98,8 +98,8 @@ async function retryStatement<T>(run: () => Promise<T>): Promise<T> {
  * On MySQL, `db` must be in autocommit mode. A deadlock there ends the transaction, so the retried
  * statement would be committed on its own.
  */
-export function retryingConflicts(db: SqlRunner): SqlRunner {
-  const warnAndRethrow = passingOn((error) => warnIfReadOnly(db, error));
+export function withConflictRetries(db: SqlRunner): SqlRunner {
+  const warnAndRethrow = rethrowAfter((error) => warnIfReadOnly(db, error));
   return {
     dialect: db.dialect,
     query: (sql, values) => retryStatement(() => db.query(sql, values)).catch(warnAndRethrow),

@@ -9,7 +9,7 @@
 import { BabelQueueError } from "../../core/errors.ts";
 import { messageOf } from "../../core/thrown.ts";
 import { withoutSecrets } from "../util/secrets.ts";
-import { slipOf, visible } from "../util/typed_text.ts";
+import { escapeInvisible, slipOf } from "../util/typed_text.ts";
 
 /** A database's SQL dialect. MariaDB counts as `mysql`. */
 export type SqlDialect = "postgres" | "mysql" | "sqlite";
@@ -100,7 +100,7 @@ const unmodifiedClientChecks: WeakMap<SqlRunner, () => boolean> = new WeakMap();
  *
  * @param isClientUnmodified Returns true while the executor's client is not wrapped or modified.
  */
-export function builtIn<Client>(
+export function registerBuiltIn<Client>(
   isClientUnmodified: () => boolean,
   executor: SqlExecutor<Client>,
 ): SqlExecutor<Client> {
@@ -157,7 +157,9 @@ export function checkTableName(name: unknown): asserts name is string {
   const redactedName = withoutSecrets(String(name));
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot use table ${typeof name === "string" ? `'${visible(redactedName)}'` : redactedName}: ` +
+    `Cannot use table ${
+      typeof name === "string" ? `'${escapeInvisible(redactedName)}'` : redactedName
+    }: ` +
       (strayCharacterHint === undefined ? "" : `it ${strayCharacterHint}; `) +
       "the name must be 1 to 63 letters, digits or '_' and not begin with a digit",
   );

@@ -45,7 +45,7 @@ export function renewIfReadOnly(pool: object, error: unknown, renew: RenewPool):
  * Renews the pool like {@linkcode renewIfReadOnly}, after a failed transaction. Returns true if the
  * caller must also close the transaction's connection. Each read-only error decrements `left`.
  */
-export function mustDrop(pool: object, error: unknown, renew: RenewPool): boolean {
+export function renewAndShouldClose(pool: object, error: unknown, renew: RenewPool): boolean {
   renewIfReadOnly(pool, error, renew);
   return isReadOnly(error) && lastRenewals.get(pool)!.left-- > 0;
 }
@@ -60,7 +60,7 @@ export function warnIfReadOnly(client: object, error: unknown): void {
 }
 
 /** Creates a `catch` handler that passes the error to `observe` and then rethrows it. */
-export function passingOn(observe: (error: unknown) => void): (error: unknown) => never {
+export function rethrowAfter(observe: (error: unknown) => void): (error: unknown) => never {
   return (error) => {
     observe(error);
     throw error;

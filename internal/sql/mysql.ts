@@ -9,14 +9,14 @@ import { isBytes } from "../../core/bytes.ts";
 import { codeOf } from "../../core/thrown.ts";
 import { type ClientKind, isPlainClient, routesOnAcquire } from "../util/plain_client.ts";
 import {
-  builtIn,
   refuseClient,
+  registerBuiltIn,
   type SqlExecutor,
   type SqlRow,
   type SqlRunner,
   type SqlValue,
 } from "./executor.ts";
-import { mustDrop, renewIfReadOnly } from "./failover.ts";
+import { renewAndShouldClose, renewIfReadOnly } from "./failover.ts";
 import { TransactionScope } from "./transaction_scope.ts";
 
 const MYSQL_POOL: ClientKind = { methods: ["query", "execute"], signs: ["releaseConnection"] };
@@ -67,7 +67,7 @@ export function mysqlExecutor<Connection extends MysqlPooled>(
     refuseClient("pool of 'mysql2/promise'", "pass the result of createPool()");
   }
   const isPoolUnwrapped = (): boolean => isPlainClient(pool, MYSQL_POOL) && !routesOnAcquire(pool);
-  return builtIn(isPoolUnwrapped, {
+  return registerBuiltIn(isPoolUnwrapped, {
     ...mysqlRunner(pool),
     async transaction(work, { signal, idleTimeoutMs = 0 } = {}) {
       const client = await pool.getConnection();
@@ -84,12 +84,12 @@ export function mysqlExecutor<Connection extends MysqlPooled>(
           hasIdleTimeout = true;
         }
         await client.query("START TRANSACTION");
-        const result = await scope.run(mysqlRunner(client), scope.view(client), work);
+        const result = await scope.run(mysqlRunner(client), scope.guardClient(client), work);
         await client.query("COMMIT");
         return result;
       } catch (error) {
         mustClose = !await scope.rollBack(error, () => client.query("ROLLBACK"));
-        mustClose ||= mustDrop(pool, error, () => closeIdleConnections(pool));
+        mustClose ||= renewAndShouldClose(pool, error, () => closeIdleConnections(pool));
         throw error;
       } finally {
         // MySQL has no per-transaction idle timeout, so restore the session's setting. There is no

@@ -42,7 +42,7 @@ export function quotedName(dialect: SqlDialect, name: string, schema?: string): 
  * @param sql The statement. Its column names must be in snake_case, without digits.
  * @throws {BabelQueueError} `invalid_option` if the client returns no list of rows.
  */
-export async function storeRows(
+export async function queryStoreRows(
   runner: Pick<SqlRunner, "query">,
   sql: string,
   values?: readonly SqlValue[],

@@ -12,7 +12,7 @@ const MAX_CACHED_STATEMENTS = 500;
 const convertedStatements: Map<string, string> = new Map();
 
 /** Replaces the `?` placeholders of a statement with `$1`, `$2`, … The result is cached. */
-export function numbered(sql: string): string {
+export function numberPlaceholders(sql: string): string {
   const cached = convertedStatements.get(sql);
   if (cached !== undefined) return cached;
   const result = splitAtPlaceholders(sql).reduce((text, part, index) => `${text}$${index}${part}`);

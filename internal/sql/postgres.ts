@@ -7,19 +7,24 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
-import { surviveErrors } from "../util/client_errors.ts";
+import { ignoreErrorEvents } from "../util/client_errors.ts";
 import { type ClientKind, isPlainClient, routesOnAcquire } from "../util/plain_client.ts";
 import {
-  builtIn,
   refuseClient,
+  registerBuiltIn,
   type SqlExecutor,
   type SqlRow,
   type SqlRunner,
 } from "./executor.ts";
-import { mustDrop, passingOn, renewIfReadOnly, warnIfReadOnly } from "./failover.ts";
-import { numbered } from "./placeholders.ts";
-import { beginOnHeld, hasUnsafeBegin } from "./postgres3_begin.ts";
-import { isPostgres4, mayHavePooler, unpipelined, warnOfShortPipeline } from "./postgres_pooler.ts";
+import { renewAndShouldClose, renewIfReadOnly, rethrowAfter, warnIfReadOnly } from "./failover.ts";
+import { numberPlaceholders } from "./placeholders.ts";
+import { beginOnHeldConnection, hasUnsafeBegin } from "./postgres3_begin.ts";
+import {
+  isPostgres4,
+  mayHavePooler,
+  runUnpipelined,
+  warnOfShortPipeline,
+} from "./postgres_pooler.ts";
 import { inPostgresTransaction } from "./postgres_transaction.ts";
 import { TransactionScope } from "./transaction_scope.ts";
 
@@ -75,14 +80,14 @@ export function postgresExecutor<Client extends PostgresClient>(
   if (adapter !== "postgres") {
     refuseClient("client of PostgreSQL", `this Bun.SQL is for ${adapter}`);
   }
-  return builtIn(() => isPlainClient(client, POSTGRES_CLIENT), {
+  return registerBuiltIn(() => isPlainClient(client, POSTGRES_CLIENT), {
     ...postgresRunner(client),
     transaction(work, { signal, idleTimeoutMs } = {}) {
       const scope = new TransactionScope(signal);
       return inPostgresTransaction(
         scope,
         (callback: (tx: PostgresConnection) => Promise<void>) =>
-          hasUnsafeBegin(client) ? beginOnHeld(client, callback) : client.begin(callback),
+          hasUnsafeBegin(client) ? beginOnHeldConnection(client, callback) : client.begin(callback),
         (tx) =>
           scope.run(postgresRunner(tx), tx as PostgresTransaction<Client>, async (scopedTx) => {
             // Pipeline the SET with the work's first statement, unless the client may be behind a
@@ -93,7 +98,7 @@ export function postgresExecutor<Client extends PostgresClient>(
             return await work(scopedTx);
           }),
         Boolean(idleTimeoutMs),
-      ).catch(passingOn((error) => reconnectIfReadOnly(client, error)));
+      ).catch(rethrowAfter((error) => reconnectIfReadOnly(client, error)));
     },
   });
 }
@@ -119,18 +124,20 @@ function reconnectIfReadOnly(client: object, error: unknown): void {
  */
 export function postgresRunner(tx: PostgresConnection): SqlRunner {
   warnOfShortPipeline(tx);
-  const reconnectAndRethrow = passingOn((error) => {
+  const reconnectAndRethrow = rethrowAfter((error) => {
     // `tx` may also be a whole client. Only a client can reconnect, and it has no `savepoint`.
     if ("begin" in tx && !("savepoint" in tx)) reconnectIfReadOnly(tx, error);
   });
   // Preparing saves a round trip and a query plan (bench/outbox/outbox.bench.ts). If the client has
   // `prepare: false`, that setting takes precedence.
   const runStatement = (sql: string, values: readonly unknown[]): Promise<PostgresRows> =>
-    unpipelined(
+    runUnpipelined(
       tx,
       async (connection) =>
         checkExecuted(
-          await connection.unsafe(numbered(sql), values as never[], { prepare: values.length > 0 }),
+          await connection.unsafe(numberPlaceholders(sql), values as never[], {
+            prepare: values.length > 0,
+          }),
         ),
     ).catch(reconnectAndRethrow);
   return {
@@ -208,19 +215,19 @@ export function pgExecutor<Connection extends PgPooled>(
   const isPool = typeof pool?.connect === "function" && typeof pool.totalCount === "number";
   if (!isPool) refuseClient("pool of 'pg'", "pass the result of new pg.Pool()");
   const isPoolUnwrapped = (): boolean => isPlainClient(pool, PG_POOL) && !routesOnAcquire(pool);
-  return builtIn(isPoolUnwrapped, {
+  return registerBuiltIn(isPoolUnwrapped, {
     ...pgRunner(pool),
     async transaction(work, { signal, idleTimeoutMs } = {}) {
       const client = await pool.connect();
       const scope = new TransactionScope(signal);
       // The pool handles errors only on idle connections, and an `error` event without a listener
       // crashes the process.
-      const onConnectionLost = (error?: unknown): void => scope.lose(error);
+      const onConnectionLost = (error?: unknown): void => scope.markConnectionLost(error);
       client.on("error", onConnectionLost);
       let mustClose = false;
       try {
         await client.query(idleTimeoutMs ? `BEGIN; ${idleTimeoutSql(idleTimeoutMs)}` : "BEGIN", []);
-        const result = await scope.run(pgRunner(client), scope.view(client), work);
+        const result = await scope.run(pgRunner(client), scope.guardClient(client), work);
         const { command } = await client.query("COMMIT", []);
         // After a failed statement, PostgreSQL answers COMMIT with a rollback instead of an error.
         if (command === "ROLLBACK") {
@@ -230,7 +237,7 @@ export function pgExecutor<Connection extends PgPooled>(
       } catch (error) {
         mustClose = !await scope.rollBack(error, () => client.query("ROLLBACK", []));
         if (mustClose && !scope.lost) cancelStatement(pool, client);
-        mustClose ||= mustDrop(pool, error, () => closeIdleConnections(pool));
+        mustClose ||= renewAndShouldClose(pool, error, () => closeIdleConnections(pool));
         throw error;
       } finally {
         client.release(mustClose);
@@ -248,15 +255,15 @@ export function pgExecutor<Connection extends PgPooled>(
 export function guardPgPool(client: unknown): void {
   const pool = Object(client);
   if (typeof pool.totalCount !== "number") return;
-  surviveErrors(pool);
+  ignoreErrorEvents(pool);
   // Stop if the listeners below are already installed, or if the pool cannot list its listeners.
-  if (pool.listeners?.("connect").includes(surviveErrors) !== false) return;
+  if (pool.listeners?.("connect").includes(ignoreErrorEvents) !== false) return;
   // A busy pool hands out a connection while it is still reading the server's last response. If a
   // shutdown notice follows in the same packet, the connection emits `error` before the caller of
   // `connect()` can listen. Do not use the `acquire` event: `routesOnAcquire` would assume that the
   // listener picks a database for each statement, and stores would stop batching their calls.
-  pool.on?.("connect", surviveErrors);
-  pool.on?.("release", (_error: unknown, connection: unknown) => surviveErrors(connection));
+  pool.on?.("connect", ignoreErrorEvents);
+  pool.on?.("release", (_error: unknown, connection: unknown) => ignoreErrorEvents(connection));
 }
 
 /** Closes idle connections after a failover, and returns how many are in use (at least 1). */
@@ -264,7 +271,7 @@ function closeIdleConnections(pool: PgPool): number {
   const { idleCount = 0, totalCount } = pool as PgPool & { readonly idleCount?: number };
   for (let count = 0; count < idleCount; count++) {
     pool.connect().then((client) => {
-      surviveErrors(client);
+      ignoreErrorEvents(client);
       client.release(true);
     }).catch(() => {});
   }
@@ -299,7 +306,7 @@ export function pgRunner(client: PgConnection): SqlRunner {
     values: readonly unknown[],
   ): ReturnType<PgConnection["query"]> => {
     try {
-      return await client.query(numbered(sql), [...values]);
+      return await client.query(numberPlaceholders(sql), [...values]);
     } catch (error) {
       // The pool itself closes the connection that failed, so close only the idle connections.
       if ("totalCount" in client) {

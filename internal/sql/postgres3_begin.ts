@@ -30,7 +30,7 @@ export function hasUnsafeBegin(client: object): boolean {
 }
 
 /** Runs `work` in a transaction. Rejects immediately if the connection is lost. */
-export async function beginOnHeld(client: object, work: Work): Promise<void> {
+export async function beginOnHeldConnection(client: object, work: Work): Promise<void> {
   const connection = await HeldConnection.from(client as Pool);
   await Promise.race([new Transaction(client as Pool, connection).run(work), connection.closed]);
 }

@@ -13,7 +13,7 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
-import { endsConnection } from "./postgres_transaction.ts";
+import { isConnectionLoss } from "./postgres_transaction.ts";
 
 /** A `postgres` query. It is lazy: awaiting it calls `handler`, which sends it. */
 export interface Query extends Promise<unknown> {
@@ -72,7 +72,7 @@ export class HeldConnection {
         heldConnection = new HeldConnection(connection, emptyQuery.handler);
       };
       await emptyQuery.catch((error) => {
-        if (heldConnection === undefined || endsConnection(error)) throw error;
+        if (heldConnection === undefined || isConnectionLoss(error)) throw error;
       });
     }
     // After a schema change, the client may retry an earlier prepared query after the empty

@@ -18,14 +18,14 @@ export interface Copies {
   /** The stream of each COPY query, or an empty placeholder until the server responds. */
   readonly streams: Map<object, CopyStream>;
   /** True if the transaction has set its own idle timeout. */
-  readonly isLimited: boolean;
+  readonly hasIdleTimeout: boolean;
 }
 
 /** The COPY state of each transaction, keyed by the transaction's `client`. */
-export const copiesOf: WeakMap<object, Copies> = new WeakMap();
+export const copiesByClient: WeakMap<object, Copies> = new WeakMap();
 
 /** Records a query as a COPY if it is marked `streaming` or later resolves with a stream. */
-export function followCopy(
+export function trackCopy(
   { streams }: Copies,
   query: Promise<unknown> & { readonly streaming?: boolean },
 ): void {
@@ -44,7 +44,7 @@ export function followCopy(
  * the transaction as idle once the rows are in the socket buffers, but no heartbeat can be sent
  * until the reader has consumed them. A slow reader would therefore run into the timeout.
  */
-export function liftLimitForReading(query: object, tx: object): void {
+export function resetIdleTimeoutOnRead(query: object, tx: object): void {
   const { readable } = query as { readable(): Promise<unknown> };
   Reflect.set(query, "readable", async (): Promise<unknown> => {
     await (tx as { unsafe(sql: string): unknown }).unsafe(
@@ -56,7 +56,7 @@ export function liftLimitForReading(query: object, tx: object): void {
 
 /** Returns true while a transaction's `client` is in a COPY. Also forgets finished streams. */
 export function isCopying(client: unknown): boolean {
-  const streams = copiesOf.get(client as object)?.streams;
+  const streams = copiesByClient.get(client as object)?.streams;
   if (streams === undefined) return false;
   for (const [query, stream] of streams) {
     if (stream.destroyed || stream.writableFinished || stream._readableState?.ended) {

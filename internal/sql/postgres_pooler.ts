@@ -4,12 +4,12 @@
  * With `prepare: false`, version 4 pipelines a statement's Describe message on a connection that is
  * still waiting for an earlier response. On that response, PgBouncer 1.18 unlinks the server and
  * drops the description ("got packet '1' from server when not linked"), so the connection waits
- * forever. `unpipelined` avoids this by not sharing the connection.
+ * forever. `runUnpipelined` avoids this by not sharing the connection.
  *
  * @module
  */
 
-import { alone } from "./alone.ts";
+import { runExclusively } from "./alone.ts";
 
 /** The parts of a client that are read here. A transaction has none of them. */
 interface Pool<Connection> {
@@ -52,7 +52,7 @@ export function mayHavePooler(client: object): boolean {
  * @param client A client or a transaction.
  * @param run Runs the statement on the connection that it is given.
  */
-export async function unpipelined<Connection extends object, T>(
+export async function runUnpipelined<Connection extends object, T>(
   client: Connection,
   run: (connection: Connection) => Promise<T>,
 ): Promise<T> {
@@ -64,7 +64,7 @@ export async function unpipelined<Connection extends object, T>(
   }
   // A single-connection client may be inside the user's transaction, which `reserve` would end.
   // Run the statements one at a time instead.
-  if (options?.max === 1) return await alone(client, () => run(client));
+  if (options?.max === 1) return await runExclusively(client, () => run(client));
   const reservedConnection = await pool.reserve();
   try {
     return await run(reservedConnection);

@@ -13,7 +13,7 @@
  */
 
 import { codeOf, orUndefined } from "../../core/thrown.ts";
-import { type Copies, copiesOf, followCopy, liftLimitForReading } from "./postgres_copy.ts";
+import { type Copies, copiesByClient, resetIdleTimeoutOnRead, trackCopy } from "./postgres_copy.ts";
 import type { TransactionScope } from "./transaction_scope.ts";
 
 /** A lazy query: awaiting it calls `handler`, which sends it. `Bun.sql` queries have no handler. */
@@ -57,7 +57,7 @@ export async function inPostgresTransaction<Tx extends object, T>(
         await (workResult = work(
           guardTransaction(tx, scope, pendingQueries, {
             streams: new Map(),
-            isLimited: setsIdleTimeout,
+            hasIdleTimeout: setsIdleTimeout,
           }),
         ));
       } catch (error) {
@@ -71,7 +71,9 @@ export async function inPostgresTransaction<Tx extends object, T>(
   } catch (error) {
     // Detect a lost connection. If the scope is still open, the work is still running, and nothing
     // else makes `begin` reject then. If the work has succeeded, the COMMIT's error decides.
-    if (scope.refusal === undefined || (!hasWorkFailed && endsConnection(error))) scope.lose(error);
+    if (scope.endedError === undefined || (!hasWorkFailed && isConnectionLoss(error))) {
+      scope.markConnectionLost(error);
+    }
     await workResult?.catch(() => {});
     throw error;
   }
@@ -91,25 +93,25 @@ function guardTransaction<Tx extends object>(
     Promise.prototype.then.call(
       query,
       undefined,
-      (error) => endsConnection(error) && scope.lose(error),
+      (error) => isConnectionLoss(error) && scope.markConnectionLost(error),
     )
       .finally(() => pendingQueries.delete(query));
   };
   const sendIfOpen = (handler: (query: Query) => void, _this: unknown, [query]: [Query]): void => {
-    const { refusal } = scope;
+    const { endedError: refusal } = scope;
     if (refusal !== undefined) return query.reject(refusal);
     trackPendingQuery(query);
-    followCopy(copies, query);
+    trackCopy(copies, query);
     handler(query);
   };
   const guardQuery = (value: unknown): unknown => {
     const query = value as Query | undefined;
     if (typeof query?.handler === "function") {
       query.handler = new Proxy(query.handler, { apply: sendIfOpen });
-      if (copies.isLimited) liftLimitForReading(query, guardedTx);
+      if (copies.hasIdleTimeout) resetIdleTimeoutOnRead(query, guardedTx);
     } else if (value instanceof Promise) {
       // A `Bun.sql` query has no handler to intercept, so check when it is created.
-      scope.check();
+      scope.throwIfEnded();
       trackPendingQuery(query!);
     }
     return value;
@@ -118,15 +120,15 @@ function guardTransaction<Tx extends object>(
   // callback never settles, so that the client sends no ROLLBACK TO. The caller gets a rejection.
   const runSavepoint = (openSavepoint: Callable, args: unknown[]): Promise<unknown> =>
     new Promise((resolve, reject) => {
-      scope.check();
+      scope.throwIfEnded();
       const guardCallback = (work: Callable) => async (innerTx: object): Promise<unknown> => {
         try {
           const result = work(guardTransaction(innerTx, scope, pendingQueries, copies));
           // Like the client, accept an array of queries as the callback's result.
           return await (Array.isArray(result) ? Promise.all(result) : result);
         } finally {
-          if (scope.refusal !== undefined) {
-            reject(scope.refusal);
+          if (scope.endedError !== undefined) {
+            reject(scope.endedError);
             await waitForever();
           }
         }
@@ -148,18 +150,18 @@ function guardTransaction<Tx extends object>(
         case "savepoint":
           return (...args: unknown[]) => runSavepoint(member, args);
         case "notify":
-          return async (...args: unknown[]) => (scope.check(), await member(...args));
+          return async (...args: unknown[]) => (scope.throwIfEnded(), await member(...args));
         default:
           return member;
       }
     },
   });
-  copiesOf.set(guardedTx, copies);
+  copiesByClient.set(guardedTx, copies);
   return guardedTx;
 }
 
 /** Returns true if a statement's error means that its connection is lost. */
-export function endsConnection(error: unknown): boolean {
+export function isConnectionLoss(error: unknown): boolean {
   const severity = orUndefined(() => (error as { severity?: unknown }).severity);
   return severity === "FATAL" || CONNECTION_LOST_CODE.test(String(codeOf(error)));
 }

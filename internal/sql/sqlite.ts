@@ -7,15 +7,15 @@
 import { isBytes } from "../../core/bytes.ts";
 import { type ClientKind, isPlainClient } from "../util/plain_client.ts";
 import {
-  builtIn,
   refuseClient,
+  registerBuiltIn,
   rollBackQuietly,
   type SqlExecutor,
   type SqlRow,
   type SqlRunner,
   type SqlValue,
 } from "./executor.ts";
-import { alone } from "./alone.ts";
+import { runExclusively } from "./alone.ts";
 import { inTransaction, whenUnlocked } from "./sqlite_busy.ts";
 import { TransactionScope } from "./transaction_scope.ts";
 
@@ -67,19 +67,19 @@ export function sqliteExecutor<Database extends SqliteDatabase>(
     );
   }
   const runner = sqliteRunner(database);
-  return builtIn(() => isPlainClient(database, SQLITE_DATABASE), {
+  return registerBuiltIn(() => isPlainClient(database, SQLITE_DATABASE), {
     dialect: "sqlite",
-    query: (sql, values) => alone(database, () => runner.query(sql, values)),
-    execute: (sql, values) => alone(database, () => runner.execute(sql, values)),
+    query: (sql, values) => runExclusively(database, () => runner.query(sql, values)),
+    execute: (sql, values) => runExclusively(database, () => runner.execute(sql, values)),
     transaction: (work, { signal } = {}) =>
-      alone(database, async () => {
+      runExclusively(database, async () => {
         // After some errors, such as a full disk, SQLite rolls back on its own and would autocommit
         // later statements. So after each error, the scope checks that the transaction is open.
         const scope = new TransactionScope(signal, () => !inTransaction(database));
         // Take the write lock now. A transaction that reads first may be unable to get it later.
         await runner.execute("BEGIN IMMEDIATE");
         try {
-          const result = await scope.run(runner, scope.view(database), work);
+          const result = await scope.run(runner, scope.guardClient(database), work);
           await whenUnlocked(database, () => database.prepare("COMMIT").run(), true);
           return result;
         } catch (error) {

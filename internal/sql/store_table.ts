@@ -8,7 +8,7 @@
 import { BabelQueueError } from "../../core/errors.ts";
 import { checkOptions } from "../util/option_checks.ts";
 import { checkTableName, type SqlExecutor, type SqlRunner } from "./executor.ts";
-import { quotedName, storedName, storeRows } from "./names.ts";
+import { queryStoreRows, quotedName, storedName } from "./names.ts";
 
 /** The validated name and schema of a table. */
 export interface TableName {
@@ -25,7 +25,7 @@ const INDEX_SUFFIX = "_expires_at_idx";
  *
  * @throws {BabelQueueError} `invalid_option` if the executor or an option is invalid.
  */
-export function tableOf(
+export function checkStoreTable(
   executor: SqlExecutor,
   options: { readonly table?: string; readonly schema?: string },
   defaultTable: string,
@@ -45,7 +45,7 @@ export function tableOf(
 }
 
 /** Names the index on `expires_at`, shortening the table's name so that the suffix fits. */
-export function expiryIndexOf({ table }: TableName): string {
+export function expiryIndexName({ table }: TableName): string {
   return table.slice(0, MAX_INDEX_NAME_LENGTH - INDEX_SUFFIX.length) + INDEX_SUFFIX;
 }
 
@@ -53,7 +53,7 @@ export function expiryIndexOf({ table }: TableName): string {
  * Returns true if the table can be read in MySQL. This tries a SELECT, because the server's
  * settings decide whether table names are case-sensitive.
  */
-export function mysqlHas(db: SqlRunner, { table, schema }: TableName): Promise<boolean> {
+export function mysqlTableExists(db: SqlRunner, { table, schema }: TableName): Promise<boolean> {
   const probeSql = `SELECT 1 FROM ${quotedName("mysql", table, schema)} LIMIT 0`;
   return db.query(probeSql).then(() => true, () => false);
 }
@@ -62,7 +62,7 @@ export function mysqlHas(db: SqlRunner, { table, schema }: TableName): Promise<b
  * Returns which of `"table"`, `"column"` and `"index"` (the expiry index) exist in PostgreSQL. It
  * searches only the schema in which CREATE would put them.
  */
-export async function postgresParts(
+export async function findExistingPostgresParts(
   db: SqlRunner,
   target: TableName,
   column: string,
@@ -72,10 +72,12 @@ export async function postgresParts(
   const byName = (name: string): string =>
     `relname = ${nameLiteral(name)} AND relnamespace = (SELECT oid FROM pg_catalog.pg_namespace ` +
     `WHERE nspname = ${schema === undefined ? "current_schema()" : nameLiteral(schema)})`;
-  const rows = await storeRows(
+  const rows = await queryStoreRows(
     db,
     `SELECT 'table' AS part FROM pg_catalog.pg_class WHERE ${byName(table)} ` +
-      `UNION ALL SELECT 'index' FROM pg_catalog.pg_class WHERE ${byName(expiryIndexOf(target))} ` +
+      `UNION ALL SELECT 'index' FROM pg_catalog.pg_class WHERE ${
+        byName(expiryIndexName(target))
+      } ` +
       "UNION ALL SELECT 'column' FROM pg_catalog.pg_class c JOIN pg_catalog.pg_attribute ON attrelid = c.oid " +
       `WHERE ${byName(table)} AND attname = ${nameLiteral(column)}`,
   );
@@ -83,7 +85,7 @@ export async function postgresParts(
 }
 
 /** Returns the error for a row that is missing a column that the query selected. */
-export function unreadable(row: object): BabelQueueError {
+export function missingColumnError(row: object): BabelQueueError {
   return new BabelQueueError(
     "invalid_option",
     `Cannot read a row with the keys '${

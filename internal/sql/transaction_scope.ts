@@ -41,13 +41,13 @@ export class TransactionScope {
   }
 
   /** The error to reject a new statement with, or `undefined` while the transaction is open. */
-  get refusal(): Error | undefined {
+  get endedError(): Error | undefined {
     if (this.#endReason !== true) return this.#endReason;
     return new BabelQueueError("closed", "Cannot run a statement: its transaction has ended");
   }
 
   /** Ends the transaction because its connection was lost. */
-  lose(cause: unknown): void {
+  markConnectionLost(cause: unknown): void {
     this.#isConnectionLost = true;
     this.#endReason ??= new ConnectionError(
       `Cannot continue a transaction: its connection was lost: ${messageOf(cause)}`,
@@ -56,8 +56,8 @@ export class TransactionScope {
   }
 
   /** Throws if the transaction has ended. */
-  check(): void {
-    if (this.#endReason !== undefined) throw this.refusal;
+  throwIfEnded(): void {
+    if (this.#endReason !== undefined) throw this.endedError;
   }
 
   /**
@@ -95,7 +95,7 @@ export class TransactionScope {
     try {
       signal?.throwIfAborted();
       const result = await Promise.race([aborted.promise, runWorkAndDrain()]);
-      this.check();
+      this.throwIfEnded();
       return result;
     } finally {
       this.#endReason ??= true;
@@ -112,7 +112,7 @@ export class TransactionScope {
   async rollBack(cause: unknown, rollback: () => unknown): Promise<boolean> {
     if (this.#signal?.aborted && this.#pendingStatements.size > 0) return false;
     if (await rollBackQuietly(rollback)) return true;
-    this.lose(cause);
+    this.markConnectionLost(cause);
     return false;
   }
 
@@ -120,7 +120,7 @@ export class TransactionScope {
    * Returns a proxy of `client` that rejects statements once the scope has ended, because work may
    * keep running after the signal aborts. Without a signal, it returns the client itself.
    */
-  view<Client extends object>(client: Client): Client {
+  guardClient<Client extends object>(client: Client): Client {
     if (this.#signal === undefined) return client;
     return new Proxy(client, {
       get: (target, name) => {
@@ -131,7 +131,7 @@ export class TransactionScope {
         return (...args: unknown[]): unknown => {
           const result = this.#runStatement(() => member.apply(target, args));
           // SQLite's `prepare` returns a statement that can run later, so guard that too.
-          return typeof result?.run === "function" ? this.view(result) : result;
+          return typeof result?.run === "function" ? this.guardClient(result) : result;
         };
       },
       set: (target, name, value) => Reflect.set(target, name, value),
@@ -140,7 +140,7 @@ export class TransactionScope {
 
   /** Runs a statement if the scope is open, tracks it until it settles, and inspects its error. */
   #runStatement<T>(run: () => T): T {
-    this.check();
+    this.throwIfEnded();
     try {
       const result = run();
       if (result instanceof Promise) {

@@ -16,7 +16,7 @@ function ignore(): void {}
  * Adds a no-op `error` listener to a client that reconnects by itself. The listener is added once,
  * even if stores share the client. Failed calls still reject, and other listeners get the event.
  */
-export function surviveErrors(client: unknown): void {
+export function ignoreErrorEvents(client: unknown): void {
   const emitter = client as Emitter;
   if (emitter.listeners?.("error").includes(ignore) === false) emitter.on?.("error", ignore);
 }

@@ -7,7 +7,7 @@
 
 import { BabelQueueError } from "../../core/errors.ts";
 import { withoutSecrets } from "./secrets.ts";
-import { slipOf, visible } from "./typed_text.ts";
+import { escapeInvisible, slipOf } from "./typed_text.ts";
 import { isObject } from "../../core/fold.ts";
 
 /** Validates one option's value, and throws `invalid_option` if it is invalid. */
@@ -52,7 +52,7 @@ export function refuseOption(name: string, value: unknown, bound: string): never
 function describeValue(name: string, value: unknown): string {
   if (typeof value === "string") {
     const isSecret = value !== "" && SECRET_OPTION_NAME.test(name);
-    return isSecret ? "a string" : `'${visible(withoutSecrets(value))}'`;
+    return isSecret ? "a string" : `'${escapeInvisible(withoutSecrets(value))}'`;
   }
   if (typeof value === "object" && value !== null) {
     return Array.isArray(value) ? "an array" : "an object";

@@ -7,5 +7,5 @@
  */
 
 /** The text that appears in the size's `limitation`. */
-export const REUSED_COUNT =
+export const REUSED_COUNT_NOTE =
   "a count of 100 or more timers in a SQL companion can be two minutes old";

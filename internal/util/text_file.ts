@@ -4,7 +4,7 @@
  * @module
  */
 
-import { decodeUtf8, decodeWindow } from "../../core/text.ts";
+import { decodeUtf8, decodeUtf8Lossy } from "../../core/text.ts";
 
 /**
  * Decodes UTF-8 or UTF-16, with or without a byte order mark. Line endings are preserved.
@@ -26,7 +26,7 @@ export function readTextFile(bytes: Uint8Array, refuse: (why: string) => never):
   if (isLittleEndian || isBigEndian) {
     return refuse("it is neither UTF-8 nor UTF-16; save it as UTF-8");
   }
-  const lossyText = decodeWindow(bytes);
+  const lossyText = decodeUtf8Lossy(bytes);
   return refuse(
     `it is not UTF-8 at ${positionAt(lossyText, lossyText.indexOf("\ufffd"))}; save it as UTF-8`,
   );

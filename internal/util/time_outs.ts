@@ -28,7 +28,7 @@ export function backOffMs(
 }
 
 /** Runs `call` immediately and returns a promise. A synchronous throw becomes a rejection. */
-export function promiseOf<T>(call: () => Promise<T>): Promise<T> {
+export function callAsPromise<T>(call: () => Promise<T>): Promise<T> {
   try {
     // Unlike an `async` wrapper, this returns the same promise, at no extra cost.
     return Promise.resolve(call());
@@ -59,23 +59,25 @@ export function sleep(
   ms: number,
   until?: AbortSignal | Promise<unknown>,
 ): Promise<boolean | void> {
-  if (!until || "aborted" in until) return promiseOf(() => clock.sleep(ms, until)).catch(() => {});
+  if (!until || "aborted" in until) {
+    return callAsPromise(() => clock.sleep(ms, until)).catch(() => {});
+  }
   const settled = until.then(() => true, () => true);
   return withTimeout(ms, clock, undefined, (signal) => firstOf(settled, signal, () => false));
 }
 
 /** The timeout of a call to a store is measured in steps of this length. See `withoutStalls`. */
-export const STEP_MS = 500;
+export const STORE_TIMEOUT_STEP_MS = 500;
 
 /** Returns how much of the timeout a step uses up: its real duration, clamped to 1–2 steps. */
-export function countedMs(tookMs: number): number {
-  return Math.min(Math.max(tookMs, STEP_MS), 2 * STEP_MS);
+export function chargedStepMs(tookMs: number): number {
+  return Math.min(Math.max(tookMs, STORE_TIMEOUT_STEP_MS), 2 * STORE_TIMEOUT_STEP_MS);
 }
 
 /**
  * Returns a clock for timing out calls to a store. A stalled process, such as one that is loading a
  * client in a small container, cannot read the response, which is not the store's fault.
- * So this clock sleeps in steps of `STEP_MS`, and counts a stall as at most two steps.
+ * So this clock sleeps in steps of `STORE_TIMEOUT_STEP_MS`, and counts a stall as at most two steps.
  */
 export function withoutStalls(clock: Clock): Clock {
   return {
@@ -84,8 +86,8 @@ export function withoutStalls(clock: Clock): Clock {
     async sleep(ms: number, signal?: AbortSignal): Promise<void> {
       for (let remainingMs = ms; remainingMs > 0 && !signal?.aborted;) {
         const startMs = clock.elapsed();
-        await clock.sleep(Math.min(remainingMs, STEP_MS), signal);
-        remainingMs -= countedMs(clock.elapsed() - startMs);
+        await clock.sleep(Math.min(remainingMs, STORE_TIMEOUT_STEP_MS), signal);
+        remainingMs -= chargedStepMs(clock.elapsed() - startMs);
       }
     },
   };

@@ -86,11 +86,11 @@ class Values implements Context {
 }
 
 /** The empty context. */
-export const ROOT: Context = /* @__PURE__ */ new Values(/* @__PURE__ */ new Map());
+export const ROOT_CONTEXT: Context = /* @__PURE__ */ new Values(/* @__PURE__ */ new Map());
 
 /** Returns the context of the current call. */
 export function activeContext(): Context {
-  return registry().context?.active() ?? ROOT;
+  return registry().context?.active() ?? ROOT_CONTEXT;
 }
 
 /** Calls `run` with `context` active. If no context manager is registered, it just calls `run`. */
@@ -151,5 +151,8 @@ export function traceScope(): TraceScope | undefined {
   const callerContext = registry().context?.active();
   if (callerContext === undefined) return undefined;
   return (headers, isCopy, send) =>
-    within(isCopy || "traceparent" in headers ? extract(ROOT, headers) : callerContext, send);
+    within(
+      isCopy || "traceparent" in headers ? extract(ROOT_CONTEXT, headers) : callerContext,
+      send,
+    );
 }

@@ -33,7 +33,7 @@ export function slipOf(text: string): string | undefined {
     : character === "\ufeff"
     ? "a byte order mark"
     : "an invisible character";
-  return `${where} ${characterKind} (${visible(character)})`;
+  return `${where} ${characterKind} (${escapeInvisible(character)})`;
 }
 
 /**
@@ -64,7 +64,7 @@ function trimInvisible(text: string): string {
 }
 
 /** Escapes the characters that would be invisible in a log. */
-export function visible(text: string): string {
+export function escapeInvisible(text: string): string {
   return text.replace(
     /[^\S ]|[\p{Cc}\u200b-\u200f\u2060]/gu,
     (char) => char < " " ? JSON.stringify(char).slice(1, -1) : unicodeEscape(char),

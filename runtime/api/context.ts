@@ -20,10 +20,10 @@ import type { BabelQueueEvent } from "./events.ts";
 import { keyOfDelivery } from "./keys.ts";
 import type { MessageDefinition } from "./message.ts";
 import type { PublishOptions } from "./publish_options.ts";
-import { type SaveProgress, showRunToOlderJobs } from "./other_releases.ts";
+import { exposeRunToOlderJobs, type SaveProgress } from "./other_releases.ts";
 import { tickIn } from "../../internal/util/tick_meta.ts";
-import { promiseOf } from "../../internal/util/time_outs.ts";
-import { activeContext, ROOT, within } from "../../internal/util/trace_context.ts";
+import { callAsPromise } from "../../internal/util/time_outs.ts";
+import { activeContext, ROOT_CONTEXT, within } from "../../internal/util/trace_context.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
 
 /**
@@ -123,7 +123,7 @@ export interface HandlerContext {
 export type Handler<Data = JsonObject> = (data: Data, ctx: HandlerContext) => unknown;
 
 /** Redacts one message's personal data from errors. The `gdpr` plugin creates it. */
-export interface ErrorCleaner {
+export interface ErrorRedactor {
   /** Returns the error with the message's personal values and any `extraValues` removed. */
   (error: unknown, extraValues?: readonly unknown[]): unknown;
   /** Returns the personal values, so that they can be redacted from the error of a whole batch. */
@@ -167,7 +167,7 @@ export interface ContextParts {
   readonly checkKeys?: ((encrypted: unknown, decrypted: unknown) => void) | undefined;
   readonly emit: (event: BabelQueueEvent) => void;
   /** Applied to every error of the delivery. All contexts derived from this one share the array. */
-  readonly errorRedactors: ErrorCleaner[];
+  readonly errorRedactors: ErrorRedactor[];
   /** Restores this message's trace for `publish` and `effect`. `keepingTrace` sets it. */
   readonly inTrace?: <T>(fn: () => T) => T;
   /**
@@ -213,7 +213,7 @@ export class MessageContext implements HandlerContext {
   constructor(parts: ContextParts) {
     this.#parts = parts;
     this.maxAttempts = parts.maxAttempts;
-    if (parts.hasOlderJobs) showRunToOlderJobs(this, parts.run);
+    if (parts.hasOlderJobs) exposeRunToOlderJobs(this, parts.run);
   }
 
   get urn(): string {
@@ -340,14 +340,14 @@ export class MessageContext implements HandlerContext {
   }
 
   /** Registers a redactor for every later error from this delivery's schema, handler or plugins. */
-  cleanErrors(redact: ErrorCleaner): void {
+  cleanErrors(redact: ErrorRedactor): void {
     this.#parts.errorRedactors.push(redact);
   }
 
   /** Runs one step of the delivery, and redacts any error that it throws. */
   withRedactedErrors<T>(step: () => T): T | Promise<T> {
     if (this.#parts.errorRedactors.length === 0) return step();
-    return promiseOf(() => Promise.resolve(step())).catch((thrown) => {
+    return callAsPromise(() => Promise.resolve(step())).catch((thrown) => {
       throw this.redactError(thrown);
     });
   }
@@ -391,7 +391,7 @@ export class MessageContext implements HandlerContext {
    */
   keepingTrace(): MessageContext {
     const trace = activeContext();
-    if (trace === ROOT) return this;
+    if (trace === ROOT_CONTEXT) return this;
     const inTrace = <T>(fn: () => T): T => within(trace, fn);
     return new MessageContext({ ...this.#parts, inTrace, readEnvelope: () => this.envelope });
   }

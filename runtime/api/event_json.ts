@@ -5,13 +5,13 @@
  * @module
  */
 
-import { MAX_MESSAGE, MAX_NAME, shortened } from "../../core/shorten.ts";
+import { MAX_MESSAGE_LENGTH, MAX_NAME_LENGTH, truncateText } from "../../core/shorten.ts";
 import {
-  isA,
+  innerErrorsOf,
+  isInstanceOf,
   MAX_CAUSE_LENGTH,
   messageOf,
   orUndefined,
-  partsOf,
   stackOf,
   typeNameOf,
 } from "../../core/thrown.ts";
@@ -20,14 +20,14 @@ import {
 const MAX_CAUSE_DEPTH = 4;
 
 /** Adds a non-enumerable `toJSON` to an event that has an `error`. The error is not modified. */
-export function showErrorInJson(event: object): void {
+export function addErrorToJson(event: object): void {
   if (!("error" in event)) return;
   const toJSON = (): object => ({ ...event, error: errorToJson(event.error) });
   Reflect.defineProperty(event, "toJSON", { value: toJSON });
 }
 
 /** Summarises an error as a plain value: its name, message, code, stack and causes, truncated. */
-export function outlineOfError(error: unknown): unknown {
+export function toErrorSummary(error: unknown): unknown {
   return summariseError(error, MAX_CAUSE_DEPTH);
 }
 
@@ -37,16 +37,20 @@ export function outlineOfError(error: unknown): unknown {
  */
 function errorToJson(error: unknown): unknown {
   const ownJson: unknown = orUndefined(() => JSON.parse(JSON.stringify(error, truncateStrings)));
-  if (!isA(error, Error)) return ownJson ?? outlineOfError(error);
+  if (!isInstanceOf(error, Error)) return ownJson ?? toErrorSummary(error);
   return { ...Object(summariseError(error, MAX_CAUSE_DEPTH)), ...Object(ownJson) };
 }
 
 /** A replacer for `JSON.stringify`. A stack gets more room, as it repeats the message. */
 function truncateStrings(key: string, value: unknown): unknown {
   if (typeof value !== "string") return value;
-  return shortened(
+  return truncateText(
     value,
-    key === "name" ? MAX_NAME : key === "stack" ? 3 * MAX_MESSAGE : MAX_MESSAGE,
+    key === "name"
+      ? MAX_NAME_LENGTH
+      : key === "stack"
+      ? 3 * MAX_MESSAGE_LENGTH
+      : MAX_MESSAGE_LENGTH,
   );
 }
 
@@ -57,13 +61,13 @@ function truncateStrings(key: string, value: unknown): unknown {
 function summariseError(error: unknown, remainingDepth: number): unknown {
   if (error === undefined) return error;
   // Only the outermost error has the full depth left. Its causes get a shorter limit.
-  const maxLength = remainingDepth === MAX_CAUSE_DEPTH ? MAX_MESSAGE : MAX_CAUSE_LENGTH;
-  const message = shortened(messageOf(error), maxLength);
-  if (!isA(error, Error)) return message;
+  const maxLength = remainingDepth === MAX_CAUSE_DEPTH ? MAX_MESSAGE_LENGTH : MAX_CAUSE_LENGTH;
+  const message = truncateText(messageOf(error), maxLength);
+  if (!isInstanceOf(error, Error)) return message;
   return orUndefined(() => {
     const { code, cause } = error as Error & { code?: unknown };
     // The members of an `AggregateError` get a depth of 1, so their own members are not listed.
-    const aggregatedErrors = remainingDepth > 1 ? partsOf(error) : undefined;
+    const aggregatedErrors = remainingDepth > 1 ? innerErrorsOf(error) : undefined;
     return {
       name: typeNameOf(error),
       message,

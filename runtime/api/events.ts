@@ -11,14 +11,14 @@
 
 import { type Clock, systemClock } from "../../core/clock.ts";
 import { unicodeEscape } from "../../core/hex.ts";
-import { MAX_MESSAGE, MAX_NAME, shortened } from "../../core/shorten.ts";
-import { causesOf, messageOf, orUndefined, stackOf } from "../../core/thrown.ts";
+import { MAX_MESSAGE_LENGTH, MAX_NAME_LENGTH, truncateText } from "../../core/shorten.ts";
+import { describeCauses, messageOf, orUndefined, stackOf } from "../../core/thrown.ts";
 import type {
   DeadLetterReason,
   PromiseException,
   TransportWarningCode,
 } from "../../transports/kit/transport.ts";
-import { showErrorInJson } from "./event_json.ts";
+import { addErrorToJson } from "./event_json.ts";
 import { FailureThrottle } from "./failure_throttle.ts";
 import { logHintOf } from "./log_hint.ts";
 
@@ -397,7 +397,7 @@ export class EventHub {
   }
 
   #dispatch(event: BabelQueueEvent): void {
-    showErrorInJson(event);
+    addErrorToJson(event);
     for (const observer of this.#observers) orUndefined(() => observer(event));
     if (!this.#hasListener) {
       if (event.level !== "info") printToConsole(event);
@@ -439,13 +439,13 @@ export class EventHub {
 /** Logs an event to the console. A `failed` event also gets the stack trace of its error. */
 function printToConsole(event: BabelQueueEvent): void {
   const error = "error" in event ? event.error : undefined;
-  const stack = event.type === "failed" ? stackOf(error, MAX_MESSAGE) : undefined;
-  console.warn(describeEvent(event) + linesOfError(error, stack));
+  const stack = event.type === "failed" ? stackOf(error, MAX_MESSAGE_LENGTH) : undefined;
+  console.warn(describeEvent(event) + formatStackAndCauses(error, stack));
 }
 
 /** Formats an error's stack trace and causes for the console. A line break precedes each line. */
-export function linesOfError(error: unknown, stack: unknown): string {
-  const causes = causesOf(error, escapeControls);
+export function formatStackAndCauses(error: unknown, stack: unknown): string {
+  const causes = describeCauses(error, escapeControls);
   if (typeof stack !== "string" || stack === "") return causes;
   const message = messageOf(error);
   // Escape the message before splitting the stack, so that its line breaks do not start new lines.
@@ -529,7 +529,7 @@ export function describeEvent(event: BabelQueueEvent): string {
   const { level: _level, type, ...fields } = event;
   const parts = Object.entries(fields)
     .filter(([, value]) => value !== undefined && value !== "")
-    .map(([name, value]) => `${name}=${shortened(formatValue(value), MAX_MESSAGE)}`);
+    .map(([name, value]) => `${name}=${truncateText(formatValue(value), MAX_MESSAGE_LENGTH)}`);
   const hint = logHintOf(event);
   if (hint !== "") parts.push(`(${hint})`);
   return `BabelQueue ${type}${parts.length > 0 ? ": " : ""}${escapeControls(parts.join(" "))}`;
@@ -538,7 +538,7 @@ export function describeEvent(event: BabelQueueEvent): string {
 function formatValue(value: unknown): string {
   try {
     if (value instanceof Error) {
-      return `${shortened(String(value.name), MAX_NAME)}: ${String(value.message)}`;
+      return `${truncateText(String(value.name), MAX_NAME_LENGTH)}: ${String(value.message)}`;
     }
     if (typeof value === "string") return value;
     if (typeof value === "number") return String(+value.toFixed(2));

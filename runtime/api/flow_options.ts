@@ -183,14 +183,14 @@ export interface Flow {
 }
 
 /** The default flow: one handler at a time, with no rate limit and no circuit breaker. */
-export const FREE_FLOW: Flow = {
+export const DEFAULT_FLOW: Flow = {
   concurrency: 1,
   byKey: undefined,
   rateLimits: [],
   breaker: undefined,
 };
 
-/** No-op checks, so that `checkOptions` accepts the names. {@linkcode flowOf} checks the values. */
+/** No-op checks, so that `checkOptions` accepts the names. {@linkcode resolveFlow} checks the values. */
 export const FLOW_CHECKS: Readonly<Record<keyof FlowOptions, OptionCheck>> = {
   concurrency(): void {},
   rateLimit(): void {},
@@ -202,7 +202,10 @@ export const FLOW_CHECKS: Readonly<Record<keyof FlowOptions, OptionCheck>> = {
  *
  * @throws {BabelQueueError} `invalid_option`, naming the option, its value and the allowed range.
  */
-export function flowOf({ concurrency, rateLimit, circuitBreaker }: FlowOptions, base: Flow): Flow {
+export function resolveFlow(
+  { concurrency, rateLimit, circuitBreaker }: FlowOptions,
+  base: Flow,
+): Flow {
   return {
     concurrency: base.concurrency,
     byKey: base.byKey,
@@ -215,7 +218,7 @@ export function flowOf({ concurrency, rateLimit, circuitBreaker }: FlowOptions, 
 }
 
 /** Throws if `concurrency` needs keys, but there is no key function and the broker has no keys. */
-export function assertKeys(
+export function assertKeySource(
   { byKey }: Flow,
   transport: Pick<Transport, "name" | "capabilities">,
 ): void {

@@ -150,4 +150,4 @@ export interface ClientInternals {
 }
 
 /** The listener that is called before the worker dead-letters or drops a message. */
-export type EndListener = Parameters<NonNullable<ClientInternals["beforeEnd"]>>[0];
+export type FinalFailureListener = Parameters<NonNullable<ClientInternals["beforeEnd"]>>[0];

@@ -22,7 +22,7 @@ export function keyOfDelivery({ key }: Delivery): string | Uint8Array | undefine
  * @param optionName The option that holds the key function, for the error message.
  * @throws {BabelQueueError} `invalid_option` if the result is not a valid key.
  */
-export function keyTakenBy(
+export function normalizeComputedKey(
   key: unknown,
   message: KeyedMessage,
   optionName: string,

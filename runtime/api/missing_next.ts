@@ -22,7 +22,7 @@ const MAY_TAKE_MORE_ARGUMENTS =
   /\.\.\.[\w$]+\s*\)\s*(=>|\{)|^[^)>]*,\s*[\w$]+\s*=|\barguments\b|\[native code\]/;
 
 /** Wraps a user's middleware, and checks for a mistake whenever it does not call `next`. */
-export function watchMiddleware(
+export function watchMiddlewareForMissingNext(
   plugin: Plugin,
   middleware: Middleware,
   emit: (event: BabelQueueEvent) => void,
@@ -62,7 +62,10 @@ export function watchMiddleware(
  * Wraps a plugin whose `publish` hook has no `next` parameter, so that it warns the first time the
  * hook returns without having sent anything. Any other plugin is returned unchanged.
  */
-export function watchPublish(plugin: Plugin, emit: (event: BabelQueueEvent) => void): Plugin {
+export function watchPublishForMissingNext(
+  plugin: Plugin,
+  emit: (event: BabelQueueEvent) => void,
+): Plugin {
   const { name, check, publish } = plugin;
   if (publish === undefined || !isMissingNextParameter(plugin, publish)) return plugin;
   const warning = `the 'publish' hook of '${name}' takes no 'next', so nothing is sent: ` +

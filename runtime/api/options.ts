@@ -7,15 +7,21 @@
  */
 
 import {
-  currentRetry,
   type DeprecatedOptions,
   type DeprecatedRetryOptions,
-  splitOptions,
+  splitDeprecatedOptions,
+  toCurrentRetryOptions,
 } from "../../internal/compat/options.ts";
 import { type Clock, systemClock, systemRandom } from "../../core/clock.ts";
 import { orUndefined } from "../../core/thrown.ts";
 import type { BabelQueueEvent } from "./events.ts";
-import { type Flow, FLOW_CHECKS, flowOf, type FlowOptions, FREE_FLOW } from "./flow_options.ts";
+import {
+  DEFAULT_FLOW,
+  type Flow,
+  FLOW_CHECKS,
+  type FlowOptions,
+  resolveFlow,
+} from "./flow_options.ts";
 import {
   callable,
   checkOptions,
@@ -349,7 +355,7 @@ function optionChecks(): Record<
     onUnknownUrn: oneOf("fail", "delete", "release", "dead_letter"),
     maxAttempts: integer(1),
     deadLetter: checkDeadLetter,
-    retry: (_, value) => void retryOf(value as RetryOptions),
+    retry: (_, value) => void checkRetryOptions(value as RetryOptions),
     companion: checkCompanion,
     unknownUrnReleaseDelayMs: duration(0),
     shutdownTimeoutMs: duration(0),
@@ -389,7 +395,7 @@ export const DEFAULTS: Omit<ResolvedOptions, "random" | "hasStallLimit"> = {
   companion: undefined,
   unknownUrnReleaseDelayMs: 0,
   shutdownTimeoutMs: 30_000,
-  ...FREE_FLOW,
+  ...DEFAULT_FLOW,
   prefetch: undefined,
   strict: false,
   limits: DEFAULT_LIMITS,
@@ -406,7 +412,7 @@ export const DEFAULTS: Omit<ResolvedOptions, "random" | "hasStallLimit"> = {
  * @throws {BabelQueueError} `invalid_option`, naming the option, its value and the allowed range.
  */
 export function resolveOptions(options: BabelQueueOptions = {}): ResolvedOptions {
-  const [currentOptions, deprecatedOptions] = splitOptions(options);
+  const [currentOptions, deprecatedOptions] = splitDeprecatedOptions(options);
   const { deadLetter, concurrency, rateLimit, circuitBreaker, ...otherOptions } = checkOptions(
     currentOptions,
     optionChecks(),
@@ -414,13 +420,13 @@ export function resolveOptions(options: BabelQueueOptions = {}): ResolvedOptions
   return {
     ...DEFAULTS,
     ...(otherOptions as Partial<ResolvedOptions>),
-    ...flowOf({ concurrency, rateLimit, circuitBreaker } as FlowOptions, FREE_FLOW),
-    ...deadLetterOf(deadLetter),
+    ...resolveFlow({ concurrency, rateLimit, circuitBreaker } as FlowOptions, DEFAULT_FLOW),
+    ...expandDeadLetter(deadLetter),
     ...(typeof deadLetter === "object" && deadLetter.stack && { deadLetterStack: true }),
     hasStallLimit: otherOptions.stallAfterMs !== undefined,
     ...deprecatedOptions,
-    retry: { ...DEFAULTS.retry, ...retryOf(otherOptions.retry ?? {}) },
-    limits: limitsOf(otherOptions.limits, DEFAULT_LIMITS),
+    retry: { ...DEFAULTS.retry, ...checkRetryOptions(otherOptions.retry ?? {}) },
+    limits: resolveLimits(otherOptions.limits, DEFAULT_LIMITS),
     random: otherOptions.random ? guardRandom(otherOptions.random) : systemRandom,
   };
 }
@@ -430,7 +436,7 @@ export function resolveOptions(options: BabelQueueOptions = {}): ResolvedOptions
  *
  * @throws {BabelQueueError} `invalid_option`, naming the option, its value and the allowed range.
  */
-export function retryOf(retry: RetryOptions): RetryOptions {
+export function checkRetryOptions(retry: RetryOptions): RetryOptions {
   const checks: Record<keyof RetryOptions, OptionCheck> = {
     baseMs: duration(0),
     multiplier: checkMultiplier,
@@ -438,7 +444,7 @@ export function retryOf(retry: RetryOptions): RetryOptions {
     jitter: oneOf("none", "full"),
     maxLocalDelayMs: duration(0),
   };
-  return checkOptions(currentRetry(retry), checks, "retry.");
+  return checkOptions(toCurrentRetryOptions(retry), checks, "retry.");
 }
 
 /**
@@ -446,7 +452,7 @@ export function retryOf(retry: RetryOptions): RetryOptions {
  *
  * @throws {BabelQueueError} `invalid_option`, naming the option, its value and the allowed range.
  */
-export function limitsOf(
+export function resolveLimits(
   limits: BodyLimits | undefined,
   defaults: Required<BodyLimits>,
 ): Required<BodyLimits> {
@@ -458,7 +464,7 @@ export function limitsOf(
  * Expands the `deadLetter` option into three settings. A `deadLetterQueue` of null turns
  * dead-lettering off, even if `deadLetter` is true. It overrides all other options. Contract: G30.
  */
-export function deadLetterOf(
+export function expandDeadLetter(
   option: BabelQueueOptions["deadLetter"],
 ): Pick<ResolvedOptions, "deadLetter" | "deadLetterQueue" | "deadLetterSuffix"> {
   const { queue, suffix } = typeof option === "object"

@@ -45,7 +45,7 @@ export function isOlderJobs(middleware: object | undefined): boolean {
 }
 
 /** Exposes the run on a context under the old names, which an older `Jobs` reads. */
-export function showRunToOlderJobs(ctx: object, run: object): void {
+export function exposeRunToOlderJobs(ctx: object, run: object): void {
   const descriptor = { value: run, writable: true, configurable: true };
   Object.defineProperties(ctx, { runState: descriptor, runAbort: descriptor });
 }

@@ -144,7 +144,7 @@ export type Middleware = NonNullable<Plugin["handle"]>;
  *
  * @throws {BabelQueueError} `invalid_option` when it is neither a plugin nor a function.
  */
-export function pluginOf(candidate: Plugin | Middleware): Plugin {
+export function toPlugin(candidate: Plugin | Middleware): Plugin {
   if (typeof candidate === "function") {
     return { name: candidate.name || "function", handle: candidate };
   }
@@ -164,9 +164,9 @@ export function isPlugin(value: unknown): boolean {
   const hooks = [check, publish, handle, replay, subscription, event].filter((hook) =>
     hook !== undefined
   );
-  // `active` is optional, so an arbitrary function (`pluginOf`) stands in when it is missing.
+  // `active` is optional, so an arbitrary function (`toPlugin`) stands in when it is missing.
   const hasValidHooks = hooks.length > 0 &&
-    [...hooks, active ?? pluginOf].every(isFunction);
+    [...hooks, active ?? toPlugin].every(isFunction);
   return typeof name === "string" && name !== "" && hasValidHooks;
 }
 
@@ -175,7 +175,7 @@ function isFunction(value: unknown): boolean {
 }
 
 /** Filters out the plugins whose `active` returns false. It copies the array only if any does. */
-export function activeOf<Part extends Pick<Plugin, "active">>(
+export function activePlugins<Part extends Pick<Plugin, "active">>(
   plugins: readonly Part[],
 ): readonly Part[] {
   if (plugins.length === 0) return plugins;
@@ -280,11 +280,11 @@ const BUILT_IN_TAG: unique symbol = /* @__PURE__ */ Symbol();
  * Marks a middleware as part of this library. A built-in middleware can cope with more than
  * `concurrency` messages at a time, which the user's code may not.
  */
-export function ownMiddleware(handle: Middleware): Middleware {
+export function markBuiltInMiddleware(handle: Middleware): Middleware {
   return Object.assign(handle, { [BUILT_IN_TAG]: true });
 }
 
-/** Returns true if {@linkcode ownMiddleware} marked `handle`. A wrapper counts as the user's. */
+/** Returns true if {@linkcode markBuiltInMiddleware} marked `handle`. A wrapper counts as the user's. */
 export function isBuiltInMiddleware(handle: Middleware): boolean {
   return BUILT_IN_TAG in handle;
 }
@@ -329,11 +329,13 @@ export function attachPlugin(
  * Marks the `event` hook of a built-in plugin that only counts events. It receives each
  * `publishFailed` immediately, whereas that event is throttled for other listeners.
  */
-export function ownObserver(hook: NonNullable<Plugin["event"]>): NonNullable<Plugin["event"]> {
+export function markBuiltInObserver(
+  hook: NonNullable<Plugin["event"]>,
+): NonNullable<Plugin["event"]> {
   return Object.assign(hook, { [BUILT_IN_TAG]: true });
 }
 
-/** Returns true for a function that {@linkcode ownObserver} has marked. */
-export function isOwnObserver(hook: NonNullable<Plugin["event"]>): boolean {
+/** Returns true for a function that {@linkcode markBuiltInObserver} has marked. */
+export function isBuiltInObserver(hook: NonNullable<Plugin["event"]>): boolean {
   return BUILT_IN_TAG in hook;
 }

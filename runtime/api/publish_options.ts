@@ -156,7 +156,7 @@ export type ScheduleOptions = Pick<MessageOptions, "queue" | "key" | "headers" |
 type ChecksByOption<Options> = { readonly [Name in keyof Required<Options>]: OptionCheck };
 
 /** The check for an option that accepts any value. */
-export const anything: OptionCheck = () => {};
+export const acceptAnyValue: OptionCheck = () => {};
 const checkObject: OptionCheck = (name, value) => {
   if (typeof value !== "object" || value === null) refuseOption(name, value, "an object");
 };
@@ -226,7 +226,7 @@ export const PUBLISH_CHECKS: ChecksByOption<PublishOptions> = {
  *
  * @throws {BabelQueueError} `invalid_option` when it has both `at` and `delayMs`.
  */
-export function delayOf(
+export function resolveDelayMs(
   { at, delayMs }: Pick<MessageOptions, "at" | "delayMs">,
   clock: Clock,
 ): number {

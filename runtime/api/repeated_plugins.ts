@@ -40,12 +40,12 @@ export type AddedPlugins = Map<
  * Records a plugin in `addedPlugins`, if it has a repeat check. If the client already has a plugin
  * from the same factory, returns the watcher to add in front of the new one.
  */
-export function watcherFor(
+export function registerPlugin(
   plugin: Plugin,
   addedPlugins: AddedPlugins,
   emit: (event: BabelQueueEvent) => void,
 ): Plugin | undefined {
-  return (plugin as { [REPEAT_CHECK]?: typeof watcherFor })[REPEAT_CHECK]?.(
+  return (plugin as { [REPEAT_CHECK]?: typeof registerPlugin })[REPEAT_CHECK]?.(
     plugin,
     addedPlugins,
     emit,
@@ -54,10 +54,10 @@ export function watcherFor(
 
 /**
  * Returns a property to spread into a plugin, which gives it a repeat check. The property holds the
- * logic of `watcherFor`, so that a bundle without such a plugin does not include that code.
+ * logic of `registerPlugin`, so that a bundle without such a plugin does not include that code.
  */
 export function repeatCheck<Setup>({ factory, setup, watch }: RepeatCheck<Setup>): object {
-  const register: typeof watcherFor = (plugin, addedPlugins, emit) => {
+  const register: typeof registerPlugin = (plugin, addedPlugins, emit) => {
     const factoryEntry = addedPlugins.get(factory);
     if (factoryEntry === undefined) {
       addedPlugins.set(factory, { plugins: [plugin], setups: [setup], hasWarned: false });

@@ -10,7 +10,7 @@ import { BabelQueueError } from "../../core/errors.ts";
 import type { BatchHandler, BatchRoute } from "./batch_handler.ts";
 import type { Handler, HandlerContext } from "./context.ts";
 import { isDefinition, type MessageDefinition, queueOf } from "./message.ts";
-import { retryOf, type RetryOptions } from "./options.ts";
+import { checkRetryOptions, type RetryOptions } from "./options.ts";
 import type { Middleware } from "./plugin.ts";
 import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import { nearest } from "../../internal/util/nearest.ts";
@@ -135,7 +135,7 @@ export class Router {
   readonly #nearestUrnCache: Map<string, string | undefined> = new BoundedMap(MAX_CACHED_URNS);
 
   /** Returns true if `queue` has a handler that takes single messages, not batches. */
-  hasPlain(queue: string): boolean {
+  hasSingleMessageHandler(queue: string): boolean {
     return this.#singleMessageQueues.has(undefined) || this.#singleMessageQueues.has(queue);
   }
 
@@ -246,7 +246,7 @@ export class Router {
     const options = checkOptions(uncheckedOptions, handlerOptionChecks(isBatchHandler));
     const { queue, maxAttempts, timeoutMs, bigint = false, maxSize = 100, maxWaitMs = 100 } =
       options;
-    const retry = options.retry === undefined ? undefined : retryOf(options.retry);
+    const retry = options.retry === undefined ? undefined : checkRetryOptions(options.retry);
     const routes = this.#routesByUrn.get(urn) ?? [];
     const conflictingRoute = routes.find((route) =>
       route.queue === undefined || queue === undefined || route.queue === queue

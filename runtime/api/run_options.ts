@@ -18,11 +18,11 @@ import {
 import type { Transport } from "../../transports/kit/transport.ts";
 import {
   assertFair,
-  assertKeys,
+  assertKeySource,
   type Flow,
   FLOW_CHECKS,
-  flowOf,
   type FlowOptions,
+  resolveFlow,
 } from "./flow_options.ts";
 import { MIN_POLL_TIMEOUT_MS, type ResolvedOptions } from "./options.ts";
 
@@ -146,14 +146,14 @@ const CONSUME_CHECKS: Readonly<Record<keyof ConsumeOptions, OptionCheck>> = {
  *
  * @throws {BabelQueueError} `invalid_option`.
  */
-export function workersOfRun(
+export function resolveRunOptions(
   options: RunOptions,
   clientOptions: ResolvedOptions,
   transport: Transport,
 ): [RunOptions, WorkerOptions[]] {
   const validated = checkOptions(options, RUN_CHECKS);
-  const flow = flowOf(validated, clientOptions);
-  assertKeys(flow, transport);
+  const flow = resolveFlow(validated, clientOptions);
+  assertKeySource(flow, transport);
   const waitMs = Math.max(clientOptions.pollTimeoutMs, MIN_POLL_TIMEOUT_MS);
   if (validated.queue !== undefined && validated.queues !== undefined) {
     throw new BabelQueueError("invalid_option", "Cannot run: give 'queue' or 'queues', not both");
@@ -174,7 +174,7 @@ export function workersOfRun(
  *
  * @throws {BabelQueueError} `invalid_option`.
  */
-export function workerOfConsume(
+export function resolveConsumeOptions(
   options: ConsumeOptions,
   clientOptions: ResolvedOptions,
   transport: Transport,
@@ -185,8 +185,8 @@ export function workerOfConsume(
     waitMs = clientOptions.pollTimeoutMs,
     maxMessages = Infinity,
   } = validated;
-  const flow = flowOf(validated, clientOptions);
-  assertKeys(flow, transport);
+  const flow = resolveFlow(validated, clientOptions);
+  assertKeySource(flow, transport);
   assertFair(flow, transport, Boolean(clientOptions.companion), [queue]);
   return [validated, { queue, flow, waitMs, untilEmpty: true, maxMessages }];
 }

@@ -13,8 +13,8 @@ import { BabelQueueError, ConnectionError } from "../../core/errors.ts";
 import { asError } from "../../core/thrown.ts";
 import {
   backOffMs,
+  callAsPromise,
   firstOf,
-  promiseOf,
   sleep,
   withTimeout,
 } from "../../internal/util/time_outs.ts";
@@ -87,7 +87,7 @@ export class Connection {
   }
 
   /** Why the connection is down. Undefined if it is up, closed, or has not been needed yet. */
-  get trouble(): string | undefined {
+  get downReason(): string | undefined {
     if (this.up || this.closed || !(this.opened || this.#lastError)) return undefined;
     const detail = this.#lastError === undefined ? "" : `: ${this.#lastError.message}`;
     return `the connection to '${this.#transport.name}' is down${detail}`;
@@ -97,8 +97,8 @@ export class Connection {
    * Resolves when the broker is known to be down. It is meant for use while the client closes, and
    * is not reset after a reconnect.
    */
-  get down(): Promise<void> {
-    return this.trouble
+  get whenDown(): Promise<void> {
+    return this.downReason
       ? Promise.resolve()
       : (this.#nextOutage ??= Promise.withResolvers()).promise;
   }
@@ -226,7 +226,7 @@ export class Connection {
       OPEN_TIMEOUT_MS,
       this.#clock,
       this.#closeController.signal,
-      (signal) => this.#trackOpen(promiseOf(() => this.#transport.open(context, { signal }))),
+      (signal) => this.#trackOpen(callAsPromise(() => this.#transport.open(context, { signal }))),
       () => new ConnectionError(`Cannot connect to '${this.#transport.name}': no answer in time`),
     );
   }

@@ -8,7 +8,7 @@
  */
 
 import { ConnectionError } from "../../core/errors.ts";
-import { codeOf, isA, messageOf, orUndefined, typeNameOf } from "../../core/thrown.ts";
+import { codeOf, isInstanceOf, messageOf, orUndefined, typeNameOf } from "../../core/thrown.ts";
 import { permissionError } from "../../internal/util/permission.ts";
 
 /** `SyntaxError` is left out, because `JSON.parse` throws it for a proxy's error page. */
@@ -43,7 +43,7 @@ export function finalError(error: Error, action: string): Error | undefined {
   const missingPermission = permissionError(action, error);
   // Do not replace an error that is already fatal, or already names the missing Deno flag.
   const isAlreadyExplained = orUndefined(() =>
-    isA(error, ConnectionError) && (error.fatal || error.message.includes("--allow-"))
+    isInstanceOf(error, ConnectionError) && (error.fatal || error.message.includes("--allow-"))
   );
   if (missingPermission !== undefined && !isAlreadyExplained) return missingPermission;
   const code = codeOf(error);
@@ -77,7 +77,7 @@ export function programError(action: string, error: unknown): ConnectionError | 
  * Counts consecutive program errors in a running worker. A broker's client library can throw a
  * `TypeError` while it loses its connection, so only a repeated program error stops the worker.
  */
-export class ProgramErrors {
+export class ProgramErrorCounter {
   #consecutiveCount = 0;
 
   /**
@@ -85,7 +85,11 @@ export class ProgramErrors {
    *
    * @param earlierFailures The number of failures since the last success, excluding this one.
    */
-  lasting(action: string, error: Error, earlierFailures: number): ConnectionError | undefined {
+  recordFailure(
+    action: string,
+    error: Error,
+    earlierFailures: number,
+  ): ConnectionError | undefined {
     const fatalError = programError(action, error);
     // Successes are not reported here, but they zero `earlierFailures`, which resets the count.
     this.#consecutiveCount = fatalError === undefined

@@ -120,7 +120,7 @@ export class ActiveDelivery {
 
   // Written by the Settler.
   /** True once the client's `Jobs` was notified that the message is dead-lettered or dropped. */
-  isEndTold = false;
+  isFinalFailureReported = false;
   /** How much of a retry's or release's delay the delivery has already spent in the worker. */
   waitedMs = 0;
   /**

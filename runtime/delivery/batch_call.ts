@@ -15,12 +15,12 @@
  */
 
 import { BabelQueueError, HandlerTimeoutError } from "../../core/errors.ts";
-import { codeOf, isA } from "../../core/thrown.ts";
+import { codeOf, isInstanceOf } from "../../core/thrown.ts";
 import { firstOf } from "../../internal/util/time_outs.ts";
-import { ROOT, within } from "../../internal/util/trace_context.ts";
+import { ROOT_CONTEXT, within } from "../../internal/util/trace_context.ts";
 import type { Deadline, Deadlines } from "../../internal/util/deadlines.ts";
-import { BatchStarts, type HoldReservation } from "./batch_starts.ts";
-import { forWorker } from "./outage.ts";
+import { BatchReservations, type HoldReservation } from "./batch_starts.ts";
+import { toDependencyError } from "./outage.ts";
 import type { BatchItem, BatchRoute } from "../api/batch_handler.ts";
 import { MessageContext } from "../api/context.ts";
 
@@ -92,7 +92,7 @@ export class BatchCall {
    */
   #awaitsJoinOrLeave = false;
   #stragglerDeadline: Deadline | undefined;
-  #reservations: BatchStarts<BatchMember> | undefined;
+  #reservations: BatchReservations<BatchMember> | undefined;
 
   constructor(
     route: BatchRoute,
@@ -107,8 +107,8 @@ export class BatchCall {
   }
 
   /** Returns the members' rate limit reservations. The first call takes them over for the batch. */
-  reservations(holdReservation: HoldReservation<BatchMember>): BatchStarts<BatchMember> {
-    return this.#reservations ??= new BatchStarts(this.#members, holdReservation);
+  reservations(holdReservation: HoldReservation<BatchMember>): BatchReservations<BatchMember> {
+    return this.#reservations ??= new BatchReservations(this.#members, holdReservation);
   }
 
   /** Stands in for a member's handler. Resolves or rejects with that member's result. */
@@ -181,10 +181,10 @@ export class BatchCall {
       if (arrivals.length === 1) await this.#runAlone(arrivals[0]!);
       else if (arrivals.length > 1) {
         const contexts = arrivals.map(({ ctx }) => ctx);
-        // Each member has its own trace, so the shared call runs outside all of them, in `ROOT`.
+        // Each member has its own trace, so the shared call runs outside all of them, in `ROOT_CONTEXT`.
         await this.#owner.runAsBatchHandler(
           contexts,
-          () => within(ROOT, () => this.#runTogether(arrivals)),
+          () => within(ROOT_CONTEXT, () => this.#runTogether(arrivals)),
         );
       }
     });
@@ -331,7 +331,7 @@ interface Failure {
 
 function hasTimedOut({ ctx }: Arrival): boolean {
   const { reason } = ctx["~run"];
-  return reason !== undefined && isA(reason, HandlerTimeoutError);
+  return reason !== undefined && isInstanceOf(reason, HandlerTimeoutError);
 }
 
 /** Decodes a member's data again, because the failed batch call may have mutated it. */
@@ -345,7 +345,7 @@ async function withFreshData(arrival: Arrival, reread: Reread): Promise<Arrival>
 
 /** Returns true for a deferral, such as a 429, and for the outage of a dependency. */
 function asksToWait(error: unknown): boolean {
-  const code = codeOf(forWorker(error));
+  const code = codeOf(toDependencyError(error));
   return code === "deferred" || code === "dependency";
 }
 

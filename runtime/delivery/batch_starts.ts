@@ -12,7 +12,7 @@
 export type HoldReservation<Member> = (member: Member) => () => void;
 
 /** The reservations of one batch. A member is not charged before it reaches user code or leaves. */
-export class BatchStarts<Member> {
+export class BatchReservations<Member> {
   /** For each member that has not been charged yet, the function that charges it. */
   readonly #pendingCharges: Map<Member, () => void>;
   /** The members that are still in the batch and have not reached the user's code. */

@@ -11,7 +11,7 @@
  */
 
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
-import type { CrashCount } from "../isolation/verdict.ts";
+import type { CrashCountSource } from "../isolation/verdict.ts";
 
 /** How a worker behaves on one broker. */
 export interface Choices {
@@ -28,7 +28,7 @@ export interface Choices {
   /** Maximum number of messages to prefetch. */
   readonly maxPrefetch: number;
   /** The fraction of the prefetch that must be free to justify a receive that only prefetches. */
-  readonly refillShare: number;
+  readonly refillFraction: number;
   /** What happens to prefetched messages when the handlers become slow. */
   readonly excessPrefetch: "requeue" | "run";
   /**
@@ -52,7 +52,7 @@ export interface Choices {
    */
   readonly rateLimited: "keep" | "requeue" | "delay" | "delayOnce";
   /** True if every message is ordered, as each Kafka record is within its partition. */
-  readonly ordersAll: boolean;
+  readonly isAlwaysOrdered: boolean;
   /**
    * True if, on an ordered subscription, later messages wait for a retry, as in an SQS FIFO group
    * or a Service Bus session.
@@ -66,7 +66,7 @@ export interface Choices {
   /** True if the worker stays subscribed before a suspect runs. SQS cannot cancel a long poll. */
   readonly isolationAwaitsPolls: boolean;
   /** Where the broker counts deliveries that were never settled, which are evidence of crashes. */
-  readonly crashCountSource: CrashCount;
+  readonly crashCountSource: CrashCountSource;
   /** True if the broker keeps a message that is out of attempts, even with dead-lettering off. */
   readonly keepsExhausted: boolean;
   /** True if a body without `attempts` is poison (not a valid envelope). */
@@ -86,7 +86,7 @@ export function choicesOf(policy: SettlementPolicy): Choices {
     resubscribe: !requeuesInPlace ? "atOnce" : requeuesOnClose ? "afterClose" : "afterRequeues",
     requeueAwaitsReceives: requeuesInPlace && !staysSubscribed,
     maxPrefetch: policy.maxLookAhead ?? 0,
-    refillShare: countsRequeues ? 1 : 1 / 4,
+    refillFraction: countsRequeues ? 1 : 1 / 4,
     excessPrefetch: requeuesInPlace && !staysSubscribed ? "requeue" : "run",
     atStop: countsRequeues ? "run" : "requeue",
     // A `maxHoldMs` of 0 marks pushed messages, such as a webhook's. `??` keeps the 0, so that they
@@ -99,7 +99,7 @@ export function choicesOf(policy: SettlementPolicy): Choices {
       : canDelay
       ? "delay"
       : "requeue",
-    ordersAll: policy.retryDelay.kind === "tiers",
+    isAlwaysOrdered: policy.retryDelay.kind === "tiers",
     retryKeepsOrder: countsRequeues,
     isolation: requeuesInPlace ? "requeueAll" : "requeueSuspects",
     isolationAwaitsPolls: policy.pollsOutlast === true,

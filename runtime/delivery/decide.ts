@@ -26,13 +26,13 @@
  * @module
  */
 
-import { saturate } from "../../core/attempts.ts";
+import { clampAttempts } from "../../core/attempts.ts";
 import { isBlank } from "../../core/blank.ts";
 import { deadLetterBlock } from "../../core/dead_letter.ts";
 import { describeVersion } from "../../core/version_gate.ts";
 import { poisonBlock, poisonRecord } from "../../core/poison.ts";
 import { type Edit, reemit } from "../../core/splice.ts";
-import { causesOf, codeOf, framesOf, orUndefined } from "../../core/thrown.ts";
+import { codeOf, describeCauses, formatStackFrames, orUndefined } from "../../core/thrown.ts";
 import type { OffRoute, RetryDelay, SettlementPolicy } from "../../transports/kit/policy.ts";
 import { isDelayRefusal } from "../../transports/kit/rules.ts";
 import type { DeadLetterReason, Settlement } from "../../transports/kit/transport.ts";
@@ -215,7 +215,7 @@ export function decide(
       return decideDeferral(input, outcome.error);
     case "neverSettled":
       // No handler ran, so this delivery adds no attempt to the earlier ones.
-      return decideFinalFailure(input, "failed", outcome.error, saturate(subject.reconciled));
+      return decideFinalFailure(input, "failed", outcome.error, clampAttempts(subject.reconciled));
     case "unknown_urn":
       return decideUnknownUrn(input, outcome.error);
     case "poison":
@@ -248,11 +248,11 @@ function decideRequeue(
 }
 
 /**
- * Returns the number of this attempt, from 1. `saturate` caps a count so that it cannot overflow.
+ * Returns the number of this attempt, from 1. `clampAttempts` caps a count so that it cannot overflow.
  * Contract: C138, C139a.
  */
 function currentAttemptNumber({ subject }: DecisionInput): number {
-  return saturate(subject.reconciled + 1);
+  return clampAttempts(subject.reconciled + 1);
 }
 
 /**
@@ -266,10 +266,10 @@ function decideFailure(
 ): Decision {
   const { subject, policy, options } = input;
   const attempt = currentAttemptNumber(input);
-  if (endsForGood(error, attempt, options.maxAttempts)) {
+  if (isFinalFailure(error, attempt, options.maxAttempts)) {
     return decideFinalFailure(input, reason, error, attempt);
   }
-  const requestedMs = delayOf(error, "retry_after") ??
+  const requestedMs = requestedDelayMs(error, "retry_after") ??
     retryDelayMs(options.retry, attempt, subject.random);
   return decideRetry(
     input,
@@ -280,7 +280,7 @@ function decideFailure(
 }
 
 /** Returns true when the failure of this attempt is not retried. */
-export function endsForGood(error: unknown, attempt: number, maxAttempts: number): boolean {
+export function isFinalFailure(error: unknown, attempt: number, maxAttempts: number): boolean {
   return attempt >= maxAttempts || isNonRetriable(error);
 }
 
@@ -308,7 +308,7 @@ const COPY_DELAY_METHOD = { kind: "native", maxMs: 900_000 } as const;
  */
 function decideDeferral(input: DecisionInput, error: unknown): Decision {
   const { subject, policy, options } = input;
-  const requestedMs = delayOf(error, "deferred") ?? 0;
+  const requestedMs = requestedDelayMs(error, "deferred") ?? 0;
   // Releasing a message that is already a copy publishes another copy, which carries the delay.
   if (subject.isCopy) {
     // If no delay was requested, use the pause that `releasePace` may add to prevent a busy loop.
@@ -328,7 +328,7 @@ function decideDeferral(input: DecisionInput, error: unknown): Decision {
     return decisionWithPace({ kind: "release", delayMs: pace.delayMs }, pace);
   }
   // This policy counts a release as an attempt, so use a retry that keeps the current count.
-  const attempts = saturate(subject.reconciled);
+  const attempts = clampAttempts(subject.reconciled);
   return decideRetry(input, attempts, pace, () => editedBody(input, { attempts }));
 }
 
@@ -336,7 +336,7 @@ function decideDeferral(input: DecisionInput, error: unknown): Decision {
  * Returns the delay that a handler or the option `retry` has asked for, if Kafka's tier is shorter.
  * The caller warns about it. Returns undefined otherwise.
  */
-export function cutByTier(
+export function delayCutShortByTier(
   outcome: Outcome,
   { settlement }: Decision,
   delayMethod: RetryDelay,
@@ -349,10 +349,10 @@ export function cutByTier(
   let requestedMs = 0;
   if (outcome.kind === "failed") {
     // With 1 as the random number, this is the longest backoff that jitter allows.
-    requestedMs = delayOf(outcome.error, "retry_after") ??
+    requestedMs = requestedDelayMs(outcome.error, "retry_after") ??
       retryDelayMs(options.retry, settlement.attempts, 1);
   } else if (outcome.kind === "deferred") {
-    requestedMs = delayOf(outcome.error, "deferred") || 0;
+    requestedMs = requestedDelayMs(outcome.error, "deferred") || 0;
   }
   const tierMs = delayMethod.waitsMs?.(settlement.attempts) ?? Infinity;
   return requestedMs > tierMs ? requestedMs : undefined;
@@ -362,7 +362,10 @@ export function cutByTier(
  * Returns the delay that a handler's error asks for. The value is validated here, because the error
  * may have been changed since it was created, or come from another copy of this library.
  */
-export function delayOf(error: unknown, code: "retry_after" | "deferred"): number | undefined {
+export function requestedDelayMs(
+  error: unknown,
+  code: "retry_after" | "deferred",
+): number | undefined {
   if (codeOf(error) !== code) return undefined;
   const delayMs = orUndefined(() => (error as { delayMs?: unknown }).delayMs);
   return typeof delayMs === "number" && delayMs >= 0 && delayMs < Infinity ? delayMs : undefined;
@@ -387,7 +390,10 @@ function decideFinalFailure(
   });
   const includesStack = input.options.deadLetterStack && blockWithoutStack.error !== null;
   const block = includesStack
-    ? { ...blockWithoutStack, error: blockWithoutStack.error + framesOf(error) + causesOf(error) }
+    ? {
+      ...blockWithoutStack,
+      error: blockWithoutStack.error + formatStackFrames(error) + describeCauses(error),
+    }
     : blockWithoutStack;
   if (writesDeadLetters(input)) {
     return toDeadLetterQueue(
@@ -413,7 +419,7 @@ function decideUnknownUrn(input: DecisionInput, error: Error): Decision {
       return ACK;
     case "dead_letter": {
       if (!writesDeadLetters(input)) return ACK; // `deadLetterQueue: null` overrides the strategy.
-      const attempts = saturate(subject.reconciled);
+      const attempts = clampAttempts(subject.reconciled);
       const deadLetter = deadLetterBlock({
         reason: "unknown_urn",
         error: null,
@@ -461,7 +467,7 @@ function decidePoison(input: DecisionInput, cause: string): Decision {
       const block = poisonBlock({
         cause,
         originalQueue: subject.queue, // the body is untrusted, its meta.queue too
-        attempts: saturate(subject.reconciled),
+        attempts: clampAttempts(subject.reconciled),
         failedAtMs: subject.nowMs,
       });
       return toDeadLetterQueue(input, "poison", poisonRecord(subject.body, block));

@@ -13,9 +13,9 @@ import { BabelQueueError } from "../../core/errors.ts";
 import { validateBody } from "../../core/reading.ts";
 import type { Settlement } from "../../transports/kit/transport.ts";
 import type { ActiveDelivery, FinalFailure } from "./active_delivery.ts";
-import { endsForGood, type Outcome } from "./decide.ts";
+import { isFinalFailure, type Outcome } from "./decide.ts";
 import type { DeliveryEnvironment } from "./environment.ts";
-import { contextOf } from "./handler.ts";
+import { createContext } from "./handler.ts";
 import type { Run } from "./run.ts";
 
 /** The timeout of one call of `onFinalFailure`. */
@@ -32,13 +32,13 @@ export function finalFailureOf(
   if (route?.onFinalFailure === undefined) return undefined;
   const maxAttempts = message.maxAttempts ?? options.maxAttempts;
   const isFinal = outcome.kind === "neverSettled" ||
-    endsForGood(outcome.error, message.reconciled + 1, maxAttempts);
+    isFinalFailure(outcome.error, message.reconciled + 1, maxAttempts);
   return isFinal ? { outcome, route } : undefined;
 }
 
 /**
  * Calls the `beforeEnd` listener if this settlement removes a message that has not succeeded. The
- * listener is called at most once for each delivery, which `active.isEndTold` records.
+ * listener is called at most once for each delivery, which `active.isFinalFailureReported` records.
  *
  * @param tooLargeError Set if the message is given up because its republished copy was too large.
  * @returns A promise that the settlement must wait for, if any.
@@ -55,8 +55,8 @@ export function notifyFailureListener(
   if (kind !== "ack" && kind !== "deadLetter" && kind !== "deadLetterNatively") return undefined;
   // Skip a job whose hook has run (only a job's route has the middleware `around`). That hook has
   // already stored the failure, and may since have reused the id for a new job.
-  if (active.isEndTold || finalFailure?.route.around) return undefined;
-  active.isEndTold = true;
+  if (active.isFinalFailureReported || finalFailure?.route.around) return undefined;
+  active.isFinalFailureReported = true;
   const unreadableReason = outcome.kind === "poison" ? outcome.cause : "unsupported schema version";
   const error = tooLargeError ??
     ("error" in outcome
@@ -77,5 +77,5 @@ export async function callHook(
     bigint: route.bigint,
     wide: choices.validatesAll,
   });
-  await route.onFinalFailure!(outcome.error, contextOf(runner, active, run, { route, body }));
+  await route.onFinalFailure!(outcome.error, createContext(runner, active, run, { route, body }));
 }

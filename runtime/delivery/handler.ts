@@ -23,11 +23,11 @@ import type { ActiveDelivery } from "./active_delivery.ts";
 import type { BatchOwner, Reread } from "./batch_call.ts";
 import { type ContextParts, type Handler, MessageContext, type Slot } from "../api/context.ts";
 import { type Dispatch, envelopeFor } from "./examine.ts";
-import type { ClientInternals, EndListener } from "../api/internals.ts";
+import type { ClientInternals, FinalFailureListener } from "../api/internals.ts";
 import { validate } from "../api/message.ts";
-import { watchMiddleware } from "../api/missing_next.ts";
+import { watchMiddlewareForMissingNext } from "../api/missing_next.ts";
 import {
-  activeOf,
+  activePlugins,
   isBuiltInMiddleware,
   type Middleware,
   type PayloadCheck,
@@ -68,7 +68,7 @@ export interface HandlerRunner {
    */
   replayChecks: readonly ((ctx: MessageContext) => boolean | Promise<boolean>)[];
   /** Called before a message is dead-lettered or dropped, to store its failure first. */
-  beforeEnd?: EndListener;
+  beforeEnd?: FinalFailureListener;
   readonly publish: ContextParts["publish"];
   readonly emit: ContextParts["emit"];
   /** The client's `maxAttempts`, which a handler may override. */
@@ -86,7 +86,7 @@ export function addPlugin(runner: HandlerRunner, plugin: Plugin, client: ClientI
     const layer = {
       handle: isBuiltInMiddleware(handle)
         ? handle.bind(plugin)
-        : guardUserMiddleware(watchMiddleware(plugin, handle, client.emit)),
+        : guardUserMiddleware(watchMiddlewareForMissingNext(plugin, handle, client.emit)),
       outerBuiltIn: isOuterBuiltIn ? handle : undefined,
       ...(isActive && { active: isActive.bind(plugin) }),
     };
@@ -121,7 +121,7 @@ function guardUserMiddleware(handle: Middleware): Middleware {
 }
 
 /** Wraps a transport's subscription in the plugins, and returns the one that the worker uses. */
-export function insidePlugins(
+export function wrapSubscription(
   { subscriptions }: HandlerRunner,
   subscription: Subscription,
   queue: string,
@@ -130,7 +130,7 @@ export function insidePlugins(
 }
 
 /** Creates the `ctx` that a run's middleware and its handler or hook receive. */
-export function contextOf(
+export function createContext(
   runner: HandlerRunner,
   active: ActiveDelivery,
   run: Run,
@@ -202,7 +202,7 @@ export function runHandler(
   const { checks, replayChecks } = runner;
   // Set for a batch handler: each message passes the layers alone, and then joins one shared call.
   const batchCall = run.call;
-  const pluginLayers = activeOf(runner.layers);
+  const pluginLayers = activePlugins(runner.layers);
   let layers = routeMiddleware
     ? [{ handle: routeMiddleware, outerBuiltIn: routeMiddleware }, ...pluginLayers]
     : pluginLayers;
@@ -219,7 +219,7 @@ export function runHandler(
   const rereadPayload = batchCall && !hasUserMiddleware
     ? createRereader(active, run, dispatch, checks)
     : undefined;
-  const ctx = contextOf(
+  const ctx = createContext(
     runner,
     active,
     run,

@@ -8,7 +8,7 @@
 import type { Clock } from "../../core/clock.ts";
 import { asError } from "../../core/thrown.ts";
 import type { Deadline, Deadlines } from "../../internal/util/deadlines.ts";
-import { promiseOf } from "../../internal/util/time_outs.ts";
+import { callAsPromise } from "../../internal/util/time_outs.ts";
 import type { Delivery, Subscription } from "../../transports/kit/transport.ts";
 
 /** Minimum wait between two tries to extend a lease, unless the lease expires sooner. */
@@ -96,7 +96,7 @@ export class LeaseKeeper {
       else this.start();
     };
     const { delivery, subscription } = this.#leasedDelivery;
-    promiseOf(() => subscription.extend!(delivery)).then((newExpiryMs) => {
+    callAsPromise(() => subscription.extend!(delivery)).then((newExpiryMs) => {
       if (generation !== this.#generation) return;
       // Null means that the lease has already been lost.
       if (newExpiryMs === null) return this.#reportLoss();

@@ -2,9 +2,9 @@
  * Distinguishes the outage of a dependency (a schema provider, a key service or a store) from a
  * failure of the message, so that an outage uses no attempt.
  *
- * Code that calls a dependency tags its error with `outage`. The tag is kept in a `WeakMap`, so
+ * Code that calls a dependency tags its error with `tagAsOutage`. The tag is kept in a `WeakMap`, so
  * callers still get the original error. If that error ends a handler's run, the worker converts it
- * to a `DependencyError` with `forWorker`.
+ * to a `DependencyError` with `toDependencyError`.
  *
  * @module
  */
@@ -21,9 +21,9 @@ const failedActions: WeakMap<object, string> = new WeakMap();
  */
 export class PartialOutageError extends DependencyError {}
 
-/** Like {@linkcode forWorker}, but returns an outage as a `PartialOutageError`. */
-export function asPartial(thrown: unknown): unknown {
-  const error = forWorker(thrown);
+/** Like {@linkcode toDependencyError}, but returns an outage as a `PartialOutageError`. */
+export function toPartialOutage(thrown: unknown): unknown {
+  const error = toDependencyError(thrown);
   if (codeOf(error) !== "dependency") return error;
   return new PartialOutageError(messageOf(error), { cause: asError(error).cause });
 }
@@ -39,15 +39,15 @@ export function isInstruction(error: unknown): boolean {
  *
  * @param action What could not be done, for instance `get the schema of 'urn:a'`.
  */
-export function outage(thrown: unknown, action: string): unknown {
+export function tagAsOutage(thrown: unknown, action: string): unknown {
   if (isInstruction(thrown)) return thrown;
   const error = typeof thrown === "object" && thrown !== null ? thrown : asError(thrown);
   failedActions.set(error, action);
   return error;
 }
 
-/** Wraps an error tagged by `outage` in a `DependencyError`. Returns any other error unchanged. */
-export function forWorker(error: unknown): unknown {
+/** Wraps an error tagged by `tagAsOutage` in a `DependencyError`. Returns any other error unchanged. */
+export function toDependencyError(error: unknown): unknown {
   const action = failedActions.get(error as object);
   if (action === undefined) return error;
   return new DependencyError(`Cannot ${action}: ${messageOf(error)}`, { cause: error });

@@ -12,7 +12,7 @@
 import { codeOf, orUndefined } from "../../core/thrown.ts";
 import type { CircuitBreakerOptions } from "../api/flow_options.ts";
 
-/** How long `givesUp` waits after one message before it gives up another. The wait then doubles. */
+/** How long `tryGiveUp` waits after one message before it gives up another. The wait then doubles. */
 const INITIAL_GIVE_UP_WAIT_MS = 600_000;
 
 /** A circuit's state and recent results. Times come from `Clock.elapsed`. */
@@ -32,7 +32,7 @@ export class Breaker {
   }
 
   /** Returns true if the option `when` counts the error as a failure, or if `when` throws. */
-  counts(error: unknown): boolean {
+  isFailure(error: unknown): boolean {
     const { when = mayBeOutage } = this.options;
     return orUndefined(() => Boolean(when(error))) ?? true;
   }
@@ -62,7 +62,7 @@ export class Breaker {
    * One message may use all its attempts. If the next message fails too, the cause is probably the
    * dependency, so that message is given up only after a long wait.
    */
-  givesUp(messageId: string, nowMs: number): boolean {
+  tryGiveUp(messageId: string, nowMs: number): boolean {
     const last = this.#lastGivenUp;
     const isSameMessage = messageId !== "" && messageId === last?.messageId;
     if (last !== undefined && !isSameMessage && nowMs < last.atMs + last.waitMs) return false;

@@ -16,18 +16,18 @@ import { keyOfDelivery } from "../api/keys.ts";
 import type { KeyWatch } from "./key_watch.ts";
 import type { Flow, KeyedMessage } from "../api/flow_options.ts";
 
-export interface EarlyLook {
+export interface ArrivalExamination {
   readonly examined: Examination;
   readonly placement: Placement;
 }
 
 /** Examines a delivery and finds its placement. If a key function throws, the delivery fails. */
-export function lookEarly(
+export function examineOnArrival(
   delivery: Delivery,
   rules: ExaminationRules & { readonly flow: Flow },
   keyWatch: KeyWatch,
   rateLimits: Flow["rateLimits"] = [],
-): EarlyLook {
+): ArrivalExamination {
   const { byKey } = rules.flow;
   let message = UNREAD;
   try {
@@ -48,10 +48,10 @@ export function lookEarly(
       key: keyOfDelivery(delivery),
     };
     const limitKeys = rateLimits.map(({ key: keyFunction }) =>
-      keyFunction && keyWatch.take(keyFunction, keyedMessage, "rateLimit.key")
+      keyFunction && keyWatch.computeKey(keyFunction, keyedMessage, "rateLimit.key")
     );
     const concurrencyKey = byKey &&
-      keyWatch.take(byKey.key ?? publishedKey, keyedMessage, "concurrency.key");
+      keyWatch.computeKey(byKey.key ?? publishedKey, keyedMessage, "concurrency.key");
     const hasComputedKey = byKey?.key !== undefined;
     // Only a job's route has the middleware `around`, and a job can be cancelled.
     const mayBeCancelled = next.route.around !== undefined;

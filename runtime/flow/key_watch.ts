@@ -10,7 +10,7 @@ import type { JsonObject } from "../../core/envelope.ts";
 import { Once } from "../../core/once.ts";
 import { orUndefined } from "../../core/thrown.ts";
 import type { Flow, KeyedMessage, KeyOf } from "../api/flow_options.ts";
-import { keyTakenBy } from "../api/keys.ts";
+import { normalizeComputedKey } from "../api/keys.ts";
 
 /** The worker warns after this many calls of a key function, if all have returned `undefined`. */
 const MISSES_BEFORE_WARNING = 100;
@@ -27,7 +27,7 @@ export class KeyWatch {
   }
 
   /** Calls a key function, and returns the key as a string. `option` is used in messages. */
-  take(keyFunction: KeyOf, message: KeyedMessage, option: string): string | undefined {
+  computeKey(keyFunction: KeyOf, message: KeyedMessage, option: string): string | undefined {
     const key = keyFunction(message);
     const misses = key === undefined ? (this.#missCounts.get(keyFunction) ?? 0) + 1 : Infinity;
     this.#missCounts.set(keyFunction, misses);
@@ -37,7 +37,7 @@ export class KeyWatch {
           "check the name of its field, or return null for a message without a key",
       );
     }
-    return keyTakenBy(key, message, option);
+    return normalizeComputedKey(key, message, option);
   }
 
   /**
@@ -63,7 +63,7 @@ export class KeyWatch {
 
 function keyDiffersFor(otherData: JsonObject, keyFunction: KeyOf, message: KeyedMessage): boolean {
   const computeKey = (candidate: KeyedMessage): string | undefined =>
-    orUndefined(() => keyTakenBy(keyFunction(candidate), candidate, "key"));
+    orUndefined(() => normalizeComputedKey(keyFunction(candidate), candidate, "key"));
   const key = computeKey(message);
   // A random or round-robin key function also gives different keys for the same data. Rule it out.
   return computeKey(message) === key && computeKey({ ...message, data: otherData }) !== key;

@@ -2,7 +2,7 @@
  * Decides where a delivery waits after a rate limit has refused it, and keeps those that wait in
  * the worker.
  *
- * An ordered delivery normally waits here. For any other, `Backlog` asks `delayOf`:
+ * An ordered delivery normally waits here. For any other, `Backlog` asks `bookBrokerDelay`:
  *
  * - A short wait usually happens here. `add` groups the deliveries by the _name_ of the counter
  *   that refused them (a limit and a key), and each group is tried again together.
@@ -82,7 +82,7 @@ export class LimitWaits {
    *
    * @param isFull True if the worker has no room for another waiting delivery.
    */
-  delayOf(active: ActiveDelivery, refusal: Refusal, isFull: boolean): number | undefined {
+  bookBrokerDelay(active: ActiveDelivery, refusal: Refusal, isFull: boolean): number | undefined {
     const { clock, choices, companion, options: { retry: { maxLocalDelayMs } } } = this.#env;
     const { name, waitMs, unused = 0, undecided, limit: { max, perMs, key: keyOf } } = refusal;
     // The length of the wait is not known yet.
@@ -174,7 +174,7 @@ export class LimitWaits {
   }
 
   /** Resets a delivery's waiting time, because the limit admitted it but it could not run. */
-  forget(active: ActiveDelivery): void {
+  resetWaitTime(active: ActiveDelivery): void {
     this.#waitingSinceMs.delete(active);
   }
 

@@ -26,7 +26,7 @@ export class LivingClaims {
   readonly #observations: Map<string, Observation> = new BoundedMap(MAX_REMEMBERED_CLAIMS);
 
   /** Records an observation of a claim, and returns true if its owner has extended it recently. */
-  lives(messageId: string, { leaseMs, leftMs }: ClaimedError, nowMs: number): boolean {
+  observeIsAlive(messageId: string, { leaseMs, leftMs }: ClaimedError, nowMs: number): boolean {
     const [previous, expiresAtMs] = [this.#observations.get(messageId), nowMs + leftMs];
     if (previous === undefined || previous.endsAtMs <= nowMs) {
       this.#observations.set(messageId, { endsAtMs: expiresAtMs, livesUntilMs: -Infinity });

@@ -123,7 +123,7 @@ export class Prefetch {
    * Records a run's duration, and adapts `count`. Each run raises `count` by at most 1, so it can
    * double each time that the prefetched messages are used up.
    */
-  ran(durationMs: number): void {
+  recordRun(durationMs: number): void {
     this.slowestMs = Math.max(durationMs, this.slowestMs * 0.99);
     if (this.#maxAdaptiveCount === 0) return;
     this.#runCount++;

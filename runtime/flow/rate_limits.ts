@@ -4,10 +4,10 @@
  * A limit counts handler _starts_ under a _name_: `<limit or queue name>/<perMs>`, followed by
  * `/<key>` if it has a key function. There are two kinds:
  *
- * - A _local_ limit counts in this client. `fit` checks it and `reserve` sets a start aside. The
+ * - A _local_ limit counts in this client. `filterByLocalLimits` checks it and `reserve` sets a start aside. The
  *   start is counted in the tick in which user code begins, so the limit is exact.
- * - A _shared_ limit counts in a store such as Redis, which `ask` queries. A store never refunds a
- *   start. So after a run that was cancelled or hit an outage before user code, `payLate` makes the
+ * - A _shared_ limit counts in a store such as Redis, which `takeFromSharedLimits` queries. A store never refunds a
+ *   start. So after a run that was cancelled or hit an outage before user code, `postponeCharges` makes the
  *   next runs wait with their charge until they reach user code.
  *
  * This class also enforces the pause of a single key or tenant after an HTTP 429.
@@ -40,7 +40,7 @@ export interface Refusal {
 }
 
 /**
- * How many runs `payLate` affects. Charging late is not the default, because a run that is refused
+ * How many runs `postponeCharges` affects. Charging late is not the default, because a run that is refused
  * that late must take its idempotency lock or read its job record a second time.
  */
 const LATE_CHARGE_RUN_COUNT = 100;
@@ -66,7 +66,7 @@ export class RateLimits {
   readonly #env: SharedLimitEnvironment;
   readonly #localCounters: Counter[] = [];
   readonly #sharedCounters: (Counter & { readonly store: SharedLimit })[] = [];
-  /** How many more runs `payLate` affects, and whether those are only jobs or all messages. */
+  /** How many more runs `postponeCharges` affects, and whether those are only jobs or all messages. */
   #lateChargesRemaining = 0;
   #lateScope: "jobs" | "all" = "jobs";
   /** The `undecided` promises that already have a callback to wake the workers. */
@@ -137,7 +137,10 @@ export class RateLimits {
   }
 
   /** Returns the deliveries that the local limits and the key pauses allow. It counts nothing. */
-  fit(deliveries: readonly ActiveDelivery[], onRefused: Refuse): readonly ActiveDelivery[] {
+  filterByLocalLimits(
+    deliveries: readonly ActiveDelivery[],
+    onRefused: Refuse,
+  ): readonly ActiveDelivery[] {
     const refused = new Set<ActiveDelivery>();
     if (this.#windows.hasPauses) this.#refusePaused(deliveries, refused, onRefused);
     for (const counter of this.#localCounters) {
@@ -159,7 +162,7 @@ export class RateLimits {
    * Takes starts from the shared limits. Returns the deliveries that got one, and those that will
    * be charged later. It never rejects.
    */
-  async ask(
+  async takeFromSharedLimits(
     deliveries: readonly ActiveDelivery[],
     onRefused: Refuse,
   ): Promise<readonly ActiveDelivery[]> {
@@ -189,7 +192,7 @@ export class RateLimits {
     return deliveries.filter((active) => !refused.has(active));
   }
 
-  /** Reserves starts in the local limits. `fit` must have returned the deliveries in this tick. */
+  /** Reserves starts in the local limits. `filterByLocalLimits` must have returned the deliveries in this tick. */
   reserve(deliveries: readonly ActiveDelivery[]): void {
     for (const active of this.#localCounters.length > 0 ? deliveries : []) {
       const applicableLimits = this.#localCounters.flatMap((counter) => {
@@ -206,7 +209,7 @@ export class RateLimits {
    * Called when a run has ended before user code, because its job was cancelled or a store is down.
    * The next runs of that `kind` may end as early, so they are charged only at user code.
    */
-  payLate(kind: "jobs" | "all"): void {
+  postponeCharges(kind: "jobs" | "all"): void {
     if (this.#lateChargesRemaining <= 0 || kind === "all") this.#lateScope = kind;
     this.#lateChargesRemaining = LATE_CHARGE_RUN_COUNT;
   }
@@ -283,7 +286,7 @@ export class RateLimits {
     name: string,
   ): Pick<RateLimitGrant, "left"> & Pick<Refusal, "waitMs" | "undecided"> {
     const capacity = this.#windows.take(name, { count: 0, max, perMs }, this.#env.clock.elapsed());
-    const reserved = this.#windows.reservedOf(name);
+    const reserved = this.#windows.pendingReservations(name);
     if (reserved === undefined) return capacity;
     if (capacity.left > reserved.count) return { left: capacity.left - reserved.count, waitMs: 0 };
     return {

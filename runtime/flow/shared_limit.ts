@@ -13,7 +13,12 @@ import type { Clock } from "../../core/clock.ts";
 import { ConnectionError } from "../../core/errors.ts";
 import { asError } from "../../core/thrown.ts";
 import { isReadOnly, MAX_READ_ONLY_WAIT_MS } from "../../internal/util/sql_errors.ts";
-import { backOffMs, promiseOf, withoutStalls, withTimeout } from "../../internal/util/time_outs.ts";
+import {
+  backOffMs,
+  callAsPromise,
+  withoutStalls,
+  withTimeout,
+} from "../../internal/util/time_outs.ts";
 import type { RateLimitOptions } from "../api/flow_options.ts";
 import type { PausedGrant, RateLimitGrant, RateLimitStore } from "../api/rate_limit_store.ts";
 
@@ -32,7 +37,7 @@ export interface SharedLimitEnvironment {
   readonly clock: Clock;
   random(): number;
   /** Returns a signal that is aborted when no worker waits for an answer any more. */
-  ended(): AbortSignal;
+  noWorkersSignal(): AbortSignal;
   /** Reports that the store has failed, and will be asked again after `backOffMs`. */
   failed(error: Error, backOffMs: number): void;
   /** Makes the workers check the limits again. */
@@ -112,7 +117,7 @@ export class SharedLimit {
   pause(name: string, forMs: number): void {
     const lastAnswer = this.#lastAnswers.get(name);
     if (lastAnswer) lastAnswer.pausedUntilMs = this.#env.clock.elapsed() + forMs;
-    const write = promiseOf(async () => await this.#store.pause?.(name, forMs));
+    const write = callAsPromise(async () => await this.#store.pause?.(name, forMs));
     this.#env.pausing(write.catch((error) => this.#recordFailure(error)));
   }
 
@@ -147,14 +152,14 @@ export class SharedLimit {
   async #takeFromStore(name: string, count: number): Promise<number> {
     const { max, perMs } = this.#limit;
     const { clock } = this.#env;
-    const noWorkersSignal = this.#env.ended();
+    const noWorkersSignal = this.#env.noWorkersSignal();
     if (noWorkersSignal.aborted) return 0;
     try {
       const { taken, left, waitMs, unused }: PausedGrant = await withTimeout(
         STORE_TIMEOUT_MS,
         withoutStalls(clock),
         noWorkersSignal,
-        (signal) => promiseOf(() => this.#store.take(name, { count, max, perMs, signal })),
+        (signal) => callAsPromise(() => this.#store.take(name, { count, max, perMs, signal })),
         () => new ConnectionError(`no answer within ${STORE_TIMEOUT_MS} ms`),
       );
       if (![taken, left, waitMs].every((value) => Number.isFinite(value) && value >= 0)) {

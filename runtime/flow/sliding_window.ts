@@ -109,7 +109,7 @@ export class SlidingWindows {
   }
 
   /** Returns a name's pending reservations. `take` ignores them, so callers must subtract them. */
-  reservedOf(name: string): PendingReservations | undefined {
+  pendingReservations(name: string): PendingReservations | undefined {
     return this.#reservationsByName.size > 0 ? this.#reservationsByName.get(name) : undefined;
   }
 

@@ -27,19 +27,19 @@ export interface Member {
 /** The isolation state that all queues of a client share. */
 export class ClientIsolation {
   readonly members: Set<Member> = new Set();
-  /** The members that are in a turn. Usually empty, which keeps `holds` cheap on the hot path. */
-  readonly turns: Set<Member> = new Set();
+  /** The members that are in a turn. Usually empty, which keeps `isHaltedByOtherQueue` cheap on the hot path. */
+  readonly membersInTurn: Set<Member> = new Set();
   /** The end of the startup period, by `Clock.elapsed`. */
-  readonly youngUntilMs: number;
+  readonly startupEndsAtMs: number;
 
   constructor(nowMs: number) {
-    this.youngUntilMs = nowMs + STARTUP_PERIOD_MS;
+    this.startupEndsAtMs = nowMs + STARTUP_PERIOD_MS;
   }
 
   /** Returns true if `member` must start nothing, as a crash could convict a suspect elsewhere. */
-  holds(member: Member): boolean {
-    return this.turns.size > 0 && !this.turns.has(member) &&
-      [...this.turns].some((other) => other.haltsOthers);
+  isHaltedByOtherQueue(member: Member): boolean {
+    return this.membersInTurn.size > 0 && !this.membersInTurn.has(member) &&
+      [...this.membersInTurn].some((other) => other.haltsOthers);
   }
 
   othersThan(member: Member): Member[] {
@@ -47,18 +47,18 @@ export class ClientIsolation {
   }
 
   /** Returns the running deliveries of the other queues. */
-  runningBeside(member: Member): Candidate[] {
+  runningInOtherQueues(member: Member): Candidate[] {
     return this.othersThan(member).flatMap((other) => other.running());
   }
 
   /** Returns true while another queue is running a suspect. */
-  runsSuspectBeside(member: Member): boolean {
-    return this.runningBeside(member).some(({ placement }) => placement.suspect);
+  hasSuspectRunningElsewhere(member: Member): boolean {
+    return this.runningInOtherQueues(member).some(({ placement }) => placement.suspect);
   }
 
   /** Removes a member's turn, if it has one, and wakes the other queues. */
   turnEnded(member: Member): void {
-    if (this.turns.delete(member)) this.wakeOthers(member);
+    if (this.membersInTurn.delete(member)) this.wakeOthers(member);
   }
 
   wakeOthers(member: Member): void {

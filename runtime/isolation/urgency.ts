@@ -38,7 +38,7 @@ export function isExposed(suspect: Candidate): boolean {
 }
 
 /** Returns true if a crash while this group runs could dead-letter its only member. */
-export function convicts(group: readonly Candidate[]): boolean {
+export function crashWouldConvict(group: readonly Candidate[]): boolean {
   // The level "suspect" is the only one that is more than one crash away from a dead letter.
   return group.length === 1 && group[0]!.placement.suspect !== "suspect";
 }

@@ -10,7 +10,7 @@
  * @module
  */
 
-import { saturate } from "../../core/attempts.ts";
+import { clampAttempts } from "../../core/attempts.ts";
 import { BabelQueueError } from "../../core/errors.ts";
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
@@ -23,7 +23,7 @@ import type { Delivery } from "../../transports/kit/transport.ts";
 const MIN_CRASHES_TO_BLAME = 3;
 
 /** Where the broker counts never-settled deliveries: in the `body`, `beside` it, or nowhere. */
-export type CrashCount = SettlementPolicy["brokerCount"];
+export type CrashCountSource = SettlementPolicy["brokerCount"];
 
 /**
  * How close a suspect is to being dead-lettered. For `lastChance`, one more crash while it runs
@@ -35,7 +35,7 @@ export type Suspicion = "suspect" | "lastChance" | "urgent";
 export type CrashVerdict = "clear" | Suspicion | "cause";
 
 /** A quick check before decoding. False means that the verdict is `clear`, whatever the body. */
-export function mayBeSuspect(delivery: Delivery, crashCountSource: CrashCount): boolean {
+export function mayBeSuspect(delivery: Delivery, crashCountSource: CrashCountSource): boolean {
   return crashCountSource === "body" || (delivery.counting.floor ?? 0) > 0 ||
     (delivery.crashes ?? 0) > 0;
 }
@@ -54,12 +54,12 @@ export function mayBeSuspect(delivery: Delivery, crashCountSource: CrashCount): 
  */
 export function crashVerdict(
   { counting, crashes = 0, deliveriesLeft = Infinity }: Delivery,
-  crashCountSource: CrashCount,
+  crashCountSource: CrashCountSource,
   reconciledCount: number,
   maxAttempts: number,
   keepsFailedMessages: boolean,
 ): CrashVerdict {
-  const earlierDeliveries = saturate(counting.floor ?? 0);
+  const earlierDeliveries = clampAttempts(counting.floor ?? 0);
   const brokerCount = crashCountSource === "body"
     ? reconciledCount
     : crashCountSource === "beside"
@@ -91,7 +91,7 @@ export function crashVerdict(
  */
 export function mayRiskHook(
   delivery: Delivery,
-  crashCountSource: CrashCount,
+  crashCountSource: CrashCountSource,
   reconciledCount: number,
   maxAttempts: number,
 ): boolean {

@@ -13,7 +13,7 @@
 import type { Clock } from "../../core/clock.ts";
 import { BabelQueueError, PublishUncertainError } from "../../core/errors.ts";
 import type { Deadline, Deadlines } from "../../internal/util/deadlines.ts";
-import { promiseOf } from "../../internal/util/time_outs.ts";
+import { callAsPromise } from "../../internal/util/time_outs.ts";
 import { isCancelled } from "./publish_errors.ts";
 
 /** The share of the timeout that is reserved for the grace period, up to `MAX_GRACE_MS`. */
@@ -21,7 +21,7 @@ const GRACE_SHARE = 0.1;
 const MAX_GRACE_MS = 1_000;
 
 /** The deadline of one publish call, from its start until `end`. */
-export class PublishWait {
+export class PublishDeadline {
   /** True once a message has reached the send stage, which reports its own failures. */
   hasReachedSending = false;
   /** By `Clock.elapsed`. */
@@ -74,28 +74,28 @@ export class PublishWait {
   }
 
   /** Runs work that precedes the send. Rejects if the publish is called off first. */
-  before<T>(work: () => Promise<T>, queue: string): Promise<T> {
+  runBeforeSend<T>(work: () => Promise<T>, queue: string): Promise<T> {
     return new Promise((resolve, reject) => {
-      promiseOf(work).then(resolve, reject);
+      callAsPromise(work).then(resolve, reject);
       // Reject synchronously, ahead of a result that is ready, so that nothing is sent afterwards.
-      this.whenCalledOff(() => reject(this.notSent(queue)));
+      this.whenCalledOff(() => reject(this.notSentError(queue)));
     });
   }
 
   /** Runs the send. Rejects with a `PublishUncertainError` if the publish gives up first. */
-  sending<T>(send: () => Promise<T>, queue: string): Promise<T> {
+  runSend<T>(send: () => Promise<T>, queue: string): Promise<T> {
     const createUncertainError = (): Error =>
       new PublishUncertainError(`Cannot confirm a publish to '${queue}': ${this.#describeCause()}`);
     return new Promise((resolve, reject) => {
       const rejectAsUncertain = (): void => reject(createUncertainError());
-      promiseOf(send).then(resolve, reject);
+      callAsPromise(send).then(resolve, reject);
       if (this.#hasGivenUp) rejectAsUncertain();
       else this.#giveUpCallbacks.push(rejectAsUncertain);
     });
   }
 
   /** Creates the error for a publish that was called off before it was sent. */
-  notSent(queue: string): Error {
+  notSentError(queue: string): Error {
     const { aborted, reason } = this.#callerSignal ?? {};
     const errorOptions = aborted ? { cause: reason as unknown } : undefined;
     const message = `Cannot publish to '${queue}': ${this.#describeCause()}`;

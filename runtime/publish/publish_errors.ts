@@ -5,7 +5,7 @@
  */
 
 import { BabelQueueError, type ErrorCode, PublishUncertainError } from "../../core/errors.ts";
-import { asError, codeOf, isA, typeNameOf } from "../../core/thrown.ts";
+import { asError, codeOf, isInstanceOf, typeNameOf } from "../../core/thrown.ts";
 import { permissionError } from "../../internal/util/permission.ts";
 import type { PublishOutcome } from "../../transports/kit/transport.ts";
 import type { BabelQueueEvent } from "../api/events.ts";
@@ -31,9 +31,12 @@ const REPORTED_CODES: readonly unknown[] = [
  * Returns a `catch` handler that rethrows its error. If the error concerns a single message, the
  * handler first appends that message's position, such as "(items[2])", to its text and stack.
  */
-export function namingItem(index: number, listName: string = "items"): (error: unknown) => never {
+export function rethrowWithIndex(
+  index: number,
+  listName: string = "items",
+): (error: unknown) => never {
   return (error) => {
-    if (isA(error, BabelQueueError) && PER_MESSAGE_CODES.includes(error.code)) {
+    if (isInstanceOf(error, BabelQueueError) && PER_MESSAGE_CODES.includes(error.code)) {
       const { message, stack = "" } = error;
       error.message = `${message} (${listName}[${index}])`;
       // A replacer function keeps `$` patterns in the message from being expanded.
@@ -45,7 +48,7 @@ export function namingItem(index: number, listName: string = "items"): (error: u
 
 /** Wraps an error as `publish_failed` or a permission error, unless it is from this library. */
 export function asPublishError(error: unknown, queue: string): Error {
-  if (isA(error, BabelQueueError)) return error;
+  if (isInstanceOf(error, BabelQueueError)) return error;
   const deniedError = permissionError(`publish to '${queue}'`, error);
   if (deniedError !== undefined) return deniedError;
   const { message } = asError(error);
@@ -64,7 +67,7 @@ export function unconfirmedError(
   queue: string,
 ): Error {
   if (status === "failed") return asPublishError(error, queue);
-  if (isA(error, PublishUncertainError)) return error;
+  if (isInstanceOf(error, PublishUncertainError)) return error;
   return new PublishUncertainError(`Cannot confirm a publish to '${queue}': ${error.message}`, {
     cause: error,
   });
@@ -105,6 +108,6 @@ export function reportThrown(
   error: unknown,
   count: number = 1,
 ): void {
-  if (!isA(error, BabelQueueError)) return;
+  if (!isInstanceOf(error, BabelQueueError)) return;
   reportFailures(client, queue, new Array(count).fill({ status: "failed", error }));
 }

@@ -8,7 +8,7 @@
  */
 
 import { trimAscii } from "../../core/blank.ts";
-import { encodeNew, headOf } from "../../core/encode.ts";
+import { encodeHead, encodeNew } from "../../core/encode.ts";
 import type { JsonObject } from "../../core/envelope.ts";
 import { BabelQueueError, type PublishResult } from "../../core/errors.ts";
 import { validateBody } from "../../core/reading.ts";
@@ -23,8 +23,8 @@ import {
   type PublishOrigin,
   runLayers,
 } from "../api/plugin.ts";
-import { anything, type MessageOptions, PUBLISH_CHECKS } from "../api/publish_options.ts";
-import type { NotPortable } from "../../core/portable.ts";
+import { acceptAnyValue, type MessageOptions, PUBLISH_CHECKS } from "../api/publish_options.ts";
+import type { PortabilityFaultListener } from "../../core/portable.ts";
 import type { Publishable } from "../delivery/companion_link.ts";
 import type { Outgoing } from "../../transports/kit/transport.ts";
 
@@ -36,7 +36,7 @@ const CHANGE_CHECKS = {
   headers: PUBLISH_CHECKS.headers,
   key: PUBLISH_CHECKS.key,
   delayMs: PUBLISH_CHECKS.delayMs,
-  data: anything,
+  data: acceptAnyValue,
 };
 
 export type PublishPlugin = Plugin & Required<Pick<Plugin, "publish">>;
@@ -135,7 +135,7 @@ export class PublishMessage implements PublishContext {
    */
   toPrepared(
     createOutgoing: (queue: string, body: Uint8Array, options: MessageOptions) => Outgoing,
-    warnNotPortable: NotPortable,
+    warnNotPortable: PortabilityFaultListener,
   ): Prepared {
     const { key, delayMs, headers, meta, queue, traceId } = this;
     const { id, urn, createdAtMs, outgoing: originalOutgoing } = this.#encoded;
@@ -182,7 +182,7 @@ const UUID_LIKE = /^[0-9a-f-]{36}$/;
 /**
  * Returns the body with a new trace id, or undefined if it must be encoded again. Tracing replaces
  * the trace id of nearly every message, so this overwrites the bytes without decoding the data.
- * `headOf` is the envelope's text up to the trace id.
+ * `encodeHead` is the envelope's text up to the trace id.
  */
 function withTraceId(
   { outgoing, urn, traceId }: Encoded,
@@ -191,7 +191,7 @@ function withTraceId(
   if (newTraceId === traceId) return outgoing.body;
   if (!UUID_LIKE.test(traceId) || !UUID_LIKE.test(newTraceId)) return undefined;
   const body = outgoing.body.slice();
-  body.set(encodeUtf8(headOf(urn) + newTraceId));
+  body.set(encodeUtf8(encodeHead(urn) + newTraceId));
   return body;
 }
 

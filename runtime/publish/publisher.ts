@@ -10,7 +10,7 @@
  * delay. `Prepared` adds the queue and the id. `Encoded` further adds what is needed to encode the
  * message again after a plugin's change.
  *
- * Each call has one deadline for all stages, a `PublishWait`. The publish is _called off_ when time
+ * Each call has one deadline for all stages, a `PublishDeadline`. The publish is _called off_ when time
  * is nearly up, when the client closes, or when the caller _cancels_ it with a signal. Nothing is
  * sent after that. A message ends as confirmed, failed, or _uncertain_ (the broker may have it).
  *
@@ -22,31 +22,30 @@ import type { Clock } from "../../core/clock.ts";
 import { EncodeMemo, encodeNew } from "../../core/encode.ts";
 import { BabelQueueError, PublishManyError, type PublishResult } from "../../core/errors.ts";
 import { sanitizeHeaders } from "../../core/headers.ts";
-import { type NotPortable, warnOnceEach } from "../../core/portable.ts";
+import { type PortabilityFaultListener, warnOnceEach } from "../../core/portable.ts";
 import { asError, codeOf } from "../../core/thrown.ts";
 import { checkOptions, plainName, refuseOption, text } from "../../internal/util/option_checks.ts";
-import { assertCanDelay, cancelableRefusal } from "../../transports/kit/rules.ts";
+import { assertCanDelay, cancelableUnsupportedError } from "../../transports/kit/rules.ts";
 import type { Deadlines } from "../../internal/util/deadlines.ts";
-import { firstOf, promiseOf, sleep } from "../../internal/util/time_outs.ts";
+import { callAsPromise, firstOf, sleep } from "../../internal/util/time_outs.ts";
 import type { Outgoing, PublishOutcome, Transport } from "../../transports/kit/transport.ts";
 import type { Connection } from "../connection/connection.ts";
 import type { CompanionSlot, Publishable } from "../delivery/companion_link.ts";
 import type { EventHub } from "../api/events.ts";
 import type { EncodedMessage } from "../api/internals.ts";
 import { isDefinition, type MessageDefinition, queueOf, validate } from "../api/message.ts";
-import { activeOf, type PayloadCheck, type Plugin } from "../api/plugin.ts";
-import { PublishWait } from "./publish_deadline.ts";
+import { activePlugins, type PayloadCheck, type Plugin } from "../api/plugin.ts";
+import { PublishDeadline } from "./publish_deadline.ts";
 import {
   asPublishError,
-  namingItem,
   reportFailures,
   reportThrown,
+  rethrowWithIndex,
   throwUnlessConfirmed,
   unconfirmedError,
 } from "./publish_errors.ts";
 import {
-  anything,
-  delayOf,
+  acceptAnyValue,
   looksLikeTimestamp,
   type MessageOptions,
   PUBLISH_CHECKS,
@@ -54,6 +53,7 @@ import {
   type PublishOptions,
   type PublishRawOptions,
   RAW_CHECKS,
+  resolveDelayMs,
   SEND_CHECKS,
   type SendOptions,
 } from "../api/publish_options.ts";
@@ -67,7 +67,7 @@ import {
 } from "./publish_plugins.ts";
 import { survivesJson, validateJsonForm } from "./json_form.ts";
 
-const ITEM_CHECKS = { ...PUBLISH_CHECKS, message: anything, data: anything };
+const ITEM_CHECKS = { ...PUBLISH_CHECKS, message: acceptAnyValue, data: acceptAnyValue };
 
 const DEFAULT_TIMEOUT_MS = 30_000;
 
@@ -99,12 +99,12 @@ export interface PublisherEnvironment {
 export class Publisher {
   readonly #env: PublisherEnvironment;
   readonly #encodeMemo: EncodeMemo = new EncodeMemo();
-  readonly #publishesInProgress: Set<PublishWait> = new Set();
+  readonly #publishesInProgress: Set<PublishDeadline> = new Set();
   /**
    * Set once the client is closing. `awaited` has the publishes that `finish` waits for. Later
    * publishes are not added, because a busy client could then never close.
    */
-  #closeWait: { readonly awaited: Set<PublishWait>; resolve(): void } | undefined;
+  #closeWait: { readonly awaited: Set<PublishDeadline>; resolve(): void } | undefined;
   /** Replaced rather than mutated, so that a publish in progress keeps its list. */
   #publishPlugins: readonly PublishPlugin[] = [];
   /** The plugins' payload checks, replaced in the same way. */
@@ -112,7 +112,7 @@ export class Publisher {
   /** Includes the plugins that take no part in a publish. */
   readonly #allPlugins: Plugin[] = [];
   /** Warns of valid JSON that the .NET SDK cannot read, and of bytes in the data. */
-  readonly #warnNotPortable: NotPortable = warnOnceEach((message) =>
+  readonly #warnNotPortable: PortabilityFaultListener = warnOnceEach((message) =>
     this.#env.hub.emit({ level: "warn", type: "warning", code: "notPortable", message })
   );
   #hasWarnedOfDroppedKey = false;
@@ -151,7 +151,7 @@ export class Publisher {
     }
     const deadline = this.#beginPublish(options);
     try {
-      const plugins = activeOf(this.#publishPlugins);
+      const plugins = activePlugins(this.#publishPlugins);
       const encoding = this.#prepare(message, data, options, deadline);
       // Await only if necessary, or a caller's synchronous transaction would end before the write.
       const encoded = encoding instanceof Promise ? await encoding : encoding;
@@ -206,11 +206,11 @@ export class Publisher {
     this.#warnOfIgnoredItemOptions(items, options);
     const deadline = this.#beginPublish(options);
     try {
-      const plugins = activeOf(this.#publishPlugins);
+      const plugins = activePlugins(this.#publishPlugins);
       const messages: Encoded[] = [];
       for (const item of this.#prepareAll(items, deadline)) {
         messages.push(
-          item instanceof Promise ? await item.catch(namingItem(messages.length)) : item,
+          item instanceof Promise ? await item.catch(rethrowWithIndex(messages.length)) : item,
         );
       }
       const results = plugins.length > 0
@@ -275,7 +275,7 @@ export class Publisher {
   #sendThroughPlugins(
     plugins: readonly PublishPlugin[],
     messages: readonly Encoded[],
-    deadline: PublishWait,
+    deadline: PublishDeadline,
     writeToStore?: StoreWrite,
   ): Promise<readonly PublishResult[]> {
     let sendResults: Promise<readonly PublishResult[]> | undefined;
@@ -294,7 +294,7 @@ export class Publisher {
       },
     );
     const resultAfterCallOff = (): Promise<readonly PublishResult[]> =>
-      sendResults ??= Promise.reject(deadline.notSent(messages[0]?.queue ?? this.#env.queue));
+      sendResults ??= Promise.reject(deadline.notSentError(messages[0]?.queue ?? this.#env.queue));
     return new Promise((resolve, reject) => {
       pluginResults.then(resolve, reject);
       deadline.whenCalledOff(() => void resultAfterCallOff().then(resolve, reject));
@@ -305,7 +305,7 @@ export class Publisher {
     prepared: Prepared,
     encoded: Encoded,
     writeToStore: StoreWrite,
-    deadline: PublishWait,
+    deadline: PublishDeadline,
   ): Promise<readonly PublishResult[]> {
     const { queue, id, outgoing } = prepared;
     const storeResult = await writeToStore({ queue, id, ...outgoing });
@@ -317,7 +317,7 @@ export class Publisher {
   /** Sends messages, and converts each failure to the error that `publish` would throw. */
   async #sendWithPublicErrors(
     prepared: readonly Prepared[],
-    deadline: PublishWait,
+    deadline: PublishDeadline,
   ): Promise<readonly PublishResult[]> {
     const results = await this.#sendByQueue(prepared, deadline);
     return results.map((result, index) => {
@@ -329,7 +329,7 @@ export class Publisher {
   /** Sends one batch to each queue, concurrently. The results are in the order of `prepared`. */
   async #sendByQueue(
     prepared: readonly Prepared[],
-    deadline: PublishWait,
+    deadline: PublishDeadline,
   ): Promise<readonly PublishResult[]> {
     const indexesByQueue = Map.groupBy(prepared.keys(), (index) => prepared[index]!.queue);
     const results: PublishResult[] = new Array(prepared.length);
@@ -356,7 +356,7 @@ export class Publisher {
     this.#closeWait = { awaited: new Set(this.#publishesInProgress), resolve };
     if (this.#publishesInProgress.size === 0 || remainingMs <= 0) return undefined;
     const ignoreAbort = (): void => {};
-    const wakeEarly = firstOf(Promise.race([promise, connection.down]), force, ignoreAbort);
+    const wakeEarly = firstOf(Promise.race([promise, connection.whenDown]), force, ignoreAbort);
     return sleep(clock, Math.min(MAX_CLOSE_WAIT_MS, remainingMs / 2), wakeEarly);
   }
 
@@ -371,7 +371,7 @@ export class Publisher {
    */
   #prepareAll(
     items: readonly PublishItem<unknown>[],
-    deadline: PublishWait,
+    deadline: PublishDeadline,
   ): readonly (Encoded | Promise<Encoded>)[] {
     const prepared: (Encoded | Promise<Encoded>)[] = [];
     for (const item of items) {
@@ -392,7 +392,7 @@ export class Publisher {
     message: string | MessageDefinition<unknown, unknown>,
     data: unknown,
     options: MessageOptions,
-    deadline: PublishWait,
+    deadline: PublishDeadline,
   ): Encoded | Promise<Encoded> {
     const queue = options.queue ?? queueOf(message) ?? this.#env.queue;
     if (typeof message === "string" && this.#payloadChecks.length === 0) {
@@ -416,13 +416,13 @@ export class Publisher {
     data: unknown,
     queue: string,
     options: MessageOptions,
-    deadline: PublishWait,
+    deadline: PublishDeadline,
   ): Promise<Encoded> {
     const checks = this.#payloadChecks;
     const urn = typeof message === "string" ? message : message.urn;
-    const encoding = promiseOf(() => Promise.resolve(this.#encode(urn, data, queue, options)));
+    const encoding = callAsPromise(() => Promise.resolve(this.#encode(urn, data, queue, options)));
     // The deadline makes this reject if the publish is called off during the validation.
-    const validation = deadline.before(async () => {
+    const validation = deadline.runBeforeSend(async () => {
       if (typeof message !== "string") {
         // If JSON may change the data, as it does a Date, also validate what a consumer will read.
         const isUnchangedByJson = survivesJson(data);
@@ -460,7 +460,7 @@ export class Publisher {
       meta: options.meta,
     });
     if (options.cancelable && !this.#env.companion) {
-      throw cancelableRefusal(queue, this.#env.transport);
+      throw cancelableUnsupportedError(queue, this.#env.transport);
     }
     const outgoing: Publishable = {
       ...this.#createOutgoing(queue, body, options),
@@ -475,7 +475,7 @@ export class Publisher {
   /** Builds what is passed to the transport. Throws if the requested delay is not supported. */
   #createOutgoing(queue: string, body: Uint8Array, options: PublishRawOptions): Publishable {
     const { key, headers, at } = options;
-    const delayMs = delayOf(options, this.#env.clock);
+    const delayMs = resolveDelayMs(options, this.#env.clock);
     if (delayMs > 0 && !this.#env.companion) {
       assertCanDelay(queue, delayMs, this.#env.transport);
     }
@@ -492,7 +492,7 @@ export class Publisher {
   async #send(
     queue: string,
     messages: readonly Publishable[],
-    deadline: PublishWait,
+    deadline: PublishDeadline,
   ): Promise<readonly PublishOutcome[]> {
     const { connection, transport, hub } = this.#env;
     const signal = deadline.calledOff;
@@ -500,16 +500,16 @@ export class Publisher {
     let hasSendBegun = false;
     let outcomes: readonly PublishOutcome[];
     try {
-      if (signal.aborted) throw deadline.notSent(queue);
+      if (signal.aborted) throw deadline.notSentError(queue);
       if (!connection.opened) await connection.ready(signal);
       // The companion loads asynchronously. `link` is set once `ready` has resolved.
       const companion = this.#env.companion &&
         (this.#env.companion.link ?? await this.#env.companion.ready);
       connection.throwIfClosed();
-      if (signal.aborted) throw deadline.notSent(queue);
+      if (signal.aborted) throw deadline.notSentError(queue);
       if (!transport.capabilities.keys) this.#warnOfDroppedKey(queue, messages);
       hasSendBegun = true;
-      outcomes = await deadline.sending(
+      outcomes = await deadline.runSend(
         () =>
           companion?.publish(queue, messages, signal) ??
             transport.publish(queue, messages, { signal }),
@@ -536,7 +536,7 @@ export class Publisher {
   #reportFailureBeforeSend(
     items: readonly Pick<PublishItem<unknown>, "message" | "queue">[],
     error: unknown,
-    deadline: PublishWait,
+    deadline: PublishDeadline,
   ): void {
     if (deadline.hasReachedSending || deadline.isCancelled) return;
     const { hub, queue: defaultQueue } = this.#env;
@@ -588,17 +588,17 @@ export class Publisher {
     this.#env.hub.emit({ level: "warn", type: "warning", code: "longDelay", message });
   }
 
-  #beginPublish({ timeoutMs = DEFAULT_TIMEOUT_MS, signal }: SendOptions): PublishWait {
+  #beginPublish({ timeoutMs = DEFAULT_TIMEOUT_MS, signal }: SendOptions): PublishDeadline {
     // While a close waits for publishes, their plugins may start new ones. Once the last awaited
     // publish has ended, treat the connection as closed.
     const isAboutToClose = this.#closeWait?.awaited.size === 0;
     this.#env.connection.throwIfClosed(isAboutToClose);
-    const deadline = new PublishWait(this.#env.clock, this.#env.deadlines, timeoutMs, signal);
+    const deadline = new PublishDeadline(this.#env.clock, this.#env.deadlines, timeoutMs, signal);
     this.#publishesInProgress.add(deadline);
     return deadline;
   }
 
-  #endPublish(deadline: PublishWait): void {
+  #endPublish(deadline: PublishDeadline): void {
     this.#publishesInProgress.delete(deadline);
     deadline.end();
     const closeWait = this.#closeWait;

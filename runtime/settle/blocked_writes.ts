@@ -36,7 +36,7 @@ export class BlockedWrites {
   }
 
   /** The number of blocked writes in flight. */
-  get settling(): number {
+  get inFlightCount(): number {
     return this.#unansweredWrites.size;
   }
 

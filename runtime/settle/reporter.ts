@@ -237,7 +237,7 @@ export class Reporter {
   }
 
   /** Warns once per queue that a retry lets later messages with the same key overtake it. */
-  retryReorders(active: ActiveDelivery): void {
+  warnOfRetryReordering(active: ActiveDelivery): void {
     const { queue } = active.delivery;
     const text =
       `a message of '${queue}' is retried, so later ones of its key can run before it; ` +
@@ -246,7 +246,7 @@ export class Reporter {
   }
 
   /** Warns once per queue that a rate limit error meant for one key has paused the whole queue. */
-  pausesQueueForKey(active: ActiveDelivery): void {
+  warnOfQueuePausedForKey(active: ActiveDelivery): void {
     const text = `a RateLimitError with 'keyOnly' pauses all of '${active.delivery.queue}', ` +
       "because no 'rateLimit' has a key for this message";
     this.#warnOnce("keyMissing", text, active);
@@ -299,13 +299,13 @@ export class Reporter {
    *
    * @param delayMs How long the message has waited in the worker.
    */
-  runsAgain(subject: EventSubject, { kind }: Settlement, delayMs: number): void {
+  reportLocalRerun(subject: EventSubject, { kind }: Settlement, delayMs: number): void {
     const type = kind === "retry" ? "retried" : "released";
     this.counts[type]++;
     this.#env.hub.emit({ level: "info", type, delayMs, ...subject });
   }
 
-  keepsTooMany(active: ActiveDelivery): void {
+  warnOfTooManyKeptRetries(active: ActiveDelivery): void {
     const { queue } = active.delivery;
     if (!this.#markWarnedIfNew(`full ${queue}`)) return;
     const text = `'${queue}' has no room for retries, and the worker can keep no more of them, ` +
@@ -313,7 +313,7 @@ export class Reporter {
     this.warn("localDelayLimit", text, active);
   }
 
-  retryFoundNoRoom(active: ActiveDelivery): void {
+  warnOfNoRoomForRetry(active: ActiveDelivery): void {
     const { queue } = active.delivery;
     if (!this.#markWarnedIfNew(`kept ${queue}`)) return;
     const text = `'${queue}' has no room for a retry, and the worker can keep it ` +
@@ -333,7 +333,7 @@ export class Reporter {
   }
 
   /** Emits the warnings found while decoding and routing a message, some only once per URN. */
-  examined(active: ActiveDelivery, warnings: readonly ExaminationWarning[]): void {
+  emitExaminationWarnings(active: ActiveDelivery, warnings: readonly ExaminationWarning[]): void {
     for (const { code, message, once } of warnings) {
       if (!once || this.#markWarnedIfNew(`${code} ${active.message.urn}`)) {
         this.warn(code, message, active);

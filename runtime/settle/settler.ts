@@ -28,7 +28,7 @@
 import { asError, codeOf } from "../../core/thrown.ts";
 import { isFullError, isPrecaution, isTooLargeError } from "../../transports/kit/rules.ts";
 import type { Deadline } from "../../internal/util/deadlines.ts";
-import { promiseOf } from "../../internal/util/time_outs.ts";
+import { callAsPromise } from "../../internal/util/time_outs.ts";
 import type { Settlement, SettleResult } from "../../transports/kit/transport.ts";
 import type { ActiveDelivery, SettleCause } from "../delivery/active_delivery.ts";
 import type { Decision, TimedSettlement } from "../delivery/decide.ts";
@@ -133,7 +133,7 @@ export class Settler implements SettleListener {
       return this.#reporter.leaseLost(active, lostError);
     }
     const { settlement } = decideDelivery(active, { kind: "shutdown", unstarted: true }, this.#env);
-    promiseOf(() => subscription.settle([{ delivery, settlement }])[0]!).then(
+    callAsPromise(() => subscription.settle([{ delivery, settlement }])[0]!).then(
       (answer) => this.#reporter.answered(active, settlement, "shutdown", answer),
       (error) => this.#reporter.settleFailed(active, error),
     );
@@ -200,7 +200,7 @@ export class Settler implements SettleListener {
     this.#writeFailureHistory.delete(active);
     this.blockedWrites.add(active);
     this.#startLocalDelay(active, { settlement, cause, delayMs: 0, queueFullPlan });
-    if (this.blockedWrites.full) this.#reporter.keepsTooMany(active);
+    if (this.blockedWrites.full) this.#reporter.warnOfTooManyKeptRetries(active);
   }
 
   /** Tries the copy again, requeues the original, or runs the handler, as `plan.next` says. */
@@ -221,7 +221,7 @@ export class Settler implements SettleListener {
     // The broker limits how long a message may stay unacknowledged, and that time is nearly over.
     if (plan.next === "requeue") {
       this.#beginSettling(active, { kind: "return" }, "writeFailed");
-      return this.#reporter.retryFoundNoRoom(active);
+      return this.#reporter.warnOfNoRoomForRetry(active);
     }
     // The next attempt is due, and runs in this worker. The event describes the failed attempt, so
     // read its details before the count changes.
@@ -230,7 +230,7 @@ export class Settler implements SettleListener {
     if (settlement.kind === "retry") active.prepareLocalRetry(settlement.attempts);
     active.waitedMs = 0;
     this.#owner.runAgain(active);
-    this.#reporter.runsAgain(eventFields, settlement, waitedMs);
+    this.#reporter.reportLocalRerun(eventFields, settlement, waitedMs);
   }
 
   /**
@@ -382,7 +382,7 @@ export class Settler implements SettleListener {
     // A worker that is shutting down cannot keep the retry until there is room. Warn that the
     // original is requeued without its new count and delay.
     if (this.isShuttingDown && isFullError(error) && settlement.kind === "retry") {
-      this.#reporter.retryFoundNoRoom(active);
+      this.#reporter.warnOfNoRoomForRetry(active);
     }
     const nowMs = this.#env.clock.elapsed();
     const history = this.#writeFailureHistory.get(active) ?? { failures: 0, sinceMs: nowMs };

@@ -26,7 +26,7 @@
 
 import { HandlerTimeoutError } from "../../core/errors.ts";
 import { asError, codeOf, messageOf } from "../../core/thrown.ts";
-import { promiseOf } from "../../internal/util/time_outs.ts";
+import { callAsPromise } from "../../internal/util/time_outs.ts";
 import type { Subscription } from "../../transports/kit/transport.ts";
 import { ActiveDelivery, type FinalFailure } from "../delivery/active_delivery.ts";
 import { BatchCall, type BatchOwner } from "../delivery/batch_call.ts";
@@ -37,13 +37,13 @@ import { type Outcome, thrownOutcome } from "../delivery/decide.ts";
 import { type Dispatch, examine } from "../delivery/examine.ts";
 import { mayRiskHook } from "../isolation/verdict.ts";
 import { callHook, finalFailureOf, HOOK_TIMEOUT_MS } from "../delivery/final_failure.ts";
-import { asPartial, forWorker } from "../delivery/outage.ts";
+import { toDependencyError, toPartialOutage } from "../delivery/outage.ts";
 import { runHandler, type RunOwner, type SlotControls } from "../delivery/handler.ts";
 import { LimitedError } from "../delivery/limited_error.ts";
 import type { ChargePoint } from "../delivery/waits.ts";
 import { Run } from "../delivery/run.ts";
 import { Reruns } from "./reruns.ts";
-import type { SlotsParts } from "./slots_parts.ts";
+import type { HandlerSlotsDeps } from "./slots_parts.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 
 /**
@@ -68,9 +68,9 @@ export class HandlerSlots implements BatchOwner, RunOwner {
    */
   readonly transportSubscriptions: WeakMap<Subscription, Subscription> = new WeakMap();
   readonly #env: DeliveryEnvironment;
-  readonly #parts: SlotsParts;
+  readonly #parts: HandlerSlotsDeps;
 
-  constructor(env: DeliveryEnvironment, parts: SlotsParts) {
+  constructor(env: DeliveryEnvironment, parts: HandlerSlotsDeps) {
     this.#env = env;
     this.#parts = parts;
     this.reruns = new Reruns(env, parts, this);
@@ -138,7 +138,9 @@ export class HandlerSlots implements BatchOwner, RunOwner {
       ? () => companionLink.run(active, body.meta, handle)
       : handle;
     const isAlone = active.placement.suspect && this.#parts.isolation.runsAlone;
-    const completion = isAlone ? this.#beginRunningAlone(active, run).then(work) : promiseOf(work);
+    const completion = isAlone
+      ? this.#beginRunningAlone(active, run).then(work)
+      : callAsPromise(work);
     completion.then(
       (result) => {
         if (run.hasEnded) return this.#reportLateResult(active);
@@ -147,11 +149,13 @@ export class HandlerSlots implements BatchOwner, RunOwner {
       },
       (thrown) => {
         if (run.hasEnded) return this.#reportLateResult(active);
-        // `forWorker` turns the failure of a store into a `DependencyError`. `asPartial` also marks
+        // `toDependencyError` turns the failure of a store into a `DependencyError`. `toPartialOutage` also marks
         // it as affecting only some messages, so that the others go on. `run.rerun` is a request
         // for a rerun, which takes precedence over whatever the user's code has thrown.
-        const error = isInCompanion ? asPartial(thrown) : run.rerun ?? forWorker(thrown);
-        const isTakenForRerun = this.reruns.take(active, error);
+        const error = isInCompanion
+          ? toPartialOutage(thrown)
+          : run.rerun ?? toDependencyError(thrown);
+        const isTakenForRerun = this.reruns.tryTakeForRerun(active, error);
         if (!isTakenForRerun) this.finish(active, thrownOutcome(error));
       },
     );
@@ -193,7 +197,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
       leave: resolve,
       turn: () => this.#env.slice.claim(),
       untimed: (work) => run.untimed(work),
-      lastWrite: (write) => run.untimed(this.reruns.repeat(active, run, write)),
+      lastWrite: (write) => run.untimed(this.reruns.writeWithBackOff(active, run, write)),
     };
   }
 
@@ -213,7 +217,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     active.moveTo("finishing");
     run.hasSlot = false;
     this.busy--;
-    prefetch.ran(clock.elapsed() - run.startedAtMs);
+    prefetch.recordRun(clock.elapsed() - run.startedAtMs);
     this.#env.wake();
   }
 
@@ -242,14 +246,14 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     const isDueLater = duePoint === "atHandler" && point !== duePoint;
     if (isDueLater) return undefined;
     const { limits } = this.#parts.gate;
-    // Resetting the point to "atStart" records that no charge is postponed any more. `limits.ask`
+    // Resetting the point to "atStart" records that no charge is postponed any more. `limits.takeFromSharedLimits`
     // requires that, and it keeps a second call of this method from charging the store again.
     active.chargePoint = "atStart";
     const owesSharedLimit = duePoint !== "atStart" && limits?.asksStore;
     if (!owesSharedLimit) return this.#countInLocalLimits(active, run, point);
     return run.untimed(this.#env.inWorkerContext(async () => {
       let refusedForMs: number | undefined;
-      await limits.ask([active], (_, refusal) => refusedForMs = refusal.waitMs);
+      await limits.takeFromSharedLimits([active], (_, refusal) => refusedForMs = refusal.waitMs);
       if (refusedForMs !== undefined) throw new LimitedError(refusedForMs);
       if (!run.hasEnded) this.#countInLocalLimits(active, run, point);
     }));
@@ -261,7 +265,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     point: ChargePoint,
   ): undefined {
     const { gate } = this.#parts;
-    if (batchCall === undefined) return void gate.count(active);
+    if (batchCall === undefined) return void gate.chargeReservation(active);
     // A rate limit regains capacity one period after each charge, so members charged one by one
     // would make later batches small. The batch takes over their reservations, and charges them
     // together: once all have reached the user's middleware, or when its handler is called.
@@ -307,7 +311,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
    */
   async recordRunsAlone(active: ActiveDelivery, isAlone: boolean): Promise<void> {
     const source = this.transportSubscriptions.get(active.subscription);
-    await promiseOf(async () => await source?.runsAlone?.(active.delivery, isAlone))
+    await callAsPromise(async () => await source?.runsAlone?.(active.delivery, isAlone))
       .catch(() => {});
   }
 
@@ -322,7 +326,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
         examine(active.delivery, this.#env);
       active.examined = undefined;
       active.setMessage(message);
-      if (run.isFirst) report.examined(active, warnings);
+      if (run.isFirst) report.emitExaminationWarnings(active, warnings);
       if (active.placement.suspect) report.suspect(active, isolation.ready);
       return next;
     } catch (error) {
@@ -360,7 +364,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     const { gate, prefetch } = this.#parts;
     const nowMs = clock.elapsed();
     const { kind } = outcome;
-    if (hasRun && active.run!.hasSlot) prefetch.ran(nowMs - active.startedAtMs);
+    if (hasRun && active.run!.hasSlot) prefetch.recordRun(nowMs - active.startedAtMs);
     if (kind === "unknown_urn" || (hasRun && (kind === "handled" || kind === "failed"))) {
       companion?.link?.ran(active, queue, outcome, nowMs);
     }
@@ -412,7 +416,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
   #runHook(active: ActiveDelivery, run: Run, failure: FinalFailure): void {
     const onHookDone = (thrown?: { readonly error: unknown }): void => {
       if (run.hasEnded) return;
-      const error = forWorker(thrown?.error);
+      const error = toDependencyError(thrown?.error);
       if (codeOf(error) === "dependency") {
         return this.reruns.dependencyFailed(active, asError(error));
       }

@@ -31,7 +31,7 @@ export class Receiver {
   /** The total number of messages that those calls ask for. */
   requestedMessages = 0;
   /** The number of backoffs in progress. Concurrent receives can each fail and start one. */
-  backOffs = 0;
+  activeBackOffCount = 0;
   readonly #stopController: AbortController = new AbortController();
   /** The largest window that the worker has wanted since `sinceMs`, a time of `Clock.elapsed`. */
   #peakDemand = { size: 0, sinceMs: 0 };
@@ -42,7 +42,7 @@ export class Receiver {
   }
 
   /** True if the broker pushes messages, and so must be told when the window changes. */
-  get resizes(): boolean {
+  get isResizable(): boolean {
     return this.source?.resize !== undefined;
   }
 

@@ -21,12 +21,12 @@ import { asError } from "../../core/thrown.ts";
 import { backOffMs, withTimeout } from "../../internal/util/time_outs.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
 import type { Connection } from "../connection/connection.ts";
-import { finalError, ProgramErrors } from "../connection/final_errors.ts";
+import { finalError, ProgramErrorCounter } from "../connection/final_errors.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
-import { insidePlugins } from "../delivery/handler.ts";
+import { wrapSubscription } from "../delivery/handler.ts";
 import type { DeliveryManager } from "./delivery_manager.ts";
 import { Receiver } from "./receiver.ts";
-import { subscribeOptionsOf } from "./subscribe_options.ts";
+import { buildSubscribeOptions } from "./subscribe_options.ts";
 
 /** How long a receive may overrun its poll time before it counts as hung. */
 const RECEIVE_GRACE_MS = 30_000;
@@ -72,7 +72,7 @@ export class Receivers {
   readonly #env: ReceiversEnvironment;
   readonly #manager: DeliveryManager;
   readonly #owner: ReceiversOwner;
-  readonly #programErrors: ProgramErrors = new ProgramErrors();
+  readonly #programErrors: ProgramErrorCounter = new ProgramErrorCounter();
   /** Every receiver that is not closed yet, mapped to the promise of its close once that begins. */
   readonly #unclosed: Map<Receiver, Promise<void> | undefined> = new Map();
   /** The latest subscribe with its retries, which `closeAll` waits for. */
@@ -91,7 +91,7 @@ export class Receivers {
   }
 
   /** True from a failed receive or subscribe until one succeeds. */
-  get failing(): boolean {
+  get isFailing(): boolean {
     return this.#failuresInARow > 0;
   }
 
@@ -110,13 +110,13 @@ export class Receivers {
   windowSize(): number {
     const manager = this.#manager;
     let heldByRetired = 0;
-    if (!this.hasRetired) return manager.window.ofSubscription(heldByRetired);
+    if (!this.hasRetired) return manager.window.sizeForSubscription(heldByRetired);
     for (const receiver of this.#unclosed.keys()) {
       if (receiver !== this.current) {
         heldByRetired += manager.deliveriesOf(receiver.subscription).length;
       }
     }
-    return manager.window.ofSubscription(heldByRetired);
+    return manager.window.sizeForSubscription(heldByRetired);
   }
 
   /** Creates a new current receiver, which tries to subscribe until it succeeds or is stopped. */
@@ -143,13 +143,13 @@ export class Receivers {
     prefetch.markUsedIfEnabled();
     // A broker that sends messages unasked must be told of a larger window. Some headroom saves
     // telling it again for each further message.
-    if (receiver.resizes && !receiver.stopSignal.aborted) {
+    if (receiver.isResizable && !receiver.stopSignal.aborted) {
       const size = this.windowSize();
-      const headroom = window.spare(size);
+      const headroom = window.headroom(size);
       receiver.grow(size, headroom);
     }
     while (
-      !receiver.stopSignal.aborted && receiver.backOffs === 0 &&
+      !receiver.stopSignal.aborted && receiver.activeBackOffCount === 0 &&
       receiver.openReceiveCount < subscription.maxConcurrentReceives
     ) {
       const messageLimit = window.nextReceive(subscription, receiver, maxMessages - receivedCount);
@@ -268,7 +268,7 @@ export class Receivers {
     const subscribe = async (): Promise<void> => {
       const runningAndBlockedLimit = manager.window.capacity + manager.backlog.lookAhead;
       const source = await transport.subscribe(queue, {
-        ...subscribeOptionsOf(this.#env, runningAndBlockedLimit),
+        ...buildSubscribeOptions(this.#env, runningAndBlockedLimit),
         window,
         // The transport receives until this aborts.
         receiving: stopSignal,
@@ -277,7 +277,7 @@ export class Receivers {
       });
       if (!isAwaited) return await source.close();
       receiver.source = source;
-      receiver.subscription = insidePlugins(runner, source, queue);
+      receiver.subscription = wrapSubscription(runner, source, queue);
       manager.subscribed(source, receiver.subscription);
     };
     await withTimeout(SUBSCRIBE_TIMEOUT_MS, clock, this.finished.signal, subscribe, () => {
@@ -309,9 +309,9 @@ export class Receivers {
     this.#countFailure(epoch);
     const waitMs = backOffMs(this.#failuresInARow, options.random());
     hub.emit({ level: "warn", type: "receiveFailed", queue, error: cause, backOffMs: waitMs });
-    receiver.backOffs++;
+    receiver.activeBackOffCount++;
     await connection.backOff(waitMs, receiver.stopSignal);
-    receiver.backOffs--;
+    receiver.activeBackOffCount--;
   }
 
   /**
@@ -322,7 +322,7 @@ export class Receivers {
   #detectFatal(cause: Error): Error | undefined {
     const action = `receive from '${this.#env.queue}'`;
     return finalError(cause, action) ??
-      this.#programErrors.lasting(action, cause, this.#failuresInARow);
+      this.#programErrors.recordFailure(action, cause, this.#failuresInARow);
   }
 
   /** Updates `#failuresInARow`. After a reconnect, the count and so the backoff start over. */

@@ -20,7 +20,7 @@
  */
 
 import { DeferError } from "../../core/errors.ts";
-import { asError, codeOf, isA, messageOf } from "../../core/thrown.ts";
+import { asError, codeOf, isInstanceOf, messageOf } from "../../core/thrown.ts";
 import type { Deadline } from "../../internal/util/deadlines.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 import { ClaimedError } from "../delivery/claimed_error.ts";
@@ -35,7 +35,7 @@ import { RerunError } from "../delivery/rerun_error.ts";
 import { retryAfterOf } from "../flow/gate.ts";
 import { LivingClaims } from "../flow/living_claims.ts";
 import { OutageBackOff } from "../flow/outage_back_off.ts";
-import type { Slots, SlotsParts } from "./slots_parts.ts";
+import type { HandlerSlotsDeps, Slots } from "./slots_parts.ts";
 
 /**
  * How many deliveries may wait without a handler slot. The worker's `concurrency` is added to this,
@@ -55,14 +55,14 @@ const MAX_429_RESPONSES = 3;
 export class Reruns {
   readonly backOff: OutageBackOff;
   readonly #env: DeliveryEnvironment;
-  readonly #parts: SlotsParts;
+  readonly #parts: HandlerSlotsDeps;
   readonly #slots: Slots;
   /** For each delivery that waits for a claim, the timer of its next try. */
   readonly #claimTimers: Map<ActiveDelivery, Deadline> = new Map();
   /** Remembers when claims expire, to detect an owner that is still extending its claim. */
   readonly #livingClaims: LivingClaims = new LivingClaims();
 
-  constructor(env: DeliveryEnvironment, parts: SlotsParts, slots: Slots) {
+  constructor(env: DeliveryEnvironment, parts: HandlerSlotsDeps, slots: Slots) {
     this.#env = env;
     this.#parts = parts;
     this.#slots = slots;
@@ -79,12 +79,12 @@ export class Reruns {
    *
    * @returns False if the caller must treat the error as the run's outcome.
    */
-  take(active: ActiveDelivery, error: unknown): boolean {
+  tryTakeForRerun(active: ActiveDelivery, error: unknown): boolean {
     if (codeOf(error) === "dependency") this.dependencyFailed(active, asError(error));
-    else if (isA(error, RerunError)) this.#rerunAfterConflict(active, error);
-    else if (isA(error, ClaimedError) && this.#mayWaitForClaim(active, error)) {
+    else if (isInstanceOf(error, RerunError)) this.#rerunAfterConflict(active, error);
+    else if (isInstanceOf(error, ClaimedError) && this.#mayWaitForClaim(active, error)) {
       this.#waitForClaim(active, error);
-    } else if (isA(error, LimitedError) || this.#tryPauseKey(active, error)) {
+    } else if (isInstanceOf(error, LimitedError) || this.#tryPauseKey(active, error)) {
       this.#waitForLimit(active, error);
     } else return false;
     return true;
@@ -127,10 +127,10 @@ export class Reruns {
     const { order } = this.#parts;
     if (!this.#mayWaitWithoutSlot(active)) return false;
     // A deferral does harm if it breaks an order, or if the broker counts it as a delivery, as SQS
-    // and Service Bus do (`turnedAway` is "keep"). On Kafka (`ordersAll`) the order is given up,
+    // and Service Bus do (`turnedAway` is "keep"). On Kafka (`isAlwaysOrdered`) the order is given up,
     // because a wait would block a whole partition.
     const deferralHarms = choices.turnedAway === "keep" ||
-      (order.retryReorders(active) && !choices.ordersAll);
+      (order.retryReorders(active) && !choices.isAlwaysOrdered);
     // An ordered delivery holds up later ones, so defer it once the owner is known to be alive.
     if (!deferralHarms && order.isOrdered(active) && this.#isClaimOwnerAlive(active, error)) {
       return false;
@@ -154,7 +154,7 @@ export class Reruns {
       const isInHandler = other.isAtWork && other.run !== run && other.run!.reachedHandler;
       if (isInHandler && other.message.messageId === messageId) return true;
     }
-    return this.#livingClaims.lives(messageId, error, this.#env.clock.elapsed());
+    return this.#livingClaims.observeIsAlive(messageId, error, this.#env.clock.elapsed());
   }
 
   #waitForClaim(active: ActiveDelivery, error: ClaimedError): void {
@@ -194,7 +194,7 @@ export class Reruns {
     const pause = retryAfterOf(error);
     if (!pause?.keyOnly) return false;
     if (this.#parts.gate.pauseKeyOf(active, pause.forMs, this.#env.flow)) return true;
-    this.#parts.report.pausesQueueForKey(active);
+    this.#parts.report.warnOfQueuePausedForKey(active);
     // A listener of that warning may have stopped the worker. The run then needs no outcome.
     return !active.isAtWork;
   }
@@ -232,7 +232,7 @@ export class Reruns {
     // In a batch, the members that are ordered after this one must not overtake it.
     active.run!.call?.runsAgain(active, error);
     this.#slots.release(active);
-    if (active.placement.suspect) this.#parts.isolation.provedNothing();
+    if (active.placement.suspect) this.#parts.isolation.discountInconclusiveRun();
   }
 
   /**
@@ -251,11 +251,11 @@ export class Reruns {
       this.#endRun(active, error);
       this.#parts.prefetch.suspendForRuns(1);
       // A partial outage affects only some handlers, such as those of jobs.
-      const isPartial = isA(error, PartialOutageError);
+      const isPartial = isInstanceOf(error, PartialOutageError);
       if (!active.run!.reachedUserCode && !active.finalFailure) {
         // This run failed before the user's code, and a shared rate limit gives no refund. The next
         // runs may fail as early, so charge them only when they reach the user's code.
-        this.#parts.gate.limits?.payLate(isPartial ? "jobs" : "all");
+        this.#parts.gate.limits?.postponeCharges(isPartial ? "jobs" : "all");
       }
       const waitsWithoutSlot = isPartial && this.#mayWaitWithoutSlot(active);
       active.moveTo(waitsWithoutSlot ? "awaitingStore" : "awaitingDependency");
@@ -270,7 +270,7 @@ export class Reruns {
    * or the worker cannot keep the message. The delivery still counts as running, so neither a pause
    * nor excess prefetch requeues it.
    */
-  async repeat<T>(active: ActiveDelivery, run: Run, write: () => Promise<T>): Promise<T> {
+  async writeWithBackOff<T>(active: ActiveDelivery, run: Run, write: () => Promise<T>): Promise<T> {
     const { choices, mode, inWorkerContext } = this.#env;
     const maxOutageMs = Math.min(
       choices.maxDependencyWaitMs,
@@ -338,7 +338,7 @@ export class Reruns {
   takeFailedProbe(active: ActiveDelivery, cause: unknown): boolean {
     const { gate, order } = this.#parts;
     const maxProbes = Math.max(2, active.message.maxAttempts ?? this.#env.options.maxAttempts);
-    if (order.isOrdered(active) && active.turnedAway + 1 >= maxProbes && gate.givesUp(active)) {
+    if (order.isOrdered(active) && active.turnedAway + 1 >= maxProbes && gate.tryGiveUp(active)) {
       return false;
     }
     const reason = `the probe of an open circuit failed: ${messageOf(cause)}`;

@@ -22,7 +22,7 @@ export interface ShutdownPlan {
 }
 
 /** The deadlines for a webhook or serverless call that has run out of time, by `Clock.elapsed`. */
-export interface TimeUp {
+export interface TimeUpDeadlines {
   /**
    * A message on its last attempt fails if its handler had started by this time. If the handler
    * started later, it has had too little time, and the message is requeued.
@@ -48,11 +48,14 @@ export function planShutdown(
 ): ShutdownPlan {
   const handlersUntilMs = nowMs + timeoutMs - Math.min(MAX_CLEANUP_RESERVE_MS, timeoutMs / 10);
   const endsAtMs = nowMs + Math.max(timeoutMs, MAX_CLEANUP_RESERVE_MS);
-  return earlierOf({ handlersUntilMs, endsAtMs }, earlier);
+  return withEarlierDeadlines({ handlersUntilMs, endsAtMs }, earlier);
 }
 
 /** Combines two plans by taking the earlier of each deadline. */
-export function earlierOf(plan: ShutdownPlan, other: ShutdownPlan | undefined): ShutdownPlan {
+export function withEarlierDeadlines(
+  plan: ShutdownPlan,
+  other: ShutdownPlan | undefined,
+): ShutdownPlan {
   return {
     handlersUntilMs: Math.min(plan.handlersUntilMs, other?.handlersUntilMs ?? Infinity),
     endsAtMs: Math.min(plan.endsAtMs, other?.endsAtMs ?? Infinity),
@@ -102,7 +105,7 @@ export class ShutdownBudget<Worker> {
     if (nowMs >= this.#budgetEndsAtMs) this.#budgetEndsAtMs = plan.endsAtMs;
     for (const worker of workers) {
       if (this.#plans.has(worker)) {
-        this.#plans.set(worker, earlierOf(plan, this.#plans.get(worker)));
+        this.#plans.set(worker, withEarlierDeadlines(plan, this.#plans.get(worker)));
       }
     }
     this.#sharedPlan = this.#computeSharedPlan(plan);
@@ -135,6 +138,6 @@ export class ShutdownBudget<Worker> {
 }
 
 /** Creates the abort reason for a handler that a shutdown cuts off. */
-export function stopped(): Error {
+export function createShutdownError(): Error {
   return new BabelQueueError("shutdown", "The worker stopped before the handler ended");
 }

@@ -15,7 +15,7 @@ import type { Isolation } from "../isolation/isolation.ts";
 import type { Reporter } from "../settle/reporter.ts";
 
 /** The collaborators and callbacks that `DeliveryManager` gives to `HandlerSlots` and `Reruns`. */
-export interface SlotsParts {
+export interface HandlerSlotsDeps {
   readonly gate: Gate;
   readonly report: Reporter;
   readonly order: Order;

@@ -16,7 +16,7 @@ import type { DeliveryEnvironment } from "../delivery/environment.ts";
  * @param concurrency The number of messages that fill all handlers and their batches, plus those
  * that may wait for a busy key.
  */
-export function subscribeOptionsOf(
+export function buildSubscribeOptions(
   env: DeliveryEnvironment,
   concurrency: number,
 ): Omit<SubscribeOptions, "receiving" | "lost"> {

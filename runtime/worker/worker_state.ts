@@ -67,17 +67,17 @@ export type Step =
 export function stateAfter(state: WorkerState, step: Step): WorkerState {
   switch (step) {
     case "subscribe":
-      return moved(state, "receiving");
+      return stateAfterSubscriptionChange(state, "receiving");
     case "pause":
-      return moved(state, "paused");
+      return stateAfterSubscriptionChange(state, "paused");
     case "rest":
-      return moved(state, "resting");
+      return stateAfterSubscriptionChange(state, "resting");
     case "beginFullRequeue":
-      return requeuing(state, "paused");
+      return withRequeue(state, "paused");
     case "beginSurplusRequeue":
-      return requeuing(state, "surplus");
+      return withRequeue(state, "surplus");
     case "endRequeue":
-      return requeuing(state, undefined);
+      return withRequeue(state, undefined);
     case "stopNow":
     case "drainAndStop":
     case "stopByPlan":
@@ -94,7 +94,10 @@ export function stateAfter(state: WorkerState, step: Step): WorkerState {
  * Returns the state after the worker has subscribed or unsubscribed. During a requeue, only `next`
  * changes. A resting worker stays resting when it is paused.
  */
-export function moved(state: WorkerState, target: Exclude<BaseState, "starting">): WorkerState {
+export function stateAfterSubscriptionChange(
+  state: WorkerState,
+  target: Exclude<BaseState, "starting">,
+): WorkerState {
   if (state.is === "stopping" || state.is === "stopped") return state;
   const previous = state.is === "requeuing" ? state.next : state.is;
   const next = previous === "resting" && target === "paused" ? previous : target;
@@ -102,7 +105,7 @@ export function moved(state: WorkerState, target: Exclude<BaseState, "starting">
 }
 
 /** Returns the state after a requeue begins with `cause`, or ends if `cause` is undefined. */
-export function requeuing(state: WorkerState, cause: RequeueCause | undefined): WorkerState {
+export function withRequeue(state: WorkerState, cause: RequeueCause | undefined): WorkerState {
   if (state.is === "stopped" || state.requeue === cause) return state;
   if (state.is === "stopping") return { ...state, requeue: cause };
   const next = state.is === "requeuing" ? state.next : state.is;
@@ -118,6 +121,6 @@ export function isEnding({ is }: WorkerState): boolean {
  * Returns true if the worker has unsubscribed on purpose, so that the broker does not push messages
  * that would only wait.
  */
-export function rests(state: WorkerState): boolean {
+export function isResting(state: WorkerState): boolean {
   return (state.is === "requeuing" ? state.next : state.is) === "resting";
 }

@@ -28,7 +28,7 @@ async function move(bq: BabelQueue): Promise<Line> {
   await line.add(peeked.map(({ body, headers }) => ({
     delivery: { queue: "orders", body, headers, key: null, counting: {} },
     key: `${JSON.parse(new TextDecoder().decode(body)).data.shop}`,
-    isDue: false,
+    hasHadTurn: false,
   })));
   await bq.transport.remove!("orders", peeked);
   return line;

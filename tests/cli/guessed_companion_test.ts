@@ -8,7 +8,7 @@
 import { BabelQueue, memory } from "@bq/core";
 import { Jobs } from "@bq/core/jobs";
 import assert from "node:assert/strict";
-import { handlerOf } from "../../cli/inspector/inspector.ts";
+import { createHandler } from "../../cli/inspector/inspector.ts";
 import { Site } from "../../cli/inspector/site.ts";
 import { test } from "../fixtures/harness.ts";
 import { ended } from "./command.ts";
@@ -64,7 +64,7 @@ test("an empty page of the inspector doubts a guessed companion, but not a named
   ];
   try {
     for (const guessesCompanion of [true, false]) {
-      const handler = handlerOf(new Site(bq, { authorize: () => true }, { guessesCompanion }));
+      const handler = createHandler(new Site(bq, { authorize: () => true }, { guessesCompanion }));
       for (const path of paths) {
         const page = await handler(new Request(`http://localhost/${path}`));
         assert.equal(HINT.test(await page.text()), guessesCompanion, path);

@@ -20,7 +20,7 @@ test("--at and filters read each time of the command, the page and psql", () => 
     const text of [
       command.utc(AT_MS),
       command.moment(AT_MS),
-      page.date(AT_MS),
+      page.formatDate(AT_MS),
       "2030-01-31 10:00:00+01",
       "2030-01-31 14:30:00.000123+05:30",
       "2030-01-31 04:00:00 -0500",

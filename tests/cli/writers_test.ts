@@ -13,7 +13,7 @@ import type { Transport } from "@bq/core/transport";
 import assert from "node:assert/strict";
 import { existsSync, readFileSync } from "node:fs";
 import { z } from "zod";
-import { applicationOf } from "../../cli/setup/application.ts";
+import { loadApplication } from "../../cli/setup/application.ts";
 import type { Session } from "../../cli/setup/session.ts";
 import { test } from "../fixtures/harness.ts";
 import { bq, ended, folderWithConfig, valuesIn } from "./command.ts";
@@ -282,7 +282,7 @@ test("the check of bq serve refuses a marked member that an edit has added in cl
   const properties = { email: marked, phone: { anyOf: [marked, { type: "null" }] } };
   const config = { schemas: mapProvider({ [ORDER]: { type: "object", properties } }), cipher };
   const session = { config: () => Promise.resolve(config), out: { problem(): void {} } };
-  const application = await applicationOf(session as unknown as Session);
+  const application = await loadApplication(session as unknown as Session);
   const stored = await application.encrypt(ORDER, { shop: 7, email: "ada@example.com" });
   await application.checkStored(ORDER, { ...stored, shop: 8, phone: null });
   await assert.rejects(

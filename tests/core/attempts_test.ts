@@ -9,7 +9,7 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { bytes } from "../fixtures/bytes.ts";
-import { type Counting, MAX_ATTEMPTS, reconcile, saturate } from "../../core/attempts.ts";
+import { clampAttempts, type Counting, MAX_ATTEMPTS, reconcile } from "../../core/attempts.ts";
 import { serviceBusCounting } from "../../transports/azure-service-bus/message.ts";
 import { artemisCounting } from "../../transports/artemis/message.ts";
 import { kafkaCounting } from "../../transports/kafka/message.ts";
@@ -126,11 +126,11 @@ test("Artemis: the delivery count is a floor without a subtraction", () => {
 // Contract: G41b.
 test("counts stay between 0 and 2^53-1", () => {
   assert.equal(MAX_ATTEMPTS, 2 ** 53 - 1);
-  assert.equal(saturate(-1), 0);
-  assert.equal(saturate(Number.NaN), 0);
-  assert.equal(saturate(Infinity), MAX_ATTEMPTS);
-  assert.equal(saturate(2 ** 63), MAX_ATTEMPTS);
-  assert.equal(saturate(2.9), 2);
+  assert.equal(clampAttempts(-1), 0);
+  assert.equal(clampAttempts(Number.NaN), 0);
+  assert.equal(clampAttempts(Infinity), MAX_ATTEMPTS);
+  assert.equal(clampAttempts(2 ** 63), MAX_ATTEMPTS);
+  assert.equal(clampAttempts(2.9), 2);
   table([
     [-4, {}, 0],
     [2 ** 60, {}, MAX_ATTEMPTS],

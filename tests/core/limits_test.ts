@@ -9,10 +9,10 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { poisonBlock, poisonRecord } from "@bq/core/codec";
-import { DEFAULT_LIMITS, excessOf } from "../../core/limits.ts";
+import { DEFAULT_LIMITS, findExceededLimit } from "../../core/limits.ts";
 import { everyPiece } from "../../core/pieces.ts";
 import { projectionOf } from "../../core/projection.ts";
-import { splitsPair } from "../../core/surrogates.ts";
+import { hasLoneSurrogateEscape } from "../../core/surrogates.ts";
 import { decodeUtf8, encodeUtf8 } from "../../core/text.ts";
 import { orUndefined } from "../../core/thrown.ts";
 import { test } from "../fixtures/harness.ts";
@@ -34,11 +34,11 @@ test("a body at a limit passes, and one past it does not", () => {
       const value = { data };
       const body = encodeUtf8(JSON.stringify(value, null, indent));
       const exact = { maxBytes: body.length, maxValues: count(value), maxNesting: depth(value) };
-      assert.equal(excessOf(body, exact), null);
+      assert.equal(findExceededLimit(body, exact), null);
       const causes = { maxBytes: /bytes/, maxValues: /values/, maxNesting: /nests deeper/ };
       for (const name of ["maxBytes", "maxValues", "maxNesting"] as const) {
         const limits = { ...DEFAULT_LIMITS, [name]: exact[name] - 1 };
-        assert.match(excessOf(body, limits) ?? "", causes[name]);
+        assert.match(findExceededLimit(body, limits) ?? "", causes[name]);
       }
     }),
     SEEDED,
@@ -47,7 +47,7 @@ test("a body at a limit passes, and one past it does not", () => {
 
 test("the pieces of a body are all JSON exactly when the body is", () => {
   const isJson = (text: string): boolean =>
-    orUndefined(() => JSON.parse(text)) !== undefined && !splitsPair(text);
+    orUndefined(() => JSON.parse(text)) !== undefined && !hasLoneSurrogateEscape(text);
   const escaped = (text: string): string =>
     text.replace(/[^\0-~]/g, (unit) => `\\u${unit.charCodeAt(0).toString(16)}`);
   const damage = fc.tuple(fc.nat(), fc.nat(1), fc.constantFrom("", ...',:"[]{}0\\'));

@@ -10,7 +10,7 @@ import type { HarnessTransportOptions, TransportHarness } from "@bq/core/testing
 import type { Transport } from "@bq/core/transport";
 import { sqs } from "@bq/sqs";
 import { eventually } from "../../features/testing/suite/fixture.ts";
-import { overriding } from "../../features/testing/suite/answers.ts";
+import { withOverrides } from "../../features/testing/suite/answers.ts";
 import { resolveOptions } from "../../transports/sqs/options.ts";
 import { sqsPolicy } from "../../transports/sqs/policy.ts";
 import { text } from "../fixtures/bytes.ts";
@@ -51,7 +51,7 @@ export class LiveSqsHarness implements TransportHarness {
       waitTimeMs: 1_000,
       clientOptions: { requestHandler: this.#handler },
     });
-    return overriding<Transport>(inner, {
+    return withOverrides<Transport>(inner, {
       subscribe: async (queue, options) => {
         if (options.snapshot) await this.#waitForCount(inner, queue);
         return await inner.subscribe(queue, options);

@@ -15,7 +15,7 @@ import { type SuiteFeatures, testTransport } from "@bq/core/testing";
 import type { QueueSize } from "@bq/core/transport";
 import { settleOne } from "../../features/testing/settle_one.ts";
 import { envelope } from "../../features/testing/suite/bodies.ts";
-import { within } from "../../features/testing/suite/fixture.ts";
+import { withTimeout } from "../../features/testing/suite/fixture.ts";
 import { bytes } from "../fixtures/bytes.ts";
 import { environment, eventually, test } from "../fixtures/harness.ts";
 import { QueueFixture } from "../fixtures/queue_fixture.ts";
@@ -75,7 +75,7 @@ function registerSuite(url: string, fifo: boolean): void {
       harness = new LiveSqsHarness(url, fifo);
       let failures: string[];
       try {
-        await within(run(), "the test", TEST_TIMEOUT_MS);
+        await withTimeout(run(), "the test", TEST_TIMEOUT_MS);
       } finally {
         failures = await harness.deleteQueues();
         for (const failure of failures) console.error(failure);

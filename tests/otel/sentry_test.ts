@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { mkdirSync, writeFileSync } from "node:fs";
 import { pathToFileURL } from "node:url";
-import { samplesOf } from "../../tools/docs/samples.ts";
+import { readSamples } from "../../tools/docs/samples.ts";
 import { root, run } from "../../tools/shell.ts";
 import { child, test } from "../fixtures/harness.ts";
 
@@ -21,7 +21,9 @@ let installing: Promise<void> | undefined;
 
 /** Installs the SDK, and writes a module that exports it and the sample. */
 async function install(): Promise<void> {
-  const sample = samplesOf("docs/guides/plugins.md").find(({ code }) => code.includes("Sentry."))!;
+  const sample = readSamples("docs/guides/plugins.md").find(({ code }) =>
+    code.includes("Sentry.")
+  )!;
   const [imports, ...body] = sample.code.split("\n\n");
   const lines = [
     imports!.replace("@bq/core", "../../mod.ts"),

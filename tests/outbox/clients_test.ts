@@ -9,15 +9,15 @@ import assert from "node:assert/strict";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { Kysely, MysqlDialect } from "kysely";
 import { createPool } from "mysql2/promise";
-import { runnerOf } from "../../outbox/clients.ts";
+import { toRunner } from "../../outbox/clients.ts";
 import { mysqlStore, postgresStore, sqliteStore } from "../../outbox/mod.ts";
 import { test } from "../fixtures/harness.ts";
 
 test("a bare query builder is refused with the name of its runner", () => {
-  assert.throws(() => runnerOf("postgres", drizzle.mock()), /drizzleRunner/);
+  assert.throws(() => toRunner("postgres", drizzle.mock()), /drizzleRunner/);
   const kysely = new Kysely({ dialect: new MysqlDialect({ pool: {} as never }) });
-  assert.throws(() => runnerOf("mysql", kysely), /kyselyRunner/);
-  assert.throws(() => runnerOf("sqlite", drizzle.mock()), /'\$client'/);
+  assert.throws(() => toRunner("mysql", kysely), /kyselyRunner/);
+  assert.throws(() => toRunner("sqlite", drizzle.mock()), /'\$client'/);
 });
 
 test("an object that only has the method names of a client is refused with a clear error", async () => {
@@ -36,6 +36,6 @@ test("an object that only has the method names of a client is refused with a cle
 
 test("a pool of mysql2 that takes callbacks is refused before it runs a statement", async () => {
   const promised = createPool({ host: "127.0.0.1" });
-  assert.throws(() => runnerOf("mysql", promised.pool), /pass the result of its promise\(\)/);
+  assert.throws(() => toRunner("mysql", promised.pool), /pass the result of its promise\(\)/);
   await promised.end();
 });

@@ -11,7 +11,7 @@ import { DatabaseSync } from "node:sqlite";
 import { BabelQueue } from "@bq/core";
 import { Outbox, OutboxRelay, sqliteStore } from "@bq/core/outbox";
 import { redisHttp } from "@bq/redis/http";
-import { fileNameOf, samplesOf } from "../../tools/docs/samples.ts";
+import { parseSampleFileName, readSamples } from "../../tools/docs/samples.ts";
 import { root } from "../../tools/shell.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../fixtures/brokers/mod.ts";
 import { withClient } from "../fixtures/client.ts";
@@ -155,8 +155,10 @@ test(
       const folder = `${root}.out/edge-outbox`;
       mkdirSync(folder, { recursive: true });
       writeFileSync(`${folder}/host.ts`, HOST);
-      for (const { code } of samplesOf("docs/guides/edge.md")) {
-        if (fileNameOf(code)) writeFileSync(`${folder}/${fileNameOf(code)}`, code);
+      for (const { code } of readSamples("docs/guides/edge.md")) {
+        if (parseSampleFileName(code)) {
+          writeFileSync(`${folder}/${parseSampleFileName(code)}`, code);
+        }
       }
       const { stdout } = await child("bun", [`${folder}/migration.ts`]);
       const bindings = { URL: bridge.url, TOKEN: bridge.token, MIGRATION: stdout.trim() };

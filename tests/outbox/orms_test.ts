@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { pathToFileURL } from "node:url";
-import { samplesOf } from "../../tools/docs/samples.ts";
+import { readSamples } from "../../tools/docs/samples.ts";
 import { root } from "../../tools/shell.ts";
 import { absentSql, brokerOfFile, startSql } from "../fixtures/brokers/mod.ts";
 import { absentPlatforms, child, test } from "../fixtures/harness.ts";
@@ -18,7 +18,7 @@ const PROGRAM = "tests/outbox/programs/orms.ts";
 
 // Prisma is not a dependency, so plain objects stand in for its client and its transaction.
 test("the recipe for Prisma refuses the client and accepts a transaction", async () => {
-  const recipe = samplesOf("docs/reference/outbox.md")
+  const recipe = readSamples("docs/reference/outbox.md")
     .find(({ code }) => code.includes("function prismaRunner"))!;
   mkdirSync(`${root}.out`, { recursive: true });
   const folder = mkdtempSync(`${root}.out/orm-`);
@@ -43,7 +43,7 @@ for (const kind of ["postgres", "mysql", "mariadb", "sqlite"] as const) {
     test(
       `the recipe for ${orm} commits and rolls back on ${kind}, and a refusal names it`,
       async () => {
-        const recipe = samplesOf("docs/reference/outbox.md")
+        const recipe = readSamples("docs/reference/outbox.md")
           .find(({ code }) => code.includes(`function ${orm}Runner`))!;
         mkdirSync(`${root}.out`, { recursive: true });
         const folder = mkdtempSync(`${root}.out/orm-`);

@@ -7,7 +7,7 @@
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
-import { chartOf, headlinesOf, imageOf } from "../../bench/chart/headlines.ts";
+import { parseHeadlines, renderChart, renderImageLink } from "../../bench/chart/headlines.ts";
 import { absentRedis } from "../fixtures/brokers/mod.ts";
 import { child, test } from "../fixtures/harness.ts";
 
@@ -67,7 +67,7 @@ test("the codec's bench, run as a program, prints the documented rows", async ()
 
 test("the README and its chart have the figures of docs/benchmarks.md", () => {
   const read = (path: string) => readFileSync(new URL(`../../${path}`, import.meta.url), "utf8");
-  const headlines = headlinesOf(read("docs/benchmarks.md"));
-  assert.equal(read("docs/headlines.svg"), chartOf(headlines), "run 'deno task chart'");
-  assert.ok(read("README.md").includes(imageOf(headlines)), "run 'deno task chart'");
+  const headlines = parseHeadlines(read("docs/benchmarks.md"));
+  assert.equal(read("docs/headlines.svg"), renderChart(headlines), "run 'deno task chart'");
+  assert.ok(read("README.md").includes(renderImageLink(headlines)), "run 'deno task chart'");
 });

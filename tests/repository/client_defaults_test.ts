@@ -10,7 +10,7 @@ import { defineMessage } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { z } from "zod";
 import { bytes, text } from "../fixtures/bytes.ts";
-import { FREE_FLOW } from "../../runtime/api/flow_options.ts";
+import { DEFAULT_FLOW } from "../../runtime/api/flow_options.ts";
 import { DEFAULTS, resolveOptions } from "../../runtime/api/options.ts";
 import { test } from "../fixtures/harness.ts";
 import {
@@ -53,7 +53,7 @@ test("a client's documented defaults are the ones it has", () => {
     ["concurrency", "rateLimit", "circuitBreaker"].map((name) => flow.get(`FlowOptions.${name}`)),
     ["1", "no limit", "false"],
   );
-  assert.deepEqual(FREE_FLOW, {
+  assert.deepEqual(DEFAULT_FLOW, {
     concurrency: 1,
     byKey: undefined,
     rateLimits: [],
@@ -86,7 +86,7 @@ test("a client's documented defaults are the ones it has", () => {
     }
   }
   assert.equal(
-    checked + Object.keys(FREE_FLOW).length,
+    checked + Object.keys(DEFAULT_FLOW).length,
     Object.keys(DEFAULTS).length - 1 + Object.keys(retry).length,
   );
   const { random, ...resolved } = resolveOptions();

@@ -6,7 +6,7 @@
  */
 
 import assert from "node:assert/strict";
-import { count } from "../../tools/test/count.ts";
+import { parseCounts } from "../../tools/test/count.ts";
 import { test } from "../fixtures/harness.ts";
 
 const RUNS: readonly [runner: string, output: string, expected: [number, number, number]][] = [
@@ -21,7 +21,7 @@ const RUNS: readonly [runner: string, output: string, expected: [number, number,
 
 for (const [runner, output, [passed, failed, skipped]] of RUNS) {
   test(`counts what ${runner} printed: ${passed} passed, ${failed} failed, ${skipped} skipped`, () => {
-    assert.deepEqual(count(output, failed === 0 ? 0 : 1), { passed, failed, skipped });
+    assert.deepEqual(parseCounts(output, failed === 0 ? 0 : 1), { passed, failed, skipped });
   });
 }
 
@@ -39,13 +39,13 @@ const KILLED: readonly [runner: string, output: string][] = [
 for (const [runner, output] of KILLED) {
   test(`a run of ${runner} that was killed counts what it printed so far, and one failure more`, () => {
     const killed = `${output}\nkilled after 1000 ms\n`;
-    assert.deepEqual(count(killed, 143), { passed: 2, failed: 2, skipped: 1 });
+    assert.deepEqual(parseCounts(killed, 143), { passed: 2, failed: 2, skipped: 1 });
   });
 }
 
 test("a run that ended with an error counts as one failure, whatever it printed", () => {
-  assert.deepEqual(count("error: Module not found", 1), { passed: 0, failed: 1, skipped: 0 });
-  assert.deepEqual(count("ok | 3 passed | 0 failed (1ms)", 1), {
+  assert.deepEqual(parseCounts("error: Module not found", 1), { passed: 0, failed: 1, skipped: 0 });
+  assert.deepEqual(parseCounts("ok | 3 passed | 0 failed (1ms)", 1), {
     passed: 3,
     failed: 1,
     skipped: 0,
@@ -53,7 +53,7 @@ test("a run that ended with an error counts as one failure, whatever it printed"
 });
 
 test("a run without a single test counts as one failure", () => {
-  assert.deepEqual(count("ok | 0 passed | 0 failed (1ms)", 0), {
+  assert.deepEqual(parseCounts("ok | 0 passed | 0 failed (1ms)", 0), {
     passed: 0,
     failed: 1,
     skipped: 0,
@@ -62,5 +62,5 @@ test("a run without a single test counts as one failure", () => {
 
 test("a file that runs nothing and names what it needs is skipped", () => {
   const output = "skipped, needs a suite: not set\nok | 0 passed | 0 failed (1ms)";
-  assert.deepEqual(count(output, 0), { passed: 0, failed: 0, skipped: 1 });
+  assert.deepEqual(parseCounts(output, 0), { passed: 0, failed: 0, skipped: 1 });
 });

@@ -10,7 +10,7 @@ import { existsSync, readFileSync } from "node:fs";
 import { BabelQueueError } from "../../core/errors.ts";
 import { RateLimitError } from "../../runtime/mod.ts";
 import { filesIn } from "../../tools/files.ts";
-import { documents } from "../../tools/docs/samples.ts";
+import { listDocuments } from "../../tools/docs/samples.ts";
 import { child, test } from "../fixtures/harness.ts";
 
 const read = (path: string): string =>
@@ -87,7 +87,7 @@ test("docs/README.md links every page", () => {
 });
 
 test("no sample has a call commented out", () => {
-  assert.deepEqual(documents().filter((path) => /^[ *]*\/\/ await /m.test(read(path))), []);
+  assert.deepEqual(listDocuments().filter((path) => /^[ *]*\/\/ await /m.test(read(path))), []);
 });
 
 test("only the changelog names a release by its commit", () => {

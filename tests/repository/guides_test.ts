@@ -9,7 +9,7 @@
 import assert from "node:assert/strict";
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { stripVTControlCharacters } from "node:util";
-import { fileNameOf, samplesOf } from "../../tools/docs/samples.ts";
+import { parseSampleFileName, readSamples } from "../../tools/docs/samples.ts";
 import { root } from "../../tools/shell.ts";
 import { absentRedis, startRedis } from "../fixtures/brokers/mod.ts";
 import { child, eventually, test } from "../fixtures/harness.ts";
@@ -39,8 +39,8 @@ function newFolder(): string {
 /** Returns the code of each whole file of a guide, by the file's name. */
 function filesOf(page: string, url: string): Map<string, string> {
   const files = new Map<string, string>();
-  for (const { code } of samplesOf(`docs/guides/${page}`)) {
-    const name = fileNameOf(code);
+  for (const { code } of readSamples(`docs/guides/${page}`)) {
+    const name = parseSampleFileName(code);
     if (name) files.set(name, code.replaceAll("redis://localhost:6379", url));
   }
   return files;
@@ -90,7 +90,7 @@ for (const [page, text] of Object.entries(PRINTED)) {
 }
 
 test("the guide to testing prints what it says with the settings for production", async () => {
-  const [handler, publish, ...withClock] = samplesOf("docs/guides/test-tools.md")
+  const [handler, publish, ...withClock] = readSamples("docs/guides/test-tools.md")
     .map(({ code }) => code);
   const programs = [handler!, publish!, `${withClock.join("")}await bq.close();`];
   const folder = newFolder();

@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { SHIPPED } from "../../tools/house/folders.ts";
+import { PUBLISHED_FOLDERS } from "../../tools/house/folders.ts";
 import { test } from "../fixtures/harness.ts";
 
 const FOLDERS = [
@@ -87,7 +87,7 @@ test("circlesOf() finds circles of any length, and none in a diamond", () => {
 });
 
 test("the imports of source files form no circle, those of types included", () => {
-  const files = SHIPPED.flatMap((folder) =>
+  const files = PUBLISHED_FOLDERS.flatMap((folder) =>
     folder.endsWith(".ts")
       ? [folder]
       : readdirSync(folder, { recursive: true, encoding: "utf8" }).map((name) => join(folder, name))

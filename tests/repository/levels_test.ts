@@ -45,10 +45,10 @@ test("`deno test` runs exactly the files of the level `unit`", () => {
 
 test("the long run has every file that needs no cloud service, and all of the short run", () => {
   for (const runner of RUNNERS) {
-    const long = runner.files(false);
-    assert.deepEqual(runner.files(true).filter((file) => !long.includes(file)), []);
+    const long = runner.jobs(false);
+    assert.deepEqual(runner.jobs(true).filter((file) => !long.includes(file)), []);
   }
-  const run = new Set(RUNNERS.flatMap((runner) => runner.files(false)));
+  const run = new Set(RUNNERS.flatMap((runner) => runner.jobs(false)));
   const left = [...TEST_FILES].filter(([file, { level }]) => level !== "unit" && !run.has(file));
   const live = [...TEST_FILES].filter(([file]) => file.startsWith("tests/live/"));
   assert.deepEqual(left, live);

@@ -5,9 +5,9 @@
  */
 
 import assert from "node:assert/strict";
-import { samplesOf } from "../../tools/docs/samples.ts";
+import { readSamples } from "../../tools/docs/samples.ts";
 
-const page = samplesOf("docs/operations/production.md")[0]!.code;
+const page = readSamples("docs/operations/production.md")[0]!.code;
 const ofClient = /new BabelQueue\(redis\(url\), (\{[^]*?^\})\);/m.exec(page)?.[1];
 const ofJobs = /new Jobs\(bq, (\{.*\})\);/.exec(page)?.[1];
 assert.ok(ofClient && ofJobs, "production.md has no settings for the client or for jobs");

@@ -6,9 +6,13 @@
  */
 
 import assert from "node:assert/strict";
-import { forRegistry, unpublishedPages } from "../../tools/release/publication.ts";
-import { isHistory, readTexts } from "../../tools/release/texts.ts";
-import { faultsOfTag, filesOfOtherVersion, withVersion } from "../../tools/release/version.ts";
+import { rewriteForRegistry, unpublishedPages } from "../../tools/release/publication.ts";
+import { describesPastReleases, readTexts } from "../../tools/release/texts.ts";
+import {
+  filesWithOtherVersion,
+  findTagMismatches,
+  withVersion,
+} from "../../tools/release/version.ts";
 import { packages } from "../../tools/shell.ts";
 import { test } from "../fixtures/harness.ts";
 
@@ -18,23 +22,25 @@ const { version } = packages()[0]!.config;
 const texts = new Map(readTexts()).set("CHANGELOG.md", `## Unreleased\n\n## ${version}\n`);
 
 test("every manifest and page names the current version", () => {
-  assert.deepEqual(filesOfOtherVersion(texts, version), []);
+  assert.deepEqual(filesWithOtherVersion(texts, version), []);
 });
 
 test("a release leaves the old version only where earlier releases are the subject", () => {
   const raised = withVersion(texts, "99.0.0", DATE);
   const old = new RegExp(`(?<![\\d.])${version.replaceAll(".", "\\.")}(?!\\d)`);
   const left = [...raised.keys()]
-    .filter((path) => !isHistory(path) && !/^(docs\/(contributing|contract)|tests)\//.test(path))
+    .filter((path) =>
+      !describesPastReleases(path) && !/^(docs\/(contributing|contract)|tests)\//.test(path)
+    )
     .filter((path) => old.test(raised.get(path)!.replace(/"npm:.*/g, "")));
   assert.deepEqual(left, []);
   assert.equal(raised.get("CHANGELOG.md"), `## 99.0.0, ${DATE}\n\n## ${version}\n`);
   assert.equal(raised.get("docs/upgrading.md"), texts.get("docs/upgrading.md"));
-  assert.deepEqual(faultsOfTag(raised, "v99.0.0"), []);
+  assert.deepEqual(findTagMismatches(raised, "v99.0.0"), []);
 });
 
 test("the check of a tag finds another version, an undated changelog and a stale page", () => {
-  const faults = faultsOfTag(texts, "v99.0.0").join("\n");
+  const faults = findTagMismatches(texts, "v99.0.0").join("\n");
   for (const path of ["cli/package.json", "version.ts", "install.md", "CHANGELOG.md"]) {
     assert.ok(faults.includes(path), path);
   }
@@ -43,7 +49,7 @@ test("the check of a tag finds another version, an undated changelog and a stale
 });
 
 test("after the first publication, each README and the first pages install from the registry", () => {
-  const published = forRegistry(texts, REPOSITORY);
+  const published = rewriteForRegistry(texts, REPOSITORY);
   assert.deepEqual(unpublishedPages(published), []);
   for (const { folder, config: { name } } of packages()) {
     const readme = published.get(`${folder}README.md`);
@@ -52,11 +58,11 @@ test("after the first publication, each README and the first pages install from 
   for (const page of ["install", "tutorial"]) {
     assert.match(published.get(`docs/getting-started/${page}.md`)!, /^deno add jsr:@bq\/core/m);
   }
-  assert.deepEqual(forRegistry(published, REPOSITORY), published);
+  assert.deepEqual(rewriteForRegistry(published, REPOSITORY), published);
 });
 
 test("the first publication keeps every heading, so links still lead to them", () => {
-  for (const [path, page] of forRegistry(texts, REPOSITORY)) {
+  for (const [path, page] of rewriteForRegistry(texts, REPOSITORY)) {
     const headings = texts.get(path)!.match(/(?<=^#*)# .*\n/gm) ?? [];
     assert.deepEqual(headings.filter((heading) => !page.includes(heading)), [], path);
   }
@@ -68,7 +74,7 @@ test("a release refuses a bad version or address, and a page that has lost its p
     () => withVersion(withVersion(texts, "99.0.0", DATE), "99.0.1", DATE),
     /Unreleased/,
   );
-  assert.throws(() => forRegistry(texts, "owner/bq"), /Cannot link/);
+  assert.throws(() => rewriteForRegistry(texts, "owner/bq"), /Cannot link/);
   const changed = new Map([["README.md", "# Other words"]]);
-  assert.throws(() => forRegistry(changed, REPOSITORY), /Cannot rewrite README\.md/);
+  assert.throws(() => rewriteForRegistry(changed, REPOSITORY), /Cannot rewrite README\.md/);
 });

@@ -7,7 +7,7 @@
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
-import { documents, samplesOf } from "../../tools/docs/samples.ts";
+import { listDocuments, readSamples } from "../../tools/docs/samples.ts";
 import { root } from "../../tools/shell.ts";
 import { absentPlatforms, child, test } from "../fixtures/harness.ts";
 
@@ -21,7 +21,7 @@ for (const { path, line, code } of JSON.parse(fs.readFileSync(0, "utf8"))) {
 }`;
 
 test("Node 22 parses every sample of the pages and doc comments", async () => {
-  const samples = documents().flatMap(samplesOf);
+  const samples = listDocuments().flatMap(readSamples);
   for (const kind of [".md", ".ts"]) assert.ok(samples.some(({ path }) => path.endsWith(kind)));
   const { code, stdout, stderr } = await child("node22", [
     "--experimental-vm-modules",

@@ -7,15 +7,15 @@
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
-import { testUrl } from "../../tools/test/named_brokers.ts";
+import { normalizeBrokerUrl } from "../../tools/test/named_brokers.ts";
 import { TEST_FILES, unitFilesOf } from "../../tools/test/runners.ts";
 import { select } from "../../tools/test/selection.ts";
-import { serversOf } from "../../tools/test/servers.ts";
+import { requiredServers } from "../../tools/test/servers.ts";
 import { root } from "../../tools/shell.ts";
 import { test } from "../fixtures/harness.ts";
 
 const jobsOf = (args: string[], brokers: string[] = []) =>
-  select(args, brokers).jobs.map(({ runner, file }) => `${runner.name} ${file}`).sort();
+  select(args, brokers).jobs.map(({ runner, target: file }) => `${runner.name} ${file}`).sort();
 
 test("the two test commands of .ci/run have each job of the short run exactly once", () => {
   const script = readFileSync(`${root}.ci/run`, "utf8");
@@ -32,22 +32,22 @@ test("the short run has every file up to its level, and each unit test once on D
   const { jobs } = select(["--short"]);
   const filesAt = (...levels: string[]) =>
     [...TEST_FILES].filter(([, { level }]) => levels.includes(level)).map(([file]) => file).sort();
-  assert.deepEqual(jobs.flatMap(({ file }) => unitFilesOf(file)).sort(), filesAt("unit"));
-  const run = new Set(jobs.map(({ file }) => file));
+  assert.deepEqual(jobs.flatMap(({ target: file }) => unitFilesOf(file)).sort(), filesAt("unit"));
+  const run = new Set(jobs.map(({ target: file }) => file));
   assert.deepEqual(filesAt("quick", "short").filter((file) => !run.has(file)), []);
 });
 
 test("the quick run meets each platform, and needs only Redis and the conformance suite", () => {
   const { jobs } = select([]);
   assert.deepEqual(
-    new Set(jobs.flatMap(({ file }) => serversOf(file, true))),
+    new Set(jobs.flatMap(({ target: file }) => requiredServers(file, true))),
     new Set(["redis", "conformance"]),
   );
   assert.deepEqual(
     new Set(jobs.map(({ runner }) => runner.platform)),
     new Set(["deno", "bun", "node22"]),
   );
-  assert.ok(jobs.some(({ file }) => file === "tests/platforms/workerd_test.ts"));
+  assert.ok(jobs.some(({ target: file }) => file === "tests/platforms/workerd_test.ts"));
 });
 
 test("the URL of a broker adds its suite to the quick run, and nothing else", () => {
@@ -68,9 +68,12 @@ test("an unknown argument, two runs at once and a choice without files are refus
 });
 
 test("a broker's URL may say localhost and omit its port", () => {
-  assert.equal(testUrl("redis", "redis://localhost/0"), "redis://127.0.0.1:6379");
-  assert.equal(testUrl("rabbitmq", "amqp://me:pw@localhost:1/v"), "amqp://me:pw@127.0.0.1:1/v");
-  assert.equal(testUrl("sqs", "http://localhost:4566"), "http://127.0.0.1:4566");
+  assert.equal(normalizeBrokerUrl("redis", "redis://localhost/0"), "redis://127.0.0.1:6379");
+  assert.equal(
+    normalizeBrokerUrl("rabbitmq", "amqp://me:pw@localhost:1/v"),
+    "amqp://me:pw@127.0.0.1:1/v",
+  );
+  assert.equal(normalizeBrokerUrl("sqs", "http://localhost:4566"), "http://127.0.0.1:4566");
 });
 
 test("a URL that the tests cannot follow is refused, and its password is not printed", () => {
@@ -82,6 +85,6 @@ test("a URL that the tests cannot follow is refused, and its password is not pri
     "redis://:secret@localhost": /^(?!.*secret).*without a password/,
   };
   for (const [url, why] of Object.entries(refusals)) {
-    assert.throws(() => testUrl("redis", url), why);
+    assert.throws(() => normalizeBrokerUrl("redis", url), why);
   }
 });

@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { runAll } from "../../tools/test/pool.ts";
-import { serversOf } from "../../tools/test/servers.ts";
+import { requiredServers } from "../../tools/test/servers.ts";
 import { root } from "../../tools/shell.ts";
 import { absentRedis, startRedis } from "../fixtures/brokers/mod.ts";
 import { COMPLETE } from "../fixtures/brokers/packages.ts";
@@ -22,14 +22,14 @@ async function inFolder(work: (folder: string) => Promise<void>): Promise<void> 
 }
 
 test("a file needs the servers that it or its helpers ask for", () => {
-  assert.deepEqual(serversOf("tests/repository/count_test.ts", true), []);
-  assert.deepEqual(serversOf("tests/contract/policy_suite_test.ts", true), ["conformance"]);
-  assert.ok(serversOf("tests/promises/kafka_test.ts", true).includes("redis"));
+  assert.deepEqual(requiredServers("tests/repository/count_test.ts", true), []);
+  assert.deepEqual(requiredServers("tests/contract/policy_suite_test.ts", true), ["conformance"]);
+  assert.ok(requiredServers("tests/promises/kafka_test.ts", true).includes("redis"));
 });
 
 test("only the long run installs RabbitMQ 3", () => {
   const needs = (short: boolean): boolean =>
-    serversOf("tests/transports/rabbitmq/versions_test.ts", short).includes("rabbitmq3");
+    requiredServers("tests/transports/rabbitmq/versions_test.ts", short).includes("rabbitmq3");
   assert.deepEqual({ short: needs(true), long: needs(false) }, { short: false, long: true });
 });
 

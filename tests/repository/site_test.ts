@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { faultsOfSearch } from "../../tools/site/.vitepress/phrases.js";
 import { withTabs } from "../../tools/site/.vitepress/tabs.js";
-import { faultsOfSite } from "../../tools/docs/site_links.ts";
+import { findBadLinks } from "../../tools/docs/site_links.ts";
 import { test } from "../fixtures/harness.ts";
 
 const read = (path: string): string =>
@@ -22,7 +22,7 @@ function faultsOf(page: string, style: string = ""): string[] {
     "assets/style.css": style,
     "assets/font.woff2": "",
   };
-  return faultsOfSite(new Map(Object.entries(files)), "/bq/");
+  return findBadLinks(new Map(Object.entries(files)), "/bq/");
 }
 
 test("links within the site and to other hosts pass", () => {

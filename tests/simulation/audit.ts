@@ -11,7 +11,7 @@
 
 import type { ConsumeResult, QueueHealth } from "../../runtime/mod.ts";
 import type { Delivered } from "./delivered.ts";
-import { checkRest } from "./flow/rules.ts";
+import { checkIdleWorker } from "./flow/rules.ts";
 import type { Process, Run } from "./process.ts";
 import type { SimSubscription } from "./subscription.ts";
 
@@ -42,24 +42,24 @@ export function checkRunEnded(process: Process, run: Run): void {
       !["return", "leave"].includes(firstSettle?.settlement.kind ?? "")
     ).length;
   if (consumedCount > run.maxMessages) {
-    log.broken("consume keeps its maximum", `${name}: ${consumedCount} of ${run.maxMessages}`);
+    log.violation("consume keeps its maximum", `${name}: ${consumedCount} of ${run.maxMessages}`);
   }
   // `bounds` are the deadlines that the run got from a stop, a close or a fatal error.
   const isPastDeadline = run.call.bounds.some((bound) => bound.reached);
   const isReceiving = runSubscriptions.some(({ receives }) =>
     [...receives].some(({ givenUp }) => !givenUp)
   );
-  if (isReceiving && !isPastDeadline) log.broken("no end with a receive under way", name);
+  if (isReceiving && !isPastDeadline) log.violation("no end with a receive under way", name);
   for (const delivered of deliveries) {
     // This applies even at the deadline, because the worker must requeue unfinished work by then.
     if (delivered.isActive(time.nowMs) && delivered.deliveredInStep < time.steps) {
-      log.broken("no end with an active delivery", `${name}: ${delivered}`);
+      log.violation("no end with an active delivery", `${name}: ${delivered}`);
     }
     if (isPastDeadline) continue;
     const isSettling = delivered.settles.some(({ answer, atMs }) =>
       answer === "none" && time.nowMs < atMs + BROKER_CALL_TIMEOUT_MS
     );
-    if (isSettling) log.broken("no end with a settle under way", `${name}: ${delivered}`);
+    if (isSettling) log.violation("no end with a settle under way", `${name}: ${delivered}`);
   }
 }
 
@@ -70,7 +70,7 @@ export function checkIdleWorkers(process: Process): void {
     if (health.state === "stopping") checkNoLocalDelays(process, health);
     checkNoDeliveryForgotten(process, health);
     const newest = process.flow && currentSubscriptions(process, health.queue).at(-1);
-    if (newest && health.state !== "stopping") checkRest(process, newest, health);
+    if (newest && health.state !== "stopping") checkIdleWorker(process, newest, health);
   }
 }
 
@@ -114,7 +114,7 @@ function checkFreeSlotsAreRequested(process: Process, health: QueueHealth): void
     )
   );
   if (!isReceiving) {
-    simulated.log.broken("free slots are asked for", `${name}: ${freeSlots} on ${queue}`);
+    simulated.log.violation("free slots are asked for", `${name}: ${freeSlots} on ${queue}`);
   }
 }
 
@@ -130,7 +130,7 @@ function checkNoLocalDelays(
   { queue, delayedLocally }: QueueHealth,
 ): void {
   if (delayedLocally > 0) {
-    simulated.log.broken(
+    simulated.log.violation(
       "no local delay after the end of receiving",
       `${name}: ${delayedLocally} on ${queue}`,
     );
@@ -150,7 +150,7 @@ function checkNoDeliveryForgotten(
     .filter((record) => record.isActive(time.nowMs) && record.deliveredInStep < time.steps).length;
   const reportedCount = inFlight + delayedLocally;
   if (activeCount > reportedCount) {
-    log.broken(
+    log.violation(
       "no active delivery is forgotten",
       `${name}: ${activeCount}, knows of ${reportedCount}`,
     );
@@ -165,7 +165,7 @@ export function checkConsumeCounts(
   for (const [type, count] of Object.entries(counts)) {
     const emittedCount = events.get(type) ?? 0;
     if (emittedCount === count) continue;
-    simulated.log.broken(
+    simulated.log.violation(
       "consume counts what was emitted",
       `${name}: ${type} ${count}, emitted ${emittedCount}`,
     );
@@ -176,28 +176,28 @@ export function checkConsumeCounts(
 export function checkCleanClose(process: Process): void {
   const { name, clock, calls, signals, simulated, client } = process;
   const { log } = simulated;
-  if (clock.sleeping > 0) log.broken("no timer after close", `${name}: ${clock.sleeping}`);
-  for (const { label } of calls.open) log.broken("no promise after close", `${name}: ${label}`);
+  if (clock.sleeping > 0) log.violation("no timer after close", `${name}: ${clock.sleeping}`);
+  for (const { label } of calls.open) log.violation("no promise after close", `${name}: ${label}`);
   const listenerCount = signals.reduce((sum, signal) => sum + signal.listeners, 0);
-  if (listenerCount > 0) log.broken("no listener after close", `${name}: ${listenerCount}`);
+  if (listenerCount > 0) log.violation("no listener after close", `${name}: ${listenerCount}`);
   process.publisher.afterClose(simulated.plan.queues[0]!);
   const { state, queues } = client.health();
   if (state !== "closed" || queues.length > 0) {
-    log.broken("health tells the end", `${name}: ${state}, ${queues.length} queues`);
+    log.violation("health tells the end", `${name}: ${state}, ${queues.length} queues`);
   }
 }
 
 /** Checks a closed client again when the simulation ends, in case a late reply caused a leak. */
 export function checkStillClean({ name, clock, calls, simulated, transport }: Process): void {
-  for (const { owed, queue } of transport.subscriptions) {
-    // `owed` means that the worker has not closed the subscription.
-    if (owed) simulated.log.broken("no subscription after close", `${name}: ${queue}`);
+  for (const { needsClose: owed, queue } of transport.subscriptions) {
+    // `needsClose` means that the worker has not closed the subscription.
+    if (owed) simulated.log.violation("no subscription after close", `${name}: ${queue}`);
   }
   if (clock.sleeping > 0) {
-    simulated.log.broken("no timer after close", `${name}: ${clock.sleeping}`);
+    simulated.log.violation("no timer after close", `${name}: ${clock.sleeping}`);
   }
   for (const { label } of calls.open) {
-    simulated.log.broken("no promise after close", `${name}: ${label}`);
+    simulated.log.violation("no promise after close", `${name}: ${label}`);
   }
 }
 
@@ -227,14 +227,14 @@ export function checkEndEvents(process: Process): void {
   const min = expectedRanges.reduce((sum, { least }) => sum + least, 0);
   const max = expectedRanges.reduce((sum, { most }) => sum + most, 0);
   const detail = `${name}: ${emittedCount} emitted, ${unfinished} unfinished, of ${min} to ${max}`;
-  if (emittedCount > max) simulated.log.broken("an end is emitted once", detail);
-  if (emittedCount + unfinished < min) simulated.log.broken("every end is emitted", detail);
+  if (emittedCount > max) simulated.log.violation("an end is emitted once", detail);
+  if (emittedCount + unfinished < min) simulated.log.violation("every end is emitted", detail);
 }
 
 /** Returns the minimum and maximum number of `END_EVENTS` that a delivery may have emitted. */
 function expectedEndEventRange(delivered: Delivered): { least: number; most: number } {
   // A delivery that arrives after its run has finished may be requeued without an event.
-  if (delivered.late) return { least: 0, most: 1 };
+  if (delivered.arrivedAfterRun) return { least: 0, most: 1 };
   const lastSettle = delivered.settles.at(-1);
   // Requeueing a message also takes back the later messages of its ordering unit (such as a
   // partition). Those that were still waiting emit no event.

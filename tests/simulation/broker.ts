@@ -26,7 +26,7 @@ export interface Stored {
   readonly gated: boolean;
   body: Uint8Array;
   /** The delivery count. Only some brokers report it to the worker. */
-  delivered: number;
+  deliveryCount: number;
   /** How often it was requeued because its lease expired or its connection closed. */
   crashes: number;
   /** Its sort key in the queue. The lowest is delivered first. */
@@ -50,7 +50,7 @@ export interface Stored {
 export const MAX_TWINS = 3;
 
 /** Creates a message to pass to `Broker.put`. Until then, its state is `gone`. */
-export function stored(
+export function createStored(
   message: Message,
   queue: string,
   body: Uint8Array,
@@ -62,7 +62,7 @@ export function stored(
     body,
     headers: fields.headers ?? NO_HEADERS,
     gated: fields.gated ?? false,
-    delivered: 0,
+    deliveryCount: 0,
     crashes: 0,
     place: 0,
     header: fields.header,
@@ -97,7 +97,7 @@ export class Broker {
   }
 
   /** Every message that is ready, delayed or taken, including dead letters. */
-  get there(): ReadonlySet<Stored> {
+  get items(): ReadonlySet<Stored> {
     return this.#items;
   }
 
@@ -113,16 +113,16 @@ export class Broker {
   take(queue: string, owner: Owner): Stored | undefined {
     const item = this.#readyByQueue.get(queue)?.shift();
     if (item === undefined) return undefined;
-    if (item.delivered >= this.plan.deliveryLimit) {
+    if (item.deliveryCount >= this.plan.deliveryLimit) {
       this.#log.step("broker", `dead-letters #${item.message.serial} at its own limit`);
-      item.message.records++;
-      this.put(stored(item.message, NATIVE_DLQ, item.body, { gated: item.gated }), 0);
+      item.message.deadLetterCount++;
+      this.put(createStored(item.message, NATIVE_DLQ, item.body, { gated: item.gated }), 0);
       this.remove(item);
       return this.take(queue, owner);
     }
     item.state = "taken";
     item.owner = owner;
-    item.delivered++;
+    item.deliveryCount++;
     this.#startLease(item);
     return item;
   }
@@ -144,17 +144,17 @@ export class Broker {
   }
 
   /** Requeues a message at the back of its queue, after `delayMs`. */
-  putAgain(item: Stored, delayMs: number): void {
+  requeueAtBack(item: Stored, delayMs: number): void {
     this.#enqueue(item, delayMs, false);
   }
 
   /** Requeues a message immediately, at its old position. */
-  giveBack(item: Stored): void {
+  requeueInPlace(item: Stored): void {
     this.#enqueue(item, 0, true);
   }
 
   /** Requeues all the messages that `owner` holds, as after a crash. */
-  giveBackOf(owner: Owner): void {
+  requeueAllHeldBy(owner: Owner): void {
     for (const item of [...this.#items].reverse()) {
       if (item.state === "taken" && item.owner === owner) this.#requeueUnsettled(item);
     }
@@ -167,7 +167,7 @@ export class Broker {
   #requeueUnsettled(item: Stored): void {
     if (this.plan.counting === "body") item.body = incrementAttempts(item.body);
     item.crashes++;
-    this.giveBack(item);
+    this.requeueInPlace(item);
   }
 
   /** Calls `wake` once, when a message becomes ready on any queue. Returns a cancel function. */
@@ -180,7 +180,7 @@ export class Broker {
     if (this.plan.leaseMs === null) return;
     if (item.timer) this.#time.cancel(item.timer);
     // The broker's clock may run slightly faster or slower than the worker's.
-    item.timer = this.#time.at(this.plan.leaseMs * this.plan.leaseDrift, () => {
+    item.timer = this.#time.schedule(this.plan.leaseMs * this.plan.leaseDrift, () => {
       this.#log.step("broker", `lease of #${item.message.serial} ends`);
       if (item.leasedTo) item.owner?.leaseEnds(item.leasedTo);
       this.#requeueUnsettled(item);
@@ -191,7 +191,7 @@ export class Broker {
     this.#clearOwnerAndTimer(item);
     if (delayMs > 0) {
       item.state = "delayed";
-      item.timer = this.#time.at(delayMs, () => this.#enqueue(item, 0, false));
+      item.timer = this.#time.schedule(delayMs, () => this.#enqueue(item, 0, false));
       return;
     }
     item.state = "ready";

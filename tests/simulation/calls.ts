@@ -5,7 +5,7 @@
  * @module
  */
 
-import type { SimulatedBroker } from "./simulated_broker.ts";
+import type { Simulation } from "./simulated_broker.ts";
 
 /** A call that is still pending this long after its deadline is reported as hung. */
 const HUNG_AFTER_MS = 10_000;
@@ -15,11 +15,11 @@ const MAX_CHAINED_TIMERS = 2;
 
 /** A deadline in virtual time. */
 export class Bound {
-  readonly #simulated: SimulatedBroker;
+  readonly #simulated: Simulation;
   readonly #blockedMsAtStart: number;
   readonly #deadlineMs: number;
 
-  constructor(simulated: SimulatedBroker, timeoutMs: number) {
+  constructor(simulated: Simulation, timeoutMs: number) {
     this.#simulated = simulated;
     this.#blockedMsAtStart = simulated.time.blockedMs;
     this.#deadlineMs = simulated.time.nowMs + timeoutMs;
@@ -47,12 +47,12 @@ export interface OpenCall {
 
 /** The pending calls of one process. */
 export class Calls {
-  readonly #simulated: SimulatedBroker;
+  readonly #simulated: Simulation;
   readonly #name: string;
   readonly #pendingCalls: Set<OpenCall> = new Set();
   #isKilled = false;
 
-  constructor(simulated: SimulatedBroker, name: string) {
+  constructor(simulated: Simulation, name: string) {
     this.#simulated = simulated;
     this.#name = name;
   }
@@ -99,7 +99,7 @@ export class Calls {
   limit(call: OpenCall, ms: number): void {
     const bound = new Bound(this.#simulated, ms);
     call.bounds.push(bound);
-    this.#simulated.time.at(ms + HUNG_AFTER_MS, () => {
+    this.#simulated.time.schedule(ms + HUNG_AFTER_MS, () => {
       if (this.#isKilled || !this.#pendingCalls.has(call)) return;
       if (bound.overMs > 0) this.#logViolation("calls end", `${call.label} has not ended`);
     });
@@ -112,6 +112,6 @@ export class Calls {
   }
 
   #logViolation(rule: string, detail: string): void {
-    this.#simulated.log.broken(rule, `${this.#name}: ${detail}`);
+    this.#simulated.log.violation(rule, `${this.#name}: ${detail}`);
   }
 }

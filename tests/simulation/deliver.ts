@@ -17,7 +17,9 @@ export function deliver(host: Host, item: Stored): Delivered {
   // `floor` is the broker's own count of earlier deliveries. `replaces` is a count in a header that
   // overrides the body's `attempts`, and `beside` is the fallback for a body without a count.
   const counting: Counting = {
-    ...(brokerPlan.counting === "floor" && item.delivered > 1 ? { floor: item.delivered - 1 } : {}),
+    ...(brokerPlan.counting === "floor" && item.deliveryCount > 1
+      ? { floor: item.deliveryCount - 1 }
+      : {}),
     ...(brokerPlan.counting === "replaces" && item.header !== undefined
       ? { replaces: item.header }
       : {}),
@@ -36,9 +38,9 @@ export function deliver(host: Host, item: Stored): Delivered {
     ...(brokerPlan.marksCrashes && item.crashes > 0 && { crashes: item.crashes }),
     // A quorum queue (`marks`) counts crashes and requeues alike, so a message with a high count is
     // suspected of crashing workers.
-    ...(brokerPlan.marks && item.delivered > brokerPlan.marks.suspect && { crashes: 1 }),
+    ...(brokerPlan.marks && item.deliveryCount > brokerPlan.marks.suspectAt && { crashes: 1 }),
     ...(brokerPlan.deliveryLimit < Infinity &&
-      { deliveriesLeft: brokerPlan.deliveryLimit - item.delivered }),
+      { deliveriesLeft: brokerPlan.deliveryLimit - item.deliveryCount }),
     ...(key && { key }),
     ...(orderingUnit && { orderingUnit }),
     // A gated message has a schema version that the library does not support.

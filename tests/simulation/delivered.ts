@@ -46,7 +46,7 @@ export interface HandlerCall {
   timeoutMs: number;
   state: "running" | "returned" | "threw";
   /** True if it threw a `NonRetriableError`. */
-  final: boolean;
+  isNonRetriable: boolean;
   /** The time and the step at which the handler finished. NaN and -1 while it is running. */
   endedAtMs: number;
   endedInStep: number;
@@ -81,22 +81,22 @@ export class Delivered {
   /** The number of earlier deliveries, as the worker must compute it from the body and metadata. */
   readonly reconciled: number;
   /** When the worker believes that the lease expires, in virtual time. Infinity without a lease. */
-  untilMs: number = Infinity;
+  leaseEndMs: number = Infinity;
   /** True once the transport has told the worker that the lease is lost. */
   lost = false;
   /** The step in which the reply to a lease extension reported the loss, or else -1. */
   lostInStep: number = -1;
   /** True if it arrived after its `run` or `consume` call had finished. */
-  late = false;
+  arrivedAfterRun = false;
   /** True if it exceeded the receive's `max`, or came from a receive that may have timed out. */
   surplus = false;
   /** True once it is settled or lost, as far as the transport is concerned. */
   done = false;
   /**
-   * True if the reply to a lease extension came at or after `untilMs`. The worker then keeps the
+   * True if the reply to a lease extension came at or after `leaseEndMs`. The worker then keeps the
    * lease only if its own expiry timer has not fired yet.
    */
-  doubtful = false;
+  isLeaseUncertain = false;
   /** The step in which the worker received it, or -1 until then. */
   deliveredInStep: number = -1;
   deliveredAtMs: number = NaN;
@@ -202,7 +202,8 @@ export class Delivered {
 
   /** Returns true if the worker can still count on the lease, and has not yet called `settle`. */
   isActive(nowMs: number): boolean {
-    return this.settles.length === 0 && !this.lost && !this.doubtful && nowMs < this.untilMs;
+    return this.settles.length === 0 && !this.lost && !this.isLeaseUncertain &&
+      nowMs < this.leaseEndMs;
   }
 
   /** Returns true if it takes up one of the worker's `concurrency` handler slots. */

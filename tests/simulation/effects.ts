@@ -7,7 +7,7 @@
 
 import type { Settlement } from "../../transports/kit/transport.ts";
 import { mustReturnAsCopy } from "../../transports/rabbitmq/receiving/delivery_limit.ts";
-import { type Broker, NATIVE_DLQ, stored } from "./broker.ts";
+import { type Broker, createStored, NATIVE_DLQ } from "./broker.ts";
 import type { Delivered } from "./delivered.ts";
 import { serialOf } from "./message.ts";
 import type { BrokerPlan } from "./plan.ts";
@@ -38,7 +38,10 @@ export function applySettlement(
         const { attempts } = settlement;
         const headerField = counting === "replaces" ? { header: attempts } : {};
         const fields = { headers, gated, beside: attempts, counted: attempts, ...headerField };
-        broker.put(stored(message, queue, settlement.body.slice(), fields), settlement.delayMs);
+        broker.put(
+          createStored(message, queue, settlement.body.slice(), fields),
+          settlement.delayMs,
+        );
         if (extent === "all") broker.remove(item);
         return;
       }
@@ -47,7 +50,7 @@ export function applySettlement(
       if (counting === "replaces") item.header = settlement.attempts;
       item.beside = settlement.attempts;
       item.counted = counting === "floor" ? delivered.reconciled : settlement.attempts;
-      return broker.putAgain(item, settlement.delayMs);
+      return broker.requeueAtBack(item, settlement.delayMs);
     case "release":
       if (copies) {
         const { header, beside, counted } = item;
@@ -58,32 +61,32 @@ export function applySettlement(
           ...(header === undefined ? {} : { header }),
           ...(beside === undefined ? {} : { beside }),
         };
-        broker.put(stored(message, queue, item.body, fields), releaseDelayMs);
+        broker.put(createStored(message, queue, item.body, fields), releaseDelayMs);
         if (extent === "all") broker.remove(item);
         return;
       }
-      return broker.putAgain(item, releaseDelayMs);
+      return broker.requeueAtBack(item, releaseDelayMs);
     case "return":
       // On a quorum queue (`marks`), a requeue raises the delivery count. At a threshold, the
       // transport republishes the message instead, which resets the count. On other brokers, undo
       // this delivery's count, unless the plan says that requeues count.
-      if (marks && mustReturnAsCopy(item.delivered - 1, marks)) item.delivered = 0;
-      else if (!marks && !returnCounts) item.delivered--;
+      if (marks && mustReturnAsCopy(item.deliveryCount - 1, marks)) item.deliveryCount = 0;
+      else if (!marks && !returnCounts) item.deliveryCount--;
       if (returnsToEnd && !(settlement.unstarted && delivered.mayKeepPlace)) {
-        return broker.putAgain(item, 0);
+        return broker.requeueAtBack(item, 0);
       }
-      return broker.giveBack(item);
+      return broker.requeueInPlace(item);
     case "leave":
       return;
     case "deadLetter":
       // Count the dead letter only if it still identifies its message, so a bad one counts as lost.
-      if (serialOf(settlement.record) === message.serial) message.records++;
-      broker.put(stored(message, settlement.queue, settlement.record, { gated }), 0);
+      if (serialOf(settlement.record) === message.serial) message.deadLetterCount++;
+      broker.put(createStored(message, settlement.queue, settlement.record, { gated }), 0);
       if (extent === "all") broker.remove(item);
       return;
     case "deadLetterNatively":
-      message.records++;
-      broker.put(stored(message, NATIVE_DLQ, item.body, { gated }), 0);
+      message.deadLetterCount++;
+      broker.put(createStored(message, NATIVE_DLQ, item.body, { gated }), 0);
       return broker.remove(item);
   }
 }

@@ -138,17 +138,17 @@ export class Faults {
   }
 
   /** The faults that are enabled in this history. */
-  get known(): readonly Fault[] {
+  get enabled(): readonly Fault[] {
     return [...this.#probabilities.keys()];
   }
 
   /** Returns true if the fault is enabled. */
-  knows(fault: Fault): boolean {
+  isEnabled(fault: Fault): boolean {
     return this.#probabilities.has(fault);
   }
 
   /** Records a fault that `script.ts` has injected on its own schedule, without `strikes`. */
-  struck(fault: Fault): void {
+  recordInjected(fault: Fault): void {
     this.#log.seen.add(`fault ${fault}`);
   }
 

@@ -6,11 +6,11 @@
  * @module
  */
 
-import { type Fault, LATE_MS } from "./line.ts";
-import type { SimulatedBroker } from "./simulated_broker.ts";
+import { type CallFault, LATE_MS } from "./line.ts";
+import type { Simulation } from "./simulated_broker.ts";
 
 /** Chooses a settle's fault. `settling.ts` adds the faults of writing a copy or a dead letter. */
-export function faultOfSettle({ faults, chance }: SimulatedBroker): Fault {
+export function faultOfSettle({ faults, chance }: Simulation): CallFault {
   const error = new Error("the settle failed");
   const deaf = chance.hits(0.3);
   if (faults.strikes("settle fails before")) return { deaf, before: error };
@@ -21,7 +21,7 @@ export function faultOfSettle({ faults, chance }: SimulatedBroker): Fault {
 }
 
 /** Chooses a lease extension's faults. Several can occur together. */
-export function faultOfExtend({ faults, chance }: SimulatedBroker): Fault {
+export function faultOfExtend({ faults, chance }: Simulation): CallFault {
   return {
     deaf: chance.hits(0.3),
     ...(faults.strikes("extend rejects") ? { before: new Error("the extension failed") } : {}),

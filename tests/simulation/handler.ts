@@ -23,11 +23,11 @@ export function handle(
   const call = transport.rules.handlerStarts(subscription, delivered, ctx.attempt, timeoutMs);
   const { message } = delivered.item;
   if ((data as { serial?: unknown }).serial !== message.serial) {
-    transport.rules.broken("a handler gets the data of its message", String(delivered));
+    transport.rules.reportViolation("a handler gets the data of its message", String(delivered));
   }
   const recordOutcome = (state: "returned" | "threw", error?: unknown): void => {
     call.state = state;
-    call.final = error instanceof NonRetriableError;
+    call.isNonRetriable = error instanceof NonRetriableError;
     call.endedAtMs = time.nowMs;
     call.endedInStep = time.steps;
     if (state === "returned") message.handled++;
@@ -80,7 +80,7 @@ async function workAsynchronously(
       // The process is dead, so its handler never finishes.
       await new Promise(() => {});
     }
-    if (faults.strikes("handler publishes")) await process.publisher.inside(ctx);
+    if (faults.strikes("handler publishes")) await process.publisher.publishFromHandler(ctx);
     if (faults.strikes("handler stops")) await process.stop();
     if (faults.strikes("handler closes")) await process.close();
     if (faults.strikes("handler hangs")) await new Promise(() => {});
@@ -90,7 +90,7 @@ async function workAsynchronously(
       await process.wait(chance.pick([20, 300, 4_000, 40_000]), signal);
       // By the time the delivery is settled or its lease is lost, the signal must have aborted.
       if (signal && !signal.aborted && delivered.takenAway(time)) {
-        transport.rules.broken(
+        transport.rules.reportViolation(
           "a handler is aborted when its message is taken away",
           String(delivered),
         );

@@ -16,9 +16,9 @@ import { NATIVE_DLQ } from "./broker.ts";
 import { simulateFeatures } from "./features/history.ts";
 import { checkingMoves } from "./moves.ts";
 import type { Process } from "./process.ts";
-import { unhandledIn } from "./unhandled.ts";
+import { collectUnhandledRejections } from "./unhandled.ts";
 import { Script } from "./script.ts";
-import { type HistoryKind, makeFixture, type SimulatedBroker } from "./simulated_broker.ts";
+import { createSimulation, type HistoryKind, type Simulation } from "./simulated_broker.ts";
 
 /** The time that workers have to recover after the faults stop. It covers all their timeouts. */
 const RECOVERY_MS = 200_000;
@@ -51,31 +51,31 @@ export async function simulate(
   kind: HistoryKind = "plain",
 ): Promise<History> {
   if (kind === "features") return await simulateFeatures(seed, traced);
-  const simulated = makeFixture(seed, traced, kind);
+  const simulated = createSimulation(seed, traced, kind);
   const { log, time } = simulated;
   if (traced) logPlan(simulated);
-  const rejections = await unhandledIn(() =>
+  const rejections = await collectUnhandledRejections(() =>
     checkingMoves(
-      (move) => log.broken("a delivery moves by its table", move),
+      (move) => log.violation("a delivery moves by its table", move),
       () => runPhases(simulated),
     ).catch((error) => logUnexpectedError(simulated, error))
   );
-  for (const error of rejections) log.broken("every rejection is handled", describeError(error));
+  for (const error of rejections) log.violation("every rejection is handled", describeError(error));
   return { seed, violations: log.violations, trace: log.lines, steps: time.steps, seen: log.seen };
 }
 
-function logUnexpectedError({ log }: SimulatedBroker, error: unknown): void {
-  if (!(error instanceof Stop)) log.broken("the simulation runs", describeError(error));
+function logUnexpectedError({ log }: Simulation, error: unknown): void {
+  if (!(error instanceof Stop)) log.violation("the simulation runs", describeError(error));
 }
 
 function describeError(error: unknown): string {
   return error instanceof Error ? error.stack ?? error.message : String(error);
 }
 
-async function runPhases(simulated: SimulatedBroker): Promise<void> {
+async function runPhases(simulated: Simulation): Promise<void> {
   const { plan, time, faults, broker, log } = simulated;
   const script = new Script(simulated);
-  script.write();
+  script.scheduleEvents();
   time.afterStep = (): void => {
     if (time.steps % STEPS_PER_WORKER_CHECK > 0) return;
     for (const process of script.processes) {
@@ -88,14 +88,14 @@ async function runPhases(simulated: SimulatedBroker): Promise<void> {
   script.closeAll();
   const allClosed = (): boolean => script.processes.every(({ alive, closed }) => closed || !alive);
   await advanceUntil(simulated, allClosed, time.nowMs + PHASE_TIMEOUT_MS);
-  if (!allClosed()) log.broken("everybody closes", "some never did");
+  if (!allClosed()) log.violation("everybody closes", "some never did");
 
   faults.heal();
   const lastWorker = script.startLast();
   const isDrained = (): boolean =>
-    [...broker.there].every(({ queue }) => isDeadLetterQueue(simulated, queue));
+    [...broker.items].every(({ queue }) => isDeadLetterQueue(simulated, queue));
   await advanceUntil(simulated, isDrained, time.nowMs + PHASE_TIMEOUT_MS);
-  if (!isDrained()) log.broken("the last worker gets everything", describeRemaining(simulated));
+  if (!isDrained()) log.violation("the last worker gets everything", describeRemaining(simulated));
   void lastWorker.close();
   await advanceUntil(simulated, allClosed, time.nowMs + PHASE_TIMEOUT_MS);
   await advanceUntil(simulated, () => false, time.nowMs + 100);
@@ -111,7 +111,7 @@ async function runPhases(simulated: SimulatedBroker): Promise<void> {
 }
 
 /** Turns the faults off, and checks that running workers get through the waiting messages. */
-async function healAndCheckRecovery(simulated: SimulatedBroker, script: Script): Promise<void> {
+async function healAndCheckRecovery(simulated: Simulation, script: Script): Promise<void> {
   const { faults, log, time, plan } = simulated;
   log.step("simulated", "heals");
   faults.heal();
@@ -125,29 +125,29 @@ async function healAndCheckRecovery(simulated: SimulatedBroker, script: Script):
     time.nowMs + (plan.flow ? PHASE_TIMEOUT_MS : RECOVERY_MS),
   );
   if (!hasBacklog()) return;
-  log.broken("a healed worker works", script.working.map(({ name }) => name).join(", "));
+  log.violation("a healed worker works", script.working.map(({ name }) => name).join(", "));
 }
 
 /** Advances virtual time to `endMs`, or until `isDone` returns true. Aborts on a violation. */
 async function advanceUntil(
-  simulated: SimulatedBroker,
+  simulated: Simulation,
   isDone: () => boolean,
   endMs: number,
 ): Promise<void> {
   const { time, log } = simulated;
   // This empty timer keeps the clock from jumping past `endMs`.
-  time.at(endMs - time.nowMs, () => {});
-  await time.pause();
+  time.schedule(endMs - time.nowMs, () => {});
+  await time.drainMicrotasks();
   while (!isDone() && time.nowMs < endMs) {
-    if (time.steps > MAX_STEPS) log.broken("a history ends", `more than ${MAX_STEPS} steps`);
+    if (time.steps > MAX_STEPS) log.violation("a history ends", `more than ${MAX_STEPS} steps`);
     if (log.violations.length > 0) throw new Stop();
     if (!await time.step()) return;
   }
 }
 
 /** Returns true if the broker has a ready message that a worker could handle. */
-function hasReadyMessage({ broker, plan }: SimulatedBroker): boolean {
-  for (const { state, queue, message, gated } of broker.there) {
+function hasReadyMessage({ broker, plan }: Simulation): boolean {
+  for (const { state, queue, message, gated } of broker.items) {
     const canBeHandled = !gated && (message.kind === "good" || message.kind === "foreign");
     if (canBeHandled && state === "ready" && plan.queues.includes(queue)) return true;
   }
@@ -162,30 +162,32 @@ function hasWaitingDelivery({ transport, simulated: { time } }: Process): boolea
   );
 }
 
-function isDeadLetterQueue({ plan }: SimulatedBroker, queue: string): boolean {
+function isDeadLetterQueue({ plan }: Simulation, queue: string): boolean {
   return queue === NATIVE_DLQ || !plan.queues.includes(queue);
 }
 
-function describeRemaining(simulated: SimulatedBroker): string {
-  return [...simulated.broker.there].filter(({ queue }) => !isDeadLetterQueue(simulated, queue))
+function describeRemaining(simulated: Simulation): string {
+  return [...simulated.broker.items].filter(({ queue }) => !isDeadLetterQueue(simulated, queue))
     .map(({ message, state, queue }) => `#${message.serial} ${state} on ${queue}`).join(", ");
 }
 
 /** Checks that confirmed messages were handled, dead-lettered or dropped, and refused ones not. */
-function checkMessageOutcomes({ messages, log }: SimulatedBroker): void {
-  for (const { serial, kind, published, handled, records, dropped } of messages.all) {
+function checkMessageOutcomes({ messages, log }: Simulation): void {
+  for (
+    const { serial, kind, published, handled, deadLetterCount: records, dropped } of messages.all
+  ) {
     const detail = `#${serial} (${kind}), ${published}, handled ${handled}, records ${records}, ` +
       `dropped ${dropped}`;
     if (published === "confirmed" && handled + records + dropped === 0) {
-      log.broken("nothing is lost", detail);
+      log.violation("nothing is lost", detail);
     }
     if (published === "refused" && handled + records + dropped > 0) {
-      log.broken("nothing that was refused is there", detail);
+      log.violation("nothing that was refused is there", detail);
     }
   }
 }
 
-function logPlan({ plan, faults, log }: SimulatedBroker): void {
+function logPlan({ plan, faults, log }: Simulation): void {
   const { policy, broker, options, messages, horizonMs, workers, queues, handlerTimeoutMs } = plan;
   log.step("plan", `${policy.broker} ${JSON.stringify(broker)}`);
   log.step("plan", JSON.stringify(options));
@@ -198,5 +200,5 @@ function logPlan({ plan, faults, log }: SimulatedBroker): void {
     const { staysWhenPaused, maxHoldMs } = policy;
     log.step("plan", JSON.stringify({ ...plan.flow, staysWhenPaused, maxHoldMs }));
   }
-  log.step("plan", `faults: ${faults.known.join(", ") || "none"}`);
+  log.step("plan", `faults: ${faults.enabled.join(", ") || "none"}`);
 }

@@ -121,7 +121,7 @@ export class Cluster {
     peer.killed = true;
     peer.clock.freeze();
     for (const member of this.#members) {
-      if (member.peer === peer) this.#time.at(SESSION_MS, () => this.#removeMember(member));
+      if (member.peer === peer) this.#time.schedule(SESSION_MS, () => this.#removeMember(member));
     }
   }
 

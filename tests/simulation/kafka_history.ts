@@ -124,10 +124,13 @@ class History {
     this.#startWorker();
     let disruptionAtMs = this.#fillsWindow ? 20_000 : 0;
     for (let remaining = this.#chance.between(0, 8); remaining > 0; remaining--) {
-      time.at(disruptionAtMs += this.#chance.pick([20, 100, 300, 1_500]), () => this.#disrupt());
+      time.schedule(
+        disruptionAtMs += this.#chance.pick([20, 100, 300, 1_500]),
+        () => this.#disrupt(),
+      );
     }
     let isHealed = false;
-    time.at(disruptionAtMs + 3_000, () => {
+    time.schedule(disruptionAtMs + 3_000, () => {
       isHealed = true;
       this.#handlerFailRate = 0;
       Object.assign(this.#failureRates, NO_FAILURES);
@@ -145,7 +148,7 @@ class History {
   /** Advances virtual time until `isDone` returns true or a rule is violated. */
   async #runUntil(goal: string, isDone: () => boolean): Promise<void> {
     const endMs = this.#time.nowMs + PHASE_TIMEOUT_MS;
-    await this.#time.pause();
+    await this.#time.drainMicrotasks();
     while (!isDone() && this.#violations.length === 0) {
       if (!await this.#time.step() || this.#time.nowMs > endMs) {
         this.#report(`stuck before ${goal}`);

@@ -69,7 +69,7 @@ test("with order by key about 64 MiB wait behind a busy key, and the rest follow
   const handlerGate = Promise.withResolvers<void>();
   bq.handle(urn, () => handlerGate.promise);
   const runUntil = async (isDone: () => boolean): Promise<void> => {
-    await time.pause();
+    await time.drainMicrotasks();
     while (!isDone()) assert.ok(await time.step() && time.nowMs < 60_000, "stuck");
   };
   const run = bq.run();

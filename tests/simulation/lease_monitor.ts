@@ -4,7 +4,7 @@
  * @module
  */
 
-import type { SimulatedBroker } from "./simulated_broker.ts";
+import type { Simulation } from "./simulated_broker.ts";
 
 /** The worker's minimum wait between two attempts to extend the same lease. */
 const MIN_INTERVAL_MS = 20;
@@ -20,18 +20,18 @@ const ROUNDING_MS = 5;
  * remaining time. Time in which code blocked the event loop is excused, and so is timer lag.
  */
 export class LeaseMonitor {
-  readonly #simulated: SimulatedBroker;
+  readonly #simulated: Simulation;
   /** When the next extension is due. Infinity while none is expected. */
   #extensionDueMs = Infinity;
   #leaseEndMs = Infinity;
   #blockedMsAtStart = 0;
 
-  constructor(simulated: SimulatedBroker) {
+  constructor(simulated: Simulation) {
     this.#simulated = simulated;
   }
 
   /** Starts the countdown: the worker knows the lease's expiry, `untilMs`, and awaits no reply. */
-  known(untilMs: number): void {
+  startCountdown(untilMs: number): void {
     const { time: { nowMs, blockedMs }, plan: { broker } } = this.#simulated;
     const remainingMs = untilMs - nowMs;
     if (!broker.extend || remainingMs <= 0) return;
@@ -42,7 +42,7 @@ export class LeaseMonitor {
   }
 
   /** Stops the countdown while the worker waits for the reply to an extension or a settle. */
-  waits(): void {
+  stopCountdown(): void {
     this.#extensionDueMs = Infinity;
   }
 

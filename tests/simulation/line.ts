@@ -10,7 +10,7 @@ import type { Host } from "./simulated_broker.ts";
 import type { Entry } from "./time.ts";
 
 /** How one call to the broker goes wrong. An empty object injects no fault. */
-export interface Fault {
+export interface CallFault {
   /** The call fails with this error, and has no effect at the broker. */
   readonly before?: Error;
   /** The call takes effect at the broker, but then fails with this error. */
@@ -45,7 +45,7 @@ export class Line {
   }
 
   /** A random one-way latency, drawn on each read. At most 1 ms once the faults are off. */
-  get wayMs(): number {
+  get randomLatencyMs(): number {
     const { chance, plan, faults } = this.#host.simulated;
     return chance.between(
       0,
@@ -54,7 +54,7 @@ export class Line {
   }
 
   /** Simulates a round trip: sends a request, runs `effect` at the broker, and sends the reply. */
-  ask<T>(effect: () => T, fault: Fault = {}): Promise<T> {
+  roundTrip<T>(effect: () => T, fault: CallFault = {}): Promise<T> {
     const { time } = this.#host.simulated;
     return new Promise((resolve, reject) => {
       const finish = (settlePromise: () => void): void => {
@@ -69,9 +69,12 @@ export class Line {
       this.#pendingCalls.add(call);
       const wasConnected = this.up;
       const sendReply = (settlePromise: () => void): void => {
-        call.next = time.at(this.wayMs + (fault.lateMs ?? 0), () => finish(settlePromise));
+        call.next = time.schedule(
+          this.randomLatencyMs + (fault.lateMs ?? 0),
+          () => finish(settlePromise),
+        );
       };
-      call.next = time.at(this.wayMs, () => {
+      call.next = time.schedule(this.randomLatencyMs, () => {
         if (fault.hangs === "before") return;
         const error = wasConnected ? fault.before : new ConnectionError("the connection is down");
         if (error) return sendReply(() => reject(error));

@@ -35,7 +35,7 @@ export class Log {
   }
 
   /** Records a violation of a rule. It does not throw. */
-  broken(rule: string, detail: string): void {
+  violation(rule: string, detail: string): void {
     const line = `${this.#timestamp()} BROKEN   ${rule}: ${detail}`;
     this.violations.push(line);
     this.#traceLines?.push(line);

@@ -27,9 +27,9 @@ export function mayDrop(
       // A message that is blamed for crashing workers fails for good, without a handler call.
       if (delivered.neverSettled) return deadLetterOff && policy.exhaustedOff === "drop";
       if (delivered.handler === null) return false;
-      // `final` means that the handler threw a `NonRetriableError`.
+      // `isNonRetriable` means that the handler threw a `NonRetriableError`.
       return dropsOnFailure ||
-        (delivered.handler.final && deadLetterOff && policy.exhaustedOff === "drop");
+        (delivered.handler.isNonRetriable && deadLetterOff && policy.exhaustedOff === "drop");
     case "unknown": // No handler is registered for its URN.
       if (onUnknownUrn === "delete") return true;
       if (onUnknownUrn === "dead_letter") return deadLetterOff;

@@ -32,11 +32,11 @@ export interface Message {
   /** How often a handler returned for it, even after a timeout. */
   handled: number;
   /** How often it was dead-lettered. */
-  records: number;
+  deadLetterCount: number;
   /** How often it was acknowledged without being handled, as the policy and options may allow. */
   dropped: number;
   /** Counts the duplicates that faults create, so that they can be limited. */
-  twins: number;
+  duplicateCount: number;
   /** True if it kills every process that handles it, until the faults are turned off. */
   deadly: boolean;
 }
@@ -53,9 +53,9 @@ export class Messages {
       queue,
       published: "pending",
       handled: 0,
-      records: 0,
+      deadLetterCount: 0,
       dropped: 0,
-      twins: 0,
+      duplicateCount: 0,
       deadly: false,
     };
     this.#all.push(message);

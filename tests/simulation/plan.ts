@@ -88,10 +88,10 @@ interface BrokerProfile {
 /** These thresholds are lower than a real queue's, so that a few lost connections reach them. */
 const QUORUM: CountThresholds = {
   limit: 12,
-  copied: 1,
-  suspect: 2,
-  suspectCopied: 4,
-  last: Infinity,
+  copyAt: 1,
+  suspectAt: 2,
+  copySuspectAt: 4,
+  giveUpAt: Infinity,
 };
 
 const BROKER_PROFILES: readonly BrokerProfile[] = [

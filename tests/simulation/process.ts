@@ -19,7 +19,7 @@ import { KNOWN_URNS } from "./message.ts";
 import { Publisher } from "./publisher.ts";
 import { ProcessClock } from "./time.ts";
 import { SimTransport } from "./transport.ts";
-import type { Host, SimulatedBroker } from "./simulated_broker.ts";
+import type { Host, Simulation } from "./simulated_broker.ts";
 
 /** A pending call of `run`, `consume` or `consumeFrom`. The last handles _pushed work_. */
 export interface Run {
@@ -38,7 +38,7 @@ export interface Run {
 export class Process implements Host {
   readonly name: string;
   readonly bornAtMs: number;
-  readonly simulated: SimulatedBroker;
+  readonly simulated: Simulation;
   readonly options: BabelQueueOptions;
   readonly concurrency: number;
   readonly flow: FlowControl | undefined;
@@ -70,7 +70,7 @@ export class Process implements Host {
   replace: () => void = () => {};
 
   constructor(
-    simulated: SimulatedBroker,
+    simulated: Simulation,
     name: string,
     options: BabelQueueOptions,
     urns: readonly string[],
@@ -147,7 +147,7 @@ export class Process implements Host {
         ...(maxMessages < Infinity ? { maxMessages } : {}),
       }).then((counts) => {
         // `events` counts for the whole process, so only a first run without pushed work matches.
-        if (isFirstRun && this.alive && !faults.knows("work is pushed")) {
+        if (isFirstRun && this.alive && !faults.isEnabled("work is pushed")) {
           checkConsumeCounts(this, counts);
         }
       })
@@ -161,7 +161,7 @@ export class Process implements Host {
     const call = this.calls.follow(label, promise, null, () => {
       this.runs.delete(run);
       checkRunEnded(this, run);
-      if (this.wanted && !drain) time.at(chance.pick([0, 100, 2_000]), () => this.work());
+      if (this.wanted && !drain) time.schedule(chance.pick([0, 100, 2_000]), () => this.work());
     });
     const run: Run = {
       call,
@@ -239,9 +239,9 @@ export class Process implements Host {
     this.calls.follow("close()", promise, timeoutMs, () => {
       if (this.closed) return;
       this.closed = true;
-      this.simulated.time.at(0, () => checkCleanClose(this));
+      this.simulated.time.schedule(0, () => checkCleanClose(this));
       // The process exits soon afterwards, which closes its connection.
-      this.simulated.time.at(100, () => this.transport.end(new Error("the process ended")));
+      this.simulated.time.schedule(100, () => this.transport.end(new Error("the process ended")));
     });
     await promise;
   }
@@ -256,7 +256,7 @@ export class Process implements Host {
     this.clock.freeze();
     this.calls.forget();
     this.transport.line.cut(new Error("killed"));
-    time.at(chance.pick([0, 50, 3_000]), () => this.transport.end(new Error("killed")));
+    time.schedule(chance.pick([0, 50, 3_000]), () => this.transport.end(new Error("killed")));
   }
 
   /** A sleep in user code. It resolves early on abort, and never if the process is killed. */
@@ -265,7 +265,7 @@ export class Process implements Host {
       const wake = (): void => {
         if (this.alive) resolve();
       };
-      this.simulated.time.at(ms, wake);
+      this.simulated.time.schedule(ms, wake);
       signal?.addEventListener("abort", wake, { once: true });
     });
   }

@@ -7,7 +7,7 @@
 
 import { ConnectionError } from "../../core/errors.ts";
 import type { Outgoing, PublishOutcome, SignalOptions } from "../../transports/kit/transport.ts";
-import { stored } from "./broker.ts";
+import { createStored } from "./broker.ts";
 import { LATE_MS, type Line } from "./line.ts";
 import { serialOf } from "./message.ts";
 import type { Host } from "./simulated_broker.ts";
@@ -38,12 +38,12 @@ export async function publish(
   });
   // A deaf call ignores both a broken connection and the abort signal.
   const deaf = chance.hits(0.3);
-  const reply = line.ask(() => {
+  const reply = line.roundTrip(() => {
     messages.forEach(({ body, headers, delayMs }, i) => {
       const message = simulated.messages.get(serialOf(body));
       if (message === undefined || reactions[i] === "refuses" || reactions[i] === "loses") return;
       const gated = headers !== undefined && Object.hasOwn(headers, GATE_HEADER);
-      broker.put(stored(message, queue, body.slice(), { gated }), delayMs ?? 0);
+      broker.put(createStored(message, queue, body.slice(), { gated }), delayMs ?? 0);
     });
   }, {
     deaf,

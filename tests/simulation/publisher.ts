@@ -35,7 +35,7 @@ export class Publisher {
   }
 
   /** Publishes one message of the given kind, and sometimes aborts the call. */
-  one(kind: MessageKind, queue: string): void {
+  publishOne(kind: MessageKind, queue: string): void {
     const { client, simulated, alive } = this.#process;
     if (!alive) return;
     const { chance, messages } = simulated;
@@ -60,7 +60,7 @@ export class Publisher {
   }
 
   /** Publishes several valid messages with `publishMany`. */
-  many(queues: readonly string[]): void {
+  publishMany(queues: readonly string[]): void {
     const { client, simulated, alive, calls } = this.#process;
     if (!alive) return;
     const { chance, messages } = simulated;
@@ -88,7 +88,7 @@ export class Publisher {
   }
 
   /** Publishes a valid message from inside a handler, and waits for the result. */
-  async inside(ctx: HandlerContext): Promise<void> {
+  async publishFromHandler(ctx: HandlerContext): Promise<void> {
     const { chance, messages } = this.#process.simulated;
     if (messages.all.length > MAX_MESSAGES) return;
     const message = messages.make("good", ctx.queue);
@@ -116,7 +116,7 @@ export class Publisher {
     if (reportedCount >= surely && reportedCount <= surely + cancelled) return;
     const { simulated, name } = this.#process;
     const detail = `${name}: ${reportedCount} reported, ${surely} failed, ${cancelled} cancelled`;
-    simulated.log.broken("every failed publish is counted once", detail);
+    simulated.log.violation("every failed publish is counted once", detail);
   }
 
   #countFailure(error: unknown, signal?: AbortSignal): void {
@@ -132,7 +132,7 @@ export class Publisher {
     const controller = new CountedAbort();
     signals.push(controller);
     if (chance.hits(0.1)) controller.abort();
-    else time.at(chance.pick([0, 5, 400]), () => controller.abort());
+    else time.schedule(chance.pick([0, 5, 400]), () => controller.abort());
     return { signal: controller.signal };
   }
 

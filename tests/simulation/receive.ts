@@ -10,7 +10,7 @@
 
 import { ConnectionError } from "../../core/errors.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
-import { MAX_TWINS, stored } from "./broker.ts";
+import { createStored, MAX_TWINS } from "./broker.ts";
 import type { Delivered } from "./delivered.ts";
 import { LATE_MS } from "./line.ts";
 import type { SimSubscription } from "./subscription.ts";
@@ -56,7 +56,10 @@ export class Receive {
     this.#hangs = faults.strikes("receive hangs");
     this.#lateMs = faults.strikes("receive late") ? chance.pick(LATE_MS) : 0;
     this.#ignoresDisconnect = (this.#hangs || this.#lateMs > 0) && chance.hits(0.5);
-    this.#scheduleArrival(subscription.transport.line.wayMs, () => this.#arriveAtBroker());
+    this.#scheduleArrival(
+      subscription.transport.line.randomLatencyMs,
+      () => this.#arriveAtBroker(),
+    );
   }
 
   /** True once the call has taken so long that the worker may have timed it out. */
@@ -80,7 +83,7 @@ export class Receive {
     if (this.#ignoresDisconnect) return;
     const { broker, chance } = this.#subscription.host.simulated;
     for (const { item, delivery } of this.#takenDeliveries) {
-      if (broker.isLeasedTo(item, delivery)) broker.giveBack(item);
+      if (broker.isLeasedTo(item, delivery)) broker.requeueInPlace(item);
     }
     this.#takenDeliveries = [];
     if (chance.hits(0.5)) this.#finish(() => this.#answer.reject(error));
@@ -102,7 +105,7 @@ export class Receive {
     // The queue is empty. Wait for a message, until `waitMs` passes or the worker stops receiving.
     const endWait = (): void => this.#sendReply();
     options.receiving.addEventListener("abort", endWait, { once: true });
-    const timer = time.at(this.waitMs, endWait);
+    const timer = time.schedule(this.waitMs, endWait);
     // `onReady` fires once, for any queue, so register again whenever there is nothing to take.
     const waitForMessage = (): void => {
       const stopListening = broker.onReady(() => {
@@ -129,8 +132,8 @@ export class Receive {
     if (this.#takenDeliveries.length === 0) return false;
     // At-least-once brokers may duplicate a message. The duplicate keeps the attempt count.
     const { item } = chance.pick(this.#takenDeliveries);
-    if (item.message.twins < MAX_TWINS && faults.strikes("message doubled")) {
-      item.message.twins++;
+    if (item.message.duplicateCount < MAX_TWINS && faults.strikes("message doubled")) {
+      item.message.duplicateCount++;
       const { message, queue, body, headers, gated, header, beside, counted } = item;
       const fields = {
         counted,
@@ -139,8 +142,8 @@ export class Receive {
         ...(header === undefined ? {} : { header }),
         ...(beside === undefined ? {} : { beside }),
       };
-      const duplicate = stored(message, queue, body, fields);
-      if (plan.broker.counting === "floor") duplicate.delivered = item.delivered;
+      const duplicate = createStored(message, queue, body, fields);
+      if (plan.broker.counting === "floor") duplicate.deliveryCount = item.deliveryCount;
       broker.put(duplicate, chance.pick([0, 5, 500]));
     }
     this.#sendReply();
@@ -150,7 +153,7 @@ export class Receive {
   #sendReply(): void {
     for (const cleanup of this.#waitCleanups.splice(0)) cleanup();
     const subscription = this.#subscription;
-    this.#scheduleArrival(subscription.transport.line.wayMs + this.#lateMs, () => {
+    this.#scheduleArrival(subscription.transport.line.randomLatencyMs + this.#lateMs, () => {
       this.#finish(() => this.#answer.resolve(subscription.deliver(this.#takenDeliveries, this)));
       // One read from the socket can contain both a delivery and the notice that its lease is lost.
       const { faults } = subscription.host.simulated;
@@ -160,7 +163,7 @@ export class Receive {
 
   #sendError(error: Error): void {
     this.#scheduleArrival(
-      this.#subscription.transport.line.wayMs + this.#lateMs,
+      this.#subscription.transport.line.randomLatencyMs + this.#lateMs,
       () => this.#reject(error),
     );
   }
@@ -190,6 +193,6 @@ export class Receive {
   }
 
   #scheduleArrival(latencyMs: number, onArrival: () => void): void {
-    this.#transitTimer = this.#subscription.host.simulated.time.at(latencyMs, onArrival);
+    this.#transitTimer = this.#subscription.host.simulated.time.schedule(latencyMs, onArrival);
   }
 }

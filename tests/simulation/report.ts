@@ -18,10 +18,10 @@ export async function expectGreen(seed: number, kind: HistoryKind): Promise<Hist
 /** Simulates a seed, and returns its trace, the rules that it breaks and its replay command. */
 export async function report(seed: number, kind: HistoryKind): Promise<string> {
   const { trace, violations } = await simulate(seed, true, kind);
-  return [...trace, "", ...violations, `again: ${commandOf(seed, kind)}`].join("\n");
+  return [...trace, "", ...violations, `again: ${replayCommand(seed, kind)}`].join("\n");
 }
 
 /** Returns the shell command that replays a history with a trace. */
-export function commandOf(seed: number, kind: HistoryKind): string {
+export function replayCommand(seed: number, kind: HistoryKind): string {
   return `deno task sim ${kind === "plain" ? "" : `--${kind} `}--seed ${seed} --trace`;
 }

@@ -30,14 +30,14 @@ export class Rules {
   }
 
   /** Logs a violation of `rule`, without throwing. */
-  broken(rule: string, detail: string): void {
-    this.#host.simulated.log.broken(rule, `${this.#host.name}: ${detail}`);
+  reportViolation(rule: string, detail: string): void {
+    this.#host.simulated.log.violation(rule, `${this.#host.name}: ${detail}`);
   }
 
   /** Logs a call to the transport, and checks that the client has not closed yet. */
   called(callText: string): void {
     this.#host.simulated.log.step(this.#host.name, `calls ${callText}`);
-    if (this.#host.closed) this.broken("nothing after close", `called ${callText}`);
+    if (this.#host.closed) this.reportViolation("nothing after close", `called ${callText}`);
   }
 
   /** A worker may request only as many messages as it has free handler slots, plus its prefetch. */
@@ -45,16 +45,18 @@ export class Rules {
     this.called(`receive(${max}, ${waitMs})`);
     const { simulated } = this.#host;
     if (subscription.options.receiving.aborted) {
-      this.broken("no receive after the end of receiving", `receive(${max}, ${waitMs})`);
+      this.reportViolation("no receive after the end of receiving", `receive(${max}, ${waitMs})`);
     }
     const { nowMs, steps } = simulated.time;
-    if (nowMs < subscription.quietUntilMs && steps > subscription.failedInStep) {
-      this.broken("a failed receive is followed by a pause", `receive(${max}, ${waitMs})`);
+    if (nowMs < subscription.backoffUntilMs && steps > subscription.failedInStep) {
+      this.reportViolation("a failed receive is followed by a pause", `receive(${max}, ${waitMs})`);
     }
-    if (!(max >= 1)) this.broken("receive asks for something", `receive(${max}, ${waitMs})`);
+    if (!(max >= 1)) {
+      this.reportViolation("receive asks for something", `receive(${max}, ${waitMs})`);
+    }
     const pendingReceives = [...subscription.receives].filter((receive) => !receive.givenUp);
     if (pendingReceives.length >= subscription.maxConcurrentReceives) {
-      this.broken(
+      this.reportViolation(
         "receives ≤ maxConcurrentReceives",
         `${pendingReceives.length + 1} of ${subscription.maxConcurrentReceives}`,
       );
@@ -63,18 +65,20 @@ export class Rules {
     const usedSlots = subscription.delivered.filter((delivered) => delivered.inSlot(nowMs)).length;
     const { concurrency, flow } = this.#host;
     // Keys and batches change how much a worker may request, so flow control has its own check.
-    if (flow) flow.receives(subscription, requested);
-    else if (requested + usedSlots > concurrency + lookAheadOf(this.#host)) {
+    if (flow) flow.checkReceive(subscription, requested);
+    else if (requested + usedSlots > concurrency + maxPrefetchOf(this.#host)) {
       const detail = `${requested} asked for, ${usedSlots} in slots, concurrency ${concurrency}`;
-      this.broken("receive asks for free slots only", detail);
+      this.reportViolation("receive asks for free slots only", detail);
     }
   }
 
   resize(subscription: SimSubscription, window: number): void {
     this.called(`resize(${window})`);
-    if (!Number.isInteger(window) || window < 1) this.broken("a window is at least 1", `${window}`);
+    if (!Number.isInteger(window) || window < 1) {
+      this.reportViolation("a window is at least 1", `${window}`);
+    }
     if (subscription.options.receiving.aborted) {
-      this.broken("no resize after the end of receiving", `${window}`);
+      this.reportViolation("no resize after the end of receiving", `${window}`);
     }
   }
 
@@ -82,7 +86,7 @@ export class Rules {
   taken({ item, reconciled }: Delivered): void {
     if (reconciled < item.counted) {
       const detail = `#${item.message.serial}: ${reconciled} after ${item.counted}`;
-      this.broken("the count never goes down", detail);
+      this.reportViolation("the count never goes down", detail);
     }
     item.counted = reconciled;
   }
@@ -94,20 +98,20 @@ export class Rules {
     const callText = `settle(${delivered}, ${describe(settlement)})`;
     simulated.log.step(name, `calls ${callText}`);
     simulated.log.seen.add(`settlement ${settlement.kind}`);
-    // A `late` delivery arrived after its run had finished, so it may be settled after the close.
-    if (closed && !delivered.late) this.broken("nothing after close", callText);
+    // A `arrivedAfterRun` delivery arrived after its run had finished, so it may be settled after the close.
+    if (closed && !delivered.arrivedAfterRun) this.reportViolation("nothing after close", callText);
     // If an extension reported the loss in this step, the worker may not have seen it yet.
     if (delivered.lost && delivered.lostInStep < simulated.time.steps) {
-      this.broken("no settle after lost()", callText);
+      this.reportViolation("no settle after lost()", callText);
     }
-    if (nowMs >= delivered.untilMs) {
-      this.broken(
+    if (nowMs >= delivered.leaseEndMs) {
+      this.reportViolation(
         "no settle after the lease",
-        `${callText}, lease over for ${nowMs - delivered.untilMs} ms`,
+        `${callText}, lease over for ${nowMs - delivered.leaseEndMs} ms`,
       );
     }
-    if (delivered.lease.overdue) this.broken("a lease is extended in time", callText);
-    delivered.lease.waits(); // No extension is due while the settle is pending.
+    if (delivered.lease.overdue) this.reportViolation("a lease is extended in time", callText);
+    delivered.lease.stopCountdown(); // No extension is due while the settle is pending.
 
     // A delivery is settled once, unless the write of its copy or dead letter fails. The worker may
     // then repeat that write if the policy is `again`. It may also fall back, once, to a settlement
@@ -122,21 +126,21 @@ export class Rules {
     if (isRepeatedWrite) {
       // The same write may be repeated any number of times.
     } else if (previous && (previous.answer !== "write failed" || !hasNotFallenBack)) {
-      this.broken(
+      this.reportViolation(
         "no second settle",
         `${callText}, before: ${describe(previous.settlement)}, ${previous.answer}`,
       );
     } else if (previous) {
       const fallbackKind = writeFailed.kind === "again" ? "return" : writeFailed.kind;
       if (settlement.kind !== fallbackKind && settlement.kind !== shutdown) {
-        this.broken("a failed write keeps the original", callText);
+        this.reportViolation("a failed write keeps the original", callText);
       }
     } else {
       checkSettlement(
         this.#host,
         delivered,
         settlement,
-        (rule, detail) => this.broken(rule, `${callText}${detail}`),
+        (rule, detail) => this.reportViolation(rule, `${callText}${detail}`),
       );
     }
     const call: SettleCall = {
@@ -152,7 +156,7 @@ export class Rules {
     // Check the number of pending settles that the worker made without a delay (`prompt`). Workers
     // with flow control or prefetching are exempt, because they requeue all waiting messages
     // together when they pause or stop prefetching.
-    if (this.#host.flow || lookAheadOf(this.#host) > 0) return call;
+    if (this.#host.flow || maxPrefetchOf(this.#host) > 0) return call;
     const { concurrency, options: { prefetch = concurrency } } = this.#host;
     // Blocked writes have a separate limit, which no simulated run is long enough to reach.
     const isBlocked = ({ settlement, atMs, answer }: SettleCall): boolean =>
@@ -167,7 +171,7 @@ export class Rules {
         )
       ).length;
     if (pendingSettleCount > concurrency + prefetch) {
-      this.broken(
+      this.reportViolation(
         "settles ≤ concurrency + prefetch",
         `${pendingSettleCount} of ${concurrency + prefetch}`,
       );
@@ -182,7 +186,7 @@ export class Rules {
     call.answer = answer;
     call.answeredAtMs = simulated.time.nowMs;
     // After a failed write the worker still has the delivery, and must extend its lease again.
-    if (answer === "write failed") delivered.lease.known(delivered.untilMs);
+    if (answer === "write failed") delivered.lease.startCountdown(delivered.leaseEndMs);
     else delivered.done = true;
     simulated.log.step(name, `gets ${answer}: settle(${delivered}, ${describe(call.settlement)})`);
   }
@@ -190,11 +194,11 @@ export class Rules {
   extend(delivered: Delivered): void {
     const callText = `extend(${delivered})`;
     this.called(callText);
-    delivered.lease.waits();
-    if (delivered.lost) this.broken("no extend after lost()", callText);
+    delivered.lease.stopCountdown();
+    if (delivered.lost) this.reportViolation("no extend after lost()", callText);
     const lastSettle = delivered.settles.at(-1);
     if (lastSettle && lastSettle.answer !== "write failed") {
-      this.broken("no extend after settle", callText);
+      this.reportViolation("no extend after settle", callText);
     }
   }
 
@@ -211,18 +215,18 @@ export class Rules {
     if (lastSettle && lastSettle.answer !== "write failed") return;
     const { nowMs } = simulated.time;
     // After the old expiry, the worker may or may not still accept the response.
-    if (nowMs >= delivered.untilMs) delivered.doubtful = true;
+    if (nowMs >= delivered.leaseEndMs) delivered.isLeaseUncertain = true;
     if (remainingMs === null) {
       delivered.lost = true;
       delivered.lostInStep = simulated.time.steps;
-    } else delivered.untilMs = nowMs + remainingMs;
-    if (!delivered.doubtful) delivered.lease.known(delivered.untilMs);
+    } else delivered.leaseEndMs = nowMs + remainingMs;
+    if (!delivered.isLeaseUncertain) delivered.lease.startCountdown(delivered.leaseEndMs);
   }
 
   /** Records a failed extension, which the worker must retry. */
   extendFailed(delivered: Delivered): void {
     this.#host.simulated.log.step(this.#host.name, `gets an error: extend(${delivered})`);
-    delivered.lease.known(delivered.untilMs);
+    delivered.lease.startCountdown(delivered.leaseEndMs);
   }
 
   /** A lease has expired at the broker. Checks that the worker was not late in extending it. */
@@ -231,7 +235,9 @@ export class Rules {
     if (
       !this.#host.alive || delivered.lost || (lastSettle && lastSettle.answer !== "write failed")
     ) return;
-    if (delivered.lease.overdue) this.broken("a lease is extended in time", String(delivered));
+    if (delivered.lease.overdue) {
+      this.reportViolation("a lease is extended in time", String(delivered));
+    }
   }
 
   /** Checks that a handler may start, and returns a record for the caller to complete. */
@@ -246,26 +252,26 @@ export class Rules {
     simulated.log.step(name, `handler of ${delivered}, attempt ${attempt}`);
     // A handler may run again after a `DependencyError` (`held`), a 429 or a failed circuit probe.
     if (delivered.handler && !delivered.handler.held && !delivered.wasTurnedAway(nowMs)) {
-      this.broken("one handler a delivery", String(delivered));
+      this.reportViolation("one handler a delivery", String(delivered));
     }
     // Once the faults are off (`healed`), a last worker also handles the unknown URN.
     if (!delivered.dispatchable && !simulated.faults.healed) {
-      this.broken("only messages with a handler are handled", String(delivered));
+      this.reportViolation("only messages with a handler are handled", String(delivered));
     }
-    if (delivered.settles.length > 0 || delivered.lost || nowMs >= delivered.untilMs) {
-      this.broken("only active deliveries are handled", String(delivered));
+    if (delivered.settles.length > 0 || delivered.lost || nowMs >= delivered.leaseEndMs) {
+      this.reportViolation("only active deliveries are handled", String(delivered));
     }
     if (delivered.neverSettled) {
-      this.broken("no handler for the author of a crash", String(delivered));
+      this.reportViolation("no handler for the author of a crash", String(delivered));
     }
     if (attempt !== delivered.reconciled + 1) {
-      this.broken("attempt = count + 1", `${delivered}, attempt ${attempt}`);
+      this.reportViolation("attempt = count + 1", `${delivered}, attempt ${attempt}`);
     }
     const call: HandlerCall = {
       startedAtMs: nowMs,
       timeoutMs,
       state: "running",
-      final: false,
+      isNonRetriable: false,
       endedAtMs: NaN,
       endedInStep: -1,
     };
@@ -273,7 +279,7 @@ export class Rules {
     // - Suspects that have never crashed a worker while alone (`mayJoin`) may run as a group.
     // - Once a handler has run for 30 s, another may start alongside it, if each suspect among the
     //   two has `mayOverlap` (one more crash cannot dead-letter it) or `mayJoin`.
-    const conflicting = subscription.ofItsWorker.flatMap((sibling) => sibling.delivered)
+    const conflicting = subscription.workerSubscriptions.flatMap((sibling) => sibling.delivered)
       .find((other) => {
         if (other === delivered || !other.atWork(nowMs)) return false;
         if (other.mayJoin && delivered.mayJoin) return false;
@@ -282,7 +288,9 @@ export class Rules {
           candidate.isSuspect && !(isLongJob && (candidate.mayOverlap || candidate.mayJoin))
         );
       });
-    if (conflicting) this.broken("a suspect runs alone", `${delivered} beside ${conflicting}`);
+    if (conflicting) {
+      this.reportViolation("a suspect runs alone", `${delivered} beside ${conflicting}`);
+    }
     delivered.handler = call;
     const runningCount =
       subscription.delivered.filter((other) =>
@@ -290,14 +298,14 @@ export class Rules {
       ).length;
     const { concurrency, flow } = this.#host;
     if (!flow && runningCount > concurrency) {
-      this.broken("handlers ≤ concurrency", `${runningCount} of ${concurrency}`);
+      this.reportViolation("handlers ≤ concurrency", `${runningCount} of ${concurrency}`);
     }
     return call;
   }
 }
 
 /** Returns how many messages a worker may prefetch: 0 if the broker's policy allows none. */
-export function lookAheadOf({ options: { prefetch = 0 }, simulated }: Host): number {
+export function maxPrefetchOf({ options: { prefetch = 0 }, simulated }: Host): number {
   const { maxLookAhead = 0 } = simulated.plan.policy;
   return maxLookAhead && Math.max(maxLookAhead, prefetch);
 }

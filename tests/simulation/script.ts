@@ -9,7 +9,7 @@
 import type { Fault } from "./faults.ts";
 import { KNOWN_URNS, type MessageKind, UNKNOWN_URN } from "./message.ts";
 import { Process } from "./process.ts";
-import type { SimulatedBroker } from "./simulated_broker.ts";
+import type { Simulation } from "./simulated_broker.ts";
 
 /** The message kinds other than `good`. `message.ts` describes them. */
 const UNUSUAL_KINDS: readonly MessageKind[] = ["foreign", "bare", "unknown", "poison", "gated"];
@@ -18,11 +18,11 @@ const CLOCK_JUMPS_MS: readonly number[] = [-3_600_000, -5_000, -100, 100, 5_000,
 
 /** Creates the processes of a history, and decides what happens to them. */
 export class Script {
-  readonly #simulated: SimulatedBroker;
+  readonly #simulated: Simulation;
   readonly #processes: Process[] = [];
   #isClosing = false;
 
-  constructor(simulated: SimulatedBroker) {
+  constructor(simulated: Simulation) {
     this.#simulated = simulated;
   }
 
@@ -39,23 +39,26 @@ export class Script {
   }
 
   /** Schedules random events up to the horizon. */
-  write(): void {
+  scheduleEvents(): void {
     const { plan, time, chance } = this.#simulated;
     const producer = new Process(this.#simulated, "pub", plan.options, [], false);
     this.#processes.push(producer);
     for (let i = 0; i < plan.messages; i++) {
-      time.at(chance.next() * plan.horizonMs * 0.8, () => {
+      time.schedule(chance.next() * plan.horizonMs * 0.8, () => {
         if (producer.closed) return;
         // Rate limits, keys and batches matter only if several messages wait, so publish more.
         for (let extra = plan.flow ? chance.between(0, 2) : 0; extra > 0; extra--) {
-          producer.publisher.many(plan.queues);
+          producer.publisher.publishMany(plan.queues);
         }
-        if (chance.hits(0.1)) producer.publisher.many(plan.queues);
-        else producer.publisher.one(this.#pickMessageKind(), chance.pick(plan.queues));
+        if (chance.hits(0.1)) producer.publisher.publishMany(plan.queues);
+        else producer.publisher.publishOne(this.#pickMessageKind(), chance.pick(plan.queues));
       });
     }
     for (let i = 0; i < plan.workers; i++) {
-      time.at(chance.hits(0.5) ? 0 : chance.next() * plan.horizonMs * 0.3, () => this.start());
+      time.schedule(
+        chance.hits(0.5) ? 0 : chance.next() * plan.horizonMs * 0.3,
+        () => this.start(),
+      );
     }
     this.#scheduleFault("connection drops", 4, () => this.#dropConnection());
     this.#scheduleFault(
@@ -73,7 +76,11 @@ export class Script {
       this.#scheduleSoonUnlessHealed(() => this.start());
     });
     this.#scheduleFault("operator pauses", 8, () => this.#pickWorker()?.flow?.pauseAWhile());
-    this.#scheduleFault("operator resumes", 4, () => this.#pickWorker()?.flow?.set("resume"));
+    this.#scheduleFault(
+      "operator resumes",
+      4,
+      () => this.#pickWorker()?.flow?.pauseOrResume("resume"),
+    );
     this.#scheduleFault("work is pushed", 8, () => this.#pickWorker()?.push());
   }
 
@@ -149,11 +156,11 @@ export class Script {
   /** Schedules 1 to `maxTimes` occurrences of a fault, if it is enabled in this history. */
   #scheduleFault(fault: Fault, maxTimes: number, injectFault: () => void): void {
     const { chance, time, plan, faults } = this.#simulated;
-    if (!faults.knows(fault)) return;
+    if (!faults.isEnabled(fault)) return;
     for (let i = chance.between(1, maxTimes); i > 0; i--) {
-      time.at(chance.next() * plan.horizonMs, () => {
+      time.schedule(chance.next() * plan.horizonMs, () => {
         if (faults.healed) return;
-        faults.struck(fault);
+        faults.recordInjected(fault);
         injectFault();
       });
     }
@@ -161,7 +168,7 @@ export class Script {
 
   #scheduleSoonUnlessHealed(action: () => void): void {
     const { chance, time, faults } = this.#simulated;
-    time.at(chance.pick([0, 20, 800]), () => {
+    time.schedule(chance.pick([0, 20, 800]), () => {
       if (!faults.healed) action();
     });
   }
@@ -184,7 +191,7 @@ export class Script {
       for (const record of delivered) {
         // The worker has not seen this delivery yet. It will compare the lease's expiry with the
         // changed clock, so the lease that it perceives shifts by the jump.
-        if (record.deliveredInStep === this.#simulated.time.steps) record.untilMs -= jumpMs;
+        if (record.deliveredInStep === this.#simulated.time.steps) record.leaseEndMs -= jumpMs;
       }
     }
   }

@@ -53,7 +53,8 @@ export function checkSettlement(
     const mayCountProbe = isOrdered &&
       delivered.turnedAway >= Math.max(2, options.maxAttempts ?? 3);
     if (
-      usesAttempt && handler?.probe && handler.state === "threw" && !handler.final && !mayCountProbe
+      usesAttempt && handler?.probe && handler.state === "threw" && !handler.isNonRetriable &&
+      !mayCountProbe
     ) {
       reportViolation("a probe uses no attempt", "");
     }

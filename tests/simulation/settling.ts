@@ -52,7 +52,7 @@ function settleOne(
   const applyAtBroker = (): SettleResult => {
     if (settlement.kind === "leave") return "settled";
     if (isWriteRefused) throw new SettleWriteError("the broker refused the write");
-    if (isWriteUnconfirmed && delivered.item.message.twins++ < MAX_TWINS) {
+    if (isWriteUnconfirmed && delivered.item.message.duplicateCount++ < MAX_TWINS) {
       applySettlement(broker, delivered, settlement, "write only");
       throw new SettleWriteError("the broker did not confirm the write");
     }
@@ -67,7 +67,7 @@ function settleOne(
   };
   const response = subscription.closed
     ? Promise.reject(new ConnectionError("the subscription is closed"))
-    : line.ask(applyAtBroker, faultOfSettle(subscription.host.simulated));
+    : line.roundTrip(applyAtBroker, faultOfSettle(subscription.host.simulated));
   return response.then((result) => {
     rules.answered(delivered, call, result);
     return result;
@@ -91,8 +91,8 @@ export function extend(
     throw new Error("the extension could not be asked for");
   }
   const mustLoseLease = faults.strikes("extend null");
-  const response = line.ask(() => {
-    if (mustLoseLease && broker.isLeasedTo(item, delivery)) broker.giveBack(item);
+  const response = line.roundTrip(() => {
+    if (mustLoseLease && broker.isLeasedTo(item, delivery)) broker.requeueInPlace(item);
     if (!broker.isLeasedTo(item, delivery)) return null;
     broker.extend(item);
     return host.wallMs + broker.plan.leaseMs!;

@@ -27,7 +27,7 @@ const FLOW_MICROTASK_TURNS = 96;
 export type HistoryKind = "plain" | "flow" | "features";
 
 /** The shared state of a history: the broker and everything around it. */
-export interface SimulatedBroker {
+export interface Simulation {
   /** The seeded random number generator. */
   readonly chance: Chance;
   readonly time: Time;
@@ -42,7 +42,7 @@ export interface SimulatedBroker {
 }
 
 /** Creates the shared state for a seed. With `isTraced`, the log keeps every step. */
-export function makeFixture(seed: number, isTraced: boolean, kind: HistoryKind): SimulatedBroker {
+export function createSimulation(seed: number, isTraced: boolean, kind: HistoryKind): Simulation {
   const chance = new Chance(seed);
   const time = new Time(chance, kind === "flow" ? FLOW_MICROTASK_TURNS : undefined);
   const log = new Log(time, isTraced);
@@ -63,7 +63,7 @@ export function makeFixture(seed: number, isTraced: boolean, kind: HistoryKind):
 /** A simulated process, as its transport and its handlers see it. */
 export interface Host {
   readonly name: string;
-  readonly simulated: SimulatedBroker;
+  readonly simulated: Simulation;
   readonly options: BabelQueueOptions;
   /** The number of handler slots in each of the process's workers. */
   readonly concurrency: number;

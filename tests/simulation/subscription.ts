@@ -48,9 +48,9 @@ export class SimSubscription implements Subscription, Owner {
   endedAtMs: number = Infinity;
   closed: boolean = false;
   /** True from when `subscribe` resolves until the worker calls `close`, as it must. */
-  owed: boolean = false;
+  needsClose: boolean = false;
   /** When the backoff after a failed receive expires, or -1 if there is none. */
-  quietUntilMs: number = -1;
+  backoffUntilMs: number = -1;
   /** The step in which the receive that started the backoff failed. */
   failedInStep: number = -1;
 
@@ -77,7 +77,7 @@ export class SimSubscription implements Subscription, Owner {
   }
 
   /** All subscriptions of the same worker, which may subscribe again after a pause. */
-  get ofItsWorker(): SimSubscription[] {
+  get workerSubscriptions(): SimSubscription[] {
     return this.transport.subscriptions.filter(({ queue, pushed, endedAtMs }) =>
       queue === this.queue && pushed === this.pushed && endedAtMs === this.endedAtMs
     );
@@ -97,7 +97,10 @@ export class SimSubscription implements Subscription, Owner {
 
   settle(batch: readonly SettleEntry[]): readonly Promise<SettleResult>[] {
     if (batch.some(({ delivery }) => this.find(delivery) === undefined)) {
-      this.transport.rules.broken("a delivery is settled on its own subscription", this.queue);
+      this.transport.rules.reportViolation(
+        "a delivery is settled on its own subscription",
+        this.queue,
+      );
     }
     const results = settle(this, batch);
     for (const { delivery, settlement } of batch) {
@@ -110,11 +113,13 @@ export class SimSubscription implements Subscription, Owner {
     // This bypasses `rules.called`, which forbids calls after the client has closed. A subscribe
     // may resolve after that point, and the worker must still close the subscription.
     this.host.simulated.log.step(this.host.name, "calls subscription.close");
-    this.owed = false;
+    this.needsClose = false;
     const { nowMs } = this.host.simulated.time;
     // Ignore `surplus` deliveries, which exceeded a receive's `max` or may have missed its timeout.
     const active = this.delivered.find((record) => !record.surplus && record.isActive(nowMs));
-    if (active) this.transport.rules.broken("no close with an active delivery", String(active));
+    if (active) {
+      this.transport.rules.reportViolation("no close with an active delivery", String(active));
+    }
     if (this.host.simulated.faults.strikes("subscription close throws")) {
       throw new Error("no channel");
     }
@@ -145,10 +150,10 @@ export class SimSubscription implements Subscription, Owner {
       delivered.deliveredAtMs = time.nowMs;
       delivered.arrival = ++this.transport.arrivals;
       // Convert the lease's expiry from the process's wall clock to virtual time.
-      delivered.untilMs = (delivered.delivery.leaseUntilMs ?? Infinity) - this.host.wallMs +
+      delivered.leaseEndMs = (delivered.delivery.leaseUntilMs ?? Infinity) - this.host.wallMs +
         time.nowMs;
-      delivered.lease.known(delivered.untilMs);
-      delivered.late = time.nowMs >= this.endedAtMs;
+      delivered.lease.startCountdown(delivered.leaseEndMs);
+      delivered.arrivedAfterRun = time.nowMs >= this.endedAtMs;
       this.delivered.push(delivered);
     }
     const labels = deliveries.map((delivery) => String(this.find(delivery)));
@@ -159,9 +164,9 @@ export class SimSubscription implements Subscription, Owner {
   /** Starts the backoff that the worker must observe, unless one is already in progress. */
   receiveFailed(): void {
     const { nowMs, steps } = this.host.simulated.time;
-    if (nowMs < this.quietUntilMs) return;
+    if (nowMs < this.backoffUntilMs) return;
     this.failedInStep = steps;
-    this.quietUntilMs = nowMs + MIN_BACKOFF_MS;
+    this.backoffUntilMs = nowMs + MIN_BACKOFF_MS;
   }
 
   leaseEnds(delivery: Delivery): void {
@@ -176,7 +181,9 @@ export class SimSubscription implements Subscription, Owner {
     const { chance } = this.host.simulated;
     const delivered = chance.hits(0.5) ? unfinished.at(-1)! : chance.pick(unfinished);
     const { broker } = this.host.simulated;
-    if (broker.isLeasedTo(delivered.item, delivered.delivery)) broker.giveBack(delivered.item);
+    if (broker.isLeasedTo(delivered.item, delivered.delivery)) {
+      broker.requeueInPlace(delivered.item);
+    }
     this.#reportLost(delivered, new Error("the lock is gone"));
   }
 
@@ -185,7 +192,7 @@ export class SimSubscription implements Subscription, Owner {
     const { broker, chance } = this.host.simulated;
     for (const receive of [...this.receives]) receive.cut(error);
     const hasLeases = broker.plan.leaseMs !== null;
-    if (!hasLeases) broker.giveBackOf(this);
+    if (!hasLeases) broker.requeueAllHeldBy(this);
     // A lease outlives the connection, so half of the time the worker keeps its deliveries.
     if (hasLeases && chance.hits(0.5)) return;
     for (const delivered of this.delivered) if (!delivered.done) this.#reportLost(delivered, error);
@@ -197,7 +204,7 @@ export class SimSubscription implements Subscription, Owner {
     this.closed = true;
     for (const receive of [...this.receives]) receive.end(error);
     if (this.host.simulated.plan.broker.leaseMs === null) {
-      this.host.simulated.broker.giveBackOf(this);
+      this.host.simulated.broker.requeueAllHeldBy(this);
     }
   }
 
@@ -226,7 +233,7 @@ export class SimSubscription implements Subscription, Owner {
     for (const later of this.delivered.toReversed()) {
       if (later.arrival <= arrival) break;
       if (later.delivery.orderingUnit !== orderingUnit || later.settles.length > 0) continue;
-      if (broker.isLeasedTo(later.item, later.delivery)) broker.giveBack(later.item);
+      if (broker.isLeasedTo(later.item, later.delivery)) broker.requeueInPlace(later.item);
       this.#reportLost(later, new Error("its unit is delivered again"));
     }
   }

@@ -66,7 +66,7 @@ export class Time {
   }
 
   /** Schedules `run` after `delayMs`, which is rounded up to whole milliseconds. */
-  at(delayMs: number, run: () => void): Entry {
+  schedule(delayMs: number, run: () => void): Entry {
     const entry: Entry = {
       dueMs: this.#nowMs + Math.max(0, Math.ceil(delayMs)),
       tie: this.#chance.next(),
@@ -104,13 +104,13 @@ export class Time {
     this.#steps++;
     if (!this.#runNext()) return false;
     while (this.#entries.at(-1)?.dueMs === this.#nowMs && this.#chance.hits(0.2)) this.#runNext();
-    await this.pause();
+    await this.drainMicrotasks();
     this.afterStep?.();
     return true;
   }
 
   /** Lets pending microtasks run, without advancing time. */
-  async pause(): Promise<void> {
+  async drainMicrotasks(): Promise<void> {
     if (this.#microtaskTurns === Infinity) {
       // If a microtask calls `nextTick`, the callback runs only once no microtask is left.
       await null;
@@ -168,7 +168,7 @@ export class ProcessClock implements Clock {
     return new Promise((resolve) => {
       if (this.#isFrozen) return;
       if (signal?.aborted) return resolve();
-      const entry = this.#time.at(Math.max(0, ms) + this.#nextLagMs(), () => wake());
+      const entry = this.#time.schedule(Math.max(0, ms) + this.#nextLagMs(), () => wake());
       if (ms <= 0) this.#pendingYields++;
       const wake = (): void => {
         if (ms <= 0) this.#pendingYields--;

@@ -30,7 +30,7 @@ export class SimTransport implements Transport {
   readonly capabilities: Capabilities;
   readonly policy: SettlementPolicy;
   readonly rules: Rules;
-  /** The simulated network. `line.ask` runs a function at the broker, with latency both ways. */
+  /** The simulated network. `line.roundTrip` runs a function at the broker, with latency both ways. */
   readonly line: Line;
   readonly subscriptions: SimSubscription[] = [];
   /** Counts the deliveries on all subscriptions, to number them in order of arrival. */
@@ -62,7 +62,9 @@ export class SimTransport implements Transport {
   open(context: TransportContext, options: SignalOptions = {}): Promise<void> {
     const { faults, chance } = this.#host.simulated;
     this.rules.called("open");
-    if (this.#context !== undefined) this.rules.broken("open once", "open was called again");
+    if (this.#context !== undefined) {
+      this.rules.reportViolation("open once", "open was called again");
+    }
     if (faults.strikes("open throws")) throw new ConnectionError("no socket");
     if (faults.strikes("open hangs")) {
       return new Promise((_, reject) => {
@@ -78,7 +80,7 @@ export class SimTransport implements Transport {
     const refusal = isFatal || faults.strikes("open rejects")
       ? new ConnectionError("the broker refuses", { fatal: isFatal })
       : undefined;
-    return this.line.ask(() => {}, refusal ? { before: refusal } : {}).then(() => {
+    return this.line.roundTrip(() => {}, refusal ? { before: refusal } : {}).then(() => {
       this.#context = context;
     });
   }
@@ -105,13 +107,13 @@ export class SimTransport implements Transport {
     const refusal = isFatal || faults.strikes("subscribe rejects")
       ? new ConnectionError("no such queue", { fatal: isFatal })
       : undefined;
-    const response = this.line.ask(() => {
+    const response = this.line.roundTrip(() => {
       const subscription = new SimSubscription(this.#host, this, queue, options, pushed);
       this.subscriptions.push(subscription);
       return subscription;
     }, refusal ? { before: refusal } : {});
     return response.then((subscription) => {
-      subscription.owed = true; // The worker must now close it.
+      subscription.needsClose = true; // The worker must now close it.
       return subscription;
     }, (error) => {
       // A worker that has paused no longer awaits this response, so even a fatal error does not
@@ -169,11 +171,11 @@ export class SimTransport implements Transport {
     this.line.cut(error);
     for (const subscription of this.subscriptions) subscription.dropped(error);
     this.#context.emit({ type: "disconnected", error });
-    time.at(downMs, () => {
+    time.schedule(downMs, () => {
       if (this.#isClosed || !this.#host.alive) return;
       this.line.up = true;
       // After a reconnect, the worker may receive again without waiting out its backoff.
-      for (const subscription of this.subscriptions) subscription.quietUntilMs = -1;
+      for (const subscription of this.subscriptions) subscription.backoffUntilMs = -1;
       this.#context?.emit({ type: "connected" });
     });
   }

@@ -8,7 +8,9 @@ import process from "node:process";
 import { setImmediate } from "node:timers";
 
 /** Awaits `run` and one more event-loop turn. Returns the reasons of the unhandled rejections. */
-export async function unhandledIn(run: () => Promise<void>): Promise<readonly unknown[]> {
+export async function collectUnhandledRejections(
+  run: () => Promise<void>,
+): Promise<readonly unknown[]> {
   const reasons: unknown[] = [];
   const recordReason = (reason: unknown): void => {
     reasons.push(reason);

@@ -19,7 +19,7 @@ const NAMES_FILE = "tools/docs/sample_names.ts";
 const read = (path: string): string => readFileSync(root + path, "utf8");
 
 /** Returns the paths of all Markdown and TypeScript files outside `tests/` and `tools/`. */
-export function documents(): string[] {
+export function listDocuments(): string[] {
   return [...filesIn("", ".md"), ...filesIn("", ".ts")].filter((path) =>
     !/^(tests|tools)\//.test(path)
   );
@@ -30,25 +30,25 @@ export interface Sample {
   readonly path: string;
   readonly line: number;
   /** The text after the opening fence, such as `ts ignore`. */
-  readonly mark: string;
+  readonly infoString: string;
   readonly code: string;
 }
 
 /** Returns a document's samples. In a doc comment, each line's leading asterisk is removed. */
-export function samplesOf(path: string): Sample[] {
+export function readSamples(path: string): Sample[] {
   const text = read(path);
   return [...text.matchAll(/```([tj]s\b.*)\n([^]*?)^[ *]*```/gm)].map((
     { 1: mark, 2: code, index },
   ) => ({
     path,
     line: text.slice(0, index).split("\n").length,
-    mark: mark!,
+    infoString: mark!,
     code: path.endsWith(".ts") ? code!.replace(/^ *\* ?/gm, "") : code!,
   }));
 }
 
 /** Returns the name of a whole-file sample, which starts with a comment like `// client.ts`. */
-export function fileNameOf(code: string): string | undefined {
+export function parseSampleFileName(code: string): string | undefined {
   return /^\/\/ (\S+\.ts)\n/.exec(code)?.[1];
 }
 
@@ -58,17 +58,19 @@ export function fileNameOf(code: string): string | undefined {
  */
 function buildModules(path: string): [name: string, code: string][] {
   const earlierFiles = new Map<string, string>();
-  return samplesOf(path).filter(({ mark }) => mark === "ts ignore").map(({ line, code }) => {
-    // If no sample above defines `messages.ts` or `client.ts`, import `sample_names.ts` instead.
-    const rewritten = code.replace(
-      /"\.\/((?:messages|client)\.ts)"/g,
-      (specifier, name) => earlierFiles.has(name) ? specifier : `"../../${NAMES_FILE}"`,
-    );
-    const module = joinSamples(earlierFiles, rewritten);
-    const fileName = fileNameOf(code);
-    if (fileName) earlierFiles.set(fileName, rewritten);
-    return [`${path.replace(/\W/g, "_")}_${line}.ts`, module];
-  });
+  return readSamples(path).filter(({ infoString: mark }) => mark === "ts ignore").map(
+    ({ line, code }) => {
+      // If no sample above defines `messages.ts` or `client.ts`, import `sample_names.ts` instead.
+      const rewritten = code.replace(
+        /"\.\/((?:messages|client)\.ts)"/g,
+        (specifier, name) => earlierFiles.has(name) ? specifier : `"../../${NAMES_FILE}"`,
+      );
+      const module = joinSamples(earlierFiles, rewritten);
+      const fileName = parseSampleFileName(code);
+      if (fileName) earlierFiles.set(fileName, rewritten);
+      return [`${path.replace(/\W/g, "_")}_${line}.ts`, module];
+    },
+  );
 }
 
 /** Returns a module that declares each export of `sample_names.ts` as a global. */
@@ -83,7 +85,7 @@ function buildGlobalsModule(): string {
 
 /** Writes the modules. Returns the path of a module that type-checks them all but runs none. */
 export function writeSamples(): string {
-  const modules = documents().flatMap(buildModules);
+  const modules = listDocuments().flatMap(buildModules);
   if (modules.length === 0) throw new Error("Cannot check the samples: none is marked 'ts ignore'");
   const codeByFileName = new Map([["globals.ts", buildGlobalsModule()], ...modules]);
   codeByFileName.set(

@@ -12,7 +12,7 @@ import { cpSync } from "node:fs";
 import { pathToFileURL } from "node:url";
 import { filesBelow } from "../files.ts";
 import { deno, type Finished, report, root, run } from "../shell.ts";
-import { faultsOfSite } from "./site_links.ts";
+import { findBadLinks } from "./site_links.ts";
 
 const VITEPRESS_FOLDER = `${root}tools/site`;
 const SITE = `${root}.out/site`;
@@ -64,7 +64,7 @@ const textByPath = new Map(
     /\.(html|css)$/.test(path) ? Deno.readTextFileSync(path) : "",
   ]),
 );
-report(faultsOfSite(textByPath, BASE_PATH), "The site is in .out/site.");
+report(findBadLinks(textByPath, BASE_PATH), "The site is in .out/site.");
 
 if (Deno.args.includes("--serve")) {
   // Use Vite's preview server because, unlike VitePress's, it listens only on loopback.

@@ -16,7 +16,7 @@ const SITE_ORIGIN = "https://site.invalid";
  *
  * @param base The site's base path on its host, such as `/bq/`.
  */
-export function faultsOfSite(files: SiteFiles, base: string = "/"): string[] {
+export function findBadLinks(files: SiteFiles, base: string = "/"): string[] {
   const faultByUrl = new Map<string, string>();
   for (const [path, text] of files) {
     for (const { address, isLoaded } of findUrls(path, text)) {

@@ -9,7 +9,7 @@ import { sep } from "node:path";
 import { fileURLToPath } from "node:url";
 
 /** A file's location in the repository. */
-export interface Place {
+export interface FileLocation {
   /** The path relative to the repository root. */
   readonly path: string;
   /**
@@ -26,7 +26,7 @@ const root = fileURLToPath(new URL("../..", import.meta.url)).replaceAll(sep, "/
 const GROUPS: readonly string[] = ["features", "internal", "transports"];
 
 /** Folders whose files are published. */
-export const SHIPPED: readonly string[] = [
+export const PUBLISHED_FOLDERS: readonly string[] = [
   "cli",
   "core",
   "features",
@@ -40,7 +40,7 @@ export const SHIPPED: readonly string[] = [
 ];
 
 /** Folders that must run on every platform, and so may use only web-standard globals. */
-export const WEB_ONLY: readonly string[] = [
+export const WEB_ONLY_FOLDERS: readonly string[] = [
   "core",
   "features/companion",
   "features/edge",
@@ -207,7 +207,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
 };
 
 /** Returns a file's location, given an absolute path or a path relative to the repository root. */
-export function place(filename: string): Place {
+export function place(filename: string): FileLocation {
   const file = filename.replaceAll(sep, "/");
   const path = file.startsWith(root) ? file.slice(root.length) : file.replace(/^\.?\//, "");
   const parts = path.split("/");
@@ -218,12 +218,12 @@ export function place(filename: string): Place {
 }
 
 /** Returns true if `folders` lists `folder` or its group (`features` for `features/jobs`). */
-export function within(folder: string, folders: readonly string[]): boolean {
+export function isInFolders(folder: string, folders: readonly string[]): boolean {
   return folders.includes(folder) || folders.includes(folder.split("/")[0]!);
 }
 
 /** Returns true if other folders may import the file. */
-export function isOpen({ folder, name, path }: Place): boolean {
+export function isOpen({ folder, name, path }: FileLocation): boolean {
   if (name === "mod.ts" || folder === "mod.ts" || folder === "internal/util") return true;
   const pathInFolder = path.slice(folder.length + 1);
   return OPEN[folder]?.includes(pathInFolder) ?? false;

@@ -9,7 +9,7 @@
  * @module
  */
 
-import { isOpen, place, SHIPPED, WEB_ONLY, within } from "./folders.ts";
+import { isInFolders, isOpen, place, PUBLISHED_FOLDERS, WEB_ONLY_FOLDERS } from "./folders.ts";
 import { findOrderProblem } from "./subfolders.ts";
 
 /** The lowest layers, on which the other folders of the core package build. */
@@ -68,7 +68,7 @@ const ENTRANCES: readonly string[] = [
 export const layers: Deno.lint.Rule = {
   create(context) {
     const from = place(context.filename);
-    if (!within(from.folder, SHIPPED)) return {};
+    if (!isInFolders(from.folder, PUBLISHED_FOLDERS)) return {};
     const allowedFolders = ALLOWED_IMPORTS[from.folder] ??
       (from.folder.startsWith("transports/") ? ALLOWED_IMPORTS["transports"] : undefined);
 
@@ -77,11 +77,15 @@ export const layers: Deno.lint.Rule = {
         return `import by a bare name or a relative path, not by '${specifier}'`;
       }
       if (specifier.startsWith("node:")) {
-        return within(from.folder, WEB_ONLY) ? `'${specifier}' in a web-only folder` : null;
+        return isInFolders(from.folder, WEB_ONLY_FOLDERS)
+          ? `'${specifier}' in a web-only folder`
+          : null;
       }
       if (!specifier.startsWith(".")) {
         if (specifier === "@bq/core" || specifier.startsWith("@bq/core/")) {
-          if (within(from.folder, WEB_ONLY)) return "inside the package, import relatively";
+          if (isInFolders(from.folder, WEB_ONLY_FOLDERS)) {
+            return "inside the package, import relatively";
+          }
           const isForbidden = from.folder.startsWith("transports/") && specifier === "@bq/core";
           return isForbidden ? "a transport imports from '@bq/core/transport' alone" : null;
         }
@@ -92,7 +96,9 @@ export const layers: Deno.lint.Rule = {
       const path = new URL(specifier, `file:///${from.path}`).pathname.slice(1);
       const to = place(path);
       if (!path.endsWith(".ts")) return `'${specifier}' does not name a .ts file`;
-      if (!within(to.folder, SHIPPED)) return `published code may not import ${to.folder}/`;
+      if (!isInFolders(to.folder, PUBLISHED_FOLDERS)) {
+        return `published code may not import ${to.folder}/`;
+      }
       if (to.folder === from.folder) return findOrderProblem(from, to);
       // The files at the repository root are entry points, and may import any published file.
       if (from.folder === "mod.ts") return null;

@@ -6,6 +6,6 @@
  */
 
 /** Returns an identifier's name, or `""` for any other kind of node. */
-export function nameOf(node: Deno.lint.Node): string {
+export function identifierName(node: Deno.lint.Node): string {
   return node.type === "Identifier" ? node.name : "";
 }

@@ -4,8 +4,8 @@
  * @module
  */
 
-import { place, SHIPPED, WEB_ONLY, within } from "./folders.ts";
-import { nameOf } from "./names.ts";
+import { isInFolders, place, PUBLISHED_FOLDERS, WEB_ONLY_FOLDERS } from "./folders.ts";
+import { identifierName } from "./names.ts";
 
 const SNAKE_CASE_FILE_NAME = /^[a-z0-9]+(_[a-z0-9]+)*(\.bench|\.d)?\.[jt]s$/;
 const UNFINISHED_MARKER = /\b(TODO|FIXME|XXX|HACK)\b/;
@@ -17,7 +17,7 @@ const UNFINISHED_MARKER = /\b(TODO|FIXME|XXX|HACK)\b/;
 export const files: Deno.lint.Rule = {
   create(context) {
     const file = place(context.filename);
-    const isShipped = within(file.folder, SHIPPED);
+    const isShipped = isInFolders(file.folder, PUBLISHED_FOLDERS);
     return {
       Program(node) {
         const report = (message: string, target: Deno.lint.Node = node): void =>
@@ -53,7 +53,9 @@ export const files: Deno.lint.Rule = {
 export const purity: Deno.lint.Rule = {
   create(context) {
     const file = place(context.filename);
-    if (!within(file.folder, WEB_ONLY) && !file.folder.startsWith("transports/")) return {};
+    if (!isInFolders(file.folder, WEB_ONLY_FOLDERS) && !file.folder.startsWith("transports/")) {
+      return {};
+    }
     return {
       Program(node) {
         for (const statement of node.body) {
@@ -76,13 +78,13 @@ export const purity: Deno.lint.Rule = {
 export const portable: Deno.lint.Rule = {
   create(context) {
     const file = place(context.filename);
-    if (!within(file.folder, [...SHIPPED, "tests", "examples", "bench"])) return {};
+    if (!isInFolders(file.folder, [...PUBLISHED_FOLDERS, "tests", "examples", "bench"])) return {};
     return {
       BinaryExpression(node) {
         // jsdom replaces the global `Uint8Array`, so `instanceof` would be false for a `Buffer`.
         const isUint8ArrayCheck = node.operator === "instanceof" &&
-          nameOf(node.right) === "Uint8Array";
-        if (isUint8ArrayCheck && within(file.folder, SHIPPED)) {
+          identifierName(node.right) === "Uint8Array";
+        if (isUint8ArrayCheck && isInFolders(file.folder, PUBLISHED_FOLDERS)) {
           context.report({ node, message: "jsdom has its own Uint8Array: isBytes" });
         }
       },
@@ -92,12 +94,12 @@ export const portable: Deno.lint.Rule = {
         }
       },
       MemberExpression(node) {
-        const propertyName = nameOf(node.property);
+        const propertyName = identifierName(node.property);
         if (/^(to|from|setFrom)(Base64|Hex)$/.test(propertyName)) {
           context.report({ node, message: "Node 22 has no base64 and hex on Uint8Array" });
         }
-        if (propertyName !== "any" || nameOf(node.object) !== "AbortSignal") return;
-        if (!within(file.folder, SHIPPED)) return;
+        if (propertyName !== "any" || identifierName(node.object) !== "AbortSignal") return;
+        if (!isInFolders(file.folder, PUBLISHED_FOLDERS)) return;
         // `AbortSignal.any` retains memory on a long-lived signal. The `firstOf` helper does not.
         const message = "on Node 22 it leaves something on a signal that lives on: firstOf";
         context.report({ node, message });

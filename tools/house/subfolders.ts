@@ -4,7 +4,7 @@
  * @module
  */
 
-import type { Place } from "./folders.ts";
+import type { FileLocation } from "./folders.ts";
 
 /**
  * Each folder's subfolders, in rows from the lowest layer to the highest. A subfolder may import
@@ -48,7 +48,7 @@ const ROWS_BY_FOLDER: Readonly<Record<string, readonly (readonly string[])[]>> =
 const ADMIN_IMPORTER_PATH = /\/(mod|transport|compat)\.ts$/;
 
 /** Returns why an import within one folder is forbidden, or `null` if it is allowed. */
-export function findOrderProblem(from: Place, to: Place): string | null {
+export function findOrderProblem(from: FileLocation, to: FileLocation): string | null {
   const rows = ROWS_BY_FOLDER[from.folder];
   const [fromSubfolder, toSubfolder] = [subfolderOf(from), subfolderOf(to)];
   if (rows === undefined || fromSubfolder === toSubfolder) return null;
@@ -70,7 +70,7 @@ export function findOrderProblem(from: Place, to: Place): string | null {
 }
 
 /** Returns the subfolder that contains the file, or `""` if the file is directly in its folder. */
-function subfolderOf({ folder, path }: Place): string {
+function subfolderOf({ folder, path }: FileLocation): string {
   const parts = path.slice(folder.length + 1).split("/");
   return parts.length > 1 ? parts[0]! : "";
 }

@@ -5,10 +5,12 @@
  * @module
  */
 
-import { place, WEB_ONLY, within } from "./folders.ts";
-import { nameOf } from "./names.ts";
+import { isInFolders, place, WEB_ONLY_FOLDERS } from "./folders.ts";
+import { identifierName } from "./names.ts";
 
-const FOLDERS = [...WEB_ONLY, "transports"].filter((folder) => folder !== "features/testing");
+const FOLDERS = [...WEB_ONLY_FOLDERS, "transports"].filter((folder) =>
+  folder !== "features/testing"
+);
 const EXEMPT_FILE = "core/clock.ts";
 const FORBIDDEN = ["Date.now", "Math.random", "performance.now", "AbortSignal.timeout"];
 const SET_TIMER = /^set(Timeout|Interval|Immediate)$/;
@@ -17,17 +19,17 @@ const LINT_MESSAGE = "time and chance come from core/clock.ts and the transport'
 export const time: Deno.lint.Rule = {
   create(context) {
     const file = place(context.filename);
-    if (!within(file.folder, FOLDERS) || file.path === EXEMPT_FILE) return {};
+    if (!isInFolders(file.folder, FOLDERS) || file.path === EXEMPT_FILE) return {};
     const report = (node: Deno.lint.Node): void => context.report({ node, message: LINT_MESSAGE });
     const visitor: Deno.lint.LintVisitor = {
       MemberExpression(node) {
-        const name = nameOf(node.property);
-        if (SET_TIMER.test(name) || FORBIDDEN.includes(`${nameOf(node.object)}.${name}`)) {
+        const name = identifierName(node.property);
+        if (SET_TIMER.test(name) || FORBIDDEN.includes(`${identifierName(node.object)}.${name}`)) {
           report(node);
         }
       },
       CallExpression(node) {
-        if (SET_TIMER.test(nameOf(node.callee))) report(node);
+        if (SET_TIMER.test(identifierName(node.callee))) report(node);
       },
       NewExpression(node) {
         const { callee } = node;

@@ -7,7 +7,7 @@
 
 import { must } from "./npm_form.ts";
 import { root } from "../shell.ts";
-import { CLIENTS, HANDLED } from "./programs.ts";
+import { CLIENTS, HANDLED_OUTPUT } from "./programs.ts";
 import type { Project } from "./project.ts";
 
 /** Most broker clients are CommonJS, so an ESM bundle must define `require` for them. */
@@ -24,7 +24,7 @@ const EXTERNAL_CLIENT = "@platformatic/kafka";
 export async function checkBundles(project: Project): Promise<void> {
   for (const splitting of [false, true]) {
     const bundleName = splitting ? "split" : "whole";
-    const outputFolder = `${project.setup.scratch}/${bundleName}`;
+    const outputFolder = `${project.setup.scratchFolder}/${bundleName}`;
     const esbuildResult = await project.run(`${root}node_modules/esbuild/bin/esbuild`, [
       ...["message.ts", "clients.js", "--bundle", "--format=esm", "--platform=node"],
       `--splitting=${splitting}`,
@@ -37,9 +37,9 @@ export async function checkBundles(project: Project): Promise<void> {
     await Deno.mkdir(`${outputFolder}/node_modules/@platformatic`, { recursive: true });
     const externalPath = `node_modules/${EXTERNAL_CLIENT}`;
     await Deno.symlink(`${project.folder}/${externalPath}`, `${outputFolder}/${externalPath}`);
-    await project.expect("node22", [`../${bundleName}/message.js`], HANDLED);
+    await project.expectOnPlatform("node22", [`../${bundleName}/message.js`], HANDLED_OUTPUT);
     // `clients.js` prints "speaks" for each broker client that loaded and sent bytes to a server.
     const expectedLines = CLIENTS.map((client) => `${client}: speaks`);
-    await project.expect("node22", [`../${bundleName}/clients.js`], expectedLines);
+    await project.expectOnPlatform("node22", [`../${bundleName}/clients.js`], expectedLines);
   }
 }

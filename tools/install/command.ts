@@ -18,7 +18,7 @@ const ORDER_JSON = '{"order_id":1042}';
  * Installs the core, the CLI, the Redis transport and one SQL client, as described in
  * `docs/getting-started/install.md`. Then publishes a message and peeks at it with each launcher.
  */
-export async function checkCommand(setup: Setup, tarballs: readonly string[]): Promise<void> {
+export async function checkCli(setup: Setup, tarballs: readonly string[]): Promise<void> {
   const project = new Project(setup, "command", "@bq/");
   await project.add("npm", [
     ...tarballs.filter((path) => /bq-(core|cli|redis)-\d/.test(path)),
@@ -26,24 +26,32 @@ export async function checkCommand(setup: Setup, tarballs: readonly string[]): P
   ]);
   project.write("bq.config.ts", renderConfigFile(setup));
   const publish = ["publish", "urn:babel:orders:created", '{"order_id":1042}', "-q", "installed"];
-  await project.expectOf(`${project.folder}/${BIN}`, publish, ["Published"]);
+  await project.expectOutput(`${project.folder}/${BIN}`, publish, ["Published"]);
   const peek = ["peek", "installed"];
-  await project.expect("node24", [BIN, ...peek], [ORDER_JSON]);
-  await project.expect("bun", [BIN, ...peek], [ORDER_JSON]);
+  await project.expectOnPlatform("node24", [BIN, ...peek], [ORDER_JSON]);
+  await project.expectOnPlatform("bun", [BIN, ...peek], [ORDER_JSON]);
   const permissions = ["--allow-net=127.0.0.1", "--allow-env", "--allow-read", "--allow-sys"];
-  await project.expect("deno", ["run", ...permissions, "npm:@bq/cli/bq", ...peek], [ORDER_JSON]);
+  await project.expectOnPlatform("deno", ["run", ...permissions, "npm:@bq/cli/bq", ...peek], [
+    ORDER_JSON,
+  ]);
 
   // The completion script must register the name that started the CLI, or the one in `--name`.
   const completion = ["completion", "bash"];
-  await project.expectOf(`${project.folder}/${LONG_BIN}`, peek, [ORDER_JSON]);
-  await project.expectOf(`${project.folder}/${LONG_BIN}`, completion, [BABELQUEUE_COMPLETION]);
-  await project.expectOf(`${project.folder}/${BIN}`, completion, ["complete -F __bq_complete bq"]);
-  await project.expect("bun", [LONG_BIN, ...completion, "--name=babelqueue"], [
+  await project.expectOutput(`${project.folder}/${LONG_BIN}`, peek, [ORDER_JSON]);
+  await project.expectOutput(`${project.folder}/${LONG_BIN}`, completion, [BABELQUEUE_COMPLETION]);
+  await project.expectOutput(`${project.folder}/${BIN}`, completion, [
+    "complete -F __bq_complete bq",
+  ]);
+  await project.expectOnPlatform("bun", [LONG_BIN, ...completion, "--name=babelqueue"], [
     BABELQUEUE_COMPLETION,
   ]);
-  await project.expect("deno", ["run", ...permissions, "npm:@bq/cli/babelqueue", ...peek], [
-    ORDER_JSON,
-  ]);
+  await project.expectOnPlatform(
+    "deno",
+    ["run", ...permissions, "npm:@bq/cli/babelqueue", ...peek],
+    [
+      ORDER_JSON,
+    ],
+  );
 
   // The RabbitMQ transport is not installed, so the CLI must say how to install it.
   const stats = await project.run(`${project.folder}/${BIN}`, [
@@ -51,7 +59,7 @@ export async function checkCommand(setup: Setup, tarballs: readonly string[]): P
     "--url=amqp://127.0.0.1:1",
   ]);
   if (stats.code !== 1 || !stats.output.includes("'npm install @bq/rabbitmq'")) {
-    project.say(`without @bq/rabbitmq: exit code ${stats.code}\n${stats.output}`);
+    project.addProblem(`without @bq/rabbitmq: exit code ${stats.code}\n${stats.output}`);
   }
 
   // Run the compiled CLI in a project with nothing installed, where it has only what it embeds.
@@ -63,10 +71,10 @@ export async function checkCommand(setup: Setup, tarballs: readonly string[]): P
     "--compile-autoload-package-json",
     "node_modules/@bq/cli/bin.js",
   ];
-  await project.expect("bun", [...compileArgs, "--outfile", executable]);
-  await emptyProject.expectOf(executable, [...peek, "--url", setup.redisUrl], [ORDER_JSON]);
-  await project.expectOf(executable, peek, [ORDER_JSON]);
-  await emptyProject.expectOf(executable, completion, [BABELQUEUE_COMPLETION]);
+  await project.expectOnPlatform("bun", [...compileArgs, "--outfile", executable]);
+  await emptyProject.expectOutput(executable, [...peek, "--url", setup.redisUrl], [ORDER_JSON]);
+  await project.expectOutput(executable, peek, [ORDER_JSON]);
+  await emptyProject.expectOutput(executable, completion, [BABELQUEUE_COMPLETION]);
   await checkSqlClients(emptyProject, executable, [], {
     postgres: REFUSED,
     mysql: "'npm install mysql2'",
@@ -91,7 +99,7 @@ export async function checkSqlClients(
     ]);
     if (output.includes(expected)) {
       console.log(`ok  bq workers on ${scheme}: ${expected} (${seconds.toFixed(1)} s)`);
-    } else project.say(`${scheme}: missing ${expected}\n${output}`);
+    } else project.addProblem(`${scheme}: missing ${expected}\n${output}`);
   }
 }
 
@@ -102,7 +110,7 @@ function findClosedPort(): number {
 }
 
 /** Checks the CLI's tarball in a project that got the core and brokers from a git URL. */
-export async function checkCommandBesideGitUrl(
+export async function checkCliWithGitInstall(
   project: Project,
   installer: "npm" | "bun",
   tarballs: readonly string[],
@@ -111,7 +119,7 @@ export async function checkCommandBesideGitUrl(
   const statsArgs = ["stats", "beside-git", "--url", project.setup.redisUrl];
   const platform = installer === "npm" ? "node22" : "bun";
   for (const bin of [BIN, LONG_BIN]) {
-    await project.expect(platform, [bin, ...statsArgs], ["beside-git.dlq"]);
+    await project.expectOnPlatform(platform, [bin, ...statsArgs], ["beside-git.dlq"]);
   }
 }
 

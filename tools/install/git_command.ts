@@ -14,12 +14,12 @@ import type { Project } from "./project.ts";
  * Runs the installed `babelqueue` as a shell would, so that its shebang picks the platform. The
  * install must not add the short name `bq`, which Google's Cloud SDK also uses.
  */
-export async function checkGitCommand(project: Project): Promise<void> {
+export async function checkCliFromGitUrl(project: Project): Promise<void> {
   const binFolder = `${project.folder}/node_modules/.bin`;
   const program = `${binFolder}/babelqueue`;
-  if (!existsSync(program)) return project.say("the install links no babelqueue");
+  if (!existsSync(program)) return project.addProblem("the install links no babelqueue");
   if (existsSync(`${binFolder}/bq`)) {
-    project.say("the install links bq, which hides Google's program");
+    project.addProblem("the install links bq, which hides Google's program");
   }
 
   project.write(
@@ -29,8 +29,8 @@ export default defineConfig({ url: ${JSON.stringify(project.setup.redisUrl)} });
 `,
   );
   const queueArgs = ["from-git", "--config=git.config.ts"];
-  await project.expectOf(program, ["--help"], ["Usage: babelqueue"]);
-  await project.expectOf(program, ["stats", ...queueArgs], ["from-git.dlq"]);
+  await project.expectOutput(program, ["--help"], ["Usage: babelqueue"]);
+  await project.expectOutput(program, ["stats", ...queueArgs], ["from-git.dlq"]);
   await expectPage(project, program, ["serve", ...queueArgs], "from-git");
   await expectPage(project, program, ["demo"], "orders");
 }
@@ -43,7 +43,7 @@ export async function checkLibraryWithoutCli(project: Project, platform: Platfor
   const lines = entriesProgram("@bq/core/").split("\n");
   project.write("library.js", lines.filter((line) => !line.includes("@bq/core/cli")).join("\n"));
   for (const folder of folders) Deno.renameSync(folder, `${folder}.away`);
-  await project.expect(platform, ["library.js"]);
+  await project.expectOnPlatform(platform, ["library.js"]);
   for (const folder of folders) Deno.renameSync(`${folder}.away`, folder);
 }
 
@@ -61,7 +61,7 @@ async function expectPage(
     if (stdout.includes("\n")) break;
   }
   const loginUrl = URL.parse(stdout.trim());
-  if (loginUrl === null) return project.say(`${args[0]} printed no address\n${stdout}`);
+  if (loginUrl === null) return project.addProblem(`${args[0]} printed no address\n${stdout}`);
 
   // The URL contains a token, which the first request exchanges for a cookie.
   const login = await fetch(loginUrl, { redirect: "manual" });
@@ -70,5 +70,5 @@ async function expectPage(
   const response = await fetch(loginUrl.origin, { headers: { cookie } });
   const page = await response.text();
   if (response.ok && page.includes(text)) console.log(`ok  ${project.name}: babelqueue ${args[0]}`);
-  else project.say(`${args[0]}: status ${response.status}, expected '${text}'\n${page}`);
+  else project.addProblem(`${args[0]}: status ${response.status}, expected '${text}'\n${page}`);
 }

@@ -9,9 +9,9 @@ import { pathToFileURL } from "node:url";
 import { clientRanges } from "./client_ranges.ts";
 import { must } from "./npm_form.ts";
 import { root, run } from "../shell.ts";
-import { checkCommandBesideGitUrl } from "./command.ts";
-import { checkGitCommand, checkLibraryWithoutCli } from "./git_command.ts";
-import { CLIENTS, HANDLED } from "./programs.ts";
+import { checkCliWithGitInstall } from "./command.ts";
+import { checkCliFromGitUrl, checkLibraryWithoutCli } from "./git_command.ts";
+import { CLIENTS, HANDLED_OUTPUT } from "./programs.ts";
 import { Project, type Setup } from "./project.ts";
 
 const MAX_MEGABYTES = 30;
@@ -26,21 +26,23 @@ export async function checkGitUrl(
   for (const [installer, platform] of [["npm", "node22"], ["bun", "bun"]] as const) {
     const project = new Project(setup, `git-${installer}`, "@bq/core/");
     await project.add(installer, [url]);
-    const megabytes = await project.megabytesOf("node_modules");
+    const megabytes = await project.measureMegabytes("node_modules");
     // The negation also catches `NaN`, which means that the size could not be measured.
-    if (!(megabytes < MAX_MEGABYTES)) project.say(`${megabytes} MB, limit ${MAX_MEGABYTES} MB`);
+    if (!(megabytes < MAX_MEGABYTES)) {
+      project.addProblem(`${megabytes} MB, limit ${MAX_MEGABYTES} MB`);
+    }
     if (installer === "npm") await project.checkTypes("typescript", []);
 
     // No client is installed yet, so each transport that needs one must fail with an install hint.
     const installHints = CLIENTS.map(clientSpecifier).filter(Boolean).map((specifier) =>
       `'npm install ${specifier}'`
     );
-    await project.expect(platform, ["clients.js"], installHints);
+    await project.expectOnPlatform(platform, ["clients.js"], installHints);
     await project.add(installer, [clientSpecifier("ioredis")!]);
-    await project.expect(platform, ["main.ts"], HANDLED);
+    await project.expectOnPlatform(platform, ["main.ts"], HANDLED_OUTPUT);
     await checkLibraryWithoutCli(project, platform);
-    await checkGitCommand(project);
-    await checkCommandBesideGitUrl(project, installer, await pendingTarballs);
+    await checkCliFromGitUrl(project);
+    await checkCliWithGitInstall(project, installer, await pendingTarballs);
     if (installer === "bun") {
       await checkBunCompile(project, installHints);
       await checkBunTypes(project);
@@ -71,10 +73,10 @@ async function checkBunTypes(project: Project): Promise<void> {
   project.write("tsconfig.json", JSON.stringify({ compilerOptions, files: ["main.ts"] }));
   const clients = CLIENTS.flatMap((client) => clientSpecifier(client) ?? []);
   await project.add("bun", ["@types/bun@1.4", "@platformatic/wasm-utils", ...clients]);
-  await project.expect("bun", ["check"]);
-  await project.expect("node22", [`${root}node_modules/typescript/bin/tsc`, "-p", "."]);
+  await project.expectOnPlatform("bun", ["check"]);
+  await project.expectOnPlatform("node22", [`${root}node_modules/typescript/bin/tsc`, "-p", "."]);
   await project.add("bun", ["ioredis@5"]);
-  await project.expect("bun", ["check"]);
+  await project.expectOnPlatform("bun", ["check"]);
 }
 
 /** Compiles a program while only ioredis is installed. The other clients must fail on first use. */
@@ -82,9 +84,15 @@ async function checkBunCompile(project: Project, installHints: readonly string[]
   // Nothing is installed in this project, so the executable has only what was compiled into it.
   const emptyProject = new Project(project.setup, "git-compiled", "@bq/core/");
   const executable = `${emptyProject.folder}/clients`;
-  await project.expect("bun", ["build", "--compile", "clients.js", "--outfile", executable]);
+  await project.expectOnPlatform("bun", [
+    "build",
+    "--compile",
+    "clients.js",
+    "--outfile",
+    executable,
+  ]);
   const remainingHints = installHints.filter((hint) => !hint.includes("ioredis"));
-  await emptyProject.expectOf(executable, [], ["ioredis: speaks", ...remainingHints]);
+  await emptyProject.expectOutput(executable, [], ["ioredis: speaks", ...remainingHints]);
 }
 
 /**

@@ -10,9 +10,9 @@ import { delimiter, dirname } from "node:path";
 import { pathToFileURL } from "node:url";
 import { startRedis } from "../../tests/fixtures/brokers/mod.ts";
 import { platformPath } from "../../tests/fixtures/harness.ts";
-import { checkGitCommand } from "./git_command.ts";
+import { checkCliFromGitUrl } from "./git_command.ts";
 import { commitWorkingTree } from "./git_url.ts";
-import { HANDLED } from "./programs.ts";
+import { HANDLED_OUTPUT } from "./programs.ts";
 import { Project, type Setup } from "./project.ts";
 import { report, root } from "../shell.ts";
 
@@ -23,7 +23,7 @@ const installPage = Deno.readTextFileSync(`${root}docs/getting-started/install.m
 const gitUrl = /^git clone (.+) \.\.\/bq$/m.exec(installPage)![1]!;
 const scratch = await Deno.makeTempDir({ prefix: "bq-installers-" });
 const redis = await startRedis();
-const setup: Setup = { scratch, redisUrl: redis.url, problems: [] };
+const setup: Setup = { scratchFolder: scratch, redisUrl: redis.url, problems: [] };
 const binFolder = `${scratch}/newest/node_modules/.bin`;
 const environment = {
   PATH: [binFolder, dirname(platformPath("node24")!), Deno.env.get("PATH")].join(delimiter),
@@ -44,9 +44,11 @@ async function installLatestInstallers(): Promise<void> {
   const project = new Project(setup, "newest", "@bq/", environment);
   const allowScripts = { pnpm: true, bun: true, deno: true };
   project.write("package.json", JSON.stringify({ private: true, allowScripts }));
-  await project.expectOf("npm", ["install", ...INSTALLERS.map((name) => `${name}@latest`)], []);
+  await project.expectOutput("npm", ["install", ...INSTALLERS.map((name) => `${name}@latest`)], []);
   for (const name of INSTALLERS) {
-    console.log((await project.expectOf(`${binFolder}/${name}`, ["--version"], [])).split("\n")[0]);
+    console.log(
+      (await project.expectOutput(`${binFolder}/${name}`, ["--version"], [])).split("\n")[0],
+    );
   }
 }
 
@@ -61,38 +63,38 @@ async function installFromPage(program: string, prefix: string = "@bq/core/"): P
   const { href } = pathToFileURL(`${scratch}/repository.git`);
   const args = command.replaceAll(gitUrl, href).split(" ").slice(1);
   const project = new Project(setup, program, prefix, environment);
-  await project.expectOf(program, args, []);
+  await project.expectOutput(program, args, []);
   return project;
 }
 
 async function checkNpm(): Promise<void> {
   const project = await installFromPage("npm");
-  await project.expect("node24", ["main.ts"], HANDLED);
+  await project.expectOnPlatform("node24", ["main.ts"], HANDLED_OUTPUT);
   // Apply the `.npmrc` setting that the page recommends, so that `npm ci` accepts the git URL.
   project.write(".npmrc", /Put `(.*?)` into your project's `\.npmrc`/.exec(installPage)![1]!);
-  await project.expectOf("npm", ["ci"], []);
-  await checkGitCommand(project);
-  await project.expect("node24", ["main.ts"], HANDLED);
+  await project.expectOutput("npm", ["ci"], []);
+  await checkCliFromGitUrl(project);
+  await project.expectOnPlatform("node24", ["main.ts"], HANDLED_OUTPUT);
 }
 
 async function checkPnpm(): Promise<void> {
   const project = await installFromPage("pnpm");
-  await checkGitCommand(project);
-  await project.expect("node24", ["main.ts"], HANDLED);
+  await checkCliFromGitUrl(project);
+  await project.expectOnPlatform("node24", ["main.ts"], HANDLED_OUTPUT);
 }
 
 async function checkBun(): Promise<void> {
   const project = await installFromPage("bun");
-  await checkGitCommand(project);
-  await project.expectOf("bun", ["main.ts"], HANDLED);
+  await checkCliFromGitUrl(project);
+  await project.expectOutput("bun", ["main.ts"], HANDLED_OUTPUT);
 }
 
 async function checkDeno(): Promise<void> {
   const project = await installFromPage("git", "@bq/");
-  project.makeForDeno(JSON.parse(/^```json\n([^]*?)^```/m.exec(installPage)![1]!));
-  await project.expectOf(
+  project.convertToDeno(JSON.parse(/^```json\n([^]*?)^```/m.exec(installPage)![1]!));
+  await project.expectOutput(
     "deno",
     ["run", "--allow-net=127.0.0.1", "--allow-env", "message.ts"],
-    HANDLED,
+    HANDLED_OUTPUT,
   );
 }

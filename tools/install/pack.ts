@@ -8,9 +8,9 @@
 
 import { startRedis } from "../../tests/fixtures/brokers/mod.ts";
 import { checkBundles } from "./bundles.ts";
-import { checkCommand } from "./command.ts";
+import { checkCli } from "./command.ts";
 import { checkGitUrl, commitWorkingTree } from "./git_url.ts";
-import { checkLinks } from "./links.ts";
+import { checkLinkedClone } from "./links.ts";
 import type { Setup } from "./project.ts";
 import { checkTarballs, installTarballs } from "./tarballs.ts";
 import { npmForm } from "./npm_form.ts";
@@ -44,13 +44,13 @@ async function packAll(): Promise<string[]> {
 
 async function packAndCheck(): Promise<void> {
   const redis = await startRedis();
-  const setup: Setup = { scratch, redisUrl: redis.url, problems };
+  const setup: Setup = { scratchFolder: scratch, redisUrl: redis.url, problems };
   const pendingTarballs = packAll();
   const pendingRepository = commitWorkingTree(`${scratch}/repository.git`);
   await waitForChecks(
-    pendingRepository.then((folder) => checkLinks(setup, folder)),
+    pendingRepository.then((folder) => checkLinkedClone(setup, folder)),
     pendingRepository.then((folder) => checkGitUrl(setup, folder, pendingTarballs)),
-    pendingTarballs.then((tarballs) => checkCommand(setup, tarballs)),
+    pendingTarballs.then((tarballs) => checkCli(setup, tarballs)),
     pendingTarballs.then(async (tarballs) => {
       const project = await installTarballs(setup, tarballs);
       await waitForChecks(checkBundles(project), checkTarballs(project, tarballs));

@@ -10,7 +10,7 @@
 import { packages } from "../shell.ts";
 
 /** The lines that {@linkcode messageProgram} prints on success. */
-export const HANDLED: readonly string[] = ["memory", "redis"].map((name) =>
+export const HANDLED_OUTPUT: readonly string[] = ["memory", "redis"].map((name) =>
   `${name}: handled 1 [{"order_id":1042}]`
 );
 

@@ -16,7 +16,7 @@ const TIMEOUT_MS = 300_000;
 /** The state that all projects of one run share. */
 export interface Setup {
   /** The temporary folder in which the projects are created. */
-  readonly scratch: string;
+  readonly scratchFolder: string;
   readonly redisUrl: string;
   /** Collects the failures of all projects, to be reported at the end. */
   readonly problems: string[];
@@ -48,7 +48,7 @@ export class Project {
     const PATH = `${dirname(requirePlatformPath("node22"))}:${Deno.env.get("PATH")}`;
     this.#environment = { PATH, AWS_EC2_METADATA_DISABLED: "true", ...environment };
     this.setup = setup;
-    this.folder = `${setup.scratch}/${name}`;
+    this.folder = `${setup.scratchFolder}/${name}`;
     this.name = name;
     Deno.mkdirSync(this.folder);
     this.write("package.json", `{ "type": "module", "private": true }\n`);
@@ -62,18 +62,18 @@ export class Project {
   }
 
   /** Replaces the project's `package.json` with a `deno.json` that contains `config`. */
-  makeForDeno(config: object): void {
+  convertToDeno(config: object): void {
     Deno.removeSync(`${this.folder}/package.json`);
     this.write("deno.json", JSON.stringify(config));
   }
 
   /** Returns the disk usage of a folder in the project. */
-  async megabytesOf(folder: string): Promise<number> {
+  async measureMegabytes(folder: string): Promise<number> {
     return Number.parseInt((await this.run("du", ["-sm", folder])).stdout);
   }
 
   /** Records a problem under the project's name. The check continues. */
-  say(problem: string): void {
+  addProblem(problem: string): void {
     this.setup.problems.push(`${this.name}: ${problem}`);
   }
 
@@ -117,20 +117,20 @@ export class Project {
     must(`install into '${this.name}'`, result);
   }
 
-  /** Like {@linkcode Project.expectOf}, with the executable of Deno, Bun or Node as the program. */
-  expect(
+  /** Like {@linkcode Project.expectOutput}, with the executable of Deno, Bun or Node as the program. */
+  expectOnPlatform(
     platform: Platform,
     args: readonly string[],
     expectedTexts: readonly string[] = [],
   ): Promise<string> {
-    return this.expectOf(requirePlatformPath(platform), args, expectedTexts, platform);
+    return this.expectOutput(requirePlatformPath(platform), args, expectedTexts, platform);
   }
 
   /**
    * Runs a program and returns its output. Records a problem unless the program exits with code 0
    * and prints every string in `expectedTexts`.
    */
-  async expectOf(
+  async expectOutput(
     program: string,
     args: readonly string[],
     expectedTexts: readonly string[],
@@ -140,7 +140,9 @@ export class Project {
     const commandLine = `${displayName} ${args.join(" ").replace(root, "")}`;
     const missing = expectedTexts.filter((text) => !output.includes(text));
     if (code !== 0 || missing.length > 0) {
-      this.say(`${commandLine}: exit code ${code}, missing ${JSON.stringify(missing)}\n${output}`);
+      this.addProblem(
+        `${commandLine}: exit code ${code}, missing ${JSON.stringify(missing)}\n${output}`,
+      );
     } else console.log(`ok  ${this.name}: ${commandLine} (${seconds.toFixed(1)} s)`);
     return output;
   }
@@ -164,7 +166,11 @@ export class Project {
     };
     const configFile = `${["tsconfig", ...types].join(".")}.json`;
     this.write(configFile, JSON.stringify({ compilerOptions, files: ["main.ts"] }));
-    await this.expect("node22", [`${root}node_modules/${compiler}/bin/tsc`, "-p", configFile]);
+    await this.expectOnPlatform("node22", [
+      `${root}node_modules/${compiler}/bin/tsc`,
+      "-p",
+      configFile,
+    ]);
   }
 }
 

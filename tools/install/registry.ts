@@ -7,12 +7,12 @@
 
 import { startRedis } from "../../tests/fixtures/brokers/mod.ts";
 import { checkSqlClients } from "./command.ts";
-import { CLIENTS, HANDLED } from "./programs.ts";
+import { CLIENTS, HANDLED_OUTPUT } from "./programs.ts";
 import { Project, type Setup } from "./project.ts";
 import { checkQuickStart } from "./quick_start.ts";
 import { type Registry, startRegistry, TOKEN } from "./registry_server.ts";
 import { must } from "./npm_form.ts";
-import { forRegistry } from "../release/publication.ts";
+import { rewriteForRegistry } from "../release/publication.ts";
 import { readTexts } from "../release/texts.ts";
 import { deno, packages, report, root } from "../shell.ts";
 
@@ -26,7 +26,7 @@ const scratch = await Deno.makeTempDir({ prefix: "bq-registry-" });
 const registry = startRegistry(scratch);
 const redis = await startRedis();
 try {
-  const setup: Setup = { scratch, redisUrl: redis.url, problems };
+  const setup: Setup = { scratchFolder: scratch, redisUrl: redis.url, problems };
   await publishAll(registry);
   await checkCli(setup, registry);
   await checkPackages(setup, registry);
@@ -50,9 +50,9 @@ async function publishAll({ url, published }: Registry): Promise<void> {
 
 /** Creates a Deno project that has no dependencies yet and an empty module cache. */
 function createProject(setup: Setup, name: string, { url }: Registry): Project {
-  const environment = { JSR_URL: url, DENO_DIR: `${setup.scratch}/${name}/.cache` };
+  const environment = { JSR_URL: url, DENO_DIR: `${setup.scratchFolder}/${name}/.cache` };
   const project = new Project(setup, name, "@bq/", environment);
-  project.makeForDeno({});
+  project.convertToDeno({});
   return project;
 }
 
@@ -61,31 +61,38 @@ async function checkCli(setup: Setup, registry: Registry): Promise<void> {
   const project = createProject(setup, "command", registry);
   const cliArgs = [...RUN_ARGS, "jsr:@bq/cli/bin"];
   const urlArgs = ["--url", setup.redisUrl];
-  await project.expect("deno", [...cliArgs, "stats", "orders", ...urlArgs], ["orders.dlq"]);
+  await project.expectOnPlatform("deno", [...cliArgs, "stats", "orders", ...urlArgs], [
+    "orders.dlq",
+  ]);
   const fetched = packageNames.filter((name) => registry.requests.includes(`/${name}/meta.json`));
-  // `project.say` records a problem, which fails the run at the end.
-  if (fetched.join() !== "@bq/core,@bq/redis,@bq/cli") project.say(`fetched ${fetched.join(", ")}`);
-  const megabytes = await project.megabytesOf(".cache");
+  // `project.addProblem` records a problem, which fails the run at the end.
+  if (fetched.join() !== "@bq/core,@bq/redis,@bq/cli") {
+    project.addProblem(`fetched ${fetched.join(", ")}`);
+  }
+  const megabytes = await project.measureMegabytes(".cache");
   if (megabytes < MAX_CACHE_MEGABYTES) console.log(`ok  command: ${megabytes} MB in the cache`);
-  else project.say(`${megabytes} MB in the cache, limit ${MAX_CACHE_MEGABYTES} MB`);
+  else project.addProblem(`${megabytes} MB in the cache, limit ${MAX_CACHE_MEGABYTES} MB`);
   await checkSqlClients(project, Deno.execPath(), cliArgs);
 }
 
 /** Runs the README's quick start as it will read after publication. */
 async function checkReadme({ url }: Registry): Promise<void> {
-  const readme = forRegistry(readTexts(), "https://example.com/owner/bq").get("README.md")!;
+  const readme = rewriteForRegistry(readTexts(), "https://example.com/owner/bq").get("README.md")!;
   await checkQuickStart(readme, scratch, { JSR_URL: url, DENO_DIR: `${scratch}/command/.cache` });
 }
 
 /** Checks that the core works alone, then that all packages work together. */
 async function checkPackages(setup: Setup, registry: Registry): Promise<void> {
   const project = createProject(setup, "packages", registry);
-  await project.expect("deno", ["add", "jsr:@bq/core"]);
+  await project.expectOnPlatform("deno", ["add", "jsr:@bq/core"]);
   project.write("core.ts", `import { memory } from "@bq/core";\nconsole.log(memory().name);\n`);
-  await project.expect("deno", ["run", "core.ts"], ["memory"]);
-  await project.expect("deno", ["add", ...packageNames.slice(1).map((name) => `jsr:${name}`)]);
-  await project.expect("deno", [...RUN_ARGS, "--check", "main.ts"], HANDLED);
+  await project.expectOnPlatform("deno", ["run", "core.ts"], ["memory"]);
+  await project.expectOnPlatform("deno", [
+    "add",
+    ...packageNames.slice(1).map((name) => `jsr:${name}`),
+  ]);
+  await project.expectOnPlatform("deno", [...RUN_ARGS, "--check", "main.ts"], HANDLED_OUTPUT);
   // `clients.js` prints this line for each broker client that loads and sends bytes to a socket.
   const expectedLines = CLIENTS.map((client) => `${client}: speaks`);
-  await project.expect("deno", [...RUN_ARGS, "clients.js"], expectedLines);
+  await project.expectOnPlatform("deno", [...RUN_ARGS, "clients.js"], expectedLines);
 }

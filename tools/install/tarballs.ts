@@ -5,7 +5,7 @@
  * @module
  */
 
-import { CLIENTS, HANDLED } from "./programs.ts";
+import { CLIENTS, HANDLED_OUTPUT } from "./programs.ts";
 import { Project, type Setup } from "./project.ts";
 
 /** Creates a project and installs the tarballs into it with npm. */
@@ -18,11 +18,15 @@ export async function installTarballs(setup: Setup, tarballs: readonly string[])
 /** Runs and type-checks a project from `installTarballs`, then tries the tarballs with Bun. */
 export async function checkTarballs(project: Project, tarballs: readonly string[]): Promise<void> {
   checkCoreManifest(project);
-  // `Project` generates `main.ts`, which handles a message and prints the `HANDLED` lines.
-  await project.expect("node22", ["main.ts"], HANDLED);
-  await project.expect("node24", ["main.ts"], HANDLED);
+  // `Project` generates `main.ts`, which handles a message and prints the `HANDLED_OUTPUT` lines.
+  await project.expectOnPlatform("node22", ["main.ts"], HANDLED_OUTPUT);
+  await project.expectOnPlatform("node24", ["main.ts"], HANDLED_OUTPUT);
   const permissions = ["--allow-net", "--allow-env"];
-  await project.expect("deno", ["run", "--check", ...permissions, "main.ts"], HANDLED);
+  await project.expectOnPlatform(
+    "deno",
+    ["run", "--check", ...permissions, "main.ts"],
+    HANDLED_OUTPUT,
+  );
   // The oldest supported TypeScript and the newest, each with and without Node's types.
   for (const compiler of ["typescript-5.6", "typescript"]) {
     for (const types of [[], ["node"]]) await project.checkTypes(compiler, types);
@@ -30,9 +34,13 @@ export async function checkTarballs(project: Project, tarballs: readonly string[
 
   const bunProject = new Project(project.setup, "tarballs-bun", "@bq/");
   await bunProject.add("bun", tarballs);
-  await bunProject.expect("bun", ["main.ts"], HANDLED);
+  await bunProject.expectOnPlatform("bun", ["main.ts"], HANDLED_OUTPUT);
   // `clients.js` prints this line for each broker client that loads and sends bytes to a socket.
-  await bunProject.expect("bun", ["clients.js"], CLIENTS.map((client) => `${client}: speaks`));
+  await bunProject.expectOnPlatform(
+    "bun",
+    ["clients.js"],
+    CLIENTS.map((client) => `${client}: speaks`),
+  );
 }
 
 /**
@@ -45,6 +53,6 @@ function checkCoreManifest(project: Project): void {
   // The core has no dependencies. Contract: C319.
   for (const field of ["dependencies", "optionalDependencies", "peerDependencies", "bin"]) {
     const names = Object.keys(manifest[field] ?? {});
-    if (names.length > 0) project.say(`the packed core has ${field}: ${names.join(", ")}`);
+    if (names.length > 0) project.addProblem(`the packed core has ${field}: ${names.join(", ")}`);
   }
 }

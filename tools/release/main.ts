@@ -8,9 +8,9 @@
  * @module
  */
 
-import { forRegistry, unpublishedPages } from "./publication.ts";
-import { readTexts, type Texts } from "./texts.ts";
-import { faultsOfTag, withVersion } from "./version.ts";
+import { rewriteForRegistry, unpublishedPages } from "./publication.ts";
+import { type FileContents, readTexts } from "./texts.ts";
+import { findTagMismatches, withVersion } from "./version.ts";
 import { report, root } from "../shell.ts";
 
 const USAGE = "Usage: deno task release X.Y.Z | --registry <repository URL> | --check vX.Y.Z";
@@ -20,9 +20,9 @@ const texts = readTexts();
 
 if (Deno.args.length === 2 && firstArg === "--check") {
   const stale = unpublishedPages(texts).map((path) => `${path} is not rewritten for the registry`);
-  report([...faultsOfTag(texts, optionValue), ...stale], `${optionValue} can be published`);
+  report([...findTagMismatches(texts, optionValue), ...stale], `${optionValue} can be published`);
 } else if (Deno.args.length === 2 && firstArg === "--registry") {
-  writeChangedFiles(forRegistry(texts, optionValue));
+  writeChangedFiles(rewriteForRegistry(texts, optionValue));
 } else if (Deno.args.length === 1 && !firstArg.startsWith("-")) {
   writeChangedFiles(withVersion(texts, firstArg, new Date().toISOString().slice(0, 10)));
 } else {
@@ -30,7 +30,7 @@ if (Deno.args.length === 2 && firstArg === "--check") {
   Deno.exit(2);
 }
 
-function writeChangedFiles(rewritten: Texts): void {
+function writeChangedFiles(rewritten: FileContents): void {
   for (const [path, text] of rewritten) {
     if (text === texts.get(path)) continue;
     Deno.writeTextFileSync(root + path, text);

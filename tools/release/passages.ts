@@ -9,7 +9,7 @@
 export interface Passage {
   readonly path: string;
   /** Matches the text to replace. The rewrite fails if there is no match. */
-  readonly old: RegExp;
+  readonly pattern: RegExp;
   /** The new text, to be joined with blank lines. */
   readonly paragraphs: readonly string[];
 }
@@ -33,7 +33,7 @@ function installBlock(name: string): string {
 export function passageOfPackage(path: string, name: string): Passage {
   return {
     path,
-    old: /The packages are not published yet: .*/,
+    pattern: /The packages are not published yet: .*/,
     paragraphs: ["Install both with the line for your platform:", installBlock(name)],
   };
 }
@@ -42,7 +42,7 @@ export function passageOfPackage(path: string, name: string): Passage {
 export const PASSAGES: readonly Passage[] = [
   {
     path: "README.md",
-    old: /The packages are not published yet[^]*?^```$/m,
+    pattern: /The packages are not published yet[^]*?^```$/m,
     paragraphs: [
       "Make a project with the core and your broker's package:",
       shellBlock(
@@ -53,15 +53,15 @@ export const PASSAGES: readonly Passage[] = [
     ],
   },
   // Once step 1 installs from JSR, only step 4 needs separate instructions for PowerShell.
-  { path: "README.md", old: /steps 1 and 4 have/, paragraphs: ["step 4 has"] },
+  { path: "README.md", pattern: /steps 1 and 4 have/, paragraphs: ["step 4 has"] },
   {
     path: INSTALL_PAGE,
-    old: /step 1 of the \[quick start[^]*?^Step 4/m,
+    pattern: /step 1 of the \[quick start[^]*?^Step 4/m,
     paragraphs: ["step 4 of the [quick start](../../README.md#quick-start)"],
   },
   {
     path: "docs/getting-started/tutorial.md",
-    old: /The packages are not published yet[^]*?^npm install .*\n```$/m,
+    pattern: /The packages are not published yet[^]*?^npm install .*\n```$/m,
     paragraphs: [
       "[Install](install.md) the packages with the line for your platform:",
       shellBlock(
@@ -74,12 +74,12 @@ export const PASSAGES: readonly Passage[] = [
   },
   {
     path: INSTALL_PAGE,
-    old: /The packages are not published yet, .*?\./,
+    pattern: /The packages are not published yet, .*?\./,
     paragraphs: ["The packages are on JSR."],
   },
   {
     path: INSTALL_PAGE,
-    old: / After `bun add`, .*\n\n## Deno$/m,
+    pattern: / After `bun add`, .*\n\n## Deno$/m,
     paragraphs: [
       // The match starts in the middle of a paragraph. This empty entry ends that paragraph.
       "",
@@ -92,15 +92,15 @@ export const PASSAGES: readonly Passage[] = [
       "### Deno",
     ],
   },
-  { path: INSTALL_PAGE, old: /^## Bun and Node$/m, paragraphs: ["### Bun and Node"] },
+  { path: INSTALL_PAGE, pattern: /^## Bun and Node$/m, paragraphs: ["### Bun and Node"] },
   {
     path: INSTALL_PAGE,
-    old: /^On Deno, it needs no install:[^]*?^deno install .*\n```$/m,
+    pattern: /^On Deno, it needs no install:[^]*?^deno install .*\n```$/m,
     paragraphs: ["In a clone, `deno task bq` runs it."],
   },
   {
     path: INSTALL_PAGE,
-    old: /^On Bun and Node, the install from the git URL/m,
+    pattern: /^On Bun and Node, the install from the git URL/m,
     paragraphs: [
       "On Deno, run it from JSR, or install it under either name:",
       shellBlock(

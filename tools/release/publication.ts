@@ -6,7 +6,7 @@
  */
 
 import { type Passage, passageOfPackage, PASSAGES } from "./passages.ts";
-import { isHistory, mapTexts, type Texts } from "./texts.ts";
+import { describesPastReleases, type FileContents, mapTexts } from "./texts.ts";
 
 const OLD_WORDING = /packages are not published|<git URL>|Bun and Node: "@bq\//;
 const PACKAGE_README = /^transports\/([\w-]+)\/README\.md$/;
@@ -14,15 +14,16 @@ const PACKAGE_README = /^transports\/([\w-]+)\/README\.md$/;
 const IMPORT_NOTE = /^\/\/ Bun and Node: "@bq\/.*\n| \/\/ (on )?Bun and Node: "@bq\/.*/gm;
 
 /** Reports whether the README has already been rewritten to install from JSR. */
-export function isPublished(texts: Texts): boolean {
+export function isPublished(texts: FileContents): boolean {
   return texts.get("README.md")!.includes("deno add jsr:@bq/core");
 }
 
 /** Returns the paths of the pages that still have pre-publication wording. */
-export function unpublishedPages(texts: Texts): string[] {
-  return [...texts].filter(([path, text]) => !isHistory(path) && OLD_WORDING.test(text)).map((
-    [path],
-  ) => path);
+export function unpublishedPages(texts: FileContents): string[] {
+  return [...texts].filter(([path, text]) => !describesPastReleases(path) && OLD_WORDING.test(text))
+    .map((
+      [path],
+    ) => path);
 }
 
 /**
@@ -30,13 +31,13 @@ export function unpublishedPages(texts: Texts): string[] {
  *
  * @param repoUrl The repository's web URL, such as `https://github.com/owner/name`.
  */
-export function forRegistry(texts: Texts, repoUrl: string): Texts {
+export function rewriteForRegistry(texts: FileContents, repoUrl: string): FileContents {
   const repository = repoUrl.replace(/(\.git)?\/?$/, "");
   if (!/^https:\/\/[\w.-]+\/[\w.-]+\/[\w.-]+$/.test(repository)) {
     throw new Error(`Cannot link '${repoUrl}': a repository has the form https://host/owner/name`);
   }
   return mapTexts(texts, (text, path) => {
-    if (isHistory(path) || !path.endsWith(".md")) return text;
+    if (describesPastReleases(path) || !path.endsWith(".md")) return text;
     // Each passage matches only the old wording, so applying it a second time would throw.
     const passages = isPublished(texts) ? [] : passagesForPage(path);
     const page = passages.reduce(applyPassage, text)
@@ -52,7 +53,7 @@ function passagesForPage(path: string): Passage[] {
   return PASSAGES.filter((passage) => passage.path === path);
 }
 
-function applyPassage(page: string, { path, old, paragraphs }: Passage): string {
+function applyPassage(page: string, { path, pattern: old, paragraphs }: Passage): string {
   if (!old.test(page)) {
     throw new Error(`Cannot rewrite ${path}: nothing matches ${old} of tools/release/passages.ts`);
   }

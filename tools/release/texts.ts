@@ -8,10 +8,10 @@ import { filesIn } from "../files.ts";
 import { packages, root } from "../shell.ts";
 
 /** File contents, keyed by path relative to the repository root. */
-export type Texts = ReadonlyMap<string, string>;
+export type FileContents = ReadonlyMap<string, string>;
 
 /** Reads the package manifests, the CLI's version file and every Markdown page. */
-export function readTexts(): Texts {
+export function readTexts(): FileContents {
   const manifests = packages().flatMap((
     { folder },
   ) => [`${folder}deno.json`, `${folder}package.json`]);
@@ -20,11 +20,14 @@ export function readTexts(): Texts {
 }
 
 /** Returns a copy of `texts` with `transform` applied to each file. */
-export function mapTexts(texts: Texts, transform: (text: string, path: string) => string): Texts {
+export function mapTexts(
+  texts: FileContents,
+  transform: (text: string, path: string) => string,
+): FileContents {
   return new Map([...texts].map(([path, text]) => [path, transform(text, path)]));
 }
 
 /** Reports whether a page describes earlier releases, and so must keep its old wording. */
-export function isHistory(path: string): boolean {
+export function describesPastReleases(path: string): boolean {
   return path === "CHANGELOG.md" || path === "docs/upgrading.md";
 }

@@ -4,7 +4,7 @@
  * @module
  */
 
-import { isHistory, mapTexts, type Texts } from "./texts.ts";
+import { describesPastReleases, type FileContents, mapTexts } from "./texts.ts";
 
 /** For each file extension, matches the text that directly precedes one of our version numbers. */
 const VERSION_PREFIXES: Readonly<Record<string, RegExp>> = {
@@ -15,7 +15,7 @@ const VERSION_PREFIXES: Readonly<Record<string, RegExp>> = {
 const UNRELEASED_HEADING = /^## Unreleased$/m;
 
 /** Returns the files with the new version, and the changelog's `Unreleased` section dated. */
-export function withVersion(texts: Texts, version: string, date: string): Texts {
+export function withVersion(texts: FileContents, version: string, date: string): FileContents {
   if (!/^\d+\.\d+\.\d+$/.test(version)) {
     throw new Error(`Cannot release '${version}': a version has the form X.Y.Z`);
   }
@@ -32,16 +32,16 @@ export function withVersion(texts: Texts, version: string, date: string): Texts 
 }
 
 /** Returns the paths of the files that mention a version other than `version`. */
-export function filesOfOtherVersion(texts: Texts, version: string): string[] {
+export function filesWithOtherVersion(texts: FileContents, version: string): string[] {
   return [...texts].filter(([path, text]) => replaceVersion(text, path, version) !== text).map((
     [path],
   ) => path);
 }
 
 /** Returns a message for each way in which the files disagree with a tag such as `v1.2.3`. */
-export function faultsOfTag(texts: Texts, tag: string): string[] {
+export function findTagMismatches(texts: FileContents, tag: string): string[] {
   const version = tag.replace(/^v/, "");
-  const errors = filesOfOtherVersion(texts, version).map((path) =>
+  const errors = filesWithOtherVersion(texts, version).map((path) =>
     `${path} names another version than ${version}`
   );
   const newest = /^## ([^,\s]+)/m.exec(texts.get("CHANGELOG.md")!)?.[1];
@@ -51,7 +51,7 @@ export function faultsOfTag(texts: Texts, tag: string): string[] {
 
 /** Sets every mention of our version in a file, unless the file describes earlier releases. */
 function replaceVersion(text: string, path: string, version: string): string {
-  if (isHistory(path)) return text;
+  if (describesPastReleases(path)) return text;
   const prefix = VERSION_PREFIXES[path.split(".").at(-1)!]!;
   return text.replace(new RegExp(`(?<=${prefix.source})\\d+\\.\\d+\\.\\d+`, "gm"), version);
 }

@@ -46,7 +46,7 @@ const RESULT_LINES: Readonly<Record<keyof Counts, RegExp>> = {
  * If the process failed without naming a test, or ran no tests, that counts as one failure. If it
  * died before printing its summary, its result lines are counted instead, plus one failure.
  */
-export function count(output: string, code: number): Counts {
+export function parseCounts(output: string, code: number): Counts {
   const format = SUMMARY_FORMATS.find(({ passed }) => passed.test(output));
   if (format === undefined && code !== 0) {
     const tally = (pattern: RegExp): number => output.match(pattern)?.length ?? 0;

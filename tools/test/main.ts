@@ -20,12 +20,12 @@
  */
 
 import { hasNpmPackages, platformPath } from "../../tests/fixtures/child.ts";
-import { count, type Counts, withoutPassed } from "./count.ts";
+import { type Counts, parseCounts, withoutPassed } from "./count.ts";
 import { BROKERS, namedBrokers, prepareUrl } from "./named_brokers.ts";
 import { runAll } from "./pool.ts";
 import { Progress } from "./progress.ts";
-import { type Job, select, type Selection, slowestFirst, suiteOf } from "./selection.ts";
-import { Installation, serversOf } from "./servers.ts";
+import { type Job, select, type Selection, slowestFirst, suitePath } from "./selection.ts";
+import { Installation, requiredServers } from "./servers.ts";
 import { SharedBrokers } from "./shared_brokers.ts";
 import { deno, root, run } from "../shell.ts";
 
@@ -51,7 +51,7 @@ const progress = Deno.args.includes("--all") ? await loadProgress() : undefined;
 const results: (Job & Counts)[] = [];
 const jobsToRun: Job[] = [];
 for (const job of selectedJobs) {
-  const savedCounts = progress?.find(job.runner.name, job.file);
+  const savedCounts = progress?.find(job.runner.name, job.target);
   if (savedCounts === undefined) jobsToRun.push(job);
   else results.push({ ...job, ...savedCounts });
 }
@@ -61,7 +61,7 @@ if (results.length > 0) {
 
 /** The distinct "skipped, needs …" lines of all jobs, which are repeated in the final report. */
 const skipNotices = new Set<string>();
-const files = jobsToRun.map(({ file }) => file);
+const files = jobsToRun.map(({ target: file }) => file);
 const installation = new Installation(new Map(files.map((file) => [file, serversToInstall(file)])));
 // Test processes inherit this, so that they do not retry an installation that has failed.
 Deno.env.set("BQ_TEST_INSTALL", "0");
@@ -69,9 +69,9 @@ const sharedBrokers = new SharedBrokers(files);
 console.log(`running ${jobsToRun.length} jobs; their output stays in .out/tests/`);
 await runAll(
   slowestFirst(jobsToRun),
-  (job) => sharedBrokers.serve(job.file, (env) => runJob(job, env)),
+  (job) => sharedBrokers.withBrokers(job.target, (env) => runJob(job, env)),
   Number(Deno.env.get("BQ_TEST_JOBS")) || undefined,
-  ({ file }) => installation.isReady(file),
+  ({ target: file }) => installation.isReady(file),
 );
 
 for (const [name, runnerResults] of Map.groupBy(results, ({ runner }) => runner.name)) {
@@ -86,7 +86,7 @@ if (isQuick) printQuickRunOmissions();
 else if ([...skipNotices].some((notice) => COMPOSE_SKIP_NOTICE.test(notice))) {
   console.log(`Docker can serve the brokers too: ${DOCKER_COMMAND}`);
 }
-for (const { runner, file } of results.filter(({ failed }) => failed > 0)) {
+for (const { runner, target: file } of results.filter(({ failed }) => failed > 0)) {
   console.log(`failed: deno task test ${isShort ? `--${runName} ` : ""}${runner.name} -- ${file}`);
 }
 console.log(formatSummary(results));
@@ -97,9 +97,11 @@ async function readSelection(): Promise<Selection> {
   try {
     const selection = select(Deno.args, brokersWithUrl);
     for (const broker of brokersWithUrl) {
-      // The SQS tests run against the ElasticMQ emulator, so `serversOf` lists that name.
+      // The SQS tests run against the ElasticMQ emulator, so `requiredServers` lists that name.
       const server = broker === "sqs" ? "elasticmq" : broker;
-      const isUsed = selection.jobs.some(({ file }) => serversOf(file, true).includes(server));
+      const isUsed = selection.jobs.some(({ target: file }) =>
+        requiredServers(file, true).includes(server)
+      );
       if (isUsed) await prepareUrl(broker);
     }
     return selection;
@@ -115,14 +117,16 @@ async function readSelection(): Promise<Selection> {
  */
 function serversToInstall(file: string): string[] {
   if (Deno.env.get("BQ_TEST_INSTALL") === "0") return [];
-  if (!isQuick) return serversOf(file, isShort);
-  if (brokersWithUrl.map(suiteOf).includes(file)) return [];
-  return serversOf(file, isShort).filter((server) => !brokersWithUrl.includes(server));
+  if (!isQuick) return requiredServers(file, isShort);
+  if (brokersWithUrl.map(suitePath).includes(file)) return [];
+  return requiredServers(file, isShort).filter((server) => !brokersWithUrl.includes(server));
 }
 
 function printQuickRunOmissions(): void {
   const tested = BROKERS.filter((broker) =>
-    results.some(({ file, passed, failed }) => file === suiteOf(broker) && passed + failed > 0)
+    results.some(({ target: file, passed, failed }) =>
+      file === suitePath(broker) && passed + failed > 0
+    )
   );
   const untested = BROKERS.filter((broker) => !tested.includes(broker));
   const { length } = select(["--rest"], brokersWithUrl).jobs;
@@ -152,7 +156,7 @@ async function loadProgress(): Promise<Progress | undefined> {
 }
 
 async function runJob(job: Job, env: Record<string, string>): Promise<void> {
-  const { runner, file } = job;
+  const { runner, target: file } = job;
   const program = platformPath(runner.platform);
   if (program === null) {
     skipNotices.add(`skipped, needs ${runner.platform}: run 'npm ci' with Node 22.18 or newer`);
@@ -169,7 +173,7 @@ async function runJob(job: Job, env: Record<string, string>): Promise<void> {
   await Deno.writeTextFile(logPath, `${title}\n${output}`);
   const notices = output.match(/skipped, needs .*/g) ?? [];
   for (const notice of notices) skipNotices.add(notice);
-  const counts = count(output, exitCode);
+  const counts = parseCounts(output, exitCode);
   reportResult(job, title, counts);
   if (counts.failed > 0) console.log(`FAILED ${title}\n${withoutPassed(output)}`);
   if (progress !== undefined) {
@@ -184,7 +188,7 @@ async function runJob(job: Job, env: Record<string, string>): Promise<void> {
  * Returns a job's arguments. In the quick run, Deno is told to use the packages that npm has
  * installed, because it would otherwise download them all again.
  */
-function jobArgs({ runner, file }: Job): string[] {
+function jobArgs({ runner, target: file }: Job): string[] {
   const args = runner.args(file, isShort);
   return isQuick && hasNpmPackages() && runner.platform === "deno"
     ? args.toSpliced(1, 0, "--node-modules-dir=manual")

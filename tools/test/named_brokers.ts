@@ -32,13 +32,13 @@ export function namedBrokers(): string[] {
 }
 
 /**
- * Checks that a broker is reachable, and normalizes its environment variable with `testUrl`.
+ * Checks that a broker is reachable, and normalizes its environment variable with `normalizeBrokerUrl`.
  *
  * @throws {Error} If the tests cannot use the URL, or nothing is listening there.
  */
 export async function prepareUrl(broker: string): Promise<void> {
   const variable = urlVariable(broker);
-  const url = testUrl(broker, Deno.env.get(variable)!);
+  const url = normalizeBrokerUrl(broker, Deno.env.get(variable)!);
   const port = Number(new URL(url).port);
   const connection = await Deno.connect({ hostname: "127.0.0.1", port }).catch(() => {
     throw new Error(`Cannot use ${variable}: nothing listens on 127.0.0.1:${port}`);
@@ -53,7 +53,7 @@ export async function prepareUrl(broker: string): Promise<void> {
  *
  * @throws {Error} If the port alone would not lead to the same server and database as the URL.
  */
-export function testUrl(broker: string, rawUrl: string): string {
+export function normalizeBrokerUrl(broker: string, rawUrl: string): string {
   const example = new URL(EXAMPLE_URLS[broker]!);
   const urlError = (reason: string): Error =>
     new Error(`Cannot use ${urlVariable(broker)}: ${reason}, as in ${EXAMPLE_URLS[broker]}`);

@@ -17,7 +17,7 @@ import type { Counts } from "./count.ts";
 export type Tree = ReadonlyMap<string, string>;
 
 /** The saved result of a test file that passed. */
-export interface Passed extends Counts {
+export interface SavedPass extends Counts {
   /** The digest of the file's dependencies when it passed. */
   readonly sources: string;
 }
@@ -29,7 +29,7 @@ const QUOTED_PATH = /["'`]((?:\.\.?|tests)\/[\w./-]*)/g;
 export class Progress {
   readonly #tree: Tree;
   /** Keyed by runner name and file. */
-  readonly #savedPasses: Map<string, Passed>;
+  readonly #savedPasses: Map<string, SavedPass>;
   readonly #wholeTreeDigest: string;
   /** The digest of everything except Markdown files, `tests/`, `bench/` and `docs/`. */
   readonly #sharedDigest: string;

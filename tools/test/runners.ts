@@ -21,7 +21,7 @@ export interface Runner {
   readonly name: string;
   readonly platform: Platform;
   /** Lists the runner's jobs. */
-  files(isShort: boolean): readonly string[];
+  jobs(isShort: boolean): readonly string[];
   /** Returns the arguments to the platform's executable for one job. May write files to `.out/`. */
   args(job: string, isShort: boolean): string[];
 }
@@ -72,7 +72,7 @@ export const RUNNERS: readonly Runner[] = [
   {
     name: "plain",
     platform: "deno",
-    files: () => DENO_UNIT_JOBS.map(([job]) => job),
+    jobs: () => DENO_UNIT_JOBS.map(([job]) => job),
     args: (
       job,
     ) => ["test", "--no-check", job.startsWith(UNIT_TESTS) ? writeUnitTestModule(job) : job],
@@ -80,7 +80,7 @@ export const RUNNERS: readonly Runner[] = [
   {
     name: "deno",
     platform: "deno",
-    files: (isShort) =>
+    jobs: (isShort) =>
       filesWhere(({ level, browser }) =>
         !browser && (level === "quick" || level === "short" || (level === "long" && !isShort))
       ),
@@ -90,13 +90,13 @@ export const RUNNERS: readonly Runner[] = [
   {
     name: "oldest",
     platform: "deno",
-    files: (isShort) => isShort ? [] : filesWhere(({ portable }) => portable === "smoke"),
+    jobs: (isShort) => isShort ? [] : filesWhere(({ portable }) => portable === "smoke"),
     args: (file) => ["test", "--no-check", ...PERMISSIONS, `--lock=${oldestLock()}`, file],
   },
   {
     name: "ioredis5",
     platform: "deno",
-    files: (isShort) =>
+    jobs: (isShort) =>
       isShort
         ? []
         : filesWhere(({ level }) => level === "quick" || level === "short").filter((file) =>
@@ -117,7 +117,7 @@ export const RUNNERS: readonly Runner[] = [
   {
     name: "doc",
     platform: "deno",
-    files: () => [DOC_EXAMPLES_JOB],
+    jobs: () => [DOC_EXAMPLES_JOB],
     args: (job) => [
       "test",
       "--doc",
@@ -130,7 +130,7 @@ export const RUNNERS: readonly Runner[] = [
   {
     name: "bun",
     platform: "bun",
-    files: portableJobs,
+    jobs: portableJobs,
     // Bun ignores a hook's own timeout and allows five seconds, but a broker takes longer to start.
     args: (job, isShort) => [
       "test",
@@ -143,7 +143,7 @@ export const RUNNERS: readonly Runner[] = [
   {
     name: "node22",
     platform: "node22",
-    files: (isShort) => [
+    jobs: (isShort) => [
       ...portableJobs(isShort),
       ...filesWhere(({ browser, level }) => browser && (level === "short" || !isShort)),
     ],
@@ -152,7 +152,7 @@ export const RUNNERS: readonly Runner[] = [
   {
     name: "node24",
     platform: "node24",
-    files: (isShort) => isShort ? [] : portableJobs(isShort),
+    jobs: (isShort) => isShort ? [] : portableJobs(isShort),
     // `true` limits transport suites to their smoke cases even in the long run, because Node 22
     // runs the whole suites with the same clients.
     args: (job, isShort) => nodeArgs(filesOfJob(job, isShort), smokeFilter(job, true)),
@@ -160,7 +160,7 @@ export const RUNNERS: readonly Runner[] = [
   {
     name: "task",
     platform: "deno",
-    files: (isShort) => isShort ? [] : ["mutants", "registry", "installers"],
+    jobs: (isShort) => isShort ? [] : ["mutants", "registry", "installers"],
     args: (task) => ["task", task],
   },
 ];

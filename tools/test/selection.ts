@@ -9,10 +9,10 @@ import { filesIn } from "../files.ts";
 import { type Runner, RUNNERS, TEST_FILES, UNIT_TESTS } from "./runners.ts";
 import { root } from "../shell.ts";
 
-/** One test process: a file on a runner. `file` may instead name a group of files, or a task. */
+/** One test process: a file on a runner. `target` may instead name a group of files, or a task. */
 export interface Job {
   readonly runner: Runner;
-  readonly file: string;
+  readonly target: string;
 }
 
 /** The size of a run. `quick` and `rest` together make up `short`. */
@@ -65,17 +65,17 @@ export function select(args: readonly string[], brokers: readonly string[] = [])
 }
 
 /** Returns the path of a broker's transport suite. */
-export function suiteOf(broker: string): string {
+export function suitePath(broker: string): string {
   return `tests/transports/${broker}/suite_test.ts`;
 }
 
-function isInQuickRun({ runner, file }: Job, brokers: readonly string[]): boolean {
+function isInQuickRun({ runner, target: file }: Job, brokers: readonly string[]): boolean {
   const level = file.startsWith(UNIT_TESTS) ? "unit" : TEST_FILES.get(file)?.level;
   if (level === "unit") return true;
   // When Redis's URL is set, the quick run does not install Redis. A file that must start its own
   // server therefore moves to `rest`.
   if (level === "quick") return !(brokers.includes("redis") && startsOwnRedis(file));
-  return runner.name === "deno" && brokers.map(suiteOf).includes(file);
+  return runner.name === "deno" && brokers.map(suitePath).includes(file);
 }
 
 function startsOwnRedis(file: string): boolean {
@@ -87,8 +87,10 @@ function listJobs(runners: readonly string[], paths: readonly string[], isShort:
   const runsFilesOnce = runners.length === 0 && paths.length > 0;
   const selectedNames = runsFilesOnce ? ["deno", "node22"] : runners;
   return RUNNERS.filter(({ name }) => selectedNames.length === 0 || selectedNames.includes(name))
-    .flatMap((runner) => listFiles(runner, paths, isShort).map((file) => ({ runner, file })))
-    .filter(({ runner, file }) => {
+    .flatMap((runner) =>
+      listFiles(runner, paths, isShort).map((file) => ({ runner, target: file }))
+    )
+    .filter(({ runner, target: file }) => {
       if (TEST_FILES.get(file)?.browser) return runner.platform.startsWith("node");
       return !runsFilesOnce || runner.name === "deno";
     });
@@ -96,12 +98,12 @@ function listJobs(runners: readonly string[], paths: readonly string[], isShort:
 
 /** Expands the command line's paths into a runner's jobs. With no paths, returns all its jobs. */
 function listFiles(runner: Runner, paths: readonly string[], isShort: boolean): readonly string[] {
-  if (paths.length === 0) return runner.files(isShort);
+  if (paths.length === 0) return runner.jobs(isShort);
   // These runners take names that are not test files, such as a Markdown page or a task.
   if (runner.name === "doc" || runner.name === "task") return paths;
-  if (runner.name === "plain" && paths.join() === UNIT_TESTS) return runner.files(isShort);
+  if (runner.name === "plain" && paths.join() === UNIT_TESTS) return runner.jobs(isShort);
   return paths.flatMap((path) =>
-    path.endsWith(".ts") || runner.files(isShort).includes(path)
+    path.endsWith(".ts") || runner.jobs(isShort).includes(path)
       ? [path]
       : filesIn(path, "_test.ts").filter((file) =>
         !isShort || TEST_FILES.get(file)?.level !== "long"
@@ -115,7 +117,7 @@ function listFiles(runner: Runner, paths: readonly string[], isShort: boolean): 
  * small offset per folder, less than half the gap between its jobs, staggers the folders.
  */
 function interleaveFolders(jobs: readonly Job[]): Job[] {
-  const folders = [...Map.groupBy(jobs, ({ file }) => folderOf(file)).values()];
+  const folders = [...Map.groupBy(jobs, ({ target: file }) => folderOf(file)).values()];
   return folders
     .flatMap((group, folderIndex) =>
       group.map((job, index) => ({
@@ -130,7 +132,7 @@ function interleaveFolders(jobs: readonly Job[]): Job[] {
 /** Puts slow files and groups of files first, so that the run does not end waiting for one. */
 export function slowestFirst(jobs: readonly Job[]): Job[] {
   // A job that is not a single test file has no tags, so it ranks as slow.
-  const rank = ({ file }: Job): number => TEST_FILES.get(file)?.slow === false ? 1 : 0;
+  const rank = ({ target: file }: Job): number => TEST_FILES.get(file)?.slow === false ? 1 : 0;
   return interleaveFolders(jobs).sort((left, right) => rank(left) - rank(right));
 }
 

@@ -7,7 +7,7 @@
 
 import { existsSync } from "node:fs";
 import { dirname, join } from "node:path/posix";
-import { brokersOf } from "./shared_brokers.ts";
+import { shareableBrokers } from "./shared_brokers.ts";
 import { root } from "../shell.ts";
 
 const INSTALLER = "tests/fixtures/brokers/install.ts";
@@ -43,9 +43,11 @@ const SERVERS_BY_FUNCTION: Readonly<Record<string, readonly string[]>> = {
 const LAUNCHER = /^tests\/fixtures\/(brokers\/(?!.*_test\.ts$)|databases\.ts$)/;
 
 /** Returns the servers that a test file may need, by scanning it and the helpers it imports. */
-export function serversOf(file: string, isShort: boolean): string[] {
+export function requiredServers(file: string, isShort: boolean): string[] {
   // The SQS tests run against the ElasticMQ emulator.
-  const servers = new Set(brokersOf(file).map((name) => name === "sqs" ? "elasticmq" : name));
+  const servers = new Set(
+    shareableBrokers(file).map((name) => name === "sqs" ? "elasticmq" : name),
+  );
   const filesToScan = new Set([file]);
   for (const path of filesToScan) {
     if (!/^tests\/.*\.ts$/.test(path) || LAUNCHER.test(path) || !existsSync(root + path)) continue;

@@ -37,7 +37,7 @@ const LAUNCHERS: ReadonlyMap<string, () => Promise<RunningBroker>> = new Map([
 ]);
 
 /** Returns the shareable brokers that a test file may use, judging by its path. */
-export function brokersOf(file: string): string[] {
+export function shareableBrokers(file: string): string[] {
   const names = [...LAUNCHERS.keys()];
   if (file.endsWith("/conformance/brokers_test.ts")) return names;
   return names.filter((name) =>
@@ -54,14 +54,14 @@ export class SharedBrokers {
 
   /** @param files Every file of the run. A broker that only one of them uses is not shared. */
   constructor(files: readonly string[]) {
-    for (const [name, uses] of Map.groupBy(files.flatMap(brokersOf), (name) => name)) {
+    for (const [name, uses] of Map.groupBy(files.flatMap(shareableBrokers), (name) => name)) {
       if (uses.length > 1) this.#remainingFiles.set(name, uses.length);
     }
   }
 
   /** Starts a file's shared brokers if needed, and passes `run` their URLs as env variables. */
-  async serve<T>(file: string, run: (env: Record<string, string>) => Promise<T>): Promise<T> {
-    const names = brokersOf(file).filter((name) => this.#remainingFiles.has(name));
+  async withBrokers<T>(file: string, run: (env: Record<string, string>) => Promise<T>): Promise<T> {
+    const names = shareableBrokers(file).filter((name) => this.#remainingFiles.has(name));
     const env: Record<string, string> = {};
     for (const name of names) {
       const broker: Partial<RunningPulsar> | undefined = await this.#getOrStart(name);

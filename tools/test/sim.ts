@@ -14,7 +14,7 @@
 
 import { mixedSeeds } from "../../tests/simulation/features/seeds.ts";
 import { simulate } from "../../tests/simulation/history.ts";
-import { commandOf } from "../../tests/simulation/report.ts";
+import { replayCommand } from "../../tests/simulation/report.ts";
 
 const options = new Map<string, string>();
 for (let i = 0; i < Deno.args.length; i++) {
@@ -59,7 +59,7 @@ for (const seed of seeds) {
     const { trace } = await simulate(seed, true, kind);
     console.log(maxFailures > 1 ? history.violations.join("\n") : trace.join("\n"));
   }
-  console.log(`seed ${seed} breaks a rule; again: ${commandOf(seed, kind)}`);
+  console.log(`seed ${seed} breaks a rule; again: ${replayCommand(seed, kind)}`);
 }
 const elapsedMs = performance.now() - startedAtMs;
 console.log(

@@ -56,7 +56,9 @@ export interface DeprecatedOptions {
 }
 
 /** Replaces each deprecated option with its current equivalent. */
-export function currentOptions<Options extends DeprecatedOptions>(options: Options): Options {
+export function replaceDeprecatedOptions<Options extends DeprecatedOptions>(
+  options: Options,
+): Options {
   return respellOptions(options, {
     connection: (_, client) => ({ client }),
     username(name, value) {

@@ -26,7 +26,7 @@ import {
   type TransportContext,
 } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
-import { refusedBroker } from "./connecting/brokers.ts";
+import { unsupportedBrokerError } from "./connecting/brokers.ts";
 import type {
   AmqpConnection,
   AmqpContext,
@@ -60,7 +60,7 @@ export interface Dialler {
   /** Dials once, or rejects with a {@linkcode ConnectionError}. A later loss calls `onLost`. */
   dial(signal: AbortSignal, onLost: (cause: Error) => void): Promise<OpenConnection>;
   /** Returns the error for a dial that timed out or was aborted before the broker answered. */
-  unanswered(): ConnectionError;
+  timeoutError(): ConnectionError;
   /** True if each dial fetches credentials, so that the dial after a refusal may succeed. */
   readonly asksCredentials?: boolean;
 }
@@ -72,7 +72,7 @@ export interface Watcher {
 }
 
 /** How many deliveries a session can buffer per direction, from its oldest unsettled delivery. */
-export const SESSION_BUFFER = 8_192;
+export const SESSION_BUFFER_SIZE = 8_192;
 
 /** Tracks the current connection and its sessions or, while it is down, the reason why. */
 export class BrokerConnection {
@@ -152,7 +152,7 @@ export class BrokerConnection {
     assertSupported(connection);
     const opened = Promise.withResolvers<void>();
     const onOpen = (): void => {
-      const unsupportedError = refusedBroker("use the connection given", connection);
+      const unsupportedError = unsupportedBrokerError("use the connection given", connection);
       if (unsupportedError !== undefined) {
         opened.reject(unsupportedError);
         return this.#onAdoptedLost(unsupportedError);
@@ -206,7 +206,7 @@ export class BrokerConnection {
   }
 
   /** The AMQP capabilities that the broker offers. Empty while the connection is down. */
-  get offers(): readonly string[] {
+  get offeredCapabilities(): readonly string[] {
     const offered = this.#rheaConnection?.offered_capabilities ?? [];
     return typeof offered === "string" ? [offered] : offered;
   }
@@ -237,7 +237,7 @@ export class BrokerConnection {
   }
 
   /** Prepares a message for rhea's encoder, by wrapping a binary body in a data section. */
-  writable(message: AmqpMessage): AmqpMessage {
+  toEncodable(message: AmqpMessage): AmqpMessage {
     const { body } = message;
     if (!isBytes(body) || this.#rheaConnection === undefined) return message;
     const bytes = Buffer.from(body.buffer, body.byteOffset, body.byteLength);
@@ -261,7 +261,7 @@ export class BrokerConnection {
    */
   session(): AmqpSession {
     if (this.#rheaConnection === undefined) throw this.lost;
-    const bufferSize = { incoming: SESSION_BUFFER, outgoing: SESSION_BUFFER };
+    const bufferSize = { incoming: SESSION_BUFFER_SIZE, outgoing: SESSION_BUFFER_SIZE };
     const session = this.#rheaConnection.create_session(bufferSize);
     this.#openSessions.add(session);
     const forget = (): void => void this.#openSessions.delete(session);
@@ -333,7 +333,7 @@ export class BrokerConnection {
    */
   #classifyDialFailure(error: unknown): ConnectionError {
     // The dialler rejects with a `ConnectionError`, so any other error is a timeout or an abort.
-    if (!(error instanceof ConnectionError)) return this.#dialler!.unanswered();
+    if (!(error instanceof ConnectionError)) return this.#dialler!.timeoutError();
     if (!this.#hasEverBeenUp) return this.#trackRefusal(LOGIN_ACTION, error);
     const reconnectError = toReconnectError(error);
     return this.#dialler?.asksCredentials

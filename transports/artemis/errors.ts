@@ -27,10 +27,10 @@ type ErrorKind = "transient" | "refused" | "handshake" | "fatal";
 
 /** A row of a rule table. The first rule that matches an error decides its kind. */
 interface Rule {
-  readonly means: ErrorKind;
-  /** What `matches` is tested against: the AMQP condition, a system error code, or the message. */
-  readonly by: "condition" | "code" | "text";
-  readonly matches: RegExp;
+  readonly kind: ErrorKind;
+  /** What `pattern` is tested against: the AMQP condition, a system error code, or the message. */
+  readonly field: "condition" | "code" | "text";
+  readonly pattern: RegExp;
   /** Rewrites the error's message, if the original is not helpful enough. */
   readonly says?: (text: string, match: RegExpExecArray) => string;
 }
@@ -48,29 +48,29 @@ const appendHint = (hint: string) => (text: string): string => `${text}; ${hint}
 /** Rules for the broker's errors. They are anchored, because a message may quote a queue name. */
 const BROKER_RULES: readonly Rule[] = [
   {
-    means: "fatal",
-    by: "text",
-    matches: /^No suitable mechanism/, // No SASL login mechanism suits both sides.
+    kind: "fatal",
+    field: "text",
+    pattern: /^No suitable mechanism/, // No SASL login mechanism suits both sides.
     says: appendHint(CREDENTIALS_HINT),
   },
   {
-    means: "refused",
-    by: "text",
-    matches: /^(Failed to authenticate|(AMQ\d+: )?Unable to validate user)/,
+    kind: "refused",
+    field: "text",
+    pattern: /^(Failed to authenticate|(AMQ\d+: )?Unable to validate user)/,
     says: appendHint(CREDENTIALS_HINT),
   },
   // A missing permission can be reported with any condition, so match the text.
   {
-    means: "refused",
-    by: "text",
-    matches: /^(amqp:[a-z-]+: )?(AMQ\d+: )?User: \S+ does not have permission=/,
+    kind: "refused",
+    field: "text",
+    pattern: /^(amqp:[a-z-]+: )?(AMQ\d+: )?User: \S+ does not have permission=/,
   },
-  { means: "refused", by: "condition", matches: /^amqp:(unauthorized-access|not-allowed)$/ },
-  { means: "fatal", by: "condition", matches: /^amqp:(not-implemented|invalid-field)$/ },
+  { kind: "refused", field: "condition", pattern: /^amqp:(unauthorized-access|not-allowed)$/ },
+  { kind: "fatal", field: "condition", pattern: /^amqp:(not-implemented|invalid-field)$/ },
   {
-    means: "transient",
-    by: "text",
-    matches:
+    kind: "transient",
+    field: "text",
+    pattern:
       /^amqp:[a-z-]+: (Address .* is not configured for queue support|Incorrect Routing Type |AMQ\d+: target address .* does not exist)/s,
     says: appendHint(ANYCAST_HINT),
   },
@@ -86,20 +86,20 @@ const TLS_HINTS = {
 /** Rules for rhea's and the system's errors. Anchored, because a message may quote a host name. */
 const CLIENT_RULES: readonly Rule[] = [
   {
-    means: "handshake",
-    by: "text",
-    matches: /^Invalid (?:AMQP )?protocol(?: header)?(?: for AMQP)?(?:: ([0-9a-f]+))?/,
+    kind: "handshake",
+    field: "text",
+    pattern: /^Invalid (?:AMQP )?protocol(?: header)?(?: for AMQP)?(?:: ([0-9a-f]+))?/,
     says: (_, [, replyHex = ""]) => `it does not speak AMQP 1.0${describeReply(replyHex)}`,
   },
   {
-    means: "fatal",
-    by: "text",
-    matches: /^Unsupported AMQP version: (\S+)/,
+    kind: "fatal",
+    field: "text",
+    pattern: /^Unsupported AMQP version: (\S+)/,
     says: (_, [, version]) =>
       `it speaks AMQP ${version} and not AMQP 1.0; RabbitMQ is the broker of @bq/rabbitmq`,
   },
   // Deno reports this if the process has no permission to use the network.
-  { means: "fatal", by: "text", matches: /^(NotCapable|Requires net access)\b/ },
+  { kind: "fatal", field: "text", pattern: /^(NotCapable|Requires net access)\b/ },
 ];
 
 /** The kind of each error that this module has classified. `ConnectionError` has only `fatal`. */
@@ -157,7 +157,9 @@ function classify(
   }
   const fields = { condition: condition ?? "", code: String(code ?? ""), text };
   for (
-    const { means, by, matches, says } of condition === undefined ? CLIENT_RULES : BROKER_RULES
+    const { kind: means, field: by, pattern: matches, says } of condition === undefined
+      ? CLIENT_RULES
+      : BROKER_RULES
   ) {
     const match = matches.exec(fields[by]);
     if (match !== null) return { means, says: says?.(text, match) ?? text };

@@ -102,7 +102,7 @@ export function flushSettlements(session: AmqpSession): void {
  * Makes a session deliver its messages as raw bytes. rhea decodes only the standard format, 0, so
  * this adds 1 to the format of every incoming message. Call it before any message arrives.
  */
-export function withoutDecoding(session: AmqpSession): void {
+export function disableDecoding(session: AmqpSession): void {
   const innerSession = session as unknown as InnerSession;
   const originalOnTransfer = innerSession.on_transfer.bind(session);
   innerSession.on_transfer = (frame): void => {
@@ -120,7 +120,10 @@ export function withoutDecoding(session: AmqpSession): void {
  * makes a system call for each frame. Does nothing if rhea has no `_process`. The gain shows in the
  * benchmark "publish, 100 unconfirmed / rhea" of `bench/artemis/artemis.bench.ts`.
  */
-export function joinWrites(connection: RheaConnection, getSocket: () => Socket | undefined): void {
+export function coalesceWrites(
+  connection: RheaConnection,
+  getSocket: () => Socket | undefined,
+): void {
   const innerConnection = connection as InnerConnection;
   const writeFrames = innerConnection._process?.bind(connection);
   if (writeFrames === undefined) return;

@@ -31,7 +31,7 @@ import {
 } from "@bq/core/transport";
 import type { AmqpMap, AmqpMessage, AmqpOutgoing } from "./client.ts";
 import type { Received, TypedParts } from "./wire/decode.ts";
-import { encoded, type PlainMessage, type Texts } from "./wire/encode.ts";
+import { type PlainMessage, type StringMap, tryEncode } from "./wire/encode.ts";
 
 /** The annotation that carries the URN as `JMSType`. Contract: X1. */
 const JMS_TYPE_ANNOTATION = "x-opt-jms-type";
@@ -114,19 +114,19 @@ export function toMessage(
     ? bodySlots
     : { ...bodySlots, attempts };
   // Fast path for a new message without a delay. The encoder needs a UTF-8 body, and any body
-  // with slots is UTF-8. `encoded` returns undefined if a field is too long or not ASCII.
+  // with slots is UTF-8. `tryEncode` returns undefined if a field is too long or not ASCII.
   if (slots !== null && received === undefined && !isDelayed) {
-    const encodedMessage = encoded(ordinaryMetadata(slots, headers), body);
+    const encodedMessage = tryEncode(ordinaryMetadata(slots, headers), body);
     if (encodedMessage !== undefined) return encodedMessage;
   }
-  const bodySection = sectionOf(body);
+  const bodySection = toBodySection(body);
   const original = received?.message;
   const typed = received?.typed;
   if (verbatim && original !== undefined && typed !== undefined) {
     // If a tool is putting the message back where it was, the broker's record of why it moved the
     // message there is still true, so keep that record.
     const isPutBack = outgoing.native !== undefined || outgoing.from?.original !== undefined;
-    const metadata = verbatimMetadata(original, partsOfCopy(typed, isPutBack), headers);
+    const metadata = verbatimMetadata(original, verbatimParts(typed, isPutBack), headers);
     return withoutBinaryMarkers(
       { ...inheritedFields(original, typed, expires), ...metadata, body: bodySection },
       original,
@@ -212,7 +212,7 @@ export function deliveryCount(received: Received): number {
  * Returns the metadata to save with a timer: whatever would be lost if only the message's body and
  * headers were published again. The expiry is left out.
  */
-export function beyondHeaders({ body: { body }, message, typed }: Received): AmqpMessage {
+export function metadataToSave({ body: { body }, message, typed }: Received): AmqpMessage {
   const slots = projectionOf(body);
   // The metadata that a publish rebuilds from the body. Only values that differ need saving.
   const rebuilt = slots === null ? undefined : ordinaryMetadata(slots, undefined);
@@ -250,7 +250,7 @@ function ordinaryMetadata(slots: Projection, headers: HeaderCarrier | undefined)
     message_annotations: { [JMS_TYPE_ANNOTATION]: slots.urn },
     application_properties: headers === undefined
       ? properties
-      : { ...toForeignProperties(headers) as Texts, ...properties },
+      : { ...toForeignProperties(headers) as StringMap, ...properties },
   };
 }
 
@@ -268,7 +268,7 @@ function slotFields(
 
 function contractProperties(
   { schemaVersion, lang, attempts }: Projection,
-): Texts {
+): StringMap {
   return {
     // Any other version is left to the body to state. Repeating it in this property would make
     // workers reject the message without reading the body.
@@ -406,7 +406,7 @@ function verbatimMetadata(
  * Returns the parts that a verbatim copy keeps: all except the per-delivery annotations and the
  * broker's properties. With `keepsMoveCause`, the entries that match `MOVE_CAUSE` are kept too.
  */
-export function partsOfCopy(typed: TypedParts, keepsMoveCause: boolean): TypedParts {
+export function verbatimParts(typed: TypedParts, keepsMoveCause: boolean): TypedParts {
   const omitMatching = (map: AmqpMap, pattern: RegExp): AmqpMap =>
     Object.fromEntries(
       Object.entries(map).filter(([name]) =>
@@ -443,7 +443,7 @@ const strictDecoder = new TextDecoder("utf-8", { ignoreBOM: true, fatal: true })
  * Returns the body to send: a string if the body is valid UTF-8, which JMS sees as a `TextMessage`,
  * and otherwise bytes for a data section.
  */
-export function sectionOf(body: Uint8Array): string | Uint8Array {
+export function toBodySection(body: Uint8Array): string | Uint8Array {
   const text = lossyDecoder.decode(body);
   // Invalid UTF-8 decodes to U+FFFD, but valid text may contain that character too. Only then is
   // the slower strict decoder needed to tell the two apart.

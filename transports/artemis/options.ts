@@ -23,7 +23,11 @@ import {
 } from "@bq/core/transport";
 import type { AmqpConnection } from "./client.ts";
 import type { Login, Target } from "./connecting/dial.ts";
-import { currentOptions, type DeprecatedOptions, mergeDeprecatedLogin } from "./compat.ts";
+import {
+  type DeprecatedOptions,
+  mergeDeprecatedLogin,
+  replaceDeprecatedOptions,
+} from "./compat.ts";
 
 /** Connection options, named as in rhea. The TLS options require an `artemis+ssl://` URL. */
 export interface ArtemisClientOptions extends TlsOptions {
@@ -97,9 +101,9 @@ export interface ResolvedOptions {
   /** The URL's first host, with all the settings needed to connect to it. */
   readonly target: Target;
   /** The URL's remaining hosts, such as a backup broker. */
-  readonly others: readonly Pick<Target, "host" | "port">[];
+  readonly backupHosts: readonly Pick<Target, "host" | "port">[];
   /** The URL's login if `credentials` overrides it, so that a warning can say so. Else empty. */
-  readonly replaced: Login;
+  readonly overriddenLogin: Login;
   readonly client: AmqpConnection | undefined;
   readonly scheduler: boolean;
 }
@@ -166,7 +170,7 @@ function readUrl(url: string, option: string): BrokerUrl {
  * @throws {BabelQueueError} `invalid_option`, naming the option and the rule that it breaks.
  */
 export function resolveOptions(userOptions: ArtemisOptions): ResolvedOptions {
-  const options = checkOptions(currentOptions(userOptions), OPTION_CHECKS);
+  const options = checkOptions(replaceDeprecatedOptions(userOptions), OPTION_CHECKS);
   const { url = "artemis://localhost", client, scheduler = true } = options;
   if (client !== undefined) refuseOptionsWithClient(options);
   const { scheme, username, password, hosts } = readUrl(url, "url");
@@ -191,8 +195,8 @@ export function resolveOptions(userOptions: ArtemisOptions): ResolvedOptions {
   return {
     client,
     scheduler,
-    others,
-    replaced: options.credentials !== undefined && (username || password) ? urlLogin : {},
+    backupHosts: others,
+    overriddenLogin: options.credentials !== undefined && (username || password) ? urlLogin : {},
     target: {
       ...firstHost!,
       tls: usesTls ? Object.fromEntries(tlsEntries) : undefined,

@@ -60,7 +60,7 @@ interface Attachment {
   readonly session: AmqpSession;
   readonly link: AmqpSender;
   /** True once the broker has accepted the link. */
-  open: boolean;
+  isOpen: boolean;
   /** The number of messages sent on this link so far. */
   sentCount: number;
 }
@@ -96,7 +96,7 @@ export class Publisher {
   }
 
   /** True if no entry is waiting or unconfirmed, so the link can be closed safely. */
-  get idle(): boolean {
+  get isIdle(): boolean {
     return this.#unconfirmed.size === 0 && this.#waiting.size === 0;
   }
 
@@ -104,7 +104,7 @@ export class Publisher {
   get obstacle(): Error | undefined {
     if (!this.#connection.up) return this.#connection.lost;
     // On an open link that is below `MAX_UNCONFIRMED`, only missing credit keeps an entry waiting.
-    const isOutOfCredit = this.#attachment?.open && this.#unconfirmed.size < MAX_UNCONFIRMED;
+    const isOutOfCredit = this.#attachment?.isOpen && this.#unconfirmed.size < MAX_UNCONFIRMED;
     return isOutOfCredit ? markFull(new Error("the broker gives no credit")) : undefined;
   }
 
@@ -112,7 +112,7 @@ export class Publisher {
   async send(batch: readonly Entry[], batchEnded: Promise<void>): Promise<void> {
     const nowMs = this.#clock.now();
     const maxIdleMs = Math.min(this.#connection.idleTimeoutMs, MAX_LINK_IDLE_MS);
-    if (this.idle && nowMs - this.#lastUsedAtMs >= maxIdleMs) this.#detach();
+    if (this.isIdle && nowMs - this.#lastUsedAtMs >= maxIdleMs) this.#detach();
     this.#lastUsedAtMs = nowMs;
     for (const entry of batch) this.#waiting.add(entry);
     this.#sendWaiting();
@@ -150,7 +150,7 @@ export class Publisher {
       return void this.#attachAfterCheck();
     }
     const attachment = this.#attachment ??= this.#attach(false);
-    if (!attachment.open) return;
+    if (!attachment.isOpen) return;
     const { link } = attachment;
     for (const entry of this.#waiting) {
       if (this.#unconfirmed.size >= MAX_UNCONFIRMED) return;
@@ -173,7 +173,7 @@ export class Publisher {
     const connection = this.#connection;
     const bytes = isBytes(message)
       ? message
-      : connection.codec.message.encode(connection.writable(message));
+      : connection.codec.message.encode(connection.toEncodable(message));
     const maxBytes = link.max_message_size;
     // Fail an oversized message here. The broker would close the link, which would make every other
     // unconfirmed message uncertain.
@@ -213,12 +213,12 @@ export class Publisher {
       // capability. Contract: X17.
       target: address.includes("::") ? { address } : { address, capabilities: ["queue"] },
     });
-    const attachment: Attachment = { session, link, open: false, sentCount: 0 };
+    const attachment: Attachment = { session, link, isOpen: false, sentCount: 0 };
     const onLost = (): void => this.#onLinkLost(attachment);
     link.on("sender_open", () => {
       // The broker refuses a link by opening it without a target, and then sending the error.
       if (!link.target?.address) return;
-      attachment.open = true;
+      attachment.isOpen = true;
       this.#connection.clearRefusals(this.#operation);
     });
     link.on("sendable", () => this.#sendWaiting());
@@ -302,7 +302,11 @@ function ensureQueue(session: AmqpSession, address: string): void {
 }
 
 /** Returns the outcome of an unconfirmed message, such as at its deadline or at shutdown. */
-export function outcomeOf(operation: string, cause: unknown, wasSent: boolean): PublishOutcome {
+export function toUnconfirmedOutcome(
+  operation: string,
+  cause: unknown,
+  wasSent: boolean,
+): PublishOutcome {
   return wasSent ? uncertainOutcome(operation, cause) : toFailedOutcome(operation, cause);
 }
 

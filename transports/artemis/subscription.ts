@@ -39,7 +39,7 @@ import {
 } from "@bq/core/transport";
 import { assertAddress } from "./connecting/addresses.ts";
 import type { AmqpOutgoing } from "./client.ts";
-import { type BrokerConnection, SESSION_BUFFER } from "./connection.ts";
+import { type BrokerConnection, SESSION_BUFFER_SIZE } from "./connection.ts";
 import type { Topics } from "./connecting/topics.ts";
 import type { CopyTargets } from "./receiving/copy_targets.ts";
 import type { DeliveryLimits } from "./receiving/delivery_limits.ts";
@@ -84,7 +84,7 @@ export interface SourceSetup {
   /** Finds the suspects among the messages that crashed workers have left on a queue. */
   readonly suspectDetector: SuspectDetector;
   /** Knows the broker's `max-delivery-attempts` for each queue. */
-  readonly limits: DeliveryLimits;
+  readonly deliveryLimits: DeliveryLimits;
   /** Finds the name to send a queue's copies to, which may be `address::queue`. */
   readonly copyTargets: CopyTargets;
   /** Warns if a queue's filter may discard copies. */
@@ -92,7 +92,7 @@ export interface SourceSetup {
   /** Prevents links from changing the routing of a multicast address. */
   readonly topics: Topics;
   /** Publishes copies and dead letters. */
-  readonly window: PublishWindow<AmqpOutgoing>;
+  readonly publishWindow: PublishWindow<AmqpOutgoing>;
 }
 
 /** Receives and settles one queue's messages. After a link is lost, the next receive reopens it. */
@@ -103,7 +103,7 @@ export class ArtemisSource implements Source<Arrival> {
    * waiting while some slots have no credit. In the benchmark "worker" (Deno, 100 handlers, 2 ms of
    * latency), the worker reaches 93% of the bare client's throughput with this, and 70% without.
    */
-  readonly receiveBatchSize: number = SESSION_BUFFER;
+  readonly receiveBatchSize: number = SESSION_BUFFER_SIZE;
   /** The total number of messages to deliver: the size of a snapshot, otherwise `Infinity`. */
   readonly maxDeliveries: number;
   /**
@@ -136,8 +136,8 @@ export class ArtemisSource implements Source<Arrival> {
     this.#snapshotRemaining = snapshotSize;
     this.#waitingReceives = new Waiters(setup.context.clock, (max) => this.#takeDeliveries(max));
     this.#listener = {
-      arrived: (arrival) => this.#onArrival(arrival),
-      gone: (receiver, error) => this.#onLinkLost(receiver, error),
+      onArrival: (arrival) => this.#onArrival(arrival),
+      onLost: (receiver, error) => this.#onLinkLost(receiver, error),
     };
   }
 
@@ -364,9 +364,9 @@ export class ArtemisSource implements Source<Arrival> {
 
   /** Removes up to `max` arrivals from the buffer, and registers them in `#book` as deliveries. */
   #takeDeliveries(max: number): readonly Delivery[] {
-    const { countCorrector, limits, suspectDetector } = this.#setup;
+    const { countCorrector, deliveryLimits: limits, suspectDetector } = this.#setup;
     const { queue } = this.#book;
-    const deliveryLimit = limits.of(queue);
+    const deliveryLimit = limits.limitFor(queue);
     const arrivals = this.#buffer.splice(0, Math.min(max, this.#snapshotRemaining));
     this.#snapshotRemaining -= arrivals.length;
     return arrivals.map((arrival) => {
@@ -383,7 +383,7 @@ export class ArtemisSource implements Source<Arrival> {
         this.#book.options.deadLetterQueue !== undefined &&
         !countCorrector.isCountedByBroker(received)
       ) {
-        limits.warnOfLarge(queue, received.size);
+        limits.warnOfLargeMessage(queue, received.size);
       }
       const delivery = toDelivery(queue, received, correctedCount);
       // Adds the AMQP properties to `delivery`, for tools that export or move the message.
@@ -498,13 +498,13 @@ export class ArtemisSource implements Source<Arrival> {
     outgoing: Outgoing,
     overrides?: MessageOptions,
   ): Promise<SettleResult> {
-    const { window, filters, copyTargets, context: { clock } } = this.#setup;
+    const { publishWindow: window, filters, copyTargets, context: { clock } } = this.#setup;
     const { handle: arrival } = entry;
     const isCopy = queue === this.#book.queue;
     if (isCopy) void filters.check(queue);
     const canStillSettle = await this.#book.write(entry, queue, async (deadline) => {
       assertAddress(queue);
-      const target = isCopy ? (await firstOf(copyTargets.of(queue), deadline)).name : queue;
+      const target = isCopy ? (await firstOf(copyTargets.targetFor(queue), deadline)).name : queue;
       return await window.publish(
         target,
         [toMessage(outgoing, clock.now(), arrival.received, overrides)],

@@ -32,22 +32,22 @@ import {
   watchCredentials,
   withTimeout,
 } from "@bq/core/transport";
-import { browse, isMissing, listQueues, sizeOf } from "./admin/admin.ts";
+import { browse, countMessages, isMissing, listQueues } from "./admin/admin.ts";
 import { assertAddress } from "./connecting/addresses.ts";
 import type { AmqpOutgoing } from "./client.ts";
 import { BrokerConnection, type Dialler } from "./connection.ts";
 import { CopyTargets } from "./receiving/copy_targets.ts";
 import { DeliveryLimits } from "./receiving/delivery_limits.ts";
 import { diagnose, schedulerFaults } from "./admin/diagnose.ts";
-import { Filters, refusalOfPutBack } from "./receiving/filters.ts";
-import { dial, unanswered } from "./connecting/dial.ts";
+import { checkPutBack, Filters } from "./receiving/filters.ts";
+import { dial, unansweredDialError } from "./connecting/dial.ts";
 import { REFUSAL_TIMEOUT_MS } from "./errors.ts";
 import { SuspectDetector } from "./receiving/suspect_detector.ts";
 import { toMessage } from "./message.ts";
 import { type ArtemisOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
 import { fromNative, REWRITE_CHANGES } from "./receiving/original.ts";
 import { artemisPolicy } from "./policy.ts";
-import { BATCH_LIMITS, outcomeOf, Publisher } from "./publisher.ts";
+import { BATCH_LIMITS, Publisher, toUnconfirmedOutcome } from "./publisher.ts";
 import { type Arrival, CountCorrector } from "./receiving/receiver.ts";
 import { ArtemisSource, type SourceSetup } from "./subscription.ts";
 import { decodeProperties, encodeProperties } from "./wire/timer_properties.ts";
@@ -139,7 +139,12 @@ export function artemis(
       openState = createOpenState(connection, context, nativeMessages, closed);
       return openState;
     },
-    publish({ window, context, connection, topics, copyTargets }, queue, messages, signal) {
+    publish(
+      { publishWindow: window, context, connection, topics, copyTargets },
+      queue,
+      messages,
+      signal,
+    ) {
       const nowMs = context.clock.now();
       // A republished message inherits properties from its original. They come from a timer, from
       // an export file (`native`), or from the delivery in `from`.
@@ -167,18 +172,19 @@ export function artemis(
       const isTimer = sourceQueue === undefined &&
         messages.some(({ timer }) => timer !== undefined);
       if (sourceQueue === queue || isTimer) {
-        return firstOf(copyTargets.of(queue), signal).then(
+        return firstOf(copyTargets.targetFor(queue), signal).then(
           (target) => {
-            const error = isTimer ? undefined : refusalOfPutBack(target, amqpMessages);
+            const error = isTimer ? undefined : checkPutBack(target, amqpMessages);
             return error === undefined ? send(target.name) : failAll(error);
           },
           // The lookup failed or was aborted, so nothing has been sent (`wasSent` is false).
-          (error) => messages.map(() => outcomeOf(`publish to '${queue}'`, error, false)),
+          (error) =>
+            messages.map(() => toUnconfirmedOutcome(`publish to '${queue}'`, error, false)),
         );
       }
       if (sourceQueue === undefined || !connection.up) return send(queue);
       // The messages are being moved to another queue. Refuse a target that would lose them.
-      return topics.refusalOfMove(sourceQueue, queue).then((error) =>
+      return topics.checkMove(sourceQueue, queue).then((error) =>
         error === undefined ? send(queue) : failAll(error)
       );
     },
@@ -189,17 +195,21 @@ export function artemis(
       if (book.queue.includes("::")) topics.watch(book.queue);
       if (book.options.deadLetterQueue !== undefined) topics.watch(book.options.deadLetterQueue);
       // A snapshot, which tools use, delivers only as many messages as are ready at its start.
-      const size = book.options.snapshot ? await sizeOf(connection, clock, book.queue) : undefined;
+      const size = book.options.snapshot
+        ? await countMessages(connection, clock, book.queue)
+        : undefined;
       const source = new ArtemisSource(book, state, size?.ready ?? Infinity);
       await source.open();
       // Look up the broker's delivery limit in the background. The worker needs it to recognize
       // messages that crashes have brought near that limit. It can start without the limit, because
       // `SuspectDetector` uses only delivery counts to check the first messages for likely crashes.
-      if (book.options.maxAttempts !== undefined) void book.track(state.limits.learn(book.queue));
+      if (book.options.maxAttempts !== undefined) {
+        void book.track(state.deliveryLimits.load(book.queue));
+      }
       return source;
     },
     admin: createAdmin(scheduler),
-    close({ connection, senders, context }, signal) {
+    close({ connection, publishers: senders, context }, signal) {
       for (const publisher of senders.values()) publisher.close();
       return withTimeout(
         CLOSE_TIMEOUT_MS,
@@ -216,9 +226,9 @@ export function artemis(
   })) as ArtemisTransport;
 }
 
-/** The state of an open transport. `senders` maps each queue's name to its publisher. */
+/** The state of an open transport. `publishers` maps each queue's name to its publisher. */
 interface OpenState extends SourceSetup {
-  readonly senders: ReadonlyMap<string, Publisher>;
+  readonly publishers: ReadonlyMap<string, Publisher>;
 }
 
 function createCapabilities(scheduler: boolean): Capabilities {
@@ -242,7 +252,7 @@ function createCapabilities(scheduler: boolean): Capabilities {
 
 /** Creates a dialler that keeps using one host until a dial fails, and then tries the next host. */
 function createDialler(
-  { target: primary, others }: ResolvedOptions,
+  { target: primary, backupHosts: others }: ResolvedOptions,
   context: TransportContext,
 ): Dialler {
   const login = watchCredentials(primary.login, context);
@@ -257,13 +267,13 @@ function createDialler(
       lastDialSucceeded = !signal.aborted;
       return connection;
     },
-    unanswered: () => unanswered(targets[hostIndex] ?? primary),
+    timeoutError: () => unansweredDialError(targets[hostIndex] ?? primary),
     asksCredentials: typeof login === "function",
   };
 }
 
 async function connect(
-  { client, target, scheduler, replaced }: ResolvedOptions,
+  { client, target, scheduler, overriddenLogin: replaced }: ResolvedOptions,
   context: TransportContext,
   dialler: Dialler,
   refusals: Refusals,
@@ -307,18 +317,18 @@ function createOpenState(
       return publishers.get(queue)!.send(batch, batchEnded);
     },
     obstacleOf: (queue) => closed.aborted ? undefined : publishers.get(queue)?.obstacle,
-    outcomeOf,
+    outcomeOf: toUnconfirmedOutcome,
   });
   return {
     connection,
     context,
-    window,
-    senders: publishers,
+    publishWindow: window,
+    publishers,
     topics,
     nativeMessages,
     countCorrector: new CountCorrector(),
     suspectDetector: new SuspectDetector(),
-    limits,
+    deliveryLimits: limits,
     copyTargets,
     filters: new Filters(context, copyTargets),
   };
@@ -331,7 +341,7 @@ function createOpenState(
 function evictIdlePublisher(publishers: Map<string, Publisher>): void {
   if (publishers.size < PUBLISHER_EVICTION_THRESHOLD) return;
   for (const [queue, publisher] of publishers) {
-    if (!publisher.idle) continue;
+    if (!publisher.isIdle) continue;
     publisher.close();
     publishers.delete(queue);
     return;
@@ -355,7 +365,7 @@ function createAdmin(scheduler: boolean): DriverAdmin<OpenState> {
     diagnose: ({ connection, context }, options) =>
       diagnose(connection, context.clock, scheduler, options),
     size: ({ connection, context }, queue, reportsMissing) =>
-      sizeOf(connection, context.clock, queue, reportsMissing),
+      countMessages(connection, context.clock, queue, reportsMissing),
   };
 }
 

@@ -20,19 +20,19 @@ import {
   untilSilent,
 } from "@bq/core/transport";
 import type { SdkClient } from "./client.ts";
-import { connectionError, kindOf, RefusalTracker } from "./errors.ts";
+import { classifyError, connectionError, RefusalTracker } from "./errors.ts";
 import type { Namespace, ResolvedOptions } from "./options.ts";
 import {
   connect,
   destroyClient,
-  limitRequests,
+  installLivenessProbe,
+  type LivenessProbe,
   namespaceOfClient,
   presentSignature,
-  type Pulse,
-  pulseOf,
-  useTokens,
+  setManagementRequestDefaults,
+  setTokenProvider,
 } from "./internals.ts";
-import { authorization, tokenProvider } from "./connecting/tokens.ts";
+import { authorizationHeader, tokenProvider } from "./connecting/tokens.ts";
 
 /** How long to wait for the service to answer a request. */
 export const ANSWER_TIMEOUT_MS = 20_000;
@@ -55,7 +55,7 @@ export interface Connection {
    * unsettled. Otherwise it does nothing, because reconnecting would lose the message locks.
    * `watchForSilence` still notices a dead connection, unless the user owns the client.
    */
-  suspect(cause: Error): void;
+  reportTimeout(cause: Error): void;
   destroy(): void;
 }
 
@@ -68,7 +68,7 @@ export type BrokerConnection = SupervisedConnection<Connection>;
  * @param hasLocks Returns true while a delivery is unsettled.
  * @param hasSubscriptions Returns true while a subscription is open.
  */
-export async function brokerConnection(
+export async function createBrokerConnection(
   options: ResolvedOptions,
   context: TransportContext,
   hasLocks: () => boolean,
@@ -95,7 +95,7 @@ export async function brokerConnection(
       };
       signal.addEventListener("abort", destroy);
       try {
-        const livenessProbe = namespace && pulseOf(client);
+        const livenessProbe = namespace && installLivenessProbe(client);
         await connect(client, lifetime.signal, onLost);
         if (namespace !== undefined) await checkLogin(client, namespace, context);
         if (livenessProbe) void watchForSilence(livenessProbe, lifetime.signal, onLost);
@@ -105,7 +105,7 @@ export async function brokerConnection(
       }
       refusalTracker.recordSuccess();
       const suspect = (cause: Error): void => void (hasLocks() || onLost(cause));
-      return { client, ended: lifetime.signal, suspect, destroy };
+      return { client, ended: lifetime.signal, reportTimeout: suspect, destroy };
     },
     destroy: (connection) => connection.destroy(),
     emit(event) {
@@ -130,7 +130,7 @@ export async function brokerConnection(
  * would take two minutes to notice.
  */
 async function watchForSilence(
-  { received, ping }: Pulse,
+  { received, ping }: LivenessProbe,
   connectionEnded: AbortSignal,
   onLost: (cause: Error) => void,
 ): Promise<void> {
@@ -169,7 +169,7 @@ async function loadClientFactory(
     "7",
   );
   const { namespace: { host, emulator, login }, clientOptions = {} } = options;
-  // The SDK requires a key in the connection string. `useTokens` below replaces this placeholder.
+  // The SDK requires a key in the connection string. `setTokenProvider` below replaces this placeholder.
   const connectionString = `Endpoint=sb://${host};SharedAccessKeyName=none;SharedAccessKey=none;` +
     `UseDevelopmentEmulator=${emulator}`;
   return (connectionEnded) => {
@@ -180,8 +180,8 @@ async function loadClientFactory(
       ...clientOptions as object,
       retryOptions,
     }) as unknown as SdkClient;
-    useTokens(client, tokenProvider(login, clock, connectionEnded));
-    limitRequests(client, connectionEnded, retryOptions.timeoutInMs);
+    setTokenProvider(client, tokenProvider(login, clock, connectionEnded));
+    setManagementRequestDefaults(client, connectionEnded, retryOptions.timeoutInMs);
     return client;
   };
 }
@@ -197,12 +197,12 @@ async function checkLogin(
 ): Promise<void> {
   const { endpoint, tokens } = namespaceOfClient(client);
   const audience = endpoint + entityPath;
-  const token = await authorization(tokens, audience);
+  const token = await authorizationHeader(tokens, audience);
   if (!("key" in login)) return;
   let loginError: unknown;
   const validation = presentSignature(client, audience, token).catch((error) => loginError = error);
   await sleep(clock, LOGIN_CHECK_TIMEOUT_MS, validation);
-  if (loginError !== undefined && kindOf(loginError) !== "notFound") {
+  if (loginError !== undefined && classifyError(loginError) !== "notFound") {
     throw connectionError(`log in to ${audience}`, loginError);
   }
 }

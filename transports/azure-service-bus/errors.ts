@@ -43,7 +43,7 @@ const KIND_PATTERNS: readonly (readonly [RegExp, ErrorKind])[] = [
   [/^(ServiceTimeout|SessionCannotBeLocked)/, "timeout"],
 ];
 
-export function kindOf(error: unknown): ErrorKind {
+export function classifyError(error: unknown): ErrorKind {
   return KIND_PATTERNS.find(([pattern]) => pattern.test(extractErrorCode(error)))?.[1] ?? "unknown";
 }
 
@@ -60,9 +60,9 @@ function extractErrorCode(thrown: unknown): string {
 }
 
 /** Returns an error's message, plus a hint if the `sessions` option may be the cause. */
-export function explain(error: unknown): string {
+export function describeError(error: unknown): string {
   const text = messageOf(lastAttemptError(error));
-  const isSessionMismatch = kindOf(error) === "notAllowed" && /session/i.test(text);
+  const isSessionMismatch = classifyError(error) === "notAllowed" && /session/i.test(text);
   return isSessionMismatch ? `${text} (option 'sessions' must match the entity)` : text;
 }
 
@@ -74,10 +74,10 @@ export function explain(error: unknown): string {
  */
 export function connectionError(operation: string, cause: unknown): ConnectionError {
   if (cause instanceof ConnectionError) return cause;
-  const fatal = ["unauthorized", "notFound", "notAllowed"].includes(kindOf(cause)) ||
+  const fatal = ["unauthorized", "notFound", "notAllowed"].includes(classifyError(cause)) ||
     tlsFailure(asError(cause)) !== undefined;
   return permissionError(operation, cause) ??
-    new ConnectionError(`Cannot ${operation}: ${explain(cause)}`, { fatal, cause });
+    new ConnectionError(`Cannot ${operation}: ${describeError(cause)}`, { fatal, cause });
 }
 
 /**

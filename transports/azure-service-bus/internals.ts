@@ -164,7 +164,7 @@ export function namespaceOfClient(
   return { endpoint, emulator: useDevelopmentEmulator === true, tokens: tokenCredential };
 }
 
-export function useTokens(client: SdkClient, tokens: TokenProvider): void {
+export function setTokenProvider(client: SdkClient, tokens: TokenProvider): void {
   getSdkContext(client).tokenCredential = tokens;
 }
 
@@ -172,7 +172,7 @@ export function useTokens(client: SdkClient, tokens: TokenProvider): void {
  * Gives management requests a default abort signal and timeout. Otherwise the SDK waits up to a
  * minute for their link to open, with timers that keep the process alive after a disconnect.
  */
-export function limitRequests(
+export function setManagementRequestDefaults(
   client: SdkClient,
   abortSignal: AbortSignal,
   timeoutInMs: number,
@@ -225,7 +225,7 @@ export async function connect(
   }
 }
 
-export interface Pulse {
+export interface LivenessProbe {
   /** Returns the number of chunks that the socket has received so far. */
   received(): number;
   /** Provokes a reply by opening and closing an AMQP session, which requires no permission. */
@@ -233,7 +233,7 @@ export interface Pulse {
 }
 
 /** Starts counting the traffic that a client receives. Call it before the client connects. */
-export function pulseOf(client: SdkClient): Pulse {
+export function installLivenessProbe(client: SdkClient): LivenessProbe {
   const amqpConnection = getSdkContext(client).connection._connection;
   requireMembers(amqpConnection.input, amqpConnection.create_session);
   const originalInput = amqpConnection.input.bind(amqpConnection);
@@ -313,7 +313,7 @@ export function onSessionDetached(receiver: Receiver, onDetached: () => void): v
 }
 
 /** Passes a session's messages to `onMessage`. The caller grants credit on the returned link. */
-export function sessionLink(
+export function listenToSession(
   receiver: Receiver,
   onMessage: (message: ReceivedMessage) => void,
 ): CreditLink {

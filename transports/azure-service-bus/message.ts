@@ -51,7 +51,7 @@ const MAX_REASON_LENGTH = 4_096;
 const MAX_TIME_MS = 253_402_300_799_000;
 
 /** Describes where an outgoing message goes, and which received message it is derived from. */
-export interface Write {
+export interface PublishTarget {
   readonly queue: string;
   /** True if the queue uses sessions. */
   readonly sessions: boolean;
@@ -66,7 +66,7 @@ export interface Write {
  *
  * @returns The message, or an error if the service cannot store its key or its delay.
  */
-export function toNative(outgoing: Outgoing, target: Write): NativeMessage | Error {
+export function toNative(outgoing: Outgoing, target: PublishTarget): NativeMessage | Error {
   try {
     return buildNativeMessage(outgoing, target);
   } catch (error) {
@@ -74,7 +74,7 @@ export function toNative(outgoing: Outgoing, target: Write): NativeMessage | Err
   }
 }
 
-function buildNativeMessage(outgoing: Outgoing, baseTarget: Write): NativeMessage {
+function buildNativeMessage(outgoing: Outgoing, baseTarget: PublishTarget): NativeMessage {
   // A message that is imported from an export brings the native metadata that was saved with it.
   const exportedMetadata = outgoing.native as Metadata | undefined;
   const target = exportedMetadata === undefined
@@ -114,7 +114,11 @@ function buildNativeMessage(outgoing: Outgoing, baseTarget: Write): NativeMessag
  * delayed message may bring its own. Otherwise, or if it is too long, the id is random.
  * Contract: A4.
  */
-function chooseMessageId(outgoing: Outgoing, projection: Projection | null, target: Write): string {
+function chooseMessageId(
+  outgoing: Outgoing,
+  projection: Projection | null,
+  target: PublishTarget,
+): string {
   const id = writeIdOf(outgoing, projection?.messageId ?? "") ?? "";
   return id !== "" && id.length <= MAX_ID_LENGTH ? id : toBase64Text(target.context.bytes(18));
 }
@@ -123,7 +127,7 @@ function chooseMessageId(outgoing: Outgoing, projection: Projection | null, targ
  * Returns the session id or partition key. A message without a key inherits the original's key.
  * Failing that, it uses the queue's name if the queue requires a session id.
  */
-function chooseKey({ key, recordOf }: Outgoing, target: Write): string | undefined {
+function chooseKey({ key, recordOf }: Outgoing, target: PublishTarget): string | undefined {
   const { queue, sessions, original } = target;
   const fallbackKey = original?.sessionId ?? original?.partitionKey ??
     (sessions ? queue.slice(0, MAX_ID_LENGTH) : undefined);
@@ -139,7 +143,10 @@ function chooseKey({ key, recordOf }: Outgoing, target: Write): string | undefin
   );
 }
 
-function toEnqueueTime({ delayMs = 0 }: Outgoing, { queue, context }: Write): Date | undefined {
+function toEnqueueTime(
+  { delayMs = 0 }: Outgoing,
+  { queue, context }: PublishTarget,
+): Date | undefined {
   if (delayMs <= 0) return undefined;
   const dueMs = Math.ceil(context.clock.now() + delayMs);
   if (dueMs <= MAX_TIME_MS) return new Date(dueMs);

@@ -103,7 +103,7 @@ export interface Namespace {
   readonly entityPath: string;
   readonly login: Login;
   /** The key or signature in the URL, kept in order to warn if `credentials` overrides it. */
-  readonly inUrl: { readonly password: string | undefined };
+  readonly urlCredentials: { readonly password: string | undefined };
 }
 
 /** Validated options, with either the user's client or a namespace to create a client for. */
@@ -142,7 +142,7 @@ export function resolveOptions(userOptions: ServiceBusOptions): ResolvedOptions 
       if (typeof value !== "object" || value === null) refuseOption(name, value, "an object");
     },
   });
-  if (client === undefined) return { ...options, namespace: namespaceOf(options) };
+  if (client === undefined) return { ...options, namespace: parseNamespace(options) };
   const conflictingOption = Object.keys(options).find((name) => name !== "sessions");
   if (conflictingOption === undefined) return { ...options, client };
   throw new BabelQueueError(
@@ -156,7 +156,7 @@ export function resolveOptions(userOptions: ServiceBusOptions): ResolvedOptions 
  *
  * @throws {BabelQueueError} `invalid_option`.
  */
-export function namespaceOf({ url: rawUrl = "", credentials }: NamespaceOptions): Namespace {
+export function parseNamespace({ url: rawUrl = "", credentials }: NamespaceOptions): Namespace {
   const url = cleanUrl("url", rawUrl);
   // A connection string has the form `Name=value;Name=value`. A plain URL yields no fields.
   const connectionFields = new Map(
@@ -180,7 +180,7 @@ export function namespaceOf({ url: rawUrl = "", credentials }: NamespaceOptions)
     host: port === undefined ? host : `${host}:${port}`,
     emulator: connectionFields.get("usedevelopmentemulator")?.toLowerCase() === "true",
     entityPath: connectionFields.get("entitypath") ?? "",
-    inUrl: { password: password ?? connectionFields.get("sharedaccesssignature") },
+    urlCredentials: { password: password ?? connectionFields.get("sharedaccesssignature") },
     login: chooseLogin(effectiveCredentials, connectionFields.get("sharedaccesssignature")),
   };
 }

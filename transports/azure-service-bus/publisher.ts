@@ -32,7 +32,13 @@ import {
   childAbortController,
   type Connection,
 } from "./connection.ts";
-import { connectionError, type ErrorKind, explain, isSizeRefusal, kindOf } from "./errors.ts";
+import {
+  classifyError,
+  connectionError,
+  describeError,
+  type ErrorKind,
+  isSizeRefusal,
+} from "./errors.ts";
 import { encodedSize, maxMessageBytesOf, onSenderDetached } from "./internals.ts";
 
 /** The premium tier accepts single messages above this size, but not batches. */
@@ -78,7 +84,7 @@ interface SenderLink {
 
 export class Publisher {
   /** The error that is delaying sends, if any. It is the cause if an unsent message times out. */
-  obstacle: unknown;
+  retryCause: unknown;
   readonly #queue: string;
   /** Completes the error message "Cannot …". */
   readonly #operation: string;
@@ -99,7 +105,7 @@ export class Publisher {
 
   /** Attaches the link without sending. Returns the kind of error, or undefined on success. */
   probe(): Promise<ErrorKind | undefined> {
-    return this.#attach().then(() => undefined, kindOf);
+    return this.#attach().then(() => undefined, classifyError);
   }
 
   /**
@@ -111,17 +117,17 @@ export class Publisher {
     for (let failures = 0; waiting.length > 0; waiting = waiting.filter(({ ended }) => !ended)) {
       try {
         const link = await this.#attach();
-        this.obstacle = undefined;
+        this.retryCause = undefined;
         await Promise.all(
           this.#groupNextRound(waiting).map((group) => this.#sendGroup(link, group)),
         );
       } catch (cause) {
-        const error = this.obstacle = connectionError(this.#operation, cause);
-        if (error.fatal || kindOf(cause) === "refused") {
+        const error = this.retryCause = connectionError(this.#operation, cause);
+        if (error.fatal || classifyError(cause) === "refused") {
           return waiting.forEach(({ end }) => end({ status: "failed", error }));
         }
       }
-      if (this.obstacle === undefined) failures = 0;
+      if (this.retryCause === undefined) failures = 0;
       else await clock.sleep(reconnectDelayMs(failures++, random()), transportClosed);
     }
   }
@@ -207,25 +213,25 @@ export class Publisher {
   }
 
   #onTransferFailed(link: SenderLink, transfer: readonly PendingMessage[], cause: unknown): void {
-    const kind = kindOf(cause);
+    const kind = classifyError(cause);
     // When a link is detached, the service may or may not have stored its pending transfers.
     const isUncertain = link.lifetime.signal.aborted || kind === "timeout" || kind === "unknown";
     // One message can fail a whole batch: as an invalid operation (`notAllowed`), or because of its
     // size, an argument or a quota (`refused`). Sending each message alone reveals which one.
     const shouldRetryAlone = transfer.length > 1 && (kind === "notAllowed" || kind === "refused");
     for (const pending of transfer) {
-      if (isUncertain) pending.end(uncertainOutcome(this.#operation, cause, explain(cause)));
+      if (isUncertain) pending.end(uncertainOutcome(this.#operation, cause, describeError(cause)));
       else if (kind === "throttled" || shouldRetryAlone) {
         pending.sent = false;
         if (shouldRetryAlone) this.#mustSendAlone.add(pending);
       } else if (isSizeRefusal(cause)) {
-        pending.end(tooLargeOutcome(this.#operation, explain(cause), cause));
-      } else pending.end(failedOutcome(this.#operation, cause, explain(cause)));
+        pending.end(tooLargeOutcome(this.#operation, describeError(cause), cause));
+      } else pending.end(failedOutcome(this.#operation, cause, describeError(cause)));
     }
-    if (kind === "throttled") this.obstacle = cause;
+    if (kind === "throttled") this.retryCause = cause;
     if (kind === "unauthorized") link.lifetime.abort(cause);
-    // The connection may be dead. `suspect` reconnects, unless a receiver would lose its locks.
-    if (kind === "timeout") link.connection.suspect(connectionError(this.#operation, cause));
+    // The connection may be dead. `reportTimeout` reconnects, unless a receiver would lose its locks.
+    if (kind === "timeout") link.connection.reportTimeout(connectionError(this.#operation, cause));
   }
 
   /** Returns a usable link, and attaches one if necessary. Concurrent calls share one attempt. */

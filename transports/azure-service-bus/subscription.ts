@@ -46,7 +46,7 @@ import {
 } from "@bq/core/transport";
 import type { ReceivedMessage } from "./client.ts";
 import { type BrokerConnection, childAbortController, type Connection } from "./connection.ts";
-import { connectionError, kindOf, RefusalTracker } from "./errors.ts";
+import { classifyError, connectionError, RefusalTracker } from "./errors.ts";
 import { deadLetterOptions, originalOf, toDelivery } from "./message.ts";
 import { Inbox } from "./receiving/inbox.ts";
 import { LinkFeed } from "./receiving/links.ts";
@@ -97,7 +97,7 @@ export interface SourceSetup {
   ): Promise<readonly PublishOutcome[]>;
 }
 
-export interface Unsettled {
+export interface UnsettledDelivery {
   readonly locked: LockedMessage;
   leaseUntilMs: number;
   /**
@@ -109,13 +109,13 @@ export interface Unsettled {
 }
 
 /** A stream of deliveries from one entity. It survives reconnects. */
-export class ServiceBusSource implements Source<Unsettled> {
+export class ServiceBusSource implements Source<UnsettledDelivery> {
   readonly ordered: boolean;
   /**
    * Tracks the unsettled deliveries. Its `stopped` signal aborts when receiving stops, and `ended`
    * aborts when the subscription must stop waiting for the service.
    */
-  readonly #book: Book<Unsettled>;
+  readonly #book: Book<UnsettledDelivery>;
   readonly #setup: SourceSetup;
   readonly #inbox: Inbox;
   /** Makes an access error fatal: immediately if receiving never worked, else if it persists. */
@@ -138,7 +138,7 @@ export class ServiceBusSource implements Source<Unsettled> {
    */
   #clockLagMs = 0;
 
-  constructor(book: Book<Unsettled>, setup: SourceSetup) {
+  constructor(book: Book<UnsettledDelivery>, setup: SourceSetup) {
     this.#book = book;
     this.#setup = setup;
     this.ordered = setup.sessions;
@@ -171,15 +171,15 @@ export class ServiceBusSource implements Source<Unsettled> {
       feedAbort,
       allLocksLost,
       serverNowMs: () => clock.now() + this.#clockLagMs,
-      accessGranted: () => this.#refusalTracker.recordSuccess(),
-      arrived: (lockedMessage) => {
+      onAccessGranted: () => this.#refusalTracker.recordSuccess(),
+      onMessage: (lockedMessage) => {
         const enqueuedMs = lockedMessage.message.enqueuedTimeUtc?.getTime() || 0;
         this.#clockLagMs = Math.max(this.#clockLagMs, enqueuedMs - clock.now());
         // A snapshot keeps any message that it does not admit, such as a newer one, locked.
         if (snapshot?.admit(lockedMessage) ?? true) this.#inbox.add(lockedMessage);
         this.#wakeReceive?.();
       },
-      failed: (cause) => this.#failReceive(cause),
+      onError: (cause) => this.#failReceive(cause),
     });
     await feed.ready;
     feedAbort.signal.throwIfAborted();
@@ -291,7 +291,10 @@ export class ServiceBusSource implements Source<Unsettled> {
    *
    * Contract: A13, A14, A16, G25, G36.
    */
-  async settle(entry: BookEntry<Unsettled>, settlement: SourceSettlement): Promise<SettleResult> {
+  async settle(
+    entry: BookEntry<UnsettledDelivery>,
+    settlement: SourceSettlement,
+  ): Promise<SettleResult> {
     const { delivery, handle } = entry;
     // `unstarted` only means that no handler is running now. If a handler ran earlier and the
     // message was waiting to run again (`hasRun`), this delivery must count.
@@ -323,14 +326,14 @@ export class ServiceBusSource implements Source<Unsettled> {
 
   /** Moves a message to the entity's own dead-letter sub-queue. Contract: A14, A15. */
   deadLetterNatively(
-    { handle }: BookEntry<Unsettled>,
+    { handle }: BookEntry<UnsettledDelivery>,
     { reason, description }: Extract<Settlement, { kind: "deadLetterNatively" }>,
   ): Promise<SettleResult> {
     return this.#sendDisposition(handle, deadLetterOptions(reason, description));
   }
 
   async #sendDisposition(
-    { locked, staysInSubQueue }: Unsettled,
+    { locked, staysInSubQueue }: UnsettledDelivery,
     disposition: Disposition | "release",
   ): Promise<SettleResult> {
     try {
@@ -339,31 +342,31 @@ export class ServiceBusSource implements Source<Unsettled> {
       else await locked.settle(disposition);
       return "settled";
     } catch (error) {
-      if (kindOf(error) === "lockLost") return "expired";
+      if (classifyError(error) === "lockLost") return "expired";
       throw connectionError(`settle a message of '${this.#book.queue}'`, error);
     }
   }
 
-  async extend(unsettled: Unsettled): Promise<number | null> {
+  async extend(unsettled: UnsettledDelivery): Promise<number | null> {
     try {
       const leaseMs = this.#leaseDurationMs(await unsettled.locked.renew());
       return unsettled.leaseUntilMs = this.#setup.context.clock.now() + leaseMs;
     } catch (error) {
-      if (kindOf(error) === "lockLost") return null;
+      if (classifyError(error) === "lockLost") return null;
       throw connectionError(`renew a lock on '${this.#book.queue}'`, error);
     }
   }
 
-  isExpired({ handle }: BookEntry<Unsettled>): boolean {
+  isExpired({ handle }: BookEntry<UnsettledDelivery>): boolean {
     return this.#setup.context.clock.now() >= handle.leaseUntilMs + LOCK_EXPIRY_GRACE_MS;
   }
 
-  forget({ locked }: Unsettled): void {
+  forget({ locked }: UnsettledDelivery): void {
     locked.forget();
   }
 
   /** Requeues a delivery that is unsettled at close. A handler may have run, so no `release`. */
-  async giveBack({ locked }: Unsettled): Promise<void> {
+  async giveBack({ locked }: UnsettledDelivery): Promise<void> {
     const isCopied = await this.#tryPublishCopy(locked);
     await locked.settle(isCopied ? "complete" : "abandon");
   }
@@ -417,7 +420,7 @@ export class ServiceBusSource implements Source<Unsettled> {
     const crashCount = markOfCopy(delivery, deferMs !== undefined, this.#book.options.maxAttempts);
     if (crashCount === undefined) return false;
     // Without its lock the original cannot be completed, so its copy would be a duplicate.
-    if (await lockedMessage.renew().catch(kindOf) === "lockLost") return false;
+    if (await lockedMessage.renew().catch(classifyError) === "lockLost") return false;
     const applicationProperties = {
       ...message.applicationProperties,
       [SUSPECT_MARK]: crashCount,

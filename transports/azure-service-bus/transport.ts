@@ -38,19 +38,19 @@ import {
 import {
   browse,
   checkMaxDeliveryCount,
-  forbiddenDeadLetterQueue,
+  forbiddenDeadLetterQueueFault,
   listQueues,
-  missingDeadLetterQueue,
+  missingDeadLetterQueueFault,
 } from "./admin/admin.ts";
 import type { NativeMessage, ReceivedMessage } from "./client.ts";
-import { type BrokerConnection, brokerConnection } from "./connection.ts";
+import { type BrokerConnection, createBrokerConnection } from "./connection.ts";
 import { Counts } from "./admin/counts.ts";
 import { diagnose } from "./admin/diagnose.ts";
 import {
   acceptsPublishes,
   assertEntity,
   assertPublishTarget,
-  COMPANION_NAMES,
+  COMPANION_NAMING_RULES,
   isSubQueue,
 } from "./connecting/entities.ts";
 import { connectionError } from "./errors.ts";
@@ -58,10 +58,10 @@ import {
   isReady,
   originalOf,
   partitionOf,
+  type PublishTarget,
   sequenceOf,
   toDelivery,
   toNative,
-  type Write,
 } from "./message.ts";
 import {
   hasSessions,
@@ -72,7 +72,7 @@ import {
 import { serviceBusCapabilities, serviceBusPolicy } from "./policy.ts";
 import { Publisher, ROUND_LIMITS, withBuffer } from "./publisher.ts";
 import { Snapshot } from "./receiving/snapshot.ts";
-import { ServiceBusSource, type Unsettled } from "./subscription.ts";
+import { ServiceBusSource, type UnsettledDelivery } from "./subscription.ts";
 import { withOptionsOfUrl } from "./connecting/url_keys.ts";
 
 const BROKER_TITLE = "Service Bus";
@@ -124,7 +124,7 @@ export function serviceBus(
   more?: Omit<ServiceBusOptions, "url"> | number,
 ): ServiceBusTransport {
   const resolvedOptions = resolveOptions(withOptionsOfUrl(urlAndOptions(options, more)));
-  const driver: Driver<OpenBus, Unsettled> = {
+  const driver: Driver<OpenBus, UnsettledDelivery> = {
     name: "azure-service-bus",
     title: BROKER_TITLE,
     capabilities: serviceBusCapabilities(resolvedOptions.sessions === true),
@@ -134,19 +134,23 @@ export function serviceBus(
     // The companion is the store for delayed messages and jobs. `staysInPlace` is true for an
     // entity whose failed messages must not be replaced with copies.
     forCompanion: {
-      ...COMPANION_NAMES,
+      ...COMPANION_NAMING_RULES,
       staysInPlace: (entity) => hasSessions(resolvedOptions, entity) || !acceptsPublishes(entity),
     },
     checkName: assertEntity,
     async open(context, lifecycle) {
       if ("namespace" in resolvedOptions) {
-        warnOfTwoLogins(resolvedOptions.credentials, resolvedOptions.namespace.inUrl, context);
+        warnOfTwoLogins(
+          resolvedOptions.credentials,
+          resolvedOptions.namespace.urlCredentials,
+          context,
+        );
       }
       // A book is `busy` while it has an unsettled delivery or an unconfirmed settlement.
       const hasLocks = (): boolean => [...lifecycle.books].some(({ busy }) => busy);
       let connection: BrokerConnection | undefined;
       try {
-        connection = await brokerConnection(
+        connection = await createBrokerConnection(
           resolvedOptions,
           context,
           hasLocks,
@@ -165,7 +169,7 @@ export function serviceBus(
     admin: {
       peek: (bus, queue, peekOptions) => bus.peek(queue, peekOptions),
       size: ({ counts }, queue, gaps, cheap) =>
-        cheap ? counts.cheap(queue) : counts.peeked(queue, gaps),
+        cheap ? counts.countCheaply(queue) : counts.countByPeeking(queue, gaps),
       async *queues({ connection, context }, signal) {
         yield* listQueues(await connection.open(), context, signal);
       },
@@ -196,7 +200,7 @@ class OpenBus {
   readonly connection: BrokerConnection;
   readonly counts: Counts = new Counts(this);
   readonly #options: ResolvedOptions;
-  readonly #books: ReadonlySet<Book<Unsettled>>;
+  readonly #books: ReadonlySet<Book<UnsettledDelivery>>;
   readonly #publishWindow: PublishWindow<NativeMessage>;
   readonly #publishers: Map<string, Publisher> = new Map();
   /** The SDK's message for each delivery, so that a republish can keep its native metadata. */
@@ -214,7 +218,7 @@ class OpenBus {
     options: ResolvedOptions,
     context: TransportContext,
     connection: BrokerConnection,
-    { books, closed }: OpenOptions<Unsettled>,
+    { books, closed }: OpenOptions<UnsettledDelivery>,
   ) {
     this.context = context;
     this.connection = connection;
@@ -226,7 +230,7 @@ class OpenBus {
       // To keep order, a failure also fails the later unsent messages of its call and session.
       unitOf: ({ sessionId }) => sessionId,
       send: (queue, batch) => this.#getOrCreatePublisher(queue).send(batch, closed),
-      obstacleOf: (queue) => this.#publishers.get(queue)?.obstacle,
+      obstacleOf: (queue) => this.#publishers.get(queue)?.retryCause,
     });
   }
 
@@ -263,7 +267,7 @@ class OpenBus {
     queue: string,
     messages: readonly Outgoing[],
     signal: AbortSignal | undefined,
-    override?: Pick<Write, "original">,
+    override?: Pick<PublishTarget, "original">,
   ): Promise<readonly PublishOutcome[]> {
     const { context } = this;
     // Called only to throw if the entity accepts no publishes.
@@ -286,7 +290,7 @@ class OpenBus {
     return publisher;
   }
 
-  async listen(book: Book<Unsettled>): Promise<ServiceBusSource> {
+  async listen(book: Book<UnsettledDelivery>): Promise<ServiceBusSource> {
     const { connection, context } = this;
     const { queue, options } = book;
     const sessions = hasSessions(this.#options, queue);
@@ -380,8 +384,8 @@ class OpenBus {
     const errorKind = await this.#getOrCreatePublisher(queue).probe();
     if (errorKind !== "notFound" && errorKind !== "unauthorized") return;
     const fault = errorKind === "notFound"
-      ? missingDeadLetterQueue(queue)
-      : forbiddenDeadLetterQueue(queue);
+      ? missingDeadLetterQueueFault(queue)
+      : forbiddenDeadLetterQueueFault(queue);
     const message = `${fault.message}; ${fault.cure}`;
     this.context.emit({ type: "warning", code: "noDeadLetterQueue", message });
   }

@@ -146,7 +146,7 @@ export async function checkTopics(
   topicOptions: TopicOptions & { readonly deadLetter?: boolean } = {},
 ): Promise<TopicFinding[]> {
   if (isClient(optionsOrClient)) {
-    return await admin.findFaults(optionsOrClient, queues, topicOptions);
+    return await admin.checkTopicsWith(optionsOrClient, queues, topicOptions);
   }
   return await admin.checkTopics(currentOptions(optionsOrClient), queues, topicOptions);
 }

@@ -26,7 +26,7 @@ import type { KafkaClient } from "./client.ts";
 import { kafkajsClient } from "./clients/kafkajs/given_client.ts";
 import { ownClient } from "./clients/kafkajs/own_client.ts";
 import type { KafkajsLike } from "./clients/kafkajs/types.ts";
-import { connectionError } from "./errors.ts";
+import { toConnectionError } from "./errors.ts";
 import type { ResolvedBroker } from "./options.ts";
 
 /**
@@ -35,7 +35,7 @@ import type { ResolvedBroker } from "./options.ts";
  *
  * @throws {BabelQueueError} `invalid_option` if the client is neither.
  */
-export function adapted(client: unknown): KafkaClient {
+export function adaptClient(client: unknown): KafkaClient {
   const hasMethod = (name: string): boolean =>
     typeof (client as Record<string, unknown>)[name] === "function";
   if (hasMethod("producer") && hasMethod("consumer") && hasMethod("admin")) {
@@ -80,7 +80,7 @@ export class BrokerConnection {
     const { client, credentials, tlsWarning, unusedLogin = {} } = options;
     warnOfTwoLogins(credentials, unusedLogin, context);
     if (tlsWarning) context.emit({ type: "warning", code: "setting", message: tlsWarning });
-    const kafkaClient = client === undefined ? await ownClient(options) : adapted(client);
+    const kafkaClient = client === undefined ? await ownClient(options) : adaptClient(client);
     if (kafkaClient.warning) {
       context.emit({ type: "warning", code: "setting", message: kafkaClient.warning });
     }
@@ -115,7 +115,7 @@ export class BrokerConnection {
     try {
       await firstOf(this.#supervised.open(), signal);
     } catch (error) {
-      throw signal?.aborted ? error : connectionError("connect to Kafka", error);
+      throw signal?.aborted ? error : toConnectionError("connect to Kafka", error);
     }
   }
 

@@ -179,7 +179,7 @@ export function isOutOfRange(error: unknown): boolean {
 }
 
 /** Returns true if the group is rebalancing, or has rebalanced without this member. */
-export function isMovedOn(error: unknown): boolean {
+export function isRebalanceError(error: unknown): boolean {
   return hasProtocolError(error, REBALANCE_ERRORS);
 }
 
@@ -206,7 +206,7 @@ export function isUnknownTopic(error: unknown): boolean {
  *
  * @param action What failed, for example `receive from 'orders'`.
  */
-export function connectionError(action: string, error: unknown): ConnectionError {
+export function toConnectionError(action: string, error: unknown): ConnectionError {
   if (error instanceof ConnectionError) return error;
   const handshakeError = toTlsError(action, error);
   if (handshakeError !== undefined) return handshakeError;
@@ -226,7 +226,7 @@ export function connectionError(action: string, error: unknown): ConnectionError
 }
 
 /** Returns true if a client adapter rejected an option, which a retry cannot fix. */
-export function isRefusedOption(error: unknown): boolean {
+export function isInvalidOptionError(error: unknown): boolean {
   return error instanceof BabelQueueError && error.code === "invalid_option";
 }
 

@@ -43,10 +43,10 @@ import {
 } from "./tiers/choose_tier.ts";
 
 /** A received record from which a retry, a dead letter or another copy is built. */
-export type Source = Omit<OutgoingRecord, "timestampMs">;
+export type SourceRecord = Omit<OutgoingRecord, "timestampMs">;
 
 /** What is needed to build a record, apart from the message itself. */
-export interface Place {
+export interface RecordContext {
   /** The work topic. */
   readonly topic: string;
   /** The delay of each retry tier. */
@@ -73,10 +73,10 @@ const encoder = new TextEncoder();
  * @param source The record of the delivery `message.from`, if this transport received it.
  * @throws {BabelQueueError} `unsupported` if no tier is long enough for the message's delay.
  */
-export function publishRecord(
+export function buildPublishRecord(
   message: Outgoing,
-  source: Source | undefined,
-  context: Place,
+  source: SourceRecord | undefined,
+  context: RecordContext,
 ): OutgoingRecord {
   const { topic, nowMs } = context;
   const key = chooseKey(message, source);
@@ -152,10 +152,10 @@ export function publishRecord(
  * @param settlement The new body and its attempt count, which includes the failed attempt.
  * @throws {BabelQueueError} `unsupported` if no tiers are configured. Contract: K25.
  */
-export function retryRecord(
-  source: Source,
+export function buildRetryRecord(
+  source: SourceRecord,
   settlement: Pick<Extract<Settlement, { kind: "retry" }>, "body" | "attempts">,
-  context: Place,
+  context: RecordContext,
 ): OutgoingRecord {
   const { body, attempts } = settlement;
   const tier: Tier = chooseRetryTier(context.tiersMs, attempts - 1);
@@ -167,7 +167,7 @@ export function retryRecord(
     headers: [
       // Consumers trust the attempts header over the body, so set the header even if the count
       // could not be written into the body.
-      ...without(contractHeadersForCopy(body, source), HEADER.attempts),
+      ...withoutHeaders(contractHeadersForCopy(body, source), HEADER.attempts),
       [HEADER.attempts, `${attempts}`],
       ...rawForeignHeaders(source.headers),
       ...tierHeaders(tier.delayMs, workTopic),
@@ -185,11 +185,11 @@ export function retryRecord(
  * @param topic The dead-letter topic.
  * @param copyFor The `bq-copy-for` value of the group in which the message failed. Contract: K23a.
  */
-export function deadLetterRecord(
-  source: Source,
+export function buildDeadLetterRecord(
+  source: SourceRecord,
   settlement: Pick<Extract<Settlement, { kind: "deadLetter" }>, "record" | "reason">,
   topic: string,
-  context: Pick<Place, "topic" | "nowMs">,
+  context: Pick<RecordContext, "topic" | "nowMs">,
   copyFor: string,
 ): OutgoingRecord {
   const { reason, record: deadLetterBody } = settlement;
@@ -206,7 +206,9 @@ export function deadLetterRecord(
   );
   const workTopic = firstHeader(source.headers, HEADER.originalTopic) || context.topic;
   const deadLetterHeaders = keepsOriginalHeaders
-    ? without(source.headers, HEADER.delay, HEADER.copyFor).filter(([name]) => isContract(name))
+    ? withoutHeaders(source.headers, HEADER.delay, HEADER.copyFor).filter(([name]) =>
+      isContractHeader(name)
+    )
     : [
       ...contractHeadersForCopy(settlement.record, source),
       [HEADER.originalTopic, workTopic] as const,
@@ -216,7 +218,10 @@ export function deadLetterRecord(
     topic,
     value: restoreNullValue(settlement.record, source),
     key: source.key,
-    headers: [...deadLetterHeaders, ...without(rawForeignHeaders(source.headers), ...droppedNames)],
+    headers: [
+      ...deadLetterHeaders,
+      ...withoutHeaders(rawForeignHeaders(source.headers), ...droppedNames),
+    ],
     timestampMs: context.nowMs,
   };
 }
@@ -226,7 +231,7 @@ export function deadLetterRecord(
  * tier. It has the same value, key and headers, except for `bq-delay` and `bq-original-topic`.
  * Contract: K40, K42, K43.
  */
-export function forwardRecord(source: Source, nowMs: number): OutgoingRecord {
+export function buildForwardRecord(source: SourceRecord, nowMs: number): OutgoingRecord {
   const topic = firstHeader(source.headers, HEADER.originalTopic) ||
     (workTopicOf(source.topic) ?? source.topic);
   const { value, key } = source;
@@ -234,13 +239,13 @@ export function forwardRecord(source: Source, nowMs: number): OutgoingRecord {
 }
 
 /** Returns the message's own key. If none was given, a copy inherits the key of its source. */
-function chooseKey({ key, from }: Outgoing, source: Source | undefined): Uint8Array | null {
+function chooseKey({ key, from }: Outgoing, source: SourceRecord | undefined): Uint8Array | null {
   if (key === undefined) return from === undefined ? null : source?.key ?? null;
   return typeof key === "string" ? encoder.encode(key) : key;
 }
 
 /** A null value is delivered as an empty body. This turns that body back into null for a copy. */
-function restoreNullValue(body: Uint8Array, source: Source): Uint8Array | null {
+function restoreNullValue(body: Uint8Array, source: SourceRecord): Uint8Array | null {
   return source.value === null && body.length === 0 ? null : body;
 }
 
@@ -249,27 +254,31 @@ function restoreNullValue(body: Uint8Array, source: Source): Uint8Array | null {
  * duplicates. A header in `message.headers` replaces all the source's headers of the same name, or
  * removes them if its value is empty.
  */
-function mergeForeignHeaders(message: Outgoing, source: Source | undefined): RecordHeaders {
+function mergeForeignHeaders(message: Outgoing, source: SourceRecord | undefined): RecordHeaders {
   const overrides = message.headers ?? {};
   if (source === undefined) {
     const headers = outgoingHeaders(message);
-    return headers === undefined ? [] : headersOf(headers).filter(([name]) => !isContract(name));
+    return headers === undefined
+      ? []
+      : toRecordHeaders(headers).filter(([name]) => !isContractHeader(name));
   }
   return [
-    ...without(rawForeignHeaders(source.headers), ...Object.keys(overrides)),
-    ...headersOf(overrides).filter(([name]) => !isContract(name) && overrides[name] !== ""),
+    ...withoutHeaders(rawForeignHeaders(source.headers), ...Object.keys(overrides)),
+    ...toRecordHeaders(overrides).filter(([name]) =>
+      !isContractHeader(name) && overrides[name] !== ""
+    ),
   ];
 }
 
 /** Projects `body` to contract headers. If `body` cannot be decoded, reuses the source's. */
-function contractHeadersForCopy(body: Uint8Array, source: Source): RecordHeaders {
+function contractHeadersForCopy(body: Uint8Array, source: SourceRecord): RecordHeaders {
   const projection = projectionOf(body);
   if (projection !== null) return contractHeaders(projection);
-  return withoutTierHeaders(source.headers).filter(([name]) => isContract(name));
+  return withoutTierHeaders(source.headers).filter(([name]) => isContractHeader(name));
 }
 
 function tierHeaders(delayMs: number, workTopic: string): RecordHeaders {
-  return headersOf({ [HEADER.delay]: `${delayMs}`, [HEADER.originalTopic]: workTopic });
+  return toRecordHeaders({ [HEADER.delay]: `${delayMs}`, [HEADER.originalTopic]: workTopic });
 }
 
 function timeOrNow(createdAtMs: number | null | undefined, nowMs: number): number {
@@ -336,7 +345,7 @@ export function foreignHeaders(headers: RecordHeaders): HeaderCarrier {
   return Object.freeze(foreign);
 }
 
-export function isContract(name: string): boolean {
+export function isContractHeader(name: string): boolean {
   return CONTRACT_HEADERS.has(name);
 }
 
@@ -350,11 +359,11 @@ export function withoutTierHeaders(headers: RecordHeaders): RecordHeaders {
   return headers.filter(([name]) => !TIER_HEADERS.has(name));
 }
 
-export function without(headers: RecordHeaders, ...names: readonly string[]): RecordHeaders {
+export function withoutHeaders(headers: RecordHeaders, ...names: readonly string[]): RecordHeaders {
   return headers.filter(([name]) => !names.includes(name));
 }
 
-export function headersOf(map: Readonly<Record<string, string>>): RecordHeaders {
+export function toRecordHeaders(map: Readonly<Record<string, string>>): RecordHeaders {
   return Object.entries(map);
 }
 
@@ -410,9 +419,9 @@ function decodeCountHeader(bytes: Uint8Array): string {
 }
 
 /** The maximum length of a Kafka topic name. */
-export const MAX_NAME: number = 249;
+export const MAX_TOPIC_NAME_LENGTH: number = 249;
 const TOPIC_NAME_RULE =
-  `the name of a Kafka topic has 1 to ${MAX_NAME} characters, each of a-z, A-Z, 0-9, '.', '_' and ` +
+  `the name of a Kafka topic has 1 to ${MAX_TOPIC_NAME_LENGTH} characters, each of a-z, A-Z, 0-9, '.', '_' and ` +
   "'-', and is not '.' or '..'";
 
 /**
@@ -420,7 +429,7 @@ const TOPIC_NAME_RULE =
  *
  * @throws {BabelQueueError} `invalid_option` if that is not a valid topic name.
  */
-export function topicOf(prefix: string, queue: string): string {
+export function toTopicName(prefix: string, queue: string): string {
   const topic = prefix + queue;
   if (queue !== "" && isValidTopicName(topic)) return topic;
   // `slipOf` describes a stray quote, space or invisible character in the name, if there is one.
@@ -439,7 +448,7 @@ export function topicOf(prefix: string, queue: string): string {
  *
  * @throws {BabelQueueError} `invalid_option` if `topic` is not a valid topic name.
  */
-export function relatedTopic(queue: string, topic: string): string {
+export function checkDerivedTopicName(queue: string, topic: string): string {
   if (isValidTopicName(topic)) return topic;
   const message =
     `Cannot use queue '${queue}', whose topic '${topic}' has ${topic.length} characters`;
@@ -447,7 +456,7 @@ export function relatedTopic(queue: string, topic: string): string {
 }
 
 function isValidTopicName(topic: string): boolean {
-  return topic !== "." && topic !== ".." && topic.length <= MAX_NAME &&
+  return topic !== "." && topic !== ".." && topic.length <= MAX_TOPIC_NAME_LENGTH &&
     /^[a-zA-Z0-9._-]+$/.test(topic);
 }
 

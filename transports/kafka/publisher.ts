@@ -29,7 +29,6 @@ import {
 } from "@bq/core/transport";
 import type { KafkaClient, OutgoingRecord, WriteOptions } from "./client.ts";
 import {
-  connectionError,
   CREATE_TOPIC_ADVICE,
   isBadRecord,
   isNoLeader,
@@ -41,6 +40,7 @@ import {
   PartialWriteError,
   provesNothingWritten,
   textOf,
+  toConnectionError,
 } from "./errors.ts";
 
 /** By default, a broker refuses a batch of more than about a million bytes for one partition. */
@@ -183,7 +183,7 @@ export class Publisher {
       // Before its first write, the client requests a producer id from an arbitrary broker. If that
       // broker is down, a later attempt may reach another, so wait as for a missing leader.
       const hasNoProducerYet = isProducerStartFailure(cause) &&
-        !connectionError("write", cause).fatal;
+        !toConnectionError("write", cause).fatal;
       if (hasNoProducerYet) write.leaderUntilMs ??= startMs + LEADER_TIMEOUT_MS;
       const canWaitingHelp = hasNoProducerYet || isNoLeader(cause);
       if (batch.length > 1 && isBadRecord(cause)) {
@@ -198,7 +198,7 @@ export class Publisher {
         pending.error = cause;
         writesAwaitingLeader.push(pending);
       } else {
-        const outcome = outcomeOf(write.queue, write.records[0]!, cause, write.mayBeWritten);
+        const outcome = toPublishOutcome(write.queue, write.records[0]!, cause, write.mayBeWritten);
         // A record that can never be written must not fail the later records with the same key.
         const sparesLaterWrites = isBadRecord(cause);
         pending.end(outcome, sparesLaterWrites);
@@ -248,14 +248,14 @@ function toOrderingKey({ records }: Write): string {
 }
 
 function estimateWriteBytes({ records }: Write): number {
-  return records.reduce((sum, record) => sum + sizeOf(record), 0);
+  return records.reduce((sum, record) => sum + estimateRecordBytes(record), 0);
 }
 
 /**
  * Estimates a record's size on the wire. Header names are strings that have not been encoded yet,
  * so each character is counted as two bytes.
  */
-export function sizeOf({ value, key, headers }: OutgoingRecord): number {
+export function estimateRecordBytes({ value, key, headers }: OutgoingRecord): number {
   const headerBytes = headers.reduce(
     (sum, [name, headerValue]) => sum + 2 * name.length + (headerValue?.length ?? 0),
     0,
@@ -268,7 +268,7 @@ export function sizeOf({ value, key, headers }: OutgoingRecord): number {
  *
  * @param mayBeWritten True if an attempt may have stored the record, whatever `error` says.
  */
-export function outcomeOf(
+export function toPublishOutcome(
   queue: string,
   record: OutgoingRecord,
   error: unknown,

@@ -48,11 +48,11 @@ import {
   withOriginal,
 } from "@bq/core/transport";
 import { setImmediate as yieldToEventLoop } from "node:timers/promises";
-import { unread } from "./groups/unread.ts";
+import { fetchUnreadEnds } from "./groups/unread.ts";
 import { CLIENT_ID, type IncomingRecord } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
-import { connectionError, whenReady } from "./errors.ts";
-import { AssignmentCheck, unassignedText } from "./groups/assignment_check.ts";
+import { toConnectionError, whenReady } from "./errors.ts";
+import { AssignmentCheck, explainUnassignedTopics } from "./groups/assignment_check.ts";
 import { Committer } from "./groups/committer.ts";
 import { keyUnitOf, laterOfUnit, partitionUnitOf } from "./groups/ordering_units.ts";
 import { Membership } from "./groups/membership.ts";
@@ -61,12 +61,12 @@ import { offsetRetentionMsOf } from "./groups/offset_retention.ts";
 import type { BatchWithPartitionState, ReceivedBatch } from "./groups/partition_state.ts";
 import type { ReceivedRecords } from "./groups/received.ts";
 import {
-  deadLetterRecord,
+  buildDeadLetterRecord,
+  buildRetryRecord,
   firstHeader,
   HEADER,
   originalOf,
-  retryRecord,
-  topicOf,
+  toTopicName,
 } from "./message.ts";
 import type { ResolvedOptions } from "./options.ts";
 import type { Publisher } from "./publisher.ts";
@@ -161,7 +161,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
       book;
     const { context, connection, options } = setup;
     const { clock } = context;
-    const topic = topicOf(options.prefix, queue);
+    const topic = toTopicName(options.prefix, queue);
     // `keepsOrder` says that the subscriber itself runs each ordering unit in order, as workers do.
     const isWorker = !!keepsOrder && !snapshot;
     const commitsEachRecord = options.commit === "each";
@@ -189,9 +189,9 @@ export class KafkaSource implements Source<ReceivedBatch> {
     this.#waiters = new Waiters(clock);
     const offsetRetentionMs = offsetRetentionMsOf(queue, book.options);
     const membership = new Membership({
-      doing: `receive from '${queue}'`,
+      action: `receive from '${queue}'`,
       // Keep fetching from a partition while one of its records is in flight.
-      ahead: true,
+      readsAhead: true,
       context,
       ended,
       consumer: (events) =>
@@ -265,7 +265,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
   }
 
   /** Waits until all settled records are committed. It gives up if commits stall. */
-  async committed(): Promise<void> {
+  async flushCommits(): Promise<void> {
     await this.#committer?.flush();
   }
 
@@ -302,7 +302,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
           : this.#waiters.wait(remainingMs));
       } else if (skipsCatchUp || !await this.#isCatchingUp()) {
         // The subscriber may stop after an empty receive, with little time to close. So commit now.
-        await this.committed();
+        await this.flushCommits();
         if (this.buffer.partitions.length === 0) {
           // Check whether the topic has records that no member reads. `sleep` waits for the check,
           // up to a limit. A failure must not disturb an idle member; a later receive checks again.
@@ -318,7 +318,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
         return [];
       } else await this.#waiters.wait(POLL_INTERVAL_MS);
       const { joined, failure } = membership;
-      if (!joined && failure && !stopped.aborted) throw membership.errorOf(failure);
+      if (!joined && failure && !stopped.aborted) throw membership.recordFailure(failure);
     }
     return [];
   }
@@ -357,7 +357,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
     const { tenure } = (handle as BatchWithPartitionState).state;
     if (isAlone) tenure?.runsAlone(handle.records[0]!.offset);
     else tenure?.endSoloRun(handle.records[0]!.offset, /* hasRun */ false);
-    await this.committed();
+    await this.flushCommits();
   }
 
   flush(): void {
@@ -393,7 +393,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
     await this.#membership.drained();
     // If the final commit still named a holder, the next member would assume a crash.
     this.buffer.resignAsHolder();
-    await this.committed();
+    await this.flushCommits();
     if (this.#committer) this.buffer.dropPartitions("the subscription is closed");
     await this.#membership.leave();
     this.#waiters.clear();
@@ -499,7 +499,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
     const isLastSettlement = this.#book.stopped.aborted && this.buffer.inFlight === 0;
     if (isLastSettlement) this.buffer.resignAsHolder();
     const mustAwaitCommit = isLastSettlement || ranAlone || this.#commitWindow === 1;
-    return mustAwaitCommit ? this.committed().then(() => "settled") : "settled";
+    return mustAwaitCommit ? this.flushCommits().then(() => "settled") : "settled";
   }
 
   /** Commits one record and waits for the result. Used by subscribers other than workers. */
@@ -507,7 +507,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
     try {
       return await this.#membership.commit(received);
     } catch (error) {
-      throw connectionError(`acknowledge a message of '${this.queue}'`, error);
+      throw toConnectionError(`acknowledge a message of '${this.queue}'`, error);
     } finally {
       // Let the partition continue even after a failure. Its next commit covers this record too.
       this.buffer.done(received);
@@ -520,7 +520,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
     if (this.#getUnit) await undefined;
     const wasRunningAlone = endSoloRun(received, hasRun);
     this.forget(received);
-    if (wasRunningAlone) await this.committed();
+    if (wasRunningAlone) await this.flushCommits();
     return "settled";
   }
 
@@ -537,11 +537,11 @@ export class KafkaSource implements Source<ReceivedBatch> {
       // Build the record inside this callback, so that an error counts as a failed write. The
       // original then stays uncommitted and is redelivered. Contract: K14.
       const record = settlement.kind === "retry"
-        ? addressed(retryRecord(originalRecord, settlement, copyContext), this.#groupAndTopic)
-        : deadLetterRecord(
+        ? addressed(buildRetryRecord(originalRecord, settlement, copyContext), this.#groupAndTopic)
+        : buildDeadLetterRecord(
           originalRecord,
           settlement,
-          topicOf(prefix, targetQueue),
+          toTopicName(prefix, targetQueue),
           copyContext,
           copyForHeaderOf(this.#groupAndTopic),
         );
@@ -598,7 +598,9 @@ export class KafkaSource implements Source<ReceivedBatch> {
     const { connection: { client }, context: { clock } } = this.#setup;
     const { groupId, topic } = this.#groupAndTopic;
     const skipLeaderless = !this.#book.options.snapshot;
-    const endOffsets = unread(client, groupId, topic, this.queue, clock, { skipLeaderless });
+    const endOffsets = fetchUnreadEnds(client, groupId, topic, this.queue, clock, {
+      skipLeaderless,
+    });
     return firstOf(endOffsets, this.#book.stopped, () => new Map());
   }
 
@@ -642,7 +644,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
       () => this.#assignmentCheck.unassignedTopics(),
     );
     const unassigned = await firstOf(pendingCheck, this.#book.stopped, () => []).catch((error) => {
-      throw connectionError(`receive from '${this.queue}'`, error);
+      throw toConnectionError(`receive from '${this.queue}'`, error);
     });
     if (unassigned?.length) throw this.#createUnassignedError();
     // The member may have been given partitions during the check.
@@ -651,7 +653,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
 
   #createUnassignedError(): ConnectionError {
     const { topic, groupId } = this.#groupAndTopic;
-    const reason = unassignedText([topic], groupId, "groupId");
+    const reason = explainUnassignedTopics([topic], groupId, "groupId");
     return new ConnectionError(`Cannot receive from '${this.queue}': ${reason}`);
   }
 

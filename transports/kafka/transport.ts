@@ -30,13 +30,13 @@ import {
   watchCredentials,
 } from "@bq/core/transport";
 import { currentOptions } from "./compat.ts";
-import { assertTopic, findFaults, sizeOf, type TopicFinding } from "./admin/admin.ts";
+import { assertTopic, checkTopicsWith, countQueue, type TopicFinding } from "./admin/admin.ts";
 import type { IncomingRecord, KafkaReader } from "./client.ts";
-import { adapted, BrokerConnection } from "./connection.ts";
+import { adaptClient, BrokerConnection } from "./connection.ts";
 import { diagnose } from "./admin/diagnose.ts";
-import { connectionError, isProducerStartFailure, whenReady } from "./errors.ts";
+import { isProducerStartFailure, toConnectionError, whenReady } from "./errors.ts";
 import type { ReceivedBatch } from "./groups/partition_state.ts";
-import { publishRecord, relatedTopic, topicOf } from "./message.ts";
+import { buildPublishRecord, checkDerivedTopicName, toTopicName } from "./message.ts";
 import { type KafkaOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
 import { parseCursor, peekAt } from "./admin/peek.ts";
 import { kafkaPolicy } from "./policy.ts";
@@ -104,7 +104,7 @@ export function kafka(
   const userOptions = currentOptions(options, more);
   const resolved = resolveOptions(userOptions);
   const { client, prefix, tiersMs } = resolved;
-  const canPeek = client === undefined || adapted(client).reader !== undefined;
+  const canPeek = client === undefined || adaptClient(client).reader !== undefined;
   const driver: Driver<OpenState, ReceivedBatch> = {
     name: "kafka",
     title: "Kafka",
@@ -114,10 +114,10 @@ export function kafka(
     // addresses a record to this consumer group only.
     forCompanion: {
       prefix,
-      fullNameOf: (queue) => topicOf(prefix, queue),
+      fullNameOf: (queue) => toTopicName(prefix, queue),
       copyFor: (queue) => copyForHeaderOf({ topic: prefix + queue, groupId: resolved.groupId }),
     },
-    checkName: (queue) => void topicOf(prefix, queue),
+    checkName: (queue) => void toTopicName(prefix, queue),
     open: (context, { signal }) => connect(resolved, context, signal),
     publish,
     listen,
@@ -145,7 +145,7 @@ export function kafka(
       () => getOpenState("inspect the topics").connection.client,
     ),
     check: async (...names: readonly string[]) =>
-      await findFaults(getOpenState("check topics").connection.client, names, {
+      await checkTopicsWith(getOpenState("check topics").connection.client, names, {
         retryTiersMs: tiersMs,
         prefix,
       }),
@@ -155,7 +155,7 @@ export function kafka(
 /** The state of an open transport, which `defineTransport` passes to the driver's functions. */
 interface OpenState extends SourceSetup {
   /** The queues whose topics `warnAboutTopics` has already checked. */
-  readonly checked: Once;
+  readonly checkedQueues: Once;
 }
 
 function buildCapabilities(tiersMs: readonly number[], canPeek: boolean): Capabilities {
@@ -204,13 +204,13 @@ async function connect(
     // Identifies this transport in the metadata of its offset commits.
     holder: toHex(context.bytes(6)),
     warned: new Once(),
-    checked: new Once(),
+    checkedQueues: new Once(),
   };
 }
 
 /** Throws if the queue's topic name becomes too long with the suffix of its last retry tier. */
 function assertTierNamesFit({ prefix, tiersMs }: ResolvedOptions, queue: string): void {
-  if (tiersMs.length > 0) relatedTopic(queue, retryTopic(prefix + queue, tiersMs.length));
+  if (tiersMs.length > 0) checkDerivedTopicName(queue, retryTopic(prefix + queue, tiersMs.length));
 }
 
 async function publish(
@@ -225,7 +225,11 @@ async function publish(
   // A message with `from` is a copy of a delivery, as in a redrive. The publisher compresses copies
   // that are too large.
   const records = messages.map((message) =>
-    publishRecord(message, message.from && RecordDelivery.recordOf(message.from, state), target)
+    buildPublishRecord(
+      message,
+      message.from && RecordDelivery.recordOf(message.from, state),
+      target,
+    )
   );
   const areAllCopies = messages.every(({ from }) => from !== undefined);
   const outcomes = await publisher.publish(queue, records, signal, areAllCopies);
@@ -259,18 +263,23 @@ async function listen(state: OpenState, book: Book<ReceivedBatch>): Promise<Kafk
  * tier needs `LogAppendTime` and a retention above the longest delay. Contract: K45.
  */
 async function warnAboutTopics(state: OpenState, queue: string): Promise<void> {
-  const { options: { tiersMs: retryTiersMs, prefix }, connection, context, checked } = state;
+  const {
+    options: { tiersMs: retryTiersMs, prefix },
+    connection,
+    context,
+    checkedQueues: checked,
+  } = state;
   if (!checked.first(queue)) return;
   const topicOptions = { retryTiersMs, prefix, deadLetter: false };
   // Errors are ignored, because a worker does not need permission to read topic settings.
-  const findings = await findFaults(connection.client, [queue], topicOptions).catch(() => []);
+  const findings = await checkTopicsWith(connection.client, [queue], topicOptions).catch(() => []);
   for (const { message } of findings) context.emit({ type: "warning", code: "topic", message });
 }
 
 /** Commits what this transport has settled on a queue, and returns the queue's subscriptions. */
 async function flushCommits({ sources }: OpenState, queue: string): Promise<KafkaSource[]> {
   const queueSources = [...sources].filter((source) => source.queue === queue);
-  await Promise.all(queueSources.map((source) => source.committed()));
+  await Promise.all(queueSources.map((source) => source.flushCommits()));
   return queueSources;
 }
 
@@ -281,10 +290,10 @@ async function size(state: OpenState, queue: string, reportGaps?: boolean): Prom
   try {
     return await whenReady(
       clock,
-      () => sizeOf(client, options, options.prefix + queue, inFlight, reportGaps),
+      () => countQueue(client, options, options.prefix + queue, inFlight, reportGaps),
     );
   } catch (error) {
-    throw connectionError(`count '${queue}'`, error);
+    throw toConnectionError(`count '${queue}'`, error);
   }
 }
 
@@ -297,9 +306,9 @@ async function* peek(
   const position = parseCursor(queue, after);
   if (max <= 0) return;
   await flushCommits(state, queue);
-  // `works` is true if the subscription has received the record and not yet settled it.
+  // `isInFlight` is true if the subscription has received the record and not yet settled it.
   const isInFlight = (record: IncomingRecord): boolean =>
-    [...state.sources].some(({ buffer }) => buffer.works(record));
+    [...state.sources].some(({ buffer }) => buffer.isInFlight(record));
   let reader: KafkaReader | undefined;
   try {
     reader = await whenReady(clock, () => client.reader!());
@@ -310,7 +319,7 @@ async function* peek(
       if (++count >= max) return;
     }
   } catch (error) {
-    throw connectionError(`peek at '${queue}'`, error);
+    throw toConnectionError(`peek at '${queue}'`, error);
   } finally {
     await reader?.close().catch(() => {});
   }
@@ -323,7 +332,7 @@ async function* queues(state: OpenState, signal: AbortSignal | undefined): Async
     throw new BabelQueueError("unsupported", `Cannot ${action}: the given client has no topics()`);
   }
   const listing = whenReady(clock, () => client.topics!()).catch((error) => {
-    throw connectionError(action, error);
+    throw toConnectionError(action, error);
   });
   for (const topic of await firstOf(listing, signal)) {
     // Without a prefix, skip the topics of Kafka and its tools, which begin with an underscore.

@@ -31,7 +31,7 @@ interface NumberedEntry<Handle> extends BookEntry<Handle> {
 }
 
 /** Returns a book's entries in the order of their arrival, oldest first. */
-export function byArrival<Handle>(entries: Iterable<BookEntry<Handle>>): BookEntry<Handle>[] {
+export function sortByArrival<Handle>(entries: Iterable<BookEntry<Handle>>): BookEntry<Handle>[] {
   return ([...entries] as NumberedEntry<Handle>[]).sort((a, b) => a.serial - b.serial);
 }
 
@@ -49,7 +49,7 @@ export class DeliveryBook<Handle> implements Book<Handle> {
   readonly options: SubscribeOptions;
   unsettled: Map<Delivery, BookEntry<Handle>> = new Map();
   /** Number of settlements that the broker has not answered yet. The subscription updates it. */
-  settling = 0;
+  pendingSettlementCount = 0;
   readonly #clock: Clock;
   readonly #pendingWrites: Set<BookEntry<Handle>> = new Set();
   readonly #stopController: AbortController = new AbortController();
@@ -77,11 +77,11 @@ export class DeliveryBook<Handle> implements Book<Handle> {
   }
 
   get busy(): boolean {
-    return this.unsettled.size + this.settling > 0;
+    return this.unsettled.size + this.pendingSettlementCount > 0;
   }
 
   /** True while work passed to `track` is pending, unless `end` has been called. */
-  get working(): boolean {
+  get hasPendingWork(): boolean {
     return this.#pendingWorkCount > 0 && !this.ended.aborted;
   }
 
@@ -133,7 +133,9 @@ export class DeliveryBook<Handle> implements Book<Handle> {
     if (this.ended.aborted) return;
     // Report the newest first. Otherwise, losing the oldest delivery of an ordering unit (such as a
     // partition) would let the worker start the next one, which is lost too.
-    for (const { delivery } of byArrival(lostEntries).reverse()) this.options.lost(delivery, cause);
+    for (const { delivery } of sortByArrival(lostEntries).reverse()) {
+      this.options.lost(delivery, cause);
+    }
   }
 
   track<T>(work: Promise<T>): Promise<T> {
@@ -146,9 +148,9 @@ export class DeliveryBook<Handle> implements Book<Handle> {
     if (--this.#pendingWorkCount === 0) this.#wakeIdleWaiter?.();
   };
 
-  /** Waits until `working` is false. Supports only one waiter, the subscription's `close`. */
-  async idle(): Promise<void> {
-    while (this.working) {
+  /** Waits until `hasPendingWork` is false. Supports only one waiter, the subscription's `close`. */
+  async waitUntilIdle(): Promise<void> {
+    while (this.hasPendingWork) {
       const workFinished = new Promise<void>((resolve) => this.#wakeIdleWaiter = resolve);
       await firstOf(workFinished, this.ended, () => {});
     }

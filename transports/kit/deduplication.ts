@@ -6,7 +6,7 @@
  * @module
  */
 
-import { DEFAULT_LIMITS, excessOf } from "../../core/limits.ts";
+import { DEFAULT_LIMITS, findExceededLimit } from "../../core/limits.ts";
 import type { Outgoing } from "./transport.ts";
 
 /**
@@ -46,7 +46,7 @@ export function writeIdOf(outgoing: Outgoing, messageId: string): string | undef
  * @internal Exported for the packages of this library.
  */
 export function failedAtOf(body: Uint8Array | undefined): number | undefined {
-  if (body === undefined || excessOf(body, DEFAULT_LIMITS) !== null) return undefined;
+  if (body === undefined || findExceededLimit(body, DEFAULT_LIMITS) !== null) return undefined;
   const text = new TextDecoder().decode(body);
   if (!text.includes('"dead_letter"')) return undefined;
   try {

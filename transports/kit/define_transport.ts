@@ -11,7 +11,7 @@ import { withDeprecatedCalls } from "../../internal/compat/transport.ts";
 import { DeliveryBook } from "./book.ts";
 import type { Book, Driver, DriverAdmin } from "./driver.ts";
 import { assertQueueName, cannotOpen, notOpen, refuseDelays } from "./rules.ts";
-import { ShellSubscription } from "./subscription.ts";
+import { SourceSubscription } from "./subscription.ts";
 import { firstOf } from "../../internal/util/time_outs.ts";
 import type {
   SignalOptions,
@@ -36,7 +36,7 @@ export type UseConnection<Connection> = (doing: string, queue?: string) => Conne
  *
  * @param driver The broker-specific operations.
  * @param more Creates the extra methods that only this transport has. They get the connection by
- *   calling `use`.
+ *   calling `requireConnection`.
  * @returns The transport, not yet open.
  */
 export function defineTransport<Connection, Handle, More extends object = object>(
@@ -45,7 +45,8 @@ export function defineTransport<Connection, Handle, More extends object = object
 ): Transport & More {
   const { name, capabilities, policy, admin = {} } = driver;
   const lifeCycle = new LifeCycle(driver);
-  const useConnection: UseConnection<Connection> = (action, queue) => lifeCycle.use(action, queue);
+  const useConnection: UseConnection<Connection> = (action, queue) =>
+    lifeCycle.requireConnection(action, queue);
   const transport: Transport = {
     name,
     capabilities,
@@ -146,7 +147,7 @@ class LifeCycle<Connection, Handle> {
   }
 
   /** Implements {@linkcode UseConnection}. */
-  use(action: string, queue?: string): Connection {
+  requireConnection(action: string, queue?: string): Connection {
     if (this.#state !== "open") throw notOpen(action, this.#title, this.#isClosed);
     if (queue !== undefined) {
       assertQueueName(queue);
@@ -195,7 +196,7 @@ class LifeCycle<Connection, Handle> {
 
   async subscribe(queue: string, options: SubscribeOptions): Promise<Subscription> {
     const action = `subscribe to '${queue}'`;
-    const connection = this.use(action, queue);
+    const connection = this.requireConnection(action, queue);
     const { clock } = this.#session!.context;
     const book = new DeliveryBook<Handle>(queue, options, clock);
     let subscription: Subscription | undefined;
@@ -207,7 +208,7 @@ class LifeCycle<Connection, Handle> {
     this.#booksAwaitingSource.add(book);
     try {
       const source = await this.#driver.listen(connection, book);
-      subscription = new ShellSubscription({ source, book, clock, title: this.#title, onClose });
+      subscription = new SourceSubscription({ source, book, clock, title: this.#title, onClose });
     } catch (error) {
       book.end();
       onClose();

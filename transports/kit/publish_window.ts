@@ -96,7 +96,7 @@ export interface PublishWindowOptions<Message> {
 interface PublishCall<Message> {
   readonly queue: string;
   /** The call's messages in order, including those that have ended. */
-  readonly pending: Pending<Message>[];
+  readonly messages: Pending<Message>[];
   /**
    * The call's messages by ordering unit, built at the first failure. `#failLaterMessages` removes
    * the messages that it has visited.
@@ -149,7 +149,7 @@ export class PublishWindow<Message> {
     if (messages.length === 0) return Promise.resolve([]);
     const { promise, resolve } = Promise.withResolvers<PublishOutcome[]>();
     const outcomes = new Array<PublishOutcome>(messages.length);
-    const call: PublishCall<Message> = { queue, pending: [] };
+    const call: PublishCall<Message> = { queue, messages: [] };
     const cancelCall = (): void => this.#cancel(call);
     let missingOutcomes = messages.length;
     const recordOutcome = (index: number, outcome: PublishOutcome): void => {
@@ -176,7 +176,7 @@ export class PublishWindow<Message> {
         if (outcome.status !== "confirmed" && !alone) this.#failLaterMessages(pending, outcome);
       };
       const pending: Pending<Message> = { message, call, index, sent: false, ended: false, end };
-      call.pending.push(pending);
+      call.messages.push(pending);
       this.#ensureBatcher(lane).add(pending);
     });
     if (signal?.aborted || this.#options.closed.aborted) cancelCall();
@@ -189,7 +189,7 @@ export class PublishWindow<Message> {
   }
 
   /** Returns true if none of a call's messages has been sent, and its queue is full. */
-  #isBlockedByFullQueue({ queue, pending }: PublishCall<Message>): boolean {
+  #isBlockedByFullQueue({ queue, messages: pending }: PublishCall<Message>): boolean {
     return pending.every(({ sent }) => !sent) && isFullError(this.#options.obstacleOf?.(queue));
   }
 
@@ -240,7 +240,7 @@ export class PublishWindow<Message> {
     // Ending a message normally fails the later ones with the same error. Here each message gets
     // its own cause, so leave `#failLaterMessages` an empty map with nothing to visit.
     call.units = new Map();
-    for (const pending of call.pending) {
+    for (const pending of call.messages) {
       if (pending.ended) continue;
       this.#endUnconfirmed(pending, pending.error ?? (pending.sent ? causeIfSent : causeIfUnsent));
     }
@@ -260,7 +260,7 @@ export class PublishWindow<Message> {
     const unit = unitOf?.(message);
     // A message that is too large can never be published, so there is nothing to overtake.
     if (unit === undefined || isTooLargeError(error)) return;
-    call.units ??= Map.groupBy(call.pending, (pending) => unitOf!(pending.message));
+    call.units ??= Map.groupBy(call.messages, (pending) => unitOf!(pending.message));
     const members = call.units.get(unit) ?? [];
     // Ending a message re-enters this method. Splice the later ones out, so each is visited once.
     const followers = members.splice(members.findLastIndex((member) => member.index <= index) + 1);

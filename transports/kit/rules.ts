@@ -105,7 +105,7 @@ export function assertCanDelay(queue: string, delayMs: number, transport: Transp
 }
 
 /** Returns the error for publishing a cancelable message without a companion to store it. */
-export function cancelableRefusal(queue: string, transport: Transport): BabelQueueError {
+export function cancelableUnsupportedError(queue: string, transport: Transport): BabelQueueError {
   return companionRequiredError(queue, `the message is cancelable; ${suggestCompanion(transport)}`);
 }
 

@@ -5,7 +5,7 @@
  * @module
  */
 
-import { promiseOf } from "../../internal/util/time_outs.ts";
+import { callAsPromise } from "../../internal/util/time_outs.ts";
 import type { Delivery, SettleEntry, Settlement, SettleResult } from "./transport.ts";
 
 /**
@@ -19,5 +19,5 @@ export function settleEach(
   batch: readonly SettleEntry[],
   settle: (delivery: Delivery, settlement: Settlement) => Promise<SettleResult>,
 ): Promise<SettleResult>[] {
-  return batch.map(({ delivery, settlement }) => promiseOf(() => settle(delivery, settlement)));
+  return batch.map(({ delivery, settlement }) => callAsPromise(() => settle(delivery, settlement)));
 }

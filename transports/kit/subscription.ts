@@ -13,7 +13,7 @@
 
 import type { Clock } from "../../core/clock.ts";
 import { BabelQueueError } from "../../core/errors.ts";
-import { byArrival, type DeliveryBook } from "./book.ts";
+import { type DeliveryBook, sortByArrival } from "./book.ts";
 import type { BookEntry, Source, SourceSettlement } from "./driver.ts";
 import { closedError } from "./rules.ts";
 import { settleEach } from "./settle_each.ts";
@@ -47,7 +47,7 @@ export interface SubscriptionSetup<Handle> {
 }
 
 /** Adapts a broker's {@linkcode Source} to the {@linkcode Subscription} interface. */
-export class ShellSubscription<Handle> implements Subscription {
+export class SourceSubscription<Handle> implements Subscription {
   // These two exist only if the source has them. `declare` avoids creating undefined properties.
   declare readonly extend?: (delivery: Delivery) => Promise<number | null>;
   declare readonly resize?: (window: number) => void;
@@ -136,7 +136,7 @@ export class ShellSubscription<Handle> implements Subscription {
       const result = this.#settleDelivery(delivery, settlement);
       // A string is a `SettleResult` that needed no I/O, so there is nothing to track.
       if (typeof result === "string") return Promise.resolve(result);
-      this.#book.settling++;
+      this.#book.pendingSettlementCount++;
       result.then(this.#onSettleFinished, this.#onSettleFinished);
       return this.#book.track(result);
     });
@@ -151,7 +151,7 @@ export class ShellSubscription<Handle> implements Subscription {
     await this.#closePromise;
   }
 
-  readonly #onSettleFinished = (): void => void this.#book.settling--;
+  readonly #onSettleFinished = (): void => void this.#book.pendingSettlementCount--;
 
   #settleDelivery(
     delivery: Delivery,
@@ -247,15 +247,15 @@ export class ShellSubscription<Handle> implements Subscription {
     this.#isClosed = true;
     book.stop();
     // A pending receive may still add deliveries, and a failed write leaves its delivery unsettled.
-    if (book.working) await book.idle();
-    for (const { delivery } of byArrival(book.unsettled.values())) {
+    if (book.hasPendingWork) await book.waitUntilIdle();
+    for (const { delivery } of sortByArrival(book.unsettled.values())) {
       const entry = this.#findLiveEntry(delivery);
       book.unsettled.delete(delivery);
       if (entry !== undefined) this.#startCleanup(() => source.giveBack(entry.handle));
     }
-    if (book.working) await book.idle();
+    if (book.hasPendingWork) await book.waitUntilIdle();
     this.#startCleanup(() => source.close?.());
-    if (book.working) await book.idle();
+    if (book.hasPendingWork) await book.waitUntilIdle();
     book.end();
     this.#setup.onClose();
   }

@@ -49,7 +49,7 @@ export class Fifo<T> {
    * Returns the index of the first matching item, or `size` if there is none. This is a binary
    * search, so every item after a match must match too.
    */
-  firstIndex(matches: (item: T) => boolean): number {
+  binarySearch(matches: (item: T) => boolean): number {
     let low = 0;
     for (let high = this.size; low < high;) {
       const middle = (low + high) >>> 1;
@@ -60,7 +60,7 @@ export class Fifo<T> {
   }
 
   /** Removes every item for which `shouldKeep` returns false. */
-  keep(shouldKeep: (item: T) => boolean): void {
+  retain(shouldKeep: (item: T) => boolean): void {
     this.#items = (this.#items.slice(this.#headIndex) as T[]).filter(shouldKeep);
     this.#headIndex = 0;
   }

@@ -8,7 +8,7 @@
 import { type Driver, type Outgoing, refuseDelays, type Transport } from "../kit/mod.ts";
 
 /** Wraps `driver` so that it supports delays, retries and headers as the second argument does. */
-export function imitating<Connection, Handle>(
+export function withLimitsOf<Connection, Handle>(
   driver: Driver<Connection, Handle>,
   { capabilities: { publishDelay, headers: hasHeaders }, policy, forCompanion = {} }: Transport,
 ): Driver<Connection, Handle> {

@@ -19,7 +19,7 @@ const STATES = ["ready", "delayed", "inFlight"] as const;
 const CURSOR_PATTERN = /^([012])_([-+.e\d]+)_(\d+)$/;
 
 /** Yields copies of the messages that are in `queue` when iteration starts, if the queue exists. */
-export function* peekAt(
+export function* peekMessages(
   queueName: string,
   queue: MemoryQueue | undefined,
   nowMs: number,

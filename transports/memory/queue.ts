@@ -183,7 +183,7 @@ export class MemoryQueue {
   ready(afterOrder: number, max: number): MessageView[] {
     const isAfterCursor = ({ order }: MessageView): boolean => order > afterOrder;
     const page = copyAndSortByRank(this.#requeued.values().filter(isAfterCursor)).slice(0, max);
-    for (let index = this.#ready.firstIndex(isAfterCursor); page.length < max; index++) {
+    for (let index = this.#ready.binarySearch(isAfterCursor); page.length < max; index++) {
       const message = this.#ready.at(index);
       if (message === undefined) break;
       if (message.body !== TOMBSTONE) page.push({ ...message });
@@ -199,7 +199,7 @@ export class MemoryQueue {
   /** Removes the ready or requeued message with this `order`. Returns false if there is none. */
   drop(order: number, nowMs: number): boolean {
     this.#advanceTo(nowMs);
-    const candidate = this.#ready.at(this.#ready.firstIndex((message) => message.order >= order));
+    const candidate = this.#ready.at(this.#ready.binarySearch((message) => message.order >= order));
     if (candidate?.order === order && candidate.body !== TOMBSTONE) {
       candidate.body = TOMBSTONE;
       this.#tombstoneCount++;
@@ -215,7 +215,7 @@ export class MemoryQueue {
   #purgeTombstones(): void {
     for (; this.#ready.peek()?.body === TOMBSTONE; this.#tombstoneCount--) this.#ready.shift();
     if (2 * this.#tombstoneCount <= this.#ready.size) return;
-    this.#ready.keep(({ body }) => body !== TOMBSTONE);
+    this.#ready.retain(({ body }) => body !== TOMBSTONE);
     this.#tombstoneCount = 0;
   }
 

@@ -26,9 +26,9 @@ import {
   type Transport,
 } from "../kit/mod.ts";
 import { isOpenAlready } from "../kit/rules.ts";
-import { imitating } from "./imitation.ts";
+import { withLimitsOf } from "./imitation.ts";
 import { type MemoryOptions, resolveOptions } from "./options.ts";
-import { peekAt } from "./peek.ts";
+import { peekMessages } from "./peek.ts";
 import { memoryPolicy } from "./policy.ts";
 import type { StoredMessage } from "./queue.ts";
 import { type MemoryConnection, MemorySource } from "./subscription.ts";
@@ -96,7 +96,7 @@ export function memory(options: MemoryOptions = {}): MemoryTransport {
     admin: ADMIN_OPERATIONS,
     close: ({ eventLoop }) => eventLoop.close(),
   };
-  const transport = defineTransport(like ? imitating(driver, like) : driver) as MemoryTransport;
+  const transport = defineTransport(like ? withLimitsOf(driver, like) : driver) as MemoryTransport;
   const { open } = transport;
   transport.open = (context, options) => open(context, options).catch(rethrowWithStoreHint);
   return transport;
@@ -147,7 +147,7 @@ const ADMIN_OPERATIONS: DriverAdmin<MemoryConnection> = {
   async *peek({ store, clock, eventLoop }, queue, options) {
     await eventLoop.ifOverdue();
     let yieldedCount = 0;
-    for (const message of peekAt(queue, store.find(queue), clock.elapsed(), options)) {
+    for (const message of peekMessages(queue, store.find(queue), clock.elapsed(), options)) {
       yield message;
       if (++yieldedCount % 1_000 === 0) await eventLoop.ifOverdue();
     }

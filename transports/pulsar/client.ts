@@ -42,7 +42,7 @@ export interface Encoded {
  * Receives the broker's answer to the message that was encoded with `id`. Without `error`, the
  * answer is a confirmation, and `receipt`, if present, says where the message was stored.
  */
-export type Answered = (id: number, error?: string, receipt?: Receipt) => void;
+export type AnswerListener = (id: number, error?: string, receipt?: Receipt) => void;
 
 /** Sends to one topic, in the order of the calls. */
 export interface Producer extends Endpoint {
@@ -89,6 +89,6 @@ export interface Adapter {
   partitions(topic: Topic): Promise<number>;
   /** Encodes a message, whose answer will carry `id`. Throws a `RangeError` if it is too large. */
   encode(message: PulsarOutgoing, id: number): Encoded;
-  openProducer(topic: Topic, onAnswer: Answered, dial: Dial): Promise<Producer>;
+  openProducer(topic: Topic, onAnswer: AnswerListener, dial: Dial): Promise<Producer>;
   openConsumer(setup: ConsumerSetup, dial: Dial): Promise<Consumer>;
 }

@@ -155,7 +155,10 @@ export function toDerivedMessage(
  * topic is ignored: the message is a dead letter, or a client that knows nothing of marks has moved
  * it here. Contract: P11a.
  */
-export function isForAnother({ properties }: PulsarReceived, receiver: Addressee): boolean {
+export function isForAnotherSubscription(
+  { properties }: PulsarReceived,
+  receiver: Addressee,
+): boolean {
   const mark = properties[MARK_PROPERTY];
   return mark !== undefined && mark.startsWith(`${receiver.topic}/`) && mark !== markOf(receiver);
 }
@@ -249,7 +252,7 @@ export function originalOf(
  * When a tool imports an exported message, the original Pulsar message is gone. This builds a
  * stand-in whose only field is `properties`: what `originalOf(...).native()` returned at export.
  */
-export function fromNative({ native }: Outgoing): PulsarReceived | undefined {
+export function restoreExportedMessage({ native }: Outgoing): PulsarReceived | undefined {
   return native === undefined ? undefined : { properties: native } as PulsarReceived;
 }
 
@@ -314,7 +317,7 @@ export function pulsarCounting(attemptsProperty: unknown, redeliveryCount: unkno
 }
 
 /** Returns the message id as `partition:ledger:entry:batchIndex`, if the client exposes it. */
-export function idOf({ stored }: PulsarReceived): string | undefined {
+export function formatMessageId({ stored }: PulsarReceived): string | undefined {
   return stored &&
     [stored.partition, ...stored.position, stored.batch?.index ?? 0].join(":");
 }

@@ -321,7 +321,7 @@ function rejectConflicts(
 }
 
 /** Returns a warning if a TLS option is set in vain, because only the URL's scheme enables TLS. */
-export function tlsWarningOf(options: ResolvedOptions): string | undefined {
+export function findTlsWarning(options: ResolvedOptions): string | undefined {
   const { adminUrl, client, clientOptions, serviceUrl, url } = options;
   if (client !== undefined || /^(wss|pulsar\+ssl):/.test(serviceUrl ?? url)) return undefined;
   // Bun's `tls` option also applies to the admin API, so it is useful if `adminUrl` is HTTPS.

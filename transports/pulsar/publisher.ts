@@ -33,7 +33,7 @@ import {
   tooLargeOutcome,
   uncertainOutcome,
 } from "@bq/core/transport";
-import { type Admin, noSubscription } from "./clients/admin_api.ts";
+import { type Admin, noSubscriptionFault } from "./clients/admin_api.ts";
 import type { Dial, Encoded, Producer } from "./client.ts";
 import type { Receipt } from "./clients/ids.ts";
 import type { Connection, Connections } from "./connection.ts";
@@ -110,7 +110,7 @@ export class Publisher {
     });
   }
 
-  /** Suppresses the `noSubscription` warning when this transport creates the subscription. */
+  /** Suppresses the `noSubscriptionFault` warning when this transport creates the subscription. */
   skipSubscriptionCheck(queue: string): void {
     if (!this.#subscriptionChecks.has(queue)) {
       this.#subscriptionChecks.set(queue, Promise.resolve());
@@ -152,12 +152,15 @@ export class Publisher {
     if (this.#subscriptionChecks.has(queue)) return;
     const { options, context } = this.#connections;
     const topic = Topic.of(queue, options);
-    const fault = noSubscription(topic);
+    const fault = noSubscriptionFault(topic);
     const message = `${fault.message}; ${fault.cure}`;
-    const check = this.#admin.keepsNothing(topic, this.#checksAborter.signal).then((mayDiscard) => {
-      if (mayDiscard) context.emit({ type: "warning", code: "noSubscription", message });
-      else this.#verifiedQueues.set(queue, true);
-    }, () => {});
+    const check = this.#admin.discardsMessages(topic, this.#checksAborter.signal).then(
+      (mayDiscard) => {
+        if (mayDiscard) context.emit({ type: "warning", code: "noSubscription", message });
+        else this.#verifiedQueues.set(queue, true);
+      },
+      () => {},
+    );
     this.#subscriptionChecks.set(queue, check);
   }
 
@@ -166,13 +169,13 @@ export class Publisher {
       if (idle && this.#topicPublishers.size >= PRODUCER_SOFT_LIMIT) this.#closeTopic(name);
     }
     const publisher = new TopicPublisher(queue, this.#connections, this.#admin, {
-      opened: () => this.#checkSubscription(queue),
-      beganLedger: () => {
+      onProducerOpen: () => this.#checkSubscription(queue),
+      onNewLedger: () => {
         if (this.#verifiedQueues.delete(queue) && this.#subscriptionChecks.delete(queue)) {
           this.#checkSubscription(queue);
         }
       },
-      expired: () => this.#closeTopic(queue),
+      onStale: () => this.#closeTopic(queue),
     });
     this.#topicPublishers.set(queue, publisher);
     return publisher;
@@ -201,14 +204,14 @@ function unansweredOutcome(action: string, cause: unknown, wasSent: boolean): Pu
 /** The events that a `TopicPublisher` reports to `Publisher`. */
 interface TopicListener {
   /** A producer is open, so the topic exists. */
-  opened(): void;
+  onProducerOpen(): void;
   /**
    * A message was stored as the first entry of a ledger. This is the only sign that the topic may
    * have been deleted and created again.
    */
-  beganLedger(): void;
+  onNewLedger(): void;
   /** The producer is stale and should be closed. */
-  expired(): void;
+  onStale(): void;
 }
 
 /**
@@ -342,7 +345,7 @@ class TopicPublisher {
     }
     this.dialError = undefined;
     this.#isDialling = false;
-    if (this.#connection.current !== undefined) this.#listener.opened();
+    if (this.#connection.current !== undefined) this.#listener.onProducerOpen();
     for (const { message } of this.#unsent) this.#lastIdSentAtDial = message.id;
     this.#flush();
   }
@@ -371,7 +374,11 @@ class TopicPublisher {
     let refusal: TopicRefusal | undefined;
     if (error?.cause instanceof TopicRefusal) refusal = error.cause;
     else if (isUnexplained) {
-      refusal = await this.#admin.refusal(this.#topic, /* isConflict */ status === CONFLICT, signal)
+      refusal = await this.#admin.findProducerRefusal(
+        this.#topic,
+        /* isConflict */ status === CONFLICT,
+        signal,
+      )
         .catch(() => undefined);
     }
     if (refusal === undefined || signal.aborted) return false;
@@ -381,7 +388,7 @@ class TopicPublisher {
   }
 
   #onAnswer(id: number, error: string | undefined, receipt: Receipt | undefined): void {
-    if (receipt?.entry === 0) this.#listener.beganLedger();
+    if (receipt?.entry === 0) this.#listener.onNewLedger();
     if (!this.#unconfirmed.has(id)) return;
     this.#silentCheckCount = 0;
     const verifier = this.#partitionVerifier;
@@ -436,7 +443,7 @@ class TopicPublisher {
     for (;;) {
       await clock.sleep(keepAliveMs / CHECKS_PER_KEEP_ALIVE, signal);
       if (signal.aborted) return;
-      if (this.stale && this.#connection.current !== undefined) return this.#listener.expired();
+      if (this.stale && this.#connection.current !== undefined) return this.#listener.onStale();
       if (this.#unconfirmed.size > 0 && ++this.#silentCheckCount > 2 * CHECKS_PER_KEEP_ALIVE) {
         this.#connection.drop(new Error(`the broker was silent for ${2 * keepAliveMs} ms`));
       }

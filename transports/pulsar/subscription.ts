@@ -46,7 +46,7 @@ import {
 } from "@bq/core/transport";
 import type { Admin } from "./clients/admin_api.ts";
 import { BatchFinisher } from "./receiving/batch_finisher.ts";
-import { Batches, type SettledMembers } from "./receiving/batches.ts";
+import { type AcknowledgedIndexes, Batches } from "./receiving/batches.ts";
 import type { Consumer } from "./client.ts";
 import type { Connection, Connections } from "./connection.ts";
 import { type CrashNotes, SLOW_LEAVE_TIMEOUT_MS } from "./receiving/crash_notes.ts";
@@ -54,14 +54,14 @@ import { SubscriptionKeeper } from "./receiving/subscription_keeper.ts";
 import { connectionError } from "./errors.ts";
 import type { QueueWarnings } from "./receiving/queue_warnings.ts";
 import { ConsumerSize } from "./receiving/consumer_size.ts";
-import { fairPermitsOf, Flow } from "./receiving/flow.ts";
+import { fairPermitLimit, Flow } from "./receiving/flow.ts";
 import { HandOver } from "./receiving/hand_over.ts";
 import {
   type Addressee,
   addressTo,
   type Arrival,
   hasDelay,
-  isForAnother,
+  isForAnotherSubscription,
   originalOf,
   type PulsarOutgoing,
   type PulsarReceived,
@@ -73,7 +73,7 @@ import type { Publisher } from "./publisher.ts";
 import { PartitionWatch } from "./receiving/partition_watch.ts";
 import { awaitPredecessor } from "./receiving/predecessor.ts";
 import { Receives } from "./receiving/receives.ts";
-import { Repeats } from "./receiving/repeats.ts";
+import { DuplicateDetector } from "./receiving/repeats.ts";
 import { Requeues } from "./receiving/requeues.ts";
 import { queueOfTopic, Topic } from "./connecting/topics.ts";
 import { ReceiveBuffer } from "./receiving/receive_buffer.ts";
@@ -106,7 +106,7 @@ export interface SourceSetup {
   /** The Pulsar message of each delivery. A publish with `from: delivery` inherits from it. */
   readonly receivedByDelivery: WeakMap<Delivery, PulsarReceived>;
   /** Which messages of each unfinished batch are acknowledged. It outlives this source. */
-  readonly settledMembers: SettledMembers;
+  readonly settledMembers: AcknowledgedIndexes;
   readonly warnings: QueueWarnings;
 }
 
@@ -147,7 +147,7 @@ export class PulsarSource implements Source<Arrival> {
   readonly #addressee: Addressee;
   /** Tracks which messages of each batch have arrived, been delivered and been acknowledged. */
   readonly #batches: Batches;
-  readonly #duplicateDetector: Repeats = new Repeats();
+  readonly #duplicateDetector: DuplicateDetector = new DuplicateDetector();
   /**
    * When a `Shared` subscriber stops, replaces the rest of each partly acknowledged batch with
    * copies, so that the batch's handled messages do not run again.
@@ -172,7 +172,7 @@ export class PulsarSource implements Source<Arrival> {
     this.#topic = topic;
     this.#workerName = name;
     this.#crashNotes = isWorker && deadLetterQueue !== undefined ? setup.notes : undefined;
-    this.#flow = new Flow(book.options.fair ? fairPermitsOf(prefetch) : Infinity);
+    this.#flow = new Flow(book.options.fair ? fairPermitLimit(prefetch) : Infinity);
     this.#clock = clock;
     this.ordered = options.subscriptionType !== "Shared";
     this.#addressee = { topic: withoutPartition(topic.name), subscription: options.subscription };
@@ -271,8 +271,10 @@ export class PulsarSource implements Source<Arrival> {
   ): Promise<void> {
     if (crashes === undefined) return;
     const notes = this.#crashNotes!;
-    if (isAlone) await this.#awaitNotes(notes.runsAlone(handle.received, crashes));
-    else if (notes.isAlone(handle.received)) await this.#awaitNotes(notes.cancelSoloRun(crashes));
+    if (isAlone) await this.#awaitNotes(notes.beginSoloRun(handle.received, crashes));
+    else if (notes.isInSoloRun(handle.received)) {
+      await this.#awaitNotes(notes.cancelSoloRun(crashes));
+    }
   }
 
   receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
@@ -293,7 +295,7 @@ export class PulsarSource implements Source<Arrival> {
     // Skip a message that was settled before its batch was redelivered, and a copy that is meant
     // for another subscription.
     const isAlreadySettled = this.#batches.arrived(received);
-    if (isAlreadySettled || isForAnother(received, this.#addressee)) {
+    if (isAlreadySettled || isForAnotherSubscription(received, this.#addressee)) {
       this.#receives.skipped();
       this.#acknowledge(received);
     } else {
@@ -353,7 +355,7 @@ export class PulsarSource implements Source<Arrival> {
     const { delivery, handle: { received } } = entry;
     if (settlement.kind === "return" && settlement.unstarted) {
       const result = this.#requeues.requeueUncounted(received);
-      if (!this.#crashNotes?.isAlone(received)) return result;
+      if (!this.#crashNotes?.isInSoloRun(received)) return result;
       return this.#awaitNotes(this.#crashNotes.cancelSoloRun(delivery.crashes!)).then(() => result);
     }
     this.#crashNotes?.settled(received);
@@ -361,7 +363,7 @@ export class PulsarSource implements Source<Arrival> {
     if (delivery.crashes === undefined) return result;
     // The suspect has been settled, so the next crash must not be blamed on it.
     return Promise.resolve(result).finally(() =>
-      this.#awaitNotes(this.#crashNotes!.clear(received))
+      this.#awaitNotes(this.#crashNotes!.clearSuspect(received))
     );
   }
 
@@ -416,7 +418,7 @@ export class PulsarSource implements Source<Arrival> {
 
   /** Called for a delivery that the subscriber leaves unsettled. */
   forget({ received }: Arrival): void {
-    if (this.#crashNotes?.isAlone(received)) void this.#crashNotes.clear(received);
+    if (this.#crashNotes?.isInSoloRun(received)) void this.#crashNotes.clearSuspect(received);
     this.#requeues.forgotten(received);
   }
 
@@ -469,7 +471,7 @@ export class PulsarSource implements Source<Arrival> {
       clock: this.#clock,
       buffer: this.#buffer,
       connection: this.#connection,
-      maxKept: fair ? fairPermitsOf(prefetch) : Infinity,
+      maxKept: fair ? fairPermitLimit(prefetch) : Infinity,
       mayCopy: (received) => this.#canRepublish(received),
       hasIdleConsumer: (signal) => admin.hasIdleConsumer(this.#topic, this.#workerName, signal),
       countReady: async () => (await admin.cheapSize(this.#topic)).ready,

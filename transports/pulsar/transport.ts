@@ -28,8 +28,8 @@ import {
 } from "@bq/core/transport";
 import { Admin } from "./clients/admin_api.ts";
 import { ExpiryWarnings } from "./clients/expiry_warnings.ts";
-import { MAX_BATCHES, type SettledMembers } from "./receiving/batches.ts";
-import { KEEPS_PROCESS, loadClient, type OwnClient } from "./clients/load.ts";
+import { type AcknowledgedIndexes, MAX_BATCHES } from "./receiving/batches.ts";
+import { KEEPS_PROCESS_ALIVE_WARNING, loadClient, type OwnedClient } from "./clients/load.ts";
 import { NativeAdapter } from "./clients/native.ts";
 import { WebSocketAdapter } from "./clients/websocket.ts";
 import { Connections } from "./connection.ts";
@@ -39,25 +39,25 @@ import { CONFLICT, connectionError, statusOf } from "./errors.ts";
 import { QueueWarnings } from "./receiving/queue_warnings.ts";
 import {
   type Arrival,
-  fromNative,
   type PulsarReceived,
+  restoreExportedMessage,
   toDerivedMessage,
   toMessage,
 } from "./message.ts";
 import {
+  findTlsWarning,
   type PulsarOptions,
   type ResolvedOptions,
   resolveOptions,
-  tlsWarningOf,
 } from "./options.ts";
 import { OtherSubscriptions } from "./receiving/other_subscriptions.ts";
 import { isShared, pulsarPolicy } from "./policy.ts";
 import { Policies } from "./admin/policy_faults.ts";
 import { Publisher } from "./publisher.ts";
-import { cursorOf } from "./clients/reader.ts";
+import { parsePeekCursor } from "./clients/reader.ts";
 import { watchStuckKeys } from "./receiving/stuck_keys.ts";
 import { PulsarSource } from "./subscription.ts";
-import { markStartOf, toolSupport } from "./admin/tool_support.ts";
+import { markPrefixOf, toolSupport } from "./admin/tool_support.ts";
 import { Topic } from "./connecting/topics.ts";
 import { withOptionsOfUrl } from "./connecting/url_keys.ts";
 
@@ -116,24 +116,24 @@ export function pulsar(
     forCompanion: {
       prefix: `persistent://${resolved.tenant}/${resolved.namespace}/${resolved.prefix}`,
       fullNameOf: (queue) => Topic.of(queue, resolved).name,
-      copyFor: (queue) => markStartOf(queue, resolved) + resolved.subscription,
+      copyFor: (queue) => markPrefixOf(queue, resolved) + resolved.subscription,
     },
     checkName: (queue) => void Topic.of(queue, resolved),
     open: (context, { signal, closed }) => connect(resolved, context, signal, closed),
     publish({ publisher, receivedByDelivery }, queue, messages, signal) {
       const pulsarMessages = messages.map((message) => {
         // A message derived from an export or a delivery inherits the original's properties.
-        const original = fromNative(message) ??
+        const original = restoreExportedMessage(message) ??
           (message.from && receivedByDelivery.get(message.from));
         return original
-          ? toDerivedMessage(message, original, markStartOf(queue, resolved))
+          ? toDerivedMessage(message, original, markPrefixOf(queue, resolved))
           : toMessage(message);
       });
       return publisher.publish(queue, pulsarMessages, signal);
     },
     listen,
     admin: createDriverAdmin(resolved),
-    async close({ publisher, own, crashNotes, connections: { context } }, signal) {
+    async close({ publisher, ownedClient: own, crashNotes, connections: { context } }, signal) {
       const notesClosed = [...crashNotes.values()].map((notes) => notes.close(signal));
       await publisher.close(signal);
       await Promise.all(notesClosed);
@@ -165,14 +165,14 @@ interface OpenTransport {
   readonly admin: Admin;
   readonly expiryWarnings: ExpiryWarnings;
   /** The native client that the transport created for a `pulsar://` URL, and must close. */
-  readonly own: OwnClient | undefined;
+  readonly ownedClient: OwnedClient | undefined;
   /** The Pulsar message of each delivery. A publish with `from: delivery` inherits from it. */
   readonly receivedByDelivery: WeakMap<Delivery, PulsarReceived>;
   /**
    * Pulsar redelivers a producer's batch whole unless all of it is acknowledged. These are the
    * messages of such batches that are already settled, so that a later consumer can skip them.
    */
-  readonly settledMembers: Map<string, SettledMembers>;
+  readonly settledMembers: Map<string, AcknowledgedIndexes>;
   /** Counts worker crashes, which Pulsar does not do itself. */
   readonly crashNotes: Map<string, CrashNotes>;
   /** The name prefix of the consumer that closed last. Its successor may wait until it is gone. */
@@ -180,7 +180,7 @@ interface OpenTransport {
   /** The queues whose partition count is not polled: they have none, or it cannot be read. */
   readonly unpartitioned: Set<string>;
   /** The queues whose policies were checked. Resubscribing, as after a pause, skips the check. */
-  readonly checked: Set<string>;
+  readonly policyCheckedQueues: Set<string>;
   readonly otherSubscriptions: OtherSubscriptions;
   /** The warnings already emitted for each queue. */
   readonly warned: Once;
@@ -214,7 +214,7 @@ async function connect(
   signal: AbortSignal,
   closed: AbortSignal,
 ): Promise<OpenTransport> {
-  const tlsWarning = tlsWarningOf(options);
+  const tlsWarning = findTlsWarning(options);
   if (tlsWarning) context.emit({ type: "warning", code: "setting", message: tlsWarning });
   const expiryWarnings = new ExpiryWarnings(context, options.subscription);
   const admin = new Admin(
@@ -228,7 +228,7 @@ async function connect(
     ? undefined
     : await loadClient(options, signal);
   if (ownedClient !== undefined && typeof options.credentials === "function") {
-    context.emit({ type: "warning", code: "setting", message: KEEPS_PROCESS });
+    context.emit({ type: "warning", code: "setting", message: KEEPS_PROCESS_ALIVE_WARNING });
   }
   const client = ownedClient ?? options.client;
   const adapter = client === undefined
@@ -248,21 +248,21 @@ async function connect(
     publisher,
     admin,
     expiryWarnings,
-    own: ownedClient,
+    ownedClient,
     closed,
     receivedByDelivery: new WeakMap(),
     settledMembers: new Map(),
     crashNotes: new Map(),
     lastClosed: new Map(),
     unpartitioned: new Set(),
-    checked: new Set(),
+    policyCheckedQueues: new Set(),
     otherSubscriptions: new OtherSubscriptions(admin, context),
     warned: new Once(),
   };
 }
 
 async function closeOwnedClient(
-  ownedClient: OwnClient | undefined,
+  ownedClient: OwnedClient | undefined,
   { clock }: TransportContext,
   signal: AbortSignal,
 ): Promise<void> {
@@ -294,11 +294,11 @@ async function listen(transport: OpenTransport, book: Book<Arrival>): Promise<Pu
   const source = new PulsarSource(book, setup);
   try {
     await source.open();
-    const faults = transport.checked.has(book.queue)
+    const faults = transport.policyCheckedQueues.has(book.queue)
       ? []
       : await new Policies(admin).workerFaults(topic, options.subscriptionType);
     for (const { message } of faults) context.emit({ type: "warning", code: "retention", message });
-    transport.checked.add(book.queue);
+    transport.policyCheckedQueues.add(book.queue);
     // Enter the worker's name in the crash notes, by which other workers detect its crash.
     source.join();
     if (options.subscriptionType === "KeyShared") void watchStuckKeys(book, topic, setup);
@@ -324,7 +324,7 @@ function createDriverAdmin(options: ResolvedOptions): DriverAdmin<OpenTransport>
         ? admin.cheapSize(Topic.of(queue, options))
         : admin.size(Topic.of(queue, options), reportGaps),
     peek({ admin }, queue, { max = 100, after }) {
-      const cursor = after === undefined ? undefined : cursorOf(queue, after);
+      const cursor = after === undefined ? undefined : parsePeekCursor(queue, after);
       return admin.peek(Topic.of(queue, options), max, cursor);
     },
     async *queues({ admin }, signal) {

@@ -67,7 +67,9 @@ export interface DeprecatedOptions {
 }
 
 /** Returns the options with each deprecated option translated to its replacement. */
-export function currentOptions<Options extends DeprecatedOptions>(options: Options): Options {
+export function translateDeprecatedOptions<Options extends DeprecatedOptions>(
+  options: Options,
+): Options {
   return respellOptions(options, {
     connection: (_, client) => ({ client }),
     socket: (_, clientOptions) => ({ clientOptions }),

@@ -29,15 +29,15 @@ import {
 import type { RabbitConnection } from "./client.ts";
 import { connectionError, isRefusedLogin } from "./errors.ts";
 import {
-  cut,
+  destroySocket,
   isChannelGone,
   isClosedByOwner,
   isForeignProtocol,
   isRefusedVhost,
   watchHeartbeats,
 } from "./internals.ts";
-import { loginOf, type Node, type ResolvedOptions, targetOf } from "./options.ts";
-import { refusalOf } from "./connecting/refusal_probe.ts";
+import { buildConnectTarget, type Node, type ResolvedOptions, resolveLogin } from "./options.ts";
+import { probeRefusal } from "./connecting/refusal_probe.ts";
 import type { RenewableConnection } from "./connecting/token_renewal.ts";
 
 /** Maximum backoff between the dials that reopen a lost connection. Contract: Q15. */
@@ -78,7 +78,7 @@ export class BrokerConnection {
    * Returns true if the process was frozen for so long that the connection may have died unnoticed.
    * The call resets the check, so each freeze is reported only once.
    */
-  hasThawed: () => boolean = () => false;
+  consumeFreezeNotice: () => boolean = () => false;
   readonly #options: BrokerConnectionOptions;
   readonly #supervised: SupervisedConnection<RabbitConnection>;
   /** Lost connections whose sockets will be destroyed after the next dial, or by `close`. */
@@ -122,7 +122,7 @@ export class BrokerConnection {
   }
 
   /** Why the broker is blocking publishes (low memory or disk space), or undefined if it is not. */
-  get blocked(): string | undefined {
+  get blockedReason(): string | undefined {
     return this.#blockedReason;
   }
 
@@ -143,7 +143,7 @@ export class BrokerConnection {
    * As a side effect, if the error shows that the user's recovering connection has stopped for
    * good, the connection is dropped and `lost` becomes true.
    */
-  explain(error: unknown): unknown {
+  resolveRootCause(error: unknown): unknown {
     if (this.connection !== undefined && this.#isRecoveryOver(error)) {
       this.#hasRecoveryStopped = true;
       this.#onUserConnectionLost(undefined);
@@ -189,7 +189,7 @@ export class BrokerConnection {
     let hasFinished = false;
     const roundTrip = connection.createChannel().then((channel) => channel.close());
     await sleep(this.#options.clock, PROBE_TIMEOUT_MS, roundTrip.finally(() => hasFinished = true));
-    if (hasFinished || this.blocked !== undefined || connection !== this.connection) return;
+    if (hasFinished || this.blockedReason !== undefined || connection !== this.connection) return;
     this.#supervised.drop(new Error("no answer after the process had stood still"));
     await roundTrip.catch(() => {});
   }
@@ -206,13 +206,13 @@ export class BrokerConnection {
     // `closed` rejects if the connection is lost at this very moment.
     await withTimeout(CLOSE_TIMEOUT_MS, clock, signal, (deadline) => firstOf(closed, deadline))
       .catch(() => {});
-    cut(connection);
+    destroySocket(connection);
   }
 
   async #dial(signal: AbortSignal, onLost: (cause: Error) => void): Promise<RabbitConnection> {
     try {
       const connection = await this.#options.dial(signal);
-      this.hasThawed = watchHeartbeats(connection);
+      this.consumeFreezeNotice = watchHeartbeats(connection);
       this.#addListeners(connection, (error) => {
         this.#lostConnections.add(connection);
         onLost(error ?? this.#lastError ?? new Error("the connection was closed"));
@@ -226,13 +226,15 @@ export class BrokerConnection {
   }
 
   #destroyLostConnections(): void {
-    for (const connection of this.#lostConnections) cut(connection);
+    for (const connection of this.#lostConnections) destroySocket(connection);
     this.#lostConnections.clear();
   }
 
   /** Spares a connection that is closing or was lost, because its socket is destroyed later. */
   #destroy(connection: RabbitConnection): void {
-    if (connection !== this.#closing && !this.#lostConnections.has(connection)) cut(connection);
+    if (connection !== this.#closing && !this.#lostConnections.has(connection)) {
+      destroySocket(connection);
+    }
   }
 
   #onStateChange(event: ConnectionStateEvent): void {
@@ -395,8 +397,8 @@ export async function dial(
     () => import("amqplib").catch(rethrow),
     "2",
   );
-  const login = await loginOf(options, signal);
-  const target = targetOf(options, node, login);
+  const login = await resolveLogin(options, signal);
+  const target = buildConnectTarget(options, node, login);
   const { hostname, port } = target;
   // amqplib's types do not include `signal`, but it passes all these options on to the socket.
   const socketOptions = {
@@ -413,7 +415,7 @@ export async function dial(
   try {
     const connection = await firstOf(connecting, signal, () => {
       // The connection may still come up after the abort, and nobody would use it.
-      connecting.then(cut, () => {});
+      connecting.then(destroySocket, () => {});
       throw new Error(`no answer from ${hostname}:${port}`);
     });
     onLogin?.(connection, login.password);
@@ -423,7 +425,7 @@ export async function dial(
     if (isRefusedVhost(cause)) {
       // amqplib discards the broker's reason, so repeat the handshake to read it. If that fails,
       // its error must not replace the broker's refusal.
-      const refusal = await refusalOf(options, target, signal).catch(() => undefined);
+      const refusal = await probeRefusal(options, target, signal).catch(() => undefined);
       throw new Error(refusal ?? "it did not open the virtual host", { cause });
     }
     if (!isForeignProtocol(cause)) throw cause;

@@ -9,7 +9,7 @@ import { asError, ConnectionError, messageOf, tlsFailure } from "@bq/core/transp
 
 interface ErrorRule {
   /** Tested against the error's name, message and code. */
-  readonly error: RegExp;
+  readonly pattern: RegExp;
   /** True if retrying cannot help. Other errors are temporary, and are retried with backoff. */
   readonly fatal: boolean;
   /** Advice that is appended to the error message. */
@@ -30,88 +30,88 @@ const QUEUE_DOWN_PATTERN =
 const ERROR_RULES: readonly ErrorRule[] = [
   // Temporary: exclusive use of the queue, a virtual host that is down, or a resource limit.
   {
-    error: /in exclusive use|RESOURCE[-_]LOCKED/,
+    pattern: /in exclusive use|RESOURCE[-_]LOCKED/,
     fatal: false,
     hint: "another consumer has exclusive use of it at the moment",
   },
-  { error: /vhost '.*' is down/, fatal: false },
+  { pattern: /vhost '.*' is down/, fatal: false },
   {
-    error: /limit .*reached|limit \(|reached (the )?maximum/,
+    pattern: /limit .*reached|limit \(|reached (the )?maximum/,
     fatal: false,
     hint: "there are too many connections, channels, consumers or queues at the moment",
   },
   // A TLS connection broke, or the peer had an internal error. The next connection may work.
-  { error: /ERR_SSL_\w*(UNEXPECTED_EOF|BAD_RECORD_MAC|INTERNAL_ERROR)/, fatal: false },
+  { pattern: /ERR_SSL_\w*(UNEXPECTED_EOF|BAD_RECORD_MAC|INTERNAL_ERROR)/, fatal: false },
   // Fatal: the settings, the permissions or the broker's setup must change.
   {
-    error: REFUSED_LOGIN_PATTERN,
+    pattern: REFUSED_LOGIN_PATTERN,
     fatal: true,
     hint: "user and password belong in the URL, amqp://user:password@host, or in 'credentials'; " +
       "'guest' may connect from the broker's own host only",
   },
   {
-    error: /SASL mechanism/,
+    pattern: /SASL mechanism/,
     fatal: true,
     hint: "the broker does not accept a user and password: give 'clientOptions.credentials', or " +
       "enable PLAIN there",
   },
   {
-    error: /NOT[-_]ALLOWED.*vhost '?.*'? not found/,
+    pattern: /NOT[-_]ALLOWED.*vhost '?.*'? not found/,
     fatal: true,
     hint: "the virtual host is the path of the URL; for the virtual host '/', leave the path out " +
       "or write '%2F'",
   },
   {
-    error: /NOT[-_]ALLOWED.*access to vhost '.*' refused/,
+    pattern: /NOT[-_]ALLOWED.*access to vhost '.*' refused/,
     fatal: true,
     hint: "give the user rights on it: rabbitmqctl set_permissions",
   },
   {
-    error: /inequivalent arg/,
+    pattern: /inequivalent arg/,
     fatal: true,
     hint:
       "the queue exists with other arguments: set the same in the option 'arguments', or leave " +
       "it out",
   },
   {
-    error: /x-delayed-message/,
+    pattern: /x-delayed-message/,
     fatal: true,
     hint: "the plugin rabbitmq_delayed_message_exchange is not enabled",
   },
-  { error: /unknown exchange type|NOT[-_]IMPLEMENTED/, fatal: true },
+  { pattern: /unknown exchange type|NOT[-_]IMPLEMENTED/, fatal: true },
   {
-    error: /ACCESS[-_]REFUSED/,
+    pattern: /ACCESS[-_]REFUSED/,
     fatal: true,
     hint:
       "the user lacks a permission: rabbitmqctl set_permissions gives configure, write and read",
   },
-  { error: /NOT[-_]ALLOWED/, fatal: true },
+  { pattern: /NOT[-_]ALLOWED/, fatal: true },
   {
-    error: /^NotCapable:|Requires net access/,
+    pattern: /^NotCapable:|Requires net access/,
     fatal: true,
     hint: "under Deno the client needs --allow-net",
   },
-  { error: /ERR_SSL/, fatal: true },
-  { error: QUEUE_DOWN_PATTERN, fatal: false, hint: "the queue exists, and its node may be down" },
+  { pattern: /ERR_SSL/, fatal: true },
+  { pattern: QUEUE_DOWN_PATTERN, fatal: false, hint: "the queue exists, and its node may be down" },
   // Network errors, which may be an outage or a wrong address. Only a wrong protocol is fatal.
   {
-    error: /^PermissionDenied:|\b(EPERM|EACCES)\b/,
+    pattern: /^PermissionDenied:|\b(EPERM|EACCES)\b/,
     fatal: false,
     hint: "a firewall or a network policy refuses the connection",
   },
   {
-    error: /ECONNREFUSED|Connection refused/i,
+    pattern: /ECONNREFUSED|Connection refused/i,
     fatal: false,
     hint: "no server listens there: check host and port",
   },
   {
-    error: /ENOTFOUND|EAI_AGAIN|failed to lookup|getaddrinfo/i,
+    pattern: /ENOTFOUND|EAI_AGAIN|failed to lookup|getaddrinfo/i,
     fatal: false,
     hint: "the name of the host is not known",
   },
-  { error: /does not speak AMQP 0-9-1/, fatal: true, hint: "check host and port" },
+  { pattern: /does not speak AMQP 0-9-1/, fatal: true, hint: "check host and port" },
   {
-    error: /ended while it was opened|closed abruptly|ECONNRESET|no answer from/i,
+    pattern: /ended while it was opened|closed abruptly|ECONNRESET|no answer from/i,
     fatal: false,
     hint: "the server is going down or starting; or it may not speak AMQP 0-9-1, or wants TLS " +
       "(amqps://): check scheme, host and port",
@@ -126,19 +126,19 @@ const TLS_HINTS = {
 } as const;
 
 /** Returns the AMQP reply code, or undefined if the error did not come from the broker. */
-export function codeOf(error: unknown): number | undefined {
+export function replyCodeOf(error: unknown): number | undefined {
   const { code } = asError(error) as { code?: unknown };
   return typeof code === "number" ? code : undefined;
 }
 
 /** Returns true if the broker reports that a queue does not exist. */
 export function isMissingQueue(error: unknown): boolean {
-  return codeOf(error) === 404 && !isQueueDown(error);
+  return replyCodeOf(error) === 404 && !isQueueDown(error);
 }
 
 /** Returns true if a queue exists but is unreachable. The broker reports that as a 404 too. */
 export function isQueueDown(error: unknown): boolean {
-  return codeOf(error) === 404 && QUEUE_DOWN_PATTERN.test(asError(error).message);
+  return replyCodeOf(error) === 404 && QUEUE_DOWN_PATTERN.test(asError(error).message);
 }
 
 /** Creates an error like the one that the broker eventually sends for an unreachable queue. */
@@ -147,7 +147,7 @@ export function queueDownError(reason: string): Error {
 }
 
 /** Returns true if the broker closed the connection because a declared queue type is disabled. */
-export function isDisabledType(error: unknown): boolean {
+export function isDisabledQueueType(error: unknown): boolean {
   return /Cannot declare a queue .* of type .*(disabled|not enabled)/.test(asError(error).message);
 }
 
@@ -189,7 +189,7 @@ export function connectionError(action: string, error: unknown): ConnectionError
   const tlsProblem = tlsFailure(cause);
   const { fatal = false, hint } = tlsProblem !== undefined
     ? { fatal: true, hint: TLS_HINTS[tlsProblem] }
-    : ERROR_RULES.find((rule) => rule.error.test(searchText)) ?? {};
+    : ERROR_RULES.find((rule) => rule.pattern.test(searchText)) ?? {};
   const description = hint === undefined ? message : `${message}; ${hint}`;
   return new ConnectionError(`Cannot ${action}: ${description}`, { cause, fatal });
 }

@@ -26,7 +26,7 @@ function innerConnectionOf(connection: RabbitConnection | undefined): InnerConne
  * Destroys a connection's socket. Otherwise, a broker that does not answer a close would keep the
  * process alive until a heartbeat is missed. Falls back to `close` if the socket is not accessible.
  */
-export function cut(connection: RabbitConnection): void {
+export function destroySocket(connection: RabbitConnection): void {
   const { stream } = innerConnectionOf(connection);
   if (stream?.destroy === undefined) connection.close().catch(() => {});
   else stream.destroy(new Error("the connection was destroyed"));

@@ -63,14 +63,14 @@ export function isContractHeader(name: string): boolean {
 }
 
 /** Returns true for a header name that belongs to neither the contract nor the broker. */
-export function isForeign(name: string): boolean {
+export function isForeignHeader(name: string): boolean {
   return name !== "" && !CONTRACT_HEADERS.has(name) && !BROKER_HEADER_PATTERN.test(name);
 }
 
 function pickForeignHeaders(headers: RabbitHeaders | undefined): Record<string, unknown> {
   const foreignHeaders: Record<string, unknown> = Object.create(null);
   for (const name of Object.keys(headers ?? {})) {
-    if (isForeign(name)) foreignHeaders[name] = headers![name];
+    if (isForeignHeader(name)) foreignHeaders[name] = headers![name];
   }
   return foreignHeaders;
 }
@@ -83,7 +83,7 @@ export function textHeaders(headers: RabbitHeaders | undefined): HeaderCarrier {
   let stringHeaders: Record<string, string> | undefined;
   for (const name in headers) {
     const value = stringifyHeaderValue(headers[name]);
-    if (value === "" || !isForeign(name)) continue;
+    if (value === "" || !isForeignHeader(name)) continue;
     stringHeaders ??= Object.create(null) as Record<string, string>;
     stringHeaders[name] = value;
   }
@@ -107,12 +107,12 @@ function stringifyHeaderValue(value: unknown): string {
  * Returns true if the headers show that the message's queue counts deliveries. After a
  * `basic.nack`, RabbitMQ 4.3 sets only `x-acquired-count`.
  */
-export function isCounted(headers: RabbitHeaders | undefined): boolean {
+export function hasDeliveryCount(headers: RabbitHeaders | undefined): boolean {
   return isNumber(headers?.["x-delivery-count"]) || isNumber(headers?.["x-acquired-count"]);
 }
 
 /** Returns the count that the broker compares with its delivery limit, or 0 if there is none. */
-export function deliveriesOf(headers: RabbitHeaders | undefined): number {
+export function deliveryCountOf(headers: RabbitHeaders | undefined): number {
   const count = headers?.["x-delivery-count"];
   return isNumber(count) ? Number(count) : 0;
 }
@@ -138,7 +138,7 @@ export function attemptsOf(headers: RabbitHeaders | undefined): number | undefin
  * Caches the header tables of new messages that have no foreign headers. Sharing a table is faster,
  * because amqplib makes it the prototype of another object, which is slow the first time.
  */
-export type KnownHeaders = Map<string, RabbitHeaders>;
+export type HeaderTableCache = Map<string, RabbitHeaders>;
 
 /** A small cache is enough, because there are few source languages. */
 const MAX_CACHED_TABLES = 32;
@@ -154,7 +154,7 @@ const MAX_CACHED_TABLES = 32;
 export function newProperties(
   body: Uint8Array,
   extraHeaders: RabbitHeaders | undefined,
-  headerCache: KnownHeaders,
+  headerCache: HeaderTableCache,
   isCanonical: boolean = false,
 ): RabbitProperties {
   const projection = projectionOf(body, isCanonical);
@@ -172,7 +172,10 @@ function isEmpty(headers: RabbitHeaders): boolean {
   return true;
 }
 
-function cachedContractHeaders(projection: Projection, headerCache: KnownHeaders): RabbitHeaders {
+function cachedContractHeaders(
+  projection: Projection,
+  headerCache: HeaderTableCache,
+): RabbitHeaders {
   const { attempts, schemaVersion, lang } = projection;
   const key = `${attempts} ${schemaVersion} ${lang}`;
   let headers = headerCache.get(key);
@@ -258,7 +261,7 @@ export function recordProperties(
  * @param extraHeaders Foreign headers that override the original's. An empty string removes one.
  * @param user The connection's user. The broker refuses any other `user_id`.
  */
-export function continuedProperties(
+export function movedProperties(
   { properties }: Pick<RabbitMessage, "properties">,
   body: Uint8Array,
   extraHeaders: RabbitHeaders | undefined,
@@ -272,7 +275,7 @@ export function continuedProperties(
 
 /**
  * Builds the properties of a message that is put back on a queue with its body unchanged. Unlike
- * `returnedProperties`, this makes the message persistent, and keeps its `x-death` headers as if it
+ * `requeuedProperties`, this makes the message persistent, and keeps its `x-death` headers as if it
  * had never left. Those headers are dropped if they only record a wait in a delay queue, which is
  * not a failure.
  */
@@ -280,8 +283,8 @@ export function verbatimProperties(
   { properties }: Pick<RabbitMessage, "properties">,
   user: string | undefined,
 ): RabbitProperties {
-  const copy = { ...returnedProperties(properties, user), deliveryMode: 2 };
-  if (deathOf(properties.headers) === undefined) return copy;
+  const copy = { ...requeuedProperties(properties, user), deliveryMode: 2 };
+  if (latestDeathOf(properties.headers) === undefined) return copy;
   const deathHeaders = Object.entries(properties.headers!).filter(([name]) =>
     DEATH_HEADER_PATTERN.test(name)
   );
@@ -289,7 +292,7 @@ export function verbatimProperties(
 }
 
 /** Returns the latest entry of `x-death` that is not about a delay queue. */
-export function deathOf(headers: RabbitHeaders | undefined): RabbitHeaders | undefined {
+export function latestDeathOf(headers: RabbitHeaders | undefined): RabbitHeaders | undefined {
   const deaths = headers?.["x-death"];
   if (!Array.isArray(deaths)) return undefined;
   return deaths.find((death) =>
@@ -303,7 +306,7 @@ export function deathOf(headers: RabbitHeaders | undefined): RabbitHeaders | und
  *
  * @param user The connection's user. The broker refuses any other `user_id`.
  */
-export function returnedProperties(
+export function requeuedProperties(
   properties: RabbitProperties,
   user: string | undefined,
 ): RabbitProperties {
@@ -433,19 +436,19 @@ export function headerFallbacksOf(properties: RabbitProperties): readonly Rabbit
 
 /** Returns a clearer error than amqplib's if a header name is too long, or else undefined. */
 export function headerNameErrorOf({ headers = {} }: RabbitProperties): Error | undefined {
-  const name = Object.keys(headers).find((name) => bytesOf(name) > MAX_NAME);
+  const name = Object.keys(headers).find((name) => utf8ByteLength(name) > MAX_NAME_BYTES);
   if (name === undefined) return undefined;
   return new Error(
     `the header '${name.slice(0, 32)}…' has a name of ${
-      bytesOf(name)
-    } bytes, and AMQP takes ${MAX_NAME}`,
+      utf8ByteLength(name)
+    } bytes, and AMQP takes ${MAX_NAME_BYTES}`,
   );
 }
 
 /** Maximum length of a queue name or header name, in UTF-8 bytes. */
-export const MAX_NAME = 255;
+export const MAX_NAME_BYTES = 255;
 
 /** Returns a string's length in UTF-8 bytes, which is how AMQP measures it. */
-export function bytesOf(text: string): number {
+export function utf8ByteLength(text: string): number {
   return new TextEncoder().encode(text).length;
 }

@@ -23,7 +23,7 @@ import {
   type TlsOptions,
 } from "@bq/core/transport";
 import type { RabbitConnection } from "./client.ts";
-import { currentOptions, type DeprecatedOptions } from "./compat.ts";
+import { type DeprecatedOptions, translateDeprecatedOptions } from "./compat.ts";
 
 /**
  * Additional socket options, such as `ca`, `cert`, `key`, `servername` and `clientProperties`. They
@@ -230,7 +230,7 @@ const TLS_OPTION_PATTERN =
   /^(ca|cert|key|pfx|passphrase|servername|rejectUnauthorized|checkServerIdentity|minVersion|ciphers|secureContext|tls|ssl)$/;
 
 /** Returns a warning if TLS options are set with `amqp://`. Only the scheme turns TLS on. */
-export function ignoredTlsOf({ url, clientOptions }: ResolvedOptions): string | undefined {
+export function ignoredTlsWarning({ url, clientOptions }: ResolvedOptions): string | undefined {
   if (url.scheme === "amqps") return undefined;
   const ignoredOptions = Object.entries(clientOptions)
     .filter(([key, value]) => TLS_OPTION_PATTERN.test(key) && value && value.length !== 0)
@@ -337,7 +337,7 @@ const OPTION_CHECKS: Record<Exclude<keyof RabbitmqOptions, keyof DeprecatedOptio
  * @throws {BabelQueueError} `invalid_option`, naming the option, its value and what is allowed.
  */
 export function resolveOptions(userOptions: RabbitmqOptions): ResolvedOptions {
-  const options = checkOptions(currentOptions(userOptions), OPTION_CHECKS);
+  const options = checkOptions(translateDeprecatedOptions(userOptions), OPTION_CHECKS);
   refuseIfBothSet(options, "url", "client", "each of them says where the broker is");
   for (
     const dialOption of ["credentials", "clientOptions", "heartbeatMs", "connectTimeoutMs"] as const
@@ -443,7 +443,7 @@ export function nodesOf({ url }: ResolvedOptions): Node[] {
 }
 
 /** Formats a node's address for an error message. */
-export function peerOf({ hostname, port }: Node): string {
+export function formatNodeAddress({ hostname, port }: Node): string {
   return `${hostname}:${port}`;
 }
 
@@ -451,7 +451,7 @@ export function peerOf({ hostname, port }: Node): string {
  * Builds the argument of amqplib's `connect`. The URL is not passed as a string, because amqplib
  * would decode some of its parts as Latin-1.
  */
-export function targetOf(options: ResolvedOptions, node: Node, login: Login): Target {
+export function buildConnectTarget(options: ResolvedOptions, node: Node, login: Login): Target {
   const { url, heartbeatMs } = options;
   return {
     ...Object.fromEntries(url.query),
@@ -465,7 +465,7 @@ export function targetOf(options: ResolvedOptions, node: Node, login: Login): Ta
 }
 
 /** Returns the login from the `credentials` option, or else from the URL, or else `guest`. */
-export async function loginOf(options: ResolvedOptions, signal: AbortSignal): Promise<Login> {
+export async function resolveLogin(options: ResolvedOptions, signal: AbortSignal): Promise<Login> {
   const { credentials, url } = options;
   if (credentials === undefined) return loginFromUrl(url);
   const { username = GUEST_LOGIN.username, password } = await askCredentials(credentials, signal);

@@ -6,7 +6,7 @@
  */
 
 import type { SettlementPolicy } from "@bq/core/transport";
-import { delayFor, MAX_DELAY_MS } from "./publishing/delays.ts";
+import { MAX_DELAY_MS, roundUpDelay } from "./publishing/delays.ts";
 
 /**
  * How long the worker may hold a delivery: 15 minutes. The broker closes the channel if a delivery
@@ -73,7 +73,7 @@ export function rabbitmqPolicy(
         ? { kind: "local" }
         : delayExchange
         ? { kind: "native", maxMs: MAX_DELAY_MS }
-        : { kind: "native", maxMs: MAX_DELAY_MS, waitsMs: delayFor },
+        : { kind: "native", maxMs: MAX_DELAY_MS, waitsMs: roundUpDelay },
     ),
     release: "unbounded", // A message that has no handler may be requeued any number of times.
     // `off` and `optedOut` are the two ways in which dead-lettering can be disabled.

@@ -138,7 +138,7 @@ export class Publisher {
    */
   avoidDelayQueueOf({ place, exchange, target }: Publication): boolean {
     const { broker, queues } = this.#setup;
-    if (!place.delayMs || exchange !== "" || broker.blocked !== undefined) return false;
+    if (!place.delayMs || exchange !== "" || broker.blockedReason !== undefined) return false;
     if (![...this.#unconfirmed].some(({ message }) => message.target === target)) return false;
     queues.avoid(place, target);
     return true;
@@ -154,7 +154,7 @@ export class Publisher {
 
   /**
    * Sends until `#unsent` is empty. Only one loop runs at a time. If the process was frozen
-   * (`hasThawed`), as on a serverless platform, the connection may be dead, so it is probed first.
+   * (`consumeFreezeNotice`), as on a serverless platform, the connection may be dead, so it is probed first.
    */
   async #pump(): Promise<void> {
     if (this.#isPumping) return;
@@ -162,10 +162,10 @@ export class Publisher {
     const { broker, queues } = this.#setup;
     for (let entry = this.#peekNextEntry(); entry !== undefined; entry = this.#peekNextEntry()) {
       if (entry.ended) this.#headIndex++;
-      else if (broker.blocked !== undefined || this.#mustAwaitConfirms(entry)) {
+      else if (broker.blockedReason !== undefined || this.#mustAwaitConfirms(entry)) {
         await this.#untilWoken();
-      } else if (broker.hasThawed()) await broker.probe();
-      else if (this.#channel === undefined || !queues.ready(entry.message.place)) {
+      } else if (broker.consumeFreezeNotice()) await broker.probe();
+      else if (this.#channel === undefined || !queues.isPrepared(entry.message.place)) {
         await this.#prepare(entry);
       } else {
         this.#headIndex++;
@@ -184,8 +184,8 @@ export class Publisher {
     const { broker, closed } = this.#setup;
     if (closed.aborted) return undefined;
     const timeoutError = (reason: string): Error => new Error(`its time is over: ${reason}`);
-    if (broker.blocked !== undefined) {
-      return timeoutError(`the broker blocks publishes, ${broker.blocked}`);
+    if (broker.blockedReason !== undefined) {
+      return timeoutError(`the broker blocks publishes, ${broker.blockedReason}`);
     }
     if (broker.connection === undefined) return timeoutError(broker.outageError.message);
     const firstMessages = [...this.#parkedByTarget.values()].map(([first]) => first!.message);
@@ -235,7 +235,7 @@ export class Publisher {
       await queues.prepare(message.place);
       if (this.#channel === undefined) this.#adoptChannel(await connection.createConfirmChannel());
     } catch (error) {
-      const failure = connectionError(describeOperation(entry), broker.explain(error));
+      const failure = connectionError(describeOperation(entry), broker.resolveRootCause(error));
       // If the connection was lost, the entry waits for the next one. Any other error fails it.
       const mayRetry = connection !== broker.connection &&
         ++message.failedPreparations < MAX_FAILED_PREPARATIONS;
@@ -370,7 +370,7 @@ export class Publisher {
   async #onNack(entry: Entry, error: Error): Promise<void> {
     const { queues } = this.#setup;
     const { place, target, routingKey } = entry.message;
-    if (!await queues.answers(target)) {
+    if (!await queues.isResponsive(target)) {
       // Make the next message with this delay choose another delay queue.
       if (place.delayMs) queues.forget(routingKey);
       entry.end(uncertainOutcome(describeOperation(entry), new Error(QUEUE_SILENT_REASON)));
@@ -384,7 +384,7 @@ export class Publisher {
     const { queues, context, closed } = this.#setup;
     this.#unconfirmed.delete(entry);
     this.#unconfirmedBytes -= body.length;
-    queues.answered(target); // Undoes `avoidDelayQueueOf`.
+    queues.markResponsive(target); // Undoes `avoidDelayQueueOf`.
     this.#wakePump();
     const wasNacked = error !== null && isNack(error);
     if (this.#unprovenEntry === entry) this.#unprovenEntry = undefined;
@@ -401,7 +401,7 @@ export class Publisher {
     }
     if (unroutedReason !== undefined) this.#retryUnrouted(entry, unroutedReason, isFirstParked);
     else if (error === null) {
-      if (exchange === "") queues.started(target); // Later messages need not be parked.
+      if (exchange === "") queues.markStarted(target); // Later messages need not be parked.
       entry.end({ status: "confirmed" });
     } else if (wasNacked) failEntry(entry, markFull(new Error(NACK_REASON)));
     else entry.end(this.#outcomeAfterClose(entry));

@@ -45,7 +45,7 @@ import {
 import type { Queues } from "./publishing/queues.ts";
 import type { RabbitMessage, RabbitProperties } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
-import type { Arrived } from "./receiving/consumer_channel.ts";
+import type { Arrival } from "./receiving/consumer_channel.ts";
 import { NoDelayError } from "./publishing/delay_queues.ts";
 import {
   brokerCountOf,
@@ -66,9 +66,9 @@ import {
   acquiredCountOf,
   copyProperties,
   deliveryOf,
-  isCounted,
+  hasDeliveryCount,
   recordProperties,
-  returnedProperties,
+  requeuedProperties,
 } from "./message.ts";
 import { type ResolvedOptions, userOf } from "./options.ts";
 import { originalOf } from "./receiving/original.ts";
@@ -118,15 +118,15 @@ export interface SourceSetup {
   readonly byteLimit: { isKnown: boolean };
 }
 
-/** A replacement (copy or record) that awaits its confirm. Aborting `withdrawn` gives up on it. */
+/** A replacement (copy or record) that awaits its confirm. Aborting `abortController` gives up on it. */
 interface PendingReplacement {
   readonly copy: Publication;
-  readonly withdrawn: AbortController;
+  readonly abortController: AbortController;
   readonly outcome: Promise<PublishOutcome>;
 }
 
-/** Receives from one queue. Each delivery's handle, `Arrived`, is its message and its channel. */
-export class RabbitmqSource implements Source<Arrived> {
+/** Receives from one queue. Each delivery's handle, `Arrival`, is its message and its channel. */
+export class RabbitmqSource implements Source<Arrival> {
   readonly consumer: Consumer;
   readonly maxDeliveries: number | undefined;
   /** Sets the prefetch limit. Absent if the limit is fixed, or if the consumer polls. */
@@ -135,14 +135,14 @@ export class RabbitmqSource implements Source<Arrived> {
    * Tracks the unsettled deliveries. Its `stopped` signal aborts when receiving stops, and `ended`
    * aborts when the subscription may no longer wait for the broker.
    */
-  readonly #book: Book<Arrived>;
-  readonly #pendingReplacements: WeakMap<Arrived, PendingReplacement> = new WeakMap();
+  readonly #book: Book<Arrival>;
+  readonly #pendingReplacements: WeakMap<Arrival, PendingReplacement> = new WeakMap();
   readonly #setup: SourceSetup;
   /** The login's user name, if known. A copy may keep `user_id` only if it equals this. */
   readonly #username: string | undefined;
   /**
-   * The delivery counts at which a message is requeued as a copy (`copied`), runs alone
-   * (`suspect`), and is dead-lettered by the worker (`last`). `limit` is the broker's own limit.
+   * The delivery counts at which a message is requeued as a copy (`copyAt`), runs alone
+   * (`suspectAt`), and is dead-lettered by the worker (`giveUpAt`). `limit` is the broker's own limit.
    */
   readonly #thresholds: CountThresholds;
   /** Detects that the queue may be too full to take a delayed copy when it is due. */
@@ -168,7 +168,7 @@ export class RabbitmqSource implements Source<Arrived> {
    *   consumer.
    */
   constructor(
-    book: Book<Arrived>,
+    book: Book<Arrival>,
     setup: SourceSetup,
     maxDeliveries: number | undefined,
     hasFixedPrefetch: boolean,
@@ -197,7 +197,7 @@ export class RabbitmqSource implements Source<Arrived> {
       receiving.broker.connection,
       book.options.ordersKeys,
     );
-    const requeue = (arrived: Arrived): Promise<unknown> =>
+    const requeue = (arrived: Arrival): Promise<unknown> =>
       book.track(this.giveBack(arrived, this.#needsCopyForFairness(arrived)));
     const consumerSetup = { book, context, ...receiving, requeue };
     // A snapshot must notice that the queue is empty, which only `basic.get` reports.
@@ -252,7 +252,7 @@ export class RabbitmqSource implements Source<Arrived> {
   }
 
   settle(
-    entry: BookEntry<Arrived>,
+    entry: BookEntry<Arrival>,
     settlement: SourceSettlement,
   ): SettleResult | Promise<SettleResult> {
     const { delivery: { queue, body }, handle: { message, consumerChannel } } = entry;
@@ -317,10 +317,10 @@ export class RabbitmqSource implements Source<Arrived> {
    * @returns True if this call requeued the message. False if the channel or the subscription
    *   closed first, in which case the broker requeues the message by itself.
    */
-  async giveBack(arrived: Arrived, asCopy: boolean = false): Promise<boolean> {
+  async giveBack(arrived: Arrival, asCopy: boolean = false): Promise<boolean> {
     const { message, consumerChannel } = arrived;
     const { stopped, ended } = this.#book;
-    this.#pendingReplacements.get(arrived)?.withdrawn.abort();
+    this.#pendingReplacements.get(arrived)?.abortController.abort();
     const needsCopy = asCopy ||
       mustReturnAsCopy(this.#totalDeliveryCount(message), this.#thresholds);
     if (!needsCopy) return consumerChannel.nack(message);
@@ -334,9 +334,9 @@ export class RabbitmqSource implements Source<Arrived> {
    * Called before a suspect runs. If it crashes the worker, the count rises for every message that
    * is unacknowledged on this channel. So wait until the other messages' settlements are sent.
    */
-  async runsAlone({ handle: { consumerChannel } }: BookEntry<Arrived>): Promise<void> {
+  async runsAlone({ handle: { consumerChannel } }: BookEntry<Arrival>): Promise<void> {
     if (this.#book.stopped.aborted) await this.requeueBuffer();
-    await consumerChannel.acks.sent();
+    await consumerChannel.acks.flushNow();
   }
 
   async stop(): Promise<void> {
@@ -383,7 +383,7 @@ export class RabbitmqSource implements Source<Arrived> {
    * fairly across keys. It never moves a redelivered message, since that would hide the broker's
    * count. A nack would flag a surplus prefetched message as redelivered, so a copy is used.
    */
-  #needsCopyForFairness({ message }: Arrived): boolean {
+  #needsCopyForFairness({ message }: Arrival): boolean {
     const { options: { fair = false }, stopped } = this.#book;
     return fair && !stopped.aborted && !this.#wasDeliveredBefore(message);
   }
@@ -405,23 +405,27 @@ export class RabbitmqSource implements Source<Arrived> {
    *
    * `deliveriesLeft` is how many more deliveries the message can afford. `crashes` is an estimate,
    * because a lost connection raises the count just as a crash does. It is absent below the
-   * `suspect` threshold and 1 from there on. Once the message must be dead-lettered, shortly before
+   * `suspectAt` threshold and 1 from there on. Once the message must be dead-lettered, shortly before
    * the broker's limit, it is at least the whole count. Contract: Q16.
    */
   #buildDelivery(message: RabbitMessage): Delivery {
     const { queue, options: { maxAttempts = 0, deadLetterQueue } } = this.#book;
     const baseDelivery = deliveryOf(queue, message);
     this.#lastWasQuorumRedelivery = message.fields.redelivered === true &&
-      isCounted(message.properties.headers);
+      hasDeliveryCount(message.properties.headers);
     if (!this.#hasReceived) {
       this.#hasReceived = true;
       const isUncountedRedelivery = message.fields.redelivered === true &&
         !this.#lastWasQuorumRedelivery;
-      this.#setup.guaranteeWarnings.firstMessage(queue, isUncountedRedelivery, this.#book.options);
+      this.#setup.guaranteeWarnings.warnIfCrashLoop(
+        queue,
+        isUncountedRedelivery,
+        this.#book.options,
+      );
     }
     if (!this.#wasDeliveredBefore(message)) return baseDelivery;
     const count = this.#totalDeliveryCount(message);
-    const { limit: brokerLimit, suspect: suspectAt, last: deadLetterAt } = this.#thresholds;
+    const { limit: brokerLimit, suspectAt, giveUpAt: deadLetterAt } = this.#thresholds;
     // A classic queue flags a redelivery, but does not count it.
     if (!this.#lastWasQuorumRedelivery && count === 0) {
       return { ...baseDelivery, redelivered: true };
@@ -481,7 +485,7 @@ export class RabbitmqSource implements Source<Arrived> {
    */
   #withCarriedCount(message: RabbitMessage, properties: RabbitProperties): RabbitProperties {
     const count = this.#totalDeliveryCount(message);
-    if (count >= this.#thresholds.suspect) return withCountHeader(properties, count);
+    if (count >= this.#thresholds.suspectAt) return withCountHeader(properties, count);
     return this.#book.options.countsCrashes && this.#wasDeliveredBefore(message)
       ? withCountHeader(properties, 0)
       : properties;
@@ -497,7 +501,7 @@ export class RabbitmqSource implements Source<Arrived> {
    * Contract: Q8, Q9, G36.
    */
   async #replaceAndAck(
-    entry: BookEntry<Arrived>,
+    entry: BookEntry<Arrival>,
     settlement: Settlement,
     draft: Draft,
   ): Promise<SettleResult> {
@@ -515,17 +519,21 @@ export class RabbitmqSource implements Source<Arrived> {
    */
   async #startOrJoinPublish(
     draft: Draft,
-    arrived: Arrived,
+    arrived: Arrival,
     deadline: AbortSignal,
   ): Promise<PublishOutcome> {
     let pending = this.#pendingReplacements.get(arrived);
     if (pending === undefined) {
       const withdrawn = new AbortController();
       const copy = this.#buildPublication(draft, arrived);
-      pending = { copy, withdrawn, outcome: this.#publishOnce(copy, arrived, withdrawn.signal) };
+      pending = {
+        copy,
+        abortController: withdrawn,
+        outcome: this.#publishOnce(copy, arrived, withdrawn.signal),
+      };
       this.#pendingReplacements.set(arrived, pending);
     }
-    const { copy, withdrawn } = pending;
+    const { copy, abortController: withdrawn } = pending;
     const outcome = await firstOf(pending.outcome, deadline, () => {
       // If an unresponsive delay queue is to blame, the next try starts over with another one.
       if (this.#setup.replacementPublisher.avoidDelayQueueOf(copy)) {
@@ -546,14 +554,14 @@ export class RabbitmqSource implements Source<Arrived> {
   async #publishOrDelayLocally(
     settlement: Settlement,
     draft: Draft,
-    arrived: Arrived,
+    arrived: Arrival,
     deadline: AbortSignal,
   ): Promise<readonly PublishOutcome[]> {
     const { queue, delayMs = 0 } = draft.place;
     // A nearly full queue may have no room when the copy is due. Throwing makes the worker keep the
     // message instead. That is not possible after a stop, or while an earlier copy is in flight.
     if (delayMs > 0 && !this.#book.stopped.aborted && !this.#pendingReplacements.has(arrived)) {
-      const refusal = await this.#lengthLimit.refusalOf(arrived, settlement);
+      const refusal = await this.#lengthLimit.tryHold(arrived, settlement);
       if (refusal !== undefined && !this.#book.stopped.aborted) throw refusal;
     }
     const outcome = await this.#startOrJoinPublish(draft, arrived, deadline);
@@ -573,12 +581,12 @@ export class RabbitmqSource implements Source<Arrived> {
    * Publishes a copy, retrying until it is confirmed or `deadline` aborts, and acknowledges the
    * original after a confirm. Returns the same result as `giveBack`.
    */
-  async #requeueAsCopy(arrived: Arrived, deadline: AbortSignal): Promise<boolean> {
+  async #requeueAsCopy(arrived: Arrival, deadline: AbortSignal): Promise<boolean> {
     const { message, consumerChannel } = arrived;
     const { clock, random } = this.#setup.context;
     const properties = this.#withCarriedCount(
       message,
-      returnedProperties(message.properties, this.#username),
+      requeuedProperties(message.properties, this.#username),
     );
     const draft = { place: { queue: this.#book.queue }, body: message.content, properties };
     for (let failures = 1; !deadline.aborted; failures++) {
@@ -597,7 +605,7 @@ export class RabbitmqSource implements Source<Arrived> {
     return false;
   }
 
-  #buildPublication(draft: Draft, { message }: Arrived): Publication {
+  #buildPublication(draft: Draft, { message }: Arrival): Publication {
     const properties = withRoutedTo(draft.properties, routedToOf(this.#book.queue, message));
     const inheritsHeaders = true;
     const { delayExchange } = this.#setup.options;
@@ -607,7 +615,7 @@ export class RabbitmqSource implements Source<Arrived> {
   /** Gives up if the original's channel closes, because the broker then requeues the original. */
   async #publishOnce(
     copy: Publication,
-    arrived: Arrived,
+    arrived: Arrival,
     deadline: AbortSignal,
   ): Promise<PublishOutcome> {
     const { window } = this.#setup.replacementPublisher;
@@ -619,7 +627,7 @@ export class RabbitmqSource implements Source<Arrived> {
   /** If the worker promises an order per key, warns that a quorum queue may break it. */
   #warnOfQuorumOrder(): void {
     const { queue, options: { ordersKeys } } = this.#book;
-    if (ordersKeys) this.#setup.guaranteeWarnings.quorumOrder(queue, this.#thresholds.copied);
+    if (ordersKeys) this.#setup.guaranteeWarnings.quorumOrder(queue, this.#thresholds.copyAt);
   }
 
   #warnOfLocalDelay(error: NoDelayError): void {

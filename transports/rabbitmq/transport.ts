@@ -28,10 +28,10 @@ import {
   warnOfUnusedKeys,
   watchCredentials,
 } from "@bq/core/transport";
-import { type Bound, Queues } from "./publishing/queues.ts";
+import { type BindingTimes, Queues } from "./publishing/queues.ts";
 import type { RabbitMessage } from "./client.ts";
 import { BrokerConnection, dial } from "./connection.ts";
-import type { Arrived } from "./receiving/consumer_channel.ts";
+import type { Arrival } from "./receiving/consumer_channel.ts";
 import { DELAYS_MS, MAX_DELAY_MS } from "./publishing/delays.ts";
 import { countThresholdsOf } from "./receiving/delivery_limit.ts";
 import { diagnose } from "./admin/diagnose.ts";
@@ -39,19 +39,19 @@ import { connectionError } from "./errors.ts";
 import { GuaranteeWarnings } from "./receiving/guarantee_warnings.ts";
 import { Management } from "./connecting/management.ts";
 import {
-  continuedProperties,
-  type KnownHeaders,
+  type HeaderTableCache,
+  movedProperties,
   newProperties,
   verbatimProperties,
 } from "./message.ts";
 import { byteLimitFault } from "./publishing/byte_limit.ts";
 import { assertName } from "./publishing/names.ts";
 import { Nodes } from "./connecting/nodes.ts";
-import { Omissions } from "./publishing/omissions.ts";
+import { ReservedHeaderWarning } from "./publishing/omissions.ts";
 import {
-  ignoredTlsOf,
+  formatNodeAddress,
+  ignoredTlsWarning,
   nodesOf,
-  peerOf,
   type RabbitmqOptions,
   type ResolvedOptions,
   resolveOptions,
@@ -71,7 +71,7 @@ import {
 import { renewToken } from "./connecting/token_renewal.ts";
 import { type ConnectionWithQueues, RabbitmqSource, type SourceSetup } from "./subscription.ts";
 import { toolSupport } from "./admin/tool_support.ts";
-import { Turns } from "./admin/turns.ts";
+import { QueueLocks } from "./admin/turns.ts";
 import { withOptionsOfUrl } from "./connecting/url_keys.ts";
 
 /** The longest delay that `setTimeout` accepts. */
@@ -107,7 +107,7 @@ export function rabbitmq(
   // Whether any queue is known to reject publishes at its `max-length-bytes`. The options may say
   // so now (`""` stands for any queue), or a subscription learns it from the management API.
   const byteLimit = { isKnown: byteLimitFault("", resolved) !== undefined };
-  const driver: Driver<OpenTransport, Arrived> = {
+  const driver: Driver<OpenTransport, Arrival> = {
     name: "rabbitmq",
     title: "RabbitMQ",
     capabilities: capabilitiesOf(resolved),
@@ -130,10 +130,10 @@ export function rabbitmq(
       ...(resolved.management && { queues: listQueues }),
       async diagnose({ publishing: { broker, queues }, management }, request) {
         await broker.open();
-        const { last: giveUpCount } = countThresholdsOf(resolved, broker.connection);
+        const { giveUpAt: giveUpCount } = countThresholdsOf(resolved, broker.connection);
         // Ignoring the option `arguments` yields the broker's default delivery limit.
         const { limit } = countThresholdsOf({ ...resolved, declare: undefined }, broker.connection);
-        const counts = { last: giveUpCount, defaultLimit: limit };
+        const counts = { giveUpAt: giveUpCount, defaultLimit: limit };
         return await diagnose({ admin: queues, management, options: resolved, counts }, request);
       },
     },
@@ -176,13 +176,13 @@ interface OpenTransport extends SourceSetup {
   readonly publishing: ConnectionWithQueues;
   /** Sends the user's publishes. Retries and dead letters bypass its backlog on another channel. */
   readonly publishes: Publisher;
-  readonly books: ReadonlySet<Book<Arrived>>;
-  readonly sources: WeakMap<Book<Arrived>, RabbitmqSource>;
-  readonly knownHeaders: KnownHeaders;
+  readonly books: ReadonlySet<Book<Arrival>>;
+  readonly sources: WeakMap<Book<Arrival>, RabbitmqSource>;
+  readonly knownHeaders: HeaderTableCache;
   /** Warns of headers that a publish drops because their names are reserved. */
-  readonly omissions: Omissions;
+  readonly omissions: ReservedHeaderWarning;
   /** The per-queue locks that keep two tools from browsing a queue concurrently. */
-  readonly turns: Turns;
+  readonly turns: QueueLocks;
   readonly management: Management | undefined;
 }
 
@@ -208,12 +208,12 @@ function capabilitiesOf({ delayExchange, delayQueues }: ResolvedOptions): Capabi
 async function connect(
   options: ResolvedOptions,
   context: TransportContext,
-  { signal, closed, books }: OpenOptions<Arrived>,
+  { signal, closed, books }: OpenOptions<Arrival>,
   byteLimit: OpenTransport["byteLimit"],
 ): Promise<OpenTransport> {
   warnOfUnusedKeys(unusedKeysOf(options), context);
   warnOfTwoLogins(options.credentials, options.url, context);
-  const ignoredTls = ignoredTlsOf(options);
+  const ignoredTls = ignoredTlsWarning(options);
   if (ignoredTls) context.emit({ type: "warning", code: "setting", message: ignoredTls });
   const guaranteeWarnings = new GuaranteeWarnings(context);
   const [publishing, receiving] = createConnections(options, context, guaranteeWarnings, closed);
@@ -236,8 +236,8 @@ async function connect(
     guaranteeWarnings,
     byteLimit,
     knownHeaders: new Map(),
-    omissions: new Omissions(context),
-    turns: new Turns(receiving.broker, context),
+    omissions: new ReservedHeaderWarning(context),
+    turns: new QueueLocks(receiving.broker, context),
     management: options.management && new Management(options, context, closed),
   };
 }
@@ -255,7 +255,7 @@ function createConnections(
   const { clock, random, emit } = context;
   const credentials = watchCredentials(options.credentials, context);
   const lostConnections = new Set<BrokerConnection>();
-  const bindingTimes: Bound = new Map();
+  const bindingTimes: BindingTimes = new Map();
   const addresses = nodesOf(options);
   const renewalSetup = { credentials, timeoutMs: options.connectTimeoutMs, context, closed };
   const nodes = new Nodes({
@@ -277,7 +277,7 @@ function createConnections(
     const broker: BrokerConnection = new BrokerConnection({
       dial: (signal) => nodes.dial(signal),
       dialTimeoutMs: Math.min(options.connectTimeoutMs * addresses.length, MAX_TIMER_MS),
-      peer: addresses.map(peerOf).join(", "),
+      peer: addresses.map(formatNodeAddress).join(", "),
       mayRelogin: () => typeof credentials === "function" && hasConnected,
       given: options.client,
       clock,
@@ -317,7 +317,7 @@ function toPublication(transport: OpenTransport, queue: string, message: Outgoin
     ? newProperties(body, outgoingHeaders(message), knownHeaders, canonical)
     : verbatim
     ? verbatimProperties(origin, userOf(options))
-    : continuedProperties(origin, body, headers, userOf(options));
+    : movedProperties(origin, body, headers, userOf(options));
   const routedTo = findRoutedQueue(queue, message, origin);
   const draft = { place: { queue, delayMs }, body, properties: withRoutedTo(properties, routedTo) };
   return new Publication(draft, origin !== undefined, options.delayExchange);
@@ -352,7 +352,7 @@ function findOrigin(books: OpenTransport["books"], delivery: Delivery): RabbitMe
 /** Queue settings with which cancelling a consumer may delete the queue or switch its worker. */
 const CANCEL_SENSITIVE_SETTING = /^(durable|auto_delete|x-single-active-consumer)$/;
 
-async function listen(transport: OpenTransport, book: Book<Arrived>): Promise<RabbitmqSource> {
+async function listen(transport: OpenTransport, book: Book<Arrival>): Promise<RabbitmqSource> {
   const { receiving, books, sources } = transport;
   const { queue, options: { snapshot, fair, prefetch, concurrency } } = book;
   await receiving.broker.open();
@@ -363,13 +363,15 @@ async function listen(transport: OpenTransport, book: Book<Arrived>): Promise<Ra
   }
   const snapshotSize = snapshot ? await countReady(receiving, queue) : undefined;
   const unusualSetting = snapshot ? undefined : await receiving.queues.differenceOf(queue);
-  if (unusualSetting !== undefined) transport.guaranteeWarnings.vanishing(queue, unusualSetting);
+  if (unusualSetting !== undefined) {
+    transport.guaranteeWarnings.warnIfTransient(queue, unusualSetting);
+  }
   // `prefetch` differs from `concurrency` only if the user has fixed it. Fair scheduling raises
   // even a fixed prefetch, and that replaces the consumer.
   const overridesPrefetch = fair && prefetch !== concurrency &&
     transport.options.receive === "consume";
   if (overridesPrefetch && !snapshot && !receiving.queues.isChecked(queue)) {
-    transport.guaranteeWarnings.widensPrefetch(queue);
+    transport.guaranteeWarnings.warnOfPrefetchOverride(queue);
   }
   const hasFixedPrefetch = CANCEL_SENSITIVE_SETTING.test(unusualSetting ?? "");
   const source = new RabbitmqSource(book, transport, snapshotSize, hasFixedPrefetch);
@@ -409,7 +411,7 @@ async function countMessages(
     transport;
   try {
     await broker.open();
-    const isInUse = queues.ready({ queue }) || receiving.queues.ready({ queue });
+    const isInUse = queues.isPrepared({ queue }) || receiving.queues.isPrepared({ queue });
     const [state, delayCounts] = await Promise.all([
       isCheap && !isInUse ? queues.describeSparingly(queue) : queues.describe(queue),
       isCheap || options.delayExchange !== undefined ? [undefined] : queues.countDelayed(queue),
@@ -433,7 +435,7 @@ async function countMessages(
       "it leaves out the messages that RabbitMQ delays, because it has no cheap count of them";
     return { ...counts, unknown, ...(isCheap && { limitation }) };
   } catch (error) {
-    throw connectionError(`count '${queue}'`, broker.explain(error));
+    throw connectionError(`count '${queue}'`, broker.resolveRootCause(error));
   }
 }
 

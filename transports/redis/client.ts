@@ -109,7 +109,7 @@ export interface ScriptCall {
 }
 
 /** Returns the `EVALSHA` command of a script call. */
-export function commandOf({ script, keys, args }: ScriptCall): RedisArgument[] {
+export function toEvalshaCommand({ script, keys, args }: ScriptCall): RedisArgument[] {
   return ["EVALSHA", script.sha, `${keys.length}`, ...keys, ...args];
 }
 
@@ -150,7 +150,7 @@ export interface OwnClient extends RedisClient {
 /** Receives the failovers and outages that the main connection's client detects. */
 export interface ClientWatcher {
   /** The server is about to stop being the master, and must receive no more writes. */
-  leave(cause: Error): void;
+  onDemotion(cause: Error): void;
   /** One master of a cluster is unavailable. The other masters can still be used. */
   outage(cause: Error): void;
   /** The outage that was reported to `outage` is over. */
@@ -158,7 +158,7 @@ export interface ClientWatcher {
 }
 
 /** Creates the clients that the transport owns. */
-export interface OwnClients {
+export interface OwnClientFactory {
   /**
    * Creates the client for one connection attempt. The caller must call its `connect`, if any.
    *

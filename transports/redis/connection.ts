@@ -35,15 +35,15 @@ import {
 import {
   type ClientWatcher,
   type Command,
-  commandOf,
   type OwnClient,
-  type OwnClients,
+  type OwnClientFactory,
   type RedisArgument,
   type RedisClient,
   type RedisReply,
   replyText,
   type Script,
   type ScriptCall,
+  toEvalshaCommand,
 } from "./client.ts";
 import { callClient } from "./clients/adapt.ts";
 import {
@@ -78,7 +78,7 @@ const CLOSED_MESSAGE = "the connection is closed";
 export type ClientSource =
   | { readonly user: RedisClient; readonly own?: never; readonly rotates?: never }
   /** `rotates` is true if credentials come from a function, so the next dial may have new ones. */
-  | { readonly user?: never; readonly own: OwnClients; readonly rotates: boolean };
+  | { readonly user?: never; readonly own: OwnClientFactory; readonly rotates: boolean };
 
 /** The transport's main connection. It also dials the extra clients that blocking commands need. */
 export class BrokerConnection {
@@ -218,7 +218,7 @@ export class BrokerConnection {
   }
 
   /** Drains the connection and reconnects if the error shows that the server is not the master. */
-  leaveIfReplica(error: Error): void {
+  reconnectIfReplica(error: Error): void {
     if (errorKindOf(error) === "redial") void this.#drainAndReconnect(error);
   }
 
@@ -265,7 +265,7 @@ export class BrokerConnection {
       ? (client as OwnClient).store(args, key!, script?.source)
       : callClient(client, args, key, script?.source);
     this.#pendingReplyCount++;
-    this.#watchdog?.sent(args);
+    this.#watchdog?.recordSent(args);
     if (this.#needsPoller) void this.#pollUserClient();
     const sentAtMs = this.#context.clock.now();
     reply.then((value) => {
@@ -313,8 +313,8 @@ export class BrokerConnection {
 
   /** Runs a script. If the ACL refuses a key and the last key is optional, retries without it. */
   run(requestedCall: ScriptCall): Promise<RedisReply> {
-    const call = this.permitted(requestedCall);
-    const reply = this.call(commandOf(call), call.keys[0], call.script);
+    const call = this.withoutForbiddenKey(requestedCall);
+    const reply = this.call(toEvalshaCommand(call), call.keys[0], call.script);
     if (!call.lastKeyIsOptional) return reply;
     // If any key is forbidden, Redis rejects the call before the script starts, without naming the
     // key. So the optional key is recorded as forbidden only if the call succeeds without it.
@@ -327,7 +327,7 @@ export class BrokerConnection {
   }
 
   /** Returns the call without its optional key if that key is known to be forbidden. */
-  permitted<Call extends ScriptCall>(call: Call): Call {
+  withoutForbiddenKey<Call extends ScriptCall>(call: Call): Call {
     const isForbidden = call.lastKeyIsOptional && this.forbiddenKeys.has(call.keys.at(-1)!);
     return isForbidden ? withoutLastKey(call) : call;
   }
@@ -339,7 +339,7 @@ export class BrokerConnection {
   /** Sends a write that must not be lost, and resolves once `minReplicas` replicas have it. */
   store(command: Command): Promise<RedisReply> {
     const [args, key, script] = "script" in command
-      ? [commandOf(command), command.keys[0], command.script]
+      ? [toEvalshaCommand(command), command.keys[0], command.script]
       : [command.command, command.key];
     return this.afterProbe(key, () => this.call(args, key, script, true));
   }
@@ -398,7 +398,7 @@ export class BrokerConnection {
   }
 
   #onCommandSettled(args: readonly RedisArgument[]): void {
-    this.#watchdog?.answered(args);
+    this.#watchdog?.recordAnswer(args);
     if (--this.#pendingReplyCount === 0 && this.#drainingClient !== undefined) {
       this.#supervisor.notify();
     }
@@ -434,7 +434,7 @@ export class BrokerConnection {
     const isCurrent = (): boolean =>
       clientRef.client !== undefined && clientRef.client === this.#supervisor.current;
     return {
-      leave: (cause) => void (isCurrent() ? this.#drainAndReconnect(cause) : onLost(cause)),
+      onDemotion: (cause) => void (isCurrent() ? this.#drainAndReconnect(cause) : onLost(cause)),
       outage: (cause) => void (isCurrent() && this.#reportState(cause)),
       recovered: () => void (isCurrent() && this.#reportState(undefined)),
     };
@@ -536,7 +536,7 @@ export class BrokerConnection {
       const cluster = this.#supervisor.current?.cluster === true;
       if (!this.up) continue;
       await this.#assertMaster({ cluster, call: (args) => this.call(args) })
-        .catch((error) => this.leaveIfReplica(error));
+        .catch((error) => this.reconnectIfReplica(error));
     }
     this.#isRoleCheckLoopRunning = false;
   }

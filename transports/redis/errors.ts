@@ -132,7 +132,7 @@ export function errorKindOf(error: unknown): ErrorKind {
   if (CLIENT_OFFLINE.test(text)) return "unsent";
   const kind = errorKindOfText(text);
   // An unrecognized error is a refusal only if the server sent it. Otherwise the reply was lost.
-  return kind !== "refused" || isAnswer(error) ? kind : "lost";
+  return kind !== "refused" || isServerReply(error) ? kind : "lost";
 }
 
 /** Error texts of clients that reject a command because they are disconnected. */
@@ -140,7 +140,7 @@ const CLIENT_OFFLINE =
   /enableOfflineQueue options is false|The client is closed|ClientOfflineError/;
 
 /** Returns true for an error reply from the server, and false for a connection error. */
-export function isAnswer(error: unknown): boolean {
+export function isServerReply(error: unknown): boolean {
   if (!(error instanceof Error) || error instanceof ConnectionError) return false;
   if (error.name === "ReplyError") return true;
   // A reply starts with an upper-case code. So may a socket error, but that has a `code` property.
@@ -160,13 +160,13 @@ export function isTransient(error: unknown): boolean {
  * that writes a message fails instead, so that the worker can decide what to do. Only
  * acknowledgements are retried then.
  */
-export function settlesLater(errorText: string, writesMessage: boolean): boolean {
+export function shouldRetrySettlement(errorText: string, writesMessage: boolean): boolean {
   const kind = errorKindOfText(errorText);
   return TRANSIENT_KINDS.includes(kind) || (kind === "full" && !writesMessage);
 }
 
 /** Returns true if the client resent the command by itself, so an earlier attempt may have run. */
-export function wasRepeated(error: unknown): boolean {
+export function wasResentByClient(error: unknown): boolean {
   return CLUSTER_GAVE_UP.test(messageOf(error));
 }
 

@@ -46,18 +46,19 @@ export function keyPrefixOf(client: ClientInternals): string {
 /**
  * Returns true if the client has a `keyPrefix` but does not apply it to the transport's commands.
  * node-redis never prefixes raw commands. Nor does a client that cannot find a command's keys (see
- * `overlooksKeys`), unless it uses auto-pipelining, where command names are sent in lower case.
+ * `missesUpperCaseCommandKeys`), unless it uses auto-pipelining, where command names are sent in lower case.
  */
 export function losesKeyPrefix(client: ClientInternals): boolean {
   if (client._keyPrefix?.length) return true;
-  return Boolean(client.options?.keyPrefix) && !hasAutoPipelining(client) && overlooksKeys(client);
+  return Boolean(client.options?.keyPrefix) && !hasAutoPipelining(client) &&
+    missesUpperCaseCommandKeys(client);
 }
 
 /**
  * Returns true if the client cannot tell which arguments are keys when a command's name is in upper
  * case. That applies to iovalkey, and to ioredis before 5.9.
  */
-export function overlooksKeys(client: ClientInternals): boolean {
+export function missesUpperCaseCommandKeys(client: ClientInternals): boolean {
   // This pipeline is never sent. It only shows how the client builds a command.
   const pipeline = client.pipeline?.();
   pipeline?.callBuffer?.("LLEN", "key");
@@ -93,7 +94,7 @@ export function hideCommand(error: Error & { readonly command?: { args?: unknown
  * @returns Undefined if a required member is missing, or if the client has an option that only
  *   `callBuffer` applies.
  */
-export function releasingCall(
+export function createMemoryReleasingCall(
   client: ClientInternals,
   Command: CommandClass | undefined,
 ): Call | undefined {

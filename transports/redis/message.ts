@@ -4,7 +4,7 @@
  * - `legacy`: a list element has no room for headers, so a message with headers is wrapped in a
  *   JSON _frame_, `{"__bq_frame":1,"headers":{…},"body":"…"}`. Other messages are stored _bare_.
  * - `zset`: an in-flight message is a _member_ of a sorted set, usually with the `attempts` field
- *   of its JSON body incremented. `lowered` undoes that increment.
+ *   of its JSON body incremented. `decrementAttempts` undoes that increment.
  *
  * The functions do no I/O and use only web-standard APIs.
  *
@@ -111,7 +111,7 @@ const ATTEMPTS_KEY = ',"attempts":';
 const CLOSE_BRACE = 0x7d;
 
 /** Returns true if a body ends in `,"attempts":N}`, like every envelope from our codec. */
-export function endsInCount(body: Uint8Array): boolean {
+export function endsInAttempts(body: Uint8Array): boolean {
   const lastIndex = body.length - 1;
   let digitsStart = lastIndex;
   while (isDigit(body[digitsStart - 1])) digitsStart--;
@@ -128,7 +128,7 @@ export function endsInCount(body: Uint8Array): boolean {
  *
  * @param member Must end in `"attempts":N}` with N of at least 1. The caller must own the bytes.
  */
-export function lowered(member: Uint8Array): Uint8Array {
+export function decrementAttempts(member: Uint8Array): Uint8Array {
   // Subtract 1 from the digits before the closing brace, borrowing from the left at each 0.
   let index = member.length - 2;
   for (; member[index] === DIGIT_ZERO; index--) member[index] = DIGIT_NINE;

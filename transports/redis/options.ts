@@ -303,7 +303,7 @@ export function resolveOptions(userOptions: RedisOptions): ResolvedOptions {
     server,
     client: merged.client,
     cluster: nodes?.map((node) => node.server),
-    unusedKeys: [...new Set((nodes ?? [parsedUrl]).flatMap(({ unused }) => unused))],
+    unusedKeys: [...new Set((nodes ?? [parsedUrl]).flatMap(({ unusedKeys: unused }) => unused))],
     clientOptions: merged.clientOptions ?? {},
     credentials: merged.credentials,
     credentialsRefreshMs,

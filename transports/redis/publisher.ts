@@ -31,10 +31,10 @@ import type { Command } from "./client.ts";
 import {
   connectionError,
   errorKindOf,
-  isAnswer,
+  isServerReply,
   isTemporaryRefusal,
   isTooLarge,
-  wasRepeated,
+  wasResentByClient,
   withAdvice,
 } from "./errors.ts";
 import {
@@ -43,7 +43,7 @@ import {
   type PublishCommand,
   type PublishLayout,
 } from "./layouts/layout.ts";
-import { endsInCount } from "./message.ts";
+import { endsInAttempts } from "./message.ts";
 
 /** The delay before retrying a command that was temporarily refused. */
 const RETRY_INTERVAL_MS = 50;
@@ -81,7 +81,7 @@ export interface PublishConnection {
  *
  * @param closedSignal Aborted when the transport closes.
  */
-export function publisherOf(
+export function createPublisher(
   layout: PublishLayout,
   connection: PublishConnection,
   context: TransportContext,
@@ -116,7 +116,7 @@ export function publisherOf(
    */
   function warnOfUncountable(queue: string, { body }: Outgoing): void {
     // A body that ends in `,"attempts":N}`, as this library's do, is accepted without parsing it.
-    if (endsInCount(body) || queuesWarnedOfUncountable.has(queue)) return;
+    if (endsInAttempts(body) || queuesWarnedOfUncountable.has(queue)) return;
     const fault = countFaultOf(body, queue);
     if (fault === undefined) return;
     queuesWarnedOfUncountable.add(queue);
@@ -152,7 +152,8 @@ export function publisherOf(
     } catch (error) {
       const action = `publish to '${queue}'`;
       // Some clients resend a command by themselves, and report only the last attempt's error.
-      const mayHaveRun = wasRepeated(error) || interruptionsBeforeSend !== connection.interruptions;
+      const mayHaveRun = wasResentByClient(error) ||
+        interruptionsBeforeSend !== connection.interruptions;
       if (mayHaveRun) {
         for (const pending of group) possiblyStored.add(pending);
       }
@@ -246,7 +247,7 @@ function selectNextGroup(remaining: Batch): Batch {
 
 /** Returns the outcome of a failed command. If no reply arrived, the server may have run it. */
 function classifyFailure(action: string, cause: unknown): PublishOutcome {
-  if (!isAnswer(cause)) return uncertainOutcome(action, cause);
+  if (!isServerReply(cause)) return uncertainOutcome(action, cause);
   if (isTooLarge(cause)) return tooLargeOutcome(action, messageOf(cause), cause);
   const error = connectionError(action, cause);
   if (error.fatal) return { status: "failed", error };

@@ -38,15 +38,15 @@ import { replyText } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
 import { clearMarks, markAlone } from "./receiving/crash_marks.ts";
 import { connectionError } from "./errors.ts";
-import { FusedCalls, UNSTARTED } from "./receiving/fused_calls.ts";
+import { BatchedScriptCalls, UNSTARTED } from "./receiving/fused_calls.ts";
 import { HeadWait } from "./receiving/head_wait.ts";
-import { Idle, type PollBackOff } from "./receiving/idle_wait.ts";
+import { IdleReceives, type PollBackOff } from "./receiving/idle_wait.ts";
 import {
   type CrashMarks,
   MAX_BATCH_BYTES,
+  parseScore,
   type QueueLayout,
-  type Reserved,
-  scoreOf,
+  type Reservation,
 } from "./layouts/layout.ts";
 import { UniqueTokens } from "./layouts/legacy.ts";
 import { type Lease, Settler } from "./receiving/settler.ts";
@@ -104,10 +104,10 @@ export class RedisSource implements Source<Lease> {
   readonly extend?: (lease: Lease) => Promise<number | null>;
   readonly #setup: SourceSetup;
   /** Sends the settlements and the reserve of one tick as a single script call. */
-  readonly #scriptCalls: FusedCalls;
+  readonly #scriptCalls: BatchedScriptCalls;
   readonly #settler: Settler;
   /** The receives that are waiting for jobs. Only one `#blockOrSleep` runs for all of them. */
-  readonly #idleReceives: Idle<Reserved>;
+  readonly #idleReceives: IdleReceives<Reservation>;
   readonly #blockingWait: TokenWait | HeadWait | undefined;
   /** The same object as `#blockingWait` if that is a `HeadWait`, for its additional members. */
   readonly #headWait: HeadWait | undefined;
@@ -124,7 +124,7 @@ export class RedisSource implements Source<Lease> {
     this.maxDeliveries = setup.maxDeliveries;
     this.fixedWindow = layout.fixedWindow;
     if (leases) this.extend = (lease) => this.#extend(lease);
-    const scriptCalls = new FusedCalls(layout, connection, clock);
+    const scriptCalls = new BatchedScriptCalls(layout, connection, clock);
     this.#scriptCalls = scriptCalls;
     this.#settler = new Settler({ book, layout, connection, clock, calls: scriptCalls });
     const { wakeKey } = layout;
@@ -140,8 +140,8 @@ export class RedisSource implements Source<Lease> {
         // may overtake an earlier reserve's reply on the main connection.
         reserve: leases && !needsOrder(book.options)
           ? (max, extraLeaseMs) =>
-            // `permitted` drops the key of the crash marks if the server's ACL forbids it.
-            connection.permitted(
+            // `withoutForbiddenKey` drops the key of the crash marks if the server's ACL forbids it.
+            connection.withoutForbiddenKey(
               layout.settleAndReserve(max, /* settlements */ [], clock.now(), extraLeaseMs),
             )
           : undefined,
@@ -150,12 +150,15 @@ export class RedisSource implements Source<Lease> {
     } else if (connection.canBlock) {
       this.#headWait = new HeadWait({
         ...setup,
-        key: layout.places.ready,
+        key: layout.keysByState.ready,
         reserve: (max) => scriptCalls.reserve(max),
       });
       this.#blockingWait = this.#headWait;
     }
-    this.#idleReceives = new Idle((ms, max, signal) => this.#blockOrSleep(ms, max, signal), clock);
+    this.#idleReceives = new IdleReceives(
+      (ms, max, signal) => this.#blockOrSleep(ms, max, signal),
+      clock,
+    );
   }
 
   /** How many jobs one script call is expected to return. Large bodies lower the number. */
@@ -175,7 +178,7 @@ export class RedisSource implements Source<Lease> {
     try {
       while (!stopped.aborted) {
         if (!connection.up) throw connection.unavailableError();
-        let jobs: readonly Reserved[] = skipsReserve
+        let jobs: readonly Reservation[] = skipsReserve
           ? []
           : await this.#scriptCalls.reserve(maxJobs);
         if (!snapshot) this.#setup.warnIfMarksForbidden();
@@ -214,7 +217,7 @@ export class RedisSource implements Source<Lease> {
     // Before a suspect runs, `runsAlone` counts a crash under its member's mark. If the reserve
     // left the job's bytes unchanged, that is also its value's mark, so the next worker would read
     // the count as soon as the job is requeued. Undo the count before settling.
-    if (marks && marks.ofMember === marks.ofValue && this.#marksOfSoloRuns.has(marks)) {
+    if (marks && marks.memberHash === marks.valueHash && this.#marksOfSoloRuns.has(marks)) {
       this.#setSoloCrashCounted(marks, false).catch(() => {});
     }
     // A shutdown requeues (`return`) the job of an interrupted handler. Settled as `UNSTARTED`,
@@ -305,7 +308,7 @@ export class RedisSource implements Source<Lease> {
   }
 
   /** Enters reserved jobs in the book, and adapts the size and concurrency of later receives. */
-  #deliver(jobs: readonly Reserved[], maxJobs: number): readonly Delivery[] {
+  #deliver(jobs: readonly Reservation[], maxJobs: number): readonly Delivery[] {
     const { book, context: { clock } } = this.#setup;
     // Lease expiries are in Unix time, but `untilMs` uses the monotonic clock.
     const unixToElapsedMs = clock.elapsed() - clock.now();
@@ -325,7 +328,7 @@ export class RedisSource implements Source<Lease> {
     waitMs: number,
     max: number,
     signal: AbortSignal,
-  ): Promise<readonly Reserved[]> {
+  ): Promise<readonly Reservation[]> {
     const { poll: pollBackoff, context: { clock } } = this.#setup;
     // The server may forbid the command with which `HeadWait` blocks.
     if (this.#blockingWait !== undefined && this.#headWait?.usable !== false) {
@@ -343,7 +346,7 @@ export class RedisSource implements Source<Lease> {
       // The reply is the new expiry in seconds, or 0 if the lease is gone. It is compared as text,
       // because with the option `stringNumbers`, ioredis returns integers as text.
       if (replyText(reply) === "0") return null;
-      const endsAtMs = scoreOf(replyText(reply)) * 1_000;
+      const endsAtMs = parseScore(replyText(reply)) * 1_000;
       lease.untilMs = endsAtMs - clock.now() + clock.elapsed();
       return endsAtMs;
     } catch (error) {

@@ -25,10 +25,10 @@ import {
   type TransportContext,
   urlAndOptions,
 } from "@bq/core/transport";
-import { requeueUnexpiring, ServerChecks, sizeOf, snapshotSize } from "./admin/admin.ts";
+import { countMessages, requeueUnexpiring, ServerChecks, snapshotSize } from "./admin/admin.ts";
 import { assertOneSlot } from "./clients/slots.ts";
 import { Browser } from "./admin/browser.ts";
-import { adapted, isClient, type RedisClientLike } from "./clients/adapt.ts";
+import { adaptClient, isClient, type RedisClientLike } from "./clients/adapt.ts";
 import { connect } from "./connecting/connect.ts";
 import type { BrokerConnection } from "./connection.ts";
 import { diagnose } from "./admin/diagnose.ts";
@@ -37,13 +37,13 @@ import { PollBackOff } from "./receiving/idle_wait.ts";
 import type { Layout } from "./layouts/layout.ts";
 import { legacyLayout } from "./layouts/legacy.ts";
 import { zsetKeys, zsetLayout } from "./layouts/zset.ts";
-import { KeptLists } from "./admin/kept_lists.ts";
+import { QueueListCache } from "./admin/kept_lists.ts";
 import { type RedisOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
 import { type LayoutMove, moveMessages } from "./admin/other_layout.ts";
 import { ownCompanion } from "./companion/companion.ts";
 import { companionSupport } from "./policy.ts";
 import { refuseUrlParts } from "./connecting/url_parts.ts";
-import { publisherOf } from "./publisher.ts";
+import { createPublisher } from "./publisher.ts";
 import type { Lease } from "./receiving/settler.ts";
 import { RedisSource } from "./subscription.ts";
 import { toolSupport } from "./admin/tool_support.ts";
@@ -115,7 +115,7 @@ export function redis(
     : urlAndOptions(options, more);
   refuseUrlParts(mergedOptions, "redis");
   const config = resolveOptions(withOptionsOfUrl(mergedOptions));
-  const userClient = config.client === undefined ? undefined : adapted(config.client);
+  const userClient = config.client === undefined ? undefined : adaptClient(config.client);
   // `legacy` needs random bytes, but their source comes with the context, so `open` assigns it.
   let randomBytes: TransportContext["bytes"];
   const zset = zsetLayout(config);
@@ -150,9 +150,14 @@ export function redis(
       return {
         connection,
         context,
-        publish: publisherOf({ ...layout, queue: layoutOf }, connection, context, signals.closed),
+        publish: createPublisher(
+          { ...layout, queue: layoutOf },
+          connection,
+          context,
+          signals.closed,
+        ),
         checks: new ServerChecks(connection, context),
-        lists: new KeptLists(connection, config, context.clock),
+        lists: new QueueListCache(connection, config, context.clock),
         browserOf: memoizePerQueue((name) =>
           new Browser(name, connection, layoutOf(name), layout.unpack)
         ),
@@ -184,7 +189,7 @@ export function redis(
           )
           : undefined,
         onEmpty: () => void checks.checkPrefix(queue, zsetKeys(queue, config.prefix).ready),
-        warnIfMarksForbidden: () => checks.checkMarks(queueLayout),
+        warnIfMarksForbidden: () => checks.checkCrashKeyAccess(queueLayout),
       });
     },
     admin: createAdmin(config, layoutOf),
@@ -220,14 +225,14 @@ interface OpenState {
   readonly context: TransportContext;
   readonly publish: PublishFunction;
   readonly checks: ServerChecks;
-  readonly lists: KeptLists;
+  readonly lists: QueueListCache;
   browserOf(queue: string): Browser;
 }
 
 function createAdmin(options: ResolvedOptions, layoutOf: Layout["queue"]): DriverAdmin<OpenState> {
   return {
     size: ({ connection }, queue) =>
-      withConnectionError(`count '${queue}'`, sizeOf(connection, layoutOf(queue))),
+      withConnectionError(`count '${queue}'`, countMessages(connection, layoutOf(queue))),
     peek: ({ browserOf }, queue, peekOptions) => browserOf(queue).peek(peekOptions),
     remove: ({ browserOf, context }, queue, messages) =>
       browserOf(queue).remove(messages, /* tombstone */ context.bytes(16)),

@@ -1,6 +1,6 @@
 /**
  * Defines the SQS requests that the transport sends, and adapts the AWS SDK's client to send them.
- * `fetch/client.ts` implements the same adapter interface, `ClientInUse`, without the SDK.
+ * `fetch/client.ts` implements the same adapter interface, `ClientAdapter`, without the SDK.
  *
  * @module
  */
@@ -13,7 +13,7 @@ import {
   rethrow,
 } from "@bq/core/transport";
 import { type AwsCredentialsOption, currentCredentials } from "./connecting/credentials.ts";
-import { statusOf, unreachable, UnsentError } from "./errors.ts";
+import { statusOf, unreachableError, UnsentError } from "./errors.ts";
 import { FetchHandler } from "./connecting/fetch_handler.ts";
 
 /**
@@ -123,9 +123,9 @@ export interface Calls extends Record<BatchAction, BatchCall> {
  */
 export interface Progress {
   /** Called before the request gets its credentials and signature. Nothing is sent yet. */
-  preparing(): void;
+  onPrepare(): void;
   /** Called just before the request is sent. Throwing cancels the request. */
-  leaving(): void;
+  beforeSend(): void;
 }
 
 /** Sends a request. If SQS refuses it because of clock skew, it is signed and sent once more. */
@@ -137,10 +137,10 @@ export type Call = <Name extends keyof Calls>(
 ) => Promise<Calls[Name][1]>;
 
 /** The interface through which the transport uses a client, with or without the SDK. */
-export interface ClientInUse {
+export interface ClientAdapter {
   readonly call: Call;
   /** False for fixed credentials, whose session token cannot be replaced when it expires. */
-  readonly renews: boolean;
+  readonly canRenewCredentials: boolean;
   /** Returns the client's estimate of how far SQS's clock is ahead of the local one. */
   skewMs(): number;
   /** Returns the address that the last `GetQueueUrl` was sent to, without a trailing slash. */
@@ -177,7 +177,7 @@ interface SdkCommand {
 type CommandClasses = Readonly<Record<string, new (input: object) => SdkCommand>>;
 
 /** Loads the SDK, and returns an adapter for the user's client or for a new one. */
-export async function useClient(options: ClientSetup): Promise<ClientInUse> {
+export async function createClientAdapter(options: ClientSetup): Promise<ClientAdapter> {
   const sdk = await importClient(
     "@aws-sdk/client-sqs",
     () => import("@aws-sdk/client-sqs").catch(rethrow),
@@ -217,12 +217,12 @@ export async function useClient(options: ClientSetup): Promise<ClientInUse> {
     let sendCount: number | undefined;
     addStepHook("initialize", command, () => {
       sendCount ??= 0;
-      if (sendCount === 0) progress?.preparing();
+      if (sendCount === 0) progress?.onPrepare();
     });
     addStepHook("deserialize", command, (target) => {
       hasSignedAnyRequest = true;
       if (name === "GetQueueUrl") lastLookupTarget = target;
-      if (sendCount === 0) progress?.leaving();
+      if (sendCount === 0) progress?.beforeSend();
       sendCount!++;
     });
     try {
@@ -236,7 +236,7 @@ export async function useClient(options: ClientSetup): Promise<ClientInUse> {
       }
       // The cases below assume exactly one try. With more, an earlier one may have reached SQS.
       if (sendCount !== 1) throw cause;
-      if (neverConnected(cause)) throw unreachable(cause);
+      if (neverConnected(cause)) throw unreachableError(cause);
       // If SQS refused the request for clock skew, the SDK has corrected its clock from the
       // response, so a new signature may be accepted.
       const wasSkewCorrected = Object(cause).$metadata?.clockSkewCorrected && statusOf(cause) < 500;
@@ -246,7 +246,7 @@ export async function useClient(options: ClientSetup): Promise<ClientInUse> {
   };
   return {
     call: (...request) => send(true, ...request) as never,
-    renews: typeof credentials !== "object",
+    canRenewCredentials: typeof credentials !== "object",
     skewMs: () => Number(Object(client).config?.systemClockOffset) || 0,
     endpoint: () => lastLookupTarget && formatAddress(lastLookupTarget),
     destroy: () => {

@@ -1,7 +1,7 @@
 /**
  * Sends the transport's requests to SQS, in two layers:
  *
- * - `Requests` adds timeouts and resolves queue names to URLs. It is all that the publish-only
+ * - `RequestSender` adds timeouts and resolves queue names to URLs. It is all that the publish-only
  *   `fetch` transport needs.
  * - `BrokerConnection` adds a connection state for the full transport. HTTP has no lasting
  *   connection, so it counts as _lost_ when a request gets no response, and as _up_ again when a
@@ -18,14 +18,14 @@ import {
   type TransportContext,
   withTimeout,
 } from "@bq/core/transport";
-import type { Calls, ClientInUse, Progress } from "./client.ts";
+import type { Calls, ClientAdapter, Progress } from "./client.ts";
 import {
   connectionError,
+  describeFailure,
   errorKindOf,
   isDenied,
   isExpiredToken,
   isMissingQueue,
-  reasonOf,
   StaleTokenError,
   UnsentError,
 } from "./errors.ts";
@@ -54,11 +54,11 @@ interface CallOptions {
 }
 
 /** Sends the requests of one transport, and caches its queue URLs. */
-export class Requests {
+export class RequestSender {
   readonly context: TransportContext;
   /** Aborted when the transport closes. */
   readonly closing: AbortSignal;
-  readonly #client: ClientInUse;
+  readonly #client: ClientAdapter;
   readonly #urlPrefix: string | undefined;
   /** URL lookups by `<account>/<queue>`. The account is empty if it is the credentials' own. */
   readonly #urlCache: Map<string, Promise<string>> = new Map();
@@ -67,7 +67,7 @@ export class Requests {
 
   /** @param prefix The part of every queue URL before the queue's name, if it is configured. */
   constructor(
-    client: ClientInUse,
+    client: ClientAdapter,
     context: TransportContext,
     prefix: string | undefined,
     closing: AbortSignal,
@@ -92,8 +92,8 @@ export class Requests {
         : new NoAnswerError(`no answer within ${timeoutMs} ms`);
     const send = (requestSignal: AbortSignal): Promise<Calls[Name][1]> =>
       this.#client.call(name, input, requestSignal, progress).catch((cause) => {
-        if (isExpiredToken(cause) && this.#client.renews) {
-          throw new StaleTokenError(reasonOf(name, cause), { cause });
+        if (isExpiredToken(cause) && this.#client.canRenewCredentials) {
+          throw new StaleTokenError(describeFailure(name, cause), { cause });
         }
         throw requestSignal.aborted ? noAnswerError() : cause;
       });
@@ -143,7 +143,7 @@ export class Requests {
    * that account first and then the credentials' own. If both lookups are refused, it assumes
    * `account`. A configured prefix overrides all this, because it includes an account.
    */
-  async urlPreferringAccount(queue: string, account: string): Promise<string> {
+  async deadLetterQueueUrl(queue: string, account: string): Promise<string> {
     if (this.#urlPrefix !== undefined) return await this.urlOf(queue);
     return await this.#lookUpUrl(queue, account).catch((error: UnsentError) => {
       if (!error.fatal) throw error;
@@ -195,9 +195,9 @@ export class Requests {
 }
 
 /** Tracks whether SQS is reachable. While it is not, requests fail fast and probes are repeated. */
-export class BrokerConnection extends Requests {
-  readonly #client: ClientInUse;
-  readonly #supervised: SupervisedConnection<ClientInUse>;
+export class BrokerConnection extends RequestSender {
+  readonly #client: ClientAdapter;
+  readonly #supervised: SupervisedConnection<ClientAdapter>;
   /** Why the connection is down. Requests fail with this reason until it is up again. */
   #lastError: Error = new Error("the transport is closed");
   #inFlightCount = 0;
@@ -206,12 +206,12 @@ export class BrokerConnection extends Requests {
   /** How many probes the next attempt to connect will send. */
   #nextProbeCount = 1;
 
-  constructor(...args: ConstructorParameters<typeof Requests>) {
+  constructor(...args: ConstructorParameters<typeof RequestSender>) {
     super(...args);
     const [client, context] = args;
     this.#client = client;
     const refusals = new Refusals(context.clock, REFUSAL_TIMEOUT_MS);
-    this.#supervised = new SupervisedConnection<ClientInUse>({
+    this.#supervised = new SupervisedConnection<ClientAdapter>({
       clock: context.clock,
       random: () => context.random(),
       dialTimeoutMs: CONNECT_TIMEOUT_MS,

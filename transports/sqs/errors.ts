@@ -27,7 +27,7 @@ export class WithdrawnError extends UnsentError {}
 /** SQS refused an expired session token, but the credentials provider can supply a new one. */
 export class StaleTokenError extends ConnectionError {}
 
-/** The IAM action that an operation needs, by the first word of `reasonOf`'s `operation`. */
+/** The IAM action that an operation needs, by the first word of `describeFailure`'s `operation`. */
 const IAM_ACTIONS: Readonly<Record<string, string>> = {
   find: "GetQueueUrl",
   publish: "SendMessage",
@@ -149,16 +149,16 @@ export function connectionError(operation: string, cause: unknown): ConnectionEr
   if (cause instanceof ConnectionError && cause.message.startsWith(prefix)) return cause;
   const fatal = errorKindOf(cause) === "fatal";
   return permissionError(operation, cause) ??
-    new ConnectionError(prefix + reasonOf(operation, cause), { cause, fatal });
+    new ConnectionError(prefix + describeFailure(operation, cause), { cause, fatal });
 }
 
 /** Creates the error for a request that could not connect, and so was never sent. */
-export function unreachable(cause: unknown): UnsentError {
+export function unreachableError(cause: unknown): UnsentError {
   return new UnsentError(messageOf(cause), { cause });
 }
 
 /** Describes an error for use after "Cannot <operation>: ", with a hint if its rule has one. */
-export function reasonOf(operation: string, error: unknown): string {
+export function describeFailure(operation: string, error: unknown): string {
   const text = messageOf(error).replace(/\.$/, "");
   // The text will follow another "Cannot …: ", so it must not begin a new sentence.
   if (error instanceof ConnectionError) return text.replace(/^Cannot /, "cannot ");

@@ -45,8 +45,8 @@ const SCHEMA_VERSION_ATTRIBUTE = "bq-schema-version";
 /** The system attribute that names the source queue of a message that a RedrivePolicy moved. */
 export const SOURCE_ARN = "DeadLetterQueueSourceArn";
 /** A copy cannot keep `SOURCE_ARN`, so it names its source queue in this message attribute. */
-export const SOURCE = "bq-dead-letter-source";
-/** Above this size, adding the `SOURCE` attribute could exceed the usual limit of 256 KiB. */
+export const SOURCE_QUEUE_ATTRIBUTE = "bq-dead-letter-source";
+/** Above this size, adding the `SOURCE_QUEUE_ATTRIBUTE` attribute could exceed the usual limit of 256 KiB. */
 const MAX_BYTES_TO_ADD_SOURCE = 262_000;
 
 /** The contract attributes and other names that are never user headers. Contract: S1, S2. */
@@ -58,7 +58,7 @@ const RESERVED_NAMES: ReadonlySet<string> = new Set([
   "bq-source-lang",
   "bq-created-at",
   "bq-attempts",
-  SOURCE,
+  SOURCE_QUEUE_ATTRIBUTE,
 ]);
 
 const VALID_ATTRIBUTE_NAME = /^(?!__proto__$|AWS\.|Amazon\.)[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*$/i;
@@ -78,7 +78,7 @@ const strictDecoder = new TextDecoder("utf-8", { ignoreBOM: true, fatal: true })
  * @throws {BabelQueueError} `publish_failed` for an empty body, invalid UTF-8 or a forbidden
  *   character.
  */
-export function textOf(queue: string, body: Uint8Array): string {
+export function decodeBody(queue: string, body: Uint8Array): string {
   const refuse = (reason: string): never => {
     throw new BabelQueueError("publish_failed", `Cannot publish to '${queue}': ${reason}`);
   };
@@ -103,13 +103,13 @@ export function textOf(queue: string, body: Uint8Array): string {
  * Escapes U+FFFE and U+FFFF in the body of a dead letter. JSON allows them in a string, such as an
  * error message, but SQS does not. JSON already escapes the other characters that SQS forbids.
  */
-export function escapedRecord(record: Uint8Array): Uint8Array {
+export function escapeDeadLetterBody(record: Uint8Array): Uint8Array {
   const text = new TextDecoder("utf-8", { ignoreBOM: true }).decode(record);
   const escaped = text.replace(/[\ufffe\uffff]/g, unicodeEscape);
   return escaped === text ? record : utf8Encoder.encode(escaped);
 }
 
-export interface MadeAttributes {
+export interface BuiltAttributes {
   readonly attributes: Readonly<Record<string, Attribute>>;
   /** The names of the headers that did not fit, or are not valid as attributes. */
   readonly droppedHeaders: readonly string[];
@@ -122,16 +122,16 @@ export interface MadeAttributes {
  *
  * @param sourceMessage The received SQS message of `outgoing.from`, if any.
  */
-export function attributesOf(
+export function buildAttributes(
   outgoing: Outgoing,
   projection: Projection | null,
   sourceMessage: ReceivedMessage | undefined,
-): MadeAttributes {
+): BuiltAttributes {
   // A verbatim copy by a tool, such as a redrive or an import, has all the original's attributes.
   const originalAttributes = outgoing.verbatim &&
     (outgoing.native ?? outgoing.from?.original?.native());
   if (originalAttributes) {
-    return { attributes: originalAttributes as MadeAttributes["attributes"], droppedHeaders: [] };
+    return { attributes: originalAttributes as BuiltAttributes["attributes"], droppedHeaders: [] };
   }
   const sourceAttributes = sourceMessage?.MessageAttributes ?? {};
   const headers = outgoingHeaders(outgoing) ?? NO_HEADERS;
@@ -272,7 +272,7 @@ export function toDelivery(
 export function originalOf(message: ReceivedMessage, body: Uint8Array): Original {
   const { Attributes = {}, MessageAttributes = {} } = message;
   const sourceQueue = Attributes[SOURCE_ARN]?.split(":").at(-1) ||
-    MessageAttributes[SOURCE]?.StringValue;
+    MessageAttributes[SOURCE_QUEUE_ATTRIBUTE]?.StringValue;
   const error = "SQS dead-lettered it: it reached the maxReceiveCount of its queue";
   return {
     cause: sourceQueue ? { reason: "maxReceiveCount", error, queue: sourceQueue } : undefined,
@@ -281,9 +281,10 @@ export function originalOf(message: ReceivedMessage, body: Uint8Array): Original
       for (const [name, attribute] of Object.entries(MessageAttributes)) {
         setAttribute(attributes, name, attribute);
       }
-      const hasRoom = SOURCE in attributes || (Object.keys(attributes).length < MAX_ATTRIBUTES &&
-        sizeOfMessage(body, attributes) <= MAX_BYTES_TO_ADD_SOURCE);
-      if (sourceQueue && hasRoom) attributes[SOURCE] = stringAttribute(sourceQueue);
+      const hasRoom = SOURCE_QUEUE_ATTRIBUTE in attributes ||
+        (Object.keys(attributes).length < MAX_ATTRIBUTES &&
+          sizeOfMessage(body, attributes) <= MAX_BYTES_TO_ADD_SOURCE);
+      if (sourceQueue && hasRoom) attributes[SOURCE_QUEUE_ATTRIBUTE] = stringAttribute(sourceQueue);
       return attributes;
     },
   };

@@ -140,9 +140,9 @@ export interface ResolvedOptions extends ClientSetup {
   readonly groupId: string | undefined;
   readonly contentBasedDeduplication: boolean;
   /** The long-polling time, in whole seconds. */
-  readonly waitTime: number;
+  readonly waitSeconds: number;
   /** In whole seconds, or undefined to use the queue's own setting. */
-  readonly visibilityTimeout: number | undefined;
+  readonly visibilitySeconds: number | undefined;
   readonly maxMessageBytes: number;
 }
 
@@ -223,7 +223,7 @@ export function resolveOptions(options: SqsOptions): ResolvedOptions {
       if (typeof value !== "object" || value === null) refuseOption(name, value, "an object");
     },
   };
-  const resolved = resolveChecked(checkOptions(options, checks));
+  const resolved = resolveValidatedOptions(checkOptions(options, checks));
   const { region, endpoint } = resolved;
   if (options.client !== undefined) {
     assertNoConnectionOptions(region, { ...options, ...(endpoint && { endpoint }) });
@@ -235,7 +235,7 @@ export function resolveOptions(options: SqsOptions): ResolvedOptions {
  * Like {@linkcode resolveOptions}, for options that are already validated. It omits the checks for
  * the SDK's client, so that `sqsFetch`, which has no such client, can share it.
  */
-export function resolveChecked(options: SqsOptions): ResolvedOptions {
+export function resolveValidatedOptions(options: SqsOptions): ResolvedOptions {
   const { region, inUrl: urlOptions } = parseUrl(options.url ?? "sqs://");
   const merged: SqsOptions = { ...checkOptions(urlOptions, OPTION_CHECKS, "url."), ...options };
   const { visibilityTimeoutMs } = merged;
@@ -249,8 +249,8 @@ export function resolveChecked(options: SqsOptions): ResolvedOptions {
     fifo: merged.fifo ?? false,
     groupId: merged.groupId,
     contentBasedDeduplication: merged.contentBasedDeduplication ?? false,
-    waitTime: Math.floor((merged.waitTimeMs ?? MAX_WAIT_MS) / 1_000),
-    visibilityTimeout: visibilityTimeoutMs === undefined
+    waitSeconds: Math.floor((merged.waitTimeMs ?? MAX_WAIT_MS) / 1_000),
+    visibilitySeconds: visibilityTimeoutMs === undefined
       ? undefined
       : Math.ceil(visibilityTimeoutMs / 1_000),
     maxMessageBytes: merged.maxMessageBytes ?? DEFAULT_MAX_BYTES,

@@ -13,7 +13,7 @@ import {
   type PublishDelay,
   type SettlementPolicy,
 } from "@bq/core/transport";
-import { attributesOf, oversizedOutcome, sizeOfMessage } from "./message.ts";
+import { buildAttributes, oversizedOutcome, sizeOfMessage } from "./message.ts";
 
 /** The longest visibility timeout that SQS allows: 12 hours. Contract: S21. */
 export const MAX_VISIBILITY_MS = 43_200_000;
@@ -118,7 +118,7 @@ export function companionSupport(
     checkName(queue, message): void {
       assertQueueName(queue);
       if (message === undefined) return;
-      const { attributes } = attributesOf(message, projectionOf(message.body), undefined);
+      const { attributes } = buildAttributes(message, projectionOf(message.body), undefined);
       const bytes = sizeOfMessage(message.body, attributes);
       const outcome = bytes > maxMessageBytes
         ? oversizedOutcome(queue, bytes, maxMessageBytes)

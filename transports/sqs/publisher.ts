@@ -3,7 +3,7 @@
  * SQS may have stored it. Both `sqs()` and `sqsFetch()` use it.
  *
  * `publish` turns each message into an _entry_ of a `SendMessageBatch` request. Each queue has a
- * `Batches` object, which combines the entries of all callers into requests and keeps each entry's
+ * `RequestBatcher` object, which combines the entries of all callers into requests and keeps each entry's
  * `status` up to date. So the outcomes can be read at any time, even when the caller aborts.
  *
  * A message's key becomes its `MessageGroupId`. A FIFO queue delivers each group in order. On a
@@ -28,33 +28,33 @@ import {
   tooLargeOutcome,
   uncertainOutcome,
 } from "@bq/core/transport";
-import { Batches, type Entry } from "./publishing/batches.ts";
-import type { Requests } from "./connection.ts";
-import { connectionError, errorKindOf, isSizeRefusal, reasonOf } from "./errors.ts";
-import { fifoIds, isFifo, tenantOf } from "./publishing/fifo.ts";
+import { type Entry, RequestBatcher } from "./publishing/batches.ts";
+import type { RequestSender } from "./connection.ts";
+import { connectionError, describeFailure, errorKindOf, isSizeRefusal } from "./errors.ts";
+import { chooseFifoIds, isFifo, tenantOf } from "./publishing/fifo.ts";
 import {
-  attributesOf,
-  escapedRecord,
+  buildAttributes,
+  decodeBody,
+  escapeDeadLetterBody,
   oversizedOutcome,
   sizeOfMessage,
   type SqsOutgoing,
-  textOf,
 } from "./message.ts";
 import type { ResolvedOptions } from "./options.ts";
 import { publishDelayOf } from "./policy.ts";
 
 type SendEntry = Entry<"SendMessageBatch">;
 
-/** Publishes for one transport, whose callers share one `Batches` object per queue. */
+/** Publishes for one transport, whose callers share one `RequestBatcher` object per queue. */
 export class Publisher {
   readonly #options: ResolvedOptions;
-  readonly #connection: Requests;
-  readonly #batchesByQueue: Map<string, Batches<"SendMessageBatch">> = new Map();
+  readonly #connection: RequestSender;
+  readonly #batchesByQueue: Map<string, RequestBatcher<"SendMessageBatch">> = new Map();
   readonly #warnings: Once = new Once();
   /** True once the server has refused a tenant, as emulators without fair queues do. */
   #serverRefusesTenants = false;
 
-  constructor(options: ResolvedOptions, connection: Requests) {
+  constructor(options: ResolvedOptions, connection: RequestSender) {
     this.#options = options;
     this.#connection = connection;
   }
@@ -121,14 +121,18 @@ export class Publisher {
     return outcomes;
   }
 
-  #getOrCreateBatches(queue: string, fifo: boolean, account?: string): Batches<"SendMessageBatch"> {
+  #getOrCreateBatches(
+    queue: string,
+    fifo: boolean,
+    account?: string,
+  ): RequestBatcher<"SendMessageBatch"> {
     const cacheKey = `${account ?? ""}/${queue}`;
-    const batches = this.#batchesByQueue.get(cacheKey) ?? new Batches({
+    const batches = this.#batchesByQueue.get(cacheKey) ?? new RequestBatcher({
       connection: this.#connection,
       queue,
       // A dead letter or copy from Lambda goes preferably to the account of its original's queue.
       ...(account !== undefined &&
-        { url: () => this.#connection.urlPreferringAccount(queue, account) }),
+        { url: () => this.#connection.deadLetterQueueUrl(queue, account) }),
       action: "SendMessageBatch",
       signal: this.#connection.closing,
       // A FIFO queue drops a resent message, because it has the same deduplication id.
@@ -150,12 +154,12 @@ export class Publisher {
     // `recordOf` is set on a dead letter, whose error text may have characters that SQS forbids. A
     // `verbatim` message is an exact copy of another, so its bytes must not change.
     const needsEscaping = recordOf !== undefined && !verbatim;
-    const body = needsEscaping ? escapedRecord(outgoing.body) : outgoing.body;
-    const MessageBody = textOf(queue, body);
+    const body = needsEscaping ? escapeDeadLetterBody(outgoing.body) : outgoing.body;
+    const MessageBody = decodeBody(queue, body);
     // The projection is the set of body fields, such as the trace id, that are also sent as
     // attributes. If this library encoded the body (`canonical`), their positions are known.
     const projection = projectionOf(body, canonical);
-    const { attributes, droppedHeaders } = attributesOf(outgoing, projection, native);
+    const { attributes, droppedHeaders } = buildAttributes(outgoing, projection, native);
     const bytes = sizeOfMessage(body, attributes);
     if (droppedHeaders.length > 0) this.#warnOfDroppedHeaders(queue, droppedHeaders);
     const randomId = (): string => this.#connection.context.bytes(16).join("-");
@@ -169,7 +173,7 @@ export class Publisher {
       }),
       ...(delayMs > 0 && { DelaySeconds: Math.ceil(delayMs / 1_000) }),
       ...(fifo
-        ? fifoIds({ ...message, queue, projection, randomId }, this.#options)
+        ? chooseFifoIds({ ...message, queue, projection, randomId }, this.#options)
         : this.#tenantFieldOf(queue, message)),
     };
     return { fields, bytes };
@@ -221,10 +225,12 @@ function toOutcome(operation: string, entry: SendEntry): PublishOutcome {
   if (entry.status === "confirmed") return { status: "confirmed" };
   const { error = new Error("no answer came in time") } = entry;
   if (entry.status === "uncertain") {
-    return uncertainOutcome(operation, error, reasonOf(operation, error));
+    return uncertainOutcome(operation, error, describeFailure(operation, error));
   }
-  if (isSizeRefusal(error)) return tooLargeOutcome(operation, reasonOf(operation, error), error);
+  if (isSizeRefusal(error)) {
+    return tooLargeOutcome(operation, describeFailure(operation, error), error);
+  }
   return error instanceof ConnectionError || errorKindOf(error) === "fatal"
     ? { status: "failed", error: connectionError(operation, error) }
-    : failedOutcome(operation, error, reasonOf(operation, error));
+    : failedOutcome(operation, error, describeFailure(operation, error));
 }

@@ -34,7 +34,7 @@ import {
   type TransportContext,
   withOriginal,
 } from "@bq/core/transport";
-import { MAX_ENTRIES } from "./publishing/batches.ts";
+import { MAX_BATCH_ENTRIES } from "./publishing/batches.ts";
 import type { ReceivedMessage } from "./client.ts";
 import { type BrokerConnection, REFUSAL_TIMEOUT_MS } from "./connection.ts";
 import type { Copies } from "./receiving/copies.ts";
@@ -79,9 +79,9 @@ export interface SourceSetup extends TransportParts {
   /** The RedrivePolicy's limit. Undefined if it is absent or unreadable, and for a snapshot. */
   readonly maxReceiveCount: number | undefined;
   /** Maximum wait of one poll, in seconds. */
-  readonly waitTime: number;
+  readonly maxWaitSeconds: number;
   /** The duration of a lease, in seconds. */
-  readonly visibilityTimeout: number;
+  readonly visibilitySeconds: number;
   /** The size of a snapshot, or `Infinity` for any other subscription. */
   readonly maxDeliveries: number;
 }
@@ -90,7 +90,7 @@ export interface SourceSetup extends TransportParts {
 interface ReceiveAttempt {
   readonly id: string;
   /** When reuse ends, by `Clock.elapsed`. After that, other workers may have the messages. */
-  readonly untilMs: number;
+  readonly reusableUntilMs: number;
 }
 
 /** Polls one queue on behalf of one subscription, and settles the messages that it receives. */
@@ -133,7 +133,7 @@ export class SqsSource implements Source<Receipt> {
     const { connection } = setup;
     this.#book = book;
     this.#setup = setup;
-    this.receiveBatchSize = setup.fifo ? 1 : MAX_ENTRIES;
+    this.receiveBatchSize = setup.fifo ? 1 : MAX_BATCH_ENTRIES;
     this.ordered = setup.fifo;
     this.maxDeliveries = setup.maxDeliveries;
     this.#context = connection.context;
@@ -147,9 +147,9 @@ export class SqsSource implements Source<Receipt> {
     const { clock } = this.#context;
     const requestedCount = Math.min(max, this.receiveBatchSize);
     const deadlineMs = clock.elapsed() + waitMs;
-    const { waitTime } = this.#setup;
+    const { maxWaitSeconds: waitTime } = this.#setup;
     // A short poll (0 seconds) queries only some SQS servers, and may miss messages. So the first
-    // poll waits at least a second, unless the user chose short polling (`waitTime` is 0) and
+    // poll waits at least a second, unless the user chose short polling (`maxWaitSeconds` is 0) and
     // `waitMs` leaves time to poll again.
     let minWaitSeconds = waitTime > 0 || waitMs <= 0 ? 1 : 0;
     let emptyPolls = 0;
@@ -224,7 +224,7 @@ export class SqsSource implements Source<Receipt> {
 
   /** Extends a lease. Returns its end (Unix ms), or null if the lease is lost. Contract: S31. */
   async extend(receipt: Receipt): Promise<number | null> {
-    const seconds = Math.min(this.#setup.visibilityTimeout, this.#secondsToCap(receipt));
+    const seconds = Math.min(this.#setup.visibilitySeconds, this.#secondsToCap(receipt));
     // A lease that has reached the cap cannot grow. The worker emits `leaseLost` when it expires.
     const extendsLease = this.#context.clock.elapsed() + seconds * 1_000 > receipt.hiddenUntilMs;
     if (extendsLease && await this.#receipts.changeVisibility(receipt, seconds) === "expired") {
@@ -261,7 +261,7 @@ export class SqsSource implements Source<Receipt> {
     const origin = { native: receipt.native };
     const { ended, options: { maxAttempts } } = this.#book;
     if (fifo) copies.warnOfLastReceive(delivery);
-    else if (await copies.replace(delivery, origin, ended, deferMs, maxAttempts)) {
+    else if (await copies.publishCopy(delivery, origin, ended, deferMs, maxAttempts)) {
       return await this.#receipts.delete(receipt);
     }
     return await this.#receipts.changeVisibility(
@@ -289,7 +289,7 @@ export class SqsSource implements Source<Receipt> {
 
   /** Polls once. Returns null when SQS has no message, and an empty list when all were skipped. */
   async #poll(maxMessages: number, waitSeconds: number): Promise<Delivery[] | null> {
-    const { visibilityTimeout } = this.#setup;
+    const { visibilitySeconds: visibilityTimeout } = this.#setup;
     const { stopped, options: { snapshot } } = this.#book;
     const { clock } = this.#context;
     // SQS refuses a visibility timeout beyond the cap. To be safe, the 12 hours start before the
@@ -303,7 +303,11 @@ export class SqsSource implements Source<Receipt> {
     const nowMs = clock.elapsed();
     const deliveries: Delivery[] = [];
     for (const native of messages) {
-      const receipt = { native, hiddenUntilMs: nowMs + visibilityTimeout * 1_000, capMs };
+      const receipt = {
+        native,
+        hiddenUntilMs: nowMs + visibilityTimeout * 1_000,
+        maxHiddenUntilMs: capMs,
+      };
       if (stopped.aborted) void this.#book.track(this.giveBack(receipt));
       else if (snapshot && Number(native.Attributes?.["SentTimestamp"]) > this.#subscribedAtMs) {
         this.#skip(receipt);
@@ -313,7 +317,7 @@ export class SqsSource implements Source<Receipt> {
   }
 
   async #requestMessages(max: number, waitSeconds: number): Promise<readonly ReceivedMessage[]> {
-    const { connection, visibilityTimeout, fifo } = this.#setup;
+    const { connection, visibilitySeconds: visibilityTimeout, fifo } = this.#setup;
     const { queue, ended, options: { snapshot } } = this.#book;
     const attempt = fifo ? this.#takeReceiveAttempt(waitSeconds) : undefined;
     try {
@@ -358,10 +362,12 @@ export class SqsSource implements Source<Receipt> {
    */
   #takeReceiveAttempt(waitSeconds: number): ReceiveAttempt {
     const nowMs = this.#context.clock.elapsed();
-    this.#failedAttempts = this.#failedAttempts.filter(({ untilMs }) => untilMs > nowMs);
+    this.#failedAttempts = this.#failedAttempts.filter(({ reusableUntilMs: untilMs }) =>
+      untilMs > nowMs
+    );
     return this.#failedAttempts.shift() ?? {
       id: toBase64Text(this.#context.bytes(18)),
-      untilMs: nowMs + (waitSeconds + this.#setup.visibilityTimeout) * 1_000,
+      reusableUntilMs: nowMs + (waitSeconds + this.#setup.visibilitySeconds) * 1_000,
     };
   }
 
@@ -414,7 +420,7 @@ export class SqsSource implements Source<Receipt> {
     return maxSeconds;
   }
 
-  #secondsToCap({ capMs }: Receipt): number {
+  #secondsToCap({ maxHiddenUntilMs: capMs }: Receipt): number {
     return Math.max(0, Math.floor((capMs - this.#context.clock.elapsed()) / 1_000));
   }
 

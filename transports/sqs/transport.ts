@@ -20,15 +20,24 @@ import {
   type TransportContext,
   urlAndOptions,
 } from "@bq/core/transport";
-import { createQueues, type CreateQueuesOptions, listQueues, sizeOf } from "./admin/admin.ts";
-import { checkDeadLetterQueue, inspectQueue, limitedPromises } from "./receiving/queue_settings.ts";
-import { useClient } from "./client.ts";
+import {
+  createQueues,
+  type CreateQueuesOptions,
+  listQueues,
+  readQueueSize,
+} from "./admin/admin.ts";
+import {
+  checkDeadLetterQueue,
+  findLimitedGuarantees,
+  inspectQueue,
+} from "./receiving/queue_settings.ts";
+import { createClientAdapter } from "./client.ts";
 import { BrokerConnection } from "./connection.ts";
 import { Copies } from "./receiving/copies.ts";
 import { diagnose } from "./admin/diagnose.ts";
 import { connectionError } from "./errors.ts";
 import { isFifo } from "./publishing/fifo.ts";
-import { SOURCE } from "./message.ts";
+import { SOURCE_QUEUE_ATTRIBUTE } from "./message.ts";
 import { type ResolvedOptions, resolveOptions, type SqsOptions } from "./options.ts";
 import { companionSupport, sqsCapabilities, sqsPolicy } from "./policy.ts";
 import { Publisher } from "./publisher.ts";
@@ -37,13 +46,13 @@ import { redeliverAfter, type RedeliverOptions, type Redelivery } from "./lambda
 import { type WaitingRecord, WaitingRecords } from "./lambda/waiting.ts";
 import type { Receipt } from "./receiving/receipts.ts";
 import { SqsSource, type TransportParts } from "./subscription.ts";
-import { toolSupport } from "./admin/tool_support.ts";
+import { createToolSupport } from "./admin/tool_support.ts";
 
 /** Browsing a queue receives and republishes its messages. This tells users what that changes. */
 const BROWSING_SIDE_EFFECTS: string =
   "A copy keeps its attributes and its group, but has a new message id, sent time and receive " +
   "count, and no X-Ray header. The source queue of a dead letter goes into the attribute " +
-  `'${SOURCE}' where there is room, so 'bq' can redrive it, and the AWS console only to a ` +
+  `'${SOURCE_QUEUE_ATTRIBUTE}' where there is room, so 'bq' can redrive it, and the AWS console only to a ` +
   "queue that you choose.";
 
 /** The visibility timeout to use if neither the options nor the queue provide one. */
@@ -130,7 +139,7 @@ export function sqs(
     },
     listen: (parts, book) => createSource(resolved, parts, book),
     admin: {
-      size: ({ connection }, queue, reportGaps) => sizeOf(connection, queue, reportGaps),
+      size: ({ connection }, queue, reportGaps) => readQueueSize(connection, queue, reportGaps),
       queues: ({ connection }, signal) => listQueues(connection, signal),
       diagnose: ({ connection }, diagnoseOptions) => diagnose(connection, diagnoseOptions),
     },
@@ -144,7 +153,7 @@ export function sqs(
       rewriteChanges: BROWSING_SIDE_EFFECTS,
       caution: "The counts of SQS lag, so browsing can miss messages from the last minute.",
     },
-    forTools: toolSupport(resolved, () => requireOpen("find the queues").connection),
+    forTools: createToolSupport(resolved, () => requireOpen("find the queues").connection),
     async copyWaiting(
       messages: readonly WaitingRecord[],
       { signal }: SignalOptions = {},
@@ -179,7 +188,12 @@ async function openTransport(
 ): Promise<TransportParts> {
   let connection: BrokerConnection | undefined;
   try {
-    connection = new BrokerConnection(await useClient(options), context, options.prefix, closed);
+    connection = new BrokerConnection(
+      await createClientAdapter(options),
+      context,
+      options.prefix,
+      closed,
+    );
     await firstOf(connection.open(), signal);
     const publisher = new Publisher(options, connection);
     const copies = new Copies(connection, publisher);
@@ -224,7 +238,7 @@ async function createSource(
   const fifo = isFifo(queue, options);
   for (
     const [exception, message] of needsValidation
-      ? limitedPromises(queue, fifo, queueSettings, book.options)
+      ? findLimitedGuarantees(queue, fifo, queueSettings, book.options)
       : []
   ) {
     connection.context.emit({ type: "warning", code: "promiseLimited", exception, message });
@@ -233,10 +247,10 @@ async function createSource(
     ...parts,
     fifo,
     maxReceiveCount: snapshot ? undefined : queueSettings?.maxReceiveCount,
-    waitTime: options.waitTime,
-    visibilityTimeout: options.visibilityTimeout ?? queueSettings?.visibilityTimeout ??
+    maxWaitSeconds: options.waitSeconds,
+    visibilitySeconds: options.visibilitySeconds ?? queueSettings?.visibilitySeconds ??
       DEFAULT_VISIBILITY_SECONDS,
-    maxDeliveries: snapshot ? (await sizeOf(connection, queue)).ready : Infinity,
+    maxDeliveries: snapshot ? (await readQueueSize(connection, queue)).ready : Infinity,
   });
 }
 

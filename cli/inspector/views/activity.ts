@@ -12,7 +12,7 @@ import { html } from "hono/html";
 import { runTime } from "../../text/words.ts";
 import type { Site } from "../site.ts";
 import { failure } from "./failure.ts";
-import { ago, count, type Html, shown } from "./format.ts";
+import { ago, displayText, formatCount, type Html } from "./format.ts";
 import { minuteChart } from "./minute_chart.ts";
 import { statusLine } from "./overview.ts";
 
@@ -21,7 +21,7 @@ export function statusList({ status, further }: QueueWithStatus): Html {
   const items = [status, ...further].map((entry) =>
     html`${statusLine(entry)}${
       entry.cure &&
-      html`<p class="status"><strong>Next step:</strong> ${shown(entry.cure, 500)}</p>`
+      html`<p class="status"><strong>Next step:</strong> ${displayText(entry.cure, 500)}</p>`
     }`
   );
   return html`<div id="status" class="statuses" data-live>${items}</div>`;
@@ -64,7 +64,7 @@ function urnRow(site: Site, queue: string, urnStats: UrnWork): Html {
   const { urn, handled, failed, typicalMs, lastError } = urnStats;
   const traceLink = lastError?.messageId &&
     html`<a href="${site.link("trace", { id: lastError.messageId, queue })}">${
-      shown(lastError.messageId)
+      displayText(lastError.messageId)
     }</a>`;
   const errorDetails = lastError && html`
     ${failure(lastError.message, lastError.cause ? [lastError.cause] : [])}
@@ -72,9 +72,9 @@ function urnRow(site: Site, queue: string, urnStats: UrnWork): Html {
   `;
   return html`
     <tr>
-      <th scope="row"><code>${shown(urn)}</code>${errorDetails}</th>
-      <td class="number" data-label="Handled">${count(handled)}</td>
-      <td class="number" data-label="Failed">${count(failed)}</td>
+      <th scope="row"><code>${displayText(urn)}</code>${errorDetails}</th>
+      <td class="number" data-label="Handled">${formatCount(handled)}</td>
+      <td class="number" data-label="Failed">${formatCount(failed)}</td>
       <td class="number" data-label="Typical">${runTime(typicalMs)}</td>
     </tr>
   `;

@@ -9,7 +9,7 @@ import type { JsonObject } from "@bq/core";
 import { html } from "hono/html";
 import { isExactNumber } from "../../text/exact_numbers.ts";
 import { maskEncrypted, maskEncryptedText } from "../../text/secrets.ts";
-import { type Html, shown } from "./format.ts";
+import { displayText, type Html } from "./format.ts";
 
 /** Maximum number of characters shown in a block of data or bytes. */
 export const MAX_CODE_CHARS: number = 32_000;
@@ -29,7 +29,7 @@ const JSON_TOKEN = /("(?:[^"\\\n]|\\.)*"(?::|)|-?\b\d[\d.e+-]*|\btrue\b|\bfalse\
  * Formats data as JSON of at most about `maxChars` characters, with encrypted values masked. `cut`
  * is true if anything was omitted. Traversal stops at the limit, to keep large messages cheap.
  */
-export function dataText(
+export function formatData(
   data: JsonObject,
   maxChars: number,
   indent: number,
@@ -62,14 +62,14 @@ export function dataText(
     return typeof value === "string" ? value.slice(0, maxChars + 1) : value;
   };
   const text = JSON.stringify(masked, replacer, indent);
-  return { text: shown(text, maxChars), cut: isTruncated || text.length > maxChars };
+  return { text: displayText(text, maxChars), cut: isTruncated || text.length > maxChars };
 }
 
 /**
  * Formats the start of a body as text with ciphertexts masked, or as hexadecimal if it is not valid
  * UTF-8. `cut` is true if anything was omitted.
  */
-export function bytesText(body: Uint8Array): { text: string; cut: boolean } {
+export function formatBytes(body: Uint8Array): { text: string; cut: boolean } {
   let text: string;
   try {
     // Decode twice as much as is shown, so that a ciphertext that crosses the display limit is
@@ -83,7 +83,7 @@ export function bytesText(body: Uint8Array): { text: string; cut: boolean } {
   }
   const masked = maskEncryptedText(text);
   const isTruncated = masked.length > MAX_CODE_CHARS || body.length > 2 * MAX_CODE_CHARS;
-  return { text: shown(masked, MAX_CODE_CHARS), cut: isTruncated };
+  return { text: displayText(masked, MAX_CODE_CHARS), cut: isTruncated };
 }
 
 /** Renders JSON text with syntax highlighting. */

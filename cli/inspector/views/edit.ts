@@ -9,8 +9,8 @@
 import type { JsonObject } from "@bq/core";
 import { html } from "hono/html";
 import type { Site } from "../site.ts";
-import { dataText, MAX_CODE_CHARS } from "./code.ts";
-import { type Html, shown } from "./format.ts";
+import { formatData, MAX_CODE_CHARS } from "./code.ts";
+import { displayText, type Html } from "./format.ts";
 import { layout } from "./layout.ts";
 
 /** What the editor shows: which dead letters are being edited, and the text to edit. */
@@ -30,7 +30,7 @@ export interface EditView {
 
 /** Formats data for the editor. Returns null if there is none, or too much to edit whole. */
 export function editableText(data: JsonObject | null): string | null {
-  const json = data && dataText(data, MAX_CODE_CHARS, 2);
+  const json = data && formatData(data, MAX_CODE_CHARS, 2);
   return json === null || json.cut ? null : json.text;
 }
 
@@ -41,7 +41,7 @@ export function editPage(site: Site, { queue, where, ref, whole, text, problem }
   const listUrl = site.link("messages", { ...deadLetters, where });
   const backUrl = ref === "" ? listUrl : site.link("message", { ...deadLetters, ref });
   const filterClause = where === "" ? "" : html`
-    that match <code>${shown(where, 500)}</code>
+    that match <code>${displayText(where, 500)}</code>
   `;
   const selectionLabel = ref === "" ? "All dead letters" : "One dead letter";
   const help = whole
@@ -51,10 +51,10 @@ export function editPage(site: Site, { queue, where, ref, whole, text, problem }
     <div class="heading">
       <div>
         <h1>Edit and send again</h1>
-        <p class="quiet">${selectionLabel} in ${shown(deadLetterQueue)}${filterClause}</p>
+        <p class="quiet">${selectionLabel} in ${displayText(deadLetterQueue)}${filterClause}</p>
       </div>
     </div>
-    ${problem && html`<p class="notice bad" role="alert">${shown(problem, 1_000)}</p>`}
+    ${problem && html`<p class="notice bad" role="alert">${displayText(problem, 1_000)}</p>`}
     <form class="card editor" method="post" action="${site.link("plan", { queue, where, ref })}">
       <input type="hidden" name="action" value="edit">
       <input type="hidden" name="whole" value="${`${whole}`}">

@@ -11,7 +11,7 @@ import { html } from "hono/html";
 import { HTTPException } from "hono/http-exception";
 import type { ContentfulStatusCode } from "hono/utils/http-status";
 import { isOutage, type Site } from "../site.ts";
-import { errorText, type Html, shown } from "./format.ts";
+import { displayText, errorText, type Html } from "./format.ts";
 import { emptyState, layout } from "./layout.ts";
 
 const TITLES_BY_STATUS: Readonly<Record<number, string>> = {
@@ -56,13 +56,13 @@ export function errorPage(site: Site, error: Error, method: string): Html {
 
 /** Renders a filter's syntax error, with the offending part highlighted. */
 export function filterProblem({ text, position, length, message }: FilterError): Html {
-  const textBefore = shown(text.slice(Math.max(0, position - 80), position));
+  const textBefore = displayText(text.slice(Math.max(0, position - 80), position));
   // If the error covers no text, highlight a space so that its position is still visible.
-  const offendingText = shown(text.slice(position, position + length)) || " ";
-  const textAfter = shown(text.slice(position + length), 80);
+  const offendingText = displayText(text.slice(position, position + length)) || " ";
+  const textAfter = displayText(text.slice(position + length), 80);
   return html`
     <section class="card problem" id="problem" role="alert">
-      <p>${shown(message.split("\n")[0]!, 500)}</p>
+      <p>${displayText(message.split("\n")[0]!, 500)}</p>
       <pre class="code">${textBefore}<mark>${offendingText}</mark>${textAfter}</pre>
     </section>
   `;

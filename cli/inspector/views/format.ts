@@ -25,24 +25,24 @@ const DURATION_UNITS: readonly (readonly [string, number])[] = [
 const NUMBER_FORMAT = new Intl.NumberFormat("en");
 
 /** Prepares untrusted text for display: truncates it, and escapes invisible characters. */
-export function shown(text: string, maxChars: number = 200): string {
+export function displayText(text: string, maxChars: number = 200): string {
   const truncated = text.length > maxChars ? `${text.slice(0, maxChars).toWellFormed()}…` : text;
   return truncated.replace(INVISIBLE_CHARACTERS, unicodeEscape);
 }
 
 /** Formats a count, or a dash if it is unknown. */
-export function count(value: number | null | undefined): string {
+export function formatCount(value: number | null | undefined): string {
   return value === null || value === undefined ? "–" : NUMBER_FORMAT.format(value);
 }
 
 /** Formats a count with a noun, such as "1 timer" or "2 timers". */
-export function counted(value: number, noun: string): string {
-  return `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
+export function countWithNoun(value: number, noun: string): string {
+  return `${formatCount(value)} ${noun}${value === 1 ? "" : "s"}`;
 }
 
 /** Formats a size in bytes, kB or MB. */
-export function size(bytes: number): string {
-  if (bytes < 10_000) return counted(bytes, "byte");
+export function formatSize(bytes: number): string {
+  if (bytes < 10_000) return countWithNoun(bytes, "byte");
   return bytes < 1e6 ? `${Math.round(bytes / 1e3)} kB` : `${(bytes / 1e6).toFixed(1)} MB`;
 }
 
@@ -50,11 +50,11 @@ export function size(bytes: number): string {
 export function duration(ms: number | null): string {
   if (ms === null) return "–";
   const [unitName, unitMs] = DURATION_UNITS.find(([, lengthMs]) => ms >= lengthMs) ?? ["s", 1_000];
-  return `${count(Math.max(0, Math.floor(ms / unitMs)))} ${unitName}`;
+  return `${formatCount(Math.max(0, Math.floor(ms / unitMs)))} ${unitName}`;
 }
 
 /** Formats a time in UTC. Returns a dash if it is null or outside the range of `Date`. */
-export function date(atMs: number | null): string {
+export function formatDate(atMs: number | null): string {
   const time = new Date(atMs ?? NaN);
   return Number.isNaN(time.getTime())
     ? "–"
@@ -63,24 +63,26 @@ export function date(atMs: number | null): string {
 
 /** Renders a relative time such as "3 min ago", with the exact time as a tooltip. */
 export function ago(atMs: number | null, nowMs: number): Html {
-  if (atMs === null || date(atMs) === "–") return html`<span>–</span>`;
+  if (atMs === null || formatDate(atMs) === "–") return html`<span>–</span>`;
   const elapsedMs = nowMs - atMs;
   const pastText = elapsedMs < 5_000 ? "just now" : `${duration(elapsedMs)} ago`;
   // A time up to a minute in the future also reads as "just now".
   const text = elapsedMs < -60_000 ? `in ${duration(-elapsedMs)}` : pastText;
   const iso = new Date(atMs).toISOString();
-  return html`<time datetime="${iso}" title="${date(atMs)}">${text}</time>`;
+  return html`<time datetime="${iso}" title="${formatDate(atMs)}">${text}</time>`;
 }
 
 /** Renders a due time such as "in 3 min", or "3 min ago" if it is overdue, with a tooltip. */
 export function due(atMs: number, nowMs: number): Html {
-  if (atMs < nowMs || date(atMs) === "–") return ago(atMs, nowMs);
+  if (atMs < nowMs || formatDate(atMs) === "–") return ago(atMs, nowMs);
   const iso = new Date(atMs).toISOString();
-  return html`<time datetime="${iso}" title="${date(atMs)}">in ${duration(atMs - nowMs)}</time>`;
+  return html`<time datetime="${iso}" title="${formatDate(atMs)}">in ${
+    duration(atMs - nowMs)
+  }</time>`;
 }
 
 /** Returns an error's message for display, truncated and with credentials redacted. */
 export function errorText(error: Pick<Error, "message">, maxChars: number): string {
   // Redact twice as much as is shown, so that a secret that crosses the limit is still recognized.
-  return shown(redact(error.message.slice(0, 2 * maxChars)), maxChars);
+  return displayText(redact(error.message.slice(0, 2 * maxChars)), maxChars);
 }

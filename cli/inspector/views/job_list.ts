@@ -15,19 +15,19 @@ import {
   FAILURES_EXPIRE,
   JOB_STATES,
   jobProgress,
+  LIST_INCOMPLETE,
+  MAY_MISS_OLD_JOBS,
+  MAY_MISS_STUCK_JOBS,
   noJobs,
   noneFound,
-  OLD_JOBS,
   SEARCH_CUT,
   SEARCH_SKIPS,
-  SOME_JOBS,
-  STUCK_JOBS,
 } from "../../text/job_words.ts";
 import type { Site } from "../site.ts";
-import { ago, count, due, duration, type Html, shown } from "./format.ts";
+import { ago, displayText, due, duration, formatCount, type Html } from "./format.ts";
 import { causeLinks, retryAllButton } from "./job_retry.ts";
 import { jobError, jobHeader } from "./job_status.ts";
-import { emptyState, type Frame, icon, layout, warningList } from "./layout.ts";
+import { emptyState, icon, layout, type PageOptions, warningList } from "./layout.ts";
 import { paged } from "./pager.ts";
 
 /** The page's query parameters. `state` is absent on the default tab. */
@@ -58,7 +58,7 @@ export function jobsPage(
   const failedUrl = site.link("jobs", { state: "failed", urn });
   const failedLink = html`<a class="button primary" href="${failedUrl}">Show the failed jobs</a>`;
   const content = html`
-    ${warningList(site, isComplete ? [] : [SOME_JOBS])}
+    ${warningList(site, isComplete ? [] : [LIST_INCOMPLETE])}
     ${jobs.length === 0 && isComplete && !mayLackStuck &&
       emptyState(
         "inbox",
@@ -66,15 +66,15 @@ export function jobsPage(
         `${withCompanionHint(site, noJobs(urn))} To see others, choose a state.`,
         failedLink,
       )}
-    ${renderJobTable(site, `${count(running.length)} running`, items.filter(isRunning))}
+    ${renderJobTable(site, `${formatCount(running.length)} running`, items.filter(isRunning))}
     ${renderJobTable(
       site,
-      `${count(waiting.length)} waiting for parts`,
+      `${formatCount(waiting.length)} waiting for parts`,
       items.filter((job) => !isRunning(job)),
     )}
     ${pager}
     ${mayLackStuck &&
-      html`<p class="quiet">${STUCK_JOBS} To find it, choose <a href="${runningUrl}">Running</a>.</p>`}
+      html`<p class="quiet">${MAY_MISS_STUCK_JOBS} To find it, choose <a href="${runningUrl}">Running</a>.</p>`}
   `;
   return jobsLayout(site, content, { urn }, { everyMs: isComplete ? 5_000 : 30_000 });
 }
@@ -94,7 +94,7 @@ export function jobSearchPage(
 ): Html {
   const { state, urn, after } = query;
   const isOnlyPage = !next && !after;
-  const title = `${count(jobs.length)} ${state}${isOnlyPage ? "" : " on this page"}`;
+  const title = `${formatCount(jobs.length)} ${state}${isOnlyPage ? "" : " on this page"}`;
   const emptyText = withCompanionHint(site, noneFound(state, isOnlyPage, urn));
   const nextUrl = site.link("jobs", { state, urn, after: next });
   const pager = html`
@@ -107,7 +107,7 @@ export function jobSearchPage(
     ${jobs.length === 0 && emptyState("inbox", "No match", emptyText)}
     ${state === "failed" && causeLinks(site, jobs, urn)}
     ${renderJobTable(site, title, jobs, state === "failed" ? retryAllButton(site, urn) : undefined)}
-    ${mayLackOld && html`<p class="quiet">${OLD_JOBS}</p>`}
+    ${mayLackOld && html`<p class="quiet">${MAY_MISS_OLD_JOBS}</p>`}
     ${next && pager}
     ${state === "failed" && html`<p class="quiet">${FAILURES_EXPIRE} of each queue.</p>`}
   `;
@@ -142,7 +142,7 @@ function renderTabsAndFilter(site: Site, { state, urn }: JobQuery): Html {
 }
 
 /** Wraps the content in the page's layout. Without `query`, the tabs and filter are omitted. */
-function jobsLayout(site: Site, content: Html, query?: JobQuery, live?: Frame["live"]): Html {
+function jobsLayout(site: Site, content: Html, query?: JobQuery, live?: PageOptions["live"]): Html {
   const page = html`
     <div class="heading">
       <h1>Jobs</h1>
@@ -171,10 +171,10 @@ function renderJobTable(
     showsErrors
       ? html`
         <td data-label="Error">${jobError(job) ?? "–"}</td>
-        <td data-label="Attempt">${count(job.attempt)}</td>
+        <td data-label="Attempt">${formatCount(job.attempt)}</td>
       `
       : html`
-        <td data-label="Progress">${shown(jobProgress(job) ?? "–", 80)}</td>
+        <td data-label="Progress">${displayText(jobProgress(job) ?? "–", 80)}</td>
         <td data-label="Age">${ageOrDueTime(job, nowMs)}</td>
       `;
   const rows = jobs.map((job) =>

@@ -14,8 +14,8 @@ import { html } from "hono/html";
 import { isRetryAdvice } from "../job_selection.ts";
 import type { RetryScope, TrackedPlan } from "../plans.ts";
 import type { Site } from "../site.ts";
-import { type Html, shown } from "./format.ts";
-import { askToLook, layout } from "./layout.ts";
+import { displayText, type Html } from "./format.ts";
+import { browseConsentPrompt, layout } from "./layout.ts";
 
 /** Renders a job's Retry button, if the job has failed and the inspector may write. */
 export function retryButton(site: Site, { id, state }: JobDetails): Html | undefined {
@@ -35,7 +35,7 @@ export function causeLinks(
 ): Html | undefined {
   const where = urn && `urn:${JSON.stringify(urn)}`;
   const links = [...new Set(jobs.flatMap(({ queue }) => queue ?? []))].map((queue) =>
-    html`<a href="${site.link("causes", { queue, where })}">Causes in ${shown(queue)}</a>`
+    html`<a href="${site.link("causes", { queue, where })}">Causes in ${displayText(queue)}</a>`
   );
   if (links.length === 0) return undefined;
   const text = site.options.write === true
@@ -124,7 +124,7 @@ export function retryConsentPage(site: Site, scope: RetryScope, sideEffects: str
     <div class="heading">
       <h1>${title}</h1>
     </div>
-    ${askToLook(retryUrl(site, scope), sideEffects, "Browse and plan the retry")}
+    ${browseConsentPrompt(retryUrl(site, scope), sideEffects, "Browse and plan the retry")}
   `;
   const { name, href } = retryOrigin(site, scope);
   const parents = [["Jobs", site.link("jobs")], [name, href]] as const;

@@ -17,9 +17,18 @@ import {
 } from "../../text/job_words.ts";
 import type { Site } from "../site.ts";
 import { failure } from "./failure.ts";
-import { ago, count, counted, date, due, duration, type Html, shown } from "./format.ts";
+import {
+  ago,
+  countWithNoun,
+  displayText,
+  due,
+  duration,
+  formatCount,
+  formatDate,
+  type Html,
+} from "./format.ts";
 import { retryButton } from "./job_retry.ts";
-import { facts, layout, placeText } from "./layout.ts";
+import { factList, formatLocation, layout } from "./layout.ts";
 
 /** The CSS class of each job state's badge. `ready` and `inFlight` are used only for colour. */
 const CHIP_CLASSES: Readonly<Record<JobDetails["state"], string>> = {
@@ -43,10 +52,10 @@ export function jobChip({ state }: JobDetails): Html {
 export function jobHeader(site: Site, { id, urn, queue }: JobDetails): Html {
   return html`
     <th scope="row">
-      <a class="title" href="${site.link("jobs", { id })}">${shown(id)}</a>
+      <a class="title" href="${site.link("jobs", { id })}">${displayText(id)}</a>
       <p class="quiet line">${urn && html`
-        <code>${shown(urn)}</code>
-      `}on ${shown(queue ?? "–")}</p>
+        <code>${displayText(urn)}</code>
+      `}on ${displayText(queue ?? "–")}</p>
     </th>
   `;
 }
@@ -56,16 +65,20 @@ export function jobStatusPage(site: Site, job: JobDetails): Html {
   const { id, urn, queue, sinceMs, dueAtMs, worker, attempt, parentId, parts } = job;
   const progress = progressOf(job);
   const nowMs = site.now();
-  const link = (text: string, href: string): Html => html`<a href="${href}">${shown(text)}</a>`;
-  const details = facts([
+  const link = (text: string, href: string): Html =>
+    html`<a href="${href}">${displayText(text)}</a>`;
+  const details = factList([
     ["State", html`${jobChip(job)}${sinceMs !== undefined && ` for ${duration(nowMs - sinceMs)}`}`],
-    ["Due", dueAtMs === undefined ? undefined : html`${date(dueAtMs)}, ${due(dueAtMs, nowMs)}`],
-    ["URN", urn && html`<code>${shown(urn)}</code>`],
+    [
+      "Due",
+      dueAtMs === undefined ? undefined : html`${formatDate(dueAtMs)}, ${due(dueAtMs, nowMs)}`,
+    ],
+    ["URN", urn && html`<code>${displayText(urn)}</code>`],
     ["Queue", queue === null ? undefined : link(queue, site.link("messages", { queue }))],
     ["Worker", worker && link(worker, site.link("workers", { queue: queue! }))],
-    ["Attempt", attempt > 0 ? count(attempt) : undefined],
+    ["Attempt", attempt > 0 ? formatCount(attempt) : undefined],
     ["Updated", ago(job.updatedAtMs, nowMs)],
-    ["Progress", progress && html`<code>${shown(progress, 1_000)}</code>`],
+    ["Progress", progress && html`<code>${displayText(progress, 1_000)}</code>`],
     ["Parts", partCounts(job)],
     ["Part of", parentId && link(parentId, site.link("jobs", { id: parentId }))],
     ["Error", jobError(job)],
@@ -78,7 +91,7 @@ export function jobStatusPage(site: Site, job: JobDetails): Html {
     <div class="heading">
       <div>
         <h1>Job</h1>
-        <p class="quiet"><code>${shown(id)}</code></p>
+        <p class="quiet"><code>${displayText(id)}</code></p>
       </div>
       <div class="actions" id="job-actions" data-live>
         ${retryButton(site, job)}
@@ -110,11 +123,12 @@ export function cancelPage(site: Site, job: JobDetails): Html {
       <h1>Cancel this job</h1>
     </div>
     <form class="card editor" method="post" action="${site.link("cancel", { id })}">
-      <p><code>${shown(id)}</code>${urn && ` (${shown(urn)})`} is ${state} on ${shown(
-        queue ?? "–",
-      )}.</p>
+      <p><code>${displayText(id)}</code>${urn &&
+        ` (${displayText(urn)})`} is ${state} on ${displayText(
+          queue ?? "–",
+        )}.</p>
       <p>${cancelEffect(job)}</p>
-      <p>On ${placeText(site, locationOf(site.bq))}</p>
+      <p>On ${formatLocation(site, locationOf(site.bq))}</p>
       <div class="actions">
         <button class="button danger">Cancel the job</button>
         <a class="button" href="${backUrl}">Keep it</a>
@@ -133,7 +147,7 @@ export function jobError({ error, cause }: JobDetails): Html | undefined {
 /** Renders the CLI command that retries a failed job, for a read-only inspector with no button. */
 function retryCommand({ options }: Site, job: JobDetails): Html | undefined {
   if (job.state !== "failed" || options.write === true) return undefined;
-  return html`<code>${shown(retryLine("bq", job), 1_000)}</code>`;
+  return html`<code>${displayText(retryLine("bq", job), 1_000)}</code>`;
 }
 
 function deadLetterLink(site: Site, job: JobDetails): Html | undefined {
@@ -146,7 +160,7 @@ function failedPartsTable(site: Site, { failedParts = [], parts }: JobDetails): 
   if (failedParts.length === 0) return undefined;
   // `failedParts` is limited in length, so it may list only some of the failed parts.
   const failedCount = Math.max(failedParts.length, parts?.failed ?? 0);
-  const countPrefix = failedParts.length < failedCount && `${count(failedParts.length)} of `;
+  const countPrefix = failedParts.length < failedCount && `${formatCount(failedParts.length)} of `;
   const rows = failedParts.map((part) =>
     html`
       <tr>
@@ -159,7 +173,7 @@ function failedPartsTable(site: Site, { failedParts = [], parts }: JobDetails): 
   return html`
     <section class="card">
       <div class="toolbar">
-        <h2>${countPrefix}${counted(failedCount, "failed part")}</h2>
+        <h2>${countPrefix}${countWithNoun(failedCount, "failed part")}</h2>
       </div>
       <table class="rows jobs parts">
         <thead>

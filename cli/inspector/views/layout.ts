@@ -9,11 +9,11 @@
 
 import { type Location, locationOf } from "@bq/core/operations";
 import { html } from "hono/html";
-import { labelOf } from "../../text/label.ts";
+import { parseLabel } from "../../text/label.ts";
 import { ASSETS } from "../assets/files.ts";
 import { actionOf } from "../plans.ts";
 import type { Site } from "../site.ts";
-import { ago, count, type Html, shown } from "./format.ts";
+import { ago, displayText, formatCount, type Html } from "./format.ts";
 
 /** The SVG path of each icon, on a 24 × 24 grid. */
 const ICONS = {
@@ -36,7 +36,7 @@ const ICONS = {
 export type Icon = keyof typeof ICONS;
 
 /** A page's settings for `layout`. */
-export interface Frame {
+export interface PageOptions {
   readonly title: string;
   /** The breadcrumbs after "Queues", as names and URLs. If absent, the page has no breadcrumbs. */
   readonly parents?: readonly (readonly [string, string])[];
@@ -61,14 +61,14 @@ export function icon(name: Icon): Html {
 }
 
 /** Renders a complete HTML document around a page's content. */
-export function layout(site: Site, { title, parents, live }: Frame, content: Html): Html {
+export function layout(site: Site, { title, parents, live }: PageOptions, content: Html): Html {
   const assetUrl = ({ name, version }: { name: string; version: string }): string =>
     site.link(name, { v: version });
   const { label } = site.options;
   const reloadFlag = live?.whole ? "true" : "";
   const noScriptRefresh = html`<noscript><meta http-equiv="refresh" content="2"></noscript>`;
   const breadcrumbs = [["Queues", site.link("")] as const, ...parents ?? []]
-    .map(([name, href]) => html`<a href="${href}">${shown(name)}</a>`);
+    .map(([name, href]) => html`<a href="${href}">${displayText(name)}</a>`);
   // `html` renders booleans as nothing, so a page with `live.whole` lists no running plans.
   return html`
     <!DOCTYPE html>
@@ -77,7 +77,9 @@ export function layout(site: Site, { title, parents, live }: Frame, content: Htm
         <meta charset="utf-8">
         <meta name="viewport" content="width=device-width, initial-scale=1">
         <meta name="color-scheme" content="light dark">
-        <title>${label && `[${shown(labelOf(label).text)}] `}${shown(title)} · bq</title>
+        <title>${label && `[${displayText(parseLabel(label).text)}] `}${displayText(
+          title,
+        )} · bq</title>
         <link rel="icon" href="${assetUrl(ASSETS.icon)}">
         <link rel="stylesheet" href="${assetUrl(ASSETS.styles)}">
         <script src="${assetUrl(ASSETS.script)}"></script>
@@ -124,27 +126,27 @@ function topBar(site: Site): Html {
 
 /** Renders the strip under the top bar, with the `label` option and the broker's location. */
 function locationBar(site: Site): Html {
-  const label = site.options.label === undefined ? undefined : labelOf(site.options.label);
+  const label = site.options.label === undefined ? undefined : parseLabel(site.options.label);
   return html`
     <div class="whereabouts ${label?.colour}">
       <p class="bar">
-        ${label && html`<strong>${shown(label.text)}</strong>`}
-        <span>${shown(locationOf(site.bq).text, 500)}</span>
+        ${label && html`<strong>${displayText(label.text)}</strong>`}
+        <span>${displayText(locationOf(site.bq).text, 500)}</span>
       </p>
     </div>
   `;
 }
 
 /** Formats the `label` option and the broker's location, to show where a change will apply. */
-export function placeText(site: Site, { text }: Location): string {
+export function formatLocation(site: Site, { text }: Location): string {
   const { label } = site.options;
-  return shown(label === undefined ? text : `[${labelOf(label).text}] ${text}`, 500);
+  return displayText(label === undefined ? text : `[${parseLabel(label).text}] ${text}`, 500);
 }
 
-/** Renders warnings. `site.discreet` removes hints that would reveal a hidden queue's name. */
+/** Renders warnings. `site.hideOtherQueueHint` removes hints that would reveal a hidden queue's name. */
 export function warningList(site: Site, warnings: readonly string[]): Html[] {
   return warnings.map((text) =>
-    html`<p class="notice warn">${shown(site.discreet(text), 1_000)}</p>`
+    html`<p class="notice warn">${displayText(site.hideOtherQueueHint(text), 1_000)}</p>`
   );
 }
 
@@ -154,8 +156,8 @@ function runningPlanNotices(site: Site): Html[] {
     html`
       <p class="notice">
         <span>
-          Running: ${actionOf({ plan, retryOf })} in ${shown(plan.queue)},
-          ${count(progress?.done)} of ${count(plan.count)}.
+          Running: ${actionOf({ plan, retryOf })} in ${displayText(plan.queue)},
+          ${formatCount(progress?.done)} of ${formatCount(plan.count)}.
         </span>
         <a href="${site.link("job", { id })}">Show progress</a>
       </p>
@@ -181,7 +183,7 @@ export function emptyState(
 }
 
 /** Renders a list of names and values. Rows whose value is undefined are omitted. */
-export function facts(rows: readonly (readonly [string, Html | string | undefined])[]): Html {
+export function factList(rows: readonly (readonly [string, Html | string | undefined])[]): Html {
   const items = rows.filter(([, value]) => value !== undefined)
     .map(([name, value]) =>
       html`
@@ -198,7 +200,11 @@ export function facts(rows: readonly (readonly [string, Html | string | undefine
  * Asks for consent on a broker that can only browse messages by receiving them. The page describes
  * the `sideEffects`, and its button posts to `formUrl`.
  */
-export function askToLook(formUrl: string, sideEffects: string, label = "Browse now"): Html {
+export function browseConsentPrompt(
+  formUrl: string,
+  sideEffects: string,
+  label = "Browse now",
+): Html {
   const form = html`
     <form method="post" action="${formUrl}"><button class="button primary">${label}</button></form>
   `;
@@ -206,7 +212,7 @@ export function askToLook(formUrl: string, sideEffects: string, label = "Browse 
 }
 
 /** Renders a cached list that was browsed with consent, its age, and a button to browse again. */
-export function lookedAt(
+export function cachedBrowseResult(
   site: Site,
   formUrl: string,
   sideEffects: string,

@@ -1,6 +1,6 @@
 /**
  * Renders the inspector's page for one message: its error, data, raw bytes, metadata, trace and
- * headers. The message's `Place` says whether it is a queued message, a dead letter, or a _timer_
+ * headers. The message's `MessageLocation` says whether it is a queued message, a dead letter, or a _timer_
  * (a delayed message that waits in a database alongside the broker).
  *
  * @module
@@ -10,19 +10,19 @@ import { isBytes } from "@bq/core/transport";
 import type { FoundMessage, FoundTimer } from "@bq/core/operations";
 import { html } from "hono/html";
 import { withExactNumbers } from "../../text/exact_numbers.ts";
-import type { Place, Site } from "../site.ts";
-import { bytesText, dataText, highlightJson, MAX_CODE_CHARS } from "./code.ts";
-import { count, date, type Html, shown, size } from "./format.ts";
-import { actionButtons, facts, icon, layout } from "./layout.ts";
+import type { MessageLocation, Site } from "../site.ts";
+import { formatBytes, formatData, highlightJson, MAX_CODE_CHARS } from "./code.ts";
+import { displayText, formatCount, formatDate, formatSize, type Html } from "./format.ts";
+import { actionButtons, factList, icon, layout } from "./layout.ts";
 import { isTimer, stateChip, titleOf } from "./queue.ts";
 
 const MAX_HEADERS = 100;
 
 /** Wraps `content`, such as `messageDetails` or a consent prompt, in the page's layout. */
-export function messagePage(site: Site, place: Place, content: Html): Html {
+export function messagePage(site: Site, place: MessageLocation, content: Html): Html {
   const name = site.nameOf(place);
   const parents = [[name, site.link("messages", { ...place })]] as const;
-  const page = html`<h1 class="unseen">A message in ${shown(name)}</h1>${content}`;
+  const page = html`<h1 class="unseen">A message in ${displayText(name)}</h1>${content}`;
   return layout(site, { title: `Message in ${name}`, parents }, page);
 }
 
@@ -34,27 +34,31 @@ function card(title: string, content: Html, toolbarButton?: Html): Html {
 }
 
 /** Renders the footer of a truncated list, unless no items were omitted. */
-export function andMore(omittedCount: number): Html | undefined {
-  return omittedCount > 0 ? html`<p class="foot">And ${count(omittedCount)} more.</p>` : undefined;
+export function omittedFooter(omittedCount: number): Html | undefined {
+  return omittedCount > 0
+    ? html`<p class="foot">And ${formatCount(omittedCount)} more.</p>`
+    : undefined;
 }
 
 function inlineCode(text: string | null | undefined): Html | undefined {
-  return text ? html`<code>${shown(text, 500)}</code>` : undefined;
+  return text ? html`<code>${displayText(text, 500)}</code>` : undefined;
 }
 
 /** Renders a message's details. If `trace` is null, a link to the trace is shown instead. */
 export function messageDetails(
   site: Site,
-  place: Place,
+  place: MessageLocation,
   message: FoundMessage,
   trace: Html | null,
 ): Html {
   const { ref, data, body, traceId } = message;
   const cutNotice = html`
-    <p class="foot">Only the start of ${size(body.length)} is shown. The download has all of it.</p>
+    <p class="foot">Only the start of ${formatSize(
+      body.length,
+    )} is shown. The download has all of it.</p>
   `;
-  const json = data && dataText(withExactNumbers(data, body), MAX_CODE_CHARS, 2);
-  const bytes = bytesText(body);
+  const json = data && formatData(withExactNumbers(data, body), MAX_CODE_CHARS, 2);
+  const bytes = formatBytes(body);
   const rawBytes = html`<pre class="code bytes quiet">${bytes.text}</pre>${bytes.cut && cutNotice}`;
   // `problem` is set if the body is not a valid envelope. Such a message can only be dropped here.
   const mendable = message.problem === null;
@@ -90,26 +94,26 @@ function errorCard({ deadLetter, problem, parked }: Partial<FoundTimer>): Html |
   if (!error) return undefined;
   return html`
     <section class="card problem">
-      <h3>${shown(deadLetter?.exception || "Error")}</h3>
-      <pre>${shown(error, 4_000)}</pre>
-      ${problem && problem !== error && html`<p>${shown(problem, 500)}</p>`}
+      <h3>${displayText(deadLetter?.exception || "Error")}</h3>
+      <pre>${displayText(error, 4_000)}</pre>
+      ${problem && problem !== error && html`<p>${displayText(problem, 500)}</p>`}
     </section>
   `;
 }
 
 function metadataList(message: FoundMessage, traceUrl: string): Html {
   const { deadLetter, key, traceId } = message;
-  return facts([
+  return factList([
     ["Id", inlineCode(message.id)],
     ["Trace id", traceId ? html`<a href="${traceUrl}">${inlineCode(traceId)}</a>` : undefined],
-    ["Queue", shown(message.queue)],
-    ["Came from", deadLetter?.originalQueue ? shown(deadLetter.originalQueue) : undefined],
-    ["Attempts", count(deadLetter?.attempts ?? message.attempts)],
-    ["Created", date(message.createdAtMs)],
-    ["Due", isTimer(message) && !message.parked ? date(message.dueAtMs) : undefined],
-    ["Failed", deadLetter ? date(deadLetter.failedAtMs) : undefined],
-    ["Key", inlineCode(isBytes(key) ? bytesText(key).text : key)],
-    ["Size", size(message.body.length)],
+    ["Queue", displayText(message.queue)],
+    ["Came from", deadLetter?.originalQueue ? displayText(deadLetter.originalQueue) : undefined],
+    ["Attempts", formatCount(deadLetter?.attempts ?? message.attempts)],
+    ["Created", formatDate(message.createdAtMs)],
+    ["Due", isTimer(message) && !message.parked ? formatDate(message.dueAtMs) : undefined],
+    ["Failed", deadLetter ? formatDate(deadLetter.failedAtMs) : undefined],
+    ["Key", inlineCode(isBytes(key) ? formatBytes(key).text : key)],
+    ["Size", formatSize(message.body.length)],
   ]);
 }
 
@@ -117,7 +121,7 @@ function headerList(message: FoundMessage): Html {
   const entries = Object.entries(message.headers);
   if (entries.length === 0) return html`<p class="foot">This message has no headers.</p>`;
   const rows = entries.slice(0, MAX_HEADERS).map(([name, value]) =>
-    [shown(name), inlineCode(value) ?? ""] as const
+    [displayText(name), inlineCode(value) ?? ""] as const
   );
-  return html`${facts(rows)}${andMore(entries.length - rows.length)}`;
+  return html`${factList(rows)}${omittedFooter(entries.length - rows.length)}`;
 }

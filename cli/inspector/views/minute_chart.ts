@@ -7,7 +7,7 @@
 import type { MinuteCount } from "@bq/core/companion";
 import { barsOf } from "@bq/core/operations";
 import { html } from "hono/html";
-import { count, type Html } from "./format.ts";
+import { formatCount, type Html } from "./format.ts";
 
 /** The period that a chart covers. */
 export type Span = "hour" | "day";
@@ -23,7 +23,7 @@ export function minuteChart(minuteCounts: readonly MinuteCount[], span: Span, no
   const { minutes: width, barWidth, ticks } = SPANS[span];
   const bars = barsOf(minuteCounts, nowMs, width, 1);
   const formatTotal = (key: "handled" | "failed"): string =>
-    count(bars.reduce((total, bar) => total + bar[key], 0));
+    formatCount(bars.reduce((total, bar) => total + bar[key], 0));
   const peak = Math.max(...bars.map(({ handled, failed }) => handled + failed));
   const axisMax = axisMaximum(peak);
   // Draws all bars as one SVG path. The x axis is in minutes, and y runs from 0 (top) to 100.
@@ -33,7 +33,7 @@ export function minuteChart(minuteCounts: readonly MinuteCount[], span: Span, no
       const height = Math.max(1.5, 100 * barValue(bar) / axisMax).toFixed(1);
       return barValue(bar) === 0 ? "" : `M${index} 100v-${height}h${barWidth}V100z`;
     }).join("");
-  const label = `Messages in each minute of the last ${span}, at most ${count(peak)}`;
+  const label = `Messages in each minute of the last ${span}, at most ${formatCount(peak)}`;
   return html`
     <figure class="minutes">
       <figcaption class="meta">
@@ -42,7 +42,7 @@ export function minuteChart(minuteCounts: readonly MinuteCount[], span: Span, no
         <span class="key failed">${formatTotal("failed")} failed</span>
       </figcaption>
       <div class="scale" aria-hidden="true">
-        ${[axisMax, axisMax / 2, 0].map((value) => html`<span>${count(value)}</span>`)}
+        ${[axisMax, axisMax / 2, 0].map((value) => html`<span>${formatCount(value)}</span>`)}
       </div>
       <svg viewBox="0 0 ${width} 100" preserveAspectRatio="none" role="img" aria-label="${label}">
         <path class="grid" d="M0 0H${width}M0 50H${width}M0 100H${width}" />

@@ -10,13 +10,20 @@ import { html } from "hono/html";
 import { isProblem } from "../../text/problems.ts";
 import { statusReason } from "../../text/words.ts";
 import type { Depth, Site } from "../site.ts";
-import { count, counted, duration, errorText, type Html, shown } from "./format.ts";
+import {
+  countWithNoun,
+  displayText,
+  duration,
+  errorText,
+  formatCount,
+  type Html,
+} from "./format.ts";
 import { emptyState, layout, warningList } from "./layout.ts";
 import { axisMaximum } from "./minute_chart.ts";
 import { paged } from "./pager.ts";
 
 /** How often an open page polls for new counts. */
-export const NUMBERS_MS: number = 2_000;
+export const POLL_INTERVAL_MS: number = 2_000;
 
 type CountKey = "ready" | "inFlight" | "delayed" | "deadLetters";
 
@@ -31,15 +38,15 @@ function countOrNull(row: QueueStats, key: CountKey): number | null {
  * report. The ready and delayed counts include messages in the companion (a database alongside the
  * broker), so both are incomplete while it is down, which `row.timers === null` indicates.
  */
-export function isKnown(row: QueueStats, key: CountKey): boolean {
+export function isCountComplete(row: QueueStats, key: CountKey): boolean {
   if (key === "deadLetters") return row.deadLetters !== null;
   return !row.unknown?.includes(key) && !(key !== "inFlight" && row.timers === null);
 }
 
 /** Formats a total. If any queue's count is incomplete, the total is only a lower bound. */
 function formatTotal(rows: readonly QueueStats[], key: CountKey, sum: number | null): string {
-  if (rows.every((row) => isKnown(row, key))) return count(sum);
-  return sum ? `≥ ${count(sum)}` : "unknown";
+  if (rows.every((row) => isCountComplete(row, key))) return formatCount(sum);
+  return sum ? `≥ ${formatCount(sum)}` : "unknown";
 }
 
 /** Renders a small line chart of a queue's ready count, sampled while a page was open. */
@@ -57,10 +64,10 @@ export function depthChart(samples: readonly Depth[]): Html {
     ? `0,${y(last.depth)} 120,${y(last.depth)}`
     : samples.map(({ atMs, depth }) => `${x(atMs)},${y(depth)}`).join(" ");
   const span = duration(last.atMs - first.atMs);
-  const label = `At most ${count(peak)} ready in the last ${span}`;
+  const label = `At most ${formatCount(peak)} ready in the last ${span}`;
   return html`
     <div class="scaled">
-      <div class="scale" aria-hidden="true"><span>${count(axisMax)}</span><span>0</span></div>
+      <div class="scale" aria-hidden="true"><span>${formatCount(axisMax)}</span><span>0</span></div>
       <svg class="chart" viewBox="0 0 120 32" preserveAspectRatio="none" role="img"
         aria-label="${label}">
         <title>${label}</title>
@@ -91,7 +98,7 @@ export function tiles(rows: readonly QueueStats[], extraTile?: Html): Html {
       ${tile("Dead letters", "deadLetters")}${extraTile}
     </dl>
     <div id="limits" data-live>${[...limitations].map((text) =>
-      html`<p class="notice">The counts are not exact: ${shown(text)}.</p>`
+      html`<p class="notice">The counts are not exact: ${displayText(text)}.</p>`
     )}</div>
   `;
 }
@@ -116,7 +123,7 @@ export function overviewPage(
   schedules: Html | undefined,
 ): Html {
   const countWithDeadLetters = rows.filter(({ deadLetters }) => deadLetters).length;
-  const summary = counted(rows.length, "queue") +
+  const summary = countWithNoun(rows.length, "queue") +
     (countWithDeadLetters ? `, ${countWithDeadLetters} with dead letters` : "");
   const rank = ({ status, further, error, deadLetters }: QueueWithStatus): number => {
     const isInTrouble = error || [status, ...further].some(isProblem);
@@ -159,7 +166,7 @@ export function overviewPage(
   const content = html`
     <div class="heading">
       <div><h1>Queues</h1><p class="quiet" id="summary" data-live>${summary}</p></div>
-      ${pause()}
+      ${liveToggle()}
     </div>
     ${warningList(site, emptyReasons)}
     ${tiles(rows)}
@@ -169,12 +176,12 @@ export function overviewPage(
   `;
   return layout(site, {
     title: "Queues",
-    live: { from: site.link("", { live: true, page }), everyMs: NUMBERS_MS },
+    live: { from: site.link("", { live: true, page }), everyMs: POLL_INTERVAL_MS },
   }, content);
 }
 
 /** Renders the "Live" toggle, which pauses the page's updates. It does not affect any queue. */
-export function pause(): Html {
+export function liveToggle(): Html {
   return html`<button id="live" class="button live" type="button" aria-pressed="true">Live</button>`;
 }
 
@@ -185,7 +192,7 @@ export function statusLine(status: QueueStatus): Html {
   const colourClass = planned ? "ready" : cure ? "warn" : state === "working" && "inFlight";
   return html`
     <p
-      class="status"><span class="chip ${colourClass}">${label}</span> <span class="quiet">${shown(
+      class="status"><span class="chip ${colourClass}">${label}</span> <span class="quiet">${displayText(
         statusReason(status),
         500,
       )}</span></p>
@@ -193,8 +200,8 @@ export function statusLine(status: QueueStatus): Html {
 }
 
 function ratesLine({ handled, failed }: NonNullable<QueueWithStatus["perMinute"]>): Html | false {
-  const text = `${count(Math.ceil(handled))} handled and ${
-    count(Math.ceil(failed))
+  const text = `${formatCount(Math.ceil(handled))} handled and ${
+    formatCount(Math.ceil(failed))
   } failed a minute`;
   return handled + failed > 0 && html`<p class="status quiet">${text}</p>`;
 }
@@ -207,12 +214,12 @@ function queueRow(site: Site, row: QueueWithStatus): Html {
   const deadLetterTotal = formatTotal([row], "deadLetters", deadLetters);
   const deadLetterLink = html`
     <a class="chip ${deadLetters ? "bad" : ""}" href="${site.link("causes", { queue })}"
-      aria-label="${deadLetterTotal} dead letters of ${shown(queue)}">${deadLetterTotal}</a>
+      aria-label="${deadLetterTotal} dead letters of ${displayText(queue)}">${deadLetterTotal}</a>
   `;
   return html`
     <tr>
       <th scope="row">
-        <a class="title" href="${site.link("messages", { queue })}">${shown(queue)}</a>
+        <a class="title" href="${site.link("messages", { queue })}">${displayText(queue)}</a>
         ${[row.status, ...row.further].map(statusLine)}
         ${row.perMinute && ratesLine(row.perMinute)}
         ${error && html`<p class="failure">${errorText(error, 300)}</p>`}

@@ -5,7 +5,7 @@
  */
 
 import { html } from "hono/html";
-import { count, type Html } from "./format.ts";
+import { formatCount, type Html } from "./format.ts";
 
 /** Maximum number of items on a page. */
 export const PAGE_SIZE = 50;
@@ -26,7 +26,7 @@ export function paged<T>(
     html`<a class="button" href="${pageUrl(`${targetPage}`)}">${label}</a>`;
   const pager = html`
     <nav class="heading" aria-label="Pages">
-      <span class="quiet">Page ${count(page)} of ${count(pageCount)}</span>
+      <span class="quiet">Page ${formatCount(page)} of ${formatCount(pageCount)}</span>
       <span class="actions">${page > 1 && link("Previous", page - 1)}${page < pageCount &&
         link("Next", page + 1)}</span>
     </nav>

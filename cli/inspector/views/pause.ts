@@ -7,8 +7,8 @@
 import type { PausePlan } from "@bq/core/operations";
 import { html } from "hono/html";
 import type { Query, Site } from "../site.ts";
-import { counted, type Html, shown } from "./format.ts";
-import { layout, placeText, warningList } from "./layout.ts";
+import { countWithNoun, displayText, type Html } from "./format.ts";
+import { formatLocation, layout, warningList } from "./layout.ts";
 
 const VERB_AND_EFFECT = {
   pause: [
@@ -27,13 +27,13 @@ export function targetQuery(queue: string | null): Query {
 export function pausePage(site: Site, plan: PausePlan): Html {
   const { action, queue, location, workers, warnings } = plan;
   const [verb, effect] = VERB_AND_EFFECT[action];
-  const title = `${verb} ${queue === null ? "all queues" : shown(queue)}`;
+  const title = `${verb} ${queue === null ? "all queues" : displayText(queue)}`;
   const reasonField = html`
     <label for="reason">Reason, for other operators (optional)</label>
     <input id="reason" name="reason" maxlength="200" autocomplete="off">
   `;
   const workerItems = workers.map((worker) =>
-    html`<li>${shown(worker.name)} on ${shown(worker.queue)}</li>`
+    html`<li>${displayText(worker.name)} on ${displayText(worker.queue)}</li>`
   );
   const content = html`
     <div class="heading">
@@ -41,8 +41,8 @@ export function pausePage(site: Site, plan: PausePlan): Html {
     </div>
     ${warningList(site, warnings)}
     <form class="card editor" method="post" action="${site.link(action, targetQuery(queue))}">
-      <p>${effect} This reaches ${counted(workers.length, "worker")} within a few seconds.</p>
-      <p>On ${placeText(site, location)}</p>
+      <p>${effect} This reaches ${countWithNoun(workers.length, "worker")} within a few seconds.</p>
+      <p>On ${formatLocation(site, location)}</p>
       <ul class="quiet">${workerItems}</ul>
       ${action === "pause" && reasonField}
       <div class="actions">

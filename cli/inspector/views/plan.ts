@@ -23,9 +23,9 @@ import { actionOf, type RetryScope, type TrackedPlan, TRIAL_SIZE } from "../plan
 import type { Site } from "../site.ts";
 import type { Fate } from "../trial.ts";
 import { storedFailure } from "./failure.ts";
-import { count, counted, errorText, type Html, shown } from "./format.ts";
+import { countWithNoun, displayText, errorText, formatCount, type Html } from "./format.ts";
 import { retryOffer, retryOrigin } from "./job_retry.ts";
-import { emptyState, facts, layout, placeText, warningList } from "./layout.ts";
+import { emptyState, factList, formatLocation, layout, warningList } from "./layout.ts";
 import { messageRow, messageTable } from "./queue.ts";
 
 const ACTION_WORDS = {
@@ -71,7 +71,7 @@ export function planPage(site: Site, tracked: TrackedPlan, fates: readonly Fate[
     ? site.link("messages", { queue, timers: true })
     : site.link("causes", { queue });
   const noun = retryOf === undefined ? messageNoun(plan) : "job";
-  const title = `${ACTION_WORDS[actionOf(tracked)].verb} ${counted(plan.count, noun)}`;
+  const title = `${ACTION_WORDS[actionOf(tracked)].verb} ${countWithNoun(plan.count, noun)}`;
   const stepIndex = report ? 2 : progress ? 1 : 0;
   const steps = ["Plan", "Progress", "Report"].map((name, index) =>
     html`<li aria-current="${index === stepIndex ? "step" : "false"}">${name}</li>`
@@ -101,7 +101,7 @@ export function planPage(site: Site, tracked: TrackedPlan, fates: readonly Fate[
 function countList(counts: Readonly<Record<string, number>>): Html | undefined {
   const lines = Object.entries(counts).slice(0, 50)
     .map(([name, value]) =>
-      html`<p>${shown(name, 500)} <span class="chip">${count(value)}</span></p>`
+      html`<p>${displayText(name, 500)} <span class="chip">${formatCount(value)}</span></p>`
     );
   return lines.length === 0 ? undefined : html`${lines}`;
 }
@@ -158,8 +158,8 @@ function variantForms(site: Site, tracked: TrackedPlan): Html | undefined {
 
 function consumerCounts({ consumers }: Plan): Html | undefined {
   const lines = Object.entries(consumers).slice(0, 50).map(([name, value]) =>
-    html`<p>${shown(name, 500)} <span class="chip">${
-      value === null ? "unknown" : count(value)
+    html`<p>${displayText(name, 500)} <span class="chip">${
+      value === null ? "unknown" : formatCount(value)
     }</span></p>`
   );
   return lines.length === 0 ? undefined : html`${lines}`;
@@ -168,7 +168,7 @@ function consumerCounts({ consumers }: Plan): Html | undefined {
 /** Renders each target queue's status. `plan.consumers` names all but the dead-letter queues. */
 function targetStatuses(plan: Plan): Html | undefined {
   const lines = Object.keys(plan.consumers).slice(0, 50).map((name) =>
-    html`<p>${shown(name, 500)}: ${shown(targetStatus(plan, name), 500)}</p>`
+    html`<p>${displayText(name, 500)}: ${displayText(targetStatus(plan, name), 500)}</p>`
   );
   return lines.length === 0 ? undefined : html`${lines}`;
 }
@@ -181,9 +181,9 @@ function skippedCounts({ plan, retryOf }: TrackedPlan): Html | undefined {
 }
 
 function retryScopeRow({ id, urn, queue, where }: RetryScope): [string, Html | string] {
-  if (id !== undefined) return ["Job", html`<code>${shown(id)}</code>`];
-  if (urn !== undefined) return ["URN", html`<code>${shown(urn)}</code>`];
-  const queueClause = queue === undefined ? "" : ` on ${shown(queue)}`;
+  if (id !== undefined) return ["Job", html`<code>${displayText(id)}</code>`];
+  if (urn !== undefined) return ["URN", html`<code>${displayText(urn)}</code>`];
+  const queueClause = queue === undefined ? "" : ` on ${displayText(queue)}`;
   return ["Jobs", `all that have failed${queueClause}${where ? " and match the filter" : ""}`];
 }
 
@@ -208,22 +208,22 @@ function previewStep(site: Site, tracked: TrackedPlan, title: string, backUrl: s
   const scheduleName = plan.timers && tracked.request.query["schedule"];
   const filter = where === ""
     ? `none: all ${messageNoun(plan)}s`
-    : html`<code>${shown(where, 1_000)}</code>`;
+    : html`<code>${displayText(where, 1_000)}</code>`;
   const warnings = warningList(site, plan.warnings);
   const place = { queue, dead: !plan.timers, timers: plan.timers ?? false };
-  const summary = facts([
-    ["On", placeText(site, plan.location)],
-    ["From", shown(plan.queue)],
+  const summary = factList([
+    ["On", formatLocation(site, plan.location)],
+    ["From", displayText(plan.queue)],
     retryOf !== undefined
       ? retryScopeRow(retryOf)
       : scheduleName
-      ? ["Schedule", shown(scheduleName)]
+      ? ["Schedule", displayText(scheduleName)]
       : tickedRowCount > 0
-      ? ["Selected", count(tickedRowCount)]
+      ? ["Selected", formatCount(tickedRowCount)]
       : ["Filter", filter],
     ["Filter", retryOf?.where && filter],
     ["Trial", tracked.isTrial ? `only the first ${TRIAL_SIZE}` : undefined],
-    ["Examined", count(plan.examined)],
+    ["Examined", formatCount(plan.examined)],
     ["To", countList(plan.targets)],
     ["Only for", countList(plan.groups)],
     ["Status", targetStatuses(plan)],
@@ -231,7 +231,9 @@ function previewStep(site: Site, tracked: TrackedPlan, title: string, backUrl: s
     ["Skipped", skippedCounts(tracked)],
     [
       "Change",
-      change === "" ? undefined : html`<pre>${shown(change.replaceAll("\r\n", "\n"), 2_000)}</pre>`,
+      change === ""
+        ? undefined
+        : html`<pre>${displayText(change.replaceAll("\r\n", "\n"), 2_000)}</pre>`,
     ],
   ]);
   if (plan.count === 0) {
@@ -265,7 +267,7 @@ function previewStep(site: Site, tracked: TrackedPlan, title: string, backUrl: s
     ${isDrop && dropWarning}
     ${offer?.notice}
     ${warnings}
-    ${notes.map((note) => html`<p class="notice">${shown(note, 1_000)}</p>`)}
+    ${notes.map((note) => html`<p class="notice">${displayText(note, 1_000)}</p>`)}
     <section class="card">
       <div class="toolbar"><h2>Nothing has changed yet</h2></div>
       ${summary}
@@ -291,11 +293,13 @@ function previewStep(site: Site, tracked: TrackedPlan, title: string, backUrl: s
 
 function progressStep(site: Site, tracked: TrackedPlan, { done, total, failed }: Progress): Html {
   const { id, stop: stopController } = tracked;
-  const text = `${count(done)} of ${count(total)} ${ACTION_WORDS[actionOf(tracked)].past}`;
+  const text = `${formatCount(done)} of ${formatCount(total)} ${
+    ACTION_WORDS[actionOf(tracked)].past
+  }`;
   return html`
     <section class="card empty">
       <div class="meter" id="meter" data-live>
-        <h2>${text}${failed > 0 && `, ${count(failed)} failed`}</h2>
+        <h2>${text}${failed > 0 && `, ${formatCount(failed)} failed`}</h2>
         <progress max="${total}" value="${done + failed}" aria-label="Progress"></progress>
       </div>
       <p>${stopController.signal.aborted ? "Stopping…" : "It continues if you leave this page."}</p>
@@ -327,9 +331,9 @@ function reportStep(
     ? "Stopped"
     : "Partly done";
   const text = [
-    `${count(done)} of ${count(total)} ${ACTION_WORDS[actionOf(tracked)].past}.`,
-    failed > 0 ? `${count(failed)} failed.` : "",
-    skippedTotal > 0 ? `The plan skipped ${count(skippedTotal)} more.` : "",
+    `${formatCount(done)} of ${formatCount(total)} ${ACTION_WORDS[actionOf(tracked)].past}.`,
+    failed > 0 ? `${formatCount(failed)} failed.` : "",
+    skippedTotal > 0 ? `The plan skipped ${formatCount(skippedTotal)} more.` : "",
     error ? errorText(error, 1_000) : "",
     isFullyApplied ? "" : "Make a new plan for the rest.",
   ].join(" ");
@@ -348,7 +352,8 @@ function fateList(site: Site, { id, queue }: TrackedPlan, fates: readonly Fate[]
   });
   const rows = fates.map(({ message, state, error }) => {
     const href = site.link("trace", { id: message.id.slice(0, 500), queue });
-    const traceLink = message.id && html`<a href="${href}"><code>${shown(message.id)}</code></a>`;
+    const traceLink = message.id &&
+      html`<a href="${href}"><code>${displayText(message.id)}</code></a>`;
     return [FATE_LABELS[state], html`${traceLink} ${error && storedFailure(error)}`] as const;
   });
   const unknownNote = fates.some(({ state }) => state === "unknown") &&
@@ -359,7 +364,7 @@ function fateList(site: Site, { id, queue }: TrackedPlan, fates: readonly Fate[]
         <h2>Now: ${totals.join(", ")}</h2>
         <a class="button" href="${site.link("job", { id })}">Check again</a>
       </div>
-      ${facts(rows)}
+      ${factList(rows)}
       ${unknownNote}
     </section>
   `;

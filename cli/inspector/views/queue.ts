@@ -1,7 +1,7 @@
 /**
  * Renders the inspector's page for one queue: its counts, tabs and filter, above one of two lists.
  *
- * - `messageList` shows the messages of a `Place`: the queue itself, its dead letters, or its
+ * - `messageList` shows the messages of a `MessageLocation`: the queue itself, its dead letters, or its
  *   _timers_. Timers are delayed messages in the _companion_, a database alongside the broker. A
  *   timer is _parked_ if workers have given up trying to send it.
  * - `causeList` shows the dead letters grouped by the cause of their failure.
@@ -22,13 +22,23 @@ import {
 import { html } from "hono/html";
 import { withCompanionHint } from "../../text/companion_hint.ts";
 import { redact } from "../../text/secrets.ts";
-import type { Place, Site } from "../site.ts";
+import type { MessageLocation, Site } from "../site.ts";
 import { activity, statusList } from "./activity.ts";
-import { dataText } from "./code.ts";
+import { formatData } from "./code.ts";
 import { storedFailure } from "./failure.ts";
-import { ago, count, counted, due, duration, errorText, type Html, shown, size } from "./format.ts";
+import {
+  ago,
+  countWithNoun,
+  displayText,
+  due,
+  duration,
+  errorText,
+  formatCount,
+  formatSize,
+  type Html,
+} from "./format.ts";
 import { actionButtons, emptyState, icon, layout } from "./layout.ts";
-import { depthChart, NUMBERS_MS, pause, tiles } from "./overview.ts";
+import { depthChart, liveToggle, POLL_INTERVAL_MS, tiles } from "./overview.ts";
 
 const MAX_CAUSES = 100;
 
@@ -46,7 +56,7 @@ const FILTER_EXAMPLES: readonly (readonly [string, string])[] = [
 
 /** The data for the part of the page above the list. */
 export interface QueueView {
-  readonly place: Place;
+  readonly place: MessageLocation;
   readonly tab: "causes" | "list";
   /** The filter, or "" for none. */
   readonly where: string;
@@ -81,7 +91,7 @@ export function queuePage(
     </div>
   `;
   const page = html`
-    <div class="heading"><h1>${shown(queue)}</h1>${pause()}</div>
+    <div class="heading"><h1>${displayText(queue)}</h1>${liveToggle()}</div>
     ${statusList(row)}
     ${row.error && html`<p class="notice bad">${errorText(row.error, 500)}</p>`}
     <div class="compact">${tiles([row], depthTile)}</div>
@@ -100,7 +110,7 @@ export function queuePage(
     ${filterForm(site, view, isFilterInvalid)}
     ${content}
   `;
-  const live = { from: site.link("numbers", { queue }), everyMs: NUMBERS_MS };
+  const live = { from: site.link("numbers", { queue }), everyMs: POLL_INTERVAL_MS };
   return layout(site, { title: site.nameOf(view.place), parents: [], live }, page);
 }
 
@@ -117,7 +127,7 @@ function timerNotice(site: Site, row: TimedQueueStats): Html | undefined {
     : html`the next is due ${due(nextDueAtMs, site.now())}`;
   return html`
     <p class="notice">
-      <span>${counted(timers, "timer")} in the companion; ${nextDueClause}.</span>
+      <span>${countWithNoun(timers, "timer")} in the companion; ${nextDueClause}.</span>
       <a href="${site.link("messages", { queue, timers: true })}">Show the timers</a>
     </p>
   `;
@@ -150,7 +160,7 @@ function filterForm(
   `;
 }
 
-function emptyList(site: Site, place: Place, where: string): Html {
+function emptyList(site: Site, place: MessageLocation, where: string): Html {
   if (where !== "") {
     const href = site.link("messages", { ...place });
     const clearFilter = html`<a class="button" href="${href}">Clear the filter</a>`;
@@ -161,7 +171,7 @@ function emptyList(site: Site, place: Place, where: string): Html {
       clearFilter,
     );
   }
-  const name = shown(site.nameOf(place));
+  const name = displayText(site.nameOf(place));
   if (place.timers) {
     const text = withCompanionHint(site, `No timer of ${name} waits right now.`);
     return emptyState("inbox", "No timers", text);
@@ -172,7 +182,13 @@ function emptyList(site: Site, place: Place, where: string): Html {
 }
 
 /** Renders the bar above a list: a summary, and the actions for all matching messages. */
-function toolbar(site: Site, place: Place, where: string, summary: string, sortLink?: Html): Html {
+function toolbar(
+  site: Site,
+  place: MessageLocation,
+  where: string,
+  summary: string,
+  sortLink?: Html,
+): Html {
   const href = site.link("export", { ...place, where });
   const suffix = where === "" ? " all" : " matches";
   const exportLink = html`<a class="button" href="${href}" download>${icon("download")}Export</a>`;
@@ -181,7 +197,7 @@ function toolbar(site: Site, place: Place, where: string, summary: string, sortL
       <h2>${summary}</h2>
       ${sortLink}
       ${site.receiveWarningFor(place) === undefined && exportLink}
-      ${canPick(site, place) &&
+      ${canSelectRows(site, place) &&
         actionButtons(site, { queue: place.queue, timers: place.timers, where }, { suffix })}
     </div>
   `;
@@ -190,7 +206,7 @@ function toolbar(site: Site, place: Place, where: string, summary: string, sortL
 /** Renders a group's error, in which ids and numbers are replaced by `<name>` placeholders. */
 function renderCause({ error, reason }: Pick<Group, "error" | "reason">): Html {
   const fallback = reason === "unknown_urn" ? "No handler for this URN" : "No error is recorded";
-  const parts = shown(redact(error) || fallback, 300).split(/(<[a-z]{1,8}>)/);
+  const parts = displayText(redact(error) || fallback, 300).split(/(<[a-z]{1,8}>)/);
   // `split` puts the captured placeholders at odd indexes.
   return html`${parts.map((part, index) => index % 2 === 0 ? part : html`<var>${part}</var>`)}`;
 }
@@ -208,14 +224,14 @@ export function causeList(
     // A `problem` means that the body is not a valid envelope, so only Drop is offered.
     const buttonStyle = { primary: false, mendable: group.sample.problem === null };
     const nestedCauses = group.causes?.map((cause) =>
-      html`<p class="failure">${count(cause.count)} caused by ${
+      html`<p class="failure">${formatCount(cause.count)} caused by ${
         renderCause({ ...group, ...cause })
       }</p>`
     );
     return html`
       <li class="cause">
         <div class="share">
-          <strong>${count(group.count)}</strong>
+          <strong>${formatCount(group.count)}</strong>
           <progress max="${matched}" value="${group.count}"
             aria-label="Share of the dead letters"></progress>
         </div>
@@ -223,8 +239,8 @@ export function causeList(
           <a class="title" href="${href}">${renderCause(group)}</a>
           ${nestedCauses}
           <p class="quiet meta">
-            ${group.reason && html`<span class="chip bad">${shown(group.reason, 40)}</span>`}
-            ${group.urn && html`<code>${shown(group.urn)}</code>`}
+            ${group.reason && html`<span class="chip bad">${displayText(group.reason, 40)}</span>`}
+            ${group.urn && html`<code>${displayText(group.urn)}</code>`}
             <span>
               first ${ago(group.firstAtMs, site.now())}, last ${ago(group.lastAtMs, site.now())}
             </span>
@@ -237,8 +253,8 @@ export function causeList(
   const truncationNote =
     html`<p class="foot">These are the largest causes. Filter to see the others.</p>`;
   // `ungrouped` counts the dead letters that were left out once the limit on groups was reached.
-  const causeCount = (ungrouped > 0 ? "over " : "") + counted(groups.length, "cause");
-  const summary = `${counted(matched, "dead letter")}, ${causeCount}`;
+  const causeCount = (ungrouped > 0 ? "over " : "") + countWithNoun(groups.length, "cause");
+  const summary = `${countWithNoun(matched, "dead letter")}, ${causeCount}`;
   return html`
     <section class="card">
       ${toolbar(site, place, where, summary)}
@@ -254,36 +270,36 @@ export function isTimer(message: FoundMessage): message is FoundTimer {
 }
 
 /** Renders a badge with a message's state, or with the reason why it was dead-lettered. */
-export function stateChip({ dead, timers }: Place, message: FoundMessage): Html {
+export function stateChip({ dead, timers }: MessageLocation, message: FoundMessage): Html {
   const { state, deadLetter } = message;
   if ("parked" in message) return html`<span class="chip bad">parked</span>`;
   return dead
-    ? html`<span class="chip bad">${shown(deadLetter?.reason || "dead letter", 40)}</span>`
+    ? html`<span class="chip bad">${displayText(deadLetter?.reason || "dead letter", 40)}</span>`
     : html`<span class="chip ${state}">${timers ? "timer" : STATE_LABELS[state]}</span>`;
 }
 
 /** Returns a message's heading: its URN, if it has one. */
 export function titleOf({ urn }: FoundMessage): string {
-  return shown(urn || "Not an envelope");
+  return displayText(urn || "Not an envelope");
 }
 
 /** Renders a message's table row, optionally with a checkbox for `selectionActions`. */
 export function messageRow(
   site: Site,
-  place: Place,
+  place: MessageLocation,
   message: FoundMessage,
   isSelectable = false,
 ): Html {
   const { data, deadLetter, ref } = message;
   const error = deadLetter?.error || (isTimer(message) && message.parked) || message.problem;
-  const preview = data === null ? size(message.body.length) : dataText(data, 160, 0).text;
-  const attempts = count(deadLetter?.attempts ?? message.attempts);
+  const preview = data === null ? formatSize(message.body.length) : formatData(data, 160, 0).text;
+  const attempts = formatCount(deadLetter?.attempts ?? message.attempts);
   const time = isTimer(message)
     ? message.parked ? "never" : due(message.dueAtMs, site.now())
     : ago(deadLetter?.failedAtMs ?? message.createdAtMs, site.now());
   const checkbox =
     html`<input type="checkbox" form="picked" name="ref" value="${ref}" aria-label="Select ${
-      shown(message.id || ref, 60)
+      displayText(message.id || ref, 60)
     }">`;
   return html`
     <tr>
@@ -301,12 +317,12 @@ export function messageRow(
   `;
 }
 
-function timeHeading({ dead, timers }: Omit<Place, "queue">): string {
+function timeHeading({ dead, timers }: Omit<MessageLocation, "queue">): string {
   return timers ? "Due" : dead ? "Failed" : "Created";
 }
 
 /** Wraps the rows from `messageRow` in a table. */
-export function messageTable(place: Omit<Place, "queue">, rows: readonly Html[]): Html {
+export function messageTable(place: Omit<MessageLocation, "queue">, rows: readonly Html[]): Html {
   return html`
     <table class="rows messages">
       <thead>
@@ -323,12 +339,12 @@ export function messageTable(place: Omit<Place, "queue">, rows: readonly Html[])
 }
 
 /** Returns true if rows get checkboxes: only dead letters and timers can be changed. */
-export function canPick(site: Site, { dead, timers = false }: Place): boolean {
+export function canSelectRows(site: Site, { dead, timers = false }: MessageLocation): boolean {
   return (dead || timers) && site.options.write === true;
 }
 
 /** Renders the buttons for the ticked rows. Each checkbox joins this form with `form="picked"`. */
-function selectionActions(site: Site, { queue, timers }: Place): Html {
+function selectionActions(site: Site, { queue, timers }: MessageLocation): Html {
   const [action, text] = timers ? ["now", "Send selected now"] : ["redrive", "Redrive selected"];
   return html`
     <form id="picked" class="toolbar" method="post" action="${site.link("plan", {
@@ -347,15 +363,15 @@ function selectionActions(site: Site, { queue, timers }: Place): Html {
 
 /** One page of a message list, with its rows already rendered. */
 export interface ListView {
-  readonly place: Place;
+  readonly place: MessageLocation;
   readonly where: string;
   readonly rows: readonly Html[];
   /** True if the rows are sorted newest first, and false if they are in queue order. */
   readonly newest: boolean;
   /** True on the first page. */
-  readonly first: boolean;
+  readonly isFirstPage: boolean;
   /** True if more messages follow this page. */
-  readonly more: boolean;
+  readonly hasMore: boolean;
   /** Where the next page starts. Undefined if the broker cannot continue from a position. */
   readonly cursor: string | undefined;
 }
@@ -363,7 +379,7 @@ export interface ListView {
 /** Renders a page of messages, with its toolbar and paging links. */
 export function messageList(
   site: Site,
-  { place, where, rows, newest, first: isFirstPage, more: hasMore, cursor }: ListView,
+  { place, where, rows, newest, isFirstPage, hasMore, cursor }: ListView,
 ): Html {
   if (rows.length === 0 && isFirstPage) return emptyList(site, place, where);
   const pageLink = (name: string, after?: string, isNewestFirst = newest): Html => {
@@ -379,7 +395,7 @@ export function messageList(
   // The heading reads "First 50 messages" or "Next 50 messages". A single page has no prefix.
   const prefix = isFirstPage ? hasMore ? newest ? "Newest " : "First " : "" : "Next ";
   const summary = prefix +
-    counted(rows.length, place.timers ? "timer" : place.dead ? "dead letter" : "message");
+    countWithNoun(rows.length, place.timers ? "timer" : place.dead ? "dead letter" : "message");
   const pager = html`<p class="foot">${!isFirstPage && pageLink("First page")} ${
     hasMore && nextPage
   }</p>`;
@@ -392,7 +408,7 @@ export function messageList(
         summary,
         sortLink,
       )}
-      ${canPick(site, place) && selectionActions(site, place)}
+      ${canSelectRows(site, place) && selectionActions(site, place)}
       ${messageTable(place, rows)}
       ${(hasMore || !isFirstPage) && pager}
     </section>

@@ -10,8 +10,8 @@ import type { Location } from "@bq/core/operations";
 import { html } from "hono/html";
 import { SCHEDULE_REMOVAL } from "../../text/words.ts";
 import type { Site } from "../site.ts";
-import { counted, date, due, type Html, shown } from "./format.ts";
-import { layout, placeText } from "./layout.ts";
+import { countWithNoun, displayText, due, formatDate, type Html } from "./format.ts";
+import { formatLocation, layout } from "./layout.ts";
 
 /** Renders each schedule's rule and its last and next run. Returns undefined for an empty list. */
 export function scheduleList(site: Site, schedules: readonly Schedule[]): Html | undefined {
@@ -20,15 +20,15 @@ export function scheduleList(site: Site, schedules: readonly Schedule[]): Html |
     html`
       <tr>
         <th scope="row">
-          <a class="title" href="${site.link("messages", { queue, timers: true })}">${shown(
+          <a class="title" href="${site.link("messages", { queue, timers: true })}">${displayText(
             name,
           )}</a>
-          <p class="quiet line"><code>${shown(urn)}</code> to ${shown(queue)}</p>
+          <p class="quiet line"><code>${displayText(urn)}</code> to ${displayText(queue)}</p>
         </th>
-        <td data-label="Rule">${rule ? html`<code>${shown(rule)}</code>` : "-"}</td>
-        <td data-label="Last">${lastAtMs === undefined ? "-" : date(lastAtMs)}</td>
+        <td data-label="Rule">${rule ? html`<code>${displayText(rule)}</code>` : "-"}</td>
+        <td data-label="Last">${lastAtMs === undefined ? "-" : formatDate(lastAtMs)}</td>
         <td data-label="Next">${nextAtMs === null ? "never" : due(nextAtMs, site.now())}</td>
-        <td data-label="At">${date(nextAtMs)}</td>
+        <td data-label="At">${formatDate(nextAtMs)}</td>
         ${site.options.write && html`<td>${actionButtons(site, name, queue)}</td>`}
       </tr>
     `
@@ -36,7 +36,7 @@ export function scheduleList(site: Site, schedules: readonly Schedule[]): Html |
   return html`
     <section class="card">
       <div class="toolbar">
-        <h2>${counted(schedules.length, "schedule")}</h2>
+        <h2>${countWithNoun(schedules.length, "schedule")}</h2>
       </div>
       <table class="rows">
         <thead>
@@ -68,7 +68,7 @@ function actionButtons(site: Site, schedule: string, queue: string): Html {
 
 /** Renders the page that asks for confirmation before a schedule is removed. */
 export function removalPage(site: Site, { name, queue, urn }: Schedule, location: Location): Html {
-  const title = `Remove the schedule ${shown(name)}`;
+  const title = `Remove the schedule ${displayText(name)}`;
   const timersUrl = site.link("messages", { queue, timers: true });
   const removeUrl = site.link("unschedule", { schedule: name });
   const content = html`
@@ -76,8 +76,8 @@ export function removalPage(site: Site, { name, queue, urn }: Schedule, location
       <h1>${title}</h1>
     </div>
     <form class="card editor" method="post" action="${removeUrl}">
-      <p>It sends <code>${shown(urn)}</code> to ${shown(queue)}. ${SCHEDULE_REMOVAL}</p>
-      <p>On ${placeText(site, location)}</p>
+      <p>It sends <code>${displayText(urn)}</code> to ${displayText(queue)}. ${SCHEDULE_REMOVAL}</p>
+      <p>On ${formatLocation(site, location)}</p>
       <div class="actions">
         <button class="button danger">Remove now</button>
         <a class="button" href="${timersUrl}">Cancel</a>

@@ -9,23 +9,31 @@ import type { FindResult, FoundHandler, FoundJob, FoundMessage } from "@bq/core/
 import { html } from "hono/html";
 import { jobProgress } from "../../text/job_words.ts";
 import { gapLines, NOT_FOUND, searchedLines } from "../../text/search_words.ts";
-import type { Place, Site } from "../site.ts";
-import { ago, count, counted, due, errorText, type Html, shown } from "./format.ts";
+import type { MessageLocation, Site } from "../site.ts";
+import {
+  ago,
+  countWithNoun,
+  displayText,
+  due,
+  errorText,
+  formatCount,
+  type Html,
+} from "./format.ts";
 import { jobChip } from "./job_status.ts";
-import { emptyState, facts, type Frame, layout } from "./layout.ts";
-import { andMore } from "./message.ts";
+import { emptyState, factList, layout, type PageOptions } from "./layout.ts";
+import { omittedFooter } from "./message.ts";
 import { isTimer, stateChip, titleOf } from "./queue.ts";
 
 /** Maximum number of messages listed and, separately, of running handlers. Jobs have no limit. */
 const MAX_STEPS_PER_KIND = 200;
 
 /** Wraps `content` in the trace page for `id`. `live` makes the page refresh itself. */
-export function tracePage(site: Site, id: string, content: Html, live?: Frame["live"]): Html {
+export function tracePage(site: Site, id: string, content: Html, live?: PageOptions["live"]): Html {
   const page = html`
     <div class="heading">
       <div>
         <h1>Trace</h1>
-        <p class="quiet"><code>${shown(id, 500)}</code></p>
+        <p class="quiet"><code>${displayText(id, 500)}</code></p>
       </div>
     </div>
     ${content}
@@ -42,7 +50,8 @@ export function searchingPage(
   const content = html`
     <section class="card empty">
       <div class="meter" id="meter" data-live>
-        <h2>${counted(examined, "message")} read${queue && `, now in ${shown(queue)}`}</h2>
+        <h2>${countWithNoun(examined, "message")} read${queue &&
+          `, now in ${displayText(queue)}`}</h2>
         <progress aria-label="Progress"></progress>
       </div>
       <p>Searching timers, queues, running handlers and dead letters.</p>
@@ -66,7 +75,7 @@ export function traceList(site: Site, result: FindResult, pageMessage?: FoundMes
       : html`${texts.map((text) => html`<p>${errorText(new Error(text), 1_000)}</p>`)}`;
   const gapsRow = ["Not searched", paragraphs(gapLines(result))] as const;
   if (total === 0) {
-    const coverage = facts([["Searched", paragraphs(searchedLines(result))], gapsRow]);
+    const coverage = factList([["Searched", paragraphs(searchedLines(result))], gapsRow]);
     const nothingFound = emptyState("search", "Nothing found", NOT_FOUND);
     return html`${nothingFound}<section class="card">${coverage}</section>`;
   }
@@ -81,15 +90,21 @@ export function traceList(site: Site, result: FindResult, pageMessage?: FoundMes
     }),
   ];
   const gapsSection = result.gaps.length > 0 &&
-    (pageMessage ? facts([gapsRow]) : html`<section class="card">${facts([gapsRow])}</section>`);
-  return html`<ol class="trace">${steps}</ol>${andMore(total - steps.length)}${gapsSection}`;
+    (pageMessage
+      ? factList([gapsRow])
+      : html`<section class="card">${factList([gapsRow])}</section>`);
+  return html`<ol class="trace">${steps}</ol>${omittedFooter(total - steps.length)}${gapsSection}`;
 }
 
 /**
  * Returns the list (a queue, its dead letters or its timers) that a link to the message must name.
  * Links address a dead-letter queue by its work queue, so that work queue has to be looked up.
  */
-function findListPlace(site: Site, { searched, gaps }: FindResult, message: FoundMessage): Place {
+function findListPlace(
+  site: Site,
+  { searched, gaps }: FindResult,
+  message: FoundMessage,
+): MessageLocation {
   if (isTimer(message)) return { queue: message.queue, dead: false, timers: true };
   const workQueue = [...searched, ...gaps].find(({ kind, queue }) =>
     kind === "queue" && site.nameOf({ queue: queue!, dead: true }) === message.queue
@@ -97,7 +112,12 @@ function findListPlace(site: Site, { searched, gaps }: FindResult, message: Foun
   return { queue: workQueue?.queue ?? message.queue, dead: workQueue !== undefined };
 }
 
-function messageStep(site: Site, place: Place, message: FoundMessage, isCurrent: boolean): Html {
+function messageStep(
+  site: Site,
+  place: MessageLocation,
+  message: FoundMessage,
+  isCurrent: boolean,
+): Html {
   const href = site.link("message", { ...place, ref: message.ref });
   return html`
     <li class="${place.dead && "dead"}">
@@ -105,7 +125,7 @@ function messageStep(site: Site, place: Place, message: FoundMessage, isCurrent:
         ${titleOf(message)}
       </a>
       <p class="quiet meta">
-        ${stateChip(place, message)}<span>${shown(message.queue)}</span>
+        ${stateChip(place, message)}<span>${displayText(message.queue)}</span>
         ${ago(message.createdAtMs, site.now())}
         ${isTimer(message) && !message.parked &&
           html`<span>due ${due(message.dueAtMs, site.now())}</span>`}
@@ -123,12 +143,12 @@ function jobStep(site: Site, job: FoundJob): Html {
       <a class="title" href="${site.link("jobs", { id: job.id })}">Job</a>
       <p class="quiet meta">
         ${jobChip(job)}
-        ${queue && html`<span>${shown(queue)}</span>`}
-        ${attempt > 0 && html`<span>attempt ${count(attempt)}</span>`}
+        ${queue && html`<span>${displayText(queue)}</span>`}
+        ${attempt > 0 && html`<span>attempt ${formatCount(attempt)}</span>`}
         <span>updated ${ago(updatedAtMs, site.now())}</span>
       </p>
-      ${progress && html`<p>Progress: <code>${shown(progress, 1_000)}</code></p>`}
-      ${error && html`<p>${shown(error.name)}: ${errorText(error, 1_000)}</p>`}
+      ${progress && html`<p>Progress: <code>${displayText(progress, 1_000)}</code></p>`}
+      ${error && html`<p>${displayText(error.name)}: ${errorText(error, 1_000)}</p>`}
     </li>
   `;
 }
@@ -136,10 +156,10 @@ function jobStep(site: Site, job: FoundJob): Html {
 function handlerStep(site: Site, { urn, queue, worker, attempt, sinceMs }: FoundHandler): Html {
   return html`
     <li>
-      <a class="title" href="${site.link("workers", { queue })}">${shown(urn)}</a>
+      <a class="title" href="${site.link("workers", { queue })}">${displayText(urn)}</a>
       <p class="quiet meta">
-        <span class="chip inFlight">running</span><span>${shown(queue)}</span>
-        <span>in ${shown(worker)}, attempt ${count(attempt)}, started ${ago(
+        <span class="chip inFlight">running</span><span>${displayText(queue)}</span>
+        <span>in ${displayText(worker)}, attempt ${formatCount(attempt)}, started ${ago(
           sinceMs,
           site.now(),
         )}</span>

@@ -12,10 +12,18 @@ import { html } from "hono/html";
 import { withCompanionHint } from "../../text/companion_hint.ts";
 import { workerState } from "../../text/words.ts";
 import type { Site } from "../site.ts";
-import { ago, count, counted, duration, errorText, type Html, shown } from "./format.ts";
+import {
+  ago,
+  countWithNoun,
+  displayText,
+  duration,
+  errorText,
+  formatCount,
+  type Html,
+} from "./format.ts";
 import { emptyState, icon, layout } from "./layout.ts";
 import { minuteChart, type Span } from "./minute_chart.ts";
-import { NUMBERS_MS, pause as liveSwitch } from "./overview.ts";
+import { liveToggle as liveSwitch, POLL_INTERVAL_MS } from "./overview.ts";
 import { targetQuery } from "./pause.ts";
 
 /** The queue filter and the chart period that the user has selected. */
@@ -31,7 +39,7 @@ const MAX_RUNNING_LISTED = 5;
 
 /** Wraps `content` in the self-refreshing workers page. */
 export function workersPage(site: Site, { queue, span }: WorkersView, content: Html): Html {
-  const title = queue ? `Workers of ${shown(queue)}` : "Workers";
+  const title = queue ? `Workers of ${displayText(queue)}` : "Workers";
   const spanTab = (tabSpan: Span): Html =>
     html`
       <a href="${site.link("workers", { queue, span: tabSpan })}"
@@ -42,7 +50,7 @@ export function workersPage(site: Site, { queue, span }: WorkersView, content: H
     <nav class="tabs" aria-label="Time of the charts">${spanTab("hour")}${spanTab("day")}</nav>
     <div id="workers" data-live>${content}</div>
   `;
-  return layout(site, { title, parents: [], live: { everyMs: NUMBERS_MS } }, page);
+  return layout(site, { title, parents: [], live: { everyMs: POLL_INTERVAL_MS } }, page);
 }
 
 /** Renders the notice that replaces the list if the client has no companion. */
@@ -76,7 +84,7 @@ export function workList(
     ),
   );
   const summary = pauseOfAll === null
-    ? html`<span class="quiet">${counted(total, "queue")}</span>`
+    ? html`<span class="quiet">${countWithNoun(total, "queue")}</span>`
     : html`<span>All queues were paused ${pauseAgeAndReason(site, pauseOfAll)}</span>`;
   return html`
     <div class="${pauseOfAll === null ? "heading" : "notice"}">${summary}${pauseAllLink}</div>
@@ -85,14 +93,16 @@ export function workList(
 }
 
 function pauseAgeAndReason(site: Site, { sinceMs, reason }: Pause): Html {
-  return html`${ago(sinceMs, site.now())}${reason ? `: ${shown(reason)}` : "."}`;
+  return html`${ago(sinceMs, site.now())}${reason ? `: ${displayText(reason)}` : "."}`;
 }
 
 /** Renders Pause or Resume, unless the inspector is read-only. A null `queue` means all queues. */
 function pauseLink(site: Site, queue: string | null, isPaused: boolean): Html | undefined {
   if (site.options.write !== true) return undefined;
   const href = site.link(isPaused ? "resume" : "pause", targetQuery(queue));
-  const targetLabel = queue === null ? "all" : html`<span class="unseen">${shown(queue)}</span>`;
+  const targetLabel = queue === null
+    ? "all"
+    : html`<span class="unseen">${displayText(queue)}</span>`;
   return isPaused
     ? html`<a class="button primary" href="${href}">${icon("play")}Resume ${targetLabel}</a>`
     : html`<a class="button" href="${href}">${icon("stop")}Pause ${targetLabel}</a>`;
@@ -123,7 +133,9 @@ function workCard(site: Site, { span }: WorkersView, work: QueueWork): Html {
     <section class="card">
       <div class="toolbar">
         <div class="meta">
-          <h2><a class="title" href="${site.link("messages", { queue })}">${shown(queue)}</a></h2>
+          <h2><a class="title" href="${site.link("messages", { queue })}">${displayText(
+            queue,
+          )}</a></h2>
           ${pause && html`<span class="chip ready">paused</span>`}
           ${queuePause && html`<span class="quiet">${pauseAgeAndReason(site, queuePause)}</span>`}
         </div>
@@ -141,12 +153,12 @@ function workCard(site: Site, { span }: WorkersView, work: QueueWork): Html {
 function workerRow(site: Site, worker: FoundWorker, isPaused: boolean, isSilent = false): Html {
   const { name, group, sinceMs, state, paused, stalled, runningCount, concurrency } = worker;
   const traceLink = (id: string): Html | string =>
-    id && html`<a href="${site.link("trace", { id, queue: worker.queue })}">${shown(id)}</a>`;
+    id && html`<a href="${site.link("trace", { id, queue: worker.queue })}">${displayText(id)}</a>`;
   const runningItems = worker.running.slice(0, MAX_RUNNING_LISTED).map((handler) =>
     html`
       <li class="line">
-        ${duration(site.now() - handler.sinceMs)}, attempt ${count(handler.attempt)}:
-        <code>${shown(handler.urn)} ${traceLink(handler.messageId)}</code>
+        ${duration(site.now() - handler.sinceMs)}, attempt ${formatCount(handler.attempt)}:
+        <code>${displayText(handler.urn)} ${traceLink(handler.messageId)}</code>
       </li>
     `
   );
@@ -161,21 +173,23 @@ function workerRow(site: Site, worker: FoundWorker, isPaused: boolean, isSilent 
   return html`
     <tr>
       <th scope="row">
-        <span class="title">${shown(name)}</span>
-        <span class="quiet">${group && `${shown(group)}, `}started ${ago(
+        <span class="title">${displayText(name)}</span>
+        <span class="quiet">${group && `${displayText(group)}, `}started ${ago(
           sinceMs,
           site.now(),
         )}</span>
         <ul class="quiet">${runningItems}${unlistedCount > 0 &&
-          html`<li>and ${count(unlistedCount)} more</li>`}</ul>
+          html`<li>and ${formatCount(unlistedCount)} more</li>`}</ul>
       </th>
       <td data-label="State">
-        <span class="chip ${chipClass}">${shown(stateText)}</span>
+        <span class="chip ${chipClass}">${displayText(stateText)}</span>
         ${isPaused && paused !== "manual" && html`<p class="quiet">pause not confirmed</p>`}
       </td>
-      <td class="number" data-label="Running">${count(runningCount)} of ${count(concurrency)}</td>
-      <td class="number" data-label="Handled">${count(worker.handled)}</td>
-      <td class="number" data-label="Failed">${count(worker.failed)}</td>
+      <td class="number" data-label="Running">${formatCount(runningCount)} of ${formatCount(
+        concurrency,
+      )}</td>
+      <td class="number" data-label="Handled">${formatCount(worker.handled)}</td>
+      <td class="number" data-label="Failed">${formatCount(worker.failed)}</td>
     </tr>
   `;
 }

@@ -83,29 +83,29 @@ export class Demand {
   }
 
   /** True if releases from the line are filtered by key, because keys are capped or may be slow. */
-  get countsKeys(): boolean {
-    return this.hasCap || this.shares.mayDiffer;
+  get filtersReleases(): boolean {
+    return this.hasCap || this.shares.mayHaveSlowKeys;
   }
 
   /** True if messages from the broker may be withheld, because their key is capped or is slow. */
-  get refusesKeys(): boolean {
+  get filtersDeliveries(): boolean {
     return this.hasCap || (this.shares.hasSlowKeys && !this.#worker.options.untilEmpty);
   }
 
   /** Records the start of a receive. `unservedMs` restarts only if the last receive was filled. */
-  asked(max: number): void {
+  onReceiveStart(max: number): void {
     if (this.wanted === 0 && this.wasFilled) this.#waitingSinceMs = this.#clock.elapsed();
     this.wanted += max;
   }
 
   /** Records that a receive for `max` messages has returned `count`. */
-  answered(max: number, count: number): void {
+  onReceiveEnd(max: number, count: number): void {
     this.wanted -= max;
     this.wasFilled = count >= max;
     if (count > 0) this.#waitingSinceMs = this.#clock.elapsed();
   }
 
-  settled(batch: readonly SettleEntry[]): void {
+  onSettle(batch: readonly SettleEntry[]): void {
     this.#recentSettles = {
       count: this.pace * PACE_DECAY_MS + batch.length,
       atMs: this.#clock.elapsed(),
@@ -130,9 +130,9 @@ export class Demand {
         durations
           ? Math.ceil(perKey * KEY_BUFFER_MS / (durations.meanMsOf(key) ?? KEY_BUFFER_MS))
           : Infinity,
-      mustYield: (key, count) => this.refusesKeys && this.shares.mustYield(key, count),
+      mustYield: (key, count) => this.filtersDeliveries && this.shares.mustYield(key, count),
     });
-    if (!this.countsKeys) return room;
+    if (!this.filtersReleases) return room;
     for (const { delivery, placement, state, wait } of this.#worker.deliveries()) {
       this.taken.delete(delivery);
       // A retry that waits out its delay in the worker uses no slot, so it counts only under a cap.

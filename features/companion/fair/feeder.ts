@@ -21,7 +21,7 @@ import { publishDue } from "../timers/publish_due.ts";
 import type { StoredTimer } from "../store/store.ts";
 import type { Timer } from "../timers/timer.ts";
 import type { Demand } from "./demand.ts";
-import { BATCH, LEASE_MS, type Line, type LineParts } from "./line.ts";
+import { LEASE_MS, type Line, type LineParts, MAX_BATCH_SIZE } from "./line.ts";
 import { Picker } from "./picker.ts";
 import type { Key } from "./turns.ts";
 
@@ -108,7 +108,7 @@ export class Feeder {
   }
 
   /** Returns true if this worker has just released this body, and then forgets the body. */
-  hasReleased(body: Uint8Array): boolean {
+  takeIfJustReleased(body: Uint8Array): boolean {
     return this.#releasedFingerprints.size > 0 &&
       this.#releasedFingerprints.delete(fingerprintBody(body));
   }
@@ -134,14 +134,14 @@ export class Feeder {
       Math.min(unservedMs, nowMs - this.#lastReleaseAtMs) >= TAKEN_BY_OTHERS_AFTER_MS
     ) {
       this.ahead = 0;
-      this.#picker.missed();
+      this.#picker.cancelGap();
     }
     const shortfall = wanted + targetAhead - this.ahead - bufferedCount;
     // Release in batches: wait until more than half of the lead is missing.
     if (shortfall <= targetAhead / 2 || this.#isBackingOff(nowMs)) return;
     // Wait while the broker refuses this queue's timers.
     if (refusals.size > 0 && refusals.has(names.of(this.#line.queue))) return;
-    this.#currentRelease = this.#release(Math.min(shortfall, BATCH))
+    this.#currentRelease = this.#release(Math.min(shortfall, MAX_BATCH_SIZE))
       .catch(() => this.#setBackoff(FAILURE_BACKOFF_MS))
       .then(() => {
         this.#meanReleaseMs += (clock.elapsed() - nowMs - this.#meanReleaseMs) / 4;
@@ -155,7 +155,7 @@ export class Feeder {
    * continues, because more entries of those keys are no reason to claim.
    */
   joined(keys: readonly Key[]): void {
-    if (this.#demand.countsKeys) this.#picker.turns.joined(keys);
+    if (this.#demand.filtersReleases) this.#picker.turns.recordAdded(keys);
     if (this.#fullKeyBackoffMs === 0) this.wake();
   }
 
@@ -218,7 +218,7 @@ export class Feeder {
     const publishUntilMs = host.clock.elapsed() + LEASE_MS - REMOVAL_RESERVE_MS;
     const picked = await this.#picker.claim(max);
     if (picked === undefined) return this.#setBackoff(EMPTY_LINE_BACKOFF_MS);
-    const { due: toRelease, skipped, spare, unreadable } = picked;
+    const { toRelease, skipped, spare, unreadable } = picked;
     if (this.#picker.isFutile) this.#backOffForFullKeys();
     else this.#setBackoff(0);
     const messages = toRelease.map(({ message }) => message);
@@ -240,12 +240,12 @@ export class Feeder {
       this.#beingRemoved = [];
       unblockHandlers();
     });
-    await line.handOver([...unsent, ...unreadable]);
+    await line.convertToTimers([...unsent, ...unreadable]);
     await line.putBack([
       ...spare.map(({ entry }) => [entry, line.rounds.head] as const),
       // The line is ordered in rounds, in which each key has a turn. A skipped entry goes after its
       // key's last entry. That leaves no gap, so the round at the head still contains every key.
-      ...skipped.map(({ entry, key }) => [entry, line.rounds.next(key)] as const),
+      ...skipped.map(({ entry, key }) => [entry, line.rounds.reserveRound(key)] as const),
     ]);
   }
 
@@ -253,7 +253,7 @@ export class Feeder {
     if (!this.#worker.options.flow.byKey?.fair) return;
     for (const { body } of messages) this.#releasedFingerprints.add(fingerprintBody(body));
     for (const oldest of this.#releasedFingerprints) {
-      if (this.#releasedFingerprints.size <= 2 * BATCH) break;
+      if (this.#releasedFingerprints.size <= 2 * MAX_BATCH_SIZE) break;
       this.#releasedFingerprints.delete(oldest);
     }
   }

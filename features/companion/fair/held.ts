@@ -12,11 +12,11 @@ import { Deadlines } from "../../../internal/util/deadlines.ts";
 import { LeaseKeeper } from "../../../runtime/delivery/lease.ts";
 import type { Delivery, Subscription } from "../../../transports/kit/transport.ts";
 import type { KeyRoom } from "./key_room.ts";
-import type { Joining } from "./line.ts";
+import type { IncomingMessage } from "./line.ts";
 import type { Rounds } from "./rounds.ts";
 
 /** A received message that is waiting in the buffer, or is being moved. */
-export interface HeldMessage extends Joining {
+export interface HeldMessage extends IncomingMessage {
   /** False if a copy in the line would lose information, such as the message's crash count. */
   readonly isMovable: boolean;
   /** When the message arrived, by `Clock.elapsed`. */
@@ -29,7 +29,7 @@ export interface HeldMessage extends Joining {
  * Keeps messages in round-robin order by key, and extends their leases. A message is either
  * _waiting_, or _reserved_ while it is being moved. `size` and `bytes` count both kinds.
  */
-export class Held {
+export class HeldBuffer {
   /** The total size of the bodies. */
   bytes = 0;
   readonly #clock: Clock;
@@ -83,7 +83,7 @@ export class Held {
     const taken: HeldMessage[] = [];
     for (const message of this.#waiting) {
       if (taken.length === max) break;
-      if (room === undefined || fits(message, room)) taken.push(message);
+      if (room === undefined || tryAdmit(message, room)) taken.push(message);
     }
     this.remove(taken);
     return taken;
@@ -97,7 +97,7 @@ export class Held {
 
   /**
    * Adds messages to the waiting list, and sorts it so that every key's first message precedes any
-   * key's second. Unless a message has already had its turn (`isDue`), it also ranks after its
+   * key's second. Unless a message has already had its turn (`hasHadTurn`), it also ranks after its
    * key's entries in the line.
    */
   unreserve(messages: readonly HeldMessage[]): void {
@@ -105,7 +105,7 @@ export class Held {
     const ranked = [...this.#waiting, ...messages.filter(({ isLost }) => !isLost)].map((one) => {
       const count = countByKey.get(one.key) ?? 0;
       countByKey.set(one.key, count + 1);
-      return { one, rank: count + (one.isDue ? 0 : this.#rounds.takenBy(one.key)) };
+      return { one, rank: count + (one.hasHadTurn ? 0 : this.#rounds.roundsOccupiedBy(one.key)) };
     });
     this.#waiting = ranked.sort((a, b) => a.rank - b.rank).map(({ one }) => one);
   }
@@ -137,7 +137,10 @@ export class Held {
  * Returns true if the message's key has room in the worker, and then counts the message in `room`.
  * A message that cannot be moved is always admitted.
  */
-export function fits({ key, isDue, isMovable }: HeldMessage, room: KeyRoom): boolean {
+export function tryAdmit(
+  { key, hasHadTurn: isDue, isMovable }: HeldMessage,
+  room: KeyRoom,
+): boolean {
   if (isMovable && !room.admits(key, isDue)) return false;
   room.add(key);
   return true;

@@ -6,7 +6,7 @@
  * round-robin by key. Messages go through a cycle:
  *
  * 1. A periodic _probe_ asks the broker whether it has a backlog.
- * 2. If so, a _sweep_ receives that backlog into `Held`, a buffer of unacknowledged messages. The
+ * 2. If so, a _sweep_ receives that backlog into `HeldBuffer`, a buffer of unacknowledged messages. The
  *    worker's receives are served from this buffer first.
  * 3. The `Mover` _moves_ the messages that the worker does not need soon: it stores them in the
  *    line, and acknowledges them.
@@ -16,7 +16,7 @@
  * A worker without `fair` takes only step 4, so that a line empties even with no fair worker left.
  *
  * A key is _restricted_ when it has reached its limit `perKey`, or is slow and must yield handler
- * slots. While that can happen (`demand.refusesKeys`), ordinary receives pass through the buffer
+ * slots. While that can happen (`demand.filtersDeliveries`), ordinary receives pass through the buffer
  * too, and the messages of such keys go back into the line.
  *
  * @module
@@ -31,8 +31,8 @@ import { BacklogProbe } from "./backlog_probe.ts";
 import { AHEAD_MS, Demand } from "./demand.ts";
 import type { Durations } from "./durations.ts";
 import { Feeder } from "./feeder.ts";
-import { Held, type HeldMessage } from "./held.ts";
-import { BATCH, BATCH_BYTES, type Line, type LineParts } from "./line.ts";
+import { HeldBuffer, type HeldMessage } from "./held.ts";
+import { type Line, type LineParts, MAX_BATCH_BYTES, MAX_BATCH_SIZE } from "./line.ts";
 import type { Lines } from "./lines.ts";
 import { Mover } from "./mover.ts";
 
@@ -72,8 +72,8 @@ const ARRIVAL_TIMEOUT_MS = 1_000;
 const MAX_DRAIN_RECEIVES = 10;
 
 /** A sweep stops receiving while the buffer holds this many messages or bytes. */
-const MAX_HELD = 2 * BATCH;
-const MAX_HELD_BYTES = 4 * BATCH_BYTES;
+const MAX_HELD = 2 * MAX_BATCH_SIZE;
+const MAX_HELD_BYTES = 4 * MAX_BATCH_BYTES;
 
 /** The worker that an intake serves, and the line of its queue. */
 export interface IntakeSetup {
@@ -94,7 +94,7 @@ export class Intake {
   readonly #isFair: boolean;
   readonly #demand: Demand;
   readonly #feeder: Feeder;
-  readonly #held: Held;
+  readonly #held: HeldBuffer;
   readonly #mover: Mover;
   readonly #probe: BacklogProbe;
   readonly #closed: AbortController = new AbortController();
@@ -126,7 +126,7 @@ export class Intake {
     const isLineInUse = (): boolean => line.isActive || this.#mover.isMoving;
     const demand = new Demand(host.clock, worker, setup.durations, isLineInUse);
     const feeder = new Feeder(services, { line, demand, worker }, () => this.#releaseIfNeeded());
-    const held = new Held(source, host.clock, line.rounds);
+    const held = new HeldBuffer(source, host.clock, line.rounds);
     this.#demand = demand;
     this.#feeder = feeder;
     this.#held = held;
@@ -159,17 +159,17 @@ export class Intake {
    * so two workers would otherwise pass restricted messages back and forth without a pause.
    */
   get #restrictsKeys(): boolean {
-    return this.#isFair && this.#demand.refusesKeys;
+    return this.#isFair && this.#demand.filtersDeliveries;
   }
 
   /** Implements {@linkcode Subscription.receive}. */
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     const { lines, line, worker } = this.#setup;
     let deliveries: readonly Delivery[] = [];
-    this.#demand.asked(max);
+    this.#demand.onReceiveStart(max);
     try {
-      // Other processes may have filled a line that seemed empty. `look` polls for that when due.
-      const linePoll = lines.look(line)?.then(() => this.#releaseIfNeeded());
+      // Other processes may have filled a line that seemed empty. `pollIfDue` polls for that when due.
+      const linePoll = lines.pollIfDue(line)?.then(() => this.#releaseIfNeeded());
       this.#releaseIfNeeded();
       deliveries = await (this.#isFair
         ? this.#receiveFairly(max, waitMs)
@@ -182,7 +182,7 @@ export class Intake {
       return deliveries;
     } finally {
       if (this.#restrictsKeys) this.#feeder.arrived(deliveries.length);
-      this.#demand.answered(max, deliveries.length);
+      this.#demand.onReceiveEnd(max, deliveries.length);
     }
   }
 
@@ -192,7 +192,7 @@ export class Intake {
    */
   onSettle(batch: readonly SettleEntry[]): void {
     if (!this.#isFair) return;
-    this.#demand.settled(batch);
+    this.#demand.onSettle(batch);
     if (this.#demand.hasCap && this.#demand.wanted > 0) outsideTrace(() => this.#releaseIfNeeded());
   }
 
@@ -241,13 +241,13 @@ export class Intake {
       if (taken.length > 0 || this.#setup.receiving.aborted) return taken;
       // Wait for a running sweep, which fills the buffer. If the buffer has only messages of
       // restricted keys, keep receiving until it is full, because other keys could use idle slots.
-      const mayReceive = !this.#sweeping && (!demand.refusesKeys || !this.#isBufferFull);
+      const mayReceive = !this.#sweeping && (!demand.filtersDeliveries || !this.#isBufferFull);
       if (mayReceive) break;
       if (clock.elapsed() >= deadlineMs && !this.#setup.worker.options.untilEmpty) return [];
       await this.#nextAdvance();
     }
     const deliveries = await this.#receiveFromBroker(max, waitMs);
-    if (!demand.refusesKeys || deliveries.length === 0 || !this.#mayHold) return deliveries;
+    if (!demand.filtersDeliveries || deliveries.length === 0 || !this.#mayHold) return deliveries;
     this.#addToBuffer(deliveries);
     const taken = this.#takeHeld(max);
     this.#advance();
@@ -260,7 +260,7 @@ export class Intake {
    */
   #takeHeld(max: number): Delivery[] {
     const demand = this.#demand;
-    const room = demand.refusesKeys && this.#mover.mayMove ? demand.keyRoom() : undefined;
+    const room = demand.filtersDeliveries && this.#mover.mayMove ? demand.keyRoom() : undefined;
     const taken = this.#held.take(max, room);
     // Count these against their keys now, because a concurrent receive cannot see them in the
     // worker yet.
@@ -274,7 +274,7 @@ export class Intake {
       const deliveries = await this.#source.receive(max, waitMs);
       if (!this.#restrictsKeys) this.#feeder.arrived(deliveries.length);
       if (this.#isFair) {
-        this.#mover.returned = Math.max(0, this.#mover.returned - deliveries.length);
+        this.#mover.requeuedCount = Math.max(0, this.#mover.requeuedCount - deliveries.length);
         for (const { body } of deliveries) {
           this.#peakBodyBytes = Math.max(body.length, this.#peakBodyBytes * 0.99);
         }
@@ -335,7 +335,7 @@ export class Intake {
       // `demand.taken` tracks messages on their way to the worker. Any that remain now are stale.
       this.#demand.taken.clear();
       // A receive may be a long poll, and other workers may fill the line meanwhile.
-      if (this.#isFair && this.#demand.wanted > 0) void this.#setup.lines.look(line);
+      if (this.#isFair && this.#demand.wanted > 0) void this.#setup.lines.pollIfDue(line);
       if (this.#isFair) this.#probeIfDue();
       this.#advance();
     }
@@ -363,7 +363,7 @@ export class Intake {
   #adjustPrefetch(): void {
     let extraPrefetch = 0;
     if (this.#sweeping) extraPrefetch = MAX_HELD;
-    else if (this.#held.size > 0) extraPrefetch = Math.max(this.#extraPrefetch, BATCH);
+    else if (this.#held.size > 0) extraPrefetch = Math.max(this.#extraPrefetch, MAX_BATCH_SIZE);
     if (extraPrefetch === this.#extraPrefetch || this.#source.resize === undefined) return;
     this.#extraPrefetch = extraPrefetch;
     this.resize(this.#workerPrefetch);
@@ -375,7 +375,7 @@ export class Intake {
     this.#pendingSweepSize = 0;
     const isBrokerEmpty = this.#demand.unservedMs >= EMPTY_AFTER_MS && !this.#isPrefetchFull;
     if (isBrokerEmpty) {
-      this.#mover.returned = 0;
+      this.#mover.requeuedCount = 0;
       return;
     }
     if (!this.#maySweep) return;
@@ -392,9 +392,9 @@ export class Intake {
 
   get #maySweep(): boolean {
     const mover = this.#mover;
-    // `returned` counts messages that the mover has requeued because it could not store them. A
+    // `requeuedCount` counts messages that the mover has requeued because it could not store them. A
     // sweep would only fetch them again.
-    return this.#mayHold && mover.mayMove && mover.returned === 0 && !this.#isBufferFull;
+    return this.#mayHold && mover.mayMove && mover.requeuedCount === 0 && !this.#isBufferFull;
   }
 
   /** Checks the broker for a backlog, and starts a sweep if it has one. */
@@ -455,7 +455,7 @@ export class Intake {
     const { clock } = this.#services.host;
     const lastBatchAtMs = clock.elapsed() + BLIND_SWEEP_MS;
     for (let batchSize = INITIAL_BLIND_BATCH; clock.elapsed() < lastBatchAtMs; batchSize *= 2) {
-      if (!await this.#sweep(Math.min(batchSize, BATCH), deadlineMs)) return;
+      if (!await this.#sweep(Math.min(batchSize, MAX_BATCH_SIZE), deadlineMs)) return;
     }
   }
 
@@ -468,10 +468,10 @@ export class Intake {
         await this.#nextAdvance();
         continue;
       }
-      const maxByBytes = Math.ceil(BATCH_BYTES / this.#peakBodyBytes);
+      const maxByBytes = Math.ceil(MAX_BATCH_BYTES / this.#peakBodyBytes);
       const startedAtMs = clock.elapsed();
       const count = await this.#receiveIntoBuffer(
-        Math.min(remaining, maxByBytes, BATCH, MAX_HELD - this.#held.size),
+        Math.min(remaining, maxByBytes, MAX_BATCH_SIZE, MAX_HELD - this.#held.size),
       );
       if (count === 0) {
         const backoffMs = PROBE_BACKOFF_FACTOR *
@@ -509,8 +509,15 @@ export class Intake {
       // `keyOf` returns undefined for a faulty message, and for one that may have crashed a worker.
       const isMovable = keyResult !== undefined && canCopyWithoutLoss(delivery);
       // A message that was just released has waited for its turn already, and goes to the front.
-      const isDue = this.#feeder.hasReleased(delivery.body);
-      return { delivery, key: keyResult?.key, isDue, isMovable, sinceMs, isLost: false };
+      const isDue = this.#feeder.takeIfJustReleased(delivery.body);
+      return {
+        delivery,
+        key: keyResult?.key,
+        hasHadTurn: isDue,
+        isMovable,
+        sinceMs,
+        isLost: false,
+      };
     }));
   }
 }

@@ -46,18 +46,18 @@ export class KeyRoom {
   }
 
   /** Returns true if the key has room for another message, under its cap or in its buffer. */
-  has(key: Key): boolean {
+  hasRoomFor(key: Key): boolean {
     return this.#countAboveCap(key) < this.#bufferSize(key);
   }
 
   /** Returns how many more messages the key has room for. */
-  leftFor(key: Key): number {
+  remainingFor(key: Key): number {
     return Math.max(0, this.#bufferSize(key) - this.#countAboveCap(key));
   }
 
   /** Returns true if the key has room, and its buffer is at most half full. */
   runsLow(key: Key): boolean {
-    return this.has(key) && this.#countAboveCap(key) <= this.#bufferSize(key) / 2;
+    return this.hasRoomFor(key) && this.#countAboveCap(key) <= this.#bufferSize(key) / 2;
   }
 
   /**
@@ -66,7 +66,7 @@ export class KeyRoom {
    */
   admits(key: Key, isDue: boolean): boolean {
     if (isDue) return this.#countAboveCap(key) < 0 || this.#totalBuffered < this.#limits.lookAhead;
-    return this.has(key) && !this.#limits.mustYield(key, this.countOf(key));
+    return this.hasRoomFor(key) && !this.#limits.mustYield(key, this.countOf(key));
   }
 
   /** Returns the key's count minus its cap, which is negative while it could start a message. */

@@ -6,9 +6,9 @@
  * An entry is stored as a timer (a delayed message) under a separate queue name. The store sorts
  * timers by `dueAtMs`, so the line uses that field for the entry's position:
  *
- * - Below `CLAIMED`, it is a _round_. Each message of a key gets the next round (see `Rounds`), so
+ * - Below `CLAIMED_OFFSET`, it is a _round_. Each message of a key gets the next round (see `Rounds`), so
  *   reading the store in order yields the keys round-robin. The lowest round is the _head_.
- * - Above `CLAIMED`, a worker has claimed the entry. The worker then removes the entry or puts it
+ * - Above `CLAIMED_OFFSET`, a worker has claimed the entry. The worker then removes the entry or puts it
  *   back. If the worker dies, `recover` puts the entry back after its lease has expired.
  *
  * @module
@@ -30,11 +30,11 @@ import { MAX_LINE_BYTES, MAX_LINE_MESSAGES, Totals } from "./totals.ts";
  * Every round is below this number. A claimed entry's `dueAtMs` is this number plus the expiry of
  * its lease, in Unix milliseconds.
  */
-export const CLAIMED = 1e13;
+export const CLAIMED_OFFSET = 1e13;
 
 /** The maximum messages and bytes of one move or release. A crash can duplicate a whole batch. */
-export const BATCH = 250;
-export const BATCH_BYTES = 4_194_304;
+export const MAX_BATCH_SIZE = 250;
+export const MAX_BATCH_BYTES = 4_194_304;
 
 /** How long a claim reserves its entries. */
 export const LEASE_MS = 15_000;
@@ -49,17 +49,17 @@ export interface LineParts {
 }
 
 /** A message that is about to be stored in the line. */
-export interface Joining {
+export interface IncomingMessage {
   readonly delivery: Delivery;
   readonly key: string | undefined;
   /** True if the message has already waited for its turn, so that it goes to the front. */
-  readonly isDue: boolean;
+  readonly hasHadTurn: boolean;
   /** Set by `add` if another timer has this message's id, so that the next `add` uses a new id. */
   isIdTaken?: true;
 }
 
 /** The result of {@linkcode Line.add}. */
-export interface Added {
+export interface AddResult {
   /** The entry for each message, or undefined if the message was not stored. */
   readonly entries: readonly (StoredTimer | undefined)[];
   /** True if the store did not answer, so it has either all of these entries or none. */
@@ -113,13 +113,13 @@ export class Line {
   /** Updates the state from the line's lowest `dueAtMs`. Undefined means that it is empty. */
   observe(lowestDueAt: number | undefined): void {
     this.isActive = lowestDueAt !== undefined;
-    this.hasWaiting = lowestDueAt !== undefined && lowestDueAt < CLAIMED;
+    this.hasWaiting = lowestDueAt !== undefined && lowestDueAt < CLAIMED_OFFSET;
     this.rounds.observe(this.hasWaiting ? lowestDueAt : undefined);
     this.#hasWarnedFull &&= this.isActive;
   }
 
   /** Stores messages in one atomic write. Call `hasRoom` before it, and `confirm` after it. */
-  async add(messages: readonly Joining[]): Promise<Added> {
+  async add(messages: readonly IncomingMessage[]): Promise<AddResult> {
     const cancelableIds = new Set<string>();
     const entries = messages.map((message) => this.#createEntry(message, cancelableIds));
     // `swap` returns a flag per entry, and `put` returns undefined because it stores all entries.
@@ -137,7 +137,7 @@ export class Line {
       if (isUncertain(asError(error))) return { entries, isUncertain: true };
       throw error;
     } finally {
-      for (const [index, { key, isDue }] of messages.entries()) {
+      for (const [index, { key, hasHadTurn: isDue }] of messages.entries()) {
         if (written && !written[index] && !isDue) this.rounds.undo(key);
       }
     }
@@ -152,7 +152,7 @@ export class Line {
    * Finds out what an uncertain `add` has stored. The write was atomic, so if any entry is found,
    * the missing entries count as stored too: they have been released in the meantime.
    */
-  async verify(entries: readonly StoredTimer[]): Promise<Added> {
+  async verify(entries: readonly StoredTimer[]): Promise<AddResult> {
     const timersInStore = await this.#parts.calls.call(
       "read a fair queue",
       async (store, signal) => await store.find?.(entries.map(({ id }) => id), signal) ?? [],
@@ -181,8 +181,14 @@ export class Line {
     const { calls, host } = this.#parts;
     // Retry the pending removals first, so that this claim cannot return those entries.
     await this.remove([]);
-    const untilMs = CLAIMED + Math.floor(host.clock.now()) + LEASE_MS;
-    const claim = { queues: [this.name], nowMs: CLAIMED - 1, untilMs, max, maxBytes: BATCH_BYTES };
+    const untilMs = CLAIMED_OFFSET + Math.floor(host.clock.now()) + LEASE_MS;
+    const claim = {
+      queues: [this.name],
+      nowMs: CLAIMED_OFFSET - 1,
+      untilMs,
+      max,
+      maxBytes: MAX_BATCH_BYTES,
+    };
     try {
       const { timers, nextDueAtMs } = await calls.call(
         "claim from a fair queue",
@@ -249,8 +255,12 @@ export class Line {
   async recover(): Promise<void> {
     const { calls, host } = this.#parts;
     await this.remove([]);
-    const range = { max: BATCH, maxBytes: BATCH_BYTES, after: { dueAtMs: CLAIMED, id: "" } };
-    const expiredUpTo = CLAIMED + host.clock.now();
+    const range = {
+      max: MAX_BATCH_SIZE,
+      maxBytes: MAX_BATCH_BYTES,
+      after: { dueAtMs: CLAIMED_OFFSET, id: "" },
+    };
+    const expiredUpTo = CLAIMED_OFFSET + host.clock.now();
     const claimed = await calls.call(
       "read a fair queue",
       (store, signal) => store.list(this.name, range, signal),
@@ -265,7 +275,7 @@ export class Line {
   }
 
   /** Turns claimed entries into due timers. `Releaser` sends them, or parks and reports them. */
-  async handOver(entries: readonly StoredTimer[]): Promise<void> {
+  async convertToTimers(entries: readonly StoredTimer[]): Promise<void> {
     if (entries.length === 0) return;
     const { calls, host, names, releaser } = this.#parts;
     const dueNow = { queue: names.of(this.queue), dueAtMs: Math.floor(host.clock.now()) };
@@ -282,7 +292,10 @@ export class Line {
    * Builds a message's entry and assigns its round. A cancelable message keeps its timer id where
    * possible, so that `cancel` finds it. `keptIds` collects the ids that this write has kept.
    */
-  #createEntry({ delivery, key, isDue, isIdTaken }: Joining, keptIds: Set<string>): StoredTimer {
+  #createEntry(
+    { delivery, key, hasHadTurn: isDue, isIdTaken }: IncomingMessage,
+    keptIds: Set<string>,
+  ): StoredTimer {
     const { calls, host: { clock, transport }, names, writer } = this.#parts;
     const message = copyOfDelivery(delivery, this.queue, transport.forCompanion);
     const timer = writer.timerOf(this.queue, message, clock.now(), { isCopy: true });
@@ -295,7 +308,7 @@ export class Line {
       ...timer,
       id: keepsId ? timer.id : timer.version,
       queue: this.name,
-      dueAtMs: isDue ? this.rounds.head - 1 : this.rounds.next(key),
+      dueAtMs: isDue ? this.rounds.head - 1 : this.rounds.reserveRound(key),
     };
   }
 }

@@ -17,10 +17,10 @@ const GOLDEN_RATIO_FRACTION = (Math.sqrt(5) - 1) / 2;
 interface WatchedLine {
   readonly line: Line;
   /** The poll interval, or undefined while the queue has no worker. */
-  everyMs: number | undefined;
+  intervalMs: number | undefined;
   /** When the last poll began, by `Clock.elapsed`. `#activate` shifts it back on purpose. */
-  lookedAtMs: number;
-  looking: Promise<void> | undefined;
+  polledAtMs: number;
+  polling: Promise<void> | undefined;
 }
 
 /** A line is kept after its worker leaves, so that `consume` in a loop does not poll each time. */
@@ -35,14 +35,19 @@ export class Lines {
 
   join(queue: string, isFair: boolean): Line {
     const watched = this.#linesByQueue.get(queue) ??
-      { line: new Line(this.#parts, queue), everyMs: 0, lookedAtMs: -Infinity, looking: undefined };
-    watched.everyMs = isFair ? FAIR_POLL_INTERVAL_MS : NON_FAIR_POLL_INTERVAL_MS;
+      {
+        line: new Line(this.#parts, queue),
+        intervalMs: 0,
+        polledAtMs: -Infinity,
+        polling: undefined,
+      };
+    watched.intervalMs = isFair ? FAIR_POLL_INTERVAL_MS : NON_FAIR_POLL_INTERVAL_MS;
     this.#linesByQueue.set(queue, watched);
     return watched.line;
   }
 
   leave(queue: string): void {
-    this.#linesByQueue.get(queue)!.everyMs = undefined;
+    this.#linesByQueue.get(queue)!.intervalMs = undefined;
   }
 
   /**
@@ -50,17 +55,18 @@ export class Lines {
    *
    * @returns The poll in progress, if any. It never rejects.
    */
-  look({ queue }: Line): Promise<void> | undefined {
-    const { line, everyMs, lookedAtMs, looking } = this.#linesByQueue.get(queue)!;
+  pollIfDue({ queue }: Line): Promise<void> | undefined {
+    const { line, intervalMs: everyMs, polledAtMs: lookedAtMs, polling: looking } = this
+      .#linesByQueue.get(queue)!;
     const nowMs = this.#parts.host.clock.elapsed();
     if (line.isActive || looking || nowMs - lookedAtMs < (everyMs ?? Infinity)) return looking;
     if (this.#parts.calls.isDown) return undefined;
     const toPoll = [...this.#linesByQueue.values()].filter((other) =>
-      other.everyMs === everyMs && !other.line.isActive && !other.looking
+      other.intervalMs === everyMs && !other.line.isActive && !other.polling
     );
     const poll = this.#checkForEntries(toPoll.map(({ line }) => line.name)).then((hasEntries) => {
       for (const [index, watched] of toPoll.entries()) {
-        watched.looking = undefined;
+        watched.polling = undefined;
         if (hasEntries[index]) this.#activate(watched);
       }
     });
@@ -75,7 +81,7 @@ export class Lines {
    */
   #activate(watched: WatchedLine): void {
     watched.line.isActive = watched.line.hasWaiting = true;
-    watched.lookedAtMs -= (++this.#activations * GOLDEN_RATIO_FRACTION % 1) * FAIR_POLL_INTERVAL_MS;
+    watched.polledAtMs -= (++this.#activations * GOLDEN_RATIO_FRACTION % 1) * FAIR_POLL_INTERVAL_MS;
   }
 
   #checkForEntries(lineNames: readonly string[]): Promise<readonly boolean[]> {

@@ -1,5 +1,5 @@
 /**
- * _Moves_ messages that a fair worker does not need soon from its buffer (`Held`) to the _line_,
+ * _Moves_ messages that a fair worker does not need soon from its buffer (`HeldBuffer`) to the _line_,
  * the queue's stored backlog in which keys take turns. `Intake` calls `move` periodically, after it
  * has buffered messages, and after each move.
  *
@@ -9,12 +9,18 @@
  * @module
  */
 
-import { promiseOf, sleep } from "../../../internal/util/time_outs.ts";
+import { callAsPromise, sleep } from "../../../internal/util/time_outs.ts";
 import type { Settlement, Subscription } from "../../../transports/kit/transport.ts";
 import type { StoredTimer } from "../store/store.ts";
 import type { Demand } from "./demand.ts";
-import { fits, type Held, type HeldMessage } from "./held.ts";
-import { type Added, BATCH, BATCH_BYTES, type Line, type LineParts } from "./line.ts";
+import { type HeldBuffer, type HeldMessage, tryAdmit } from "./held.ts";
+import {
+  type AddResult,
+  type Line,
+  type LineParts,
+  MAX_BATCH_BYTES,
+  MAX_BATCH_SIZE,
+} from "./line.ts";
 
 /** How long a message may wait for a free slot before other workers must be able to get it. */
 const MAX_HOLD_MS = 2_000;
@@ -26,7 +32,7 @@ const BACKOFF_MS = 1_000;
 export interface MoverSetup {
   readonly source: Subscription;
   readonly line: Line;
-  readonly held: Held;
+  readonly held: HeldBuffer;
   readonly demand: Demand;
   readonly receiving: AbortSignal;
   /** False while the buffer must be empty: the worker is stopping, or isolating a crash suspect. */
@@ -40,7 +46,7 @@ export interface MoverSetup {
 /** Moves messages for one subscription, with at most one move in progress. */
 export class Mover {
   /** The number of messages that were requeued. `Intake` lowers it for each later arrival. */
-  returned = 0;
+  requeuedCount = 0;
   readonly #parts: LineParts;
   readonly #setup: MoverSetup;
   #moving: Promise<void> | undefined;
@@ -61,7 +67,7 @@ export class Mover {
   }
 
   /** The number of messages to keep in the buffer for the worker. */
-  get kept(): number {
+  get keepCount(): number {
     const { wanted, ahead } = this.#setup.demand;
     return Math.max(1, wanted + ahead);
   }
@@ -95,16 +101,17 @@ export class Mover {
   #selectExcess(): HeldMessage[] {
     const { held, demand, mayHold } = this.#setup;
     const [room, cutoffMs] = [demand.keyRoom(), this.#parts.host.clock.elapsed() - MAX_HOLD_MS];
-    let toKeep = mayHold() ? this.kept : 0;
+    let toKeep = mayHold() ? this.keepCount : 0;
     let bytes = 0;
-    // The order matters: `fits` counts the message against its key, and only a message that fits
+    // The order matters: `tryAdmit` counts the message against its key, and only a message that fits
     // uses up one of the places to keep.
     return held.waiting
       .filter((message) =>
-        (message.sinceMs <= cutoffMs || !fits(message, room) || toKeep-- <= 0) && message.isMovable
+        (message.sinceMs <= cutoffMs || !tryAdmit(message, room) || toKeep-- <= 0) &&
+        message.isMovable
       )
-      .slice(0, BATCH)
-      .filter(({ delivery: { body } }) => (bytes += body.length) - body.length < BATCH_BYTES);
+      .slice(0, MAX_BATCH_SIZE)
+      .filter(({ delivery: { body } }) => (bytes += body.length) - body.length < MAX_BATCH_BYTES);
   }
 
   async #moveBatch(): Promise<void> {
@@ -113,7 +120,7 @@ export class Mover {
     const messages = this.#selectExcess();
     if (messages.length === 0) return;
     held.reserve(messages);
-    let entries: Added["entries"] = [];
+    let entries: AddResult["entries"] = [];
     try {
       const added = await line.add(messages);
       entries = added.isUncertain ? await this.#verifyWrite(added.entries) : added.entries;
@@ -132,7 +139,7 @@ export class Mover {
    * Finds out which entries an unanswered write has stored. It retries until the store answers or
    * the worker stops. The messages stay reserved meanwhile, because they might otherwise run twice.
    */
-  async #verifyWrite(entries: Added["entries"]): Promise<Added["entries"]> {
+  async #verifyWrite(entries: AddResult["entries"]): Promise<AddResult["entries"]> {
     const { line, receiving } = this.#setup;
     const uncertainEntries = entries as readonly StoredTimer[];
     for (;;) {
@@ -162,7 +169,7 @@ export class Mover {
     const cutoffMs = mayHold() ? clock.elapsed() - holdMs : isRequeueFree ? Infinity : -Infinity;
     const stuck = held.waiting.filter((message) => message.sinceMs <= cutoffMs);
     if (stuck.length === 0) return;
-    this.returned += stuck.length;
+    this.requeuedCount += stuck.length;
     stuck.sort((a, b) => a.sinceMs - b.sinceMs);
     void this.#settle(stuck, { kind: "return", unstarted: true });
   }
@@ -173,7 +180,7 @@ export class Mover {
     held.remove(messages);
     if (messages.length === 0) return;
     const batch = messages.map(({ delivery }) => ({ delivery, settlement }));
-    await promiseOf(() => Promise.allSettled(source.settle(batch))).catch(() => {});
+    await callAsPromise(() => Promise.allSettled(source.settle(batch))).catch(() => {});
   }
 
   #backOff(): void {

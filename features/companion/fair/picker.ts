@@ -17,7 +17,7 @@ import type { StoredTimer } from "../store/store.ts";
 import { decodeTimer, type Timer } from "../timers/timer.ts";
 import type { Demand } from "./demand.ts";
 import type { KeyRoom } from "./key_room.ts";
-import { BATCH, type Line } from "./line.ts";
+import { type Line, MAX_BATCH_SIZE } from "./line.ts";
 import { type Key, Turns } from "./turns.ts";
 
 /** A claim of this size is cheap and may find new keys, so caps never shrink a claim below it. */
@@ -36,7 +36,7 @@ interface ClaimedEntry {
 /** The entries of one claim, grouped by what the feeder should do with them. */
 export interface Picked {
   /** Entries to release now. */
-  readonly due: ClaimedEntry[];
+  readonly toRelease: ClaimedEntry[];
   /** Entries whose key is full, or is slow and has its share of the slots. */
   readonly skipped: ClaimedEntry[];
   /** Entries claimed to allow for skips that did not happen. They keep their turns. */
@@ -73,7 +73,7 @@ export class Picker {
   }
 
   /** Cancels the wait of `gapMs`, because other consumers got messages that this worker needs. */
-  missed(): void {
+  cancelGap(): void {
     this.#wasCostly = false;
   }
 
@@ -89,28 +89,30 @@ export class Picker {
    */
   gapMs(): number {
     if (!this.#wasCostly || this.#inTransitKeys.length > 0) return 0;
-    const claimsInRound = Math.max(1, this.turns.roundSize / BATCH);
+    const claimsInRound = Math.max(1, this.turns.roundSize / MAX_BATCH_SIZE);
     return this.#demand.quickestMsOf(this.turns.keys()) * GAP_FRACTION / claimsInRound;
   }
 
   /** Claims enough entries to release up to `max`. Returns undefined if none is waiting. */
   async claim(max: number): Promise<Picked | undefined> {
     const { shares } = this.#demand;
-    // After meeting full keys, claim a whole round (up to `BATCH`) to reach the other keys.
+    // After meeting full keys, claim a whole round (up to `MAX_BATCH_SIZE`) to reach the other keys.
     const minSize = this.#fullKeySkips > 0 ? Math.round(this.turns.roundSize) : 0;
     const size = Math.max(Math.min(max + shares.skipsBefore(max), this.#maxUsefulClaim()), minSize);
     this.isFutile = this.#wasCostly = false;
     this.#fullKeySkips = 0;
     this.turns.beginClaim();
-    const entries = await this.#line.claim(Math.min(size, BATCH));
-    const { countsKeys } = this.#demand;
+    const entries = await this.#line.claim(Math.min(size, MAX_BATCH_SIZE));
+    const { filtersReleases: countsKeys } = this.#demand;
     const [decoded, unreadable]: [ClaimedEntry[], StoredTimer[]] = [[], []];
     for (const entry of entries) {
       const message = orUndefined(() => decodeTimer(entry.data).message);
       if (message === undefined) unreadable.push(entry);
       else decoded.push({ entry, message, key: countsKeys ? this.#keyOf(message) : undefined });
     }
-    const picked = countsKeys ? this.#pick(decoded, max) : { due: decoded, skipped: [], spare: [] };
+    const picked = countsKeys
+      ? this.#pick(decoded, max)
+      : { toRelease: decoded, skipped: [], spare: [] };
     return entries.length > 0 ? { ...picked, unreadable } : undefined;
   }
 
@@ -123,7 +125,7 @@ export class Picker {
     const keys = this.#demand.hasCap ? this.turns.keys() : [];
     if (keys.length === 0) return Infinity;
     const room = this.#demand.keyRoom(this.#inTransitKeys);
-    const roundsUntilFull = Math.max(...keys.map((key) => room.leftFor(key)));
+    const roundsUntilFull = Math.max(...keys.map((key) => room.remainingFor(key)));
     if (roundsUntilFull === 0 && this.isFutile) return Infinity;
     const roundSize = Math.max(keys.length, Math.round(this.turns.roundSize));
     return Math.max(SMALL_CLAIM_SIZE, (roundsUntilFull + 1) * roundSize);
@@ -132,22 +134,22 @@ export class Picker {
   #pick(decoded: readonly ClaimedEntry[], max: number): Omit<Picked, "unreadable"> {
     const { shares } = this.#demand;
     const room = this.#demand.keyRoom(this.#inTransitKeys);
-    const newKeys = this.turns.claimed(decoded.map(({ key }) => key), !this.#line.hasWaiting);
-    shares.judge(this.turns, room);
+    const newKeys = this.turns.recordClaim(decoded.map(({ key }) => key), !this.#line.hasWaiting);
+    shares.findSlowKeys(this.turns, room);
     const [due, skipped, spare]: [ClaimedEntry[], ClaimedEntry[], ClaimedEntry[]] = [[], [], []];
     for (const candidate of decoded) {
       const { key, entry: { data } } = candidate;
-      if (!room.has(key)) {
+      if (!room.hasRoomFor(key)) {
         this.#fullKeySkips++;
         skipped.push(candidate);
       } else if (shares.mustYield(key, room.countOf(key))) {
-        shares.skipped(key, data.length);
+        shares.recordSkip(key, data.length);
         skipped.push(candidate);
       } else if (due.length === max) {
         shares.spend(data.length);
         spare.push(candidate);
       } else {
-        shares.released(key);
+        shares.recordRelease(key);
         room.add(key);
         this.#inTransitKeys.push(key);
         due.push(candidate);
@@ -160,7 +162,7 @@ export class Picker {
     if (due.length > 0) this.#alreadyReportedKeys.clear();
     this.#wasCostly = this.#fullKeySkips > Math.max(SMALL_CLAIM_SIZE, due.length) && !hasNewKey;
     this.isFutile = this.#fullKeySkips > 0 && !hasNewKey && !this.anyKeyRunsLow(room);
-    return { due, skipped, spare };
+    return { toRelease: due, skipped, spare };
   }
 
   #keyOf({ body, headers = NO_HEADERS, key = null }: Timer["message"]): Key {

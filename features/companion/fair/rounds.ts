@@ -49,7 +49,7 @@ export class Rounds {
   }
 
   /** Returns how many rounds, starting at the head, the key's messages already occupy. */
-  takenBy(key: string | undefined): number {
+  roundsOccupiedBy(key: string | undefined): number {
     return Math.max(0, (this.#lastRounds.get(key) ?? -1) + 1 - this.#roundsPassed);
   }
 
@@ -57,14 +57,15 @@ export class Rounds {
    * Reserves and returns the round for the key's next message: the round after its last waiting
    * message. A key without one joins the head, or the next round if too many keys have joined.
    */
-  next(key: string | undefined): number {
-    const offset = this.takenBy(key) || (++this.#newKeysAtHead > MAX_KEYS_JOINING_HEAD ? 1 : 0);
+  reserveRound(key: string | undefined): number {
+    const offset = this.roundsOccupiedBy(key) ||
+      (++this.#newKeysAtHead > MAX_KEYS_JOINING_HEAD ? 1 : 0);
     this.#lastRounds.set(key, this.#roundsPassed + offset);
     return this.#head + offset;
   }
 
-  /** Reverts the key's last `next`, because the message was not stored. */
+  /** Reverts the key's last `reserveRound`, because the message was not stored. */
   undo(key: string | undefined): void {
-    if (this.takenBy(key) > 0) this.#lastRounds.set(key, this.#lastRounds.get(key)! - 1);
+    if (this.roundsOccupiedBy(key) > 0) this.#lastRounds.set(key, this.#lastRounds.get(key)! - 1);
   }
 }

@@ -56,7 +56,7 @@ export class Shares {
   }
 
   /** True once any handler has run long enough that a key could be slow. */
-  get mayDiffer(): boolean {
+  get mayHaveSlowKeys(): boolean {
     return this.#durations?.hasLongRuns === true;
   }
 
@@ -69,8 +69,8 @@ export class Shares {
    * the worker has no room for another message of a key, that key cannot count as the quickest,
    * because it could not use the slots that slow keys give up.
    */
-  judge(turns: Turns, room: KeyRoom): void {
-    if (!this.mayDiffer) return;
+  findSlowKeys(turns: Turns, room: KeyRoom): void {
+    if (!this.mayHaveSlowKeys) return;
     const nowMs = this.#clock.elapsed();
     this.#refillBudget((nowMs - this.#refilledAtMs) / 1_000 * SKIPS_PER_SECOND);
     this.#refilledAtMs = nowMs;
@@ -81,7 +81,7 @@ export class Shares {
     );
     let quickest: Runs | undefined;
     for (const [key, runs] of runsByKey) {
-      if (runs.count === 0 || !room.has(key)) continue;
+      if (runs.count === 0 || !room.hasRoomFor(key)) continue;
       if (quickest === undefined || cautiousMeanMs(runs) < cautiousMeanMs(quickest)) {
         quickest = runs;
       }
@@ -125,12 +125,12 @@ export class Shares {
     return Math.max(0, Math.floor(Math.min(skips, this.#skipBudget)));
   }
 
-  skipped(key: Key, bytes: number): void {
+  recordSkip(key: Key, bytes: number): void {
     this.#skipsInARow.set(key, (this.#skipsInARow.get(key) ?? 0) + 1);
     this.spend(bytes);
   }
 
-  released(key: Key): void {
+  recordRelease(key: Key): void {
     this.#skipsInARow.delete(key);
     this.#refillBudget(SKIPS_PER_RELEASE);
   }

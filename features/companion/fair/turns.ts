@@ -32,7 +32,7 @@ export class Turns {
   #hasAddedDuringClaim = false;
 
   /** Records the keys of messages that this worker has moved into the line. */
-  joined(keys: readonly Key[]): void {
+  recordAdded(keys: readonly Key[]): void {
     for (const key of keys) this.#seenPositions.set(key, this.#position);
     this.#hasAddedDuringClaim = true;
   }
@@ -47,7 +47,7 @@ export class Turns {
    * @param isLineDrained True if the claim left no entry waiting. Other keys are then forgotten,
    *   unless this worker has added entries since `beginClaim`.
    */
-  claimed(keys: readonly Key[], isLineDrained: boolean): Key[] {
+  recordClaim(keys: readonly Key[], isLineDrained: boolean): Key[] {
     if (isLineDrained && !this.#hasAddedDuringClaim) this.#seenPositions.clear();
     const newKeys: Key[] = [];
     for (const key of keys) {

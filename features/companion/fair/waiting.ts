@@ -3,7 +3,7 @@
  * entries are stored as timers, but tools show them as ready messages.
  *
  * An entry's `dueAtMs` is not a time but its _round_, its rank in the round-robin order of keys.
- * While a worker has claimed the entry, it is `CLAIMED` plus the time at which the lease expires.
+ * While a worker has claimed the entry, it is `CLAIMED_OFFSET` plus the time at which the lease expires.
  *
  * @module
  */
@@ -16,7 +16,7 @@ import type { Peeked } from "../../../transports/kit/transport.ts";
 import type { StoredTimer } from "../store/store.ts";
 import { decodeTimer } from "../timers/timer.ts";
 import { PAGE_BYTES, type TimerSource } from "../timers/waiting_timers.ts";
-import { BATCH, CLAIMED } from "./line.ts";
+import { CLAIMED_OFFSET, MAX_BATCH_SIZE } from "./line.ts";
 
 /** A message that waits in a line. */
 export interface Entry {
@@ -61,7 +61,11 @@ export async function* linePages(
   try {
     for (let hasMore = true; hasMore && versions.size < max;) {
       await eventLoop.ifOverdue();
-      const range = { max: Math.min(max - versions.size, BATCH), maxBytes: PAGE_BYTES, after };
+      const range = {
+        max: Math.min(max - versions.size, MAX_BATCH_SIZE),
+        maxBytes: PAGE_BYTES,
+        after,
+      };
       const page = await calls.call(
         "read timers",
         (store, signal) => store.list(names.lineOf(queue), range, signal),
@@ -80,14 +84,17 @@ export async function* linePages(
 }
 
 /** Returns the first few entries of a line, as a sample in which to find the oldest message. */
-export async function lineHeadOf(source: TimerSource, queue: string): Promise<readonly Entry[]> {
+export async function readFirstEntries(
+  source: TimerSource,
+  queue: string,
+): Promise<readonly Entry[]> {
   for await (const page of linePages(source, queue, { max: AGE_SAMPLE_SIZE })) return page;
   return [];
 }
 
 /** Returns how long the oldest of the first few entries has waited, or 0 for an empty line. */
 export async function lineAgeMsOf(source: TimerSource, queue: string): Promise<number> {
-  const [sample, nowMs] = [await lineHeadOf(source, queue), source.host.clock.now()];
+  const [sample, nowMs] = [await readFirstEntries(source, queue), source.host.clock.now()];
   return Math.max(0, ...sample.map(({ movedAtMs = nowMs }) => nowMs - movedAtMs));
 }
 
@@ -107,6 +114,6 @@ function toEntry(record: StoredTimer, nowMs: number): Entry {
     },
     record,
     movedAtMs: timer?.dueAtMs,
-    isLeaving: record.dueAtMs > CLAIMED + nowMs,
+    isLeaving: record.dueAtMs > CLAIMED_OFFSET + nowMs,
   };
 }

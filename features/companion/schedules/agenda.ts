@@ -7,7 +7,7 @@
 
 import type { Clock } from "../../../core/clock.ts";
 import { sleep } from "../../../internal/util/time_outs.ts";
-import { ROOT, within } from "../../../internal/util/trace_context.ts";
+import { ROOT_CONTEXT, within } from "../../../internal/util/trace_context.ts";
 
 /** Maximum number of items in progress. Concurrent items can share their calls to the store. */
 const MAX_CONCURRENCY = 250;
@@ -21,7 +21,7 @@ interface Plan {
 /**
  * An item waits in `#planned` until its time, then in `#due` for a free slot, and is forgotten when
  * its work starts. The work runs in the async context that called `add`, but outside that caller's
- * trace, by way of `within(ROOT)`. An empty agenda keeps no timer.
+ * trace, by way of `within(ROOT_CONTEXT)`. An empty agenda keeps no timer.
  */
 export class Agenda<Item> {
   readonly #clock: Clock;
@@ -42,13 +42,13 @@ export class Agenda<Item> {
     // Register the work now to capture the caller's async context: a promise callback runs in the
     // context that registered it, no matter who resolves the promise.
     const { promise: startRequested, resolve } = Promise.withResolvers<void>();
-    const finished = startRequested.then(() => within(ROOT, () => this.#work(item)));
+    const finished = startRequested.then(() => within(ROOT_CONTEXT, () => this.#work(item)));
     const start = (): Promise<void> => {
       resolve();
       return finished;
     };
     this.#planned.set(item, { atMs, start });
-    if (this.#currentSleep === undefined) void within(ROOT, () => this.#runLoop());
+    if (this.#currentSleep === undefined) void within(ROOT_CONTEXT, () => this.#runLoop());
     else if (atMs < this.#currentSleep.untilMs) this.#currentSleep.end.abort(null);
   }
 

@@ -35,11 +35,11 @@ import {
   readRecord,
   releaseKey,
   type ScheduleRecord,
-  type Stored,
+  type StoredRecord,
   tickId,
 } from "../ticks/record.ts";
-import { type NextTick, nextTickOf, textOf } from "./rule.ts";
-import type { SharedCalls } from "../ticks/shared_calls.ts";
+import { compileRule, describeRule, type NextTick } from "./rule.ts";
+import type { ScheduleCalls } from "../ticks/shared_calls.ts";
 
 /** The step and, roughly, the longest gap between periodic reviews. See `#nextReviewAtMs`. */
 const REVIEW_STEP_MS = 20_000;
@@ -58,7 +58,7 @@ const MAX_SWAP_TRIES = 20;
 /** The parts of the companion that schedules use. */
 export interface ScheduleParts {
   readonly calls: StoreCalls;
-  readonly shared: SharedCalls;
+  readonly shared: ScheduleCalls;
   readonly host: CompanionHost;
   readonly names: Names;
   readonly writer: TimerWriter;
@@ -106,7 +106,7 @@ export class Declaration {
     this.#parts = parts;
     this.#schedule = { ...schedule, options };
     this.#client = client;
-    this.#evaluateRule = nextTickOf(rule);
+    this.#evaluateRule = compileRule(rule);
     this.#urn = typeof message === "string" ? message : message?.urn;
     const content = [this.#urn, data, options, client.queue];
     this.#contentHash = hashOf(
@@ -145,7 +145,7 @@ export class Declaration {
    * Reconciles the record with this declaration, writing it at most once. Returns the time of the
    * next review, `Infinity` if the declaration has ended, or undefined if another instance won.
    */
-  async #reconcile(stored: Stored | undefined): Promise<number | undefined> {
+  async #reconcile(stored: StoredRecord | undefined): Promise<number | undefined> {
     const [record, nowMs] = [stored?.record, this.#nowMs];
     const rankMs = this.#rankMs ??= Math.max(nowMs, (record?.declaredAtMs ?? 0) + 1);
     // `unschedule` ends the running declarations, but a new declaration revives the schedule.
@@ -185,7 +185,7 @@ export class Declaration {
     // A record that agrees may still name another rule that gave the same tick, or no rule: release
     // 0.5.0 stores none, and gives its ticks an old `created_at`. The first review replaces such a
     // tick, unless the tick is almost due.
-    const isOutdated = this.#isFirstReview && record.rule !== textOf(this.#schedule.rule) &&
+    const isOutdated = this.#isFirstReview && record.rule !== describeRule(this.#schedule.rule) &&
       tickMs - nowMs > TICK_GRACE_MS;
     if (!agrees || isOutdated) {
       return await this.#storeTick(stored, {
@@ -260,7 +260,7 @@ export class Declaration {
    * sequence number, `serial`, is part of its timer's id, so reusing it replaces the waiting tick.
    */
   async #storeTick(
-    stored: Stored | undefined,
+    stored: StoredRecord | undefined,
     fields: Pick<ScheduleRecord, "afterMs" | "serial" | "lastAtMs" | "contestedAtMs">,
   ): Promise<number | undefined> {
     const { names, writer } = this.#parts;
@@ -280,7 +280,7 @@ export class Declaration {
         name,
         queue,
         urn: this.#urn,
-        rule: textOf(rule),
+        rule: describeRule(rule),
         overlap,
         nextAtMs,
         ...fields,
@@ -321,14 +321,17 @@ export class Declaration {
  */
 export function writeRecord(
   { shared, names, writer }: ScheduleParts,
-  stored: Stored | undefined,
+  stored: StoredRecord | undefined,
   record: ScheduleRecord,
   ticks: readonly StoredTimer[] = [],
   isFirstReview: boolean = false,
 ): Promise<boolean> {
   const recordTimer = encodeRecord(names, record, writer.nextId());
   const evenIfFull = isFirstReview || ticks.length === 0;
-  return shared.swap({ expected: stored?.as ?? null, timers: [recordTimer, ...ticks] }, evenIfFull);
+  return shared.swap(
+    { expected: stored?.storedAs ?? null, timers: [recordTimer, ...ticks] },
+    evenIfFull,
+  );
 }
 
 /** Removes ticks and records, both of which are stored as timers. */

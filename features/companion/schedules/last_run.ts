@@ -16,17 +16,17 @@ import { systemRandom } from "../../../core/clock.ts";
 import { BabelQueueError, DependencyError } from "../../../core/errors.ts";
 import { codeOf, messageOf, orUndefined } from "../../../core/thrown.ts";
 import type { Tick } from "../../../internal/util/tick_meta.ts";
-import { firstOf, promiseOf, sleep } from "../../../internal/util/time_outs.ts";
+import { callAsPromise, firstOf, sleep } from "../../../internal/util/time_outs.ts";
 import { ClaimedError } from "../../../runtime/delivery/claimed_error.ts";
 import {
   type CompanionHost,
   type CompanionLink,
   SKIPPED,
 } from "../../../runtime/delivery/companion_link.ts";
-import { forWorker } from "../../../runtime/delivery/outage.ts";
+import { toDependencyError } from "../../../runtime/delivery/outage.ts";
 import { hashOf } from "../store/hash.ts";
 import type { Names } from "../store/names.ts";
-import type { SharedCalls } from "../ticks/shared_calls.ts";
+import type { ScheduleCalls } from "../ticks/shared_calls.ts";
 
 /** A killed worker blocks its schedule for this long at most. */
 const LEASE_MS = 30_000;
@@ -61,14 +61,14 @@ type ActiveDelivery = Parameters<CompanionLink["run"]>[0];
 type Run = NonNullable<ActiveDelivery["run"]>;
 
 /** Takes, renews and releases the leases for the ticks that one client handles. */
-export class LastRuns {
-  readonly #calls: SharedCalls;
+export class OverlapGuard {
+  readonly #calls: ScheduleCalls;
   readonly #host: CompanionHost;
   readonly #names: Names;
   readonly #nextId: () => string;
   readonly #leaseTokens: WeakMap<ActiveDelivery, string> = new WeakMap();
 
-  constructor(calls: SharedCalls, host: CompanionHost, names: Names, nextId: () => string) {
+  constructor(calls: ScheduleCalls, host: CompanionHost, names: Names, nextId: () => string) {
     this.#calls = calls;
     this.#host = host;
     this.#names = names;
@@ -104,14 +104,14 @@ export class LastRuns {
     if (!await acquisition) return SKIPPED;
     this.#leaseTokens.delete(active);
     const renewalLoop = this.#keepRenewing(id, token, run, runEnded.signal);
-    const [result] = await Promise.allSettled([promiseOf(handle)]);
+    const [result] = await Promise.allSettled([callAsPromise(handle)]);
     runEnded.abort(null);
     const hasSucceeded = result.status === "fulfilled" && run.reason === undefined;
     const endedAtMs = Math.floor(this.#host.clock.now());
     // An outage of a dependency fails every new tick in the same way. If those ticks stayed in
     // `unfinished`, none could be skipped, and they would all run after the outage.
     const failedByOutage = result.status === "rejected" &&
-      codeOf(forWorker(result.reason)) === "dependency";
+      codeOf(toDependencyError(result.reason)) === "dependency";
     const releaseLease = (record: LastRun): LastRun => {
       const isOurs = record.lease?.token === token;
       const shouldForget = hasSucceeded ||

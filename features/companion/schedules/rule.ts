@@ -20,7 +20,7 @@ export type NextTick = (afterMs: number) => number | null;
  * @throws {BabelQueueError} `invalid_option` for an invalid rule. The returned function throws it
  *   too, if `nextRun` returns neither null nor a later date.
  */
-export function nextTickOf(rule: ScheduleRule): NextTick {
+export function compileRule(rule: ScheduleRule): NextTick {
   const { nextRun, everyMs } = (rule ?? {}) as { nextRun?: unknown; everyMs?: number };
   if (everyMs !== undefined) {
     checkOptions(rule as { everyMs: number }, { everyMs: integer(1) }, "rule.");
@@ -60,7 +60,7 @@ interface Cron {
 }
 
 /** Describes a rule for operators. Returns null if it has neither an interval nor a pattern. */
-export function textOf(rule: ScheduleRule): string | null {
+export function describeRule(rule: ScheduleRule): string | null {
   const { everyMs, options } = rule as Cron & { everyMs?: number };
   if (everyMs !== undefined) return `every ${everyMs / 1_000} s`;
   const pattern = orUndefined(() => (rule as Cron).getPattern?.());

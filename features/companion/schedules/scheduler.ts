@@ -13,11 +13,11 @@ import { codeOf, messageOf } from "../../../core/thrown.ts";
 import { refuseOption } from "../../../internal/util/option_checks.ts";
 import { isScheduleName } from "../../../internal/util/tick_meta.ts";
 import { sleep } from "../../../internal/util/time_outs.ts";
-import { ROOT, within } from "../../../internal/util/trace_context.ts";
+import { ROOT_CONTEXT, within } from "../../../internal/util/trace_context.ts";
 import { isWorkerd } from "../../../internal/util/workerd.ts";
 import type { ClientInternals } from "../../../runtime/api/internals.ts";
 import type { DeclaredSchedule } from "../../../runtime/delivery/companion_link.ts";
-import { isLastingFault } from "../sql/sql_faults.ts";
+import { isSetupError } from "../sql/sql_faults.ts";
 import { KEPT_MS } from "../store/store.ts";
 import { Agenda } from "./agenda.ts";
 import { Declaration, removeTimers, type ScheduleParts, writeRecord } from "./declaration.ts";
@@ -63,7 +63,7 @@ export class Scheduler {
     }
     const untilMs = this.#parts.host.clock.elapsed() + START_TIMEOUT_MS;
     await this.#serialize(name, async () => {
-      const atMs = await within(ROOT, () => this.#firstReview(declaration, untilMs));
+      const atMs = await within(ROOT_CONTEXT, () => this.#firstReview(declaration, untilMs));
       this.#stopReviews(name);
       this.#declarations.set(name, declaration);
       this.#planReview(declaration, atMs);
@@ -153,7 +153,7 @@ export class Scheduler {
         return await declaration.review();
       } catch (error) {
         const { cause } = Object(error);
-        const canRetry = codeOf(error) === "connection" && !cause?.fatal && !isLastingFault(cause);
+        const canRetry = codeOf(error) === "connection" && !cause?.fatal && !isSetupError(cause);
         if (!canRetry || closing.aborted || clock.elapsed() >= untilMs) throw error;
         await sleep(clock, BACKOFF_STEP_MS, closing);
       }
@@ -199,6 +199,6 @@ export class Scheduler {
     const runs = (await readAll(calls, names.runs)).filter(({ id }) =>
       runIdPrefixes.has(id.split("\n")[0]!)
     );
-    await removeTimers(this.#parts, [...expired.map(({ as }) => as), ...runs]);
+    await removeTimers(this.#parts, [...expired.map(({ storedAs: as }) => as), ...runs]);
   }
 }

@@ -19,7 +19,7 @@ import type { TableName } from "../../../internal/sql/store_table.ts";
 import { firstOf, sleep } from "../../../internal/util/time_outs.ts";
 import { isWorkerd } from "../../../internal/util/workerd.ts";
 import { isMissingTable } from "./sql_faults.ts";
-import { makeTables } from "./sql_tables.ts";
+import { createTables } from "./sql_tables.ts";
 import { CALL_TIMEOUT_MS } from "../store/store_calls.ts";
 
 const MAX_BACKOFF_MS = 50;
@@ -80,7 +80,7 @@ export class SqlCalls {
     for (let tries = 1;; tries++) {
       try {
         if (needsTables) {
-          await this.#untilAborted(makeTables(this.#db, this.#tableName), signal);
+          await this.#untilAborted(createTables(this.#db, this.#tableName), signal);
         } else if (!this.#assumesTablesExist) await this.#migrate(signal);
         return await attempt();
       } catch (error) {
@@ -103,7 +103,7 @@ export class SqlCalls {
     try {
       // On Cloudflare Workers, a migration that another request started may die with that request.
       if (isWorkerd()) this.#migration = undefined;
-      await this.#untilAborted(this.#migration ??= makeTables(this.#db, this.#tableName), signal);
+      await this.#untilAborted(this.#migration ??= createTables(this.#db, this.#tableName), signal);
       this.#assumesTablesExist = true;
     } finally {
       // Forget the migration after an abort too, because its connection may never answer.

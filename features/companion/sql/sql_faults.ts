@@ -27,7 +27,7 @@ export function isMissingTable(error: unknown): boolean {
 }
 
 /** Returns true if the database is up, but refused a statement because of how it is set up. */
-export function isLastingFault(error: unknown): boolean {
+export function isSetupError(error: unknown): boolean {
   return isMissingTable(error) || SETUP_ERROR_CODES.includes(sqlCodeOf(error)) ||
     SQLITE_SETUP_ERROR.test(messageOf(error));
 }

@@ -6,7 +6,7 @@
  */
 
 import type { SqlRow, SqlRunner } from "../../../internal/sql/executor.ts";
-import { storeRows } from "../../../internal/sql/names.ts";
+import { queryStoreRows } from "../../../internal/sql/names.ts";
 import type { TimerCount } from "../store/store.ts";
 
 /** The length of the column `queue_key`, a hash of the queue's name. */
@@ -19,13 +19,13 @@ const UNION_SIZE_STEP = 8;
 /** The key used for padding. No queue has it. */
 const PADDING_KEY: Uint8Array = new Uint8Array(KEY_BYTES);
 /**
- * The largest `max` for which `countsOf` uses `selectLateral`. Above it, PostgreSQL must know the
+ * The largest `max` for which `countTimers` uses `selectLateral`. Above it, PostgreSQL must know the
  * key when it plans the query, or it may scan the table once per queue.
  */
 const MAX_LATERAL_COUNT = 100;
 
 /** Returns the earliest due time of each queue, or `Infinity` for a queue without timers. */
-export async function nextTimes(
+export async function readNextDueTimes(
   db: SqlRunner,
   table: string,
   keys: readonly Uint8Array[],
@@ -38,7 +38,7 @@ export async function nextTimes(
 }
 
 /** Returns each queue's earliest due time and number of timers. Counting stops at `max`. */
-export async function countsOf(
+export async function countTimers(
   db: SqlRunner,
   table: string,
   keys: readonly Uint8Array[],
@@ -74,7 +74,7 @@ async function selectLateral(
   for (const [index, key] of keys.entries()) packedKeys.set(key, index * KEY_BYTES);
   const query = buildQuery(`substr(CAST(? AS BYTEA), place, ${KEY_BYTES})`);
   const offsets = `generate_series(1, CAST(? AS INTEGER), ${KEY_BYTES}) AS place`;
-  const rows = await storeRows(db, `SELECT * FROM ${offsets}, LATERAL (${query}) AS head`, [
+  const rows = await queryStoreRows(db, `SELECT * FROM ${offsets}, LATERAL (${query}) AS head`, [
     packedKeys.length,
     packedKeys,
   ]);
@@ -96,7 +96,9 @@ async function selectUnion(
       : Math.ceil(chunk.length / UNION_SIZE_STEP) * UNION_SIZE_STEP;
     const values = Array.from({ length: paddedLength }, (_, index) => chunk[index] ?? PADDING_KEY);
     const union = values.map((_, i) => `SELECT ${i} AS place, ${columns}`).join(" UNION ALL ");
-    rows.push(...(await storeRows(db, `${union} ORDER BY place`, values)).slice(0, chunk.length));
+    rows.push(
+      ...(await queryStoreRows(db, `${union} ORDER BY place`, values)).slice(0, chunk.length),
+    );
   }
   return rows;
 }

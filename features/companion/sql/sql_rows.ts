@@ -9,7 +9,7 @@
  */
 
 import type { SqlDialect, SqlRow, SqlRunner, SqlValue } from "../../../internal/sql/executor.ts";
-import { storeRows } from "../../../internal/sql/names.ts";
+import { queryStoreRows } from "../../../internal/sql/names.ts";
 
 /**
  * Maximum number of rows per statement. A statement's row count is always a power of two, because a
@@ -51,7 +51,7 @@ export function* powerOfTwoChunks<T>(
 export type NewRow = { readonly id: Uint8Array } & Readonly<Record<string, SqlValue>>;
 
 /** A table with the primary key `id`. */
-export class Rows {
+export class SqlTable {
   /** The table's quoted name, for use in a statement. */
   readonly name: string;
   readonly #dialect: SqlDialect;
@@ -121,7 +121,7 @@ export class Rows {
     const rows: SqlRow[] = [];
     for (const [where, values] of whereIdIn(ids)) {
       const sql = `SELECT id, ${columns} FROM ${this.#hinted} ${where}${lockClause}`;
-      rows.push(...await storeRows(db, sql, values));
+      rows.push(...await queryStoreRows(db, sql, values));
     }
     return rows;
   }

@@ -11,12 +11,12 @@ import {
   type SqlRow,
   type SqlValue,
 } from "../../../internal/sql/executor.ts";
-import { storeRows } from "../../../internal/sql/names.ts";
+import { queryStoreRows } from "../../../internal/sql/names.ts";
 import type { TableName } from "../../../internal/sql/store_table.ts";
 import { processName } from "../workers/process_name.ts";
 import { SqlCalls } from "./sql_calls.ts";
-import { bytesOf, idsOf, type NewRow, Rows, textOf } from "./sql_rows.ts";
-import { type Part, tableText } from "./sql_tables.ts";
+import { bytesOf, idsOf, type NewRow, SqlTable, textOf } from "./sql_rows.ts";
+import { quotedTableName, type TableSuffix } from "./sql_tables.ts";
 import { SqlTimers } from "./sql_timers.ts";
 import {
   type CompanionStore,
@@ -45,16 +45,17 @@ export class SqlCompanionStore extends SqlTimers implements CompanionStore {
   readonly processName: string | undefined = processName();
   readonly #db: SqlExecutor;
   readonly #calls: SqlCalls;
-  readonly #workers: Rows;
-  readonly #minutes: Rows;
-  readonly #pauses: Rows;
-  readonly #counters: Rows;
+  readonly #workers: SqlTable;
+  readonly #minutes: SqlTable;
+  readonly #pauses: SqlTable;
+  readonly #counters: SqlTable;
   readonly #nowSecondsSql: string | undefined;
   #purgedAtMs = -Infinity;
 
   constructor(db: SqlExecutor, name: TableName, mayMigrate: boolean) {
     const calls = new SqlCalls(db, name, mayMigrate);
-    const openTable = (part: Part): Rows => new Rows(db.dialect, tableText(db.dialect, name, part));
+    const openTable = (part: TableSuffix): SqlTable =>
+      new SqlTable(db.dialect, quotedTableName(db.dialect, name, part));
     super(calls, openTable("timers"), db.dialect);
     this.name = DIALECT_NAMES[db.dialect];
     this.#nowSecondsSql = NOW_SECONDS_SQL[db.dialect];
@@ -80,7 +81,7 @@ export class SqlCompanionStore extends SqlTimers implements CompanionStore {
       if (row === null) await this.#workers.delete(tx, [id]);
       else await this.#workers.write(tx, [{ id, data: bytesOf(row), expires_at: untilMs }]);
       await this.#minutes.write(tx, minutes, ["handled", "failed"]);
-      return idsOf(await storeRows(tx, `SELECT id FROM ${this.#pauses.name}`)).map(textOf);
+      return idsOf(await queryStoreRows(tx, `SELECT id FROM ${this.#pauses.name}`)).map(textOf);
     });
   }
 
@@ -191,6 +192,6 @@ export class SqlCompanionStore extends SqlTimers implements CompanionStore {
     values: readonly SqlValue[],
     signal: AbortSignal,
   ): Promise<readonly SqlRow[]> {
-    return this.#calls.read(signal, (db) => storeRows(db, sql, values));
+    return this.#calls.read(signal, (db) => queryStoreRows(db, sql, values));
   }
 }

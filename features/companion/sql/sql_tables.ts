@@ -8,21 +8,21 @@
  */
 
 import { runMigration, type SqlDialect, type SqlExecutor } from "../../../internal/sql/executor.ts";
-import { quotedName, storeRows } from "../../../internal/sql/names.ts";
-import { mysqlHas, type TableName } from "../../../internal/sql/store_table.ts";
+import { queryStoreRows, quotedName } from "../../../internal/sql/names.ts";
+import { mysqlTableExists, type TableName } from "../../../internal/sql/store_table.ts";
 
 /** The suffix of a table's name, which follows the configurable prefix. */
-export type Part = "timers" | "workers" | "minutes" | "pauses" | "counters";
+export type TableSuffix = "timers" | "workers" | "minutes" | "pauses" | "counters";
 
 /** The longest table prefix that still leaves room for the name of every index. */
-export const MAX_TABLE_LENGTH = 50;
+export const MAX_TABLE_PREFIX_LENGTH = 50;
 
 const MAX_TIMER_ID_BYTES = 1_600;
 const MAX_QUEUE_NAME_BYTES = 2_800;
 
 /** A table's definition. Every table has the primary key `id`. */
 interface Table {
-  readonly part: Part;
+  readonly part: TableSuffix;
   readonly columns: string;
   /** The columns of the table's secondary index, if it has one. */
   readonly indexed?: string;
@@ -32,7 +32,7 @@ function tableDefinitions(dialect: SqlDialect): readonly Table[] {
   const blob = { postgres: "BYTEA", mysql: "LONGBLOB", sqlite: "BLOB" }[dialect];
   const bytes = (maxBytes: number): string => dialect === "mysql" ? `VARBINARY(${maxBytes})` : blob;
   const bigint = "BIGINT";
-  const table = (part: Part, types: Record<string, string>, indexed?: string): Table => ({
+  const table = (part: TableSuffix, types: Record<string, string>, indexed?: string): Table => ({
     part,
     columns: Object.entries(types).map(([name, type]) => `${name} ${type} NOT NULL`).join(", "),
     ...(indexed !== undefined && { indexed }),
@@ -61,7 +61,11 @@ function tableDefinitions(dialect: SqlDialect): readonly Table[] {
 }
 
 /** Returns a table's quoted name, for use in a statement. */
-export function tableText(dialect: SqlDialect, { table, schema }: TableName, suffix: Part): string {
+export function quotedTableName(
+  dialect: SqlDialect,
+  { table, schema }: TableName,
+  suffix: TableSuffix,
+): string {
   return quotedName(dialect, `${table}_${suffix}`, schema);
 }
 
@@ -72,9 +76,9 @@ interface CreateStatement {
 }
 
 /** Returns the `CREATE` statements for all tables and indexes. `base.table` is their prefix. */
-export function creationsOf(dialect: SqlDialect, base: TableName): readonly CreateStatement[] {
+export function createStatements(dialect: SqlDialect, base: TableName): readonly CreateStatement[] {
   return tableDefinitions(dialect).flatMap(({ part, columns, indexed }) => {
-    const [name, table] = [`${base.table}_${part}`, tableText(dialect, base, part)];
+    const [name, table] = [`${base.table}_${part}`, quotedTableName(dialect, base, part)];
     const create = (inlineIndex: string): CreateStatement => ({
       name,
       sql: `CREATE TABLE IF NOT EXISTS ${table} (${columns}, PRIMARY KEY (id)${inlineIndex})`,
@@ -93,8 +97,8 @@ export function creationsOf(dialect: SqlDialect, base: TableName): readonly Crea
  * Creates the missing tables and indexes. If nothing is missing it only reads, so a database user
  * without the `CREATE` privilege can run it.
  */
-export async function makeTables(db: SqlExecutor, base: TableName): Promise<void> {
-  const statements = creationsOf(db.dialect, base);
+export async function createTables(db: SqlExecutor, base: TableName): Promise<void> {
+  const statements = createStatements(db.dialect, base);
   if (db.dialect === "sqlite") {
     if (await sqliteHasAll(db, base, statements)) return;
     // Without their own transaction, the statements would join any that the user has open on this
@@ -117,14 +121,16 @@ async function sqliteHasAll(
 ): Promise<boolean> {
   const catalogue = quotedName("sqlite", "sqlite_master", schema);
   // Ignore a failure: if the schema is not attached, the `CREATE` gives a clearer error.
-  const rows = await storeRows(db, `SELECT lower(name) AS name FROM ${catalogue}`).catch(() => []);
+  const rows = await queryStoreRows(db, `SELECT lower(name) AS name FROM ${catalogue}`).catch(
+    () => [],
+  );
   const names = new Set(rows.map((row) => row["name"]));
   return statements.every(({ name }) => names.has(name.toLowerCase()));
 }
 
 async function relationExists(db: SqlExecutor, name: TableName): Promise<boolean> {
-  if (db.dialect === "mysql") return await mysqlHas(db, name);
+  if (db.dialect === "mysql") return await mysqlTableExists(db, name);
   const quoted = quotedName("postgres", name.table, name.schema);
   const sql = `SELECT 1 AS one WHERE to_regclass('${quoted}') IS NOT NULL`;
-  return (await storeRows(db, sql)).length > 0;
+  return (await queryStoreRows(db, sql)).length > 0;
 }

@@ -13,10 +13,10 @@
  */
 
 import type { SqlExecutor, SqlRow, SqlRunner, SqlValue } from "../../../internal/sql/executor.ts";
-import { storeRows } from "../../../internal/sql/names.ts";
+import { queryStoreRows } from "../../../internal/sql/names.ts";
 import type { SqlCalls } from "./sql_calls.ts";
-import { countsOf, KEY_BYTES, nextTimes } from "./sql_heads.ts";
-import { bytesOf, idsOf, type NewRow, type Rows, textOf } from "./sql_rows.ts";
+import { countTimers, KEY_BYTES, readNextDueTimes } from "./sql_heads.ts";
+import { bytesOf, idsOf, type NewRow, type SqlTable, textOf } from "./sql_rows.ts";
 import type {
   ClaimedTimers,
   CompanionStore,
@@ -48,11 +48,11 @@ interface Budget {
 /** The timer methods of `SqlCompanionStore`, which extends this class. */
 export class SqlTimers {
   readonly #calls: SqlCalls;
-  readonly #rows: Rows;
+  readonly #rows: SqlTable;
   readonly #dialect: SqlExecutor["dialect"];
   readonly #queueKeys: Map<string, Promise<Uint8Array>> = new Map();
 
-  constructor(calls: SqlCalls, rows: Rows, dialect: SqlExecutor["dialect"]) {
+  constructor(calls: SqlCalls, rows: SqlTable, dialect: SqlExecutor["dialect"]) {
     this.#dialect = dialect;
     this.#calls = calls;
     this.#rows = rows;
@@ -162,7 +162,7 @@ export class SqlTimers {
     max?: number,
   ): Promise<readonly TimerCount[]> {
     const keys = await this.#keysOf(queues);
-    return await this.#calls.read(signal, (db) => countsOf(db, this.#rows.name, keys, max));
+    return await this.#calls.read(signal, (db) => countTimers(db, this.#rows.name, keys, max));
   }
 
   list(
@@ -206,7 +206,7 @@ export class SqlTimers {
     return this.#calls.read(signal, async (db) => {
       const queues: string[] = [];
       for (let key: Uint8Array = Uint8Array.of(0); !signal.aborted;) {
-        const [row] = await storeRows(db, sql, [key]);
+        const [row] = await queryStoreRows(db, sql, [key]);
         if (row === undefined) break;
         queues.push(textOf(row["queue"]));
         key = row["queue_key"] as Uint8Array;
@@ -220,7 +220,7 @@ export class SqlTimers {
   }
 
   async #nextDueTimes(db: SqlRunner, queues: readonly string[]): Promise<number[]> {
-    return await nextTimes(db, this.#rows.name, await this.#keysOf(queues));
+    return await readNextDueTimes(db, this.#rows.name, await this.#keysOf(queues));
   }
 
   /**
@@ -262,7 +262,7 @@ export class SqlTimers {
     columns: string,
     range: Range,
   ): Promise<readonly SqlRow[]> {
-    return await storeRows(db, ...await this.#pageQuery(queue, columns, range));
+    return await queryStoreRows(db, ...await this.#pageQuery(queue, columns, range));
   }
 
   /** Like `#readPage`, but stops after the timer with which the total size reaches `maxBytes`. */
@@ -277,7 +277,7 @@ export class SqlTimers {
     const sumSql = `SELECT id AS page_id, ${offset} AS bytes_before FROM (${page}) AS sized`;
     const sql = `SELECT id, ${TIMER_COLUMNS} FROM (${sumSql}) AS summed ` +
       `JOIN ${this.#rows.name} ON id = page_id WHERE bytes_before < ? ORDER BY ${sortOrder(range)}`;
-    return await storeRows(db, sql, [...values, Math.min(maxBytes, Number.MAX_SAFE_INTEGER)]);
+    return await queryStoreRows(db, sql, [...values, Math.min(maxBytes, Number.MAX_SAFE_INTEGER)]);
   }
 
   async #pageQuery(

@@ -43,8 +43,8 @@ interface Pending<Request, Answer> extends PromiseWithResolvers<Answer>, Ticket 
   readonly request: Request;
 }
 
-/** Tells a `CallLine` how to send a batch. */
-export interface LineOptions<Request, Answer> {
+/** Tells a `CallBatcher` how to send a batch. */
+export interface CallBatcherOptions<Request, Answer> {
   /** Sends a batch and returns its answers in order. `evenIfFull` is set if all tickets set it. */
   call(requests: Request[], evenIfFull: boolean): Promise<readonly Answer[]>;
   /** If true, no call contains the same id twice. */
@@ -54,10 +54,10 @@ export interface LineOptions<Request, Answer> {
 }
 
 /** Batches one kind of request. */
-export class CallLine<Request, Answer> {
+export class CallBatcher<Request, Answer> {
   readonly #calls: Pick<StoreCalls, "place">;
   readonly #clock: Clock;
-  readonly #options: LineOptions<Request, Answer>;
+  readonly #options: CallBatcherOptions<Request, Answer>;
   /** The unsent requests, by `place` or else by `caller`. An empty, idle lane is deleted. */
   readonly #lanes: Map<object, Set<Pending<Request, Answer>>> = new Map();
   /** For each id, the last pending request that is in no lane. These promises never reject. */
@@ -69,14 +69,14 @@ export class CallLine<Request, Answer> {
   constructor(
     calls: Pick<StoreCalls, "place">,
     clock: Clock,
-    options: LineOptions<Request, Answer>,
+    options: CallBatcherOptions<Request, Answer>,
   ) {
     this.#calls = calls;
     this.#clock = clock;
     this.#options = options;
   }
 
-  ask(request: Request, ticket: Ticket): Promise<Answer> {
+  submit(request: Request, ticket: Ticket): Promise<Answer> {
     const { place } = this.#calls;
     const laneKey = place ?? ticket.caller;
     if (laneKey === undefined) return this.#sendAlone(request, ticket);

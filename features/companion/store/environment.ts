@@ -38,7 +38,7 @@ type Fault = Finding & { readonly check: "companionShared" | "companionClock" };
  * Runs the checks for one client. They call the store directly, because the usual wrapper,
  * `StoreCalls`, would treat a store that merely refuses a check as being down.
  */
-export class Environment {
+export class DeploymentChecks {
   readonly #store: CompanionStore;
   readonly #host: CompanionHost;
   readonly #scope: string;

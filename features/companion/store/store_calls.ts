@@ -10,7 +10,12 @@ import { ConnectionError, PublishUncertainError } from "../../../core/errors.ts"
 import { codeOf, messageOf } from "../../../core/thrown.ts";
 import { FAILOVER_ADVICE } from "../../../internal/sql/failover.ts";
 import { isReadOnly } from "../../../internal/util/sql_errors.ts";
-import { promiseOf, sleep, withoutStalls, withTimeout } from "../../../internal/util/time_outs.ts";
+import {
+  callAsPromise,
+  sleep,
+  withoutStalls,
+  withTimeout,
+} from "../../../internal/util/time_outs.ts";
 import { isWorkerd } from "../../../internal/util/workerd.ts";
 import type { CompanionHost } from "../../../runtime/delivery/companion_link.ts";
 import { isFullError } from "../../../transports/kit/rules.ts";
@@ -87,7 +92,7 @@ export class StoreCalls {
     const { closing } = this.#host;
     const clock = withoutStalls(this.#host.clock);
     const runWork = (callSignal: AbortSignal): Promise<T> =>
-      promiseOf(() => work(this.#store, callSignal));
+      callAsPromise(() => work(this.#store, callSignal));
     try {
       this.#closeController.signal.throwIfAborted();
       // The inner timeout aborts the store's signal. If the store has still not answered after the

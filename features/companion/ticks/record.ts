@@ -13,7 +13,7 @@ import { hashOf } from "../store/hash.ts";
 import type { Names } from "../store/names.ts";
 import type { CounterChange, StoredTimer, TimerVersion } from "../store/store.ts";
 import type { StoreCalls } from "../store/store_calls.ts";
-import type { Found, SharedCalls } from "./shared_calls.ts";
+import type { FoundTimer, ScheduleCalls } from "./shared_calls.ts";
 
 /** A recurring schedule. */
 export interface Schedule {
@@ -65,10 +65,10 @@ export interface ScheduleRecord extends Schedule {
   readonly ended?: true;
 }
 
-/** A decoded record. `as` identifies its stored version, for a later `swap` or removal. */
-export interface Stored {
+/** A decoded record. `storedAs` identifies its stored version, for a later `swap` or removal. */
+export interface StoredRecord {
   readonly record: ScheduleRecord;
-  readonly as: TimerVersion;
+  readonly storedAs: TimerVersion;
 }
 
 const TICK_ID_PREFIX = "tick ";
@@ -95,12 +95,15 @@ export function isTick({ id }: TimerVersion): boolean {
  * Returns the counter changes that record `nowMs` as the release time of the ticks among `timers`.
  * A tick's id is `<releaseKey>#<serial>`. To set a counter, remove it (`by: null`) and then add.
  */
-export function releasesOf(timers: readonly TimerVersion[], nowMs: number): CounterChange[] {
+export function releaseTimeChanges(
+  timers: readonly TimerVersion[],
+  nowMs: number,
+): CounterChange[] {
   const keys = timers.filter(isTick).map(({ id }) => id.split("#")[0]!);
   return [...new Set(keys)].flatMap((key) => [{ key, by: null }, { key, by: nowMs }]);
 }
 
-/** Wraps a record in a timer. `SharedCalls.read` relies on the line feed that ends the id. */
+/** Wraps a record in a timer. `ScheduleCalls.read` relies on the line feed that ends the id. */
 export function encodeRecord(names: Names, record: ScheduleRecord, version: string): StoredTimer {
   const queue = names.schedules;
   const data = new TextEncoder().encode(JSON.stringify(record));
@@ -109,16 +112,19 @@ export function encodeRecord(names: Names, record: ScheduleRecord, version: stri
 
 /** Reads one schedule's record. Returns undefined if it is missing or unreadable. */
 export async function readRecord(
-  calls: SharedCalls,
+  calls: ScheduleCalls,
   { schedules }: Names,
   name: string,
-): Promise<Stored | undefined> {
+): Promise<StoredRecord | undefined> {
   const timer = await calls.read(schedules, `${schedules} ${name}\n`);
   return timer && decodeRecord(timer)[0];
 }
 
 /** Reads the records of all schedules, ordered by name. Unreadable records are skipped. */
-export async function readRecords(calls: StoreCalls, { schedules }: Names): Promise<Stored[]> {
+export async function readRecords(
+  calls: StoreCalls,
+  { schedules }: Names,
+): Promise<StoredRecord[]> {
   return (await readAll(calls, schedules)).flatMap(decodeRecord);
 }
 
@@ -138,7 +144,7 @@ export async function readAll(calls: StoreCalls, queue: string): Promise<StoredT
 }
 
 /** Returns a list of one record, or an empty list if the data is not a record of format 1. */
-function decodeRecord({ id, version, queue, data }: Found): Stored[] {
+function decodeRecord({ id, version, queue, data }: FoundTimer): StoredRecord[] {
   const record = orUndefined(() => JSON.parse(new TextDecoder().decode(data)) as ScheduleRecord);
-  return record?.v === 1 ? [{ record, as: { id, version, queue } }] : [];
+  return record?.v === 1 ? [{ record, storedAs: { id, version, queue } }] : [];
 }

@@ -6,27 +6,27 @@
  */
 
 import type { Clock } from "../../../core/clock.ts";
-import { ROOT, within } from "../../../internal/util/trace_context.ts";
-import { CallLine } from "../store/call_line.ts";
+import { ROOT_CONTEXT, within } from "../../../internal/util/trace_context.ts";
+import { CallBatcher } from "../store/call_line.ts";
 import type { StoredTimer, TimerSwap } from "../store/store.ts";
 import type { StoreCalls } from "../store/store_calls.ts";
 
 /** The timer that holds a record, as returned by the store's `find`. */
-export type Found = Omit<StoredTimer, "dueAtMs">;
+export type FoundTimer = Omit<StoredTimer, "dueAtMs">;
 
 /** One client's batched calls. They run outside any trace, as a call may serve many schedules. */
-export class SharedCalls {
-  readonly #recordReads: CallLine<{ id: string; queue: string }, Found | undefined>;
-  readonly #swaps: CallLine<TimerSwap, boolean>;
-  readonly #counterReads: CallLine<string, number>;
+export class ScheduleCalls {
+  readonly #recordReads: CallBatcher<{ id: string; queue: string }, FoundTimer | undefined>;
+  readonly #swaps: CallBatcher<TimerSwap, boolean>;
+  readonly #counterReads: CallBatcher<string, number>;
 
   constructor(calls: StoreCalls, clock: Clock) {
     const nowMs = (): number => Math.floor(clock.now());
     const createBatcher = <Request, Answer>(
       sendBatch: (requests: Request[], evenIfFull: boolean) => Promise<readonly Answer[]>,
-    ): CallLine<Request, Answer> =>
-      new CallLine(calls, clock, {
-        call: (requests, evenIfFull) => within(ROOT, () => sendBatch(requests, evenIfFull)),
+    ): CallBatcher<Request, Answer> =>
+      new CallBatcher(calls, clock, {
+        call: (requests, evenIfFull) => within(ROOT_CONTEXT, () => sendBatch(requests, evenIfFull)),
         isDistinct: true,
       });
     this.#recordReads = createBatcher((requests) =>
@@ -56,18 +56,22 @@ export class SharedCalls {
   }
 
   /** Reads the record with this id, which must end in a line feed. */
-  read(queue: string, id: string): Promise<Found | undefined> {
-    return this.#recordReads.ask({ id, queue }, { id });
+  read(queue: string, id: string): Promise<FoundTimer | undefined> {
+    return this.#recordReads.submit({ id, queue }, { id });
   }
 
   /** Compares and swaps, and returns true if the swap was applied. See `CompanionStore.swap`. */
   swap(swap: TimerSwap, evenIfFull?: boolean): Promise<boolean> {
     const bytes = swap.timers.reduce((sum, { data }) => sum + data.length, 0);
-    return this.#swaps.ask(swap, { id: (swap.expected ?? swap.timers[0]!).id, bytes, evenIfFull });
+    return this.#swaps.submit(swap, {
+      id: (swap.expected ?? swap.timers[0]!).id,
+      bytes,
+      evenIfFull,
+    });
   }
 
   /** Reads a counter. The store has no plain read, so this adds 0 and returns the result. */
   counter(key: string): Promise<number> {
-    return this.#counterReads.ask(key, { id: key });
+    return this.#counterReads.submit(key, { id: key });
   }
 }

@@ -21,7 +21,11 @@ const MAX_LATE_MS = 1_000;
  *
  * @param stepMs The granularity of the broker's delays, or 0 if it has none.
  */
-export function keepsPublishDelay(delayMs: number, support: PublishDelay, stepMs: number): boolean {
+export function canBrokerDelayPublish(
+  delayMs: number,
+  support: PublishDelay,
+  stepMs: number,
+): boolean {
   switch (support.kind) {
     case "none":
       return false;
@@ -39,7 +43,7 @@ export function keepsPublishDelay(delayMs: number, support: PublishDelay, stepMs
  * @param delayMs The requested delay. The `Decision` is what the worker would do without a timer.
  * @param stepMs The granularity of the broker's delays, or 0 if it has none.
  */
-export function keepsRetryDelay(
+export function canBrokerDelayRetry(
   delayMs: number,
   { settlement, requestedMs }: Decision,
   { retryDelay }: SettlementPolicy,

@@ -6,7 +6,7 @@
  */
 
 import { asError, codeOf } from "../../../core/thrown.ts";
-import { promiseOf, withTimeout } from "../../../internal/util/time_outs.ts";
+import { callAsPromise, withTimeout } from "../../../internal/util/time_outs.ts";
 import type { CompanionHost } from "../../../runtime/delivery/companion_link.ts";
 import { reportFailures } from "../../../runtime/publish/publish_errors.ts";
 import { isTooLargeError } from "../../../transports/kit/rules.ts";
@@ -73,7 +73,7 @@ async function publishBatch(
       await connect(signal);
       const outcomes = messages.length === 0
         ? []
-        : await promiseOf(() => transport.publish(queue, messages, { signal }));
+        : await callAsPromise(() => transport.publish(queue, messages, { signal }));
       return { outcomes, isOutage: signal.aborted || outcomes.some(isUnanswered) };
     });
   } catch (thrown) {

@@ -20,15 +20,15 @@ import { asError } from "../../../core/thrown.ts";
 import { sleep } from "../../../internal/util/time_outs.ts";
 import { outsideTrace } from "../../../internal/util/trace_context.ts";
 import type { CompanionHost } from "../../../runtime/delivery/companion_link.ts";
-import type { EndListener } from "../../../runtime/api/internals.ts";
+import type { FinalFailureListener } from "../../../runtime/api/internals.ts";
 import { isTooLargeError } from "../../../transports/kit/rules.ts";
 import { publishDue } from "./publish_due.ts";
-import { releasesOf } from "../ticks/record.ts";
+import { releaseTimeChanges } from "../ticks/record.ts";
 import type { CounterChange, StoredTimer, TimerVersion } from "../store/store.ts";
 import type { StoreCalls } from "../store/store_calls.ts";
 import { decodeTimer, MAX_POSTPONED_MS, PARKED_AT_MS, type Timer } from "./timer.ts";
-import { Unremoved } from "./unremoved.ts";
-import { outdatedAmong, outdating, retryReplaced } from "./versions.ts";
+import { PendingRemovals } from "./unremoved.ts";
+import { findOutdatedRetries, retryReplacedWarning, versionCounterChanges } from "./versions.ts";
 
 /** The longest wait between claims. It bounds how late another process's timer is noticed. */
 const MAX_POLL_MS = 250;
@@ -80,11 +80,11 @@ export class Releaser {
    * Makes this client's handlers wait briefly until the timer of their message is removed. A
    * handler that crashes the process would otherwise duplicate the whole claim.
    */
-  readonly unremoved: Unremoved;
+  readonly unremoved: PendingRemovals;
   /** Called before each claim of the loop, so that other periodic work needs no loop of its own. */
   onRound: (() => void) | undefined;
   /** Called and awaited with the message and the error, before a readable timer is parked. */
-  beforePark: EndListener | undefined;
+  beforePark: FinalFailureListener | undefined;
   readonly #calls: StoreCalls;
   readonly #host: CompanionHost;
   readonly #servedQueues: () => ReadonlyMap<string, string>;
@@ -122,7 +122,7 @@ export class Releaser {
     this.#host = host;
     this.#servedQueues = servedQueues;
     this.#hasWorkers = hasWorkers;
-    this.unremoved = new Unremoved(host.clock);
+    this.unremoved = new PendingRemovals(host.clock);
   }
 
   /** Claims immediately, and keeps polling while there is a queue to serve. */
@@ -333,10 +333,10 @@ export class Releaser {
     // If the check fails, release all of them, so that it cannot hold up the queue.
     const outdated = await this.#calls.call(
       "check retries",
-      (store, signal) => outdatedAmong(store, retries, this.#host.clock.now(), signal),
+      (store, signal) => findOutdatedRetries(store, retries, this.#host.clock.now(), signal),
     ).catch(() => new Set<Timer>());
     for (const { stored, timer } of dueTimers) if (outdated.has(timer)) this.withdraw(stored);
-    for (const retry of outdated) this.#host.emit(retryReplaced(retry));
+    for (const retry of outdated) this.#host.emit(retryReplacedWarning(retry));
     return dueTimers.filter(({ timer }) => !outdated.has(timer));
   }
 
@@ -349,7 +349,7 @@ export class Releaser {
     this.withdraw(stored);
     // Record the released version of a cancelable message, which outdates retries of older ones.
     if (messageVersion && !retryOf) {
-      this.#pendingCounterChanges.push(...outdating(stored.id, messageVersion));
+      this.#pendingCounterChanges.push(...versionCounterChanges(stored.id, messageVersion));
     }
   }
 
@@ -362,8 +362,8 @@ export class Releaser {
     const startedAtMs = this.#host.clock.elapsed();
     try {
       const nowMs = Math.floor(this.#host.clock.now());
-      // `releasesOf` records when each recurring schedule last had a timer released.
-      const changes = [...releasesOf(timers, nowMs), ...counterChanges];
+      // `releaseTimeChanges` records when each recurring schedule last had a timer released.
+      const changes = [...releaseTimeChanges(timers, nowMs), ...counterChanges];
       await this.#calls.call("remove released timers", async (store, signal) => {
         // A failed counter update must not prevent the removal, or messages would be duplicated.
         if (changes.length > 0) await store.change(changes, nowMs, signal).catch(() => {});

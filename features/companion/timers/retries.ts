@@ -14,7 +14,7 @@
 import { SettleWriteError } from "../../../core/errors.ts";
 import { projectionOf } from "../../../core/projection.ts";
 import { reemit } from "../../../core/splice.ts";
-import { asError, isA } from "../../../core/thrown.ts";
+import { asError, isInstanceOf } from "../../../core/thrown.ts";
 import { withTimeout } from "../../../internal/util/time_outs.ts";
 import { brokerWaitMs } from "../../../runtime/api/retry.ts";
 import { ClaimedError } from "../../../runtime/delivery/claimed_error.ts";
@@ -24,7 +24,7 @@ import { LimitedError } from "../../../runtime/delivery/limited_error.ts";
 import type { CompanionSupport } from "../../../transports/kit/companion_support.ts";
 import type { SettlementPolicy } from "../../../transports/kit/policy.ts";
 import type { Delivery, PublishOutcome, Settlement } from "../../../transports/kit/transport.ts";
-import { keepsRetryDelay } from "./own_way.ts";
+import { canBrokerDelayRetry } from "./own_way.ts";
 import type { StoreCalls } from "../store/store_calls.ts";
 import { copyOfDelivery, type Timer } from "./timer.ts";
 import type { TimerWriter } from "./timer_writer.ts";
@@ -176,7 +176,7 @@ export class Retries {
       if (delayMs === 0) return false;
       // The message is only waiting for a rate limit, or was `turnedAway`, as by an HTTP 429. That
       // must not use up its deliveries on a broker that counts every requeue (`returnCounts`).
-      if ((isA(outcome.error, LimitedError) || turnedAway > 0) && returnCounts) {
+      if ((isInstanceOf(outcome.error, LimitedError) || turnedAway > 0) && returnCounts) {
         return this.waitingPolicyOf(delivery) !== undefined;
       }
       // A `ClaimedError` means the idempotency claim or lease is taken, maybe by a dead worker.
@@ -184,13 +184,13 @@ export class Retries {
       // message with the broker. `floor` is the broker's own count of earlier deliveries.
       const mayHaveCrashed = crashes > 0 ||
         (floor > 0 && (returnCounts || brokerCount === "beside"));
-      if (mayHaveCrashed && isA(outcome.error, ClaimedError)) return false;
+      if (mayHaveCrashed && isInstanceOf(outcome.error, ClaimedError)) return false;
     }
     // If this delivery is itself a copy, the broker's count (`floor`) has restarted from 0. While
     // it is below the body's count, a native retry would not raise the number of attempts.
     if (returnCounts && settlement.kind === "retry" && settlement.attempts > floor + 1) return true;
     return isCancelable ||
-      !keepsRetryDelay(delayMs, byBroker, this.#brokerPolicy, this.#support.delayStepMs ?? 0);
+      !canBrokerDelayRetry(delayMs, byBroker, this.#brokerPolicy, this.#support.delayStepMs ?? 0);
   }
 
   /**

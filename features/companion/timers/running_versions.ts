@@ -9,7 +9,7 @@
 
 import { orUndefined } from "../../../core/thrown.ts";
 import { cancelableVersionIn } from "../../../internal/util/message_version.ts";
-import { promiseOf } from "../../../internal/util/time_outs.ts";
+import { callAsPromise } from "../../../internal/util/time_outs.ts";
 
 /** The part of `AsyncLocalStorage` used here. It maps each running `meta.id` to its version. */
 interface VersionStorage {
@@ -40,7 +40,7 @@ export function asHandlerOf<T>(metas: readonly unknown[], work: () => Promise<T>
     metas.filter(cancelableVersionIn).map((meta) => [Object(meta).id, cancelableVersionIn(meta)!]),
   );
   runningHandlerCount++;
-  return versionStorage.run(versions, () => promiseOf(work)).finally(() => {
+  return versionStorage.run(versions, () => callAsPromise(work)).finally(() => {
     // Timeouts and sockets that the handler created keep its context, so empty that context.
     versions.clear();
     // The next `run` enables the storage again. On workerd, `disable` throws.

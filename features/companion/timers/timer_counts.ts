@@ -13,7 +13,7 @@
  */
 
 import type { Clock } from "../../../core/clock.ts";
-import { CallLine } from "../store/call_line.ts";
+import { CallBatcher } from "../store/call_line.ts";
 import type { Names } from "../store/names.ts";
 import type { TimerCount } from "../store/store.ts";
 import type { StoreCalls } from "../store/store_calls.ts";
@@ -50,7 +50,8 @@ export class TimerCounts {
   readonly #names: Names;
   readonly #clock: Clock;
   /** One batcher for each `max` at which counting stops. */
-  readonly #batchers: Map<number, CallLine<readonly string[], readonly TimerCount[]>> = new Map();
+  readonly #batchers: Map<number, CallBatcher<readonly string[], readonly TimerCount[]>> =
+    new Map();
   /** Keyed by the queue's name in the store. */
   readonly #cache: Map<string, CachedCount> = new Map();
 
@@ -127,14 +128,14 @@ export class TimerCounts {
 
   #countBatched(names: readonly string[], max: number): Promise<readonly TimerCount[]> {
     if (this.#calls.place === undefined) return this.#count(names, max);
-    const batcher = this.#batchers.get(max) ?? new CallLine(this.#calls, this.#clock, {
+    const batcher = this.#batchers.get(max) ?? new CallBatcher(this.#calls, this.#clock, {
       call: async (requests: (readonly string[])[]): Promise<(readonly TimerCount[])[]> => {
         const counts = [...await this.#count(requests.flat(), max)];
         return requests.map(({ length }) => counts.splice(0, length));
       },
     });
     this.#batchers.set(max, batcher);
-    return batcher.ask(names, { id: "" });
+    return batcher.submit(names, { id: "" });
   }
 
   #count(names: readonly string[], max?: number): Promise<readonly TimerCount[]> {

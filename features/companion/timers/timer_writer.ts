@@ -13,15 +13,15 @@ import { uuid } from "../../../core/uuid.ts";
 import { VERSION_MEMBER } from "../../../internal/util/message_version.ts";
 import type { CompanionHost } from "../../../runtime/delivery/companion_link.ts";
 import type { PublishOutcome } from "../../../transports/kit/transport.ts";
-import { CallLine } from "../store/call_line.ts";
+import { CallBatcher } from "../store/call_line.ts";
 import type { Names } from "../store/names.ts";
 import type { Releaser } from "./releaser.ts";
 import { runningVersionOf } from "./running_versions.ts";
 import type { StoredTimer } from "../store/store.ts";
 import { afterOtherCall, isUncertain, type StoreCalls } from "../store/store_calls.ts";
 import { DUE_MEMBER, encodeTimer, PARKED_AT_MS, type Timer } from "./timer.ts";
-import { placesOf, putFromHandlers, putNew, type VersionWrite } from "./version_writes.ts";
-import { identityOf, retryReplaced, successorOf, withMeta } from "./versions.ts";
+import { putFromHandlers, putNew, underEachId, type VersionWrite } from "./version_writes.ts";
+import { identityOf, retryReplacedWarning, successorOf, withMeta } from "./versions.ts";
 
 /** A message delayed this long carries its due time, so that it does not look like a backlog. */
 const LONG_DELAY_MS = 60_000;
@@ -57,7 +57,7 @@ export class TimerWriter {
   readonly #writerId: string = uuid().replaceAll("-", "").slice(-16);
   #nextSerial = 0;
   #lastRank = 0;
-  readonly #batcher: CallLine<Write, PublishOutcome>;
+  readonly #batcher: CallBatcher<Write, PublishOutcome>;
   /** By `meta.id`, a promise that resolves when a cancelable message's writes have all finished. */
   readonly #pendingByMessageId: Map<string, Promise<unknown>> = new Map();
   readonly #pendingWrites: Set<Promise<unknown>> = new Set();
@@ -72,7 +72,7 @@ export class TimerWriter {
     this.#names = names;
     this.#host = host;
     this.#releaser = releaser;
-    this.#batcher = new CallLine(calls, host.clock, {
+    this.#batcher = new CallBatcher(calls, host.clock, {
       call: (writes, evenIfFull) => this.#writeAll(writes, evenIfFull),
       errorIn: (outcome) =>
         outcome.status !== "confirmed" && codeOf(outcome.error) === "connection"
@@ -182,7 +182,7 @@ export class TimerWriter {
     const isCancelableRetry = isCopy === true && id !== version;
     const put = isCancelableRetry || parentVersion ? putFromHandlers : putNew;
     const caller = id === version ? options.caller : undefined;
-    const pendingOutcome = this.#batcher.ask({ timer, parent: parentVersion, put, signal }, {
+    const pendingOutcome = this.#batcher.submit({ timer, parent: parentVersion, put, signal }, {
       id,
       bytes: data.length,
       caller,
@@ -194,7 +194,7 @@ export class TimerWriter {
     // After an uncertain write, the worker falls back to a settlement without a timer. The copy may
     // have been stored after all, so remove it, or the message would arrive twice.
     if (isCopy && outcome.status === "uncertain") {
-      for (const candidate of isCancelableRetry ? placesOf(timer) : [timer]) {
+      for (const candidate of isCancelableRetry ? underEachId(timer) : [timer]) {
         this.#releaser.withdraw(candidate);
       }
     }
@@ -220,11 +220,12 @@ export class TimerWriter {
 
   async #writeBatch(batch: readonly Write[], evenIfFull: boolean): Promise<PublishOutcome> {
     const nowMs = Math.floor(this.#host.clock.now());
-    const replaced = (retry: Timer): void => this.#host.emit(retryReplaced(retry));
+    const replaced = (retry: Timer): void => this.#host.emit(retryReplacedWarning(retry));
     try {
       await this.#calls.call(
         "store a timer",
-        (store, signal) => batch[0]!.put(batch, { store, nowMs, signal, evenIfFull, replaced }),
+        (store, signal) =>
+          batch[0]!.put(batch, { store, nowMs, signal, evenIfFull, onRetryDropped: replaced }),
       );
     } catch (thrown) {
       const error = asError(thrown);

@@ -26,7 +26,7 @@ interface Claim {
 }
 
 /** Tracks the claims that are being published, and whose timers are not yet removed. */
-export class Unremoved {
+export class PendingRemovals {
   readonly #clock: Clock;
   readonly #claims: Set<Claim> = new Set();
 

@@ -25,7 +25,13 @@ import { orUndefined } from "../../../core/thrown.ts";
 import { isLine } from "../store/names.ts";
 import type { CompanionStore, StoredTimer, TimerSwap } from "../store/store.ts";
 import { decodeTimer, type Timer } from "./timer.ts";
-import { originOf, outdatedAmong, outdating, rankOf, spareIdOf } from "./versions.ts";
+import {
+  findOutdatedRetries,
+  firstVersionOf,
+  rankOf,
+  spareIdOf,
+  versionCounterChanges,
+} from "./versions.ts";
 
 /** Maximum number of ids that the store's `find` accepts. */
 const MAX_IDS_PER_FIND = 500;
@@ -44,7 +50,7 @@ export interface VersionCall {
   /** True if a store that is low on memory should still accept the write. */
   readonly evenIfFull?: boolean;
   /** Called for each retry that is dropped. */
-  replaced(retry: Timer): void;
+  onRetryDropped(retry: Timer): void;
 }
 
 /** A stored timer. `held` is its decoded data, or undefined if that is unreadable. */
@@ -79,11 +85,11 @@ export async function putNew(writes: readonly VersionWrite[], call: VersionCall)
     // With a connection pool, the write can overtake the read, which then finds the new version.
     // What the write replaced is then unknown, so assume that there are retries.
     const oldHolders = holders.filter((holder) =>
-      originOf(holder?.held?.messageVersion ?? "") !== version
+      firstVersionOf(holder?.held?.messageVersion ?? "") !== version
     );
     replacedRetries.push(...oldHolders.filter(isRetry));
     const mayHaveRetries = oldHolders.length < holders.length || oldHolders.some(isFromHandler);
-    return mayHaveRetries ? outdating(id, version) : [];
+    return mayHaveRetries ? versionCounterChanges(id, version) : [];
   });
   if (counterChanges.length === 0) return;
   // The new timers are stored by now, so a failure of these calls must not fail the publish.
@@ -94,7 +100,7 @@ export async function putNew(writes: readonly VersionWrite[], call: VersionCall)
   // An entry in a fair queue's backlog (its _line_) is stored as a retry even if it has never run.
   // Report such an entry as dropped only if it has had an attempt.
   for (const { held, queue } of replacedRetries) {
-    if (!isLine(queue) || projectionOf(held!.message.body)?.attempts) call.replaced(held!);
+    if (!isLine(queue) || projectionOf(held!.message.body)?.attempts) call.onRetryDropped(held!);
   }
 }
 
@@ -121,7 +127,7 @@ export async function putFromHandlers(
     // Read the timers before the counters, so that at least one of the reads sees that version.
     const holders = await readHolders(roundWrites.map(({ timer }) => timer), call);
     const retries = roundWrites.flatMap((write) => write.parent ? [] : unsent.get(write)!);
-    const outdated = await outdatedAmong(store, retries, nowMs, signal);
+    const outdated = await findOutdatedRetries(store, retries, nowMs, signal);
     const plans = roundWrites.map((write, i) =>
       write.parent
         ? planSuccessor(write.timer, write.parent, holders[i]!, nowMs)
@@ -134,13 +140,13 @@ export async function putFromHandlers(
       // Another writer has changed the holder since the read, so try again in the next round.
       if (swap && !results.next().value) continue;
       unsent.delete(roundWrites[index]!);
-      if (replaces) call.replaced(replaces);
+      if (replaces) call.onRetryDropped(replaces);
     }
   }
 }
 
 /** Returns a retry under each id that it may have in the store: main, spare and own. */
-export function placesOf(retry: StoredTimer): StoredTimer[] {
+export function underEachId(retry: StoredTimer): StoredTimer[] {
   return [retry, { ...retry, id: spareIdOf(retry.id) }, withOwnId(retry)];
 }
 
@@ -158,7 +164,7 @@ function planSuccessor(
   const swap = { expected: mainHolder ?? null, timers: [timer] };
   const waitingVersion = mainHolder?.held?.messageVersion;
   const isSuperseded = waitingVersion !== undefined && !isFromHandler(mainHolder) &&
-    waitingVersion !== originOf(parentVersion);
+    waitingVersion !== firstVersionOf(parentVersion);
   if (isSuperseded) return {};
   if (!isRetry(mainHolder)) return { swap };
   const { held: retry, ...stored } = mainHolder;
@@ -166,7 +172,9 @@ function planSuccessor(
   // A quick handler can run before the timer that delivered its message is removed. That retry has
   // already run, so overwrite it without a warning.
   if (messageVersion === parentVersion && dueAtMs <= nowMs) return { swap };
-  if (originOf(messageVersion!) !== originOf(parentVersion)) return { swap, replaces: retry };
+  if (firstVersionOf(messageVersion!) !== firstVersionOf(parentVersion)) {
+    return { swap, replaces: retry };
+  }
   return { swap: { ...swap, timers: [timer, withOwnId({ ...stored, dueAtMs })] } };
 }
 
@@ -188,10 +196,10 @@ function planRetry(
     // A quick handler can fail before the timer that delivered its message is removed. The retry
     // then replaces that timer.
     if (waitingVersion === version) return { swap: { expected: mainHolder, timers: [timer] } };
-    isOutdated ||= originOf(waitingVersion) !== originOf(version);
+    isOutdated ||= firstVersionOf(waitingVersion) !== firstVersionOf(version);
   }
   if (isOutdated) return { replaces: retry };
-  const candidates = placesOf(timer);
+  const candidates = underEachId(timer);
   for (const [index, holder] of holders.entries()) {
     const swap = { expected: holder ?? null, timers: [candidates[index]!] };
     if (holder === undefined) return { swap };
@@ -232,7 +240,7 @@ function isRetry(holder: Holder | undefined): holder is Holder {
  */
 function isFromHandler(holder: Holder | undefined): boolean {
   const version = holder?.held?.messageVersion ?? "";
-  return isRetry(holder) || originOf(version) !== version;
+  return isRetry(holder) || firstVersionOf(version) !== version;
 }
 
 function withOwnId(timer: StoredTimer): StoredTimer {

@@ -14,7 +14,7 @@
  */
 
 import { projectionOf } from "../../../core/projection.ts";
-import { decodeWindow, encodeUtf8 } from "../../../core/text.ts";
+import { decodeUtf8Lossy, encodeUtf8 } from "../../../core/text.ts";
 import { orUndefined } from "../../../core/thrown.ts";
 import {
   cancelableVersionIn,
@@ -38,7 +38,7 @@ const NEW_BODY_TAIL = '},"attempts":0}';
  * removed first, because a handler may have passed its own message's `meta` on.
  */
 export function withMeta(body: Uint8Array, name: string, value: string | number): Uint8Array {
-  const head = withoutMeta(decodeWindow(body).slice(0, -NEW_BODY_TAIL.length), name);
+  const head = withoutMeta(decodeUtf8Lossy(body).slice(0, -NEW_BODY_TAIL.length), name);
   return encodeUtf8(`${head},"${name}":${JSON.stringify(value)}${NEW_BODY_TAIL}`);
 }
 
@@ -57,7 +57,7 @@ function withoutMeta(head: string, name: string): string {
 
 /** Returns a body's `meta`. To save time, a body that cannot contain a version is not parsed. */
 function versionedMetaOf(body: Uint8Array): { readonly id?: unknown } | undefined {
-  const text = decodeWindow(body);
+  const text = decodeUtf8Lossy(body);
   return text.includes(VERSION_MEMBER) ? orUndefined(() => JSON.parse(text).meta) : undefined;
 }
 
@@ -79,13 +79,13 @@ export function identityOf(body: Uint8Array): { id: string; version: string } | 
 }
 
 /** Returns changes that set an id's version counter (remove, then add), outdating lower ranks. */
-export function outdating(id: string, version: string): CounterChange[] {
+export function versionCounterChanges(id: string, version: string): CounterChange[] {
   const key = counterKeyOf(id);
   return [{ key, by: null }, { key, by: rankOf(version) }];
 }
 
 /** Returns the retries whose message has been cancelled, or released in a newer version. */
-export async function outdatedAmong(
+export async function findOutdatedRetries(
   store: CompanionStore,
   retries: readonly Timer[],
   nowMs: number,
@@ -100,7 +100,7 @@ export async function outdatedAmong(
 }
 
 /** Creates the warning for a retry that was dropped. */
-export function retryReplaced({ queue, message: { body } }: Timer): BabelQueueEvent {
+export function retryReplacedWarning({ queue, message: { body } }: Timer): BabelQueueEvent {
   const { urn = "", attempts } = projectionOf(body) ?? {};
   const subject = {
     queue,
@@ -125,11 +125,11 @@ export function hasMessageId(timer: StoredTimer): boolean {
 
 /** Returns the version for `parent`'s handler to publish: `<first version>_<unique text>`. */
 export function successorOf(parent: string, uniqueText: string): string {
-  return `${originOf(parent)}_${uniqueText.slice(-20)}`;
+  return `${firstVersionOf(parent)}_${uniqueText.slice(-20)}`;
 }
 
 /** Returns the first version of the series that `version` belongs to. */
-export function originOf(version: string): string {
+export function firstVersionOf(version: string): string {
   // A series' first version is a rank, a hyphen and the 16-character id of a `TimerWriter`.
   return /^\d+-[^_]{0,16}/.exec(version)?.[0] ?? version;
 }

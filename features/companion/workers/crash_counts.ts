@@ -30,9 +30,9 @@ interface DeliveryCounters {
   /** The solo counter's key. The shared counter's key is the same with `+` in front. */
   readonly key: string;
   /** The solo counter's value when the delivery arrived. */
-  readonly found: number;
+  readonly soloAtArrival: number;
   /** The amount added to the solo counter while the delivery runs alone, and otherwise 0. */
-  added: number;
+  soloAdded: number;
 }
 
 /** Counts for one subscription. Deliveries that arrive while the store is down are not counted. */
@@ -67,7 +67,7 @@ export class CrashCounts {
       const twins = [...this.#countersByDelivery.values()].filter((other) => other.key === key);
       const sharedCrashes = (values[2 * i] ?? 0) - 1 - twins.length;
       const crashes = Math.max(soloCount, sharedCrashes >= MIN_SUSPECT_CRASHES ? 1 : 0);
-      this.#countersByDelivery.set(delivery, { key, found: soloCount, added: 0 });
+      this.#countersByDelivery.set(delivery, { key, soloAtArrival: soloCount, soloAdded: 0 });
       if (crashes > (delivery.crashes ?? 0)) Object.assign(delivery, { crashes });
     }
   }
@@ -76,15 +76,15 @@ export class CrashCounts {
   async runsAlone(delivery: Delivery, isAlone: boolean): Promise<void> {
     const counters = this.#countersByDelivery.get(delivery);
     if (counters === undefined || this.isAlone(delivery) === isAlone) return;
-    const addedBefore = counters.added;
+    const addedBefore = counters.soloAdded;
     // A counter at 0 gets 1 for being a suspect, and 1 for the possible crash.
-    counters.added = !isAlone ? 0 : counters.found === 0 ? 2 : 1;
-    await this.#changeCounters([{ key: counters.key, by: counters.added - addedBefore }]);
+    counters.soloAdded = !isAlone ? 0 : counters.soloAtArrival === 0 ? 2 : 1;
+    await this.#changeCounters([{ key: counters.key, by: counters.soloAdded - addedBefore }]);
   }
 
   /** Returns true from `runsAlone` until that is undone or the delivery has ended. */
   isAlone(delivery: Delivery): boolean {
-    return (this.#countersByDelivery.get(delivery)?.added ?? 0) > 0;
+    return (this.#countersByDelivery.get(delivery)?.soloAdded ?? 0) > 0;
   }
 
   /**
@@ -97,7 +97,7 @@ export class CrashCounts {
   ended(delivery: Delivery, settlement: Settlement | undefined): Promise<unknown> | undefined {
     const counters = this.#countersByDelivery.get(delivery);
     if (counters === undefined) return undefined;
-    const { key, added } = counters;
+    const { key, soloAdded: added } = counters;
     this.#countersByDelivery.delete(delivery);
     const shouldRemove = settlement?.kind === "ack" || settlement?.kind === "deadLetter" ||
       settlement?.kind === "retry";

@@ -4,8 +4,8 @@
  * @module
  */
 
-import { causesOf, messageOf, typeNameOf } from "../../../core/thrown.ts";
-import { cutText } from "./worker_row.ts";
+import { describeCauses, messageOf, typeNameOf } from "../../../core/thrown.ts";
+import { truncate } from "./worker_row.ts";
 
 const MAX_ERROR_LENGTH = 300;
 /** A longer chain keeps only its last causes, because the root cause is at the end. */
@@ -19,8 +19,8 @@ export function errorText(error: unknown): string {
 /** Returns an error's causes, outermost first, or undefined if it has none. */
 export function causeText(error: unknown): string | undefined {
   const causes: string[] = [];
-  // Use the formatting callback of `causesOf` only to collect each cause's description.
-  causesOf(error, (text) => {
+  // Use the formatting callback of `describeCauses` only to collect each cause's description.
+  describeCauses(error, (text) => {
     causes.push(redactAndTruncate(text));
     return text;
   });
@@ -30,5 +30,5 @@ export function causeText(error: unknown): string | undefined {
 /** Hides URL credentials first, because truncating could remove the `@` that identifies them. */
 function redactAndTruncate(text: string): string {
   const hideCredentials = (url: string): string => url.replace(/^.*@/, "://***@");
-  return cutText(text.replace(/:\/\/\S*/g, hideCredentials), MAX_ERROR_LENGTH);
+  return truncate(text.replace(/:\/\/\S*/g, hideCredentials), MAX_ERROR_LENGTH);
 }

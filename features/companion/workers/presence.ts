@@ -15,7 +15,7 @@ import type { Names } from "../store/names.ts";
 import type { RecentRuns } from "./recent_runs.ts";
 import { KEPT_MS, type WorkerReport } from "../store/store.ts";
 import type { StoreCalls } from "../store/store_calls.ts";
-import { cutText, ROW_LIFE_MS, type WorkerQueue, type WorkerRow } from "./worker_row.ts";
+import { ROW_LIFE_MS, truncate, type WorkerQueue, type WorkerRow } from "./worker_row.ts";
 
 const REPORT_INTERVAL_MS = 2_000;
 
@@ -140,8 +140,8 @@ export class Presence {
   #collectCounts(): void {
     const minuteMs = Math.floor(this.#host.clock.now() / MINUTE_MS) * MINUTE_MS;
     for (const [{ counts }, entry] of this.#workers) {
-      // `runs.unknown` counts the attempts that failed because their URN has no handler.
-      const totalFailed = counts.failed + entry.runs.unknown;
+      // `runs.unknownUrnCount` counts the attempts that failed because their URN has no handler.
+      const totalFailed = counts.failed + entry.runs.unknownUrnCount;
       const [handled, failed] = [counts.handled - entry.handled, totalFailed - entry.failed];
       entry.handled = counts.handled;
       entry.failed = totalFailed;
@@ -193,9 +193,9 @@ export class Presence {
       const unixOffsetMs = clock.now() - clock.elapsed();
       const { progressAtMs } = active.run!;
       return {
-        urn: cutText(urn),
-        messageId: cutText(messageId),
-        traceId: cutText(active.message.traceId),
+        urn: truncate(urn),
+        messageId: truncate(messageId),
+        traceId: truncate(active.message.traceId),
         attempt,
         sinceMs: Math.round(active.startedAtMs + unixOffsetMs),
         ...(progressAtMs > -Infinity && { progressAtMs: Math.round(progressAtMs + unixOffsetMs) }),

@@ -5,23 +5,23 @@
  * @module
  */
 
-import { decodeWindow } from "../../../core/text.ts";
-import { isA, orUndefined } from "../../../core/thrown.ts";
+import { decodeUtf8Lossy } from "../../../core/text.ts";
+import { isInstanceOf, orUndefined } from "../../../core/thrown.ts";
 import { ClaimedError } from "../../../runtime/delivery/claimed_error.ts";
 import type { CompanionLink, CompanionWorker } from "../../../runtime/delivery/companion_link.ts";
-import { delayOf } from "../../../runtime/delivery/decide.ts";
+import { requestedDelayMs } from "../../../runtime/delivery/decide.ts";
 import { LimitedError } from "../../../runtime/delivery/limited_error.ts";
 import { causeText, errorText } from "./error_text.ts";
 import { ReleasedUrns } from "./released_urns.ts";
 import { DUE_MEMBER } from "../timers/timer.ts";
 import {
-  byTrouble,
-  cutText,
+  byLatestFailure,
+  HUNG_FACTOR,
   MAX_ROW_URNS,
   medianOf,
-  OVERRUN,
   RECENT_MS,
   type RecentWork,
+  truncate,
   type UrnWork,
 } from "./worker_row.ts";
 
@@ -53,7 +53,7 @@ interface UrnStats {
 /** The statistics of one worker. Times are by `Clock.elapsed`, until `report` converts them. */
 export class RecentRuns {
   /** The number of attempts that failed because their URN has no handler. */
-  unknown = 0;
+  unknownUrnCount = 0;
   /** The last failure. `otherAtMs` is when a message with a different id last failed. */
   #lastFailure = { messageId: "", atMs: -Infinity, otherAtMs: -Infinity };
   readonly #statsByUrn: Map<string, UrnStats> = new Map();
@@ -76,8 +76,13 @@ export class RecentRuns {
     if (outcome.kind === "deferred") {
       const { error } = outcome;
       // Waiting for a duplicate to finish, or for a limit that the user has set, is not a problem.
-      if (isA(error, ClaimedError) || isA(error, LimitedError)) return;
-      return this.#deferredUrns.add(urn, delayOf(error, "deferred") ?? 0, nowMs, messageId);
+      if (isInstanceOf(error, ClaimedError) || isInstanceOf(error, LimitedError)) return;
+      return this.#deferredUrns.add(
+        urn,
+        requestedDelayMs(error, "deferred") ?? 0,
+        nowMs,
+        messageId,
+      );
     }
     const hasFailed = outcome.kind !== "handled";
     if (!hasFailed) this.#deferredUrns.delete(urn);
@@ -86,7 +91,7 @@ export class RecentRuns {
       const { onUnknownUrn, unknownUrnReleaseDelayMs: delayMs } = this.#options;
       if (onUnknownUrn === "delete") return;
       if (onUnknownUrn === "release") return this.#releasedUrns.add(urn, delayMs, nowMs);
-      this.unknown++;
+      this.unknownUrnCount++;
     }
     if (hasFailed) {
       const previous = this.#lastFailure;
@@ -117,7 +122,7 @@ export class RecentRuns {
       stats.lastError = {
         message,
         atMs: nowMs,
-        messageId: cutText(messageId),
+        messageId: truncate(messageId),
         ...(cause && { cause }),
       };
       stats.failures++;
@@ -147,7 +152,7 @@ export class RecentRuns {
     this.#lastFirstAttempt = undefined;
     const hungDeliveries = running.filter(({ message, lastActivityAtMs }) =>
       nowMs - lastActivityAtMs >=
-        Math.max(stallAfterMs, OVERRUN * (this.#statsByUrn.get(message.urn)?.longestMs ?? 0))
+        Math.max(stallAfterMs, HUNG_FACTOR * (this.#statsByUrn.get(message.urn)?.longestMs ?? 0))
     );
     const { messageId, atMs, otherAtMs } = this.#lastFailure;
     return {
@@ -157,7 +162,7 @@ export class RecentRuns {
       // Count handler slots. The messages of a batch share one call, and so one slot.
       hung: new Set(hungDeliveries.map((active) => active.run?.call ?? active)).size,
       ...(nowMs - atMs < RECENT_MS &&
-        { onlyFailing: nowMs - otherAtMs < RECENT_MS ? null : cutText(messageId) }),
+        { onlyFailing: nowMs - otherAtMs < RECENT_MS ? null : truncate(messageId) }),
       waitedMs: this.#lastQueueWaitMs,
       urns: this.#describeUrns(unixMs - nowMs),
       ...(released.length > 0 && { released }),
@@ -166,11 +171,13 @@ export class RecentRuns {
   }
 
   #describeUrns(unixOffsetMs: number): UrnWork[] {
-    const urns = [...this.#statsByUrn].map(([urn, stats]) => ({ urn, ...stats })).sort(byTrouble);
+    const urns = [...this.#statsByUrn].map(([urn, stats]) => ({ urn, ...stats })).sort(
+      byLatestFailure,
+    );
     return urns.slice(0, MAX_ROW_URNS).map((
       { urn, handled, handledAtMs, failed, durationsMs, lastError },
     ) => ({
-      urn: cutText(urn),
+      urn: truncate(urn),
       handled,
       ...(handledAtMs !== undefined && { handledAtMs: Math.round(handledAtMs + unixOffsetMs) }),
       failed,
@@ -183,7 +190,7 @@ export class RecentRuns {
   #topUrnsBy(field: "failures" | "longestMs", minimum: number): [string, number][] {
     return [...this.#statsByUrn].filter(([, stats]) => stats[field] >= minimum)
       .sort(([, a], [, b]) => b[field] - a[field]).slice(0, MAX_RANKED_URNS)
-      .map(([urn, stats]) => [cutText(urn), +stats[field].toPrecision(3)]);
+      .map(([urn, stats]) => [truncate(urn), +stats[field].toPrecision(3)]);
   }
 }
 
@@ -192,7 +199,7 @@ function queueWaitMs(
   { delivery, startedAtMs }: ActiveDelivery,
   unixOffsetMs: number,
 ): number | undefined {
-  const meta = orUndefined(() => JSON.parse(decodeWindow(delivery.body)).meta);
+  const meta = orUndefined(() => JSON.parse(decodeUtf8Lossy(delivery.body)).meta);
   const sinceMs: unknown = meta?.[DUE_MEMBER] ?? meta?.created_at;
   return typeof sinceMs === "number" ? Math.round(startedAtMs + unixOffsetMs - sinceMs) : undefined;
 }

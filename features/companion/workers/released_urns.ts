@@ -5,7 +5,7 @@
  * @module
  */
 
-import { cutText, MAX_ROW_URNS, RECENT_MS, type ReleasedUrn } from "./worker_row.ts";
+import { MAX_ROW_URNS, RECENT_MS, type ReleasedUrn, truncate } from "./worker_row.ts";
 
 /** The time to allow for a due message to reach a worker again. */
 const REDELIVERY_ALLOWANCE_MS = 120_000;
@@ -48,12 +48,12 @@ export class ReleasedUrns {
       if (nowMs - atMs > RECENT_MS + 2 * delayMs) this.#historyByUrn.delete(urn);
     }
     return [...this.#historyByUrn].map(([urn, { sinceMs, atMs, delayMs, onlyId }]) => ({
-      urn: cutText(urn),
+      urn: truncate(urn),
       sinceMs: Math.round(sinceMs + unixOffsetMs),
       atMs: Math.round(atMs + unixOffsetMs),
       backByMs: Math.round(atMs + unixOffsetMs + 2 * delayMs + REDELIVERY_ALLOWANCE_MS),
       ...(onlyId !== undefined &&
-        { deferral: { longestMs: delayMs, onlyId: onlyId && cutText(onlyId) } }),
+        { deferral: { longestMs: delayMs, onlyId: onlyId && truncate(onlyId) } }),
     }));
   }
 }

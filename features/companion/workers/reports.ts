@@ -26,7 +26,7 @@ export async function reportsOf(
   withinMs: number = SILENT_MS,
 ): Promise<Reports> {
   const atMs = Math.floor(source.host.clock.now());
-  const all = await rowsAt(source, atMs - withinMs);
+  const all = await readWorkerRows(source, atMs - withinMs);
   const expiredBy = (ms: number) => (row: WorkerRow): boolean => row.seenAtMs + ROW_LIFE_MS <= ms;
   const [hasExpired, hasExpiredLongAgo] = [expiredBy(atMs), expiredBy(atMs - SILENT_MS)];
   return {
@@ -38,7 +38,7 @@ export async function reportsOf(
 }
 
 /** Reads the rows of workers on this broker and prefix that were alive at or after Unix `atMs`. */
-export async function rowsAt(
+export async function readWorkerRows(
   { calls, names }: TimerSource,
   atMs: number,
 ): Promise<readonly WorkerRow[]> {

@@ -16,7 +16,7 @@ export const SILENT_MS = 300_000;
 export const RECENT_MS = 900_000;
 
 /** A handler counts as hung only after this multiple of its URN's longest successful run. */
-export const OVERRUN = 2;
+export const HUNG_FACTOR = 2;
 
 /** Maximum number of URNs in any list of a row. */
 export const MAX_ROW_URNS = 20;
@@ -69,7 +69,7 @@ export interface ReleasedUrn {
 }
 
 /** Compares URNs so that the latest failure sorts first, and then the busiest URN. */
-export function byTrouble(a: UrnWork, b: UrnWork): number {
+export function byLatestFailure(a: UrnWork, b: UrnWork): number {
   return (b.lastError?.atMs ?? -1) - (a.lastError?.atMs ?? -1) || b.handled - a.handled;
 }
 
@@ -79,7 +79,7 @@ export function medianOf(values: readonly number[]): number | undefined {
 }
 
 /** Truncates an untrusted string for a row, without leaving a lone surrogate. */
-export function cutText(text: string, maxLength: number = 200): string {
+export function truncate(text: string, maxLength: number = 200): string {
   return text.slice(0, maxLength).replace(/[\ud800-\udbff]$/, "").toWellFormed();
 }
 

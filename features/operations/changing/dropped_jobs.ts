@@ -10,11 +10,11 @@ import { codeOf, messageOf } from "../../../core/thrown.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { linkOf } from "../../companion/admin.ts";
 import { versionOf } from "../../companion/timers/versions.ts";
-import { endJobOf } from "../../jobs/ending.ts";
+import { failJobOfMessage } from "../../jobs/ending.ts";
 import { Groups } from "../../jobs/groups.ts";
 import { Records } from "../../jobs/records.ts";
-import { aside } from "../model/location.ts";
-import type { Examined } from "../model/message.ts";
+import { tryOptionalQuery } from "../model/location.ts";
+import type { ParsedMessage } from "../model/message.ts";
 import { hasCompanion } from "../reading/timers.ts";
 
 /** The job-related part of a drop plan. It is empty if the store has no job records. */
@@ -22,14 +22,14 @@ export interface DroppedJobs {
   readonly notes?: readonly string[];
   readonly warnings?: readonly string[];
   /** Fails the jobs of dropped messages. Errors are returned, so that the drop still counts. */
-  end?(messages: readonly Examined[]): Promise<Error[]>;
+  failJobs?(messages: readonly ParsedMessage[]): Promise<Error[]>;
 }
 
 /**
  * Prepares to fail the jobs of a drop, if the store has any job records. Call it after scanning the
  * queue: a record is stored before its message is published, so the check covers those scanned.
  */
-export async function droppedJobsOf(
+export async function planJobFailures(
   bq: BabelQueue,
   signal: AbortSignal | undefined,
 ): Promise<DroppedJobs> {
@@ -39,8 +39,8 @@ export async function droppedJobsOf(
   // Job records need a store that implements `swap` and `find`.
   if (!calls.swaps || !calls.finds) return {};
   // Credentials created only for drops may not be allowed to list records. Catch the error inside
-  // the call, so that it does not count as an outage. `aside` returns undefined on other failures.
-  const firstRecords = await aside(bq, signal, () =>
+  // the call, so that it does not count as an outage. `tryOptionalQuery` returns undefined on other failures.
+  const firstRecords = await tryOptionalQuery(bq, signal, () =>
     calls.call(
       "read jobs",
       (store, signal) => store.list(names.jobs, { max: 1 }, signal).catch(() => undefined),
@@ -53,13 +53,13 @@ export async function droppedJobsOf(
   const groups = new Groups(records);
   return {
     notes: ["A job that waits for one of them becomes failed."],
-    async end(messages): Promise<Error[]> {
+    async failJobs(messages): Promise<Error[]> {
       // Calls that pass the same `batchKey` object may share their reads.
       const [error, batchKey] = [new Error("An operator has dropped its message"), {}];
       const results = await Promise.allSettled(
         messages.map(({ id, queue, urn, stored }) => {
           const droppedMessage = { id, queue, urn, messageVersion: versionOf(stored.body), error };
-          return endJobOf(records, groups, droppedMessage, undefined, batchKey);
+          return failJobOfMessage(records, groups, droppedMessage, undefined, batchKey);
         }),
       );
       const firstRejection = results.find((result) => result.status === "rejected");

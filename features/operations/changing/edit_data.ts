@@ -10,7 +10,7 @@
 
 import { MAX_NESTING } from "../../../core/contract.ts";
 import type { JsonObject, JsonValue } from "../../../core/envelope.ts";
-import { isObject, own } from "../../../core/fold.ts";
+import { isObject, ownProperty } from "../../../core/fold.ts";
 import { toJson } from "../../../core/json.ts";
 import { parseExactly } from "../../../core/numbers.ts";
 import { endOfContainer, endOfString, skipSpace } from "../../../core/scan.ts";
@@ -105,11 +105,11 @@ function rewriteObject(oldText: string, value: Record<string, unknown>): string 
   const kept = entries.filter(({ name }) => Object.hasOwn(value, name)).map((entry) =>
     // If a name is repeated, JSON parsers use the last member, so only that one is edited.
     lastByName.get(entry.name) === entry
-      ? { ...entry, value: rewriteValue(entry.value, own(value, entry.name)) }
+      ? { ...entry, value: rewriteValue(entry.value, ownProperty(value, entry.name)) }
       : entry
   );
   const added = Object.keys(value).filter((name) => !lastByName.has(name))
-    .map((name) => newEntry(`${JSON.stringify(name)}:`, own(value, name)));
+    .map((name) => newEntry(`${JSON.stringify(name)}:`, ownProperty(value, name)));
   return entries.length + added.length === 0 ? oldText : `{${joinEntries([...kept, ...added])}}`;
 }
 

@@ -12,8 +12,8 @@
 
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import type { Transport } from "../../../transports/kit/transport.ts";
-import { aside } from "../model/location.ts";
-import { ownerOf } from "../reading/queues.ts";
+import { tryOptionalQuery } from "../model/location.ts";
+import { workQueueOf } from "../reading/queues.ts";
 
 /** Returns a warning if a redrive from `dlq` has targets other than the owner of `dlq`. */
 export async function fanOutWarnings(
@@ -23,14 +23,18 @@ export async function fanOutWarnings(
   signal: AbortSignal | undefined,
 ): Promise<string[]> {
   const { deadLetterQueueOf } = bq.internals;
-  const owner = ownerOf(dlq, deadLetterQueueOf);
+  const owner = workQueueOf(dlq, deadLetterQueueOf);
   const otherTargets = targets.filter((target) => deadLetterQueueOf(target) !== dlq);
   if (owner === undefined || otherTargets.length === 0) return [];
-  // `aside` returns undefined if its query fails, so a failed check does not fail the plan.
-  if (!await aside(bq, signal, () => isFanOutQueue(bq.transport, owner))) return [];
+  // `tryOptionalQuery` returns undefined if its query fails, so a failed check does not fail the plan.
+  if (!await tryOptionalQuery(bq, signal, () => isFanOutQueue(bq.transport, owner))) return [];
   const foreignTargets: string[] = [];
   for (const target of otherTargets) {
-    const isOwnerAddress = await aside(bq, signal, () => isAddressOf(bq.transport, target, owner));
+    const isOwnerAddress = await tryOptionalQuery(
+      bq,
+      signal,
+      () => isAddressOf(bq.transport, target, owner),
+    );
     if (!isOwnerAddress) foreignTargets.push(target);
   }
   if (foreignTargets.length === 0) return [];

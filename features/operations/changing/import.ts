@@ -8,12 +8,12 @@
 
 import { countFaultOf } from "../../../core/body_count.ts";
 import { BabelQueueError } from "../../../core/errors.ts";
-import { isIdentity } from "../../../core/fold.ts";
+import { isNonBlankString } from "../../../core/fold.ts";
 import { asError } from "../../../core/thrown.ts";
 import { linkOf } from "../../companion/admin.ts";
 import { restoreTimers } from "../../companion/timer_changes.ts";
-import { batchSizeOf, keepRate } from "../../redrive/batch.ts";
-import { InPlace, MAX_BATCH_BYTES, type Source } from "../../redrive/source.ts";
+import { batchSizeOf, throttle } from "../../redrive/batch.ts";
+import { MAX_BATCH_BYTES, PeekedDelivery, type Source } from "../../redrive/source.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import {
   abortSignal,
@@ -23,13 +23,13 @@ import {
   plainName,
 } from "../../../internal/util/option_checks.ts";
 import type { Outgoing, PublishOutcome } from "../../../transports/kit/transport.ts";
-import { isCutLine, type Line, readLine } from "../model/lines.ts";
-import { clientOf } from "../model/client_of.ts";
-import { Examined, type FoundMessage } from "../model/message.ts";
+import { type ImportedLine, isTruncatedLine, readLine } from "../model/lines.ts";
+import { requireClient } from "../model/client_of.ts";
+import { type FoundMessage, ParsedMessage } from "../model/message.ts";
 import {
   type Advance,
   applyOnce,
-  maxCount,
+  checkMaxOption,
   type QueuePlan,
   SAMPLE_SIZE,
   tally,
@@ -66,7 +66,7 @@ export interface ImportOptions {
 
 type LineReader = () => AsyncIterable<string> | Iterable<string>;
 /** A parsed line with its target queue. */
-type TargetedLine = Line & {
+type TargetedLine = ImportedLine & {
   readonly queue: string;
   /** True if `"attempts":0` was added to the body, because the target's workers need it. */
   readonly gainsAttempts?: boolean;
@@ -77,14 +77,19 @@ type TargetedLine = Line & {
 /** Tracks export lines that were cut off by an interrupted write. `readMessages` updates it. */
 interface TruncatedLines {
   /** The text of each truncated line that no later line has repeated in full, by line number. */
-  readonly open: Map<number, string>;
+  readonly unrepeated: Map<number, string>;
   /** The number of a truncated line that must be reported as an error instead of skipped. */
   readonly refused?: number;
   /** The number of the last non-blank line. Set only once the whole input has been read. */
   lastLine?: number;
 }
 
-const OPTION_CHECKS = { queue: plainName, max: maxCount, skip: integer(0), signal: abortSignal };
+const OPTION_CHECKS = {
+  queue: plainName,
+  max: checkMaxOption,
+  skip: integer(0),
+  signal: abortSignal,
+};
 
 /**
  * Plans to publish the lines of an export, byte for byte and with their headers and keys. A line
@@ -106,19 +111,19 @@ export async function planImport(
 ): Promise<QueuePlan> {
   const settings = checkOptions(options, OPTION_CHECKS);
   callable("lines", lines);
-  const { transport: { name: broker, capabilities }, internals: { limits } } = clientOf(bq);
+  const { transport: { name: broker, capabilities }, internals: { limits } } = requireClient(bq);
   const countByTarget = new Map<string, number>();
   const sample: FoundMessage[] = [];
   const review = new Review(bq, { signal: settings.signal });
   const notes = new Set<string>();
   const countByAttemptsProblem = new Map<string, number>();
-  const truncated: TruncatedLines = { open: new Map() };
+  const truncated: TruncatedLines = { unrepeated: new Map() };
   // A separate function, so that each parsed message can be freed before the next line is read.
   const inspectLine = (line: TargetedLine): void => {
-    const message = new Examined(line.queue, line, limits);
-    review.addLine(message);
+    const message = new ParsedMessage(line.queue, line, limits);
+    review.addImport(message);
     const fitsInSample = line.body.length <= MAX_BATCH_BYTES;
-    if (fitsInSample && sample.length < SAMPLE_SIZE) sample.push(message.found());
+    if (fitsInSample && sample.length < SAMPLE_SIZE) sample.push(message.toFoundMessage());
   };
   let count = 0;
   for await (const line of readMessages(bq, lines, settings, truncated)) {
@@ -153,15 +158,15 @@ export async function planImport(
       notes.add(`'${broker}' does not support keys here, so the imported messages lose theirs.`);
     }
   }
-  const [badLine] = truncated.open.keys();
+  const [badLine] = truncated.unrepeated.keys();
   if (badLine !== undefined && badLine < (truncated.lastLine ?? 0)) {
     // An interrupted write cannot explain a truncated line in the middle that is never repeated, so
     // the file is damaged. Read the input again up to that line, which throws its parse error.
     for await (
-      const _ of readMessages(bq, lines, settings, { open: new Map(), refused: badLine })
+      const _ of readMessages(bq, lines, settings, { unrepeated: new Map(), refused: badLine })
     );
   }
-  const truncatedCount = truncated.open.size;
+  const truncatedCount = truncated.unrepeated.size;
   if (count > 0) notes.add("A second run publishes the same messages again, with the same ids.");
 
   const queue = settings.queue ?? [...countByTarget.keys()].join(", ");
@@ -176,7 +181,7 @@ export async function planImport(
       resumeSkip += confirmedFirst;
       readCount += batch.length;
       yield progress;
-      await keepRate(source, rate, batch.length, startMs, stop);
+      await throttle(source, rate, batch.length, startMs, stop);
     }
     // `applyOnce` leaves this generator once `count` messages are done, or at an error or a stop.
     // Reaching this point therefore means that the input has become shorter.
@@ -213,7 +218,7 @@ async function* readMessages(
   bq: BabelQueue,
   lines: LineReader,
   { queue: target, max = Infinity, skip = 0, signal }: ImportOptions,
-  truncated: TruncatedLines = { open: new Map() },
+  truncated: TruncatedLines = { unrepeated: new Map() },
 ): AsyncGenerator<TargetedLine> {
   let [lineNumber, lastLine] = [0, 0];
   const refuse = (reason: string): never => {
@@ -233,11 +238,11 @@ async function* readMessages(
     lastLine = lineNumber;
     // A drop can save each message as an export line before removing it. If it is interrupted in
     // mid-line, the message stays and the next run writes the whole line, so ignore the fragment.
-    for (const [earlierLine, prefix] of truncated.open) {
-      if (text.startsWith(prefix)) truncated.open.delete(earlierLine);
+    for (const [earlierLine, prefix] of truncated.unrepeated) {
+      if (text.startsWith(prefix)) truncated.unrepeated.delete(earlierLine);
     }
-    if (isCutLine(text) && lineNumber !== truncated.refused) {
-      truncated.open.set(lineNumber, text);
+    if (isTruncatedLine(text) && lineNumber !== truncated.refused) {
+      truncated.unrepeated.set(lineNumber, text);
       continue;
     }
     if (lineNumber !== truncated.refused && skip-- > 0) continue;
@@ -248,7 +253,11 @@ async function* readMessages(
       );
     }
     const queue = target ?? line.queue;
-    yield withTarget(bq, line, isIdentity(queue) ? queue : refuse("it has no queue; set a target"));
+    yield withTarget(
+      bq,
+      line,
+      isNonBlankString(queue) ? queue : refuse("it has no queue; set a target"),
+    );
     if (--max === 0) return;
   }
   truncated.lastLine = lastLine;
@@ -258,11 +267,11 @@ async function* readMessages(
  * Attaches the target queue. Where workers treat a body without `attempts` as poison, it repairs or
  * flags such a body, unless the target is the message's own dead-letter queue.
  */
-function withTarget(bq: BabelQueue, line: Line, queue: string): TargetedLine {
+function withTarget(bq: BabelQueue, line: ImportedLine, queue: string): TargetedLine {
   const needsAttempts = bq.transport.policy.missingAttempts === "poison";
   const fault = needsAttempts ? countFaultOf(line.body, queue) : undefined;
   if (fault === undefined) return { ...line, queue };
-  const { homeQueue } = new Examined(queue, line, bq.internals.limits);
+  const { homeQueue } = new ParsedMessage(queue, line, bq.internals.limits);
   const isOwnDlq = homeQueue !== "" && bq.internals.deadLetterQueueOf(homeQueue) === queue;
   if (isOwnDlq) return { ...line, queue };
   return fault.mended
@@ -323,7 +332,7 @@ async function storeTimers(
   const timers = lines.map((line) => {
     const { body, headers, key = null, dueAtMs = 0, cancelable = false, copyFor, properties } =
       line;
-    const { id: messageId, attempts } = new Examined(queue, line, limits);
+    const { id: messageId, attempts } = new ParsedMessage(queue, line, limits);
     const message = {
       body,
       timer: { ...(copyFor && { copyFor }), ...(properties && { properties }) },
@@ -347,7 +356,11 @@ function toOutgoing(
   const headers = capabilities.headers ? line.headers : {};
   // Present the message as a copy of an earlier one. If it looked like a first publish, a broker
   // with duplicate detection would discard a message that it has seen before.
-  const earlierDelivery = new InPlace(queue, { body: new Uint8Array(), headers, state: "ready" });
+  const earlierDelivery = new PeekedDelivery(queue, {
+    body: new Uint8Array(),
+    headers,
+    state: "ready",
+  });
   const isFromSameTransport = typeof native === "object" && native.transport === broker;
   return {
     body,

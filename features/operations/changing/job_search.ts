@@ -28,19 +28,19 @@ import { linkOf } from "../../companion/admin.ts";
 import { DEFAULT_KEEP_MS, expiryOf, isFinal, type JobRecord } from "../../jobs/record.ts";
 import { Records } from "../../jobs/records.ts";
 import type { JobState } from "../../jobs/mod.ts";
-import { urnTestOf } from "../filter/term.ts";
-import { clientOf } from "../model/client_of.ts";
+import { createUrnMatcher } from "../filter/term.ts";
+import { requireClient } from "../model/client_of.ts";
 import type { TraceOptions } from "../reading/find.ts";
-import { isAmong } from "../model/job_records.ts";
+import { isInQueues } from "../model/job_records.ts";
 import {
+  earliestRunningExpiry,
   END_MS,
   JobScan,
   type Position,
-  renewedFrom,
-  type Scanned,
+  type ScannedRecord,
   type Span,
 } from "../reading/job_scan.ts";
-import { describeJobs, type JobDetails, runsOf } from "./jobs.ts";
+import { describeJobs, type JobDetails, readReportedRuns } from "./jobs.ts";
 import { queueList } from "../reading/queues.ts";
 import { untilAborted } from "../reading/timers.ts";
 
@@ -109,25 +109,27 @@ export async function searchJobs(
 ): Promise<JobSearch> {
   const { queues, signal, urn, max = Infinity, after } = checkOptions(options, CHECKS);
   const cursor = after === undefined ? undefined : decodeCursor(state, after);
-  const records = new Records(await linkOf(clientOf(bq)));
-  const runs = state === "running" ? await untilAborted(runsOf(records), signal) : undefined;
+  const records = new Records(await linkOf(requireClient(bq)));
+  const runs = state === "running"
+    ? await untilAborted(readReportedRuns(records), signal)
+    : undefined;
   const scan = new JobScan(records, signal);
   const nowMs = records.now();
   const borderMs = cursor?.borderMs ?? await estimateBorder(state, scan, nowMs);
   const spans = planSpans(state, nowMs, borderMs);
-  const matchesUrn = urnTestOf(urn);
+  const matchesUrn = createUrnMatcher(urn);
   const matchesById = new Map<string, JobRecord>();
   const describeMatches = async (): Promise<JobDetails[]> =>
     sortForDisplay(state, await describeJobs(records, [...matchesById], runs, signal));
 
   for (let span = cursor?.span ?? 0; span < spans.length; span++) {
     let position = span === cursor?.span ? cursor.position : undefined;
-    let lastRead: Scanned | undefined;
+    let lastRead: ScannedRecord | undefined;
     const nextCursor = (): string => encodeCursor(state, { borderMs, span, position });
     for await (const page of scan.pages(spans[span]!, position)) {
       for (lastRead of page) {
         const { id, record } = lastRead;
-        const isVisible = isAmong(queues, record ?? {});
+        const isVisible = isInQueues(queues, record ?? {});
         const isMatch = isVisible && record?.state === state && record.expiresAtMs > nowMs &&
           matchesUrn(record.urn);
         if (isMatch && matchesById.size === max) {
@@ -140,8 +142,8 @@ export async function searchJobs(
         else if (position?.dueAtMs !== lastRead.dueAtMs) position = expiryEdge(lastRead, "start");
       }
     }
-    // `scan.isCut` means that the scan has reached its read limit.
-    if (!scan.isCut) continue;
+    // `scan.isTruncated` means that the scan has reached its read limit.
+    if (!scan.isTruncated) continue;
     // If the cursor has not advanced, the next request would stop here too. Skip this millisecond.
     const isStuck = nextCursor() === after;
     if (isStuck) position = expiryEdge(lastRead!, "end");
@@ -166,15 +168,15 @@ function sortForDisplay(state: JobState, jobs: JobDetails[]): JobDetails[] {
 }
 
 /** Returns where a scan enters or leaves a record's expiry (`dueAtMs`). The id "" sorts first. */
-function expiryEdge({ dueAtMs, backwards }: Scanned, edge: "start" | "end"): Position {
+function expiryEdge({ dueAtMs, backwards }: ScannedRecord, edge: "start" | "end"): Position {
   const isUpper = edge === "start" ? backwards : !backwards;
   return { dueAtMs: isUpper ? dueAtMs + 1 : dueAtMs, id: "" };
 }
 
 /** Picks the border. Only workers know `keepMs`, so it is estimated from the first records. */
 async function estimateBorder(state: JobState, scan: JobScan, nowMs: number): Promise<number> {
-  // `renewedFrom` is the earliest expiry of a record that its worker is still renewing.
-  if (state === "running" || state === "retrying") return renewedFrom(nowMs);
+  // `earliestRunningExpiry` is the earliest expiry of a record that its worker is still renewing.
+  if (state === "running" || state === "retrying") return earliestRunningExpiry(nowMs);
   if (state === "cancelled") return nowMs;
   let keepMs = Math.max(DEFAULT_KEEP_MS, await sampleRetention(nowMs, state, scan));
   if (state === "failed") {
@@ -183,7 +185,7 @@ async function estimateBorder(state: JobState, scan: JobScan, nowMs: number): Pr
   }
   const borderMs = Math.min(END_MS, nowMs + keepMs + CLOCK_SKEW_MS);
   if (state !== "waiting") return borderMs;
-  return Math.min(Math.max(borderMs, nowMs + LAST_DAY_MS), renewedFrom(nowMs));
+  return Math.min(Math.max(borderMs, nowMs + LAST_DAY_MS), earliestRunningExpiry(nowMs));
 }
 
 /**

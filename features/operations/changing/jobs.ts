@@ -13,7 +13,7 @@ import { asError } from "../../../core/thrown.ts";
 import { abortSignal, checkOptions, flag, text } from "../../../internal/util/option_checks.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { linkOf } from "../../companion/admin.ts";
-import { rowsAt } from "../../companion/workers/reports.ts";
+import { readWorkerRows } from "../../companion/workers/reports.ts";
 import { cancelJob as cancel } from "../../jobs/cancelling.ts";
 import { Groups, partIdsOf } from "../../jobs/groups.ts";
 import {
@@ -25,11 +25,16 @@ import {
   recordIdOf,
 } from "../../jobs/record.ts";
 import { Records } from "../../jobs/records.ts";
-import { urnTestOf } from "../filter/term.ts";
-import { clientOf } from "../model/client_of.ts";
+import { createUrnMatcher } from "../filter/term.ts";
+import { requireClient } from "../model/client_of.ts";
 import type { TraceOptions } from "../reading/find.ts";
-import { type FoundJob, foundJobOf, isAmong } from "../model/job_records.ts";
-import { END_MS, JobScan, PAGE, renewedFrom } from "../reading/job_scan.ts";
+import { type FoundJob, foundJobOf, isInQueues } from "../model/job_records.ts";
+import {
+  earliestRunningExpiry,
+  END_MS,
+  JobScan,
+  MAX_RECORDS_PER_PAGE,
+} from "../reading/job_scan.ts";
 import { dueTimesOf, waitsSince } from "../reading/job_times.ts";
 import { queueList } from "../reading/queues.ts";
 import { untilAborted } from "../reading/timers.ts";
@@ -88,8 +93,8 @@ export async function listJobs(
   }
 > {
   const { queues, signal, urn } = checkOptions(options, { ...OPTION_CHECKS, urn: text });
-  const records = new Records(await linkOf(clientOf(bq)));
-  const runs = await untilAborted(runsOf(records), signal);
+  const records = new Records(await linkOf(requireClient(bq)));
+  const runs = await untilAborted(readReportedRuns(records), signal);
   const { active, parents, isComplete, mayLackStuck } = await scanActiveJobs(records, signal);
   // The scan may have hit its limit. Workers report their oldest runs, and each part names its
   // parent, so read those jobs by id.
@@ -99,8 +104,8 @@ export async function listJobs(
   }
   const unreadIds = [...parents].filter((id) => !active.has(id));
   for await (const [id, record] of readRecords(records, unreadIds, signal)) active.set(id, record);
-  const matchesUrn = urnTestOf(urn);
-  const entries = [...active].filter(([, record]) => isActive(record) && isAmong(queues, record))
+  const matchesUrn = createUrnMatcher(urn);
+  const entries = [...active].filter(([, record]) => isActive(record) && isInQueues(queues, record))
     .filter(([, record]) => matchesUrn(record.urn));
   const jobs = await describeJobs(records, entries, runs, signal);
   const sortTimeMs = ({ sinceMs, updatedAtMs }: JobDetails): number => sinceMs ?? updatedAtMs;
@@ -127,23 +132,25 @@ export async function findJob(
 ): Promise<JobDetails | undefined> {
   const { queues, signal } = checkOptions(options, OPTION_CHECKS);
   text("id", id);
-  const records = new Records(await linkOf(clientOf(bq)));
+  const records = new Records(await linkOf(requireClient(bq)));
   const readVisible = async (id: string | undefined): Promise<JobRecord | undefined> => {
     for await (const [, record] of readRecords(records, id === undefined ? [] : [id], signal)) {
-      if (isAmong(queues, record)) return record;
+      if (isInQueues(queues, record)) return record;
     }
     return undefined;
   };
   const record = await readVisible(id);
   if (record === undefined) return undefined;
   const { state, group, parentId } = record;
-  const runs = state === "running" ? await untilAborted(runsOf(records), signal) : undefined;
+  const runs = state === "running"
+    ? await untilAborted(readReportedRuns(records), signal)
+    : undefined;
   const failedParts: JobDetails[] = [];
   // `group.ended` counts the parts that have finished. If none has, none can have failed.
   for await (
     const [id, part] of readRecords(records, group?.ended ? partIdsOf(group) : [], signal)
   ) {
-    if (part.state !== "failed" || !isAmong(queues, part)) continue;
+    if (part.state !== "failed" || !isInQueues(queues, part)) continue;
     if (failedParts.push(toDetails(id, part)) === MAX_FAILED_PARTS) break;
   }
   const [job] = await describeJobs(records, [[id, record]], runs, signal);
@@ -172,13 +179,13 @@ export async function cancelJob(
 ): Promise<boolean> {
   const { queues, dryRun } = checkOptions(options, { queues: queueList, dryRun: flag });
   text("id", id);
-  const records = new Records(await linkOf(clientOf(bq)));
+  const records = new Records(await linkOf(requireClient(bq)));
   const [[, record] = []] = await Array.fromAsync(readRecords(records, [id]));
-  if (record === undefined || !isAmong(queues, record)) return false;
+  if (record === undefined || !isInQueues(queues, record)) return false;
   for await (
     const [, part] of readRecords(records, queues && record.group ? partIdsOf(record.group) : [])
   ) {
-    if (isFinal(part.state) || isAmong(queues, part)) continue;
+    if (isFinal(part.state) || isInQueues(queues, part)) continue;
     const message = `Cannot cancel job '${id}': some of its parts are outside the allowed queues`;
     throw new BabelQueueError("invalid_option", message);
   }
@@ -226,8 +233,10 @@ function toDetails(
 }
 
 /** Returns the runs that workers currently report, by message id. */
-export async function runsOf(records: Records): Promise<ReadonlyMap<string, ReportedRun>> {
-  const workers = workersIn(await rowsAt(records.link, records.now()));
+export async function readReportedRuns(
+  records: Records,
+): Promise<ReadonlyMap<string, ReportedRun>> {
+  const workers = workersIn(await readWorkerRows(records.link, records.now()));
   return new Map(
     workers.flatMap(({ name: worker, queue, running }) =>
       running.map(({ messageId, sinceMs }) => [messageId, { worker, queue, sinceMs }] as const)
@@ -242,8 +251,8 @@ export async function* readRecords(
   signal?: AbortSignal,
 ): AsyncGenerator<RecordEntry> {
   const ids = jobIds.filter((id) => id !== "" && id.length <= MAX_ID_LENGTH);
-  for (let offset = 0; offset < ids.length; offset += PAGE) {
-    const page = ids.slice(offset, offset + PAGE);
+  for (let offset = 0; offset < ids.length; offset += MAX_RECORDS_PER_PAGE) {
+    const page = ids.slice(offset, offset + MAX_RECORDS_PER_PAGE);
     for (const [i, stored] of (await untilAborted(fetchPage(records, page), signal)).entries()) {
       const record = stored && decodeRecord(stored.data);
       if (record && record.expiresAtMs > records.now()) yield [page[i]!, record];
@@ -267,7 +276,7 @@ async function fetchPage(
   );
   if (!(result instanceof Error)) return result;
   // Distinguish an outage from a refusal: if the store is down, listing the workers throws too.
-  await rowsAt(link, records.now());
+  await readWorkerRows(link, records.now());
   throw new BabelQueueError("unsupported", `Cannot read jobs: ${result.message}`, {
     cause: result,
   });
@@ -293,7 +302,7 @@ async function scanActiveJobs(
   }
 > {
   const [active, parents] = [new Map<string, JobRecord>(), new Set<string>()];
-  const borderMs = renewedFrom(records.now());
+  const borderMs = earliestRunningExpiry(records.now());
   const recentScan = new JobScan(records, signal);
   for await (const page of recentScan.pages({ fromMs: borderMs, untilMs: END_MS })) {
     for (const { id, record } of page) {
@@ -306,5 +315,10 @@ async function scanActiveJobs(
   for await (const page of olderScan.pages({ fromMs, untilMs: borderMs, backwards: true })) {
     for (const { id, record } of page) if (record && isActive(record)) active.set(id, record);
   }
-  return { active, parents, isComplete: !recentScan.isCut, mayLackStuck: olderScan.isCut };
+  return {
+    active,
+    parents,
+    isComplete: !recentScan.isTruncated,
+    mayLackStuck: olderScan.isTruncated,
+  };
 }

@@ -6,10 +6,10 @@
  * @module
  */
 
-import { batchesOf, type BatchResult, type Pass, type Step } from "../../redrive/batch.ts";
+import { type BatchResult, type Pass, runPass, type Step } from "../../redrive/batch.ts";
 import { removesInPlace, type Source } from "../../redrive/source.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
-import { type Look, mayHold } from "../reading/look.ts";
+import { type Look, mayRequeueHead } from "../reading/look.ts";
 
 /** Maximum number of times that a queue is read to find messages that were held or moved. */
 const MAX_PASSES = 3;
@@ -19,18 +19,18 @@ export interface PassOptions
     Pick<Pass<Step>, "decide" | "decideWrites" | "rate" | "inPlace" | "stop">,
     Pick<Look, "onWholeQueue"> {
   /** Number of ready messages on the broker, up to and including the plan's last message. */
-  readonly waiting: number;
+  readonly lastPosition: number;
   /** True if the plan recognizes its messages by their bodies. Only then can a pass be repeated. */
   readonly knowsBodies: boolean;
   /** Returns the number of planned messages that `decide` has not seen yet. */
-  left(): number;
+  countRemaining(): number;
 }
 
 /** Yields each batch, until all planned messages are found or a repeated pass finds no more. */
 export async function* passesOver(
   bq: BabelQueue,
   source: Source,
-  { waiting: lastPosition, knowsBodies, left: countRemaining, ...pass }: PassOptions,
+  { lastPosition, knowsBodies, countRemaining, ...pass }: PassOptions,
 ): AsyncGenerator<BatchResult<Step>> {
   const { inPlace, onWholeQueue, stop } = pass;
   // A plan that does not know its bodies could match other messages too, so stop at the position of
@@ -38,16 +38,18 @@ export async function* passesOver(
   // pass that receives is instead bounded by a snapshot of the queue.
   const max = inPlace && !knowsBodies ? lastPosition : Infinity;
   // Wait for the lock that keeps other operators off the queue, if the broker needs one.
-  await source.takeTurn();
+  await source.lock();
   // `few` lets the pass leave skipped messages unacknowledged, and requeue them without a publish.
-  const few = mayHold(bq, source.queue) ? { expected: lastPosition, mayReorder: true } : undefined;
+  const few = mayRequeueHead(bq, source.queue)
+    ? { expected: lastPosition, mayReorder: true }
+    : undefined;
   const { peek: canPeek, size: canReportSize } = bq.transport.capabilities;
   // On a broker that can peek but not remove in place, counting may cost as much as the pass.
   const mayCount = !inPlace && canReportSize && (!canPeek || removesInPlace(bq.transport));
   const length = mayCount && (few || onWholeQueue) ? (await source.size()).ready : undefined;
   for (let passesLeft = knowsBodies ? MAX_PASSES : 1; passesLeft > 0; passesLeft--) {
     const remainingBefore = countRemaining();
-    for await (const batch of batchesOf(source, { ...pass, max, keepsOrder: true, few, length })) {
+    for await (const batch of runPass(source, { ...pass, max, keepsOrder: true, few, length })) {
       yield batch;
       if (countRemaining() === 0) return;
     }

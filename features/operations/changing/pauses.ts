@@ -12,7 +12,7 @@ import { sleep } from "../../../internal/util/time_outs.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { type CompanionAdmin, companionAdmin, type Pause } from "../../companion/mod.ts";
 import { type Location, locationOf } from "../model/location.ts";
-import { clientOf } from "../model/client_of.ts";
+import { requireClient } from "../model/client_of.ts";
 import { nearest } from "../../../internal/util/nearest.ts";
 import { untilAborted } from "../reading/timers.ts";
 import { type FoundWorker, workersIn } from "../reading/workers.ts";
@@ -152,7 +152,7 @@ async function createPlan(
   queue: string | null,
   { reason, by, signal }: PauseOptions,
 ): Promise<PausePlan> {
-  const admin = await companionAdmin(clientOf(bq));
+  const admin = await companionAdmin(requireClient(bq));
   const { clock } = bq.internals;
   const readState = (): Promise<PauseState> => readPauseState(admin, queue);
   const snapshot = await untilAborted(readState(), signal);
@@ -162,7 +162,7 @@ async function createPlan(
     action,
     queue,
     location: locationOf(bq),
-    pause: snapshot.own,
+    pause: snapshot.ownPause,
     workers: snapshot.workers,
     silent: silentWorkers,
     warnings: [...buildWarnings(action, queue, snapshot), ...silentWorkers.map(silentWarning)],
@@ -197,11 +197,11 @@ async function createPlan(
 interface PauseState {
   readonly workers: readonly FoundWorker[];
   /** The pause that the plan would set or lift, if it exists. */
-  readonly own: Pause | null;
+  readonly ownPause: Pause | null;
   /** Overlapping pauses: the pause of all queues or, in a plan for all, those of single queues. */
-  readonly others: readonly Pause[];
+  readonly overlappingPauses: readonly Pause[];
   /** Every queue that has a worker or a pause. Used to suggest a name after a typo. */
-  readonly names: readonly string[];
+  readonly knownQueues: readonly string[];
 }
 
 async function readPauseState(admin: CompanionAdmin, queue: string | null): Promise<PauseState> {
@@ -212,9 +212,9 @@ async function readPauseState(admin: CompanionAdmin, queue: string | null): Prom
   const ownPause = pauses.find((pause) => toFullName(pause.queue) === storeName) ?? null;
   return {
     workers: workersIn(rows).filter(({ fullName }) => storeName === null || fullName === storeName),
-    own: ownPause,
-    names: [...workersIn(rows), ...pauses].flatMap((entry) => entry.queue ?? []),
-    others: pauses.filter((pause) =>
+    ownPause,
+    knownQueues: [...workersIn(rows), ...pauses].flatMap((entry) => entry.queue ?? []),
+    overlappingPauses: pauses.filter((pause) =>
       pause !== ownPause && (storeName === null || pause.queue === null)
     ),
   };
@@ -223,7 +223,7 @@ async function readPauseState(admin: CompanionAdmin, queue: string | null): Prom
 function checkConfirmations(
   admin: CompanionAdmin,
   action: PausePlan["action"],
-  { workers, others: overlappingPauses }: PauseState,
+  { workers, overlappingPauses }: PauseState,
 ): Pick<PauseReport, "followed" | "pending" | "remaining"> {
   const remainingPauses = action === "resume" ? overlappingPauses : [];
   // A worker that another pause still covers cannot resume, so do not wait for it.
@@ -246,7 +246,7 @@ function silentWarning({ name, queue }: FoundWorker): string {
 function buildWarnings(
   action: PausePlan["action"],
   queue: string | null,
-  { workers, others: overlappingPauses, names: knownQueues }: PauseState,
+  { workers, overlappingPauses, knownQueues }: PauseState,
 ): string[] {
   const suggestion = queue === null ? undefined : nearest(queue, knownQueues);
   const noWorkerText = `No worker with this companion consumes ${

@@ -11,7 +11,7 @@ import { MAX_HELD } from "../../redrive/head.ts";
 import type { RedriveItem } from "../../redrive/mod.ts";
 import type { ResolvedOptions } from "../../redrive/options.ts";
 import type { Selection } from "../filter/match.ts";
-import { Examined, type FoundMessage } from "../model/message.ts";
+import { type FoundMessage, ParsedMessage } from "../model/message.ts";
 import { type QueuePlan, SAMPLE_SIZE, tally } from "../model/plan.ts";
 import { type Look, scan } from "../reading/look.ts";
 import { Review } from "./review.ts";
@@ -32,16 +32,16 @@ export interface Writer {
   readonly rules?: ResolvedOptions;
   /** Saves messages, in the export format, before they are removed. */
   readonly keep?: ((lines: readonly string[]) => unknown) | undefined;
-  choose(message: Examined): Decision | Promise<Decision>;
+  choose(message: ParsedMessage): Decision | Promise<Decision>;
 }
 
 /** Describes a plan's messages, so that `apply` can find them again. */
 export interface Extent {
   count: number;
   /** How many of them are in a fair queue's _line_: its backlog in the companion's store. */
-  inLine: number;
+  fairBacklogCount: number;
   /** Number of ready messages on the broker, up to and including the plan's last message. */
-  waiting: number;
+  lastPosition: number;
   /**
    * The latest time at which a planned message failed or, if it has no failure time, was created.
    * Later messages are not part of the plan.
@@ -63,8 +63,8 @@ export class PlanScan {
   readonly review: Review;
   readonly extent: Extent = {
     count: 0,
-    inLine: 0,
-    waiting: 0,
+    fairBacklogCount: 0,
+    lastPosition: 0,
     latestMs: -Infinity,
     bodies: new Map(),
   };
@@ -75,10 +75,10 @@ export class PlanScan {
   readonly sample: FoundMessage[] = [];
   readonly firstMoves: RedriveItem[] = [];
   /** Warnings about the parts of the queue that could not be read. */
-  readonly unread: string[] = [];
+  readonly unreadWarnings: string[] = [];
   examined = 0;
   /** The number of planned messages that are not dead letters, but are waiting for a worker. */
-  live = 0;
+  nonDeadLetterCount = 0;
   readonly #bq: BabelQueue;
   readonly #queue: string;
   readonly #options: ScanOptions;
@@ -98,10 +98,10 @@ export class PlanScan {
   async run(): Promise<void> {
     const { action, selection } = this.#writer;
     const { refs } = this.#options;
-    const claimRef = refs && quotaOf(refs);
+    const claimRef = refs && createRefMatcher(refs);
     for await (const batch of scan(this.#bq, this.#queue, this.#scanOptions())) {
       for (const stored of batch) {
-        const message = new Examined(this.#queue, stored, this.#bq.internals.limits);
+        const message = new ParsedMessage(this.#queue, stored, this.#bq.internals.limits);
         this.examined++;
         const isInFairBacklog = isLineCursor(stored.cursor);
         if (message.state === "ready" && !isInFairBacklog) this.#readyCount++;
@@ -128,7 +128,7 @@ export class PlanScan {
   #scanOptions(): Parameters<typeof scan>[2] {
     const { signal, receive, onUnseen, onUnsure, onWholeQueue, refs } = this.#options;
     const { action, selection } = this.#writer;
-    const isUnfiltered = selection.all && refs === undefined;
+    const isUnfiltered = selection.matchesAll && refs === undefined;
     // On a broker that browses by receiving, these options let a small scan end early. `apply`
     // starts at the head again, so the scan must not move the planned messages after the others.
     const earlyEndOptions = this.max > MAX_HELD ? undefined : {
@@ -146,34 +146,34 @@ export class PlanScan {
         return onUnseen?.(count);
       },
       onUnsure: (workers) => {
-        this.review.addUnsure(workers);
+        this.review.setHiddenWorkers(workers);
         return onUnsure?.(workers);
       },
-      onUnread: (warning) => void this.unread.push(warning),
+      onUnread: (warning) => void this.unreadWarnings.push(warning),
     };
   }
 
-  #addMove(message: Examined, item: RedriveItem): Promise<void> {
+  #addMove(message: ParsedMessage, item: RedriveItem): Promise<void> {
     tally(this.targets, item.to);
     if (this.firstMoves.length < MAX_MOVES_CHECKED_FOR_JOBS) this.firstMoves.push(item);
     return this.review.addMove(message, item.to);
   }
 
-  #addToPlan(message: Examined, isInFairBacklog: boolean): void {
+  #addToPlan(message: ParsedMessage, isInFairBacklog: boolean): void {
     const { extent, sample } = this;
-    if (sample.length < SAMPLE_SIZE) sample.push(message.found());
+    if (sample.length < SAMPLE_SIZE) sample.push(message.toFoundMessage());
     extent.count++;
     if (extent.count > MAX_REMEMBERED_BODIES) extent.bodies = undefined;
     if (extent.bodies) tally(extent.bodies, message.bodyDigest);
-    extent.waiting = this.#readyCount;
-    if (isInFairBacklog) extent.inLine++;
-    extent.latestMs = Math.max(extent.latestMs, message.atMs ?? -Infinity);
-    if (message.deadLetter === null && message.homeQueue === this.#queue) this.live++;
+    extent.lastPosition = this.#readyCount;
+    if (isInFairBacklog) extent.fairBacklogCount++;
+    extent.latestMs = Math.max(extent.latestMs, message.ageStartMs ?? -Infinity);
+    if (message.deadLetter === null && message.homeQueue === this.#queue) this.nonDeadLetterCount++;
   }
 }
 
 /** Creates a stateful predicate that accepts one message for each entry in `refs`. */
-export function quotaOf(refs: readonly string[]): (message: Examined) => boolean {
+export function createRefMatcher(refs: readonly string[]): (message: ParsedMessage) => boolean {
   const remaining = new Map<string, number>();
   for (const ref of refs) tally(remaining, ref);
   return ({ ref }) => {

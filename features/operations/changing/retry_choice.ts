@@ -14,7 +14,7 @@ import { orUndefined } from "../../../core/thrown.ts";
 import { isPartOf, partIdsOf } from "../../jobs/groups.ts";
 import { type JobRecord, MAX_ID_LENGTH } from "../../jobs/record.ts";
 import type { Records } from "../../jobs/records.ts";
-import { isAmong } from "../model/job_records.ts";
+import { isInQueues } from "../model/job_records.ts";
 import { readRecords } from "./jobs.ts";
 import type { Letter, Letters } from "./retry_letters.ts";
 
@@ -25,7 +25,7 @@ export interface Retry {
   readonly record: JobRecord | undefined;
   readonly queue: string;
   /** True if an earlier retry already stored the message, so the letter only needs removing. */
-  readonly isSpent: boolean;
+  readonly isLeftover: boolean;
 }
 
 /** The job that the user named, if any, and the queues that the retry is restricted to. */
@@ -40,9 +40,9 @@ export class RetryChoice {
   /** The reason for each skipped letter. */
   readonly skipped: Map<Letter, string> = new Map();
   /** The ids of the failed parts that cannot run again with their parent. */
-  readonly partsLeft: Set<string> = new Set();
+  readonly unretriableParts: Set<string> = new Set();
   /** The records read so far, by job id. */
-  readonly known: Map<string, JobRecord> = new Map();
+  readonly recordsById: Map<string, JobRecord> = new Map();
   readonly #records: Records;
   readonly #letters: Letters;
   readonly #scope: Scope;
@@ -63,7 +63,7 @@ export class RetryChoice {
       this.taken.delete(letter);
       this.skipped.delete(letter);
     }
-    for (const { letter, record, isSpent } of [...this.taken.values()]) {
+    for (const { letter, record, isLeftover: isSpent } of [...this.taken.values()]) {
       if (record?.group === undefined || isSpent || await this.addPartsOf(letter.id)) continue;
       this.taken.delete(letter);
       this.skipped.set(letter, "partsElsewhere");
@@ -78,11 +78,12 @@ export class RetryChoice {
    */
   async addPartsOf(parentId: string): Promise<boolean> {
     await this.#loadRecords([parentId]);
-    const group = this.known.get(parentId)?.group;
+    const group = this.recordsById.get(parentId)?.group;
     const partIds = group ? partIdsOf(group) : [];
     await this.#loadRecords(partIds);
-    const isAllowed = (id: string): boolean => isAmong(this.#scope.queues, this.known.get(id)!);
-    const failedIds = partIds.filter((partId) => this.known.get(partId)?.state === "failed");
+    const isAllowed = (id: string): boolean =>
+      isInQueues(this.#scope.queues, this.recordsById.get(id)!);
+    const failedIds = partIds.filter((partId) => this.recordsById.get(partId)?.state === "failed");
     if (!failedIds.every(isAllowed)) {
       if (this.#scope.id === undefined) return false;
       const message =
@@ -90,14 +91,18 @@ export class RetryChoice {
       throw new BabelQueueError("invalid_option", message);
     }
     // Include parts that were retried before: an interrupted retry may have left their letters.
-    const retriedIds = partIds.filter((id) => this.known.get(id)?.retried && isAllowed(id));
+    const retriedIds = partIds.filter((id) => this.recordsById.get(id)?.retried && isAllowed(id));
     const candidateIds = [...new Set([...failedIds, ...retriedIds])];
-    await this.#letters.read(candidateIds.flatMap((partId) => this.known.get(partId)!.queue ?? []));
+    await this.#letters.read(
+      candidateIds.flatMap((partId) => this.recordsById.get(partId)!.queue ?? []),
+    );
     const lettersOf = (partId: string): Letter[] => this.#letters.byId.get(partId) ?? [];
     await this.#chooseAmong(candidateIds.flatMap(lettersOf));
     for (const partId of failedIds) {
-      const willRun = lettersOf(partId).some((letter) => this.taken.get(letter)?.isSpent === false);
-      if (!willRun) this.partsLeft.add(partId);
+      const willRun = lettersOf(partId).some((letter) =>
+        this.taken.get(letter)?.isLeftover === false
+      );
+      if (!willRun) this.unretriableParts.add(partId);
     }
     return true;
   }
@@ -109,7 +114,7 @@ export class RetryChoice {
   limitTo(max: number): void {
     const takenIds = new Set([...this.taken.keys()].map(({ id }) => id));
     const rootIdOf = (id: string): string => {
-      const parentId = this.known.get(id)?.parentId;
+      const parentId = this.recordsById.get(id)?.parentId;
       return parentId !== undefined && takenIds.has(parentId) ? parentId : id;
     };
     const rootIds = new Set([...takenIds].map(rootIdOf));
@@ -119,16 +124,16 @@ export class RetryChoice {
       this.taken.delete(letter);
       this.skipped.delete(letter);
     }
-    for (const partId of this.partsLeft) {
-      if (excessRootIds.has(rootIdOf(partId))) this.partsLeft.delete(partId);
+    for (const partId of this.unretriableParts) {
+      if (excessRootIds.has(rootIdOf(partId))) this.unretriableParts.delete(partId);
     }
   }
 
   async #loadRecords(ids: readonly string[]): Promise<void> {
-    const unreadIds = [...new Set(ids)].filter((id) => !this.known.has(id));
+    const unreadIds = [...new Set(ids)].filter((id) => !this.recordsById.has(id));
     for await (const [id, record] of readRecords(this.#records, unreadIds, this.#scope.signal)) {
       // Omit the fields that can be large. Applying the retry reads the whole record again.
-      this.known.set(id, {
+      this.recordsById.set(id, {
         ...record,
         result: undefined,
         progress: undefined,
@@ -140,9 +145,11 @@ export class RetryChoice {
   async #chooseAmong(letters: readonly Letter[]): Promise<void> {
     const byJob = Map.groupBy(letters, ({ id }) => id);
     await this.#loadRecords([...byJob.keys()]);
-    await this.#loadRecords([...byJob.keys()].flatMap((id) => this.known.get(id)?.parentId ?? []));
+    await this.#loadRecords(
+      [...byJob.keys()].flatMap((id) => this.recordsById.get(id)?.parentId ?? []),
+    );
     for (const [id, jobLetters] of byJob) {
-      const record = this.known.get(id);
+      const record = this.recordsById.get(id);
       // Go through the letters from newest to oldest.
       let hasNewerLetter = false;
       for (const letter of jobLetters.sort((a, b) => a.failedAtMs - b.failedAtMs).reverse()) {
@@ -153,19 +160,19 @@ export class RetryChoice {
         hasNewerLetter ||= mismatch === undefined;
         const queue = record?.queue ?? letter.queue;
         if (skipReason !== undefined) this.skipped.set(letter, skipReason);
-        else this.taken.set(letter, { letter, record, queue, isSpent: isLeftover });
+        else this.taken.set(letter, { letter, record, queue, isLeftover });
       }
     }
   }
 
   /** Returns the reason to skip a letter that may not belong to this job or consumer group. */
   #mismatchReason(letter: Letter, record: JobRecord | undefined): string | undefined {
-    const { id, queue, flaw: unsendableReason, stored: { copyFor } } = letter;
+    const { id, queue, unsendableReason, stored: { copyFor } } = letter;
     if (record === undefined) {
       // An envelope does not show whether it is a job, so the user must have named this id.
       if (id !== this.#scope.id || id.length > MAX_ID_LENGTH) return unsendableReason ?? "noRecord";
     } else if (record.queue === undefined && record.state === "cancelled") return "cancelled";
-    else if (!this.#letters.belongsTo(letter, record) || !isAmong(this.#scope.queues, record)) {
+    else if (!this.#letters.belongsTo(letter, record) || !isInQueues(this.#scope.queues, record)) {
       return "otherJob";
     }
     // On Kafka and Pulsar, `copyFor` identifies the consumer group in which the message failed.
@@ -184,7 +191,9 @@ export class RetryChoice {
     // A retry resets `attempt` to 0. If the job failed without another attempt, the retry's message
     // (stored as a timer) was dropped or parked, and never ran.
     if (record.state === "failed" && record.attempt === 0) return false;
-    if (letter.isDated) return record.state !== "failed" || letter.failedAtMs < record.updatedAtMs;
+    if (letter.hasFailureTime) {
+      return record.state !== "failed" || letter.failedAtMs < record.updatedAtMs;
+    }
     // Without a failure time, the letter is known to be old only while the retry's timer exists.
     return record.state === "waiting" &&
       await this.#records.readTimer(record.timerId!) !== undefined;
@@ -203,10 +212,12 @@ export class RetryChoice {
     // A worker would drop a message that predates a cancel, and the job would stay `waiting`.
     if ((letter.createdAtMs ?? Infinity) < cancelledAtMs) return "cancelled";
     // The part's parent was cancelled, was restarted or has expired.
-    if (parentId !== undefined && !isPartOf(letter.id, this.known.get(parentId))) return "orphan";
+    if (parentId !== undefined && !isPartOf(letter.id, this.recordsById.get(parentId))) {
+      return "orphan";
+    }
     const { forCompanion } = this.#records.link.host.transport;
     // `checkName` throws for a queue that accepts no publish, such as a Service Bus subscription.
     const isValidTarget = orUndefined(() => (forCompanion?.checkName?.(queue), true));
-    return letter.flaw ?? (isValidTarget ? undefined : "noTarget");
+    return letter.unsendableReason ?? (isValidTarget ? undefined : "noTarget");
   }
 }

@@ -22,12 +22,12 @@ import { linkOf } from "../../companion/admin.ts";
 import type { JobRecord } from "../../jobs/record.ts";
 import { Records } from "../../jobs/records.ts";
 import { removesInPlace } from "../../redrive/source.ts";
-import { type Selection, selectionOf } from "../filter/match.ts";
-import { urnTestOf } from "../filter/term.ts";
-import { clientOf } from "../model/client_of.ts";
-import { isAmong } from "../model/job_records.ts";
-import { applyOnce, maxCount, type QueuePlan, SAMPLE_SIZE, tally } from "../model/plan.ts";
-import { assertMayLook, type Look, LOOK_CHECKS } from "../reading/look.ts";
+import { compileFilter, type Selection } from "../filter/match.ts";
+import { createUrnMatcher } from "../filter/term.ts";
+import { requireClient } from "../model/client_of.ts";
+import { isInQueues } from "../model/job_records.ts";
+import { applyOnce, checkMaxOption, type QueuePlan, SAMPLE_SIZE, tally } from "../model/plan.ts";
+import { assertMayBrowse, type Look, LOOK_CHECKS } from "../reading/look.ts";
 import { queueList } from "../reading/queues.ts";
 import { isDeadLetterQueue } from "../reading/backlog.ts";
 import { searchJobs } from "./job_search.ts";
@@ -36,13 +36,13 @@ import { RetryChoice } from "./retry_choice.ts";
 import { type Letter, Letters } from "./retry_letters.ts";
 import { RetryWriter, UNSENT_TIMER_HINT } from "./retry_writes.ts";
 import { Review } from "./review.ts";
-import { notesOf } from "./writers.ts";
+import { describeSideEffects } from "./writers.ts";
 
 type Options = Parameters<typeof planRetryJobs>[1];
 
 const OPTION_CHECKS = {
   ...LOOK_CHECKS,
-  max: maxCount,
+  max: checkMaxOption,
   id: text,
   urn: text,
   queue: plainName,
@@ -98,11 +98,11 @@ export async function planRetryJobs(
 ): Promise<QueuePlan> {
   const checkedOptions = checkOptions(options ?? {}, OPTION_CHECKS);
   const { id, urn, queue, queues, where, max, ...browseOptions } = checkedOptions;
-  const filter = selectionOf(where, clientOf(bq).internals.clock.now());
+  const filter = compileFilter(where, requireClient(bq).internals.clock.now());
   checkSelection(checkedOptions, filter);
   const records = new Records(await linkOf(bq));
-  assertMayLook(bq, "the dead letters of jobs", browseOptions.receive);
-  const matchesUrn = urnTestOf(urn);
+  assertMayBrowse(bq, "the dead letters of jobs", browseOptions.receive);
+  const matchesUrn = createUrnMatcher(urn);
   const matchesIdAndUrn = (job: Pick<Letter, "id" | "urn">): boolean =>
     (id ?? job.id) === job.id && matchesUrn(job.urn);
   const allowedQueues = queue === undefined ? queues : [queue];
@@ -110,7 +110,7 @@ export async function planRetryJobs(
   const [[, record] = []] = await Array.fromAsync(
     readRecords(records, id ? [id] : [], browseOptions.signal),
   );
-  const namedJob = record && isAmong(allowedQueues, record) && matchesUrn(record.urn)
+  const namedJob = record && isInQueues(allowedQueues, record) && matchesUrn(record.urn)
     ? record
     : undefined;
   const letters = new Letters(
@@ -124,7 +124,7 @@ export async function planRetryJobs(
   await letters.read(namedQueues ?? queuesFromRecords);
   const choice = new RetryChoice(records, letters, checkedOptions);
   await choice.choose(
-    letters.all.filter((letter) => matchesIdAndUrn(letter) && isAmong(allowedQueues, letter)),
+    letters.all.filter((letter) => matchesIdAndUrn(letter) && isInQueues(allowedQueues, letter)),
   );
   // A parent that has not failed has no dead letter, but its parts may have some.
   if (namedJob?.group && namedJob.state !== "failed") await choice.addPartsOf(id!);
@@ -139,7 +139,7 @@ export async function planRetryJobs(
     const retry = choice.taken.get(letter);
     if (retry === undefined) review.addStaying(letter);
     else review.addTaken();
-    if (retry === undefined || retry.isSpent) continue;
+    if (retry === undefined || retry.isLeftover) continue;
     tally(countByTarget, retry.queue);
     await review.addMove(letter, retry.queue);
   }
@@ -156,7 +156,7 @@ export async function planRetryJobs(
     examined: letters.all.length,
     skipped: Object.fromEntries(skipped),
     targets: Object.fromEntries(countByTarget),
-    sample: retries.flatMap(({ letter }) => letter.whole ?? []).slice(0, SAMPLE_SIZE),
+    sample: retries.flatMap(({ letter }) => letter.fullMessage ?? []).slice(0, SAMPLE_SIZE),
     ...findings,
     warnings: [
       ...queue !== undefined && retries.length === 0 && isDeadLetterQueue(bq, queue)
@@ -172,7 +172,9 @@ export async function planRetryJobs(
     ],
     notes: [
       ...choiceNotes(choice),
-      ...retries.length === 0 ? [] : notesOf(bq, { action: "redrive" }, 0, queueToReceiveFrom),
+      ...retries.length === 0
+        ? []
+        : describeSideEffects(bq, { action: "redrive" }, 0, queueToReceiveFrom),
     ],
     apply: applyOnce(bq, source, retries.length, (_source, rate, stop) => writer.write(rate, stop)),
   };
@@ -183,13 +185,13 @@ function checkSelection({ id, urn, queue, queues, where, max }: Options, filter:
     const message = "Cannot retry jobs: an id names one job, so omit 'where' and 'max'";
     throw new BabelQueueError("invalid_option", message);
   }
-  if ((id ?? urn ?? queue) === undefined && filter.all) {
+  if ((id ?? urn ?? queue) === undefined && filter.matchesAll) {
     throw new BabelQueueError(
       "invalid_option",
       "Cannot retry jobs: name an id, a URN, a queue or a filter",
     );
   }
-  if (queue !== undefined && !isAmong(queues, { queue })) {
+  if (queue !== undefined && !isInQueues(queues, { queue })) {
     refuseOption("queue", queue, "one of the allowed queues");
   }
 }
@@ -254,9 +256,9 @@ async function choiceWarnings(
   namedJob: JobRecord | undefined,
 ): Promise<string[]> {
   const warnings: string[] = [];
-  if (choice.partsLeft.size > 0) {
+  if (choice.unretriableParts.size > 0) {
     warnings.push(
-      `${choice.partsLeft.size} of the failed parts cannot be retried, and stay failed.`,
+      `${choice.unretriableParts.size} of the failed parts cannot be retried, and stay failed.`,
     );
   }
   // A retry stores the job's message as a timer until it is sent. So if a retried job is waiting,
@@ -281,7 +283,7 @@ async function choiceWarnings(
  * Warns if the plan takes parts without their failed parent. A parent fails with its own error, so
  * a filter for one cause often matches only the parts.
  */
-function parentWarnings({ taken, known: recordsById }: RetryChoice): string[] {
+function parentWarnings({ taken, recordsById }: RetryChoice): string[] {
   const takenIds = new Set([...taken.keys()].map(({ id }) => id));
   const parentIds = new Set([...takenIds].flatMap((id) => recordsById.get(id)?.parentId ?? []));
   const omittedParentIds = [...parentIds].filter((id) =>
@@ -298,7 +300,7 @@ function parentWarnings({ taken, known: recordsById }: RetryChoice): string[] {
 
 function choiceNotes({ taken, skipped }: RetryChoice): string[] {
   const notes: string[] = [];
-  const spentCount = [...taken.values()].filter(({ isSpent }) => isSpent).length;
+  const spentCount = [...taken.values()].filter(({ isLeftover: isSpent }) => isSpent).length;
   if (spentCount > 0) {
     notes.push(`${spentCount} of the plan were retried before, and only lose their dead letter.`);
   }

@@ -5,22 +5,22 @@
  * @module
  */
 
-import { own } from "../../../core/fold.ts";
+import { ownProperty } from "../../../core/fold.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import type { JobRecord } from "../../jobs/record.ts";
 import { resolveOptions } from "../../redrive/options.ts";
 import { plan } from "../../redrive/plan.ts";
-import { targetCheckOf } from "../../redrive/targets.ts";
-import { Examined, type FoundMessage } from "../model/message.ts";
+import { createTargetCheck } from "../../redrive/targets.ts";
+import { type FoundMessage, ParsedMessage } from "../model/message.ts";
 import { type Look, scanBroker } from "../reading/look.ts";
-import { queuesOf } from "../reading/queues.ts";
+import { resolveQueues } from "../reading/queues.ts";
 
 /** Maximum number of messages kept in full, as candidates for the plan's sample. */
 const MAX_SAMPLE_CANDIDATES = 50;
 
 /** The summary of a dead letter (_letter_ for short). */
 export interface Letter
-  extends Pick<Examined, "id" | "urn" | "bodyDigest" | "homeQueue" | "createdAtMs"> {
+  extends Pick<ParsedMessage, "id" | "urn" | "bodyDigest" | "homeQueue" | "createdAtMs"> {
   /** The dead-letter queue that holds the letter. */
   readonly source: string;
   /** The letter's position in `source`, counted from 1. */
@@ -32,15 +32,15 @@ export interface Letter
    * True if it has `dead_letter.failed_at`. The broker's own dead-lettering does not add that, so
    * another failure would then look the same.
    */
-  readonly isDated: boolean;
+  readonly hasFailureTime: boolean;
   /** True if it matches the user's id, URN and filter. */
   readonly isWanted: boolean;
   /** Why the letter cannot be sent again, even by a redrive. Undefined if it can. */
-  readonly flaw: string | undefined;
+  readonly unsendableReason: string | undefined;
   /** The tag of the consumer group that failed (Kafka, Pulsar), and the broker's message id. */
   readonly stored: { readonly copyFor?: string | undefined; readonly id?: string | undefined };
   /** The full message. Set only for the first few wanted letters. */
-  readonly whole: FoundMessage | undefined;
+  readonly fullMessage: FoundMessage | undefined;
 }
 
 /** Collects the dead letters of several queues. Each dead-letter queue is read at most once. */
@@ -54,12 +54,16 @@ export class Letters {
   unseen = 0;
   readonly #bq: BabelQueue;
   readonly #browseOptions: Omit<Look, "where">;
-  readonly #isWanted: (message: Examined) => boolean;
+  readonly #isWanted: (message: ParsedMessage) => boolean;
   /** True if the option `deadLetterQueue` makes all queues share one dead-letter queue. */
   readonly #hasSharedDlq: boolean;
   #wantedCount = 0;
 
-  constructor(bq: BabelQueue, look: Omit<Look, "where">, isWanted: (message: Examined) => boolean) {
+  constructor(
+    bq: BabelQueue,
+    look: Omit<Look, "where">,
+    isWanted: (message: ParsedMessage) => boolean,
+  ) {
     this.#bq = bq;
     this.#browseOptions = look;
     this.#isWanted = isWanted;
@@ -69,7 +73,7 @@ export class Letters {
 
   /** Reads the dead letters of these work queues, or by default of every queue the broker lists. */
   async read(queues: readonly string[] | undefined): Promise<void> {
-    const { pairs, mayExist } = await queuesOf(this.#bq, queues, this.#browseOptions.signal);
+    const { pairs, mayExist } = await resolveQueues(this.#bq, queues, this.#browseOptions.signal);
     for (const { queue, deadLetterQueue } of pairs) {
       if (this.sources.has(deadLetterQueue)) continue;
       this.sources.add(deadLetterQueue);
@@ -94,7 +98,7 @@ export class Letters {
     // failed. Unless the dead-letter queue is shared, its name is the more reliable source.
     const targetOverride = this.#hasSharedDlq ? {} : { toQueue: workQueue };
     const rules = resolveOptions(source, { ...targetOverride, select: () => true }, limits);
-    const checkTarget = targetCheckOf(transport, source);
+    const checkTarget = createTargetCheck(transport, source);
     const onUnseen = (count: number): unknown => {
       this.unseen += count;
       return this.#browseOptions.onUnseen?.(count);
@@ -102,7 +106,7 @@ export class Letters {
     let position = 0;
     for await (const batch of scanBroker(this.#bq, source, { ...this.#browseOptions, onUnseen })) {
       for (const stored of batch) {
-        const message = new Examined(source, stored, limits);
+        const message = new ParsedMessage(source, stored, limits);
         const { id, urn, bodyDigest, homeQueue, createdAtMs, state } = message;
         // Ask the redrive planner where it would send the message, or why it would skip it.
         const { to, skipped: skipReason } = await plan(stored, source, rules, checkTarget);
@@ -117,12 +121,13 @@ export class Letters {
           source,
           position: ++position,
           queue: targetOverride.toQueue ?? (to || homeQueue),
-          failedAtMs: message.atMs ?? 0,
-          isDated: own(own(message.parsed, "dead_letter"), "failed_at") !== undefined,
+          failedAtMs: message.ageStartMs ?? 0,
+          hasFailureTime:
+            ownProperty(ownProperty(message.parsed, "dead_letter"), "failed_at") !== undefined,
           isWanted,
-          flaw: state === "ready" ? skipReason : state,
+          unsendableReason: state === "ready" ? skipReason : state,
           stored: { copyFor: stored.copyFor, id: stored.id },
-          whole: isSampleCandidate ? message.found() : undefined,
+          fullMessage: isSampleCandidate ? message.toFoundMessage() : undefined,
         };
         this.all.push(letter);
         if (!this.byId.has(id)) this.byId.set(id, []);

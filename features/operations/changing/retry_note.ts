@@ -6,8 +6,8 @@
 
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import type { RedriveItem } from "../../redrive/mod.ts";
-import { jobsWith } from "../model/job_records.ts";
-import { aside } from "../model/location.ts";
+import { findJobsById } from "../model/job_records.ts";
+import { tryOptionalQuery } from "../model/location.ts";
 import { hasCompanion } from "../reading/timers.ts";
 
 const JOBS_NOTE =
@@ -22,6 +22,6 @@ export async function retryNotes(
 ): Promise<string[]> {
   if (moves.length === 0 || !hasCompanion(bq)) return [];
   const targetById = new Map(moves.map(({ messageId, to }) => [messageId, to]));
-  const jobs = await aside(bq, signal, () => jobsWith(bq, [...targetById.keys()]));
+  const jobs = await tryOptionalQuery(bq, signal, () => findJobsById(bq, [...targetById.keys()]));
   return jobs?.some(({ id, queue }) => targetById.get(id) === queue) ? [JOBS_NOTE] : [];
 }

@@ -1,7 +1,7 @@
 /**
  * Applies the plan of `planRetryJobs`. For each batch of dead letters, it:
  *
- * 1. Sets each job's status record to `waiting`, and stores its message as a _timer_: a scheduled
+ * 1. Sets each job's status record to `lastPosition`, and stores its message as a _timer_: a scheduled
  *    message, which a worker will send if this process does not.
  * 2. Publishes the messages, and removes their timers. The message of a job that must first wait
  *    for other jobs normally stays a timer.
@@ -22,8 +22,8 @@ import { copyOfDelivery, decodeTimer, type Timer } from "../../companion/timers/
 import { Groups } from "../../jobs/groups.ts";
 import type { Records } from "../../jobs/records.ts";
 import { isSameFailure, retryJob, SEND_WITHIN_MS } from "../../jobs/retrying.ts";
-import { isScattered, type Step } from "../../redrive/batch.ts";
-import { InPlace, removesInPlace, Source } from "../../redrive/source.ts";
+import { isInPlaceTooCostly, type Step } from "../../redrive/batch.ts";
+import { PeekedDelivery, removesInPlace, Source } from "../../redrive/source.ts";
 import { digest } from "../model/message.ts";
 import type { Advance } from "../model/plan.ts";
 import type { Look } from "../reading/look.ts";
@@ -64,7 +64,7 @@ export class RetryWriter {
   async *write(rate: number, stop: AbortSignal): AsyncGenerator<Advance> {
     const { parents = [], others: nonParents = [] } = Object.groupBy(
       this.#retries,
-      ({ record, isSpent }) => record?.group && !isSpent ? "parents" : "others",
+      ({ record, isLeftover: isSpent }) => record?.group && !isSpent ? "parents" : "others",
     );
     yield* this.#retryAll(nonParents, rate, stop);
     if (parents.length === 0) return;
@@ -77,7 +77,7 @@ export class RetryWriter {
    * operator held its dead letter. Such a parent would fail again immediately.
    */
   async #findBlockedParents(retries: readonly Retry[]): Promise<Set<string>> {
-    const parts = retries.filter(({ record, isSpent }) =>
+    const parts = retries.filter(({ record, isLeftover: isSpent }) =>
       record?.parentId !== undefined && !isSpent
     );
     const plannedRecords = new Map(parts.map(({ letter, record }) => [letter.id, record]));
@@ -133,12 +133,12 @@ export class RetryWriter {
       decideWrites: true,
       rate,
       stop,
-      waiting: lastPosition,
+      lastPosition,
       // Removing many messages in place, among many that stay, costs more than receiving them all.
       inPlace: removesInPlace(source.transport) &&
-        !isScattered(remaining, lastPosition - remaining),
+        !isInPlaceTooCostly(remaining, lastPosition - remaining),
       knowsBodies: true,
-      left: () => remaining,
+      countRemaining: () => remaining,
       onWholeQueue: this.#onWholeQueue,
     });
     for await (const batch of batches) {
@@ -153,14 +153,15 @@ export class RetryWriter {
     const deadlineMs = this.#records.clock.elapsed() + SEND_WITHIN_MS;
     const toSend: { delivery: Delivery; queue: string; timer: StoredTimer }[] = [];
     const storeRetry = async (delivery: Delivery, retry: Retry): Promise<void> => {
-      const { letter: { id, urn, bodyDigest, failedAtMs }, record, queue, isSpent } = retry;
+      const { letter: { id, urn, bodyDigest, failedAtMs }, record, queue, isLeftover: isSpent } =
+        retry;
       const result = isSpent
         ? await this.#dropLeftoverTimer(retry)
         : await retryJob(this.#records, this.#groups, {
           id,
           urn,
           queue,
-          seen: record,
+          seenFailure: record,
           message: this.#buildMessage(delivery, retry),
           retried: { digest: bodyDigest, failedAtMs },
         }, matches);
@@ -220,8 +221,8 @@ export class RetryWriter {
     const copy = copyOfDelivery(delivery, queue, this.#bq.transport.forCompanion);
     const { key, timer } = copy;
     const { [HEADER_REPLAY_BYPASS]: _replayMarker, ...headers } = copy.headers ?? {};
-    // A peeked message (`InPlace`) reports a missing key as null, which must not be copied.
-    const hasKey = key !== undefined && !(delivery instanceof InPlace && key === null);
+    // A peeked message (`PeekedDelivery`) reports a missing key as null, which must not be copied.
+    const hasKey = key !== undefined && !(delivery instanceof PeekedDelivery && key === null);
     return {
       body: resetForRedrive(delivery.body),
       headers,

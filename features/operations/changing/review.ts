@@ -13,9 +13,9 @@ import { BabelQueueError } from "../../../core/errors.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import type { ReaderGroups } from "../../../transports/kit/tool_support.ts";
 import { removesInPlace } from "../../redrive/source.ts";
-import { aside, locate, locationOf } from "../model/location.ts";
-import { hiddenText } from "../reading/look.ts";
-import type { Examined } from "../model/message.ts";
+import { locate, locationOf, tryOptionalQuery } from "../model/location.ts";
+import { describeHiddenMessages } from "../reading/look.ts";
+import type { ParsedMessage } from "../model/message.ts";
 import { type Plan, tally } from "../model/plan.ts";
 import { fanOutWarnings } from "./fan_out_warning.ts";
 import { statuses } from "../status/status.ts";
@@ -28,7 +28,7 @@ export type Reviewed = Pick<
 >;
 
 /** The queue that a message was published to (`homeQueue`), its group tag and its broker id. */
-interface MessageOrigin extends Pick<Examined, "homeQueue"> {
+interface MessageOrigin extends Pick<ParsedMessage, "homeQueue"> {
   readonly stored: { readonly copyFor?: string | undefined; readonly id?: string | undefined };
 }
 
@@ -76,7 +76,7 @@ export class Review {
   }
 
   /** Records a message that the plan imports. */
-  addLine({ queue, homeQueue, stored: { copyFor } }: Examined): void {
+  addImport({ queue, homeQueue, stored: { copyFor } }: ParsedMessage): void {
     const group = this.#parseGroupTag(copyFor, queue);
     this.#addTarget(queue, group);
     if (group !== undefined) tally(this.#countByGroup, group);
@@ -93,7 +93,7 @@ export class Review {
   }
 
   /** Records that this many workers may hold messages that the plan could not see. */
-  addUnsure(workerCount: number): void {
+  setHiddenWorkers(workerCount: number): void {
     this.#hiddenWorkers = workerCount;
   }
 
@@ -132,7 +132,9 @@ export class Review {
     const { source, signal } = this.#options;
     const warnings = this.#groupWarnings();
     if (this.#hiddenWorkers > 0) {
-      warnings.push(`This plan may be incomplete: ${hiddenText(source!, this.#hiddenWorkers)}.`);
+      warnings.push(
+        `This plan may be incomplete: ${describeHiddenMessages(source!, this.#hiddenWorkers)}.`,
+      );
     }
     const consumersByTarget = new Map<string, number | null>();
     if (source !== undefined && examinedCount === 0) {
@@ -146,13 +148,13 @@ export class Review {
     const survey = new Survey(bq, signal, knownQueues);
     const targets = [...this.#groupsByTarget.keys()];
     if (source === undefined && targets.length > 0) {
-      await aside(bq, signal, (signal) => bq.connect({ signal }));
+      await tryOptionalQuery(bq, signal, (signal) => bq.connect({ signal }));
     }
     for (const [index, target] of targets.entries()) {
       if (this.#deadLetterTargets.has(target)) {
-        const existence = index < MAX_SURVEYED ? await survey.standingOf(target) : undefined;
-        if (existence?.isMissing) warnings.push(existence.absence!);
-        else if (existence?.absence) warnings.push(...await survey.elsewhere([target]));
+        const existence = index < MAX_SURVEYED ? await survey.checkQueue(target) : undefined;
+        if (existence?.isMissing) warnings.push(existence.absenceText!);
+        else if (existence?.absenceText) warnings.push(...await survey.elsewhere([target]));
         continue;
       }
       consumersByTarget.set(target, null);
@@ -165,7 +167,9 @@ export class Review {
       warnings.push(...await fanOutWarnings(bq, source, queues, signal));
     }
     const readStatuses = (signal: AbortSignal) => statuses(bq, { queues, signal, cheap: true });
-    const queueStatuses = queues.length === 0 ? [] : await aside(bq, signal, readStatuses) ?? [];
+    const queueStatuses = queues.length === 0
+      ? []
+      : await tryOptionalQuery(bq, signal, readStatuses) ?? [];
     for (const { queue } of queueStatuses.filter(({ status }) => status.state === "paused")) {
       warnings.push(`'${queue}' is paused, so the messages will wait there until it is resumed.`);
     }
@@ -188,8 +192,8 @@ export class Review {
   async #checkTarget(survey: Survey, target: string, warnings: string[]): Promise<number | null> {
     let total: number | null = 0;
     for (const group of [...this.#groupsByTarget.get(target)!].slice(0, MAX_SURVEYED)) {
-      const { absence, isMissing, consumers } = await survey.standingOf(target, group);
-      // `absence` is a warning that the broker does not have or list the queue. If that is not
+      const { absenceText: absence, isMissing, consumers } = await survey.checkQueue(target, group);
+      // `absenceText` is a warning that the broker does not have or list the queue. If that is not
       // certain, also report where other settings, such as another prefix, would find messages.
       if (absence !== undefined) {
         warnings.push(absence, ...isMissing ? [] : await survey.elsewhere([target]));
@@ -218,7 +222,7 @@ export class Review {
     if (toQueue !== undefined || !forTools?.settingsBehind) return;
     const expectedDlq = internals.deadLetterQueueOf(target);
     if (source === expectedDlq || !source.endsWith(expectedDlq)) return;
-    const workerSettings = await aside(
+    const workerSettings = await tryOptionalQuery(
       this.#bq,
       signal,
       () => forTools.settingsBehind!(source, expectedDlq),
@@ -278,7 +282,7 @@ export class Review {
     const { source, signal } = this.#options;
     if (!this.#readPastTests.has(group) && this.#readPastTests.size < MAX_SURVEYED) {
       const query = async () => await this.#consumerGroups!.passedBy?.(group, source!);
-      this.#readPastTests.set(group, await aside(this.#bq, signal, query));
+      this.#readPastTests.set(group, await tryOptionalQuery(this.#bq, signal, query));
     }
     return this.#readPastTests.get(group);
   }

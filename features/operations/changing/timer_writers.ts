@@ -26,17 +26,24 @@ import {
   timerPages,
   waitingTick,
 } from "../../companion/timer_changes.ts";
-import { batchSizeOf, keepRate } from "../../redrive/batch.ts";
+import { batchSizeOf, throttle } from "../../redrive/batch.ts";
 import type { Source } from "../../redrive/source.ts";
-import { clientOf } from "../model/client_of.ts";
-import { type DroppedJobs, droppedJobsOf } from "./dropped_jobs.ts";
+import { requireClient } from "../model/client_of.ts";
+import { type DroppedJobs, planJobFailures } from "./dropped_jobs.ts";
 import { sendExtraTicks } from "./extra_ticks.ts";
-import { selectionOf } from "../filter/match.ts";
+import { compileFilter } from "../filter/match.ts";
 import { exportLine } from "../model/lines.ts";
 import { LeftBehind } from "../reading/left_behind.ts";
 import { explainNoMatch, LOOK_CHECKS } from "../reading/look.ts";
-import { digest, Examined, type FoundMessage } from "../model/message.ts";
-import { applyOnce, maxCount, type Plan, SAMPLE_SIZE, tally, type Write } from "../model/plan.ts";
+import { digest, type FoundMessage, ParsedMessage } from "../model/message.ts";
+import {
+  applyOnce,
+  checkMaxOption,
+  type Plan,
+  SAMPLE_SIZE,
+  tally,
+  type Write,
+} from "../model/plan.ts";
 import { Review } from "./review.ts";
 import { untilAborted } from "../reading/timers.ts";
 import type { DropOptions, WriterOptions } from "./writers.ts";
@@ -47,7 +54,7 @@ export type TimerOptions = Pick<WriterOptions, "where" | "max" | "signal">;
 /** Drops or sends a batch of timers, and returns an error for each timer that failed. */
 type ChangeTimers = (timers: readonly ListedTimer[], source: Source) => Promise<readonly Error[]>;
 
-const TIMER_CHECKS = { where: LOOK_CHECKS.where, max: maxCount, signal: abortSignal };
+const TIMER_CHECKS = { where: LOOK_CHECKS.where, max: checkMaxOption, signal: abortSignal };
 
 /**
  * Plans to remove timers permanently, including retries, parked timers and unreadable timers. It
@@ -121,7 +128,7 @@ export async function planRunSchedule(
   options: Pick<TimerOptions, "signal"> = {},
 ): Promise<Plan> {
   const { signal } = checkOptions(options, { signal: abortSignal });
-  const tick = await untilAborted(waitingTick(await linkOf(clientOf(bq)), name), signal);
+  const tick = await untilAborted(waitingTick(await linkOf(requireClient(bq)), name), signal);
   const send: ChangeTimers = (ticks, source) => sendExtraTicks(bq, ticks, source);
   const plan = await buildPlan(bq, tick.target, { signal }, "now", send, [tick]);
   // Replace the usual `apply`, which reads the timers again. A frequent schedule's tick may
@@ -150,7 +157,7 @@ export async function* exportTimers(
   options: TimerOptions = {},
 ): AsyncIterable<string> {
   const { where, max = Infinity, signal } = checkOptions(options, TIMER_CHECKS);
-  const selection = selectionOf(where, clientOf(bq).internals.clock.now());
+  const selection = compileFilter(where, requireClient(bq).internals.clock.now());
   let remaining = Math.min(max, selection.max);
   // Warns at the end if the timers depend on job records or schedules, which an export omits.
   const omittedState = new LeftBehind();
@@ -165,8 +172,8 @@ export async function* exportTimers(
   await omittedState.warn(bq, signal);
 }
 
-function toMessage(bq: BabelQueue, timer: ListedTimer): Examined {
-  return new Examined(timer.target, timer, bq.internals.limits);
+function toMessage(bq: BabelQueue, timer: ListedTimer): ParsedMessage {
+  return new ParsedMessage(timer.target, timer, bq.internals.limits);
 }
 
 /** Hashes a timer's id and version to 16 characters, so that a plan can hold a million of them. */
@@ -207,8 +214,8 @@ async function buildPlan(
   change: ChangeTimers,
   timers: AsyncIterable<ListedTimer> | readonly ListedTimer[] = scanTimers(bq, queue, signal),
 ): Promise<Plan> {
-  const nowMs = clientOf(bq).internals.clock.now();
-  const selection = selectionOf(where, nowMs);
+  const nowMs = requireClient(bq).internals.clock.now();
+  const selection = compileFilter(where, nowMs);
   const review = new Review(bq, { signal });
   const plannedHashes = new Set<string>();
   const skippedByReason = new Map<string, number>();
@@ -227,7 +234,7 @@ async function buildPlan(
       }
       tally(countByTarget, timer.target);
       // The review checks a timer's target queue as it does for a line of an import.
-      review.addLine(message);
+      review.addImport(message);
     }
     if (timer.dueAtMs <= nowMs && timer.parked === undefined) {
       notes.add(
@@ -242,11 +249,11 @@ async function buildPlan(
     } else if (timer.isTick) {
       notes.add("Some are the next tick of a schedule, which continues with the following tick.");
     }
-    if (sample.length < SAMPLE_SIZE) sample.push(message.found());
+    if (sample.length < SAMPLE_SIZE) sample.push(message.toFoundMessage());
     if (plannedHashes.add(hashTimer(timer)).size >= Math.min(max, selection.max)) break;
   }
   const reviewFindings = await review.result(examinedCount);
-  const jobs = action === "drop" && plannedHashes.size > 0 ? await droppedJobsOf(bq, signal) : {};
+  const jobs = action === "drop" && plannedHashes.size > 0 ? await planJobFailures(bq, signal) : {};
   return {
     action,
     timers: true,
@@ -288,10 +295,10 @@ function createTimerWrite(
       if (batch.length === 0) continue;
       const startMs = source.clock.elapsed();
       const errors = await change(batch, source);
-      const jobErrors = await jobs.end?.(batch.map((timer) => toMessage(bq, timer))) ?? [];
+      const jobErrors = await jobs.failJobs?.(batch.map((timer) => toMessage(bq, timer))) ?? [];
       const failed = errors.length;
       yield { done: batch.length - failed, failed, errors: [...errors, ...jobErrors] };
-      await keepRate(source, rate, batch.length, startMs, stop);
+      await throttle(source, rate, batch.length, startMs, stop);
     }
   };
 }

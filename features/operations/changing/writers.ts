@@ -19,12 +19,12 @@ import type { JsonObject } from "../../../core/envelope.ts";
 import { BabelQueueError } from "../../../core/errors.ts";
 import { isObject } from "../../../core/fold.ts";
 import { messageOf } from "../../../core/thrown.ts";
-import { isScattered, moveOf, type Step } from "../../redrive/batch.ts";
+import { createMove, isInPlaceTooCostly, type Step } from "../../redrive/batch.ts";
 import type { SignedBypassOptions } from "../../redrive/mod.ts";
 import { resolveOptions } from "../../redrive/options.ts";
 import { plan } from "../../redrive/plan.ts";
 import { removesInPlace } from "../../redrive/source.ts";
-import { targetCheckOf } from "../../redrive/targets.ts";
+import { createTargetCheck } from "../../redrive/targets.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import {
   callable,
@@ -35,19 +35,25 @@ import {
 } from "../../../internal/util/option_checks.ts";
 import type { Delivery } from "../../../transports/kit/transport.ts";
 import { isDeadLetterQueue } from "../reading/backlog.ts";
-import { dropFromLine } from "./backlog_drop.ts";
-import { type DroppedJobs, droppedJobsOf } from "./dropped_jobs.ts";
+import { dropFromFairBacklog } from "./backlog_drop.ts";
+import { type DroppedJobs, planJobFailures } from "./dropped_jobs.ts";
 import { withData } from "./edit_data.ts";
-import { selectionOf } from "../filter/match.ts";
+import { compileFilter } from "../filter/match.ts";
 import { exportLine } from "../model/lines.ts";
-import { clientOf } from "../model/client_of.ts";
-import { hiddenDelayedOf, type Look, LOOK_CHECKS, lookCost, mayHold } from "../reading/look.ts";
-import { Examined, type FoundMessage } from "../model/message.ts";
-import { applyOnce, maxCount, type QueuePlan, type Write } from "../model/plan.ts";
+import { requireClient } from "../model/client_of.ts";
+import {
+  countHiddenDelayed,
+  type Look,
+  LOOK_CHECKS,
+  lookCost,
+  mayRequeueHead,
+} from "../reading/look.ts";
+import { type FoundMessage, ParsedMessage } from "../model/message.ts";
+import { applyOnce, checkMaxOption, type QueuePlan, type Write } from "../model/plan.ts";
 import { passesOver } from "./passes.ts";
 import { retryNotes } from "./retry_note.ts";
-import { type Extent, PlanScan, quotaOf, type Writer } from "./plan_scan.ts";
-import { remainingTimers } from "../reading/timers.ts";
+import { createRefMatcher, type Extent, PlanScan, type Writer } from "./plan_scan.ts";
+import { remainingTimerWarnings } from "../reading/timers.ts";
 
 /** Options of every write operation that reads a queue. `signal` aborts the planning. */
 export interface WriterOptions extends Look {
@@ -115,7 +121,7 @@ const checkRefList: OptionCheck = (name, value) => {
   for (const ref of value) plainName(name, ref);
 };
 
-const WRITER_CHECKS = { ...LOOK_CHECKS, max: maxCount, refs: checkRefList };
+const WRITER_CHECKS = { ...LOOK_CHECKS, max: checkMaxOption, refs: checkRefList };
 /** The last three checks are empty because `resolveOptions` validates those options. */
 const MOVE_CHECKS = { ...WRITER_CHECKS, toQueue: () => {}, bypass: () => {}, everyGroup: () => {} };
 
@@ -156,7 +162,7 @@ export async function planDrop(
   options: DropOptions = {},
 ): Promise<QueuePlan> {
   const validOptions = checkOptions(options, { ...WRITER_CHECKS, keep: callable });
-  const selection = selectionOf(validOptions.where, clientOf(bq).internals.clock.now());
+  const selection = compileFilter(validOptions.where, requireClient(bq).internals.clock.now());
   const { keep } = validOptions;
   return await scanAndPlan(bq, queue, validOptions, {
     action: "drop",
@@ -200,17 +206,17 @@ export async function planEdit(
 
 function createRedriveWriter(bq: BabelQueue, queue: string, options: PlanRedriveOptions): Writer {
   const { where, toQueue, bypass, everyGroup } = options;
-  const { clock, limits } = clientOf(bq).internals;
-  const selection = selectionOf(where, clock.now());
+  const { clock, limits } = requireClient(bq).internals;
+  const selection = compileFilter(where, clock.now());
   const rules = resolveOptions(queue, {
     ...(toQueue !== undefined && { toQueue }),
     ...(bypass !== undefined && { bypass }),
     ...(everyGroup !== undefined && { everyGroup }),
     // A redrive skips a poison message unless `select` accepts it. With a filter, only matching
     // messages get that far, so accept them all. Contract: C193.
-    ...(!selection.all && { select: () => true }),
+    ...(!selection.matchesAll && { select: () => true }),
   }, limits);
-  const checkTarget = targetCheckOf(bq.transport, queue);
+  const checkTarget = createTargetCheck(bq.transport, queue);
   return {
     action: "redrive",
     selection,
@@ -225,15 +231,19 @@ function createRedriveWriter(bq: BabelQueue, queue: string, options: PlanRedrive
 /** Returns the body with its new payload, or throws `invalid_data` if the edit is not valid. */
 async function editBody(
   bq: BabelQueue,
-  message: Examined,
+  message: ParsedMessage,
   { change, check }: EditOptions,
 ): Promise<Uint8Array> {
-  const original = message.found();
+  const original = message.toFoundMessage();
   try {
     const data = await change(original.data ?? {}, original);
     if (!isObject(data)) throw new Error("'change' must return an object");
     const body = withData(message.text, data);
-    const editedMessage = new Examined(message.queue, { body, headers: {} }, bq.internals.limits);
+    const editedMessage = new ParsedMessage(
+      message.queue,
+      { body, headers: {} },
+      bq.internals.limits,
+    );
     if (editedMessage.problem !== null) throw new Error(editedMessage.problem);
     if (await check?.(original.urn, editedMessage.data!) === false) {
       throw new Error("'check' refuses its data");
@@ -267,26 +277,38 @@ async function buildPlan(
 ): Promise<QueuePlan> {
   const { signal, refs } = options;
   const { action, selection } = writer;
-  const { examined, extent, firstMoves, live, max, review, sample, skipped, targets, unread } =
-    scan;
+  const {
+    examined,
+    extent,
+    firstMoves,
+    nonDeadLetterCount: live,
+    max,
+    review,
+    sample,
+    skipped,
+    targets,
+    unreadWarnings: unread,
+  } = scan;
   const { count } = extent;
   // Both may query the companion. Run them concurrently, so that an outage delays the plan once.
   const [reviewFindings, retryAdvice] = await Promise.all([
     review.result(examined),
     action === "redrive" ? retryNotes(bq, firstMoves, signal) : [],
   ]);
-  const dropsByFilter = action === "drop" && !selection.all && refs === undefined;
-  const timerWarnings = dropsByFilter ? await remainingTimers(bq, queue, selection, signal) : [];
+  const dropsByFilter = action === "drop" && !selection.matchesAll && refs === undefined;
+  const timerWarnings = dropsByFilter
+    ? await remainingTimerWarnings(bq, queue, selection, signal)
+    : [];
   const dropsEveryMatch = action === "drop" && refs === undefined && count < max;
   const delayedWarnings = dropsEveryMatch ? await hiddenDelayedWarnings(bq, queue, signal) : [];
   const mayFailJobs = action === "drop" && count > 0 && !isDeadLetterQueue(bq, queue);
-  const jobs = mayFailJobs ? await droppedJobsOf(bq, signal) : {};
+  const jobs = mayFailJobs ? await planJobFailures(bq, signal) : {};
   const jobNotes = jobs.notes ?? retryAdvice;
   // Removing many scattered dead letters one by one costs more than receiving the whole queue. A
   // drop stays in place even then, because it must work on a server that is too full for writes.
   const inPlace = removesInPlace(bq.transport) &&
     (action === "drop" || refs !== undefined || !isDeadLetterQueue(bq, queue) ||
-      !isScattered(count, extent.waiting - count));
+      !isInPlaceTooCostly(count, extent.lastPosition - count));
   return {
     action,
     queue,
@@ -306,7 +328,7 @@ async function buildPlan(
     ],
     notes: count === 0
       ? []
-      : [...notesOf(bq, writer, live, inPlace ? undefined : queue), ...jobNotes],
+      : [...describeSideEffects(bq, writer, live, inPlace ? undefined : queue), ...jobNotes],
     apply: applyOnce(bq, queue, count, createWrite(bq, writer, extent, inPlace, options, jobs)),
   };
 }
@@ -317,7 +339,7 @@ async function hiddenDelayedWarnings(
   queue: string,
   signal: AbortSignal | undefined,
 ): Promise<string[]> {
-  const count = isDeadLetterQueue(bq, queue) ? 0 : await hiddenDelayedOf(bq, queue, signal);
+  const count = isDeadLetterQueue(bq, queue) ? 0 : await countHiddenDelayed(bq, queue, signal);
   if (count === 0) return [];
   return [
     `The drop cannot see the delayed messages and retries of '${queue}' that the broker hides: ` +
@@ -334,17 +356,23 @@ function createWrite(
   { refs, onWholeQueue }: WriterOptions,
   jobs: DroppedJobs,
 ): Write {
-  const { count, inLine, waiting, latestMs, bodies: copiesByDigest } = extent;
+  const {
+    count,
+    fairBacklogCount: inLine,
+    lastPosition: waiting,
+    latestMs,
+    bodies: copiesByDigest,
+  } = extent;
   let remaining = count;
-  const takeWantedRef = refs && quotaOf(refs);
+  const takeWantedRef = refs && createRefMatcher(refs);
   // Returns true if the plan includes the message. It also counts the message off, so that of
   // several identical messages, no more are taken than were planned.
-  const takeIfPlanned = (message: Examined): boolean => {
+  const takeIfPlanned = (message: ParsedMessage): boolean => {
     if (!writer.selection.matches(message)) return false;
     // Messages with equal bodies can differ in their headers, and only the ref distinguishes them.
     if (takeWantedRef && inPlace && !takeWantedRef(message)) return false;
     // A very large plan does not record bodies, so it takes any match up to its newest message.
-    if (copiesByDigest === undefined) return (message.atMs ?? -Infinity) <= latestMs;
+    if (copiesByDigest === undefined) return (message.ageStartMs ?? -Infinity) <= latestMs;
     const { bodyDigest } = message;
     const copies = copiesByDigest.get(bodyDigest) ?? 0;
     if (copies > 0) copiesByDigest.set(bodyDigest, copies - 1);
@@ -355,7 +383,7 @@ function createWrite(
       const steps: Step[] = [];
       const exportLines: string[] = [];
       for (const delivery of deliveries) {
-        const message = new Examined(source.queue, delivery, bq.internals.limits);
+        const message = new ParsedMessage(source.queue, delivery, bq.internals.limits);
         const choice = remaining > 0 && takeIfPlanned(message)
           ? await writer.choose(message)
           : "notSelected";
@@ -368,14 +396,22 @@ function createWrite(
         remaining--;
         if (writer.keep) exportLines.push(exportLine(message, bq.transport.name));
         const action = choice
-          ? await moveOf(choice.item, choice.body, source, writer.rules!)
+          ? await createMove(choice.item, choice.body, source, writer.rules!)
           : "drop";
         steps.push({ delivery, action });
       }
       if (exportLines.length > 0) await writer.keep!(exportLines);
       return steps;
     };
-    const pass = { decide, rate, inPlace, stop, waiting, onWholeQueue, left: () => remaining };
+    const pass = {
+      decide,
+      rate,
+      inPlace,
+      stop,
+      lastPosition: waiting,
+      onWholeQueue,
+      countRemaining: () => remaining,
+    };
     for await (
       const batch of passesOver(bq, source, { ...pass, knowsBodies: copiesByDigest !== undefined })
     ) {
@@ -387,8 +423,8 @@ function createWrite(
       // leaves the original on the queue alongside its copy.
       const mayHaveCompetitor = contested ||
         (!inPlace && unacknowledged > 0 && errors.length === 0);
-      const jobErrors = await jobs.end?.(
-        [...done].map((delivery) => new Examined(source.queue, delivery, bq.internals.limits)),
+      const jobErrors = await jobs.failJobs?.(
+        [...done].map((delivery) => new ParsedMessage(source.queue, delivery, bq.internals.limits)),
       );
       const allErrors = [
         ...jobErrors ?? [],
@@ -398,16 +434,16 @@ function createWrite(
     }
   };
   if (writer.action !== "drop") return changeOnBroker;
-  const takes = (message: Examined): boolean => takeIfPlanned(message) && remaining-- > 0;
-  const lineDrop = { takes, keep: writer.keep, jobs };
+  const takes = (message: ParsedMessage): boolean => takeIfPlanned(message) && remaining-- > 0;
+  const lineDrop = { takeIfPlanned: takes, keep: writer.keep, jobs };
   // A fair queue keeps its backlog, the _line_, in the companion. Workers move messages between
   // the line and the broker in both directions, so read the line before and after the broker.
   return async function* (...args) {
-    if (inLine > 0) yield* dropFromLine(bq, { ...lineDrop, max: inLine })(...args);
+    if (inLine > 0) yield* dropFromFairBacklog(bq, { ...lineDrop, max: inLine })(...args);
     if (remaining > 0) yield* changeOnBroker(...args);
     // The empty `onUnread` ignores a companion outage. Messages not found are reported as missing.
     if (remaining > 0) {
-      yield* dropFromLine(bq, { ...lineDrop, max: remaining, onUnread(): void {} })(...args);
+      yield* dropFromFairBacklog(bq, { ...lineDrop, max: remaining, onUnread(): void {} })(...args);
     }
   };
 }
@@ -424,7 +460,7 @@ function competingRunError(queue: string): BabelQueueError {
  *   that they were published to.
  * @param receivedQueue The queue from which `apply` receives; undefined if it works in place.
  */
-export function notesOf(
+export function describeSideEffects(
   bq: BabelQueue,
   { action, rules, keep }: Pick<Writer, "action" | "rules" | "keep">,
   liveCount: number,
@@ -442,7 +478,7 @@ export function notesOf(
       "The plan has too many scattered messages to remove them one by one, so the others are republished to " +
         "the end of the queue, in their order. An interruption or a new dead letter changes that order.",
     );
-  } else if (receivedQueue !== undefined && mayHold(bq, receivedQueue)) {
+  } else if (receivedQueue !== undefined && mayRequeueHead(bq, receivedQueue)) {
     notes.push(
       "Messages before those of the plan are put back in place, or else republished to the end of the queue.",
     );

@@ -5,7 +5,7 @@
  */
 
 import { BabelQueueError } from "../../../core/errors.ts";
-import { visible } from "../../../internal/util/typed_text.ts";
+import { escapeInvisible } from "../../../internal/util/typed_text.ts";
 
 /** A syntax error in a filter, with code `invalid_option`. `position` and `length` locate it. */
 export class FilterError extends BabelQueueError {
@@ -28,7 +28,10 @@ export class FilterError extends BabelQueueError {
    * @param why The problem, and how to fix it.
    */
   constructor(text: string, position: number, length: number, why: string) {
-    super("invalid_option", `Cannot read the filter at column ${position + 1}: ${visible(why)}`);
+    super(
+      "invalid_option",
+      `Cannot read the filter at column ${position + 1}: ${escapeInvisible(why)}`,
+    );
     this.name = "FilterError";
     this.text = text;
     this.position = position;

@@ -94,7 +94,7 @@ const INSTANT_PATTERN =
   /^(\d{4}-\d\d-\d\d)(?:[T ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(?:Z|UTC|([+-]\d\d)(?::?(\d\d))?))?$/;
 
 /** Regex source for a time unit of a second or longer. The first letter identifies the unit. */
-export const UNIT = "(?:(?:second|sec|minute|min|hour|day|week)s?|[smhdw])";
+export const TIME_UNIT_PATTERN = "(?:(?:second|sec|minute|min|hour|day|week)s?|[smhdw])";
 
 const UNIT_MS: Readonly<Record<string, number>> = {
   ms: 1,
@@ -114,7 +114,7 @@ const UNIT_MS: Readonly<Record<string, number>> = {
 export function durationOf(text: string): number | undefined {
   // Matches one amount and its unit. A count of days may have a thousands separator: `1,200 d`.
   const partPattern = new RegExp(
-    String.raw`(\d{1,15}(?:,\d{3}(?= d))?(?:\.\d{1,15})?) ?(ms|${UNIT})(?: +(?=\d))?`,
+    String.raw`(\d{1,15}(?:,\d{3}(?= d))?(?:\.\d{1,15})?) ?(ms|${TIME_UNIT_PATTERN})(?: +(?=\d))?`,
     "y",
   );
   let totalMs = 0;
@@ -160,14 +160,14 @@ export function momentOf(text: string, nowMs: number): number | undefined {
 }
 
 /** Parses a JSON number, or returns undefined. An integer beyond the safe range is a `bigint`. */
-export function numberOf(text: string): number | bigint | undefined {
+export function parseJsonNumber(text: string): number | bigint | undefined {
   if (text.length > 400 || !/^-?(0|[1-9]\d*)(\.\d+)?([eE][+-]?\d+)?$/.test(text)) return undefined;
   const number = Number(text);
   return !Number.isSafeInteger(number) && /^-?\d+$/.test(text) ? BigInt(text) : number;
 }
 
 /** Quotes a value if needed, so that it parses back and a terminal shows every character. */
-export function quoted(value: string): string {
+export function quoteIfNeeded(value: string): string {
   if (/^[\w.:/@-]+$/.test(value)) return value;
   // Escape invisible characters, and `'` because users paste filters into a shell's single quotes.
   const unsafeCharacters = /['\p{Cc}\p{Cf}\p{Cs}\p{Zl}\p{Zp}]/gu;

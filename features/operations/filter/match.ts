@@ -11,18 +11,18 @@
  */
 
 import { refuseOption } from "../../../internal/util/option_checks.ts";
-import type { Examined } from "../model/message.ts";
+import type { ParsedMessage } from "../model/message.ts";
 import { causesIn } from "../model/frames.ts";
 import { FilterError } from "./error.ts";
-import { type FilterField, type FilterTerm, quoted, type Where } from "./fields.ts";
+import { type FilterField, type FilterTerm, quoteIfNeeded, type Where } from "./fields.ts";
 import { parseFilter } from "./parse.ts";
 import { createSlipWatcher } from "./slips.ts";
-import { below, conditionOf, valuesOf } from "./term.ts";
+import { compileTerm, readFieldValues, valuesAtPath } from "./term.ts";
 
 /** A filter that is ready to test messages. */
 export interface Selection {
   /** True if the filter has no terms, so that every message matches. */
-  readonly all: boolean;
+  readonly matchesAll: boolean;
   /** Maximum number of matches: 1 for a single `ref` (a hash that copies share), else Infinity. */
   readonly max: number;
   /** Warnings about encrypted fields and slips. Each call of `matches` may add or remove some. */
@@ -30,7 +30,7 @@ export interface Selection {
   /** Returns true once a message has matched. */
   hasMatched(): boolean;
   /** @throws {FilterError} if the result changes because a term matched only in release 0.3.0. */
-  matches(message: Examined): boolean;
+  matches(message: ParsedMessage): boolean;
 }
 
 /**
@@ -41,7 +41,7 @@ const ENCRYPTED_TEXT_WARNING =
   "Some fields look encrypted, and a filter sees only their ciphertext. Use an unencrypted field.";
 
 /** The fields that, for some messages, had a different value in release 0.3.0. */
-type ChangedField = Parameters<Examined["former"]>[0];
+type ChangedField = Parameters<ParsedMessage["former"]>[0];
 
 /**
  * Compiles a filter.
@@ -50,12 +50,12 @@ type ChangedField = Parameters<Examined["former"]>[0];
  *   into the selection between planning and applying.
  * @throws {FilterError} if the filter's text is invalid.
  */
-export function selectionOf(where: Where | undefined, nowMs: number): Selection {
+export function compileFilter(where: Where | undefined, nowMs: number): Selection {
   const { text, terms } = typeof where === "object" && where
     ? where
     : parseFilter(where === undefined ? "" : where);
   if (!Array.isArray(terms)) refuseOption("where", where, "a string or the result of parseFilter");
-  const conditions = terms.map((term: FilterTerm) => conditionOf(term, nowMs));
+  const conditions = terms.map((term: FilterTerm) => compileTerm(term, nowMs));
   // Release 0.3.0 had no `fingerprint` field, so a filter that uses it was not written for 0.3.0.
   const mayBeLegacyFilter = !terms.some(({ field }) => field === "fingerprint");
   const warnings = new Set<string>();
@@ -64,7 +64,7 @@ export function selectionOf(where: Where | undefined, nowMs: number): Selection 
   return {
     warnings,
     hasMatched: () => hasMatched,
-    all: terms.length === 0,
+    matchesAll: terms.length === 0,
     max: terms.some(selectsSingleRef) ? 1 : Infinity,
     matches(message): boolean {
       checkForSlips(message);
@@ -74,8 +74,8 @@ export function selectionOf(where: Where | undefined, nowMs: number): Selection 
       for (const condition of conditions) {
         const { term, test: testValue } = condition;
         const { field, negated } = term;
-        const fieldValues = valuesOf(term, message, nowMs);
-        const termMatches = condition.hits(message, fieldValues);
+        const fieldValues = readFieldValues(term, message, nowMs);
+        const termMatches = condition.matchesIgnoringNegation(message, fieldValues);
         const encryptedPath = !termMatches && field === "data" &&
           findEncryptedPath(message, term, fieldValues);
         if (encryptedPath) {
@@ -112,14 +112,14 @@ export function selectionOf(where: Where | undefined, nowMs: number): Selection 
  * checks its ancestors, because an enclosing object may be encrypted as a whole.
  */
 function findEncryptedPath(
-  message: Examined,
+  message: ParsedMessage,
   term: FilterTerm,
   values: readonly unknown[],
 ): string | undefined {
   if (values.some((value) => mayBeCiphertextOf(value, term))) return term.path.join(".");
   if (values.length > 0 || term.path.length <= 1) return undefined;
   const path = term.path.slice(0, -1);
-  return findEncryptedPath(message, { ...term, path }, below(message.data, path));
+  return findEncryptedPath(message, { ...term, path }, valuesAtPath(message.data, path));
 }
 
 /** Returns true if `value` may be the ciphertext of a value that the term searches for. */
@@ -149,8 +149,15 @@ function isChangedField(field: FilterField): field is ChangedField {
  * Creates the error for a term that matched `message` in release 0.3.0 but no longer does. If such
  * a term is negated, a drop would now remove a message that the filter used to exclude.
  */
-function changedMeaningError(text: string, field: ChangedField, message: Examined): FilterError {
-  const [oldValue, newValue] = [quoted(message.former(field)), quoted(message[field])];
+function changedMeaningError(
+  text: string,
+  field: ChangedField,
+  message: ParsedMessage,
+): FilterError {
+  const [oldValue, newValue] = [
+    quoteIfNeeded(message.former(field)),
+    quoteIfNeeded(message[field]),
+  ];
   const position = Math.max(0, text.search(new RegExp(`\\b${field}[:=~!]`, "i")));
   const oldOnlyAdvice = field === "cause" ? "write 'fingerprint' for 'cause'" : `write -${field}:*`;
   const explanation =

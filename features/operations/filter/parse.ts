@@ -17,8 +17,8 @@ import {
   type FilterOperator,
   type FilterTerm,
   momentOf,
-  numberOf,
-  UNIT,
+  parseJsonNumber,
+  TIME_UNIT_PATTERN,
 } from "./fields.ts";
 
 /** A piece of the filter. `value` excludes any quotes, and `start` to `end` includes them. */
@@ -33,10 +33,10 @@ interface Token {
  * be parsed as bare words, and match nothing.
  */
 const TIME_CONTINUATIONS: readonly string[] = [
-  String.raw`(?:[\d.]+ ?${UNIT})+`,
+  String.raw`(?:[\d.]+ ?${TIME_UNIT_PATTERN})+`,
   // Milliseconds count only after seconds. After a larger unit, `5000ms` is text from an error.
   String.raw`(?<=[\d ]s )[\d.]+ ?ms`,
-  String.raw`(?<=\d )(?:ms|${UNIT})`,
+  String.raw`(?<=\d )(?:ms|${TIME_UNIT_PATTERN})`,
   // The time of day after a date, and then its zone.
   String.raw`\d\d?:\d\d\S*`,
   String.raw`(?<=:[\d.]+ )(?:UTC|[+-][\d:]+)`,
@@ -230,7 +230,7 @@ class Parser {
     if (isComparison && !["attempts", "data", "meta", "header"].includes(field)) {
       this.#fail(operatorToken, `'${field}' is not a number; it takes :, = or ~`);
     }
-    if ((isComparison || field === "attempts") && numberOf(value) === undefined) {
+    if ((isComparison || field === "attempts") && parseJsonNumber(value) === undefined) {
       this.#fail(valueToken, `'${value}' is not a number`);
     }
     if (field === "state" && !STATES.includes(value)) {

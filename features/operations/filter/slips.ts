@@ -9,17 +9,17 @@
  */
 
 import { causesIn } from "../model/frames.ts";
-import type { Examined } from "../model/message.ts";
-import { type FilterTerm, quoted } from "./fields.ts";
-import { type Condition, conditionOf, isOnlyInFrames, plainWordOf } from "./term.ts";
+import type { ParsedMessage } from "../model/message.ts";
+import { type FilterTerm, quoteIfNeeded } from "./fields.ts";
+import { compileTerm, type Condition, isOnlyInFrames, plainWordOf } from "./term.ts";
 
 /** One way in which a term may differ from what its author meant. */
 interface Slip {
   readonly warning: string;
   /** Returns true if the term and its probable meaning give different results for the message. */
-  affects(message: Examined): boolean;
+  affects(message: ParsedMessage): boolean;
   /** Returns true if the message shows that the term is meant as written. This ends the warning. */
-  isRefutedBy?(message: Examined): boolean;
+  isRefutedBy?(message: ParsedMessage): boolean;
 }
 
 /** Returns a function to call with each scanned message. It keeps `warnings` up to date. */
@@ -27,7 +27,7 @@ export function createSlipWatcher(
   conditions: readonly Condition[],
   warnings: Set<string>,
   nowMs: number,
-): (message: Examined) => void {
+): (message: ParsedMessage) => void {
   const slipsByCondition = conditions.map((condition) => ({
     condition,
     slips: [findStackFrameSlips, findNestedCauseSlips, findEmptyVariableSlips, findLiteralListSlips]
@@ -36,9 +36,9 @@ export function createSlipWatcher(
   const suspectedSlips = new Set(slipsByCondition.flatMap(({ slips }) => slips));
   // A slip is harmless if another term excludes the message anyway. So a message counts only if
   // every term either selects it, or has a slip that affects it.
-  const isRelevant = (message: Examined): boolean =>
+  const isRelevant = (message: ParsedMessage): boolean =>
     slipsByCondition.every(({ condition, slips }) =>
-      condition.hits(message) !== condition.term.negated ||
+      condition.matchesIgnoringNegation(message) !== condition.term.negated ||
       slips.some((slip) => slip.affects(message))
     );
   return (message) => {
@@ -58,24 +58,25 @@ export function createSlipWatcher(
  * negated search includes them. Either may surprise the author if the word is only in a frame.
  */
 function findStackFrameSlips({ term }: Condition, nowMs: number): Slip[] {
-  const unnegatedCondition = conditionOf({ ...term, negated: false }, nowMs);
+  const unnegatedCondition = compileTerm({ ...term, negated: false }, nowMs);
   return term.values.flatMap((value): Slip[] => {
     const word = plainWordOf(term, value);
     if (word === undefined) return [];
-    const affects = (message: Examined): boolean =>
-      isOnlyInFrames(term, word, message) && !unnegatedCondition.hits(message);
+    const affects = (message: ParsedMessage): boolean =>
+      isOnlyInFrames(term, word, message) && !unnegatedCondition.matchesIgnoringNegation(message);
     if (term.negated) {
       const warning =
         `${formatTerm(term)} also spares messages that have '${word}' only in a stack frame. ` +
         "To spare fewer, quote more of the error's message.";
       return [{ warning, affects }];
     }
-    const wordCondition = conditionOf({ ...term, values: [value] }, nowMs);
+    const wordCondition = compileTerm({ ...term, values: [value] }, nowMs);
     return [{
       warning: `'${word}' occurs only in stack frames, where a plain word is not searched. ` +
         `To select by a frame, write error:"at *${word}"`,
       affects,
-      isRefutedBy: (message) => message.deadLetter !== null && wordCondition.hits(message),
+      isRefutedBy: (message) =>
+        message.deadLetter !== null && wordCondition.matchesIgnoringNegation(message),
     }];
   });
 }
@@ -85,13 +86,16 @@ function findStackFrameSlips({ term }: Condition, nowMs: number): Slip[] {
  * it, as in `Order <n>`. A user may paste that text into a filter, where it misses: the field
  * `cause` holds only the outermost error's masked message, and the field `error` has no masks.
  */
-function findNestedCauseSlips({ term, hits }: Condition, nowMs: number): Slip[] {
+function findNestedCauseSlips(
+  { term, matchesIgnoringNegation: hits }: Condition,
+  nowMs: number,
+): Slip[] {
   // Turn each mask, and the ellipsis of a truncated text, into a wildcard.
   const values = (term.negated ? splitAtCommas(term) : term.values)
     .map((value) => value.replace(/<(?:n|id|email)>|…$/g, "*"));
   const hasMask = term.values.some((value) => /<(?:n|id|email)>/.test(value));
   if (term.field !== "cause" && !(hasMask && ["error", "text"].includes(term.field))) return [];
-  const intended = conditionOf({ ...term, field: "error", operator: ":", values }, nowMs);
+  const intended = compileTerm({ ...term, field: "error", operator: ":", values }, nowMs);
   return [{
     warning: `${formatTerm(term)} misses what caused the errors of some messages. ` +
       `To test that too, write ${formatTerm(intended.term)}`,
@@ -100,7 +104,7 @@ function findNestedCauseSlips({ term, hits }: Condition, nowMs: number): Slip[] 
 }
 
 /** With an empty shell variable, `*$NAME*` becomes `**`, which matches everything. */
-function findEmptyVariableSlips({ term, hits }: Condition): Slip[] {
+function findEmptyVariableSlips({ term, matchesIgnoringNegation: hits }: Condition): Slip[] {
   if (term.operator !== ":" || !term.values.includes("**")) return [];
   return [{
     warning: `The pattern of ${formatTerm(term)} matches any value. Is a variable empty?`,
@@ -122,7 +126,10 @@ function splitAtCommas({ values }: FilterTerm): string[] {
  * Lists, wildcards and short URNs work only after `:`. After `=` or `~` they are literal text, so a
  * negated term such as `data.shop!=7,8` spares nothing.
  */
-function findLiteralListSlips({ term, hits }: Condition, nowMs: number): Slip[] {
+function findLiteralListSlips(
+  { term, matchesIgnoringNegation: hits }: Condition,
+  nowMs: number,
+): Slip[] {
   const { negated, field, operator } = term;
   if (!negated || (operator !== "=" && operator !== "~")) return [];
   const values = splitAtCommas(term);
@@ -135,23 +142,24 @@ function findLiteralListSlips({ term, hits }: Condition, nowMs: number): Slip[] 
         ? { ...term, operator: ":", values: [`*${value}*`.replaceAll("**", "*")] }
         : { ...term, values: [value] }
     );
-  const conditions = intendedTerms.map((intendedTerm) => conditionOf(intendedTerm, nowMs));
+  const conditions = intendedTerms.map((intendedTerm) => compileTerm(intendedTerm, nowMs));
   return [{
     warning: `${formatTerm(term)} takes its value as one literal text, and so does not spare ` +
       `all that it names. To spare those messages, write ${
         intendedTerms.map(formatTerm).join(" ")
       }`,
-    affects: (message) => conditions.some((condition) => condition.hits(message)) && !hits(message),
+    affects: (message) =>
+      conditions.some((condition) => condition.matchesIgnoringNegation(message)) && !hits(message),
   }];
 }
 
 /** Formats a term in filter syntax, so that it parses back. */
 function formatTerm({ negated, field, path, operator, values }: FilterTerm): string {
   const sign = negated ? "-" : "";
-  // `quoted` leaves text such as `a.b` bare. Here that could parse as syntax, so force the quotes.
+  // `quoteIfNeeded` leaves text such as `a.b` bare. Here that could parse as syntax, so force the quotes.
   const formatWord = (text: string): string =>
-    /^\w+$/.test(text) ? text : quoted(text).replace(/^[^"].*/, '"$&"');
+    /^\w+$/.test(text) ? text : quoteIfNeeded(text).replace(/^[^"].*/, '"$&"');
   if (field === "text") return sign + formatWord(values[0]!);
-  const items = values.map((value) => /^[\w.:/@*-]+$/.test(value) ? value : quoted(value));
+  const items = values.map((value) => /^[\w.:/@*-]+$/.test(value) ? value : quoteIfNeeded(value));
   return sign + [field, ...path.map(formatWord)].join(".") + operator + items.join(",");
 }

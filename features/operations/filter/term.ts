@@ -5,26 +5,26 @@
  * @module
  */
 
-import { isObject, own } from "../../../core/fold.ts";
+import { isObject, ownProperty } from "../../../core/fold.ts";
 import { refuseOption } from "../../../internal/util/option_checks.ts";
 import { foldedFormsOf } from "../model/fold_error.ts";
 import { messageIn, withoutFrames } from "../model/frames.ts";
-import type { Examined } from "../model/message.ts";
-import { durationOf, type FilterTerm, momentOf, numberOf } from "./fields.ts";
+import type { ParsedMessage } from "../model/message.ts";
+import { durationOf, type FilterTerm, momentOf, parseJsonNumber } from "./fields.ts";
 
 type ValueTest = (value: unknown) => boolean;
 
-/** A compiled term. Both `test` and `hits` ignore the term's negation, which the caller applies. */
+/** A compiled term. Both `test` and `matchesIgnoringNegation` ignore the term's negation, which the caller applies. */
 export interface Condition {
   readonly term: FilterTerm;
   /** Returns true if a field value matches any of the term's values. */
   readonly test: ValueTest;
-  /** Returns true if the message matches. Pass `values` to reuse the result of `valuesOf`. */
-  hits(message: Examined, values?: readonly unknown[]): boolean;
+  /** Returns true if the message matches. Pass `values` to reuse the result of `readFieldValues`. */
+  matchesIgnoringNegation(message: ParsedMessage, values?: readonly unknown[]): boolean;
 }
 
 /** Compiles a term. `nowMs` is the reference time for `age` and `due`. */
-export function conditionOf(term: FilterTerm, nowMs: number): Condition {
+export function compileTerm(term: FilterTerm, nowMs: number): Condition {
   const alternatives = term.values.map((termValue) => ({
     test: compileTest(term, termValue, nowMs),
     // On SQS, Laravel records the original queue as a URL. Only a value with a slash is tested
@@ -37,7 +37,7 @@ export function conditionOf(term: FilterTerm, nowMs: number): Condition {
   return {
     term,
     test: (value) => alternatives.some(({ test }) => test(value)),
-    hits: (message, values = valuesOf(term, message, nowMs)) =>
+    matchesIgnoringNegation: (message, values = readFieldValues(term, message, nowMs)) =>
       alternatives.some(({ test, isUrl, word }) => {
         if (isUrl && test(message.deadLetter?.originalQueue ?? "")) return true;
         if (!values.some((value) => value !== undefined && test(value))) return false;
@@ -59,10 +59,14 @@ export function plainWordOf({ field, operator }: FilterTerm, value: string): str
 }
 
 /** Returns true if the word occurs in the error's stack frames, and nowhere else in the field. */
-export function isOnlyInFrames({ field }: FilterTerm, word: string, message: Examined): boolean {
+export function isOnlyInFrames(
+  { field }: FilterTerm,
+  word: string,
+  message: ParsedMessage,
+): boolean {
   const error = field === "error"
     ? message.error
-    : own(own(message.parsed, "dead_letter"), "error");
+    : ownProperty(ownProperty(message.parsed, "dead_letter"), "error");
   if (typeof error !== "string" || !error.includes("\n")) return false;
   const countWordIn = (text: string): number => text.toLowerCase().split(word).length - 1;
   const countInError = countWordIn(error);
@@ -73,7 +77,9 @@ export function isOnlyInFrames({ field }: FilterTerm, word: string, message: Exa
 }
 
 /** Returns a test that matches a job record's URN as `urn:` does. Without a pattern, all pass. */
-export function urnTestOf(pattern: string | undefined): (urn: string | undefined) => boolean {
+export function createUrnMatcher(
+  pattern: string | undefined,
+): (urn: string | undefined) => boolean {
   if (pattern === undefined) return () => true;
   const parts = pattern.split("*");
   return (urn) =>
@@ -81,7 +87,11 @@ export function urnTestOf(pattern: string | undefined): (urn: string | undefined
 }
 
 /** Returns the message's values for the term's field. The term matches if any of them does. */
-export function valuesOf(term: FilterTerm, message: Examined, nowMs: number): readonly unknown[] {
+export function readFieldValues(
+  term: FilterTerm,
+  message: ParsedMessage,
+  nowMs: number,
+): readonly unknown[] {
   switch (term.field) {
     case "urn":
       return term.operator === ":" ? listUrnForms(message.urn) : [message.urn];
@@ -108,11 +118,11 @@ export function valuesOf(term: FilterTerm, message: Examined, nowMs: number): re
     case "key":
       return [message.keyText];
     case "age":
-      return message.atMs === null ? [] : [nowMs - message.atMs];
+      return message.ageStartMs === null ? [] : [nowMs - message.ageStartMs];
     case "data":
-      return below(message.data ?? undefined, term.path);
+      return valuesAtPath(message.data ?? undefined, term.path);
     case "meta":
-      return below(own(message.parsed, "meta"), term.path);
+      return valuesAtPath(ownProperty(message.parsed, "meta"), term.path);
     case "header": {
       const name = term.path[0]!.toLowerCase();
       const headers = Object.entries(message.stored.headers);
@@ -141,13 +151,13 @@ function unescapeJson(json: string): string | undefined {
  * Returns the values at a path. In an array, a numeric segment picks one item, and any other
  * segment is looked up in every item. A non-empty array at the path's end is expanded to its items.
  */
-export function below(root: unknown, path: readonly string[]): unknown[] {
+export function valuesAtPath(root: unknown, path: readonly string[]): unknown[] {
   let values = [root];
   for (const name of path) {
     const isIndex = /^\d+$/.test(name);
     values = (isIndex ? values : values.flat())
       .filter((value) => isObject(value) || (isIndex && Array.isArray(value)))
-      .map((value) => own(value, name));
+      .map((value) => ownProperty(value, name));
   }
   return values.flatMap((value) => Array.isArray(value) && value.length > 0 ? value : [value]);
 }
@@ -162,10 +172,10 @@ function compileTest({ field, operator }: FilterTerm, termValue: string, nowMs: 
     ? momentOf(termValue, nowMs) ?? nowMs + durationOf(termValue)!
     : field === "age"
     ? durationOf(termValue) ?? nowMs - momentOf(termValue, nowMs)!
-    : numberOf(termValue);
+    : parseJsonNumber(termValue);
   if (operator !== ":" && operator !== "=") {
     return (value) => {
-      const actual = typeof value === "string" ? numberOf(value) : value;
+      const actual = typeof value === "string" ? parseJsonNumber(value) : value;
       if (!isNumber(actual) || termNumber === undefined) return false;
       if (actual < termNumber) return operator[0] === "<";
       // If the numbers are equal, only the two-character operators `>=` and `<=` match.

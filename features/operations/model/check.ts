@@ -5,10 +5,10 @@
  * @module
  */
 
-import { type BodyLimits, DEFAULT_LIMITS, excessOf } from "../../../core/limits.ts";
+import { type BodyLimits, DEFAULT_LIMITS, findExceededLimit } from "../../../core/limits.ts";
 import { readEnvelope } from "../../../core/reading.ts";
 import { encodeUtf8 } from "../../../core/text.ts";
-import { limitsOf } from "../../../runtime/api/options.ts";
+import { resolveLimits } from "../../../runtime/api/options.ts";
 
 /** A problem in an envelope. */
 export interface EnvelopeFault {
@@ -57,7 +57,7 @@ export function checkEnvelope(
   limits?: BodyLimits,
 ): readonly EnvelopeFault[] {
   const bytes = typeof body === "string" ? encodeUtf8(body) : body;
-  const limitViolation = excessOf(bytes, limitsOf(limits, DEFAULT_LIMITS));
+  const limitViolation = findExceededLimit(bytes, resolveLimits(limits, DEFAULT_LIMITS));
   if (limitViolation !== null) return [{ rule: "C44", message: limitViolation, level: "error" }];
   const reading = readEnvelope(body);
   const validation = reading.validate();

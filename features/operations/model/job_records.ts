@@ -29,7 +29,7 @@ export function foundJobOf(id: string, record: JobRecord): FoundJob {
 }
 
 /** Returns true if the job belongs to one of `queues`, or if no list is given. */
-export function isAmong(
+export function isInQueues(
   queues: readonly string[] | undefined,
   { queue }: { readonly queue?: string | null },
 ): boolean {
@@ -41,7 +41,7 @@ export function isAmong(
  * `find` rejects. Credentials created only for searching timers may not be allowed to read jobs, so
  * the error is caught inside `calls.call`, where it does not count as a companion outage.
  */
-export async function jobsWith(
+export async function findJobsById(
   bq: BabelQueue,
   requestedIds: readonly string[],
 ): Promise<FoundJob[]> {

@@ -18,11 +18,11 @@ import { type BodyLimits, DEFAULT_LIMITS, hasTooManyValues } from "../../../core
 import { decodeUtf8, encodeUtf8 } from "../../../core/text.ts";
 import { messageOf } from "../../../core/thrown.ts";
 import { checkEnvelope } from "./check.ts";
-import { digest, Examined, type Stored } from "./message.ts";
+import { digest, ParsedMessage, type RawMessage } from "./message.ts";
 import { fromJsonForm, toJsonForm } from "./native.ts";
 
 /** A message parsed from a line of an import. */
-export interface Line extends Stored {
+export interface ImportedLine extends RawMessage {
   /** The queue named in the line, not yet validated. */
   readonly queue: unknown;
   /** True for an export line, false for a plain envelope. */
@@ -39,7 +39,7 @@ export interface Line extends Stored {
  *
  * @param transport The name of the transport that read the message.
  */
-export function exportLine(message: Examined, transport: string): string {
+export function exportLine(message: ParsedMessage, transport: string): string {
   const { queue, id, urn, state, deadLetter, stored: { body, headers, key, copyFor } } = message;
   const { dueAtMs, cancelable, parked, properties: nativeBase64 } = message.stored;
   // A delayed message is imported as ready, so omit its native properties, which record the delay.
@@ -73,7 +73,7 @@ export function readLine(
   text: string,
   limits: Required<BodyLimits>,
   refuse: (reason: string) => never,
-): Line {
+): ImportedLine {
   // Parsing needs many times the memory of the text, so limit the number of values first. An
   // exported body is a single string, and counts as one value.
   const maxValues = Math.max(limits.maxValues, DEFAULT_LIMITS.maxValues);
@@ -139,7 +139,7 @@ export function readLine(
  * Returns true for a truncated export line, as left by a full disk: the text begins like
  * `{"queue":"…","id"` and never closes its outer brace. Other invalid JSON is a user error.
  */
-export function isCutLine(text: string): boolean {
+export function isTruncatedLine(text: string): boolean {
   if (
     !/^\{"queue":"[^"]*(?:$|"(?:$|,(?:$|"(?:i|$))))/.test(text) && !'{"queue":"'.startsWith(text)
   ) {
@@ -160,16 +160,20 @@ export function isCutLine(text: string): boolean {
  * Returns a checksum over the message and its native properties, so that an import can detect an
  * edited line. The properties duplicate headers and ids, so restoring them would undo the edit.
  */
-function computeNativeChecksum({ ref }: Examined, nativeJson: unknown): string {
+function computeNativeChecksum({ ref }: ParsedMessage, nativeJson: unknown): string {
   return digest([encodeUtf8(ref + JSON.stringify(nativeJson))]);
 }
 
-function readNative(native: unknown, stored: Stored, limits: Required<BodyLimits>): Line["native"] {
+function readNative(
+  native: unknown,
+  stored: RawMessage,
+  limits: Required<BodyLimits>,
+): ImportedLine["native"] {
   if (native === undefined || native === null) return undefined;
   const { transport, value, check } = isObject(native) ? native : {} as Record<string, unknown>;
   if (
     typeof transport !== "string" ||
-    check !== computeNativeChecksum(new Examined("", stored, limits), value)
+    check !== computeNativeChecksum(new ParsedMessage("", stored, limits), value)
   ) {
     return "edited";
   }

@@ -1,6 +1,6 @@
 /**
  * Describes which broker a client works on: the host, and the settings that decide which messages
- * the client sees. It also has `aside`, a helper that runs a query whose failure can be ignored.
+ * the client sees. It also has `tryOptionalQuery`, a helper that runs a query whose failure can be ignored.
  *
  * @module
  */
@@ -8,7 +8,7 @@
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { withTimeout } from "../../../internal/util/time_outs.ts";
 import type { BrokerLocation } from "../../../transports/kit/tool_support.ts";
-import { clientOf } from "./client_of.ts";
+import { requireClient } from "./client_of.ts";
 
 /** The broker that a client works on. It contains no secrets. */
 export interface Location extends BrokerLocation {
@@ -27,7 +27,7 @@ const QUERY_TIMEOUT_MS = 10_000;
  * @returns Broker, host and settings.
  */
 export function locationOf(bq: BabelQueue): Location {
-  const { name: broker, forTools } = clientOf(bq).transport;
+  const { name: broker, forTools } = requireClient(bq).transport;
   if (forTools === undefined) return { broker, host: null, settings: {}, text: broker };
   const { host, settings } = forTools.location();
   const { groups } = forTools;
@@ -48,9 +48,9 @@ export function locationOf(bq: BabelQueue): Location {
  * @returns Broker, host and settings; only the settings if the broker does not answer.
  */
 export async function locate(bq: BabelQueue, queue: string): Promise<Location> {
-  const { forTools } = clientOf(bq).transport;
+  const { forTools } = requireClient(bq).transport;
   // The transport remembers the answer, and includes it in the location from then on.
-  if (forTools?.locate) await aside(bq, undefined, () => forTools.locate!(queue));
+  if (forTools?.locate) await tryOptionalQuery(bq, undefined, () => forTools.locate!(queue));
   return locationOf(bq);
 }
 
@@ -60,7 +60,7 @@ export async function locate(bq: BabelQueue, queue: string): Promise<Location> {
  * @returns The result, or undefined if the query fails or times out.
  * @throws The signal's reason, if the signal aborts.
  */
-export async function aside<T>(
+export async function tryOptionalQuery<T>(
   bq: BabelQueue,
   signal: AbortSignal | undefined,
   query: (signal: AbortSignal) => Promise<T>,

@@ -1,5 +1,5 @@
 /**
- * The view of a queued message that operations share. `Examined` parses a stored message for
+ * The view of a queued message that operations share. `ParsedMessage` parses a stored message for
  * filters and plans, and `FoundMessage` is the form that users get. A queue can contain arbitrary
  * bytes, so nothing here throws on an invalid body.
  *
@@ -9,16 +9,16 @@
 import { isBytes } from "../../../core/bytes.ts";
 import { MAX_NESTING } from "../../../core/contract.ts";
 import type { JsonObject } from "../../../core/envelope.ts";
-import { isObject, own, urnOrEmpty } from "../../../core/fold.ts";
+import { isObject, ownProperty, urnOrEmpty } from "../../../core/fold.ts";
 import { describeVersion, versionGate } from "../../../core/version_gate.ts";
-import { type BodyLimits, excessOf } from "../../../core/limits.ts";
+import { type BodyLimits, findExceededLimit } from "../../../core/limits.ts";
 import { mayHoldLongInteger } from "../../../core/numbers.ts";
 import { readEnvelope, type Validation } from "../../../core/reading.ts";
 import { nestsTooDeep } from "../../../core/scan.ts";
-import { decodeWindow, encodeUtf8 } from "../../../core/text.ts";
+import { decodeUtf8Lossy, encodeUtf8 } from "../../../core/text.ts";
 import type { Peeked } from "../../../transports/kit/transport.ts";
 import { DUE_MEMBER } from "../../companion/timers/timer.ts";
-import { homeOf, queueNameOf } from "../../redrive/home.ts";
+import { queueNameOf, resolveOriginQueue } from "../../redrive/home.ts";
 import { foldError, foldErrorLegacy } from "./fold_error.ts";
 
 /** The `dead_letter` field of a dead letter. Missing values are empty strings. */
@@ -72,7 +72,7 @@ export interface FoundMessage {
 }
 
 /** A raw message, as returned by a peek or a receive. */
-export type Stored = Omit<Peeked, "state"> & {
+export type RawMessage = Omit<Peeked, "state"> & {
   readonly state?: Peeked["state"];
   readonly undecodable?: boolean;
   /** The broker's native properties, for a message in the _companion_, a store alongside it. */
@@ -91,9 +91,9 @@ const MAX_TIME_MS = 8.64e15;
  * A stored message with lenient accessors for its fields. The body is parsed once, but for speed it
  * is validated only on demand. The `groups` benchmark in bench/operations measures that cost.
  */
-export class Examined {
+export class ParsedMessage {
   readonly queue: string;
-  readonly stored: Stored;
+  readonly stored: RawMessage;
   /** The body as text; empty if the body exceeds a limit. */
   readonly text: string;
   /** The parsed body; undefined if it is not JSON, exceeds a limit or nests too deeply. */
@@ -103,13 +103,14 @@ export class Examined {
   readonly #limitViolation: string | null;
   #validation: Validation | undefined;
 
-  constructor(queue: string, stored: Stored, limits: Required<BodyLimits>) {
+  constructor(queue: string, stored: RawMessage, limits: Required<BodyLimits>) {
     this.queue = queue;
     this.stored = stored;
-    this.#limitViolation = excessOf(stored.body, limits);
-    this.text = this.#limitViolation === null ? decodeWindow(stored.body) : "";
+    this.#limitViolation = findExceededLimit(stored.body, limits);
+    this.text = this.#limitViolation === null ? decodeUtf8Lossy(stored.body) : "";
     this.parsed = tryParseJson(this.text);
-    this.deadLetter = toDeadLetter(own(this.parsed, "dead_letter")) ?? this.#deadLetterFromBroker();
+    this.deadLetter = toDeadLetter(ownProperty(this.parsed, "dead_letter")) ??
+      this.#deadLetterFromBroker();
   }
 
   get state(): Peeked["state"] {
@@ -125,11 +126,11 @@ export class Examined {
   }
 
   get traceId(): string {
-    return stringOrEmpty(own(this.parsed, "trace_id"));
+    return stringOrEmpty(ownProperty(this.parsed, "trace_id"));
   }
 
   get attempts(): number {
-    return this.deadLetter?.attempts || countOrZero(own(this.parsed, "attempts"));
+    return this.deadLetter?.attempts || countOrZero(ownProperty(this.parsed, "attempts"));
   }
 
   get createdAtMs(): number | null {
@@ -142,7 +143,7 @@ export class Examined {
   }
 
   /** When a filter's `age` counts from. Republishing keeps it, so a peek and a receive agree. */
-  get atMs(): number | null {
+  get ageStartMs(): number | null {
     return this.deadLetter?.failedAtMs ?? this.createdAtMs;
   }
 
@@ -154,7 +155,8 @@ export class Examined {
 
   /** Like `homeQueue`, but resolves a delay queue or similar side queue to its work queue. */
   get workQueue(): string {
-    return homeOf(this.homeQueue, stringOrEmpty(this.#metaField("queue")) || null) ?? "";
+    return resolveOriginQueue(this.homeQueue, stringOrEmpty(this.#metaField("queue")) || null) ??
+      "";
   }
 
   get reason(): string {
@@ -176,7 +178,7 @@ export class Examined {
    * `cause`, and ignored the broker's own dead-letter record.
    */
   former(field: "reason" | "error" | "cause"): string {
-    const deadLetter = toDeadLetter(own(this.parsed, "dead_letter"));
+    const deadLetter = toDeadLetter(ownProperty(this.parsed, "dead_letter"));
     if (field === "reason") return deadLetter?.reason ?? "";
     const error = deadLetter?.error ?? this.stored.parked ?? this.problem ?? "";
     return field === "error" ? error : foldErrorLegacy(error);
@@ -184,11 +186,11 @@ export class Examined {
 
   get keyText(): string | undefined {
     const { key } = this.stored;
-    return isBytes(key) ? decodeWindow(key) : key ?? undefined;
+    return isBytes(key) ? decodeUtf8Lossy(key) : key ?? undefined;
   }
 
   get data(): JsonObject | null {
-    const data = own(this.parsed, "data");
+    const data = ownProperty(this.parsed, "data");
     if (!isObject(data)) return null;
     // `JSON.parse` rounds long integers, whereas the codec's reader returns them as `bigint`.
     return mayHoldLongInteger(this.text) ? this.#validate().data : data as JsonObject;
@@ -202,7 +204,7 @@ export class Examined {
       return `the broker's schema version is ${describeVersion(schemaVersion)}, not 1`;
     }
     const { status, cause, versionSupported } = this.#validate();
-    if (status === "no_identity" && typeof own(this.parsed, "raw") === "string") {
+    if (status === "no_identity" && typeof ownProperty(this.parsed, "raw") === "string") {
       return "the record wraps a body that is no envelope, in its member 'raw'";
     }
     if (status !== "ok") return cause;
@@ -224,7 +226,7 @@ export class Examined {
   }
 
   /** Returns the public form. It copies the body, which may be a view into a whole result page. */
-  found(): FoundMessage {
+  toFoundMessage(): FoundMessage {
     const { body, headers, key = null, cursor, dueAtMs, cancelable, parked } = this.stored;
     const { queue, state, ref, id, urn, traceId, attempts, createdAtMs, data, problem } = this;
     const storedFields = { queue, state, body: new Uint8Array(body), headers, key, cursor, ref };
@@ -250,12 +252,12 @@ export class Examined {
     const cause = this.stored.original?.cause;
     if (cause === undefined) return null;
     const { reason, error, queue: originalQueue, atMs } = cause;
-    const attempts = countOrZero(own(this.parsed, "attempts"));
+    const attempts = countOrZero(ownProperty(this.parsed, "attempts"));
     return { reason, error, exception: "", failedAtMs: timeOrNull(atMs), originalQueue, attempts };
   }
 
   #metaField(name: string): unknown {
-    return own(own(this.parsed, "meta"), name);
+    return ownProperty(ownProperty(this.parsed, "meta"), name);
   }
 
   #validate(): Validation {

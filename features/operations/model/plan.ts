@@ -136,7 +136,7 @@ export type Write = (source: Source, rate: number, stop: AbortSignal) => AsyncIt
 export const SAMPLE_SIZE = 5;
 
 /** Checks a `max` option: a positive integer or `Infinity`. */
-export const maxCount: OptionCheck = (name, value) => {
+export const checkMaxOption: OptionCheck = (name, value) => {
   if (value !== Infinity) integer(1)(name, value);
 };
 

@@ -12,7 +12,7 @@ import { type Entry, linePages, type LineRange } from "../../companion/fair/wait
 import { StoredQueues } from "../../companion/timers/stored_queues.ts";
 
 /** Options for reading a line. */
-export interface LineLook extends LineRange {
+export interface LineReadOptions extends LineRange {
   readonly signal?: AbortSignal | undefined;
   /**
    * Called with a warning, instead of throwing, if the companion is unreachable. Most queues have
@@ -29,10 +29,10 @@ export function isDeadLetterQueue({ internals }: BabelQueue, queue: string): boo
 }
 
 /** Yields a line's entries in batches; nothing without a companion or for a dead-letter queue. */
-export async function* entriesOf(
+export async function* readLineEntries(
   bq: BabelQueue,
   queue: string,
-  { signal, onUnread, ...range }: LineLook,
+  { signal, onUnread, ...range }: LineReadOptions,
 ): AsyncGenerator<readonly Entry[]> {
   if (bq.internals.companion === undefined || isDeadLetterQueue(bq, queue)) return;
   try {

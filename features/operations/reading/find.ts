@@ -19,21 +19,21 @@ import {
   text,
 } from "../../../internal/util/option_checks.ts";
 import { companionAdmin, type RunningMessage } from "../../companion/mod.ts";
-import { entriesOf, warn } from "./backlog.ts";
-import { clientOf } from "../model/client_of.ts";
-import { type FoundJob, isAmong, jobsWith } from "../model/job_records.ts";
+import { readLineEntries, warn } from "./backlog.ts";
+import { requireClient } from "../model/client_of.ts";
+import { findJobsById, type FoundJob, isInQueues } from "../model/job_records.ts";
 import {
-  assertMayLook,
-  hiddenDelayedOf,
-  hiddenText,
+  assertMayBrowse,
+  countHiddenDelayed,
+  describeHiddenMessages,
   type Look,
   LOOK_CHECKS,
   lookCost,
   scanBroker,
 } from "./look.ts";
-import { aside } from "../model/location.ts";
-import { Examined, type FoundMessage } from "../model/message.ts";
-import { queueList, type Queues, queuesOf } from "./queues.ts";
+import { tryOptionalQuery } from "../model/location.ts";
+import { type FoundMessage, ParsedMessage } from "../model/message.ts";
+import { queueList, type Queues, resolveQueues } from "./queues.ts";
 import { type FoundTimer, hasCompanion, scanTimers, untilAborted } from "./timers.ts";
 import { workersIn } from "./workers.ts";
 
@@ -144,7 +144,11 @@ export async function findMessages(
   const wantedIds = new Set([ids].flat());
   for (const id of wantedIds) text("id", id);
   const isMatch: Matcher = ({ id, traceId }) => wantedIds.has(id) || wantedIds.has(traceId);
-  const queues = await queuesOf(clientOf(bq), checkedOptions.queues, checkedOptions.signal);
+  const queues = await resolveQueues(
+    requireClient(bq),
+    checkedOptions.queues,
+    checkedOptions.signal,
+  );
   const search = new Search(bq, queues, isMatch, checkedOptions);
   // Follow the order in which a message normally moves, so that it does not slip past the search.
   await search.timers();
@@ -173,8 +177,8 @@ export async function trace(
   const { where: _, ...checks } = LOOK_CHECKS;
   const checkedOptions = checkOptions(options, { ...checks, queues: queueList });
   text("traceId", traceId);
-  assertMayLook(bq, "a trace", checkedOptions.receive);
-  const queues = await queuesOf(bq, checkedOptions.queues, checkedOptions.signal);
+  assertMayBrowse(bq, "a trace", checkedOptions.receive);
+  const queues = await resolveQueues(bq, checkedOptions.queues, checkedOptions.signal);
   const search = new Search(bq, queues, (message) => message.traceId === traceId, checkedOptions);
   await search.queues("queue");
   await search.queues("deadLetters");
@@ -280,8 +284,8 @@ class Search {
   async jobs(ids: readonly string[]): Promise<void> {
     const { queues: requestedQueues, signal } = this.#options;
     if (!this.#searched.some(({ kind }) => kind === "timers")) return;
-    const jobs = await aside(this.#bq, signal, () => jobsWith(this.#bq, ids)) ?? [];
-    this.#jobs = jobs.filter((job) => isAmong(requestedQueues, job));
+    const jobs = await tryOptionalQuery(this.#bq, signal, () => findJobsById(this.#bq, ids)) ?? [];
+    this.#jobs = jobs.filter((job) => isInQueues(requestedQueues, job));
   }
 
   result(): FindResult {
@@ -309,15 +313,17 @@ class Search {
         return onUnseen?.(count);
       },
       onUnsure(workerCount): unknown {
-        addGap("hidden", hiddenText(queue, workerCount));
+        addGap("hidden", describeHiddenMessages(queue, workerCount));
         return onUnsure?.(workerCount);
       },
     });
     const { limits } = this.#bq.internals;
     for await (const batch of batches) {
-      for (const storedMessage of batch) this.#examine(new Examined(queue, storedMessage, limits));
+      for (const storedMessage of batch) {
+        this.#examine(new ParsedMessage(queue, storedMessage, limits));
+      }
     }
-    const delayedCount = kind === "queue" ? await hiddenDelayedOf(this.#bq, queue, signal) : 0;
+    const delayedCount = kind === "queue" ? await countHiddenDelayed(this.#bq, queue, signal) : 0;
     if (delayedCount > 0) {
       addGap("hidden", `the broker does not show its delayed messages, ${delayedCount} now`);
     }
@@ -333,15 +339,15 @@ class Search {
       if (this.#searched.every(({ kind }) => kind !== "timers")) warn(this.#bq, text);
     };
     const { limits } = this.#bq.internals;
-    const pages = entriesOf(this.#bq, queue, { signal: this.#options.signal, onUnread });
+    const pages = readLineEntries(this.#bq, queue, { signal: this.#options.signal, onUnread });
     for await (const page of pages) {
-      for (const { message } of page) this.#examine(new Examined(queue, message, limits));
+      for (const { message } of page) this.#examine(new ParsedMessage(queue, message, limits));
     }
   }
 
-  #examine(message: Examined): void {
+  #examine(message: ParsedMessage): void {
     this.#options.signal?.throwIfAborted();
-    if (this.#isMatch(message)) this.#messages.push(message.found());
+    if (this.#isMatch(message)) this.#messages.push(message.toFoundMessage());
     this.#examinedCount++;
     this.#options.onProgress?.(this.#examinedCount, message.queue);
   }

@@ -11,13 +11,13 @@
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { callable, checkOptions } from "../../../internal/util/option_checks.ts";
 import { withoutSecrets } from "../../../internal/util/secrets.ts";
-import { quoted } from "../filter/fields.ts";
-import { selectionOf } from "../filter/match.ts";
-import { clientOf } from "../model/client_of.ts";
+import { quoteIfNeeded } from "../filter/fields.ts";
+import { compileFilter } from "../filter/match.ts";
+import { requireClient } from "../model/client_of.ts";
 import { foldError } from "../model/fold_error.ts";
 import { causesIn } from "../model/frames.ts";
 import { explainNoMatch, type Look, LOOK_CHECKS, scan } from "./look.ts";
-import { Examined, type FoundMessage } from "../model/message.ts";
+import { type FoundMessage, ParsedMessage } from "../model/message.ts";
 
 /** Messages that have the same URN, dead-letter reason and normalized error. */
 export interface Group {
@@ -99,8 +99,8 @@ export async function groups(
 ): Promise<GroupsResult> {
   const checks = { ...LOOK_CHECKS, onProgress: callable };
   const { where = "", onProgress, ...browseOptions } = checkOptions(options, checks);
-  const { clock, limits } = clientOf(bq).internals;
-  const selection = selectionOf(where, clock.now());
+  const { clock, limits } = requireClient(bq).internals;
+  const selection = compileFilter(where, clock.now());
   const tallies = new Map<string, GroupTally>();
   /** Reads the queue once, and tallies the matching messages whose group key is accepted. */
   const tallyQueue = async (acceptsKey: (key: string) => boolean): Promise<[number, number]> => {
@@ -108,7 +108,7 @@ export async function groups(
     let matched = 0;
     for await (const batch of scan(bq, queue, browseOptions)) {
       for (const storedMessage of batch) {
-        const message = new Examined(queue, storedMessage, limits);
+        const message = new ParsedMessage(queue, storedMessage, limits);
         if (matched >= selection.max || !selection.matches(message)) continue;
         matched++;
         const { urn, reason, cause } = message;
@@ -142,7 +142,9 @@ export async function groups(
   const baseFilter = (typeof where === "string" ? where : where.text).trim();
   const bySize = [...tallies.values()].sort((a, b) => b.count - a.count).map((tally): Group => {
     const { urn, reason, error } = tally;
-    const groupTerms = `urn=${quoted(urn)} reason=${quoted(reason)} fingerprint=${quoted(error)}`;
+    const groupTerms = `urn=${quoteIfNeeded(urn)} reason=${quoteIfNeeded(reason)} fingerprint=${
+      quoteIfNeeded(error)
+    }`;
     const { causes, ...group } = tally;
     const filter = `${baseFilter} ${groupTerms}`.trimStart();
     return { ...group, filter, ...(causes.size > 0 && { causes: topCauses(causes) }) };
@@ -154,17 +156,25 @@ export async function groups(
 function addToGroup(
   tallies: Map<string, GroupTally>,
   key: string,
-  message: Examined,
+  message: ParsedMessage,
   error: string,
 ): void {
-  const { atMs } = message;
+  const { ageStartMs: atMs } = message;
   const tally = tallies.get(key);
   const causes = tally?.causes ?? new Map<string, number>();
   countCausedByLines(causes, message.error);
   if (tally === undefined) {
     const { urn, reason } = message;
     const times = { firstAtMs: atMs, lastAtMs: atMs };
-    tallies.set(key, { urn, reason, error, count: 1, causes, ...times, sample: message.found() });
+    tallies.set(key, {
+      urn,
+      reason,
+      error,
+      count: 1,
+      causes,
+      ...times,
+      sample: message.toFoundMessage(),
+    });
     return;
   }
   tally.count++;

@@ -7,9 +7,9 @@
 
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { linkOf } from "../../companion/admin.ts";
-import { rowsAt } from "../../companion/workers/reports.ts";
+import { readWorkerRows } from "../../companion/workers/reports.ts";
 import { Records } from "../../jobs/records.ts";
-import { clientOf } from "../model/client_of.ts";
+import { requireClient } from "../model/client_of.ts";
 import { nearest } from "../../../internal/util/nearest.ts";
 import type { TraceOptions } from "./find.ts";
 import { END_MS, JobScan } from "./job_scan.ts";
@@ -39,7 +39,7 @@ export async function jobQueueHints(
   const knownQueues = new Set(queues);
   const unknownQueues = new Set(named.filter((queue) => !knownQueues.has(queue)));
   if (unknownQueues.size === 0) return [];
-  for await (const queue of queuesInUse(new Records(await linkOf(clientOf(bq))), signal)) {
+  for await (const queue of queuesInUse(new Records(await linkOf(requireClient(bq))), signal)) {
     knownQueues.add(queue);
     unknownQueues.delete(queue);
     if (unknownQueues.size === 0) break;
@@ -56,13 +56,13 @@ async function* queuesInUse(
   records: Records,
   signal: AbortSignal | undefined,
 ): AsyncGenerator<string> {
-  const workerReports = await untilAborted(rowsAt(records.link, records.now()), signal);
+  const workerReports = await untilAborted(readWorkerRows(records.link, records.now()), signal);
   yield* workersIn(workerReports).map(({ queue }) => queue);
   for (const backwards of [false, true]) {
     const scan = new JobScan(records, signal, MAX_RECORDS_PER_END);
     for await (const page of scan.pages({ fromMs: records.now(), untilMs: END_MS, backwards })) {
       yield* new Set(page.flatMap(({ record }) => record?.queue ?? []));
     }
-    if (!scan.isCut) return; // The scan has covered every record.
+    if (!scan.isTruncated) return; // The scan has covered every record.
   }
 }

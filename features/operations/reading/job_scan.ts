@@ -11,12 +11,17 @@
 import { EventLoopYield } from "../../../internal/util/event_loop_yield.ts";
 import { PAGE_BYTES } from "../../companion/timers/waiting_timers.ts";
 import { SILENT_MS } from "../../companion/workers/worker_row.ts";
-import { decodeRecord, type JobRecord, recordIdOf, UNFINISHED_MS } from "../../jobs/record.ts";
+import {
+  decodeRecord,
+  type JobRecord,
+  recordIdOf,
+  UNFINISHED_RETENTION_MS,
+} from "../../jobs/record.ts";
 import type { Records } from "../../jobs/records.ts";
 import { untilAborted } from "./timers.ts";
 
 /** Maximum number of records fetched per store call. */
-export const PAGE = 500;
+export const MAX_RECORDS_PER_PAGE = 500;
 
 /** A time later than any record's expiry. */
 export const END_MS: number = Number.MAX_SAFE_INTEGER;
@@ -39,23 +44,23 @@ export interface Span {
 }
 
 /** A record (undefined if it cannot be decoded), with the direction in which it was read. */
-export interface Scanned extends Position {
+export interface ScannedRecord extends Position {
   readonly record: JobRecord | undefined;
   readonly backwards: boolean;
 }
 
 /**
  * Returns the earliest expiry that a running job's record can have while its worker is still
- * reporting. The worker keeps renewing the record to expire `UNFINISHED_MS` (a week) ahead.
+ * reporting. The worker keeps renewing the record to expire `UNFINISHED_RETENTION_MS` (a week) ahead.
  */
-export function renewedFrom(nowMs: number): number {
-  return nowMs + UNFINISHED_MS - SILENT_MS;
+export function earliestRunningExpiry(nowMs: number): number {
+  return nowMs + UNFINISHED_RETENTION_MS - SILENT_MS;
 }
 
 /** Reads records for one request. All calls of `pages` share one budget of records and bytes. */
 export class JobScan {
   /** True once a read has stopped early because the budget ran out. */
-  isCut = false;
+  isTruncated = false;
   readonly #records: Records;
   readonly #signal: AbortSignal | undefined;
   #remainingRecords: number;
@@ -68,7 +73,7 @@ export class JobScan {
   }
 
   /** Yields the records in `span`, a page at a time, starting after the cursor `after` if given. */
-  async *pages(span: Span, after?: Position): AsyncGenerator<readonly Scanned[]> {
+  async *pages(span: Span, after?: Position): AsyncGenerator<readonly ScannedRecord[]> {
     if (span.fromMs >= span.untilMs) return;
     // SQLite answers synchronously, so a long read must yield to the event loop to see an abort.
     const eventLoop = new EventLoopYield(this.#records.clock);
@@ -83,13 +88,13 @@ export class JobScan {
         if (page.length === 0 || recordsInSpan.length < page.length) return;
         after = page.at(-1);
       }
-      this.isCut = true;
+      this.isTruncated = true;
     } finally {
       eventLoop.close();
     }
   }
 
-  #readPage(span: Span, after: Position | undefined): Promise<readonly Scanned[]> {
+  #readPage(span: Span, after: Position | undefined): Promise<readonly ScannedRecord[]> {
     const recordQueue = this.#records.link.names.jobs;
     const idPrefix = recordIdOf(recordQueue, "");
     return this.#records.call("read jobs", async (store, signal) => {
@@ -99,7 +104,7 @@ export class JobScan {
         ? after
         : { dueAtMs: backwards ? span.untilMs : span.fromMs, id: "" };
       const range = {
-        max: Math.min(PAGE, this.#remainingRecords),
+        max: Math.min(MAX_RECORDS_PER_PAGE, this.#remainingRecords),
         maxBytes: Math.min(PAGE_BYTES, this.#remainingBytes),
         after: { dueAtMs, id: idPrefix + id },
       };

@@ -1,7 +1,7 @@
 /**
  * Works out when waiting jobs are due, for job listings.
  *
- * A waiting job's record normally expires `UNFINISHED_MS` after the time for which the job was
+ * A waiting job's record normally expires `UNFINISHED_RETENTION_MS` after the time for which the job was
  * published, so the expiry reveals this _requested time_. But an operator may have sent the job
  * early, so the time is trusted only while the job's _timer_, its delayed message in the companion
  * store, still exists.
@@ -14,7 +14,7 @@ import { orUndefined } from "../../../core/thrown.ts";
 import type { StoredTimer } from "../../companion/store/store.ts";
 import { decodeTimer, type Timer } from "../../companion/timers/timer.ts";
 import { PAGE_BYTES } from "../../companion/timers/waiting_timers.ts";
-import { type JobRecord, UNFINISHED_MS } from "../../jobs/record.ts";
+import { type JobRecord, UNFINISHED_RETENTION_MS } from "../../jobs/record.ts";
 import type { Records } from "../../jobs/records.ts";
 import { untilAborted } from "./timers.ts";
 
@@ -78,7 +78,7 @@ export async function dueTimesOf(
  * child job), the result is only an upper bound, because its record lasts as long as its parent's.
  */
 function requestedAt({ group, expiresAtMs }: JobRecord): number {
-  return group?.notBeforeMs ?? expiresAtMs - UNFINISHED_MS;
+  return group?.notBeforeMs ?? expiresAtMs - UNFINISHED_RETENTION_MS;
 }
 
 /**

@@ -6,8 +6,8 @@
  */
 
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
-import { jobsWith } from "../model/job_records.ts";
-import { aside } from "../model/location.ts";
+import { findJobsById } from "../model/job_records.ts";
+import { tryOptionalQuery } from "../model/location.ts";
 import { warn } from "./backlog.ts";
 
 /** Maximum number of exported messages that are checked for a job record. Later ones are not. */
@@ -34,7 +34,11 @@ export class LeftBehind {
   async warn(bq: BabelQueue, signal: AbortSignal | undefined): Promise<void> {
     if (this.#hasTick) warn(bq, SCHEDULE_TEXT);
     if (this.#possibleJobIds.size === 0 || bq.internals.companion === undefined) return;
-    const jobs = await aside(bq, signal, () => jobsWith(bq, [...this.#possibleJobIds]));
+    const jobs = await tryOptionalQuery(
+      bq,
+      signal,
+      () => findJobsById(bq, [...this.#possibleJobIds]),
+    );
     if (jobs?.length) warn(bq, JOB_TEXT);
   }
 }

@@ -7,7 +7,7 @@
  * - With `peek` alone, browsing has no side effects.
  * - With `peek` and `peekReceives`, the transport receives the messages and requeues them.
  * - Without `peek`, the scan receives each message and republishes it to the end of the queue.
- *   If it needs only the first few dead letters, it may requeue them instead (see `mayHold`).
+ *   If it needs only the first few dead letters, it may requeue them instead (see `mayRequeueHead`).
  *
  * The last two can disturb the queue, so the caller must opt in with `receive`.
  *
@@ -15,8 +15,8 @@
  */
 
 import { BabelQueueError } from "../../../core/errors.ts";
-import { batchesOf, leaveAll, MAX_BATCH_SIZE } from "../../redrive/batch.ts";
-import type { Few } from "../../redrive/head.ts";
+import { leaveAll, MAX_BATCH_SIZE, runPass } from "../../redrive/batch.ts";
+import type { ShortPass } from "../../redrive/head.ts";
 import { Source } from "../../redrive/source.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import {
@@ -28,12 +28,12 @@ import {
 import { assertQueueName } from "../../../transports/kit/rules.ts";
 import type { Transport } from "../../../transports/kit/transport.ts";
 import { isLineCursor } from "../../companion/fair/waiting.ts";
-import { entriesOf, isDeadLetterQueue, type LineLook, warn } from "./backlog.ts";
-import { clientOf } from "../model/client_of.ts";
+import { isDeadLetterQueue, type LineReadOptions, readLineEntries, warn } from "./backlog.ts";
+import { requireClient } from "../model/client_of.ts";
 import type { Where } from "../filter/fields.ts";
 import type { Selection } from "../filter/match.ts";
-import { aside } from "../model/location.ts";
-import { Examined, type Stored } from "../model/message.ts";
+import { tryOptionalQuery } from "../model/location.ts";
+import { ParsedMessage, type RawMessage } from "../model/message.ts";
 
 /** Options of every operation that browses messages. */
 export interface Look {
@@ -90,12 +90,12 @@ export const LOOK_CHECKS: Readonly<Record<keyof Look, OptionCheck>> = {
 };
 
 /** The options of a scan. `after` is the cursor of the message after which the scan starts. */
-export interface Range extends Omit<Look, "where"> {
+export interface ScanOptions extends Omit<Look, "where"> {
   /** Maximum number of messages to read. */
   readonly max?: number | undefined;
   readonly after?: string | undefined;
   /** Set if the caller will probably stop early, so that requeueing may replace republishing. */
-  readonly few?: Few | undefined;
+  readonly few?: ShortPass | undefined;
   /** Called if the scan saw fewer messages than it first counted. Others may have removed them. */
   readonly onShort?: (() => void) | undefined;
 }
@@ -110,7 +110,7 @@ const PEEK_BATCH_SIZE = 250;
  * @returns An explanation for the user, or undefined if browsing has no side effects.
  */
 export function lookCost(bq: BabelQueue): string | undefined {
-  const { name, capabilities, forLooks } = clientOf(bq).transport;
+  const { name, capabilities, forLooks } = requireClient(bq).transport;
   if (!capabilities.peek) {
     return [
       `On '${name}', browsing receives each message and republishes it to the end of its queue.`,
@@ -138,12 +138,16 @@ function requeuesInPlace({ capabilities: { peek, size, order }, policy }: Transp
  * republishing them. A work queue does not qualify, because its messages would count as
  * redelivered.
  */
-export function mayHold(bq: BabelQueue, queue: string): boolean {
+export function mayRequeueHead(bq: BabelQueue, queue: string): boolean {
   return requeuesInPlace(bq.transport) && isDeadLetterQueue(bq, queue);
 }
 
 /** Throws if browsing has side effects and the user has not accepted them with `receive`. */
-export function assertMayLook(bq: BabelQueue, subject: string, receive: boolean | undefined): void {
+export function assertMayBrowse(
+  bq: BabelQueue,
+  subject: string,
+  receive: boolean | undefined,
+): void {
   const cost = lookCost(bq);
   if (cost === undefined || receive) return;
   const message = `Cannot browse ${subject} without the option 'receive': ${cost}`;
@@ -157,7 +161,7 @@ export function mayMissHeld({ capabilities, forLooks }: Transport): boolean {
 }
 
 /** Returns a sentence fragment on why browsing may be incomplete while workers are running. */
-export function hiddenText(queue: string, workerCount: number): string {
+export function describeHiddenMessages(queue: string, workerCount: number): string {
   const who = workerCount === 1
     ? `the worker of '${queue}' holds`
     : `the ${workerCount} workers of '${queue}' hold`;
@@ -165,21 +169,22 @@ export function hiddenText(queue: string, workerCount: number): string {
 }
 
 /** Counts the broker's delayed messages that browsing cannot see. Returns 0 if counting fails. */
-export async function hiddenDelayedOf(
+export async function countHiddenDelayed(
   bq: BabelQueue,
   queue: string,
   signal: AbortSignal | undefined,
 ): Promise<number> {
   const { capabilities: { peek, size }, forLooks } = bq.transport;
   if (!size || (peek && !forLooks?.peekHidesDelayed)) return 0;
-  return (await aside(bq, signal, () => bq.transport.size!(queue)))?.delayed ?? 0;
+  return (await tryOptionalQuery(bq, signal, () => bq.transport.size!(queue)))?.delayed ?? 0;
 }
 
 /** Counts the queue's workers, if the broker leaves their messages out of its counts. */
 async function hiddenWorkersOf(bq: BabelQueue, source: Source, stop: AbortSignal): Promise<number> {
   const { forLooks, forTools } = bq.transport;
   if (!forLooks?.countHidesInFlight) return 0;
-  return (await aside(bq, stop, async () => await forTools?.useOf?.(source.queue)))?.consumers ?? 0;
+  return (await tryOptionalQuery(bq, stop, async () => await forTools?.useOf?.(source.queue)))
+    ?.consumers ?? 0;
 }
 
 /** Counts the messages that a scan should see. Returns 0 if the broker refuses to count. */
@@ -200,8 +205,8 @@ async function countExpected(source: Source): Promise<number> {
 export async function* scan(
   bq: BabelQueue,
   queue: string,
-  range: Range & Pick<LineLook, "onUnread">,
-): AsyncGenerator<readonly Stored[]> {
+  range: ScanOptions & Pick<LineReadOptions, "onUnread">,
+): AsyncGenerator<readonly RawMessage[]> {
   const { signal, onUnread = (text) => warn(bq, text) } = range;
   const backlogCursor = isLineCursor(range.after) ? range.after : undefined;
   let max = range.max ?? Infinity;
@@ -209,7 +214,9 @@ export async function* scan(
     max -= batch.length;
     yield batch;
   }
-  for await (const page of entriesOf(bq, queue, { signal, max, after: backlogCursor, onUnread })) {
+  for await (
+    const page of readLineEntries(bq, queue, { signal, max, after: backlogCursor, onUnread })
+  ) {
     yield page.map(({ message }) => message);
   }
 }
@@ -218,12 +225,12 @@ export async function* scan(
 export async function* scanBroker(
   bq: BabelQueue,
   queue: string,
-  range: Range,
-): AsyncGenerator<readonly Stored[]> {
+  range: ScanOptions,
+): AsyncGenerator<readonly RawMessage[]> {
   const { signal = new AbortController().signal, receive, max = Infinity, after } = range;
   const { onUnseen, onUnsure, onShort } = range;
   assertQueueName(queue);
-  assertMayLook(bq, `'${queue}'`, receive);
+  assertMayBrowse(bq, `'${queue}'`, receive);
   const { name, capabilities } = bq.transport;
   if (after !== undefined && !capabilities.peek) {
     const message =
@@ -233,13 +240,13 @@ export async function* scanBroker(
   const source = new Source(bq, queue, signal);
   try {
     await source.connect();
-    await source.takeTurn(); // Waits for a lock against other operators, if the broker needs one.
+    await source.lock(); // Waits for a lock against other operators, if the broker needs one.
     const workerCount = onUnsure ? await hiddenWorkersOf(bq, source, signal) : 0;
     if (workerCount > 0) await onUnsure!(workerCount);
     const mustCount = after === undefined &&
       (onShort || (onUnseen && mayMissHeld(bq.transport)));
     const expectedCount = mustCount ? await countExpected(source) : 0;
-    const few = mayHold(bq, queue) ? range.few : undefined;
+    const few = mayRequeueHead(bq, queue) ? range.few : undefined;
     let seenCount = 0;
     for await (const batch of readBatches(source, { ...range, few }, signal)) {
       seenCount += batch.length;
@@ -258,9 +265,9 @@ export async function* scanBroker(
 
 async function* readBatches(
   source: Source,
-  { max = Infinity, after, few, onWholeQueue }: Range,
+  { max = Infinity, after, few, onWholeQueue }: ScanOptions,
   stop: AbortSignal,
-): AsyncGenerator<readonly Stored[]> {
+): AsyncGenerator<readonly RawMessage[]> {
   const { peek, peekReceives, size } = source.transport.capabilities;
   if (peek) return yield* source.peek(peekReceives ? MAX_BATCH_SIZE : PEEK_BATCH_SIZE, max, after);
   const length = size ? (await source.size()).ready : undefined;
@@ -268,27 +275,27 @@ async function* readBatches(
   if (length === 0) return;
   // Without `peek`, run a redrive pass that moves nothing: it receives and puts back each message.
   const pass = { decide: leaveAll, max, rate: Infinity, inPlace: false, keepsOrder: true, stop };
-  for await (const { steps, errors } of batchesOf(source, { ...pass, length, few, onWholeQueue })) {
+  for await (const { steps, errors } of runPass(source, { ...pass, length, few, onWholeQueue })) {
     if (errors.length > 0) throw errors[0];
     yield steps.map(({ delivery }) => delivery);
   }
 }
 
 /** Yields the first `range.max` messages that match the filter. */
-export async function* matching(
+export async function* scanMatching(
   bq: BabelQueue,
   queue: string,
   selection: Selection,
-  range: Range,
-): AsyncGenerator<Examined> {
+  range: ScanOptions,
+): AsyncGenerator<ParsedMessage> {
   let remaining = Math.min(range.max ?? Infinity, selection.max);
   // With a filter, there is no telling how many messages must be read to find enough matches.
-  const max = selection.all ? remaining : Infinity;
+  const max = selection.matchesAll ? remaining : Infinity;
   const few = remaining < Infinity ? { expected: max, mayReorder: true } : undefined;
   for await (const batch of scan(bq, queue, { ...range, max, few })) {
     for (const stored of batch) {
       range.signal?.throwIfAborted();
-      const message = new Examined(queue, stored, bq.internals.limits);
+      const message = new ParsedMessage(queue, stored, bq.internals.limits);
       if (!selection.matches(message)) continue;
       yield message;
       if (--remaining === 0) return;

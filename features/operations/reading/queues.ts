@@ -9,10 +9,10 @@ import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { type OptionCheck, plainName, refuseOption } from "../../../internal/util/option_checks.ts";
 import { firstOf, withTimeout } from "../../../internal/util/time_outs.ts";
 import { queuesWithLine } from "./backlog.ts";
-import { clientOf } from "../model/client_of.ts";
+import { requireClient } from "../model/client_of.ts";
 
 /** The names of a work queue and of the queue that receives its dead letters. */
-export interface Pair {
+export interface QueuePair {
   readonly queue: string;
   readonly deadLetterQueue: string;
   /** True if the broker does not list the work queue. On Redis, an empty queue has no key. */
@@ -21,7 +21,7 @@ export interface Pair {
 
 /** The queues that an operation covers. */
 export interface Queues {
-  readonly pairs: readonly Pair[];
+  readonly pairs: readonly QueuePair[];
   /** Returns false if the broker does not have the queue. May query the broker. */
   mayExist(queue: string): Promise<boolean>;
 }
@@ -42,13 +42,13 @@ export const queueList: OptionCheck = (name, value) => {
  *
  * @throws {BabelQueueError} `unsupported` if `requested` is omitted and queues cannot be listed.
  */
-export async function queuesOf(
+export async function resolveQueues(
   bq: BabelQueue,
   requested: readonly string[] | undefined,
   signal: AbortSignal | undefined,
   cheap: boolean = false,
 ): Promise<Queues> {
-  const { transport, internals: { deadLetterQueueOf, connected } } = clientOf(bq);
+  const { transport, internals: { deadLetterQueueOf, connected } } = requireClient(bq);
   if (requested === undefined && transport.queues === undefined) {
     const explanation = transport.name === "rabbitmq"
       ? "needs 'managementUrl' (management_url= in the URL) to do it; set that, or"
@@ -108,11 +108,12 @@ function toWorkQueues(names: Set<string>, deadLetterQueueOf: (queue: string) => 
   if (dlqA === dlqB) {
     return [...names].filter((name) => name !== dlqA || names.size === 1).sort();
   }
-  return [...new Set([...names].map((name) => ownerOf(name, deadLetterQueueOf) ?? name))].sort();
+  return [...new Set([...names].map((name) => workQueueOf(name, deadLetterQueueOf) ?? name))]
+    .sort();
 }
 
 /** Returns the work queue whose dead-letter queue is `name`, or undefined if there is none. */
-export function ownerOf(
+export function workQueueOf(
   name: string,
   deadLetterQueueOf: (queue: string) => string,
 ): string | undefined {

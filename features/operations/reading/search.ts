@@ -15,21 +15,21 @@ import { checkOptions, text } from "../../../internal/util/option_checks.ts";
 import { companionAdmin } from "../../companion/mod.ts";
 import { warn } from "./backlog.ts";
 import { LeftBehind } from "./left_behind.ts";
-import { selectionOf } from "../filter/match.ts";
+import { compileFilter } from "../filter/match.ts";
 import { exportLine } from "../model/lines.ts";
-import { clientOf } from "../model/client_of.ts";
-import { aside } from "../model/location.ts";
+import { requireClient } from "../model/client_of.ts";
+import { tryOptionalQuery } from "../model/location.ts";
 import {
+  countHiddenDelayed,
+  describeHiddenMessages,
   explainNoMatch,
-  hiddenDelayedOf,
-  hiddenText,
   type Look,
   LOOK_CHECKS,
-  matching,
   mayMissHeld,
+  scanMatching,
 } from "./look.ts";
 import type { FoundMessage } from "../model/message.ts";
-import { maxCount, tally } from "../model/plan.ts";
+import { checkMaxOption, tally } from "../model/plan.ts";
 
 /** Options of {@linkcode search} and {@linkcode exportMessages}. */
 export interface SearchOptions extends Look {
@@ -47,7 +47,7 @@ export interface SearchOptions extends Look {
   readonly after?: string | undefined;
 }
 
-const CHECKS = { ...LOOK_CHECKS, max: maxCount, after: text };
+const CHECKS = { ...LOOK_CHECKS, max: checkMaxOption, after: text };
 /** Maximum number of times that an export scans a queue while others are taking its messages. */
 const MAX_EXPORT_PASSES = 3;
 /**
@@ -72,8 +72,10 @@ export async function* search(
   options: SearchOptions = {},
 ): AsyncIterable<FoundMessage> {
   const { where, ...range } = checkOptions(options, CHECKS);
-  const selection = selectionOf(where, clientOf(bq).internals.clock.now());
-  for await (const message of matching(bq, queue, selection, range)) yield message.found();
+  const selection = compileFilter(where, requireClient(bq).internals.clock.now());
+  for await (const message of scanMatching(bq, queue, selection, range)) {
+    yield message.toFoundMessage();
+  }
   explainNoMatch(bq, selection, range.after);
 }
 
@@ -98,8 +100,8 @@ export async function* exportMessages(
   options: SearchOptions = {},
 ): AsyncIterable<string> {
   const { where, onUnseen, onUnsure, max = Infinity, ...range } = checkOptions(options, CHECKS);
-  const { transport, internals: { clock } } = clientOf(bq);
-  const selection = selectionOf(where, clock.now());
+  const { transport, internals: { clock } } = requireClient(bq);
+  const selection = compileFilter(where, clock.now());
   // Reading each message state in a separate step can miss a message that changes state.
   const readsInSteps = transport.forLooks?.peekReadsInTurn === true;
   const mayMissMessages = readsInSteps || mayMissHeld(transport);
@@ -110,7 +112,7 @@ export async function* exportMessages(
   let unseenCount = 0;
   const leftBehind = new LeftBehind();
   const warnMayBeIncomplete = (workers: number): void =>
-    warn(bq, `the export may be incomplete: ${hiddenText(queue, workers)}`);
+    warn(bq, `the export may be incomplete: ${describeHiddenMessages(queue, workers)}`);
   for (let pass = 1; pass <= MAX_EXPORT_PASSES; pass++) {
     const copiesToSkip = new Map(copiesByRef);
     let [sawTooFew, addedCount] = [false, 0];
@@ -122,7 +124,7 @@ export async function* exportMessages(
       ...(mayMissMessages && { onShort, onUnseen: (count: number) => unseenCount = count }),
       ...(pass === 1 && { onUnsure: onUnsure ?? warnMayBeIncomplete }),
     };
-    for await (const message of matching(bq, queue, selection, scanOptions)) {
+    for await (const message of scanMatching(bq, queue, selection, scanOptions)) {
       if (copiesByRef !== undefined) {
         const { ref } = message;
         const copies = copiesToSkip.get(ref) ?? 0;
@@ -168,9 +170,9 @@ async function warnAboutDelayed(
       warn(bq, `the export omits the delayed messages of '${queue}' ${location}: ${count} now`);
     }
   };
-  warnOmitted(await hiddenDelayedOf(bq, queue, signal), "that the broker does not show");
+  warnOmitted(await countHiddenDelayed(bq, queue, signal), "that the broker does not show");
   if (bq.internals.companion === undefined) return;
-  const timers = await aside(
+  const timers = await tryOptionalQuery(
     bq,
     signal,
     async () => await (await companionAdmin(bq)).countTimers(queue),

@@ -12,10 +12,10 @@ import { abortSignal, checkOptions, flag } from "../../../internal/util/option_c
 import { firstOf } from "../../../internal/util/time_outs.ts";
 import type { Peeked, QueueSize } from "../../../transports/kit/transport.ts";
 import { linkOf } from "../../companion/admin.ts";
-import { isLineCursor, lineHeadOf } from "../../companion/fair/waiting.ts";
+import { isLineCursor, readFirstEntries } from "../../companion/fair/waiting.ts";
 import { lookCost } from "./look.ts";
-import { Examined } from "../model/message.ts";
-import { callTransport, type Pair, queueList, queuesOf } from "./queues.ts";
+import { ParsedMessage } from "../model/message.ts";
+import { callTransport, queueList, type QueuePair, resolveQueues } from "./queues.ts";
 
 /** Options of {@linkcode stats} and `diagnose`. */
 export interface StatsOptions {
@@ -103,13 +103,18 @@ export async function stats(
 ): Promise<readonly QueueStats[]> {
   const checks = { queues: queueList, cheap: flag, signal: abortSignal };
   const { queues, cheap, signal } = checkOptions(options, checks);
-  return await countPairs(bq, (await queuesOf(bq, queues, signal, cheap)).pairs, signal, cheap);
+  return await countPairs(
+    bq,
+    (await resolveQueues(bq, queues, signal, cheap)).pairs,
+    signal,
+    cheap,
+  );
 }
 
 /** Counts each work queue and its dead-letter queue. An `unlisted` work queue counts as empty. */
 export async function countPairs(
   bq: BabelQueue,
-  pairs: readonly Pair[],
+  pairs: readonly QueuePair[],
   signal: AbortSignal | undefined,
   cheap: boolean = false,
 ): Promise<QueueStats[]> {
@@ -148,7 +153,11 @@ function createCounter(bq: BabelQueue, cheap: boolean): Counter {
   };
 }
 
-async function countPair(bq: BabelQueue, pair: Pair, countMessages: Counter): Promise<QueueStats> {
+async function countPair(
+  bq: BabelQueue,
+  pair: QueuePair,
+  countMessages: Counter,
+): Promise<QueueStats> {
   const { queue, deadLetterQueue, unlisted } = pair;
   const dlq = await countMessages(deadLetterQueue, false).catch(() => undefined);
   const deadLetters = dlq ? dlq.ready + dlq.delayed - (dlq.timers ?? 0) + dlq.inFlight : null;
@@ -190,7 +199,7 @@ async function oldestAge(
 ): Promise<number | null> {
   const [brokerAgeMs, backlogHead] = await Promise.all([
     peekFirstReadyAgeMs(bq, queue).catch(() => null),
-    includeBacklog ? linkOf(bq).then((link) => lineHeadOf(link, queue)).catch(() => []) : [],
+    includeBacklog ? linkOf(bq).then((link) => readFirstEntries(link, queue)).catch(() => []) : [],
   ]);
   const ages = [brokerAgeMs, ...backlogHead.map(({ message }) => messageAgeMs(bq, queue, message))]
     .filter((ms) => ms !== null);
@@ -213,7 +222,7 @@ function messageAgeMs(
   queue: string,
   peeked: Peeked,
 ): number | null {
-  const { atMs, wasDueAtMs } = new Examined(queue, peeked, limits);
+  const { ageStartMs: atMs, wasDueAtMs } = new ParsedMessage(queue, peeked, limits);
   const [nowMs, sinceMs] = [clock.now(), peeked.enqueuedAtMs ?? atMs];
   if (sinceMs === null) return null;
   // A timer's age starts at its due time, unless an operator has sent it before that time.

@@ -13,16 +13,16 @@ import { firstOf } from "../../../internal/util/time_outs.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { companionAdmin, linkOf } from "../../companion/admin.ts";
 import { type Reports, reportsOf } from "../../companion/workers/reports.ts";
-import { type Selection, selectionOf } from "../filter/match.ts";
-import { clientOf } from "../model/client_of.ts";
-import { aside } from "../model/location.ts";
+import { compileFilter, type Selection } from "../filter/match.ts";
+import { requireClient } from "../model/client_of.ts";
+import { tryOptionalQuery } from "../model/location.ts";
 import { explainNoMatch, LOOK_CHECKS } from "./look.ts";
-import { Examined, type FoundMessage } from "../model/message.ts";
-import { maxCount } from "../model/plan.ts";
+import { type FoundMessage, ParsedMessage } from "../model/message.ts";
+import { checkMaxOption } from "../model/plan.ts";
 import type { SearchOptions } from "./search.ts";
 import { type CountOptions, countPairs, type QueueStats, stats } from "./stats.ts";
 
-/** Maximum number of matching timers that `remainingTimers` counts per queue. */
+/** Maximum number of matching timers that `remainingTimerWarnings` counts per queue. */
 const MAX_COUNTED_TIMERS = 1_000;
 
 /** The counts of one work queue, with details about its timers. */
@@ -50,7 +50,7 @@ export interface FoundTimer extends FoundMessage {
  * @returns True if the client was created with the `companion` option.
  */
 export function hasCompanion(bq: BabelQueue): boolean {
-  return clientOf(bq).internals.companion !== undefined;
+  return requireClient(bq).internals.companion !== undefined;
 }
 
 /** Waits for `promise`, but rejects with the signal's reason as soon as the signal aborts. */
@@ -118,14 +118,19 @@ export async function* searchTimers(
   queue: string,
   options: Omit<SearchOptions, "receive" | "onUnseen" | "onUnsure" | "onWholeQueue"> = {},
 ): AsyncIterable<FoundTimer> {
-  const checks = { where: LOOK_CHECKS.where, signal: abortSignal, max: maxCount, after: text };
+  const checks = {
+    where: LOOK_CHECKS.where,
+    signal: abortSignal,
+    max: checkMaxOption,
+    after: text,
+  };
   const { where, signal, max = Infinity, after } = checkOptions(options, checks);
-  const selection = selectionOf(where, clientOf(bq).internals.clock.now());
+  const selection = compileFilter(where, requireClient(bq).internals.clock.now());
   let remaining = Math.min(max, selection.max);
-  const range = { signal, after, max: selection.all ? remaining : Infinity };
+  const range = { signal, after, max: selection.matchesAll ? remaining : Infinity };
   for await (const message of scanTimers(bq, queue, range)) {
     if (!selection.matches(message)) continue;
-    yield message.found() as FoundTimer;
+    yield message.toFoundMessage() as FoundTimer;
     if (--remaining === 0) return;
   }
   explainNoMatch(bq, selection, after);
@@ -136,7 +141,7 @@ export async function* scanTimers(
   bq: BabelQueue,
   queue: string,
   { signal, after, max = Infinity }: Pick<SearchOptions, "signal" | "after" | "max">,
-): AsyncIterable<Examined> {
+): AsyncIterable<ParsedMessage> {
   const { clock, limits } = bq.internals;
   const range = {
     max: Math.min(max, Number.MAX_SAFE_INTEGER),
@@ -148,7 +153,7 @@ export async function* scanTimers(
     for await (const timer of (await companionAdmin(bq)).timers(queue, range)) {
       await eventLoop.ifOverdue();
       signal?.throwIfAborted();
-      yield new Examined(queue, timer, limits);
+      yield new ParsedMessage(queue, timer, limits);
     }
   } finally {
     eventLoop.close();
@@ -159,14 +164,14 @@ export async function* scanTimers(
  * Returns warnings for a plan that drops messages by filter, because matching timers survive the
  * drop. For a dead-letter queue, the timers of the queues that feed it are checked too.
  */
-export async function remainingTimers(
+export async function remainingTimerWarnings(
   bq: BabelQueue,
   queue: string,
   selection: Selection,
   signal: AbortSignal | undefined,
 ): Promise<string[]> {
   if (!hasCompanion(bq)) return [];
-  const warnings = await aside(bq, signal, async (signal) => {
+  const warnings = await tryOptionalQuery(bq, signal, async (signal) => {
     const queuesWithTimers = await (await companionAdmin(bq)).queues();
     const sentences: string[] = [];
     for (

@@ -17,7 +17,7 @@ import {
   type WorkerRow,
 } from "../../companion/mod.ts";
 import { type Reports, reportsOf } from "../../companion/workers/reports.ts";
-import { clientOf } from "../model/client_of.ts";
+import { requireClient } from "../model/client_of.ts";
 import { queueList } from "./queues.ts";
 import type { StatsOptions } from "./stats.ts";
 import { untilAborted } from "./timers.ts";
@@ -82,7 +82,7 @@ const MINUTE_MS = 60_000;
 export async function workers(bq: BabelQueue, options: WorkersOptions = {}): Promise<Workforce> {
   const checks = { queues: queueList, lastMinutes: integer(0), signal: abortSignal };
   const { queues, lastMinutes, signal } = checkOptions(options, checks);
-  const link = await linkOf(clientOf(bq));
+  const link = await linkOf(requireClient(bq));
   return await untilAborted(readWorkforce(bq, reportsOf(link), { queues, lastMinutes }), signal);
 }
 

@@ -16,8 +16,8 @@ import { withTimeout } from "../../../internal/util/time_outs.ts";
 import type { Finding } from "../../../transports/kit/transport.ts";
 import { companionAdmin, linkOf } from "../../companion/admin.ts";
 import { hasParkedTimers } from "../../companion/timers/waiting_timers.ts";
-import { clientOf } from "../model/client_of.ts";
-import { callTransport, type Pair, queueList, queuesOf } from "../reading/queues.ts";
+import { requireClient } from "../model/client_of.ts";
+import { callTransport, queueList, type QueuePair, resolveQueues } from "../reading/queues.ts";
 import type { StatsOptions } from "../reading/stats.ts";
 import type { QueueState } from "../model/queue_status.ts";
 import { type QueueWithStatus, statuses } from "./status.ts";
@@ -46,7 +46,7 @@ export async function diagnose(
   options: StatsOptions = {},
 ): Promise<readonly Finding[]> {
   const { queues, signal } = checkOptions(options, { queues: queueList, signal: abortSignal });
-  const { transport, internals: { queue, maxAttempts } } = clientOf(bq);
+  const { transport, internals: { queue, maxAttempts } } = requireClient(bq);
   const connection = await checkConnection(bq, signal);
   const findings = [connection];
   if (connection.level !== "ok") return findings;
@@ -60,7 +60,7 @@ export async function diagnose(
     }
     return [];
   };
-  let pairs: readonly Pair[] = await queuesOf(bq, queues, signal)
+  let pairs: readonly QueuePair[] = await resolveQueues(bq, queues, signal)
     .then(({ pairs }) => pairs, onError("queues", "Name the queues, or let this user list them."));
   if (queues === undefined && hasCompanion(bq)) {
     // Add queues that only the companion knows. If it is down, `checkCompanion` reports that below.
@@ -69,9 +69,9 @@ export async function diagnose(
     const unlisted = [...stored?.used ?? [], ...stored?.timed ?? []].filter((name) =>
       !listed.has(name)
     );
-    pairs = [...pairs, ...(await queuesOf(bq, unlisted, signal)).pairs];
+    pairs = [...pairs, ...(await resolveQueues(bq, unlisted, signal)).pairs];
   }
-  if (pairs.length === 0) pairs = (await queuesOf(bq, [queue], signal)).pairs;
+  if (pairs.length === 0) pairs = (await resolveQueues(bq, [queue], signal)).pairs;
   if (transport.diagnose !== undefined) {
     const queueNames = pairs.map(({ queue, deadLetterQueue }) => ({ queue, deadLetterQueue }));
     const brokerFindings = await callTransport(
@@ -96,7 +96,7 @@ export async function diagnose(
   return [...findings, ...rows.flatMap((row) => checkQueue(row, hasCompanion(bq)))];
 }
 
-async function checkCompanion(bq: BabelQueue, pairs: readonly Pair[]): Promise<Finding[]> {
+async function checkCompanion(bq: BabelQueue, pairs: readonly QueuePair[]): Promise<Finding[]> {
   const [admin, link] = [await companionAdmin(bq), await linkOf(bq)];
   const findings = [...await admin.diagnose()];
   for (const { queue } of pairs) {

@@ -6,7 +6,7 @@
  */
 
 import type { MinuteCount } from "../../companion/mod.ts";
-import { medianOf, OVERRUN, RECENT_MS } from "../../companion/workers/worker_row.ts";
+import { HUNG_FACTOR, medianOf, RECENT_MS } from "../../companion/workers/worker_row.ts";
 import type { FoundWorker } from "../reading/workers.ts";
 
 /** How many minutes of history a status considers. */
@@ -20,9 +20,9 @@ const MIN_ATTEMPTS_FOR_RATE = 40;
 export type Attempts = Pick<MinuteCount, "handled" | "failed">;
 
 /** Returns the rates per minute over the current and the previous minute, to one decimal place. */
-export function perMinuteOf(minutes: readonly MinuteCount[], nowMs: number): Attempts {
+export function ratesPerMinute(minutes: readonly MinuteCount[], nowMs: number): Attempts {
   const spanMs = MINUTE_MS + nowMs % MINUTE_MS;
-  const { handled, failed } = attemptsOf(minutes, nowMs, 0);
+  const { handled, failed } = sumRecentAttempts(minutes, nowMs, 0);
   const toRate = (count: number): number => Math.round(10 * count * MINUTE_MS / spanMs) / 10;
   return { handled: toRate(handled), failed: toRate(failed) };
 }
@@ -31,7 +31,7 @@ export function perMinuteOf(minutes: readonly MinuteCount[], nowMs: number): Att
  * Sums the attempts of the current and the previous minute. On a quiet queue, it adds earlier
  * minutes until it has `minAttempts` attempts, or half as many without any failure.
  */
-export function attemptsOf(
+export function sumRecentAttempts(
   minutes: readonly MinuteCount[],
   nowMs: number,
   minAttempts: number = MIN_ATTEMPTS_FOR_RATE,
@@ -71,7 +71,7 @@ export function mostFailingUrn(workers: readonly FoundWorker[]): string | undefi
  */
 export function maxRunMs(workers: readonly FoundWorker[], urn: string): number {
   const runs = workers.flatMap(({ recent }) => recent?.longestMs ?? []);
-  return OVERRUN * Math.max(0, ...runs.filter(([other]) => other === urn).map(([, ms]) => ms));
+  return HUNG_FACTOR * Math.max(0, ...runs.filter(([other]) => other === urn).map(([, ms]) => ms));
 }
 
 /**

@@ -15,20 +15,20 @@ import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import type { LateSchedule } from "../../../runtime/delivery/companion_link.ts";
 import { companionAdmin, linkOf } from "../../companion/admin.ts";
 import { KEPT_MS, type Pause, type UrnWork } from "../../companion/mod.ts";
-import { type Reports, reportsOf, rowsAt } from "../../companion/workers/reports.ts";
+import { readWorkerRows, type Reports, reportsOf } from "../../companion/workers/reports.ts";
 import { MAX_POSTPONED_MS } from "../../companion/timers/timer.ts";
 import { CRASH_WINDOW_MS, crashLoopOf } from "./crash_loop.ts";
 import type { QueueState, QueueStatus } from "../model/queue_status.ts";
 import {
-  attemptsOf,
   isOneMessageFailing,
   maxRunMs,
   mostFailingUrn,
-  perMinuteOf,
+  ratesPerMinute,
   RECENT_MINUTES,
   runsLongJobs,
   sampledAgeMs,
   showsProgress,
+  sumRecentAttempts,
 } from "./recent.ts";
 import type { CountOptions } from "../reading/stats.ts";
 import {
@@ -37,7 +37,7 @@ import {
   type TimedQueueStats,
   untilAborted,
 } from "../reading/timers.ts";
-import { deferredUrns, unhandledUrns, urnsOf } from "./urns.ts";
+import { deferredUrns, mergeUrnStats, unhandledUrns } from "./urns.ts";
 import { type FoundWorker, type QueueWork, readWorkforce, workersIn } from "../reading/workers.ts";
 
 /** The counts of a queue, with its status. */
@@ -177,7 +177,7 @@ async function readFacts(
     const work = byFullName.get(fullName);
     const hasOrphanedMessages = counts.inFlight > 0 && work?.workers.length === 0;
     const pastWorkers = hasOrphanedMessages
-      ? await (lastDayWorkers ??= rowsAt(link, Math.floor(nowMs) - KEPT_MS).then(workersIn))
+      ? await (lastDayWorkers ??= readWorkerRows(link, Math.floor(nowMs) - KEPT_MS).then(workersIn))
       : [];
     const dead = pastWorkers.filter((worker) =>
       worker.fullName === fullName && worker.runningCount > 0
@@ -212,12 +212,12 @@ function withStatus(facts: Facts): QueueWithStatus {
     effects,
     detectLateSchedule(facts, primary.state) ?? [],
   );
-  const urns = urnsOf([...work?.workers ?? [], ...work?.silent ?? []]);
+  const urns = mergeUrnStats([...work?.workers ?? [], ...work?.silent ?? []]);
   return {
     ...counts,
     status,
     further,
-    ...(work && { perMinute: perMinuteOf(work.minutes, nowMs) }),
+    ...(work && { perMinute: ratesPerMinute(work.minutes, nowMs) }),
     ...(urns.length > 0 && { urns }),
   };
 }
@@ -322,7 +322,7 @@ function detectFailing(
   { counts, work, nowMs }: Facts,
   state: QueueState,
 ): QueueStatus | undefined {
-  const { handled, failed } = attemptsOf(work?.minutes ?? [], nowMs);
+  const { handled, failed } = sumRecentAttempts(work?.minutes ?? [], nowMs);
   const failureRate = failed / (handled + failed);
   if (failed < (handled > 0 ? MIN_FAILURES : MIN_FAILURES / 2) || failureRate < MIN_FAILURE_RATE) {
     return undefined;

@@ -9,10 +9,10 @@ import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { abortSignal, checkOptions } from "../../../internal/util/option_checks.ts";
 import type { SignalOptions } from "../../../transports/kit/transport.ts";
 import { companionAdmin } from "../../companion/mod.ts";
-import { aside } from "../model/location.ts";
-import { clientOf } from "../model/client_of.ts";
+import { tryOptionalQuery } from "../model/location.ts";
+import { requireClient } from "../model/client_of.ts";
 import { nearest } from "../../../internal/util/nearest.ts";
-import { queueList, queuesOf } from "../reading/queues.ts";
+import { queueList, resolveQueues } from "../reading/queues.ts";
 import { hasCompanion } from "../reading/timers.ts";
 import { type FoundWorker, workersIn } from "../reading/workers.ts";
 
@@ -20,9 +20,9 @@ import { type FoundWorker, workersIn } from "../reading/workers.ts";
 export const MAX_SURVEYED = 20;
 
 /** What is known about a queue's existence and consumers. */
-export interface Standing {
+export interface QueueCheck {
   /** A sentence for the user, if the broker does not have or list the queue. May suggest a name. */
-  readonly absence: string | undefined;
+  readonly absenceText: string | undefined;
   /** True if the broker confirms that the queue does not exist, rather than just not listing it. */
   readonly isMissing?: true;
   /** The number of consumers. Null if neither the broker nor a companion store reports it. */
@@ -48,21 +48,21 @@ export class Survey {
   }
 
   /** Checks one queue. If the broker has consumer groups, `group` selects the one to count. */
-  async standingOf(queue: string, group?: string): Promise<Standing> {
+  async checkQueue(queue: string, group?: string): Promise<QueueCheck> {
     const { forTools } = this.#bq.transport;
     const usage = forTools?.useOf && await this.#tryQuery(() => forTools.useOf!(queue, group));
     const consumers = usage?.consumers ?? await this.#countWorkers(queue);
     const exists = usage?.exists ?? (consumers ? true : await this.#checkExists(queue));
     if (exists === false) {
       const absence = `'${queue}' does not exist.${await this.hintFor(queue)}`;
-      return { absence, isMissing: true, consumers: 0 };
+      return { absenceText: absence, isMissing: true, consumers: 0 };
     }
     // On Redis an empty queue has no key, so an unlisted name is suspect only if nothing uses it.
     const isUnlisted = exists === undefined && !this.#knownNames.includes(queue) &&
       (await this.#listQueues())?.includes(queue) === false;
-    if (!isUnlisted) return { absence: undefined, consumers };
+    if (!isUnlisted) return { absenceText: undefined, consumers };
     const absence = `The broker lists no queue '${queue}': it is empty, or its name is wrong.`;
-    return { absence: absence + await this.hintFor(queue), consumers };
+    return { absenceText: absence + await this.hintFor(queue), consumers };
   }
 
   /** Returns a sentence that suggests a similar name, with a leading space, or "" if none. */
@@ -104,13 +104,13 @@ export class Survey {
 
   #listQueues(): Promise<readonly string[] | undefined> {
     return this.#listedNames ??= this.#tryQuery(async (signal) => {
-      const { pairs } = await queuesOf(this.#bq, undefined, signal, true);
+      const { pairs } = await resolveQueues(this.#bq, undefined, signal, true);
       return pairs.flatMap(({ queue, deadLetterQueue }) => [queue, deadLetterQueue]);
     });
   }
 
   #tryQuery<T>(query: (signal: AbortSignal) => Promise<T>): Promise<T | undefined> {
-    return aside(this.#bq, this.#signal, query);
+    return tryOptionalQuery(this.#bq, this.#signal, query);
   }
 }
 
@@ -130,13 +130,13 @@ export async function whyEmpty(
 ): Promise<readonly string[]> {
   const { signal } = checkOptions(options, { signal: abortSignal });
   queueList("queues", queues);
-  await clientOf(bq).connect(signal && { signal });
+  await requireClient(bq).connect(signal && { signal });
   const survey = new Survey(bq, signal);
   const queuesToCheck = queues.slice(0, MAX_SURVEYED);
   const causes = [...await survey.elsewhere(queuesToCheck)];
   if (causes.length > 0) return causes;
   for (const queue of queuesToCheck) {
-    const { absence, isMissing } = await survey.standingOf(queue);
+    const { absenceText: absence, isMissing } = await survey.checkQueue(queue);
     if (absence === undefined) continue;
     // An unlisted queue may simply be empty, so mention it only if there is a similar name.
     if (isMissing || await survey.hintFor(queue) !== "") causes.push(absence);

@@ -8,7 +8,7 @@
  */
 
 import {
-  byTrouble,
+  byLatestFailure,
   medianOf,
   type ReleasedUrn,
   type UrnWork,
@@ -19,8 +19,8 @@ import type { FoundWorker } from "../reading/workers.ts";
 const MAX_URNS = 50;
 
 /** Returns one entry per URN, latest failure first. Workers up to release 0.6.0 report no URNs. */
-export function urnsOf(workers: readonly FoundWorker[]): UrnWork[] {
-  const urnReports = workers.flatMap(({ recent }) => recent?.urns ?? []).sort(byTrouble);
+export function mergeUrnStats(workers: readonly FoundWorker[]): UrnWork[] {
+  const urnReports = workers.flatMap(({ recent }) => recent?.urns ?? []).sort(byLatestFailure);
   return [...Map.groupBy(urnReports, ({ urn }) => urn)].map(([urn, entries]): UrnWork => {
     const typicalMs = medianOf(entries.flatMap(({ typicalMs }) => typicalMs ?? []));
     const { lastError } = entries[0]!;
@@ -31,7 +31,7 @@ export function urnsOf(workers: readonly FoundWorker[]): UrnWork[] {
       ...(typicalMs !== undefined && { typicalMs }),
       ...(lastError && { lastError }),
     };
-  }).sort(byTrouble).slice(0, MAX_URNS);
+  }).sort(byLatestFailure).slice(0, MAX_URNS);
 }
 
 /**

@@ -7,7 +7,7 @@
  */
 
 import { isBytes } from "../../../core/bytes.ts";
-import { consumingSide } from "../../../internal/compat/transport.ts";
+import { adaptConsumerApi } from "../../../internal/compat/transport.ts";
 import { systemClock } from "../../../core/clock.ts";
 import type { Delivery, Subscription, Transport } from "../../../transports/kit/transport.ts";
 
@@ -24,9 +24,9 @@ const MAX_EARLY_RETURNS = 100;
  * Adds checks to a transport's `publish` and to its subscriptions. A transport that implements the
  * deprecated interface is also adapted to the current one.
  */
-export function withCheckedAnswers(transport: Transport, expect: Expect): Transport {
-  const adaptedTransport = consumingSide(transport);
-  return overriding(transport, {
+export function withConformanceChecks(transport: Transport, expect: Expect): Transport {
+  const adaptedTransport = adaptConsumerApi(transport);
+  return withOverrides(transport, {
     policy: adaptedTransport.policy,
     async publish(queue, messages, options) {
       const outcomes = await transport.publish(queue, messages, options);
@@ -52,7 +52,7 @@ function withSubscriptionChecks(subscription: Subscription, expect: Expect): Sub
   /** Every delivery so far, to detect a transport that returns the same object twice. */
   const seenDeliveries = new WeakSet<Delivery>();
   let earlyReturnsInARow = 0;
-  return overriding(subscription, {
+  return withOverrides(subscription, {
     async receive(max, waitMs) {
       const startMs = systemClock.elapsed();
       const pendingReceive = subscription.receive(max, waitMs);
@@ -101,7 +101,7 @@ function isDelivery(delivery: Delivery | undefined): boolean {
 }
 
 /** Returns a proxy for `target` in which `methods` take precedence. Calls bind to `target`. */
-export function overriding<T extends object>(target: T, methods: Partial<T>): T {
+export function withOverrides<T extends object>(target: T, methods: Partial<T>): T {
   return new Proxy(methods as T, {
     get(_, name) {
       const member: unknown = Reflect.get(Object.hasOwn(methods, name) ? methods : target, name);

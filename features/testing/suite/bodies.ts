@@ -23,7 +23,7 @@ export function text(body: Uint8Array): string {
 }
 
 /** Overrides for the fields of {@linkcode envelope}. */
-export interface BodyParts {
+export interface EnvelopeOverrides {
   readonly urn?: string;
   readonly id?: string;
   /** JSON text of `data`. */
@@ -39,7 +39,7 @@ export interface BodyParts {
  * Returns an envelope (the JSON body of a message) as another SDK would write it. It is built as
  * text so that it can contain JSON that `JSON.stringify` cannot produce, such as `1.0`.
  */
-export function envelope(queue: string, parts: BodyParts = {}): string {
+export function envelope(queue: string, parts: EnvelopeOverrides = {}): string {
   const { urn = URN, id = crypto.randomUUID(), data = "{}", attempts = 0, version = 1 } = parts;
   return `{"job":${JSON.stringify(urn)},"trace_id":"11111111-2222-4333-8444-555555555555",` +
     `"data":${data},"meta":{"id":${JSON.stringify(id)},"queue":${JSON.stringify(queue)},` +

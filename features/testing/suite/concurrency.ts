@@ -43,7 +43,7 @@ async function receiveAndAckIds(
   count: number,
 ): Promise<string[]> {
   const ids: string[] = [];
-  const readers = await Promise.all(queues.map((queue) => fixture.read(queue)));
+  const readers = await Promise.all(queues.map((queue) => fixture.subscribe(queue)));
   await waitForCount("messages are found", count, async () => {
     for (const { subscription } of readers) {
       // A broker that preserves order delivers only a few messages at a time, so keep receiving.
@@ -66,7 +66,7 @@ export const concurrencyTests: readonly SuiteTest[] = [
     title: "a worker has as many running handlers as configured, and never more",
     async run(fixture) {
       const { concurrency } = fixture.features;
-      const client = fixture.client({ deadLetter: true });
+      const client = fixture.createClient({ deadLetter: true });
       let runningCount = 0;
       let peakRunning = 0;
       const allStarted = new AbortController();
@@ -80,8 +80,8 @@ export const concurrencyTests: readonly SuiteTest[] = [
       });
       const count = 8 * concurrency;
       await publishWithDistinctKeys(client, count);
-      const worker = fixture.work(client, { concurrency });
-      await waitForCount("messages are handled", count, () => client.seen.of("handled").length);
+      const worker = fixture.startWorker(client, { concurrency });
+      await waitForCount("messages are handled", count, () => client.events.of("handled").length);
       await worker.stop();
       equal(peakRunning, concurrency, "the most handlers at a time");
     },
@@ -92,19 +92,19 @@ export const concurrencyTests: readonly SuiteTest[] = [
       const count = 60;
       const workerAndIdPairs: [string, string][] = [];
       const clients = ["first", "second"].map((name) => {
-        const client = fixture.client({ deadLetter: true });
+        const client = fixture.createClient({ deadLetter: true });
         client.bq.handle(URN, async (_, ctx) => {
           workerAndIdPairs.push([name, ctx.messageId]);
           await simulateWork(5);
         });
         return client;
       });
-      const workers = clients.map((client) => fixture.work(client));
+      const workers = clients.map((client) => fixture.startWorker(client));
       await eventually(
         "both workers poll",
         () => clients.every(({ bq }) => bq.health().queues[0]?.lastPollAtMs != null),
       );
-      const ids = await publishWithDistinctKeys(fixture.client(), count);
+      const ids = await publishWithDistinctKeys(fixture.createClient(), count);
       await waitForCount("messages are handled", count, () => workerAndIdPairs.length);
       for (const worker of workers) await worker.stop();
       equal(workerAndIdPairs.map(([, id]) => id).sort(), ids.sort(), "what was handled");
@@ -117,7 +117,7 @@ export const concurrencyTests: readonly SuiteTest[] = [
       const count = 500;
       const maxAttempts = fixture.attempts(3);
       const handledIds: string[] = [];
-      const client = fixture.client({ deadLetter: true, maxAttempts });
+      const client = fixture.createClient({ deadLetter: true, maxAttempts });
       client.bq.handle(URN, async (_, ctx) => {
         const roll = rollPercent(ctx.messageId, ctx.attempt);
         // About 40% of attempts fail: half immediately, and half after an `await`.
@@ -126,9 +126,9 @@ export const concurrencyTests: readonly SuiteTest[] = [
         handledIds.push(ctx.messageId);
       });
       const ids = await publishWithDistinctKeys(client, count);
-      const worker = fixture.work(client, { concurrency: fixture.features.concurrency });
+      const worker = fixture.startWorker(client, { concurrency: fixture.features.concurrency });
       const countFinished = (): number =>
-        client.seen.of("handled").length + client.seen.of("deadLettered").length;
+        client.events.of("handled").length + client.events.of("deadLettered").length;
       // Stop halfway, so that some messages are still queued and others are in flight.
       await waitForCount("messages have ended", count / 2, countFinished);
       await worker.stop();

@@ -17,7 +17,7 @@ import type { BabelQueueOptions } from "../../../runtime/api/options.ts";
  * re-encoding that body would change its bytes, so a test can tell whether a record preserves them.
  */
 async function setUpFailingClient(fixture: Fixture, options: BabelQueueOptions): Promise<Client> {
-  const client = fixture.client(options);
+  const client = fixture.createClient(options);
   client.bq.handle(URN, () => {
     throw new TypeError("no stock");
   });
@@ -38,12 +38,12 @@ export const deadLetterTests: readonly SuiteTest[] = [
       const maxAttempts = fixture.attempts(2);
       const startMs = systemClock.now();
       const client = await setUpFailingClient(fixture, { deadLetter: true, maxAttempts });
-      const worker = fixture.work(client);
-      const event = await client.seen.waitFor("deadLettered");
+      const worker = fixture.startWorker(client);
+      const event = await client.events.waitFor("deadLettered");
       await worker.stop();
       equal(event.deadLetterQueue, fixture.deadLetterQueue, "the queue that the event names");
 
-      const [record] = await fixture.takeOff(fixture.deadLetterQueue, 1);
+      const [record] = await fixture.receiveAndAck(fixture.deadLetterQueue, 1);
       const recordJson = text(record!.body);
       const { dead_letter, meta } = JSON.parse(recordJson);
       const { failed_at, ...details } = dead_letter;
@@ -73,12 +73,12 @@ export const deadLetterTests: readonly SuiteTest[] = [
     title: "without dead-lettering a message that failed for good is dropped with an event",
     async run(fixture) {
       const client = await setUpFailingClient(fixture, { deadLetter: false, maxAttempts: 1 });
-      const worker = fixture.work(client);
+      const worker = fixture.startWorker(client);
       // With dead-lettering off, some brokers still use their own (`native`) dead-letter queue.
       if (fixture.policy.exhaustedOff === "native") {
-        equal((await client.seen.waitFor("deadLettered")).reason, "native", "the reason");
+        equal((await client.events.waitFor("deadLettered")).reason, "native", "the reason");
       } else {
-        equal((await client.seen.waitFor("dropped")).reason, "failed", "the reason");
+        equal((await client.events.waitFor("dropped")).reason, "failed", "the reason");
       }
       await worker.stop();
       await fixture.expectEmpty();
@@ -93,10 +93,10 @@ export const deadLetterTests: readonly SuiteTest[] = [
         deadLetter: deadLetterQueue,
         maxAttempts: 1,
       });
-      const worker = fixture.work(client);
-      equal((await client.seen.waitFor("deadLettered")).deadLetterQueue, deadLetterQueue, "it");
+      const worker = fixture.startWorker(client);
+      equal((await client.events.waitFor("deadLettered")).deadLetterQueue, deadLetterQueue, "it");
       await worker.stop();
-      const [record] = await fixture.takeOff(deadLetterQueue, 1);
+      const [record] = await fixture.receiveAndAck(deadLetterQueue, 1);
       equal(JSON.parse(text(record!.body)).dead_letter.reason, "failed", "the reason");
       await fixture.expectEmpty(fixture.deadLetterQueue);
     },
@@ -105,10 +105,10 @@ export const deadLetterTests: readonly SuiteTest[] = [
     title: "a record on the dead-letter queue is itself a message that can be handled",
     async run(fixture) {
       const client = await setUpFailingClient(fixture, { deadLetter: true, maxAttempts: 1 });
-      const worker = fixture.work(client);
-      await client.seen.waitFor("deadLettered");
+      const worker = fixture.startWorker(client);
+      await client.events.waitFor("deadLettered");
       await worker.stop();
-      const deadLetterClient = fixture.client({
+      const deadLetterClient = fixture.createClient({
         queue: fixture.deadLetterQueue,
         maxAttempts: 5,
         deadLetter: true,
@@ -117,8 +117,8 @@ export const deadLetterTests: readonly SuiteTest[] = [
       deadLetterClient.bq.handle(URN, (_, ctx) => {
         reason = ctx.envelope.dead_letter?.reason;
       });
-      const deadLetterWorker = fixture.work(deadLetterClient);
-      await deadLetterClient.seen.waitFor("handled");
+      const deadLetterWorker = fixture.startWorker(deadLetterClient);
+      await deadLetterClient.events.waitFor("handled");
       await deadLetterWorker.stop();
       equal(reason, "failed", "the reason that the handler sees");
     },
@@ -129,13 +129,17 @@ export const deadLetterTests: readonly SuiteTest[] = [
     async run(fixture) {
       const client = await setUpFailingClient(fixture, { deadLetter: true, maxAttempts: 1 });
       await fixture.harness.failWrites?.(true);
-      const worker = fixture.work(client);
-      await client.seen.waitFor("writeFailed");
-      equal(client.seen.of("deadLettered").length, 0, "the number of records");
+      const worker = fixture.startWorker(client);
+      await client.events.waitFor("writeFailed");
+      equal(client.events.of("deadLettered").length, 0, "the number of records");
       await fixture.harness.failWrites?.(false);
-      await client.seen.waitFor("deadLettered");
+      await client.events.waitFor("deadLettered");
       await worker.stop();
-      equal((await fixture.takeOff(fixture.deadLetterQueue, 1)).length, 1, "the number of records");
+      equal(
+        (await fixture.receiveAndAck(fixture.deadLetterQueue, 1)).length,
+        1,
+        "the number of records",
+      );
       await fixture.expectEmpty();
     },
   },
@@ -149,12 +153,12 @@ export const deadLetterTests: readonly SuiteTest[] = [
         handledCount++;
       });
       await fixture.harness.failWrites?.(true);
-      const worker = fixture.work(client, { concurrency: fixture.features.concurrency });
-      await client.seen.waitFor("writeFailed");
+      const worker = fixture.startWorker(client, { concurrency: fixture.features.concurrency });
+      await client.events.waitFor("writeFailed");
       for (let n = 0; n < 5; n++) await client.bq.publish(`${URN}:other`, {}, { key: `key-${n}` });
       await eventually("5 other messages are handled", () => handledCount === 5);
       await fixture.harness.failWrites?.(false);
-      await client.seen.waitFor("deadLettered");
+      await client.events.waitFor("deadLettered");
       await worker.stop();
     },
   },

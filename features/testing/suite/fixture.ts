@@ -19,7 +19,7 @@ import type {
   TransportContext,
 } from "../../../transports/kit/transport.ts";
 import { type Recorder, recorder } from "../recorder.ts";
-import { withCheckedAnswers } from "./answers.ts";
+import { withConformanceChecks } from "./answers.ts";
 import { check, equal } from "./assert.ts";
 import type { HarnessTransportOptions, ResolvedFeatures, TransportHarness } from "./harness.ts";
 import { settleOne } from "../settle_one.ts";
@@ -28,7 +28,7 @@ import { settleOne } from "../settle_one.ts";
 export const TIMEOUT_MS = 30_000;
 
 /** The context with which to open a transport that has no client. */
-export const CONTEXT: TransportContext = {
+export const TRANSPORT_CONTEXT: TransportContext = {
   clock: systemClock,
   random: systemRandom,
   bytes: (length) => crypto.getRandomValues(new Uint8Array(length)),
@@ -43,11 +43,11 @@ export function simulateWork(ms: number): Promise<void> {
 /** A client, and the events that it emitted. */
 export interface Client {
   readonly bq: BabelQueue;
-  readonly seen: Recorder;
+  readonly events: Recorder;
 }
 
 /** A running worker. */
-export interface Work {
+export interface RunningWorker {
   /** Stops the worker gracefully, and waits until it has stopped. */
   stop(): Promise<void>;
   /** The promise that `BabelQueue.run` returned. It settles when the worker has stopped. */
@@ -74,7 +74,7 @@ export class Fixture {
   readonly #cleanups: (() => unknown)[] = [];
   /**
    * The first rule of the `Transport` interface that a transport's return value broke. A worker
-   * catches the resulting error and continues, so the rule is kept for `checkAnswers` to report.
+   * catches the resulting error and continues, so the rule is kept for `assertNoViolation` to report.
    */
   #firstViolation: string | undefined;
 
@@ -104,22 +104,25 @@ export class Fixture {
 
   /** Creates an unopened transport that throws if it returns a value that its interface forbids. */
   transport(options?: HarnessTransportOptions): Transport {
-    const transport = withCheckedAnswers(this.harness.transport(options), (isMet, expectation) => {
-      if (!isMet) this.#firstViolation ??= expectation;
-      check(isMet, expectation);
-    });
+    const transport = withConformanceChecks(
+      this.harness.transport(options),
+      (isMet, expectation) => {
+        if (!isMet) this.#firstViolation ??= expectation;
+        check(isMet, expectation);
+      },
+    );
     this.#cleanups.push(() => transport.close());
     return transport;
   }
 
-  async open(options?: HarnessTransportOptions): Promise<Transport> {
+  async openTransport(options?: HarnessTransportOptions): Promise<Transport> {
     const transport = this.transport(options);
-    await transport.open(CONTEXT);
+    await transport.open(TRANSPORT_CONTEXT);
     return transport;
   }
 
   /** Creates a client for the test's queue, by default on a new transport. */
-  client(options: BabelQueueOptions = {}, transport: Transport = this.transport()): Client {
+  createClient(options: BabelQueueOptions = {}, transport: Transport = this.transport()): Client {
     const eventRecorder = recorder();
     const bq = new BabelQueue(transport, {
       queue: this.queue,
@@ -128,11 +131,11 @@ export class Fixture {
       ...options,
     });
     this.#cleanups.push(() => bq.close());
-    return { bq, seen: eventRecorder };
+    return { bq, events: eventRecorder };
   }
 
   /** Starts a worker on the client, and returns without waiting for the worker to connect. */
-  work({ bq }: Client, options: RunOptions = {}): Work {
+  startWorker({ bq }: Client, options: RunOptions = {}): RunningWorker {
     const stopController = new AbortController();
     const ended = bq.run({ signal: stopController.signal, ...options });
     // A test may await `ended` much later. An unhandled rejection must not crash the process first.
@@ -146,11 +149,11 @@ export class Fixture {
   }
 
   /** Subscribes to a queue without a client, by default on a new transport. */
-  async read(
+  async subscribe(
     queue: string = this.queue,
     options: Partial<SubscribeOptions> & { readonly transport?: Transport } = {},
   ): Promise<Reader> {
-    const { transport = await this.open(), ...overrides } = options;
+    const { transport = await this.openTransport(), ...overrides } = options;
     const receiving = new AbortController();
     const subscription = await transport.subscribe(queue, {
       prefetch: 10,
@@ -177,8 +180,8 @@ export class Fixture {
   }
 
   /** Receives and acknowledges `count` messages, and returns their raw deliveries. */
-  async takeOff(queue: string, count: number): Promise<Delivery[]> {
-    const { subscription, take } = await this.read(queue);
+  async receiveAndAck(queue: string, count: number): Promise<Delivery[]> {
+    const { subscription, take } = await this.subscribe(queue);
     const acknowledged: Delivery[] = [];
     while (acknowledged.length < count) {
       const [delivery] = await take(1);
@@ -193,7 +196,7 @@ export class Fixture {
 
   /** Fails if the queue delivers a message within `quietMs`. */
   async expectEmpty(queue: string = this.queue): Promise<void> {
-    const { subscription } = await this.read(queue);
+    const { subscription } = await this.subscribe(queue);
     const deliveries = await subscription.receive(1, this.features.quietMs);
     equal(
       deliveries.map(({ body }) => new TextDecoder().decode(body)),
@@ -222,7 +225,7 @@ export class Fixture {
   }
 
   /** Fails if any value that a transport returned has violated the `Transport` interface. */
-  checkAnswers(): void {
+  assertNoViolation(): void {
     if (this.#firstViolation !== undefined) check(false, this.#firstViolation);
   }
 }
@@ -257,7 +260,7 @@ export async function waitForCount(
 }
 
 /** Awaits a promise, and fails if that takes longer than `timeoutMs`. */
-export async function within<T>(
+export async function withTimeout<T>(
   promise: Promise<T>,
   operation: string,
   timeoutMs: number = TIMEOUT_MS,

@@ -37,7 +37,7 @@ function sortedIds(items: readonly { readonly messageId?: string | undefined }[]
 }
 
 function waitForHandled(client: Client, count: number): Promise<unknown> {
-  return client.seen.waitFor(() => client.seen.of("handled").length >= count);
+  return client.events.waitFor(() => client.events.of("handled").length >= count);
 }
 
 /**
@@ -52,11 +52,11 @@ export const flowTests: readonly SuiteTest[] = [
   {
     title: "flow: a pause lets the running handler finish, and gives the other messages back",
     async run(fixture) {
-      const client = fixture.client({ deadLetter: true, prefetch: 10 });
+      const client = fixture.createClient({ deadLetter: true, prefetch: 10 });
       const unblock = new AbortController();
       const runs = recordRuns(client, unblock.signal);
       const ids = await publishWithKeys(client, KEYS);
-      fixture.work(client);
+      fixture.startWorker(client);
       await eventually("the handler has begun", () => runs.length === 1);
       client.bq.pause();
       equal(client.bq.health().queues[0]?.state, "paused", "the state of the queue");
@@ -73,9 +73,9 @@ export const flowTests: readonly SuiteTest[] = [
         await waitForHandled(client, ids.length);
         runsAfterPause = runs.splice(1);
       } else {
-        const secondClient = fixture.client({ deadLetter: true });
+        const secondClient = fixture.createClient({ deadLetter: true });
         runsAfterPause = recordRuns(secondClient);
-        fixture.work(secondClient);
+        fixture.startWorker(secondClient);
         await waitForHandled(secondClient, ids.length - 1);
         equal(runs.length, 1, "the number of runs in the paused worker");
       }
@@ -92,11 +92,11 @@ export const flowTests: readonly SuiteTest[] = [
     title: "flow: a resume handles each message once, also while a handler from before still runs",
     async run(fixture) {
       const concurrency = Math.min(2, fixture.features.concurrency);
-      const client = fixture.client({ deadLetter: true });
+      const client = fixture.createClient({ deadLetter: true });
       const unblock = new AbortController();
       const runs = recordRuns(client, unblock.signal);
       const ids = await publishWithKeys(client, ["first"]);
-      const worker = fixture.work(client, { concurrency });
+      const worker = fixture.startWorker(client, { concurrency });
       await eventually("the handler has begun", () => runs.length === 1);
       client.bq.pause();
       ids.push(...await publishWithKeys(client, KEYS));
@@ -111,7 +111,7 @@ export const flowTests: readonly SuiteTest[] = [
       await waitForHandled(client, ids.length);
       await worker.stop();
       equal(sortedIds(runs), ids.sort(), "what was handled");
-      equal(client.seen.of("leaseLost").length, 0, "the number of lost leases");
+      equal(client.events.of("leaseLost").length, 0, "the number of lost leases");
     },
   },
   {
@@ -120,7 +120,7 @@ export const flowTests: readonly SuiteTest[] = [
       const maxAttempts = fixture.attempts(2);
       const circuitBreaker = { window: 1, openMs: 1, maxOpenMs: 1 };
       const retry = { maxLocalDelayMs: 10 };
-      const client = fixture.client({ deadLetter: true, maxAttempts, circuitBreaker, retry });
+      const client = fixture.createClient({ deadLetter: true, maxAttempts, circuitBreaker, retry });
       // The first failure opens the circuit. Later failures are _probes_: trial runs that test
       // whether it can close. A failed probe must not use an attempt, or two would dead-letter a
       // message. If the broker orders by key, a second failed probe can count, so only one fails.
@@ -130,12 +130,12 @@ export const flowTests: readonly SuiteTest[] = [
         if (++callCount <= failingCallCount) throw new Error("the service is down");
       });
       const ids = await publishWithKeys(client, KEYS.slice(0, 3));
-      const worker = fixture.work(client);
+      const worker = fixture.startWorker(client);
       // Without retries, the failure that opens the circuit dead-letters its message.
       const expectedDeadLetters = maxAttempts === 1 ? 1 : 0;
       await waitForHandled(client, ids.length - expectedDeadLetters);
       await worker.stop();
-      const { seen } = client;
+      const { events: seen } = client;
       equal(seen.of("deadLettered").length, expectedDeadLetters, "the number of dead letters");
       equal(
         sortedIds([...seen.of("handled"), ...seen.of("deadLettered")]),
@@ -150,13 +150,13 @@ export const flowTests: readonly SuiteTest[] = [
     title: "flow: a batch handler gets several messages in one call",
     async run(fixture) {
       const maxSize = Math.min(2, fixture.features.concurrency);
-      const client = fixture.client({ deadLetter: true });
+      const client = fixture.createClient({ deadLetter: true });
       const batchSizes: number[] = [];
       // The wait is so long that only a full batch starts, so its size is independent of timing.
       const options = { maxSize, maxWaitMs: 2 * TIMEOUT_MS };
       client.bq.handleBatch(URN, (items) => void batchSizes.push(items.length), options);
       await publishWithKeys(client, KEYS);
-      fixture.work(client);
+      fixture.startWorker(client);
       await waitForHandled(client, maxSize);
       equal(batchSizes[0], maxSize, "the size of the first batch");
     },
@@ -165,7 +165,7 @@ export const flowTests: readonly SuiteTest[] = [
     title: "flow: an item of a batch fails alone, and the others keep the order of their key",
     async run(fixture) {
       const maxAttempts = fixture.attempts(2);
-      const client = fixture.client({ deadLetter: true, maxAttempts });
+      const client = fixture.createClient({ deadLetter: true, maxAttempts });
       const keys = ["a", "b", "a", "a", "b", "a", "b", "b"];
       const ids = await publishWithKeys(client, keys);
       const failingId = ids[2]!;
@@ -182,12 +182,12 @@ export const flowTests: readonly SuiteTest[] = [
       }, { maxSize: 3, maxWaitMs: 10 });
       const { order, keys: carriesKeys } = fixture.capabilities;
       const concurrency = order === "queue" ? 1 : fixture.features.concurrency;
-      const worker = fixture.work(client, { concurrency });
-      await client.seen.waitFor("deadLettered");
+      const worker = fixture.startWorker(client, { concurrency });
+      await client.events.waitFor("deadLettered");
       await waitForHandled(client, ids.length - 1);
       await worker.stop();
       equal(failedAttempts, [1, 2].slice(0, maxAttempts), "the attempts of the failing item");
-      equal(sortedIds(client.seen.of("deadLettered")), [failingId], "what was dead-lettered");
+      equal(sortedIds(client.events.of("deadLettered")), [failingId], "what was dead-lettered");
       equal(sortedIds(runs), ids.filter((id) => id !== failingId).sort(), "what was handled");
       const keyOf = (id: string): string => keys[ids.indexOf(id)]!;
       for (const { key, messageId } of runs) {
@@ -204,11 +204,11 @@ export const flowTests: readonly SuiteTest[] = [
     title: "flow: with a limit by key, a free key passes a busy one",
     async run(fixture) {
       const maxConcurrency = Math.min(2, fixture.features.concurrency);
-      const client = fixture.client({ deadLetter: true });
+      const client = fixture.createClient({ deadLetter: true });
       const unblock = new AbortController();
       const runs = recordRuns(client, unblock.signal);
       const busyIds = await publishWithKeys(client, ["busy", "busy", "busy"]);
-      fixture.work(client, {
+      fixture.startWorker(client, {
         concurrency: { max: maxConcurrency, perKey: 1, key: ({ data }) => data["key"] },
       });
       await eventually("the handler has begun", () => runs.length === 1);

@@ -17,7 +17,7 @@ const INVALID_BODY = bytes("not json");
 
 /** Creates a client, and publishes one message with an unsupported native schema version. */
 async function setUpGatedMessage(fixture: Fixture, options: BabelQueueOptions): Promise<Client> {
-  const client = fixture.client({ maxAttempts: 3, ...options });
+  const client = fixture.createClient({ maxAttempts: 3, ...options });
   await fixture.harness.publishVersion?.(fixture.queue, INVALID_BODY, "2");
   return client;
 }
@@ -28,12 +28,12 @@ export const gateTests: readonly SuiteTest[] = [
     needs: "versionGate",
     async run(fixture) {
       const client = await setUpGatedMessage(fixture, { deadLetter: true });
-      const worker = fixture.work(client);
-      equal((await client.seen.waitFor("deadLettered")).reason, "gated", "the reason");
+      const worker = fixture.startWorker(client);
+      equal((await client.events.waitFor("deadLettered")).reason, "gated", "the reason");
       await worker.stop();
-      equal(client.seen.of("gated").map(({ version }) => version), ["2"], "the versions");
-      equal(client.seen.of("poison").length, 0, "the number of bodies that were read");
-      const [record] = await fixture.takeOff(fixture.deadLetterQueue, 1);
+      equal(client.events.of("gated").map(({ version }) => version), ["2"], "the versions");
+      equal(client.events.of("poison").length, 0, "the number of bodies that were read");
+      const [record] = await fixture.receiveAndAck(fixture.deadLetterQueue, 1);
       equal(record!.body, INVALID_BODY, "the record");
       await fixture.expectEmpty();
     },
@@ -44,18 +44,18 @@ export const gateTests: readonly SuiteTest[] = [
     needs: "versionGate",
     async run(fixture) {
       const client = await setUpGatedMessage(fixture, { deadLetter: false });
-      const worker = fixture.work(client);
+      const worker = fixture.startWorker(client);
       // With dead-lettering off, the message goes to the broker's own dead-letter queue (`native`),
       // is left unsettled (`leave`), or is dropped.
       switch (fixture.policy.gatedOff) {
         case "native":
-          equal((await client.seen.waitFor("deadLettered")).reason, "native", "the reason");
+          equal((await client.events.waitFor("deadLettered")).reason, "native", "the reason");
           break;
         case "leave":
-          await client.seen.waitFor("left");
+          await client.events.waitFor("left");
           break;
         default:
-          equal((await client.seen.waitFor("dropped")).reason, "gated", "the reason");
+          equal((await client.events.waitFor("dropped")).reason, "gated", "the reason");
       }
       await worker.stop();
       await fixture.expectEmpty(fixture.deadLetterQueue);
@@ -65,21 +65,21 @@ export const gateTests: readonly SuiteTest[] = [
     title: "a message of the supported version passes the gate",
     needs: "versionGate",
     async run(fixture) {
-      const client = fixture.client({ deadLetter: true });
+      const client = fixture.createClient({ deadLetter: true });
       client.bq.handle(URN, () => {});
       await fixture.harness.publishVersion?.(fixture.queue, bytes(envelope(fixture.queue)), "1");
-      const worker = fixture.work(client);
-      await client.seen.waitFor("handled");
+      const worker = fixture.startWorker(client);
+      await client.events.waitFor("handled");
       await worker.stop();
-      equal(client.seen.of("gated").length, 0, "the number of messages that were gated");
+      equal(client.events.of("gated").length, 0, "the number of messages that were gated");
     },
   },
   {
     title: "a delivery has a native version only where there is a gate",
     async run(fixture) {
-      const { bq } = fixture.client();
+      const { bq } = fixture.createClient();
       await bq.publish(URN, {});
-      const [delivery] = await fixture.takeOff(fixture.queue, 1);
+      const [delivery] = await fixture.receiveAndAck(fixture.queue, 1);
       const { schemaVersion } = delivery!;
       equal(
         fixture.features.versionGate,

@@ -136,7 +136,7 @@ export interface SuiteFeatures {
 /** Features with every default filled in. */
 export type ResolvedFeatures = Required<SuiteFeatures>;
 
-export const FEATURES: ResolvedFeatures = {
+export const DEFAULT_FEATURES: ResolvedFeatures = {
   restartBroker: false,
   failWrites: false,
   expireLease: false,

@@ -18,10 +18,10 @@ export const headerTests: readonly SuiteTest[] = [
   {
     title: "headers travel beside the body, or are dropped where there is no place",
     async run(fixture) {
-      const { bq } = fixture.client();
+      const { bq } = fixture.createClient();
       const headers = { traceparent: TRACEPARENT, tenant: "größe 7", empty: "", "": "nameless" };
       await bq.publish(URN, {}, { headers });
-      const [delivery] = await fixture.takeOff(fixture.queue, 1);
+      const [delivery] = await fixture.receiveAndAck(fixture.queue, 1);
       const expected = fixture.capabilities.headers
         ? { traceparent: TRACEPARENT, tenant: "größe 7" }
         : {};
@@ -33,10 +33,10 @@ export const headerTests: readonly SuiteTest[] = [
   {
     title: "blank headers are no headers",
     async run(fixture) {
-      const { bq } = fixture.client();
+      const { bq } = fixture.createClient();
       const body = bytes("any bytes: no header touches them");
       await bq.publishRaw(fixture.queue, body, { headers: { empty: "", "": "nameless" } });
-      const [delivery] = await fixture.takeOff(fixture.queue, 1);
+      const [delivery] = await fixture.receiveAndAck(fixture.queue, 1);
       equal(delivery!.headers, {}, "the headers");
       equal(delivery!.body, body, "the body");
     },
@@ -52,7 +52,7 @@ export const headerTests: readonly SuiteTest[] = [
         schemaVersion: undefined,
         counting: {},
       };
-      const transport = await fixture.open();
+      const transport = await fixture.openTransport();
       // A message inherits the headers of the delivery in `from`. Its own headers take precedence.
       await transport.publish(fixture.queue, [{ body, from: source }]);
       await transport.publish(fixture.queue, [{
@@ -60,7 +60,7 @@ export const headerTests: readonly SuiteTest[] = [
         from: source,
         headers: { traceparent: TRACEPARENT },
       }]);
-      const deliveries = await fixture.takeOff(fixture.queue, 2);
+      const deliveries = await fixture.receiveAndAck(fixture.queue, 2);
       const expected = [source.headers, { ...source.headers, traceparent: TRACEPARENT }]
         .map((headers) => fixture.capabilities.headers ? headers : {});
       const byTraceparent = (a: HeaderCarrier, b: HeaderCarrier): number =>
@@ -76,7 +76,7 @@ export const headerTests: readonly SuiteTest[] = [
     title:
       "headers, the replay marker too, stay with a message that is retried, and no handler changes them",
     async run(fixture) {
-      const client = fixture.client({ deadLetter: true });
+      const client = fixture.createClient({ deadLetter: true });
       const runs: [Record<string, string>, boolean][] = [];
       const effects: number[] = [];
       client.bq.handle(URN, async (_, ctx) => {
@@ -91,8 +91,8 @@ export const headerTests: readonly SuiteTest[] = [
       });
       const headers = { traceparent: TRACEPARENT, [REPLAY_HEADER]: "1" };
       await client.bq.publish(URN, {}, { headers });
-      const worker = fixture.work(client);
-      await client.seen.waitFor("handled");
+      const worker = fixture.startWorker(client);
+      await client.events.waitFor("handled");
       await worker.stop();
       const carriesHeaders = fixture.capabilities.headers;
       const expected = [carriesHeaders ? headers : {}, carriesHeaders];
@@ -104,18 +104,18 @@ export const headerTests: readonly SuiteTest[] = [
   {
     title: "headers, but not the replay marker, go into the dead-letter record",
     async run(fixture) {
-      const client = fixture.client({ deadLetter: true, maxAttempts: 1 });
+      const client = fixture.createClient({ deadLetter: true, maxAttempts: 1 });
       client.bq.handle(URN, () => {
         throw new Error("fails always");
       });
       const headers = { traceparent: TRACEPARENT, [REPLAY_HEADER]: "1" };
       await client.bq.publish(URN, {}, { headers });
       await client.bq.publishRaw(fixture.queue, bytes("not json"), { headers });
-      const worker = fixture.work(client);
-      await client.seen.waitFor(() => client.seen.of("deadLettered").length === 2);
+      const worker = fixture.startWorker(client);
+      await client.events.waitFor(() => client.events.of("deadLettered").length === 2);
       await worker.stop();
       const expected = fixture.capabilities.headers ? { traceparent: TRACEPARENT } : {};
-      for (const record of await fixture.takeOff(fixture.deadLetterQueue, 2)) {
+      for (const record of await fixture.receiveAndAck(fixture.deadLetterQueue, 2)) {
         equal(record.headers, expected, "the headers of the record");
       }
     },
@@ -123,7 +123,7 @@ export const headerTests: readonly SuiteTest[] = [
   {
     title: "what a handler publishes continues the trace and carries no header by itself",
     async run(fixture) {
-      const client = fixture.client({ deadLetter: true });
+      const client = fixture.createClient({ deadLetter: true });
       const nextQueue = await fixture.harness.queue();
       client.bq.handle(URN, async (_, ctx) => {
         await ctx.publish(`${URN}:next`, {}, { queue: nextQueue });
@@ -132,10 +132,10 @@ export const headerTests: readonly SuiteTest[] = [
         traceId: "trace-7",
         headers: { traceparent: TRACEPARENT, [REPLAY_HEADER]: "1" },
       });
-      const worker = fixture.work(client);
-      await client.seen.waitFor("handled");
+      const worker = fixture.startWorker(client);
+      await client.events.waitFor("handled");
       await worker.stop();
-      const [followUp] = await fixture.takeOff(nextQueue, 1);
+      const [followUp] = await fixture.receiveAndAck(nextQueue, 1);
       equal(JSON.parse(text(followUp!.body)).trace_id, "trace-7", "its trace_id");
       equal(followUp!.headers, {}, "its headers");
     },

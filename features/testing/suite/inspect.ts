@@ -16,7 +16,7 @@ export const inspectTests: readonly SuiteTest[] = [
   {
     title: "size() counts what waits, what is delayed and what is in flight, where it is offered",
     async run(fixture) {
-      const transport = await fixture.open();
+      const transport = await fixture.openTransport();
       equal(transport.size !== undefined, fixture.capabilities.size, "whether there is a size()");
       if (!fixture.capabilities.size) return;
       const delayedCount = fixture.capabilities.publishDelay.kind === "native" ? 1 : 0;
@@ -36,7 +36,10 @@ export const inspectTests: readonly SuiteTest[] = [
           },
         );
       await waitForSize(3, delayedCount, 0);
-      const { subscription, take } = await fixture.read(fixture.queue, { transport, prefetch: 1 });
+      const { subscription, take } = await fixture.subscribe(fixture.queue, {
+        transport,
+        prefetch: 1,
+      });
       const [delivery] = await take(1);
       await waitForSize(2, delayedCount, 1);
       await settleOne(subscription, delivery!, { kind: "ack" });
@@ -46,7 +49,7 @@ export const inspectTests: readonly SuiteTest[] = [
   {
     title: "peek() shows bodies and headers and removes nothing, where it is offered",
     async run(fixture) {
-      const transport = await fixture.open();
+      const transport = await fixture.openTransport();
       equal(transport.peek !== undefined, fixture.capabilities.peek, "whether there is a peek()");
       if (!fixture.capabilities.peek) return;
       const bodies = Array.from({ length: 3 }, () => bytes(envelope(fixture.queue)));
@@ -65,7 +68,7 @@ export const inspectTests: readonly SuiteTest[] = [
       }
       const firstTwo = await Array.fromAsync(transport.peek!(fixture.queue, { max: 2 }));
       check(firstTwo.length === 2, "no more than 2 messages are shown when 2 were asked for");
-      const deliveries = await fixture.takeOff(fixture.queue, 3);
+      const deliveries = await fixture.receiveAndAck(fixture.queue, 3);
       equal(
         deliveries.map(({ body }) => text(body)).sort(),
         expectedBodies,

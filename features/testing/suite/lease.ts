@@ -28,9 +28,9 @@ export const leaseTests: readonly SuiteTest[] = [
   {
     title: "a delivery says when its lease ends, where there are leases",
     async run(fixture) {
-      const transport = await fixture.open();
+      const transport = await fixture.openTransport();
       await inject(transport, fixture.queue, envelope(fixture.queue));
-      const { take } = await fixture.read(fixture.queue, { transport });
+      const { take } = await fixture.subscribe(fixture.queue, { transport });
       const beforeMs = systemClock.now();
       const { leaseUntilMs } = (await take(1))[0]!;
       if (!fixture.capabilities.leases) {
@@ -43,7 +43,7 @@ export const leaseTests: readonly SuiteTest[] = [
     title: "a handler that takes longer than the lease keeps its message",
     async run(fixture) {
       const leaseMs = safeLeaseMs(fixture);
-      const client = fixture.client({ deadLetter: true }, fixture.transport({ leaseMs }));
+      const client = fixture.createClient({ deadLetter: true }, fixture.transport({ leaseMs }));
       const attempts: number[] = [];
       client.bq.handle(URN, async (_, ctx) => {
         attempts.push(ctx.attempt);
@@ -52,16 +52,19 @@ export const leaseTests: readonly SuiteTest[] = [
         check(!ctx.signal.aborted, "the lease is not lost");
       });
       await client.bq.publish(URN, {});
-      const secondClient = fixture.client({ deadLetter: true }, fixture.transport({ leaseMs }));
+      const secondClient = fixture.createClient(
+        { deadLetter: true },
+        fixture.transport({ leaseMs }),
+      );
       let hasSeenMarker = false;
       secondClient.bq.handle(URN, ({ marker }, ctx) => {
         if (marker === true) hasSeenMarker = true;
         else attempts.push(ctx.attempt);
       });
-      const worker = fixture.work(client, { concurrency: fixture.features.concurrency });
+      const worker = fixture.startWorker(client, { concurrency: fixture.features.concurrency });
       await eventually("the first worker has it", () => attempts.length === 1);
-      const secondWorker = fixture.work(secondClient);
-      await client.seen.waitFor("handled");
+      const secondWorker = fixture.startWorker(secondClient);
+      await client.events.waitFor("handled");
       await worker.stop();
       // Send a marker message, to prove that the second worker can receive from this queue.
       await client.bq.publish(URN, { marker: true });
@@ -74,9 +77,9 @@ export const leaseTests: readonly SuiteTest[] = [
   {
     title: "extend() moves the end of the lease, where leases can be extended",
     async run(fixture) {
-      const transport = await fixture.open();
+      const transport = await fixture.openTransport();
       await inject(transport, fixture.queue, envelope(fixture.queue));
-      const { subscription, take } = await fixture.read(fixture.queue, { transport });
+      const { subscription, take } = await fixture.subscribe(fixture.queue, { transport });
       const [delivery] = await take(1);
       if (subscription.extend === undefined) return;
       check(fixture.capabilities.leases, "only a transport with leases extends them");
@@ -93,12 +96,12 @@ export const leaseTests: readonly SuiteTest[] = [
       const { leaseMs, quietMs, recoveryCounts } = fixture.features;
       const id = crypto.randomUUID();
       const body = bytes(envelope(fixture.queue, { id }));
-      const firstTransport = await fixture.open({ leaseMs });
+      const firstTransport = await fixture.openTransport({ leaseMs });
       await firstTransport.publish(fixture.queue, [{ body }]);
-      const firstReader = await fixture.read(fixture.queue, { transport: firstTransport });
+      const firstReader = await fixture.subscribe(fixture.queue, { transport: firstTransport });
       const [firstDelivery] = await firstReader.take(1);
-      const secondTransport = await fixture.open({ leaseMs: TIMEOUT_MS });
-      const secondReader = await fixture.read(fixture.queue, { transport: secondTransport });
+      const secondTransport = await fixture.openTransport({ leaseMs: TIMEOUT_MS });
+      const secondReader = await fixture.subscribe(fixture.queue, { transport: secondTransport });
       if (fixture.capabilities.leases) {
         const [redelivery] = await secondReader.take(1);
         // On some brokers, recovering an expired message increases `attempts` in its body.
@@ -142,7 +145,7 @@ export const leaseTests: readonly SuiteTest[] = [
     needs: "expireLease",
     async run(fixture) {
       const { leaseMs } = fixture.features;
-      const client = fixture.client({ deadLetter: true }, fixture.transport({ leaseMs }));
+      const client = fixture.createClient({ deadLetter: true }, fixture.transport({ leaseMs }));
       const abortedPerRun: boolean[] = [];
       client.bq.handle(URN, async (_, ctx) => {
         if (abortedPerRun.length === 0) {
@@ -152,12 +155,16 @@ export const leaseTests: readonly SuiteTest[] = [
         abortedPerRun.push(ctx.signal.aborted);
       });
       await client.bq.publish(URN, {});
-      const worker = fixture.work(client);
-      await client.seen.waitFor("leaseLost");
+      const worker = fixture.startWorker(client);
+      await client.events.waitFor("leaseLost");
       await eventually("the message is handled again", () => abortedPerRun.length >= 2);
       await worker.stop();
       equal(abortedPerRun, [true, false], "whether the signal of each delivery was aborted");
-      equal(client.seen.of("handled").length, 1, "the number of deliveries that count as handled");
+      equal(
+        client.events.of("handled").length,
+        1,
+        "the number of deliveries that count as handled",
+      );
       await fixture.expectEmpty();
     },
   },

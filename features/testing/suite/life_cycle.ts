@@ -9,7 +9,7 @@ import type { Outgoing, PublishOutcome, Transport } from "../../../transports/ki
 import { settleOne } from "../settle_one.ts";
 import { check, equal, rejects } from "./assert.ts";
 import { bytes, envelope, text } from "./bodies.ts";
-import { CONTEXT, type Fixture, simulateWork, within } from "./fixture.ts";
+import { type Fixture, simulateWork, TRANSPORT_CONTEXT, withTimeout } from "./fixture.ts";
 import type { SuiteTest } from "./test_function.ts";
 
 /** Large enough that a transport with batch limits, such as Kafka, must split the publish. */
@@ -43,7 +43,7 @@ async function checkInterruptedPublish(
   fixture: Fixture,
   interrupt: (transport: Transport, aborter: AbortController) => unknown,
 ): Promise<void> {
-  const transport = await fixture.open();
+  const transport = await fixture.openTransport();
   const aborter = new AbortController();
   const messages = buildMessages(fixture, transport, INTERRUPTED_PUBLISH_SIZE);
   // `publish` rejects only if nothing was sent, so a rejection means that every message failed.
@@ -52,7 +52,7 @@ async function checkInterruptedPublish(
   // Yield for one event-loop turn, so that the publish has started when it is interrupted.
   await simulateWork(0);
   await interrupt(transport, aborter);
-  const statuses = (await within(pendingOutcomes, "publish()")).map(({ status }) => status);
+  const statuses = (await withTimeout(pendingOutcomes, "publish()")).map(({ status }) => status);
   if (transport.capabilities.order !== "none" && statuses.includes("failed")) {
     const statusesFromFirstFailure = statuses.slice(statuses.indexOf("failed"));
     check(
@@ -62,14 +62,16 @@ async function checkInterruptedPublish(
   }
 
   // Publish a final sentinel, so that the loop below reads the queue even if nothing was confirmed.
-  const otherTransport = await fixture.open();
+  const otherTransport = await fixture.openTransport();
   await otherTransport.publish(
     fixture.queue,
     buildMessages(fixture, otherTransport, 1, INTERRUPTED_PUBLISH_SIZE),
   );
   const awaitedNumbers = new Set([...statuses.keys()].filter((n) => statuses[n] === "confirmed"));
   awaitedNumbers.add(INTERRUPTED_PUBLISH_SIZE);
-  const { subscription, take } = await fixture.read(fixture.queue, { transport: otherTransport });
+  const { subscription, take } = await fixture.subscribe(fixture.queue, {
+    transport: otherTransport,
+  });
   while (awaitedNumbers.size > 0) {
     const [delivery] = await take(1);
     const { n } = JSON.parse(text(delivery!.body)).data;
@@ -83,17 +85,17 @@ export const lifeCycleTests: readonly SuiteTest[] = [
   {
     title: "a closed transport does not open again",
     async run(fixture) {
-      const transport = await fixture.open();
+      const transport = await fixture.openTransport();
       await transport.close();
-      await rejects(transport.open(CONTEXT), "open() after close()");
+      await rejects(transport.open(TRANSPORT_CONTEXT), "open() after close()");
     },
   },
   {
     title: "a close() during open() leaves the transport closed",
     async run(fixture) {
       const transport = fixture.transport();
-      const pendingOpen = transport.open(CONTEXT).catch(() => {});
-      await within(Promise.all([transport.close(), pendingOpen]), "open() and close()");
+      const pendingOpen = transport.open(TRANSPORT_CONTEXT).catch(() => {});
+      await withTimeout(Promise.all([transport.close(), pendingOpen]), "open() and close()");
       await rejects(
         transport.publish(fixture.queue, buildMessages(fixture, transport, 1)),
         "publish()",
@@ -103,11 +105,11 @@ export const lifeCycleTests: readonly SuiteTest[] = [
   {
     title: "a second close() waits for the first",
     async run(fixture) {
-      const transport = await fixture.open();
-      await fixture.read(fixture.queue, { transport });
+      const transport = await fixture.openTransport();
+      await fixture.subscribe(fixture.queue, { transport });
       let hasFirstFinished = false;
       const firstClose = transport.close().then(() => hasFirstFinished = true);
-      await within(transport.close(), "the second close()");
+      await withTimeout(transport.close(), "the second close()");
       // The first call may resolve a few microtasks after the second.
       await simulateWork(0);
       check(hasFirstFinished, "the first close() has ended when the second has");
@@ -117,26 +119,26 @@ export const lifeCycleTests: readonly SuiteTest[] = [
   {
     title: "the signal of a second close() ends the first, and an unsettled message stays",
     async run(fixture) {
-      const transport = await fixture.open({ leaseMs: fixture.features.leaseMs });
+      const transport = await fixture.openTransport({ leaseMs: fixture.features.leaseMs });
       await transport.publish(fixture.queue, buildMessages(fixture, transport, 1));
-      const { subscription, take } = await fixture.read(fixture.queue, { transport });
+      const { subscription, take } = await fixture.subscribe(fixture.queue, { transport });
       await take(1);
       const pendingReceive = subscription.receive(1, 600_000).catch(() => []);
       const pendingCloses = [transport.close(), transport.close({ signal: AbortSignal.abort() })];
-      await within(Promise.all([...pendingCloses, pendingReceive]), "both calls of close()");
-      await fixture.takeOff(fixture.queue, 1);
+      await withTimeout(Promise.all([...pendingCloses, pendingReceive]), "both calls of close()");
+      await fixture.receiveAndAck(fixture.queue, 1);
     },
   },
   {
     title: "a call that is larger than the publish window is confirmed whole",
     async run(fixture) {
-      const transport = await fixture.open();
+      const transport = await fixture.openTransport();
       const messages = buildMessages(fixture, transport, LARGE_PUBLISH_SIZE);
       const pendingOutcomes = transport.publish(fixture.queue, messages);
-      const outcomes = await within(pendingOutcomes, "publish()", LARGE_PUBLISH_TIMEOUT_MS);
+      const outcomes = await withTimeout(pendingOutcomes, "publish()", LARGE_PUBLISH_TIMEOUT_MS);
       equal(outcomes.filter(({ status }) => status !== "confirmed"), [], "what was not confirmed");
       if (transport.capabilities.order === "none") return;
-      const [firstDelivery] = await fixture.takeOff(fixture.queue, 1);
+      const [firstDelivery] = await fixture.receiveAndAck(fixture.queue, 1);
       equal(firstDelivery!.body, messages[0]!.body, "the first message");
     },
   },

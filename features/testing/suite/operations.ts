@@ -57,7 +57,7 @@ export const operationsTests: readonly SuiteTest[] = [
     title: "peek() continues behind a cursor, and shows the key and the id, where they are offered",
     async run(fixture) {
       if (!fixture.capabilities.peek) return;
-      const transport = await fixture.open();
+      const transport = await fixture.openTransport();
       const peeked = await publishAndPeek(fixture, transport, createEnvelopes(fixture, 4));
       for (const { key } of peeked.filter(({ key }) => key != null)) {
         equal(typeof key === "string" ? key : text(key!), "shop-7", "the key");
@@ -84,7 +84,7 @@ export const operationsTests: readonly SuiteTest[] = [
   {
     title: "queues() names a queue once, and looking creates none, where it is offered",
     async run(fixture) {
-      const transport = await fixture.open();
+      const transport = await fixture.openTransport();
       if (await listQueues(transport) === undefined) return;
       const { queue } = fixture;
       const missingQueue = `${queue}-absent`;
@@ -110,7 +110,7 @@ export const operationsTests: readonly SuiteTest[] = [
   {
     title: "remove() takes the given messages and leaves the others in order, where it is offered",
     async run(fixture) {
-      const transport = await fixture.open();
+      const transport = await fixture.openTransport();
       if (transport.remove === undefined) return;
       const [twin, second, fourth, fifth] = createEnvelopes(fixture, 4) as [
         string,
@@ -132,7 +132,7 @@ export const operationsTests: readonly SuiteTest[] = [
         "the answer for one that has a twin",
       );
       equal(toTexts(await peek(transport, fixture.queue)), [twin, second, fourth], "what is left");
-      const receivedBodies = toTexts(await fixture.takeOff(fixture.queue, 3));
+      const receivedBodies = toTexts(await fixture.receiveAndAck(fixture.queue, 3));
       equal(receivedBodies.sort(), [twin, second, fourth].sort(), "what can still be received");
       equal(
         await transport.remove(fixture.queue, [peeked[0]!]),
@@ -144,7 +144,7 @@ export const operationsTests: readonly SuiteTest[] = [
   {
     title: "a peek misses no message while remove() takes others, where it is offered",
     async run(fixture) {
-      const transport = await fixture.open();
+      const transport = await fixture.openTransport();
       if (transport.remove === undefined) return;
       const allBodies = toTexts(
         await publishAndPeek(fixture, transport, createEnvelopes(fixture, 120)),
@@ -163,7 +163,7 @@ export const operationsTests: readonly SuiteTest[] = [
   {
     title: "diagnose() gives a cure for each fault and takes no message, where it is offered",
     async run(fixture) {
-      const transport = await fixture.open();
+      const transport = await fixture.openTransport();
       if (transport.diagnose === undefined) return;
       const { queue, deadLetterQueue } = fixture;
       const body = envelope(queue);
@@ -178,7 +178,7 @@ export const operationsTests: readonly SuiteTest[] = [
         check(name !== "" && message !== "", "a finding has a name and a message");
         check(level === "ok" || Boolean(cure), `'${message}' has a cure`);
       }
-      equal(toTexts(await fixture.takeOff(queue, 1)), [body], "what can still be received");
+      equal(toTexts(await fixture.receiveAndAck(queue, 1)), [body], "what can still be received");
     },
   },
 ];

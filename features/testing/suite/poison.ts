@@ -54,7 +54,7 @@ function expectedRoute(fixture: Fixture, options: BabelQueueOptions): OffRoute {
 /** Checks that the dead-letter queue has one dead letter for each body. */
 async function expectDeadLetters(fixture: Fixture, bodies: readonly Uint8Array[]): Promise<void> {
   const unmatchedBodies = new Map(bodies.map((body) => [toStoredText(body), body]));
-  for (const { body } of await fixture.takeOff(fixture.deadLetterQueue, bodies.length)) {
+  for (const { body } of await fixture.receiveAndAck(fixture.deadLetterQueue, bodies.length)) {
     const record = text(body);
     const { raw, raw_encoding, dead_letter } = JSON.parse(record);
     equal(dead_letter.reason, "poison", "the reason");
@@ -73,7 +73,7 @@ function toStoredText(body: Uint8Array): string {
 }
 
 /** Returns true if the client's events show that `count` messages have completed the route. */
-function hasSettledAll({ seen }: Client, route: OffRoute, count: number): boolean {
+function hasSettledAll({ events: seen }: Client, route: OffRoute, count: number): boolean {
   switch (route) {
     case "deadLetter":
       return seen.of("deadLettered").filter(({ reason }) => reason === "poison").length >= count;
@@ -92,7 +92,7 @@ function poisonTest(title: string, options: BabelQueueOptions): SuiteTest {
     title,
     async run(fixture) {
       const route = expectedRoute(fixture, options);
-      const client = fixture.client({ maxAttempts: MAX_ATTEMPTS, ...options });
+      const client = fixture.createClient({ maxAttempts: MAX_ATTEMPTS, ...options });
       let handledCount = 0;
       client.bq.handle(URN, () => {
         handledCount++;
@@ -100,17 +100,17 @@ function poisonTest(title: string, options: BabelQueueOptions): SuiteTest {
       const bodies = poisonBodies(fixture);
       for (const body of bodies) await inject(client.bq, fixture.queue, body);
       await client.bq.publish(URN, {});
-      const worker = fixture.work(client);
+      const worker = fixture.startWorker(client);
       await eventually(
         `every poison message ends as '${route}' and the good one is handled`,
         () => hasSettledAll(client, route, bodies.length) && handledCount > 0,
       );
       await worker.stop();
       equal(handledCount, 1, "the number of messages that met the handler");
-      equal(client.seen.of("unknown_urn").length, 0, "the number of unknown URNs");
+      equal(client.events.of("unknown_urn").length, 0, "the number of unknown URNs");
       const attempts = route === "retry" ? MAX_ATTEMPTS : 1;
       if (route !== "leave") {
-        equal(client.seen.of("poison").length, attempts * bodies.length, "the poison deliveries");
+        equal(client.events.of("poison").length, attempts * bodies.length, "the poison deliveries");
         await fixture.expectEmpty();
       }
       if (route === "deadLetter") await expectDeadLetters(fixture, bodies);

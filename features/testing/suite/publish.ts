@@ -22,7 +22,7 @@ function expectErrorCode(error: Error, code: string, operation: string): void {
  * order in which a worker handled them.
  */
 async function observeOrder(fixture: Fixture, count: number, key?: string): Promise<number[]> {
-  const client = fixture.client({ deadLetter: true });
+  const client = fixture.createClient({ deadLetter: true });
   const handledNumbers: number[] = [];
   client.bq.handle(URN, ({ n }) => {
     handledNumbers.push(Number(n));
@@ -34,7 +34,7 @@ async function observeOrder(fixture: Fixture, count: number, key?: string): Prom
   );
   await client.bq.publishMany(items.slice(0, count / 2));
   for (const { data } of items.slice(count / 2)) await client.bq.publish(URN, data, keyOption);
-  const worker = fixture.work(client);
+  const worker = fixture.startWorker(client);
   await waitForCount("messages are handled", count, () => handledNumbers.length);
   await worker.stop();
   return handledNumbers;
@@ -44,10 +44,10 @@ export const publishTests: readonly SuiteTest[] = [
   {
     title: "publish() gives the id of a message that the broker has",
     async run(fixture) {
-      const { bq } = fixture.client();
+      const { bq } = fixture.createClient();
       const data = { order_id: 1042, text: 'grüß "Gott" \u{1f600}', list: [1, null, { a: [] }] };
       const id = await bq.publish(URN, data, { traceId: "trace-7" });
-      const [delivery] = await fixture.takeOff(fixture.queue, 1);
+      const [delivery] = await fixture.receiveAndAck(fixture.queue, 1);
       const message = JSON.parse(text(delivery!.body));
       equal(message.meta.id, id, "meta.id");
       equal(message.meta.queue, fixture.queue, "meta.queue");
@@ -60,14 +60,14 @@ export const publishTests: readonly SuiteTest[] = [
   {
     title: "a body arrives byte for byte",
     async run(fixture) {
-      const { bq } = fixture.client();
+      const { bq } = fixture.createClient();
       // Parsing and re-encoding this JSON would change its numbers, escapes and whitespace.
       const body = bytes(envelope(fixture.queue, {
         data: '{"n":12345678901234567890,"r":1.0,"s":"\\u00e9\\/","e":{},"w": [ 1 ]}',
         extra: '"extra_top":{"b":1,"a":2},',
       }));
       await bq.publishRaw(fixture.queue, body);
-      const [delivery] = await fixture.takeOff(fixture.queue, 1);
+      const [delivery] = await fixture.receiveAndAck(fixture.queue, 1);
       equal(delivery!.body, body, "the body");
       equal(delivery!.queue, fixture.queue, "the queue of the delivery");
     },
@@ -75,7 +75,7 @@ export const publishTests: readonly SuiteTest[] = [
   {
     title: "a large body arrives byte for byte, and its handler gets it",
     async run(fixture) {
-      const client = fixture.client({ deadLetter: true });
+      const client = fixture.createClient({ deadLetter: true });
       const overheadBytes = bytes(envelope(fixture.queue, { data: '{"s":""}' })).length;
       const filler = "0123456789abcdef".repeat(Math.ceil(fixture.features.bodyBytes / 16))
         .slice(0, fixture.features.bodyBytes - overheadBytes);
@@ -87,8 +87,8 @@ export const publishTests: readonly SuiteTest[] = [
         fixture.queue,
         bytes(envelope(fixture.queue, { data: `{"s":"${filler}"}` })),
       );
-      const worker = fixture.work(client);
-      await client.seen.waitFor("handled");
+      const worker = fixture.startWorker(client);
+      await client.events.waitFor("handled");
       await worker.stop();
       check(receivedText === filler, "the handler gets the whole text");
     },
@@ -96,7 +96,7 @@ export const publishTests: readonly SuiteTest[] = [
   {
     title: "a body of any bytes arrives as it is, or is refused where only text travels",
     async run(fixture) {
-      const { bq } = fixture.client();
+      const { bq } = fixture.createClient();
       const body = Uint8Array.from({ length: 512 }, (_, index) => index & 0xff);
       const pendingPublish = bq.publishRaw(fixture.queue, body);
       if (!fixture.features.binaryBodies) {
@@ -105,7 +105,7 @@ export const publishTests: readonly SuiteTest[] = [
         return await fixture.expectEmpty();
       }
       await pendingPublish;
-      const [delivery] = await fixture.takeOff(fixture.queue, 1);
+      const [delivery] = await fixture.receiveAndAck(fixture.queue, 1);
       equal(delivery!.body, body, "the body");
     },
   },
@@ -126,11 +126,11 @@ export const publishTests: readonly SuiteTest[] = [
   {
     title: "publishes at the same time are all confirmed and all arrive",
     async run(fixture) {
-      const { bq } = fixture.client();
+      const { bq } = fixture.createClient();
       const ids = await Promise.all(
         Array.from({ length: 50 }, (_, n) => bq.publish(URN, { n })),
       );
-      const deliveries = await fixture.takeOff(fixture.queue, 50);
+      const deliveries = await fixture.receiveAndAck(fixture.queue, 50);
       const arrivedIds = deliveries.map(({ body }) => JSON.parse(text(body)).meta.id);
       equal(arrivedIds.sort(), ids.sort(), "the ids that arrived");
     },
@@ -138,10 +138,10 @@ export const publishTests: readonly SuiteTest[] = [
   {
     title: "publishMany() gives the ids in the order given",
     async run(fixture) {
-      const { bq } = fixture.client();
+      const { bq } = fixture.createClient();
       const items = Array.from({ length: 5 }, (_, n) => ({ message: URN, data: { n } }));
       const ids = await bq.publishMany(items);
-      const deliveries = await fixture.takeOff(fixture.queue, 5);
+      const deliveries = await fixture.receiveAndAck(fixture.queue, 5);
       const messages = deliveries.map(({ body }) => JSON.parse(text(body)));
       const sortedMessages = messages.sort((left, right) => left.data.n - right.data.n);
       equal(sortedMessages.map((message) => message.meta.id), ids, "the ids");
@@ -151,7 +151,7 @@ export const publishTests: readonly SuiteTest[] = [
     title: "a delayed message comes in its time, or is refused where publishes cannot be delayed",
     async run(fixture) {
       const { publishDelay } = fixture.capabilities;
-      const { bq } = fixture.client();
+      const { bq } = fixture.createClient();
       if (publishDelay.kind === "none") {
         const error = await rejects(bq.publish(URN, {}, { delayMs: 1 }), "a delayed publish");
         expectErrorCode(error, "unsupported", "a delayed publish");
@@ -160,7 +160,7 @@ export const publishTests: readonly SuiteTest[] = [
       const delayMs = publishDelay.kind === "tiers" ? publishDelay.tiersMs[0]! : fixture.delayMs;
       const minWaitMs = delayMs - fixture.features.clockMs;
       const key = "one";
-      const { subscription, take } = await fixture.read();
+      const { subscription, take } = await fixture.subscribe();
       await bq.connect();
       // The two messages below must overtake this long-delayed one, however slow the machine is.
       if (publishDelay.kind === "native") {
@@ -190,7 +190,7 @@ export const publishTests: readonly SuiteTest[] = [
     title: "a delay beyond the transport's maximum is refused, and nothing is sent",
     async run(fixture) {
       const { publishDelay } = fixture.capabilities;
-      const { bq } = fixture.client();
+      const { bq } = fixture.createClient();
       const maxDelayMs = publishDelay.kind === "native"
         ? publishDelay.maxMs
         : publishDelay.kind === "tiers"
@@ -209,7 +209,7 @@ export const publishTests: readonly SuiteTest[] = [
   {
     title: "a publish whose signal is aborted rejects and sends nothing",
     async run(fixture) {
-      const { bq } = fixture.client();
+      const { bq } = fixture.createClient();
       await bq.connect();
       await rejects(bq.publish(URN, {}, { signal: AbortSignal.abort() }), "the publish");
       await fixture.expectEmpty();
@@ -218,7 +218,7 @@ export const publishTests: readonly SuiteTest[] = [
   {
     title: "publish() after close() rejects",
     async run(fixture) {
-      const { bq } = fixture.client();
+      const { bq } = fixture.createClient();
       await bq.publish(URN, {});
       await bq.close();
       expectErrorCode(await rejects(bq.publish(URN, {}), "the publish"), "closed", "the publish");

@@ -36,7 +36,7 @@ async function fillDeadLetterQueue(
   headers = {},
 ): Promise<void> {
   const messages = bodies.map((body) => ({ body: bytes(body), headers }));
-  const outcomes = await (await fixture.open()).publish(fixture.deadLetterQueue, messages);
+  const outcomes = await (await fixture.openTransport()).publish(fixture.deadLetterQueue, messages);
   check(outcomes.every(({ status }) => status === "confirmed"), "every record is confirmed");
 }
 
@@ -47,15 +47,15 @@ export const redriveTests: readonly SuiteTest[] = [
       const maxAttempts = fixture.attempts(2);
       // `redrive` signs the replay marker with these keys, and `replayGuard` verifies it.
       const keys = { k1: crypto.getRandomValues(new Uint8Array(32)) };
-      const client = fixture.client({ deadLetter: true, maxAttempts });
+      const client = fixture.createClient({ deadLetter: true, maxAttempts });
       const calls: unknown[] = [];
       client.bq.use(replayGuard({ keys })).handle(URN, (_, { attempt, replay }) => {
         calls.push([attempt, replay]);
         throw new Error("no stock");
       });
       const id = await client.bq.publish(URN, {});
-      const firstWorker = fixture.work(client);
-      await client.seen.waitFor("deadLettered");
+      const firstWorker = fixture.startWorker(client);
+      await client.events.waitFor("deadLettered");
       // Stop the worker first. On Kafka, a redrive rebalances the consumer group, which may repeat
       // a running worker's delivery.
       await firstWorker.stop();
@@ -63,8 +63,8 @@ export const redriveTests: readonly SuiteTest[] = [
       const { headers: carriesHeaders } = fixture.capabilities;
       const results = items.map((item) => [item.messageId, item.to, item.redriven, item.bypassed]);
       equal(results, [[id, fixture.queue, true, carriesHeaders]], "the items");
-      const secondWorker = fixture.work(client);
-      await eventually("a second record", () => client.seen.of("deadLettered").length === 2);
+      const secondWorker = fixture.startWorker(client);
+      await eventually("a second record", () => client.events.of("deadLettered").length === 2);
       await secondWorker.stop();
 
       const expectedCalls = (replay: boolean): unknown[] =>
@@ -74,7 +74,7 @@ export const redriveTests: readonly SuiteTest[] = [
         [...expectedCalls(false), ...expectedCalls(carriesHeaders)],
         "attempt and replay of each delivery",
       );
-      const [secondRecord] = await fixture.takeOff(fixture.deadLetterQueue, 1);
+      const [secondRecord] = await fixture.receiveAndAck(fixture.deadLetterQueue, 1);
       const { meta, dead_letter } = JSON.parse(text(secondRecord!.body));
       equal([meta.id, dead_letter.attempts], [id, maxAttempts], "id and count of the record");
       await fixture.expectEmpty(fixture.deadLetterQueue);
@@ -95,7 +95,7 @@ export const redriveTests: readonly SuiteTest[] = [
         headersWithMarker,
       );
       for (const dryRun of [true, false]) {
-        const transport = dryRun ? await fixture.open() : fixture.transport();
+        const transport = dryRun ? await fixture.openTransport() : fixture.transport();
         const { items } = await redrive(transport, deadLetterQueue, {
           dryRun,
           select: ({ meta }) => meta.id === "moves",
@@ -106,13 +106,13 @@ export const redriveTests: readonly SuiteTest[] = [
           "the items",
         );
       }
-      const [movedMessage] = await fixture.takeOff(fixture.queue, 1);
+      const [movedMessage] = await fixture.receiveAndAck(fixture.queue, 1);
       equal(
         [text(movedMessage!.body), movedMessage!.headers],
         [messageBody(fixture, "moves"), traceHeaders],
         "the message",
       );
-      const records = await fixture.takeOff(deadLetterQueue, skippedBodies.length);
+      const records = await fixture.receiveAndAck(deadLetterQueue, skippedBodies.length);
       equal(
         records.map(({ body }) => text(body)).sort(),
         skippedBodies.sort(),
@@ -128,7 +128,7 @@ export const redriveTests: readonly SuiteTest[] = [
     async run(fixture) {
       const { queue, harness } = fixture;
       await harness.publishVersion?.(queue, bytes(deadLetterBody(fixture, "newer")), "2");
-      const { items } = await redrive(await fixture.open(), queue, { dryRun: true });
+      const { items } = await redrive(await fixture.openTransport(), queue, { dryRun: true });
       equal(items.map(({ skipped }) => skipped), ["unreadable"], "the items");
     },
   },
@@ -137,14 +137,14 @@ export const redriveTests: readonly SuiteTest[] = [
     async run(fixture) {
       const ids = Array.from({ length: 30 }, (_, index) => `m${index}`).sort();
       await fillDeadLetterQueue(fixture, ids.map((id) => deadLetterBody(fixture, id)));
-      const transports = [await fixture.open(), await fixture.open()];
+      const transports = [await fixture.openTransport(), await fixture.openTransport()];
       // The rate limit keeps the batches small, so that the two runs overlap.
       const results = await Promise.all(
         transports.map((transport) => redrive(transport, fixture.deadLetterQueue, { rate: 50 })),
       );
       const reportedIds = results.flatMap(({ items }) => items.map(({ messageId }) => messageId));
       equal(reportedIds.sort(), ids, "the ids that the runs report");
-      const moved = await fixture.takeOff(fixture.queue, ids.length);
+      const moved = await fixture.receiveAndAck(fixture.queue, ids.length);
       equal(moved.map(({ body }) => JSON.parse(text(body)).meta.id).sort(), ids, "the moved ids");
       await Promise.all([fixture.expectEmpty(), fixture.expectEmpty(fixture.deadLetterQueue)]);
     },

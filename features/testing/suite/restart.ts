@@ -36,7 +36,7 @@ export const restartTests: readonly SuiteTest[] = [
     needs: "restartBroker",
     async run(fixture) {
       // The restart may cause redeliveries, so this test checks for loss but not for duplicates.
-      const client = fixture.client({ deadLetter: true, maxAttempts: 100 });
+      const client = fixture.createClient({ deadLetter: true, maxAttempts: 100 });
       const handledIds: Set<string> = new Set();
       client.bq.handle(URN, async (_, ctx) => {
         await simulateWork(20);
@@ -45,7 +45,7 @@ export const restartTests: readonly SuiteTest[] = [
       const ids = await client.bq.publishMany(
         Array.from({ length: 20 }, (_, n) => ({ message: URN, data: { n }, key: `key-${n}` })),
       );
-      const worker = fixture.work(client, { concurrency: fixture.features.concurrency });
+      const worker = fixture.startWorker(client, { concurrency: fixture.features.concurrency });
       await eventually("some are handled", () => handledIds.size >= 3);
       await fixture.harness.restartBroker?.();
       for (let n = 0; n < 5; n++) ids.push(await publishUntilConfirmed(fixture, client));
@@ -58,7 +58,7 @@ export const restartTests: readonly SuiteTest[] = [
     title: "a message that was in flight when the broker was restarted is not lost",
     needs: "restartBroker",
     async run(fixture) {
-      const client = fixture.client({ deadLetter: true, maxAttempts: 100 });
+      const client = fixture.createClient({ deadLetter: true, maxAttempts: 100 });
       const unblock = new AbortController();
       let startedRuns = 0;
       client.bq.handle(URN, async (_, ctx) => {
@@ -69,11 +69,11 @@ export const restartTests: readonly SuiteTest[] = [
         throw new Error("the broker went away meanwhile");
       });
       await client.bq.publish(URN, {});
-      const worker = fixture.work(client);
+      const worker = fixture.startWorker(client);
       await eventually("the handler has begun", () => startedRuns === 1);
       await fixture.harness.restartBroker?.();
       unblock.abort();
-      await client.seen.waitFor("handled", { timeoutMs: RESTART_TIMEOUT_MS });
+      await client.events.waitFor("handled", { timeoutMs: RESTART_TIMEOUT_MS });
       await worker.stop();
     },
   },

@@ -30,7 +30,7 @@ async function runWithOneFailure(
   baseMs: number,
   error: Error,
 ): Promise<{ attempts: number[]; waitedMs: number }> {
-  const client = fixture.client({ deadLetter: true, retry: { baseMs } });
+  const client = fixture.createClient({ deadLetter: true, retry: { baseMs } });
   const attempts: number[] = [];
   const deliveryTimesMs: number[] = [];
   client.bq.handle(URN, (_, ctx) => {
@@ -39,8 +39,8 @@ async function runWithOneFailure(
     if (attempts.length === 1) throw error;
   });
   await client.bq.publish(URN, {});
-  const worker = fixture.work(client);
-  await client.seen.waitFor("handled");
+  const worker = fixture.startWorker(client);
+  await client.events.waitFor("handled");
   await worker.stop();
   await fixture.expectEmpty();
   return { attempts, waitedMs: deliveryTimesMs[1]! - deliveryTimesMs[0]! };
@@ -51,20 +51,20 @@ export const retryTests: readonly SuiteTest[] = [
     title: "a failing message gets its deliveries, counted 1, 2, 3, and no more",
     async run(fixture) {
       const maxAttempts = fixture.attempts(3);
-      const client = fixture.client({ deadLetter: true, maxAttempts });
+      const client = fixture.createClient({ deadLetter: true, maxAttempts });
       const attempts: number[] = [];
       client.bq.handle(URN, (_, ctx) => {
         attempts.push(ctx.attempt);
         throw new Error("fails always");
       });
       await client.bq.publish(URN, {});
-      const worker = fixture.work(client);
-      const { attempt, reason } = await client.seen.waitFor("deadLettered");
+      const worker = fixture.startWorker(client);
+      const { attempt, reason } = await client.events.waitFor("deadLettered");
       await worker.stop();
       equal(attempts, [1, 2, 3].slice(0, maxAttempts), "ctx.attempt of the deliveries");
       equal(attempt, maxAttempts, "the attempt at which it was dead-lettered");
       equal(reason, "failed", "the reason");
-      equal(client.seen.of("retried").length, maxAttempts - 1, "the number of retries");
+      equal(client.events.of("retried").length, maxAttempts - 1, "the number of retries");
       await fixture.expectEmpty();
     },
   },
@@ -105,18 +105,18 @@ export const retryTests: readonly SuiteTest[] = [
   {
     title: "a message whose handler rules out another attempt is dead-lettered at the first",
     async run(fixture) {
-      const client = fixture.client({ deadLetter: true, maxAttempts: 3 });
+      const client = fixture.createClient({ deadLetter: true, maxAttempts: 3 });
       let callCount = 0;
       client.bq.handle(URN, () => {
         callCount++;
         throw new NonRetriableError("never again");
       });
       await client.bq.publish(URN, {});
-      const worker = fixture.work(client);
-      await client.seen.waitFor("deadLettered");
+      const worker = fixture.startWorker(client);
+      await client.events.waitFor("deadLettered");
       await worker.stop();
       equal(callCount, 1, "the number of deliveries");
-      const [record] = await fixture.takeOff(fixture.deadLetterQueue, 1);
+      const [record] = await fixture.receiveAndAck(fixture.deadLetterQueue, 1);
       const { attempts, dead_letter } = JSON.parse(text(record!.body));
       equal(attempts, 1, "attempts");
       equal(dead_letter.error, "never again", "dead_letter.error");
@@ -126,7 +126,7 @@ export const retryTests: readonly SuiteTest[] = [
   {
     title: "a message that is deferred comes again after its wait, with the count that it had",
     async run(fixture) {
-      const client = fixture.client({ deadLetter: true, maxAttempts: 100 });
+      const client = fixture.createClient({ deadLetter: true, maxAttempts: 100 });
       const attemptsInBodies: number[] = [];
       const deliveryTimesMs: number[] = [];
       client.bq.handle(URN, (_, ctx) => {
@@ -135,12 +135,12 @@ export const retryTests: readonly SuiteTest[] = [
         if (attemptsInBodies.length < 3) throw new DeferError(fixture.delayMs, "not yet");
       });
       await client.bq.publish(URN, {});
-      const worker = fixture.work(client);
-      await client.seen.waitFor("handled");
+      const worker = fixture.startWorker(client);
+      await client.events.waitFor("handled");
       await worker.stop();
       equal(attemptsInBodies, [0, 0, 0], "attempts in the bodies");
-      equal(client.seen.of("deferred").length, 2, "the number of deferrals");
-      equal(client.seen.of("failed").length, 0, "the number of failures");
+      equal(client.events.of("deferred").length, 2, "the number of deferrals");
+      equal(client.events.of("failed").length, 0, "the number of failures");
       const minWaitMs = minRetryWaitMs(fixture);
       const waitedMs = deliveryTimesMs[1]! - deliveryTimesMs[0]!;
       check(
@@ -153,15 +153,15 @@ export const retryTests: readonly SuiteTest[] = [
   {
     title: "earlier deliveries count, also those that another consumer counted",
     async run(fixture) {
-      const client = fixture.client({ deadLetter: true, maxAttempts: 3 });
+      const client = fixture.createClient({ deadLetter: true, maxAttempts: 3 });
       const attempts: number[] = [];
       client.bq.handle(URN, (_, ctx) => {
         attempts.push(ctx.attempt);
         throw new Error("fails always");
       });
       await client.bq.publishRaw(fixture.queue, bytes(envelope(fixture.queue, { attempts: 2 })));
-      const worker = fixture.work(client);
-      await client.seen.waitFor("deadLettered");
+      const worker = fixture.startWorker(client);
+      await client.events.waitFor("deadLettered");
       await worker.stop();
       equal(attempts, [3], "ctx.attempt of the deliveries");
     },

@@ -17,11 +17,11 @@ import { settleOne } from "../settle_one.ts";
 async function publishAndReceive(
   fixture: Fixture,
 ): Promise<Reader & { body: Uint8Array; delivery: Delivery }> {
-  const transport = await fixture.open();
+  const transport = await fixture.openTransport();
   // The number is 2^53 + 1, so it changes if a transport parses and re-encodes the body.
   const body = bytes(envelope(fixture.queue, { data: '{"n":9007199254740993}' }));
   await transport.publish(fixture.queue, [{ body }]);
-  const reader = await fixture.read(fixture.queue, { transport });
+  const reader = await fixture.subscribe(fixture.queue, { transport });
   const [delivery] = await reader.take(1);
   return { ...reader, body, delivery: delivery! };
 }
@@ -67,7 +67,7 @@ export const settleTests: readonly SuiteTest[] = [
       const { subscription, delivery, body } = await publishAndReceive(fixture);
       equal(await settleOne(subscription, delivery, { kind: "return" }), "settled", "the answer");
       await subscription.close();
-      const [redelivery] = await fixture.takeOff(fixture.queue, 1);
+      const [redelivery] = await fixture.receiveAndAck(fixture.queue, 1);
       equal(redelivery!.body, body, "the body");
     },
   },
@@ -85,7 +85,7 @@ export const settleTests: readonly SuiteTest[] = [
     title: "settle and the next receive may be issued together",
     async run(fixture) {
       const { subscription, delivery, take } = await publishAndReceive(fixture);
-      const transport = await fixture.open();
+      const transport = await fixture.openTransport();
       await transport.publish(fixture.queue, [{ body: bytes(envelope(fixture.queue)) }]);
       const pendingAck = settleOne(subscription, delivery, { kind: "ack" });
       const pendingReceive = take(1);
@@ -107,7 +107,7 @@ export const settleTests: readonly SuiteTest[] = [
         reason: "poison",
       });
       await subscription.close();
-      const [deadLetter] = await fixture.takeOff(queue, 1);
+      const [deadLetter] = await fixture.receiveAndAck(queue, 1);
       equal(text(deadLetter!.body), text(record), "the record");
       await fixture.expectEmpty();
     },
@@ -115,9 +115,9 @@ export const settleTests: readonly SuiteTest[] = [
   {
     title: "settle() after close() rejects",
     async run(fixture) {
-      const transport = await fixture.open();
+      const transport = await fixture.openTransport();
       await transport.publish(fixture.queue, [{ body: bytes(envelope(fixture.queue)) }]);
-      const { subscription, take } = await fixture.read(fixture.queue, { transport });
+      const { subscription, take } = await fixture.subscribe(fixture.queue, { transport });
       const [delivery] = await take(1);
       await transport.close();
       await rejects(settleOne(subscription, delivery!, { kind: "ack" }), "settle()");

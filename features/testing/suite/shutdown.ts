@@ -5,7 +5,7 @@
  */
 
 import { systemClock } from "../../../core/clock.ts";
-import { overriding } from "./answers.ts";
+import { withOverrides } from "./answers.ts";
 import { check, equal } from "./assert.ts";
 import { bytes, envelope, URN } from "./bodies.ts";
 import type { SuiteTest } from "./test_function.ts";
@@ -16,7 +16,7 @@ import {
   simulateWork,
   TIMEOUT_MS,
   waitForCount,
-  within,
+  withTimeout,
 } from "./fixture.ts";
 
 /** How long the idle worker stays in its pending `receive` before the test stops it. */
@@ -30,7 +30,7 @@ async function setUpStuckHandler(
   fixture: Fixture,
   shutdownTimeoutMs: number,
 ): Promise<{ client: Client; body: Uint8Array; signals: AbortSignal[] }> {
-  const client = fixture.client({ deadLetter: true, shutdownTimeoutMs });
+  const client = fixture.createClient({ deadLetter: true, shutdownTimeoutMs });
   const signals: AbortSignal[] = [];
   client.bq.handle(URN, async (_, ctx) => {
     signals.push(ctx.signal);
@@ -45,7 +45,7 @@ export const shutdownTests: readonly SuiteTest[] = [
   {
     title: "a worker that is stopped finishes and settles what it has begun",
     async run(fixture) {
-      const client = fixture.client({ deadLetter: true });
+      const client = fixture.createClient({ deadLetter: true });
       const unblock = new AbortController();
       let startedRuns = 0;
       let finishedRuns = 0;
@@ -57,11 +57,11 @@ export const shutdownTests: readonly SuiteTest[] = [
         finishedRuns++;
       });
       await client.bq.publish(URN, {});
-      const worker = fixture.work(client);
+      const worker = fixture.startWorker(client);
       await eventually("the handler has begun", () => startedRuns === 1);
       const pendingStop = worker.stop();
       unblock.abort();
-      await within(pendingStop, "run()");
+      await withTimeout(pendingStop, "run()");
       equal(finishedRuns, 1, "the number of handlers that ended");
       await fixture.expectEmpty();
     },
@@ -70,12 +70,12 @@ export const shutdownTests: readonly SuiteTest[] = [
     title: "past the deadline a message is returned unchanged, and the late result is ignored",
     async run(fixture) {
       const { client, body, signals } = await setUpStuckHandler(fixture, 500);
-      const worker = fixture.work(client);
+      const worker = fixture.startWorker(client);
       await eventually("the handler has begun", () => signals.length === 1);
-      await within(worker.stop(), "run()");
+      await withTimeout(worker.stop(), "run()");
       check(signals[0]!.aborted, "the deadline aborts the handler");
       await client.bq.close();
-      const [redelivery] = await fixture.takeOff(fixture.queue, 1);
+      const [redelivery] = await fixture.receiveAndAck(fixture.queue, 1);
       equal(redelivery!.body, body, "the body that comes again");
       await fixture.expectEmpty();
     },
@@ -85,19 +85,19 @@ export const shutdownTests: readonly SuiteTest[] = [
     async run(fixture) {
       const { client, body, signals } = await setUpStuckHandler(fixture, 600_000);
       const forceStop = new AbortController();
-      const worker = fixture.work(client, { forceSignal: forceStop.signal });
+      const worker = fixture.startWorker(client, { forceSignal: forceStop.signal });
       await eventually("the handler has begun", () => signals.length === 1);
       forceStop.abort();
-      await within(worker.ended, "run()");
-      await within(client.bq.close(), "close()");
-      const [redelivery] = await fixture.takeOff(fixture.queue, 1);
+      await withTimeout(worker.ended, "run()");
+      await withTimeout(client.bq.close(), "close()");
+      const [redelivery] = await fixture.receiveAndAck(fixture.queue, 1);
       equal(redelivery!.body, body, "the body that comes again");
     },
   },
   {
     title: "close() stops the worker, settles its active deliveries and disconnects",
     async run(fixture) {
-      const client = fixture.client({ deadLetter: true });
+      const client = fixture.createClient({ deadLetter: true });
       const unblock = new AbortController();
       let startedRuns = 0;
       client.bq.handle(URN, async () => {
@@ -106,26 +106,26 @@ export const shutdownTests: readonly SuiteTest[] = [
         await simulateWork(50);
       });
       await client.bq.publish(URN, {});
-      const worker = fixture.work(client);
+      const worker = fixture.startWorker(client);
       await eventually("the handler has begun", () => startedRuns === 1);
       const pendingClose = client.bq.close();
       unblock.abort();
-      await within(pendingClose, "close()");
-      await within(worker.ended, "run()");
-      equal(client.seen.of("handled").length, 1, "the number of messages handled");
+      await withTimeout(pendingClose, "close()");
+      await withTimeout(worker.ended, "run()");
+      equal(client.events.of("handled").length, 1, "the number of messages handled");
       await fixture.expectEmpty();
     },
   },
   {
     title: "an idle worker stops at once",
     async run(fixture) {
-      const client = fixture.client({ deadLetter: true, pollTimeoutMs: 600_000 });
+      const client = fixture.createClient({ deadLetter: true, pollTimeoutMs: 600_000 });
       let hasCalledReceive = false;
       // This plugin detects when the worker calls `receive`, so that the stop interrupts that call.
       client.bq.use({
         name: "watch",
         subscription: (inner) =>
-          overriding(inner, {
+          withOverrides(inner, {
             receive(max, waitMs) {
               hasCalledReceive = true;
               return inner.receive(max, waitMs);
@@ -133,10 +133,10 @@ export const shutdownTests: readonly SuiteTest[] = [
           }),
       });
       client.bq.handle(URN, () => {});
-      const worker = fixture.work(client);
+      const worker = fixture.startWorker(client);
       await eventually("the worker receives", () => hasCalledReceive);
       await systemClock.sleep(IDLE_MS);
-      await within(worker.stop(), "run()");
+      await withTimeout(worker.stop(), "run()");
     },
   },
   {
@@ -145,7 +145,7 @@ export const shutdownTests: readonly SuiteTest[] = [
       const count = 50;
       const handledIds: string[] = [];
       const createClient = (): Client => {
-        const client = fixture.client({ deadLetter: true });
+        const client = fixture.createClient({ deadLetter: true });
         client.bq.handle(URN, async (_, ctx) => {
           await simulateWork(2);
           handledIds.push(ctx.messageId);
@@ -156,12 +156,16 @@ export const shutdownTests: readonly SuiteTest[] = [
       const ids = await firstClient.bq.publishMany(
         Array.from({ length: count }, (_, n) => ({ message: URN, data: { n }, key: `key-${n}` })),
       );
-      const firstWorker = fixture.work(firstClient, { concurrency: fixture.features.concurrency });
+      const firstWorker = fixture.startWorker(firstClient, {
+        concurrency: fixture.features.concurrency,
+      });
       await eventually("some are handled", () => handledIds.length >= 10);
       await firstWorker.stop();
       await firstClient.bq.close();
       const nextClient = createClient();
-      const nextWorker = fixture.work(nextClient, { concurrency: fixture.features.concurrency });
+      const nextWorker = fixture.startWorker(nextClient, {
+        concurrency: fixture.features.concurrency,
+      });
       await waitForCount("messages are handled", count, () => handledIds.length);
       await nextWorker.stop();
       equal(handledIds.sort(), ids.sort(), "what was handled");

@@ -9,12 +9,12 @@ import { inject } from "../inject.ts";
 import { check, equal, rejects } from "./assert.ts";
 import { bytes, envelope, text } from "./bodies.ts";
 import type { SuiteTest } from "./test_function.ts";
-import { CONTEXT, type Fixture, TIMEOUT_MS, within } from "./fixture.ts";
+import { type Fixture, TIMEOUT_MS, TRANSPORT_CONTEXT, withTimeout } from "./fixture.ts";
 import { settleOne } from "../settle_one.ts";
 
 /** Publishes `count` messages on a new transport, and returns their ids. */
 async function publishMessages(fixture: Fixture, count: number): Promise<string[]> {
-  const transport = await fixture.open();
+  const transport = await fixture.openTransport();
   const ids = Array.from({ length: count }, () => crypto.randomUUID());
   await transport.publish(
     fixture.queue,
@@ -31,16 +31,16 @@ export const subscriptionTests: readonly SuiteTest[] = [
   {
     title: "an open transport cannot be opened again",
     async run(fixture) {
-      const transport = await fixture.open();
-      await rejects(transport.open(CONTEXT), "a second open()");
+      const transport = await fixture.openTransport();
+      await rejects(transport.open(TRANSPORT_CONTEXT), "a second open()");
       await inject(transport, fixture.queue, envelope(fixture.queue));
-      await fixture.takeOff(fixture.queue, 1);
+      await fixture.receiveAndAck(fixture.queue, 1);
     },
   },
   {
     title: "close() twice is one close, and what is closed refuses work",
     async run(fixture) {
-      const transport = await fixture.open();
+      const transport = await fixture.openTransport();
       await transport.close();
       await transport.close();
       await rejects(
@@ -57,18 +57,22 @@ export const subscriptionTests: readonly SuiteTest[] = [
   {
     title: "receive() gives nothing when nothing comes in its time",
     async run(fixture) {
-      const { subscription } = await fixture.read();
-      equal((await within(subscription.receive(1, 0), "receive()")).length, 0, "what came at once");
-      equal((await within(subscription.receive(1, 300), "receive()")).length, 0, "what came");
+      const { subscription } = await fixture.subscribe();
+      equal(
+        (await withTimeout(subscription.receive(1, 0), "receive()")).length,
+        0,
+        "what came at once",
+      );
+      equal((await withTimeout(subscription.receive(1, 300), "receive()")).length, 0, "what came");
     },
   },
   {
     title: "receive() that waits is ended by a message, not by its time",
     async run(fixture) {
-      const reader = await fixture.read();
+      const reader = await fixture.subscribe();
       const pendingReceive = reader.subscription.receive(5, 600_000);
       const [id] = await publishMessages(fixture, 1);
-      const deliveries = await within(pendingReceive, "receive()");
+      const deliveries = await withTimeout(pendingReceive, "receive()");
       equal(sortedIds(deliveries), [id], "what came");
     },
   },
@@ -76,10 +80,10 @@ export const subscriptionTests: readonly SuiteTest[] = [
     title: "receive() never gives more than it was asked for",
     async run(fixture) {
       const ids = await publishMessages(fixture, 12);
-      const { subscription } = await fixture.read();
+      const { subscription } = await fixture.subscribe();
       const deliveries: { readonly body: Uint8Array }[] = [];
       while (deliveries.length < ids.length) {
-        const batch = await within(subscription.receive(5, TIMEOUT_MS), "receive()");
+        const batch = await withTimeout(subscription.receive(5, TIMEOUT_MS), "receive()");
         check(batch.length > 0 && batch.length <= 5, "1 to 5 messages come, and none twice");
         for (const delivery of batch) await settleOne(subscription, delivery, { kind: "ack" });
         deliveries.push(...batch);
@@ -90,30 +94,38 @@ export const subscriptionTests: readonly SuiteTest[] = [
   {
     title: "the end of receiving ends receive() and loses nothing",
     async run(fixture) {
-      const { subscription, receiving } = await fixture.read();
+      const { subscription, receiving } = await fixture.subscribe();
       const pendingReceive = subscription.receive(1, 600_000);
       receiving.abort();
-      const deliveries = await within(pendingReceive, "receive()");
-      equal((await within(subscription.receive(1, 600_000), "a later receive()")).length, 0, "it");
+      const deliveries = await withTimeout(pendingReceive, "receive()");
+      equal(
+        (await withTimeout(subscription.receive(1, 600_000), "a later receive()")).length,
+        0,
+        "it",
+      );
       equal(deliveries.length, 0, "what came");
       const [id] = await publishMessages(fixture, 1);
       await subscription.close();
-      equal(sortedIds(await fixture.takeOff(fixture.queue, 1)), [id], "what the next worker gets");
+      equal(
+        sortedIds(await fixture.receiveAndAck(fixture.queue, 1)),
+        [id],
+        "what the next worker gets",
+      );
     },
   },
   {
     title: "undelivered and unsettled messages stay for the next worker",
     async run(fixture) {
       const ids = await publishMessages(fixture, 10);
-      const { subscription, receiving, take } = await fixture.read(fixture.queue, {
-        transport: await fixture.open({ leaseMs: fixture.features.leaseMs }),
+      const { subscription, receiving, take } = await fixture.subscribe(fixture.queue, {
+        transport: await fixture.openTransport({ leaseMs: fixture.features.leaseMs }),
       });
       const firstDeliveries = await take(1);
       receiving.abort();
       await settleOne(subscription, firstDeliveries[0]!, { kind: "ack" });
       await subscription.close();
       const ackedId = sortedIds(firstDeliveries)[0];
-      const remaining = await fixture.takeOff(fixture.queue, 9);
+      const remaining = await fixture.receiveAndAck(fixture.queue, 9);
       equal(
         sortedIds(remaining),
         ids.filter((id) => id !== ackedId).sort(),
@@ -124,21 +136,24 @@ export const subscriptionTests: readonly SuiteTest[] = [
   {
     title: "closing a subscription ends its waiting receive()",
     async run(fixture) {
-      const { subscription } = await fixture.read();
+      const { subscription } = await fixture.subscribe();
       const pendingReceive = subscription.receive(1, 600_000).catch(() => []);
-      await within(subscription.close(), "close()");
-      equal((await within(pendingReceive, "receive()")).length, 0, "what came");
+      await withTimeout(subscription.close(), "close()");
+      equal((await withTimeout(pendingReceive, "receive()")).length, 0, "what came");
     },
   },
   {
     title: "a snapshot ends with what was there, whatever is published meanwhile",
     async run(fixture) {
       await publishMessages(fixture, 3);
-      const transport = await fixture.open();
-      const { subscription } = await fixture.read(fixture.queue, { snapshot: true, transport });
+      const transport = await fixture.openTransport();
+      const { subscription } = await fixture.subscribe(fixture.queue, {
+        snapshot: true,
+        transport,
+      });
       let receivedCount = 0;
       for (;;) {
-        const deliveries = await within(subscription.receive(1, TIMEOUT_MS), "receive()");
+        const deliveries = await withTimeout(subscription.receive(1, TIMEOUT_MS), "receive()");
         if (deliveries.length === 0) break;
         receivedCount += deliveries.length;
         check(receivedCount <= 3, "a snapshot of 3 messages gives no more than 3");
@@ -151,7 +166,7 @@ export const subscriptionTests: readonly SuiteTest[] = [
       equal(receivedCount, 3, "the number of messages received");
       await subscription.close();
       equal(
-        (await fixture.takeOff(fixture.queue, 3)).length,
+        (await fixture.receiveAndAck(fixture.queue, 3)).length,
         3,
         "the number of messages afterwards",
       );

@@ -14,7 +14,7 @@ import { deadLetterTests } from "./dead_letter.ts";
 import { flowTests } from "./flow.ts";
 import { gateTests } from "./gate.ts";
 import {
-  FEATURES,
+  DEFAULT_FEATURES,
   type HarnessTransportOptions,
   type ResolvedFeatures,
   type SuiteFeatures,
@@ -124,7 +124,7 @@ export function testTransport(
   make: () => DeprecatedHarness | Promise<DeprecatedHarness>,
   features: SuiteFeatures = {},
 ): void {
-  const resolvedFeatures: ResolvedFeatures = { ...FEATURES, ...features };
+  const resolvedFeatures: ResolvedFeatures = { ...DEFAULT_FEATURES, ...features };
   const titles = new Set(TESTS.map(({ title }) => title));
   for (const title of Object.keys(resolvedFeatures.skip)) {
     if (titles.has(title)) continue;
@@ -149,12 +149,12 @@ async function runInFixture(
   try {
     await run(fixture);
   } catch (error) {
-    // Report the most useful error: an invalid return value from the transport (`checkAnswers`), or
+    // Report the most useful error: an invalid return value from the transport (`assertNoViolation`), or
     // else the test's error. Cleanup errors are ignored, because the failure may have caused them.
     await fixture.close().catch(() => {});
-    fixture.checkAnswers();
+    fixture.assertNoViolation();
     throw error;
   }
   await fixture.close();
-  fixture.checkAnswers();
+  fixture.assertNoViolation();
 }

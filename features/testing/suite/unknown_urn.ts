@@ -14,13 +14,13 @@ export const unknownUrnTests: readonly SuiteTest[] = [
     title: "an unknown URN under 'fail' is tried again, then dead-lettered",
     async run(fixture) {
       const maxAttempts = fixture.attempts(2);
-      const client = fixture.client({ deadLetter: true, maxAttempts });
+      const client = fixture.createClient({ deadLetter: true, maxAttempts });
       await client.bq.publish(URN, {});
-      const worker = fixture.work(client);
-      equal((await client.seen.waitFor("deadLettered")).reason, "unknown_urn", "the reason");
+      const worker = fixture.startWorker(client);
+      equal((await client.events.waitFor("deadLettered")).reason, "unknown_urn", "the reason");
       await worker.stop();
-      equal(client.seen.of("unknown_urn").length, maxAttempts, "the number of deliveries");
-      const [record] = await fixture.takeOff(fixture.deadLetterQueue, 1);
+      equal(client.events.of("unknown_urn").length, maxAttempts, "the number of deliveries");
+      const [record] = await fixture.receiveAndAck(fixture.deadLetterQueue, 1);
       const { attempts, dead_letter } = JSON.parse(text(record!.body));
       equal(attempts, maxAttempts, "attempts");
       equal(dead_letter.attempts, maxAttempts, "dead_letter.attempts");
@@ -32,10 +32,10 @@ export const unknownUrnTests: readonly SuiteTest[] = [
   {
     title: "an unknown URN under 'delete' is dropped with an event",
     async run(fixture) {
-      const client = fixture.client({ deadLetter: true, onUnknownUrn: "delete" });
+      const client = fixture.createClient({ deadLetter: true, onUnknownUrn: "delete" });
       await client.bq.publish(URN, {});
-      const worker = fixture.work(client);
-      equal((await client.seen.waitFor("dropped")).reason, "unknown_urn", "the reason");
+      const worker = fixture.startWorker(client);
+      equal((await client.events.waitFor("dropped")).reason, "unknown_urn", "the reason");
       await worker.stop();
       await fixture.expectEmpty();
       await fixture.expectEmpty(fixture.deadLetterQueue);
@@ -44,23 +44,23 @@ export const unknownUrnTests: readonly SuiteTest[] = [
   {
     title: "an unknown URN under 'release' is handled by the worker that knows it",
     async run(fixture) {
-      const clientWithoutHandler = fixture.client({
+      const clientWithoutHandler = fixture.createClient({
         deadLetter: true,
         maxAttempts: 100,
         onUnknownUrn: "release",
         unknownUrnReleaseDelayMs: 200,
       });
       const id = await clientWithoutHandler.bq.publish(URN, { n: 1 });
-      const firstWorker = fixture.work(clientWithoutHandler);
-      await clientWithoutHandler.seen.waitFor("unknown_urn");
+      const firstWorker = fixture.startWorker(clientWithoutHandler);
+      await clientWithoutHandler.events.waitFor("unknown_urn");
       await firstWorker.stop();
-      const clientWithHandler = fixture.client({ deadLetter: true, maxAttempts: 100 });
+      const clientWithHandler = fixture.createClient({ deadLetter: true, maxAttempts: 100 });
       const idAndAttemptsPairs: [string, number][] = [];
       clientWithHandler.bq.handle(URN, (_, ctx) => {
         idAndAttemptsPairs.push([ctx.messageId, ctx.envelope.attempts]);
       });
-      const secondWorker = fixture.work(clientWithHandler);
-      await clientWithHandler.seen.waitFor("handled");
+      const secondWorker = fixture.startWorker(clientWithHandler);
+      await clientWithHandler.events.waitFor("handled");
       await secondWorker.stop();
       equal(idAndAttemptsPairs.map(([messageId]) => messageId), [id], "what was handled");
       // Unless releases are `unbounded`, each one uses an attempt, as a failure does.
@@ -74,12 +74,12 @@ export const unknownUrnTests: readonly SuiteTest[] = [
   {
     title: "an unknown URN under 'dead_letter' is dead-lettered at once, uncounted",
     async run(fixture) {
-      const client = fixture.client({ onUnknownUrn: "dead_letter" });
+      const client = fixture.createClient({ onUnknownUrn: "dead_letter" });
       await client.bq.publish(URN, {});
-      const worker = fixture.work(client);
-      await client.seen.waitFor("deadLettered");
+      const worker = fixture.startWorker(client);
+      await client.events.waitFor("deadLettered");
       await worker.stop();
-      const [record] = await fixture.takeOff(fixture.deadLetterQueue, 1);
+      const [record] = await fixture.receiveAndAck(fixture.deadLetterQueue, 1);
       const { attempts, dead_letter } = JSON.parse(text(record!.body));
       equal(attempts, 0, "attempts");
       equal(dead_letter.attempts, 0, "dead_letter.attempts");
@@ -92,10 +92,13 @@ export const unknownUrnTests: readonly SuiteTest[] = [
   {
     title: "an unknown URN under 'dead_letter' is dropped where dead-lettering is opted out",
     async run(fixture) {
-      const client = fixture.client({ onUnknownUrn: "dead_letter", deadLetter: { queue: null } });
+      const client = fixture.createClient({
+        onUnknownUrn: "dead_letter",
+        deadLetter: { queue: null },
+      });
       await client.bq.publish(URN, {});
-      const worker = fixture.work(client);
-      equal((await client.seen.waitFor("dropped")).reason, "unknown_urn", "the reason");
+      const worker = fixture.startWorker(client);
+      equal((await client.events.waitFor("dropped")).reason, "unknown_urn", "the reason");
       await worker.stop();
       await fixture.expectEmpty();
       await fixture.expectEmpty(fixture.deadLetterQueue);
@@ -104,13 +107,13 @@ export const unknownUrnTests: readonly SuiteTest[] = [
   {
     title: "a URN that is the name of an object's member is a URN like any other",
     async run(fixture) {
-      const client = fixture.client({ onUnknownUrn: "delete", deadLetter: true });
+      const client = fixture.createClient({ onUnknownUrn: "delete", deadLetter: true });
       const names = ["constructor", "__proto__", "toString"];
       for (const name of names) await client.bq.publish(name, {});
-      const worker = fixture.work(client);
-      await client.seen.waitFor(() => client.seen.of("dropped").length === names.length);
+      const worker = fixture.startWorker(client);
+      await client.events.waitFor(() => client.events.of("dropped").length === names.length);
       await worker.stop();
-      const unknownUrns = client.seen.of("unknown_urn").map(({ urn }) => urn);
+      const unknownUrns = client.events.of("unknown_urn").map(({ urn }) => urn);
       equal(unknownUrns.sort(), names.sort(), "the unknown URNs");
     },
   },

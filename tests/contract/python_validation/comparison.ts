@@ -12,7 +12,7 @@ import {
   reemit,
 } from "@bq/core/codec";
 import { strictText } from "../../fixtures/bytes.ts";
-import { reconcile, saturate } from "../../../core/attempts.ts";
+import { clampAttempts, reconcile } from "../../../core/attempts.ts";
 import { type Node, parseJson } from "../../core/reference.ts";
 import type { PythonAnswer } from "./python.ts";
 
@@ -114,7 +114,7 @@ function ours(body: Uint8Array): Facts & { readonly retry: Uint8Array } {
   } catch (error) {
     decoded = (error as Error).name;
   }
-  const attempts = saturate(reconcile(reading.attempts, {}) + 1);
+  const attempts = clampAttempts(reconcile(reading.attempts, {}) + 1);
   return {
     status: good ? "ok" : "poison",
     decoded,

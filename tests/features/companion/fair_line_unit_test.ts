@@ -67,7 +67,7 @@ test("a new key does not wait for all the entries of an ended claim", async () =
   await line.recover();
 
   await line.hasRoom();
-  await store.put([entryOf("small", line.rounds.next("small"))]);
+  await store.put([entryOf("small", line.rounds.reserveRound("small"))]);
 
   assert.deepEqual((await line.claim(2)).map(({ id }) => id), ["big 0", "small"]);
 });

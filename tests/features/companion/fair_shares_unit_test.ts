@@ -362,7 +362,7 @@ async function amongFullTenants(length: number) {
 test("after a costly claim, the gap is a twentieth of a run, once its message has come", async () => {
   const { picker, running } = await amongFullTenants(40);
   running.delete("tenant-7");
-  assert.deepEqual((await picker.claim(1))!.due.map(({ key }) => key), ["tenant-7"]);
+  assert.deepEqual((await picker.claim(1))!.toRelease.map(({ key }) => key), ["tenant-7"]);
   assert.equal(picker.gapMs(), 0);
   picker.expectOnly(0);
   assert.equal(picker.gapMs(), RUN_MS / 20);
@@ -373,7 +373,7 @@ test("no gap follows a release that has gone to another worker", async () => {
   running.delete("tenant-7");
   await picker.claim(1);
   picker.expectOnly(0);
-  picker.missed();
+  picker.cancelGap();
   assert.equal(picker.gapMs(), 0);
 });
 

@@ -10,7 +10,7 @@ import type { Delivery } from "@bq/core/transport";
 import type { KeyOf } from "@bq/core/types";
 import assert from "node:assert/strict";
 import { linkOf } from "../../../features/companion/admin.ts";
-import { Held } from "../../../features/companion/fair/held.ts";
+import { HeldBuffer } from "../../../features/companion/fair/held.ts";
 import { Line } from "../../../features/companion/fair/line.ts";
 import { Mover, type MoverSetup } from "../../../features/companion/fair/mover.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -65,11 +65,17 @@ test("a message that the broker takes back during its move leaves no entry in th
     const link = await linkOf(fixture.client().bq);
     const line = new Line(link, "default");
     const source = { settle: () => [] } as unknown as MoverSetup["source"];
-    const held = new Held(source, fixture.clock, line.rounds);
+    const held = new HeldBuffer(source, fixture.clock, line.rounds);
     const deliveries = [1, 2].map((n): Delivery => (
       { queue: "default", body: Uint8Array.of(n), headers: {}, counting: {} }
     ));
-    const state = { key: "a", isDue: false, isMovable: true, sinceMs: -Infinity, isLost: false };
+    const state = {
+      key: "a",
+      hasHadTurn: false,
+      isMovable: true,
+      sinceMs: -Infinity,
+      isLost: false,
+    };
     held.add(deliveries.map((delivery) => ({ delivery, ...state })));
     fixture.fault = (method) => void (method === "put" && held.lost(deliveries[0]!));
     const demand = { keyRoom: () => undefined } as unknown as MoverSetup["demand"];

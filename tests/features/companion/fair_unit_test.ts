@@ -461,11 +461,16 @@ test("fair is refused where it cannot work, with the reason", async () => {
 test("rounds count from the head, and a stream of new keys lets a round end", () => {
   const rounds = new Rounds();
   rounds.observe(100);
-  assert.deepEqual(["a", "a", "b", "a"].map((one) => rounds.next(one)), [100, 101, 100, 102]);
+  assert.deepEqual(["a", "a", "b", "a"].map((one) => rounds.reserveRound(one)), [
+    100,
+    101,
+    100,
+    102,
+  ]);
   rounds.observe(102);
-  assert.deepEqual(["a", "b"].map((one) => rounds.next(one)), [103, 102]);
-  const stream = Array.from({ length: 30 }, (_, n) => rounds.next(`new-${n}`));
+  assert.deepEqual(["a", "b"].map((one) => rounds.reserveRound(one)), [103, 102]);
+  const stream = Array.from({ length: 30 }, (_, n) => rounds.reserveRound(`new-${n}`));
   assert.equal(stream.at(-1), 103);
   rounds.observe(undefined);
-  assert.equal(rounds.next("a"), rounds.head);
+  assert.equal(rounds.reserveRound("a"), rounds.head);
 });

@@ -17,7 +17,7 @@ import { fakeClock } from "@bq/core/testing";
 import { Cron } from "croner";
 import assert from "node:assert/strict";
 import { tickId } from "../../../features/companion/ticks/record.ts";
-import { nextTickOf } from "../../../features/companion/schedules/rule.ts";
+import { compileRule } from "../../../features/companion/schedules/rule.ts";
 import { test } from "../../fixtures/harness.ts";
 import {
   BROKERS,
@@ -210,7 +210,7 @@ for (
 }
 
 test("an instance that starts in the repeated hour does not run that night's tick again", () => {
-  const next = nextTickOf(new Cron("30 2 * * *", { timezone: "Europe/Berlin" }));
+  const next = compileRule(new Cron("30 2 * * *", { timezone: "Europe/Berlin" }));
   assert.equal(next(Date.parse("2027-10-31T01:10Z")), Date.parse("2027-11-01T01:30Z"));
 });
 

@@ -11,7 +11,7 @@ import { companionAdmin } from "@bq/core/companion";
 import type { Transport } from "@bq/core/transport";
 import { redis, redisCompanion } from "@bq/redis";
 import assert from "node:assert/strict";
-import { storeOf } from "../../../transports/redis/companion/companion.ts";
+import { createStore } from "../../../transports/redis/companion/companion.ts";
 import {
   absentRedis,
   brokerOfFile,
@@ -34,7 +34,7 @@ for (const client of ["own", "node-redis"] as const) {
   testStore(`Redis, ${client}`, () => {
     const { given, close } = clientOf({ broker: broker(), client, layout: "zset" });
     const keyPrefix = crypto.randomUUID();
-    return { make: () => storeOf({ ...given, keyPrefix }).store, close };
+    return { make: () => createStore({ ...given, keyPrefix }).store, close };
   }, { ignore });
 }
 
@@ -113,7 +113,7 @@ redisTest("the key prefix is the hash tag, unless it has one", async (server, cl
 });
 
 redisTest("timers and pauses never expire, and all else does", async (server, closing) => {
-  const { store } = storeOf(broker().url, { keyPrefix: "p" });
+  const { store } = createStore(broker().url, { keyPrefix: "p" });
   closing.push(store);
   await store.put([timer("a")], NEVER);
   await store.claim(claimOf(), NEVER);
@@ -138,7 +138,7 @@ for (const when of ["before its first call", "later"]) {
     `a call during an outage names the cause, and is never sent: ${when}`,
     async (_, closing) => {
       const proxy = await startProxy(broker().port);
-      const { store } = storeOf(`redis://127.0.0.1:${proxy.port}`);
+      const { store } = createStore(`redis://127.0.0.1:${proxy.port}`);
       closing.push(proxy, store);
       if (when === "later") await store.count("q", NEVER);
       proxy.refuse();
@@ -168,7 +168,7 @@ for (const when of ["before its first call", "later"]) {
 
 redisTest("a write whose answer is lost is uncertain", async (_, closing) => {
   const proxy = await startProxy(broker().port);
-  const { store } = storeOf(`redis://127.0.0.1:${proxy.port}`);
+  const { store } = createStore(`redis://127.0.0.1:${proxy.port}`);
   closing.push(proxy, store);
   await store.put([timer("a")], NEVER);
   const cut = proxy.cutAnswer({
@@ -183,7 +183,7 @@ redisTest("a close ends the calls that wait for the server", async (_, closing) 
   const proxy = await startProxy(broker().port);
   closing.push(proxy);
   proxy.refuse();
-  const { store } = storeOf(`redis://127.0.0.1:${proxy.port}`);
+  const { store } = createStore(`redis://127.0.0.1:${proxy.port}`);
   const ended = assert.rejects(store.put([timer("a")], NEVER), /the companion is closed/);
   await store.close();
   await ended;
@@ -192,7 +192,7 @@ redisTest("a close ends the calls that wait for the server", async (_, closing) 
 redisTest("the rights that the documentation names are enough", async (server, closing) => {
   const rights = "+@read +@write +@scripting +echo ~{bq:companion}:*".split(" ");
   await server.text("ACL", "SETUSER", "narrow", "on", ">secret", ...rights);
-  const { store } = storeOf(broker().url, {
+  const { store } = createStore(broker().url, {
     credentials: { username: "narrow", password: "secret" },
     clientOptions: { enableReadyCheck: false },
   });
@@ -205,7 +205,7 @@ redisTest("the rights that the documentation names are enough", async (server, c
 });
 
 redisTest("a wrong login fails without a wait", async (_, closing) => {
-  const { store } = storeOf(broker().url, { credentials: { username: "none", password: "x" } });
+  const { store } = createStore(broker().url, { credentials: { username: "none", password: "x" } });
   closing.push(store);
   await assert.rejects(store.put([timer("a")], NEVER), {
     code: "connection",
@@ -216,7 +216,7 @@ redisTest("a wrong login fails without a wait", async (_, closing) => {
 redisTest(
   "a full server refuses a timer, and still lets the others leave",
   async (server, closing) => {
-    const { store } = storeOf(broker().url);
+    const { store } = createStore(broker().url);
     closing.push(store, { close: () => server.text("CONFIG", "SET", "maxmemory", "0") });
     await store.put([timer("a")], NEVER);
     await server.text("CONFIG", "SET", "maxmemory", "1");

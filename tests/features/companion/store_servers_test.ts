@@ -7,7 +7,7 @@
  */
 
 import assert from "node:assert/strict";
-import { storeOf } from "../../../transports/redis/companion/companion.ts";
+import { createStore } from "../../../transports/redis/companion/companion.ts";
 import {
   absentRedis,
   absentSql,
@@ -31,14 +31,14 @@ for (const client of ["own", "node-redis"] as const) {
   testStore(`Redis Cluster, ${client}`, () => {
     const { given, close } = clientOf({ broker: cluster(), client, cluster: true, layout: "zset" });
     const keyPrefix = crypto.randomUUID();
-    return { make: () => storeOf({ ...given, keyPrefix }).store, close };
+    return { make: () => createStore({ ...given, keyPrefix }).store, close };
   }, { ignore });
 }
 
 test("a companion finds its master by a Sentinel, and waits for the replica", async () => {
   const { port, name, stop } = await startRedisSentinel();
   const clientOptions = { sentinels: [{ host: "127.0.0.1", port }], name };
-  const { store } = storeOf({ clientOptions, minReplicas: 1 });
+  const { store } = createStore({ clientOptions, minReplicas: 1 });
   try {
     await eventually(() => store.put([timer("a")], NEVER));
     assert.equal((await store.count("q", NEVER)).count, 1);

@@ -15,10 +15,10 @@ import {
   type SqlStore,
   sqlStore,
 } from "../../../features/idempotency/mod.ts";
-import { batched } from "../../../features/idempotency/batches.ts";
-import { isOfTheMessage } from "../../../features/idempotency/message_faults.ts";
-import { waitsOn } from "../../../features/idempotency/waits.ts";
-import { builtIn } from "../../../internal/sql/executor.ts";
+import { createBatcher } from "../../../features/idempotency/batches.ts";
+import { isMessageFault } from "../../../features/idempotency/message_faults.ts";
+import { createWait } from "../../../features/idempotency/waits.ts";
+import { registerBuiltIn } from "../../../internal/sql/executor.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { clientsOfFile, tableName } from "../../fixtures/databases.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -32,7 +32,7 @@ const markAll = (store: ClaimingStore, ids: string[]) =>
 async function claimAll(store: ClaimingStore, ids: string[]): Promise<Record<string, number>> {
   const counts: Record<string, number> = {};
   for (const one of await Promise.allSettled(ids.map((id) => store.claim(id, "t", LONG_MS)))) {
-    const kind = "value" in one ? one.value.kind : isOfTheMessage(one.reason) ? "badId" : "failed";
+    const kind = "value" in one ? one.value.kind : isMessageFault(one.reason) ? "badId" : "failed";
     counts[kind] = (counts[kind] ?? 0) + 1;
   }
   return counts;
@@ -41,7 +41,7 @@ async function claimAll(store: ClaimingStore, ids: string[]): Promise<Record<str
 test("claims leave before the end of the turn only while few calls are under way", async () => {
   const sent: string[] = [];
   const answer = Promise.withResolvers<void>();
-  const add = batched(() => true, async (writes) => {
+  const add = createBatcher(() => true, async (writes) => {
     sent.push(writes.map(({ key }) => key).join(""));
     await answer.promise;
     return writes.map(({ key }) => key);
@@ -204,7 +204,9 @@ for (const { name, ignore, open } of await clientsOfFile()) {
       await store.executor.execute(`ANALYZE ${table}`);
       // One connection keeps the plans, and counts the scans.
       await store.executor.transaction(async (tx) => {
-        const inside = sqlStore(builtIn(() => true, { ...store.executor, ...tx }), { table });
+        const inside = sqlStore(registerBuiltIn(() => true, { ...store.executor, ...tx }), {
+          table,
+        });
         const scans = () =>
           tx.query("SELECT seq_scan FROM pg_stat_xact_user_tables WHERE relname = ?", [table]);
         for (let n = 0; n < 10; n++) await claimAll(inside, [`x${n}`, `y${n}`]);
@@ -224,7 +226,7 @@ for (const { name, ignore, open } of await clientsOfFile()) {
 
 test("a clock that has only sleep() decides when a wait is over", async () => {
   const slept: number[] = [];
-  const wait = waitsOn(
+  const wait = createWait(
     { sleep: (ms) => (slept.push(ms), systemClock.sleep(0)) } as typeof systemClock,
   );
   const isInTime = await wait(2_000, new Promise(() => {}));
@@ -233,7 +235,7 @@ test("a clock that has only sleep() decides when a wait is over", async () => {
 
 test("fifty waits share one timer, which ends with the last of them", async () => {
   const timers: (AbortSignal | undefined)[] = [];
-  const wait = waitsOn({
+  const wait = createWait({
     ...systemClock,
     sleep: (ms, signal) => (timers.push(signal), systemClock.sleep(ms, signal)),
   });

@@ -10,18 +10,18 @@ import assert from "node:assert/strict";
 import fc from "fast-check";
 import { withoutFrames as asListed } from "../../../cli/text/frames.ts";
 import { DEFAULT_LIMITS } from "../../../core/limits.ts";
-import { causesOf, framesOf } from "../../../core/thrown.ts";
-import { quoted } from "../../../features/operations/filter/fields.ts";
-import { selectionOf } from "../../../features/operations/filter/match.ts";
+import { describeCauses, formatStackFrames } from "../../../core/thrown.ts";
+import { quoteIfNeeded } from "../../../features/operations/filter/fields.ts";
+import { compileFilter } from "../../../features/operations/filter/match.ts";
 import { withoutFrames } from "../../../features/operations/model/frames.ts";
-import { Examined } from "../../../features/operations/model/message.ts";
+import { ParsedMessage } from "../../../features/operations/model/message.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import { DLQ, record } from "./records.ts";
 
-function letter(id: string, error: string, data: object = {}): Examined {
+function letter(id: string, error: string, data: object = {}): ParsedMessage {
   const body = bytes(record(id, { data: JSON.stringify(data), block: { error } }));
-  return new Examined(DLQ, { body, headers: {} }, DEFAULT_LIMITS);
+  return new ParsedMessage(DLQ, { body, headers: {} }, DEFAULT_LIMITS);
 }
 
 const NODE = "\n    at async sendMail (/app/node_modules/stripe/a.js:429:7)" +
@@ -43,7 +43,7 @@ const LETTERS = [
 ];
 
 function select(where: string): { ids: string; warnings: string[] } {
-  const selection = selectionOf(where, 0);
+  const selection = compileFilter(where, 0);
   const ids = LETTERS.filter((one) => selection.matches(one)).map(({ id }) => id).join("");
   return { ids, warnings: [...selection.warnings] };
 }
@@ -108,7 +108,7 @@ for (const [where, { ids, advised }] of Object.entries(SLIPS)) {
 
 test("where a short trace makes `cause` ambiguous, the refusal names `error~`", () => {
   const short = letter("x", "query failed\n    Caused by: Error: deadlock");
-  assert.throws(() => selectionOf("-cause~deadlock", 0).matches(short), /write error~ instead/);
+  assert.throws(() => compileFilter("-cause~deadlock", 0).matches(short), /write error~ instead/);
 });
 
 test("a pattern around an empty variable warns", () => {
@@ -136,14 +136,16 @@ test("over real stack traces, a term and its negation never both match", async (
     await Promise.resolve().then(() => new URL("no url")).catch((error) => error),
     await Promise.any([Promise.reject(new Error("bank timeout"))]).catch((error) => error),
   ];
-  assert.notEqual(framesOf(thrown[0]), "");
-  const errors = thrown.map((error) => error.message + framesOf(error) + causesOf(error));
+  assert.notEqual(formatStackFrames(thrown[0]), "");
+  const errors = thrown.map((error) =>
+    error.message + formatStackFrames(error) + describeCauses(error)
+  );
   const letters = errors.flatMap((error) => [error, error.replaceAll("\n", "\r\n")])
     .map((error) => letter("x", error)).concat(LETTERS);
   const pieces = letters.flatMap(({ error }) =>
     [/\w+/g, /[A-Z]?[a-z]+/g, /\S+/g, /.+/g].flatMap((piece) => error.match(piece) ?? [])
   );
-  const value = fc.constantFrom(...pieces).map(quoted);
+  const value = fc.constantFrom(...pieces).map(quoteIfNeeded);
   const term = fc.oneof(
     fc.tuple(fc.constantFrom("error~", "error:", "error=", "fingerprint~"), value)
       .map((parts) => parts.join("")),
@@ -152,7 +154,7 @@ test("over real stack traces, a term and its negation never both match", async (
   );
   fc.assert(
     fc.property(term, (where) => {
-      const both = [selectionOf(where, 0), selectionOf(`-${where}`, 0)];
+      const both = [compileFilter(where, 0), compileFilter(`-${where}`, 0)];
       return !letters.some((one) => both.every((selection) => selection.matches(one)));
     }),
     { seed: 123, numRuns: 1_000 },

@@ -9,9 +9,9 @@
 import assert from "node:assert/strict";
 import { FilterError, parseFilter } from "@bq/core/operations";
 import fc from "fast-check";
-import { quoted } from "../../../features/operations/filter/fields.ts";
-import { selectionOf } from "../../../features/operations/filter/match.ts";
-import { Examined } from "../../../features/operations/model/message.ts";
+import { quoteIfNeeded } from "../../../features/operations/filter/fields.ts";
+import { compileFilter } from "../../../features/operations/filter/match.ts";
+import { ParsedMessage } from "../../../features/operations/model/message.ts";
 import { DEFAULT_LIMITS } from "../../../core/limits.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -20,8 +20,8 @@ import { DLQ, message, record } from "./records.ts";
 const NOW_MS = 10 * 3_600_000;
 const SEED = { seed: 31, numRuns: 3_000 };
 
-function examined(body: string, beside: object = {}): Examined {
-  return new Examined(DLQ, { body: bytes(body), headers: {}, ...beside }, DEFAULT_LIMITS);
+function examined(body: string, beside: object = {}): ParsedMessage {
+  return new ParsedMessage(DLQ, { body: bytes(body), headers: {}, ...beside }, DEFAULT_LIMITS);
 }
 
 const MESSAGES = Object.entries({
@@ -97,7 +97,7 @@ const MATCHES: Readonly<Record<string, string>> = {
 };
 
 function matched(where: string): string {
-  const { matches } = selectionOf(where, NOW_MS);
+  const { matches } = compileFilter(where, NOW_MS);
   return MESSAGES.filter(([, message]) => matches(message)).map(([name]) => name).join("");
 }
 
@@ -171,8 +171,8 @@ test("a quoted value is read back as it was", () => {
   const units = fc.constantFrom(..."a\"'\\u0 ,*\n\x1b\u202e“\udc00😀");
   fc.assert(
     fc.property(fc.string({ unit: units }), (value) => {
-      assert.deepEqual(parseFilter(`cause=${quoted(value)}`).terms[0]!.values, [value]);
-      assert.doesNotMatch(quoted(value), /['\p{Cc}]/u);
+      assert.deepEqual(parseFilter(`cause=${quoteIfNeeded(value)}`).terms[0]!.values, [value]);
+      assert.doesNotMatch(quoteIfNeeded(value), /['\p{Cc}]/u);
     }),
     SEED,
   );
@@ -180,8 +180,8 @@ test("a quoted value is read back as it was", () => {
 
 test("a pattern of many stars ends on a long value that nearly matches", () => {
   const long = examined(message("x", { data: `{"s":"${"a".repeat(200_000)}"}` }));
-  assert.equal(selectionOf(`data.s:${"*a".repeat(500)}*b`, 0).matches(long), false);
-  assert.equal(selectionOf(`data.s:${"*a".repeat(500)}`, 0).matches(long), true);
+  assert.equal(compileFilter(`data.s:${"*a".repeat(500)}*b`, 0).matches(long), false);
+  assert.equal(compileFilter(`data.s:${"*a".repeat(500)}`, 0).matches(long), true);
 });
 
 test("the parts of a wildcard match in order, and never share a character", () => {
@@ -192,7 +192,7 @@ test("the parts of a wildcard match in order, and never share a character", () =
   const texts = wordsOf(["a", "b"], 4);
   const messages = texts.map((text) => examined(message("a", { data: JSON.stringify({ text }) })));
   for (const pattern of wordsOf(["a", "b", "*"], 5)) {
-    const selection = selectionOf(`data.text:${pattern}`, NOW_MS);
+    const selection = compileFilter(`data.text:${pattern}`, NOW_MS);
     const model = new RegExp(`^${pattern.replaceAll("*", ".*")}$`);
     assert.deepEqual(
       { pattern, matches: texts.filter((_, at) => selection.matches(messages[at]!)) },

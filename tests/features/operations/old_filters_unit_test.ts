@@ -8,8 +8,8 @@
 import assert from "node:assert/strict";
 import { FilterError, groups, planDrop, planRedrive } from "@bq/core/operations";
 import { DEFAULT_LIMITS } from "../../../core/limits.ts";
-import { selectionOf } from "../../../features/operations/filter/match.ts";
-import { Examined } from "../../../features/operations/model/message.ts";
+import { compileFilter } from "../../../features/operations/filter/match.ts";
+import { ParsedMessage } from "../../../features/operations/model/message.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import { DLQ, idsOn, message, record, testWith } from "./records.ts";
@@ -86,8 +86,8 @@ test("a filter for messages without a record is refused where the broker has one
     headers: {},
     original: { cause, native: () => null },
   };
-  const rejected = new Examined(DLQ, stored, DEFAULT_LIMITS);
-  const matches = (where: string): boolean => selectionOf(where, 0).matches(rejected);
+  const rejected = new ParsedMessage(DLQ, stored, DEFAULT_LIMITS);
+  const matches = (where: string): boolean => compileFilter(where, 0).matches(rejected);
   for (const where of ['reason:""', '-reason:""', 'error=""', '-cause=""']) {
     assert.throws(() => matches(where), FilterError, where);
   }

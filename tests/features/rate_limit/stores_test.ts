@@ -10,7 +10,7 @@ import assert from "node:assert/strict";
 import postgres from "postgres";
 import { BabelQueue, memory, RateLimitError } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
-import { commandOf } from "../../../features/idempotency/redis_client.ts";
+import { createCommandSender } from "../../../features/idempotency/redis_client.ts";
 import {
   postgresExecutor,
   type RateLimitStore,
@@ -245,7 +245,7 @@ for (const { name, ignore, open } of await redisClientsOfFile()) {
   const on: On<Opened> = (behaviour, body) =>
     test(`redis, ${name}: ${behaviour}`, async () => {
       const [client, close] = await open();
-      const [prefix, send] = [`${tableName()}:`, commandOf(client)];
+      const [prefix, send] = [`${tableName()}:`, createCommandSender(client)];
       try {
         await body({
           store: redisRateLimitStore(client, { prefix }),

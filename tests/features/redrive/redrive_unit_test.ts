@@ -10,13 +10,13 @@ import assert from "node:assert/strict";
 import { BabelQueue, BabelQueueError, memory } from "@bq/core";
 import { redrive, RedriveError, type RedriveOptions } from "@bq/core/redrive";
 import { type FakeClock, fakeClock } from "@bq/core/testing";
-import { type BodyParts, envelope, URN } from "../../../features/testing/suite/bodies.ts";
+import { envelope, type EnvelopeOverrides, URN } from "../../../features/testing/suite/bodies.ts";
 import { bytes, text } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 
 const DLQ = "orders.dlq";
 
-function record(id: string, block: object = {}, parts: BodyParts = {}): string {
+function record(id: string, block: object = {}, parts: EnvelopeOverrides = {}): string {
   const extra = `"dead_letter":${JSON.stringify({ reason: "failed", ...block })},`;
   return envelope("orders", { id, attempts: 3, extra, ...parts });
 }

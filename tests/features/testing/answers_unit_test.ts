@@ -10,7 +10,7 @@ import assert from "node:assert/strict";
 import { memory } from "@bq/core";
 import type { Delivery, Subscription } from "@bq/core/transport";
 import { Fixture } from "../../../features/testing/suite/fixture.ts";
-import { FEATURES } from "../../../features/testing/suite/harness.ts";
+import { DEFAULT_FEATURES } from "../../../features/testing/suite/harness.ts";
 import { test } from "../../fixtures/harness.ts";
 
 const DELIVERY: Delivery = { queue: "shop", body: new Uint8Array(), headers: {}, counting: {} };
@@ -24,10 +24,10 @@ async function assertFound(
   message: RegExp,
 ): Promise<void> {
   const transport = () => Object.assign(memory(), methods);
-  const fixture = new Fixture({ transport, queue: () => "shop" }, FEATURES, "shop");
+  const fixture = new Fixture({ transport, queue: () => "shop" }, DEFAULT_FEATURES, "shop");
   await assert.rejects(call(fixture), { name: "SuiteError", message });
   await fixture.close();
-  assert.throws(() => fixture.checkAnswers(), { name: "SuiteError", message });
+  assert.throws(() => fixture.assertNoViolation(), { name: "SuiteError", message });
 }
 
 function assertFoundInSubscription(
@@ -36,7 +36,7 @@ function assertFoundInSubscription(
   message: RegExp,
 ): Promise<void> {
   const subscribe = answering({ maxConcurrentReceives: 1, close() {}, ...members });
-  const run = async (fixture: Fixture) => await call((await fixture.read()).subscription);
+  const run = async (fixture: Fixture) => await call((await fixture.subscribe()).subscription);
   return assertFound({ subscribe }, run, message);
 }
 

@@ -12,8 +12,8 @@ import { type BabelQueueEvent, logEvents } from "@bq/core";
 import { deadLetterBlock } from "@bq/core/codec";
 import { pino } from "pino";
 import { redact } from "../../../cli/text/secrets.ts";
-import { shortened } from "../../../core/shorten.ts";
-import { failureOf } from "../../../features/jobs/record.ts";
+import { truncateText } from "../../../core/shorten.ts";
+import { toErrorFields } from "../../../features/jobs/record.ts";
 import { recordFailure } from "../../../otel/functions.ts";
 import { Conventions } from "../../../otel/conventions.ts";
 import type { Span } from "../../../otel/api.ts";
@@ -70,7 +70,7 @@ test("the JSON of an event has a short error", () => {
 test("a dead letter has a short name and the whole message, and a job's record has both short", () => {
   const options = { reason: "failed", originalQueue: "shop", attempts: 1, failedAtMs: 0 };
   const block = deadLetterBlock({ ...options, error });
-  assertShort(JSON.stringify(failureOf(error, 0, { storesCauses: true })));
+  assertShort(JSON.stringify(toErrorFields(error, 0, { storesCauses: true })));
   assert.equal(block.exception, `${"🦀".repeat(127)}…`);
   assert.equal(block.error, error.message);
 });
@@ -98,7 +98,7 @@ test("no cut leaves a part of a secret that a reader would have redacted", () =>
   ];
   for (const text of texts) {
     for (let max = 1; max < text.length; max++) {
-      const cut = shortened(text, max);
+      const cut = truncateText(text, max);
       assert.ok(cut.length <= max);
       assert.doesNotMatch(redact(cut, ["Q1Q2Q3Q4"]), /Q/);
     }
@@ -109,7 +109,7 @@ test("a long text without spaces keeps its start, although it has e-mail address
   const addresses = Array.from({ length: 200 }, (_, at) => `user${at}@example.com`);
   const json = JSON.stringify({ code: "refused", errors: addresses.map((to) => ({ to })) });
   for (const text of [json, `HTTP 422: ${json}`, addresses.join()]) {
-    const { message } = failureOf(new Error(text), 0, {}).error!;
+    const { message } = toErrorFields(new Error(text), 0, {}).error!;
     assert.ok(message.startsWith(text.slice(0, 950)), message);
   }
 });

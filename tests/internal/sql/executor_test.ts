@@ -20,7 +20,7 @@ import {
   type SqlTransaction,
 } from "../../../internal/sql/mod.ts";
 import { checkTableName } from "../../../internal/sql/executor.ts";
-import { numbered } from "../../../internal/sql/placeholders.ts";
+import { numberPlaceholders } from "../../../internal/sql/placeholders.ts";
 import { test } from "../../fixtures/harness.ts";
 import { clientsOfFile, tableName } from "../../fixtures/databases.ts";
 
@@ -187,7 +187,7 @@ for (const client of await clientsOfFile()) {
 
 test("numbered() numbers placeholders outside of quotes and comments", () => {
   assert.equal(
-    numbered(`SELECT '?', 'it''s ?', "a?" /* ? */, ? -- ?\n WHERE b = ?`),
+    numberPlaceholders(`SELECT '?', 'it''s ?', "a?" /* ? */, ? -- ?\n WHERE b = ?`),
     `SELECT '?', 'it''s ?', "a?" /* ? */, $1 -- ?\n WHERE b = $2`,
   );
 });

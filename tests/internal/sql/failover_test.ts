@@ -15,7 +15,7 @@ import { sqlRateLimitStore } from "@bq/core/rate-limit";
 import { postgresExecutor, type SqlExecutor } from "@bq/core/sql";
 import { fakeClock } from "@bq/core/testing";
 import postgres3 from "postgres-3";
-import { mustDrop } from "../../../internal/sql/failover.ts";
+import { renewAndShouldClose } from "../../../internal/sql/failover.ts";
 import { isReadOnly } from "../../../internal/util/sql_errors.ts";
 import { absentSql, brokerOfFile, startSql } from "../../fixtures/brokers/mod.ts";
 import { URN, withClient } from "../../fixtures/client.ts";
@@ -120,8 +120,10 @@ test("while a server stays read-only, a pool is renewed once a second", () => {
   const [pool, startMs] = [{}, performance.now()];
   let renewals = 0;
   const renew = (): number => (renewals++, POOL_SIZE);
-  assert.equal(mustDrop(pool, { code: "40001" }, renew), false);
-  const drops = Array.from({ length: 100 }).filter(() => mustDrop(pool, { code: "25006" }, renew));
+  assert.equal(renewAndShouldClose(pool, { code: "40001" }, renew), false);
+  const drops = Array.from({ length: 100 }).filter(() =>
+    renewAndShouldClose(pool, { code: "25006" }, renew)
+  );
   assert.ok(renewals <= 1 + (performance.now() - startMs) / 1_000);
   assert.ok(drops.length >= POOL_SIZE && drops.length <= renewals * POOL_SIZE);
 });

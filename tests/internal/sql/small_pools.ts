@@ -11,7 +11,7 @@ import mysql from "mysql2/promise";
 import pg from "pg";
 import postgres from "postgres";
 import postgres3 from "postgres-3";
-import { numbered } from "../../../internal/sql/placeholders.ts";
+import { numberPlaceholders } from "../../../internal/sql/placeholders.ts";
 import { inTransaction } from "../../../internal/sql/sqlite_busy.ts";
 import { bunSql } from "../../fixtures/bun_clients.ts";
 import { OPEN, openSqlite, tableName } from "../../fixtures/databases.ts";
@@ -59,7 +59,7 @@ function postgresPool(make: unknown, url: string, options: object = {}): SmallPo
   const sql = (make as typeof postgres)(url, settings);
   return {
     executor: postgresExecutor(sql),
-    own: (text, values) => sql.unsafe(numbered(text), values, AS_TEMPLATE),
+    own: (text, values) => sql.unsafe(numberPlaceholders(text), values, AS_TEMPLATE),
     close: () => sql.end({ timeout: 0 }),
   };
 }
@@ -69,7 +69,7 @@ export function bunPool(url: string): SmallPool {
   const sql = bunSql(url, { max: POOL_SIZE });
   return {
     executor: postgresExecutor(sql),
-    own: (text, values) => sql.unsafe(numbered(text), values as never[]),
+    own: (text, values) => sql.unsafe(numberPlaceholders(text), values as never[]),
     close: () => sql.close({ timeout: 0 }),
   };
 }
@@ -79,7 +79,7 @@ export function pgPool(url: string): SmallPool {
   const pool: pg.Pool = new pg.Pool({ connectionString: url, max: POOL_SIZE });
   return {
     executor: pgExecutor(pool),
-    own: (text, values) => pool.query({ name: text, text: numbered(text), values }),
+    own: (text, values) => pool.query({ name: text, text: numberPlaceholders(text), values }),
     close: () => pool.end(),
   };
 }

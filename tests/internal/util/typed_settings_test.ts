@@ -22,12 +22,12 @@ import { redis as redisTransport } from "@bq/redis";
 import { encodeNew } from "../../../core/encode.ts";
 import { MarkerKeys } from "../../../features/redrive/marker.ts";
 import { resolveOptions as artemis } from "../../../transports/artemis/options.ts";
-import { namespaceOf } from "../../../transports/azure-service-bus/options.ts";
+import { parseNamespace } from "../../../transports/azure-service-bus/options.ts";
 import { serviceBusRest } from "../../../transports/azure-service-bus/rest/mod.ts";
 import { resolveOptions as kafka } from "../../../transports/kafka/options.ts";
 import { resolveOptions as pulsar } from "../../../transports/pulsar/options.ts";
 import { resolveOptions as rabbitmq, unusedKeysOf } from "../../../transports/rabbitmq/options.ts";
-import { resolveHttpOptions, tokenOf } from "../../../transports/redis/http/options.ts";
+import { readToken, resolveHttpOptions } from "../../../transports/redis/http/options.ts";
 import { resolveOptions as redis } from "../../../transports/redis/options.ts";
 import { sqsFetch } from "../../../transports/sqs/fetch/mod.ts";
 import { resolveOptions as sqs } from "../../../transports/sqs/options.ts";
@@ -124,7 +124,7 @@ test("every URL and token reads the same with a slip around it", () => {
     ["redis://h:1/0?laravel=1&prefix=shop:", (url) => redis({ url })],
     ["redis://h:1", (url) => redis({ cluster: [url] })],
     ["https://h/base", (url) => resolveHttpOptions({ ...HTTP, url })],
-    ["token", (token) => tokenOf({ token })],
+    ["token", (token) => readToken({ token })],
     ["amqp://h/shop", (url) => rabbitmq({ url })],
     ["kafka://a:1,b:2?ssl=1", (url) => kafka({ url })],
     ["artemis://h:1", (url) => artemis({ url })],
@@ -133,7 +133,7 @@ test("every URL and token reads the same with a slip around it", () => {
     ["sqs://eu-central-1?group_id=a", (url) => sqs({ url })],
     ["http://h:1", (endpoint) => sqs({ endpoint })],
     ["http://h:1/7/", (prefix) => sqs({ prefix })],
-    ["Endpoint=sb://h/;SharedAccessKeyName=a;SharedAccessKey=b=", (url) => namespaceOf({ url })],
+    ["Endpoint=sb://h/;SharedAccessKeyName=a;SharedAccessKey=b=", (url) => parseNamespace({ url })],
   ];
   for (const [text, read] of reads) {
     for (const [spoil] of SLIPS) assert.deepEqual(read(spoil(text)), read(text), text);

@@ -10,7 +10,7 @@ import { systemClock } from "@bq/core/codec";
 import { AesGcmCipher } from "@bq/core/gdpr";
 import { idempotent, InMemoryStore } from "@bq/core/idempotency";
 import { receiveMessages } from "@bq/core/webhook";
-import { batched } from "../../../features/idempotency/batches.ts";
+import { createBatcher } from "../../../features/idempotency/batches.ts";
 
 const URN = "urn:babel:orders:created";
 /** A failing run ends after this time. */
@@ -88,7 +88,7 @@ export default {
     await call("/publish");
     await call("/silent");
 
-    const add = batched(() => true, () => Promise.reject(new Error("writes shared a call")));
+    const add = createBatcher(() => true, () => Promise.reject(new Error("writes shared a call")));
     await Promise.all(["a", "b"].map((key) => add({ key, token: null, ms: null })));
   },
 };

@@ -8,7 +8,7 @@
 
 import assert from "node:assert/strict";
 import { BabelQueue, type BabelQueueOptions, logEvents, memory } from "@bq/core";
-import { causesOf } from "../../../core/thrown.ts";
+import { describeCauses } from "../../../core/thrown.ts";
 import { foldError } from "../../../features/operations/model/fold_error.ts";
 import { redact } from "../../../gdpr/redact.ts";
 import { URN } from "../../fixtures/client.ts";
@@ -49,7 +49,7 @@ test("every form of the log shows the causes, and the dead letter's error is onl
 test("the stack of a dead letter has the causes, and they do not change its group", async () => {
   const { stored } = await fail({ deadLetter: { stack: true } });
   assert.match(stored, /Caused by: Error: ECONNREFUSED\n +Caused by: timed out$/);
-  for (const text of [stored, `fetch failed${causesOf(fetchFailed())}`]) {
+  for (const text of [stored, `fetch failed${describeCauses(fetchFailed())}`]) {
     assert.equal(foldError(text), "fetch failed");
   }
 });
@@ -57,15 +57,15 @@ test("the stack of a dead letter has the causes, and they do not change its grou
 test("causes are bounded, may form a cycle, and are redacted like the message", () => {
   const cycle = new Error("outer");
   cycle.cause = new Error("inner", { cause: cycle });
-  assert.equal(causesOf(cycle).trim(), "Caused by: Error: inner");
+  assert.equal(describeCauses(cycle).trim(), "Caused by: Error: inner");
   assert.equal(
-    causesOf({ cause: { status: 503, token: "secret" } }).trim(),
+    describeCauses({ cause: { status: 503, token: "secret" } }).trim(),
     'Caused by: {"status":503}',
   );
   const many = Array.from({ length: 100 }, () => fetchFailed("x".repeat(9_000)));
-  assert.ok(causesOf(new AggregateError(many)).length < 5_000);
+  assert.ok(describeCauses(new AggregateError(many)).length < 5_000);
   assert.match(
-    causesOf(redact(fetchFailed("to ada@example.com"), ["ada@example.com"])),
+    describeCauses(redact(fetchFailed("to ada@example.com"), ["ada@example.com"])),
     /to \[redacted\]/,
   );
 });

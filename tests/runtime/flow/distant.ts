@@ -7,7 +7,7 @@
 import { memory } from "@bq/core";
 import type { Clock, Delivery, SettlementPolicy } from "@bq/core/transport";
 import type { MemoryTransport } from "@bq/core/types";
-import { overriding } from "../../../features/testing/suite/answers.ts";
+import { withOverrides } from "../../../features/testing/suite/answers.ts";
 import { text } from "../../fixtures/bytes.ts";
 
 /** What differs from memory. */
@@ -52,14 +52,14 @@ export function distant(traits: Traits = {}): { transport: MemoryTransport; call
     subscriptions: 0,
   };
   let clock: Clock;
-  const transport = overriding(inner, {
+  const transport = withOverrides(inner, {
     policy: { ...inner.policy, ...traits.policy },
     open: (context, options) => inner.open(context, (clock = context.clock, options)),
     async subscribe(queue, options) {
       const subscription = await inner.subscribe(queue, options);
       calls.subscriptions++;
       calls.sizes.push(options.window!);
-      return overriding(subscription, {
+      return withOverrides(subscription, {
         ordered: traits.ordered,
         ...(traits.resizes && { resize: (size: number) => void calls.sizes.push(size) }),
         runsAlone: (delivery) => Promise.resolve(void calls.alone.push(numberOf(delivery))),

@@ -12,7 +12,7 @@ import { systemClock } from "@bq/core/codec";
 import type { RateLimitStore } from "@bq/core/rate-limit";
 import { ended, latch, URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
-import { overriding } from "../../../features/testing/suite/answers.ts";
+import { withOverrides } from "../../../features/testing/suite/answers.ts";
 import { distant, upTo } from "./distant.ts";
 import { withFlow } from "./fixture.ts";
 
@@ -152,8 +152,8 @@ test("a consume that has taken its last message still gives a surplus back, and 
 test("a consume without a wait runs its own retries, also beside several open receives", () => {
   const { transport: far } = distant(FAR);
   const subscribe: typeof far.subscribe = async (...args) =>
-    overriding(await far.subscribe(...args), { maxConcurrentReceives: 2 });
-  return withFlow({ transport: overriding(far, { subscribe }) }, async ({ bq, clock, put }) => {
+    withOverrides(await far.subscribe(...args), { maxConcurrentReceives: 2 });
+  return withFlow({ transport: withOverrides(far, { subscribe }) }, async ({ bq, clock, put }) => {
     bq.handle(URN, ({ n }) => n === 499 && Promise.reject(new Error("no")));
     await put(500);
     const consumed = bq.consume({ waitMs: 0 });

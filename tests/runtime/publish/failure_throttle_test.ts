@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { type BabelQueue, DependencyError } from "@bq/core";
 import { fakeClock } from "@bq/core/testing";
-import { ownObserver } from "../../../runtime/api/plugin.ts";
+import { markBuiltInObserver } from "../../../runtime/api/plugin.ts";
 import { FailureThrottle } from "../../../runtime/api/failure_throttle.ts";
 import { URN, withClient } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -24,7 +24,7 @@ for (const end of ["the end of the second", "the close"]) {
     withClient({}, async ({ bq, clock, seen }) => {
       const publish = refusing(bq);
       let counted = 0;
-      const event = ownObserver(({ type }) => void (type === "publishFailed" && counted++));
+      const event = markBuiltInObserver(({ type }) => void (type === "publishFailed" && counted++));
       bq.use({ name: "metrics", event });
       for (let n = 0; n < 30; n++) await publish(n < 25 ? "a" : "b");
       assert.deepEqual({ heard: seen.of("publishFailed").length, counted }, {

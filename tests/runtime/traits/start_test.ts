@@ -9,7 +9,7 @@
 import assert from "node:assert/strict";
 import { BabelQueue, memory } from "@bq/core";
 import { memoryCompanion } from "@bq/core/companion";
-import { overriding } from "../../../features/testing/suite/answers.ts";
+import { withOverrides } from "../../../features/testing/suite/answers.ts";
 import { ended, URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { KAFKA_WITHOUT_TIERS, RABBITMQ, REDIS, SQS, SQS_FIFO } from "./brokers.ts";
@@ -80,7 +80,7 @@ test("a subscription that allows no receive is a fatal error", () =>
 
 for (const field of ["policy", "capabilities"]) {
   test(`a transport without its ${field} is refused`, () => {
-    const transport = overriding(memory(), { [field]: undefined });
+    const transport = withOverrides(memory(), { [field]: undefined });
     assert.throws(() => new BabelQueue(transport), { code: "invalid_option" });
   });
 }

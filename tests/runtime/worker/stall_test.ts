@@ -17,7 +17,7 @@ import {
 import type { StallReason } from "@bq/core/types";
 import { URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
-import { overriding } from "../../../features/testing/suite/answers.ts";
+import { withOverrides } from "../../../features/testing/suite/answers.ts";
 import { distant } from "../flow/distant.ts";
 import { type FlowFixture, withFlow } from "../flow/fixture.ts";
 import { never } from "../scripted.ts";
@@ -110,8 +110,8 @@ test("a stall is reported: suspect", () => {
 test("a stall is reported: connection", () => {
   const { transport: inner } = distant();
   const subscribe: typeof inner.subscribe = async (...args) =>
-    overriding(await inner.subscribe(...args), { receive: fail(new ConnectionError("down")) });
-  return withFlow({ transport: overriding(inner, { subscribe }) }, async (fixture) => {
+    withOverrides(await inner.subscribe(...args), { receive: fail(new ConnectionError("down")) });
+  return withFlow({ transport: withOverrides(inner, { subscribe }) }, async (fixture) => {
     const { bq, clock, put, start } = fixture;
     bq.handle(URN, () => {});
     await put(1);

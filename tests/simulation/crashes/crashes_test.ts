@@ -14,9 +14,9 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { idempotent, InMemoryStore } from "@bq/core/idempotency";
 import { test } from "../../fixtures/harness.ts";
-import { KINDS } from "./evidence.ts";
+import { BROKER_MODELS } from "./evidence.ts";
 import { Fleet } from "./fleet.ts";
-import { costOf, ROWS, supervise } from "./rows.ts";
+import { measureCost, SCENARIOS, supervise } from "./rows.ts";
 
 /**
  * The baseline: the output of `table.ts` for 0.5.0. A scenario is cut off after 1,000 s, so a cell
@@ -31,10 +31,10 @@ function baselineCost(rowName: string, broker: string) {
   return { dead, crashes, seconds };
 }
 
-for (const [name, scenario] of Object.entries(ROWS)) {
-  for (const [broker, model] of Object.entries(KINDS)) {
+for (const [name, scenario] of Object.entries(SCENARIOS)) {
+  for (const [broker, model] of Object.entries(BROKER_MODELS)) {
     test(`${broker}: ${name}`, async () => {
-      const [cost, baseline] = [await costOf(model, scenario), baselineCost(name, broker)];
+      const [cost, baseline] = [await measureCost(model, scenario), baselineCost(name, broker)];
       const assertAtMost = (field: keyof typeof cost, limit: number) =>
         assert.ok(cost[field] <= limit, `${field} is above ${limit}: ${JSON.stringify(cost)}`);
       assertAtMost("dead", baseline.dead);
@@ -64,7 +64,7 @@ for (const [name, scenario] of Object.entries(ROWS)) {
 
 const QUEUES = ["default", "mails", "videos"];
 
-for (const [broker, model] of Object.entries(KINDS)) {
+for (const [broker, model] of Object.entries(BROKER_MODELS)) {
   for (const [poisonMs, workMs] of [[500, 40_000], [3_000, 5_000], [35_000, 50_000]] as const) {
     test(`${broker}: poison of ${poisonMs} ms spares the jobs of ${workMs} ms in other queues`, async () => {
       for (const poisonedQueue of QUEUES) {
@@ -85,7 +85,7 @@ for (const [broker, model] of Object.entries(KINDS)) {
       const fleet = new Fleet(model);
       fleet.random = () => jitter;
       const store = new InMemoryStore({ clock: fleet.clock });
-      fleet.equip = (bq, clock) => bq.use(idempotent(store, { clock }));
+      fleet.addPlugins = (bq, clock) => bq.use(idempotent(store, { clock }));
       fleet.publish(8, 800);
       fleet.publish(1, 400, { isPoison: true });
       fleet.publish(11, 800);
@@ -120,10 +120,10 @@ for (const [broker, model] of Object.entries(KINDS)) {
       const fleet = new Fleet(model);
       const { clock } = fleet;
       const store = new InMemoryStore({ clock });
-      fleet.equip = (bq, clock) => bq.use(idempotent(store, { clock, leaseMs: 200_000 }));
+      fleet.addPlugins = (bq, clock) => bq.use(idempotent(store, { clock, leaseMs: 200_000 }));
       fleet.publish(1, 10_000);
       for (let kills = 0; kills < 10; kills++) {
-        const { bq, kill } = fleet.pod();
+        const { bq, kill } = fleet.createPod();
         void bq.run();
         await clock.advance(8_000);
         kill();
@@ -142,7 +142,7 @@ for (const [broker, model] of Object.entries(KINDS)) {
     // Crash until two deliveries remain, or 3 times without `maxDeliveries`. That makes both
     // messages suspects, except on a quorum queue, whose threshold is higher.
     for (let deliveriesLeft = model.maxDeliveries ?? 5; deliveriesLeft > 2; deliveriesLeft--) {
-      const { bq, kill } = fleet.pod();
+      const { bq, kill } = fleet.createPod();
       void bq.run({ queues: QUEUES });
       await clock.advance(8_000);
       kill();

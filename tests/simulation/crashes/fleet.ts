@@ -1,6 +1,6 @@
 /**
  * Simulates worker processes (_pods_) that can be killed, for the tests of crash isolation. Each
- * pod runs a real client. They share a fake clock and an in-memory broker, whose `Kind` decides
+ * pod runs a real client. They share a fake clock and an in-memory broker, whose `BrokerModel` decides
  * what evidence of earlier crashes a delivery carries.
  *
  * @module
@@ -11,10 +11,10 @@ import { type FakeClock, fakeClock } from "@bq/core/testing";
 import type { Clock, Delivery, SettleEntry, Subscription, Transport } from "@bq/core/transport";
 import { bytes } from "../../fixtures/bytes.ts";
 import { envelope, URN } from "../../fixtures/client.ts";
-import type { Kind, Marks } from "./evidence.ts";
+import type { BrokerModel, CrashCounters } from "./evidence.ts";
 
 /** A published message and its current state. It is unrelated to the library's `Jobs`. */
-export interface Job extends Marks {
+export interface Job extends CrashCounters {
   /** The message's index in `Fleet.jobs`. */
   readonly n: number;
   readonly queue: string;
@@ -48,16 +48,16 @@ export class Fleet {
   /** The clients' random source, which sets the jitter of each backoff. */
   random = (): number => 0.5;
   /** Called for each new pod, to add plugins. */
-  equip?: (bq: BabelQueue, clock: Clock) => void;
+  addPlugins?: (bq: BabelQueue, clock: Clock) => void;
   /** The handler's `onFinalFailure` hook. Its argument kills the pod that it runs in. */
   hook?: (kill: () => void) => unknown;
-  readonly #brokerModel: Kind;
+  readonly #brokerModel: BrokerModel;
   #unfinishedJobs: Job[] = [];
   #nextPosition = 0;
   /** Aborted and replaced whenever the queues change, which wakes the waiting receives. */
   #wakeup = new AbortController();
 
-  constructor(brokerModel: Kind) {
+  constructor(brokerModel: BrokerModel) {
     this.#brokerModel = brokerModel;
   }
 
@@ -88,7 +88,7 @@ export class Fleet {
    * Creates a pod, with concurrency 200 per queue. Once it is killed, its sleeps never finish, so
    * its receives and settles get no response.
    */
-  pod(): Pod {
+  createPod(): Pod {
     const [killer, died] = [new AbortController(), Promise.withResolvers<void>()];
     const held = new Map<Delivery, Job>();
     const runningAlone = new Set<Delivery>();
@@ -134,7 +134,7 @@ export class Fleet {
       deadLetter: true,
       onEvent() {},
     });
-    this.equip?.(bq, clock);
+    this.addPlugins?.(bq, clock);
     bq.handle(URN, async ({ n }) => {
       const job = this.jobs[Number(n)]!;
       job.startedAtMs ??= clock.elapsed();

@@ -8,7 +8,7 @@
  * @module
  */
 
-import type { Kind } from "./evidence.ts";
+import type { BrokerModel } from "./evidence.ts";
 import { Fleet, type Job } from "./fleet.ts";
 
 /** What a scenario costs on one broker. */
@@ -23,7 +23,7 @@ export interface Cost {
 }
 
 /** A scenario. `workMs` is how long the handler of a typical message runs. */
-export interface Row {
+export interface Scenario {
   readonly workMs: number;
   /** Sets up the scenario, and returns the backlog that the pods must then clear. */
   play(fleet: Fleet): Job[] | Promise<Job[]>;
@@ -40,7 +40,7 @@ export function supervise(
 ): void {
   Array.from({ length: podCount }, async () => {
     while (true) {
-      const { bq, died } = fleet.pod();
+      const { bq, died } = fleet.createPod();
       await Promise.race([died, consumes ? bq.consume({ waitMs: 10 }) : bq.run({ queues })]);
       await fleet.clock.sleep(1_000);
     }
@@ -57,7 +57,7 @@ async function runCrashLoop(
 ): Promise<void> {
   for (let round = 0; round < rounds; round++) {
     beforeEachRound();
-    const runningPods = Array.from({ length: podCount }, () => fleet.pod());
+    const runningPods = Array.from({ length: podCount }, () => fleet.createPod());
     for (const { bq } of runningPods) void bq.run();
     await fleet.clock.advance(lifeMs);
     for (const { kill } of runningPods) kill();
@@ -66,7 +66,7 @@ async function runCrashLoop(
 }
 
 /** Evicts a pod `evictionCount` times, shortly before its 200 handlers would finish. */
-function evictionScenario(evictionCount: number, workMs: number, hasLongJobs = false): Row {
+function evictionScenario(evictionCount: number, workMs: number, hasLongJobs = false): Scenario {
   return {
     workMs,
     async play(fleet) {
@@ -90,7 +90,7 @@ function badReleaseScenario(
   backlogSize: number,
   podCount: number,
   { times = 20, workMs = 4_000, more = 0, lifeMs = 2_000 } = {},
-): Row {
+): Scenario {
   return {
     workMs,
     async play(fleet) {
@@ -110,7 +110,7 @@ function poisonScenario(
   healthyCount: number,
   podCount: number,
   options: Parameters<typeof supervise>[2] = {},
-): Row {
+): Scenario {
   return {
     workMs: 1_000,
     play(fleet) {
@@ -124,7 +124,7 @@ function poisonScenario(
   };
 }
 
-export const ROWS: Readonly<Record<string, Row>> = {
+export const SCENARIOS: Readonly<Record<string, Scenario>> = {
   "1 eviction": evictionScenario(1, 1_000),
   "2 evictions, 0.1 s": evictionScenario(2, 100),
   "2 evictions, 1 s": evictionScenario(2, 1_000),
@@ -150,7 +150,10 @@ export const ROWS: Readonly<Record<string, Row>> = {
 };
 
 /** Measures a scenario. Until its backlog clears, two new messages are published per `workMs`. */
-export async function costOf(brokerModel: Kind, { workMs, play }: Row): Promise<Cost> {
+export async function measureCost(
+  brokerModel: BrokerModel,
+  { workMs, play }: Scenario,
+): Promise<Cost> {
   const fleet = new Fleet(brokerModel);
   const { clock } = fleet;
   const backlog = await play(fleet);

@@ -8,19 +8,19 @@
  * @module
  */
 
-import { KINDS } from "./evidence.ts";
-import { costOf, ROWS } from "./rows.ts";
+import { BROKER_MODELS } from "./evidence.ts";
+import { measureCost, SCENARIOS } from "./rows.ts";
 
 function printRow(name: string, cells: string[]): void {
   console.log((name.padEnd(32) + cells.map((cell) => cell.padEnd(17)).join("")).trimEnd());
 }
 
-printRow("dead/crashes/seconds/waited", Object.keys(KINDS));
-for (const [name, scenario] of Object.entries(ROWS)) {
+printRow("dead/crashes/seconds/waited", Object.keys(BROKER_MODELS));
+for (const [name, scenario] of Object.entries(SCENARIOS)) {
   if (!name.includes(Deno.args[0] ?? "")) continue;
   const cells: string[] = [];
-  for (const model of Object.values(KINDS)) {
-    cells.push(Object.values(await costOf(model, scenario)).join("/"));
+  for (const model of Object.values(BROKER_MODELS)) {
+    cells.push(Object.values(await measureCost(model, scenario)).join("/"));
   }
   printRow(name, cells);
 }

@@ -1,9 +1,9 @@
 /**
  * The broker of the feature simulation. It has one queue, and never loses or duplicates a message.
- * `world.kind` decides how it orders messages and counts deliveries.
+ * `world.brokerKind` decides how it orders messages and counts deliveries.
  *
  * A `Work` describes one message id. Each publish of that id adds a new `Item` to the queue, and
- * each delivery of an item is a `Taken`. An _ordering unit_ is a partition or a key, whose items
+ * each delivery of an item is a `DeliveryRecord`. An _ordering unit_ is a partition or a key, whose items
  * are delivered in order. A _fair_ worker shares its handlers evenly among tenants.
  *
  * @module
@@ -33,11 +33,11 @@ export interface Item {
   crashesAlone: number;
   /** A `left` item is redelivered only when its consumer closes or replaces it with a copy. */
   state: "ready" | "delayed" | "taken" | "left" | "gone";
-  taken?: Taken; // The item's most recent delivery.
+  taken?: DeliveryRecord; // The item's most recent delivery.
 }
 
 /** One delivery of an item. */
-export interface Taken {
+export interface DeliveryRecord {
   readonly item: Item;
   readonly work: Work;
   readonly consumer: Consumer;
@@ -79,7 +79,7 @@ export class Broker {
   }
 
   put({ body: paddedBody, key, delayMs = 0 }: Outgoing): void {
-    const { byId, works, kind, log } = this.#world;
+    const { byId, works, brokerKind: kind, log } = this.#world;
     const body = withoutPadding(paddedBody);
     const { data, meta } = JSON.parse(new TextDecoder().decode(body));
     // Find the `Work` by its message id or, on its first publish, by its index in `data.n`. A
@@ -99,8 +99,8 @@ export class Broker {
   }
 
   /** Delivers up to `max` ready items to a consumer, respecting the order within each unit. */
-  take(consumer: Consumer, max: number): Taken[] {
-    const batch: Taken[] = [];
+  take(consumer: Consumer, max: number): DeliveryRecord[] {
+    const batch: DeliveryRecord[] = [];
     const blockedUnits = new Set<string>();
     for (const item of this.items) {
       if (batch.length >= max) break;
@@ -115,8 +115,8 @@ export class Broker {
     return batch;
   }
 
-  settle({ item, consumer }: Taken, settlement: Settlement): void {
-    const { counts, policy } = this.#world.kind;
+  settle({ item, consumer }: DeliveryRecord, settlement: Settlement): void {
+    const { counts, policy } = this.#world.brokerKind;
     // Under this policy, the broker gets unfinished messages back only when the consumer closes.
     const waitsForClose = policy.shutdown === "leave";
     switch (settlement.kind) {
@@ -160,7 +160,7 @@ export class Broker {
   requeue(item: Item, delayMs: number): void {
     if (delayMs <= 0) return this.#makeReady(item);
     item.state = "delayed";
-    this.#world.time.at(delayMs, () => this.#makeReady(item));
+    this.#world.time.schedule(delayMs, () => this.#makeReady(item));
   }
 
   /**
@@ -172,7 +172,10 @@ export class Broker {
     for (const item of this.items) {
       const isHeld = item.state === "taken" || item.state === "left";
       if (!isHeld || item.taken!.consumer !== consumer) continue;
-      if (item.work.crashesWorker && item.crashes >= (this.#world.kind.maxDeliveries ?? Infinity)) {
+      if (
+        item.work.crashesWorker &&
+        item.crashes >= (this.#world.brokerKind.maxDeliveries ?? Infinity)
+      ) {
         this.#deadLetter(item, item.body);
       } else this.requeue(item, delayMs);
     }
@@ -187,7 +190,7 @@ export class Broker {
       const consumers = [...this.consumers];
       // A fair worker with `perKey` is always receiving, so in a fixed order it would get every
       // message. Serve first the consumer whose last receive is the oldest.
-      if (this.#world.isFair) consumers.sort((a, b) => a.askedAtMs - b.askedAtMs);
+      if (this.#world.isFair) consumers.sort((a, b) => a.lastReceiveAtMs - b.lastReceiveAtMs);
       for (const consumer of consumers) consumer.serve();
     });
   }
@@ -210,7 +213,7 @@ export class Broker {
     this.wake();
   }
 
-  #deliver(item: Item, consumer: Consumer): Taken {
+  #deliver(item: Item, consumer: Consumer): DeliveryRecord {
     const { work, key, unit } = item;
     const priorCount = item.deliveries++;
     const delivery: Delivery = {
@@ -218,7 +221,7 @@ export class Broker {
       body: work.bytes > 0 ? withFakeLength(work.bytes, item.body) : item.body,
       // The simulation finds a handler's delivery by the identity of this object.
       headers: Object.create(null),
-      counting: this.#world.kind.counts && priorCount > 0 ? { floor: priorCount } : {},
+      counting: this.#world.brokerKind.counts && priorCount > 0 ? { floor: priorCount } : {},
       ...(this.#world.isFair && this.#crashEvidence(item)),
       ...(unit !== undefined && { key }),
       ...(consumer.runsAhead && { orderingUnit: unit! }),
@@ -238,7 +241,7 @@ export class Broker {
 
   /** Returns the evidence of crashes for a broker that does not count every delivery. */
   #crashEvidence({ deliveries, crashes, crashesAlone }: Item): Partial<Delivery> {
-    const { counts, flagsRedelivery } = this.#world.kind;
+    const { counts, flagsRedelivery } = this.#world.brokerKind;
     if (flagsRedelivery) return deliveries > 1 ? { redelivered: true } : {};
     // From the second crash on, report 1, plus 1 for each crash in which the item ran alone.
     return !counts && crashes >= 2 ? { crashes: 1 + crashesAlone } : {};

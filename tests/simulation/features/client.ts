@@ -1,6 +1,6 @@
 /**
  * One process of the feature simulation: a real `BabelQueue` on the simulated broker and stores.
- * The simulation can pause, stop or kill it. It reports its events to the rules with `world.tell`.
+ * The simulation can pause, stop or kill it. It reports its events to the rules with `world.notifyRules`.
  *
  * A worker is _cut off_ if it is killed, or if its shutdown times out.
  *
@@ -13,7 +13,7 @@ import { Jobs } from "@bq/core/jobs";
 import { describeEvent } from "../../../runtime/api/events.ts";
 import { planShutdown } from "../../../runtime/worker/shutdown.ts";
 import { ProcessClock } from "../time.ts";
-import { LEASE_MS, type Taken } from "./broker.ts";
+import { type DeliveryRecord, LEASE_MS } from "./broker.ts";
 import { addHandlers } from "./handlers.ts";
 import { transportOf } from "./transport.ts";
 import { QUEUE, type World } from "./world.ts";
@@ -31,7 +31,7 @@ export class Client {
   /** True if the client sets `concurrency.fair`, so that tenants share its handlers evenly. */
   readonly isFair: boolean;
   /** The unsettled deliveries, keyed by their `headers` object. */
-  readonly held: Map<object, Taken> = new Map();
+  readonly held: Map<object, DeliveryRecord> = new Map();
   /** The number of handler and hook calls in progress. */
   busy = 0;
   /** False once the process has been killed or has finished stopping. */
@@ -42,10 +42,10 @@ export class Client {
   /** True between the events `paused` and `resumed`, as after a 429 or an open circuit breaker. */
   isGated = false;
   /** True once it has warned that a fair backlog is full. Stays true, as no event follows that. */
-  hasMetFullLine = false;
+  hasWarnedOfFullBacklog = false;
   readonly #world: World;
   /** The deliveries that were unsettled when `stop` was called. */
-  #unsettledAtStop: Taken[] = [];
+  #unsettledAtStop: DeliveryRecord[] = [];
   /** The shutdown deadline for handlers. `Infinity` until `stop` is called. */
   #handlerDeadlineMs = Infinity;
   #wasCutOff = false;
@@ -132,7 +132,7 @@ export class Client {
     for (const consumer of broker.consumers) {
       if (consumer.client === this) broker.release(consumer, LEASE_MS);
     }
-    this.#world.tell((rule) => rule.ended?.(this, this.#wasCutOff));
+    this.#world.notifyRules((rule) => rule.workerExited?.(this, this.#wasCutOff));
     this.#exited.resolve();
   }
 
@@ -140,12 +140,12 @@ export class Client {
   #recordCutOff(): void {
     const world = this.#world;
     this.#wasCutOff = true;
-    world.troubled(world.time.nowMs + CLAIMS_EXPIRE_MS);
+    world.excuseWaitsUntil(world.time.nowMs + CLAIMS_EXPIRE_MS);
     for (const taken of [...this.#unsettledAtStop, ...this.held.values()]) {
       // A _twin_ is a duplicate. The worker may already have stored a copy as a timer, or an
       // idempotency claim or record.
-      taken.work.hasTwin = true;
-      world.tell((rule) => rule.cutOff?.(taken));
+      taken.work.mayHaveDuplicate = true;
+      world.notifyRules((rule) => rule.cutOff?.(taken));
     }
   }
 
@@ -179,7 +179,7 @@ export class Client {
     }
     if (work && (event.type === "handled" || event.type === "tickSkipped")) work.isHandled = true;
     if (event.type === "paused" || event.type === "resumed") this.isGated = event.type === "paused";
-    this.hasMetFullLine ||= event.type === "warning" && event.code === "fairQueueFull";
+    this.hasWarnedOfFullBacklog ||= event.type === "warning" && event.code === "fairQueueFull";
     if (event.type === "shutdownTimedOut") this.#recordCutOff();
     if (work && (event.type === "failed" || event.type === "unknown_urn")) {
       const { maxAttempts, onUnknownUrn } = this.#world.settings.options;
@@ -191,8 +191,8 @@ export class Client {
       event.type === "poison" || (event.type === "unknown_urn" && !work?.isUnknown) ||
       (event.type === "dropped" && !mayDrop)
     ) {
-      this.#world.broken("every message is understood and kept", describeEvent(event));
+      this.#world.reportViolation("every message is understood and kept", describeEvent(event));
     }
-    this.#world.tell((rule) => rule.event?.(this, event));
+    this.#world.notifyRules((rule) => rule.event?.(this, event));
   }
 }

@@ -8,7 +8,7 @@
  * @module
  */
 
-import { CALM_MS } from "./retries.ts";
+import { FAULTS_OVER_MS } from "./retries.ts";
 import type { World } from "./world.ts";
 
 const ERASURE_RULE = "11 an erased job keeps no data";
@@ -20,7 +20,7 @@ export async function eraseJobs(world: World): Promise<void> {
   if (jobWorks.length === 0) return;
   // Turn off the other rules, and wait until every outage and lease is over.
   world.rules.length = 0;
-  await clock.sleep(CALM_MS);
+  await clock.sleep(FAULTS_OVER_MS);
   await Promise.all(jobWorks.filter(({ parent }) => !parent).map(({ id }) => jobs!.erase(id!)));
   await Promise.all(jobWorks.map(async (work) => {
     const status = await jobs!.status(work.id!);
@@ -28,7 +28,7 @@ export async function eraseJobs(world: World): Promise<void> {
     const hasData = (status.result ?? status.progress ?? status.error) !== undefined;
     const allowedStates = work.parent ? ["cancelled"] : ["cancelled", "done"];
     if (hasData || !allowedStates.includes(status.state)) {
-      world.broken(ERASURE_RULE, `${work} is ${JSON.stringify(status)}`);
+      world.reportViolation(ERASURE_RULE, `${work} is ${JSON.stringify(status)}`);
     }
   }));
 }

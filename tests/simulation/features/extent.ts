@@ -13,7 +13,7 @@ export const SEEDS: number = Number(
   environment("BQ_SIM_SEEDS") ?? (IS_SHORT_RUN ? SHORT_SEEDS : 10_000),
 );
 
-export const isOfFleets = ({ name, needs }: typeof FEATURES[number]): boolean =>
+export const isFleetFeature = ({ name, needs }: typeof FEATURES[number]): boolean =>
   name === "fleet" || needs?.includes("fleet") === true;
-export const isOfFairQueues = ({ name, needs }: typeof FEATURES[number]): boolean =>
+export const isFairFeature = ({ name, needs }: typeof FEATURES[number]): boolean =>
   name === "fair" || needs?.includes("fair") === true;

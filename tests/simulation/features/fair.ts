@@ -3,7 +3,7 @@
  *
  * A fair worker _moves_ the broker's backlog into the _line_, a list in the companion store in
  * which tenants take turns. It later _releases_ the messages by publishing them to the broker.
- * A `Work` describes one message, and `world.moment()` draws a random time in the simulation.
+ * A `Work` describes one message, and `world.drawTimeMs()` draws a random time in the simulation.
  *
  * @module
  */
@@ -24,23 +24,23 @@ export function addFairBacklog(world: World): void {
   const backlogSize = chance.hits(0.1) ? LONG_BACKLOG_SIZE : chance.pick([40, 100, 150]);
   const backlogMs = chance.pick([2_000, 12_000, 12_000]);
   const durationMs = Math.min(500, Math.ceil(backlogMs * settings.concurrency / backlogSize));
-  const burstTimesMs = [0, chance.pick([0, 0, world.moment()])];
+  const burstTimesMs = [0, chance.pick([0, 0, world.drawTimeMs()])];
   for (let n = 0; n < backlogSize; n++) world.addWork("big", chance.pick(burstTimesMs), durationMs);
-  for (const atMs of [1, world.moment(), world.moment()]) world.addWork("small", atMs, 2);
+  for (const atMs of [1, world.drawTimeMs(), world.drawTimeMs()]) world.addWork("small", atMs, 2);
 }
 
 /** Makes some messages cancelable, and cancels half of those at a random time after the publish. */
 export function addCancelable(world: World): void {
   const { chance, works, log } = world;
   for (const work of works) {
-    if (work.isJob || work.hasTwin || !chance.hits(0.3)) continue;
+    if (work.isJob || work.mayHaveDuplicate || !chance.hits(0.3)) continue;
     work.isCancelable = true;
     if (chance.hits(0.5)) continue;
-    world.plan(work.publishAtMs + 1 + world.moment(), async () => {
+    world.plan(work.publishAtMs + 1 + world.drawTimeMs(), async () => {
       if (!await world.producer.bq.cancel(work.id!)) return;
       log.step("producer", `has cancelled ${work}`);
       work.isCancelled = true;
-      world.tell((rule) => rule.cancelled?.(work));
+      world.notifyRules((rule) => rule.cancelled?.(work));
     });
   }
 }
@@ -49,7 +49,7 @@ export function addCancelable(world: World): void {
 export function addCrasher(world: World): void {
   // The feature `drops` turns dead-lettering off, so nothing would stop the crash loop.
   if (world.has("drops")) return;
-  const isPlain = ({ kind, isUnknown, hasTwin }: Work): boolean =>
+  const isPlain = ({ kind, isUnknown, mayHaveDuplicate: hasTwin }: Work): boolean =>
     kind === "plain" && !isUnknown && !hasTwin;
   const work = world.chance.pick(world.works.filter(isPlain));
   if (work) work.crashesWorker = true;
@@ -63,7 +63,7 @@ export function crash(world: World, worker: Client): void {
 
 /** Replaces the workers one at a time. After a rollback, no new worker has the option `fair`. */
 export function addDeploy(world: World, isRollback: boolean): void {
-  world.plan(world.moment(), async () => {
+  world.plan(world.drawTimeMs(), async () => {
     if (isRollback) world.settings.fairShare = 0;
     for (const worker of world.workers.filter(({ isWorking }) => isWorking)) {
       if (!worker.isWorking) continue;
@@ -97,7 +97,7 @@ export function addInterruption(world: World): void {
   const method = chance.pick(["put", "claim"]);
   let callsLeft = chance.pick([1, 2, 5]);
   world.rules.push({
-    called(client, called, args): void {
+    companionCalled(client, called, args): void {
       if (called !== method || !mayChangeLine(called, args) || --callsLeft !== 0) return;
       world.plan(chance.pick([0, 1]), () => {
         if (!client.isWorking) return;

@@ -12,7 +12,7 @@ import assert from "node:assert/strict";
 import { test } from "../../fixtures/harness.ts";
 import { expectGreen } from "../report.ts";
 import { FAIR_BROKERS } from "./brokers.ts";
-import { isOfFairQueues, isOfFleets, SEEDS, SHORT_SEEDS } from "./extent.ts";
+import { isFairFeature, isFleetFeature, SEEDS, SHORT_SEEDS } from "./extent.ts";
 import { FEATURES } from "./features.ts";
 import { FIRST_FAIR_SEED, FIRST_FLEET_SEED } from "./seeds.ts";
 
@@ -30,7 +30,7 @@ for (let offset = 0; offset < FAIR_SEEDS; offset += FAIR_SEEDS_PER_TEST) {
     `seeds ${firstSeed} to ${lastSeed} keep every rule with a fair queue, and reach all its ways`,
     async () => {
       const unseenLabels = new Set([
-        ...FEATURES.filter(isOfFairQueues).map(({ name }) => `feature ${name}`),
+        ...FEATURES.filter(isFairFeature).map(({ name }) => `feature ${name}`),
         ...FAIR_BROKERS.map(({ name }) => `line moved on ${name}`),
         ...["fair", "plain"].map((kind) => `line released by a ${kind} worker`),
         ...["recovered", "uncertain", "cancelled", "crasher"].map((label) => `line ${label}`),
@@ -48,7 +48,9 @@ for (let offset = 0; offset < FAIR_SEEDS; offset += FAIR_SEEDS_PER_TEST) {
 }
 
 test(`${FLEET_SEEDS} fleets keep every rule with unequal, hanging and capped tenants`, async () => {
-  const unseenLabels = new Set(FEATURES.filter(isOfFleets).map(({ name }) => `feature ${name}`));
+  const unseenLabels = new Set(
+    FEATURES.filter(isFleetFeature).map(({ name }) => `feature ${name}`),
+  );
   for (let seed = FIRST_FLEET_SEED; seed < FIRST_FLEET_SEED + FLEET_SEEDS; seed++) {
     for (const label of (await expectGreen(seed, "features")).seen) unseenLabels.delete(label);
   }

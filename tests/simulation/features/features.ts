@@ -2,7 +2,7 @@
  * Chooses the messages, features and faults of a _history_: one simulated run, determined by a
  * seed. The aim is to test features in combination. A `Work` is one message, and the _partner_ is
  * the external service that handlers call. The checks in `rules/` report a message that waits too
- * long, so a fault calls `world.troubled` to excuse the waits that it causes.
+ * long, so a fault calls `world.excuseWaitsUntil` to excuse the waits that it causes.
  *
  * To add a feature, add a row to `FEATURES`, and put any user code that it needs in `handlers.ts`.
  *
@@ -98,14 +98,14 @@ export const FEATURES: readonly Feature[] = [
   {
     name: "hesitation",
     share: 0.3,
-    add: (world) => void (world.partner.slow = world.period([2_000])),
+    add: (world) => void (world.partner.slow = world.drawPeriod([2_000])),
   },
   {
     name: "failure after a hang",
     share: 0.1,
     add(world): void {
       // The partner fails in the very millisecond in which the waiting handlers wake up.
-      const { untilMs } = world.partner.slow = world.period([5_000]);
+      const { untilMs } = world.partner.slow = world.drawPeriod([5_000]);
       world.partner.failing = { fromMs: untilMs, untilMs: untilMs + 1 };
     },
   },
@@ -189,15 +189,15 @@ export const FEATURES: readonly Feature[] = [
       const when = (error: unknown): boolean => error instanceof PartnerError;
       const circuitBreaker = { window: 6, maxOpenMs: 4_000, when };
       world.settings.options = { ...world.settings.options, circuitBreaker };
-      world.partner.failing = world.period([500, 5_000]);
+      world.partner.failing = world.drawPeriod([500, 5_000]);
     },
   },
   {
     name: "failed dependency",
     share: 0.1,
     add(world): void {
-      const { fromMs, untilMs } = world.partner.down = world.period([500, 5_000]);
-      world.plan(fromMs, () => world.troubled(untilMs + RECOVERY_MS));
+      const { fromMs, untilMs } = world.partner.down = world.drawPeriod([500, 5_000]);
+      world.plan(fromMs, () => world.excuseWaitsUntil(untilMs + RECOVERY_MS));
     },
   },
   { name: "full queue", share: 0.4, needs: ["failures", "duplicates"], add: addFullQueue },
@@ -257,7 +257,7 @@ const FLEET_COMBINATIONS: readonly (readonly string[])[] = [
 export function drawFeatures(world: World): void {
   const { chance } = world;
   const durationsMs = chance.pick([[0, 2], [2, 20], [2, 20, 500]]);
-  const burstTimesMs = [0, 0, world.moment(), chance.between(0, HORIZON_MS)];
+  const burstTimesMs = [0, 0, world.drawTimeMs(), chance.between(0, HORIZON_MS)];
   for (let n = chance.between(5, 30); n > 0; n--) {
     const atMs = world.works.length === 0 ? 0 : chance.pick(burstTimesMs);
     world.addWork(chance.hits(0.75) ? "big" : "small", atMs, chance.pick(durationsMs));
@@ -293,7 +293,7 @@ function addBacklog(world: World): void {
 
 /** Adds a parent job and its _parts_, the jobs that it waits for. */
 function addGroup(world: World): void {
-  const parent = world.addWork("big", world.moment(), 2);
+  const parent = world.addWork("big", world.drawTimeMs(), 2);
   parent.kind = "parent";
   parent.parts = Array.from({ length: world.chance.pick([3, 40]) }, () => {
     const part = world.addWork("big", parent.publishAtMs, 2);
@@ -328,7 +328,7 @@ function addDuplicates(world: World): void {
   const duplicateDelayMs = chance.pick([1, 300]);
   for (const [index, work] of originals.entries()) {
     if (work.kind === "parent" || work.parent) continue;
-    work.hasTwin = true;
+    work.mayHaveDuplicate = true;
     const key = keepsKey ? work.key : `twin-${index}`;
     world.plan(
       work.publishAtMs + duplicateDelayMs,
@@ -355,9 +355,9 @@ function add429(world: World, keyOnly: boolean): void {
 }
 
 function addFullQueue(world: World): void {
-  if (!world.kind.fills) return;
-  const { fromMs, untilMs } = world.broker.full = world.period(OUTAGE_LENGTHS_MS);
-  world.plan(fromMs, () => world.troubled(untilMs + RECOVERY_MS));
+  if (!world.brokerKind.fills) return;
+  const { fromMs, untilMs } = world.broker.full = world.drawPeriod(OUTAGE_LENGTHS_MS);
+  world.plan(fromMs, () => world.excuseWaitsUntil(untilMs + RECOVERY_MS));
 }
 
 function addSchedule(world: World): void {
@@ -373,7 +373,7 @@ function addSchedule(world: World): void {
 function createOutageAdder(store: StoreName): (world: World) => void {
   return (world) => {
     const how = world.chance.pick<Outage["how"]>(["down", "slow", "refusesWrites"]);
-    const outage = { store, how, ...world.period(OUTAGE_LENGTHS_MS) };
+    const outage = { store, how, ...world.drawPeriod(OUTAGE_LENGTHS_MS) };
     world.stores.outages.push(outage);
     world.plan(outage.fromMs, () => world.stores.begin(outage));
   };
@@ -381,7 +381,7 @@ function createOutageAdder(store: StoreName): (world: World) => void {
 
 function addPause(world: World): void {
   const forMs = world.chance.pick([10, 1_000, 5_000]);
-  world.plan(world.moment(), () => {
+  world.plan(world.drawTimeMs(), () => {
     const worker = pickWorker(world);
     worker?.pause();
     world.plan(forMs, () => worker?.resume());
@@ -390,7 +390,7 @@ function addPause(world: World): void {
 
 /** Stops or kills a random worker, and starts another. */
 function replaceWorker(world: World, terminate: (worker: Client) => unknown): void {
-  world.plan(world.moment(), () => {
+  world.plan(world.drawTimeMs(), () => {
     const worker = pickWorker(world);
     world.plan(world.chance.pick([0, 1_000]), () => Client.start(world));
     return worker && terminate(worker);

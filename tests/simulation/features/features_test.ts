@@ -13,7 +13,7 @@ import { test } from "../../fixtures/harness.ts";
 import { simulate } from "../history.ts";
 import { expectGreen } from "../report.ts";
 import { BROKERS } from "./brokers.ts";
-import { isOfFairQueues, isOfFleets, SEEDS, SHORT_SEEDS } from "./extent.ts";
+import { isFairFeature, isFleetFeature, SEEDS, SHORT_SEEDS } from "./extent.ts";
 import { FEATURES } from "./features.ts";
 import { FIRST_FAIR_SEED, FIRST_FLEET_SEED } from "./seeds.ts";
 
@@ -55,7 +55,7 @@ test(
   async () => {
     const unreached = new Set([
       ...Object.keys(WAITS).map((state) => `state ${state}`),
-      ...FEATURES.filter((feature) => !isOfFairQueues(feature) && !isOfFleets(feature))
+      ...FEATURES.filter((feature) => !isFairFeature(feature) && !isFleetFeature(feature))
         .map(({ name }) => `feature ${name}`),
       ...BROKERS.map(({ name }) => `broker ${name}`),
       ...["done", "failed", "cancelled"].map((state) => `job ${state}`),

@@ -1,7 +1,7 @@
 /**
  * The application code of a simulated worker: handlers, a middleware and an `onFinalFailure` hook.
  * They wait, fail or crash as each message's `Work` prescribes, and report to the rules. The
- * _partner_ is the external service that they pretend to call. A `Taken` is one delivery.
+ * _partner_ is the external service that they pretend to call. A `DeliveryRecord` is one delivery.
  *
  * @module
  */
@@ -9,7 +9,7 @@
 import { DependencyError, type HandlerContext, RateLimitError } from "@bq/core";
 import { idempotent } from "@bq/core/idempotency";
 import type { JobContext } from "@bq/core/jobs";
-import type { Taken } from "./broker.ts";
+import type { DeliveryRecord } from "./broker.ts";
 import type { Client } from "./client.ts";
 import { crash } from "./fair.ts";
 import { urnOf, type Work } from "./work.ts";
@@ -71,12 +71,12 @@ class UserCode {
   /** Acts like a transaction around the handler, whose commit may fail afterwards. */
   async middleware(ctx: HandlerContext, next: () => Promise<void>): Promise<void> {
     const taken = this.#client.held.get(ctx.headers);
-    if (taken) this.#world.tell((rule) => rule.middlewareBegins?.(taken));
+    if (taken) this.#world.notifyRules((rule) => rule.middlewareBegins?.(taken));
     await next();
     if (taken === undefined || taken.work.failedCommits === 0) return;
     taken.work.failedCommits--;
     taken.work.hasFailedCommit = true;
-    this.#world.tell((rule) => rule.commitFailed?.(taken));
+    this.#world.notifyRules((rule) => rule.commitFailed?.(taken));
     throw new Error("the commit failed");
   }
 
@@ -112,7 +112,7 @@ class UserCode {
       await this.#client.clock.sleep(PROGRESS_INTERVAL_MS, ctx.signal);
       if (!taken?.isRunning || ctx.signal.aborted) return;
       ctx.progress({ attempt: ctx.attempt, step });
-      this.#world.tell((rule) => rule.progressed?.(taken));
+      this.#world.notifyRules((rule) => rule.progressed?.(taken));
     }
   }
 
@@ -127,10 +127,10 @@ class UserCode {
     for (const { taken, ctx } of heldItems) {
       if (log.traced) log.step(client.name, `begins ${taken.work}`);
       if (ctx.maxAttempts !== world.settings.options.maxAttempts) {
-        world.broken("a handler knows its limit of attempts", String(taken.work));
+        world.reportViolation("a handler knows its limit of attempts", String(taken.work));
       }
-      world.tell((rule) => rule.attemptBegins?.(taken, ctx.attempt));
-      world.tell((rule) => rule.handlerBegins?.(taken));
+      world.notifyRules((rule) => rule.attemptBegins?.(taken, ctx.attempt));
+      world.notifyRules((rule) => rule.handlerBegins?.(taken));
       setRunning(taken, true);
     }
     if (heldItems.some(({ taken }) => taken.work.crashesWorker)) {
@@ -138,7 +138,7 @@ class UserCode {
       // The process is dead, so the handler never finishes.
       await new Promise(() => {});
     }
-    const partnerWaitMs = world.isIn(partner.slow) ? partner.slow!.untilMs - time.nowMs : 0;
+    const partnerWaitMs = world.isDuring(partner.slow) ? partner.slow!.untilMs - time.nowMs : 0;
     const remainingHangsMs = heldItems.map(({ taken }) => taken.work.hangsUntilMs - time.nowMs);
     const sleepMs = Math.max(
       partnerWaitMs,
@@ -156,7 +156,7 @@ class UserCode {
       if (error) fail(error);
       else {
         taken.work.hasReturned = true;
-        world.tell((rule) => rule.handlerReturned?.(taken));
+        world.notifyRules((rule) => rule.handlerReturned?.(taken));
       }
     }
   }
@@ -164,20 +164,20 @@ class UserCode {
   /** Returns this run's error, if any. Uses up one of the work's planned 429s or failures. */
   #takeNextError(work: Work): Error | undefined {
     const world = this.#world;
-    if (world.isIn(world.partner.down)) return new DependencyError("the database is down");
-    if (world.isIn(world.partner.failing)) return new PartnerError("the partner is down");
+    if (world.isDuring(world.partner.down)) return new DependencyError("the database is down");
+    if (world.isDuring(world.partner.failing)) return new PartnerError("the partner is down");
     if (work.tooManyRequests && work.tooManyRequests.times-- > 0) {
       const { forMs, keyOnly } = work.tooManyRequests;
       // Record the pause now. Other workers may learn of it through the store, without an event.
       if (keyOnly) world.keyPausedUntilMs[work.tenant] = world.time.nowMs + forMs;
-      else world.troubled(world.time.nowMs + forMs);
+      else world.excuseWaitsUntil(world.time.nowMs + forMs);
       return new RateLimitError(forMs, { keyOnly });
     }
     return work.failures-- > 0 ? new Error("the handler failed") : undefined;
   }
 }
 
-function setRunning(taken: Taken, isRunning: boolean): void {
+function setRunning(taken: DeliveryRecord, isRunning: boolean): void {
   taken.isRunning = isRunning;
   taken.work.running += isRunning ? 1 : -1;
 }

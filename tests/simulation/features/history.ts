@@ -15,8 +15,8 @@ import { ActiveDelivery } from "../../../runtime/delivery/active_delivery.ts";
 import { Chance } from "../chance.ts";
 import type { History } from "../history.ts";
 import { checkingMoves } from "../moves.ts";
-import { unhandledIn } from "../unhandled.ts";
-import type { Taken } from "./broker.ts";
+import { collectUnhandledRejections } from "../unhandled.ts";
+import type { DeliveryRecord } from "./broker.ts";
 import { Client } from "./client.ts";
 import { drawFeatures } from "./features.ts";
 import { eraseJobs } from "./erasure.ts";
@@ -36,7 +36,7 @@ import { World } from "./world.ts";
 const RULES = [Repeats, Starts, Memory, Progress, FinalStates, SignsOfLife];
 const FAIR_RULES = [...RULES, Line, Turns];
 
-/** The interval between calls to each rule's `look`, its periodic check. */
+/** The interval between calls to each rule's `checkPeriodically`, its periodic check. */
 const CHECK_INTERVAL_MS = 500;
 /** A history that exceeds either bound is reported as having a message that never finishes. */
 const MAX_DURATION_MS = 1_800_000;
@@ -48,15 +48,17 @@ export async function simulateFeatures(seed: number, traced = false): Promise<Hi
   const { log, time } = world;
   const playInstrumented = (): Promise<void> =>
     checkingMoves(
-      (move) => world.broken("6 a delivery moves by its table", move),
+      (move) => world.reportViolation("6 a delivery moves by its table", move),
       () => withStateTracking(world, () => withIntakeTracking(world, () => play(world))),
     );
-  const rejections = await unhandledIn(() =>
+  const rejections = await collectUnhandledRejections(() =>
     withSeededRandomness(seed, playInstrumented).catch((error) =>
-      log.broken("the simulation runs", describeError(error))
+      log.violation("the simulation runs", describeError(error))
     )
   );
-  for (const reason of rejections) log.broken("every rejection is handled", describeError(reason));
+  for (const reason of rejections) {
+    log.violation("every rejection is handled", describeError(reason));
+  }
   return { seed, violations: log.violations, trace: log.lines, steps: time.steps, seen: log.seen };
 }
 
@@ -64,10 +66,10 @@ async function play(world: World): Promise<void> {
   const { chance, time, log, works, workers, broker } = world;
   drawFeatures(world);
   world.rules.push(...(world.isFair ? FAIR_RULES : RULES).map((RuleClass) => new RuleClass(world)));
-  log.seen.add(`broker ${world.kind.name}`);
+  log.seen.add(`broker ${world.brokerKind.name}`);
   log.step(
     "plan",
-    `${world.kind.name}, ${works.length} messages: ${[...world.features].join(", ")}`,
+    `${world.brokerKind.name}, ${works.length} messages: ${[...world.features].join(", ")}`,
   );
   log.step("plan", JSON.stringify({ ...world.settings, ...world.partner, full: broker.full }));
   world.producer = new Client(world, "producer");
@@ -79,23 +81,23 @@ async function play(world: World): Promise<void> {
 
   let isDrained = false;
   const checkPeriodically = async (): Promise<void> => {
-    world.tell((rule) => rule.look?.());
+    world.notifyRules((rule) => rule.checkPeriodically?.());
     const hasTimers = await world.stores.hasTimers();
-    isDrained = !hasTimers && world.planned === 0 && broker.items.size === 0 &&
+    isDrained = !hasTimers && world.pendingActions === 0 && broker.items.size === 0 &&
       !works.some(isUnfinished);
-    if (!isDrained) time.at(CHECK_INTERVAL_MS, checkPeriodically);
+    if (!isDrained) time.schedule(CHECK_INTERVAL_MS, checkPeriodically);
   };
-  time.at(CHECK_INTERVAL_MS, checkPeriodically);
+  time.schedule(CHECK_INTERVAL_MS, checkPeriodically);
   if (!await advanceUntil(world, () => isDrained)) return;
   world.plan(0, async () => {
     await Promise.all(workers.filter(({ isWorking }) => isWorking).map((worker) => worker.stop()));
-    for (const rule of world.rules) await rule.end?.();
+    for (const rule of world.rules) await rule.checkAtEnd?.();
     await retryFailedJobs(world);
     await eraseJobs(world);
     await restartJobs(world);
     await world.producer.stop();
   });
-  await advanceUntil(world, () => world.planned === 0);
+  await advanceUntil(world, () => world.pendingActions === 0);
 }
 
 /** A cancelled job counts as finished, because the cancel may have deleted its waiting message. */
@@ -107,7 +109,10 @@ function isUnfinished({ hasEnded, isCancelled }: Work): boolean {
 async function advanceUntil({ time, log, works }: World, isDone: () => boolean): Promise<boolean> {
   while (!isDone()) {
     if (time.nowMs <= MAX_DURATION_MS && time.steps <= MAX_STEPS && await time.step()) continue;
-    log.broken("4 every message ends", `after ${time.steps} steps: ${works.filter(isUnfinished)}`);
+    log.violation(
+      "4 every message ends",
+      `after ${time.steps} steps: ${works.filter(isUnfinished)}`,
+    );
     return false;
   }
   return true;
@@ -140,7 +145,7 @@ async function withStateTracking(world: World, run: () => Promise<void>): Promis
         findHeldDelivery(world, this.delivery),
         waitedForClaim.delete(this),
       ];
-      if (taken) world.tell((rule) => rule.runBegins?.(taken, hasWaitedForClaim));
+      if (taken) world.notifyRules((rule) => rule.runBegins?.(taken, hasWaitedForClaim));
     }
     moveTo.call(this, state);
   };
@@ -175,7 +180,7 @@ async function withIntakeTracking(world: World, run: () => Promise<void>): Promi
   }
 }
 
-function findHeldDelivery({ workers }: World, { headers }: Delivery): Taken | undefined {
+function findHeldDelivery({ workers }: World, { headers }: Delivery): DeliveryRecord | undefined {
   return workers.find(({ held }) => held.has(headers))?.held.get(headers);
 }
 

@@ -50,7 +50,10 @@ export async function restartJobs(world: World): Promise<void> {
     const result = await producer2.jobs!.result(work.id!).catch(String);
     const runCount = roundsRun.filter((runRound) => runRound === round).length;
     if (result !== round || (runCount > 1 && !killsWorker)) {
-      world.broken(RULE, `start ${round} of ${work} gives ${result} after ${runCount} runs`);
+      world.reportViolation(
+        RULE,
+        `start ${round} of ${work} gives ${result} after ${runCount} runs`,
+      );
     }
     log.seen.add(`restarted ${killsWorker ? "after a kill" : work.kind}`);
   }

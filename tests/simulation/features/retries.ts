@@ -19,7 +19,7 @@ import { QUEUE, type World } from "./world.ts";
 const RULE = "10 a retry runs each failed job once";
 
 /** After this wait, every outage and lease of the main simulation is over. */
-export const CALM_MS = 120_000;
+export const FAULTS_OVER_MS = 120_000;
 const POLL_INTERVAL_MS = 1_000;
 
 /**
@@ -31,7 +31,7 @@ export async function retryFailedJobs(world: World): Promise<void> {
   const deadLettered = new Set([...broker.deadLetters].map(({ work }) => work));
   if (![...deadLettered].some(({ isJob }) => isJob)) return;
   world.rules.length = 0; // Turns off the rules of the main simulation.
-  await producer.clock.sleep(CALM_MS);
+  await producer.clock.sleep(FAULTS_OVER_MS);
   const fetchState = async (work: Work | undefined): Promise<string | undefined> =>
     work && (await producer.jobs!.status(work.id!))?.state;
   const retriableJobs = new Set<Work>();
@@ -50,21 +50,21 @@ export async function retryFailedJobs(world: World): Promise<void> {
   );
   const wasKilled = didFinish.includes(false);
   if (wasKilled) await runOperator(world, "operator3");
-  // Wait until no message is left. `planned` counts delayed messages, plus this running check.
+  // Wait until no message is left. `pendingActions` counts delayed messages, plus this running check.
   do await producer.clock.sleep(POLL_INTERVAL_MS); while (
-    await stores.hasTimers() || broker.items.size > 0 || world.planned > 1
+    await stores.hasTimers() || broker.items.size > 0 || world.pendingActions > 1
   );
   await worker.stop();
 
   for (const work of new Set([...retriableJobs, ...runs])) {
     log.seen.add(`retried ${wasKilled ? "after a kill" : work.kind}`);
     const [state, count] = [await fetchState(work), runs.filter((job) => job === work).length];
-    if (!retriableJobs.has(work)) world.broken(RULE, `${work} was to be left alone`);
+    if (!retriableJobs.has(work)) world.reportViolation(RULE, `${work} was to be left alone`);
     if (state !== "done" || count === 0 || count > (wasKilled ? 2 : 1)) {
-      world.broken(RULE, `${work} is ${state} after ${count} runs`);
+      world.reportViolation(RULE, `${work} is ${state} after ${count} runs`);
     }
     if (work.parts.some((part) => runs.indexOf(part) > runs.indexOf(work))) {
-      world.broken(RULE, `${work} ran before one of its parts`);
+      world.reportViolation(RULE, `${work} ran before one of its parts`);
     }
   }
   // A dead letter that the broker itself created has no timestamp. After a kill, the next retry
@@ -75,7 +75,7 @@ export async function retryFailedJobs(world: World): Promise<void> {
   const allowedExtra = wasKilled ? new Set(undatedLetters.map(({ work }) => work)).size : 0;
   const { size } = broker.deadLetters;
   if (size < expectedLetterCount || size > expectedLetterCount + allowedExtra) {
-    world.broken(RULE, `${size} dead letters are left, not ${expectedLetterCount}`);
+    world.reportViolation(RULE, `${size} dead letters are left, not ${expectedLetterCount}`);
   }
 }
 

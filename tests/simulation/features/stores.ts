@@ -72,7 +72,7 @@ export class Stores {
 
   /** Returns the store's current outage, if any. */
   outageOf(store: StoreName): Outage | undefined {
-    return this.outages.find((outage) => outage.store === store && this.#world.isIn(outage));
+    return this.outages.find((outage) => outage.store === store && this.#world.isDuring(outage));
   }
 
   /** Returns true if an outage of the store has begun, even if it is over. */
@@ -97,7 +97,7 @@ export class Stores {
     this.#world.log.seen.add(`store ${store} ${how}`);
     // If companion calls fail immediately, messages other than jobs must still run.
     const delaysCalls = how === "slow" || how === "hangs";
-    if (store !== "companion" || delaysCalls) this.#world.troubled(untilMs + RECOVERY_MS);
+    if (store !== "companion" || delaysCalls) this.#world.excuseWaitsUntil(untilMs + RECOVERY_MS);
   }
 
   /** True while a message waits in a timer, or in the line of a fair queue. */
@@ -156,11 +156,11 @@ export class Stores {
     const notifiesRules = store === "companion" && world.isFair && client.isAlive;
     if (notifiesRules) {
       this.beforeCall?.(method, args);
-      world.tell((rule) => rule.called?.(client, method, args));
+      world.notifyRules((rule) => rule.companionCalled?.(client, method, args));
     }
     if (notifiesRules && method === "claim" && this.#countClaim() > MAX_CLAIMS_PER_INSTANT) {
       // Block the worker. If the store has no latency, its loop would stop virtual time forever.
-      world.broken("no worker spins", `${client.name} claims without a pause`);
+      world.reportViolation("no worker spins", `${client.name} claims without a pause`);
       await new Promise(() => {});
     }
     const how = this.outageOf(store)?.how;
@@ -177,7 +177,9 @@ export class Stores {
       throw markFull(new Error("the store is full"));
     }
     const answer = await effect();
-    if (notifiesRules) world.tell((rule) => rule.stored?.(client, method, args, answer));
+    if (notifiesRules) {
+      world.notifyRules((rule) => rule.companionCallApplied?.(client, method, args, answer));
+    }
     if (oneWayMs > 0) await client.clock.sleep(oneWayMs);
     if (how === "isUncertain" && isWrite) {
       log.step(client.name, `gets no answer from the store: ${store}.${method}`);
@@ -189,7 +191,7 @@ export class Stores {
 
 /**
  * The companion store. A timer that is claimed twice may be published twice, so this class then
- * sets the message's `hasTwin`, which tells the rules that a duplicate may exist.
+ * sets the message's `mayHaveDuplicate`, which tells the rules that a duplicate may exist.
  */
 class WatchedTimers extends MemoryCompanionStore {
   readonly #world: World;
@@ -215,7 +217,9 @@ class WatchedTimers extends MemoryCompanionStore {
       if (isLine(queue)) continue;
       if (this.#claimedVersions.has(`${id} ${version}`)) {
         const text = new TextDecoder().decode(data);
-        for (const [messageId, work] of this.#world.byId) work.hasTwin ||= text.includes(messageId);
+        for (const [messageId, work] of this.#world.byId) {
+          work.mayHaveDuplicate ||= text.includes(messageId);
+        }
       }
       this.#claimedVersions.add(`${id} ${version}`);
     }
@@ -250,7 +254,7 @@ class SharedLimits implements RateLimitStore {
     this.#grantTimesMs.set(name, grants);
     grants.push(...Array<number>(taken).fill(nowMs));
     if (taken > 0) log.step("limits", `grant ${taken} of ${name}`);
-    this.#world.tell((rule) => rule.granted?.(taken));
+    this.#world.notifyRules((rule) => rule.granted?.(taken));
     const left = max - grants.length;
     return Promise.resolve({ taken, left, waitMs: left > 0 ? 0 : grants[0]! + perMs - nowMs });
   }

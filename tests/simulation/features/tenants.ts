@@ -27,7 +27,7 @@ export function addUnequalTenants(world: World): void {
   const { chance, settings } = world;
   for (let tenantNumber = chance.pick([1, 1, 3]); tenantNumber > 0; tenantNumber--) {
     const durationsMs = chance.pick([[1_500], [5_000], [20, 20, 15_000]]);
-    const atMs = chance.pick([0, world.moment()]);
+    const atMs = chance.pick([0, world.drawTimeMs()]);
     for (let n = 10 + 3 * settings.concurrency; n > 0; n--) {
       world.addWork(`slow ${tenantNumber}`, atMs, chance.pick(durationsMs));
     }
@@ -41,7 +41,7 @@ export function addHangingTenants(world: World): void {
   const messagesPerTenant = chance.pick([15, 30]);
   const failingShare = chance.pick([0, 0, 0.5]);
   for (let tenantNumber = chance.pick([1, 4, 8, 8]); tenantNumber > 0; tenantNumber--) {
-    const atMs = chance.pick([0, world.moment()]);
+    const atMs = chance.pick([0, world.drawTimeMs()]);
     for (let n = 0; n < messagesPerTenant; n++) {
       const work = world.addWork(`hanging ${tenantNumber}`, atMs, 2);
       work.hangsUntilMs = hangsUntilMs;

@@ -1,7 +1,7 @@
 /**
  * Connects a real client to the simulated broker in `broker.ts`, and reports deliveries and
- * settlements to the rules. `world.kind` says which real broker to imitate. An _item_ is a message
- * in the broker, and a `Taken` is one delivery of it. A killed client's publishes, receives and
+ * settlements to the rules. `world.brokerKind` says which real broker to imitate. An _item_ is a message
+ * in the broker, and a `DeliveryRecord` is one delivery of it. A killed client's publishes, receives and
  * settles never return.
  *
  * @module
@@ -19,7 +19,7 @@ import {
   type Transport,
 } from "@bq/core/transport";
 import type { Entry } from "../time.ts";
-import type { Taken } from "./broker.ts";
+import type { DeliveryRecord } from "./broker.ts";
 import type { Client } from "./client.ts";
 import type { World } from "./world.ts";
 
@@ -29,7 +29,7 @@ const DEFAULT_CAPABILITIES = memory().capabilities;
 const HAND_OVER_INTERVAL_MS = 1_000;
 
 export function transportOf(world: World, client: Client): Transport {
-  const { kind, broker } = world;
+  const { brokerKind: kind, broker } = world;
   const supportsSize = world.isFair && !world.has("no size");
   const noop = (): Promise<void> => Promise.resolve();
   return {
@@ -47,7 +47,7 @@ export function transportOf(world: World, client: Client): Transport {
     [Symbol.asyncDispose]: noop,
     publish(_queue, messages) {
       if (!client.isAlive) return new Promise(() => {});
-      if (world.isFair && client !== world.producer && world.isIn(broker.full)) {
+      if (world.isFair && client !== world.producer && world.isDuring(broker.full)) {
         const error = markFull(new Error("no room"));
         return Promise.resolve(messages.map(() => ({ status: "failed", error })));
       }
@@ -82,17 +82,17 @@ export class Consumer {
   /** True if it stopped receiving because the user paused or stopped the client. */
   wasInterrupted = false;
   /** When `receive` was last called. */
-  askedAtMs = 0;
+  lastReceiveAtMs = 0;
   readonly #world: World;
   readonly #options: SubscribeOptions;
-  readonly #unsettled: Map<Delivery, Taken> = new Map();
+  readonly #unsettled: Map<Delivery, DeliveryRecord> = new Map();
   readonly #pendingReceives: PendingReceive[] = [];
   readonly #pendingReplies: (() => void)[] = [];
   /** The maximum number of unsettled deliveries, if the broker enforces one (`keepsWindow`). */
   #window: number;
 
   constructor(world: World, client: Client, options: SubscribeOptions) {
-    const { kind, broker, log } = this.#world = world;
+    const { brokerKind: kind, broker, log } = this.#world = world;
     this.client = client;
     this.#options = options;
     this.#window = options.window ?? options.prefetch;
@@ -125,7 +125,7 @@ export class Consumer {
    */
   #scheduleHandOver(): void {
     const { broker, time, log } = this.#world;
-    time.at(HAND_OVER_INTERVAL_MS, () => {
+    time.schedule(HAND_OVER_INTERVAL_MS, () => {
       if (!this.client.isAlive || !broker.consumers.has(this)) return;
       const items = [...broker.items];
       const shouldHandOver = !items.some(({ state }) => state === "ready") &&
@@ -147,7 +147,7 @@ export class Consumer {
 
   /** Completes pending receives, oldest first, while the broker has messages for them. */
   serve(): void {
-    const { kind, broker } = this.#world;
+    const { brokerKind: kind, broker } = this.#world;
     while (this.#pendingReceives.length > 0) {
       const receive = this.#pendingReceives[0]!;
       const room = kind.keepsWindow ? this.#window - this.#unsettled.size : Infinity;
@@ -171,16 +171,16 @@ export class Consumer {
   #receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     return new Promise((resolve) => {
       if (!this.client.isAlive) return;
-      const timeOut = this.#world.time.at(waitMs, () => this.#completeReceive(receive, []));
+      const timeOut = this.#world.time.schedule(waitMs, () => this.#completeReceive(receive, []));
       const receive = { max, timeOut, resolve };
       this.#pendingReceives.push(receive);
-      this.askedAtMs = this.#world.time.nowMs;
+      this.lastReceiveAtMs = this.#world.time.nowMs;
       if (this.hasStopped) this.#completeReceive(receive, []);
       else this.serve();
     });
   }
 
-  #completeReceive(receive: PendingReceive, batch: readonly Taken[]): void {
+  #completeReceive(receive: PendingReceive, batch: readonly DeliveryRecord[]): void {
     const { time, log } = this.#world;
     time.cancel(receive.timeOut);
     this.#pendingReceives.splice(this.#pendingReceives.indexOf(receive), 1);
@@ -188,7 +188,7 @@ export class Consumer {
     for (const taken of batch) {
       this.#unsettled.set(taken.delivery, taken);
       this.client.held.set(taken.delivery.headers, taken);
-      this.#world.tell((rule) => rule.delivered?.(taken));
+      this.#world.notifyRules((rule) => rule.delivered?.(taken));
     }
     this.#sendReply(() => {
       if (log.traced) log.step(this.client.name, `receives ${batch.map(({ work }) => work.n)}`);
@@ -199,14 +199,14 @@ export class Consumer {
   /** Sends a reply after the latency. Replies keep their order, as on a single connection. */
   #sendReply(reply: () => void): void {
     this.#pendingReplies.push(reply);
-    this.#world.time.at(this.client.latencyMs, () => {
+    this.#world.time.schedule(this.client.latencyMs, () => {
       if (this.client.isAlive) this.#pendingReplies.shift()!();
     });
   }
 
   #settle(batch: readonly SettleEntry[]): Promise<SettleResult>[] {
     if (!this.client.isAlive) return batch.map(() => new Promise(() => {}));
-    const requeued: Taken[] = [];
+    const requeued: DeliveryRecord[] = [];
     const results = batch.map((entry) => this.#settleOne(entry, requeued));
     for (const taken of requeued) this.#rewindUnit(taken);
     const replyArrival = new Promise<void>((resolve) => this.#sendReply(resolve));
@@ -217,12 +217,15 @@ export class Consumer {
     });
   }
 
-  #settleOne({ delivery, settlement }: SettleEntry, requeued: Taken[]): SettleResult | Error {
+  #settleOne(
+    { delivery, settlement }: SettleEntry,
+    requeued: DeliveryRecord[],
+  ): SettleResult | Error {
     const { broker, log } = this.#world;
     const taken = this.#unsettled.get(delivery);
     if (taken === undefined) return "expired";
     const { kind } = settlement;
-    const isRefused = (kind === "retry" || kind === "release") && this.#world.isIn(broker.full);
+    const isRefused = (kind === "retry" || kind === "release") && this.#world.isDuring(broker.full);
     if (log.traced) {
       log.step(this.client.name, `settles ${taken.work}: ${kind}${isRefused ? ", refused" : ""}`);
     }
@@ -231,29 +234,29 @@ export class Consumer {
     }
     this.#forget(taken);
     broker.settle(taken, settlement);
-    this.#world.tell((rule) => rule.settled?.(taken, settlement));
+    this.#world.notifyRules((rule) => rule.settled?.(taken, settlement));
     if (kind === "return" || kind === "leave") {
       requeued.push(taken);
-      if (this.client.isPastDeadline) this.#world.tell((rule) => rule.cutOff?.(taken));
+      if (this.client.isPastDeadline) this.#world.notifyRules((rule) => rule.cutOff?.(taken));
     }
     return "settled";
   }
 
   /** After an item is requeued, takes back the later deliveries of its ordering unit too. */
-  #rewindUnit({ item }: Taken): void {
+  #rewindUnit({ item }: DeliveryRecord): void {
     if (!this.runsAhead) return;
     const unitItems = [...this.#world.broker.items].filter(({ unit }) => unit === item.unit);
     for (const { taken } of unitItems.slice(unitItems.indexOf(item) + 1).reverse()) {
       if (taken === undefined || !this.#unsettled.has(taken.delivery)) continue;
       this.#world.log.step(this.client.name, `loses ${taken.work}`);
       this.#forget(taken);
-      this.#world.tell((rule) => rule.cutOff?.(taken));
+      this.#world.notifyRules((rule) => rule.cutOff?.(taken));
       this.#world.broker.settle(taken, { kind: "return" });
       this.#options.lost(taken.delivery, new Error("its unit is delivered again"));
     }
   }
 
-  #forget({ delivery }: Taken): void {
+  #forget({ delivery }: DeliveryRecord): void {
     this.#unsettled.delete(delivery);
     this.client.held.delete(delivery.headers);
   }
@@ -263,7 +266,7 @@ export class Consumer {
     this.#world.log.step(this.client.name, "closes a subscription");
     for (const taken of [...this.#unsettled.values()]) {
       this.#forget(taken);
-      this.#world.tell((rule) => rule.settled?.(taken, undefined));
+      this.#world.notifyRules((rule) => rule.settled?.(taken, undefined));
     }
     // Requeue everything that this consumer still has, with no delay.
     this.#world.broker.release(this, 0);

@@ -46,7 +46,7 @@ export class Work {
   /** When it was last moved into the _line_, a fair queue's backlog in the companion store. */
   movedAtMs: number | undefined;
   /** True once two copies of it may exist at the same time. */
-  hasTwin = false;
+  mayHaveDuplicate = false;
   /** True once its cancellation has been requested. */
   isCancelled = false;
   /** The number of handlers that are running it now. */
@@ -81,7 +81,7 @@ export class Work {
 
   /** True if an idempotency record or claim, or a tick's lease, may stop a delivery's run. */
   get mayBeSkipped(): boolean {
-    return this.hasTwin || this.hasFailedCommit || this.kind === "tick";
+    return this.mayHaveDuplicate || this.hasFailedCommit || this.kind === "tick";
   }
 
   get hasEnded(): boolean {

@@ -1,7 +1,7 @@
 /**
  * The shared state of one _history_: a simulated run in virtual time, determined by a seed.
  * `features.ts` fills it in, `history.ts` plays it, and the classes in `rules/` check it. A `Work`
- * is one message id, a `Taken` is one delivery of it, and a _feature_ is an option or a fault.
+ * is one message id, a `DeliveryRecord` is one delivery of it, and a _feature_ is an option or a fault.
  *
  * @module
  */
@@ -11,7 +11,7 @@ import type { Settlement } from "@bq/core/transport";
 import { Chance } from "../chance.ts";
 import { Log } from "../log.ts";
 import { Time } from "../time.ts";
-import { Broker, type Taken } from "./broker.ts";
+import { Broker, type DeliveryRecord } from "./broker.ts";
 import { type BrokerKind, BROKERS, FAIR_BROKERS } from "./brokers.ts";
 import type { Client } from "./client.ts";
 import { FIRST_FAIR_SEED, FIRST_FLEET_SEED } from "./seeds.ts";
@@ -54,37 +54,42 @@ export interface Settings {
 
 /** Checks an invariant. Its hooks are notified of what a user or a broker could observe. */
 export interface Rule {
-  delivered?(taken: Taken): void;
+  delivered?(taken: DeliveryRecord): void;
   /** `settlement` is undefined if the subscription closed with the delivery unsettled. */
-  settled?(taken: Taken, settlement: Settlement | undefined): void;
+  settled?(taken: DeliveryRecord, settlement: Settlement | undefined): void;
   /** A delivery enters the state `running`. `metClaim`: it had waited for an idempotency claim. */
-  runBegins?(taken: Taken, metClaim: boolean): void;
-  middlewareBegins?(taken: Taken): void;
+  runBegins?(taken: DeliveryRecord, metClaim: boolean): void;
+  middlewareBegins?(taken: DeliveryRecord): void;
   /** The user's middleware has thrown after the handler returned. */
-  commitFailed?(taken: Taken): void;
+  commitFailed?(taken: DeliveryRecord): void;
   /** Called before `handlerBegins`, with the attempt number that the handler sees. */
-  attemptBegins?(taken: Taken, attempt: number): void;
-  handlerBegins?(taken: Taken): void;
+  attemptBegins?(taken: DeliveryRecord, attempt: number): void;
+  handlerBegins?(taken: DeliveryRecord): void;
   /** A running job reports new progress. */
-  progressed?(taken: Taken): void;
-  handlerReturned?(taken: Taken): void;
+  progressed?(taken: DeliveryRecord): void;
+  handlerReturned?(taken: DeliveryRecord): void;
   /** A delivery is cut short by a kill, by a shutdown timeout, or by the broker taking it back. */
-  cutOff?(taken: Taken): void;
+  cutOff?(taken: DeliveryRecord): void;
   event?(client: Client, event: BabelQueueEvent): void;
   /** A worker has exited. `wasCutOff` is true after a kill or a shutdown timeout. */
-  ended?(client: Client, wasCutOff: boolean): void;
+  workerExited?(client: Client, wasCutOff: boolean): void;
   /** A call to cancel the message has returned true. */
   cancelled?(work: Work): void;
   /** A worker calls the companion store. Reported only if the queue is fair. */
-  called?(client: Client, method: string, args: readonly unknown[]): void;
-  /** A call reported by `called` has taken effect in the store. */
-  stored?(client: Client, method: string, args: readonly unknown[], answer: unknown): void;
+  companionCalled?(client: Client, method: string, args: readonly unknown[]): void;
+  /** A call reported by `companionCalled` has taken effect in the store. */
+  companionCallApplied?(
+    client: Client,
+    method: string,
+    args: readonly unknown[],
+    answer: unknown,
+  ): void;
   /** The store of a shared rate limit has granted `count` starts. */
   granted?(count: number): void;
   /** A periodic check, called twice per virtual second. */
-  look?(): void;
+  checkPeriodically?(): void;
   /** A final check, called once the queue has drained and the workers have stopped. */
-  end?(): void | Promise<void>;
+  checkAtEnd?(): void | Promise<void>;
 }
 
 /** A period of virtual time. `untilMs` is exclusive. */
@@ -101,7 +106,7 @@ export class World {
   /** True if the history has several workers on a fair queue, and more than two tenants. */
   readonly isFleet: boolean;
   /** The real broker that `broker` imitates. */
-  readonly kind: BrokerKind;
+  readonly brokerKind: BrokerKind;
   readonly broker: Broker;
   readonly stores: Stores;
   readonly settings: Settings;
@@ -122,9 +127,9 @@ export class World {
   /** When each tenant's pause after a 429 ends. */
   readonly keyPausedUntilMs: Record<Tenant, number> = { big: 0, small: 0 };
   /** The number of actions scheduled with `plan` that have not finished. */
-  planned = 0;
+  pendingActions = 0;
   /** Until this time, a fault or the backoff after it may keep any message from starting. */
-  troubledUntilMs = 0;
+  excusedUntilMs = 0;
 
   constructor(seed: number, isTraced: boolean) {
     const chance = this.chance = new Chance(seed);
@@ -132,7 +137,7 @@ export class World {
     this.log = new Log(this.time, isTraced);
     this.isFair = seed >= FIRST_FAIR_SEED;
     this.isFleet = seed >= FIRST_FLEET_SEED;
-    this.kind = chance.pick(this.isFair ? FAIR_BROKERS : BROKERS);
+    this.brokerKind = chance.pick(this.isFair ? FAIR_BROKERS : BROKERS);
     this.broker = new Broker(this);
     this.stores = new Stores(this);
     this.settings = {
@@ -161,42 +166,42 @@ export class World {
 
   /** Schedules an action. The history continues at least until the action has finished. */
   plan(afterMs: number, action: () => unknown): void {
-    this.planned++;
-    this.time.at(afterMs, async () => {
+    this.pendingActions++;
+    this.time.schedule(afterMs, async () => {
       await action();
-      this.planned--;
+      this.pendingActions--;
     });
   }
 
   /** Draws a period that begins within `HORIZON_MS`, and has one of the given lengths. */
-  period(lengthsMs: readonly number[]): Period {
-    const fromMs = this.moment();
+  drawPeriod(lengthsMs: readonly number[]): Period {
+    const fromMs = this.drawTimeMs();
     return { fromMs, untilMs: fromMs + this.chance.pick(lengthsMs) };
   }
 
   /** Draws a time within `HORIZON_MS`. It favors early times, while the first burst is running. */
-  moment(): number {
+  drawTimeMs(): number {
     return this.chance.between(0, this.chance.pick([100, 2_000, HORIZON_MS]));
   }
 
   /** Returns true if the current time is within the period. */
-  isIn(period: Period | undefined): boolean {
+  isDuring(period: Period | undefined): boolean {
     return period !== undefined && period.fromMs <= this.time.nowMs &&
       this.time.nowMs < period.untilMs;
   }
 
   /** Tells the rules that a fault may keep any message from starting until `untilMs`. */
-  troubled(untilMs: number): void {
-    this.troubledUntilMs = Math.max(this.troubledUntilMs, untilMs);
+  excuseWaitsUntil(untilMs: number): void {
+    this.excusedUntilMs = Math.max(this.excusedUntilMs, untilMs);
   }
 
   /** Reports a rule's first violation. The history continues, so that one bug hides no other. */
-  broken(rule: string, detail: string): void {
-    if (!this.log.seen.has(`broken ${rule}`)) this.log.broken(rule, detail);
+  reportViolation(rule: string, detail: string): void {
+    if (!this.log.seen.has(`broken ${rule}`)) this.log.violation(rule, detail);
     this.log.seen.add(`broken ${rule}`);
   }
 
-  tell(notify: (rule: Rule) => void): void {
+  notifyRules(notify: (rule: Rule) => void): void {
     this.rules.forEach(notify);
   }
 }

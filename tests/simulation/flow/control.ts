@@ -48,7 +48,7 @@ export class FlowControl {
   }
 
   /** Checks a receive. `requested` is the sum of `max` over this and all other pending receives. */
-  receives(subscription: SimSubscription, requested: number): void {
+  checkReceive(subscription: SimSubscription, requested: number): void {
     checkReceive(this.#process, subscription, requested);
   }
 
@@ -56,19 +56,20 @@ export class FlowControl {
   pauseAWhile(): void {
     const { chance, plan, time } = this.#process.simulated;
     const queue = chance.pick([undefined, ...plan.queues]);
-    this.set("pause", queue);
-    if (chance.hits(0.15)) this.set("resume", queue);
-    else time.at(chance.pick([0, 1, 20, 400, 6_000]), () => this.set("resume", queue));
+    this.pauseOrResume("pause", queue);
+    if (chance.hits(0.15)) this.pauseOrResume("resume", queue);
+    else {time.schedule(chance.pick([0, 1, 20, 400, 6_000]), () =>
+        this.pauseOrResume("resume", queue));}
   }
 
   /** Calls the client's `pause` or `resume`, for all queues if `queue` is undefined. */
-  set(action: "pause" | "resume", queue?: string): void {
+  pauseOrResume(action: "pause" | "resume", queue?: string): void {
     const { client, name, alive, simulated: { log } } = this.#process;
     if (!alive) return;
     log.step(name, `${action}(${queue ?? ""})`);
     for (const [queueName, pauses] of this.#pauses) {
       if (queue !== undefined && queue !== queueName) continue;
-      if (action === "pause") pauses.byHand = true;
+      if (action === "pause") pauses.isPausedManually = true;
       else pauses.resume();
     }
     client[action](queue);
@@ -77,7 +78,7 @@ export class FlowControl {
   /** The user's event listener. Updates the model, and may pause, resume or stop the client. */
   note(event: BabelQueueEvent): void {
     const { faults } = this.#process.simulated;
-    if ("queue" in event) this.#pauses.get(event.queue)?.note(event);
+    if ("queue" in event) this.#pauses.get(event.queue)?.onEvent(event);
     // These events can fire while a message or batch is starting, too late for a pause to stop it.
     if (event.type === "warning" || event.type === "leaseLost") return;
     if (this.#reactionCount >= MAX_REACTIONS) return;
@@ -87,7 +88,7 @@ export class FlowControl {
     ];
     if (shouldPause || shouldResume) this.#reactionCount++;
     if (shouldPause) this.pauseAWhile();
-    if (shouldResume) this.set("resume");
+    if (shouldResume) this.pauseOrResume("resume");
     if (faults.strikes("listener stops")) this.#process.stop().catch(() => {});
   }
 }

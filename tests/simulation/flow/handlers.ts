@@ -42,7 +42,10 @@ export class Handlers {
     }
     client.handleBatch(urn, (items) => {
       if (items.length > batch.maxSize || items.some(({ ctx }) => ctx.urn !== urn)) {
-        rules.broken("a batch has up to maxSize of its URN", `${items.length} of ${batch.maxSize}`);
+        rules.reportViolation(
+          "a batch has up to maxSize of its URN",
+          `${items.length} of ${batch.maxSize}`,
+        );
       }
       return this.#runHandler(items);
     }, { timeoutMs, ...batch });
@@ -54,14 +57,14 @@ export class Handlers {
     const timeoutMs = this.#timeoutsMs.get(ctx.urn)!;
     const call = transport.rules.handlerStarts(subscription, delivered, ctx.attempt, timeoutMs);
     const pauses = flow!.pausesOf(ctx.queue);
-    pauses.starts(delivered);
+    pauses.checkStart(delivered);
     limits.starts(this.#process, delivered.item.message.serial);
     try {
       await this.#runPlugin(ctx, next);
       call.state = "returned";
     } catch (error) {
       call.state = "threw";
-      call.final = error instanceof NonRetriableError;
+      call.isNonRetriable = error instanceof NonRetriableError;
       call.held = error instanceof DependencyError;
       call.deferred = error instanceof DeferError;
       call.met429 = error instanceof RateLimitError;
@@ -73,7 +76,7 @@ export class Handlers {
       call.endedInStep = time.steps;
       log.step(name, `work on ${delivered} ${call.held ? "is held" : call.state}`);
       if (call.state !== (this.#expectedOutcomes.get(call) ?? "threw")) {
-        transport.rules.broken("an item ends as its handler says", String(delivered));
+        transport.rules.reportViolation("an item ends as its handler says", String(delivered));
       }
     }
   }
@@ -118,10 +121,13 @@ export class Handlers {
         call.timeoutMs = this.#timeoutsMs.get(items[index]!.ctx.urn)! + time.nowMs -
           call.startedAtMs;
       } else if (call.inCall) {
-        transport.rules.broken("one handler a delivery", String(members[index]));
+        transport.rules.reportViolation("one handler a delivery", String(members[index]));
       }
       if (items[index]!.data.serial !== members[index]!.item.message.serial) {
-        transport.rules.broken("a handler gets the data of its message", String(members[index]));
+        transport.rules.reportViolation(
+          "a handler gets the data of its message",
+          String(members[index]),
+        );
       }
       // All messages of a batch get the same `inCall`, so that the checks count one handler call.
       call.inCall ??= calls[0]!;

@@ -107,7 +107,7 @@ export const FLOW_MUTANTS: readonly SimulationMutant[] = [
   {
     name: "starts what the store has not granted",
     file: "runtime/flow/rate_limits.ts",
-    symbol: "RateLimits.ask",
+    symbol: "RateLimits.takeFromSharedLimits",
     text: `0 : taken`,
     instead: `0 : taken + 1`,
     seed: 6,

@@ -16,7 +16,7 @@ export class Outage extends Error {}
 
 export class Pauses {
   /** True from `pause()` to `resume()`. */
-  byHand = false;
+  isPausedManually = false;
   readonly #host: Host;
   /** The pause that the last `paused` event announced. Undefined after `resumed`. */
   #currentPause: { readonly reason: string; readonly untilMs: number } | undefined;
@@ -33,9 +33,9 @@ export class Pauses {
 
   /** Call before the client's `resume()`. Lifts a manual pause, or else a `Retry-After`. */
   resume(): void {
-    if (!this.byHand) this.#retryAfterUntilMs = -Infinity;
+    if (!this.isPausedManually) this.#retryAfterUntilMs = -Infinity;
     this.#rateLimitErrors = new WeakSet();
-    this.byHand = false;
+    this.isPausedManually = false;
   }
 
   threw(error: unknown): void {
@@ -43,7 +43,7 @@ export class Pauses {
   }
 
   /** Updates the model from an event of the queue, and checks that failures open the circuit. */
-  note(event: BabelQueueEvent): void {
+  onEvent(event: BabelQueueEvent): void {
     const { time: { nowMs }, plan } = this.#host.simulated;
     if (event.type === "paused") {
       this.#currentPause = {
@@ -70,9 +70,9 @@ export class Pauses {
   }
 
   /** Checks that a message may start now. If the circuit is open, records it as the probe. */
-  starts(delivered: Delivered): void {
+  checkStart(delivered: Delivered): void {
     const { time: { nowMs }, log } = this.#host.simulated;
-    if (this.byHand) this.#reportViolation("no start while paused", String(delivered));
+    if (this.isPausedManually) this.#reportViolation("no start while paused", String(delivered));
     if (nowMs < this.#retryAfterUntilMs) {
       this.#reportViolation("no start before a Retry-After", String(delivered));
     }
@@ -94,6 +94,6 @@ export class Pauses {
   }
 
   #reportViolation(rule: string, detail: string): void {
-    this.#host.simulated.log.broken(rule, `${this.#host.name}: ${detail}`);
+    this.#host.simulated.log.violation(rule, `${this.#host.name}: ${detail}`);
   }
 }

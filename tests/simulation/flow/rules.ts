@@ -10,7 +10,7 @@ import type { QueueHealth } from "../../../runtime/api/health.ts";
 import { choicesOf } from "../../../runtime/delivery/choices.ts";
 import type { Delivered } from "../delivered.ts";
 import type { Process } from "../process.ts";
-import { lookAheadOf } from "../rules.ts";
+import { maxPrefetchOf } from "../rules.ts";
 import type { SimSubscription } from "../subscription.ts";
 import { keyOf } from "./plan.ts";
 
@@ -29,7 +29,7 @@ const ORDINARY_RECEIVE_MS = 7_000;
 /** Returns the unsettled deliveries that the subscription's worker owns, in order of arrival. */
 function activeDeliveries(subscription: SimSubscription): Delivered[] {
   const { nowMs } = subscription.host.simulated.time;
-  return subscription.ofItsWorker
+  return subscription.workerSubscriptions
     .flatMap(({ delivered }) => delivered.filter((entry) => entry.isActive(nowMs)))
     .sort((a, b) => a.arrival - b.arrival);
 }
@@ -65,14 +65,18 @@ export function checkCall(
   const { perKey = Infinity } = plan.flow!.byKey ?? {};
   const active = activeDeliveries(subscription);
   const calls = runningCalls(active, nowMs).size;
-  if (calls > concurrency) rules.broken("handlers ≤ concurrency", `${calls} of ${concurrency}`);
+  if (calls > concurrency) {
+    rules.reportViolation("handlers ≤ concurrency", `${calls} of ${concurrency}`);
+  }
   if (members.length > concurrency) log.seen.add("flow batch above the concurrency");
   for (const [index, member] of members.entries()) {
     const keyCalls = runningCalls(
       active.filter((other) => sharesKey(other, member, process)),
       nowMs,
     ).size;
-    if (keyCalls > perKey) rules.broken("handlers of a key ≤ perKey", `${member}: ${keyCalls}`);
+    if (keyCalls > perKey) {
+      rules.reportViolation("handlers of a key ≤ perKey", `${member}: ${keyCalls}`);
+    }
     for (const other of active) {
       if (other.arrival >= member.arrival || members.slice(0, index).includes(other)) continue;
       if (
@@ -82,7 +86,7 @@ export function checkCall(
       if (isBatch && !other.waits && !other.atWork(nowMs)) continue;
       // A message that reruns singly after its batch threw already had its turn, after `other`.
       if (members.length === 1 && other.handler?.inCall === member.handler!.inCall) continue;
-      rules.broken("a unit or key keeps its order", `${member} before ${other}`);
+      rules.reportViolation("a unit or key keeps its order", `${member} before ${other}`);
     }
   }
 }
@@ -95,8 +99,8 @@ export function checkReceive(
 ): void {
   const { concurrency, transport: { rules }, simulated: { plan, time } } = process;
   const { byKey, limits, batches, lookAhead, breaker } = plan.flow!;
-  if (process.flow!.pausesOf(subscription.queue).byHand) {
-    rules.broken("no receive while paused", subscription.queue);
+  if (process.flow!.pausesOf(subscription.queue).isPausedManually) {
+    rules.reportViolation("no receive while paused", subscription.queue);
   }
   const maxBatchSize = Math.max(1, ...Object.values(batches).map(({ maxSize }) => maxSize));
   const keyLookAhead = byKey?.lookAhead ??
@@ -105,7 +109,7 @@ export function checkReceive(
   // further messages to try another ordering unit.
   const batchRoom = Object.values(batches).reduce((sum, { maxSize }) => sum + maxSize, 0);
   const blockedRoom = Math.max(keyLookAhead, lookAhead, breaker ? DEFAULT_LOOK_AHEAD : 0);
-  const room = concurrency * maxBatchSize + batchRoom + blockedRoom + lookAheadOf(process);
+  const room = concurrency * maxBatchSize + batchRoom + blockedRoom + maxPrefetchOf(process);
   // A delivery that has not started may already be deferred by a limit, and waiting in a local
   // delay. If that is possible, count only running deliveries.
   const mayBeDeferred = limits.length > 0 || plan.policy.maxHoldMs !== undefined;
@@ -114,16 +118,21 @@ export function checkReceive(
       mayBeDeferred ? entry.atWork(time.nowMs) : entry.inSlot(time.nowMs)
     ).length;
   if (requested + held > room) {
-    rules.broken("receive asks for free slots only", `${requested} and ${held} held, of ${room}`);
+    rules.reportViolation(
+      "receive asks for free slots only",
+      `${requested} and ${held} held, of ${room}`,
+    );
   }
-  const subsInUse = subscription.ofItsWorker.filter(({ delivered }) => delivered.length > 0);
+  const subsInUse = subscription.workerSubscriptions.filter(({ delivered }) =>
+    delivered.length > 0
+  );
   if (plan.policy.staysWhenPaused && subsInUse.some((other) => other !== subscription)) {
-    rules.broken("a pause keeps the subscription that has to stay", subscription.queue);
+    rules.reportViolation("a pause keeps the subscription that has to stay", subscription.queue);
   }
 }
 
 /** Checks a worker that has only timers pending. The worker must not be stopping. */
-export function checkRest(
+export function checkIdleWorker(
   process: Process,
   subscription: SimSubscription,
   { state, delayedLocally }: QueueHealth,
@@ -132,8 +141,8 @@ export function checkRest(
   const { cumulative, limits, batches } = plan.flow!;
   const active = activeDeliveries(subscription);
   const waiting = active.filter((entry) => entry.dispatchable && entry.handler === null);
-  if (process.flow!.pausesOf(subscription.queue).byHand) {
-    if (state !== "paused") rules.broken("health tells a pause", state);
+  if (process.flow!.pausesOf(subscription.queue).isPausedManually) {
+    if (state !== "paused") rules.reportViolation("health tells a pause", state);
     // On Pulsar no message can be requeued while an ordered handler runs, so the worker keeps its
     // consumer until that handler finishes.
     const mustStayOpen = choicesOf(plan.policy).resubscribe === "afterClose" && concurrency > 1 &&
@@ -141,25 +150,25 @@ export function checkRest(
         entry.delivery.orderingUnit !== undefined && entry.mayBeAtWork(time.nowMs - TIMER_SLACK_MS)
       );
     if (!plan.policy.staysWhenPaused && !mustStayOpen && !subscription.options.receiving.aborted) {
-      rules.broken("a pause ends the subscription", subscription.queue);
+      rules.reportViolation("a pause ends the subscription", subscription.queue);
     }
-    const isReceiving = subscription.ofItsWorker.some(({ receives }) => receives.size > 0);
+    const isReceiving = subscription.workerSubscriptions.some(({ receives }) => receives.size > 0);
     // Waiting messages are requeued together with the result of a pending receive. Messages that a
     // limit has deferred may still be in their local delay.
     if (!cumulative && !mustStayOpen && !isReceiving && waiting.length > delayedLocally) {
-      rules.broken("a pause returns what waits", `${waiting}`);
+      rules.reportViolation("a pause returns what waits", `${waiting}`);
     }
   }
-  const allDeliveries = subscription.ofItsWorker.flatMap(({ delivered }) => delivered);
+  const allDeliveries = subscription.workerSubscriptions.flatMap(({ delivered }) => delivered);
   // Next, check that no message waits in the worker for much longer than `maxHoldMs`.
-  if (faults.knows("handler blocks")) return;
+  if (faults.isEnabled("handler blocks")) return;
   // A receive that hangs delays the requeue until the worker abandons that receive.
-  const mayHang = faults.knows("receive hangs") || faults.knows("receive late");
+  const mayHang = faults.isEnabled("receive hangs") || faults.isEnabled("receive late");
   const maxWaitingMs = (plan.policy.maxHoldMs ?? Infinity) +
     (mayHang ? RECEIVE_TIMEOUT_MS : ORDINARY_RECEIVE_MS);
   const overdue = waiting.filter(({ deliveredAtMs }) => time.nowMs > deliveredAtMs + maxWaitingMs);
   if (!cumulative && overdue.length > delayedLocally) {
-    rules.broken("nothing waits for the broker's timeout", `${overdue}`);
+    rules.reportViolation("nothing waits for the broker's timeout", `${overdue}`);
   }
   // Finally, check that free slots are used, unless messages have another reason to wait: a
   // limit, a _suspect_ (a message that may have crashed a worker), or a requeue awaiting a receive.
@@ -171,7 +180,9 @@ export function checkRest(
     return;
   }
   if (
-    subscription.ofItsWorker.some((sub) => sub.options.receiving.aborted && sub.receives.size > 0)
+    subscription.workerSubscriptions.some((sub) =>
+      sub.options.receiving.aborted && sub.receives.size > 0
+    )
   ) return;
   const running = allDeliveries.filter((entry) => entry.mayBeAtWork(time.nowMs - TIMER_SLACK_MS));
   if (new Set(running.map((entry) => entry.handler!.inCall ?? entry)).size >= concurrency) return;
@@ -182,7 +193,7 @@ export function checkRest(
       (sharesUnit(other, entry) || sharesKey(other, entry, process))
     );
     if (isUnblocked && time.nowMs > entry.deliveredAtMs + batchWaitMs + TIMER_SLACK_MS) {
-      rules.broken("a free slot takes what waits", String(entry));
+      rules.reportViolation("a free slot takes what waits", String(entry));
     }
   }
 }

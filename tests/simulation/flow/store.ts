@@ -10,7 +10,7 @@ import type {
   RateLimitRequest,
   RateLimitStore,
 } from "../../../runtime/api/rate_limit_store.ts";
-import type { Host, SimulatedBroker } from "../simulated_broker.ts";
+import type { Host, Simulation } from "../simulated_broker.ts";
 import { keyOf } from "./plan.ts";
 
 /** A worker ignores a store's reply that takes longer than this. */
@@ -49,7 +49,7 @@ export class Limits {
       const name = `${limit}/${perMs}${byKey ? `/${key}` : ""}`;
       const localName = `${host.name} ${name}`;
       if (shared && !this.#adjustUnused(localName, -1)) {
-        log.broken("a start has a grant of the store", localName);
+        log.violation("a start has a grant of the store", localName);
       }
       // A start may lag behind its grant until the stores of all limits have replied.
       const maxLagMs = shared
@@ -61,7 +61,7 @@ export class Limits {
         time.nowMs - perMs + maxLagMs,
       );
       if (starts.push(time.nowMs) > max && maxLagMs < perMs) {
-        log.broken("starts ≤ rate limit", `${localName}: ${starts.length} of ${max}`);
+        log.violation("starts ≤ rate limit", `${localName}: ${starts.length} of ${max}`);
       }
     }
   }
@@ -88,7 +88,7 @@ export class Limits {
   #call<T>(host: Host, description: string, effect: () => T): Promise<T> {
     const { faults, time, log, chance } = host.simulated;
     log.step(host.name, `calls store.${description}`);
-    if (host.closed) log.broken("nothing after close", `${host.name}: store.${description}`);
+    if (host.closed) log.violation("nothing after close", `${host.name}: store.${description}`);
     if (faults.strikes("store throws")) throw new Error("no connection to the store");
     if (faults.strikes("store hangs")) return new Promise(() => {});
     const shouldReject = faults.strikes("store rejects");
@@ -103,9 +103,9 @@ export class Limits {
       5 * Math.min(requestMs + replyMs, STORE_TIMEOUT_MS),
     );
     return new Promise((resolve, reject) => {
-      time.at(requestMs, () => {
+      time.schedule(requestMs, () => {
         const answer = effect();
-        time.at(replyMs, () => {
+        time.schedule(replyMs, () => {
           if (!host.alive) return;
           log.step(
             host.name,
@@ -119,7 +119,7 @@ export class Limits {
   }
 }
 
-function drawLatencyMs({ chance, plan, faults }: SimulatedBroker): number {
+function drawLatencyMs({ chance, plan, faults }: Simulation): number {
   return faults.healed ? 0 : chance.between(0, plan.flow!.storeLatencyMs);
 }
 

@@ -10,7 +10,7 @@ import { Socket } from "node:net";
 import { artemis } from "@bq/artemis";
 import rhea from "rhea";
 import type { RheaConnection } from "../../../transports/artemis/client.ts";
-import { destroySocket, joinWrites } from "../../../transports/artemis/internals.ts";
+import { coalesceWrites, destroySocket } from "../../../transports/artemis/internals.ts";
 import { context } from "../../fixtures/context.ts";
 import { test } from "../../fixtures/harness.ts";
 
@@ -40,7 +40,7 @@ for (const [member, change] of Object.entries(CHANGES)) {
 test("a connection without '_process' and 'abort_socket' stays as it is, and its socket is destroyed", () => {
   const connection = {} as RheaConnection;
   const socket = new Socket();
-  joinWrites(connection, () => socket);
+  coalesceWrites(connection, () => socket);
   destroySocket(connection, socket);
   assert.deepEqual([connection, socket.destroyed], [{}, true]);
 });

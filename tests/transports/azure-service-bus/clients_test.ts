@@ -15,7 +15,7 @@ import {
   onSenderDetached,
 } from "../../../transports/azure-service-bus/internals.ts";
 import {
-  authorization,
+  authorizationHeader,
   tokenProvider,
 } from "../../../transports/azure-service-bus/connecting/tokens.ts";
 import { B0, U } from "../../contract/vectors.ts";
@@ -100,7 +100,7 @@ test("the key of one entity and a ready signature log in", async (fixture) => {
     fixture.client({}, { url: `${url.replace("=root", "=one")};EntityPath=${queue}` }),
   );
   const tokens = tokenProvider({ key: ROOT }, systemClock, new AbortController().signal);
-  const signature = `SharedAccessSignature=${await authorization(
+  const signature = `SharedAccessSignature=${await authorizationHeader(
     tokens,
     `sb://127.0.0.1/${queue}`,
   )}`;

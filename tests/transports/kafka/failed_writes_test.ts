@@ -6,7 +6,7 @@
  */
 
 import assert from "node:assert/strict";
-import { outcomeOf } from "../../../transports/kafka/publisher.ts";
+import { toPublishOutcome } from "../../../transports/kafka/publisher.ts";
 import { B0, U } from "../../contract/vectors.ts";
 import { type ConsumerSetup, kafka, type KafkaClient, RetryReinjector } from "@bq/kafka";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
@@ -177,7 +177,11 @@ test("a worker that is to stop does not wait for a join that does not end", asyn
 
 test("a publish to a missing topic names that topic, and says how to create it", () => {
   const refused = Object.assign(new Error("no such topic"), { type: "UNKNOWN_TOPIC_OR_PARTITION" });
-  const outcome = outcomeOf("orders", { topic: "orders.retry.1" } as OutgoingRecord, refused);
+  const outcome = toPublishOutcome(
+    "orders",
+    { topic: "orders.retry.1" } as OutgoingRecord,
+    refused,
+  );
   assert.equal(outcome.status, "failed");
   assert.match(
     outcome.error.message,

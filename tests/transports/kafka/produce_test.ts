@@ -10,9 +10,9 @@ import { kafkajsClient, type KafkajsLike } from "@bq/kafka";
 import { bytes, text } from "../../fixtures/bytes.ts";
 import {
   type InnerCluster,
-  withClusters,
+  withPatchedClusters,
 } from "../../../transports/kafka/clients/kafkajs/internals/mod.ts";
-import { publishRecord } from "../../../transports/kafka/message.ts";
+import { buildPublishRecord } from "../../../transports/kafka/message.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { B0, U } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -24,7 +24,7 @@ const broker = brokerOfFile(ignore, () => startKafka());
 test("a record is written with the time of its envelope", () => {
   const body = bytes(B0);
   const place = { topic: "shop", tiersMs: [], nowMs: 7 };
-  const { timestampMs } = publishRecord({ body }, undefined, place);
+  const { timestampMs } = buildPublishRecord({ body }, undefined, place);
   assert.equal(timestampMs, JSON.parse(B0).meta.created_at);
 });
 
@@ -104,7 +104,7 @@ test(
       const made = (cluster: InnerCluster): void => {
         if (++producers === 1) loseLeaderOnce(cluster);
       };
-      const client = kafkajsClient(withClusters(group.fixture.kafka, { made }));
+      const client = kafkajsClient(withPatchedClusters(group.fixture.kafka, { onCreated: made }));
       const send = (value: string): Promise<void> =>
         client.send([{
           topic,

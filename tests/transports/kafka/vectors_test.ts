@@ -18,7 +18,7 @@ import {
   chooseRetryTier,
   dueMs,
 } from "../../../transports/kafka/tiers/choose_tier.ts";
-import { forwardRecord, kafkaCounting } from "../../../transports/kafka/message.ts";
+import { buildForwardRecord, kafkaCounting } from "../../../transports/kafka/message.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { type GroupFixture, withGroupFixture } from "./group_fixture.ts";
@@ -135,7 +135,7 @@ test("what is forwarded keeps its bytes, its key and every header but two", () =
       ["bq-original-topic", bytes("shop")],
     ] as const,
   };
-  assert.deepEqual(forwardRecord(source, NOW), {
+  assert.deepEqual(buildForwardRecord(source, NOW), {
     topic: "shop",
     value: source.value,
     key: source.key,

@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { pulsar, type PulsarOptions } from "@bq/pulsar";
 import { publishFailure } from "../../../transports/pulsar/errors.ts";
-import { resolveOptions, tlsWarningOf } from "../../../transports/pulsar/options.ts";
+import { findTlsWarning, resolveOptions } from "../../../transports/pulsar/options.ts";
 import { context } from "../../fixtures/context.ts";
 import { test } from "../../fixtures/harness.ts";
 
@@ -35,7 +35,7 @@ test("pulsar() refuses a bad option and names it", () => {
 });
 
 test("an option of TLS gets a warning only where no URL has TLS", () => {
-  const warningOf = (options: PulsarOptions) => tlsWarningOf(resolveOptions(options)) ?? "";
+  const warningOf = (options: PulsarOptions) => findTlsWarning(resolveOptions(options)) ?? "";
   const clientOptions = { tls: { ca: "pem" } };
   assert.match(warningOf({ clientOptions }), /'clientOptions.tls'.*wss:/);
   const native = { clientOptions: { tlsTrustCertsFilePath: "ca.pem" } };

@@ -7,7 +7,7 @@
 
 import assert from "node:assert/strict";
 import type { PulsarReceived } from "../../../transports/pulsar/message.ts";
-import { Repeats } from "../../../transports/pulsar/receiving/repeats.ts";
+import { DuplicateDetector } from "../../../transports/pulsar/receiving/repeats.ts";
 import { test } from "../../fixtures/harness.ts";
 
 function at(entry: number, redeliveryCount: number = 0): PulsarReceived {
@@ -28,7 +28,7 @@ function at(entry: number, redeliveryCount: number = 0): PulsarReceived {
 }
 
 test("the redelivery after a negative acknowledgement is no repeat", () => {
-  const repeats = new Repeats();
+  const repeats = new DuplicateDetector();
   assert.deepEqual([at(1), at(1, 1), at(1)].map((one) => repeats.arrived(one)), [
     false,
     false,
@@ -37,7 +37,7 @@ test("the redelivery after a negative acknowledgement is no repeat", () => {
 });
 
 test("a replay is noticed that begins far behind the latest arrivals", () => {
-  const repeats = new Repeats();
+  const repeats = new DuplicateDetector();
   const all = Array.from({ length: 50_000 }, (_, entry) => at(entry));
   assert.ok(!all.some((one) => repeats.arrived(one)));
   assert.ok(all.slice(10_001, 10_201).some((one) => repeats.arrived(one)));

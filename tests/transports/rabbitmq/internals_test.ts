@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { EventEmitter } from "node:events";
 import type { RabbitConnection } from "@bq/rabbitmq";
 import { countThresholdsOf } from "../../../transports/rabbitmq/receiving/delivery_limit.ts";
-import { cut } from "../../../transports/rabbitmq/internals.ts";
+import { destroySocket } from "../../../transports/rabbitmq/internals.ts";
 import { resolveOptions } from "../../../transports/rabbitmq/options.ts";
 import { test } from "../../fixtures/harness.ts";
 
@@ -26,9 +26,9 @@ function connectionWith(calls: string[], connection?: object): RabbitConnection 
 
 test("a connection whose socket cannot be reached is closed instead of destroyed", () => {
   const calls: string[] = [];
-  cut(connectionWith(calls, { stream: { destroy: () => calls.push("destroy") } }));
-  cut(connectionWith(calls, {}));
-  cut(connectionWith(calls));
+  destroySocket(connectionWith(calls, { stream: { destroy: () => calls.push("destroy") } }));
+  destroySocket(connectionWith(calls, {}));
+  destroySocket(connectionWith(calls));
   assert.deepEqual(calls, ["destroy", "close", "close"]);
 });
 

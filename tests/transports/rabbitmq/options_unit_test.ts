@@ -18,8 +18,8 @@ import {
   type RabbitmqPolicyOptions,
 } from "@bq/rabbitmq";
 import { dial } from "../../../transports/rabbitmq/connection.ts";
-import { ignoredTlsOf, resolveOptions } from "../../../transports/rabbitmq/options.ts";
-import { delayFor } from "../../../transports/rabbitmq/publishing/delays.ts";
+import { ignoredTlsWarning, resolveOptions } from "../../../transports/rabbitmq/options.ts";
+import { roundUpDelay } from "../../../transports/rabbitmq/publishing/delays.ts";
 import { test } from "../../fixtures/harness.ts";
 import type { SocketOptions } from "amqplib";
 
@@ -178,7 +178,7 @@ test("a delay goes up to the next of the delay queues", () => {
     [2_592_000_000, 2_592_000_000],
     [Infinity, 2_592_000_000],
   ];
-  for (const [ms, delay] of wanted) assert.equal(delayFor(ms), delay, `${ms}`);
+  for (const [ms, delay] of wanted) assert.equal(roundUpDelay(ms), delay, `${ms}`);
   assert.deepEqual(DELAYS_MS, DELAYS_MS.toSorted((left, right) => left - right));
   assert.equal(delayQueueOf("orders", 5_000), "orders.delay.5000");
   assert.equal(quorumDelayQueueOf("orders", 5_000), "orders.delay.005000");
@@ -208,7 +208,7 @@ test("'clientOptions' takes the option type of amqplib, and a wrong name does no
 });
 
 test("TLS options get a warning beside the default URL, and none if they work or are empty", () => {
-  const warningOf = (options: object) => ignoredTlsOf(resolveOptions(options));
+  const warningOf = (options: object) => ignoredTlsWarning(resolveOptions(options));
   for (const key of ["ca", "cert", "key", "pfx", "servername", "tls"]) {
     const clientOptions = { [key]: "given" };
     assert.ok(warningOf({ clientOptions })?.includes(`'clientOptions.${key}'`), key);

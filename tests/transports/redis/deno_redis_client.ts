@@ -6,7 +6,7 @@
  */
 
 import { systemClock } from "@bq/core/codec";
-import { isAnswer } from "../../../transports/redis/errors.ts";
+import { isServerReply } from "../../../transports/redis/errors.ts";
 import { type Answer, RespClient } from "../../fixtures/brokers/mod.ts";
 import { bytes, text } from "../../fixtures/bytes.ts";
 
@@ -56,7 +56,7 @@ export class DenoRedisShape {
       this.#connection ??= await RespClient.connect(this.#port);
       return await this.#connection.call(...command);
     } catch (error) {
-      if (isAnswer(error)) throw new Error(`-${(error as Error).message}`);
+      if (isServerReply(error)) throw new Error(`-${(error as Error).message}`);
     }
     for (let retries = 0; !this.#closedByUser && retries < this.#maxRetryCount; retries++) {
       this.isClosed = true;

@@ -11,7 +11,7 @@ import {
   type ErrorKind,
   errorKindOf,
   isTemporaryRefusal,
-  settlesLater,
+  shouldRetrySettlement,
 } from "../../../transports/redis/errors.ts";
 import { test } from "../../fixtures/harness.ts";
 
@@ -54,11 +54,11 @@ test("every error text of a server or a client has its kind", () => {
 });
 
 test("a settle is retried after a temporary refusal; on a full server only an ack is", () => {
-  assert.equal(settlesLater("MISCONF no", true), true);
-  assert.equal(settlesLater(wrapped("READONLY no"), true), true);
-  assert.equal(settlesLater("OOM no", false), true);
-  assert.equal(settlesLater("OOM no", true), false);
-  assert.equal(settlesLater("WRONGTYPE no", false), false);
+  assert.equal(shouldRetrySettlement("MISCONF no", true), true);
+  assert.equal(shouldRetrySettlement(wrapped("READONLY no"), true), true);
+  assert.equal(shouldRetrySettlement("OOM no", false), true);
+  assert.equal(shouldRetrySettlement("OOM no", true), false);
+  assert.equal(shouldRetrySettlement("WRONGTYPE no", false), false);
 });
 
 test("a publish is sent again only where nothing can have been written", () => {

@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { SendMessageBatchCommand, SQSClient } from "@aws-sdk/client-sqs";
 import { bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
-import { signed } from "../../../transports/sqs/fetch/sigv4.ts";
+import { signRequest } from "../../../transports/sqs/fetch/sigv4.ts";
 
 /** Those of the published test suite. */
 const CREDENTIALS = {
@@ -94,7 +94,7 @@ for (const { name, method, headers = {}, body = "", sessionToken, names, signatu
       body: bytes(body).slice(),
     };
     const credentials = { ...CREDENTIALS, ...(sessionToken === undefined ? {} : { sessionToken }) };
-    const { authorization } = await signed(request, credentials, SCOPE);
+    const { authorization } = await signRequest(request, credentials, SCOPE);
     assert.equal(
       authorization,
       "AWS4-HMAC-SHA256 Credential=AKIDEXAMPLE/20150830/us-east-1/service/aws4_request, " +
@@ -142,6 +142,6 @@ test("the AWS SDK makes the same signature for the same request", async () => {
     body: new Uint8Array(seen!.body),
   };
   const scope = { region: "eu-central-1", service: "sqs", nowMs: Date.parse(at) };
-  const { authorization } = await signed(request, credentials, scope);
+  const { authorization } = await signRequest(request, credentials, scope);
   assert.equal(authorization, theirs["authorization"]);
 });

@@ -10,10 +10,10 @@ import { BabelQueue } from "@bq/core";
 import { projectionOf } from "@bq/core/transport";
 import { sqs } from "@bq/sqs";
 import { bytes } from "../../fixtures/bytes.ts";
-import { maxReceiveCountOf } from "../../../transports/sqs/receiving/queue_settings.ts";
+import { parseMaxReceiveCount } from "../../../transports/sqs/receiving/queue_settings.ts";
 import { connectionError, errorKindOf } from "../../../transports/sqs/errors.ts";
-import { fifoIds } from "../../../transports/sqs/publishing/fifo.ts";
-import { attributesOf, sizeOfMessage, textOf } from "../../../transports/sqs/message.ts";
+import { chooseFifoIds } from "../../../transports/sqs/publishing/fifo.ts";
+import { buildAttributes, decodeBody, sizeOfMessage } from "../../../transports/sqs/message.ts";
 import { resolveOptions } from "../../../transports/sqs/options.ts";
 import { B0 } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -23,7 +23,7 @@ const message = JSON.parse(B0);
 
 // Contract: S2.
 test("SQS: the six attributes, and none for attempts", () => {
-  const { attributes, droppedHeaders } = attributesOf({ body }, projectionOf(body), undefined);
+  const { attributes, droppedHeaders } = buildAttributes({ body }, projectionOf(body), undefined);
   assert.deepEqual(attributes, {
     "bq-job": { DataType: "String", StringValue: message.job },
     "bq-trace-id": { DataType: "String", StringValue: message.trace_id },
@@ -39,7 +39,7 @@ test("SQS: the six attributes, and none for attempts", () => {
 test("SQS: headers in sorted order, up to ten attributes, never the contract's", () => {
   const names = [..."hgfedcba"];
   const headers = Object.fromEntries([...names, "bq-job"].map((name) => [name, "x"]));
-  const { attributes, droppedHeaders } = attributesOf(
+  const { attributes, droppedHeaders } = buildAttributes(
     { body, headers },
     projectionOf(body),
     undefined,
@@ -47,7 +47,7 @@ test("SQS: headers in sorted order, up to ten attributes, never the contract's",
   assert.deepEqual(Object.keys(attributes).slice(6), ["a", "b", "c", "d"]);
   assert.equal(attributes["bq-job"]?.StringValue, message.job);
   assert.deepEqual(droppedHeaders, ["e", "f", "g", "h"]);
-  const odd = attributesOf(
+  const odd = buildAttributes(
     { body, headers: { "größe": "7", "a..b": "1", ok: "\u0001" } },
     null,
     undefined,
@@ -57,9 +57,12 @@ test("SQS: headers in sorted order, up to ten attributes, never the contract's",
 
 test("SQS: the replay marker gets an attribute before the other headers (S9, C191)", () => {
   const headers = { A: "x", B: "x", C: "x", D: "x", "bq-replay-bypass": "1" };
-  assert.deepEqual(attributesOf({ body, headers }, projectionOf(body), undefined).droppedHeaders, [
-    "D",
-  ]);
+  assert.deepEqual(
+    buildAttributes({ body, headers }, projectionOf(body), undefined).droppedHeaders,
+    [
+      "D",
+    ],
+  );
 });
 
 // Contract: C161.
@@ -80,7 +83,7 @@ test("SQS FIFO: group and deduplication id of first writes, records, redrives an
   const projection = projectionOf(body);
   const id = message.meta.id;
   const of = (more: object): unknown =>
-    fifoIds({
+    chooseFifoIds({
       queue: "q.fifo",
       outgoing: { body },
       projection,
@@ -122,7 +125,7 @@ test("SQS FIFO: group and deduplication id of first writes, records, redrives an
 });
 
 test("SQS: a body that is not XML text is refused before any call, with its character", () => {
-  const of = (text: string): string => textOf("shop", bytes(text));
+  const of = (text: string): string => decodeBody("shop", bytes(text));
   assert.equal(of("é😀<&>\r\n\t"), "é😀<&>\r\n\t");
   assert.equal(of("\ufeff{}"), "\ufeff{}");
   assert.equal(of("a\ufffd"), "a\ufffd");
@@ -130,7 +133,7 @@ test("SQS: a body that is not XML text is refused before any call, with its char
     assert.throws(() => of(text!), { code: "publish_failed", message: new RegExp(said!) });
   }
   assert.throws(() => of(""), /the body is empty/);
-  assert.throws(() => textOf("shop", Uint8Array.of(0x7b, 0xff)), /not UTF-8/);
+  assert.throws(() => decodeBody("shop", Uint8Array.of(0x7b, 0xff)), /not UTF-8/);
 });
 
 test("SQS: the size counts names, types and values of attributes, in bytes", () => {
@@ -145,7 +148,15 @@ test("SQS: the URL says region, endpoint and options; options beside it come fir
       "&group_id=g&content_dedup=1&wait_time=5&visibility_timeout=60",
     waitTimeMs: 2_500,
   });
-  const { region, endpoint, prefix, fifo, groupId, waitTime, visibilityTimeout } = options;
+  const {
+    region,
+    endpoint,
+    prefix,
+    fifo,
+    groupId,
+    waitSeconds: waitTime,
+    visibilitySeconds: visibilityTimeout,
+  } = options;
   assert.deepEqual(
     [region, endpoint, prefix, fifo, groupId, waitTime, visibilityTimeout],
     ["eu-central-1", "http://localhost:9324", "http://h/1", true, "g", 2, 60],
@@ -188,8 +199,8 @@ test("SQS: each error has a kind and a hint", () => {
 });
 
 test("SQS: the receive count of a redrive policy is read as number or text", () => {
-  assert.equal(maxReceiveCountOf('{"maxReceiveCount":"3"}'), 3);
-  assert.equal(maxReceiveCountOf('{"maxReceiveCount":5}'), 5);
-  assert.equal(maxReceiveCountOf(undefined), undefined);
-  assert.equal(maxReceiveCountOf("nonsense"), undefined);
+  assert.equal(parseMaxReceiveCount('{"maxReceiveCount":"3"}'), 3);
+  assert.equal(parseMaxReceiveCount('{"maxReceiveCount":5}'), 5);
+  assert.equal(parseMaxReceiveCount(undefined), undefined);
+  assert.equal(parseMaxReceiveCount("nonsense"), undefined);
 });

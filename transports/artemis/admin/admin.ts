@@ -27,7 +27,7 @@ const PEEK_PAGE_TIMEOUT_MS = 10_000;
 const MAX_PAGE_SIZE = 1_000;
 /** The Artemis error code for an address or a queue that does not exist. */
 const NOT_FOUND_CODE = "AMQ229067";
-/** The queue attributes that `sizeOf` reads. `messageCount` includes the other two. */
+/** The queue attributes that `countMessages` reads. `messageCount` includes the other two. */
 const COUNT_ATTRIBUTES = ["messageCount", "scheduledCount", "deliveringCount"] as const;
 
 /**
@@ -46,15 +46,15 @@ export async function* browse(
   const arrivals: Arrival[] = [];
   let linkError: ConnectionError | undefined;
   const listener = {
-    arrived: (arrival: Arrival): void => void arrivals.push(arrival),
-    gone: (_: Receiver, error: ConnectionError): void => {
+    onArrival: (arrival: Arrival): void => void arrivals.push(arrival),
+    onLost: (_: Receiver, error: ConnectionError): void => {
       linkError = error;
     },
   };
   const sourceOptions = { distribution_mode: "copy" } as const;
   const receiver = await Receiver.open(queue, connection, listener, sourceOptions);
   try {
-    if (!receiver.getsCopies) {
+    if (!receiver.isBrowsing) {
       const reason =
         "the broker does not confirm that it sends copies, so browsing would remove messages";
       throw new BabelQueueError("unsupported", `Cannot peek at '${queue}': ${reason}`);
@@ -94,7 +94,7 @@ export async function* browse(
  * @param reportsMissing Whether to set `missing` in the result if the queue does not exist.
  * @throws {BabelQueueError} `unsupported` if the management API is absent or refuses the query.
  */
-export async function sizeOf(
+export async function countMessages(
   connection: BrokerConnection,
   clock: Clock,
   queue: string,

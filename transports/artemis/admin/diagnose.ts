@@ -23,12 +23,12 @@ import type { BrokerConnection } from "../connection.ts";
 import { lossFaults } from "./loss_faults.ts";
 import {
   type AddressSettings,
-  addressSettingsOf,
   DEFAULT_DELIVERY_LIMIT,
-  queueSettingsOf,
+  readAddressSettings,
+  readQueueSettings,
 } from "../connecting/settings.ts";
 import { queryOne } from "../connecting/management.ts";
-import { findQueueElsewhere, shortNameProblem } from "../connecting/short_names.ts";
+import { resolveShortName, shortNameProblem } from "../connecting/short_names.ts";
 
 /** The AMQP capability that a broker offers if it can delay messages. */
 const DELAY_CAPABILITY = "DELAYED_DELIVERY";
@@ -38,7 +38,7 @@ const DELAY_CAPABILITY = "DELAYED_DELIVERY";
  * silently deliver delayed messages immediately.
  */
 export function schedulerFaults(broker: BrokerConnection, usesScheduler: boolean): Fault[] {
-  if (!usesScheduler || broker.offers.includes(DELAY_CAPABILITY)) return [];
+  if (!usesScheduler || broker.offeredCapabilities.includes(DELAY_CAPABILITY)) return [];
   return [{
     level: "warning",
     message: "the broker does not offer to delay messages",
@@ -99,7 +99,8 @@ export async function diagnose(
           ok: `'${queue}' allows all ${maxAttempts} attempts`,
           needs,
         },
-        async () => limitFaults(queue, await addressSettingsOf(broker, clock, queue), maxAttempts),
+        async () =>
+          limitFaults(queue, await readAddressSettings(broker, clock, queue), maxAttempts),
       ),
       ...await runCheck(
         { check: "queue", queue, ok: `'${queue}' exists and keeps its messages`, needs },
@@ -140,10 +141,10 @@ async function queueFaults(
   clock: Clock,
   queue: string,
 ): Promise<Fault[]> {
-  const addressSettings = await addressSettingsOf(broker, clock, queue);
-  const queueSettings = await queueSettingsOf(broker, clock, queue);
+  const addressSettings = await readAddressSettings(broker, clock, queue);
+  const queueSettings = await readQueueSettings(broker, clock, queue);
   const shortNameTarget = queueSettings === undefined
-    ? await findQueueElsewhere(broker, clock, queue)
+    ? await resolveShortName(broker, clock, queue)
     : undefined;
   if (shortNameTarget !== undefined) {
     // `queue` is a short name: its queue is on an address with another name. Check that queue too.

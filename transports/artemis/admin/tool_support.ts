@@ -14,7 +14,7 @@ import type { ResolvedOptions } from "../options.ts";
 
 /** Creates the `ToolSupport`. If the user supplies a `client`, its host is unknown, and so null. */
 export function toolSupport(
-  { client, target, others: otherTargets }: ResolvedOptions,
+  { client, target, backupHosts: otherTargets }: ResolvedOptions,
   getOpenTransport: () => {
     readonly connection: BrokerConnection;
     readonly topics: Topics;

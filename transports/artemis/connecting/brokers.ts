@@ -19,7 +19,7 @@ const SERVICE_BUS_HOST = /\.servicebus\.(windows\.net|usgovcloudapi\.net|chinacl
  * @param action What the caller is trying to do, for the error message.
  * @param connection Before it opens, it has no `properties`, so only the host is checked.
  */
-export function refusedBroker(
+export function unsupportedBrokerError(
   action: string,
   { properties, options }: Pick<RheaConnection, "properties" | "options">,
 ): ConnectionError | undefined {

@@ -21,10 +21,10 @@ import {
 import { Buffer } from "node:buffer";
 import { connect as connectTcp, isIP, type Socket } from "node:net";
 import { connect as connectTls } from "node:tls";
-import { refusedBroker } from "./brokers.ts";
+import { unsupportedBrokerError } from "./brokers.ts";
 import type { AmqpContext, RheaConnection } from "../client.ts";
 import { connectionError } from "../errors.ts";
-import { assertSupported, destroySocket, joinWrites, stopIdleTimer } from "../internals.ts";
+import { assertSupported, coalesceWrites, destroySocket, stopIdleTimer } from "../internals.ts";
 
 /** The credentials from the URL or the options. Without a password, the login is anonymous. */
 export interface Login {
@@ -66,7 +66,7 @@ const LOST_REASON = "the connection is lost";
 const describeDial = ({ host, port }: Target): string => `connect to '${host}:${port}'`;
 
 /** Creates the error for a dial that timed out or was aborted before the broker responded. */
-export function unanswered(target: Target): ConnectionError {
+export function unansweredDialError(target: Target): ConnectionError {
   // Silence does not prove that the peer speaks plaintext, so never suggest turning TLS off.
   const hint = target.tls === undefined ? "; one that wants TLS may give none" : "";
   return new ConnectionError(`Cannot ${describeDial(target)}: no answer in time${hint}`);
@@ -89,7 +89,7 @@ export async function dial(
   onLost: (cause: Error) => void,
 ): Promise<OpenConnection> {
   const action = describeDial(target);
-  const hostRefusal = refusedBroker(action, { options: target });
+  const hostRefusal = unsupportedBrokerError(action, { options: target });
   if (hostRefusal !== undefined) throw hostRefusal;
   const login = typeof target.login === "function"
     ? await askCredentials(target.login, signal)
@@ -145,7 +145,7 @@ export async function dial(
     } as never,
   ) as unknown as RheaConnection & { connect(): unknown };
   assertSupported(connection);
-  joinWrites(connection, () => socket);
+  coalesceWrites(connection, () => socket);
   let isDestroyed = false;
   const destroy = (): void => {
     if (isDestroyed) return;
@@ -175,7 +175,7 @@ export async function dial(
   // An `error` event without a listener would crash the process.
   container.on("error" as never, recordCause as never);
   const onAbort = (): void => {
-    recordCause(unanswered(target));
+    recordCause(unansweredDialError(target));
     markOver();
   };
   signal.addEventListener("abort", onAbort, { once: true });
@@ -185,7 +185,7 @@ export async function dial(
     await opened;
     // The broker's `close` frame may have arrived in the same read as its `open` frame.
     if (isOver()) throw connectionError(action, cause ?? new Error(DIAL_ENDED_REASON));
-    const productRefusal = refusedBroker(action, connection);
+    const productRefusal = unsupportedBrokerError(action, connection);
     if (productRefusal !== undefined) throw productRefusal;
     state = "open";
     // Replace rhea's idle timer, which mistakes a blocked event loop for a silent broker.

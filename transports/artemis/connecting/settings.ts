@@ -42,12 +42,12 @@ export const DEFAULT_DELIVERY_LIMIT = 10;
 const MAX_QUEUES = 1_000;
 
 /** Returns a queue's `max-delivery-attempts`, or `Infinity` if deliveries are unlimited. */
-export async function deliveryLimitOf(
+export async function readDeliveryLimit(
   broker: BrokerConnection,
   clock: Clock,
   queue: string,
 ): Promise<number> {
-  const { maxDeliveryAttempts: limit = DEFAULT_DELIVERY_LIMIT } = await addressSettingsOf(
+  const { maxDeliveryAttempts: limit = DEFAULT_DELIVERY_LIMIT } = await readAddressSettings(
     broker,
     clock,
     queue,
@@ -56,7 +56,7 @@ export async function deliveryLimitOf(
 }
 
 /** Returns the settings of an address. Given `address::queue`, it ignores the queue part. */
-export async function addressSettingsOf(
+export async function readAddressSettings(
   broker: BrokerConnection,
   clock: Clock,
   queue: string,
@@ -69,7 +69,7 @@ export async function addressSettingsOf(
 }
 
 /** Returns the settings of the queue that a name refers to, or undefined if it does not exist. */
-export async function queueSettingsOf(
+export async function readQueueSettings(
   broker: BrokerConnection,
   clock: Clock,
   queue: string,

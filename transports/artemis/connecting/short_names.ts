@@ -13,7 +13,7 @@ import { queryAll } from "./management.ts";
 import { type QueueSettings, queuesWhere } from "./settings.ts";
 
 /** The queue that a short name refers to. */
-export interface QueueElsewhere {
+export interface ShortNameTarget {
   /** The queue's name in the form `address::queue`. */
   readonly fullName: string;
   readonly settings: QueueSettings;
@@ -25,11 +25,11 @@ export interface QueueElsewhere {
  * Returns the queue that `queue` refers to if it is a short name, and otherwise undefined. This
  * costs a query, so call it only after finding no anycast queue on the address of that name.
  */
-export async function findQueueElsewhere(
+export async function resolveShortName(
   connection: BrokerConnection,
   clock: Clock,
   queue: string,
-): Promise<QueueElsewhere | undefined> {
+): Promise<ShortNameTarget | undefined> {
   if (queue.includes("::")) return undefined;
   const candidates = await queuesWhere(connection, clock, queue, "name", queue);
   const settings = candidates.find(({ name, address }) => name === queue && address !== queue);
@@ -59,7 +59,7 @@ async function readDivertTargets(
 }
 
 /** Explains why messages must not be sent to a short name. */
-export function shortNameProblem(queue: string, { settings }: QueueElsewhere): string {
+export function shortNameProblem(queue: string, { settings }: ShortNameTarget): string {
   return `the queue '${queue}' is on the address '${settings["address"]}', so Artemis does not ` +
     `give it the messages that are sent to '${queue}'`;
 }

@@ -17,12 +17,12 @@
 import { asError, type Clock, ConnectionError } from "@bq/core/transport";
 import type { BrokerConnection } from "../connection.ts";
 import { ARTEMIS_PRODUCT, queryAll } from "./management.ts";
-import { findQueueElsewhere, shortNameProblem } from "./short_names.ts";
+import { resolveShortName, shortNameProblem } from "./short_names.ts";
 
 /** Only one page of this many queues is read for an address. */
 const MAX_QUEUES = 1_000;
 
-/** How long `refusalOfMove` reuses an approval for the same source and target. */
+/** How long `checkMove` reuses an approval for the same source and target. */
 const APPROVAL_TTL_MS = 30_000;
 
 /** A row of the management operation `listQueues`. */
@@ -44,7 +44,7 @@ export class Topics {
   readonly #clock: Clock;
   /** The plain addresses to check. Checking all of them would add a query to ordinary publishes. */
   readonly #watchedAddresses: Set<string> = new Set();
-  /** The latest approval by `refusalOfMove`. `move` is the source and target, joined by `\n`. */
+  /** The latest approval by `checkMove`. `move` is the source and target, joined by `\n`. */
   #lastApproval: { readonly move: string; readonly untilMs: number } | undefined;
   /** True once the management API refuses access. Checks then stop, as it logs each refusal. */
   #isAccessDenied = false;
@@ -89,7 +89,7 @@ export class Topics {
    * Returns an error if a tool must not move messages from `source` to `queue`, or if the check
    * itself failed. It never rejects.
    */
-  async refusalOfMove(source: string, queue: string): Promise<Error | undefined> {
+  async checkMove(source: string, queue: string): Promise<Error | undefined> {
     if (this.#isAccessDenied) return undefined;
     const move = `${source}\n${queue}`;
     const nowMs = this.#clock.elapsed();
@@ -111,7 +111,7 @@ export class Topics {
   ): Promise<Error | undefined> {
     const hasAnycastQueue = address?.queues.some(({ routingType }) => routingType === "ANYCAST");
     if (hasAnycastQueue || this.#isAccessDenied) return undefined;
-    const shortNameTarget = await findQueueElsewhere(this.#connection, this.#clock, queue).catch(
+    const shortNameTarget = await resolveShortName(this.#connection, this.#clock, queue).catch(
       (error) => Object(error).code === "unsupported" ? undefined : Promise.reject(error),
     );
     if (shortNameTarget === undefined || shortNameTarget.divertedTo.length > 0) return undefined;

@@ -13,8 +13,8 @@
 
 import { sleep, type TransportContext } from "@bq/core/transport";
 import type { BrokerConnection } from "../connection.ts";
-import { type QueueSettings, queueSettingsOf } from "../connecting/settings.ts";
-import { findQueueElsewhere, shortNameProblem } from "../connecting/short_names.ts";
+import { type QueueSettings, readQueueSettings } from "../connecting/settings.ts";
+import { resolveShortName, shortNameProblem } from "../connecting/short_names.ts";
 import type { DeliveryLimits } from "./delivery_limits.ts";
 
 /**
@@ -56,7 +56,7 @@ export class CopyTargets {
    * @throws if the connection is lost, or the lookup of a possible short name fails. The copy must
    * not be sent then. The next call looks the queue up again.
    */
-  of(queue: string): Promise<CopyTarget> {
+  targetFor(queue: string): Promise<CopyTarget> {
     const cached = this.#lookups.get(queue);
     if (cached !== undefined) return cached;
     const lookup = this.#lookUp(queue);
@@ -83,7 +83,7 @@ export class CopyTargets {
     // Do not query again after a refusal, because the broker logs each one.
     if (this.#deliveryLimits.isRefused) return { name: queue };
     try {
-      const settings = await queueSettingsOf(connection, clock, queue);
+      const settings = await readQueueSettings(connection, clock, queue);
       this.#wasLastLookupUnanswered = false;
       if (settings !== undefined) return { name: queue, settings };
     } catch (error) {
@@ -93,7 +93,7 @@ export class CopyTargets {
       this.#wasLastLookupUnanswered = true;
       return { name: queue, isAssumed: true };
     }
-    const shortNameTarget = await findQueueElsewhere(connection, clock, queue);
+    const shortNameTarget = await resolveShortName(connection, clock, queue);
     if (shortNameTarget === undefined) return { name: queue };
     const { fullName, settings, divertedTo } = shortNameTarget;
     // The short name is safe if a divert (a forwarding rule) leads to the queue's own address.

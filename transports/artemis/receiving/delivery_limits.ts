@@ -7,9 +7,9 @@
 
 import { Once, sleep, type TransportContext } from "@bq/core/transport";
 import type { BrokerConnection } from "../connection.ts";
-import { deliveryLimitOf } from "../connecting/settings.ts";
+import { readDeliveryLimit } from "../connecting/settings.ts";
 
-/** How long `learn` waits for the reply. Closing a subscription waits for `learn`. */
+/** How long `load` waits for the reply. Closing a subscription waits for `load`. */
 const LEARN_TIMEOUT_MS = 2_000;
 
 /**
@@ -20,7 +20,7 @@ export class DeliveryLimits {
   readonly #connection: BrokerConnection;
   readonly #context: TransportContext;
   readonly #limits: Map<string, number> = new Map();
-  /** The queues for which `warnOfLarge` has already warned. */
+  /** The queues for which `warnOfLargeMessage` has already warned. */
   readonly #largeMessageWarnings: Once = new Once();
   #isRefused = false;
   #isUnanswered = false;
@@ -41,12 +41,12 @@ export class DeliveryLimits {
   }
 
   /** Returns a queue's limit, or `Infinity` if it has none or the limit is not known. */
-  of(queue: string): number {
+  limitFor(queue: string): number {
     return this.#limits.get(queue) ?? Infinity;
   }
 
-  /** Caches a queue's limit for `of`, and warns if it allows only one delivery. Never rejects. */
-  async learn(queue: string): Promise<void> {
+  /** Caches a queue's limit for `limitFor`, and warns if it allows only one delivery. Never rejects. */
+  async load(queue: string): Promise<void> {
     if (this.#limits.has(queue)) return;
     // The placeholder prevents a second query, and remains as the limit if this query fails.
     this.#limits.set(queue, Infinity);
@@ -54,7 +54,7 @@ export class DeliveryLimits {
   }
 
   /** Warns, once per queue, that a message is too large for Artemis to count its deliveries. */
-  warnOfLarge(queue: string, bytes: number): void {
+  warnOfLargeMessage(queue: string, bytes: number): void {
     if (!this.#largeMessageWarnings.first(queue)) return;
     this.#context.emit({
       type: "warning",
@@ -69,15 +69,18 @@ export class DeliveryLimits {
 
   async #fetchLimit(queue: string): Promise<void> {
     try {
-      this.#limits.set(queue, await deliveryLimitOf(this.#connection, this.#context.clock, queue));
+      this.#limits.set(
+        queue,
+        await readDeliveryLimit(this.#connection, this.#context.clock, queue),
+      );
       this.#isUnanswered = false;
     } catch (error) {
       if (Object(error).code === "unsupported") this.#isRefused = true;
       this.#isUnanswered = this.#connection.up && !this.#isRefused;
-      // After a lost connection, let the next `learn` try again.
+      // After a lost connection, let the next `load` try again.
       if (!this.#connection.up) this.#limits.delete(queue);
     }
-    if (this.of(queue) > 1) return;
+    if (this.limitFor(queue) > 1) return;
     this.#context.emit({
       type: "warning",
       code: "promiseLimited",

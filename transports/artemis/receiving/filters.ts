@@ -65,7 +65,7 @@ function isUnsafe(field: string, comparison: string, isNegated: boolean): boolea
  * Returns an error if the queue's filter reads a field that the broker had set and that a copy does
  * not have. The tool must then leave the originals on the queue.
  */
-export function refusalOfPutBack(
+export function checkPutBack(
   { name, settings }: CopyTarget,
   copies: readonly AmqpOutgoing[],
 ): Error | undefined {
@@ -108,7 +108,7 @@ export class Filters {
   async check(queue: string): Promise<void> {
     if (this.#checkedQueues.has(queue)) return;
     this.#checkedQueues.add(queue);
-    const target = await this.#copyTargets.of(queue).catch(() => undefined);
+    const target = await this.#copyTargets.targetFor(queue).catch(() => undefined);
     // The lookup did not succeed, so check again at the next copy.
     if (target === undefined || target.isAssumed) this.#checkedQueues.delete(queue);
     const fields = unsafeFields(String(target?.settings?.["filter"] ?? "")).join(", ");

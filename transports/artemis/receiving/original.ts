@@ -8,7 +8,7 @@
 import { type BrokerCause, isBytes, type Original } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import type { AmqpMap, AmqpMessage, Codec, Typed } from "../client.ts";
-import { partsOfCopy } from "../message.ts";
+import { verbatimParts } from "../message.ts";
 import type { Received } from "../wire/decode.ts";
 
 /** Tells the operator what changes when a tool puts a message back at the end of its queue. */
@@ -55,7 +55,7 @@ export function originalOf(received: Received): Original {
     },
     native(): ExportedMetadata {
       const { message, codec } = received;
-      const { annotations, properties, messageId, correlationId } = partsOfCopy(
+      const { annotations, properties, messageId, correlationId } = verbatimParts(
         received.typed,
         true, // Keep the broker's record of where it moved the message from.
       );

@@ -12,9 +12,9 @@ import { BoundedMap, type ConnectionError, firstOf } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import { createHash } from "node:crypto";
 import type { AmqpDelivery, AmqpReceiver, AmqpSession, Terminus } from "../client.ts";
-import { type BrokerConnection, SESSION_BUFFER } from "../connection.ts";
+import { type BrokerConnection, SESSION_BUFFER_SIZE } from "../connection.ts";
 import { brokerError, connectionError } from "../errors.ts";
-import { flushSettlements, withoutDecoding } from "../internals.ts";
+import { disableDecoding, flushSettlements } from "../internals.ts";
 import { Transactions } from "./transactions.ts";
 import { Received } from "../wire/decode.ts";
 
@@ -42,9 +42,9 @@ export const failed: Outcome = (native) =>
 
 /** The callbacks of a receiver's owner. */
 export interface ReceiverListener {
-  arrived(arrival: Arrival): void;
+  onArrival(arrival: Arrival): void;
   /** Called when the link is lost or refused. Its deliveries can no longer be settled. */
-  gone(receiver: Receiver, error: ConnectionError): void;
+  onLost(receiver: Receiver, error: ConnectionError): void;
 }
 
 /**
@@ -88,7 +88,7 @@ export class Receiver {
     const action = `receive from '${queue}'`;
     const { codec } = connection;
     this.#session = connection.session();
-    withoutDecoding(this.#session);
+    disableDecoding(this.#session);
     this.#link = this.#session.attach_receiver({
       source,
       // Turn off rhea's automatic credit, so that only `addCredit` gives any.
@@ -136,7 +136,7 @@ export class Receiver {
   }
 
   /** True if the broker has confirmed that the link only browses, and so removes no message. */
-  get getsCopies(): boolean {
+  get isBrowsing(): boolean {
     return this.#link.source?.distribution_mode === "copy";
   }
 
@@ -147,7 +147,7 @@ export class Receiver {
 
   /** How much more credit can be given without overflowing rhea's session buffer. */
   get freeCapacity(): number {
-    return SESSION_BUFFER - 1 - this.#sessionBuffer.length - this.#credit;
+    return SESSION_BUFFER_SIZE - 1 - this.#sessionBuffer.length - this.#credit;
   }
 
   /** True if every arrival is settled and no more can arrive. */
@@ -252,7 +252,7 @@ export class Receiver {
     const arrival = { received, native, receiver: this, settled: false };
     this.#sessionBuffer.push(arrival);
     this.#unsettledCount++;
-    this.#listener.arrived(arrival);
+    this.#listener.onArrival(arrival);
     // The broker does not confirm a drain if its messages have used up all the credit.
     if (this.#credit === 0 && this.draining) this.#finishDrain();
   }
@@ -273,7 +273,7 @@ export class Receiver {
     this.#transactions?.end();
     this.#connection.endSession(this.#session);
     this.#opened.reject(connectionError(`receive from '${this.#queue}'`, error));
-    this.#listener.gone(this, error);
+    this.#listener.onLost(this, error);
   }
 }
 

@@ -3,7 +3,7 @@
  *
  * By default rhea, the AMQP client, decodes while it reads the socket. A message that it cannot
  * decode would then break the connection at every delivery, and a republished copy would lose the
- * AMQP types of its values. So receivers turn that off (`withoutDecoding`), and wrap the bytes in a
+ * AMQP types of its values. So receivers turn that off (`disableDecoding`), and wrap the bytes in a
  * `Received`. It tries the fast path in `skim.ts`, and calls rhea's decoder only when needed.
  *
  * @module
@@ -12,7 +12,7 @@
 import { isBytes } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import type { AmqpContext, AmqpMap, AmqpMessage, Codec, Typed } from "../client.ts";
-import { isReadable, skim, type Skimmed } from "./skim.ts";
+import { isSafeToDecode, skim, type Skimmed } from "./skim.ts";
 
 /** The metadata that a republished copy inherits. Each value keeps its original AMQP type. */
 export interface TypedParts {
@@ -45,13 +45,13 @@ const CORRELATION_ID_INDEX = 5;
  * has an unknown format, all of its raw bytes become the body.
  */
 export class Received {
-  readonly body: ReadBody;
+  readonly body: ReceivedBody;
   readonly #bytes: Buffer | undefined;
   readonly #codec: Codec;
   readonly #skimmed: Skimmed | undefined;
   #message: AmqpMessage | undefined;
 
-  /** Takes rhea's `message` event. `withoutDecoding` adds 1 to the format, so 1 means standard. */
+  /** Takes rhea's `message` event. `disableDecoding` adds 1 to the format, so 1 means standard. */
   constructor({ message, format = 1 }: AmqpContext, codec: Codec) {
     this.#codec = codec;
     // A message that is not bytes is already decoded.
@@ -109,14 +109,14 @@ export class Received {
     };
   }
 
-  #decodeBody(): ReadBody {
+  #decodeBody(): ReceivedBody {
     const { body, undecodable } = bodyOf(this.message.body);
     return { body, undecodable: undecodable || this.message.undecodable === true };
   }
 
   #decode(bytes: Buffer): AmqpMessage {
     try {
-      if (isReadable(bytes)) return this.#codec.message.decode(bytes);
+      if (isSafeToDecode(bytes)) return this.#codec.message.decode(bytes);
     } catch {
       // Fall back to the raw bytes.
     }
@@ -161,7 +161,7 @@ interface BodySection {
   readonly content: unknown;
 }
 
-export interface ReadBody {
+export interface ReceivedBody {
   readonly body: Uint8Array;
   /** True if the body cannot hold an envelope: it is neither text nor bytes, or is malformed. */
   readonly undecodable: boolean;
@@ -175,7 +175,7 @@ const utf8Encoder = new TextEncoder();
  * Converts a body that rhea has decoded into bytes. A body that is neither text nor bytes is
  * rendered as JSON, so that its dead letter can show it.
  */
-export function bodyOf(section: unknown): ReadBody {
+export function bodyOf(section: unknown): ReceivedBody {
   if (typeof section === "string") return { body: utf8Encoder.encode(section), undecodable: false };
   if (isBytes(section)) return { body: toPlainBytes(section), undecodable: false };
   if (section === undefined || section === null) {

@@ -13,7 +13,7 @@
 import { Buffer } from "node:buffer";
 import type { AmqpMessage } from "../client.ts";
 
-export type Texts = Readonly<Record<string, string>>;
+export type StringMap = Readonly<Record<string, string>>;
 
 /** A durable message whose fields are strings, except its creation time. */
 export interface PlainMessage extends AmqpMessage {
@@ -21,13 +21,13 @@ export interface PlainMessage extends AmqpMessage {
   readonly subject: string;
   readonly correlation_id?: string;
   readonly creation_time?: number;
-  readonly message_annotations: Texts;
-  readonly application_properties: Texts;
+  readonly message_annotations: StringMap;
+  readonly application_properties: StringMap;
 }
 
 const PRINTABLE_ASCII = /^[\x20-\x7e]*$/;
 const MAX_BYTE = 0xff;
-/** Stands in for a value that cannot be encoded. It exceeds a byte, which `encoded` detects. */
+/** Stands in for a value that cannot be encoded. It exceeds a byte, which `tryEncode` detects. */
 const UNENCODABLE = "\uffff";
 /** Starts a section. One of the section descriptors below follows. */
 const SECTION_START = "\x00\x53";
@@ -47,7 +47,7 @@ const [THREE_ABSENT, ABSENT] = [NULL + NULL + NULL, NULL] as const;
  * Encodes a message with the given UTF-8 body. Returns undefined if its metadata is too long for
  * the short forms, or is not printable ASCII.
  */
-export function encoded(message: PlainMessage, body: Uint8Array): Buffer | undefined {
+export function tryEncode(message: PlainMessage, body: Uint8Array): Buffer | undefined {
   const metadata = encodeMetadata(message);
   const isLongBody = body.length > MAX_BYTE;
   // The body is preceded by its type code and a size of four bytes or one.
@@ -85,7 +85,7 @@ function withSizeAndCount(count: number, elements: string): string {
   return encodeByte(elements.length + 1) + encodeByte(count) + elements;
 }
 
-function encodeMap(keyType: string, map: Texts): string {
+function encodeMap(keyType: string, map: StringMap): string {
   let [count, elements] = [0, ""];
   for (const name of Object.keys(map)) {
     count += 2;

@@ -1,6 +1,6 @@
 /**
  * Scans the raw bytes of an AMQP 1.0 message for `decode.ts`. `skim` extracts the body, delivery
- * count and application properties, and decodes nothing else. `isReadable` checks that a message is
+ * count and application properties, and decodes nothing else. `isSafeToDecode` checks that a message is
  * safe to pass to the full decoder of rhea, the AMQP client.
  *
  * `skim` exists for two reasons. First, rhea replaces invalid UTF-8 in a text body, but the dead
@@ -214,21 +214,21 @@ const MAX_VALUES = 100_000;
 /** Maximum nesting of values in a message that is passed to rhea. */
 const MAX_DECODE_DEPTH = 100;
 
-/** The progress of `isReadable` through a message. */
+/** The progress of `isSafeToDecode` through a message. */
 interface Cursor {
   readonly bytes: Buffer;
   /** The offset of the next byte. */
-  at: number;
+  offset: number;
   /** How many more values are allowed. */
-  left: number;
+  remainingValues: number;
 }
 
 /** Returns true if a message is complete, and is within `MAX_VALUES` and `MAX_DECODE_DEPTH`. */
-export function isReadable(bytes: Buffer): boolean {
-  const cursor: Cursor = { bytes, at: 0, left: MAX_VALUES };
+export function isSafeToDecode(bytes: Buffer): boolean {
+  const cursor: Cursor = { bytes, offset: 0, remainingValues: MAX_VALUES };
   try {
-    while (cursor.at < bytes.length) skipValue(cursor, 0);
-    return cursor.at === bytes.length;
+    while (cursor.offset < bytes.length) skipValue(cursor, 0);
+    return cursor.offset === bytes.length;
   } catch {
     return false;
   }
@@ -248,7 +248,9 @@ function readCode(cursor: Cursor, depth: number): number {
 }
 
 function skipContent(cursor: Cursor, code: number, depth: number): void {
-  if (--cursor.left < 0 || depth > MAX_DECODE_DEPTH) throw new RangeError("too many values");
+  if (--cursor.remainingValues < 0 || depth > MAX_DECODE_DEPTH) {
+    throw new RangeError("too many values");
+  }
   const upperBits = code >> 4;
   const sizeWidth = (upperBits & 1) === 0 ? 1 : 4;
   switch (upperBits) {
@@ -278,12 +280,12 @@ function skipContent(cursor: Cursor, code: number, depth: number): void {
 }
 
 function readUint(cursor: Cursor, width: number): number {
-  const { bytes, at: start } = cursor;
+  const { bytes, offset: start } = cursor;
   skip(cursor, width);
   return bytes.readUIntBE(start, width);
 }
 
 function skip(cursor: Cursor, count: number): void {
-  cursor.at += count;
-  if (!(cursor.at <= cursor.bytes.length)) throw new RangeError("cut short");
+  cursor.offset += count;
+  if (!(cursor.offset <= cursor.bytes.length)) throw new RangeError("cut short");
 }

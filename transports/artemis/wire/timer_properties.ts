@@ -10,12 +10,12 @@
 
 import { Buffer } from "node:buffer";
 import type { AmqpMessage, Codec } from "../client.ts";
-import { beyondHeaders } from "../message.ts";
+import { metadataToSave } from "../message.ts";
 import { Received } from "./decode.ts";
 
 /** Returns the metadata to store, or undefined if the body and headers already imply all of it. */
 export function encodeProperties(received: Received): string | undefined {
-  const metadata = beyondHeaders(received);
+  const metadata = metadataToSave(received);
   if (Object.keys(metadata).length === 0) return undefined;
   return Buffer.from(received.codec.message.encode({ ...metadata, body: "" })).toString("base64");
 }

@@ -18,11 +18,11 @@ import {
 import { type ReceivedMessage, receiverOptions } from "../client.ts";
 import type { BrokerConnection, Connection } from "../connection.ts";
 import { assertEntity } from "../connecting/entities.ts";
-import { connectionError, kindOf } from "../errors.ts";
+import { classifyError, connectionError } from "../errors.ts";
 import { sequenceOf } from "../message.ts";
 import { httpUrl } from "../options.ts";
 import { asLong, namespaceOfClient } from "../internals.ts";
-import { authorization } from "../connecting/tokens.ts";
+import { authorizationHeader } from "../connecting/tokens.ts";
 
 const MAX_MESSAGES_PER_PAGE = 250;
 /** Maximum number of queues that the service lists per response. */
@@ -59,7 +59,7 @@ export async function* browse(
         });
       page = await firstOf(peekRequest, ended);
     } catch (error) {
-      if (kindOf(error) !== "throttled" || ++throttleCount > MAX_THROTTLE_RETRIES_PER_PAGE) {
+      if (classifyError(error) !== "throttled" || ++throttleCount > MAX_THROTTLE_RETRIES_PER_PAGE) {
         throw connectionError(`peek at '${entity}'`, error);
       }
       await context.clock.sleep(THROTTLE_RETRY_DELAY_MS, connection.current?.ended);
@@ -87,7 +87,7 @@ export async function checkMaxDeliveryCount(
   entity: string,
   maxAttempts: number,
 ): Promise<number | undefined> {
-  const { text } = await describe(connection, context, entity).catch(() => ({ text: "" }));
+  const { text } = await fetchDescription(connection, context, entity).catch(() => ({ text: "" }));
   for (const { message, cure } of deliveryCountFaults(entity, text, maxAttempts)) {
     context.emit({ type: "warning", code: "maxDeliveryCount", message: `${message}; ${cure}` });
   }
@@ -113,14 +113,14 @@ export function deliveryCountFaults(
   return [{ level: "warning", message, cure: `set MaxDeliveryCount above ${maxAttempts}` }];
 }
 
-export function missingDeadLetterQueue(queue: string): Fault {
+export function missingDeadLetterQueueFault(queue: string): Fault {
   const message =
     `the dead-letter queue '${queue}' does not exist: no dead letter can be written, and Service ` +
     "Bus redelivers the message up to MaxDeliveryCount";
   return { level: "error", message, cure: "create the queue" };
 }
 
-export function forbiddenDeadLetterQueue(queue: string): Fault {
+export function forbiddenDeadLetterQueueFault(queue: string): Fault {
   const message =
     `this login may not send to the dead-letter queue '${queue}': no dead letter can be written, ` +
     "and Service Bus redelivers the message up to MaxDeliveryCount";
@@ -140,7 +140,7 @@ export async function* listQueues(
 ): AsyncGenerator<string> {
   for (let skip = 0;; skip += MAX_QUEUES_PER_PAGE) {
     signal?.throwIfAborted();
-    const { text } = await describe(
+    const { text } = await fetchDescription(
       connection,
       context,
       "$Resources/queues",
@@ -171,7 +171,7 @@ export function managementUrl(endpoint: string, emulator: boolean, entity: strin
  * Fetches an entity's Atom XML description. `dateMs` is the service's time, from the `Date` header.
  * A `query` is appended to the URL's query string, so it must start with `&`.
  */
-export function describe(
+export function fetchDescription(
   { client, ended }: Connection,
   { clock }: TransportContext,
   entity: string,
@@ -181,7 +181,7 @@ export function describe(
     const { endpoint, emulator, tokens } = namespaceOfClient(client);
     const url = managementUrl(endpoint, emulator, entity);
     const headers = {
-      authorization: await firstOf(authorization(tokens, url), signal),
+      authorization: await firstOf(authorizationHeader(tokens, url), signal),
     };
     const response = await fetch(`${url}?api-version=2021-05${query}`, {
       headers,

@@ -15,7 +15,7 @@
  */
 
 import type { Peeked, PeekOptions, QueueSize, TransportContext } from "@bq/core/transport";
-import { describe } from "./admin.ts";
+import { fetchDescription } from "./admin.ts";
 import type { BrokerConnection } from "../connection.ts";
 import { assertEntity } from "../connecting/entities.ts";
 
@@ -62,7 +62,7 @@ export class Counts {
    * Counts by peeking, and stops after `maxMessages` messages or `maxReady` ready ones. With
    * `withGaps`, the result lists `inFlight` as unknown, because a peek does not show locks.
    */
-  async peeked(
+  async countByPeeking(
     entity: string,
     withGaps?: boolean,
     maxMessages: number = Infinity,
@@ -77,7 +77,7 @@ export class Counts {
   }
 
   /** Returns the service's own counts if they are available, and otherwise uses a bounded peek. */
-  async cheap(entity: string): Promise<QueueSize> {
+  async countCheaply(entity: string): Promise<QueueSize> {
     assertEntity(entity);
     const nowMs = this.#dependencies.context.clock.elapsed();
     const status = this.#descriptionStatus.get(entity) ?? nowMs;
@@ -92,7 +92,7 @@ export class Counts {
     const limitation =
       `it counts a backlog every ${BACKLOG_INTERVAL_MS / 1_000} s and up to ${MAX_BACKLOG_READY} ` +
       "messages, because Service Bus has not reported its own counts; that needs the Manage right and HTTPS";
-    const shortCount = await this.peeked(entity, /* withGaps */ true, SHORT_PEEK_MESSAGES);
+    const shortCount = await this.countByPeeking(entity, /* withGaps */ true, SHORT_PEEK_MESSAGES);
     const hasReachedEnd =
       shortCount.ready + shortCount.delayed + shortCount.inFlight < SHORT_PEEK_MESSAGES;
     if (hasReachedEnd) this.#backlogCounts.delete(entity);
@@ -104,7 +104,12 @@ export class Counts {
     const nowMs = this.#dependencies.context.clock.elapsed();
     const previous = this.#backlogCounts.get(entity);
     if (previous && nowMs - previous.startedAtMs < BACKLOG_INTERVAL_MS) return previous.size;
-    const recount = this.peeked(entity, /* withGaps */ true, MAX_BACKLOG_PEEK, MAX_BACKLOG_READY);
+    const recount = this.countByPeeking(
+      entity,
+      /* withGaps */ true,
+      MAX_BACKLOG_PEEK,
+      MAX_BACKLOG_READY,
+    );
     const isRecent = previous !== undefined && nowMs - previous.startedAtMs < MAX_BACKLOG_AGE_MS;
     const entry: BacklogCount = { size: isRecent ? previous.size : recount, startedAtMs: nowMs };
     this.#backlogCounts.set(entity, entry);
@@ -118,7 +123,7 @@ export class Counts {
     const { connection, context } = this.#dependencies;
     // A dead-letter sub-queue is counted in its parent's description.
     const parent = entity.replace(/\/\$deadletterqueue$/i, "");
-    const { text } = await describe(await connection.open(), context, parent);
+    const { text } = await fetchDescription(await connection.open(), context, parent);
     const parseCount = (kind: string): number =>
       Number(new RegExp(`[<:]${kind}MessageCount>(\\d+)<`).exec(text)?.[1]);
     const ready = parseCount(parent === entity ? "Active" : "DeadLetter");

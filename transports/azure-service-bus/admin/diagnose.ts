@@ -15,10 +15,15 @@ import {
   skewFaults,
   type TransportContext,
 } from "@bq/core/transport";
-import { browse, deliveryCountFaults, describe, missingDeadLetterQueue } from "./admin.ts";
+import {
+  browse,
+  deliveryCountFaults,
+  fetchDescription,
+  missingDeadLetterQueueFault,
+} from "./admin.ts";
 import type { BrokerConnection } from "../connection.ts";
 import { entityFaults } from "./entity_faults.ts";
-import { kindOf } from "../errors.ts";
+import { classifyError } from "../errors.ts";
 
 // The advice that a check gives (`needs`) if it throws, by the access right that it requires.
 const LISTEN_HINT = "create the entity, or give the login the Listen right on it";
@@ -37,7 +42,7 @@ export async function diagnose(
   const findings = await runCheck({ check: "clock", ok: okText, needs: MANAGE_HINT }, async () => {
     const sentAtMs = context.clock.now();
     // Any small request will do, because only the `Date` header of the response is used.
-    const { dateMs } = await describe(
+    const { dateMs } = await fetchDescription(
       await connection.open(),
       context,
       "$Resources/queues",
@@ -62,8 +67,8 @@ export async function diagnose(
         { check: "deadLetterQueue", queue, ok: `'${dlq}' exists`, needs: LISTEN_HINT },
         () =>
           checkReadable(dlq).catch((error) => {
-            if (kindOf(error.cause) !== "notFound") throw error;
-            return [missingDeadLetterQueue(dlq)];
+            if (classifyError(error.cause) !== "notFound") throw error;
+            return [missingDeadLetterQueueFault(dlq)];
           }),
       ),
       ...await runCheck(
@@ -74,7 +79,11 @@ export async function diagnose(
           needs: MANAGE_HINT,
         },
         async () => {
-          const { text: description } = await describe(await connection.open(), context, queue);
+          const { text: description } = await fetchDescription(
+            await connection.open(),
+            context,
+            queue,
+          );
           if (!description.includes("<MaxDeliveryCount>")) {
             throw new Error(`'${queue}' is not a queue or a subscription`);
           }
@@ -107,7 +116,7 @@ async function checkEntitySettings(
     // The built-in dead-letter sub-queue has no settings, and its messages never expire.
     if (/\/\$deadletterqueue$/i.test(entity)) continue;
     faults.push(
-      ...await describe(await connection.open(), context, entity).then(
+      ...await fetchDescription(await connection.open(), context, entity).then(
         ({ text }) => entityFaults(entity, text),
         (error) => [notChecked(`the settings of '${entity}'; ${messageOf(error)}`, MANAGE_HINT)],
       ),

@@ -69,7 +69,7 @@ export function assertPublishTarget(entity: string): void {
  * The naming rules for a companion, the store that holds delayed messages and jobs for the broker.
  * Full names are lower case, because the service ignores case.
  */
-export const COMPANION_NAMES: CompanionSupport = {
+export const COMPANION_NAMING_RULES: CompanionSupport = {
   checkName: assertPublishTarget,
   fullNameOf(entity) {
     assertEntity(entity);

@@ -75,7 +75,7 @@ export function tokenProvider(login: Login, clock: Clock, signal: AbortSignal): 
  * @throws {ConnectionError} if the credential returns no token. This is not fatal, because it may
  *   return one later.
  */
-export async function authorization(provider: TokenProvider, url: string): Promise<string> {
+export async function authorizationHeader(provider: TokenProvider, url: string): Promise<string> {
   const { token } = await provider.getToken(provider.isSasTokenProvider ? url : ENTRA_SCOPE) ?? {};
   if (typeof token === "string") return provider.isSasTokenProvider ? token : `Bearer ${token}`;
   throw new ConnectionError("Cannot log in to Service Bus: 'credentials' returned no token");

@@ -11,7 +11,7 @@
 
 import type { Clock } from "@bq/core/transport";
 import type { ReceivedMessage } from "../client.ts";
-import { kindOf } from "../errors.ts";
+import { classifyError } from "../errors.ts";
 import type { LockedMessage } from "./message_feed.ts";
 
 /** How often to check for due renewals. One timer serves all messages, as most leave promptly. */
@@ -21,7 +21,7 @@ const RENEWAL_CHECK_INTERVAL_MS = 250;
 interface Entry {
   readonly locked: LockedMessage;
   /** When the lock expires. */
-  untilMs: number;
+  lockExpiresAtMs: number;
   /** When to renew the lock, or `Infinity` while a renewal is in flight and after a lost lock. */
   renewAtMs: number;
 }
@@ -61,7 +61,7 @@ export class Inbox {
   }
 
   add(locked: LockedMessage): void {
-    const entry = { locked, untilMs: 0, renewAtMs: 0 };
+    const entry = { locked, lockExpiresAtMs: 0, renewAtMs: 0 };
     this.#updateLockTimes(entry, locked.lockedUntil);
     this.#entries.push(entry);
     if (!this.#isRenewalLoopRunning) void this.#runRenewalLoop();
@@ -73,7 +73,7 @@ export class Inbox {
    */
   take(max: number): { locked: LockedMessage; leaseUntilMs: number }[] {
     const unixOffsetMs = this.#clock.now() - this.#clock.elapsed();
-    return this.#entries.splice(0, max).map(({ locked, untilMs }) => ({
+    return this.#entries.splice(0, max).map(({ locked, lockExpiresAtMs: untilMs }) => ({
       locked,
       leaseUntilMs: Math.floor(untilMs + unixOffsetMs),
     }));
@@ -88,7 +88,7 @@ export class Inbox {
     while (!this.isEmpty && !this.#stopSignal.aborted) {
       const nowMs = this.#clock.elapsed();
       for (const entry of this.#entries) {
-        if (entry.renewAtMs <= nowMs && nowMs < entry.untilMs) void this.#renew(entry);
+        if (entry.renewAtMs <= nowMs && nowMs < entry.lockExpiresAtMs) void this.#renew(entry);
       }
       await this.#clock.sleep(RENEWAL_CHECK_INTERVAL_MS, this.#stopSignal);
     }
@@ -103,14 +103,14 @@ export class Inbox {
     } catch (error) {
       // If the lock is lost, move its expiry into the past, where `take` reports it as expired.
       // After any other error, retry halfway to the expiry.
-      if (kindOf(error) === "lockLost") entry.untilMs = renewAtMs;
-      else entry.renewAtMs = (this.#clock.elapsed() + entry.untilMs) / 2;
+      if (classifyError(error) === "lockLost") entry.lockExpiresAtMs = renewAtMs;
+      else entry.renewAtMs = (this.#clock.elapsed() + entry.lockExpiresAtMs) / 2;
     }
   }
 
   #updateLockTimes(entry: Entry, lockedUntil: Date | undefined): void {
     const [nowMs, leaseMs] = [this.#clock.elapsed(), this.#leaseDurationMs(lockedUntil)];
-    entry.untilMs = nowMs + leaseMs;
+    entry.lockExpiresAtMs = nowMs + leaseMs;
     entry.renewAtMs = nowMs + leaseMs / 2;
   }
 }

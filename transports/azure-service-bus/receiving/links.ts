@@ -15,7 +15,7 @@ import { nextTick } from "node:process";
 import { ConnectionError, firstOf, sleep } from "@bq/core/transport";
 import { type ReceivedMessage, type Receiver, receiverOptions } from "../client.ts";
 import { ANSWER_TIMEOUT_MS, childAbortController } from "../connection.ts";
-import { explain, kindOf } from "../errors.ts";
+import { classifyError, describeError } from "../errors.ts";
 import {
   attachWithoutCredit,
   closeReceiver,
@@ -57,9 +57,9 @@ export class LinkFeed implements MessageFeed {
   constructor(setup: FeedSetup) {
     this.#setup = {
       ...setup,
-      arrived: (locked) => {
+      onMessage: (locked) => {
         this.#wantedCount--;
-        setup.arrived(locked);
+        setup.onMessage(locked);
       },
     };
     this.#activeLink = new ReceiverLink(this.#setup);
@@ -69,7 +69,9 @@ export class LinkFeed implements MessageFeed {
   request(count: number): void {
     this.#wantedCount = Math.min(count, MAX_CREDIT);
     if (this.#replacement !== undefined) return;
-    if (this.#activeLink.distance < MAX_DISTANCE) return this.#activeLink.credit(this.#wantedCount);
+    if (this.#activeLink.distance < MAX_DISTANCE) {
+      return this.#activeLink.raiseCreditTo(this.#wantedCount);
+    }
     this.#replacement = this.#replaceLink().catch((error) => this.#setup.feedAbort.abort(error));
   }
 
@@ -86,7 +88,7 @@ export class LinkFeed implements MessageFeed {
     this.#activeLink = new ReceiverLink(this.#setup);
     await this.#activeLink.attached;
     this.#replacement = undefined;
-    this.#activeLink.credit(this.#wantedCount);
+    this.#activeLink.raiseCreditTo(this.#wantedCount);
   }
 }
 
@@ -102,7 +104,7 @@ class ReceiverLink {
   /** Undefined until the link has attached. */
   #rheaLink: CreditLink | undefined;
   #arrivalCount = 0;
-  /** The count last set by `credit()`, or 0 if none was set since the last drain began. */
+  /** The count last set by `raiseCreditTo()`, or 0 if none was set since the last drain began. */
   #creditSinceDrain = 0;
   /** The position of the oldest message that will never be settled here; `Infinity` if none. */
   #oldestForgotten = Infinity;
@@ -125,7 +127,7 @@ class ReceiverLink {
       attached: (link) => {
         this.#rheaLink = link;
         link.on("receiver_drained", () => this.#onDrainResponse(link));
-        setup.accessGranted();
+        setup.onAccessGranted();
         attachResult.resolve();
       },
       message: (message) => this.#onMessage(message),
@@ -133,7 +135,7 @@ class ReceiverLink {
         if (signal.aborted) return;
         // Only a refused attach can be fatal. If the link had attached, report a temporary error,
         // because a new link may succeed with a new key.
-        const message = `Cannot receive from '${setup.queue}': ${explain(cause)}`;
+        const message = `Cannot receive from '${setup.queue}': ${describeError(cause)}`;
         setup.feedAbort.abort(this.#rheaLink ? new ConnectionError(message, { cause }) : cause);
       },
     });
@@ -150,7 +152,7 @@ class ReceiverLink {
   }
 
   /** Raises the link's credit to `count`. Never lowers it. */
-  credit(count: number): void {
+  raiseCreditTo(count: number): void {
     const link = this.#rheaLink;
     if (link === undefined) return;
     // After a drain has timed out, the link still shows its old credit, and the late response will
@@ -170,8 +172,8 @@ class ReceiverLink {
     // `sleep` returns true if the promise settles before the time is up.
     if (await sleep(clock, ANSWER_TIMEOUT_MS, this.#pendingDrain.promise)) return;
     this.#finishDrain();
-    // The connection may be dead. `suspect` reconnects, unless that would lose message locks.
-    connection.suspect(new Error(`no answer within ${ANSWER_TIMEOUT_MS} ms`));
+    // The connection may be dead. `reportTimeout` reconnects, unless that would lose message locks.
+    connection.reportTimeout(new Error(`no answer within ${ANSWER_TIMEOUT_MS} ms`));
   }
 
   /** Closes the link as soon as it has no unsettled message. */
@@ -206,7 +208,7 @@ class ReceiverLink {
       if (this.#isRetired) this.retire();
     };
     this.#unsettledPositions.add(position);
-    this.#setup.arrived({
+    this.#setup.onMessage({
       message,
       lockedUntil: message.lockedUntilUtc,
       renew: () => this.#receiver.renewMessageLock(message),
@@ -264,7 +266,7 @@ class ReceiverLink {
       await sendDisposition(this.#setup, this.#receiver, message, "abandon", "token");
     } catch (error) {
       // The lock is already gone if the release worked and only its confirmation was missing.
-      if (kindOf(error) !== "lockLost") throw error;
+      if (classifyError(error) !== "lockLost") throw error;
     }
   }
 

@@ -9,7 +9,7 @@
 import { backOffMs, type Clock, firstOf } from "@bq/core/transport";
 import type { ReceivedMessage, Receiver } from "../client.ts";
 import { ANSWER_TIMEOUT_MS, type Connection } from "../connection.ts";
-import { kindOf } from "../errors.ts";
+import { classifyError } from "../errors.ts";
 import { byLockToken } from "../internals.ts";
 
 /** The service asks for a wait of two seconds when it throttles. */
@@ -49,11 +49,11 @@ export interface FeedSetup {
    */
   readonly allLocksLost: AbortSignal;
   /** Called when the service has allowed this login to receive from the entity. */
-  accessGranted(): void;
+  onAccessGranted(): void;
   /** Hands a received message to the subscription. */
-  arrived(locked: LockedMessage): void;
+  onMessage(locked: LockedMessage): void;
   /** Called when receiving fails in a way that leaves the existing locks valid. */
-  failed(cause: unknown): void;
+  onError(cause: unknown): void;
 }
 
 /** The messages of one entity on one connection. */
@@ -94,7 +94,7 @@ export async function sendDisposition(
         signal,
       );
     } catch (error) {
-      if (kindOf(error) !== "throttled" || clock.elapsed() >= deadlineMs) throw error;
+      if (classifyError(error) !== "throttled" || clock.elapsed() >= deadlineMs) throw error;
     }
     await clock.sleep(backOffMs(++failureCount, random(), MAX_BACK_OFF_MS), signal);
     signal.throwIfAborted();

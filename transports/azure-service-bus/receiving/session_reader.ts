@@ -11,7 +11,7 @@
 import { type Clock, sleep } from "@bq/core/transport";
 import type { ReceivedMessage, SessionReceiver } from "../client.ts";
 import { ANSWER_TIMEOUT_MS } from "../connection.ts";
-import { type CreditLink, sessionLink } from "../internals.ts";
+import { type CreditLink, listenToSession } from "../internals.ts";
 
 /** Reads from one session. Only one call of `next` may be pending at a time. */
 export class SessionReader {
@@ -25,7 +25,7 @@ export class SessionReader {
   constructor(receiver: SessionReceiver, clock: Clock) {
     this.#receiver = receiver;
     this.#clock = clock;
-    this.#link = sessionLink(receiver, (message) => this.#resolveRead?.(message));
+    this.#link = listenToSession(receiver, (message) => this.#resolveRead?.(message));
     this.#link.on("receiver_drained", () => {
       // While `drain` is set, the response is for the current read: the session has no message.
       if (this.#link.drain) this.#resolveRead?.();

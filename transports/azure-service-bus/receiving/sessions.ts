@@ -13,7 +13,7 @@
 
 import { firstOf, sleep } from "@bq/core/transport";
 import { type ReceivedMessage, receiverOptions, type SessionReceiver } from "../client.ts";
-import { kindOf } from "../errors.ts";
+import { classifyError } from "../errors.ts";
 import { closeReceiver, onSessionDetached } from "../internals.ts";
 import { SessionReader } from "./session_reader.ts";
 import { type FeedSetup, type MessageFeed, sendDisposition } from "./message_feed.ts";
@@ -41,7 +41,7 @@ interface Session {
   /** No further message is read after this `Clock.elapsed` time, halfway through the first lock. */
   readonly releaseAtMs: number;
   /** The number of messages read so far. */
-  messages: number;
+  messageCount: number;
   /** Set when the session is released. Resolves when its link has closed. */
   closed?: Promise<void>;
 }
@@ -95,15 +95,15 @@ export class SessionFeed implements MessageFeed {
       const lockLeftMs = receiver.sessionLockedUntilUtc.getTime() - this.#setup.serverNowMs();
       const releaseAtMs = clock.elapsed() + (lockLeftMs > 0 ? lockLeftMs : MIN_LOCK_MS) / 2;
       const reader = new SessionReader(receiver, clock);
-      const session = { receiver, reader, releaseAtMs, messages: 0 };
-      this.#setup.accessGranted();
+      const session = { receiver, reader, releaseAtMs, messageCount: 0 };
+      this.#setup.onAccessGranted();
       this.#sessions.add(session);
       onSessionDetached(receiver, () => this.#releaseSession(session));
       this.#readOrRelease(session);
     } catch (error) {
       // The service responds with a timeout if no session has a message, which is not a failure.
-      if (kindOf(error) === "timeout") {
-        this.#setup.accessGranted();
+      if (classifyError(error) === "timeout") {
+        this.#setup.onAccessGranted();
         await clock.sleep(IDLE_TIMEOUT_MS, connection.ended);
       } else this.#reportAcceptFailure(error);
     }
@@ -113,7 +113,7 @@ export class SessionFeed implements MessageFeed {
 
   /** Reads a session's next message, unless its time or quota is used up or no more are wanted. */
   #readOrRelease(session: Session): void {
-    const { messages: messagesRead, releaseAtMs } = session;
+    const { messageCount: messagesRead, releaseAtMs } = session;
     const isHeldTooLong = messagesRead >= MAX_MESSAGES_PER_SESSION ||
       (messagesRead > 0 && this.#setup.clock.elapsed() > releaseAtMs);
     if (isHeldTooLong || this.#pendingReads.size >= this.#wantedCount) {
@@ -131,9 +131,9 @@ export class SessionFeed implements MessageFeed {
 
   #deliver(session: Session, message: ReceivedMessage): void {
     const { receiver } = session;
-    session.messages++;
+    session.messageCount++;
     this.#wantedCount--;
-    this.#setup.arrived({
+    this.#setup.onMessage({
       message,
       lockedUntil: receiver.sessionLockedUntilUtc,
       renew: async () => await requireLock(receiver).renewSessionLock(),
@@ -170,7 +170,7 @@ export class SessionFeed implements MessageFeed {
 
   #reportAcceptFailure(cause: unknown): void {
     this.#wantedCount = 0;
-    if (!this.#setup.feedAbort.signal.aborted) this.#setup.failed(cause);
+    if (!this.#setup.feedAbort.signal.aborted) this.#setup.onError(cause);
   }
 }
 
@@ -180,7 +180,7 @@ function requireLock(receiver: SessionReceiver): SessionReceiver {
   return receiver;
 }
 
-/** Creates an error whose `code` makes `kindOf` classify it as `lockLost`. */
+/** Creates an error whose `code` makes `classifyError` classify it as `lockLost`. */
 function lockLostError(): Error {
   return Object.assign(new Error("the session lock is lost"), { code: "SessionLockLost" });
 }

@@ -26,18 +26,18 @@ import {
   urlAndOptions,
   warnOfTwoLogins,
 } from "@bq/core/transport";
-import { assertPublishTarget, COMPANION_NAMES } from "../connecting/entities.ts";
+import { assertPublishTarget, COMPANION_NAMING_RULES } from "../connecting/entities.ts";
 import { toNative } from "../message.ts";
 import {
   hasSessions,
   httpUrl,
   type Namespace,
   NAMESPACE_CHECKS,
-  namespaceOf,
   type NamespaceOptions,
+  parseNamespace,
 } from "../options.ts";
 import { serviceBusCapabilities, serviceBusPolicy } from "../policy.ts";
-import { authorization, tokenProvider } from "../connecting/tokens.ts";
+import { authorizationHeader, tokenProvider } from "../connecting/tokens.ts";
 import { withOptionsOfUrl } from "../connecting/url_keys.ts";
 import { nextRequest, type SendRequest } from "./requests.ts";
 
@@ -78,15 +78,15 @@ export function serviceBusRest(
 ): Transport {
   const mergedOptions = withOptionsOfUrl(urlAndOptions<ServiceBusRestOptions>(options, more));
   const validOptions = checkOptions(mergedOptions, { ...NAMESPACE_CHECKS, client: callable });
-  const namespace = namespaceOf(validOptions);
+  const namespace = parseNamespace(validOptions);
   return publishOnlyTransport({
     name: "azure-service-bus",
     subpath: "@bq/azure-service-bus/rest",
     capabilities: serviceBusCapabilities(validOptions.sessions === true),
     policy: serviceBusPolicy(),
-    forCompanion: COMPANION_NAMES,
+    forCompanion: COMPANION_NAMING_RULES,
   }, (context, closeSignal) => {
-    warnOfTwoLogins(validOptions.credentials, namespace.inUrl, context);
+    warnOfTwoLogins(validOptions.credentials, namespace.urlCredentials, context);
     return (queue, messages, timeoutSignal) => {
       // `signal` aborts when either input does, and `removeListeners` detaches it from both.
       const { signal, end: removeListeners } = firstOf([timeoutSignal, closeSignal]);
@@ -158,7 +158,7 @@ async function sendWithRetries(
     let response: Response;
     let hasRequestStarted = false;
     try {
-      const token = await firstOf(authorization(provider, url), signal);
+      const token = await firstOf(authorizationHeader(provider, url), signal);
       signal.throwIfAborted();
       hasRequestStarted = true;
       response = await client(`${url}/messages`, {

@@ -19,8 +19,8 @@ import {
 } from "@bq/core/transport";
 import type { KafkaClient, NewTopic } from "../client.ts";
 import { withConnection } from "../connection.ts";
-import { connectionError, CREATE_TOPIC_ADVICE, NotYetError, whenReady } from "../errors.ts";
-import { MAX_NAME, relatedTopic, topicOf } from "../message.ts";
+import { CREATE_TOPIC_ADVICE, NotYetError, toConnectionError, whenReady } from "../errors.ts";
+import { checkDerivedTopicName, MAX_TOPIC_NAME_LENGTH, toTopicName } from "../message.ts";
 import {
   type KafkaOptions,
   type ResolvedOptions,
@@ -40,7 +40,7 @@ import { lag } from "../groups/unread.ts";
  * @param reportGaps Also reports a missing topic, and the counts that may be incomplete: `inFlight`
  *   if other workers may have records, and `delayed` if a tier exists that `options` does not list.
  */
-export async function sizeOf(
+export async function countQueue(
   client: KafkaClient,
   options: ResolvedOptions,
   topic: string,
@@ -50,7 +50,7 @@ export async function sizeOf(
   const { groupId, reinjectGroupId, tiersMs } = options;
   const tiers = tiersMs.map((_, index) => retryTopic(topic, index + 1));
   const extraTier = retryTopic(topic, tiers.length + 1);
-  const shouldCheckExtraTier = reportGaps && extraTier.length <= MAX_NAME;
+  const shouldCheckExtraTier = reportGaps && extraTier.length <= MAX_TOPIC_NAME_LENGTH;
   const partitionCounts = await client.partitions([
     topic,
     ...tiers,
@@ -117,16 +117,16 @@ export function topicsFor(queue: string, options: TopicOptions = {}): NewTopic[]
     ...(partitions === undefined ? {} : { partitions }),
     ...(replicas === undefined ? {} : { replicas }),
   };
-  const workTopic = topicOf(prefix, queue);
+  const workTopic = toTopicName(prefix, queue);
   return [
     { topic: workTopic, configs: BASE_SETTINGS, ...sizing },
     ...retryTiersMs.map((tierMs, index) => ({
-      topic: relatedTopic(queue, retryTopic(workTopic, index + 1)),
+      topic: checkDerivedTopicName(queue, retryTopic(workTopic, index + 1)),
       configs: { ...BASE_SETTINGS, "retention.ms": `${tierMs + TIER_RETENTION_MARGIN_MS}` },
       ...sizing,
     })),
     {
-      topic: relatedTopic(queue, `${workTopic}.dlq`),
+      topic: checkDerivedTopicName(queue, `${workTopic}.dlq`),
       configs: { ...BASE_SETTINGS, ...KEEP_FOREVER },
       ...sizing,
     },
@@ -176,7 +176,7 @@ export async function createMissing(
     await client.createTopics(missing);
     await awaitTopics(client, missing.map(({ topic }) => topic));
   } catch (error) {
-    throw connectionError(`create the topics of '${queues.join("', '")}'`, error);
+    throw toConnectionError(`create the topics of '${queues.join("', '")}'`, error);
   }
 }
 
@@ -187,18 +187,20 @@ export async function checkTopics(
   needs: { readonly deadLetter?: boolean } = {},
 ): Promise<TopicFinding[]> {
   const validatedNeeds = checkOptions(needs, { deadLetter: flag });
-  return await withTemporaryClient(options, queues, validatedNeeds, findFaults);
+  return await withTemporaryClient(options, queues, validatedNeeds, checkTopicsWith);
 }
 
 /** Like {@linkcode checkTopics}, but uses the caller's client and leaves it open. */
-export async function findFaults(...args: Parameters<typeof faultsOf>): Promise<TopicFinding[]> {
-  return (await faultsOf(...args)).map(({ cure, ...finding }) =>
+export async function checkTopicsWith(
+  ...args: Parameters<typeof findTopicFaults>
+): Promise<TopicFinding[]> {
+  return (await findTopicFaults(...args)).map(({ cure, ...finding }) =>
     finding.code === "missing" ? finding : { ...finding, message: `${finding.message}; ${cure}` }
   );
 }
 
 /** Finds the missing topics of queues, and the settings that lose records or cut delays short. */
-export async function faultsOf(
+export async function findTopicFaults(
   client: KafkaClient,
   queues: readonly string[],
   options: TopicOptions & { readonly deadLetter?: boolean },
@@ -212,7 +214,7 @@ export async function faultsOf(
     const existing = requiredTopics.filter((topic) => counts.has(topic));
     return [counts, existing.length === 0 ? new Map() : await client.configs(existing)] as const;
   }).catch((error) => {
-    throw connectionError(`check the topics of '${queues.join("', '")}'`, error);
+    throw toConnectionError(`check the topics of '${queues.join("', '")}'`, error);
   });
   const existingTopics = requiredTopics.filter((topic) => partitionCounts.has(topic));
   const tierTopics = new Set(
@@ -321,7 +323,7 @@ export async function awaitTopics(client: KafkaClient, topics: readonly string[]
   try {
     await whenReady(systemClock, assertUsable, { timeoutMs: CREATION_TIMEOUT_MS });
   } catch (error) {
-    throw connectionError(`use the topics '${topics.join("', '")}'`, error);
+    throw toConnectionError(`use the topics '${topics.join("', '")}'`, error);
   }
 }
 
@@ -339,7 +341,7 @@ export async function assertTopic(
 ): Promise<void> {
   const action = `subscribe to '${queue}'`;
   const counts = await whenReady(clock, () => client.partitions([topic])).catch((error) => {
-    throw connectionError(action, error);
+    throw toConnectionError(action, error);
   });
   if (counts.has(topic)) return;
   throw new ConnectionError(

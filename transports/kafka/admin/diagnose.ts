@@ -13,9 +13,15 @@ import {
   notChecked,
   runCheck,
 } from "@bq/core/transport";
-import { compactionFaults, faultsOf, missingTopic, sizeOf, type TopicFault } from "./admin.ts";
+import {
+  compactionFaults,
+  countQueue,
+  findTopicFaults,
+  missingTopic,
+  type TopicFault,
+} from "./admin.ts";
 import type { KafkaClient } from "../client.ts";
-import { topicOf } from "../message.ts";
+import { toTopicName } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";
 import { retentionFaults } from "./retention.ts";
 import { retryTopic } from "../tiers/choose_tier.ts";
@@ -33,7 +39,7 @@ export async function diagnose(
   const findings: Finding[] = [];
   for (const { queue, deadLetterQueue } of queues) {
     signal?.throwIfAborted();
-    const topic = topicOf(prefix, queue);
+    const topic = toTopicName(prefix, queue);
     findings.push(
       ...await runCheck(
         {
@@ -51,7 +57,7 @@ export async function diagnose(
           ok: `'${deadLetterQueue}' exists and keeps its dead letters`,
           needs: permissionAdvice,
         },
-        () => checkDeadLetterTopic(client, topicOf(prefix, deadLetterQueue)),
+        () => checkDeadLetterTopic(client, toTopicName(prefix, deadLetterQueue)),
       ),
       ...await runCheck(
         {
@@ -62,7 +68,7 @@ export async function diagnose(
           failure: "error",
         },
         // Counting the queue reads the group's offsets. Only the success of that read matters.
-        () => sizeOf(client, options, topic, 0).then(() => []),
+        () => countQueue(client, options, topic, 0).then(() => []),
       ),
     );
   }
@@ -84,8 +90,12 @@ async function checkWorkTopicAndTiers(
   { tiersMs: retryTiersMs, prefix }: ResolvedOptions,
   queue: string,
 ): Promise<Fault[] | string> {
-  const workTopic = topicOf(prefix, queue);
-  const setupFaults = await faultsOf(client, [queue], { retryTiersMs, prefix, deadLetter: false });
+  const workTopic = toTopicName(prefix, queue);
+  const setupFaults = await findTopicFaults(client, [queue], {
+    retryTiersMs,
+    prefix,
+    deadLetter: false,
+  });
   const topics = [workTopic, ...retryTiersMs.map((_, index) => retryTopic(workTopic, index + 1))]
     .filter((topic) =>
       !setupFaults.some((fault) => fault.topic === topic && fault.code === "missing")

@@ -9,7 +9,7 @@
  */
 
 import { type Clock, type Peeked, readCursor, withOriginal } from "@bq/core/transport";
-import { type OffsetRange, rangesBehind } from "../groups/unread.ts";
+import { type OffsetRange, uncommittedRanges } from "../groups/unread.ts";
 import type { IncomingRecord, KafkaClient, KafkaReader } from "../client.ts";
 import { whenReady } from "../errors.ts";
 import { deliveryOf, firstHeader, HEADER, originalOf } from "../message.ts";
@@ -24,7 +24,7 @@ export interface PeekPosition {
   /** 0 for the queue's own topic, otherwise the number of a tier. */
   readonly stage: number;
   /** The last offset that was read from each partition of that stage's topic. */
-  readonly read: OffsetsByPartition;
+  readonly lastOffsets: OffsetsByPartition;
 }
 
 /** The stage, then `_<partition>.<offset>` for each partition that was read: `0_0.41_2.7`. */
@@ -36,7 +36,9 @@ export function parseCursor(queue: string, after: string | undefined): PeekPosit
   const pairs = [...offsets.matchAll(/(\d+)\.(\d+)/g)];
   return {
     stage: Number(stage),
-    read: new Map(pairs.map(([, partition, offset]) => [Number(partition), BigInt(offset!)])),
+    lastOffsets: new Map(
+      pairs.map(([, partition, offset]) => [Number(partition), BigInt(offset!)]),
+    ),
   };
 }
 
@@ -70,7 +72,7 @@ export async function* peekAt(
   for (const [stage, topic] of topics.entries()) {
     if (stage < start.stage || !partitionCounts.has(topic)) continue;
     const isDelayed = isTier || stage > 0;
-    const lastOffsets: OffsetsByPartition = new Map(stage === start.stage ? start.read : []);
+    const lastOffsets: OffsetsByPartition = new Map(stage === start.stage ? start.lastOffsets : []);
     for await (
       const record of interleave(setup, isDelayed ? reinjectGroupId : groupId, topic, lastOffsets)
     ) {
@@ -149,5 +151,5 @@ async function rangesToPeek(
   topic: string,
 ): Promise<OffsetRange[]> {
   const committed = await client.committed(groupId, topic);
-  return rangesBehind(topic, await client.ranges(topic), committed);
+  return uncommittedRanges(topic, await client.ranges(topic), committed);
 }

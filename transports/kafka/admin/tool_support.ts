@@ -8,7 +8,7 @@
 import type { ToolSupport } from "@bq/core/transport";
 import { unreadRanges } from "../groups/unread.ts";
 import type { KafkaClient } from "../client.ts";
-import { topicOf } from "../message.ts";
+import { toTopicName } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";
 import { copyForHeaderOf } from "../tiers/copy_for.ts";
 
@@ -40,7 +40,7 @@ export function toolSupport(
       markStartOf: (queue) => copyForHeaderOf({ topic: prefix + queue, groupId: "" }),
       // Returns a test for whether `group` has committed past a message.
       async passedBy(group, queue) {
-        const committed = await getClient().committed(group, topicOf(prefix, queue));
+        const committed = await getClient().committed(group, toTopicName(prefix, queue));
         return (id) => {
           // The id of a peeked message is `<topic>:<partition>:<offset>`.
           const [, partition, offset] = id.split(":");
@@ -49,7 +49,7 @@ export function toolSupport(
       },
     },
     async useOf(queue, group = groupId) {
-      const topic = topicOf(prefix, queue);
+      const topic = toTopicName(prefix, queue);
       if (!await topicExists(topic)) return { exists: false, consumers: 0 };
       const members = await getClient().members?.(group);
       // Each member is listed as its subscribed topics, which are empty while the group rebalances.
@@ -63,7 +63,7 @@ export function toolSupport(
       const hints: string[] = [];
       // A group that the user named and that has members is most likely the workers' group.
       if (!isDefaultGroup && (await getClient().members?.(groupId))?.length) return hints;
-      for (const topic of queues.map((queue) => topicOf(prefix, queue))) {
+      for (const topic of queues.map((queue) => toTopicName(prefix, queue))) {
         if (!await topicExists(topic)) continue;
         const ranges = await getClient().ranges(topic);
         if (ranges.every(({ low, high }) => low === high)) continue;

@@ -28,7 +28,7 @@ export const ASSIGNORS: ReadonlyMap<string, Assign> = new Map<string, Assign>([
 ]);
 
 /** Returns every topic that some member subscribes to, sorted. */
-export function topicsOf(members: readonly Member[]): string[] {
+export function subscribedTopics(members: readonly Member[]): string[] {
   return [...new Set(members.flatMap(({ topics }) => topics))].sort();
 }
 
@@ -40,19 +40,19 @@ export function range(
   members: readonly Member[],
   partitionCounts: ReadonlyMap<string, number>,
 ): ReadonlyMap<string, Assignment> {
-  const builder = new Shares(members);
-  for (const topic of topicsOf(members)) {
-    const subscribers = builder.sorted.filter(({ topics }) => topics.includes(topic));
+  const builder = new AssignmentBuilder(members);
+  for (const topic of subscribedTopics(members)) {
+    const subscribers = builder.sortedMembers.filter(({ topics }) => topics.includes(topic));
     const count = partitionCounts.get(topic) ?? 0;
     const baseCount = Math.floor(count / subscribers.length);
     const remainder = count % subscribers.length;
     let nextPartition = 0;
     subscribers.forEach(({ memberId }, index) => {
       const end = nextPartition + baseCount + (index < remainder ? 1 : 0);
-      while (nextPartition < end) builder.give(memberId, topic, nextPartition++);
+      while (nextPartition < end) builder.assign(memberId, topic, nextPartition++);
     });
   }
-  return builder.all;
+  return builder.assignments;
 }
 
 /** Deals out all partitions in turn, skipping members that do not subscribe to the topic. */
@@ -60,37 +60,37 @@ export function roundRobin(
   members: readonly Member[],
   partitionCounts: ReadonlyMap<string, number>,
 ): ReadonlyMap<string, Assignment> {
-  const builder = new Shares(members);
+  const builder = new AssignmentBuilder(members);
   let turn = 0;
-  for (const topic of topicsOf(members)) {
+  for (const topic of subscribedTopics(members)) {
     for (let partition = 0; partition < (partitionCounts.get(topic) ?? 0); partition++) {
-      while (!builder.sorted[turn % members.length]!.topics.includes(topic)) turn++;
-      builder.give(builder.sorted[turn++ % members.length]!.memberId, topic, partition);
+      while (!builder.sortedMembers[turn % members.length]!.topics.includes(topic)) turn++;
+      builder.assign(builder.sortedMembers[turn++ % members.length]!.memberId, topic, partition);
     }
   }
-  return builder.all;
+  return builder.assignments;
 }
 
 /** Collects the assignments. Every member gets an entry, even if it receives no partition. */
-class Shares {
+class AssignmentBuilder {
   /** The members, sorted by id. */
-  readonly sorted: readonly Member[];
+  readonly sortedMembers: readonly Member[];
   readonly #byMemberId: Map<string, Record<string, number[]>>;
 
   constructor(members: readonly Member[]) {
-    this.sorted = [...members].sort((a, b) => a.memberId < b.memberId ? -1 : 1);
+    this.sortedMembers = [...members].sort((a, b) => a.memberId < b.memberId ? -1 : 1);
     this.#byMemberId = new Map(
-      this.sorted.map((
+      this.sortedMembers.map((
         { memberId },
       ) => [memberId, Object.create(null) as Record<string, number[]>]),
     );
   }
 
-  get all(): ReadonlyMap<string, Assignment> {
+  get assignments(): ReadonlyMap<string, Assignment> {
     return this.#byMemberId;
   }
 
-  give(memberId: string, topic: string, partition: number): void {
+  assign(memberId: string, topic: string, partition: number): void {
     const assignment = this.#byMemberId.get(memberId)!;
     (assignment[topic] ??= []).push(partition);
   }

@@ -95,7 +95,7 @@ export class AssignmentCheck {
 }
 
 /** Explains unassigned topics and the remedy. `option` names the option that sets the group id. */
-export function unassignedText(
+export function explainUnassignedTopics(
   topics: readonly string[],
   groupId: string,
   option: "groupId" | "reinjectGroupId",

@@ -106,7 +106,7 @@ export function readNote(offset: bigint, metadata: string): CommitNote | undefin
 }
 
 /** Sorts ranges, and merges those that overlap or touch. */
-export function merged(ranges: readonly OffsetRange[]): OffsetRange[] {
+export function mergeRanges(ranges: readonly OffsetRange[]): OffsetRange[] {
   const result: [bigint, bigint][] = [];
   for (const [from, until] of ranges.toSorted(([a], [b]) => Number(a - b))) {
     const last = result.at(-1);

@@ -100,15 +100,15 @@ export class Committer {
       this.#nextCommit = undefined;
       const dueCommits = buffer.dueCommits();
       this.#firstAttemptAtMs ??= clock.elapsed();
-      const offsets = dueCommits.map(({ place }) => place);
+      const offsets = dueCommits.map(({ commit: place }) => place);
       for (const commit of dueCommits) commit.sent();
       try {
         if (dueCommits.length > 0) await this.#membership.send(offsets);
         for (const commit of dueCommits) commit.succeeded();
       } catch (error) {
-        // If the broker refused the note as too long, `shortens` lowers the limit for later notes
+        // If the broker refused the note as too long, `shortenIfTooLarge` lowers the limit for later notes
         // and returns true. That does not count as a failure.
-        if (!this.#noteKeeper?.shortens(error, offsets)) this.#recordFailure(error);
+        if (!this.#noteKeeper?.shortenIfTooLarge(error, offsets)) this.#recordFailure(error);
         // `advances` is true if the commit covers newly settled records.
         if (
           this.#consecutiveFailures < MAX_NOTE_ONLY_ATTEMPTS ||

@@ -28,11 +28,11 @@ import type {
   PartitionOffset,
 } from "../client.ts";
 import {
-  connectionError,
-  isMovedOn,
-  isRefusedOption,
+  isInvalidOptionError,
+  isRebalanceError,
   isTlsFailure,
   textOf,
+  toConnectionError,
   whenReady,
 } from "../errors.ts";
 import { noLeaderText } from "../records/partitions.ts";
@@ -60,9 +60,9 @@ const OFFSET_READ_GRACE_MS = 3_000;
 /** The settings of a {@linkcode Membership}, and its owner's callbacks. */
 export interface MembershipSetup extends Omit<ReceivedRecordsEvents, "skippedOffsets"> {
   /** Describes the owner's task in error messages, as in `receive from 'orders'`. */
-  readonly doing: string;
+  readonly action: string;
   /** Whether to keep fetching from a partition while one of its records is in flight. */
-  readonly ahead: boolean;
+  readonly readsAhead: boolean;
   /**
    * Set if the owner commits in the background. `skippedOffsets` then notifies the owner that a
    * commit is due, because a partition has moved past offsets such as those of aborted records.
@@ -138,7 +138,11 @@ export class Membership {
       // A failure is harmless, because the next record's commit covers this offset too.
       this.#enqueueCommit(batch, offset).catch(() => {});
     };
-    this.buffer = new ReceivedRecords({ ...setup, skippedOffsets }, setup.ahead, setup.background);
+    this.buffer = new ReceivedRecords(
+      { ...setup, skippedOffsets },
+      setup.readsAhead,
+      setup.background,
+    );
   }
 
   /** True if the member is in the group, as far as it knows. */
@@ -162,7 +166,7 @@ export class Membership {
     const { error, sinceMs } = this.#offsetReadFailure;
     if (this.#clock.elapsed() - sinceMs < OFFSET_READ_GRACE_MS) return;
     const reason = `the member cannot read its offsets: ${textOf(error)}`;
-    throw new ConnectionError(`Cannot ${this.#setup.doing}: ${reason}`, { cause: error });
+    throw new ConnectionError(`Cannot ${this.#setup.action}: ${reason}`, { cause: error });
   }
 
   /**
@@ -171,9 +175,9 @@ export class Membership {
    * a TLS failure is not fatal, because the certificate can be renewed. A refusal is fatal only if
    * it persists, because a restarting broker loads its users and permissions late.
    */
-  errorOf(failure: unknown): ConnectionError {
-    const { doing } = this.#setup;
-    const error = connectionError(doing, failure);
+  recordFailure(failure: unknown): ConnectionError {
+    const { action: doing } = this.#setup;
+    const error = toConnectionError(doing, failure);
     if (!error.fatal || !this.#hasEverJoined) return error;
     // `record` returns true once the refusals have lasted for `REFUSAL_TIMEOUT_MS`.
     if (!isTlsFailure(error) && this.#refusals.record(doing)) return error;
@@ -203,7 +207,7 @@ export class Membership {
     batch: ReceivedBatch,
     count: number = batch.records.length,
   ): Promise<"settled" | "expired"> {
-    return this.#enqueueCommit(batch, this.buffer.behind(batch, count));
+    return this.#enqueueCommit(batch, this.buffer.offsetToCommit(batch, count));
   }
 
   #enqueueCommit(batch: ReceivedBatch, offset: bigint): Promise<"settled" | "expired"> {
@@ -245,14 +249,14 @@ export class Membership {
 
   /** Retries temporary errors, because a broker that has just started must load its groups. */
   async #joinWhenReady(signal: AbortSignal | undefined): Promise<void> {
-    const { doing } = this.#setup;
+    const { action: doing } = this.#setup;
     const { signal: stopSignal, end: stopListening } = firstOf([signal, this.ended]);
     try {
       await whenReady(this.#clock, () => this.#joinOnce(), { signal: stopSignal });
       this.#hasEverJoined = true;
     } catch (error) {
       if (stopSignal.aborted) throw closedError(doing, "it was closed meanwhile");
-      throw isRefusedOption(error) ? error : this.errorOf(error);
+      throw isInvalidOptionError(error) ? error : this.recordFailure(error);
     } finally {
       stopListening();
     }
@@ -276,15 +280,15 @@ export class Membership {
       // If the topic's id shows that it was recreated, all its partitions restart at offset 0.
       identified: (topic, id) => {
         if (!this.#logChanges.isNewTopic(topic, id)) return false;
-        for (const { place } of this.buffer.partitions) {
+        for (const { id: place } of this.buffer.partitions) {
           if (place.topic === topic) this.buffer.moveTo({ ...place, offset: 0n });
         }
         return true;
       },
       records: (partition, records, nextOffset) => {
-        this.#refusals.forget(this.#setup.doing);
+        this.#refusals.forget(this.#setup.action);
         this.#setup.received?.(records);
-        return this.buffer.records(partition, records, nextOffset);
+        return this.buffer.addRecords(partition, records, nextOffset);
       },
       // The consumer has tried to read its starting offsets. `error` is absent if that succeeded.
       located: (error) => {
@@ -313,7 +317,7 @@ export class Membership {
     // `leave` may have stopped waiting for this join, so stop the consumer here if it was called.
     if (!this.ended.aborted) return;
     await consumer.stop();
-    throw closedError(this.#setup.doing, "it was closed meanwhile");
+    throw closedError(this.#setup.action, "it was closed meanwhile");
   }
 
   /** Warns once each time that a topic's set of leaderless partitions changes. */
@@ -358,7 +362,7 @@ export class Membership {
   }
 
   /**
-   * Retries failed commits after a pause. After a rebalance error (`isMovedOn`), it waits up to
+   * Retries failed commits after a pause. After a rebalance error (`isRebalanceError`), it waits up to
    * `REJOIN_WAIT_MS` for the next join, because that join decides who owns the partitions.
    */
   async #retryCommits(
@@ -368,7 +372,7 @@ export class Membership {
   ): Promise<void> {
     const clock = this.#clock;
     const signal = this.ended;
-    if (isMovedOn(error) && !signal.aborted) {
+    if (isRebalanceError(error) && !signal.aborted) {
       const waitForJoin = (timeout: AbortSignal) => firstOf(nextJoin, timeout, () => {});
       await withTimeout(REJOIN_WAIT_MS, clock, signal, waitForJoin);
     } else {

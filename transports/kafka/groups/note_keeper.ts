@@ -49,12 +49,12 @@ export class NoteKeeper implements NoteKeeping {
   }
 
   /** Starts reading the notes of the newly assigned partitions. */
-  unread(): void {
+  readNotes(): void {
     void this.#readNotes();
   }
 
   /** Commits a note that a record is waiting for. If that fails, the record proceeds without it. */
-  requested(): void {
+  commitNote(): void {
     void this.#setup.commit(NOTE_COMMIT_TIMEOUT_MS).then((isCommitted) => {
       if (!isCommitted) this.#setup.membership().buffer.allowUnnoted();
     });
@@ -64,7 +64,7 @@ export class NoteKeeper implements NoteKeeping {
    * Returns true if a commit was refused because a note was too long. In that case it also lowers
    * `maxLength` to half that note's length, or to 0 if too little would remain. It warns only once.
    */
-  shortens(error: unknown, commits: readonly PartitionCommit[]): boolean {
+  shortenIfTooLarge(error: unknown, commits: readonly PartitionCommit[]): boolean {
     const longestLength = Math.max(...commits.map(({ metadata = "" }) => metadata.length));
     if (longestLength === 0 || !isMetadataTooLarge(error)) return false;
     const { topic, context } = this.#setup;
@@ -88,7 +88,7 @@ export class NoteKeeper implements NoteKeeping {
     const { topic, context, read, membership } = this.#setup;
     const { clock } = context;
     const { buffer, ended } = membership();
-    const newPartitions = buffer.unread;
+    const newPartitions = buffer.withUnreadNotes;
     const deadlineMs = clock.elapsed() + READ_TIMEOUT_MS;
     const timeoutError = (): Error => new Error("no answer in time");
     while (!ended.aborted) {

@@ -34,7 +34,7 @@ export interface BatchWithPartitionState extends ReceivedBatch {
 
 export interface PartitionState extends TopicPartition {
   /** Only the topic and the partition number, without the rest of this state. */
-  readonly place: TopicPartition;
+  readonly id: TopicPartition;
   /** The fetched records that wait to be delivered, in offset order. */
   readonly waiting: IncomingRecord[];
   /** The next offset to fetch. Undefined until the first fetch returns. */
@@ -49,13 +49,13 @@ export interface PartitionState extends TopicPartition {
   /** Counts worker crashes on this partition through notes. Undefined if notes are not used. */
   tenure: Tenure | undefined;
   /** False from a rejoin until the next fetch returns, because that fetch may repeat records. */
-  caughtUp: boolean;
+  hasFetchedSinceJoin: boolean;
   /** True from an out-of-range fetch until the next record arrives, even across joins. */
   outOfRange: boolean;
   /** Fetching pauses while more records than this are waiting. Used only with read-ahead. */
-  limit: number;
+  resumeThreshold: number;
   /** Exists while fetching is paused. Resolving it resumes the fetches. */
-  room: PromiseWithResolvers<void> | undefined;
+  fetchPause: PromiseWithResolvers<void> | undefined;
 }
 
 /** How far a partition's background commits have come. It is reset when the partition is lost. */
@@ -89,7 +89,7 @@ export function lowestUnsettled({ waiting, open, position }: PartitionState): bi
  * Returns the settled ranges from `offset` on, which a commit at `offset` does not cover.
  * A range may span offsets that were never delivered because they need no handling.
  */
-export function settledBehind(
+export function settledRangesFrom(
   { waiting, open, progress }: PartitionState,
   offset: bigint,
 ): OffsetRange[] {
@@ -111,7 +111,7 @@ export function settledBehind(
 }
 
 /** Counts the settled records from `offset` on, where `offset` is the lowest unsettled offset. */
-export function countSettledBehind(
+export function countSettledFrom(
   { waiting, open, progress }: PartitionState,
   offset: bigint,
 ): number {
@@ -147,17 +147,17 @@ export function newState(topic: string, partition: number): PartitionState {
   return {
     topic,
     partition,
-    place: { topic, partition },
+    id: { topic, partition },
     waiting,
     position: undefined,
     settled: undefined,
-    caughtUp: true,
+    hasFetchedSinceJoin: true,
     outOfRange: false,
     open: [],
     openBytes: 0,
     progress: newProgress(),
     tenure: undefined,
-    limit: 0,
-    room: undefined,
+    resumeThreshold: 0,
+    fetchPause: undefined,
   };
 }

@@ -3,7 +3,7 @@
  * works out what can be committed. It does no I/O: `Membership` feeds it the consumer's events, and
  * a subscription or the retry re-injector takes records from it and sends the commits.
  *
- * A record is first _waiting_ (after `records`), then _open_ or in flight (after `next` or `take`),
+ * A record is first _waiting_ (after `addRecords`), then _open_ or in flight (after `next` or `take`),
  * and then either _settled_ (`done`) or waiting again (`rewind`). Each partition delivers its
  * records in order, by default one at a time. Records are _lost_ if this member can no longer
  * commit them, as when a rebalance gives their partition to another member.
@@ -30,7 +30,7 @@ import type {
 import { readNote, writeNote } from "./commit_note.ts";
 import {
   type BatchWithPartitionState,
-  countSettledBehind,
+  countSettledFrom,
   isNew,
   lowestUnsettled,
   newProgress,
@@ -38,7 +38,7 @@ import {
   type PartitionState,
   type ReceivedBatch,
   removeOpen,
-  settledBehind,
+  settledRangesFrom,
 } from "./partition_state.ts";
 import { Tenure } from "./tenure.ts";
 
@@ -51,7 +51,7 @@ const RECORDS_NOTED_PER_COMMIT = 16;
 /** A commit that would change the stored offset or note. Its sender must report the outcome. */
 export interface DueCommit {
   /** The partition, its lowest unsettled offset, and the note. */
-  readonly place: PartitionCommit;
+  readonly commit: PartitionCommit;
   /** False if the commit covers no further records, and only updates the holder's note. */
   readonly advances: boolean;
   /** Call when the request is sent. */
@@ -69,9 +69,9 @@ export interface NoteKeeping {
   /** The longest note that the broker accepts. 0 means that no notes can be written. */
   readonly maxLength: number;
   /** Asks for the notes of new partitions to be read and passed to `ReceivedRecords.inherit`. */
-  unread(): void;
+  readNotes(): void;
   /** Asks for a commit, because a record cannot be delivered until a note covers it. */
-  requested(): void;
+  commitNote(): void;
 }
 
 /** The settings for background commits, including how far deliveries may run ahead of them. */
@@ -149,7 +149,7 @@ export class ReceivedRecords {
   }
 
   /** Returns true if the record at this offset is in flight. */
-  works({ topic, partition, offset }: PartitionOffset): boolean {
+  isInFlight({ topic, partition, offset }: PartitionOffset): boolean {
     const open = this.#partitions.get(keyOf({ topic, partition }))?.open ?? [];
     return open.some(({ records }) => records.some((record) => record.offset === offset));
   }
@@ -180,28 +180,28 @@ export class ReceivedRecords {
       if (kept === undefined) continue;
       oldStates.delete(key);
       // A fetch from before the join may still return records that are already buffered.
-      kept.caughtUp = false;
+      kept.hasFetchedSinceJoin = false;
       if (kept.position !== undefined) resumeAt.push({ topic, partition, offset: kept.position });
     }
     this.#rotation = [...this.#partitions.values()];
     this.#dropRecords(oldStates.values(), "it was assigned to another member of the group");
     this.#resolveNextJoin();
-    if (this.unread.length > 0) notes?.unread();
+    if (this.withUnreadNotes.length > 0) notes?.readNotes();
     return resumeAt;
   }
 
   /** The partitions whose inherited note has not been read yet. */
-  get unread(): readonly PartitionState[] {
+  get withUnreadNotes(): readonly PartitionState[] {
     return this.#rotation.filter(({ tenure }) => tenure?.isRead === false);
   }
 
   /**
-   * Applies the notes in `commits` to `states`, the partitions that were `unread` when the read
+   * Applies the notes in `commits` to `states`, the partitions that were `readNotes` when the read
    * began. A partition that was assigned later needs a fresh read, so it is left alone.
    */
   inherit(states: readonly PartitionState[], commits: readonly PartitionCommit[]): void {
     const { size, notes } = this.#commitWindow!;
-    for (const state of this.unread.filter((candidate) => states.includes(candidate))) {
+    for (const state of this.withUnreadNotes.filter((candidate) => states.includes(candidate))) {
       const tenure = state.tenure!;
       const { offset = 0n, metadata = "" } = commits.find((commit) =>
         keyOf(commit) === keyOf(state)
@@ -246,11 +246,11 @@ export class ReceivedRecords {
     const state = this.#partitions.get(keyOf(target));
     if (state === undefined) return;
     if (target.offset < (state.position ?? 0n)) this.#forgetLog(state, target.offset);
-    void this.records(target, [], target.offset);
+    void this.addRecords(target, [], target.offset);
   }
 
   /** Adds fetched records. If it returns a promise, pause the partition until that resolves. */
-  records(
+  addRecords(
     partition: TopicPartition,
     records: readonly IncomingRecord[],
     nextOffset: bigint,
@@ -258,9 +258,9 @@ export class ReceivedRecords {
     const state = this.#partitions.get(keyOf(partition));
     if (state === undefined || this.#isStopped) return undefined;
     // Just after a rejoin, lower offsets are duplicates, unless a fetch was out of range.
-    if (state.caughtUp || state.outOfRange) this.#resetIfLogRestarted(state, records);
+    if (state.hasFetchedSinceJoin || state.outOfRange) this.#resetIfLogRestarted(state, records);
     if (records.length > 0) state.outOfRange = false;
-    state.caughtUp = true;
+    state.hasFetchedSinceJoin = true;
     const position = state.position;
     const unseen = position === undefined
       ? records
@@ -268,11 +268,11 @@ export class ReceivedRecords {
     if (position === undefined || nextOffset > position) state.position = nextOffset;
     for (const record of state.tenure?.unsettled(unseen) ?? unseen) state.waiting.push(record);
     // Fetch again once half of these records have been delivered.
-    if (unseen.length > 0) state.limit = unseen.length >> 1;
+    if (unseen.length > 0) state.resumeThreshold = unseen.length >> 1;
     if (unseen.length > 0 && this.#prepareDelivery(state)) this.#events.available();
     this.#reportSkippedOffsets(state);
     if (this.#hasRoomToFetch(state)) return undefined;
-    return (state.room ??= Promise.withResolvers()).promise;
+    return (state.fetchPause ??= Promise.withResolvers()).promise;
   }
 
   /** Takes up to `max` records as `next` does, each in a batch of its own. */
@@ -310,7 +310,7 @@ export class ReceivedRecords {
 
   #deliverNext(state: PartitionState): ReceivedBatch {
     const record = state.waiting.shift()!;
-    const { place: partition, progress } = state;
+    const { id: partition, progress } = state;
     const batch = { partition, records: [record], lost: false, delivery: undefined, state };
     state.open.push(batch);
     state.openBytes += record.value?.length ?? 0;
@@ -337,7 +337,7 @@ export class ReceivedRecords {
    * it in `state.settled`. Offsets that need no handling, such as aborted records, may follow the
    * last fetched record. If that record is among those settled, the result is past those offsets.
    */
-  behind(batch: ReceivedBatch, count: number): bigint {
+  offsetToCommit(batch: ReceivedBatch, count: number): bigint {
     const { state, records } = batch as BatchWithPartitionState;
     const nextOffset = records[count - 1]!.offset + 1n;
     const isLastFetched = records.length === count && state.waiting.length === 0 &&
@@ -393,10 +393,10 @@ export class ReceivedRecords {
     const offset = lowestUnsettled(state);
     if (offset === undefined || tenure?.isRead === false) return undefined;
     const { holder = "", maxLength = 0 } = this.#commitWindow!.notes ?? {};
-    const note = tenure?.note(offset, holder, settledBehind(state, offset));
+    const note = tenure?.note(offset, holder, settledRangesFrom(state, offset));
     const { text = "", isWhole = false } = note ? writeNote(offset, note, maxLength) : {};
     // Settled records after `offset` count as saved only if the note lists them all (`isWhole`).
-    const savedCount = progress.settledCount - (isWhole ? 0 : countSettledBehind(state, offset));
+    const savedCount = progress.settledCount - (isWhole ? 0 : countSettledFrom(state, offset));
     const advances = offset > (progress.committed ?? offset) || savedCount > progress.savedCount;
     // If this member neither holds the partition nor has written a note, it has none to update.
     const hasNoOwnNote = !note?.holder && tenure?.written === "";
@@ -422,7 +422,13 @@ export class ReceivedRecords {
       unblock();
     };
     const place = { topic, partition, offset, ...(text !== "" && { metadata: text }) };
-    return { place, advances, sent: () => setWritten(undefined), succeeded, abandoned: unblock };
+    return {
+      commit: place,
+      advances,
+      sent: () => setWritten(undefined),
+      succeeded,
+      abandoned: unblock,
+    };
   }
 
   /** True if `take` would return a record. Like `take`, it may request the commit of a note. */
@@ -470,7 +476,7 @@ export class ReceivedRecords {
     }
     state.position = undefined;
     state.settled = undefined;
-    state.room = undefined;
+    state.fetchPause = undefined;
   }
 
   /**
@@ -516,7 +522,7 @@ export class ReceivedRecords {
     const needsCommit = tenure.request(waiting[0]!.offset, last.offset);
     // A broker may accept no commit metadata. The records are then delivered without a note.
     if (notes!.maxLength === 0) tenure.allow();
-    else if (needsCommit) notes!.requested();
+    else if (needsCommit) notes!.commitNote();
     return notes!.maxLength === 0;
   }
 
@@ -540,7 +546,7 @@ export class ReceivedRecords {
   /** Drops the partitions' records, and reports those in flight or settled but uncommitted. */
   #dropRecords(states: Iterable<PartitionState>, reason: string): void {
     for (const state of states) {
-      state.room?.resolve();
+      state.fetchPause?.resolve();
       const unsavedCount = state.progress.settledCount - state.progress.savedCount;
       const open = state.open.splice(0);
       state.openBytes = 0;
@@ -561,12 +567,12 @@ export class ReceivedRecords {
   /** Returns true if the partition has few enough buffered records to be fetched again. */
   #hasRoomToFetch(state: PartitionState): boolean {
     if (!this.#readsAhead && state.open.length > 0) return false;
-    return state.waiting.length <= (this.#readsAhead ? state.limit : 0);
+    return state.waiting.length <= (this.#readsAhead ? state.resumeThreshold : 0);
   }
 
   #resumeFetchingIfRoom(state: PartitionState): void {
-    if (state.room === undefined || !this.#hasRoomToFetch(state)) return;
-    state.room.resolve();
-    state.room = undefined;
+    if (state.fetchPause === undefined || !this.#hasRoomToFetch(state)) return;
+    state.fetchPause.resolve();
+    state.fetchPause = undefined;
   }
 }

@@ -17,7 +17,7 @@
  * @module
  */
 
-import { type CommitNote, merged, type OffsetRange } from "./commit_note.ts";
+import { type CommitNote, mergeRanges, type OffsetRange } from "./commit_note.ts";
 
 /** Maximum number of per-record crash counts in a note. */
 const MAX_CRASH_COUNTS = 16;
@@ -209,7 +209,9 @@ export class Tenure {
       crashedUntil: presumesCrash ? this.#reach : this.#crashedUntil,
       suspectsUntil: this.#suspectsUntil,
       crashes: crashes.slice(0, MAX_CRASH_COUNTS),
-      settled: inheritedRanges.length === 0 ? settled : merged([...inheritedRanges, ...settled]),
+      settled: inheritedRanges.length === 0
+        ? settled
+        : mergeRanges([...inheritedRanges, ...settled]),
     };
   }
 

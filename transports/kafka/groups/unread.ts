@@ -7,7 +7,7 @@
 
 import type { Clock } from "@bq/core/transport";
 import type { KafkaClient, PartitionOffset, PartitionRange, RangeOptions } from "../client.ts";
-import { connectionError, whenReady } from "../errors.ts";
+import { toConnectionError, whenReady } from "../errors.ts";
 
 /**
  * Returns the end offset of each partition in which the group has unread records.
@@ -15,7 +15,7 @@ import { connectionError, whenReady } from "../errors.ts";
  * @param queue The queue's name, used only in the error message.
  * @throws {ConnectionError} if the offsets cannot be read.
  */
-export async function unread(
+export async function fetchUnreadEnds(
   client: KafkaClient,
   groupId: string,
   topic: string,
@@ -27,7 +27,7 @@ export async function unread(
     const ranges = await whenReady(clock, () => unreadRanges(client, groupId, topic, options));
     return new Map(ranges.map(({ partition, end }) => [partition, end]));
   } catch (error) {
-    throw connectionError(`subscribe to '${queue}'`, error);
+    throw toConnectionError(`subscribe to '${queue}'`, error);
   }
 }
 
@@ -50,14 +50,14 @@ export async function unreadRanges(
   options: RangeOptions = {},
 ): Promise<OffsetRange[]> {
   const ranges = await client.ranges(topic, options);
-  return rangesBehind(topic, ranges, await client.committed(groupId, topic));
+  return uncommittedRanges(topic, ranges, await client.committed(groupId, topic));
 }
 
 /**
  * Returns each partition's range from its commit to its end, leaving out empty ranges. A range
  * starts at `low`, the oldest offset, if the commit is missing or its records were deleted.
  */
-export function rangesBehind(
+export function uncommittedRanges(
   topic: string,
   ranges: readonly PartitionRange[],
   committed: ReadonlyMap<number, bigint>,

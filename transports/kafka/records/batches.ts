@@ -34,9 +34,9 @@ export interface BatchFault {
   readonly lastOffset: bigint | undefined;
   readonly reason: string;
   /** The checksum stored in the batch, which identifies it in later fetches; -1 if unknown. */
-  readonly mark: number;
+  readonly crc: number;
   /** True if the checksum matched. The bytes are then intact, so fetching again cannot help. */
-  readonly sound: boolean;
+  readonly isIntact: boolean;
 }
 
 /** The decoded records of one partition in a fetch. */
@@ -118,7 +118,7 @@ export function readBatches(
   const stopWithFault = (reason: string, crc = -1, lastOffset?: bigint): FetchedRecords => ({
     records,
     next: nextOffset,
-    fault: { offset: nextOffset, lastOffset, reason, mark: crc, sound: isIntact },
+    fault: { offset: nextOffset, lastOffset, reason, crc, isIntact },
   });
   if (corrupt) return stopWithFault("the broker finds it corrupt");
   // A producer is in `abortedProducers` from the first offset of its aborted transaction until the
@@ -144,7 +144,7 @@ export function readBatches(
     try {
       assertIntact(batch, crc, codecs);
       isIntact = true;
-      if (knownFault?.sound && knownFault.mark === crc && knownFault.offset === nextOffset) {
+      if (knownFault?.isIntact && knownFault.crc === crc && knownFault.offset === nextOffset) {
         return { records, next: nextOffset, fault: knownFault };
       }
       while (upcomingAborts[0] !== undefined && upcomingAborts[0].firstOffset <= lastOffset) {
@@ -209,14 +209,16 @@ function decodeRecords(
   const records: IncomingRecord[] = [];
   for (let index = 0; index < count; index++) {
     const length = cursor.varint();
-    const end = cursor.at + length;
+    const end = cursor.position + length;
     cursor.skip(1); // The record's attributes, which are unused.
     const deltaMs = cursor.varint();
     const offset = firstOffset + BigInt(cursor.varint());
     const key = cursor.bytes();
     const value = cursor.bytes();
     const headers = cursor.headers();
-    if (cursor.at !== end) throw new Error(`record ${index} of it is not ${length} bytes long`);
+    if (cursor.position !== end) {
+      throw new Error(`record ${index} of it is not ${length} bytes long`);
+    }
     const timestampMs = appendTimeMs ?? baseTimestampMs + deltaMs;
     records.push({ topic, partition, offset, key, value, headers, timestampMs });
   }
@@ -235,7 +237,7 @@ function openRecords(batch: Buffer, codecId: number, codecs: Codecs): RecordCurs
 }
 
 /** How long a consumer waits before it fetches an unreadable batch again. */
-export const LOOK_INTERVAL_MS = 15_000;
+export const REFETCH_INTERVAL_MS = 15_000;
 
 /**
  * Decodes the batches of one group member. An unreadable batch blocks only its own partition, and
@@ -263,7 +265,7 @@ export class BatchReader {
     const { fault, next } = result;
     const blocked = fault !== undefined && next === from.offset;
     if (!blocked) this.#faultsByPartition.delete(key);
-    else if (knownFault?.offset !== fault.offset || knownFault.mark !== fault.mark) {
+    else if (knownFault?.offset !== fault.offset || knownFault.crc !== fault.crc) {
       this.#faultsByPartition.set(key, fault);
       this.#setup.events.undecodable?.(from, describeFault(from, fault, this.#setup.groupId));
     }
@@ -337,7 +339,7 @@ export function splitFetch(version: number, response: Buffer): SplitFetch | unde
 function readPartition(cursor: AnswerCursor, version: number): RawRecords {
   cursor.skip(4); // The partition number.
   // This error is hidden from the client, and `readBatches` reports it for this partition alone.
-  const corrupt = cursor.isError(CORRUPT_MESSAGE);
+  const corrupt = cursor.takeError(CORRUPT_MESSAGE);
   // Skip the high watermark, the last stable offset and, if present, the log start offset.
   cursor.skip(version >= LOG_START_VERSION ? 24 : 16);
   const aborted: Aborted[] = [];
@@ -384,7 +386,7 @@ class AnswerCursor {
   }
 
   /** Reads an error code. If it is `code`, clears it in the copy and returns true. */
-  isError(code: number): boolean {
+  takeError(code: number): boolean {
     const isMatch = this.#data.readInt16BE(this.#position) === code;
     if (isMatch) this.#replace(2, Buffer.alloc(2));
     else this.#position += 2;

@@ -21,33 +21,33 @@ export class RecordCursor {
   /** The header that was last decoded at each index of a record's header list. */
   readonly #cachedHeaders: CachedHeader[] = [];
   /** The position of the next byte to read. */
-  at: number;
+  position: number;
 
   constructor(data: Buffer, position: number) {
     this.#data = data;
-    this.at = position;
+    this.position = position;
   }
 
   get ended(): boolean {
-    return this.at === this.#data.length;
+    return this.position === this.#data.length;
   }
 
   skip(count: number): void {
-    this.at += count;
+    this.position += count;
   }
 
   /** Reads a signed, zigzag-encoded varint. Values beyond 53 bits lose precision. */
   varint(): number {
-    const firstByte = this.#data[this.at];
+    const firstByte = this.#data[this.position];
     // Most varints have a single byte, which needs no floating-point arithmetic.
     if (firstByte !== undefined && firstByte < 128) {
-      this.at++;
+      this.position++;
       return (firstByte >> 1) ^ -(firstByte & 1);
     }
     // Each byte holds seven bits, least significant first. Its top bit means that more follow.
     let value = 0;
     for (let factor = 1;; factor *= 128) {
-      const byte = this.#data[this.at++];
+      const byte = this.#data[this.position++];
       if (byte === undefined || factor > 2 ** 63) throw new Error("a record of it is cut off");
       value += (byte & 127) * factor;
       if (byte < 128) break;
@@ -60,10 +60,10 @@ export class RecordCursor {
   bytes(): Buffer | null {
     const length = this.varint();
     if (length < 0) return null;
-    const start = this.at;
-    this.at = start + length;
-    if (this.at > this.#data.length) throw new Error("a record of it is cut off");
-    return this.#data.subarray(start, this.at);
+    const start = this.position;
+    this.position = start + length;
+    if (this.position > this.#data.length) throw new Error("a record of it is cut off");
+    return this.#data.subarray(start, this.position);
   }
 
   headers(): RecordHeaders {
@@ -79,22 +79,22 @@ export class RecordCursor {
    */
   #readHeader(index: number): RecordHeaders[number] {
     const cached = this.#cachedHeaders[index];
-    const start = this.at;
+    const start = this.position;
     const isSameName = cached !== undefined && this.#skipIfEqual(cached.start, cached.valueStart);
     if (isSameName && this.#skipIfEqual(cached.valueStart, cached.end)) return cached.header;
     const name = isSameName ? cached.header[0] : this.bytes()?.toString("utf8") ?? "";
-    const valueStart = this.at;
+    const valueStart = this.position;
     const header = [name, this.bytes()] as const;
-    this.#cachedHeaders[index] = { header, start, valueStart, end: this.at };
+    this.#cachedHeaders[index] = { header, start, valueStart, end: this.position };
     return header;
   }
 
   /** If the next bytes equal the bytes from `start` to `end`, skips them and returns true. */
   #skipIfEqual(start: number, end: number): boolean {
     const data = this.#data;
-    let { at: position } = this;
+    let { position } = this;
     for (let i = start; i < end; i++) if (data[i] !== data[position++]) return false;
-    this.at = position;
+    this.position = position;
     return true;
   }
 }

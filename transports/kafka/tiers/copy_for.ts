@@ -7,7 +7,7 @@
  */
 
 import type { IncomingRecord, OutgoingRecord } from "../client.ts";
-import { firstHeader, HEADER, without } from "../message.ts";
+import { firstHeader, HEADER, withoutHeaders } from "../message.ts";
 
 /** The consumer group that a copy is for, and the topic on which that applies. */
 export interface Addressee {
@@ -23,7 +23,7 @@ export function copyForHeaderOf({ topic, groupId }: Addressee): string {
 /** Returns the copy with a `bq-copy-for` header for `addressee`, replacing any earlier one. */
 export function addressed(copy: OutgoingRecord, addressee: Addressee): OutgoingRecord {
   const header = [HEADER.copyFor, copyForHeaderOf(addressee)] as const;
-  return { ...copy, headers: [...without(copy.headers, HEADER.copyFor), header] };
+  return { ...copy, headers: [...withoutHeaders(copy.headers, HEADER.copyFor), header] };
 }
 
 /**

@@ -28,22 +28,22 @@ import {
 import type { IncomingRecord } from "../client.ts";
 import { currentOptions } from "../compat.ts";
 import {
-  adapted,
+  adaptClient,
   type BrokerConnection,
   type ConnectionContext,
   withConnection,
 } from "../connection.ts";
-import { connectionError, isRefusedOption, textOf } from "../errors.ts";
+import { isInvalidOptionError, textOf, toConnectionError } from "../errors.ts";
 import {
   AssignmentCheck,
+  explainUnassignedTopics,
   RECHECK_INTERVAL_MS,
-  unassignedText,
 } from "../groups/assignment_check.ts";
 import { Membership } from "../groups/membership.ts";
 import type { ReceivedBatch } from "../groups/partition_state.ts";
-import { forwardRecord, relatedTopic, topicOf } from "../message.ts";
+import { buildForwardRecord, checkDerivedTopicName, toTopicName } from "../message.ts";
 import { CHECKS, type KafkaOptions, resolveBroker, type ResolvedBroker } from "../options.ts";
-import { MAX_BATCH_BYTES, Publisher, sizeOf } from "../publisher.ts";
+import { estimateRecordBytes, MAX_BATCH_BYTES, Publisher } from "../publisher.ts";
 import { dueMs, retryTopic } from "./choose_tier.ts";
 
 /**
@@ -117,9 +117,9 @@ export class RetryReinjector {
     this.#broker = resolveBroker(this.#options);
     const { client, prefix, tiersMs } = this.#broker;
     // These calls only validate the client, and the longest tier topic name of each queue.
-    if (client !== undefined) adapted(client);
+    if (client !== undefined) adaptClient(client);
     for (const queue of this.#options.queues) {
-      relatedTopic(queue, retryTopic(topicOf(prefix, queue), tiersMs.length));
+      checkDerivedTopicName(queue, retryTopic(toTopicName(prefix, queue), tiersMs.length));
     }
     if (this.#broker.tiersMs.length === 0) {
       refuseOption("retryTiersMs", options.retryTiersMs, "a list of at least one tier");
@@ -233,7 +233,7 @@ export class Reinjections {
       return tiersMs.every((_, index) => subscribed.has(retryTopic(prefix + queue, index + 1)));
     } catch (error) {
       // A worker without permission to describe the group can never see a re-injector.
-      return connectionError("describe a group", error).fatal ? false : undefined;
+      return toConnectionError("describe a group", error).fatal ? false : undefined;
     }
   }
 
@@ -294,9 +294,9 @@ export class Reinjection {
       ),
     );
     this.#membership = new Membership({
-      doing: `serve the retry tiers of '${queues.join("', '")}'`,
+      action: `serve the retry tiers of '${queues.join("', '")}'`,
       // Pause a partition's fetches while its first record waits to become due.
-      ahead: false,
+      readsAhead: false,
       context,
       ended: this.#abandonController.signal,
       consumer: (events) =>
@@ -314,7 +314,7 @@ export class Reinjection {
       warnOfTopicChange: (message) => this.#warn(message),
       failed: (error) => {
         // A fatal error, such as a refusal by the broker, is not treated as a lost connection.
-        if (!connectionError("serve the retry tiers", error).fatal) connection.lost(error);
+        if (!toConnectionError("serve the retry tiers", error).fatal) connection.lost(error);
         this.#onConsumerFailed();
       },
     });
@@ -343,8 +343,8 @@ export class Reinjection {
           }
         } catch (error) {
           if (signal.aborted) break;
-          if (isRefusedOption(error) && onFatal === "throw") throw error;
-          const cause = connectionError("serve the retry tiers", error);
+          if (isInvalidOptionError(error) && onFatal === "throw") throw error;
+          const cause = toConnectionError("serve the retry tiers", error);
           if (cause.fatal && onFatal === "throw") throw cause;
           this.#warn(`${cause.message}; retried and delayed messages wait meanwhile`);
           // Fatal errors have their own count, which a join does not reset. Otherwise the backoff
@@ -384,7 +384,7 @@ export class Reinjection {
       const nextJoin = membership.buffer.joined;
       const unassignedTopics = await assignmentCheck.unassignedTopics().catch(() => undefined);
       if (unassignedTopics?.length && !hasWarned) {
-        const reason = unassignedText(unassignedTopics, groupId, "reinjectGroupId");
+        const reason = explainUnassignedTopics(unassignedTopics, groupId, "reinjectGroupId");
         this.#warn(
           `Cannot serve the retry tiers: ${reason}; retried and delayed messages wait meanwhile`,
         );
@@ -453,12 +453,12 @@ export class Reinjection {
     const { clock } = this.#setup.context;
     const [firstRecord] = batch.records;
     // Only the topic is needed here, so the timestamp of 0 is a placeholder.
-    const workTopic = forwardRecord(firstRecord!, 0).topic;
-    let totalBytes = sizeOf(firstRecord!);
+    const workTopic = buildForwardRecord(firstRecord!, 0).topic;
+    let totalBytes = estimateRecordBytes(firstRecord!);
     this.#membership.buffer.extend(batch, MAX_RECORDS_PER_WRITE, (record) => {
       const dueAtMs = this.#dueAtMs.get(record) ?? 0;
-      if (dueAtMs > clock.now() || forwardRecord(record, 0).topic !== workTopic) return false;
-      totalBytes += sizeOf(record);
+      if (dueAtMs > clock.now() || buildForwardRecord(record, 0).topic !== workTopic) return false;
+      totalBytes += estimateRecordBytes(record);
       return totalBytes <= MAX_BATCH_BYTES;
     });
   }
@@ -466,7 +466,7 @@ export class Reinjection {
   async #write(records: readonly IncomingRecord[]): Promise<void> {
     const { context: { clock }, publisher } = this.#setup;
     const nowMs = clock.now();
-    await publisher.writeTogether(records.map((record) => forwardRecord(record, nowMs)));
+    await publisher.writeTogether(records.map((record) => buildForwardRecord(record, nowMs)));
   }
 
   #warn(message: string): void {

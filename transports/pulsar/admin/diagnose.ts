@@ -14,7 +14,7 @@ import {
   runCheck,
   skewFaults,
 } from "@bq/core/transport";
-import { type Admin, noSubscription } from "../clients/admin_api.ts";
+import { type Admin, noSubscriptionFault } from "../clients/admin_api.ts";
 import type { ResolvedOptions } from "../options.ts";
 import { Policies } from "./policy_faults.ts";
 import { Topic } from "../connecting/topics.ts";
@@ -122,8 +122,8 @@ async function findTopicFaults(
   const subscriptions = await admin.subscriptions(topic);
   if (subscriptions === undefined) return undefined;
   const faults: Fault[] = [];
-  if (await admin.keepsNothing(topic, closing)) {
-    faults.push({ ...noSubscription(topic), ...(customCure && { cure: customCure }) });
+  if (await admin.discardsMessages(topic, closing)) {
+    faults.push({ ...noSubscriptionFault(topic), ...(customCure && { cure: customCure }) });
   } else if (!subscriptions.includes(options.subscription)) {
     faults.push({
       level: "warning",
@@ -133,7 +133,7 @@ async function findTopicFaults(
       cure: `use the subscription of the workers, or ${customCure ?? "start a worker once"}`,
     });
   }
-  const refusal = await admin.refusal(topic, /* isConflict */ false, closing);
+  const refusal = await admin.findProducerRefusal(topic, /* isConflict */ false, closing);
   if (refusal === undefined) return faults;
   const message = `'${topic.name}' accepts no messages: ${refusal.message}`;
   return [...faults, {

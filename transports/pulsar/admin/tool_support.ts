@@ -16,7 +16,7 @@ import { Topic } from "../connecting/topics.ts";
  * Returns `<topic>/`, the prefix of all _marks_ of a queue's topic. A mark is the message property
  * `<topic>/<subscription>` that restricts a retry copy to one subscription (see `message.ts`).
  */
-export function markStartOf(queue: string, options: ResolvedOptions): string {
+export function markPrefixOf(queue: string, options: ResolvedOptions): string {
   return markOf({ topic: withoutPartition(Topic.of(queue, options).name), subscription: "" });
 }
 
@@ -47,11 +47,11 @@ export function toolSupport(
       noun: "subscription",
       own: subscription,
       isAssumed: isDefaultSubscription,
-      markStartOf: (queue) => markStartOf(queue, options),
+      markStartOf: (queue) => markPrefixOf(queue, options),
     },
     ...(adminUrl !== undefined && {
       async useOf(queue, group = subscription) {
-        const subscriptions = await getAdmin().readers(Topic.of(queue, options));
+        const subscriptions = await getAdmin().subscriptionCounts(Topic.of(queue, options));
         return {
           exists: subscriptions !== undefined,
           consumers: subscriptions?.get(group)?.consumers ?? 0,
@@ -62,7 +62,8 @@ export function toolSupport(
         const hints: string[] = [];
         for (const queue of queues) {
           for (
-            const [name, { backlog }] of await getAdmin().readers(Topic.of(queue, options)) ?? []
+            const [name, { backlog }]
+              of await getAdmin().subscriptionCounts(Topic.of(queue, options)) ?? []
           ) {
             if (name === subscription || backlog === 0) continue;
             hints.push(

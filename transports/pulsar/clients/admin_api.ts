@@ -30,10 +30,10 @@ import {
   TopicRefusal,
   unsupported,
 } from "../errors.ts";
-import { positionsIn, writeId } from "./ids.ts";
+import { parsePositions, writeId } from "./ids.ts";
 import type { PulsarReceived } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";
-import { type Cursor, cursorOf, type InternalStats, readBacklog } from "./reader.ts";
+import { type InternalStats, parsePeekCursor, type PeekCursor, readBacklog } from "./reader.ts";
 import type { Topic } from "../connecting/topics.ts";
 
 const REQUEST_TIMEOUT_MS = 10_000;
@@ -156,7 +156,11 @@ export class Admin {
    *
    * @returns A fingerprint of each such partition, which changes when it delivers a message.
    */
-  async stuckParts(topic: Topic, partitioned: boolean, signal: AbortSignal): Promise<string[]> {
+  async stuckPartitions(
+    topic: Topic,
+    partitioned: boolean,
+    signal: AbortSignal,
+  ): Promise<string[]> {
     return (await this.#getStats(topic, partitioned, signal)).flatMap((partition, index) => {
       const stats = this.#findSubscription(partition);
       if (!stats?.msgInReplay || stats.msgBacklog === 0 || stats.unackedMessages > 0) return [];
@@ -166,7 +170,7 @@ export class Admin {
   }
 
   /** Counts each subscription's consumers and backlog. Undefined if the topic does not exist. */
-  async readers(
+  async subscriptionCounts(
     topic: Topic,
   ): Promise<ReadonlyMap<string, { consumers: number; backlog: number }> | undefined> {
     const partitioned = await this.partitions(topic) > 0;
@@ -289,7 +293,7 @@ export class Admin {
       if (headers === undefined) return undefined;
       const header = (name: string): string | undefined =>
         headers.get(`x-pulsar-${name}`) ?? undefined;
-      const [position] = positionsIn(header("message-id"));
+      const [position] = parsePositions(header("message-id"));
       if (header("null-value") !== "true" || position === undefined) continue;
       const id = writeId(position);
       if (knownIds.has(id) || Number(header("num-batch-message")) > 1) continue;
@@ -306,7 +310,7 @@ export class Admin {
   }
 
   /** True if the topic exists but has no subscription or retention policy to keep its messages. */
-  async keepsNothing(topic: Topic, signal: AbortSignal): Promise<boolean> {
+  async discardsMessages(topic: Topic, signal: AbortSignal): Promise<boolean> {
     const partitions = await this.#getStats(
       topic,
       await this.partitions(topic, signal) > 0,
@@ -327,7 +331,7 @@ export class Admin {
    * @param isConflict True if the handshake failed with 409, which points to the other producers or
    *   to a schema. Otherwise the candidates are a backlog quota and a terminated topic.
    */
-  async refusal(
+  async findProducerRefusal(
     topic: Topic,
     isConflict: boolean,
     signal: AbortSignal,
@@ -397,7 +401,7 @@ export class Admin {
         this.#readMessages([partition], SIZE_SAMPLE_LIMIT),
         ({ id, state }) => {
           // Only the later messages of a batch have a positive index in their id.
-          hasBatches ||= cursorOf(topic.name, id!).index > 0;
+          hasBatches ||= parsePeekCursor(topic.name, id!).index > 0;
           return state;
         },
       ).catch((error) => isUnsupported(error) ? [] : Promise.reject(error));
@@ -464,7 +468,7 @@ export class Admin {
   }
 
   /** Reads up to `max` messages of the backlog, without acknowledging any. */
-  async *peek(topic: Topic, max: number, after?: Cursor): AsyncIterable<Peeked> {
+  async *peek(topic: Topic, max: number, after?: PeekCursor): AsyncIterable<Peeked> {
     const warnOfEarlyEnd = (): void =>
       this.#warn(
         `browsing '${topic.name}' ends before its last entry; unless that is a marker of the ` +
@@ -615,7 +619,7 @@ export class Admin {
   async *#readMessages(
     partitions: readonly Topic[],
     max: number,
-    from?: Cursor,
+    from?: PeekCursor,
     onShort?: () => void,
   ): AsyncIterable<Peeked> {
     const setup = { options: this.#options, clock: this.#clock, signal: this.#closed, onShort };
@@ -680,8 +684,8 @@ export class Admin {
   }
 }
 
-/** Returns the fault to report when {@linkcode Admin.keepsNothing} is true. */
-export function noSubscription(topic: Topic): Fault {
+/** Returns the fault to report when {@linkcode Admin.discardsMessages} is true. */
+export function noSubscriptionFault(topic: Topic): Fault {
   const message = `'${topic.name}' has no subscription and no retention policy, so the broker ` +
     "may discard its messages";
   return { level: "error", message, cure: "start a worker once, or create the subscription" };

@@ -22,7 +22,7 @@ const MAX_BYTES_PER_CODE_UNIT = 3;
  *
  * @throws {RangeError} if the frame exceeds `maxBytes`, because the broker would close the socket.
  */
-export function frameOf(message: PulsarOutgoing, id: number, maxBytes: number): string {
+export function encodeFrame(message: PulsarOutgoing, id: number, maxBytes: number): string {
   const { payload, properties, key, deliverAfterMs } = message;
   // Drop the opening brace, so that these fields can be appended to the frame.
   const trailingFields = JSON.stringify({ properties, key, deliverAfterMs }).slice(1);
@@ -39,12 +39,12 @@ export function frameOf(message: PulsarOutgoing, id: number, maxBytes: number): 
 }
 
 /** Decodes the message in a frame. `batch` gives its position, if it was published in a batch. */
-export function receivedOf(frame: Frame, batch?: BatchMember): PulsarReceived {
+export function decodeMessage(frame: Frame, batch?: BatchMember): PulsarReceived {
   const { messageId, payload, properties, key, redeliveryCount } = frame;
   return {
     id: messageId,
     batch,
-    payload: bytesOf(payload ?? ""),
+    payload: decodeBase64Field(payload ?? ""),
     properties: (properties ?? {}) as Properties,
     key: typeof key === "string" ? key : undefined,
     redeliveryCount: typeof redeliveryCount === "number" ? redeliveryCount : 0,
@@ -52,7 +52,7 @@ export function receivedOf(frame: Frame, batch?: BatchMember): PulsarReceived {
 }
 
 /** Decodes a Base64 field of a frame. */
-export function bytesOf(field: unknown): Uint8Array {
+export function decodeBase64Field(field: unknown): Uint8Array {
   const bytes = typeof field === "string" ? fromBase64(field) : null;
   if (bytes === null) throw new Error("the broker sent a field that is not Base64");
   return bytes;

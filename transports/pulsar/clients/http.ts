@@ -26,7 +26,7 @@ const NOT_PERMITTED_PATTERN = /"reason":"Unauthorized to/;
 const ABSENT_RESOURCE_PATTERN = /"reason":"(?!Namespace|Tenant|Policies)/i;
 
 /** Gets the token from the `credentials` option. Errors never include the token. */
-export async function askToken(
+export async function getToken(
   { credentials }: ResolvedOptions,
   signal: AbortSignal,
 ): Promise<string | undefined> {
@@ -110,11 +110,11 @@ async function requestWithFailover(
   // pool would cost a full timeout.
   const headers = { connection: "close", ...(body && { "content-type": "application/json" }) };
   const init = {
-    ...requestOptions(options, await askToken(options, signal), headers),
+    ...requestOptions(options, await getToken(options, signal), headers),
     ...(body && { method: "PUT", body }),
   };
   const [scheme] = options.adminUrl!.split(":");
-  return await options.adminHosts.ask(
+  return await options.adminHosts.requestWithFailover(
     signal,
     (address) =>
       fetchWithRedirects(

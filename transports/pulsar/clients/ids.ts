@@ -106,7 +106,7 @@ export function writeId([ledger, entry]: Position): string {
 }
 
 /** Extracts every `ledger:entry` position from a string that the admin API returned. */
-export function positionsIn(text: string = ""): readonly Position[] {
+export function parsePositions(text: string = ""): readonly Position[] {
   return Array.from(
     text.matchAll(/(-?[0-9]+):(-?[0-9]+)/g),
     ([, ledger, entry]) => [BigInt(ledger!), BigInt(entry!)],

@@ -12,7 +12,7 @@ import {
   withTimeout,
 } from "@bq/core/transport";
 import type { ResolvedOptions } from "../options.ts";
-import { askToken } from "./http.ts";
+import { getToken } from "./http.ts";
 import type { PulsarClient } from "./native_types.ts";
 
 const PACKAGE = "pulsar-client";
@@ -20,18 +20,18 @@ const PACKAGE = "pulsar-client";
 const CREDENTIALS_TIMEOUT_MS = 5_000;
 
 /** The warning to emit when a `credentials` function is used with the native client. */
-export const KEEPS_PROCESS: string =
+export const KEEPS_PROCESS_ALIVE_WARNING: string =
   `'${PACKAGE}' keeps a reference to a 'credentials' function, and so keeps the process alive ` +
   "after close(); end it with process.exit(), or use a ws:// URL";
 
 /** A client that the transport created and must close, unlike a client that the user passed in. */
-export interface OwnClient extends PulsarClient {
+export interface OwnedClient extends PulsarClient {
   close(): Promise<unknown>;
 }
 
 /** The exports of `pulsar-client` that this file uses. */
 interface Addon {
-  readonly Client: new (config: Record<string, unknown>) => OwnClient;
+  readonly Client: new (config: Record<string, unknown>) => OwnedClient;
   readonly AuthenticationToken: new (
     config: { readonly token: string | (() => Promise<string>) },
   ) => unknown;
@@ -48,7 +48,7 @@ function importAddon(name: string): Promise<{ readonly default: Addon }> {
  * a timeout the function returns the previous token.
  */
 function createTokenSupplier(options: ResolvedOptions, lastToken: string): () => Promise<string> {
-  const requestToken = (signal: AbortSignal) => askToken(options, signal);
+  const requestToken = (signal: AbortSignal) => getToken(options, signal);
   return () =>
     withTimeout(CREDENTIALS_TIMEOUT_MS, systemClock, undefined, requestToken)
       .then((token) => lastToken = token!, () => lastToken);
@@ -62,7 +62,7 @@ function createTokenSupplier(options: ResolvedOptions, lastToken: string): () =>
 export async function loadClient(
   options: ResolvedOptions,
   signal: AbortSignal,
-): Promise<OwnClient> {
+): Promise<OwnedClient> {
   const { default: addon } = await importClient(PACKAGE, () => importAddon(PACKAGE), "1.17")
     .catch((error: Error) => {
       const alternative = "the WebSocket service at ws://host:8080 needs no package";
@@ -71,7 +71,7 @@ export async function loadClient(
         cause: error.cause,
       });
     });
-  const initialToken = await askToken(options, signal);
+  const initialToken = await getToken(options, signal);
   const token = typeof options.credentials === "function"
     ? createTokenSupplier(options, initialToken!)
     : initialToken;

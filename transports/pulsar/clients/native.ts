@@ -9,7 +9,7 @@ import { asError, messageOf, withTimeout } from "@bq/core/transport";
 import type { Admin } from "./admin_api.ts";
 import {
   type Adapter,
-  type Answered,
+  type AnswerListener,
   type Consumer,
   type ConsumerSetup,
   type Dial,
@@ -90,7 +90,7 @@ export class NativeAdapter implements Adapter {
     return { id, message, length: payload.length };
   }
 
-  async openProducer(topic: Topic, onAnswer: Answered, { signal }: Dial): Promise<Producer> {
+  async openProducer(topic: Topic, onAnswer: AnswerListener, { signal }: Dial): Promise<Producer> {
     // If the topic's policy rejects a message as too large, the client resends it until the send
     // times out, and other messages have to wait. So fetch the limit, and enforce it in `send`.
     const maxBytes = await withTimeout(

@@ -16,9 +16,9 @@ import {
   withOriginal,
   withTimeout,
 } from "@bq/core/transport";
-import { bytesOf, type Frame, PING, receivedOf } from "./frames.ts";
+import { decodeBase64Field, decodeMessage, type Frame, PING } from "./frames.ts";
 import { Socket } from "./socket.ts";
-import { isBefore, type Position, positionsIn, readId, writeId } from "./ids.ts";
+import { isBefore, parsePositions, type Position, readId, writeId } from "./ids.ts";
 import { originalOf, toPeeked } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";
 import { queueOfTopic, type Topic } from "../connecting/topics.ts";
@@ -56,13 +56,13 @@ export interface ReadSetup {
   /** The partition's index, or 0 for an unpartitioned topic. */
   readonly part: number;
   /** If set, reading resumes after this message. */
-  readonly after: Cursor | undefined;
+  readonly after: PeekCursor | undefined;
   /** Called if silence ended the read before the last entry was reached. */
   readonly onShort?: (() => void) | undefined;
 }
 
 /** Identifies the message after which `peek` resumes. Unrelated to the broker's `cursors`. */
-export interface Cursor {
+export interface PeekCursor {
   readonly part: number;
   readonly position: Position;
   /** The message's index in its batch, or 0 if it is not in a batch. */
@@ -70,7 +70,7 @@ export interface Cursor {
 }
 
 /** Parses the `after` option of `peek`, which has the form `partition_ledger_entry_index`. */
-export function cursorOf(queue: string, after: string): Cursor {
+export function parsePeekCursor(queue: string, after: string): PeekCursor {
   const [part, ledger, entry, index] = readCursor(queue, after, /^(\d+)_(\d+)_(\d+)_(\d+)$/);
   return { part: Number(part), position: [BigInt(ledger!), BigInt(entry!)], index: Number(index) };
 }
@@ -81,17 +81,17 @@ export async function* readBacklog(setup: ReadSetup): AsyncIterable<Peeked> {
   const progress = Object.entries(stats.cursors).find(([name]) =>
     decodeURIComponent(name.replaceAll("+", " ")) === options.subscription
   )?.[1];
-  const [lastEntry] = positionsIn(stats.lastConfirmedEntry);
-  let [startAfter] = positionsIn(progress?.markDeletePosition);
+  const [lastEntry] = parsePositions(stats.lastConfirmedEntry);
+  let [startAfter] = parsePositions(progress?.markDeletePosition);
   // Start one entry before the cursor's, because that entry may be a batch with further messages.
   if (after !== undefined && (startAfter === undefined || isBefore(startAfter, after.position))) {
     startAfter = [after.position[0], after.position[1] - 1n];
   }
   if (stats.numberOfEntries === 0 || lastEntry === undefined) return;
   if (startAfter !== undefined && !isBefore(startAfter, lastEntry)) return;
-  const ackedBounds = positionsIn(progress?.individuallyDeletedMessages);
+  const ackedBounds = parsePositions(progress?.individuallyDeletedMessages);
   for await (const frame of readFramesAfter(startAfter, setup)) {
-    const { position, batch } = readId(bytesOf(frame["messageId"]));
+    const { position, batch } = readId(decodeBase64Field(frame["messageId"]));
     const isLastInEntry = batch === undefined || batch.index + 1 === batch.size;
     // The bounds alternate between a range's exclusive start and its inclusive end. So the message
     // is inside a range if the first bound at or after its position has an odd index.
@@ -102,7 +102,7 @@ export async function* readBacklog(setup: ReadSetup): AsyncIterable<Peeked> {
     if (isAfterCursor && !isAcked) {
       const enqueuedAtMs = Date.parse(String(frame["publishTime"]));
       const id = [part, ...position, batchIndex].join("_");
-      const received = receivedOf(frame);
+      const received = decodeMessage(frame);
       const peeked = toPeeked(received, clock.now() - enqueuedAtMs);
       yield withOriginal(
         { ...peeked, id, cursor: id, ...(enqueuedAtMs > 0 && { enqueuedAtMs }) },

@@ -10,7 +10,7 @@ import type { Dial, Endpoint } from "../client.ts";
 import { StatusError } from "../errors.ts";
 import type { ResolvedOptions } from "../options.ts";
 import type { Frame } from "./frames.ts";
-import { askToken, requestOptions } from "./http.ts";
+import { getToken, requestOptions } from "./http.ts";
 import { createSocket, type PlatformSocket } from "./platform.ts";
 
 const NORMAL_CLOSURE = 1_000;
@@ -52,11 +52,11 @@ export class Socket implements Endpoint {
    * @throws {StatusError} when the broker refuses the handshake.
    */
   static async open(options: ResolvedOptions, setup: SocketSetup): Promise<Socket> {
-    const token = await askToken(options, setup.signal);
+    const token = await getToken(options, setup.signal);
     const [scheme] = options.url.split(":");
     const openAtHost = (address: string) =>
       Socket.#connect(`${scheme}://${address}`, token, options, setup);
-    return await options.hosts.ask(setup.signal, openAtHost);
+    return await options.hosts.requestWithFailover(setup.signal, openAtHost);
   }
 
   static async #connect(

@@ -9,7 +9,7 @@
  * - A consumer without a _receiver queue_ (the service's prefetch buffer) loses its permit when the
  *   topic moves to another broker. The statistics show no permits, and the watch resumes it.
  * - A producer's batch closes a consumer that has no receiver queue. The consumer disappears from
- *   the statistics, and the watch calls `missing`.
+ *   the statistics, and the watch calls `onConsumerMissing`.
  *
  * @module
  */
@@ -48,14 +48,14 @@ export interface StallSetup {
   readonly admin: Admin;
   readonly context: TransportContext;
   /** Receives a null-value message that the service could not deliver. */
-  arrived(received: PulsarReceived): void;
+  onArrival(received: PulsarReceived): void;
   /**
    * Called if the broker no longer lists the consumer. Undefined for a consumer with a receiver
    * queue, which the service restores by itself.
    */
-  readonly missing: (() => void) | undefined;
+  readonly onConsumerMissing: (() => void) | undefined;
   /** Called if the service responds but the statistics are unreadable, so stalls go undetected. */
-  unreadable(error: unknown): void;
+  onStatsUnreadable(error: unknown): void;
 }
 
 /** Watches one consumer for stalls. */
@@ -100,11 +100,11 @@ export class StallWatch {
   }
 
   /**
-   * A failed request does not prove a stall. `unreadable` is called only after the service answers
+   * A failed request does not prove a stall. `onStatsUnreadable` is called only after the service answers
    * a ping, because the consumer's keep-alive already reports a broker that is down.
    */
   #onCheckFailed(error: unknown): false {
-    const { consumer, unreadable } = this.#setup;
+    const { consumer, onStatsUnreadable: unreadable } = this.#setup;
     if (++this.#consecutiveFailures === MAX_FAILED_CHECKS && !consumer.closed.aborted) {
       void consumer.roundTrip().then(() => consumer.closed.aborted || unreadable(error));
     }
@@ -112,7 +112,7 @@ export class StallWatch {
   }
 
   async #detectAndRepair(): Promise<boolean> {
-    const { consumer, context: { clock }, missing } = this.#setup;
+    const { consumer, context: { clock }, onConsumerMissing: missing } = this.#setup;
     const messagesBefore = consumer.messages;
     if (!this.#isStillWaiting(messagesBefore)) return false;
     const firstStats = await this.#fetchStats();
@@ -146,7 +146,7 @@ export class StallWatch {
 
   /** True if `stats` suggest a stall. Also updates `#explainedGap` and `#chunkedAtLastCheck`. */
   #looksStalled(stats: ConsumerStats | undefined): boolean {
-    const { consumer: { messages, chunked }, missing } = this.#setup;
+    const { consumer: { messages, chunked }, onConsumerMissing: missing } = this.#setup;
     if (stats === undefined) return missing !== undefined;
     const gap = stats.sent - messages;
     // Two harmless things change the gap: the broker counts each chunk as a message, and restarts
@@ -154,7 +154,7 @@ export class StallWatch {
     if (chunked > this.#chunkedAtLastCheck || gap < this.#explainedGap) this.#explainedGap = gap;
     this.#chunkedAtLastCheck = chunked;
     if (gap > this.#explainedGap) return true;
-    // With a receiver queue (`missing` is undefined), resuming twice at the same count cannot help.
+    // With a receiver queue (`onConsumerMissing` is undefined), resuming twice at the same count cannot help.
     if (missing === undefined && stats.sent === this.#sentAtLastResume) return false;
     // A `blocked` consumer is at its limit of unacknowledged messages, and recovers by itself.
     return stats.permits <= 0 && !stats.blocked;
@@ -173,7 +173,7 @@ export class StallWatch {
 
   /** Delivers the dropped message with an empty body, so it counts as poison. Contract: P22. */
   async #deliverNullValue(): Promise<void> {
-    const { admin, topic, consumer: { closed }, context, arrived } = this.#setup;
+    const { admin, topic, consumer: { closed }, context, onArrival: arrived } = this.#setup;
     // On a partitioned topic, the service can acknowledge only messages that it delivered itself.
     const received = this.#isPartitioned
       ? undefined

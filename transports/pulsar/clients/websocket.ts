@@ -20,7 +20,7 @@ import {
 import type { Admin } from "./admin_api.ts";
 import {
   type Adapter,
-  type Answered,
+  type AnswerListener,
   type Consumer,
   type ConsumerSetup,
   type Dial,
@@ -32,7 +32,7 @@ import { readId, readReceipt } from "./ids.ts";
 import type { PulsarOutgoing, PulsarReceived } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";
 import type { Topic } from "../connecting/topics.ts";
-import { bytesOf, type Frame, frameOf, PING, receivedOf } from "./frames.ts";
+import { decodeBase64Field, decodeMessage, encodeFrame, type Frame, PING } from "./frames.ts";
 import { getJson } from "./http.ts";
 import { NagleGuard } from "./nagle.ts";
 import { serverPlatform } from "./platform.ts";
@@ -74,10 +74,10 @@ export class WebSocketAdapter implements Adapter {
   }
 
   encode(message: PulsarOutgoing, id: number): string {
-    return frameOf(message, id, this.#options.maxFrameBytes);
+    return encodeFrame(message, id, this.#options.maxFrameBytes);
   }
 
-  openProducer(topic: Topic, onAnswer: Answered, dial: Dial): Promise<Producer> {
+  openProducer(topic: Topic, onAnswer: AnswerListener, dial: Dial): Promise<Producer> {
     return Socket.open(this.#options, {
       ...dial,
       path: `producer/${topic.path}`,
@@ -115,11 +115,13 @@ export class WebSocketAdapter implements Adapter {
     consumer.stalls = new StallWatch({
       consumer,
       topic,
-      arrived,
+      onArrival: arrived,
       admin: this.#admin,
       context: this.#context,
-      missing: receiverQueueSize === 0 ? () => this.#onClosedByBatch(topic, dial) : undefined,
-      unreadable: (error) => this.#warnOfUnreadableStats(topic, error),
+      onConsumerMissing: receiverQueueSize === 0
+        ? () => this.#onClosedByBatch(topic, dial)
+        : undefined,
+      onStatsUnreadable: (error) => this.#warnOfUnreadableStats(topic, error),
     });
     void consumer.stalls.run(this.#options.keepAliveMs / STALL_CHECKS_PER_KEEP_ALIVE);
     return consumer;
@@ -303,10 +305,10 @@ class WebSocketConsumer implements Consumer {
     this.#isResponsive = true;
     // A frame without a message id is the answer to a ping.
     if (typeof frame["messageId"] !== "string") return this.#pendingPings.shift()?.();
-    const stored = readId(bytesOf(frame["messageId"]));
+    const stored = readId(decodeBase64Field(frame["messageId"]));
     this.permits--;
     this.messages++;
     if (stored.chunked) this.chunked++;
-    this.#setup.arrived({ ...receivedOf(frame, stored.batch), stored });
+    this.#setup.arrived({ ...decodeMessage(frame, stored.batch), stored });
   }
 }

@@ -30,7 +30,10 @@ export class Hosts {
    * @param request Sends the request to the given `host:port`.
    * @throws The error of the last host that was tried.
    */
-  async ask<T>(signal: AbortSignal, request: (address: string) => Promise<T>): Promise<T> {
+  async requestWithFailover<T>(
+    signal: AbortSignal,
+    request: (address: string) => Promise<T>,
+  ): Promise<T> {
     const firstIndex = this.#preferredIndex;
     for (let attempt = 1;; attempt++) {
       const index = (firstIndex + attempt - 1) % this.count;

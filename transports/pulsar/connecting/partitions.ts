@@ -26,7 +26,7 @@ interface Lookup {
    * Until when the lookup may be reused, by `Clock.elapsed`. `Infinity` while it is pending, and
    * `-Infinity` once it has succeeded and its result is stored in `Partitions`.
    */
-  untilMs: number;
+  reusableUntilMs: number;
   /** Resolves when the lookup succeeds, fails or times out. */
   readonly done: Promise<unknown>;
 }
@@ -76,7 +76,7 @@ export class Partitions {
     // Reuse the latest lookup unless it has expired, or does not cover this ledger. While the
     // broker is silent, a new ledger alone starts no further lookup.
     if (
-      lookup === undefined || this.#clock.elapsed() >= lookup.untilMs ||
+      lookup === undefined || this.#clock.elapsed() >= lookup.reusableUntilMs ||
       (ledger > lookup.ledger && !this.#isBrokerSilent)
     ) {
       lookup = this.#latestLookup = this.#startLookup(Math.max(ledger, this.#verifiedLedger));
@@ -91,18 +91,18 @@ export class Partitions {
       this.#latestCount = count;
       this.#highestCount = Math.max(this.#highestCount, count);
       this.trust(ledger);
-      lookup.untilMs = -Infinity;
+      lookup.reusableUntilMs = -Infinity;
     }, (error) => {
       // Forget the count, because the topic may have grown since the last answer.
       this.#latestCount = Infinity;
       // Without access to the admin API, retrying for this ledger cannot help.
       if (isUnsupported(error)) this.trust(ledger);
-      lookup.untilMs = this.#clock.elapsed() + RETRY_AFTER_MS;
+      lookup.reusableUntilMs = this.#clock.elapsed() + RETRY_AFTER_MS;
     });
     const done = sleep(this.#clock, LOOKUP_TIMEOUT_MS, resultRecorded).then((hasSettledInTime) => {
       if (!hasSettledInTime && lookup === this.#latestLookup) this.#isBrokerSilent = true;
     });
-    const lookup: Lookup = { ledger, untilMs: Infinity, done };
+    const lookup: Lookup = { ledger, reusableUntilMs: Infinity, done };
     return lookup;
   }
 }

@@ -21,12 +21,12 @@ export class Topic {
   readonly tenant: string;
   readonly namespace: string;
   /** The topic's name within its namespace. */
-  readonly local: string;
+  readonly localName: string;
 
   private constructor(tenant: string, namespace: string, local: string) {
     this.tenant = tenant;
     this.namespace = namespace;
-    this.local = local;
+    this.localName = local;
   }
 
   /**
@@ -53,18 +53,18 @@ export class Topic {
   }
 
   get name(): string {
-    return `persistent://${this.tenant}/${this.namespace}/${this.local}`;
+    return `persistent://${this.tenant}/${this.namespace}/${this.localName}`;
   }
 
   /** The topic's path in the URLs of the admin API and the WebSocket service. */
   get path(): string {
-    const parts = [this.tenant, this.namespace, this.local];
+    const parts = [this.tenant, this.namespace, this.localName];
     return `persistent/${parts.map(encodeURIComponent).join("/")}`;
   }
 
   /** Returns one partition, which Pulsar names like a topic of its own. */
   partition(index: number): Topic {
-    return new Topic(this.tenant, this.namespace, `${this.local}-partition-${index}`);
+    return new Topic(this.tenant, this.namespace, `${this.localName}-partition-${index}`);
   }
 }
 

@@ -59,7 +59,7 @@ export class BatchFinisher {
       const consumer = connection.current;
       if (consumer === undefined) return;
       await this.#receiveMissingMessages(consumer, signal);
-      const originals = scope === "all" ? batches.rest : batches.undelivered;
+      const originals = scope === "all" ? batches.unacknowledged : batches.undelivered;
       if (this.#copier === undefined || originals.length === 0 || signal.aborted) return;
       const outcomes = await this.#copier(originals, signal);
       // If the consumer was lost meanwhile, the broker redelivers the originals.
@@ -71,16 +71,16 @@ export class BatchFinisher {
     };
     return this.#lastFinish = this.#lastFinish.then(async () => {
       // Nothing to do if no message of a partly acknowledged batch is missing or unacknowledged.
-      if (batches.awaited === 0 && batches.rest.length === 0) return;
+      if (batches.missingCount === 0 && batches.unacknowledged.length === 0) return;
       await withTimeout(FINISH_TIMEOUT_MS, this.#clock, this.#ended, receiveAndCopy);
     });
   }
 
   /** Requests the batches' missing messages, and waits until they arrive or the broker is quiet. */
   async #receiveMissingMessages(consumer: Consumer, signal: AbortSignal): Promise<void> {
-    while (this.#batches.awaited > 0 && !signal.aborted) {
+    while (this.#batches.missingCount > 0 && !signal.aborted) {
       const arrival = new Promise<void>((resolve) => this.#onArrival = resolve);
-      const missingPermits = this.#batches.awaited - consumer.permits;
+      const missingPermits = this.#batches.missingCount - consumer.permits;
       if (missingPermits > 0) consumer.permit(missingPermits);
       let isQuiet = true;
       const arrivalRecorded = arrival.then(() => void (isQuiet = false));

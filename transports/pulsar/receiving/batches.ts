@@ -15,42 +15,42 @@ import type { PulsarReceived } from "../message.ts";
 export const MAX_BATCHES = 1_000;
 
 /** For each unfinished batch, the indexes of its acknowledged messages. Outlives a consumer. */
-export type SettledMembers = Map<string, Set<number>>;
+export type AcknowledgedIndexes = Map<string, Set<number>>;
 
 /** A batch as the current consumer has seen it. */
 interface OpenBatch {
   /** Number of messages that have not arrived. */
-  awaited: number;
+  missingCount: number;
   /** The messages that have arrived but are not acknowledged, by their index in the batch. */
   readonly unacknowledged: Map<number, PulsarReceived>;
 }
 
 /** The unfinished batches of one subscription. */
 export class Batches {
-  readonly #acknowledgedIndexes: SettledMembers;
+  readonly #acknowledgedIndexes: AcknowledgedIndexes;
   /** The batches that this consumer has not fully acknowledged, by their entry id. */
   readonly #openBatches: Map<string, OpenBatch> = new BoundedMap(MAX_BATCHES);
   readonly #delivered: WeakSet<PulsarReceived> = new WeakSet();
 
-  constructor(acknowledgedIndexes: SettledMembers) {
+  constructor(acknowledgedIndexes: AcknowledgedIndexes) {
     this.#acknowledgedIndexes = acknowledgedIndexes;
   }
 
   /** How many messages of partly acknowledged batches have yet to arrive. */
-  get awaited(): number {
-    return this.#partlyAcknowledged.reduce((sum, { awaited }) => sum + awaited, 0);
+  get missingCount(): number {
+    return this.#partlyAcknowledged.reduce((sum, { missingCount: awaited }) => sum + awaited, 0);
   }
 
   /** The messages of partly acknowledged batches that have arrived but are not acknowledged. */
-  get rest(): readonly PulsarReceived[] {
+  get unacknowledged(): readonly PulsarReceived[] {
     return this.#partlyAcknowledged.flatMap((
       { unacknowledged },
     ) => [...unacknowledged.values()]);
   }
 
-  /** The messages in `rest` that have not been delivered to the subscriber. */
+  /** The messages in `unacknowledged` that have not been delivered to the subscriber. */
   get undelivered(): readonly PulsarReceived[] {
-    return this.rest.filter((received) => !this.#delivered.has(received));
+    return this.unacknowledged.filter((received) => !this.#delivered.has(received));
   }
 
   delivered(received: PulsarReceived): void {
@@ -61,10 +61,10 @@ export class Batches {
   arrived(received: PulsarReceived): boolean {
     if (received.batch === undefined) return false;
     const { entry, index, size } = received.batch;
-    const batch = this.#openBatches.get(entry) ?? { awaited: size, unacknowledged: new Map() };
+    const batch = this.#openBatches.get(entry) ?? { missingCount: size, unacknowledged: new Map() };
     this.#openBatches.set(entry, batch);
     // A batch arrives in index order, so only the messages after this one are still to come.
-    batch.awaited = size - index - 1;
+    batch.missingCount = size - index - 1;
     batch.unacknowledged.set(index, received);
     return this.#acknowledgedIndexes.get(entry)?.has(index) ?? false;
   }
@@ -75,7 +75,7 @@ export class Batches {
     if (member === undefined || batch === undefined) return;
     const { entry, index } = member;
     batch.unacknowledged.delete(index);
-    if (batch.awaited === 0 && batch.unacknowledged.size === 0) {
+    if (batch.missingCount === 0 && batch.unacknowledged.size === 0) {
       this.#openBatches.delete(entry);
       this.#acknowledgedIndexes.delete(entry);
       return;
@@ -91,7 +91,7 @@ export class Batches {
    * leaves acknowledged messages out of a redelivery, so they never arrive.
    */
   expectNoMore(): void {
-    for (const batch of this.#partlyAcknowledged) batch.awaited = 0;
+    for (const batch of this.#partlyAcknowledged) batch.missingCount = 0;
   }
 
   /** Forgets the arrivals of a lost consumer, but not which messages were acknowledged. */

@@ -10,11 +10,11 @@
 
 import type { Book } from "@bq/core/transport";
 import {
-  fairPermitsOf,
+  defaultReceiverQueueSize,
+  fairPermitLimit,
   type Flow,
   LARGE_RECEIVER_QUEUE,
   MAX_EXTRA_PERMITS,
-  receiverQueueOf,
 } from "./flow.ts";
 
 /** A window is _wide_ when it exceeds the `prefetch` option by this many messages. */
@@ -53,7 +53,7 @@ export class ConsumerSize {
       ? window >= prefetch + WIDE_WINDOW_MARGIN
       : undefined;
     this.receiverQueueSize = options.receiverQueueSize ??
-      (this.#hasLargeReceiverQueue ? LARGE_RECEIVER_QUEUE : receiverQueueOf(prefetch));
+      (this.#hasLargeReceiverQueue ? LARGE_RECEIVER_QUEUE : defaultReceiverQueueSize(prefetch));
   }
 
   /**
@@ -66,7 +66,7 @@ export class ConsumerSize {
     // A _fair_ worker shares its handlers among tenants, and its permit limit can rise. Tolerate
     // the highest limit, because replacing the consumer gains little: the old one would keep its
     // receiver queue until its last handler finished.
-    const maxFairPermits = fair ? fairPermitsOf(prefetch) + MAX_EXTRA_PERMITS : 0;
+    const maxFairPermits = fair ? fairPermitLimit(prefetch) + MAX_EXTRA_PERMITS : 0;
     const maxToleratedMessages = Math.max(2 * window + WIDE_WINDOW_MARGIN, maxFairPermits);
     const hasShrunk = window < this.#windowSize;
     const isReceiverQueueTooLarge = this.#hasLargeReceiverQueue && window <= prefetch;

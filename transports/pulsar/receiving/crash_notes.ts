@@ -28,7 +28,7 @@ import { Admin, type SubscriptionState } from "../clients/admin_api.ts";
 import type { ExpiryWarnings } from "../clients/expiry_warnings.ts";
 import { isUnsupported } from "../errors.ts";
 import { isBefore, type Position } from "../clients/ids.ts";
-import { idOf, type PulsarReceived } from "../message.ts";
+import { formatMessageId, type PulsarReceived } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";
 import type { Topic } from "../connecting/topics.ts";
 
@@ -233,7 +233,7 @@ export class CrashNotes {
     runsKeysSerially: boolean,
   ): Promise<void> | undefined {
     if (this.#remainingToInherit === 0) return undefined;
-    const id = idOf(received);
+    const id = formatMessageId(received);
     if (id === undefined || this.#inheritedIds.has(id)) return undefined;
     this.#remainingToInherit--;
     if (this.#context.clock.elapsed() > this.#inheritUntilMs) return undefined;
@@ -250,21 +250,23 @@ export class CrashNotes {
    * redelivered, so the stored list may keep its id until the next sync.
    */
   settled(received: PulsarReceived): void {
-    if (this.#inheritedIds.size > 0) this.#inheritedIds.delete(idOf(received)!);
+    if (this.#inheritedIds.size > 0) this.#inheritedIds.delete(formatMessageId(received)!);
   }
 
   /** Returns 0 for a normal message, and for a suspect 1 plus its crashes in solo runs. */
   crashesOf(received: PulsarReceived): number {
-    const id = this.#suspects.size + this.#crashCounts.size > 0 ? idOf(received) : undefined;
+    const id = this.#suspects.size + this.#crashCounts.size > 0
+      ? formatMessageId(received)
+      : undefined;
     return id === undefined ? 0 : this.#crashCounts.get(id) ?? Number(this.#suspects.has(id));
   }
 
   /**
    * Announces a solo run, and counts a crash in advance, because a dead worker cannot write. If the
-   * worker survives, `clear` removes the count.
+   * worker survives, `clearSuspect` removes the count.
    */
-  runsAlone(received: PulsarReceived, crashes: number): Promise<void> {
-    const id = this.#soloRunId = idOf(received)!;
+  beginSoloRun(received: PulsarReceived, crashes: number): Promise<void> {
+    const id = this.#soloRunId = formatMessageId(received)!;
     this.#pendingCounts.set(id, `${crashes + 1} ${this.#context.clock.now()} ${this.#transportId}`);
     return this.#sync();
   }
@@ -277,13 +279,13 @@ export class CrashNotes {
   }
 
   /** True if the message is the suspect of the current solo run. */
-  isAlone(received: PulsarReceived): boolean {
-    return this.#soloRunId !== undefined && this.#soloRunId === idOf(received);
+  isInSoloRun(received: PulsarReceived): boolean {
+    return this.#soloRunId !== undefined && this.#soloRunId === formatMessageId(received);
   }
 
   /** Clears a suspect that did not crash this worker, or that was dead-lettered. */
-  clear(received: PulsarReceived): Promise<void> {
-    const id = idOf(received)!;
+  clearSuspect(received: PulsarReceived): Promise<void> {
+    const id = formatMessageId(received)!;
     if (this.#soloRunId === id) this.#soloRunId = undefined;
     this.#suspects.delete(id);
     this.#pendingCounts.set(id, undefined);

@@ -28,7 +28,7 @@ const MAX_LOOK_AHEAD_BYTES = 64 * 1_024 * 1_024;
  * based on `prefetch`, which is fixed too. As on other brokers, a prefetch of 1 means that no
  * message waits for a busy worker.
  */
-export function receiverQueueOf(prefetch: number): number {
+export function defaultReceiverQueueSize(prefetch: number): number {
   return prefetch <= 1 ? 0 : Math.min(prefetch, MAX_RECEIVER_QUEUE);
 }
 
@@ -38,7 +38,7 @@ const FAIR_SPARE_PERMITS = 8;
 export const MAX_EXTRA_PERMITS = 128;
 
 /** A fair worker's initial permit limit, and how many messages may stay in its consumer. */
-export function fairPermitsOf(prefetch: number): number {
+export function fairPermitLimit(prefetch: number): number {
   return prefetch + FAIR_SPARE_PERMITS;
 }
 
@@ -77,7 +77,7 @@ export class Flow {
    * @param outstandingPermits Permits that were sent, and whose messages have not arrived.
    * @param snapshotLimit Undelivered messages of a fixed-size read, otherwise `Infinity`.
    */
-  missing(
+  permitsToSend(
     { wanted, length }: { readonly wanted: number; readonly length: number },
     outstandingPermits: number,
     snapshotLimit: number,

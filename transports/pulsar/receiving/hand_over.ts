@@ -128,7 +128,7 @@ export class HandOver {
       if (outcomes[index]?.status === "confirmed") acknowledge(received);
       else notCopied.push(received);
     }
-    buffer.putBack(notCopied);
+    buffer.prepend(notCopied);
     return notCopied.length === 0;
   }
 }

@@ -25,7 +25,7 @@ export class ReceiveBuffer {
   readonly #deliver: (received: PulsarReceived) => Delivery;
   /** Each key's delivered but unsettled messages, oldest first. Empty if no order is kept. */
   readonly #unsettledByKey: Map<string | undefined, PulsarReceived[]> = new Map();
-  /** The keys whose messages must stay in the buffer, from `takeBack` until `resume`. */
+  /** The keys whose messages must stay in the buffer, from `rewindKey` until `resume`. */
   readonly #pausedKeys: Set<string | undefined> = new Set();
   #messages: PulsarReceived[] = [];
   /** The number of `hold` calls still in effect. Nothing is delivered unless it is 0. */
@@ -64,7 +64,7 @@ export class ReceiveBuffer {
    * @param redelivery The form in which the message is delivered next time.
    * @returns The later messages.
    */
-  takeBack(
+  rewindKey(
     received: PulsarReceived,
     redelivery: PulsarReceived = received,
   ): readonly PulsarReceived[] {
@@ -77,7 +77,7 @@ export class ReceiveBuffer {
   }
 
   /** Returns messages to the front of the buffer. Only for a subscription that keeps no order. */
-  putBack(messages: readonly PulsarReceived[]): void {
+  prepend(messages: readonly PulsarReceived[]): void {
     this.#messages = [...messages, ...this.#messages];
     this.waiters.dispatch();
   }
@@ -99,7 +99,7 @@ export class ReceiveBuffer {
     });
   }
 
-  /** Unpauses a key that `takeBack` has paused. */
+  /** Unpauses a key that `rewindKey` has paused. */
   resume(key: string | undefined): void {
     if (this.#pausedKeys.delete(key)) this.waiters.dispatch();
   }

@@ -190,7 +190,7 @@ export class Receives {
   sendPermits(): void {
     const consumer = this.#connection.current;
     if (consumer === undefined || this.#book.stopped.aborted) return;
-    const missingPermits = this.#setup.flow.missing(
+    const missingPermits = this.#setup.flow.permitsToSend(
       this.#buffer,
       consumer.permits,
       this.#remainingInSnapshot,

@@ -8,7 +8,7 @@
  * @module
  */
 
-import { idOf, type PulsarReceived } from "../message.ts";
+import { formatMessageId, type PulsarReceived } from "../message.ts";
 
 /** Each `RecentIds` remembers at least this many ids. */
 const MIN_REMEMBERED_IDS = 1_000;
@@ -19,14 +19,14 @@ const MIN_REMEMBERED_IDS = 1_000;
 const SAMPLE_EVERY = 100;
 
 /** Remembers which messages one consumer has received. */
-export class Repeats {
+export class DuplicateDetector {
   readonly #latestIds: RecentIds = new RecentIds();
   readonly #sampledIds: RecentIds = new RecentIds();
   #recordedCount = 0;
 
   /** Records an arrival, and returns true if it is a duplicate that the worker did not request. */
   arrived(received: PulsarReceived): boolean {
-    const messageId = idOf(received);
+    const messageId = formatMessageId(received);
     if (messageId === undefined) return false;
     // A redelivery after a negative acknowledgement has a higher count, so it gets a different id.
     const deliveryId = received.redeliveryCount === 0

@@ -90,7 +90,7 @@ export class Requeues {
   /** Applies the requeues that were deferred during a settle call. */
   flush(): void {
     for (const step of this.#deferredSteps.splice(0)) step();
-    if (this.#messagesToPutBack.length > 0) this.#buffer.putBack(this.#messagesToPutBack.splice(0));
+    if (this.#messagesToPutBack.length > 0) this.#buffer.prepend(this.#messagesToPutBack.splice(0));
   }
 
   #takeBackNowOrAtFlush(received: PulsarReceived, redelivery?: PulsarReceived): void {
@@ -107,7 +107,7 @@ export class Requeues {
    */
   #rewindKeyTo(received: PulsarReceived, redelivery?: PulsarReceived): boolean {
     const lengthBefore = this.#buffer.length;
-    const laterOfKey = new Set(this.#buffer.takeBack(received, redelivery));
+    const laterOfKey = new Set(this.#buffer.rewindKey(received, redelivery));
     const cause = new Error("an earlier message of its key was requeued");
     if (laterOfKey.size > 0) this.#book.lose(cause, (arrival) => laterOfKey.has(arrival.received));
     return this.#buffer.length > lengthBefore;

@@ -33,7 +33,7 @@ export async function watchStuckKeys(
   const findStuckPartitions = async (): Promise<readonly string[]> => {
     try {
       isPartitioned ??= await admin.partitions(topic, stopped) > 0;
-      return await admin.stuckParts(topic, isPartitioned, stopped);
+      return await admin.stuckPartitions(topic, isPartitioned, stopped);
     } catch (error) {
       if (isUnsupported(error)) warnings.stuckKeys(error);
       // A failed request does not prove that anything is stuck.

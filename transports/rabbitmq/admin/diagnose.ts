@@ -157,7 +157,7 @@ export async function diagnose(
   if (args["x-queue-type"] !== "quorum" || args["x-delivery-limit"] !== undefined) {
     return findings;
   }
-  const giveUpClause = `gives up on a message after ${counts.last} deliveries`;
+  const giveUpClause = `gives up on a message after ${counts.giveUpAt} deliveries`;
   return [...findings, {
     level: "warning",
     check: "deliveryLimit",

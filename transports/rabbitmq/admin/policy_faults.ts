@@ -12,7 +12,7 @@ import { delayOfQueue } from "../publishing/delays.ts";
 /** The delivery counts against which a quorum queue's delivery limit is checked. */
 export interface DeliveryCounts {
   /** The count at which a worker gives up on a message. */
-  readonly last: number;
+  readonly giveUpAt: number;
   /** The broker's limit for a queue that sets none; `Infinity` if there is no such limit. */
   readonly defaultLimit: number;
 }
@@ -95,11 +95,11 @@ export function policyFaults(
   if (type === "quorum" && role === "work") {
     const hasOwnLimit = settingValues("delivery-limit").length > 0;
     const limit = hasOwnLimit ? effectiveLimit("delivery-limit") : counts.defaultLimit;
-    if (limit <= counts.last) {
+    if (limit <= counts.giveUpAt) {
       addFault(
         deadLetterExchange === undefined ? "error" : "warning",
         `the broker ${discards} a message of '${name}' at its delivery-limit of ${limit}, and a ` +
-          `worker gives up on one only after ${counts.last} deliveries`,
+          `worker gives up on one only after ${counts.giveUpAt} deliveries`,
         "raise it to 20, or give the same number as 'x-delivery-limit' in 'arguments'",
       );
     }

@@ -6,7 +6,7 @@
 
 import type { ToolSupport } from "@bq/core/transport";
 import type { Queues } from "../publishing/queues.ts";
-import { nodesOf, peerOf, type ResolvedOptions } from "../options.ts";
+import { formatNodeAddress, nodesOf, type ResolvedOptions } from "../options.ts";
 
 /** Creates `forTools`. The location is unknown if the user supplied the connection (`client`). */
 export function toolSupport(options: ResolvedOptions, getQueues: () => Queues): ToolSupport {
@@ -14,7 +14,7 @@ export function toolSupport(options: ResolvedOptions, getQueues: () => Queues): 
     location: (): ReturnType<ToolSupport["location"]> =>
       options.client === undefined
         ? {
-          host: nodesOf(options).map(peerOf).join(","),
+          host: nodesOf(options).map(formatNodeAddress).join(","),
           settings: { vhost: options.url.path || "/" },
         }
         : { host: null, settings: {} },

@@ -12,8 +12,8 @@
 import { BabelQueueError, Once, sleep, type TransportContext } from "@bq/core/transport";
 import type { RabbitChannel } from "../client.ts";
 import type { BrokerConnection } from "../connection.ts";
-import { codeOf, connectionError } from "../errors.ts";
-import { bytesOf, MAX_NAME } from "../message.ts";
+import { connectionError, replyCodeOf } from "../errors.ts";
+import { MAX_NAME_BYTES, utf8ByteLength } from "../message.ts";
 
 // AMQP reply codes. `RESOURCE_LOCKED` means that another connection owns the exclusive queue.
 const RESOURCE_LOCKED = 405;
@@ -22,7 +22,7 @@ const LOCK_RETRY_MS = 100;
 const LOCK_WAIT_MS = 60_000;
 
 /** Acquires and releases the locks of one connection. */
-export class Turns {
+export class QueueLocks {
   readonly #broker: BrokerConnection;
   readonly #context: TransportContext;
   /** How many operations share each lock. Locks are reentrant, because operations may be nested. */
@@ -61,7 +61,9 @@ export class Turns {
 
   /** Waits until it owns the lock queue. If it may not declare one, it warns and returns false. */
   async #acquire(queue: string, lockName: string, signal: AbortSignal): Promise<boolean> {
-    if (bytesOf(lockName) > MAX_NAME) return this.#warnUnlocked(queue, "its name is too long");
+    if (utf8ByteLength(lockName) > MAX_NAME_BYTES) {
+      return this.#warnUnlocked(queue, "its name is too long");
+    }
     const { clock } = this.#context;
     const deadlineMs = clock.elapsed() + LOCK_WAIT_MS;
     const options = { exclusive: true, durable: false, arguments: { "x-queue-type": "classic" } };
@@ -71,12 +73,12 @@ export class Turns {
         await this.#withChannel((channel) => channel.assertQueue(lockName, options));
         return true;
       } catch (error) {
-        const code = codeOf(error);
+        const code = replyCodeOf(error);
         if (code === ACCESS_REFUSED) {
           return this.#warnUnlocked(queue, `the user may not declare '${lockName}'`);
         }
         if (code !== RESOURCE_LOCKED) {
-          throw connectionError(`browse '${queue}'`, this.#broker.explain(error));
+          throw connectionError(`browse '${queue}'`, this.#broker.resolveRootCause(error));
         }
       }
       await sleep(clock, LOCK_RETRY_MS, signal);

@@ -13,7 +13,7 @@ import {
   type TransportContext,
   withTimeout,
 } from "@bq/core/transport";
-import { loginOf, type ResolvedOptions } from "../options.ts";
+import { type ResolvedOptions, resolveLogin } from "../options.ts";
 
 const REQUEST_TIMEOUT_MS = 10_000;
 /** The largest page that the API allows. */
@@ -129,7 +129,7 @@ export class Management {
     const requestError = (problem: string, cause?: unknown): Error =>
       new ConnectionError(`Cannot ${action}: the management API at ${base} ${problem}`, { cause });
     const request = async (signal: AbortSignal): Promise<[number, string]> => {
-      const { username, password } = this.#api.login ?? await loginOf(this.#options, signal);
+      const { username, password } = this.#api.login ?? await resolveLogin(this.#options, signal);
       const encodedLogin = toBase64Text(new TextEncoder().encode(`${username}:${password}`));
       const headers = { authorization: `Basic ${encodedLogin}`, connection: "close" };
       // Redirects are not followed, because they could send the credentials to another host.

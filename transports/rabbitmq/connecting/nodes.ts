@@ -7,7 +7,7 @@
 import { asError, type Clock, ConnectionError, firstOf, sleep } from "@bq/core/transport";
 import type { RabbitConnection } from "../client.ts";
 import { connectionError, isRefusedLogin } from "../errors.ts";
-import { type Node, peerOf } from "../options.ts";
+import { formatNodeAddress, type Node } from "../options.ts";
 
 export interface NodesOptions {
   /** The nodes, at least one. */
@@ -92,7 +92,7 @@ function combineFailures(failures: ReadonlyMap<Node, Error>): Error {
   const errors = [...failures.values()];
   if (errors.every((error) => connectionError("connect", error).fatal)) return errors[0]!;
   const reasons = [...failures].map(([node, error]) =>
-    connectionError(`reach ${peerOf(node)}`, error).message
+    connectionError(`reach ${formatNodeAddress(node)}`, error).message
   );
   return new ConnectionError(`Cannot connect to any node of RabbitMQ. ${reasons.join(". ")}`, {
     cause: new AggregateError(errors),

@@ -74,7 +74,7 @@ function buildReply(
  * Runs the handshake up to `connection.open`, and returns the broker's reply code and reason.
  * Returns undefined if the broker opens the virtual host this time, or does not answer.
  */
-export async function refusalOf(
+export async function probeRefusal(
   options: ResolvedOptions,
   target: Target,
   signal: AbortSignal,

@@ -14,7 +14,7 @@
 
 import { asError, ConnectionError } from "@bq/core/transport";
 import { delayArguments, delayQueueOf, quorumDelayQueueOf, spareQueueOf } from "./delays.ts";
-import { codeOf, differingArgument, isMissingQueue, isQueueDown } from "../errors.ts";
+import { differingArgument, isMissingQueue, isQueueDown, replyCodeOf } from "../errors.ts";
 import { nameProblemOf } from "./names.ts";
 import type { ResolvedOptions } from "../options.ts";
 
@@ -244,7 +244,7 @@ export class DelayQueueChoice {
   #recordRefusal(name: string, cause: unknown): undefined {
     if (!isQueueError(cause)) throw cause;
     // For refusals other than 403, the broker's text gives the reason, such as its limit on queues.
-    const why = codeOf(cause) === 403
+    const why = replyCodeOf(cause) === 403
       ? "it does not exist or cannot be checked, and this user may not declare it"
       : asError(cause).message;
     this.#obstacles.push({ name, why, isDown: isQueueDown(cause), cause });
@@ -253,5 +253,5 @@ export class DelayQueueChoice {
 
 /** Returns true for the channel errors ACCESS_REFUSED, NOT_FOUND and PRECONDITION_FAILED. */
 function isQueueError(error: unknown): boolean {
-  return [403, 404, 406].includes(codeOf(error) ?? 0);
+  return [403, 404, 406].includes(replyCodeOf(error) ?? 0);
 }

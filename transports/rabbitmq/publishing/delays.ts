@@ -33,7 +33,7 @@ export const DELAYS_MS: readonly number[] = [
 export const RENEW_MS: number = MINUTE;
 
 /** Rounds a delay up to the next of `DELAYS_MS`, capped at `MAX_DELAY_MS`. 0 stays 0. */
-export function delayFor(ms: number): number {
+export function roundUpDelay(ms: number): number {
   if (!(ms > 0)) return 0;
   return DELAYS_MS.find((delay) => delay >= ms) ?? MAX_DELAY_MS;
 }

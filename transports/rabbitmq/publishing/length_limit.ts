@@ -3,7 +3,7 @@
  *
  * A retry is a republished _copy_ that waits in a delay queue. If the work queue is full when the
  * copy falls due, RabbitMQ waits three to six minutes before each further try. So `RabbitmqSource`
- * calls `refusalOf` before it publishes a delayed copy. A refusal makes the worker _hold_ the
+ * calls `tryHold` before it publishes a delayed copy. A refusal makes the worker _hold_ the
  * unacknowledged message for the delay, and run the next attempt itself.
  *
  * @module
@@ -47,7 +47,7 @@ export class LengthLimit {
   /** When each delivery was first held, by `Clock.elapsed`. */
   readonly #heldSinceMs: WeakMap<object, number> = new WeakMap();
   /**
-   * The retries and releases that `refusalOf` has already refused. A worker that cannot hold the
+   * The retries and releases that `tryHold` has already refused. A worker that cannot hold the
    * message submits the same settlement again, and that second try is let through.
    */
   readonly #refusedSettlements: WeakSet<Settlement> = new WeakSet();
@@ -61,7 +61,7 @@ export class LengthLimit {
   }
 
   /** Returns an error if the worker should hold the delivery, and then counts it as held. */
-  async refusalOf(delivery: object, settlement: Settlement): Promise<Error | undefined> {
+  async tryHold(delivery: object, settlement: Settlement): Promise<Error | undefined> {
     if (!("delayMs" in settlement) || this.#refusedSettlements.has(settlement)) return undefined;
     const { delayMs } = settlement;
     const nowMs = this.#clock.elapsed();

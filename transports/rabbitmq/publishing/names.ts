@@ -5,15 +5,15 @@
  */
 
 import { BabelQueueError } from "@bq/core/transport";
-import { bytesOf, MAX_NAME } from "../message.ts";
+import { MAX_NAME_BYTES, utf8ByteLength } from "../message.ts";
 
 /** Returns why a queue name is invalid, or undefined if it is valid. */
 export function nameProblemOf(queue: string): string | undefined {
   // A UTF-16 code unit takes at most three bytes in UTF-8, so a short name needs no measuring.
-  if (queue !== "" && queue.length * 3 <= MAX_NAME) return undefined;
-  const bytes = bytesOf(queue);
-  if (bytes > 0 && bytes <= MAX_NAME) return undefined;
-  return `its name has ${bytes} bytes, and RabbitMQ takes 1 to ${MAX_NAME}`;
+  if (queue !== "" && queue.length * 3 <= MAX_NAME_BYTES) return undefined;
+  const bytes = utf8ByteLength(queue);
+  if (bytes > 0 && bytes <= MAX_NAME_BYTES) return undefined;
+  return `its name has ${bytes} bytes, and RabbitMQ takes 1 to ${MAX_NAME_BYTES}`;
 }
 
 /** Throws `invalid_option` if a queue name is invalid. */

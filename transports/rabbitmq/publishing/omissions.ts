@@ -6,10 +6,10 @@
  */
 
 import { HEADER_ROUTED_TO, type Outgoing, type TransportContext } from "@bq/core/transport";
-import { isForeign } from "../message.ts";
+import { isForeignHeader } from "../message.ts";
 
 /** Emits the `headersDropped` warning, at most once per transport. */
-export class Omissions {
+export class ReservedHeaderWarning {
   readonly #context: TransportContext;
   #hasWarned = false;
 
@@ -19,10 +19,10 @@ export class Omissions {
 
   check(queue: string, { headers, timer }: Outgoing): void {
     if (this.#hasWarned || headers === undefined) return;
-    // `isForeign` means that the name is not reserved. A delayed message that is released from a
+    // `isForeignHeader` means that the name is not reserved. A delayed message that is released from a
     // separate store (it has a `timer`) also keeps the reserved header `bq-routed-to`.
     const isKept = (name: string): boolean =>
-      isForeign(name) || (name === HEADER_ROUTED_TO && timer !== undefined);
+      isForeignHeader(name) || (name === HEADER_ROUTED_TO && timer !== undefined);
     const droppedNames = Object.keys(headers).filter((name) => !isKept(name));
     if (droppedNames.length === 0) return;
     this.#hasWarned = true;

@@ -5,13 +5,13 @@
  */
 
 import { type TraceScope, traceScope } from "@bq/core/transport";
-import type { Place } from "./queues.ts";
+import type { PublishTarget } from "./queues.ts";
 import type { RabbitProperties } from "../client.ts";
-import { delayFor, delayQueueOf } from "./delays.ts";
+import { delayQueueOf, roundUpDelay } from "./delays.ts";
 
 /** A message with the queue and delay that the caller wants, but no AMQP address yet. */
 export interface Draft {
-  readonly place: Place;
+  readonly place: PublishTarget;
   readonly body: Uint8Array;
   readonly properties: RabbitProperties;
 }
@@ -21,7 +21,7 @@ export interface Draft {
  * key or, if delayed, to a delay queue or the delay exchange. Contract: Q3, Q5, G47.
  */
 export class Publication implements Draft {
-  readonly place: Place;
+  readonly place: PublishTarget;
   readonly body: Uint8Array;
   readonly properties: RabbitProperties;
   /**
@@ -53,8 +53,8 @@ export class Publication implements Draft {
     this.routingKey = queue;
     if (delayMs <= 0) return;
     if (delayExchange === undefined) {
-      this.place = { ...place, delayMs: delayFor(delayMs) };
-      this.routingKey = delayQueueOf(queue, delayFor(delayMs));
+      this.place = { ...place, delayMs: roundUpDelay(delayMs) };
+      this.routingKey = delayQueueOf(queue, roundUpDelay(delayMs));
     } else {
       const headers = { ...properties.headers, "x-delay": Math.ceil(delayMs) };
       this.properties = { ...properties, headers };

@@ -12,7 +12,7 @@ import { queueDownError } from "../errors.ts";
 const REPLY_TIMEOUT_MS = 5_000;
 
 /** Keeps at most one request pending per queue. Callers share the request and its timeout. */
-export class Questions {
+export class TimedCounter {
   readonly #requestCount: (queue: string) => Promise<number>;
   readonly #clock: Clock;
   readonly #pendingByQueue: Map<string, Promise<number>> = new Map();

@@ -1,7 +1,7 @@
 /**
  * Declares and checks the RabbitMQ topology on one connection, and counts messages.
  *
- * Before a publish or a receive, the caller _prepares_ a `Place`: a queue and an optional delay.
+ * Before a publish or a receive, the caller _prepares_ a `PublishTarget`: a queue and an optional delay.
  *
  * 1. The queue is declared, checked or left alone, according to `options.declare`: undefined
  *    declares it if missing, an object always declares a work queue with those arguments,
@@ -21,19 +21,19 @@ import type { BrokerConnection } from "../connection.ts";
 import { DelayQueueChoice, type QueueCalls } from "./delay_queues.ts";
 import { delayQueueOf, delayQueuesOf, RENEW_MS } from "./delays.ts";
 import {
-  codeOf,
   connectionError,
   differingArgument,
   differingMaxLength,
-  isDisabledType,
+  isDisabledQueueType,
   isMissingQueue,
+  replyCodeOf,
 } from "../errors.ts";
 import { nameProblemOf } from "./names.ts";
 import type { ResolvedOptions } from "../options.ts";
-import { Questions } from "./questions.ts";
+import { TimedCounter } from "./questions.ts";
 
 /** A queue, and the delay on the way to it, that must be prepared before a publish or receive. */
-export interface Place {
+export interface PublishTarget {
   readonly queue: string;
   /** True for a dead-letter queue, which does not get the arguments of work queues. */
   readonly deadLetters?: boolean;
@@ -45,7 +45,7 @@ export interface Place {
  * When each queue was bound to the delay exchange, by `Clock.elapsed`. A transport's connections
  * share this map, because all must know when a queue, and so its binding, was deleted.
  */
-export type Bound = Map<string, number>;
+export type BindingTimes = Map<string, number>;
 
 /** The longest time from a quorum queue's declaration until it has a leader. */
 const START_TIMEOUT_MS = 10_000;
@@ -86,11 +86,11 @@ export class Queues {
   readonly #refusals: Map<string, { answer: ReturnType<Queues["describe"]>; untilMs: number }> =
     new Map();
   readonly #warnOfDelayRisk: (risk: string) => void;
-  readonly #boundAtMs: Bound;
+  readonly #boundAtMs: BindingTimes;
   readonly #pendingPreparations: Map<string, Promise<void>> = new Map();
   /** Declaring a disabled queue type closes the connection, so quorum is tried only once. */
   #hasNoQuorum = false;
-  readonly #timedCounter: Questions;
+  readonly #timedCounter: TimedCounter;
   /** A cached fatal error, because declaring an unknown exchange type closes the connection. */
   #exchangeFailure: { readonly error: ConnectionError; readonly untilMs: number } | undefined;
 
@@ -98,7 +98,7 @@ export class Queues {
     broker: BrokerConnection,
     options: ResolvedOptions,
     clock: Clock,
-    boundAtMs: Bound,
+    boundAtMs: BindingTimes,
     warnOfDelayRisk: (risk: string) => void,
   ) {
     this.#warnOfDelayRisk = warnOfDelayRisk;
@@ -106,7 +106,7 @@ export class Queues {
     this.#options = options;
     this.#clock = clock;
     this.#boundAtMs = boundAtMs;
-    this.#timedCounter = new Questions((queue) => this.count(queue), clock);
+    this.#timedCounter = new TimedCounter((queue) => this.count(queue), clock);
     broker.watch(() => {
       if (broker.connection !== undefined) return;
       this.#preparedAtMs.clear();
@@ -116,7 +116,7 @@ export class Queues {
   }
 
   /** Returns true if the place is prepared, or needs no preparation. */
-  ready(place: Place): boolean {
+  isPrepared(place: PublishTarget): boolean {
     const preparedAtMs = this.#usesExchange(place)
       ? this.#boundAtMs.get(place.queue)
       : this.#preparedAtMs.get(this.#cacheKey(place));
@@ -147,7 +147,7 @@ export class Queues {
   }
 
   /** Records that a queue has accepted a message, so it is no longer starting. */
-  started(queue: string): void {
+  markStarted(queue: string): void {
     this.#startingUntilMs.delete(queue);
   }
 
@@ -155,20 +155,20 @@ export class Queues {
    * Returns true if a queue replies to a count in time. Never rejects. A queue that has messages is
    * also marked as started, so that `Publisher` takes a refusal to mean that the queue is full.
    */
-  async answers(queue: string): Promise<boolean> {
+  async isResponsive(queue: string): Promise<boolean> {
     const count = await this.#timedCounter.count(queue).catch(() => undefined);
-    if (count !== undefined && count > 0) this.started(queue);
+    if (count !== undefined && count > 0) this.markStarted(queue);
     return count !== undefined;
   }
 
   /** Makes the place use another delay queue until the delay queue `target` responds again. */
-  avoid(place: Place, target: string): void {
+  avoid(place: PublishTarget, target: string): void {
     this.#unresponsiveQueues.add(target);
     this.forget(this.#cacheKey(place));
   }
 
   /** Records that a queue has responded to a publish, which undoes `avoid`. */
-  answered(queue: string): void {
+  markResponsive(queue: string): void {
     this.#unresponsiveQueues.delete(queue);
   }
 
@@ -184,8 +184,8 @@ export class Queues {
    *
    * @throws {ConnectionError} if that fails. The error is fatal if a retry cannot help.
    */
-  async prepare(place: Place): Promise<void> {
-    if (this.ready(place)) return;
+  async prepare(place: PublishTarget): Promise<void> {
+    if (this.isPrepared(place)) return;
     const key = this.#cacheKey(place);
     let pending = this.#pendingPreparations.get(key);
     if (pending === undefined) {
@@ -209,7 +209,7 @@ export class Queues {
       this.#differingSettings.set(queue, undefined);
     } catch (error) {
       // 406 is PRECONDITION_FAILED: the queue exists with other settings.
-      if (codeOf(error) === 406) this.#differingSettings.set(queue, differingArgument(error));
+      if (replyCodeOf(error) === 406) this.#differingSettings.set(queue, differingArgument(error));
       this.#maxLengths.set(queue, differingMaxLength(error));
     }
     return this.#differingSettings.get(queue);
@@ -261,7 +261,7 @@ export class Queues {
     if (cached !== undefined && nowMs < cached.untilMs) return await cached.answer;
     const description = this.describe(queue);
     // Cache only a missing queue (undefined) and a forbidden one (403, ACCESS_REFUSED).
-    if (await description.then((state) => !state, (error) => codeOf(error) === 403)) {
+    if (await description.then((state) => !state, (error) => replyCodeOf(error) === 403)) {
       this.#refusals.set(queue, { answer: description, untilMs: nowMs + REFUSAL_CACHE_MS });
     }
     return await description;
@@ -276,12 +276,12 @@ export class Queues {
     return Promise.all(names.map((name) =>
       this.describe(name).then(
         (state) => state?.ready ?? 0,
-        (error) => codeOf(error) === 403 ? undefined : Promise.reject(error),
+        (error) => replyCodeOf(error) === 403 ? undefined : Promise.reject(error),
       )
     ));
   }
 
-  async #prepare(place: Place, key: string): Promise<void> {
+  async #prepare(place: PublishTarget, key: string): Promise<void> {
     const { queue } = place;
     const problem = nameProblemOf(queue);
     if (problem !== undefined) throw new ConnectionError(`Cannot use queue '${queue}': ${problem}`);
@@ -302,11 +302,11 @@ export class Queues {
     } catch (error) {
       // A queue that cannot be bound may have been deleted.
       if (this.#usesExchange(place)) this.forget(queue);
-      throw connectionError(`use queue '${queue}'`, this.#broker.explain(error));
+      throw connectionError(`use queue '${queue}'`, this.#broker.resolveRootCause(error));
     }
   }
 
-  async #ensureQueue({ queue, deadLetters = false }: Place): Promise<void> {
+  async #ensureQueue({ queue, deadLetters = false }: PublishTarget): Promise<void> {
     const { declare } = this.#options;
     const args = this.#argumentsFor(deadLetters);
     // An existing dead-letter queue is used as it is, since its messages predate these options.
@@ -316,7 +316,7 @@ export class Queues {
     } catch (error) {
       // Newer brokers refuse the check (403) without a permission on the queue, but a publisher
       // needs no such permission, so it carries on.
-      if (codeOf(error) === 403) return;
+      if (replyCodeOf(error) === 403) return;
       if (!isMissingQueue(error)) throw error;
       if (declare === "passive") {
         throw new ConnectionError(
@@ -333,13 +333,13 @@ export class Queues {
     try {
       await this.#declare(queue, args);
     } catch (error) {
-      if (codeOf(error) !== 406) throw error;
+      if (replyCodeOf(error) !== 406) throw error;
       await this.#checkExistsAfterRefusal(queue, error);
     }
   }
 
   /** Checks that a queue exists. An empty queue may be new, so it is marked as starting. */
-  async #checkExists(queue: string, counter: Pick<Questions, "count"> = this): Promise<void> {
+  async #checkExists(queue: string, counter: Pick<TimedCounter, "count"> = this): Promise<void> {
     if (await counter.count(queue) === 0) this.#markStarting(queue, EMPTY_START_TIMEOUT_MS);
   }
 
@@ -384,13 +384,14 @@ export class Queues {
     return type === undefined ? {} : { "x-queue-type": type };
   }
 
-  async #chooseDelayQueue({ queue, delayMs = 0 }: Place): Promise<void> {
+  async #chooseDelayQueue({ queue, delayMs = 0 }: PublishTarget): Promise<void> {
     const calls: QueueCalls = {
       find: (name) => this.#checkExists(name, this.#timedCounter),
       declare: (name, args) =>
         this.#declare(name, args).catch((error) => {
           const isQuorum = args["x-queue-type"] === "quorum";
-          this.#hasNoQuorum ||= isQuorum && isDisabledType(this.#broker.explain(error));
+          this.#hasNoQuorum ||= isQuorum &&
+            isDisabledQueueType(this.#broker.resolveRootCause(error));
           throw error;
         }),
       hasNoQuorum: this.#hasNoQuorum,
@@ -418,7 +419,10 @@ export class Queues {
         return await channel.bindQueue(queue, exchange, queue);
       });
     } catch (error) {
-      const failure = connectionError(`use exchange '${exchange}'`, this.#broker.explain(error));
+      const failure = connectionError(
+        `use exchange '${exchange}'`,
+        this.#broker.resolveRootCause(error),
+      );
       // The cached error expires, since an operator may enable the plugin or grant the permission.
       const untilMs = this.#clock.elapsed() + RENEW_MS;
       if (failure.fatal) this.#exchangeFailure = { error: failure, untilMs };
@@ -443,17 +447,17 @@ export class Queues {
     }
   }
 
-  #isDelayed({ delayMs = 0 }: Place): boolean {
+  #isDelayed({ delayMs = 0 }: PublishTarget): boolean {
     return delayMs > 0;
   }
 
-  #cacheKey(place: Place): string {
+  #cacheKey(place: PublishTarget): string {
     const { queue, delayMs = 0 } = place;
     if (!this.#isDelayed(place)) return queue;
     return this.#usesExchange(place) ? `exchange ${queue}` : delayQueueOf(queue, delayMs);
   }
 
-  #usesExchange(place: Place): boolean {
+  #usesExchange(place: PublishTarget): boolean {
     return this.#isDelayed(place) && this.#options.delayExchange !== undefined;
   }
 }

@@ -8,25 +8,25 @@
 import type { Book, TransportContext } from "@bq/core/transport";
 import type { Queues } from "../publishing/queues.ts";
 import type { BrokerConnection } from "../connection.ts";
-import { type Arrived, ConsumerChannel } from "./consumer_channel.ts";
+import { type Arrival, ConsumerChannel } from "./consumer_channel.ts";
 import { withTimeoutHint } from "./consumer_timeout.ts";
 import { connectionError } from "../errors.ts";
 
 export interface ConsumerSetup {
   /** The ledger of unsettled deliveries. Its signal `stopped` aborts when receiving stops. */
-  readonly book: Book<Arrived>;
+  readonly book: Book<Arrival>;
   readonly context: TransportContext;
   readonly broker: BrokerConnection;
   readonly queues: Queues;
   /** Requeues a message that the worker never received. */
-  requeue(arrived: Arrived): Promise<unknown>;
+  requeue(arrived: Arrival): Promise<unknown>;
 }
 
 /** Takes the messages of one queue from the broker. */
 export abstract class Consumer {
   /** The open channel. When it dies, the broker requeues its messages, so `buffer` is cleared. */
   current: ConsumerChannel | undefined;
-  protected buffer: Arrived[] = [];
+  protected buffer: Arrival[] = [];
   protected readonly setup: ConsumerSetup;
   #opening: Promise<void> | undefined;
 
@@ -50,7 +50,7 @@ export abstract class Consumer {
   }
 
   /** Takes up to `max` messages, and waits up to `waitMs` for the first. */
-  abstract receive(max: number, waitMs: number): Promise<readonly Arrived[]>;
+  abstract receive(max: number, waitMs: number): Promise<readonly Arrival[]>;
 
   /** Stops receiving. Buffered messages stay here until `requeueBuffer` is called. */
   stop(): void {
@@ -90,7 +90,7 @@ export abstract class Consumer {
       this.buffer = [];
       queues.forget(queue);
       await failedChannel?.close();
-      throw connectionError(`receive from '${queue}'`, broker.explain(error));
+      throw connectionError(`receive from '${queue}'`, broker.resolveRootCause(error));
     }
   }
 

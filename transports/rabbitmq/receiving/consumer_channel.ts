@@ -6,10 +6,10 @@
 
 import { asError, type Clock } from "@bq/core/transport";
 import type { RabbitChannel, RabbitMessage } from "../client.ts";
-import { Settles } from "./settles.ts";
+import { SettlementBatcher } from "./settles.ts";
 
 /** A message, and the channel on which it arrived. */
-export interface Arrived {
+export interface Arrival {
   readonly message: RabbitMessage;
   readonly consumerChannel: ConsumerChannel;
   /** The arrival time, by `Clock.elapsed`. */
@@ -30,7 +30,7 @@ export type DeathListener = (
 export class ConsumerChannel {
   readonly channel: RabbitChannel;
   /** Tracks the unsettled messages, and batches their acks and nacks. */
-  readonly acks: Settles;
+  readonly acks: SettlementBatcher;
   readonly #clock: Clock;
   readonly #onDeath: DeathListener;
   readonly #deathController: AbortController = new AbortController();
@@ -46,7 +46,7 @@ export class ConsumerChannel {
     onDeath: DeathListener,
   ) {
     this.channel = channel;
-    this.acks = new Settles(channel, clock, this.dead);
+    this.acks = new SettlementBatcher(channel, clock, this.dead);
     this.#clock = clock;
     this.#onDeath = onDeath;
     let channelError: Error | undefined;
@@ -63,8 +63,8 @@ export class ConsumerChannel {
   }
 
   /** Records the arrival of a message, which is now unsettled. */
-  came(message: RabbitMessage): Arrived {
-    this.acks.came(message);
+  recordArrival(message: RabbitMessage): Arrival {
+    this.acks.recordArrival(message);
     return { message, consumerChannel: this, atMs: this.#clock.elapsed() };
   }
 
@@ -78,7 +78,7 @@ export class ConsumerChannel {
   /** Requeues a message. Returns false if the channel died; the broker has then requeued it. */
   async nack(message: RabbitMessage): Promise<boolean> {
     this.acks.nack(message);
-    await this.acks.sent();
+    await this.acks.flushNow();
     return !this.dead.aborted;
   }
 

@@ -4,16 +4,16 @@
  * The broker's delivery count rises with a crash, but also with a harmless requeue. So
  * `RabbitmqSource` acts at three thresholds as the count grows:
  *
- * 1. `copied`: the message is requeued as a republished _copy_, which the broker counts from 0.
- * 2. `suspect`: the message is a _suspect_. It may be crashing workers, so it runs alone.
- * 3. `last`: the worker dead-letters the message without running it, if dead-lettering is on.
+ * 1. `copyAt`: the message is requeued as a republished _copy_, which the broker counts from 0.
+ * 2. `suspectAt`: the message is a _suspect_. It may be crashing workers, so it runs alone.
+ * 3. `giveUpAt`: the worker dead-letters the message without running it, if dead-lettering is on.
  *
  * @module
  */
 
 import type { RabbitConnection, RabbitMessage, RabbitProperties } from "../client.ts";
 import { brokerVersionOf } from "../internals.ts";
-import { deliveriesOf } from "../message.ts";
+import { deliveryCountOf } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";
 
 /** RabbitMQ 4's default limit for a quorum queue. RabbitMQ 3 has no default limit. */
@@ -22,10 +22,10 @@ const DEFAULT_LIMIT = 20;
 /** Spare deliveries for writing the dead letter, because another message may crash the worker. */
 const RESERVED_DELIVERIES = 5;
 
-/** The minimum for `last`. It leaves room for one requeue and one run as a suspect. */
+/** The minimum for `giveUpAt`. It leaves room for one requeue and one run as a suspect. */
 const MIN_LAST_COUNT = 3;
 
-/** The number of deliveries before `last` in which a message is a suspect. */
+/** The number of deliveries before `giveUpAt` in which a message is a suspect. */
 const SUSPECT_DELIVERIES = 5;
 
 /** The count that requeues may reach if the limit is unknown. Any limit of 2 or more allows it. */
@@ -36,19 +36,19 @@ const COUNT_HEADER = "bq-deliveries";
 
 /**
  * The delivery counts at which a message's treatment changes. They are spaced so that requeues
- * alone never raise an ordinary message to `suspect`, or a suspect to `last`.
+ * alone never raise an ordinary message to `suspectAt`, or a suspect to `giveUpAt`.
  */
 export interface CountThresholds {
   /** The broker's limit as far as it is known; `Infinity` for none. */
   readonly limit: number;
   /** From this count on, a message is requeued as a copy. */
-  readonly copied: number;
+  readonly copyAt: number;
   /** From this count on, a message runs alone. */
-  readonly suspect: number;
-  /** From this count on, a suspect is requeued as a copy. Above `suspect` only for ordered keys. */
-  readonly suspectCopied: number;
+  readonly suspectAt: number;
+  /** From this count on, a suspect is requeued as a copy. Above `suspectAt` only for ordered keys. */
+  readonly copySuspectAt: number;
   /** From this count on, a message is dead-lettered without running, if dead-lettering is on. */
-  readonly last: number;
+  readonly giveUpAt: number;
 }
 
 /**
@@ -73,31 +73,37 @@ export function countThresholdsOf(
     : SAFE_REQUEUE_COUNT;
   const copied = Math.min(preferredCopyCount, suspect - 1);
   const suspectCopied = ordersKeys ? last - 2 : suspect;
-  return { limit: limit < 0 ? Infinity : limit, copied, suspect, suspectCopied, last };
+  return {
+    limit: limit < 0 ? Infinity : limit,
+    copyAt: copied,
+    suspectAt: suspect,
+    copySuspectAt: suspectCopied,
+    giveUpAt: last,
+  };
 }
 
 /**
  * Returns how many more times a tool may peek at (receive and requeue) a message with this count. A
  * peek must never lose a message, so this assumes a limit of 1 unless the options state another.
  */
-export function safePeeksLeft(count: number, { copied, limit }: CountThresholds): number {
+export function safePeeksLeft(count: number, { copyAt: copied, limit }: CountThresholds): number {
   return Math.max(0, Math.min(copied > SAFE_REQUEUE_COUNT ? copied : 1, limit) - count);
 }
 
 /** Returns true if a message with this count must be requeued as a copy instead of with a nack. */
 export function mustReturnAsCopy(count: number, thresholds: CountThresholds): boolean {
-  return count >= (count < thresholds.suspect ? thresholds.copied : thresholds.suspectCopied);
+  return count >= (count < thresholds.suspectAt ? thresholds.copyAt : thresholds.copySuspectAt);
 }
 
 /** Returns the broker's count. A first delivery's header is ignored: a publisher set it. */
 export function brokerCountOf({ fields, properties }: RabbitMessage): number {
-  return fields.redelivered ? deliveriesOf(properties.headers) : 0;
+  return fields.redelivered ? deliveryCountOf(properties.headers) : 0;
 }
 
-/** Returns the count in a copy's header, if any, capped so that it cannot reach `last` alone. */
+/** Returns the count in a copy's header, if any, capped so that it cannot reach `giveUpAt` alone. */
 export function carriedCountOf(
   { properties }: RabbitMessage,
-  { last }: CountThresholds,
+  { giveUpAt: last }: CountThresholds,
 ): number | undefined {
   const count = properties.headers?.[COUNT_HEADER];
   return typeof count === "number" && count >= 0 ? Math.min(count, last - 1) : undefined;

@@ -29,7 +29,7 @@ export class GuaranteeWarnings {
   }
 
   /** Warns if a queue setting, named as in the broker's errors, can get the queue deleted. */
-  vanishing(queue: string, setting: string): void {
+  warnIfTransient(queue: string, setting: string): void {
     if (!this.#isFirstTime(`vanishing ${queue}`)) return;
     const outcome = "deletes it with its messages: declare it as durable, and without auto-delete";
     if (setting === "auto_delete") {
@@ -55,7 +55,7 @@ export class GuaranteeWarnings {
    * Warns that `fair` overrides a fixed `prefetch` on a queue whose settings are unknown. Changing
    * the prefetch replaces the consumer, which would delete the queue if it has auto-delete.
    */
-  widensPrefetch(queue: string): void {
+  warnOfPrefetchOverride(queue: string): void {
     if (!this.#isFirstTime(`vanishing ${queue}`)) return;
     this.#warn(
       "rabbitmqTransientQueue",
@@ -85,7 +85,7 @@ export class GuaranteeWarnings {
    *
    * @param isUncounted True if the message is a redelivery that the queue has not counted.
    */
-  firstMessage(queue: string, isUncounted: boolean, options: SubscribeOptions): void {
+  warnIfCrashLoop(queue: string, isUncounted: boolean, options: SubscribeOptions): void {
     if (options.deadLetterQueue === undefined || options.countsCrashes || options.snapshot) return;
     if (!this.#isFirstTime(`message ${queue}`) || !isUncounted) return;
     this.#warn(

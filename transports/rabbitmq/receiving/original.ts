@@ -8,7 +8,7 @@
 import { type BrokerCause, isBytes, type Original } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import type { RabbitHeaders, RabbitMessage, RabbitProperties } from "../client.ts";
-import { deathOf, verbatimProperties } from "../message.ts";
+import { latestDeathOf, verbatimProperties } from "../message.ts";
 import { withRoutedTo } from "./routed_to.ts";
 
 /** Tells an operator what a message loses when a tool browses it, which republishes it. */
@@ -36,7 +36,7 @@ export function originalOf(
   user: string | undefined,
   routedTo: string | undefined,
 ): Original {
-  const death = deathOf(message.properties.headers);
+  const death = latestDeathOf(message.properties.headers);
   return {
     cause: death && describeDeath(death),
     native: () => withRoutedTo(verbatimProperties(message, user), routedTo),

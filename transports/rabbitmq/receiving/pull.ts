@@ -6,7 +6,7 @@
  */
 
 import { sleep } from "@bq/core/transport";
-import type { Arrived, ConsumerChannel } from "./consumer_channel.ts";
+import type { Arrival, ConsumerChannel } from "./consumer_channel.ts";
 import { connectionError } from "../errors.ts";
 import { Consumer, type ConsumerSetup } from "./consumer.ts";
 
@@ -30,7 +30,7 @@ export class PullConsumer extends Consumer {
     this.#intervalMs = intervalMs;
   }
 
-  async receive(max: number, waitMs: number): Promise<readonly Arrived[]> {
+  async receive(max: number, waitMs: number): Promise<readonly Arrival[]> {
     const { book: { stopped }, context: { clock }, requeue } = this.setup;
     const deadlineMs = clock.elapsed() + waitMs;
     for (;;) {
@@ -64,7 +64,7 @@ export class PullConsumer extends Consumer {
   }
 
   /** Fills a snapshot's batch, so that the tool can republish it and wait for confirms once. */
-  async #fillBatch(first: Arrived, max: number): Promise<readonly Arrived[]> {
+  async #fillBatch(first: Arrival, max: number): Promise<readonly Arrival[]> {
     const { stopped, options: { snapshot } } = this.setup.book;
     const batch = [first];
     let batchBytes = first.message.content.length;
@@ -77,13 +77,13 @@ export class PullConsumer extends Consumer {
     return batch;
   }
 
-  async #fetchOne(consumerChannel: ConsumerChannel): Promise<Arrived | undefined> {
+  async #fetchOne(consumerChannel: ConsumerChannel): Promise<Arrival | undefined> {
     const { broker, book: { queue } } = this.setup;
     try {
       const message = await consumerChannel.channel.get(queue);
-      return message === false ? undefined : consumerChannel.came(message);
+      return message === false ? undefined : consumerChannel.recordArrival(message);
     } catch (error) {
-      throw connectionError(`receive from '${queue}'`, broker.explain(error));
+      throw connectionError(`receive from '${queue}'`, broker.resolveRootCause(error));
     }
   }
 }

@@ -18,7 +18,7 @@
 
 import { sleep } from "@bq/core/transport";
 import type { RabbitMessage } from "../client.ts";
-import type { Arrived, ConsumerChannel } from "./consumer_channel.ts";
+import type { Arrival, ConsumerChannel } from "./consumer_channel.ts";
 import { connectionError } from "../errors.ts";
 import { Consumer, type ConsumerSetup } from "./consumer.ts";
 
@@ -84,7 +84,7 @@ export class PushConsumer extends Consumer {
     this.#window = Math.min(window, MAX_WINDOW);
   }
 
-  async receive(max: number, waitMs: number): Promise<readonly Arrived[]> {
+  async receive(max: number, waitMs: number): Promise<readonly Arrival[]> {
     const { book, context: { clock } } = this.setup;
     const nowMs = clock.elapsed();
     const deadlineMs = nowMs + waitMs;
@@ -156,9 +156,9 @@ export class PushConsumer extends Consumer {
   get #isFull(): boolean {
     const [consumer, acks] = [this.#consumer, this.current?.acks];
     if (consumer === undefined || acks === undefined) return false;
-    // The first comparison is only a shortcut that avoids the linear scan in `owedAfter`.
+    // The first comparison is only a shortcut that avoids the linear scan in `countUnsettledAfter`.
     return acks.unsettled + acks.unsent >= consumer.prefetch &&
-      acks.owedAfter(consumer.afterTag) >= consumer.prefetch;
+      acks.countUnsettledAfter(consumer.afterTag) >= consumer.prefetch;
   }
 
   /** Starts a consumer if there is none, or replaces a consumer that is smaller than the window. */
@@ -297,7 +297,7 @@ export class PushConsumer extends Consumer {
     if (message === null) return void this.#onBrokerCancel(consumerChannel);
     this.#lastTag = message.fields.deliveryTag;
     // Waking once is enough: the rest of this socket read is buffered before the receive resumes.
-    if (this.buffer.push(consumerChannel.came(message)) === 1) this.#wake();
+    if (this.buffer.push(consumerChannel.recordArrival(message)) === 1) this.#wake();
     this.#recheckFull();
   }
 
@@ -309,7 +309,7 @@ export class PushConsumer extends Consumer {
   async #onBrokerCancel(consumerChannel: ConsumerChannel): Promise<void> {
     const { book: { queue }, queues } = this.setup;
     // The reason is a guess, because a queue that is being deleted may still reply.
-    const reason = consumerChannel.acks.unsettled > 0 && await queues.answers(queue)
+    const reason = consumerChannel.acks.unsettled > 0 && await queues.isResponsive(queue)
       ? "a message was unsettled for longer than its 'consumer_timeout', unless the queue is going away"
       : "the queue was deleted or moved to another node";
     queues.forget(queue);

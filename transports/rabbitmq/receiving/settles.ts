@@ -24,7 +24,7 @@ const MAX_ROUND_INTERVAL_MS = 1_000;
 const CLOSE_DELAY_MS = 500;
 
 /** Collects the settlements of a channel, and sends them in as few frames as it can. */
-export class Settles {
+export class SettlementBatcher {
   readonly #channel: RabbitChannel;
   readonly #clock: Clock;
   readonly #dead: AbortSignal;
@@ -61,12 +61,12 @@ export class Settles {
   }
 
   /** Records the arrival of a message, which stays unsettled until `ack` or `nack`. */
-  came({ fields }: RabbitMessage): void {
+  recordArrival({ fields }: RabbitMessage): void {
     this.#unsettledTags.add(fields.deliveryTag);
   }
 
   /** Counts the messages after `tag` that the broker still sees as unsettled. */
-  owedAfter(tag: number): number {
+  countUnsettledAfter(tag: number): number {
     const unsent = [...this.#acks, ...this.#nacks].map(({ fields }) => fields.deliveryTag);
     return [...this.#unsettledTags, ...unsent].filter((otherTag) => otherTag > tag).length;
   }
@@ -108,7 +108,7 @@ export class Settles {
   }
 
   /** Flushes immediately. After `windDown`, also waits for the round to finish. Never rejects. */
-  async sent(): Promise<void> {
+  async flushNow(): Promise<void> {
     this.flush();
     this.#nextRoundWait?.abort();
     await this.#lastRound;
@@ -116,7 +116,7 @@ export class Settles {
 
   /** Resolves when the channel may close. */
   async end(): Promise<void> {
-    await this.sent();
+    await this.flushNow();
     if (this.#roundCount > 0 && !this.#isInTransactionMode) {
       await sleep(this.#clock, CLOSE_DELAY_MS, this.#dead);
     }

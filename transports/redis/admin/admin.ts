@@ -24,9 +24,9 @@ import { SIZE } from "../lua/scripts.ts";
 import { evictionFaults } from "../connecting/server_checks.ts";
 
 /** Counts a queue's ready, delayed and in-flight messages atomically. */
-export async function sizeOf(
+export async function countMessages(
   connection: BrokerConnection,
-  { places }: QueueLayout,
+  { keysByState: places }: QueueLayout,
 ): Promise<QueueSize> {
   const { ready, delayed, inFlight } = places;
   const keys = delayed === null ? [ready, inFlight] : [ready, inFlight, delayed];
@@ -47,7 +47,7 @@ export async function snapshotSize(
   layout: QueueLayout,
   clock: Clock,
 ): Promise<number> {
-  const initialSize = await sizeOf(connection, layout);
+  const initialSize = await countMessages(connection, layout);
   let { ready: readyBefore } = initialSize;
   // Reserving zero jobs only moves due messages, a limited number per call, so repeat it until the
   // ready list stops growing. Concurrent publishes could keep it growing forever, so also stop once
@@ -55,7 +55,7 @@ export async function snapshotSize(
   let maxStillToMove = initialSize.delayed + initialSize.inFlight;
   for (;;) {
     await connection.run(layout.settleAndReserve(0, [], clock.now()));
-    const readyNow = (await sizeOf(connection, layout)).ready;
+    const readyNow = (await countMessages(connection, layout)).ready;
     maxStillToMove -= readyNow - readyBefore;
     if (readyNow <= readyBefore || maxStillToMove <= 0) return readyNow;
     readyBefore = readyNow;
@@ -66,7 +66,7 @@ export async function snapshotSize(
 const LARAVEL_PREFIXES: readonly string[] = ["laravel_database_", "laravel-database-"];
 
 /** Returns a problem to report if the ACL has refused the key in which workers count crashes. */
-export function unmarkedFaults(connection: BrokerConnection, { crashesKey }: QueueLayout): Fault[] {
+export function crashKeyFaults(connection: BrokerConnection, { crashesKey }: QueueLayout): Fault[] {
   if (!connection.forbiddenKeys.has(crashesKey)) return [];
   return [{
     level: "warning",
@@ -117,7 +117,7 @@ export class ServerChecks {
    */
   async checkLayout(queue: string, otherLayout: QueueLayout, settings: string): Promise<void> {
     if (!this.#startOnce(`layout ${queue}`)) return;
-    for (const key of Object.values(otherLayout.places)) {
+    for (const key of Object.values(otherLayout.keysByState)) {
       if (key === null) continue;
       // A layout without `wakeKey` is `legacy`. Its key names are so plain that another program may
       // use them, so check the contents too.
@@ -155,8 +155,8 @@ export class ServerChecks {
   }
 
   /** Warns if the worker is running without crash counts, because the ACL forbids their key. */
-  checkMarks(layout: QueueLayout): void {
-    for (const { message, cure } of unmarkedFaults(this.#connection, layout)) {
+  checkCrashKeyAccess(layout: QueueLayout): void {
+    for (const { message, cure } of crashKeyFaults(this.#connection, layout)) {
       if (this.#startOnce(`marks ${layout.crashesKey}`)) {
         this.#warn("promiseLimited", `${message}: ${cure}`, "redisCrashMarks");
       }
@@ -196,7 +196,7 @@ export async function requeueUnexpiring(
   // Only `legacy` has `values`: its in-flight messages may have no lease entry at all.
   return layout.values === undefined
     ? total
-    : total + await requeueUntrackedValues(connection, layout.places.inFlight, layout.values);
+    : total + await requeueUntrackedValues(connection, layout.keysByState.inFlight, layout.values);
 }
 
 /**

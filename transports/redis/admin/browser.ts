@@ -49,23 +49,23 @@ interface Revision {
   next?: Revision;
 }
 
-/** An index into the ready list. `moment` is the revision in which the index is valid. */
+/** An index into the ready list. `revision` is the revision in which the index is valid. */
 interface Position {
   index: number;
-  moment: Revision;
+  revision: Revision;
 }
 
 /** Where a peek found a ready message, so that `remove` can find it again. */
 interface Origin extends Position {
   readonly browser: Browser;
   /** True once the server has answered a removal. A retry could remove an identical message. */
-  tried: boolean;
+  wasRemovalAnswered: boolean;
   /** The list element, byte for byte, including any headers. */
   readonly stored: Uint8Array;
 }
 
 /** Its constructor returns its argument, so a subclass adds its private fields to that object. */
-class Existing {
+class ReturnsArgument {
   constructor(object: object) {
     return object;
   }
@@ -75,7 +75,7 @@ class Existing {
  * Attaches an `Origin` to a peeked message as a private field, which callers cannot see. A
  * `WeakMap` would also work, but slows the `groups` benchmark in `bench/operations`.
  */
-class Placed extends Existing {
+class OriginTag extends ReturnsArgument {
   readonly #origin: Origin;
 
   constructor(message: Peeked, origin: Origin) {
@@ -129,10 +129,10 @@ export class Browser {
       : readCursor(this.#queue, after, CURSOR_PATTERN).map(Number);
     let remaining = max;
     for (const [stateIndex, state] of STATES.entries()) {
-      const key = this.#layout.places[state];
+      const key = this.#layout.keysByState[state];
       if (key === null || stateIndex < firstStateIndex) continue;
       const startIndex = stateIndex === firstStateIndex ? lastYieldedIndex + 1 : 0;
-      let anchor: Anchor = { index: startIndex, moment: this.#revision, stored: undefined };
+      let anchor: Anchor = { index: startIndex, revision: this.#revision, stored: undefined };
       const trail = new Trail();
       for (let pageSize = FIRST_PAGE_SIZE; remaining > 0;) {
         const count = Math.min(pageSize, remaining);
@@ -158,13 +158,19 @@ export class Browser {
             // `body` already is one, unless `#unpack` had to separate it from headers.
             const stored = body.length === member.length ? body : new Uint8Array(member);
             // This attaches the origin to `peeked`, and creates no new object.
-            new Placed(peeked, { browser: this, index: start + i, moment, tried: false, stored });
+            new OriginTag(peeked, {
+              browser: this,
+              index: start + i,
+              revision: moment,
+              wasRemovalAnswered: false,
+              stored,
+            });
           }
           remaining--;
           yield peeked;
         }
         if (nextMember === undefined) break;
-        anchor = { index: start + count, moment, stored: nextMember };
+        anchor = { index: start + count, revision: moment, stored: nextMember };
         if (pageBytes < TARGET_PAGE_BYTES) pageSize *= 2;
       }
     }
@@ -178,7 +184,7 @@ export class Browser {
    */
   async remove(messages: readonly Peeked[], tombstone: Uint8Array): Promise<boolean[]> {
     const origins = messages.map((message) => {
-      const origin = Placed.of(message);
+      const origin = OriginTag.of(message);
       if (origin?.browser === this) return origin;
       if (message.state !== "ready") return undefined;
       throw new BabelQueueError(
@@ -191,10 +197,10 @@ export class Browser {
     while (pending.length > 0) {
       await this.#withLock("remove from", async () => {
         const batch = pending.splice(0, nextBatchLength(pending)).map(updatePosition)
-          .filter(({ tried }) => !tried);
+          .filter(({ wasRemovalAnswered: tried }) => !tried);
         const indexes = batch.length === 0 ? [] : await this.#removeBatch(batch, tombstone);
         for (const [i, index] of indexes.entries()) {
-          batch[i]!.tried = true;
+          batch[i]!.wasRemovalAnswered = true;
           if (index >= 0) removedOrigins.add(batch[i]);
         }
         // The script limits its running time, so it may have handled only the start of the batch.
@@ -210,7 +216,7 @@ export class Browser {
    * returns the index that it had, or -1 if it was already gone.
    */
   async #removeBatch(batch: readonly Origin[], tombstone: Uint8Array): Promise<number[]> {
-    const { places: { ready }, wakeKey } = this.#layout;
+    const { keysByState: { ready }, wakeKey } = this.#layout;
     const reply = await this.#connection.run({
       script: REMOVE,
       keys: wakeKey === undefined ? [ready] : [ready, wakeKey],
@@ -232,7 +238,7 @@ export class Browser {
     count: number,
     triesLeft: number = 8,
   ): Promise<Page> {
-    const { ready } = this.#layout.places;
+    const { ready } = this.#layout.keysByState;
     const { index, stored: anchorBytes } = updatePosition(anchor);
     const members = await this.#readRange(ready, index, count);
     if (anchorBytes === undefined || bytesEqual(members[0], anchorBytes)) {
@@ -280,7 +286,7 @@ export class Browser {
    * still precedes every unread message.
    */
   async #readOverlappingPage(index: number, trail: Trail, count: number): Promise<Page> {
-    const { ready } = this.#layout.places;
+    const { ready } = this.#layout.keysByState;
     for (let distance = count;; distance *= 2) {
       const start = Math.max(0, index - distance);
       const members = await this.#readRange(ready, start, count);
@@ -313,8 +319,8 @@ export class Browser {
 
 /** Updates a position in place to the current revision, and returns it. */
 function updatePosition<T extends Position>(position: T): T {
-  for (; position.moment.next !== undefined; position.moment = position.moment.next) {
-    const removedIndexes = position.moment.removed!;
+  for (; position.revision.next !== undefined; position.revision = position.revision.next) {
+    const removedIndexes = position.revision.removed!;
     // Binary search for the number of removed indexes below the position.
     let removedBefore = 0;
     for (let high = removedIndexes.length; removedBefore < high;) {

@@ -15,7 +15,7 @@ import {
   runCheck,
   skewFaults,
 } from "@bq/core/transport";
-import { sizeOf, unmarkedFaults } from "./admin.ts";
+import { countMessages, crashKeyFaults } from "./admin.ts";
 import { type RedisReply, replyText } from "../client.ts";
 import type { BrokerConnection } from "../connection.ts";
 import type { QueueLayout } from "../layouts/layout.ts";
@@ -110,7 +110,7 @@ export async function diagnose(setup: DiagnoseSetup, request: DiagnoseOptions): 
           ...await checkAccess(connection, layoutOf(queue)),
           ...await checkAccess(connection, layoutOf(deadLetterQueue)),
           ...await checkVersion(setup, layoutOf(queue)),
-          ...unmarkedFaults(connection, layoutOf(queue)),
+          ...crashKeyFaults(connection, layoutOf(queue)),
         ],
       ),
     );
@@ -158,7 +158,7 @@ async function checkVersion(
 /** Reports queue keys of the wrong type, and worker commands that the server's ACL forbids. */
 async function checkAccess(connection: BrokerConnection, layout: QueueLayout): Promise<Fault[]> {
   try {
-    await sizeOf(connection, layout);
+    await countMessages(connection, layout);
   } catch (error) {
     if (!/\bWRONGTYPE\b/.test(String(error))) throw error;
     return [{

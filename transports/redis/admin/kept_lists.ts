@@ -18,7 +18,7 @@ const TTL_MS_PER_SCAN = 500;
 const MAX_TTL_MS = 60_000;
 
 /** The most recent queue listings of one open transport, one for each `scope`. */
-export class KeptLists {
+export class QueueListCache {
   readonly #connection: BrokerConnection;
   readonly #options: ResolvedOptions;
   readonly #clock: Clock;

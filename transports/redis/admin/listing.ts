@@ -134,7 +134,7 @@ async function inferQueue(
   }
   // Only the zset layout has sorted sets of messages, or wake-up tokens. The check above did not
   // match, so the queue belongs to another configuration.
-  if (type === "zset" || await hasTokens(connection, key)) {
+  if (type === "zset" || await hasWakeUpTokens(connection, key)) {
     const laravelPrefix = LARAVEL_PREFIX.exec(readyKey)?.[0] ?? "";
     return { queue: readyKey.slice(laravelPrefix.length), prefix: laravelPrefix, own: false };
   }
@@ -143,7 +143,10 @@ async function inferQueue(
 }
 
 /** Returns true if a ready list has a list of wake-up tokens, which only the zset layout keeps. */
-export async function hasTokens(connection: BrokerConnection, readyKey: string): Promise<boolean> {
+export async function hasWakeUpTokens(
+  connection: BrokerConnection,
+  readyKey: string,
+): Promise<boolean> {
   const tokensKey = `${readyKey}:notify`;
   return Number(
     await connection.call(["EXISTS", tokensKey], tokensKey).catch(emptyIfUnreadable),

@@ -6,9 +6,9 @@
  */
 
 import { type Clock, countFaultOf, type PublishFunction } from "@bq/core/transport";
-import { sizeOf } from "./admin.ts";
+import { countMessages } from "./admin.ts";
 import type { BrokerConnection } from "../connection.ts";
-import { FusedCalls } from "../receiving/fused_calls.ts";
+import { BatchedScriptCalls } from "../receiving/fused_calls.ts";
 import type { QueueLayout } from "../layouts/layout.ts";
 
 /** The number of messages moved at a time. A crash can duplicate at most this many. */
@@ -42,7 +42,7 @@ export async function moveMessages(
   sourceLayout: QueueLayout,
   needsAttempts: boolean,
 ): Promise<LayoutMove> {
-  const calls = new FusedCalls(sourceLayout, connection, clock);
+  const calls = new BatchedScriptCalls(sourceLayout, connection, clock);
   let moved = 0;
   for (
     let jobs = await calls.reserve(BATCH_SIZE);
@@ -67,6 +67,6 @@ export async function moveMessages(
     for (const outcome of outcomes) if (outcome.status !== "confirmed") throw outcome.error;
     moved += copiedJobs.length;
   }
-  const { delayed, inFlight } = await sizeOf(connection, sourceLayout);
+  const { delayed, inFlight } = await countMessages(connection, sourceLayout);
   return { moved, left: delayed + inFlight };
 }

@@ -9,14 +9,14 @@
 import type { BrokerLocation, ToolSupport } from "@bq/core/transport";
 import { replyText } from "../client.ts";
 import type { BrokerConnection } from "../connection.ts";
-import type { KeptLists } from "./kept_lists.ts";
-import { hasTokens, type StoredQueue } from "./listing.ts";
+import type { QueueListCache } from "./kept_lists.ts";
+import { hasWakeUpTokens, type StoredQueue } from "./listing.ts";
 import type { ResolvedOptions } from "../options.ts";
 
 /** @param getParts Returns the transport's connection and its cache of queue lists. */
 export function toolSupport(
   options: ResolvedOptions,
-  getParts: () => { readonly connection: BrokerConnection; readonly lists: KeptLists },
+  getParts: () => { readonly connection: BrokerConnection; readonly lists: QueueListCache },
 ): ToolSupport {
   return {
     location: () => describeLocation(options),
@@ -47,7 +47,7 @@ export function toolSupport(
       // layout there is a second sign: the list has wake-up tokens, which only zset queues keep.
       if (
         !prefix.endsWith("queues:") &&
-        !(isLegacy && await hasTokens(getParts().connection, storedName))
+        !(isLegacy && await hasWakeUpTokens(getParts().connection, storedName))
       ) {
         return undefined;
       }

@@ -28,7 +28,7 @@ export type AdaptedClient = RedisClient | BunClients;
  *
  * @throws {BabelQueueError} `invalid_option` if it is not a Redis client, or cannot return bytes.
  */
-export function adapted(client: unknown): AdaptedClient {
+export function adaptClient(client: unknown): AdaptedClient {
   if (typeof client !== "object" || client === null) refuse("it must be a Redis client");
   const hasMethod = (name: string): boolean =>
     typeof (client as Record<string, unknown>)[name] === "function";

@@ -6,7 +6,12 @@
  * @module
  */
 
-import { type Call, hasAutoPipelining, isCluster, overlooksKeys } from "../internals.ts";
+import {
+  type Call,
+  hasAutoPipelining,
+  isCluster,
+  missesUpperCaseCommandKeys,
+} from "../internals.ts";
 
 /** Returns a replacement for `callBuffer`, or undefined if the client does not auto-pipeline. */
 export function autoPipelinedCall(client: object): Call | undefined {
@@ -14,7 +19,7 @@ export function autoPipelinedCall(client: object): Call | undefined {
   // The `Cluster` of iovalkey and of ioredis before 5.9 mistakes a script's hash for its key, and
   // would add the script to the wrong node's pipeline. The application's commands in that pipeline
   // would fail too, so with these clients each command gets a pipeline of its own.
-  const needsOwnPipeline = isCluster(client) && overlooksKeys(client);
+  const needsOwnPipeline = isCluster(client) && missesUpperCaseCommandKeys(client);
   return (name, args) => {
     const method = `${name.toLowerCase()}Buffer`;
     if (!(method in client)) return Object(client).callBuffer(name, ...args);

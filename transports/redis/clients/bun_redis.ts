@@ -13,11 +13,11 @@ import { Buffer } from "node:buffer";
 import type {
   ConnectionListener,
   OwnClient,
-  OwnClients,
+  OwnClientFactory,
   RedisArgument,
   RedisReply,
 } from "../client.ts";
-import { isAnswer, UnsentError } from "../errors.ts";
+import { isServerReply, UnsentError } from "../errors.ts";
 
 declare const Bun: { SHA1: { hash(text: string, encoding: "hex"): string } };
 
@@ -45,7 +45,7 @@ export interface BunRedisLike {
  * does not report a lost connection, and stops reconnecting after a number of attempts, so the
  * transport has to be able to replace a failed client.
  */
-export class BunClients implements OwnClients {
+export class BunClients implements OwnClientFactory {
   declare readonly cluster?: never;
   readonly #userClient: BunRedisLike;
 
@@ -102,10 +102,10 @@ class BunClient implements OwnClient {
       const reply = await this.#client.send(command as string, commandArgs as never[]);
       return toRedisReply(reply, wrappedCommand ? "latin1" : "utf8");
     } catch (cause) {
-      // Bun sets `code` on every error, so `isAnswer` would mistake an error reply from the server
+      // Bun sets `code` on every error, so `isServerReply` would mistake an error reply from the server
       // for a connection error. Test a copy that has no code.
       const error = new Error(messageOf(cause), { cause });
-      if (isAnswer(error)) throw error;
+      if (isServerReply(error)) throw error;
       this.#listener?.(false, error);
       throw cause;
     }

@@ -13,7 +13,7 @@
  */
 
 import { asError, type Clock, messageOf, sleep, withTimeout } from "@bq/core/transport";
-import { slotOf, SLOTS } from "./slots.ts";
+import { SLOT_COUNT, slotOf } from "./slots.ts";
 import {
   type ClientWatcher,
   type ConnectionListener,
@@ -22,9 +22,9 @@ import {
   type RedisReply,
   replyText,
 } from "../client.ts";
-import { connectionError, isAnswer, UnsentError } from "../errors.ts";
+import { connectionError, isServerReply, UnsentError } from "../errors.ts";
 import { firstAnswer } from "./first_answer.ts";
-import { type Address, addressText, distinct, type ServerClient } from "./server.ts";
+import { type Address, distinctAddresses, formatAddress, type ServerClient } from "./server.ts";
 
 /** Maximum attempts for a command that nodes redirect, or refuse while its slot migrates. */
 const MAX_TRIES = 16;
@@ -138,9 +138,9 @@ export class ClusterClient implements OwnClient {
         return node.call(args);
       };
       try {
-        return await (waitsForReplicas ? node.replicated(send) : send());
+        return await (waitsForReplicas ? node.writeReplicated(send) : send());
       } catch (error) {
-        const answer = isAnswer(error) ? messageOf(error) : "";
+        const answer = isServerReply(error) ? messageOf(error) : "";
         const [, redirect, host, port] = REDIRECT.exec(answer) ?? [];
         if (!node.connected || answer.startsWith("CLUSTERDOWN")) this.#recordOutage(slot, error);
         // An `UnsentError` here means that the check for replicas before the write failed. Like
@@ -164,7 +164,7 @@ export class ClusterClient implements OwnClient {
   /** Opens a node's connection if needed. Callers share one promise, so they resume in order. */
   #connectionTo(address: Address | undefined): Promise<ServerClient> {
     if (address === undefined) return Promise.reject(new Error("no master serves the slot"));
-    const hostAndPort = addressText(address);
+    const hostAndPort = formatAddress(address);
     let connection = this.#connections.get(hostAndPort);
     if (connection === undefined) {
       this.#connections.set(hostAndPort, connection = this.#dial(address));
@@ -181,7 +181,7 @@ export class ClusterClient implements OwnClient {
     const { clock, dial } = this.#setup;
     const { signal } = this.#closing;
     const timeoutError = (): Error =>
-      new Error(`no answer from ${addressText(address)} within ${CONNECT_TIMEOUT_MS} ms`);
+      new Error(`no answer from ${formatAddress(address)} within ${CONNECT_TIMEOUT_MS} ms`);
     signal.throwIfAborted();
     const node = await withTimeout(
       CONNECT_TIMEOUT_MS,
@@ -205,15 +205,15 @@ export class ClusterClient implements OwnClient {
 
   async #fetchSlots(): Promise<void> {
     const { seeds, known, clock } = this.#setup;
-    const addresses = distinct([...seeds, ...known.members]);
+    const addresses = distinctAddresses([...seeds, ...known.members]);
     const startIndex = this.#slotLoadCount++ % addresses.length;
     const rotatedAddresses = [...addresses.slice(startIndex), ...addresses.slice(0, startIndex)];
     const queryNode = async (address: Address): Promise<SlotRange[]> =>
       parseRanges(await (await this.#connectionTo(address)).call(["CLUSTER", "SLOTS"]), address);
     const ranges = await firstAnswer(rotatedAddresses, queryNode, clock, this.#closing.signal);
-    this.#slotOwners = new Array(SLOTS);
+    this.#slotOwners = new Array(SLOT_COUNT);
     for (const { from, to, nodes } of ranges) this.#slotOwners.fill(nodes[0], from, to + 1);
-    known.members = distinct(ranges.flatMap(({ nodes }) => nodes));
+    known.members = distinctAddresses(ranges.flatMap(({ nodes }) => nodes));
   }
 
   #recordOutage(slot: number, error: unknown): void {
@@ -254,7 +254,7 @@ export class ClusterClient implements OwnClient {
       const node = await this.#connectionTo(this.#slotOwners[slot]);
       // If the Redis user may not run `CLUSTER INFO`, the next command will show the state instead.
       const info = await node.call(["CLUSTER", "INFO"])
-        .catch((error) => isAnswer(error) ? "" : Promise.reject(error));
+        .catch((error) => isServerReply(error) ? "" : Promise.reject(error));
       if (replyText(info).includes("cluster_state:fail")) throw new Error("the cluster is down");
       this.#outages.delete(slot);
     } catch (error) {
@@ -270,7 +270,7 @@ interface SlotRange {
   readonly nodes: readonly Address[];
 }
 
-/** Parses a `CLUSTER SLOTS` reply. A node with an empty host is on the host that was queried. */
+/** Parses a `CLUSTER SLOT_COUNT` reply. A node with an empty host is on the host that was queried. */
 function parseRanges(reply: RedisReply, queriedNode: Address): SlotRange[] {
   const ranges = (reply as readonly (readonly RedisReply[])[]).map(([from, to, ...nodes]) => ({
     from: Number(from),
@@ -280,7 +280,7 @@ function parseRanges(reply: RedisReply, queriedNode: Address): SlotRange[] {
       port: Number(port),
     })),
   }));
-  if (ranges.length === 0) throw new Error(`the node ${addressText(queriedNode)} knows no slots`);
+  if (ranges.length === 0) throw new Error(`the node ${formatAddress(queriedNode)} knows no slots`);
   return ranges;
 }
 

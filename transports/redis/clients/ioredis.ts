@@ -44,7 +44,7 @@ const STATES_WITH_SOCKET: ReadonlySet<string> = new Set(["connecting", "connect"
  * Options for a connection that runs blocking commands. It does not reconnect, because the
  * transport replaces it if it fails.
  */
-export const BLOCKING = {
+export const BLOCKING_CONNECTION_OPTIONS = {
   lazyConnect: true,
   // Queue commands until the connection is ready.
   enableOfflineQueue: true,
@@ -74,7 +74,7 @@ export class Ioredis implements RedisClient {
   readonly cluster: boolean;
   protected readonly client: IoredisLike;
   /** Records an error, to report as the reason when the connection fails or closes. */
-  protected readonly failed = (error: unknown): void => {
+  protected readonly recordError = (error: unknown): void => {
     // A `Cluster` wraps the real cause, such as a wrong password, in an error about its slots.
     this.#lastError = (error as { lastNodeError?: Error }).lastNodeError ?? error as Error;
     hideCommand(this.#lastError);
@@ -113,14 +113,14 @@ export class Ioredis implements RedisClient {
 
   call(args: readonly RedisArgument[]): Promise<RedisReply> {
     const [command, ...commandArgs] = args;
-    return this.#call(command as string, commandArgs.map(writable)) as Promise<RedisReply>;
+    return this.#call(command as string, commandArgs.map(toBufferArgument)) as Promise<RedisReply>;
   }
 
   async connect(): Promise<void> {
     const { status } = this.client;
     if (status === "ready") return;
     // Without an error listener, ioredis prints every failed connection attempt.
-    this.client.on("error", this.failed);
+    this.client.on("error", this.recordError);
     try {
       // `wait` is the state of a `lazyConnect` client that has not been told to connect yet.
       if (status === "wait") await this.client.connect();
@@ -135,7 +135,7 @@ export class Ioredis implements RedisClient {
       // The rejection only says that the connection closed. The last error event has the reason.
       throw this.#lastError ?? error;
     } finally {
-      this.client.off("error", this.failed);
+      this.client.off("error", this.recordError);
     }
   }
 
@@ -151,7 +151,7 @@ export class Ioredis implements RedisClient {
           commandTimeout: undefined,
         },
       })
-      : this.client.duplicate(BLOCKING);
+      : this.client.duplicate(BLOCKING_CONNECTION_OPTIONS);
     (blockingClient as IoredisLike).on("error", () => {});
     return new Ioredis(blockingClient as IoredisLike);
   }
@@ -159,12 +159,12 @@ export class Ioredis implements RedisClient {
   onConnection(listener: ConnectionListener): () => void {
     const onUp = (): void => listener(true);
     const onDown = (): void => listener(false, this.#lastError);
-    this.client.on("error", this.failed);
+    this.client.on("error", this.recordError);
     this.client.on("ready", onUp);
     this.client.on("close", onDown);
     this.client.on("end", onDown);
     return () => {
-      this.client.off("error", this.failed);
+      this.client.off("error", this.recordError);
       this.client.off("ready", onUp);
       this.client.off("close", onDown);
       this.client.off("end", onDown);
@@ -202,7 +202,7 @@ export class Ioredis implements RedisClient {
 class SingleServer extends Ioredis {
   redial(cause: Error): void {
     if (this.ended) return;
-    this.failed(cause);
+    this.recordError(cause);
     // `true` lets ioredis reconnect.
     this.client.disconnect(true);
   }
@@ -212,7 +212,7 @@ class SingleServer extends Ioredis {
  * Wraps bytes in a `Buffer`. ioredis sends other byte arrays as decimal text, and node-redis
  * rejects them.
  */
-export function writable(argument: RedisArgument): RedisArgument {
+export function toBufferArgument(argument: RedisArgument): RedisArgument {
   return typeof argument === "string" || Buffer.isBuffer(argument)
     ? argument
     : Buffer.from(argument.buffer, argument.byteOffset, argument.byteLength);

@@ -6,7 +6,7 @@
 
 import { Buffer } from "node:buffer";
 import type { ConnectionListener, RedisArgument, RedisClient, RedisReply } from "../client.ts";
-import { writable } from "./ioredis.ts";
+import { toBufferArgument } from "./ioredis.ts";
 
 /** The options that the transport passes with each node-redis command. */
 export interface NodeRedisCommandOptions {
@@ -85,7 +85,7 @@ class NodeRedis implements RedisClient {
   }
 
   call(args: readonly RedisArgument[], key?: string): Promise<RedisReply> {
-    const command = args.map(writable);
+    const command = args.map(toBufferArgument);
     const send = this.#client.sendCommand.bind(this.#client) as unknown as SendCommand;
     // `false` is the cluster's read-only flag.
     return this.cluster ? send(key, false, command, REPLY_AS_BYTES) : send(command, REPLY_AS_BYTES);

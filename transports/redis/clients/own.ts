@@ -16,14 +16,14 @@ import {
 } from "@bq/core/transport";
 import type { RedisOptions as IoredisOptions } from "ioredis";
 import { isIP } from "node:net";
-import type { ClientWatcher, OwnClient, OwnClients } from "../client.ts";
-import { releasingCall } from "../internals.ts";
+import type { ClientWatcher, OwnClient, OwnClientFactory } from "../client.ts";
+import { createMemoryReleasingCall } from "../internals.ts";
 import type { ResolvedOptions } from "../options.ts";
 import { ClusterClient, type ClusterSetup } from "./cluster.ts";
-import { BLOCKING, type ServerOptions } from "./ioredis.ts";
+import { BLOCKING_CONNECTION_OPTIONS, type ServerOptions } from "./ioredis.ts";
 import { renewLogins } from "./renewal.ts";
 import { Sentinels } from "./sentinels.ts";
-import { type Address, addressText, ServerClient } from "./server.ts";
+import { type Address, formatAddress, ServerClient } from "./server.ts";
 
 /** The transport options that affect its clients. */
 export type OwnSetup = Pick<
@@ -42,8 +42,8 @@ const DEFAULT_MAX_SENTINELS = 10;
 
 const DEFAULT_OPTIONS: RedisOptions = {
   connectTimeout: CONNECT_TIMEOUT_MS,
-  disconnectTimeout: BLOCKING.disconnectTimeout,
-  sentinelCommandTimeout: BLOCKING.sentinelCommandTimeout,
+  disconnectTimeout: BLOCKING_CONNECTION_OPTIONS.disconnectTimeout,
+  sentinelCommandTimeout: BLOCKING_CONNECTION_OPTIONS.sentinelCommandTimeout,
   maxRetriesPerRequest: 0,
   enableOfflineQueue: false,
   autoResendUnfulfilledCommands: false,
@@ -64,7 +64,7 @@ const FIXED_OPTIONS: RedisOptions = {
  * Loads ioredis and returns a factory for the transport's own clients. These clients do not
  * reconnect, do not resend commands, and reject commands while disconnected.
  */
-export async function ownClients(setup: OwnSetup, context: Context): Promise<OwnClients> {
+export async function ownClients(setup: OwnSetup, context: Context): Promise<OwnClientFactory> {
   return new Clients(
     await importClient("ioredis", () => import("ioredis").catch(rethrow), "6"),
     setup,
@@ -90,7 +90,7 @@ export function addressOf(options: object, defaultPort = 6379): Address {
   return { ...options, host: host || "localhost", port: Number(port || defaultPort) };
 }
 
-class Clients implements OwnClients {
+class Clients implements OwnClientFactory {
   readonly #ioredis: IoredisModule;
   readonly #setup: OwnSetup;
   readonly #context: Context;
@@ -124,10 +124,10 @@ class Clients implements OwnClients {
     if (this.#sentinels === undefined) return await this.#logIn(options, signal);
     let master: ServerClient | undefined = undefined;
     // Called when a failover is replacing the master. The failover may erase writes in flight, so
-    // `distrust` makes them wait for a replica. `watcher.leave` then stops new writes.
+    // `expectFailover` makes them wait for a replica. `watcher.onDemotion` then stops new writes.
     const leaveMaster = watcher && ((cause: Error): void => {
-      master?.distrust();
-      watcher.leave(cause);
+      master?.expectFailover();
+      watcher.onDemotion(cause);
     });
     const { host, port } = await this.#sentinels.master(signal, leaveMaster);
     const tls = options.enableTLSForSentinelMode ? options.tls : undefined;
@@ -158,7 +158,7 @@ class Clients implements OwnClients {
     };
     const servername = seeds.find(({ host }) => isIP(host) === 0)?.host;
     const dial = async (address: Address, signal: AbortSignal): Promise<ServerClient> => {
-      const seed = seeds.find((candidate) => addressText(candidate) === addressText(address));
+      const seed = seeds.find((candidate) => formatAddress(candidate) === formatAddress(address));
       const options = { ...sharedOptions, ...seed ?? address, ...timeoutOverride, db: 0 };
       try {
         return await this.#logIn(options, signal);
@@ -181,7 +181,7 @@ class Clients implements OwnClients {
       keyPrefix: sharedOptions.keyPrefix ?? "",
       clock,
       watcher,
-      dial: async (address, signal) => (await dial(address, signal)).endWhenSilent(),
+      dial: async (address, signal) => (await dial(address, signal)).closeWhenSilent(),
     });
   }
 
@@ -212,12 +212,12 @@ class Clients implements OwnClients {
     return new Sentinels({
       seeds: sentinels.map((sentinel) => addressOf(sentinel, 26379)),
       name,
-      discovers: options.updateSentinels !== false,
+      discoversOthers: options.updateSentinels !== false,
       maxFollowed: failoverDetector ? sentinelMaxConnections : 0,
       context: this.#context,
       closed: this.#closing.signal,
       translate(address) {
-        const key = addressText(address);
+        const key = formatAddress(address);
         return (typeof natMap === "function" ? natMap(key) : natMap?.[key]) ?? address;
       },
       dial: (address, signal) => this.#connect({ ...sharedOptions, ...address }, undefined, signal),
@@ -244,7 +244,7 @@ class Clients implements OwnClients {
     const redis = new Redis({ ...withServerName(options), ...FIXED_OPTIONS } as never);
     // Without a listener, ioredis prints every error.
     redis.on("error", () => {});
-    const call = releasingCall(redis as never, Command as never);
+    const call = createMemoryReleasingCall(redis as never, Command as never);
     const { minReplicas } = this.#setup;
     const server = new ServerClient({
       redis,

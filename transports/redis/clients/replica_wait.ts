@@ -7,7 +7,7 @@
 
 import { type Clock, messageOf } from "@bq/core/transport";
 import type { RedisClient, RedisReply } from "../client.ts";
-import { isAnswer, UncertainError, UnsentError } from "../errors.ts";
+import { isServerReply, UncertainError, UnsentError } from "../errors.ts";
 
 /** The timeout of one `WAIT`. It is short, because `WAIT` blocks the connection's next commands. */
 const WAIT_TIMEOUT_MS = 100;
@@ -38,10 +38,10 @@ export class ReplicaWait {
    * @throws {UnsentError} if too few replicas answer beforehand, so that nothing is written.
    * @throws {UncertainError} if only the master is known to have the write.
    */
-  async confirmed(write: () => Promise<RedisReply>): Promise<RedisReply> {
+  async writeAndConfirm(write: () => Promise<RedisReply>): Promise<RedisReply> {
     if (!this.#hadEnoughReplicas) await this.#assertEnoughReplicas();
     const reply = await write();
-    await this.caughtUp();
+    await this.waitForReplicas();
     return reply;
   }
 
@@ -50,7 +50,7 @@ export class ReplicaWait {
    *
    * @throws {UncertainError} if only the master is known to have the writes.
    */
-  async caughtUp(): Promise<void> {
+  async waitForReplicas(): Promise<void> {
     const deadlineMs = this.#clock.elapsed() + REPLICA_TIMEOUT_MS;
     for (;;) {
       const count = await this.#countReplicas().catch((cause) => {
@@ -73,7 +73,7 @@ export class ReplicaWait {
       // The server has become a replica. Send the write anyway, because the error that it gets
       // makes the caller reconnect or follow a redirect.
       if (/replica instances|^UNBLOCKED/.test(messageOf(cause))) return;
-      if (isAnswer(cause)) throw cause;
+      if (isServerReply(cause)) throw cause;
       throw new UnsentError(`Cannot reach Redis: ${messageOf(cause)}`, { cause });
     }
     if (count < this.#minReplicas) {

@@ -22,7 +22,7 @@ const BYTES_PER_EXTRA_CHECK = 100_000;
  */
 const TIMEOUT_MEMORY_MS = 600_000;
 
-/** Watches one connection. For each command, call `sent` and later `answered`. */
+/** Watches one connection. For each command, call `recordSent` and later `recordAnswer`. */
 export class ReplyWatchdog {
   readonly #clock: Clock;
   readonly #onSilence: (cause: Error) => void;
@@ -53,7 +53,7 @@ export class ReplyWatchdog {
   }
 
   /** Records that a command was sent, and starts the checks if they are not running. */
-  sent(args: readonly RedisArgument[] = []): void {
+  recordSent(args: readonly RedisArgument[] = []): void {
     let bytes = 0;
     for (const argument of args) bytes += argument.length;
     if (bytes >= BYTES_PER_EXTRA_CHECK) {
@@ -63,8 +63,8 @@ export class ReplyWatchdog {
     if (!this.#isWatching) void this.#watchWhilePending();
   }
 
-  /** Records that a command resolved or rejected. Pass the same array as to `sent`. */
-  answered(args?: readonly RedisArgument[]): void {
+  /** Records that a command resolved or rejected. Pass the same array as to `recordSent`. */
+  recordAnswer(args?: readonly RedisArgument[]): void {
     if (this.#extraChecksByCommand.size > 0 && args) this.#extraChecksByCommand.delete(args);
     this.#pendingCount--;
     this.#answerCount++;

@@ -21,9 +21,9 @@ import {
   withTimeout,
 } from "@bq/core/transport";
 import { type RedisReply, replyText } from "../client.ts";
-import { isAnswer, SentinelError } from "../errors.ts";
+import { isServerReply, SentinelError } from "../errors.ts";
 import { firstAnswer } from "./first_answer.ts";
-import { type Address, addressText, distinct, type ServerClient } from "./server.ts";
+import { type Address, distinctAddresses, formatAddress, type ServerClient } from "./server.ts";
 
 /** Published by a Sentinel that has won the vote to run a failover. */
 const BEGIN_EVENT = "+elected-leader";
@@ -45,7 +45,7 @@ export interface SentinelsSetup {
   /** The name under which the Sentinels monitor the master. */
   readonly name: string;
   /** Whether to also use the other Sentinels that the seeds know about. */
-  readonly discovers: boolean;
+  readonly discoversOthers: boolean;
   /** Maximum number of Sentinels to follow. 0 also turns polling off. */
   readonly maxFollowed: number;
   readonly context: Pick<TransportContext, "clock" | "emit">;
@@ -125,11 +125,13 @@ export class Sentinels {
   }
 
   #knownSentinels(): Address[] {
-    return distinct([this.#firstToQuery ?? [], this.#setup.seeds, this.#otherSentinels].flat());
+    return distinctAddresses(
+      [this.#firstToQuery ?? [], this.#setup.seeds, this.#otherSentinels].flat(),
+    );
   }
 
   async #sendCommand(sentinel: Address, subcommand: string): Promise<RedisReply> {
-    const key = addressText(sentinel);
+    const key = formatAddress(sentinel);
     let connection = this.#connections.get(key);
     if (connection === undefined) {
       this.#connections.set(key, connection = this.#dial(sentinel));
@@ -139,7 +141,7 @@ export class Sentinels {
     }
     const client = await connection;
     return await client.call(["SENTINEL", subcommand, this.#setup.name]).catch((error) => {
-      if (!isAnswer(error)) void client.close();
+      if (!isServerReply(error)) void client.close();
       throw error;
     });
   }
@@ -152,7 +154,7 @@ export class Sentinels {
 
   /** Finds and follows the other Sentinels, because any of them may lead a failover. */
   async #discoverSentinels(): Promise<void> {
-    const { discovers, translate } = this.#setup;
+    const { discoversOthers: discovers, translate } = this.#setup;
     this.#followAll();
     if (!discovers) return;
     const reply = await this.#sendCommand(this.#firstToQuery!, "SENTINELS").catch(() => null);
@@ -182,19 +184,19 @@ export class Sentinels {
     const masterInUse = this.#masterInUse;
     const master = await this.#queryMaster(this.#setup.closed).catch(() => undefined);
     if (masterInUse === undefined || master === undefined) return;
-    if (addressText(master) === addressText(masterInUse.address)) return;
-    masterInUse.leave(new Error(`the Sentinels report another master, ${addressText(master)}`));
+    if (formatAddress(master) === formatAddress(masterInUse.address)) return;
+    masterInUse.leave(new Error(`the Sentinels report another master, ${formatAddress(master)}`));
   }
 
   #followAll(): void {
     for (const sentinel of this.#knownSentinels().slice(0, this.#setup.maxFollowed)) {
-      if (!this.#followedAddresses.has(addressText(sentinel))) void this.#follow(sentinel);
+      if (!this.#followedAddresses.has(formatAddress(sentinel))) void this.#follow(sentinel);
     }
   }
 
   /** Subscribes to a Sentinel's events until the connection closes. The next poll reconnects. */
   async #follow(sentinel: Address): Promise<void> {
-    this.#followedAddresses.add(addressText(sentinel));
+    this.#followedAddresses.add(formatAddress(sentinel));
     const client = await this.#dial(sentinel).catch(() => undefined);
     try {
       await client?.subscribe(
@@ -205,9 +207,9 @@ export class Sentinels {
     } catch (error) {
       await client?.close();
       // The Sentinel logs each refused subscription, so keep it marked as followed and never retry.
-      if (isAnswer(error)) return this.#warnCannotFollow(sentinel, error);
+      if (isServerReply(error)) return this.#warnCannotFollow(sentinel, error);
     }
-    this.#followedAddresses.delete(addressText(sentinel));
+    this.#followedAddresses.delete(formatAddress(sentinel));
   }
 
   #onFailoverEvent(sentinel: Address, channel: string, message: string): void {
@@ -236,7 +238,7 @@ export class Sentinels {
     this.#setup.context.emit({
       type: "warning",
       code: "setting",
-      message: `Cannot follow the failovers of the Sentinel at ${addressText(sentinel)}: ` +
+      message: `Cannot follow the failovers of the Sentinel at ${formatAddress(sentinel)}: ` +
         `${messageOf(error)}; a planned failover can erase the publishes of a few seconds until ` +
         "its user has +subscribe and allchannels",
     });

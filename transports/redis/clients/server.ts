@@ -8,7 +8,7 @@
 import { asError, type Clock, type Credentials } from "@bq/core/transport";
 import type { Redis } from "ioredis";
 import type { OwnClient, RedisArgument, RedisReply } from "../client.ts";
-import { isAnswer } from "../errors.ts";
+import { isServerReply } from "../errors.ts";
 import { type Call, hideCommand } from "../internals.ts";
 import { ReplyWatchdog } from "./reply_watchdog.ts";
 import { Ioredis } from "./ioredis.ts";
@@ -19,13 +19,13 @@ export interface Address {
   readonly port: number;
 }
 
-export function addressText({ host, port }: Address): string {
+export function formatAddress({ host, port }: Address): string {
   return `${host}:${port}`;
 }
 
 /** Removes duplicate addresses, keeping the order in which they first appear. */
-export function distinct(addresses: readonly Address[]): Address[] {
-  return [...new Map(addresses.map((address) => [addressText(address), address])).values()];
+export function distinctAddresses(addresses: readonly Address[]): Address[] {
+  return [...new Map(addresses.map((address) => [formatAddress(address), address])).values()];
 }
 
 /** The settings and dependencies of a {@linkcode ServerClient}. */
@@ -50,7 +50,7 @@ export class ServerClient extends Ioredis implements OwnClient {
   #lastReply: Promise<unknown> | undefined;
   /** Set while an `AUTH` waits for earlier replies. It holds the commands to send after `AUTH`. */
   #deferredSends: (() => void)[] | undefined;
-  /** Waits for one replica during a failover. Set by `distrust` if `minReplicas` is 0. */
+  /** Waits for one replica during a failover. Set by `expectFailover` if `minReplicas` is 0. */
   #failoverWait: ReplicaWait | undefined;
   #watchdog: ReplyWatchdog | undefined;
 
@@ -66,12 +66,12 @@ export class ServerClient extends Ioredis implements OwnClient {
    * Closes this connection if it stops answering. Each cluster node needs this, because replies
    * from the other nodes would hide its silence from the watchdog for the whole cluster.
    */
-  endWhenSilent(): this {
+  closeWhenSilent(): this {
     const ended = new AbortController();
     void this.untilEnded().then(() => ended.abort());
     const onSilence = (cause: Error): void => {
       // Record the cause, so that it is reported as the reason for the close.
-      this.failed(cause);
+      this.recordError(cause);
       void this.close();
     };
     this.#watchdog = new ReplyWatchdog(this.#clock, ended.signal, onSilence, () => this.bytesRead);
@@ -81,9 +81,9 @@ export class ServerClient extends Ioredis implements OwnClient {
   override call(args: readonly RedisArgument[]): Promise<RedisReply> {
     const watchdog = this.#watchdog;
     if (watchdog === undefined) return this.#sendOrDefer(args);
-    watchdog.sent(args);
+    watchdog.recordSent(args);
     const reply = this.#sendOrDefer(args);
-    const onSettled = (): void => watchdog.answered(args);
+    const onSettled = (): void => watchdog.recordAnswer(args);
     reply.then(onSettled, onSettled);
     return reply;
   }
@@ -97,8 +97,8 @@ export class ServerClient extends Ioredis implements OwnClient {
   }
 
   async store(args: readonly RedisArgument[]): Promise<RedisReply> {
-    const reply = await this.replicated(() => this.call(args));
-    if (this.#failoverWait !== undefined) await this.#failoverWait.caughtUp();
+    const reply = await this.writeReplicated(() => this.call(args));
+    if (this.#failoverWait !== undefined) await this.#failoverWait.waitForReplicas();
     return reply;
   }
 
@@ -106,15 +106,15 @@ export class ServerClient extends Ioredis implements OwnClient {
    * Marks this master as about to be replaced. The failover may erase writes that are in flight, so
    * from now on `store` waits for a replica even if `minReplicas` is 0.
    */
-  distrust(): void {
+  expectFailover(): void {
     if (this.#replicaWait === undefined) {
       this.#failoverWait ??= new ReplicaWait(this, 1, this.#clock);
     }
   }
 
   /** Runs a write on this connection, and resolves once `minReplicas` replicas have it. */
-  replicated(write: () => Promise<RedisReply>): Promise<RedisReply> {
-    return this.#replicaWait === undefined ? write() : this.#replicaWait.confirmed(write);
+  writeReplicated(write: () => Promise<RedisReply>): Promise<RedisReply> {
+    return this.#replicaWait === undefined ? write() : this.#replicaWait.writeAndConfirm(write);
   }
 
   /**
@@ -159,7 +159,7 @@ export class ServerClient extends Ioredis implements OwnClient {
     const deferredSends: (() => void)[] = this.#deferredSends = [];
     try {
       // An error reply counts as an answer. Only a connection error cancels the command.
-      await this.#lastReply?.catch((error) => isAnswer(error) || Promise.reject(error));
+      await this.#lastReply?.catch((error) => isServerReply(error) || Promise.reject(error));
       return this.#lastReply = super.call(args);
     } finally {
       this.#deferredSends = undefined;

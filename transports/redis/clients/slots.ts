@@ -29,7 +29,7 @@ export function assertOneSlot(queue: string, keys: readonly string[]): void {
 /** The polynomial of CRC-16/XMODEM. */
 const POLYNOMIAL = 0x1021;
 /** Number of slots in a Redis Cluster. */
-export const SLOTS = 16_384;
+export const SLOT_COUNT = 16_384;
 
 /** Returns a key's hash tag, the text in its first `{…}`, or the whole key if there is none. */
 function hashTagOf(key: string): string {
@@ -48,5 +48,5 @@ export function slotOf(key: string): number {
       crc = (crc & 0x8000) !== 0 ? ((crc << 1) ^ POLYNOMIAL) & 0xffff : (crc << 1) & 0xffff;
     }
   }
-  return crc % SLOTS;
+  return crc % SLOT_COUNT;
 }

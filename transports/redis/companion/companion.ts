@@ -7,7 +7,7 @@
 
 import { type Companion, type CompanionOptions, defineCompanion } from "@bq/core/companion";
 import { checkOptions, type OptionCheck, urlAndOptions, withUrlKeys } from "@bq/core/transport";
-import { adapted, isClient, type RedisClientLike } from "../clients/adapt.ts";
+import { adaptClient, isClient, type RedisClientLike } from "../clients/adapt.ts";
 import { type RedisOptions, type ResolvedOptions, resolveOptions } from "../options.ts";
 import { withOptionsOfUrl } from "../connecting/url_keys.ts";
 import { refuseUrlParts } from "../connecting/url_parts.ts";
@@ -77,12 +77,12 @@ export function redisCompanion(
   server: string | RedisClientLike | RedisCompanionOptions = {},
   more?: Omit<RedisCompanionOptions, "url" | "client">,
 ): Companion {
-  const { store, name } = storeOf(server, more);
+  const { store, name } = createStore(server, more);
   return defineCompanion(store, name === undefined ? {} : { name });
 }
 
 /** Validates {@linkcode redisCompanion}'s arguments, and returns the store and the process name. */
-export function storeOf(
+export function createStore(
   server: string | RedisClientLike | RedisCompanionOptions,
   extraOptions?: Omit<RedisCompanionOptions, "url" | "client">,
 ): { store: RedisCompanionStore; name: string | undefined } {
@@ -95,8 +95,8 @@ export function storeOf(
   });
   const { name, keyPrefix = KEY_PREFIX, ...options } = checkOptions(mergedOptions, OPTION_CHECKS);
   const resolvedOptions = resolveOptions(withOptionsOfUrl(options));
-  // `adapted` throws for an unusable client. Fail now, rather than when the first timer is stored.
-  if (resolvedOptions.client !== undefined) adapted(resolvedOptions.client);
+  // `adaptClient` throws for an unusable client. Fail now, rather than when the first timer is stored.
+  if (resolvedOptions.client !== undefined) adaptClient(resolvedOptions.client);
   // `true` makes the store report warnings about its connection and server.
   return { store: new RedisCompanionStore(resolvedOptions, keyPrefix, true), name };
 }

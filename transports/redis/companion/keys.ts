@@ -33,7 +33,7 @@ export interface CompanionKeys {
   /** A hash from worker id to the worker's _row_, which is its serialized status. */
   readonly workers: string;
   /** A sorted set of worker ids, scored by the time at which their row expires. */
-  readonly workerEnds: string;
+  readonly workerExpiries: string;
   /** A hash from the name of a paused queue to the details of the pause. */
   readonly pauses: string;
   /** A sorted set of a queue's timer ids, scored by due time. */
@@ -52,7 +52,7 @@ export function companionKeys(prefix: string): CompanionKeys {
     claimed: `${base}claimed`,
     queues: `${base}queues`,
     workers: `${base}workers`,
-    workerEnds: `${base}worker_ends`,
+    workerExpiries: `${base}worker_ends`,
     pauses: `${base}pauses`,
     due: (queue) => `${base}due:${queue}`,
     minutes: (queue) => `${base}minutes:${queue}`,
@@ -64,14 +64,14 @@ const LINE_FEED = 10;
 const encoder: TextEncoder = /* @__PURE__ */ new TextEncoder();
 
 /** Returns a record's head: `[queue, version]`, or just `[queue]` if the version equals the id. */
-export function headOf({ id, version, queue }: TimerVersion): string {
+export function encodeHead({ id, version, queue }: TimerVersion): string {
   const queueName = queue.toWellFormed();
   return `${JSON.stringify(version === id ? [queueName] : [queueName, version])}\n`;
 }
 
 /** Encodes a timer as a record: its head, then its data. */
-export function recordOf(timer: StoredTimer): Uint8Array {
-  const head = encoder.encode(headOf(timer));
+export function encodeRecord(timer: StoredTimer): Uint8Array {
+  const head = encoder.encode(encodeHead(timer));
   const record = new Uint8Array(head.length + timer.data.length);
   record.set(head);
   record.set(timer.data, head.length);
@@ -79,7 +79,11 @@ export function recordOf(timer: StoredTimer): Uint8Array {
 }
 
 /** Decodes a record. The id and the due time are stored outside it. */
-export function timerOf(id: string, dueAtMs: number, reply: RedisReply | undefined): StoredTimer {
+export function decodeRecord(
+  id: string,
+  dueAtMs: number,
+  reply: RedisReply | undefined,
+): StoredTimer {
   const record = bytesOf(reply);
   const end = record.indexOf(LINE_FEED);
   const [queue, version = id] = JSON.parse(replyText(record.subarray(0, end))) as [string, string?];

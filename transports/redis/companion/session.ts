@@ -20,10 +20,10 @@ import {
 } from "@bq/core/transport";
 import { evictionFaults } from "../connecting/server_checks.ts";
 import { type RedisReply, replyText, type ScriptCall } from "../client.ts";
-import { adapted } from "../clients/adapt.ts";
+import { adaptClient } from "../clients/adapt.ts";
 import { connect } from "../connecting/connect.ts";
 import type { BrokerConnection } from "../connection.ts";
-import { connectionError, errorKindOf, isTemporaryRefusal, wasRepeated } from "../errors.ts";
+import { connectionError, errorKindOf, isTemporaryRefusal, wasResentByClient } from "../errors.ts";
 import type { ResolvedOptions } from "../options.ts";
 
 /** The delay before retrying the initial connection, or a temporarily refused command. */
@@ -130,7 +130,7 @@ export class Session {
     const { signal } = this.#closing;
     const { client } = this.#options;
     try {
-      const userClient = client === undefined ? undefined : adapted(client);
+      const userClient = client === undefined ? undefined : adaptClient(client);
       const signals = { signal, closed: signal };
       this.#connection = await connect(this.#options, userClient, this.#context, signals);
       this.#openError = undefined;
@@ -162,5 +162,6 @@ function isRetryable(error: Error): boolean {
  * or `put.lua` failed after it had begun to write, which it marks with `PARTLY`.
  */
 function mayHaveRun(error: unknown): boolean {
-  return errorKindOf(error) === "lost" || wasRepeated(error) || /^PARTLY /.test(messageOf(error));
+  return errorKindOf(error) === "lost" || wasResentByClient(error) ||
+    /^PARTLY /.test(messageOf(error));
 }

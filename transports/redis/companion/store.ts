@@ -30,7 +30,13 @@ import {
   type Script,
   type ScriptCall,
 } from "../client.ts";
-import { type CompanionKeys, companionKeys, headOf, recordOf, timerOf } from "./keys.ts";
+import {
+  type CompanionKeys,
+  companionKeys,
+  decodeRecord,
+  encodeHead,
+  encodeRecord,
+} from "./keys.ts";
 import * as scripts from "./lua/scripts.ts";
 
 /** Keys for minute counts, counters and worker rows expire this long after `KEPT_MS` (one day). */
@@ -78,7 +84,7 @@ export abstract class ScriptStore implements CompanionStore {
     // Per swap: the id to check, its expected head ("" if it must not exist), and its timer count.
     const conditions = swaps.flatMap(({ expected, timers }) => [
       (expected ?? timers[0]!).id,
-      expected ? headOf(expected) : "",
+      expected ? encodeHead(expected) : "",
       `${timers.length}`,
     ]);
     const timers = swaps.flatMap(({ timers }) => timers);
@@ -93,7 +99,7 @@ export abstract class ScriptStore implements CompanionStore {
     const call = { script: scripts.READ, keys: [this.keys.timers], args: ["HMGET", ...ids] };
     const records = await this.#runList(call, signal);
     // The due time is not read and is not part of the result type, so 0 is a placeholder.
-    return ids.map((id, index) => records[index] ? timerOf(id, 0, records[index]) : undefined);
+    return ids.map((id, index) => records[index] ? decodeRecord(id, 0, records[index]) : undefined);
   }
 
   /** @param conditions The number of swap conditions, followed by three arguments for each. */
@@ -108,7 +114,7 @@ export abstract class ScriptStore implements CompanionStore {
       timer.id,
       queueNumberOf(timer),
       `${timer.dueAtMs}`,
-      recordOf(timer),
+      encodeRecord(timer),
     ]);
     return this.#runAddingMissingQueues(scripts.PUT, queues, [
       evenIfFull ? "1" : "0",
@@ -123,7 +129,7 @@ export abstract class ScriptStore implements CompanionStore {
     const call = this.#buildTimerCall(scripts.CLAIM, queues, args);
     const [nextDueAt, ...idsAndRecords] = await this.#runList(call, signal);
     const timers = chunk(idsAndRecords, 2).map(([id, record]) =>
-      timerOf(replyText(id), untilMs, record)
+      decodeRecord(replyText(id), untilMs, record)
     );
     return {
       timers,
@@ -186,7 +192,7 @@ export abstract class ScriptStore implements CompanionStore {
     ];
     const reply = await this.#runList({ script: scripts.LIST, keys, args }, signal);
     return chunk(reply, 3).map(([id, dueAtMs, record]) =>
-      timerOf(replyText(id), Number(replyText(dueAtMs)), record)
+      decodeRecord(replyText(id), Number(replyText(dueAtMs)), record)
     );
   }
 
@@ -196,7 +202,7 @@ export abstract class ScriptStore implements CompanionStore {
 
   async report(report: WorkerReport, signal: AbortSignal): Promise<readonly string[]> {
     const { id, row, nowMs, untilMs, counts } = report;
-    const { workers, workerEnds, pauses, minutes } = this.keys;
+    const { workers, workerExpiries: workerEnds, pauses, minutes } = this.keys;
     const keys = [workers, workerEnds, pauses, ...counts.map(({ queue }) => minutes(queue))];
     const args = [
       ...[id, row ?? "", row === null ? "" : untilMs, nowMs, nowMs - KEPT_MS, KEPT_MS + GRACE_MS],
@@ -206,7 +212,7 @@ export abstract class ScriptStore implements CompanionStore {
   }
 
   async workers(nowMs: number, signal: AbortSignal): Promise<readonly string[]> {
-    const keys = [this.keys.workers, this.keys.workerEnds];
+    const keys = [this.keys.workers, this.keys.workerExpiries];
     const call = { script: scripts.WORKERS, keys, args: [`${nowMs}`] };
     return (await this.#runList(call, signal)).map(replyText);
   }
@@ -254,7 +260,7 @@ export abstract class ScriptStore implements CompanionStore {
     const { queues, numberOf: queueNumberOf } = indexQueues(timers);
     const args = [
       newDueAt,
-      ...timers.flatMap((timer) => [timer.id, queueNumberOf(timer), headOf(timer)]),
+      ...timers.flatMap((timer) => [timer.id, queueNumberOf(timer), encodeHead(timer)]),
     ];
     await this.run(this.#buildTimerCall(scripts.SETTLE, queues, args), signal);
   }

@@ -32,9 +32,9 @@ interface Peer {
   readonly tls: boolean;
   /** The name of the option that configures TLS for this server. */
   readonly option: string;
-  /** Advice on how to turn TLS on, and off. `off` is used only if `address` is known. */
+  /** Advice on how to turn TLS on, and off. `disableAdvice` is used only if `address` is known. */
   readonly on: string;
-  readonly off: string;
+  readonly disableAdvice: string;
 }
 
 /** Returns the error to throw when the first connection fails and the user passed in no client. */
@@ -52,7 +52,7 @@ export async function openError(
       ? new ConnectionError(error.message, { cause, fatal: true })
       : error;
   }
-  const { address, tls, option, on: enableAdvice, off: disableAdvice } = failedPeer(cause, options);
+  const { address, tls, option, on: enableAdvice, disableAdvice } = failedPeer(cause, options);
   let hint: string;
   if (tlsProblem === "certificate") {
     hint = `a certificate is not trusted: give the server's authority as '${option}.ca', ` +
@@ -79,21 +79,21 @@ function failedPeer(cause: unknown, { server, cluster, clientOptions }: Resolved
       tls,
       option,
       on: `set '${option}'`,
-      off: `remove '${option}'`,
+      disableAdvice: `remove '${option}'`,
     };
   }
   const option = "clientOptions.tls";
   if (options.sentinels) {
     const tls = Boolean(options.tls && options.enableTLSForSentinelMode);
     const on = `set '${option}' and 'clientOptions.enableTLSForSentinelMode' for the master`;
-    return { address: undefined, tls, option, on, off: "" };
+    return { address: undefined, tls, option, on, disableAdvice: "" };
   }
   return {
     address: options.path ? undefined : addressOf(options),
     tls: Boolean(options.tls),
     option,
     on: "use rediss:// instead of redis://",
-    off: clientOptions.tls
+    disableAdvice: clientOptions.tls
       ? `use redis:// without '${option}'`
       : "use redis:// instead of rediss://",
   };

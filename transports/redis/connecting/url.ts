@@ -31,7 +31,7 @@ export interface RedisUrl {
   /** The transport options that the query sets. */
   readonly fromQuery: QueryOptions;
   /** Query keys that are accepted but have no effect. */
-  readonly unused: readonly string[];
+  readonly unusedKeys: readonly string[];
 }
 
 /** The transport's query keys that `readUrl` parses; `url_keys.ts` has the rest. Contract: R90. */
@@ -119,7 +119,7 @@ export function readUrl(
   const overriddenKeys = Object.keys(clientOptions).filter((key) =>
     clientOptions[key] && clientOptions[key] !== server[key]
   );
-  return { server, fromQuery, unused: [...unusedKeys, ...overriddenKeys] };
+  return { server, fromQuery, unusedKeys: [...unusedKeys, ...overriddenKeys] };
 }
 
 function parseTransportOptions(query: BrokerUrl["query"], optionName: string): QueryOptions {

@@ -14,8 +14,8 @@ import {
 import type { Command, RedisArgument, RedisReply } from "../client.ts";
 import { UnsentError } from "../errors.ts";
 import type { PublishConnection } from "../publisher.ts";
-import { type RedisHttpOptions, tokenOf } from "./options.ts";
-import { failureOf, type HttpAnswer, post } from "./request.ts";
+import { readToken, type RedisHttpOptions } from "./options.ts";
+import { errorFromResponse, type HttpResponse, post } from "./request.ts";
 
 const REQUEST_TIMEOUT_MS = 30_000;
 const MAX_BACK_OFF_MS = 2_000;
@@ -26,7 +26,7 @@ const STRICT_UTF8_DECODER: TextDecoder = new TextDecoder("utf-8", { fatal: true,
  *
  * @throws {TypeError} for invalid UTF-8.
  */
-export function argumentText(argument: RedisArgument): string {
+export function decodeArgument(argument: RedisArgument): string {
   return typeof argument === "string" ? argument : STRICT_UTF8_DECODER.decode(argument);
 }
 
@@ -71,7 +71,7 @@ export class HttpConnection implements PublishConnection {
     const args = "script" in command
       ? ["EVAL", command.script.source, `${command.keys.length}`, ...command.keys, ...command.args]
       : command.command;
-    const body = JSON.stringify(args.map(argumentText));
+    const body = JSON.stringify(args.map(decodeArgument));
     return await withTimeout(
       REQUEST_TIMEOUT_MS,
       this.#context.clock,
@@ -86,20 +86,20 @@ export class HttpConnection implements PublishConnection {
   async #getToken(signal: AbortSignal): Promise<string> {
     const { credentials } = this.#options;
     try {
-      return tokenOf(typeof credentials === "function" ? await credentials(signal) : credentials);
+      return readToken(typeof credentials === "function" ? await credentials(signal) : credentials);
     } catch (error) {
       throw this.#backOff(`'credentials' failed: ${messageOf(error)}`);
     }
   }
 
-  #readConfirmation(response: HttpAnswer): number {
+  #readConfirmation(response: HttpResponse): number {
     const { status, result, text } = response;
     // Every publish command returns a count, so only a number confirms the write.
     if (status === 200 && typeof result === "number") {
       this.#consecutiveBackoffs = 0;
       return result;
     }
-    throw status === 429 ? this.#backOff(text) : failureOf(response);
+    throw status === 429 ? this.#backOff(text) : errorFromResponse(response);
   }
 
   /** Starts a backoff unless one is already running, and returns the error to throw. */

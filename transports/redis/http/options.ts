@@ -73,12 +73,12 @@ export function resolveHttpOptions(
       "Cannot use option 'url': it must begin with https:// or http:// and contain no login",
     );
   }
-  if (typeof options.credentials !== "function") tokenOf(options.credentials);
+  if (typeof options.credentials !== "function") readToken(options.credentials);
   return { layout: "legacy", prefix: "queues:", ...options, url };
 }
 
 /** Returns the trimmed token. It is validated here, as `fetch` would quote an invalid one. */
-export function tokenOf(credentials: unknown): string {
+export function readToken(credentials: unknown): string {
   const { token } = Object(credentials);
   const trimmedToken = typeof token === "string" ? unwrap(token) : "";
   if (/^[!-~]+$/.test(trimmedToken)) return trimmedToken;

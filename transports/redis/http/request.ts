@@ -15,7 +15,7 @@ const QUOTA_EXCEEDED =
 const PUBLISH_FORBIDDEN = /^NOPERM .* '(rpush|eval)' command/i;
 
 /** The parsed response of the HTTP service. */
-export interface HttpAnswer {
+export interface HttpResponse {
   readonly status: number;
   /** The command's reply, with strings in Base64, or undefined if the response has none. */
   readonly result: unknown;
@@ -30,7 +30,7 @@ export async function post(
   token: string,
   body: string,
   signal: AbortSignal,
-): Promise<HttpAnswer> {
+): Promise<HttpResponse> {
   const headers = {
     "authorization": `Bearer ${token}`,
     "content-type": "application/json",
@@ -58,7 +58,7 @@ function maskToken(text: string, token: string): string {
  * Returns the error for a response that has no valid result. A `ConnectionError` means that the
  * command may have run. A refusal is named `ReplyError`, like an error reply in ioredis.
  */
-export function failureOf({ status, hasError, text }: HttpAnswer): Error {
+export function errorFromResponse({ status, hasError, text }: HttpResponse): Error {
   // A gateway can fail after Redis has run the command.
   if (status >= 500 || (status < 300 && !hasError)) {
     return new ConnectionError(`no reply from Redis: ${text}`);

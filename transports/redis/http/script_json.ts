@@ -14,7 +14,7 @@ import {
   replyText,
   type ScriptCall,
 } from "../client.ts";
-import { argumentText } from "./connection.ts";
+import { decodeArgument } from "./connection.ts";
 
 /**
  * A Lua prelude that undoes `toLatin1String`. The characters U+0080 to U+00FF reach Redis as two
@@ -32,7 +32,7 @@ export function toEvalCommand({ script, keys, args }: ScriptCall): string[] {
   const buildEval = (source: string, textArgs: string[]): string[] =>
     ["EVAL", source, `${keys.length}`, ...keys, ...textArgs].map((text) => text.toWellFormed());
   try {
-    return buildEval(script.source, args.map(argumentText));
+    return buildEval(script.source, args.map(decodeArgument));
   } catch {
     // A raw message body may be invalid UTF-8. Throwing would also fail the call's other timers.
     return buildEval(RESTORE_BYTES_LUA + script.source, args.map(toLatin1String));
@@ -44,7 +44,7 @@ function toLatin1String(argument: RedisArgument): string {
 }
 
 /** Decodes a response's `result`, or returns undefined if the script cannot have produced it. */
-export function replyOf(call: ScriptCall, result: unknown): RedisReply | undefined {
+export function parseReply(call: ScriptCall, result: unknown): RedisReply | undefined {
   try {
     const reply = decodeResult(result);
     return hasExpectedShape(call, reply) ? reply : undefined;

@@ -19,9 +19,9 @@ import {
 import type { RedisReply, ScriptCall } from "../client.ts";
 import { ScriptStore } from "../companion/store.ts";
 import { connectionError, errorKindOf, isTemporaryRefusal, UnsentError } from "../errors.ts";
-import { type RedisHttpOptions, tokenOf } from "./options.ts";
-import { failureOf, post } from "./request.ts";
-import { replyOf, toEvalCommand } from "./script_json.ts";
+import { readToken, type RedisHttpOptions } from "./options.ts";
+import { errorFromResponse, post } from "./request.ts";
+import { parseReply, toEvalCommand } from "./script_json.ts";
 
 const MAX_BACK_OFF_MS = 2_000;
 
@@ -85,8 +85,8 @@ export class HttpCompanionStore extends ScriptStore {
     );
     const { status, result, text } = response;
     if (status === 429) throw new UnsentError(`the HTTP service throttles requests: ${text}`);
-    if (status !== 200 || result === undefined) throw failureOf(response);
-    const reply = replyOf(call, result);
+    if (status !== 200 || result === undefined) throw errorFromResponse(response);
+    const reply = parseReply(call, result);
     if (reply !== undefined) return reply;
     throw new ConnectionError("the HTTP service's result is not the reply of Redis in Base64");
   }
@@ -94,7 +94,7 @@ export class HttpCompanionStore extends ScriptStore {
   async #getToken(signal: AbortSignal): Promise<string> {
     const { credentials } = this.#options;
     try {
-      return tokenOf(typeof credentials === "function" ? await credentials(signal) : credentials);
+      return readToken(typeof credentials === "function" ? await credentials(signal) : credentials);
     } catch (error) {
       throw new UnsentError(`'credentials' failed: ${messageOf(error)}`);
     }

@@ -18,8 +18,8 @@ import {
 import { legacyPublishLayout } from "../layouts/legacy.ts";
 import { zsetPublishLayout } from "../layouts/zset.ts";
 import { companionSupport } from "../policy.ts";
-import { publisherOf } from "../publisher.ts";
-import { argumentText, HttpConnection } from "./connection.ts";
+import { createPublisher } from "../publisher.ts";
+import { decodeArgument, HttpConnection } from "./connection.ts";
 import { type RedisHttpOptions, resolveHttpOptions } from "./options.ts";
 
 /**
@@ -61,7 +61,7 @@ export function redisHttp(
   };
   return publishOnlyTransport(description, (context, closeSignal) => {
     const connection = new HttpConnection(resolvedOptions, context, closeSignal);
-    const publish = publisherOf(layout, connection, context, closeSignal);
+    const publish = createPublisher(layout, connection, context, closeSignal);
     return async (queue, messages, signal) => {
       assertQueueName(queue);
       refuseDelays(queue, messages, capabilities.publishDelay);
@@ -77,7 +77,7 @@ export function redisHttp(
 /** Returns a failed outcome if the body is not UTF-8. It decodes the body only to find that out. */
 function refuseIfNotUtf8(queue: string, { body }: Outgoing): PublishOutcome | undefined {
   try {
-    return void argumentText(body);
+    return void decodeArgument(body);
   } catch (error) {
     return failedOutcome(`publish to '${queue}'`, error, "the body is not UTF-8, which HTTP needs");
   }

@@ -32,7 +32,7 @@ import {
  * A reserved job. Its member comes from the script's reply, and is never rebuilt from the parsed
  * message. Contract: R18.
  */
-export interface Reserved {
+export interface Reservation {
   readonly delivery: Delivery;
   /** End of the lease, in Unix milliseconds; Infinity without a lease. */
   readonly endsAtMs: number;
@@ -50,14 +50,14 @@ export interface CrashMarks {
    */
   readonly count: number;
   /** The hash of the stored value, under which `count` is recorded. */
-  readonly ofValue: string;
+  readonly valueHash: string;
   /** The hash of the member. A count recorded under it replaces `count` if this lease expires. */
-  readonly ofMember: string;
+  readonly memberHash: string;
 }
 
 /** One settlement, encoded for the work script (`lua/legacy_work.lua` or `lua/zset_work.lua`). */
 export interface SettlePart {
-  readonly reserved: Reserved;
+  readonly reserved: Reservation;
   /** `a` acknowledge, `u` requeue unchanged, `r` requeue with a new value, `h` return to head. */
   readonly kind: "a" | "u" | "r" | "h";
   /** For `h` only: a message with a lower number must end up nearer the head of the ready list. */
@@ -69,7 +69,7 @@ export interface SettlePart {
 /** A call of the work script, which settles jobs and then reserves more. */
 export interface WorkCall extends ScriptCall {
   /** Builds the reservations from the `WorkReply` to this call. */
-  reserved(bodies: readonly Uint8Array[], kinds: string): Reserved[];
+  reserved(bodies: readonly Uint8Array[], kinds: string): Reservation[];
 }
 
 /** `dropsHeaders` is true if a message loses its headers because its body is not UTF-8. */
@@ -103,7 +103,7 @@ export interface QueueLayout {
   ): WorkCall;
   /** Encodes a settlement for `settleAndReserve`. */
   settle(
-    reserved: Reserved,
+    reserved: Reservation,
     settlement: Extract<Settlement, { kind: "ack" | "retry" | "release" | "return" }>,
     nowMs: number,
   ): SettlePart;
@@ -112,21 +112,21 @@ export interface QueueLayout {
    * This gains about 7 % on Bun in the benchmark "zset, 50 handlers / BullMQ, 64 KB", where Bun
    * would otherwise trail BullMQ. Contract: R40.
    */
-  acknowledge?(reserved: Reserved): PlainCommand;
+  acknowledge?(reserved: Reservation): PlainCommand;
   /** Writes a dead-letter record and removes the reservation. */
   deadLetter(
-    reserved: Reserved,
+    reserved: Reservation,
     settlement: Extract<Settlement, { kind: "deadLetter" }>,
   ): ScriptCall;
   /** Renews a lease for its full length, starting at `nowMs`. */
-  extend(reserved: Reserved, nowMs: number): ScriptCall;
+  extend(reserved: Reservation, nowMs: number): ScriptCall;
   /** The keys of ready, delayed and in-flight messages. */
-  readonly places: {
+  readonly keysByState: {
     readonly ready: string;
     readonly delayed: string | null;
     readonly inFlight: string;
   };
-  /** Builds the command that reads a range of entries from one of `places`. */
+  /** Builds the command that reads a range of entries from one of `keysByState`. */
   page(key: string, start: number, stop: number): readonly RedisArgument[];
   /** Requeues up to `max` messages whose lease never expires, for an operator. Contract: R79. */
   requeue(max: number): ScriptCall;
@@ -184,7 +184,7 @@ export interface WorkReply {
   readonly settles: string;
   /** Why reserving failed, or `""` if it succeeded. */
   readonly problem: string;
-  /** One letter per job, then ` index:count:ofValue:ofMember` for each job with `CrashMarks`. */
+  /** One letter per job, then ` index:count:valueHash:memberHash` for each job with `CrashMarks`. */
   readonly kinds: string;
   /** The reserved values, in job order. A zset job of kind `c` (re-encoded) also has its member. */
   readonly bodies: readonly Uint8Array[];
@@ -193,7 +193,7 @@ export interface WorkReply {
 }
 
 /** Parses the work script's reply: `[settles, problem, kinds, ...bodies, ...errors]`. */
-export function readWork(reply: RedisReply): WorkReply {
+export function parseWorkReply(reply: RedisReply): WorkReply {
   const elements = reply as readonly RedisReply[];
   const settles = replyText(elements[0]);
   const kinds = replyText(elements[2]);
@@ -215,14 +215,21 @@ export function readWork(reply: RedisReply): WorkReply {
  * @param kinds The `kinds` of a {@linkcode WorkReply}.
  * @param buildJobs Builds the reservations, given one letter per job.
  */
-export function withMarks(kinds: string, buildJobs: (kinds: string) => Reserved[]): Reserved[] {
+export function withMarks(
+  kinds: string,
+  buildJobs: (kinds: string) => Reservation[],
+): Reservation[] {
   const [letters = "", ...encodedMarks] = kinds.split(" ");
   const jobs = buildJobs(letters);
   for (const encodedMark of encodedMarks) {
     const [indexText, countText, ofValue = "", ofMember = ""] = encodedMark.split(":");
     const [index, count] = [Number(indexText), Number(countText)];
     const delivery = { ...jobs[index]!.delivery, ...(count > 0 && { crashes: count }) };
-    jobs[index] = { ...jobs[index]!, delivery, marks: { count, ofValue, ofMember } };
+    jobs[index] = {
+      ...jobs[index]!,
+      delivery,
+      marks: { count, valueHash: ofValue, memberHash: ofMember },
+    };
   }
   return jobs;
 }
@@ -250,20 +257,20 @@ export function appendSettles(
  */
 // A delayed publish has this score in the delayed set. Contract: R6.
 export function delayedScore(nowMs: number, delayMs: number): number {
-  return secondsOf(nowMs) + Math.ceil(delayMs / 1_000);
+  return toWholeSeconds(nowMs) + Math.ceil(delayMs / 1_000);
 }
 
 /** Rounds down to whole seconds. A job is due once its score is at most this. Contract: R11. */
-export function secondsOf(nowMs: number): number {
+export function toWholeSeconds(nowMs: number): number {
   return Math.floor(nowMs / 1_000);
 }
 
 /** Formats a sorted-set score for Redis, which writes infinity as `+inf`. */
-export function scoreText(score: number): string {
+export function formatScore(score: number): string {
   return score === Infinity ? "+inf" : String(score);
 }
 
 /** Parses a score from Redis, including `inf` and `+inf`. */
-export function scoreOf(text: string): number {
+export function parseScore(text: string): number {
   return /^\+?inf$/i.test(text) ? Infinity : Number(text);
 }

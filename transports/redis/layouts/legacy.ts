@@ -28,19 +28,19 @@ import { frame, unframe } from "../message.ts";
 import { redisPolicy } from "../policy.ts";
 import {
   appendSettles,
+  formatScore,
   hasHeaders,
   type Layout,
   type LayoutOptions,
   MAX_BATCH_BYTES,
   type PublishLayout,
   type QueueLayout,
-  type Reserved,
-  scoreText,
-  secondsOf,
+  type Reservation,
+  toWholeSeconds,
   withMarks,
   type WorkCall,
 } from "./layout.ts";
-import { argumentsOf, copiesOf, type Copy } from "./values.ts";
+import { type Copy, copyValues, toArguments } from "./values.ts";
 
 /** The keys of one queue in the legacy layout. */
 // The key names are fixed by the layout. Contract: R60.
@@ -120,7 +120,7 @@ function createPublish(readyKey: string): QueueLayout["publish"] {
     const dropsHeaders = messages.some((message, index) =>
       elements[index] === message.body && hasHeaders(message)
     );
-    return { key: readyKey, command: ["RPUSH", readyKey, ...argumentsOf(elements)], dropsHeaders };
+    return { key: readyKey, command: ["RPUSH", readyKey, ...toArguments(elements)], dropsHeaders };
   };
 }
 
@@ -137,7 +137,7 @@ function legacyQueue(name: string, options: LegacyOptions, tokenPool: UniqueToke
   return {
     keys,
     crashesKey,
-    places: { ready, delayed: null, inFlight: processing },
+    keysByState: { ready, delayed: null, inFlight: processing },
     page: (key, start, stop) => ["LRANGE", key, `${start}`, `${stop}`],
 
     publish: createPublish(ready),
@@ -145,18 +145,18 @@ function legacyQueue(name: string, options: LegacyOptions, tokenPool: UniqueToke
     publishDue: (messages) => ({
       script: PUSH_DUE,
       keys: [ready],
-      args: argumentsOf(messages.map(toListElement)),
+      args: toArguments(messages.map(toListElement)),
     }),
 
     settleAndReserve(max, settles, nowMs, extraLeaseMs = 0): WorkCall {
-      const nowSeconds = secondsOf(nowMs);
+      const nowSeconds = toWholeSeconds(nowMs);
       // The Redis deadline is the end of the lease. `lua/legacy_work.lua` stores it.
-      const deadlineSeconds = secondsOf(nowMs + extraLeaseMs) + (retryAfter ?? Infinity);
+      const deadlineSeconds = toWholeSeconds(nowMs + extraLeaseMs) + (retryAfter ?? Infinity);
       const tokens = tokenPool.take(Math.max(0, max));
       const fixedArgs = [
         String(max),
         String(nowSeconds),
-        scoreText(deadlineSeconds),
+        formatScore(deadlineSeconds),
         sweepLimit,
         maxBytes,
         tokens.join(""),
@@ -171,7 +171,7 @@ function legacyQueue(name: string, options: LegacyOptions, tokenPool: UniqueToke
           return withMarks(
             kinds,
             () =>
-              copiesOf(storedElements).map((element, index) =>
+              copyValues(storedElements).map((element, index) =>
                 toReservation(name, element, tokens[index]!, deadlineSeconds * 1_000)
               ),
           );
@@ -201,8 +201,8 @@ function legacyQueue(name: string, options: LegacyOptions, tokenPool: UniqueToke
     },
 
     extend(reserved, nowMs) {
-      const deadlineSeconds = secondsOf(nowMs) + (retryAfter ?? Infinity);
-      const args = [reserved.member, scoreText(deadlineSeconds)];
+      const deadlineSeconds = toWholeSeconds(nowMs) + (retryAfter ?? Infinity);
+      const args = [reserved.member, formatScore(deadlineSeconds)];
       return { script: EXTEND, keys: [deadlines], args };
     },
 
@@ -221,7 +221,7 @@ function legacyQueue(name: string, options: LegacyOptions, tokenPool: UniqueToke
 }
 
 /** The member is the token plus the whole stored element, frame included. Contract: R67, R82. */
-function toReservation(queue: string, element: Copy, token: string, endsAtMs: number): Reserved {
+function toReservation(queue: string, element: Copy, token: string, endsAtMs: number): Reservation {
   const { bytes, text } = element;
   const member = text === undefined ? prependAscii(`${token}:`, bytes) : `${token}:${text}`;
   const { body, headers } = unframe(bytes);

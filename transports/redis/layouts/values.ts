@@ -21,7 +21,7 @@ const MAX_AVERAGE_TEXT_BYTES = 4_096;
 const DECODER = new TextDecoder();
 
 /** Copies a reply's values into one shared buffer, which is faster than one buffer per value. */
-export function copiesOf(values: readonly Uint8Array[]): Copy[] {
+export function copyValues(values: readonly Uint8Array[]): Copy[] {
   if (values.length === 0) return [];
   const buffer = concatBytes(values);
   const text = areSmallOnAverage(values) ? decodeAscii(buffer) : undefined;
@@ -34,7 +34,7 @@ export function copiesOf(values: readonly Uint8Array[]): Copy[] {
 }
 
 /** Returns the values as strings if they are all ASCII and small on average, or else unchanged. */
-export function argumentsOf(values: readonly Uint8Array[]): readonly RedisArgument[] {
+export function toArguments(values: readonly Uint8Array[]): readonly RedisArgument[] {
   const text = areSmallOnAverage(values) ? decodeAscii(concatBytes(values)) : undefined;
   if (text === undefined) return values;
   let end = 0;

@@ -19,24 +19,24 @@ import {
   ZSET_REQUEUE,
   ZSET_WORK,
 } from "../lua/scripts.ts";
-import { lowered } from "../message.ts";
+import { decrementAttempts } from "../message.ts";
 import { redisPolicy } from "../policy.ts";
 import {
   appendSettles,
   delayedScore,
+  formatScore,
   isDelayed,
   type Layout,
   type LayoutOptions,
   MAX_BATCH_BYTES,
   type PublishLayout,
   type QueueLayout,
-  type Reserved,
-  scoreText,
-  secondsOf,
+  type Reservation,
+  toWholeSeconds,
   withMarks,
   type WorkCall,
 } from "./layout.ts";
-import { argumentsOf, copiesOf } from "./values.ts";
+import { copyValues, toArguments } from "./values.ts";
 
 /** The keys of one queue in the zset layout. */
 // The key names are fixed by the layout. Contract: R1.
@@ -114,7 +114,7 @@ function createPublish({ ready, delayed, notify }: ZsetKeys): QueueLayout["publi
   return (messages, nowMs): Command => {
     // Either all of the messages are delayed or none is, so the first one decides.
     if (!isDelayed(messages[0]!)) {
-      const args = argumentsOf(messages.map(({ body }) => body));
+      const args = toArguments(messages.map(({ body }) => body));
       return { script: ZSET_PUSH, keys: [ready, notify], args };
     }
     const scoresAndBodies = messages.flatMap((
@@ -148,7 +148,7 @@ function zsetQueue(
     // Disables prefetch, because a crash would use up each prefetched job's only attempt.
     fixedWindow: maxAttempts === 1 && retryAfter !== null,
     wakeKey: notify,
-    places: { ready, delayed, inFlight: reservedKey },
+    keysByState: { ready, delayed, inFlight: reservedKey },
     page: (key, start, stop) => [
       key === ready ? "LRANGE" : "ZRANGE",
       key,
@@ -161,17 +161,17 @@ function zsetQueue(
     publishDue: (messages) => ({
       script: PUSH_DUE,
       keys: [ready, notify],
-      args: argumentsOf(messages.map(({ body }) => body)),
+      args: toArguments(messages.map(({ body }) => body)),
     }),
 
     settleAndReserve(max, settles, nowMs, extraLeaseMs = 0): WorkCall {
-      const nowSeconds = secondsOf(nowMs);
+      const nowSeconds = toWholeSeconds(nowMs);
       // The Redis deadline is the end of the lease. `lua/zset_work.lua` stores it.
-      const deadline = secondsOf(nowMs + extraLeaseMs) + (retryAfter ?? Infinity);
+      const deadline = toWholeSeconds(nowMs + extraLeaseMs) + (retryAfter ?? Infinity);
       const fixedArgs = [
         String(max),
         String(nowSeconds),
-        scoreText(deadline),
+        formatScore(deadline),
         migrationLimit,
         requeueExpiredFlag,
         maxBytes,
@@ -218,8 +218,8 @@ function zsetQueue(
     },
 
     extend(reservation, nowMs) {
-      const deadline = secondsOf(nowMs) + (retryAfter ?? Infinity);
-      const args = [reservation.member, scoreText(deadline)];
+      const deadline = toWholeSeconds(nowMs) + (retryAfter ?? Infinity);
+      const args = [reservation.member, formatScore(deadline)];
       return { script: EXTEND, keys: [reservedKey], args };
     },
 
@@ -234,7 +234,7 @@ function zsetQueue(
 /**
  * Builds the reservations from a reply. Each job's letter in `kinds` says what `bodies` has for it:
  *
- * - `s` (spliced): only the member. `lowered` restores the job by decrementing its `attempts`.
+ * - `s` (spliced): only the member. `decrementAttempts` restores the job by decrementing its `attempts`.
  * - `c` (re-encoded by cjson): the job, then the member.
  * - `k` (kept unchanged) or `p` (poison: undecodable): one value, both the job and the member.
  */
@@ -243,18 +243,20 @@ function toReservations(
   bodies: readonly Uint8Array[],
   kinds: string,
   endsAtMs: number,
-): Reserved[] {
+): Reservation[] {
   const toDelivery = (body: Uint8Array): Delivery =>
     endsAtMs < Infinity
       ? { queue, body, headers: NO_HEADERS, counting: NOT_COUNTED, leaseUntilMs: endsAtMs }
       : { queue, body, headers: NO_HEADERS, counting: NOT_COUNTED };
-  const jobs: Reserved[] = [];
-  const copies = copiesOf(bodies);
+  const jobs: Reservation[] = [];
+  const copies = copyValues(bodies);
   let bodyIndex = 0;
   for (const kind of kinds) {
-    const body = kind === "s" ? lowered(copies[bodyIndex]!.bytes) : copies[bodyIndex]!.bytes;
+    const body = kind === "s"
+      ? decrementAttempts(copies[bodyIndex]!.bytes)
+      : copies[bodyIndex]!.bytes;
     if (kind === "c") bodyIndex++;
-    // `lowered` may have modified the copied bytes, so the fallback is the reply's own bytes.
+    // `decrementAttempts` may have modified the copied bytes, so the fallback is the reply's own bytes.
     const member = copies[bodyIndex]!.text ?? bodies[bodyIndex]!;
     bodyIndex++;
     const delivery = kind === "p" ? { ...toDelivery(body), undecodable: true } : toDelivery(body);

@@ -27,7 +27,7 @@ export interface BlockingSetup {
 }
 
 /** Formats a blocking command's timeout. It is at least 1 ms, because 0 means "no timeout". */
-export function timeoutSeconds(ms: number): string {
+export function formatTimeout(ms: number): string {
   return (Math.max(1, Math.ceil(ms)) / 1_000).toString();
 }
 
@@ -101,7 +101,7 @@ export class BlockingConnection {
    */
   async result<T>(command: Promise<T>): Promise<T | undefined> {
     const client = this.current;
-    this.#watchdog.sent();
+    this.#watchdog.recordSent();
     try {
       const result = await Promise.race([command, this.#nextInterrupt()]);
       if (this.current === client) this.#consecutiveFailures = 0;
@@ -110,7 +110,7 @@ export class BlockingConnection {
       this.#supervisor.drop(asError(error));
       return undefined;
     } finally {
-      this.#watchdog.answered();
+      this.#watchdog.recordAnswer();
     }
   }
 

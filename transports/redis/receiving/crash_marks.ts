@@ -2,7 +2,7 @@
  * Builds the commands with which a worker updates a message's crash count.
  *
  * An expired lease counts as a crash. The counts are kept in a sorted set under _marks_: hashes of
- * the stored value (`ofValue`) and of its reservation (`ofMember`). `lua/parts/crashes.lua` reads
+ * the stored value (`valueHash`) and of its reservation (`memberHash`). `lua/parts/crashes.lua` reads
  * and writes them when jobs are reserved, and describes the format.
  *
  * @module
@@ -20,7 +20,7 @@ import { MARK_ALONE } from "../lua/scripts.ts";
  */
 export function markAlone(
   key: string,
-  { count, ofMember }: CrashMarks,
+  { count, memberHash: ofMember }: CrashMarks,
   isAlone: boolean,
 ): PlainCommand {
   const countOnExpiry = String(Math.max(1, count) + Number(isAlone));
@@ -35,7 +35,7 @@ export function markAlone(
  */
 export function clearMarks(
   key: string,
-  { ofValue, ofMember }: CrashMarks,
+  { valueHash: ofValue, memberHash: ofMember }: CrashMarks,
   { kind }: SourceSettlement,
   ranAlone: boolean,
 ): PlainCommand | undefined {

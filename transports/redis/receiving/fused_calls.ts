@@ -9,7 +9,12 @@ import type { Clock, Settlement, SettleResult } from "@bq/core/transport";
 import { setImmediate } from "node:timers";
 import type { BrokerConnection } from "../connection.ts";
 import { ScriptRefusal } from "../errors.ts";
-import { type QueueLayout, readWork, type Reserved, type SettlePart } from "../layouts/layout.ts";
+import {
+  parseWorkReply,
+  type QueueLayout,
+  type Reservation,
+  type SettlePart,
+} from "../layouts/layout.ts";
 
 const MAX_SETTLEMENTS_PER_CALL = 256;
 
@@ -30,7 +35,7 @@ interface PendingRequest<Request, Result> {
 interface CombinedCall {
   readonly settles: readonly PendingRequest<SettlePart, SettleResult>[];
   /** `request` is the maximum number of jobs to reserve. */
-  readonly reserve?: PendingRequest<number, Reserved[]> | undefined;
+  readonly reserve?: PendingRequest<number, Reservation[]> | undefined;
 }
 
 /**
@@ -38,7 +43,7 @@ interface CombinedCall {
  * unless a reserve is sent first and carries it. Nothing is retried here, and a failure rejects
  * with the Redis client's own error.
  */
-export class FusedCalls {
+export class BatchedScriptCalls {
   readonly #layout: QueueLayout;
   readonly #connection: BrokerConnection;
   readonly #clock: Clock;
@@ -64,7 +69,7 @@ export class FusedCalls {
   }
 
   /** Immediately sends a call that reserves up to `max` jobs and carries queued settlements. */
-  reserve(max: number): Promise<Reserved[]> {
+  reserve(max: number): Promise<Reservation[]> {
     return new Promise((resolve, reject) => void this.#send({ request: max, resolve, reject }));
   }
 
@@ -80,7 +85,7 @@ export class FusedCalls {
    * Requeues jobs that no receive is waiting for. Without leases, they would otherwise stay
    * reserved forever. Jobs that the script could not decode are left reserved.
    */
-  requeue(jobs: readonly Reserved[]): Promise<unknown> {
+  requeue(jobs: readonly Reservation[]): Promise<unknown> {
     return Promise.allSettled(
       jobs.filter(({ delivery }) => !delivery.undecodable)
         .map((job) => this.settle(this.#layout.settle(job, UNSTARTED, this.#clock.now()))),
@@ -99,7 +104,7 @@ export class FusedCalls {
       const parts = settles.map(({ request }) => request);
       // A maximum of -1 makes the script only settle.
       const work = this.#layout.settleAndReserve(reserve?.request ?? -1, parts, this.#clock.now());
-      const reply = readWork(await this.#connection.run(work));
+      const reply = parseWorkReply(await this.#connection.run(work));
       // The reply has one code per settlement: `1` done, `0` the reservation was gone, `e` failed.
       let errorIndex = 0;
       settles.forEach((settle, i) => {
@@ -128,7 +133,7 @@ export class FusedCalls {
   /** Wraps an error from the script, and reconnects if the server is no longer the master. */
   #handleRefusal(text: string): ScriptRefusal {
     const refusal = new ScriptRefusal(text);
-    this.#connection.leaveIfReplica(refusal);
+    this.#connection.reconnectIfReplica(refusal);
     return refusal;
   }
 }

@@ -6,11 +6,11 @@
  */
 
 import { asError, messageOf } from "@bq/core/transport";
-import { BlockingConnection, type BlockingSetup, timeoutSeconds } from "./blocking_connection.ts";
+import { BlockingConnection, type BlockingSetup, formatTimeout } from "./blocking_connection.ts";
 import { bytesOf, type RedisClient, type RedisReply } from "../client.ts";
 import { callClient } from "../clients/adapt.ts";
 import type { PollBackOff } from "./idle_wait.ts";
-import type { Reserved } from "../layouts/layout.ts";
+import type { Reservation } from "../layouts/layout.ts";
 
 /**
  * Maximum duration of one wait. After each wait, the worker tries to reserve (take) jobs, which
@@ -32,7 +32,7 @@ export interface HeadWaitSetup extends BlockingSetup {
   /** The polling interval to use while the second connection is down. */
   readonly poll: PollBackOff;
   /** Reserves up to `max` jobs on the main connection. */
-  reserve(max: number): Promise<readonly Reserved[]>;
+  reserve(max: number): Promise<readonly Reservation[]>;
 }
 
 /**
@@ -73,7 +73,7 @@ export class HeadWait {
    *
    * @param signal Aborts a sleep, but not a blocking command.
    */
-  async wait(ms: number, max: number, signal: AbortSignal): Promise<readonly Reserved[]> {
+  async wait(ms: number, max: number, signal: AbortSignal): Promise<readonly Reservation[]> {
     const { context: { clock }, poll: pollBackoff, reserve } = this.#setup;
     const endMs = clock.elapsed() + Math.min(ms, MAX_WAIT_MS);
     if (this.#blocking.current === undefined) {
@@ -133,7 +133,7 @@ export class HeadWait {
     try {
       return await callClient(
         client,
-        ["BLMOVE", key, key, "LEFT", "LEFT", timeoutSeconds(ms)],
+        ["BLMOVE", key, key, "LEFT", "LEFT", formatTimeout(ms)],
         key,
       );
     } catch (error) {

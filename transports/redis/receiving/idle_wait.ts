@@ -27,7 +27,7 @@ export type Pause<T> = (ms: number, max: number, signal: AbortSignal) => Promise
  * deadline of any waiter. That receive gets the result. A full batch suggests more messages, so it
  * also wakes the next receive. The oldest remaining waiter then runs the next pause.
  */
-export class Idle<T> {
+export class IdleReceives<T> {
   readonly #pause: Pause<T>;
   readonly #clock: Clock;
   /** The receives that are queued after the one running the current pause. */

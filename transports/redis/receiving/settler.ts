@@ -25,10 +25,10 @@ import {
   isTooLarge,
   isTransient,
   ScriptRefusal,
-  settlesLater,
+  shouldRetrySettlement,
 } from "../errors.ts";
-import type { FusedCalls } from "./fused_calls.ts";
-import type { QueueLayout, Reserved } from "../layouts/layout.ts";
+import type { BatchedScriptCalls } from "./fused_calls.ts";
+import type { QueueLayout, Reservation } from "../layouts/layout.ts";
 
 /** From this size, the zset layout acknowledges with a plain command, to avoid a copy in Lua. */
 const MIN_PLAIN_ACK_BYTES = 16_384;
@@ -43,7 +43,7 @@ const MIN_SIZE_LIMIT_BYTES = 1_048_576;
 
 /** The transport's state for one unsettled delivery. */
 export interface Lease {
-  readonly reserved: Reserved;
+  readonly reserved: Reservation;
   /** End of the lease, by `Clock.elapsed`. */
   untilMs: number;
 }
@@ -54,7 +54,7 @@ export interface SettlerSetup {
   readonly layout: QueueLayout;
   readonly connection: BrokerConnection;
   readonly clock: Clock;
-  readonly calls: FusedCalls;
+  readonly calls: BatchedScriptCalls;
 }
 
 /**
@@ -156,7 +156,7 @@ export class Settler {
       const isRefusal = lastError instanceof ScriptRefusal;
       const isFatal = lastError instanceof ConnectionError && lastError.fatal;
       const isTemporary = isRefusal
-        ? settlesLater(messageOf(lastError), writesCopy)
+        ? shouldRetrySettlement(messageOf(lastError), writesCopy)
         : isTransient(lastError) && !isFatal;
       const waitMs = isRefusal ? REFUSAL_RETRY_INTERVAL_MS : RETRY_INTERVAL_MS;
       if (!isTemporary || clock.elapsed() + waitMs >= lease.untilMs) throw lastError;

@@ -6,11 +6,11 @@
  */
 
 import { sleep } from "@bq/core/transport";
-import { BlockingConnection, type BlockingSetup, timeoutSeconds } from "./blocking_connection.ts";
-import { commandOf, type RedisClient, type RedisReply } from "../client.ts";
+import { BlockingConnection, type BlockingSetup, formatTimeout } from "./blocking_connection.ts";
+import { type RedisClient, type RedisReply, toEvalshaCommand } from "../client.ts";
 import { callClient } from "../clients/adapt.ts";
 import { errorKindOf } from "../errors.ts";
-import { readWork, type Reserved, type WorkCall } from "../layouts/layout.ts";
+import { parseWorkReply, type Reservation, type WorkCall } from "../layouts/layout.ts";
 
 /** An idle worker blocks for at most this long before it reserves again. Contract: R19. */
 const MAX_BLOCK_MS = 1_000;
@@ -32,7 +32,7 @@ export interface TokenWaitSetup extends BlockingSetup {
    */
   readonly reserve: ((max: number, withinMs: number) => WorkCall) | undefined;
   /** Requeues jobs that arrived after the wait ended. */
-  requeue(jobs: readonly Reserved[]): unknown;
+  requeue(jobs: readonly Reservation[]): unknown;
 }
 
 /**
@@ -44,7 +44,7 @@ export class TokenWait {
   readonly #setup: TokenWaitSetup;
   readonly #blocking: BlockingConnection;
   /** The result of the blocking command that is in flight, if any. */
-  #pendingWait: Promise<readonly Reserved[] | undefined> | undefined;
+  #pendingWait: Promise<readonly Reservation[] | undefined> | undefined;
 
   constructor(setup: TokenWaitSetup) {
     this.#setup = setup;
@@ -58,7 +58,7 @@ export class TokenWait {
    * @param signal Aborts the sleep, but not a blocking command.
    * @returns Up to `max` jobs from the pipelined reserve.
    */
-  async wait(ms: number, max: number, signal: AbortSignal): Promise<readonly Reserved[]> {
+  async wait(ms: number, max: number, signal: AbortSignal): Promise<readonly Reservation[]> {
     const { clock } = this.#setup.context;
     let remainingMs = Math.min(ms, MAX_BLOCK_MS);
     if (this.#blocking.current === undefined) {
@@ -102,15 +102,20 @@ export class TokenWait {
     client: RedisClient,
     blockMs: number,
     max: number,
-  ): Promise<readonly Reserved[]> {
+  ): Promise<readonly Reservation[]> {
     const { key, cancelKey, reserve: buildReserveCall, requeue } = this.#setup;
-    const popReply = callClient(client, ["BLPOP", key, cancelKey, timeoutSeconds(blockMs)], key);
+    const popReply = callClient(client, ["BLPOP", key, cancelKey, formatTimeout(blockMs)], key);
     if (buildReserveCall === undefined) {
       await popReply;
       return [];
     }
     const reserveCall = buildReserveCall(max, blockMs);
-    const reserveReply = callClient(client, commandOf(reserveCall), key, reserveCall.script.source);
+    const reserveReply = callClient(
+      client,
+      toEvalshaCommand(reserveCall),
+      key,
+      reserveCall.script.source,
+    );
     // The server runs the reserve even when BLPOP fails.
     const [popResult, reserveResult] = await Promise.allSettled([popReply, reserveReply]);
     const jobs = reserveResult.status === "fulfilled"
@@ -128,7 +133,7 @@ export class TokenWait {
 }
 
 /** Extracts the reserved jobs. An error in the reply is ignored, as the next reserve reports it. */
-function readReservedJobs(call: WorkCall, reply: RedisReply): readonly Reserved[] {
-  const { bodies, kinds } = readWork(reply);
+function readReservedJobs(call: WorkCall, reply: RedisReply): readonly Reservation[] {
+  const { bodies, kinds } = parseWorkReply(reply);
   return call.reserved(bodies, kinds);
 }

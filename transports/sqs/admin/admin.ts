@@ -42,7 +42,7 @@ const SIZE_ATTRIBUTES = ["", "Delayed", "NotVisible"].map((suffix) =>
 );
 
 /** Returns a queue's approximate size. With `reportGaps`, `unknown` lists the missing counts. */
-export async function sizeOf(
+export async function readQueueSize(
   connection: BrokerConnection,
   queue: string,
   reportGaps: boolean = false,

@@ -15,10 +15,10 @@ import {
   skewFaults,
 } from "@bq/core/transport";
 import {
-  missingDeadLetterQueue,
+  missingDeadLetterQueueFault,
+  parseRedriveTarget,
   readAttributes,
   redriveFaults,
-  redriveTargetOf,
 } from "../receiving/queue_settings.ts";
 import type { BrokerConnection } from "../connection.ts";
 import { isMissingQueue } from "../errors.ts";
@@ -58,7 +58,7 @@ export async function diagnose(
         },
         () =>
           deadLetterFaults(connection, deadLetterQueue, {
-            redriveTarget: redriveTargetOf(attributes?.[0])?.queue,
+            redriveTarget: parseRedriveTarget(attributes?.[0])?.queue,
           }),
       ),
     );
@@ -76,7 +76,7 @@ export async function diagnose(
       ),
     );
     // SQS may move messages to a different dead-letter queue than the worker uses. Check that too.
-    const { queue: target, account } = redriveTargetOf(redrivePolicy) ?? {};
+    const { queue: target, account } = parseRedriveTarget(redrivePolicy) ?? {};
     if (target === undefined || target === deadLetterQueue) continue;
     findings.push(
       ...await runCheck(
@@ -137,7 +137,7 @@ async function deadLetterFaults(
     return retentionFaults(queue, seconds, "dead letters", MAX_RETENTION_SECONDS);
   } catch (error) {
     if (isMissingQueue((error as Error).cause)) {
-      return [missingDeadLetterQueue(queue, redriveTarget)];
+      return [missingDeadLetterQueueFault(queue, redriveTarget)];
     }
     throw error;
   }

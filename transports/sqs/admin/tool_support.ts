@@ -11,7 +11,7 @@ import type { BrokerConnection } from "../connection.ts";
 import type { ResolvedOptions } from "../options.ts";
 
 /** Creates the transport's `forTools`. `getConnection` throws unless the transport is open. */
-export function toolSupport(
+export function createToolSupport(
   { region, endpoint, prefix }: ResolvedOptions,
   getConnection: () => BrokerConnection,
 ): ToolSupport {

@@ -6,10 +6,10 @@
  */
 
 import { type Clock, neverConnected } from "@bq/core/transport";
-import type { Call, ClientInUse } from "../client.ts";
+import type { Call, ClientAdapter } from "../client.ts";
 import { type AwsCredentialsOption, currentCredentials } from "../connecting/credentials.ts";
-import { serviceError, unreachable } from "../errors.ts";
-import { signed } from "./sigv4.ts";
+import { serviceError, unreachableError } from "../errors.ts";
+import { signRequest } from "./sigv4.ts";
 
 export interface FetchClientOptions {
   readonly region: string;
@@ -23,7 +23,7 @@ const MAX_SKEW_MS = 60_000;
 const utf8: TextEncoder = /* @__PURE__ */ new TextEncoder();
 
 /** Creates a client. It has nothing to destroy, because the platform owns the connections. */
-export function fetchClient(options: FetchClientOptions): ClientInUse {
+export function createFetchClient(options: FetchClientOptions): ClientAdapter {
   const { region, clock } = options;
   const url = new URL(options.endpoint);
   /** How far the clock of SQS is ahead of the local clock. It is 0 until a refusal reveals skew. */
@@ -31,11 +31,11 @@ export function fetchClient(options: FetchClientOptions): ClientInUse {
   const signAndSend = async (
     ...[name, input, signal, progress]: Parameters<Call>
   ): Promise<Response> => {
-    // `progress` tells the caller whether the request may have reached SQS: only after `leaving`.
-    progress?.preparing();
+    // `progress` tells the caller whether the request may have reached SQS: only after `beforeSend`.
+    progress?.onPrepare();
     const credentials = await currentCredentials(options.credentials, signal);
     const body = utf8.encode(JSON.stringify(input));
-    const headers = await signed(
+    const headers = await signRequest(
       {
         method: "POST",
         url,
@@ -48,11 +48,11 @@ export function fetchClient(options: FetchClientOptions): ClientInUse {
       credentials,
       { region, service: "sqs", nowMs: clock.now() + skewMs },
     );
-    progress?.leaving();
+    progress?.beforeSend();
     return await fetch(url, { method: "POST", headers, body, redirect: "manual", signal })
       .catch((cause) => {
-        // `unreachable` marks the request as never sent, so that it is safe to retry.
-        throw neverConnected(cause) ? unreachable(cause) : cause;
+        // `unreachableError` marks the request as never sent, so that it is safe to retry.
+        throw neverConnected(cause) ? unreachableError(cause) : cause;
       });
   };
   return {
@@ -76,7 +76,7 @@ export function fetchClient(options: FetchClientOptions): ClientInUse {
       throw toServiceError(response, text);
     },
     // Only a credentials function can replace an expired session token.
-    renews: typeof options.credentials === "function",
+    canRenewCredentials: typeof options.credentials === "function",
     skewMs: () => skewMs,
     destroy: () => {},
   };

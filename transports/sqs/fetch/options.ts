@@ -7,8 +7,8 @@
 import { BabelQueueError, checkOptions } from "@bq/core/transport";
 import {
   OPTION_CHECKS,
-  resolveChecked,
   type ResolvedOptions,
+  resolveValidatedOptions,
   type SqsOptions,
 } from "../options.ts";
 import type { AwsCredentialsOption } from "../connecting/credentials.ts";
@@ -49,7 +49,7 @@ const { waitTimeMs: _1, visibilityTimeoutMs: _2, ...FETCH_OPTION_CHECKS } = OPTI
  * @throws {BabelQueueError} `invalid_option`, which names the option, its value and the limit.
  */
 export function resolveFetchOptions(options: SqsFetchOptions): ResolvedFetchOptions {
-  const resolved = resolveChecked(checkOptions(options, FETCH_OPTION_CHECKS));
+  const resolved = resolveValidatedOptions(checkOptions(options, FETCH_OPTION_CHECKS));
   const { region, credentials } = resolved;
   const throwMissing = (option: string, reason: string): never => {
     throw new BabelQueueError("invalid_option", `Cannot leave out option '${option}': ${reason}`);

@@ -29,7 +29,7 @@ const ALGORITHM = "AWS4-HMAC-SHA256";
 const utf8: TextEncoder = /* @__PURE__ */ new TextEncoder();
 
 /** Returns the headers to send: the request's own, plus the date, session token and signature. */
-export async function signed(
+export async function signRequest(
   { method, url, headers, body }: UnsignedRequest,
   { accessKeyId, secretAccessKey, sessionToken }: AwsCredentials,
   { region, service, nowMs }: SigningScope,

@@ -5,10 +5,10 @@
  */
 
 import { publishOnlyTransport, type Transport, urlAndOptions } from "@bq/core/transport";
-import { Requests } from "../connection.ts";
+import { RequestSender } from "../connection.ts";
 import { companionSupport, sqsCapabilities, sqsPolicy } from "../policy.ts";
 import { Publisher } from "../publisher.ts";
-import { fetchClient } from "./client.ts";
+import { createFetchClient } from "./client.ts";
 import { resolveFetchOptions, type SqsFetchOptions } from "./options.ts";
 
 /**
@@ -46,10 +46,10 @@ export function sqsFetch(
     forCompanion: companionSupport(resolved),
   };
   return publishOnlyTransport(transportInfo, (context, closeSignal) => {
-    const client = fetchClient({ ...resolved, clock: context.clock });
+    const client = createFetchClient({ ...resolved, clock: context.clock });
     const publisher = new Publisher(
       resolved,
-      new Requests(client, context, resolved.prefix, closeSignal),
+      new RequestSender(client, context, resolved.prefix, closeSignal),
     );
     return (queue, messages, signal) =>
       publisher.publish(queue, messages.map((outgoing) => ({ outgoing })), signal);

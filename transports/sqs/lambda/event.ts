@@ -78,7 +78,7 @@ export function readRecords(event: SqsEvent): readonly SqsRecord[] {
 }
 
 /** Parses a queue's ARN into the queue's name and the account that owns it. */
-export function queueOf(arn: string): { queue: string; account: string | undefined } {
+export function parseQueueArn(arn: string): { queue: string; account: string | undefined } {
   const parts = arn.split(":");
   return { queue: parts.at(-1)!, account: /^\d{12}$/.exec(parts.at(-2) ?? "")?.[0] };
 }
@@ -104,7 +104,7 @@ export function toNativeMessage(record: SqsRecord): ReceivedMessage {
 
 /** Converts a record for `receiveMessages`, reading it just as a worker reads a polled message. */
 export function toPushedMessage(record: SqsRecord): PushedMessage {
-  const { queue, account } = queueOf(record.eventSourceARN);
+  const { queue, account } = parseQueueArn(record.eventSourceARN);
   const native = toNativeMessage(record);
   const lambda: Origin = { native, account };
   // `Infinity` is the end of the lease (the visibility timeout), which is not tracked on Lambda.

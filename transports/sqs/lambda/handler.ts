@@ -27,7 +27,7 @@ import type { SqsTransport } from "../transport.ts";
 import { runMessages, staysOnQueue } from "./attempts.ts";
 import {
   type LambdaContext,
-  queueOf,
+  parseQueueArn,
   readRecords,
   type SqsBatchResponse,
   type SqsEvent,
@@ -120,7 +120,7 @@ export function sqsLambda(
     retries: Redelivery[],
     signal: AbortSignal,
   ): Promise<void> => {
-    const { queue, account } = queueOf(arn);
+    const { queue, account } = parseQueueArn(arn);
     const transport: Partial<SqsTransport> = bq.transport;
     if (transport.redeliverAfter === undefined) throw new Error("that needs the transport sqs()");
     await bq.connect({ signal });
@@ -135,7 +135,7 @@ export function sqsLambda(
     for (
       const [arn, records] of Map.groupBy(readRecords(event), (record) => record.eventSourceARN)
     ) {
-      const { queue } = queueOf(arn);
+      const { queue } = parseQueueArn(arn);
       // Retries alone never take a message beyond `maxAttempts`, so higher receive counts suggest
       // that the function is crashing. Warn before any handler runs, because it may crash again.
       if (records.filter((record) => receiveCountOf(record) > maxAttempts).length > 1) {

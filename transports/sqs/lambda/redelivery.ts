@@ -5,8 +5,8 @@
  */
 
 import type { SignalOptions } from "@bq/core/transport";
-import { Batches, type Entry } from "../publishing/batches.ts";
-import type { Requests } from "../connection.ts";
+import { type Entry, RequestBatcher } from "../publishing/batches.ts";
+import type { RequestSender } from "../connection.ts";
 import { connectionError } from "../errors.ts";
 import { MAX_VISIBILITY_MS } from "../policy.ts";
 
@@ -48,14 +48,14 @@ export interface RedeliverOptions extends SignalOptions {
  * @throws {ConnectionError} if SQS does not confirm every change.
  */
 export async function redeliverAfter(
-  connection: Requests,
+  connection: RequestSender,
   queue: string,
   messages: readonly Redelivery[],
   { signal = connection.closing, account }: RedeliverOptions,
 ): Promise<void> {
   const action = "ChangeMessageVisibilityBatch";
   const url = (): Promise<string> => connection.urlOf(queue, account);
-  const batches = new Batches({ connection, queue, url, action, signal, idempotent: true });
+  const batches = new RequestBatcher({ connection, queue, url, action, signal, idempotent: true });
   const entries = messages.map(({ receiptHandle, delayMs }): Entry<typeof action> => ({
     fields: {
       ReceiptHandle: receiptHandle,

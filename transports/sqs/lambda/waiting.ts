@@ -8,12 +8,12 @@
  */
 
 import { toHex, type TransportContext } from "@bq/core/transport";
-import { maxReceiveCountOf, readAttributes } from "../receiving/queue_settings.ts";
+import { parseMaxReceiveCount, readAttributes } from "../receiving/queue_settings.ts";
 import { isFifo } from "../publishing/fifo.ts";
 import { toDelivery } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";
 import type { TransportParts } from "../subscription.ts";
-import { queueOf, type SqsRecord, toNativeMessage } from "./event.ts";
+import { parseQueueArn, type SqsRecord, toNativeMessage } from "./event.ts";
 
 const MAX_RECEIVE_COUNT_CACHE_MS = 300_000;
 
@@ -48,7 +48,7 @@ export class WaitingRecords {
   ): Promise<boolean[]> {
     const arn = messages[0]?.record.eventSourceARN;
     if (arn === undefined) return [];
-    const { queue, account } = queueOf(arn);
+    const { queue, account } = parseQueueArn(arn);
     const fifo = isFifo(queue, this.#options);
     const nowMs = connection.context.clock.elapsed();
     const cached = this.#receiveLimitByArn.get(arn);
@@ -60,7 +60,7 @@ export class WaitingRecords {
         ["RedrivePolicy"],
         account,
       );
-      const count = maxReceiveCountOf(policy);
+      const count = parseMaxReceiveCount(policy);
       this.#receiveLimitByArn.set(arn, { count, atMs: nowMs });
       // Warn only on the first read, and not each time that the cache is refreshed.
       if (fifo && count !== undefined && cached === undefined) {
@@ -85,7 +85,7 @@ export class WaitingRecords {
       // get this invocation's header, whose count is one higher. So it keeps the original's header.
       const traceHeader = record.attributes?.AWSTraceHeader || newTraceHeader(connection.context);
       const origin = { native, account, traceHeader };
-      return !fifo && await copies.replace(delivery, origin, signal, delayMs);
+      return !fifo && await copies.publishCopy(delivery, origin, signal, delayMs);
     }));
   }
 }

@@ -7,7 +7,7 @@
 
 import { backOffMs, sleep } from "@bq/core/transport";
 import type { BatchAction, BatchFields, Progress } from "../client.ts";
-import type { Requests } from "../connection.ts";
+import type { RequestSender } from "../connection.ts";
 import {
   errorKindOf,
   isSizeRefusal,
@@ -19,14 +19,14 @@ import {
 } from "../errors.ts";
 
 /** Maximum number of entries in a batch request, and of messages in a receive. */
-export const MAX_ENTRIES = 10;
+export const MAX_BATCH_ENTRIES = 10;
 const MAX_CONCURRENT_REQUESTS = 16;
 const MAX_BACKOFF_MS = 2_000;
 /** A partial batch stops waiting for a request this old, as it may have urgent lease extensions. */
 const SLOW_REQUEST_MS = 1_000;
 
 /**
- * One operation in a batch request. {@linkcode Batches} keeps its `status` and `error` up to date,
+ * One operation in a batch request. {@linkcode RequestBatcher} keeps its `status` and `error` up to date,
  * so the caller may stop waiting at any time.
  */
 export interface Entry<Action extends BatchAction> {
@@ -42,7 +42,7 @@ export interface Entry<Action extends BatchAction> {
 }
 
 export interface BatchOptions<Action extends BatchAction> {
-  readonly connection: Requests;
+  readonly connection: RequestSender;
   readonly queue: string;
   /** Replaces the default URL lookup, for a queue that may belong to another account. */
   url?(): Promise<string>;
@@ -61,7 +61,7 @@ export interface BatchOptions<Action extends BatchAction> {
  * Batches the entries that are added in the same tick. A full batch is sent immediately. A partial
  * batch keeps filling while another request is in flight, because SQS charges for each request.
  */
-export class Batches<Action extends BatchAction> {
+export class RequestBatcher<Action extends BatchAction> {
   readonly #options: BatchOptions<Action>;
   readonly #pending: { readonly entry: Entry<Action>; readonly resolve: () => void }[] = [];
   #requestsInFlight = 0;
@@ -88,10 +88,10 @@ export class Batches<Action extends BatchAction> {
     while (pending.length > 0 && this.#requestsInFlight < (ordered ? 1 : MAX_CONCURRENT_REQUESTS)) {
       // Count the leading entries that fit in one request. The first is taken even if too large.
       let bytes = 0;
-      const batchSize = pending.slice(0, MAX_ENTRIES)
+      const batchSize = pending.slice(0, MAX_BATCH_ENTRIES)
         .filter(({ entry }, index) => (bytes += entry.bytes ?? 0) <= maxBytes || index === 0)
         .length;
-      const isFull = batchSize === MAX_ENTRIES || batchSize < pending.length;
+      const isFull = batchSize === MAX_BATCH_ENTRIES || batchSize < pending.length;
       if (!isFull && this.#recentRequests > 0) return;
       const batch = pending.splice(0, batchSize);
       this.#requestsInFlight++;
@@ -158,11 +158,11 @@ export class Batches<Action extends BatchAction> {
       entries.forEach((entry, index) => entry.status = previousStatuses[index]!);
     const markUncertain = (): void => entries.forEach((entry) => entry.status = "uncertain");
     let hasCallSettled = false;
-    // The client calls `preparing` before it gets credentials, when nothing has been sent yet, and
-    // `leaving` just before it sends. Either may come late, after the call has timed out.
+    // The client calls `onPrepare` before it gets credentials, when nothing has been sent yet, and
+    // `beforeSend` just before it sends. Either may come late, after the call has timed out.
     const progress: Progress = {
-      preparing: () => hasCallSettled || restoreStatuses(),
-      leaving: () => {
+      onPrepare: () => hasCallSettled || restoreStatuses(),
+      beforeSend: () => {
         // If a caller gave up while credentials were being fetched, it has reported its entry as
         // failed. Sending the request now would make that report false.
         if (hasCallSettled || !entries.every((entry) => entry.shouldSend())) {

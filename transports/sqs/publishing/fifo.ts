@@ -25,7 +25,7 @@ export interface FifoIds {
 }
 
 /** A message for a FIFO queue, with the inputs for choosing its ids. */
-export interface FifoSubject extends SqsOutgoing {
+export interface FifoMessage extends SqsOutgoing {
   readonly queue: string;
   /** The envelope's fields, such as `meta.id`, or null if they cannot be read from the body. */
   readonly projection: Projection | null;
@@ -40,8 +40,8 @@ export interface FifoSubject extends SqsOutgoing {
  *
  * @throws {BabelQueueError} `invalid_option` for a key that is not a valid group id.
  */
-export function fifoIds(
-  message: FifoSubject,
+export function chooseFifoIds(
+  message: FifoMessage,
   options: Pick<ResolvedOptions, "groupId" | "contentBasedDeduplication">,
 ): FifoIds {
   const { outgoing, projection, randomId } = message;
@@ -71,7 +71,7 @@ function keyToText(key: string | Uint8Array): string {
   return typeof key === "string" ? key : new TextDecoder().decode(key);
 }
 
-function chooseGroup(message: FifoSubject, defaultGroup: string | undefined): string {
+function chooseGroup(message: FifoMessage, defaultGroup: string | undefined): string {
   const { queue, outgoing: { key, recordOf }, projection, native } = message;
   const originalGroup = native?.Attributes?.["MessageGroupId"];
   if (recordOf !== undefined) {

@@ -42,7 +42,7 @@ export class Copies {
    * @param maxAttempts Up to this many receives may be retries, so they do not imply a crash.
    * @returns True if the copy is confirmed. The caller must then delete the original.
    */
-  async replace(
+  async publishCopy(
     delivery: Delivery,
     origin: Omit<SqsOutgoing, "outgoing">,
     signal: AbortSignal,

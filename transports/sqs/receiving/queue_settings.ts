@@ -31,7 +31,7 @@ export async function readAttributes(
 /** The settings of a queue that affect its workers. */
 export interface QueueSettings {
   /** In seconds. Undefined if the queue's value is 0 or missing. */
-  readonly visibilityTimeout: number | undefined;
+  readonly visibilitySeconds: number | undefined;
   /** The RedrivePolicy's limit, or undefined if there is no policy. */
   readonly maxReceiveCount: number | undefined;
   /** The queue to which the RedrivePolicy moves messages, or undefined if there is no policy. */
@@ -64,9 +64,9 @@ export async function inspectQueue(
     connection.context.emit({ type: "warning", code: "redrivePolicy", message });
   }
   return {
-    visibilityTimeout: Number(attributes[0]) || undefined,
-    maxReceiveCount: maxReceiveCountOf(attributes[1]),
-    redriveTarget: redriveTargetOf(attributes[1])?.queue,
+    visibilitySeconds: Number(attributes[0]) || undefined,
+    maxReceiveCount: parseMaxReceiveCount(attributes[1]),
+    redriveTarget: parseRedriveTarget(attributes[1])?.queue,
   };
 }
 
@@ -75,7 +75,7 @@ export async function inspectQueue(
  * its warning. `mayWait` means that messages can wait in the worker, as under a rate limit.
  * `ordersKeys` means that the worker promises to run messages with the same key in order.
  */
-export function limitedPromises(
+export function findLimitedGuarantees(
   queue: string,
   fifo: boolean,
   settings: QueueSettings | undefined,
@@ -113,7 +113,7 @@ export function redriveFaults(
   policy: string | undefined,
   maxAttempts: number,
 ): Fault[] {
-  const limit = maxReceiveCountOf(policy);
+  const limit = parseMaxReceiveCount(policy);
   if (limit !== undefined && limit > maxAttempts) return [];
   const message = limit === undefined
     ? `'${queue}' has no RedrivePolicy: SQS redelivers a message that no worker can settle until ` +
@@ -132,7 +132,7 @@ export async function checkDeadLetterQueue(
 ): Promise<void> {
   await readAttributes(connection, "inspect", queue, ["QueueArn"]).catch((error) => {
     if (!isMissingQueue(error.cause)) return;
-    const { message, cure } = missingDeadLetterQueue(queue, redriveTarget);
+    const { message, cure } = missingDeadLetterQueueFault(queue, redriveTarget);
     connection.context.emit({
       type: "warning",
       code: "noDeadLetterQueue",
@@ -147,7 +147,7 @@ export async function checkDeadLetterQueue(
  * @param redriveTarget The target of the work queue's RedrivePolicy. Tools such as CDK choose their
  *   own name for that queue, and it is probably the dead-letter queue that the user wants.
  */
-export function missingDeadLetterQueue(queue: string, redriveTarget?: string): Fault {
+export function missingDeadLetterQueueFault(queue: string, redriveTarget?: string): Fault {
   const message = `the dead-letter queue '${queue}' does not exist, or these credentials may not ` +
     "see it: no dead letter can be written, and SQS redelivers the message";
   const permissions = "allow sqs:SendMessage and sqs:GetQueueAttributes on it";
@@ -159,7 +159,7 @@ export function missingDeadLetterQueue(queue: string, redriveTarget?: string): F
 }
 
 /** Reads the dead-letter queue's name and account from the JSON of a RedrivePolicy. */
-export function redriveTargetOf(
+export function parseRedriveTarget(
   redrivePolicy: string = "",
 ): { readonly queue: string; readonly account: string } | undefined {
   // The policy's only ARN has the form `arn:<partition>:sqs:<region>:<account>:<queue>`.
@@ -168,7 +168,7 @@ export function redriveTargetOf(
 }
 
 /** Reads `maxReceiveCount`, which may be a number or a string, from the JSON of a RedrivePolicy. */
-export function maxReceiveCountOf(redrivePolicy: string = ""): number | undefined {
+export function parseMaxReceiveCount(redrivePolicy: string = ""): number | undefined {
   try {
     return Number(JSON.parse(redrivePolicy).maxReceiveCount) || undefined;
   } catch {

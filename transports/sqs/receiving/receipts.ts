@@ -6,7 +6,7 @@
  */
 
 import type { Clock, SettleResult } from "@bq/core/transport";
-import { Batches, type Entry } from "../publishing/batches.ts";
+import { type Entry, RequestBatcher } from "../publishing/batches.ts";
 import type { BatchAction, BatchFields, ReceivedMessage } from "../client.ts";
 import type { BrokerConnection } from "../connection.ts";
 import { connectionError, errorKindOf } from "../errors.ts";
@@ -18,7 +18,7 @@ export interface Receipt {
   /** When the lease ends. Each confirmed visibility change updates it. */
   hiddenUntilMs: number;
   /** The latest end of the lease that SQS allows: 12 hours after the receive. */
-  readonly capMs: number;
+  readonly maxHiddenUntilMs: number;
   /** The latest visibility change. The next change waits for it, so SQS applies them in order. */
   changing?: Promise<unknown>;
 }
@@ -27,16 +27,19 @@ export interface Receipt {
 export class Receipts {
   readonly #queue: string;
   readonly #clock: Clock;
-  readonly #deletes: Batches<"DeleteMessageBatch">;
-  readonly #visibilityChanges: Batches<"ChangeMessageVisibilityBatch">;
+  readonly #deletes: RequestBatcher<"DeleteMessageBatch">;
+  readonly #visibilityChanges: RequestBatcher<"ChangeMessageVisibilityBatch">;
 
   /** @param signal Aborts the requests and stops the retries. */
   constructor(connection: BrokerConnection, queue: string, signal: AbortSignal) {
     this.#queue = queue;
     this.#clock = connection.context.clock;
     const options = { connection, queue, signal, idempotent: true };
-    this.#deletes = new Batches({ ...options, action: "DeleteMessageBatch" });
-    this.#visibilityChanges = new Batches({ ...options, action: "ChangeMessageVisibilityBatch" });
+    this.#deletes = new RequestBatcher({ ...options, action: "DeleteMessageBatch" });
+    this.#visibilityChanges = new RequestBatcher({
+      ...options,
+      action: "ChangeMessageVisibilityBatch",
+    });
   }
 
   /** Deletes a message. Contract: S20. */
@@ -65,7 +68,7 @@ export class Receipts {
 
   /** Returns "expired" if the lease ran out first. `verb` names the action in an error message. */
   async #send<Action extends BatchAction>(
-    batches: Batches<Action>,
+    batches: RequestBatcher<Action>,
     fields: BatchFields[Action],
     receipt: Receipt,
     verb: string,

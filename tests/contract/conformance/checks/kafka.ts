@@ -12,7 +12,11 @@ import { readEnvelope, reemit } from "@bq/core/codec";
 import { versionGate } from "@bq/core/transport";
 import { DEFAULT_RETRY_TIERS_MS, retryTopic } from "@bq/kafka";
 import { bytes, fieldText as textOf } from "../../../fixtures/bytes.ts";
-import { deliveryOf, publishRecord, retryRecord } from "../../../../transports/kafka/message.ts";
+import {
+  buildPublishRecord,
+  buildRetryRecord,
+  deliveryOf,
+} from "../../../../transports/kafka/message.ts";
 import { chooseRetryTier } from "../../../../transports/kafka/tiers/choose_tier.ts";
 import { withGroupFixture } from "../../../transports/kafka/group_fixture.ts";
 import { headersOf } from "../../../transports/kafka/fixture.ts";
@@ -89,7 +93,7 @@ export const checkKafkaPoison: CaseCheck = async (item, suite, servers) => {
 export const checkKafkaDelay: CaseCheck = ({ value }) => {
   const place = placeOf(value);
   const delayMs = number(value, "delay_ms");
-  const publish = () => publishRecord({ body: bytes("{}"), delayMs }, undefined, place);
+  const publish = () => buildPublishRecord({ body: bytes("{}"), delayMs }, undefined, place);
   const expected = member(value, "expect");
   if (expected === "reject") return void assert.throws(publish, BabelQueueError);
   assert.ok(isRecord(expected));
@@ -111,7 +115,7 @@ export const checkKafkaRetryTier: CaseCheck = ({ value }, suite) => {
     key: typeof key === "string" ? bytes(key) : null,
     headers: [],
   };
-  const retry = () => retryRecord(source, { body, attempts: before + 1 }, place);
+  const retry = () => buildRetryRecord(source, { body, attempts: before + 1 }, place);
   const expected = member(value, "expect");
   if (expected === "reject") return void assert.throws(retry, BabelQueueError);
   assert.ok(isRecord(expected));

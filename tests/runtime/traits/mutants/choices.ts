@@ -67,10 +67,14 @@ const FLIPS: readonly (readonly [name: string, wrong: Partial<Choices>, test: st
   ],
   ["SQS: a stop spends a delivery of each waiting message", { atStop: "requeue" }, "traits/stop"],
   ["Redis: starts handlers after a stop", { atStop: "run" }, "traits/stop"],
-  ["SQS: prefetches with receives that are mostly empty", { refillShare: 0.25 }, "traits/receives"],
+  [
+    "SQS: prefetches with receives that are mostly empty",
+    { refillFraction: 0.25 },
+    "traits/receives",
+  ],
   [
     "Redis: prefetches only when all of its prefetch is used up",
-    { refillShare: 1 },
+    { refillFraction: 1 },
     "traits/receives",
   ],
   ["Redis: keeps excess prefetch", { excessPrefetch: "run" }, "traits/prefetch"],

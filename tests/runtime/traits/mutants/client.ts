@@ -75,7 +75,7 @@ export const CLIENT_MUTANTS: readonly TraitMutant[] = [
   {
     name: "accepts a limit by the broker's key where there is none",
     file: "runtime/api/flow_options.ts",
-    symbol: "assertKeys",
+    symbol: "assertKeySource",
     text: `transport.capabilities.keys`,
     instead: `true`,
     killedBy: "tests/runtime/flow/limits_test.ts",
@@ -91,7 +91,7 @@ export const CLIENT_MUTANTS: readonly TraitMutant[] = [
   {
     name: "SQS: refuses a limit by the broker's key",
     file: "runtime/api/flow_options.ts",
-    symbol: "assertKeys",
+    symbol: "assertKeySource",
     text: `transport.capabilities.keys`,
     instead: `false`,
     killedBy: "tests/runtime/traits/start_test.ts",

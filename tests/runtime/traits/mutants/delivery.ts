@@ -243,7 +243,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "RabbitMQ: warns of a tier that it does not have",
     file: "runtime/delivery/decide.ts",
-    symbol: "cutByTier",
+    symbol: "delayCutShortByTier",
     text: `delayMethod.kind !== "tiers"`,
     instead: `false`,
     killedBy: "tests/runtime/traits/delays_test.ts",
@@ -251,7 +251,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "Kafka: warns of a delay that its tier keeps",
     file: "runtime/delivery/decide.ts",
-    symbol: "cutByTier",
+    symbol: "delayCutShortByTier",
     text: `delayMethod.waitsMs?.(settlement.attempts)`,
     instead: `0`,
     killedBy: "tests/runtime/traits/delays_test.ts",

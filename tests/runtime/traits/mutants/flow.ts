@@ -20,7 +20,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
     name: "Kafka: sends a record to a retry tier for a rate limit",
     file: "runtime/flow/backlog.ts",
     symbol: "Backlog.#onRefused",
-    text: `this.#env.choices.ordersAll`,
+    text: `this.#env.choices.isAlwaysOrdered`,
     instead: `false`,
     killedBy: "tests/runtime/traits/limits_test.ts",
   },
@@ -59,7 +59,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
   {
     name: "SQS: prefetches more than one receive brings",
     file: "runtime/flow/prefetch.ts",
-    symbol: "Prefetch.ran",
+    symbol: "Prefetch.recordRun",
     text: `Math.floor(targetCount), this.#maxAdaptiveCount`,
     instead: `Math.floor(targetCount)`,
     killedBy: "tests/runtime/traits/prefetch_test.ts",
@@ -67,7 +67,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
   {
     name: "Service Bus: does not let a rate-limited message wait in the companion",
     file: "runtime/flow/limit_waits.ts",
-    symbol: "LimitWaits.delayOf",
+    symbol: "LimitWaits.bookBrokerDelay",
     text: `companion?.link?.waitingPolicyOf(active.delivery)`,
     instead: `undefined`,
     killedBy: "tests/runtime/traits/limits_test.ts",
@@ -83,7 +83,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
   {
     name: "SQS: spends any number of deliveries on a rate limit",
     file: "runtime/flow/limit_waits.ts",
-    symbol: "LimitWaits.delayOf",
+    symbol: "LimitWaits.bookBrokerDelay",
     text: `waitStrategy === "delayOnce"`,
     instead: `false`,
     killedBy: "tests/runtime/traits/limits_test.ts",
@@ -91,7 +91,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
   {
     name: "RabbitMQ: spares deliveries under a rate limit as on SQS",
     file: "runtime/flow/limit_waits.ts",
-    symbol: "LimitWaits.delayOf",
+    symbol: "LimitWaits.bookBrokerDelay",
     text: `waitStrategy === "delayOnce"`,
     instead: `true`,
     killedBy: "tests/runtime/traits/limits_test.ts",
@@ -99,7 +99,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
   {
     name: "Redis: requeues a rate-limited message of a list at once",
     file: "runtime/flow/limit_waits.ts",
-    symbol: "LimitWaits.delayOf",
+    symbol: "LimitWaits.bookBrokerDelay",
     text: `waitStrategy === "requeue"`,
     instead: `false`,
     killedBy: "tests/runtime/traits/limits_test.ts",
@@ -107,7 +107,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
   {
     name: "RabbitMQ: does not let the broker delay a rate-limited message",
     file: "runtime/flow/limit_waits.ts",
-    symbol: "LimitWaits.delayOf",
+    symbol: "LimitWaits.bookBrokerDelay",
     text: `waitStrategy === "requeue"`,
     instead: `true`,
     killedBy: "tests/runtime/traits/limits_test.ts",
@@ -115,7 +115,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
   {
     name: "Service Bus: spends a delivery on a rate limit although it cannot delay",
     file: "runtime/flow/limit_waits.ts",
-    symbol: "LimitWaits.delayOf",
+    symbol: "LimitWaits.bookBrokerDelay",
     text: `waitStrategy === "keep"`,
     instead: `false`,
     killedBy: "tests/runtime/traits/limits_test.ts",

@@ -34,7 +34,7 @@ export class FinalStates implements Rule {
     this.#receivers.set(work, (this.#receivers.get(work) ?? new Set<Client>()).add(client));
   }
 
-  look(): void {
+  checkPeriodically(): void {
     const { stores, time: { nowMs }, workers } = this.#world;
     const mayHavePendingWrites = stores.outages.some(({ store, fromMs, untilMs }) =>
       store === "companion" && fromMs <= nowMs && nowMs < untilMs + WRITE_RETRY_MS
@@ -44,7 +44,7 @@ export class FinalStates implements Rule {
     }
   }
 
-  async end(): Promise<void> {
+  async checkAtEnd(): Promise<void> {
     const { works, producer, log } = this.#world;
     const jobs = works.filter((work) => work.isJob && work.id !== undefined);
     const statuses = await Promise.all(jobs.map(({ id }) => producer.jobs!.status(id!)));
@@ -59,7 +59,10 @@ export class FinalStates implements Rule {
       );
       work.isLeftWaiting = isWriteLost && status?.state === "waiting";
       if (work.isLeftWaiting) continue;
-      this.#world.broken("5 a job has its true final state", `${work}: ${JSON.stringify(status)}`);
+      this.#world.reportViolation(
+        "5 a job has its true final state",
+        `${work}: ${JSON.stringify(status)}`,
+      );
     }
   }
 }

@@ -9,7 +9,7 @@
 
 import type { ClaimedTimers, StoredTimer, TimerSwap } from "@bq/core/companion";
 import type { Settlement } from "@bq/core/transport";
-import type { Taken } from "../broker.ts";
+import type { DeliveryRecord } from "../broker.ts";
 import type { Client } from "../client.ts";
 import { isLine, timersOf } from "../fair.ts";
 import type { Work } from "../work.ts";
@@ -54,7 +54,12 @@ export class Line implements Rule {
     this.#world = world;
   }
 
-  stored(client: Client, method: string, args: readonly unknown[], answer: unknown): void {
+  companionCallApplied(
+    client: Client,
+    method: string,
+    args: readonly unknown[],
+    answer: unknown,
+  ): void {
     const { log, stores } = this.#world;
     const isUncertain = stores.outageOf("companion")?.how === "isUncertain";
     if (method === "claim") {
@@ -95,12 +100,14 @@ export class Line implements Rule {
         this.#entries.set(timer.version, { work, owner: client, isClaimed: false });
         work.movedAtMs = this.#world.time.nowMs;
         if (log.traced) log.step(client.name, `moves ${work}`);
-        log.seen.add(isUncertain ? "line uncertain" : `line moved on ${this.#world.kind.name}`);
+        log.seen.add(
+          isUncertain ? "line uncertain" : `line moved on ${this.#world.brokerKind.name}`,
+        );
       }
     }
   }
 
-  settled(taken: Taken, settlement: Settlement | undefined): void {
+  settled(taken: DeliveryRecord, settlement: Settlement | undefined): void {
     // A retry or release may publish a copy, which loses the broker's count of crashes.
     const isCopied = settlement?.kind === "retry" || settlement?.kind === "release";
     if (isCopied) this.#crashCounts.delete(taken.work);
@@ -119,8 +126,8 @@ export class Line implements Rule {
     // If the broker counts deliveries, a requeue uses an attempt. Allow it only if a move may be
     // impossible: after a redelivery, a companion outage or the shutdown deadline.
     const mayRequeue = item.deliveries > 1 || this.#world.stores.hasFailed("companion");
-    if (!this.#world.kind.counts || mayRequeue || client.isPastDeadline) return;
-    this.#world.broken("7 a move uses no attempt", `${client.name} gives ${work} back`);
+    if (!this.#world.brokerKind.counts || mayRequeue || client.isPastDeadline) return;
+    this.#world.reportViolation("7 a move uses no attempt", `${client.name} gives ${work} back`);
   }
 
   cancelled(work: Work): void {
@@ -132,33 +139,38 @@ export class Line implements Rule {
     }
   }
 
-  handlerBegins({ work }: Taken): void {
+  handlerBegins({ work }: DeliveryRecord): void {
     const world = this.#world;
     this.#runCounts.set(work, (this.#runCounts.get(work) ?? 0) + 1);
-    if (this.#cancelled.has(work) && !work.hasTwin) world.broken("7 a cancel holds", String(work));
+    if (this.#cancelled.has(work) && !work.mayHaveDuplicate) {
+      world.reportViolation("7 a cancel holds", String(work));
+    }
     if (work.crashesWorker) this.#crashCounts.set(work, (this.#crashCounts.get(work) ?? 0) + 1);
     if (work.crashesWorker && this.#crashCounts.get(work)! > MAX_CRASHES) {
       work.crashesWorker = false;
-      world.broken("7 a message that crashes is found", String(work));
+      world.reportViolation("7 a message that crashes is found", String(work));
     }
     if (!work.hasReturned || world.has("duplicates") || work.hasFailedCommit) return;
     if (this.#kills === 0 || ++this.#repeats <= this.#kills * MAX_REPEATS_PER_KILL) return;
-    world.broken("7 a kill repeats few messages", `${this.#repeats} after ${this.#kills} kills`);
+    world.reportViolation(
+      "7 a kill repeats few messages",
+      `${this.#repeats} after ${this.#kills} kills`,
+    );
   }
 
-  attemptBegins({ work, item }: Taken, attempt: number): void {
+  attemptBegins({ work, item }: DeliveryRecord, attempt: number): void {
     // These brokers count every delivery as an attempt, so `settled` checks the rule for them.
-    if (this.#world.kind.counts) return;
+    if (this.#world.brokerKind.counts) return;
     const usedAttempts = (this.#runCounts.get(work) ?? 0) + item.crashes;
     if (attempt <= 1 + usedAttempts || work.mayBeSkipped) return;
-    this.#world.broken("7 a move uses no attempt", `${work} has attempt ${attempt}`);
+    this.#world.reportViolation("7 a move uses no attempt", `${work} has attempt ${attempt}`);
   }
 
   /**
    * Allows the worker's entries to repeat if it was killed, its shutdown timed out, or it stopped
    * during an outage. It could then neither undo an uncertain move nor remove a released entry.
    */
-  ended(client: Client, wasCutOff: boolean): void {
+  workerExited(client: Client, wasCutOff: boolean): void {
     if (wasCutOff) this.#kills++;
     if (!wasCutOff && !this.#world.stores.hasFailedSince("companion", client.stoppedAtMs)) return;
     for (const { work, owner } of this.#entries.values()) {
@@ -172,7 +184,7 @@ export class Line implements Rule {
     }
   }
 
-  end(): void {
+  checkAtEnd(): void {
     const world = this.#world;
     for (const work of world.works.filter(({ crashesWorker }) => crashesWorker)) {
       if (work.isDeadLettered && work.movedAtMs !== undefined) world.log.seen.add("line crasher");
@@ -180,7 +192,7 @@ export class Line implements Rule {
   }
 
   #allowRepeat(work: Work | undefined): void {
-    if (work) work.hasTwin = true;
+    if (work) work.mayHaveDuplicate = true;
   }
 
   /** Finds a timer's message by the `meta.id` near the start of the stored envelope. */

@@ -5,7 +5,7 @@
  * @module
  */
 
-import type { Taken } from "../broker.ts";
+import type { DeliveryRecord } from "../broker.ts";
 import type { Rule, World } from "../world.ts";
 
 const MIB = 2 ** 20;
@@ -20,13 +20,13 @@ const MAX_UNSTORED_PER_SLOT = 4;
 export class Memory implements Rule {
   readonly #world: World;
   /** The jobs whose handler returned while the companion store was not accepting writes. */
-  readonly #unstoredJobs: Set<Taken> = new Set();
+  readonly #unstoredJobs: Set<DeliveryRecord> = new Set();
 
   constructor(world: World) {
     this.#world = world;
   }
 
-  delivered({ client, work }: Taken): void {
+  delivered({ client, work }: DeliveryRecord): void {
     if (work.bytes === 0) return;
     const { settings: { concurrency, batchSize, options } } = this.#world;
     // A sweep estimates body sizes from recent messages. If sizes are mixed, it may therefore
@@ -43,10 +43,13 @@ export class Memory implements Rule {
     const settlingBytes = this.#world.broker.full ? windowBytes : slotBytes;
     const sweptBytes = client.isFair ? MAX_SWEPT_BYTES + work.bytes : 0;
     if (heldBytes <= MAX_WAITING_BYTES + windowBytes + settlingBytes + sweptBytes) return;
-    this.#world.broken("3 waiting bodies are bounded", `${client.name} has ${heldBytes / MIB} MiB`);
+    this.#world.reportViolation(
+      "3 waiting bodies are bounded",
+      `${client.name} has ${heldBytes / MIB} MiB`,
+    );
   }
 
-  handlerReturned(taken: Taken): void {
+  handlerReturned(taken: DeliveryRecord): void {
     const { stores, settings } = this.#world;
     const how = stores.outageOf("companion")?.how;
     if (!taken.work.isJob || how === undefined || how === "slow") return;
@@ -54,6 +57,6 @@ export class Memory implements Rule {
     const { held, name } = taken.client;
     const unstoredCount = [...held.values()].filter((job) => this.#unstoredJobs.has(job)).length;
     if (unstoredCount <= MAX_UNSTORED_PER_SLOT * settings.concurrency) return;
-    this.#world.broken("3 few results are unstored", `${name} has ${unstoredCount}`);
+    this.#world.reportViolation("3 few results are unstored", `${name} has ${unstoredCount}`);
   }
 }

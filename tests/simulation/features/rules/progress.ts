@@ -6,13 +6,13 @@
  * worker can move messages out to its _line_, a backlog in the companion store. While it can, a
  * look-ahead full of keys at their `perKey` cap is no excuse for an idle slot.
  *
- * A `Work` is a message id, an `Item` is one copy of it in the broker, and a `Taken` is a delivery.
+ * A `Work` is a message id, an `Item` is one copy of it in the broker, and a `DeliveryRecord` is a delivery.
  *
  * @module
  */
 
 import type { BabelQueueEvent } from "@bq/core";
-import type { Item, Taken } from "../broker.ts";
+import type { DeliveryRecord, Item } from "../broker.ts";
 import type { Client } from "../client.ts";
 import { MAX_DUPLICATES, RECOVERY_MS } from "../features.ts";
 import type { Tenant, Work } from "../work.ts";
@@ -44,12 +44,12 @@ export class Progress implements Rule {
     this.#world = world;
   }
 
-  handlerBegins({ work }: Taken): void {
+  handlerBegins({ work }: DeliveryRecord): void {
     this.#unexcusedSinceMs.delete(work);
     this.#charges.push({ tenant: work.tenant, atMs: this.#world.time.nowMs });
   }
 
-  delivered({ work, item }: Taken): void {
+  delivered({ work, item }: DeliveryRecord): void {
     this.#unexcusedSinceMs.delete(item);
     this.#unchargedDeliveries.set(work, (this.#unchargedDeliveries.get(work) ?? 0) + 1);
   }
@@ -76,8 +76,8 @@ export class Progress implements Rule {
     this.#charges.push({ tenant: work.tenant, atMs: this.#world.time.nowMs });
   }
 
-  look(): void {
-    const { time: { nowMs }, troubledUntilMs } = this.#world;
+  checkPeriodically(): void {
+    const { time: { nowMs }, excusedUntilMs: troubledUntilMs } = this.#world;
     const previousSinceMs = this.#unexcusedSinceMs;
     this.#unexcusedSinceMs = new Map();
     // Reset all waits during a fault, or while a worker may be isolating a message that crashes.
@@ -93,11 +93,11 @@ export class Progress implements Rule {
       if (nowMs < (this.#dueAtMs.get(work) ?? 0)) continue;
       if (!snapshot.mayStart(work) || trackWait(work) <= MAX_WAIT_MS) continue;
       const detail = `${work} ${snapshot.placeOf(work)}; ${snapshot.idleWorkers}`;
-      this.#world.broken("4 a message that may start does", detail);
+      this.#world.reportViolation("4 a message that may start does", detail);
     }
     for (const item of snapshot.blockingDuplicates()) {
       if (trackWait(item) <= CLAIM_LEASE_MS + CLAIM_DEFER_MS) continue;
-      this.#world.broken("4 a duplicate steps aside", `${item.work} blocks ${item.unit}`);
+      this.#world.reportViolation("4 a duplicate steps aside", `${item.work} blocks ${item.unit}`);
     }
   }
 
@@ -201,7 +201,7 @@ class View {
 
   /** Returns the duplicates of running messages that block others at a Kafka partition's head. */
   blockingDuplicates(): Item[] {
-    if (this.#world.kind.unit !== "partition" || this.#isCompanionImpaired) return [];
+    if (this.#world.brokerKind.unit !== "partition" || this.#isCompanionImpaired) return [];
     const blockedUnits = new Set([...this.#blockedItems].map(({ unit }) => unit));
     return [...this.#world.broker.items].filter((item) =>
       item.state === "taken" && item.work.running > 0 && !item.taken!.isRunning &&
@@ -252,7 +252,7 @@ class View {
    * Returns true if the worker holds `perKey` earlier deliveries of the same tenant, or is running
    * that many. Running deliveries may be later ones that overtook this one at a rate limit.
    */
-  #isAtKeyCap({ held }: Client, subject: Pick<Taken, "work">): boolean {
+  #isAtKeyCap({ held }: Client, subject: Pick<DeliveryRecord, "work">): boolean {
     let freeKeySlots = this.#world.settings.perKey?.perKey ?? Infinity;
     if (freeKeySlots === Infinity) return false;
     const running = [...held.values()].filter(({ work, isRunning }) =>
@@ -268,7 +268,7 @@ class View {
 
   /** Returns true if so many messages wait in the worker that it need not receive more. */
   #isFull(worker: Client): boolean {
-    const { settings: { perKey, limits, options }, kind } = this.#world;
+    const { settings: { perKey, limits, options }, brokerKind: kind } = this.#world;
     const held = [...worker.held.values()].filter(({ isInIntake }) => !isInIntake);
     const waiting = held.filter(({ isRunning }) => !isRunning);
     if (waiting.reduce((sum, { work }) => sum + work.bytes, 0) >= MAX_WAITING_BYTES) return true;
@@ -286,9 +286,9 @@ class View {
   }
 
   /** Returns true if a fair worker could have moved the delivery, at its key's cap, to the line. */
-  #belongsInLine(taken: Taken): boolean {
+  #belongsInLine(taken: DeliveryRecord): boolean {
     const { client, delivery: { redelivered, crashes, counting }, passedOnAtMs } = taken;
-    if (!client.isFair || client.hasMetFullLine || this.#isCompanionImpaired) return false;
+    if (!client.isFair || client.hasWarnedOfFullBacklog || this.#isCompanionImpaired) return false;
     if (isCompanionImpairedAt(this.#world, passedOnAtMs!)) return false;
     // Moving creates a copy, which would lose the broker's count of deliveries or crashes.
     if (redelivered || crashes || counting.floor) return false;
@@ -296,7 +296,7 @@ class View {
   }
 
   /** Returns true if it waits for a claim or the companion, and so uses no prefetch capacity. */
-  #waitsOutsideWindow(taken: Taken): boolean {
+  #waitsOutsideWindow(taken: DeliveryRecord): boolean {
     const { work, item, client, isRunning } = taken;
     if (isRunning || this.#blockedItems.has(item) || this.#isAtKeyCap(client, taken)) return false;
     // A duplicate discovers the idempotency claim only once its rate limit lets it run.
@@ -305,8 +305,8 @@ class View {
   }
 
   /** Returns true if a timer could hold it: it is unordered, and delayed only by a key's limit. */
-  #belongsInTimer({ work: { tenant }, client }: Taken): boolean {
-    const { settings: { perKey, limits }, kind } = this.#world;
+  #belongsInTimer({ work: { tenant }, client }: DeliveryRecord): boolean {
+    const { settings: { perKey, limits }, brokerKind: kind } = this.#world;
     const isOrdered = kind.unit !== undefined || perKey?.perKey === 1;
     if (isOrdered || !this.#world.has("companion") || this.#isCompanionImpaired) return false;
     if (!limits.some(({ isKeyed }) => isKeyed) || !this.#limitedTenants.includes(tenant)) {

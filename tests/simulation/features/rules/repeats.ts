@@ -5,7 +5,7 @@
  * @module
  */
 
-import type { Taken } from "../broker.ts";
+import type { DeliveryRecord } from "../broker.ts";
 import type { Work } from "../work.ts";
 import type { Rule, World } from "../world.ts";
 
@@ -13,30 +13,30 @@ import type { Rule, World } from "../world.ts";
 export class Repeats implements Rule {
   readonly #world: World;
   /** Per message, the deliveries whose handler returned, unless the middleware then failed. */
-  readonly #successes: Map<Work, Set<Taken>> = new Map();
+  readonly #successes: Map<Work, Set<DeliveryRecord>> = new Map();
   /** The deliveries that one of the three exceptions applies to. */
-  readonly #interruptedDeliveries: Set<Taken> = new Set();
+  readonly #interruptedDeliveries: Set<DeliveryRecord> = new Set();
 
   constructor(world: World) {
     this.#world = world;
   }
 
-  handlerReturned(taken: Taken): void {
+  handlerReturned(taken: DeliveryRecord): void {
     this.#successes.set(
       taken.work,
-      (this.#successes.get(taken.work) ?? new Set<Taken>()).add(taken),
+      (this.#successes.get(taken.work) ?? new Set<DeliveryRecord>()).add(taken),
     );
   }
 
-  commitFailed(taken: Taken): void {
+  commitFailed(taken: DeliveryRecord): void {
     this.#successes.get(taken.work)?.delete(taken);
   }
 
-  cutOff(taken: Taken): void {
+  cutOff(taken: DeliveryRecord): void {
     this.#interruptedDeliveries.add(taken);
   }
 
-  handlerBegins({ work, item }: Taken): void {
+  handlerBegins({ work, item }: DeliveryRecord): void {
     const { stores } = this.#world;
     // Only an idempotency record keeps a duplicate from running. A cancelled job gets no record,
     // so a later message with its id runs.
@@ -44,8 +44,8 @@ export class Repeats implements Rule {
       !work.isCancelled;
     for (const success of this.#successes.get(work) ?? []) {
       if (this.#interruptedDeliveries.has(success)) continue;
-      if (success.item !== item && work.hasTwin && !hasRecord) continue;
-      this.#world.broken(
+      if (success.item !== item && work.mayHaveDuplicate && !hasRecord) continue;
+      this.#world.reportViolation(
         "1 a success never runs again",
         `${work} had succeeded in ${success.client.name}`,
       );

@@ -5,7 +5,7 @@
  */
 
 import type { BabelQueueEvent } from "@bq/core";
-import type { Taken } from "../broker.ts";
+import type { DeliveryRecord } from "../broker.ts";
 import type { Client } from "../client.ts";
 import type { Rule, World } from "../world.ts";
 
@@ -14,13 +14,13 @@ export const STALL_AFTER_MS = 10_000;
 
 export class SignsOfLife implements Rule {
   readonly #world: World;
-  readonly #lastProgressAtMs: Map<Taken, number> = new Map();
+  readonly #lastProgressAtMs: Map<DeliveryRecord, number> = new Map();
 
   constructor(world: World) {
     this.#world = world;
   }
 
-  progressed(taken: Taken): void {
+  progressed(taken: DeliveryRecord): void {
     this.#lastProgressAtMs.set(taken, this.#world.time.nowMs);
   }
 
@@ -31,7 +31,7 @@ export class SignsOfLife implements Rule {
     for (const taken of client.held.values()) {
       const lastProgressMs = this.#lastProgressAtMs.get(taken) ?? -Infinity;
       if (!taken.isRunning || world.time.nowMs - lastProgressMs >= STALL_AFTER_MS) continue;
-      world.broken("9 progress is a sign of life", `${client.name} runs ${taken.work}`);
+      world.reportViolation("9 progress is a sign of life", `${client.name} runs ${taken.work}`);
     }
   }
 }

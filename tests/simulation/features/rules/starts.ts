@@ -7,7 +7,7 @@
  */
 
 import type { BabelQueueEvent } from "@bq/core";
-import type { Taken } from "../broker.ts";
+import type { DeliveryRecord } from "../broker.ts";
 import type { Client } from "../client.ts";
 import type { Limit, Rule, World } from "../world.ts";
 
@@ -23,8 +23,8 @@ export class Starts implements Rule {
   /** Recent start times per limit, split by worker unless it is shared, and by tenant if keyed. */
   readonly #startTimes: Map<string, number[]> = new Map();
   /** For each delivery whose run has not been counted yet, the point that counts as its start. */
-  readonly #pendingStarts: Map<Taken, "userCode" | "handler"> = new Map();
-  readonly #deliveries: Taken[] = [];
+  readonly #pendingStarts: Map<DeliveryRecord, "userCode" | "handler"> = new Map();
+  readonly #deliveries: DeliveryRecord[] = [];
   /**
    * Counts the duplicates that waited for a claim and then got no start at the handler. Such a
    * duplicate requests a grant before its next run, and that run may not reach the handler.
@@ -41,26 +41,26 @@ export class Starts implements Rule {
     this.#world = world;
   }
 
-  runBegins(taken: Taken, metClaim: boolean): void {
+  runBegins(taken: DeliveryRecord, metClaim: boolean): void {
     if (!metClaim && this.#pendingStarts.get(taken) === "handler") this.#refusedAtHandler++;
     this.#pendingStarts.set(taken, metClaim ? "handler" : "userCode");
   }
 
-  middlewareBegins(taken: Taken): void {
+  middlewareBegins(taken: DeliveryRecord): void {
     if (this.#pendingStarts.get(taken) !== "userCode") return;
     this.#pendingStarts.delete(taken);
     this.#recordStart(taken);
   }
 
-  handlerBegins(taken: Taken): void {
+  handlerBegins(taken: DeliveryRecord): void {
     this.#handlerRuns++;
     if (this.#pendingStarts.delete(taken)) this.#recordStart(taken);
     if (this.#world.has("shared limit") && this.#handlerRuns > this.#grantCount) {
-      this.#world.broken("2 a start has a grant", String(taken.work));
+      this.#world.reportViolation("2 a start has a grant", String(taken.work));
     }
   }
 
-  #recordStart({ client, work }: Taken): void {
+  #recordStart({ client, work }: DeliveryRecord): void {
     const { settings, time: { nowMs } } = this.#world;
     for (const limit of settings.limits) {
       const key = [limit.isShared ? "" : client.name, limit.name, limit.isKeyed ? work.tenant : ""]
@@ -69,7 +69,7 @@ export class Starts implements Rule {
       const times = [...this.#startTimes.get(key) ?? [], nowMs].filter((atMs) => atMs > sinceMs);
       this.#startTimes.set(key, times);
       if (times.length <= limit.max) continue;
-      this.#world.broken(
+      this.#world.reportViolation(
         "2 starts keep to their limit",
         `${key}: ${times.length} of ${limit.max}`,
       );
@@ -87,7 +87,7 @@ export class Starts implements Rule {
     this.#grantCount += count;
   }
 
-  delivered(taken: Taken): void {
+  delivered(taken: DeliveryRecord): void {
     this.#deliveries.push(taken);
   }
 
@@ -99,7 +99,7 @@ export class Starts implements Rule {
     if (isSlow && event.type === "deferred") this.#deferredWhileSlow++;
   }
 
-  end(): void {
+  checkAtEnd(): void {
     const { settings: { limits, concurrency, batchSize }, workers, stores } = this.#world;
     // Check only a single, shared limit, because a second limit may refuse what the first granted.
     if (limits.length !== 1 || !limits[0]!.isShared) return;
@@ -113,7 +113,7 @@ export class Starts implements Rule {
       wastedRounds * concurrency * batchSize;
     const unusedGrants = this.#grantCount - this.#handlerRuns;
     if (unusedGrants <= maxUnusedGrants) return;
-    this.#world.broken(
+    this.#world.reportViolation(
       "2 only a handler pays",
       `${unusedGrants} grants had no handler, ${maxUnusedGrants} are excused`,
     );

@@ -7,7 +7,7 @@
  */
 
 import type { BabelQueueEvent } from "@bq/core";
-import type { Taken } from "../broker.ts";
+import type { DeliveryRecord } from "../broker.ts";
 import type { Client } from "../client.ts";
 import { MAX_DUPLICATES } from "../features.ts";
 import type { Tenant, Work } from "../work.ts";
@@ -52,12 +52,12 @@ export class Turns implements Rule {
     if (work.tenant === "small") this.#hadTurn.add(work);
   }
 
-  delivered({ work }: Taken): void {
+  delivered({ work }: DeliveryRecord): void {
     if (work.movedAtMs === undefined || this.#releasedAtMs.has(work)) return;
     this.#releasedAtMs.set(work, this.#world.time.nowMs);
   }
 
-  look(): void {
+  checkPeriodically(): void {
     const { works, workers, time: { nowMs } } = this.#world;
     // Prefetched messages wait for their own worker's slots, with or without a line.
     const prefetched = new Set(
@@ -78,7 +78,7 @@ export class Turns implements Rule {
     this.#waits = new Map(waiting.map((work) => [work, this.#waits.get(work) ?? newWait()]));
   }
 
-  handlerBegins({ work, item, passedOnAtMs = 0 }: Taken): void {
+  handlerBegins({ work, item, passedOnAtMs = 0 }: DeliveryRecord): void {
     const world = this.#world;
     const isFirstRun = !this.#hadTurn.has(work) && item.deliveries === 1;
     this.#hadTurn.add(work);
@@ -90,7 +90,7 @@ export class Turns implements Rule {
       const overtakes = (wait.passed.get(work.tenant) ?? 0) + 1;
       wait.passed.set(work.tenant, overtakes);
       if (overtakes > wait.mayPass) {
-        world.broken("8 the keys take turns", `${smallWork} is passed by ${work}`);
+        world.reportViolation("8 the keys take turns", `${smallWork} is passed by ${work}`);
       }
     }
   }
@@ -106,12 +106,19 @@ export class Turns implements Rule {
   }
 
   #isRuleInForce(): boolean {
-    const { workers, stores, broker, time: { nowMs }, troubledUntilMs, keyPausedUntilMs } =
-      this.#world;
+    const {
+      workers,
+      stores,
+      broker,
+      time: { nowMs },
+      excusedUntilMs: troubledUntilMs,
+      keyPausedUntilMs,
+    } = this.#world;
     if (this.#wasLineFull || broker.hasSuspect) return false;
     if (nowMs < Math.max(troubledUntilMs, keyPausedUntilMs.small)) return false;
     if (
-      stores.hasFailedSince("companion", nowMs - OUTAGE_GRACE_MS) || this.#world.isIn(broker.full)
+      stores.hasFailedSince("companion", nowMs - OUTAGE_GRACE_MS) ||
+      this.#world.isDuring(broker.full)
     ) {
       return false;
     }

@@ -88,7 +88,7 @@ class ReconnectFixture {
     const emit = ({ type }: { readonly type: string }): void => void this.events.push(type);
     this.connection = new BrokerConnection(context({ clock: this.clock, random, emit }), {
       dial,
-      unanswered,
+      timeoutError: unanswered,
       asksCredentials,
     });
   }

@@ -10,7 +10,7 @@ import type { AddressInfo, Server } from "node:net";
 import { artemis } from "@bq/artemis";
 import { isTooLargeError } from "@bq/core/transport";
 import rhea from "rhea";
-import { refusedBroker } from "../../../../transports/artemis/connecting/brokers.ts";
+import { unsupportedBrokerError } from "../../../../transports/artemis/connecting/brokers.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
 import { test } from "../../../fixtures/harness.ts";
 import { QueueFixture } from "../../../fixtures/queue_fixture.ts";
@@ -39,7 +39,8 @@ test(
 );
 
 test("Service Bus is known by its host", () => {
-  const refusal = (host: string) => refusedBroker("connect", { options: { host } })?.message;
+  const refusal = (host: string) =>
+    unsupportedBrokerError("connect", { options: { host } })?.message;
   assert.match(refusal("shop.servicebus.windows.net")!, /@bq\/azure-service-bus/);
   assert.equal(refusal("servicebus.windows.net.example"), undefined);
 });

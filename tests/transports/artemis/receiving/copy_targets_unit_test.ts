@@ -43,14 +43,14 @@ for (const first of ["lookup", "startup query"]) {
     const management = new Management();
     const limits = new DeliveryLimits(management.connection, shared);
     const targets = new CopyTargets(management.connection, shared, limits);
-    const timedOut = first === "lookup" ? targets.of("invoices") : limits.learn("invoices");
+    const timedOut = first === "lookup" ? targets.targetFor("invoices") : limits.load("invoices");
     await clock.advance(10_000);
     await timedOut;
 
-    const waiting = targets.of("invoices");
+    const waiting = targets.targetFor("invoices");
     await clock.advance(250);
     assert.equal((await waiting).name, "invoices");
-    assert.equal((await targets.of("invoices")).name, "invoices");
+    assert.equal((await targets.targetFor("invoices")).name, "invoices");
     assert.equal(management.queries.length, 2);
 
     const byAddress = JSON.stringify({ data: [] });
@@ -60,6 +60,6 @@ for (const first of ["lookup", "startup query"]) {
       management.answer(value);
       await clock.advance(1);
     }
-    assert.equal((await targets.of("invoices")).name, "shop::invoices");
+    assert.equal((await targets.targetFor("invoices")).name, "shop::invoices");
   });
 }

@@ -12,10 +12,10 @@ import rhea from "rhea";
 import type { Delivery } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import { bytes } from "../../../fixtures/bytes.ts";
-import { sectionOf, toDelivery, toMessage } from "../../../../transports/artemis/message.ts";
+import { toBodySection, toDelivery, toMessage } from "../../../../transports/artemis/message.ts";
 import type { AmqpMessage, Codec } from "../../../../transports/artemis/client.ts";
 import { Received } from "../../../../transports/artemis/wire/decode.ts";
-import { encoded, type PlainMessage } from "../../../../transports/artemis/wire/encode.ts";
+import { type PlainMessage, tryEncode } from "../../../../transports/artemis/wire/encode.ts";
 import { skim } from "../../../../transports/artemis/wire/skim.ts";
 import { B0 } from "../../../contract/vectors.ts";
 import { test } from "../../../fixtures/harness.ts";
@@ -54,7 +54,7 @@ test("the encoder's bytes decode to the same message as rhea's", () => {
   let written = 0;
   fc.assert(
     fc.property(plainMessage, anyText, (message, body) => {
-      const ours = encoded(message, bytes(body));
+      const ours = tryEncode(message, bytes(body));
       if (ours === undefined) return;
       written++;
       const theirs = codec.message.decode(encode({ ...message, body }));
@@ -82,8 +82,8 @@ test("rhea encodes a message that does not fit the short form", () => {
       { application_properties: { a: "x".repeat(252) } },
       { creation_time: -1 },
     ]
-  ) assert.equal(encoded(message(own), body), undefined, JSON.stringify(own));
-  assert.ok(encoded(message({ correlation_id: "x".repeat(200) }), body) !== undefined);
+  ) assert.equal(tryEncode(message(own), body), undefined, JSON.stringify(own));
+  assert.ok(tryEncode(message({ correlation_id: "x".repeat(200) }), body) !== undefined);
 });
 
 test("a publish is the same message with both encoders", () => {
@@ -231,7 +231,7 @@ test("a message that is cut short, or has a wrong byte, is still what the client
           bytes[at] = byte;
           const found = skim(bytes);
           // Text that is no UTF-8 is the one difference: here its bytes stay.
-          if (found !== undefined && typeof sectionOf(found.body) !== "string") continue;
+          if (found !== undefined && typeof toBodySection(found.body) !== "string") continue;
           assert.deepEqual(ours(bytes), theirs(bytes), `${byte} at ${at}`);
         }
       }

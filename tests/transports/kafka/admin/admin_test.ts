@@ -137,7 +137,7 @@ function slowQuestion(clock: Clock) {
   const did: string[] = [];
   const disconnect = (): Promise<void> => Promise.resolve(void did.push("disconnect"));
   const questions = new AdminPool(remembering([{ disconnect }]), clock);
-  questions.ask(() => answering.promise.then(() => did.push("answer"))).catch(() => {});
+  questions.run(() => answering.promise.then(() => did.push("answer"))).catch(() => {});
   const close = async (signal?: AbortSignal): Promise<void> => {
     await questions.close(signal);
     did.push("closed");

@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { systemClock } from "@bq/core/codec";
 import { KafkajsMember } from "../../../../transports/kafka/clients/kafkajs/consumer.ts";
-import { withClusters } from "../../../../transports/kafka/clients/kafkajs/internals/mod.ts";
+import { withPatchedClusters } from "../../../../transports/kafka/clients/kafkajs/internals/mod.ts";
 import { Session } from "../../../../transports/kafka/clients/kafkajs/session.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
@@ -28,8 +28,8 @@ test(
       const stopped = Promise.withResolvers<void>();
       let phase = "steady";
       let readingsAfterStop = 0;
-      const kafka = withClusters(kafkaOf(broker()), {
-        made(cluster) {
+      const kafka = withPatchedClusters(kafkaOf(broker()), {
+        onCreated(cluster) {
           const { getNodeIds } = cluster;
           cluster.getNodeIds = () => {
             const nodes = getNodeIds.call(cluster);
@@ -81,8 +81,8 @@ test(
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       let isGone = false;
-      const kafka = withClusters(kafkaOf(broker()), {
-        made(cluster) {
+      const kafka = withPatchedClusters(kafkaOf(broker()), {
+        onCreated(cluster) {
           const { getNodeIds, findBroker, findTopicPartitionMetadata } = cluster;
           // Node 99 seems to lead the partition, until it refuses the first fetch.
           cluster.getNodeIds = () => [...getNodeIds.call(cluster), ...isGone ? [] : ["99"]];

@@ -23,11 +23,15 @@ async function closedAfter(receives: { before?: string; afterTimeOut?: string })
       Object.assign(new EventEmitter(), { remotePort, destroy: () => closed.push(name) }),
     ]),
   );
-  for (const socket of sockets.values()) watch.connected(socket as never);
+  for (const socket of sockets.values()) watch.onConnect(socket as never);
   const sentAtMs = clock.now();
   await clock.advance(25_000);
   sockets.get(receives.before ?? "")?.emit("data");
-  void watch.timedOut(sockets.get("asked") as never, sentAtMs, () => closed.push("reported"));
+  void watch.onRequestTimeout(
+    sockets.get("asked") as never,
+    sentAtMs,
+    () => closed.push("reported"),
+  );
   sockets.get(receives.afterTimeOut ?? "")?.emit("data");
   await clock.advance(1_000);
   return closed;

@@ -7,7 +7,7 @@
 
 import assert from "node:assert/strict";
 import type { PartitionOffset } from "../../../../transports/kafka/client.ts";
-import { readFetches } from "../../../../transports/kafka/clients/kafkajs/internals/fetches.ts";
+import { patchFetches } from "../../../../transports/kafka/clients/kafkajs/internals/fetches.ts";
 import type { Broker } from "../../../../transports/kafka/clients/kafkajs/internals/shapes.ts";
 import { test } from "../../../fixtures/harness.ts";
 
@@ -18,7 +18,7 @@ test("a partition's offset is found in a later entry of its topic", async () => 
     lookupRequest() {},
   } as unknown as Broker;
   const found: PartitionOffset[] = [];
-  readFetches(broker, { outOfRange: (place) => Promise.resolve(void found.push(place)) });
+  patchFetches(broker, { outOfRange: (place) => Promise.resolve(void found.push(place)) });
   await broker.fetch({
     topics: [
       { topic: "orders", partitions: [{ partition: 0, fetchOffset: "5" }] },

@@ -13,7 +13,7 @@ import type { Admin } from "kafkajs";
 import { bytes, text } from "../../../fixtures/bytes.ts";
 import {
   type InnerCluster,
-  withClusters,
+  withPatchedClusters,
 } from "../../../../transports/kafka/clients/kafkajs/internals/mod.ts";
 import { LEADERLESS, murmur2 } from "../../../../transports/kafka/records/partitions.ts";
 import {
@@ -112,7 +112,7 @@ function clientWith(fault: Fault): KafkaClient {
       });
     };
   };
-  return kafkajsClient(withClusters(kafkaOf(pair()), { made }));
+  return kafkajsClient(withPatchedClusters(kafkaOf(pair()), { onCreated: made }));
 }
 
 /** Makes a topic with partition 0 on node 1 and partition 1 on node 2. */

@@ -25,8 +25,8 @@ async function withRecord(...answers: readonly Answer[]) {
   const ending = new AbortController();
   const nothing = (): void => {};
   const membership = new Membership({
-    doing: "receive from 'orders'",
-    ahead: false,
+    action: "receive from 'orders'",
+    readsAhead: false,
     context: { clock, emit: nothing },
     ended: ending.signal,
     available: nothing,

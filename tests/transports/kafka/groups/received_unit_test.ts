@@ -23,7 +23,7 @@ const record = (offset: bigint) => ({
 function rejoined() {
   const buffer = new ReceivedRecords({ available() {}, lost() {}, skippedOffsets() {} }, false);
   buffer.assigned("me", [place]);
-  buffer.records(place, [record(9n)], 10n);
+  buffer.addRecords(place, [record(9n)], 10n);
   buffer.done(buffer.next()!);
   buffer.assigned("me", [place]);
   return buffer;
@@ -31,14 +31,14 @@ function rejoined() {
 
 test("records of a fetch from before a join are not delivered again", () => {
   const buffer = rejoined();
-  buffer.records(place, [record(9n)], 10n);
+  buffer.addRecords(place, [record(9n)], 10n);
   assert.equal(buffer.next(), undefined);
 });
 
 test("records of a topic that was recreated during a join are delivered", () => {
   const buffer = rejoined();
   buffer.outOfRange(place);
-  buffer.records(place, [record(0n)], 1n);
+  buffer.addRecords(place, [record(0n)], 1n);
   assert.equal(buffer.next()?.records[0]?.offset, 0n);
 });
 
@@ -47,7 +47,7 @@ test("they are also delivered after a second join, and a later join repeats none
   buffer.outOfRange(place);
   const offsets = [1, 2].map(() => {
     buffer.assigned("me", [place]);
-    buffer.records(place, [record(0n)], 1n);
+    buffer.addRecords(place, [record(0n)], 1n);
     const received = buffer.next();
     if (received) buffer.done(received);
     return received?.records[0]?.offset;

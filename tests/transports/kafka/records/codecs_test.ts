@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { COMPRESSIONS, loadCodecs } from "../../../../transports/kafka/records/codecs.ts";
 import { registerCodecs } from "../../../../transports/kafka/clients/kafkajs/load.ts";
-import { outcomeOf } from "../../../../transports/kafka/publisher.ts";
+import { toPublishOutcome } from "../../../../transports/kafka/publisher.ts";
 import { kafka } from "@bq/kafka";
 import type { OutgoingRecord } from "../../../../transports/kafka/client.ts";
 import { test } from "../../../fixtures/harness.ts";
@@ -75,7 +75,7 @@ test("a publish for which a given kafkajs has no codec was not sent", () => {
   const error = Object.assign(new Error("ZSTD compression not implemented"), {
     name: "KafkaJSNotImplemented",
   });
-  const outcome = outcomeOf("orders", { topic: "orders" } as OutgoingRecord, error);
+  const outcome = toPublishOutcome("orders", { topic: "orders" } as OutgoingRecord, error);
   assert.equal(outcome.status, "failed");
   assert.match(outcome.error.message, /'orders': ZSTD compression not implemented/);
 });

@@ -11,7 +11,7 @@ import { BabelQueueError } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { kafka, type KafkajsLike, retryTopic } from "@bq/kafka";
 import { bytes, fieldText } from "../../../fixtures/bytes.ts";
-import { deliveryOf, publishRecord } from "../../../../transports/kafka/message.ts";
+import { buildPublishRecord, deliveryOf } from "../../../../transports/kafka/message.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
 import { B0, U } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
@@ -63,7 +63,9 @@ test("a version header without a value is not a version", () => {
 test("a message's own headers never take the place of a slot", () => {
   const headers = { "bq-job": "evil", "bq-delay": "1", traceparent: "t" };
   const place = { topic: "shop", tiersMs: [], nowMs: 1 };
-  const written = new Map(headersOf(publishRecord({ body: bytes(B0), headers }, undefined, place)));
+  const written = new Map(
+    headersOf(buildPublishRecord({ body: bytes(B0), headers }, undefined, place)),
+  );
   assert.deepEqual([written.get("bq-job"), written.get("bq-delay")], [U, undefined]);
   assert.equal(written.get("traceparent"), "t");
 });
@@ -71,7 +73,7 @@ test("a message's own headers never take the place of a slot", () => {
 // Contract: G5.
 test("a body that cannot be read has no slots at all", () => {
   const place = { topic: "shop", tiersMs: [], nowMs: 7 };
-  const { headers, timestampMs } = publishRecord({ body: bytes("no") }, undefined, place);
+  const { headers, timestampMs } = buildPublishRecord({ body: bytes("no") }, undefined, place);
   assert.deepEqual([headers, timestampMs], [[], 7]);
 });
 

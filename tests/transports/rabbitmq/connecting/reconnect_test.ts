@@ -13,7 +13,7 @@ import { ConnectionError } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { BrokerConnection } from "../../../../transports/rabbitmq/connection.ts";
-import { type Bound, Queues } from "../../../../transports/rabbitmq/publishing/queues.ts";
+import { type BindingTimes, Queues } from "../../../../transports/rabbitmq/publishing/queues.ts";
 import { resolveOptions, userOf } from "../../../../transports/rabbitmq/options.ts";
 import {
   absentRabbitmq,
@@ -148,7 +148,7 @@ it("the connections share that a queue was deleted: it is bound again", async (f
   const channel = await fixture.admin.channel();
   await channel.assertExchange(exchange, "direct", { durable: true });
   const options = resolveOptions({ url: fixture.url, delay: { exchange } });
-  const bound: Bound = new Map();
+  const bound: BindingTimes = new Map();
   const setup = {
     dial: () => withAnyExchange(fixture.url),
     dialTimeoutMs: 10_000,
@@ -170,12 +170,12 @@ it("the connections share that a queue was deleted: it is bound again", async (f
   };
   for (const broker of links) await broker.open();
   await publishing.prepare(delayed);
-  assert.equal(publishing.ready(delayed), true);
+  assert.equal(publishing.isPrepared(delayed), true);
   await eventually(isBound);
   await fixture.admin.delete(fixture.queue);
   receiving.forget(fixture.queue);
   await receiving.prepare({ queue: fixture.queue });
-  assert.equal(publishing.ready(delayed), false);
+  assert.equal(publishing.isPrepared(delayed), false);
   await publishing.prepare(delayed);
   await eventually(isBound);
   await fixture.admin.delete(fixture.queue);

@@ -16,7 +16,7 @@ import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/b
 import { U } from "../../../contract/vectors.ts";
 import { text } from "../../../fixtures/bytes.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
-import { cut } from "../../../../transports/rabbitmq/internals.ts";
+import { destroySocket } from "../../../../transports/rabbitmq/internals.ts";
 import { bodyOf, type Fixture, withFixture } from "../fixture.ts";
 
 const ignore = await absentRabbitmq();
@@ -335,7 +335,7 @@ for (const author of [0, 7]) {
         // Its neighbours are still running.
         if (n !== author) await admin.count(queue);
         hasCrashed ||= n === author;
-        if (hasCrashed) cut(connection);
+        if (hasCrashed) destroySocket(connection);
         else handled.add(n);
       });
       const run = bq.run().catch(() => {});

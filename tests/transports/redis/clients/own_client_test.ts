@@ -11,7 +11,7 @@ import { Cluster, Command, Redis } from "ioredis";
 import { ioredisClient, type RedisClient } from "@bq/redis";
 import { resolveOptions } from "../../../../transports/redis/options.ts";
 import { ownClients } from "../../../../transports/redis/clients/own.ts";
-import { hideCommand, releasingCall } from "../../../../transports/redis/internals.ts";
+import { createMemoryReleasingCall, hideCommand } from "../../../../transports/redis/internals.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../../fixtures/brokers/mod.ts";
 import { context } from "../../../fixtures/context.ts";
 import { test } from "../../../fixtures/harness.ts";
@@ -81,14 +81,17 @@ test("a command and its reply are emptied after the call, where ioredis has the 
     return Promise.resolve(reply);
   };
   const [client, Class] = [{ options: {}, sendCommand }, Command as never];
-  assert.deepEqual(await releasingCall(client, Class)!("LPOP", ["k"]), ["body"]);
+  assert.deepEqual(await createMemoryReleasingCall(client, Class)!("LPOP", ["k"]), ["body"]);
   assert.deepEqual([sent[0]!.args, reply], [[], [null]]);
 
-  assert.notEqual(releasingCall(new Redis({ lazyConnect: true }) as never, Class), undefined);
-  assert.equal(releasingCall({ options: {} }, Class), undefined);
-  assert.equal(releasingCall(client, undefined), undefined);
-  assert.equal(releasingCall(client, class {}), undefined);
+  assert.notEqual(
+    createMemoryReleasingCall(new Redis({ lazyConnect: true }) as never, Class),
+    undefined,
+  );
+  assert.equal(createMemoryReleasingCall({ options: {} }, Class), undefined);
+  assert.equal(createMemoryReleasingCall(client, undefined), undefined);
+  assert.equal(createMemoryReleasingCall(client, class {}), undefined);
   for (const options of [{ keyPrefix: "a" }, { enableAutoPipelining: true }]) {
-    assert.equal(releasingCall({ options, sendCommand }, Class), undefined);
+    assert.equal(createMemoryReleasingCall({ options, sendCommand }, Class), undefined);
   }
 });

@@ -51,20 +51,20 @@ test("a connection is broken when pending commands get no reply for ten seconds"
   const silent: string[] = [];
   const ended = new AbortController();
   const watch = new ReplyWatchdog(clock, ended.signal, ({ message }) => silent.push(message));
-  watch.sent();
+  watch.recordSent();
   for (let look = 0; look < 3; look++) await step();
   // Any reply counts, because replies arrive in order.
-  watch.sent();
-  watch.answered();
+  watch.recordSent();
+  watch.recordAnswer();
   for (let look = 0; look < 4; look++) await step();
   assert.deepEqual(silent, []);
   await step();
   assert.deepEqual(silent, ["Cannot reach Redis: no answer within 10000 ms"]);
-  watch.answered();
+  watch.recordAnswer();
   const looks = slept.length;
   await step();
   assert.equal(slept.length, looks, "no command is pending, so the checks stop");
-  watch.sent();
+  watch.recordSent();
   assert.equal(slept.length, looks + 1);
   ended.abort();
   await step();
@@ -74,7 +74,7 @@ test("a connection is broken when pending commands get no reply for ten seconds"
 test("a reply that is still arriving is no silence", async () => {
   const { clock, step } = stepped();
   let [bytes, broken] = [0, 0];
-  new ReplyWatchdog(clock, AbortSignal.any([]), () => broken++, () => bytes).sent();
+  new ReplyWatchdog(clock, AbortSignal.any([]), () => broken++, () => bytes).recordSent();
   for (; bytes < 100; await step()) bytes++;
   assert.equal(broken, 0);
   for (let look = 0; look < 4; look++) await step();
@@ -90,8 +90,8 @@ test("only the oldest large command gets time for its upload", async () => {
     ({ message }) => silent.push(message),
   );
   const commands = [5, 1, 5].map((megabytes) => ["RPUSH", new Uint8Array(megabytes * 1_000_000)]);
-  for (const command of commands) watch.sent(command);
-  watch.answered(commands[0]);
+  for (const command of commands) watch.recordSent(command);
+  watch.recordAnswer(commands[0]);
   for (let look = 0; look < 15; look++) await step();
   assert.deepEqual(silent, ["Cannot reach Redis: no answer within 35000 ms"]);
 });
@@ -136,7 +136,7 @@ test("a client that shows no progress gets twice the time after a timeout, for t
   const limits: number[] = [];
   let nowMs = 0;
   const silent = ({ message }: Error) => limits.push(Number(/\d+/.exec(message)));
-  new ReplyWatchdog({ ...clock, elapsed: () => nowMs }, AbortSignal.any([]), silent).sent();
+  new ReplyWatchdog({ ...clock, elapsed: () => nowMs }, AbortSignal.any([]), silent).recordSent();
   while (limits.length < 3) await step();
   nowMs = 600_000;
   while (limits.length < 4) await step();

@@ -6,15 +6,15 @@
  */
 
 import assert from "node:assert/strict";
-import { argumentsOf, copiesOf } from "../../../../transports/redis/layouts/values.ts";
+import { copyValues, toArguments } from "../../../../transports/redis/layouts/values.ts";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { test } from "../../../fixtures/harness.ts";
 
 test("small ASCII values become strings", () => {
   const texts = ["{}", "", "\0\r\n\x7f"];
   const values = texts.map((text) => bytes(text));
-  assert.deepEqual(argumentsOf(values), texts);
-  assert.deepEqual(copiesOf(values), texts.map((text) => ({ bytes: bytes(text), text })));
+  assert.deepEqual(toArguments(values), texts);
+  assert.deepEqual(copyValues(values), texts.map((text) => ({ bytes: bytes(text), text })));
 });
 
 test("other characters, malformed bytes and large values stay bytes", () => {
@@ -26,7 +26,10 @@ test("other characters, malformed bytes and large values stay bytes", () => {
     [bytes("a".repeat(5_000))],
   ];
   for (const values of cases) {
-    assert.deepEqual(argumentsOf(values), values);
-    assert.deepEqual(copiesOf(values), values.map((value) => ({ bytes: value, text: undefined })));
+    assert.deepEqual(toArguments(values), values);
+    assert.deepEqual(
+      copyValues(values),
+      values.map((value) => ({ bytes: value, text: undefined })),
+    );
   }
 });

@@ -13,7 +13,7 @@ import { recorder, settleOne } from "@bq/core/testing";
 import { redis, type RedisTransport, zsetKeys } from "@bq/redis";
 import { freshQueue } from "../../../fixtures/queue_fixture.ts";
 import { bytes, latinText } from "../../../fixtures/bytes.ts";
-import { lowered } from "../../../../transports/redis/message.ts";
+import { decrementAttempts } from "../../../../transports/redis/message.ts";
 import {
   absentRedis,
   brokerOfFile,
@@ -37,7 +37,7 @@ const attempts = fc.oneof(
 
 test("a lowered member is the body with one attempt less", () => {
   fc.assert(fc.property(attempts, (count) => {
-    assert.equal(latinText(lowered(bytes(ending(count + 1)))), ending(count));
+    assert.equal(latinText(decrementAttempts(bytes(ending(count + 1)))), ending(count));
   }));
 });
 

@@ -13,7 +13,7 @@ import { isUnknownTopic, NotYetError } from "../../errors.ts";
  * The retry options of an admin client: under a second in total. They are short because a client
  * keeps failing once a topic that it has seen is deleted, whereas a new client succeeds.
  */
-export const RETRY = { initialRetryTime: 100, retries: 3 };
+export const ADMIN_RETRY = { initialRetryTime: 100, retries: 3 };
 /** Maximum time that `close` waits for requests in flight. */
 const CLOSE_TIMEOUT_MS = 1_000;
 
@@ -26,7 +26,7 @@ const CLOSE_TIMEOUT_MS = 1_000;
  */
 export class AdminPool {
   #kafka: KafkajsLike;
-  #retry: Record<string, unknown> = RETRY;
+  #retry: Record<string, unknown> = ADMIN_RETRY;
   readonly #clock: Clock;
   /**
    * The clients with a request in flight, each with a promise that resolves after the request's
@@ -43,17 +43,17 @@ export class AdminPool {
   }
 
   /** Sends a request on an idle admin client, or on a new one. */
-  ask<T>(request: (admin: KafkajsAdmin) => Promise<T>): Promise<T> {
+  run<T>(request: (admin: KafkajsAdmin) => Promise<T>): Promise<T> {
     const idleClient = this.#idleClient;
     this.#idleClient = undefined;
     return this.#runRequest(idleClient, request);
   }
 
   /**
-   * Like `ask`, but always on a new client. Some requests reload the metadata of every topic that
+   * Like `run`, but always on a new client. Some requests reload the metadata of every topic that
    * their client has ever seen, and fail if one of those topics has been deleted.
    */
-  askFresh<T>(request: (admin: KafkajsAdmin) => Promise<T>): Promise<T> {
+  runOnNewClient<T>(request: (admin: KafkajsAdmin) => Promise<T>): Promise<T> {
     return this.#runRequest(undefined, request);
   }
 
@@ -125,7 +125,7 @@ export class AdminPool {
  * @returns Undefined if the topic does not exist.
  * @throws {NotYetError} when no broker answers.
  */
-export async function partitionsOf(
+export async function fetchPartitionCount(
   admin: KafkajsAdmin,
   topic: string,
 ): Promise<number | undefined> {

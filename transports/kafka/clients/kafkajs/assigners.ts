@@ -7,7 +7,7 @@
 
 import { Buffer } from "node:buffer";
 import type { KafkajsAssigner } from "./types.ts";
-import { ASSIGNORS, topicsOf } from "../../groups/assignment.ts";
+import { ASSIGNORS, subscribedTopics } from "../../groups/assignment.ts";
 import { encodeCounts, reportedCounts } from "../../groups/partition_counts.ts";
 import type { KafkajsCluster } from "./cluster.ts";
 
@@ -35,7 +35,7 @@ export function kafkajsAssigners(
       // This runs on the group's leader, which may not be allowed to see the other members' topics.
       // So each member reports its topics' partition counts in `userData` (see `protocol` below).
       const counts = reportedCounts(subscriptions);
-      for (const topic of topicsOf(subscriptions)) {
+      for (const topic of subscribedTopics(subscriptions)) {
         // A deleted or forbidden topic must not fail the assignment of the whole group.
         if (!counts.has(topic)) await cluster.addMultipleTargetTopics([topic]).catch(() => {});
         counts.set(topic, Math.max(counts.get(topic) ?? 0, cachedCount(cluster, topic)));

@@ -41,7 +41,7 @@ import {
 } from "../../errors.ts";
 import { LEADERLESS, Partitioner } from "../../records/partitions.ts";
 import { COMPRESSIONS } from "../../records/codecs.ts";
-import { AdminPool, fetchCommits, partitionsOf, RETRY } from "./admin.ts";
+import { ADMIN_RETRY, AdminPool, fetchCommits, fetchPartitionCount } from "./admin.ts";
 import type { PartitionMetadata } from "./cluster.ts";
 import { KafkajsMember } from "./consumer.ts";
 import {
@@ -57,13 +57,13 @@ import {
   knownPartitions,
   makeCluster,
   newProtocolMembers,
-  UNTESTED,
+  UNTESTED_CLIENT_WARNING,
 } from "./internals/mod.ts";
 import { loadKafkajs, registerCodecs } from "./load.ts";
-import { messagesByTopic, unanswered, type Written } from "./produce.ts";
+import { findUnconfirmed, messagesByTopic, type RecordWithMessage } from "./produce.ts";
 import { kafkajsReader } from "./reader.ts";
 import { Session } from "./session.ts";
-import { diagnosing, type OwnSetup } from "./wrong_port.ts";
+import { connectWithDiagnosis, type OwnClientSetup } from "./wrong_port.ts";
 
 /** The kafkajs code for uncompressed records. */
 const NO_COMPRESSION = 0;
@@ -79,9 +79,9 @@ interface Writer {
   readonly cluster: InnerCluster | undefined;
   readonly connected: Promise<void>;
   /** The number of writes in flight. */
-  sending: number;
-  /** True once the producer takes no new writes. It is disconnected when `sending` drops to 0. */
-  retired: boolean;
+  writesInFlight: number;
+  /** True once the producer takes no new writes. It is disconnected when `writesInFlight` drops to 0. */
+  isRetired: boolean;
 }
 
 /** The kafkajs adapter. On a user's own `Kafka`, it can connect again after `close`. */
@@ -94,11 +94,11 @@ export class Kafkajs implements KafkaClient {
   #producerFactory!: KafkajsLike;
   /** The lifetime from `connect` to `close`. Ending it stops all connections and retries. */
   #session!: Session;
-  /** `producer()` does not return its cluster, so the `made` hook stores it here meanwhile. */
+  /** `producer()` does not return its cluster, so the `onCreated` hook stores it here meanwhile. */
   #newestCluster: InnerCluster | undefined;
   readonly #isIdempotent: boolean;
   /** The sockets and login of a `Kafka` that the transport created. Undefined for a user's own. */
-  readonly #ownClientSetup: OwnSetup | undefined;
+  readonly #ownClientSetup: OwnClientSetup | undefined;
   readonly #partitioner: Partitioner = new Partitioner();
   readonly #admins: AdminPool;
   readonly #disconnects: Set<Promise<void>> = new Set();
@@ -114,27 +114,27 @@ export class Kafkajs implements KafkaClient {
   /** Caches the leaderless partitions of the metadata that `#assignPartition` saw last. */
   #leaderlessCache: LeaderlessCache = { partitions: [], leaderless: new Set() };
 
-  constructor(kafka: KafkajsLike, idempotent: boolean, ownClientSetup?: OwnSetup) {
+  constructor(kafka: KafkajsLike, idempotent: boolean, ownClientSetup?: OwnClientSetup) {
     this.#ownClientSetup = ownClientSetup;
     this.#kafka = kafka;
     this.#isIdempotent = idempotent;
     this.#admins = new AdminPool(kafka);
     this.#startSession();
     if (hasInternals(kafka)) this.reader = () => this.#openReader();
-    else this.warning = UNTESTED;
+    else this.warning = UNTESTED_CLIENT_WARNING;
   }
 
   async connect(): Promise<void> {
     this.#isClosed = false;
-    if (this.#session.over) this.#startSession();
+    if (this.#session.hasEnded) this.#startSession();
     this.#admins.open();
     // Only a new connection proves that a broker answers now. The producer needs permissions, so it
     // is not started until the first write.
     const probe = hasInternals(this.#kafka)
       ? this.#withTemporaryCluster({}, (cluster) => cluster.refreshMetadata())
-      : this.#admins.askFresh(async (admin) => void await admin.describeCluster?.());
-    // `diagnosing` fails early if the TLS or login options do not match the broker's port.
-    await (this.#ownClientSetup ? diagnosing(this.#ownClientSetup, probe) : probe);
+      : this.#admins.runOnNewClient(async (admin) => void await admin.describeCluster?.());
+    // `connectWithDiagnosis` fails early if the TLS or login options do not match the broker's port.
+    await (this.#ownClientSetup ? connectWithDiagnosis(this.#ownClientSetup, probe) : probe);
   }
 
   onSilence(listener: (cause: Error) => void): () => void {
@@ -146,7 +146,7 @@ export class Kafkajs implements KafkaClient {
     hooks: ClusterHooks,
     request: (cluster: InnerCluster) => Promise<T>,
   ): Promise<T> {
-    const cluster = makeCluster(this.#session.kafka(this.#kafka, hooks), CLUSTER_OPTIONS);
+    const cluster = makeCluster(this.#session.withHooks(this.#kafka, hooks), CLUSTER_OPTIONS);
     try {
       await cluster.connect();
       return await request(cluster);
@@ -159,12 +159,12 @@ export class Kafkajs implements KafkaClient {
     const session = this.#session = new Session((cause) => {
       for (const listener of this.#silenceListeners) listener(cause);
     }, this.#ownClientSetup?.sockets);
-    this.#producerFactory = session.kafka(this.#kafka, {
-      made: (cluster) => this.#newestCluster = cluster,
+    this.#producerFactory = session.withHooks(this.#kafka, {
+      onCreated: (cluster) => this.#newestCluster = cluster,
       mayBeStored: (message) => this.#inDoubt.add(message),
     });
-    const adminFactory = session.kafka(this.#kafka, { skipLeaderless: true });
-    this.#admins.open(adminFactory, session.retry(RETRY));
+    const adminFactory = session.withHooks(this.#kafka, { skipLeaderless: true });
+    this.#admins.open(adminFactory, session.retry(ADMIN_RETRY));
   }
 
   async send(
@@ -190,14 +190,14 @@ export class Kafkajs implements KafkaClient {
   async #openReader(): Promise<KafkaReader> {
     if (this.#isClosed) throw closedError("read from Kafka", "the client is closed");
     return await kafkajsReader((hooks) =>
-      makeCluster(this.#session.kafka(this.#kafka, hooks), CLUSTER_OPTIONS)
+      makeCluster(this.#session.withHooks(this.#kafka, hooks), CLUSTER_OPTIONS)
     );
   }
 
   async topics(): Promise<readonly string[]> {
     if (this.#isClosed) throw closedError("list the topics", "the client is closed");
     if (!hasInternals(this.#kafka)) {
-      const { topics } = await this.#admins.askFresh((admin) => admin.fetchTopicMetadata());
+      const { topics } = await this.#admins.runOnNewClient((admin) => admin.fetchTopicMetadata());
       return topics.map(({ name }) => name);
     }
     const { topicMetadata } = await this.#withTemporaryCluster(
@@ -208,10 +208,10 @@ export class Kafkajs implements KafkaClient {
   }
 
   partitions(topics: readonly string[]): Promise<ReadonlyMap<string, number>> {
-    return this.#admins.ask(async (admin) => {
+    return this.#admins.run(async (admin) => {
       const counts = new Map<string, number>();
       for (const topic of new Set(topics)) {
-        const count = await partitionsOf(admin, topic);
+        const count = await fetchPartitionCount(admin, topic);
         if (count !== undefined) counts.set(topic, count);
       }
       return counts;
@@ -222,7 +222,7 @@ export class Kafkajs implements KafkaClient {
     topic: string,
     { skipLeaderless = false }: RangeOptions = {},
   ): Promise<readonly PartitionRange[]> {
-    return this.#admins.ask(async (admin) => {
+    return this.#admins.run(async (admin) => {
       const ranges = (await admin.fetchTopicOffsets(topic)).map(({ partition, low, high }) => ({
         partition,
         low: BigInt(low),
@@ -230,7 +230,7 @@ export class Kafkajs implements KafkaClient {
       }));
       if (skipLeaderless) return ranges;
       // The admin clients are patched to omit leaderless partitions, so a gap reveals one.
-      const count = await partitionsOf(admin, topic) ?? 0;
+      const count = await fetchPartitionCount(admin, topic) ?? 0;
       for (let partition = 0; ranges.length < count && partition < count; partition++) {
         if (ranges.some((range) => range.partition === partition)) continue;
         throw new NotYetError(
@@ -242,13 +242,13 @@ export class Kafkajs implements KafkaClient {
   }
 
   async committed(groupId: string, topic: string): Promise<ReadonlyMap<number, bigint>> {
-    const commits = await this.#admins.ask((admin) => fetchCommits(admin, groupId, topic));
+    const commits = await this.#admins.run((admin) => fetchCommits(admin, groupId, topic));
     return new Map(commits.map(({ partition, offset }) => [partition, offset]));
   }
 
   commits(groupId: string, topic: string): Promise<readonly PartitionCommit[]> {
     // A reused client could miss partitions that were added after it cached the topic's metadata.
-    return this.#admins.askFresh((admin) => fetchCommits(admin, groupId, topic));
+    return this.#admins.runOnNewClient((admin) => fetchCommits(admin, groupId, topic));
   }
 
   async members(groupId: string): Promise<readonly (readonly string[])[]> {
@@ -278,7 +278,7 @@ export class Kafkajs implements KafkaClient {
 
   async #describeClassicGroup(groupId: string): Promise<ClassicGroup> {
     const { MemberMetadata, MemberAssignment } = (await loadKafkajs()).AssignerProtocol;
-    const result = await this.#admins.ask(async (admin) => await admin.describeGroups?.([groupId]));
+    const result = await this.#admins.run(async (admin) => await admin.describeGroups?.([groupId]));
     const { state, members = [] } = result?.groups[0] ?? {};
     return {
       state,
@@ -296,7 +296,7 @@ export class Kafkajs implements KafkaClient {
   }
 
   configs(topics: readonly string[]): Promise<ReadonlyMap<string, ReadonlyMap<string, string>>> {
-    return this.#admins.askFresh(async (admin) => {
+    return this.#admins.runOnNewClient(async (admin) => {
       const { resources } = await admin.describeConfigs({
         includeSynonyms: false,
         resources: topics.map((name) => ({ type: TOPIC_RESOURCE, name })),
@@ -309,7 +309,7 @@ export class Kafkajs implements KafkaClient {
   }
 
   async createTopics(topics: readonly NewTopic[]): Promise<void> {
-    await this.#admins.askFresh((admin) =>
+    await this.#admins.runOnNewClient((admin) =>
       admin.createTopics({
         // kafkajs would wait for leaders, but not for a broker that does not know the topic yet.
         waitForLeaders: false,
@@ -345,11 +345,13 @@ export class Kafkajs implements KafkaClient {
     try {
       if (previous !== undefined) await previous;
       writer = this.#getOrCreateWriter();
-      writer.sending++;
+      writer.writesInFlight++;
       await writer.connected;
       await write(writer);
     } finally {
-      if (writer && --writer.sending === 0 && writer.retired) this.#disconnect(writer.producer);
+      if (writer && --writer.writesInFlight === 0 && writer.isRetired) {
+        this.#disconnect(writer.producer);
+      }
       if (this.#lastWriteByTopic.get(topic) === finished) this.#lastWriteByTopic.delete(topic);
       resolve();
     }
@@ -363,7 +365,7 @@ export class Kafkajs implements KafkaClient {
   async #writeBatch(
     writer: Writer,
     { topic, compression }: { readonly topic: string; readonly compression: number },
-    batch: readonly Written[],
+    batch: readonly RecordWithMessage[],
     failures: Map<OutgoingRecord, unknown>,
   ): Promise<void> {
     const { producer, cluster } = writer;
@@ -377,10 +379,10 @@ export class Kafkajs implements KafkaClient {
     }));
     results.forEach((result, index) => {
       const requestBatch = requestBatches[index]!;
-      // Even a `send` that resolves may have skipped a partition. `unanswered` finds those records.
+      // Even a `send` that resolves may have skipped a partition. `findUnconfirmed` finds those records.
       const failed = result.status === "rejected"
         ? this.#attachErrors(requestBatch, result.reason)
-        : unanswered(requestBatch, result.value);
+        : findUnconfirmed(requestBatch, result.value);
       if (failed.length === 0) return;
       this.#retireWriter(writer);
       const [, cause] = failed[0]!;
@@ -395,7 +397,10 @@ export class Kafkajs implements KafkaClient {
    * Pairs each record of a rejected request with its error. A refusal proves only that the last
    * attempt wrote nothing, so a record that an earlier attempt may have stored is in doubt.
    */
-  #attachErrors(sent: readonly Written[], error: unknown): (readonly [OutgoingRecord, unknown])[] {
+  #attachErrors(
+    sent: readonly RecordWithMessage[],
+    error: unknown,
+  ): (readonly [OutgoingRecord, unknown])[] {
     const doubt = provesNothingWritten(error) ? new InDoubtError(error) : error;
     return sent.map(({ record, message }) => [record, this.#inDoubt.has(message) ? doubt : error]);
   }
@@ -404,15 +409,15 @@ export class Kafkajs implements KafkaClient {
   async #groupByLeader(
     cluster: InnerCluster,
     topic: string,
-    batch: readonly Written[],
+    batch: readonly RecordWithMessage[],
     failures: Map<OutgoingRecord, unknown>,
-  ): Promise<(readonly Written[])[]> {
+  ): Promise<(readonly RecordWithMessage[])[]> {
     for (let attempt = 1;; attempt++) {
       const partitions = knownPartitions(cluster, topic);
       const leaders = new Set(partitions.map(({ leader }) => leader));
       // There is nothing to split with a single leader, or before the metadata is loaded.
       if (leaders.size < 2 && !leaders.has(LEADERLESS)) return [batch];
-      const batchesByLeader = new Map<number, Written[]>();
+      const batchesByLeader = new Map<number, RecordWithMessage[]>();
       const leaderlessFailures = new Map<OutgoingRecord, unknown>();
       for (const entry of batch) {
         try {
@@ -499,8 +504,8 @@ export class Kafkajs implements KafkaClient {
       producer,
       cluster: this.#newestCluster,
       connected,
-      sending: 0,
-      retired: false,
+      writesInFlight: 0,
+      isRetired: false,
     };
     connected.catch(() => {
       if (this.#currentWriter === writer) this.#currentWriter = undefined;
@@ -514,7 +519,7 @@ export class Kafkajs implements KafkaClient {
    * producer's sequence numbers may no longer match the broker's.
    */
   #retireWriter(writer: Writer): void {
-    writer.retired = true;
+    writer.isRetired = true;
     if (this.#currentWriter === writer) this.#currentWriter = undefined;
   }
 

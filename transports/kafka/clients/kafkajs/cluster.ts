@@ -77,7 +77,7 @@ export async function fetchRange(
 }
 
 /** Returns the ids of a topic's partitions that have no leader, in ascending order. */
-export function leaderlessOf({ partitionMetadata }: TopicMetadata): number[] {
+export function leaderlessPartitions({ partitionMetadata }: TopicMetadata): number[] {
   return partitionMetadata.filter(({ leader }) => leader === LEADERLESS)
     .map(({ partitionId }) => partitionId).sort((a, b) => a - b);
 }

@@ -34,12 +34,17 @@ import { keyOf, partitionOf } from "../../records/partitions.ts";
 import {
   BatchReader,
   type FetchedRecords,
-  LOOK_INTERVAL_MS,
   type RawRecords,
+  REFETCH_INTERVAL_MS,
 } from "../../records/batches.ts";
 import { loadCodecs } from "../../records/codecs.ts";
 import { kafkajsAssigners, type MemberFormats } from "./assigners.ts";
-import { fetchRange, type KafkajsCluster, leaderlessOf, type TopicMetadata } from "./cluster.ts";
+import {
+  fetchRange,
+  type KafkajsCluster,
+  leaderlessPartitions,
+  type TopicMetadata,
+} from "./cluster.ts";
 import { followCoordinator, type GroupCoordinator } from "./internals/coordinator.ts";
 import { fetchUntil } from "./internals/mod.ts";
 import type { Session } from "./session.ts";
@@ -72,7 +77,7 @@ export class KafkajsMember implements KafkaConsumer {
    * is unreliable: it forgets a pause, or keeps it too long.
    */
   readonly #pausedPartitions: Map<string, Promise<void>> = new Map();
-  /** kafkajs's connections and cached metadata for this consumer. The `made` hook sets it. */
+  /** kafkajs's connections and cached metadata for this consumer. The `onCreated` hook sets it. */
   #cluster: KafkajsCluster | undefined;
   #coordinator: GroupCoordinator | undefined;
   #assignedPartitions: readonly TopicPartition[] = [];
@@ -96,14 +101,14 @@ export class KafkajsMember implements KafkaConsumer {
   constructor(kafka: KafkajsLike, setup: ConsumerSetup, session: Session) {
     this.#setup = setup;
     this.#clientClosed = session.ended;
-    const hookedKafka = session.kafka(kafka, {
+    const hookedKafka = session.withHooks(kafka, {
       read: (from, raw) => this.#decode(from, raw),
       outOfRange: (position) => this.#onOutOfRange(position),
       topicIds: true,
-      refreshed: (topics) => this.#onMetadata(topics),
+      onMetadataRefreshed: (topics) => this.#onMetadata(topics),
       skipLeaderless: true,
       offsetRetentionMs: setup.offsetRetentionMs,
-      made: (cluster) => {
+      onCreated: (cluster) => {
         this.#cluster = cluster;
         // kafkajs can start new fetch loops even after the member has stopped. This prevents that.
         fetchUntil(cluster, this.#lifetime.signal);
@@ -234,9 +239,9 @@ export class KafkajsMember implements KafkaConsumer {
     const fault = await watchLiveness({
       consumer: this.#consumer,
       setup: this.#setup,
-      over: stopSignal,
+      stopSignal,
       isJoining: () => this.#isJoining,
-      isGone: (nodeId) => this.#cluster?.getNodeIds().every((id) => id !== nodeId) ?? false,
+      hasNodeLeft: (nodeId) => this.#cluster?.getNodeIds().every((id) => id !== nodeId) ?? false,
     });
     stopListening();
     if (fault === undefined) return;
@@ -273,7 +278,7 @@ export class KafkajsMember implements KafkaConsumer {
     for (const metadata of topics) {
       if (!subscribedTopics.includes(metadata.topic)) continue;
       // `looked` reports which partitions have no leader.
-      events.looked?.(metadata.topic, leaderlessOf(metadata));
+      events.looked?.(metadata.topic, leaderlessPartitions(metadata));
       // `identified` returns true if the id shows that the topic was deleted and created again.
       if (!events.identified?.(metadata.topic, metadata.topicId ?? "")) continue;
       this.#recreationCount++;
@@ -319,7 +324,7 @@ export class KafkajsMember implements KafkaConsumer {
   #decode(from: PartitionOffset, raw: RawRecords): FetchedRecords {
     const decoded = this.#batchReader!.read(from, raw);
     if (decoded.blocked && !this.#hasEnded && !this.#pausedPartitions.has(keyOf(from))) {
-      this.#pause(from, this.#setup.clock.sleep(LOOK_INTERVAL_MS, this.#lifetime.signal));
+      this.#pause(from, this.#setup.clock.sleep(REFETCH_INTERVAL_MS, this.#lifetime.signal));
     }
     return decoded;
   }
@@ -400,9 +405,9 @@ interface LivenessOptions {
   readonly setup: Pick<ConsumerSetup, "sessionTimeoutMs" | "rebalanceTimeoutMs" | "clock">;
   isJoining(): boolean;
   /** True for a node that has left the cluster. */
-  isGone(nodeId: unknown): boolean;
+  hasNodeLeft(nodeId: unknown): boolean;
   /** Stops the watchdog. */
-  readonly over: AbortSignal;
+  readonly stopSignal: AbortSignal;
 }
 
 /** The fields of kafkajs's instrumentation events that the watchdog reads. */
@@ -424,7 +429,7 @@ interface EventPayload {
  * @returns A description of the failure, or undefined if the watchdog is stopped first.
  */
 async function watchLiveness(
-  { consumer, setup, over: stopSignal, isJoining, isGone: hasNodeLeft }: LivenessOptions,
+  { consumer, setup, stopSignal, isJoining, hasNodeLeft }: LivenessOptions,
 ): Promise<string | undefined> {
   const { sessionTimeoutMs, rebalanceTimeoutMs, clock } = setup;
   const hangTimeoutMs = Math.max(sessionTimeoutMs, rebalanceTimeoutMs) + HANG_MARGIN_MS;

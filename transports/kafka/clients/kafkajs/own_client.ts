@@ -16,7 +16,7 @@ import {
 import { CLIENT_ID, type KafkaClient, REQUEST_TIMEOUT_MS } from "../../client.ts";
 import type { ResolvedBroker, SaslMechanism } from "../../options.ts";
 import { Kafkajs } from "./client.ts";
-import { aroundLogins } from "./internals/mod.ts";
+import { wrapLogins } from "./internals/mod.ts";
 import { loadKafkajs } from "./load.ts";
 import { type SocketFactory, Sockets } from "./sockets.ts";
 import type { KafkajsLike } from "./types.ts";
@@ -45,7 +45,7 @@ export async function ownClient(
     logLevel: LOG_LEVEL_NOTHING,
     ...clientOptions,
     // kafkajs tries the first entry first, so start with the broker that responded most recently.
-    brokers: Array.isArray(brokers) ? () => sockets.fromAnswering(brokers) : brokers,
+    brokers: Array.isArray(brokers) ? () => sockets.responsiveFirst(brokers) : brokers,
     sasl,
     socketFactory: sockets.open,
   } as never);
@@ -72,7 +72,7 @@ class Login {
     this.mechanism = mechanism;
     this.#credentials = credentials;
     // Makes kafkajs run each login that uses this object through `#logIn`.
-    aroundLogins(this, (authenticate) => this.#logIn(authenticate));
+    wrapLogins(this, (authenticate) => this.#logIn(authenticate));
   }
 
   async #logIn(authenticate: () => Promise<void>): Promise<void> {

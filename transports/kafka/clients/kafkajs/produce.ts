@@ -12,14 +12,16 @@ import { NoLeaderError } from "../../errors.ts";
 const EMPTY_BYTES = new Uint8Array(0);
 
 /** A record to write, paired with the kafkajs message that represents it. */
-export interface Written {
+export interface RecordWithMessage {
   readonly record: OutgoingRecord;
   readonly message: KafkajsMessage;
 }
 
 /** Converts each record to a message, and groups the pairs by topic. */
-export function messagesByTopic(records: readonly OutgoingRecord[]): Map<string, Written[]> {
-  const batchesByTopic = new Map<string, Written[]>();
+export function messagesByTopic(
+  records: readonly OutgoingRecord[],
+): Map<string, RecordWithMessage[]> {
+  const batchesByTopic = new Map<string, RecordWithMessage[]>();
   for (const record of records) {
     const batch = batchesByTopic.get(record.topic) ?? [];
     batchesByTopic.set(record.topic, batch);
@@ -58,8 +60,8 @@ function toBuffer(bytes: Uint8Array): Buffer {
  * If a partition moves to a broker that has already responded, kafkajs leaves it out of the retry
  * and still resolves.
  */
-export function unanswered(
-  sent: readonly Written[],
+export function findUnconfirmed(
+  sent: readonly RecordWithMessage[],
   response: unknown,
 ): (readonly [OutgoingRecord, Error])[] {
   if (!Array.isArray(response)) return [];

@@ -9,7 +9,7 @@ import { NoLeaderError } from "../../errors.ts";
 import { peekBatches } from "../../records/batches.ts";
 import { loadCodecs } from "../../records/codecs.ts";
 import type { KafkajsCluster } from "./cluster.ts";
-import { carriedBy, type ClusterHooks } from "./internals/mod.ts";
+import { type ClusterHooks, unpackCarrier } from "./internals/mod.ts";
 
 /** Maximum time that a broker waits for records before it answers a fetch. */
 const MAX_WAIT_MS = 100;
@@ -42,7 +42,7 @@ export async function kafkajsReader(
         topics: [{ topic, partitions: [{ partition, fetchOffset: `${offset}`, maxBytes }] }],
       });
       // The `read` hook above has attached the decoded records to the response, if there were any.
-      return carriedBy(response) ?? { records: [], next: offset };
+      return unpackCarrier(response) ?? { records: [], next: offset };
     },
     close: () => cluster.disconnect(),
   };

@@ -11,11 +11,11 @@ import {
   type ClusterHooks,
   connectUntil,
   destroy,
+  getUserRetryOptions,
   type InnerCluster,
-  type Retried,
+  type RetryAttempt,
   setRetries,
-  userRetry,
-  withClusters,
+  withPatchedClusters,
 } from "./internals/mod.ts";
 import { Sockets } from "./sockets.ts";
 
@@ -65,7 +65,7 @@ export class Session {
     return this.#lifetime.signal;
   }
 
-  get over(): boolean {
+  get hasEnded(): boolean {
     return this.#lifetime.signal.aborted;
   }
 
@@ -73,21 +73,21 @@ export class Session {
   retry(overrides: Partial<RetryOptions> = {}): Record<string, unknown> {
     const { retries, ...backoffOptions } = { ...DEFAULT_RETRY, ...overrides };
     // kafkajs evaluates `retryCount < retries` on each attempt, which calls `valueOf` every time.
-    return { ...backoffOptions, retries: { valueOf: () => this.over ? 0 : retries } };
+    return { ...backoffOptions, retries: { valueOf: () => this.hasEnded ? 0 : retries } };
   }
 
   /** Returns a view of `kafka` whose clusters have the given hooks and stop with this session. */
-  kafka(kafka: KafkajsLike, hooks: ClusterHooks = {}): KafkajsLike {
-    const options = { ...DEFAULT_RETRY, ...userRetry(kafka) };
-    return withClusters(kafka, {
+  withHooks(kafka: KafkajsLike, hooks: ClusterHooks = {}): KafkajsLike {
+    const options = { ...DEFAULT_RETRY, ...getUserRetryOptions(kafka) };
+    return withPatchedClusters(kafka, {
       ...hooks,
-      connected: (socket) => this.#sockets.connected(socket),
+      connected: (socket) => this.#sockets.onConnect(socket),
       timedOut: (socket, sentAtMs) =>
-        void this.#sockets.timedOut(socket, sentAtMs, this.#onSilence),
-      made: (cluster) => {
+        void this.#sockets.onRequestTimeout(socket, sentAtMs, this.#onSilence),
+      onCreated: (cluster) => {
         setRetries(cluster, this.retry(options), (work) => this.#runWithRetries(work, options));
         connectUntil(cluster, this.#lifetime.signal, this.#openClusters);
-        hooks.made?.(cluster);
+        hooks.onCreated?.(cluster);
       },
     });
   }
@@ -103,7 +103,7 @@ export class Session {
    * Replaces kafkajs's retrier, so that the backoff can be cancelled when the session ends. As in
    * kafkajs, `operation` can call `bail` to fail immediately, without further retries.
    */
-  #runWithRetries<T>(operation: Retried<T>, options: RetryOptions): Promise<T> {
+  #runWithRetries<T>(operation: RetryAttempt<T>, options: RetryOptions): Promise<T> {
     const { initialRetryTime, maxRetryTime, multiplier, retries } = options;
     const { promise, resolve, reject } = Promise.withResolvers<T>();
     let hasBailed = false;
@@ -118,7 +118,7 @@ export class Session {
         if (hasBailed) return;
         if (!isRetriable(error)) return reject(new GivenUpError(error, "KafkaJSNonRetriableError"));
         if (retryCount < retries) await systemClock.sleep(waitMs, this.#lifetime.signal);
-        if (retryCount >= retries || this.over) {
+        if (retryCount >= retries || this.hasEnded) {
           return reject(new GivenUpError(error, "KafkaJSNumberOfRetriesExceeded"));
         }
         await attempt(retryCount + 1, Math.min(waitMs * multiplier, maxRetryTime));

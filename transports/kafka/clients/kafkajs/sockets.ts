@@ -3,7 +3,7 @@
  *
  * - If a socket opened here gets no response, a _probe_ request goes to its broker on a second
  *   socket. If the probe gets no response either, the first socket is closed (`#monitorSilence`).
- * - After a request times out, the silent sockets to that broker are closed (`timedOut`).
+ * - After a request times out, the silent sockets to that broker are closed (`onRequestTimeout`).
  * - When the client closes, every socket that was opened here is destroyed (`destroy`).
  *
  * @module
@@ -43,7 +43,7 @@ interface SocketState {
   /** The broker's address. Undefined if the user's own client opened the socket. */
   readonly peer: SocketOptions | undefined;
   /** The Unix time at which the socket connected or last received data. `Infinity` before that. */
-  heardAtMs: number;
+  lastActiveAtMs: number;
   /**
    * Set while the socket awaits a response, from a write until data arrives. `steps` counts the
    * steps of silence, and `question` is the socket of the latest probe.
@@ -93,9 +93,9 @@ export class Sockets {
   };
 
   /** Records that a socket has connected, and starts tracking it if the user's client opened it. */
-  connected(socket: Socket): void {
+  onConnect(socket: Socket): void {
     if (socket.destroyed) return;
-    (this.#sockets.get(socket) ?? this.#track(socket)).heardAtMs = this.#clock.now();
+    (this.#sockets.get(socket) ?? this.#track(socket)).lastActiveAtMs = this.#clock.now();
   }
 
   /**
@@ -104,14 +104,14 @@ export class Sockets {
    * So this calls `onSilence` and closes the socket. It also closes the other sockets to that
    * broker that have been silent as long, because each would cost another timeout.
    */
-  async timedOut(
+  async onRequestTimeout(
     socket: Socket,
     sentAtMs: number,
     onSilence: (cause: Error) => void,
   ): Promise<void> {
     // After a blocked event loop, timers fire before pending data is read. Let that data arrive.
     await this.#clock.sleep(STEP_MS, this.#destroyed.signal);
-    const silent = [...this.#sockets].filter(([, state]) => state.heardAtMs <= sentAtMs)
+    const silent = [...this.#sockets].filter(([, state]) => state.lastActiveAtMs <= sentAtMs)
       .map(([silentSocket]) => silentSocket);
     if (this.#destroyed.signal.aborted || socket.destroyed || !silent.includes(socket)) return;
     const cause = new Error(`the connection was silent for ${this.#clock.now() - sentAtMs} ms`);
@@ -128,7 +128,7 @@ export class Sockets {
    * Rotates a broker list so that it starts with the broker that responded last. Every kafkajs
    * producer, consumer and admin client tries the first entry, and would wait if it is silent.
    */
-  fromAnswering(brokers: readonly string[]): string[] {
+  responsiveFirst(brokers: readonly string[]): string[] {
     const firstIndex = Math.max(0, brokers.indexOf(this.#lastResponder));
     return [...brokers.slice(firstIndex), ...brokers.slice(0, firstIndex)];
   }
@@ -158,9 +158,9 @@ export class Sockets {
   }
 
   #track(socket: Socket, peer?: SocketOptions): SocketState {
-    const state: SocketState = { peer, heardAtMs: Infinity };
+    const state: SocketState = { peer, lastActiveAtMs: Infinity };
     const endSilence = (): void => {
-      state.heardAtMs = this.#clock.now();
+      state.lastActiveAtMs = this.#clock.now();
       state.wait?.question?.destroy();
       state.wait = undefined;
     };

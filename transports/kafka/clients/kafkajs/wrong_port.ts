@@ -8,7 +8,7 @@
 
 import { ConnectionError, sleep, systemClock } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
-import { connectionError } from "../../errors.ts";
+import { toConnectionError } from "../../errors.ts";
 import type { SocketOptions, Sockets } from "./sockets.ts";
 
 const PROBE_TIMEOUT_MS = 3_000;
@@ -26,7 +26,7 @@ const UNSUPPORTED_SASL_MECHANISM = 33;
 const TLS_ALERT_PREFIX = 0x1503;
 
 /** Describes a kafkajs client that the transport created, rather than one that the user passed. */
-export interface OwnSetup {
+export interface OwnClientSetup {
   readonly sockets: Sockets;
   readonly hasLogin: boolean;
 }
@@ -35,7 +35,10 @@ export interface OwnSetup {
  * Waits for `connecting`, and diagnoses the first socket that fails or is closed meanwhile. A
  * mistake in the options rejects immediately, whereas kafkajs would retry for ten seconds.
  */
-export async function diagnosing(setup: OwnSetup, connecting: Promise<void>): Promise<void> {
+export async function connectWithDiagnosis(
+  setup: OwnClientSetup,
+  connecting: Promise<void>,
+): Promise<void> {
   const mistake = Promise.withResolvers<never>();
   let diagnosis: Promise<void> | undefined;
   const unwatch = setup.sockets.watch((peer, error) => {
@@ -54,9 +57,9 @@ export async function diagnosing(setup: OwnSetup, connecting: Promise<void>): Pr
 }
 
 /** Throws a `fatal` `ConnectionError` if the socket's error or a probe shows wrong options. */
-async function diagnose(setup: OwnSetup, peer: SocketOptions, error?: Error): Promise<void> {
+async function diagnose(setup: OwnClientSetup, peer: SocketOptions, error?: Error): Promise<void> {
   const action = `connect to Kafka at ${peer.host}:${peer.port}`;
-  const failure = error && connectionError(action, error);
+  const failure = error && toConnectionError(action, error);
   if (failure?.fatal) throw failure;
   const throwMismatch = (reason: string): never => {
     throw new ConnectionError(`Cannot connect to Kafka: ${peer.host}:${peer.port} ${reason}`, {

@@ -46,12 +46,12 @@ import {
   unassignedTopicsOf,
 } from "../../groups/members.ts";
 import {
-  Clients,
+  ClientTracker,
   enableRawFetches,
   followLeaders,
   load,
   newProtocolMembers,
-  platformaticReader,
+  openReader,
   watchWrites,
   writtenPartitions,
 } from "./internals.ts";
@@ -109,7 +109,7 @@ class Platformatic implements KafkaClient {
   readonly #options: PlatformaticOptions;
   readonly #partitioner: Partitioner = new Partitioner();
   readonly #pendingCloses: Set<Promise<void>> = new Set();
-  readonly #clients: Clients = new Clients();
+  readonly #clients: ClientTracker = new ClientTracker();
   /** For each write in progress, the partitions that may have stored a failed attempt's records. */
   readonly #inDoubtByWrite: Set<Set<string>> = new Set();
   #isClosed = false;
@@ -152,11 +152,11 @@ class Platformatic implements KafkaClient {
     try {
       const topics = [...new Set(records.map(({ topic }) => topic))];
       let batch = this.#prepareBatch(records, await producer.metadata({ topics }));
-      if (batch.left.size > 0) {
+      if (batch.leaderless.size > 0) {
         // The cached metadata may predate a new leader.
         batch = this.#prepareBatch(records, await producer.metadata({ topics, forceUpdate: true }));
       }
-      for (const [record, error] of batch.left) failures.set(record, error);
+      for (const [record, error] of batch.leaderless) failures.set(record, error);
       const codecOption = compression === undefined ? {} : { compression };
       if (batch.messages.length > 0) {
         // `acks: -1` waits for all in-sync replicas.
@@ -224,7 +224,7 @@ class Platformatic implements KafkaClient {
         ...(value === null ? {} : { value: toBuffer(value) }),
       }];
     });
-    return { messages, records: sendable, left: leaderless };
+    return { messages, records: sendable, leaderless };
   }
 
   consumer(setup: ConsumerSetup): KafkaConsumer {
@@ -243,7 +243,7 @@ class Platformatic implements KafkaClient {
     const options = { ...this.#sharedOptions(), groupId: READER_GROUP_ID, retries: 1 };
     const consumer = this.#clients.add(module, new module.Consumer(options as never));
     enableRawFetches(consumer, module);
-    return await platformaticReader(consumer, async () => {
+    return await openReader(consumer, async () => {
       await consumer.close(true).catch(() => {});
       this.#clients.delete(consumer);
     });
@@ -452,7 +452,7 @@ interface PreparedBatch {
   /** The source record of each entry in `messages`, at the same index. */
   readonly records: readonly OutgoingRecord[];
   /** The records that cannot be sent because their partition has no leader, with their errors. */
-  readonly left: ReadonlyMap<OutgoingRecord, unknown>;
+  readonly leaderless: ReadonlyMap<OutgoingRecord, unknown>;
 }
 
 function toBuffer(bytes: Uint8Array | string | null): Buffer | null {

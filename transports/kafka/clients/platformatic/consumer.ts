@@ -18,16 +18,16 @@ import type {
   PartitionCommit,
   TopicPartition,
 } from "../../client.ts";
-import { isMovedOn, isOutOfRange } from "../../errors.ts";
+import { isOutOfRange, isRebalanceError } from "../../errors.ts";
 import { range } from "../../groups/assignment.ts";
 import { encodeCounts, reportedCounts } from "../../groups/partition_counts.ts";
 import { keyOf, LEADERLESS } from "../../records/partitions.ts";
-import { BatchReader, LOOK_INTERVAL_MS, type RawRecords } from "../../records/batches.ts";
+import { BatchReader, type RawRecords, REFETCH_INTERVAL_MS } from "../../records/batches.ts";
 import { loadCodecs } from "../../records/codecs.ts";
 import {
   addCommitRetention,
   addJoinUserData,
-  type Clients,
+  type ClientTracker,
   type Commit,
   createCommitWithMetadata,
   destroy,
@@ -58,7 +58,7 @@ interface Cursor extends TopicPartition {
   /** The next offset to fetch. Undefined until `#resolveOffsets` has found it. */
   offset: bigint | undefined;
   /** True while paused: the transport's buffer is full, or the next batch cannot be decoded. */
-  full: boolean;
+  isPaused: boolean;
 }
 
 interface JoinEvent {
@@ -70,7 +70,7 @@ interface JoinEvent {
 export class PlatformaticMember implements KafkaConsumer {
   readonly #sharedOptions: Record<string, unknown>;
   readonly #setup: ConsumerSetup;
-  readonly #clients: Clients;
+  readonly #clients: ClientTracker;
   readonly #stopping: AbortController = new AbortController();
   /** The library consumer that joins the group, sends heartbeats and commits. */
   #member: Consumer | undefined;
@@ -95,7 +95,7 @@ export class PlatformaticMember implements KafkaConsumer {
   constructor(
     sharedOptions: Record<string, unknown>,
     setup: ConsumerSetup,
-    clients: Clients,
+    clients: ClientTracker,
   ) {
     this.#clients = clients;
     this.#sharedOptions = sharedOptions;
@@ -182,8 +182,8 @@ export class PlatformaticMember implements KafkaConsumer {
         } as never);
         return;
       } catch (error) {
-        // `isMovedOn` means that the group is rebalancing, or has rebalanced without this member.
-        const mayRetry = isMovedOn(error) && failures < MAX_CONSECUTIVE_FAILURES;
+        // `isRebalanceError` means that the group is rebalancing, or has rebalanced without this member.
+        const mayRetry = isRebalanceError(error) && failures < MAX_CONSECUTIVE_FAILURES;
         if (!mayRetry || this.#stopping.signal.aborted) throw error;
         await clock.sleep(RETRY_INTERVAL_MS, this.#stopping.signal);
       }
@@ -235,7 +235,7 @@ export class PlatformaticMember implements KafkaConsumer {
       const key = keyOf(topicPartition);
       const offset = resumeOffsets.get(key);
       const existingCursor = offset === undefined ? undefined : previousCursors.get(key);
-      return [key, existingCursor ?? { ...topicPartition, offset, full: false }];
+      return [key, existingCursor ?? { ...topicPartition, offset, isPaused: false }];
     }));
   }
 
@@ -371,7 +371,9 @@ export class PlatformaticMember implements KafkaConsumer {
     const { clock, maxWaitMs } = this.#setup;
     const cursorsByNode = new Map<number, Cursor[]>();
     for (const cursor of this.#cursors.values()) {
-      const leader = cursor.full || !hasOffset(cursor) ? undefined : findLeader(metadata, cursor);
+      const leader = cursor.isPaused || !hasOffset(cursor)
+        ? undefined
+        : findLeader(metadata, cursor);
       if (leader === undefined || this.#fetchesByNode.has(leader)) continue;
       cursorsByNode.set(leader, [...cursorsByNode.get(leader) ?? [], cursor]);
     }
@@ -418,7 +420,7 @@ export class PlatformaticMember implements KafkaConsumer {
     metadata: Metadata,
   ): Promise<(() => void)[]> {
     const { maxWaitMs, maxBytesPerPartition } = this.#setup;
-    const isAnyPaused = [...this.#cursors.values()].some(({ full }) => full);
+    const isAnyPaused = [...this.#cursors.values()].some(({ isPaused: full }) => full);
     const topics = [...new Set(cursors.map(({ topic }) => topic))];
     const topicsById = new Map(
       topics.map((topic) => [metadata.topics.get(topic)?.id ?? "", topic]),
@@ -458,7 +460,10 @@ export class PlatformaticMember implements KafkaConsumer {
     const { records, next, blocked } = this.#batchReader!.read({ topic, partition, offset }, raw);
     if (blocked) {
       // The next batch cannot be decoded. Try this partition again later.
-      return this.#pause(cursor, this.#setup.clock.sleep(LOOK_INTERVAL_MS, this.#stopping.signal));
+      return this.#pause(
+        cursor,
+        this.#setup.clock.sleep(REFETCH_INTERVAL_MS, this.#stopping.signal),
+      );
     }
     if (next === offset) return;
     cursor.offset = next;
@@ -467,9 +472,9 @@ export class PlatformaticMember implements KafkaConsumer {
   }
 
   #pause(cursor: Cursor, until: Promise<void>): void {
-    cursor.full = true;
+    cursor.isPaused = true;
     void until.then(() => {
-      cursor.full = false;
+      cursor.isPaused = false;
       this.#wakeUp?.abort();
     });
   }

@@ -5,7 +5,7 @@
  *
  * A library client looks up each protocol request by name, through its `kGetApi` method. Most
  * patches here use `wrapRequest` to intercept that lookup on one client. The patch for the choice
- * of host is in `host_order.ts`, and `Clients` applies it.
+ * of host is in `host_order.ts`, and `ClientTracker` applies it.
  *
  * @module
  */
@@ -178,7 +178,7 @@ const READER_MAX_WAIT_MS = 100;
  * @param consumer A dedicated consumer, patched with {@linkcode enableRawFetches}.
  * @param close Closes the consumer.
  */
-export async function platformaticReader(
+export async function openReader(
   consumer: Consumer,
   close: () => Promise<void>,
 ): Promise<KafkaReader> {
@@ -538,7 +538,7 @@ export interface Destroyable {
 }
 
 /** Tracks the library clients that may have open connections, so that a close can destroy them. */
-export class Clients {
+export class ClientTracker {
   readonly #open: Set<Destroyable> = new Set();
   readonly #hosts: HostOrder = new HostOrder();
 

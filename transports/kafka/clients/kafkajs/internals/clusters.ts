@@ -1,7 +1,7 @@
 /**
  * Applies the patches of this directory to kafkajs. Each producer, consumer and admin client has a
  * `Cluster`, which holds its connections and metadata. A `Kafka` creates clusters with a private,
- * symbol-keyed method, and `withClusters` overrides that method to patch each new cluster.
+ * symbol-keyed method, and `withPatchedClusters` overrides that method to patch each new cluster.
  *
  * @module
  */
@@ -13,11 +13,11 @@ import type { ClusterHooks, InnerCluster } from "./shapes.ts";
 import { patchMetadata, refreshLeaderlessSooner, skipLeaderless } from "./metadata.ts";
 import { replaceTimers } from "./timers.ts";
 import { watchWrites } from "./requests.ts";
-import { readFetches } from "./fetches.ts";
+import { patchFetches } from "./fetches.ts";
 import { commitWithRetention } from "./commits.ts";
 
 /** The warning about a client for which {@linkcode hasInternals} is false. */
-export const UNTESTED: string =
+export const UNTESTED_CLIENT_WARNING: string =
   "the given client differs internally from kafkajs 2.2.4, the version that is tested, so it " +
   "reads records by itself: it checks no checksum, a rebalance can repeat records, removed " +
   "dead letters come back when their offsets expire, and there is no peek()";
@@ -59,7 +59,7 @@ function probeInternals(kafka: KafkajsLike): boolean {
 }
 
 /** Returns the `retry` options that the `Kafka` was created with, or `{}` if there are none. */
-export function userRetry(kafka: KafkajsLike): object {
+export function getUserRetryOptions(kafka: KafkajsLike): object {
   return Object(getPrivateMember(kafka, "private:Kafka:clusterRetry"));
 }
 
@@ -75,7 +75,7 @@ export function knownPartitions(
  * Returns a view of `kafka` whose clusters are patched and call `hooks`; `kafka` is not modified.
  * A client that does not have the expected internals is returned as it is.
  */
-export function withClusters(kafka: KafkajsLike, hooks: ClusterHooks): KafkajsLike {
+export function withPatchedClusters(kafka: KafkajsLike, hooks: ClusterHooks): KafkajsLike {
   if (!hasInternals(kafka)) return kafka;
   const value = (options: object): InnerCluster => patchCluster(makeCluster(kafka, options), hooks);
   const view = Object.create(kafka, { [findSymbol(kafka, CREATE_CLUSTER)!]: { value } });
@@ -91,7 +91,7 @@ function patchCluster(cluster: InnerCluster, hooks: ClusterHooks): InnerCluster 
     const broker = createBroker(options);
     patchMetadata(broker, hooks);
     for (const connection of broker.connectionPool?.pool ?? []) replaceTimers(connection, hooks);
-    if (hooks.read) readFetches(broker, hooks);
+    if (hooks.read) patchFetches(broker, hooks);
     if (hooks.mayBeStored) watchWrites(broker, hooks.mayBeStored);
     if (hooks.offsetRetentionMs) commitWithRetention(broker, hooks.offsetRetentionMs);
     return broker;
@@ -102,7 +102,7 @@ function patchCluster(cluster: InnerCluster, hooks: ClusterHooks): InnerCluster 
   // each join, which would also erase the offsets of a consumer of another topic in that group.
   cluster.committedOffsetsByGroup = new Map();
   if (hooks.skipLeaderless) skipLeaderless(cluster);
-  hooks.made?.(cluster);
+  hooks.onCreated?.(cluster);
   return cluster;
 }
 

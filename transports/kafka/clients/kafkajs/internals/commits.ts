@@ -6,7 +6,7 @@
 
 import { LAST_COMMIT_VERSION_WITH_RETENTION } from "../../../groups/offset_retention.ts";
 import type { Broker, Lookup } from "./shapes.ts";
-import { speaks } from "./requests.ts";
+import { supportsVersion } from "./requests.ts";
 
 const OFFSET_COMMIT_WITH_RETENTION = { apiKey: 8, apiVersion: LAST_COMMIT_VERSION_WITH_RETENTION };
 
@@ -23,8 +23,11 @@ export function commitWithRetention(broker: Broker, retentionTime: number): void
     });
   const pinnedBroker = Object.create(broker, { lookupRequest: { value } });
   broker.offsetCommit = (request) =>
-    offsetCommit.call(speaks(broker, OFFSET_COMMIT_WITH_RETENTION) ? pinnedBroker : broker, {
-      ...request,
-      retentionTime,
-    });
+    offsetCommit.call(
+      supportsVersion(broker, OFFSET_COMMIT_WITH_RETENTION) ? pinnedBroker : broker,
+      {
+        ...request,
+        retentionTime,
+      },
+    );
 }

@@ -13,12 +13,12 @@
 import type { Buffer } from "node:buffer";
 import type { PartitionOffset, ReadRecords } from "../../../client.ts";
 import { type RawRecords, splitFetch } from "../../../records/batches.ts";
-import type { Broker, ClusterHooks, FetchAnswer, FetchRequest, Lookup } from "./shapes.ts";
+import type { Broker, ClusterHooks, FetchRequest, FetchResponse, Lookup } from "./shapes.ts";
 
 const FETCH_API_KEY = 1;
 
 /** Patches a broker's fetches to call the `read` hook and, if it is set, the `outOfRange` hook. */
-export function readFetches(broker: Broker, { read, outOfRange }: ClusterHooks): void {
+export function patchFetches(broker: Broker, { read, outOfRange }: ClusterHooks): void {
   const { fetch } = broker;
   let patchedLookup: Lookup | undefined;
   broker.fetch = (request) => {
@@ -64,7 +64,7 @@ function withRecordDecoder(lookup: Lookup, read: ReadHook): Lookup {
     return (request) => {
       const protocol = createProtocol(request);
       const { response, request: { apiVersion } } = protocol;
-      const decode = async (bytes: Buffer): Promise<FetchAnswer> => {
+      const decode = async (bytes: Buffer): Promise<FetchResponse> => {
         const split = splitFetch(apiVersion, bytes);
         if (split === undefined || split.partitions.some(hasOldFormat)) {
           return await response.decode(bytes);
@@ -86,7 +86,7 @@ function hasOldFormat({ bytes }: RawRecords): boolean {
 /** Adds the carriers to a decoded response. `rawPartitions` is in the response's order. */
 function attachCarriers(
   request: FetchRequest,
-  { responses }: FetchAnswer,
+  { responses }: FetchResponse,
   rawPartitions: readonly RawRecords[],
   read: ReadHook,
 ): void {
@@ -105,7 +105,7 @@ function attachCarriers(
 }
 
 /** Unpacks the carrier in a single-partition fetch response. Returns undefined if it has none. */
-export function carriedBy(response: unknown): ReadRecords | undefined {
-  const [carrier] = (response as FetchAnswer).responses[0]?.partitions[0]?.messages ?? [];
+export function unpackCarrier(response: unknown): ReadRecords | undefined {
+  const [carrier] = (response as FetchResponse).responses[0]?.partitions[0]?.messages ?? [];
   return carrier?.carried && { records: carrier.carried, next: BigInt(carrier.offset) + 1n };
 }

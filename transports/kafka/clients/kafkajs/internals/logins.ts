@@ -11,7 +11,7 @@ type AuthenticationProvider = (socket: unknown) => { authenticate(): Promise<voi
  * its built-in provider to `sasl.authenticationProvider`, so an accessor can capture and wrap it.
  * The provider reads the user and password from `sasl`.
  */
-export function aroundLogins(
+export function wrapLogins(
   sasl: object,
   logIn: (authenticate: () => Promise<void>) => Promise<void>,
 ): void {

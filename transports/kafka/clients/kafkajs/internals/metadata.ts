@@ -9,13 +9,13 @@ import type { Buffer } from "node:buffer";
 import { LEADERLESS } from "../../../records/partitions.ts";
 import {
   type KafkajsCluster,
-  leaderlessOf,
+  leaderlessPartitions,
   type Metadata,
   type PartitionMetadata,
 } from "../cluster.ts";
 import { metadataWithIds } from "../newer_requests.ts";
 import type { Broker, ClusterHooks, InnerCluster, Protocol } from "./shapes.ts";
-import { speaks, withNewerRequest, withProtocol } from "./requests.ts";
+import { supportsVersion, withNewerRequest, withProtocol } from "./requests.ts";
 
 /** LEADER_NOT_AVAILABLE, REPLICA_NOT_AVAILABLE, LISTENER_NOT_FOUND. */
 const LEADER_ERROR_CODES: ReadonlySet<number> = new Set([5, 9, 72]);
@@ -24,19 +24,19 @@ const LEADERLESS_MAX_AGE_MS = 2_000;
 
 /**
  * Expires metadata early if a partition has no leader, because kafkajs would not see a new leader
- * until the cache expires. Also reports each refresh to the `refreshed` hook.
+ * until the cache expires. Also reports each refresh to the `onMetadataRefreshed` hook.
  */
 export function refreshLeaderlessSooner({ brokerPool }: InnerCluster, hooks: ClusterHooks): void {
   const refresh = brokerPool.refreshMetadata.bind(brokerPool);
   brokerPool.refreshMetadata = async (topics) => {
     await refresh(topics);
     const metadata = brokerPool.metadata?.topicMetadata ?? [];
-    const hasLeaderless = metadata.some((topic) => leaderlessOf(topic).length > 0);
+    const hasLeaderless = metadata.some((topic) => leaderlessPartitions(topic).length > 0);
     if (hasLeaderless && brokerPool.metadataExpireAt !== null) {
       const shortenByMs = (brokerPool.metadataMaxAge ?? 0) - LEADERLESS_MAX_AGE_MS;
       brokerPool.metadataExpireAt -= Math.max(0, shortenByMs);
     }
-    hooks.refreshed?.(metadata);
+    hooks.onMetadataRefreshed?.(metadata);
   };
 }
 
@@ -72,7 +72,9 @@ export function patchMetadata(broker: Broker, { allTopics, topicIds }: ClusterHo
     const idRequest = topicIds && topics.length > 0 ? metadataWithIds(topics) : undefined;
     const patchProtocol = (protocol: Protocol): Protocol =>
       patchMetadataProtocol(
-        idRequest && speaks(broker, idRequest) ? withNewerRequest(protocol, idRequest) : protocol,
+        idRequest && supportsVersion(broker, idRequest)
+          ? withNewerRequest(protocol, idRequest)
+          : protocol,
         wantsNoTopics,
       );
     return metadata.call(withProtocol(broker, patchProtocol), topics);

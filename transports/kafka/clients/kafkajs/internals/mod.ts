@@ -23,14 +23,14 @@
 
 export { connectUntil, destroy, fetchUntil, setRetries } from "./closing.ts";
 export {
+  getUserRetryOptions,
   hasInternals,
   knownPartitions,
   makeCluster,
-  UNTESTED,
-  userRetry,
-  withClusters,
+  UNTESTED_CLIENT_WARNING,
+  withPatchedClusters,
 } from "./clusters.ts";
-export { carriedBy } from "./fetches.ts";
-export { aroundLogins } from "./logins.ts";
+export { unpackCarrier } from "./fetches.ts";
+export { wrapLogins } from "./logins.ts";
 export { newProtocolMembers } from "./requests.ts";
-export type { ClusterHooks, InnerCluster, Retried } from "./shapes.ts";
+export type { ClusterHooks, InnerCluster, RetryAttempt } from "./shapes.ts";

@@ -11,7 +11,7 @@ import { isRefusedCode } from "../../../errors.ts";
 import { type GroupMember, NO_SUCH_GROUP } from "../../../groups/members.ts";
 import type { KafkajsCluster, Metadata } from "../cluster.ts";
 import { describeConsumerGroup, type NewerRequest } from "../newer_requests.ts";
-import type { Broker, FetchAnswer, Lookup, ProduceAnswer, Protocol } from "./shapes.ts";
+import type { Broker, FetchResponse, Lookup, ProduceResponse, Protocol } from "./shapes.ts";
 
 /** Returns a view of `broker` for one call, whose `Protocol` is passed through `transform`. */
 export function withProtocol(broker: Broker, transform: (protocol: Protocol) => Protocol): Broker {
@@ -28,10 +28,10 @@ export function withProtocol(broker: Broker, transform: (protocol: Protocol) => 
 export function watchWrites(broker: Broker, mayBeStored: (message: KafkajsMessage) => void): void {
   const { produce } = broker;
   broker.produce = async (request) => {
-    let response: ProduceAnswer | undefined;
+    let response: ProduceResponse | undefined;
     const captureResponse = (protocol: Protocol): Protocol => {
       const parse = (data: Metadata): Promise<Metadata> => {
-        response = data as unknown as ProduceAnswer;
+        response = data as unknown as ProduceResponse;
         return protocol.response.parse(data);
       };
       return { ...protocol, response: { ...protocol.response, parse } };
@@ -50,7 +50,7 @@ export function watchWrites(broker: Broker, mayBeStored: (message: KafkajsMessag
 }
 
 /** Returns true if the node is known to support this version of a request. */
-export function speaks(
+export function supportsVersion(
   { versions }: Broker,
   { apiKey, apiVersion }: Pick<NewerRequest<unknown>, "apiKey" | "apiVersion">,
 ): boolean {
@@ -70,7 +70,7 @@ export function withNewerRequest(
     new ((await request.encode()).constructor as Encoder)().writeBuffer(body);
   return {
     request: { ...request, ...apiFields, encode },
-    response: { ...response, decode: (bytes) => Promise.resolve(decode(bytes) as FetchAnswer) },
+    response: { ...response, decode: (bytes) => Promise.resolve(decode(bytes) as FetchResponse) },
   };
 }
 
@@ -81,7 +81,7 @@ export async function newProtocolMembers(
 ): Promise<readonly GroupMember[]> {
   const broker = await cluster.findGroupCoordinator({ groupId }) as Broker;
   const request = describeConsumerGroup(groupId);
-  if (!speaks(broker, request)) return [];
+  if (!supportsVersion(broker, request)) return [];
   try {
     // The patch replaces the request that `describeGroups` would send, and its response decoder.
     const patched = withProtocol(broker, (protocol) => withNewerRequest(protocol, request));

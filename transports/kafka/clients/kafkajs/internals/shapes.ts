@@ -18,7 +18,7 @@ import type { KafkajsBroker, KafkajsCluster, Metadata, TopicMetadata } from "../
 export interface Protocol {
   readonly request: { readonly apiVersion: number; encode(): Promise<{ readonly buffer: Buffer }> };
   readonly response: {
-    decode(bytes: Buffer): Promise<FetchAnswer>;
+    decode(bytes: Buffer): Promise<FetchResponse>;
     parse(data: Metadata): Promise<Metadata>;
   };
 }
@@ -30,7 +30,7 @@ export interface FetchRequest {
   }[];
 }
 
-export interface FetchAnswer {
+export interface FetchResponse {
   readonly responses: readonly {
     readonly topicName: string;
     readonly partitions: readonly {
@@ -51,7 +51,7 @@ interface ProduceRequest {
   }[];
 }
 
-export interface ProduceAnswer {
+export interface ProduceResponse {
   readonly topics: readonly {
     readonly partitions: readonly { readonly partition: number; readonly errorCode: number }[];
   }[];
@@ -96,13 +96,13 @@ export interface Connection {
 }
 
 /** One attempt of a retried operation. `bail` stops the retries; `waitMs` is the next backoff. */
-export type Retried<T> = (
+export type RetryAttempt<T> = (
   bail: (error?: Error) => void,
   retryCount: number,
   waitMs: number,
 ) => Promise<T>;
 
-export type Retrier = <T>(attempt: Retried<T>) => Promise<T>;
+export type Retrier = <T>(attempt: RetryAttempt<T>) => Promise<T>;
 
 /** A cluster with its undocumented members. */
 export interface InnerCluster extends KafkajsCluster {
@@ -131,7 +131,7 @@ export interface ClusterHooks {
   /** If true, offset queries omit partitions that have no leader, instead of failing. */
   readonly skipLeaderless?: boolean;
   /** Called after each metadata refresh. */
-  refreshed?(topics: readonly TopicMetadata[]): void;
+  onMetadataRefreshed?(topics: readonly TopicMetadata[]): void;
   /** Decodes a partition's fetched batches, in place of kafkajs. */
   read?(from: PartitionOffset, raw: RawRecords): ReadRecords;
   /** If true, metadata includes topic ids, provided that the broker has them. */
@@ -147,5 +147,5 @@ export interface ClusterHooks {
   /** Called when a request on a socket has timed out. `sentAtMs` is a Unix time. */
   timedOut?(socket: Socket, sentAtMs: number): void;
   /** Called with each new cluster, after it has been patched. */
-  made?(cluster: InnerCluster): void;
+  onCreated?(cluster: InnerCluster): void;
 }

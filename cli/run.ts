@@ -30,7 +30,7 @@ import { codeOf, EXIT, exitCodeOf } from "./terminal/exit.ts";
 import type { Io } from "./terminal/io.ts";
 import { secretsOf } from "./text/secrets.ts";
 import { FilterUsageError } from "./terminal/selection.ts";
-import { checkShellMistakes } from "./steps/shell_slips.ts";
+import { checkShellMistakes } from "./steps/shell_mistakes.ts";
 import { Session } from "./setup/session.ts";
 import { VERSION } from "./setup/version.ts";
 

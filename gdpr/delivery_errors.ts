@@ -9,7 +9,7 @@ import { InvalidPayloadError } from "../core/errors.ts";
 import { isInstanceOf } from "../core/thrown.ts";
 import type { ErrorRedactor } from "../runtime/api/context.ts";
 import { toDependencyError } from "../runtime/delivery/outage.ts";
-import { keysOf, type MarkedValue } from "./marks.ts";
+import { keysOf, type MarkedValue } from "./marked_values.ts";
 import type { Marks } from "./places.ts";
 import type { DecryptionResult } from "./protect.ts";
 import { REDACTED } from "./quotes.ts";

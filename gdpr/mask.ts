@@ -15,7 +15,7 @@ import {
   readField,
   refuseFaults,
   writeField,
-} from "./marks.ts";
+} from "./marked_values.ts";
 import { Marks } from "./places.ts";
 
 /** Field names that suggest personal data, as in the BabelQueue contract's own audit. */

@@ -37,7 +37,7 @@ import type { Cipher } from "./cipher.ts";
 import { deepCopy } from "./copy.ts";
 import { createErrorCleaner } from "./delivery_errors.ts";
 import { OutageAwareCipher } from "./key_service.ts";
-import { type MarkedSchema, markedValues, pathOf, refuseFaults } from "./marks.ts";
+import { type MarkedSchema, markedValues, pathOf, refuseFaults } from "./marked_values.ts";
 import { Marks } from "./places.ts";
 import {
   acceptClearCheck,

@@ -28,7 +28,7 @@ import {
   readField,
   refuseFaults,
   writeField,
-} from "./marks.ts";
+} from "./marked_values.ts";
 import { Marks } from "./places.ts";
 
 /** Options for {@linkcode unprotect}. */

@@ -10,7 +10,7 @@ import { isInstanceOf } from "../core/thrown.ts";
 import { markBuiltInMiddleware } from "../runtime/api/plugin.ts";
 import type { ReportHarm, Watcher } from "../runtime/api/repeated_plugins.ts";
 import type { Cipher } from "./cipher.ts";
-import { type MarkedValue, pathOf, readField } from "./marks.ts";
+import { type MarkedValue, pathOf, readField } from "./marked_values.ts";
 
 /** What one plugin protects, for comparison with the client's other `gdpr` plugins. */
 export interface GdprSetup {

@@ -10,7 +10,7 @@
 
 import type { MarkGraph } from "../features/schema/marks.ts";
 import type { Subschema } from "../features/schema/subschemas.ts";
-import { keysOf, type MarkedValue, readField } from "./marks.ts";
+import { keysOf, type MarkedValue, readField } from "./marked_values.ts";
 
 /** Returns a field's JSON type. A falsy, `true` or empty value is not personal, and has none. */
 export function jsonTypeOf(field: MarkedValue): string | undefined {

@@ -17,7 +17,7 @@ import type { StandardSchema } from "../runtime/api/message.ts";
 import type { PublishContext, PublishOrigin } from "../runtime/api/plugin.ts";
 import { originOf } from "../runtime/api/other_releases.ts";
 import type { HandlerContext } from "../runtime/api/context.ts";
-import { type MarkedValue, markedValues, pathOf, readField } from "./marks.ts";
+import { type MarkedValue, markedValues, pathOf, readField } from "./marked_values.ts";
 import { Marks, type PayloadPosition } from "./places.ts";
 import { isUndeclaredShape, jsonTypeOf } from "./shapes.ts";
 

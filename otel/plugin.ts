@@ -51,7 +51,7 @@ import {
 } from "../internal/util/trace_context.ts";
 import { chooseParentContext, standInProducerSpanOf } from "./parent.ts";
 import { type OtelSetup, watchRepeat } from "./repeated.ts";
-import { firstOf } from "../internal/util/time_outs.ts";
+import { firstOf } from "../internal/util/timeouts.ts";
 
 /** Options for {@linkcode otel}. */
 export interface OtelOptions extends ShapeOptions {

@@ -21,7 +21,7 @@ import {
   sqliteRunner,
   type SqlRunner,
 } from "../internal/sql/mod.ts";
-import { batchClientName } from "./batch_clients.ts";
+import { batchClientName } from "./http_clients.ts";
 
 /** Calls `wake` for notifications on a PostgreSQL channel. Resolves when it stops listening. */
 export type Listen = (channel: string, wake: () => void, signal: AbortSignal) => Promise<void>;

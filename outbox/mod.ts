@@ -32,7 +32,7 @@ export { OutboxRelay, type OutboxRelayHealth, type OutboxRelayResult } from "./r
 export type { OutboxRelayOptions, OutboxRunOptions } from "./relay_options.ts";
 export { outboxSchema, type OutboxTableOptions } from "./schema.ts";
 export { type SqlOutboxOptions, SqlOutboxStore } from "./sql_store.ts";
-export { mysqlStore, postgresStore, sqliteStore } from "./sql_stores.ts";
+export { mysqlStore, postgresStore, sqliteStore } from "./store_factories.ts";
 export type {
   LeasingOutboxStore,
   OutboxBacklog,

@@ -11,7 +11,7 @@
  */
 
 import type { Clock } from "../core/clock.ts";
-import { sleep } from "../internal/util/time_outs.ts";
+import { sleep } from "../internal/util/timeouts.ts";
 
 /** Maximum delay of a rejection. The caller's transaction keeps its locks during that time. */
 const MAX_WAIT_MS = 2_000;

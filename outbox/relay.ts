@@ -28,7 +28,7 @@ import type { BabelQueue } from "../runtime/babel_queue.ts";
 import type { ClientInternals } from "../runtime/api/internals.ts";
 import { abortSignal, checkOptions, integer } from "../internal/util/option_checks.ts";
 import { isReadOnly, MAX_READ_ONLY_WAIT_MS } from "../internal/util/sql_errors.ts";
-import { backOffMs, sleep } from "../internal/util/time_outs.ts";
+import { backOffMs, sleep } from "../internal/util/timeouts.ts";
 import { outsideTrace } from "../internal/util/trace_context.ts";
 import { type Batch, BatchPublisher, type Outcome } from "./batch.ts";
 import { ContractStore } from "./contract_store.ts";

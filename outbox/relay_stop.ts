@@ -5,7 +5,7 @@
  * @module
  */
 
-import { firstOf, sleep } from "../internal/util/time_outs.ts";
+import { firstOf, sleep } from "../internal/util/timeouts.ts";
 import type { ClientInternals } from "../runtime/api/internals.ts";
 import type { OutboxRunOptions } from "./relay_options.ts";
 

@@ -24,7 +24,7 @@ import { withConflictRetries } from "../internal/sql/conflicts.ts";
 import type { SqlDialect, SqlRow, SqlRunner } from "../internal/sql/mod.ts";
 import { queryStoreRows } from "../internal/sql/names.ts";
 import { MAX_BATCH_BYTES } from "./batch_bytes.ts";
-import { batchClientRunner } from "./batch_clients.ts";
+import { batchClientRunner } from "./http_clients.ts";
 import { Claims } from "./claims.ts";
 import { type Listen, toRunner } from "./clients.ts";
 import { toColumns, toErrorColumn, toRecord } from "./columns.ts";

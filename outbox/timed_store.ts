@@ -6,7 +6,7 @@
  */
 
 import { ConnectionError } from "../core/errors.ts";
-import { callAsPromise, firstOf } from "../internal/util/time_outs.ts";
+import { callAsPromise, firstOf } from "../internal/util/timeouts.ts";
 import type { LeasingOutboxStore, OutboxClaim } from "./store.ts";
 import type { SharedTimer } from "./shared_timer.ts";
 

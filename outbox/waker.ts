@@ -5,7 +5,7 @@
  */
 
 import type { Clock } from "../core/clock.ts";
-import { firstOf, sleep } from "../internal/util/time_outs.ts";
+import { firstOf, sleep } from "../internal/util/timeouts.ts";
 
 /**
  * Minimum interval between two notifications from one store, because PostgreSQL serializes commits

@@ -23,7 +23,7 @@ import type { JsonObject } from "../core/envelope.ts";
 import { abortSignal, checkOptions } from "../internal/util/option_checks.ts";
 import { closedError } from "../transports/kit/rules.ts";
 import { Deadlines } from "../internal/util/deadlines.ts";
-import { sleep } from "../internal/util/time_outs.ts";
+import { sleep } from "../internal/util/timeouts.ts";
 import type {
   Peeked,
   PeekOptions,

@@ -10,7 +10,7 @@
 import type { Clock } from "../core/clock.ts";
 import { BabelQueueError, ConnectionError } from "../core/errors.ts";
 import { checkOptions, integer, plainName, text } from "../internal/util/option_checks.ts";
-import { callAsPromise, withTimeout } from "../internal/util/time_outs.ts";
+import { callAsPromise, withTimeout } from "../internal/util/timeouts.ts";
 import type {
   Peeked,
   PeekOptions,

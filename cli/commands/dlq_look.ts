@@ -25,7 +25,7 @@ import {
   whereOption,
 } from "../terminal/selection.ts";
 import type { Session } from "../setup/session.ts";
-import { explainEmpty } from "../steps/whereabouts.ts";
+import { explainEmpty } from "../steps/broker_location.ts";
 import { shellFilter, shellWord } from "../text/shell.ts";
 import { age, counted, number } from "../text/words.ts";
 

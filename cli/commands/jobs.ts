@@ -44,7 +44,7 @@ import type { Column } from "../terminal/output.ts";
 import { maxOption } from "../terminal/selection.ts";
 import type { Session } from "../setup/session.ts";
 import { withCompanionHint } from "../text/companion_hint.ts";
-import { locationJson, locationLine } from "../steps/whereabouts.ts";
+import { locationJson, locationLine } from "../steps/broker_location.ts";
 import { shellFilter, shellWord } from "../text/shell.ts";
 import { age, due, number, utc } from "../text/words.ts";
 import { checkCanAsk, dryRunOption, type WriterOptions, yesOption } from "../steps/writer.ts";

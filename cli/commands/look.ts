@@ -34,7 +34,7 @@ import {
 } from "../terminal/selection.ts";
 import type { Session } from "../setup/session.ts";
 import { withCompanionHint } from "../text/companion_hint.ts";
-import { explainEmpty } from "../steps/whereabouts.ts";
+import { explainEmpty } from "../steps/broker_location.ts";
 import { counted, due, duration, moment, number, runTime } from "../text/words.ts";
 import { type Snapshot, watchStats } from "./stats_watch.ts";
 import { formatStatus } from "./workers.ts";

@@ -21,7 +21,7 @@ import { examples } from "../terminal/arguments.ts";
 import { canAsk, confirm } from "../steps/consent.ts";
 import { EXIT, UsageError } from "../terminal/exit.ts";
 import type { Session } from "../setup/session.ts";
-import { locationJson, locationLine } from "../steps/whereabouts.ts";
+import { locationJson, locationLine } from "../steps/broker_location.ts";
 import { counted, number } from "../text/words.ts";
 import { dryRunOption, type WriterOptions, yesOption } from "../steps/writer.ts";
 import { describePause } from "./workers.ts";

@@ -18,7 +18,7 @@ import { codeOf, UsageError } from "../terminal/exit.ts";
 import type { Column } from "../terminal/output.ts";
 import type { Session } from "../setup/session.ts";
 import { withCompanionHint } from "../text/companion_hint.ts";
-import { locationJson, locationLine } from "../steps/whereabouts.ts";
+import { locationJson, locationLine } from "../steps/broker_location.ts";
 import { due, SCHEDULE_REMOVAL, utc } from "../text/words.ts";
 import {
   checkCanAsk,

@@ -27,7 +27,7 @@ import { withProgress } from "../steps/progress.ts";
 import { gapLines, NOT_FOUND, searchedLines } from "../text/search_words.ts";
 import { receiveOption, revealOption } from "../terminal/selection.ts";
 import type { Session } from "../setup/session.ts";
-import { explainEmpty } from "../steps/whereabouts.ts";
+import { explainEmpty } from "../steps/broker_location.ts";
 import { age, number } from "../text/words.ts";
 
 const RUNNING_COLUMNS: readonly Column<FoundHandler>[] = [

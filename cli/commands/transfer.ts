@@ -20,7 +20,7 @@ import { readJsonValues } from "../files/json_values.ts";
 import { type ShowProgress, withProgress } from "../steps/progress.ts";
 import { maxOption, receiveOption, selectionOf, whereOption } from "../terminal/selection.ts";
 import type { Session } from "../setup/session.ts";
-import { explainEmpty } from "../steps/whereabouts.ts";
+import { explainEmpty } from "../steps/broker_location.ts";
 import { isWindows } from "../text/shell.ts";
 import { counted } from "../text/words.ts";
 import { dryRunOption, rateOption, write, yesOption } from "../steps/writer.ts";

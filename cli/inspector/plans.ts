@@ -10,7 +10,7 @@ import type { Clock } from "@bq/core";
 import type { Plan, Progress, Report } from "@bq/core/operations";
 import { asError } from "@bq/core/transport";
 import { HTTPException } from "hono/http-exception";
-import { ExpiringCache } from "./shelf.ts";
+import { ExpiringCache } from "./cache.ts";
 
 const MAX_CACHED_PLANS = 20;
 const MAX_RUNNING_PLANS = 4;

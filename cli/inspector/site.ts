@@ -24,7 +24,7 @@ import { messageOf } from "@bq/core/transport";
 import { HTTPException } from "hono/http-exception";
 import { Plans } from "./plans.ts";
 import type { InspectorOptions } from "./options.ts";
-import { ExpiringCache } from "./shelf.ts";
+import { ExpiringCache } from "./cache.ts";
 
 /** How long a page waits for a connection. */
 const CONNECT_TIMEOUT_MS = 3_000;

@@ -24,7 +24,7 @@ import {
 import type { Hono } from "hono";
 import { html } from "hono/html";
 import { HTTPException } from "hono/http-exception";
-import { ExpiringCache } from "./shelf.ts";
+import { ExpiringCache } from "./cache.ts";
 import type { Site } from "./site.ts";
 import type { Html } from "./views/format.ts";
 import { jobStatusPage } from "./views/job_status.ts";

@@ -13,7 +13,7 @@ import { withoutFrames } from "../text/frames.ts";
 import { cut, printable } from "../text/printable.ts";
 import { whySkipped } from "../text/skip_words.ts";
 import { counted, number, targetStatus } from "../text/words.ts";
-import { locationJson, locationLine } from "./whereabouts.ts";
+import { locationJson, locationLine } from "./broker_location.ts";
 
 /** Each action's verb, as used in the confirmation question and in the final report. */
 export const VERBS = {

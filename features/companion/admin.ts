@@ -18,7 +18,7 @@ import {
   refuseOption,
   text,
 } from "../../internal/util/option_checks.ts";
-import { firstOf, sleep } from "../../internal/util/time_outs.ts";
+import { firstOf, sleep } from "../../internal/util/timeouts.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import type { Finding, PeekOptions } from "../../transports/kit/transport.ts";
 import { Line, MAX_BATCH_SIZE } from "./fair/line.ts";

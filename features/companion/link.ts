@@ -16,7 +16,7 @@
 import { BabelQueueError } from "../../core/errors.ts";
 import { asError, codeOf, orUndefined } from "../../core/thrown.ts";
 import { tickIn } from "../../internal/util/tick_meta.ts";
-import { firstOf, sleep } from "../../internal/util/time_outs.ts";
+import { firstOf, sleep } from "../../internal/util/timeouts.ts";
 import { REUSED_COUNT_NOTE } from "../../internal/util/reused_count.ts";
 import { messageId } from "../../runtime/api/publish_options.ts";
 import type {
@@ -40,10 +40,10 @@ import { Durations } from "./fair/durations.ts";
 import { Intake } from "./fair/intake.ts";
 import type { Line } from "./fair/line.ts";
 import { Lines } from "./fair/lines.ts";
-import { isLineCursor, lineAgeMsOf, linePages } from "./fair/waiting.ts";
+import { isLineCursor, lineAgeMsOf, linePages } from "./fair/line_reader.ts";
 import { LateSchedules } from "./ticks/late_schedules.ts";
 import { Names } from "./store/names.ts";
-import { canBrokerDelayPublish } from "./timers/own_way.ts";
+import { canBrokerDelayPublish } from "./timers/broker_delays.ts";
 import { Presence } from "./workers/presence.ts";
 import { RecentRuns } from "./workers/recent_runs.ts";
 import { Releaser } from "./timers/releaser.ts";

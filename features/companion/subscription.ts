@@ -12,7 +12,7 @@
  * @module
  */
 
-import { callAsPromise } from "../../internal/util/time_outs.ts";
+import { callAsPromise } from "../../internal/util/timeouts.ts";
 import type {
   Delivery,
   SettleEntry,

@@ -14,7 +14,7 @@ import {
   resolveDelayMs,
 } from "../../runtime/api/publish_options.ts";
 import { checkOptions } from "../../internal/util/option_checks.ts";
-import { withTimeout } from "../../internal/util/time_outs.ts";
+import { withTimeout } from "../../internal/util/timeouts.ts";
 import { assertCanDelay, cancelableUnsupportedError } from "../../transports/kit/rules.ts";
 import type { Transport } from "../../transports/kit/transport.ts";
 

@@ -13,7 +13,7 @@ import {
   plainName,
   refuseOption,
 } from "../../internal/util/option_checks.ts";
-import { sleep } from "../../internal/util/time_outs.ts";
+import { sleep } from "../../internal/util/timeouts.ts";
 import { EventHub } from "../../runtime/api/events.ts";
 import type { MessageDefinition } from "../../runtime/api/message.ts";
 import type { BabelQueueOptions } from "../../runtime/api/options.ts";

@@ -12,7 +12,7 @@ import {
   type SqlRunner,
   type SqlTransaction,
 } from "../../internal/sql/executor.ts";
-import { sleep } from "../../internal/util/time_outs.ts";
+import { sleep } from "../../internal/util/timeouts.ts";
 
 /** The shortest idle timeout. A shorter silence may only mean that the event loop is busy. */
 const MIN_IDLE_MS = 10_000;

@@ -13,7 +13,7 @@
 import { BabelQueueError, DependencyError } from "../../core/errors.ts";
 import { codeOf, messageOf, orUndefined } from "../../core/thrown.ts";
 import { uuid } from "../../core/uuid.ts";
-import { chargedStepMs, STORE_TIMEOUT_STEP_MS } from "../../internal/util/time_outs.ts";
+import { chargedStepMs, STORE_TIMEOUT_STEP_MS } from "../../internal/util/timeouts.ts";
 import { deliveryOf, type HandlerContext, MessageContext } from "../../runtime/api/context.ts";
 import type { Middleware } from "../../runtime/api/plugin.ts";
 import { ClaimedError } from "../../runtime/delivery/claimed_error.ts";

@@ -8,7 +8,7 @@ import { markBuiltInMiddleware, type Middleware, type Plugin } from "../../runti
 import { repeatCheck } from "../../runtime/api/repeated_plugins.ts";
 import { runWithClaim } from "./claims.ts";
 import { checkStore, type IdempotentOptions, resolveOptions } from "./options.ts";
-import { watchRepeat } from "./repeated.ts";
+import { watchRepeat } from "./repeat_watcher.ts";
 import type { ClaimingStore } from "./store.ts";
 
 /** The methods of a `ClaimingStore`: the three of `Store`, and three more for claims. */

@@ -13,7 +13,7 @@ import { deliveryOf, type HandlerContext, MessageContext } from "../../runtime/a
 import { isInstruction } from "../../runtime/delivery/outage.ts";
 import type { SqlTransaction } from "../../internal/sql/executor.ts";
 import { isReadOnly } from "../../internal/util/sql_errors.ts";
-import { callAsPromise, firstOf } from "../../internal/util/time_outs.ts";
+import { callAsPromise, firstOf } from "../../internal/util/timeouts.ts";
 import { boundedTransaction } from "./bounded_transaction.ts";
 import {
   type Claim,

@@ -7,7 +7,7 @@
 
 import type { Clock } from "../../core/clock.ts";
 import { Deadlines } from "../../internal/util/deadlines.ts";
-import { sleep } from "../../internal/util/time_outs.ts";
+import { sleep } from "../../internal/util/timeouts.ts";
 
 /** Waits up to `ms` for a promise. Resolves to true if it settled in time, and never rejects. */
 export type Wait = (ms: number, awaited: Promise<unknown>) => Promise<boolean>;

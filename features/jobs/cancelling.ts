@@ -15,8 +15,8 @@
 import { projectionOf } from "../../core/projection.ts";
 import { decodeTimer } from "../companion/timers/timer.ts";
 import { type Groups, partIdsOf } from "./groups.ts";
-import { isFinal, type JobRecord, UNFINISHED_RETENTION_MS } from "./record.ts";
-import type { Records, VersionedRecord } from "./records.ts";
+import { isFinal, type JobRecord, UNFINISHED_RETENTION_MS } from "./record_format.ts";
+import type { Records, VersionedRecord } from "./record_store.ts";
 import { belongsToOtherStart } from "./starts.ts";
 
 /**

@@ -15,12 +15,12 @@
  * @module
  */
 
-import { backOffMs, sleep } from "../../internal/util/time_outs.ts";
+import { backOffMs, sleep } from "../../internal/util/timeouts.ts";
 import type { ClientInternals, EncodedMessage } from "../../runtime/api/internals.ts";
 import { CallBatcher } from "../companion/store/call_line.ts";
 import type { StoredTimer, TimerVersion } from "../companion/store/store.ts";
-import type { Records, VersionedRecord } from "./records.ts";
-import { PendingFallbacks } from "./spares.ts";
+import type { Records, VersionedRecord } from "./record_store.ts";
+import { PendingFallbacks } from "./pending_fallbacks.ts";
 
 /** The longest that `send` keeps its caller waiting. The work then continues in the background. */
 const MAX_CALLER_WAIT_MS = 1_000;

@@ -7,8 +7,14 @@
 
 import { markDropped } from "./cancelling.ts";
 import type { Groups } from "./groups.ts";
-import { expiryOf, isFinal, MAX_ID_LENGTH, type Retention, toErrorFields } from "./record.ts";
-import type { Records } from "./records.ts";
+import {
+  expiryOf,
+  isFinal,
+  MAX_ID_LENGTH,
+  type Retention,
+  toErrorFields,
+} from "./record_format.ts";
+import type { Records } from "./record_store.ts";
 import { belongsToOtherStart } from "./starts.ts";
 
 /** A message that will not be delivered again unless someone resends it. */

@@ -8,8 +8,8 @@
 
 import { cancelJob, dropIfStillTimer } from "./cancelling.ts";
 import { type Groups, partIdsOf } from "./groups.ts";
-import { isFinal, type JobRecord } from "./record.ts";
-import type { Edit, Records } from "./records.ts";
+import { isFinal, type JobRecord } from "./record_format.ts";
+import type { Edit, Records } from "./record_store.ts";
 
 /**
  * Erases a job and its parts, and cancels any that are unfinished. Returns false while a handler

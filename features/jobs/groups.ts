@@ -18,7 +18,7 @@
 
 import { fromBase64, toBase64Text } from "../../core/base64.ts";
 import { uuid } from "../../core/uuid.ts";
-import { sleep } from "../../internal/util/time_outs.ts";
+import { sleep } from "../../internal/util/timeouts.ts";
 import { isWorkerd } from "../../internal/util/workerd.ts";
 import type { StoredTimer } from "../companion/store/store.ts";
 import { decodeTimer, DUE_MEMBER, encodeTimer } from "../companion/timers/timer.ts";
@@ -29,8 +29,8 @@ import {
   type JobRecord,
   statusOf,
   UNFINISHED_RETENTION_MS,
-} from "./record.ts";
-import type { Edit, Records, VersionedRecord, Write } from "./records.ts";
+} from "./record_format.ts";
+import type { Edit, Records, VersionedRecord, Write } from "./record_store.ts";
 import type { JobState, JobStatus } from "./types.ts";
 
 /** The id of a part is a UUID whose last hexadecimal digits are its index. */

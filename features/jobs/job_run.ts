@@ -17,8 +17,8 @@ import type { MessageContext } from "../../runtime/api/context.ts";
 import { runOf } from "../../runtime/api/other_releases.ts";
 import { versionOf } from "../companion/timers/versions.ts";
 import { precedesCancel } from "./cancelling.ts";
-import { expiryOf, type JobRecord, type Retention, toErrorFields } from "./record.ts";
-import type { Edit, Records, VersionedRecord } from "./records.ts";
+import { expiryOf, type JobRecord, type Retention, toErrorFields } from "./record_format.ts";
+import type { Edit, Records, VersionedRecord } from "./record_store.ts";
 import { belongsToOtherStart } from "./starts.ts";
 
 /** A _heartbeat_ stores the state `running`. A job that finishes before the first one skips it. */

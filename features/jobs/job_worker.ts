@@ -36,8 +36,8 @@ import {
   MAX_ID_LENGTH,
   type Retention,
   toStorable,
-} from "./record.ts";
-import type { Records, VersionedRecord } from "./records.ts";
+} from "./record_format.ts";
+import type { Records, VersionedRecord } from "./record_store.ts";
 import { REDRIVE_WAIT_MS, waitForRedrivenParts } from "./redrive_wait.ts";
 import { belongsToOtherStart } from "./starts.ts";
 import type { JobContext, JobHandler } from "./types.ts";

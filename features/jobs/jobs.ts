@@ -1,6 +1,6 @@
 /**
  * `Jobs`, the public API of jobs. It validates arguments, hooks into the client, and delegates:
- * `publishing.ts` publishes a job, `job_worker.ts` runs it, and `records.ts` keeps its _record_
+ * `publishing.ts` publishes a job, `job_worker.ts` runs it, and `record_store.ts` keeps its _record_
  * (state, progress and result) in the _companion_, a store alongside the broker.
  *
  * @module
@@ -31,8 +31,8 @@ import { Groups } from "./groups.ts";
 import { JobWorker } from "./job_worker.ts";
 import { MessageEnds } from "./message_ends.ts";
 import { checkJobOptions, JobPublisher } from "./publishing.ts";
-import { MAX_ID_LENGTH, type Retention, statusOf } from "./record.ts";
-import { Records } from "./records.ts";
+import { MAX_ID_LENGTH, type Retention, statusOf } from "./record_format.ts";
+import { Records } from "./record_store.ts";
 import { snapshotOf, withSnapshots } from "./snapshot.ts";
 import type {
   AnyDefinition,

@@ -10,7 +10,7 @@
  */
 
 import { frameOfBytes } from "../../core/routing_fields.ts";
-import { sleep } from "../../internal/util/time_outs.ts";
+import { sleep } from "../../internal/util/timeouts.ts";
 import { isWorkerd } from "../../internal/util/workerd.ts";
 import type { FinalFailureListener } from "../../runtime/api/internals.ts";
 import type { Link } from "../companion/link.ts";

@@ -6,7 +6,7 @@
  */
 
 import { type Clock, systemClock, timersAreFake, timersFireOnTheirOwn } from "../../core/clock.ts";
-import { sleep, withTimeout } from "../../internal/util/time_outs.ts";
+import { sleep, withTimeout } from "../../internal/util/timeouts.ts";
 
 /** How long a parent waits before it checks for redriven parts, and between later checks. */
 export const REDRIVE_WAIT_MS = 1_000;

@@ -19,8 +19,8 @@ import { decodeUtf8Lossy } from "../../core/text.ts";
 import type { StoredTimer } from "../companion/store/store.ts";
 import { MAX_POSTPONED_MS, type Timer } from "../companion/timers/timer.ts";
 import { DEFAULT_DEADLINE_MS, type Groups, isPartOf } from "./groups.ts";
-import { isFinal, type JobRecord, UNFINISHED_RETENTION_MS } from "./record.ts";
-import type { Records, Write } from "./records.ts";
+import { isFinal, type JobRecord, UNFINISHED_RETENTION_MS } from "./record_format.ts";
+import type { Records, Write } from "./record_store.ts";
 
 /**
  * The time that the operator's tool has to send a retry's message. It is well below

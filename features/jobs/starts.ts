@@ -12,7 +12,7 @@
 import { JOB_SUFFIX, VERSION_MEMBER } from "../../internal/util/message_version.ts";
 import type { Link } from "../companion/link.ts";
 import { withMeta } from "../companion/timers/versions.ts";
-import type { JobRecord } from "./record.ts";
+import type { JobRecord } from "./record_format.ts";
 
 /** Adds a new version to an encoded message. It runs after plugins, which may replace `meta`. */
 export function addMessageVersion(

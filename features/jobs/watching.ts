@@ -9,10 +9,10 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
-import { firstOf } from "../../internal/util/time_outs.ts";
+import { firstOf } from "../../internal/util/timeouts.ts";
 import { closedError } from "../../transports/kit/rules.ts";
-import { isFinal, type JobRecord, statusOf } from "./record.ts";
-import type { Records } from "./records.ts";
+import { isFinal, type JobRecord, statusOf } from "./record_format.ts";
+import type { Records } from "./record_store.ts";
 import { belongsToOtherStart } from "./starts.ts";
 import type { JobStatus, JobWatchOptions } from "./types.ts";
 

@@ -7,7 +7,7 @@
  */
 
 import { systemClock, systemRandom } from "../../core/clock.ts";
-import { backOffMs, sleep } from "../../internal/util/time_outs.ts";
+import { backOffMs, sleep } from "../../internal/util/timeouts.ts";
 import {
   globalProcess,
   type NativeThread,

@@ -17,7 +17,7 @@ import {
   integer,
   refuseOption,
 } from "../../internal/util/option_checks.ts";
-import { firstOf } from "../../internal/util/time_outs.ts";
+import { firstOf } from "../../internal/util/timeouts.ts";
 import { announceRun } from "../../runtime/api/stop_signal.ts";
 import {
   type BabelQueueEvent,

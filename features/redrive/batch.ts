@@ -16,7 +16,7 @@
 import { BabelQueueError } from "../../core/errors.ts";
 import { HEADER_REPLAY_BYPASS, isReplay } from "../../core/headers.ts";
 import { resetForRedrive } from "../../core/splice.ts";
-import { firstOf, sleep } from "../../internal/util/time_outs.ts";
+import { firstOf, sleep } from "../../internal/util/timeouts.ts";
 import type { Delivery, Outgoing } from "../../transports/kit/transport.ts";
 import { Head, type HoldOptions } from "./head.ts";
 import type { ResolvedOptions } from "./options.ts";

@@ -9,7 +9,7 @@
 
 import { messageOf } from "../../core/thrown.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
-import { firstOf } from "../../internal/util/time_outs.ts";
+import { firstOf } from "../../internal/util/timeouts.ts";
 import type { Delivery, Transport } from "../../transports/kit/transport.ts";
 import {
   type BatchResult,

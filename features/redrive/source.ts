@@ -18,7 +18,7 @@ import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import { EventHub } from "../../runtime/api/events.ts";
 import { EventLoopYield } from "../../internal/util/event_loop_yield.ts";
 import { isOpenAlready } from "../../transports/kit/rules.ts";
-import { callAsPromise, withTimeout } from "../../internal/util/time_outs.ts";
+import { callAsPromise, withTimeout } from "../../internal/util/timeouts.ts";
 import type {
   Counting,
   Delivery,

@@ -26,7 +26,7 @@
  */
 
 export { check, validate, wrap } from "./check.ts";
-export { contractsModule } from "./contracts.ts";
+export { contractsModule } from "./generate_module.ts";
 export { directoryProvider, type RegistryProvider, schemaFile } from "./directory.ts";
 export { type JsonSchema, validateSchema, type ViolationReason } from "./json_schema.ts";
 export type { SchemaOptions } from "./options.ts";

@@ -10,7 +10,7 @@ import { Once } from "../../core/once.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import type { CompanionLink } from "../../runtime/delivery/companion_link.ts";
 import { REUSED_COUNT_NOTE } from "../../internal/util/reused_count.ts";
-import { sleep } from "../../internal/util/time_outs.ts";
+import { sleep } from "../../internal/util/timeouts.ts";
 import type { QueueSize } from "../../transports/kit/transport.ts";
 import type { BacklogAge } from "./backlog_age.ts";
 import type { Sample } from "./prometheus.ts";

@@ -27,7 +27,7 @@ import {
 } from "../../internal/util/option_checks.ts";
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 import { isTooLargeError } from "../../transports/kit/rules.ts";
-import { sleep } from "../../internal/util/time_outs.ts";
+import { sleep } from "../../internal/util/timeouts.ts";
 import type {
   Delivery,
   SettleEntry,

@@ -13,7 +13,7 @@ import {
   type Subject,
 } from "../../runtime/delivery/decide.ts";
 import type { Clock } from "../../core/clock.ts";
-import { firstOf, sleep } from "../util/time_outs.ts";
+import { firstOf, sleep } from "../util/timeouts.ts";
 import type { Settlement } from "../../transports/kit/transport.ts";
 import { toCurrentPolicy } from "./transport.ts";
 import type { SettlementPolicy } from "./transport_types.ts";
@@ -30,7 +30,7 @@ export {
 export {
   /** @deprecated Use `withTimeout`. */
   withTimeout as within,
-} from "../util/time_outs.ts";
+} from "../util/timeouts.ts";
 
 /**
  * Waits until a promise settles or the signal aborts, whichever comes first.

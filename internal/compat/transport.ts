@@ -11,7 +11,7 @@
 
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 import { settleEach } from "../../transports/kit/settle_each.ts";
-import { firstOf } from "../util/time_outs.ts";
+import { firstOf } from "../util/timeouts.ts";
 import type {
   Delivery,
   SettleEntry,

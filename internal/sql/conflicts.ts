@@ -8,7 +8,7 @@
 import { systemClock, systemRandom } from "../../core/clock.ts";
 import { BabelQueueError } from "../../core/errors.ts";
 import { orUndefined } from "../../core/thrown.ts";
-import { callAsPromise } from "../util/time_outs.ts";
+import { callAsPromise } from "../util/timeouts.ts";
 import { sqlCodeOf } from "../util/sql_errors.ts";
 import type { SqlRunner } from "./executor.ts";
 import { rethrowAfter, warnIfReadOnly } from "./failover.ts";

@@ -9,7 +9,7 @@
  * @module
  */
 
-import { runExclusively } from "./alone.ts";
+import { runExclusively } from "./exclusive.ts";
 
 /** The parts of a client that are read here. A transaction has none of them. */
 interface Pool<Connection> {

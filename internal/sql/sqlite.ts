@@ -15,7 +15,7 @@ import {
   type SqlRunner,
   type SqlValue,
 } from "./executor.ts";
-import { runExclusively } from "./alone.ts";
+import { runExclusively } from "./exclusive.ts";
 import { inTransaction, whenUnlocked } from "./sqlite_busy.ts";
 import { TransactionScope } from "./transaction_scope.ts";
 

@@ -5,7 +5,7 @@
  */
 
 import type { Clock } from "../../core/clock.ts";
-import { sleep } from "./time_outs.ts";
+import { sleep } from "./timeouts.ts";
 import { isWorkerd } from "./workerd.ts";
 
 /**

@@ -22,7 +22,7 @@ import type { MessageDefinition } from "./message.ts";
 import type { PublishOptions } from "./publish_options.ts";
 import { exposeRunToOlderJobs, type SaveProgress } from "./other_releases.ts";
 import { tickIn } from "../../internal/util/tick_meta.ts";
-import { callAsPromise } from "../../internal/util/time_outs.ts";
+import { callAsPromise } from "../../internal/util/timeouts.ts";
 import { activeContext, ROOT_CONTEXT, within } from "../../internal/util/trace_context.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
 

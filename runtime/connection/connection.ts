@@ -17,7 +17,7 @@ import {
   firstOf,
   sleep,
   withTimeout,
-} from "../../internal/util/time_outs.ts";
+} from "../../internal/util/timeouts.ts";
 import { outsideTrace } from "../../internal/util/trace_context.ts";
 import { EventLoopYield } from "../../internal/util/event_loop_yield.ts";
 import type { Transport, TransportEvent } from "../../transports/kit/transport.ts";

@@ -16,7 +16,7 @@
 
 import { BabelQueueError, HandlerTimeoutError } from "../../core/errors.ts";
 import { codeOf, isInstanceOf } from "../../core/thrown.ts";
-import { firstOf } from "../../internal/util/time_outs.ts";
+import { firstOf } from "../../internal/util/timeouts.ts";
 import { ROOT_CONTEXT, within } from "../../internal/util/trace_context.ts";
 import type { Deadline, Deadlines } from "../../internal/util/deadlines.ts";
 import { BatchReservations, type HoldReservation } from "./batch_starts.ts";

@@ -8,7 +8,7 @@
 import type { Clock } from "../../core/clock.ts";
 import { asError } from "../../core/thrown.ts";
 import type { Deadline, Deadlines } from "../../internal/util/deadlines.ts";
-import { callAsPromise } from "../../internal/util/time_outs.ts";
+import { callAsPromise } from "../../internal/util/timeouts.ts";
 import type { Delivery, Subscription } from "../../transports/kit/transport.ts";
 
 /** Minimum wait between two tries to extend a lease, unless the lease expires sooner. */

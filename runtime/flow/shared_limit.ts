@@ -18,7 +18,7 @@ import {
   callAsPromise,
   withoutStalls,
   withTimeout,
-} from "../../internal/util/time_outs.ts";
+} from "../../internal/util/timeouts.ts";
 import type { RateLimitOptions } from "../api/flow_options.ts";
 import type { PausedGrant, RateLimitGrant, RateLimitStore } from "../api/rate_limit_store.ts";
 

@@ -13,7 +13,7 @@
 import type { Clock } from "../../core/clock.ts";
 import { BabelQueueError, PublishUncertainError } from "../../core/errors.ts";
 import type { Deadline, Deadlines } from "../../internal/util/deadlines.ts";
-import { callAsPromise } from "../../internal/util/time_outs.ts";
+import { callAsPromise } from "../../internal/util/timeouts.ts";
 import { isCancelled } from "./publish_errors.ts";
 
 /** The share of the timeout that is reserved for the grace period, up to `MAX_GRACE_MS`. */

@@ -27,7 +27,7 @@ import { asError, codeOf } from "../../core/thrown.ts";
 import { checkOptions, plainName, refuseOption, text } from "../../internal/util/option_checks.ts";
 import { assertCanDelay, cancelableUnsupportedError } from "../../transports/kit/rules.ts";
 import type { Deadlines } from "../../internal/util/deadlines.ts";
-import { callAsPromise, firstOf, sleep } from "../../internal/util/time_outs.ts";
+import { callAsPromise, firstOf, sleep } from "../../internal/util/timeouts.ts";
 import type { Outgoing, PublishOutcome, Transport } from "../../transports/kit/transport.ts";
 import type { Connection } from "../connection/connection.ts";
 import type { CompanionSlot, Publishable } from "../delivery/companion_link.ts";

@@ -5,7 +5,7 @@
  * @module
  */
 
-import { markOfCopy } from "../../transports/kit/counted_returns.ts";
+import { markOfCopy } from "../../transports/kit/delivery_limit_copies.ts";
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 import { ACK, decide, type Decision, type Outcome } from "../delivery/decide.ts";

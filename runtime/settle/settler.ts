@@ -28,14 +28,14 @@
 import { asError, codeOf } from "../../core/thrown.ts";
 import { isFullError, isPrecaution, isTooLargeError } from "../../transports/kit/rules.ts";
 import type { Deadline } from "../../internal/util/deadlines.ts";
-import { callAsPromise } from "../../internal/util/time_outs.ts";
+import { callAsPromise } from "../../internal/util/timeouts.ts";
 import type { Settlement, SettleResult } from "../../transports/kit/transport.ts";
 import type { ActiveDelivery, SettleCause } from "../delivery/active_delivery.ts";
 import type { Decision, TimedSettlement } from "../delivery/decide.ts";
 import { notifyFailureListener } from "../delivery/final_failure.ts";
 import { BlockedWrites } from "./blocked_writes.ts";
 import { decideDelivery } from "./decide_delivery.ts";
-import { planForFullQueue, type QueueFullPlan, withRestOfDelay } from "./refused_copy.ts";
+import { planForFullQueue, type QueueFullPlan, withRestOfDelay } from "./full_queue.ts";
 import type { Reporter } from "./reporter.ts";
 import { ReturnLoops } from "./return_loops.ts";
 import { type PendingSettlement, settleBatch, type SettleListener } from "./settle_batch.ts";

@@ -26,7 +26,7 @@
 
 import { HandlerTimeoutError } from "../../core/errors.ts";
 import { asError, codeOf, messageOf } from "../../core/thrown.ts";
-import { callAsPromise } from "../../internal/util/time_outs.ts";
+import { callAsPromise } from "../../internal/util/timeouts.ts";
 import type { Subscription } from "../../transports/kit/transport.ts";
 import { ActiveDelivery, type FinalFailure } from "../delivery/active_delivery.ts";
 import { BatchCall, type BatchOwner } from "../delivery/batch_call.ts";

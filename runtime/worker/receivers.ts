@@ -18,7 +18,7 @@
 
 import { ConnectionError } from "../../core/errors.ts";
 import { asError } from "../../core/thrown.ts";
-import { backOffMs, withTimeout } from "../../internal/util/time_outs.ts";
+import { backOffMs, withTimeout } from "../../internal/util/timeouts.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
 import type { Connection } from "../connection/connection.ts";
 import { finalError, ProgramErrorCounter } from "../connection/final_errors.ts";

@@ -34,7 +34,7 @@ import { MAX_WAITING_BYTES, waitingBytes } from "../delivery/waits.ts";
 import { RerunError } from "../delivery/rerun_error.ts";
 import { retryAfterOf } from "../flow/gate.ts";
 import { LivingClaims } from "../flow/living_claims.ts";
-import { OutageBackOff } from "../flow/outage_back_off.ts";
+import { OutageBackOff } from "../flow/outage_backoff.ts";
 import type { HandlerSlotsDeps, Slots } from "./slots_parts.ts";
 
 /**

@@ -9,7 +9,7 @@ import { BabelQueue, memory } from "@bq/core";
 import { Jobs } from "@bq/core/jobs";
 import { findJob, type JobSearch, searchJobs } from "@bq/core/operations";
 import assert from "node:assert/strict";
-import { encodeRecord, expiryOf, type JobRecord } from "../../features/jobs/record.ts";
+import { encodeRecord, expiryOf, type JobRecord } from "../../features/jobs/record_format.ts";
 import { bq, ended, folderWithConfig, valuesIn } from "./command.ts";
 import { Crew, DAY_MS } from "./crew.ts";
 import { linksTo, test, Visit, words } from "./inspector/site.ts";

@@ -10,7 +10,7 @@ import type { HarnessTransportOptions, TransportHarness } from "@bq/core/testing
 import type { Transport } from "@bq/core/transport";
 import { sqs } from "@bq/sqs";
 import { eventually } from "../../features/testing/suite/fixture.ts";
-import { withOverrides } from "../../features/testing/suite/answers.ts";
+import { withOverrides } from "../../features/testing/suite/checked_transport.ts";
 import { resolveOptions } from "../../transports/sqs/options.ts";
 import { sqsPolicy } from "../../transports/sqs/policy.ts";
 import { text } from "../fixtures/bytes.ts";

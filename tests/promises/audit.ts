@@ -8,7 +8,7 @@ import { isDeepStrictEqual } from "node:util";
 import { type Costs, costsOf, runningAtKills } from "./costs.ts";
 import type { Ledger } from "./ledger.ts";
 import { backlogOf, bookingOf, isDelayed, traceIdOf, type WorkerPlan } from "./plan.ts";
-import { countsCrashes, type SetUp } from "./set_ups.ts";
+import { countsCrashes, type SetUp } from "./setups.ts";
 import { COMPANION, killsFromOutside, STORE_KILL, type Trial } from "./trial.ts";
 
 /** What is known at the end of a trial. */

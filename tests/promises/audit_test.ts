@@ -10,7 +10,7 @@ import { test } from "../fixtures/harness.ts";
 import { audit } from "./audit.ts";
 import { Ledger } from "./ledger.ts";
 import { bookingOf, type Entry, traceIdOf } from "./plan.ts";
-import { SET_UP_BY_NAME } from "./set_ups.ts";
+import { SET_UP_BY_NAME } from "./setups.ts";
 import type { Trial } from "./trial.ts";
 
 /** Makes up a ledger. Its lines are those of the first worker, and after a kill those of the successor. */

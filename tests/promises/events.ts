@@ -7,7 +7,7 @@
 import type { Proxy, RunningBroker } from "../fixtures/brokers/mod.ts";
 import type { Ledger } from "./ledger.ts";
 import { bookingOf } from "./plan.ts";
-import { countsCrashes, type SetUp } from "./set_ups.ts";
+import { countsCrashes, type SetUp } from "./setups.ts";
 import type { Trial } from "./trial.ts";
 import type { Workers } from "./workers.ts";
 

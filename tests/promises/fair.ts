@@ -13,7 +13,7 @@ import { inLine } from "../fixtures/fair_line.ts";
 import { jobClientOf } from "./job_plan.ts";
 import { Ledger } from "./ledger.ts";
 import { type Booking, traceIdOf, URNS } from "./plan.ts";
-import { SET_UP_BY_NAME } from "./set_ups.ts";
+import { SET_UP_BY_NAME } from "./setups.ts";
 import { COMPANION, type SetUpName, type Trial } from "./trial.ts";
 import { Workers } from "./workers.ts";
 

@@ -30,7 +30,7 @@ import {
 } from "./job_plan.ts";
 import { Ledger } from "./ledger.ts";
 import type { WorkerPlan } from "./plan.ts";
-import { SET_UP_BY_NAME } from "./set_ups.ts";
+import { SET_UP_BY_NAME } from "./setups.ts";
 import { COMPANION, type SetUpName, type Trial } from "./trial.ts";
 import { PERMISSIONS, Workers } from "./workers.ts";
 

@@ -16,7 +16,7 @@ import { PLAY } from "./events.ts";
 import { companionOf, encryption } from "./features.ts";
 import { Ledger } from "./ledger.ts";
 import { backlogOf, bookingOf, isDelayed, traceIdOf, urnOf, URNS } from "./plan.ts";
-import { bodiesOn, type Place, SET_UP_BY_NAME } from "./set_ups.ts";
+import { bodiesOn, type Place, SET_UP_BY_NAME } from "./setups.ts";
 import { transportOf } from "./transports.ts";
 import { COMPANION, type Trial } from "./trial.ts";
 import { Workers } from "./workers.ts";

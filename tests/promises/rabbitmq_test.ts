@@ -7,7 +7,7 @@
  */
 
 import { absentRabbitmq, startRabbitmq } from "../fixtures/brokers/mod.ts";
-import { QUORUM_HOST } from "./set_ups.ts";
+import { QUORUM_HOST } from "./setups.ts";
 import { ledgerTests } from "./suite.ts";
 
 await ledgerTests("rabbitmq", await absentRabbitmq({ own: true }), async (own) => {

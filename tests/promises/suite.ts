@@ -16,7 +16,7 @@ import { environment, IS_SHORT_RUN, test } from "../fixtures/harness.ts";
 import { playFair } from "./fair.ts";
 import { playJobs } from "./jobs.ts";
 import { type LedgerBroker, play } from "./play.ts";
-import { SET_UP_BY_NAME } from "./set_ups.ts";
+import { SET_UP_BY_NAME } from "./setups.ts";
 import {
   companionTrialsOf,
   SET_UPS,

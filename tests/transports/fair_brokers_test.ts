@@ -20,7 +20,7 @@ import { inLine } from "../fixtures/fair_line.ts";
 import { eventually, test } from "../fixtures/harness.ts";
 import { QueueFixture } from "../fixtures/queue_fixture.ts";
 import { companionAt } from "../promises/companion_at.ts";
-import { type Place, SET_UP_BY_NAME } from "../promises/set_ups.ts";
+import { type Place, SET_UP_BY_NAME } from "../promises/setups.ts";
 import { transportOf } from "../promises/transports.ts";
 import type { SetUpName } from "../promises/trial.ts";
 import { absentPeer, startPeer } from "./azure-service-bus/peer/mod.ts";

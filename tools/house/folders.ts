@@ -117,8 +117,8 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "cancelling.ts",
     "ending.ts",
     "groups.ts",
-    "record.ts",
-    "records.ts",
+    "record_format.ts",
+    "record_store.ts",
     "retrying.ts",
   ],
   runtime: [
@@ -151,9 +151,9 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
   ],
   "transports/kit": [
     "companion_support.ts",
-    "look_support.ts",
+    "browse_support.ts",
     "tool_support.ts",
-    "counted_returns.ts",
+    "delivery_limit_copies.ts",
     "policy.ts",
     "rules.ts",
     "settle_each.ts",
@@ -171,7 +171,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
   "features/companion": [
     "admin.ts",
     "companion.ts",
-    "fair/waiting.ts",
+    "fair/line_reader.ts",
     "link.ts",
     "store/call_line.ts",
     "store/store.ts",

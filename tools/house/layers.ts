@@ -61,7 +61,7 @@ const ENTRANCES: readonly string[] = [
   "transports/kit/mod.ts",
   "features/redrive/source.ts",
   "features/testing/inject.ts",
-  "features/testing/suite/answers.ts",
+  "features/testing/suite/checked_transport.ts",
   "features/testing/suite/test_transport.ts",
 ];
 

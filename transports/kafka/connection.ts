@@ -23,7 +23,7 @@ import {
   withTimeout,
 } from "@bq/core/transport";
 import type { KafkaClient } from "./client.ts";
-import { kafkajsClient } from "./clients/kafkajs/given_client.ts";
+import { kafkajsClient } from "./clients/kafkajs/user_client.ts";
 import { ownClient } from "./clients/kafkajs/own_client.ts";
 import type { KafkajsLike } from "./clients/kafkajs/types.ts";
 import { toConnectionError } from "./errors.ts";

@@ -68,6 +68,6 @@ export type {
   KafkajsRecord,
 } from "./clients/kafkajs/types.ts";
 export type { Compression } from "./records/codecs.ts";
-export { kafkajsClient, type KafkajsOptions } from "./clients/kafkajs/given_client.ts";
+export { kafkajsClient, type KafkajsOptions } from "./clients/kafkajs/user_client.ts";
 export { platformaticClient, type PlatformaticOptions } from "./clients/platformatic/client.ts";
 export { kafkaPolicy, type KafkaPolicyOptions } from "./policy.ts";

@@ -10,9 +10,9 @@ import type { Clock } from "../../core/clock.ts";
 import { SettleWriteError } from "../../core/errors.ts";
 import { messageOf } from "../../core/thrown.ts";
 import type { Book, BookEntry } from "./driver.ts";
-import { markCopyDeadline } from "./room_checks.ts";
+import { markCopyDeadline } from "./full_queue_checks.ts";
 import { closedError, isTooLargeError } from "./rules.ts";
-import { firstOf, withTimeout } from "../../internal/util/time_outs.ts";
+import { firstOf, withTimeout } from "../../internal/util/timeouts.ts";
 import type { Delivery, PublishOutcome, SubscribeOptions } from "./transport.ts";
 
 /**

@@ -12,7 +12,7 @@ import { DeliveryBook } from "./book.ts";
 import type { Book, Driver, DriverAdmin } from "./driver.ts";
 import { assertQueueName, cannotOpen, notOpen, refuseDelays } from "./rules.ts";
 import { SourceSubscription } from "./subscription.ts";
-import { firstOf } from "../../internal/util/time_outs.ts";
+import { firstOf } from "../../internal/util/timeouts.ts";
 import type {
   SignalOptions,
   SubscribeOptions,

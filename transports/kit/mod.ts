@@ -75,7 +75,7 @@ export {
   urlSwitch,
   withUrlKeys,
 } from "./url_options.ts";
-export { neverConnected } from "./unsent.ts";
+export { neverConnected } from "./connect_errors.ts";
 export { settleEach } from "./settle_each.ts";
 export {
   backOffMs,
@@ -83,7 +83,7 @@ export {
   firstOf,
   sleep,
   withTimeout,
-} from "../../internal/util/time_outs.ts";
+} from "../../internal/util/timeouts.ts";
 export {
   type BrokerHost,
   type BrokerUrl,
@@ -100,7 +100,7 @@ export {
 } from "./credentials.ts";
 export { tlsFailure, type TlsOptions } from "./tls.ts";
 export { type PublishFunction, publishOnlyTransport } from "./publish_only.ts";
-export { markOfCopy, readMark, SUSPECT_MARK } from "./counted_returns.ts";
+export { markOfCopy, readMark, SUSPECT_MARK } from "./delivery_limit_copies.ts";
 export { failedAtOf, writeIdOf } from "./deduplication.ts";
 export { permissionError } from "../../internal/util/permission.ts";
 export { Refusals } from "./refusals.ts";
@@ -174,4 +174,9 @@ export {
 export * from "../../internal/compat/kit.ts";
 export { respellOptions } from "../../internal/compat/respell.ts";
 export { withDeprecatedCalls } from "../../internal/compat/transport.ts";
-export { type BrokerCause, type LookSupport, type Original, withOriginal } from "./look_support.ts";
+export {
+  type BrokerCause,
+  type LookSupport,
+  type Original,
+  withOriginal,
+} from "./browse_support.ts";

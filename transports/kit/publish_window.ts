@@ -13,7 +13,7 @@
  */
 
 import { Batcher, type BatchLimits } from "./batcher.ts";
-import { pollIfCopy } from "./room_checks.ts";
+import { pollIfCopy } from "./full_queue_checks.ts";
 import { failedOutcome, isFullError, isTooLargeError, uncertainOutcome } from "./rules.ts";
 import type { PublishOutcome } from "./transport.ts";
 
@@ -182,7 +182,7 @@ export class PublishWindow<Message> {
     if (signal?.aborted || this.#options.closed.aborted) cancelCall();
     else if (signal) {
       // If this call is a worker republishing a message to its own queue, cancel it when the queue
-      // is full, because the original occupies the room that it waits for. See `room_checks.ts`.
+      // is full, because the original occupies the room that it waits for. See `full_queue_checks.ts`.
       pollIfCopy(signal, promise, () => this.#isBlockedByFullQueue(call) && cancelCall());
     }
     return promise;

@@ -5,7 +5,7 @@
  * @module
  */
 
-import { callAsPromise } from "../../internal/util/time_outs.ts";
+import { callAsPromise } from "../../internal/util/timeouts.ts";
 import type { Delivery, SettleEntry, Settlement, SettleResult } from "./transport.ts";
 
 /**

@@ -17,7 +17,7 @@ import { type DeliveryBook, sortByArrival } from "./book.ts";
 import type { BookEntry, Source, SourceSettlement } from "./driver.ts";
 import { closedError } from "./rules.ts";
 import { settleEach } from "./settle_each.ts";
-import { firstOf } from "../../internal/util/time_outs.ts";
+import { firstOf } from "../../internal/util/timeouts.ts";
 import type {
   Delivery,
   SettleEntry,

@@ -11,7 +11,7 @@
 
 import type { Clock } from "../../core/clock.ts";
 import { asError } from "../../core/thrown.ts";
-import { backOffMs, firstOf } from "../../internal/util/time_outs.ts";
+import { backOffMs, firstOf } from "../../internal/util/timeouts.ts";
 
 /** The cap on the default backoff between two dials. */
 const MAX_RECONNECT_DELAY_MS = 2_000;

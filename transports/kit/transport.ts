@@ -19,7 +19,7 @@
 import type { Counting } from "../../core/attempts.ts";
 import type { Clock } from "../../core/clock.ts";
 import type { CompanionSupport } from "./companion_support.ts";
-import type { LookSupport, Original } from "./look_support.ts";
+import type { LookSupport, Original } from "./browse_support.ts";
 import type { PublishDelay, SettlementPolicy } from "./policy.ts";
 import type { ToolSupport } from "./tool_support.ts";
 

@@ -5,7 +5,7 @@
  * @module
  */
 
-import { withTimeout } from "../../../internal/util/time_outs.ts";
+import { withTimeout } from "../../../internal/util/timeouts.ts";
 import type { CompanionHost } from "../../../runtime/delivery/companion_link.ts";
 import { CALL_TIMEOUT_MS } from "../store/store_calls.ts";
 

@@ -15,7 +15,7 @@
  * @module
  */
 
-import { firstOf, withTimeout } from "../../../internal/util/time_outs.ts";
+import { firstOf, withTimeout } from "../../../internal/util/timeouts.ts";
 import type { CompanionWorker } from "../../../runtime/delivery/companion_link.ts";
 import { publishDue } from "../timers/publish_due.ts";
 import type { StoredTimer } from "../store/store.ts";

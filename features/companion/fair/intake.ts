@@ -23,7 +23,7 @@
  */
 
 import { projectionOf } from "../../../core/projection.ts";
-import { firstOf, sleep } from "../../../internal/util/time_outs.ts";
+import { firstOf, sleep } from "../../../internal/util/timeouts.ts";
 import { outsideTrace } from "../../../internal/util/trace_context.ts";
 import type { CompanionWorker } from "../../../runtime/delivery/companion_link.ts";
 import type { Delivery, SettleEntry, Subscription } from "../../../transports/kit/transport.ts";

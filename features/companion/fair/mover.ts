@@ -9,7 +9,7 @@
  * @module
  */
 
-import { callAsPromise, sleep } from "../../../internal/util/time_outs.ts";
+import { callAsPromise, sleep } from "../../../internal/util/timeouts.ts";
 import type { Settlement, Subscription } from "../../../transports/kit/transport.ts";
 import type { StoredTimer } from "../store/store.ts";
 import type { Demand } from "./demand.ts";

@@ -6,7 +6,7 @@
  */
 
 import type { Clock } from "../../../core/clock.ts";
-import { sleep } from "../../../internal/util/time_outs.ts";
+import { sleep } from "../../../internal/util/timeouts.ts";
 import { ROOT_CONTEXT, within } from "../../../internal/util/trace_context.ts";
 
 /** Maximum number of items in progress. Concurrent items can share their calls to the store. */

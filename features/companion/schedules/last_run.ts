@@ -16,7 +16,7 @@ import { systemRandom } from "../../../core/clock.ts";
 import { BabelQueueError, DependencyError } from "../../../core/errors.ts";
 import { codeOf, messageOf, orUndefined } from "../../../core/thrown.ts";
 import type { Tick } from "../../../internal/util/tick_meta.ts";
-import { callAsPromise, firstOf, sleep } from "../../../internal/util/time_outs.ts";
+import { callAsPromise, firstOf, sleep } from "../../../internal/util/timeouts.ts";
 import { ClaimedError } from "../../../runtime/delivery/claimed_error.ts";
 import {
   type CompanionHost,

@@ -12,7 +12,7 @@ import { BabelQueueError } from "../../../core/errors.ts";
 import { codeOf, messageOf } from "../../../core/thrown.ts";
 import { refuseOption } from "../../../internal/util/option_checks.ts";
 import { isScheduleName } from "../../../internal/util/tick_meta.ts";
-import { sleep } from "../../../internal/util/time_outs.ts";
+import { sleep } from "../../../internal/util/timeouts.ts";
 import { ROOT_CONTEXT, within } from "../../../internal/util/trace_context.ts";
 import { isWorkerd } from "../../../internal/util/workerd.ts";
 import type { ClientInternals } from "../../../runtime/api/internals.ts";

@@ -16,7 +16,7 @@ import {
   type SqlRunner,
 } from "../../../internal/sql/executor.ts";
 import type { TableName } from "../../../internal/sql/store_table.ts";
-import { firstOf, sleep } from "../../../internal/util/time_outs.ts";
+import { firstOf, sleep } from "../../../internal/util/timeouts.ts";
 import { isWorkerd } from "../../../internal/util/workerd.ts";
 import { isMissingTable } from "./sql_faults.ts";
 import { createTables } from "./sql_tables.ts";

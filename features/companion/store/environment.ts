@@ -10,7 +10,7 @@
 
 import { Once } from "../../../core/once.ts";
 import { orUndefined } from "../../../core/thrown.ts";
-import { withTimeout } from "../../../internal/util/time_outs.ts";
+import { withTimeout } from "../../../internal/util/timeouts.ts";
 import type { CompanionHost } from "../../../runtime/delivery/companion_link.ts";
 import type { Finding } from "../../../transports/kit/transport.ts";
 import { hashOf } from "./hash.ts";

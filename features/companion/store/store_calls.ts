@@ -15,7 +15,7 @@ import {
   sleep,
   withoutStalls,
   withTimeout,
-} from "../../../internal/util/time_outs.ts";
+} from "../../../internal/util/timeouts.ts";
 import { isWorkerd } from "../../../internal/util/workerd.ts";
 import type { CompanionHost } from "../../../runtime/delivery/companion_link.ts";
 import { isFullError } from "../../../transports/kit/rules.ts";

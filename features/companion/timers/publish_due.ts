@@ -6,7 +6,7 @@
  */
 
 import { asError, codeOf } from "../../../core/thrown.ts";
-import { callAsPromise, withTimeout } from "../../../internal/util/time_outs.ts";
+import { callAsPromise, withTimeout } from "../../../internal/util/timeouts.ts";
 import type { CompanionHost } from "../../../runtime/delivery/companion_link.ts";
 import { reportFailures } from "../../../runtime/publish/publish_errors.ts";
 import { isTooLargeError } from "../../../transports/kit/rules.ts";

@@ -17,7 +17,7 @@
  */
 
 import { asError } from "../../../core/thrown.ts";
-import { sleep } from "../../../internal/util/time_outs.ts";
+import { sleep } from "../../../internal/util/timeouts.ts";
 import { outsideTrace } from "../../../internal/util/trace_context.ts";
 import type { CompanionHost } from "../../../runtime/delivery/companion_link.ts";
 import type { FinalFailureListener } from "../../../runtime/api/internals.ts";

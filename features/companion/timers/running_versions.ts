@@ -9,7 +9,7 @@
 
 import { orUndefined } from "../../../core/thrown.ts";
 import { cancelableVersionIn } from "../../../internal/util/message_version.ts";
-import { callAsPromise } from "../../../internal/util/time_outs.ts";
+import { callAsPromise } from "../../../internal/util/timeouts.ts";
 
 /** The part of `AsyncLocalStorage` used here. It maps each running `meta.id` to its version. */
 interface VersionStorage {

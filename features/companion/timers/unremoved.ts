@@ -9,7 +9,7 @@
  */
 
 import type { Clock } from "../../../core/clock.ts";
-import { sleep } from "../../../internal/util/time_outs.ts";
+import { sleep } from "../../../internal/util/timeouts.ts";
 import type { Delivery } from "../../../transports/kit/transport.ts";
 
 /** The longest wait for one claim, so that a store that hangs cannot block handlers. */

@@ -8,7 +8,7 @@
  */
 
 import { uuid } from "../../../core/uuid.ts";
-import { sleep } from "../../../internal/util/time_outs.ts";
+import { sleep } from "../../../internal/util/timeouts.ts";
 import { outsideTrace } from "../../../internal/util/trace_context.ts";
 import type { CompanionHost, CompanionWorker } from "../../../runtime/delivery/companion_link.ts";
 import type { Names } from "../store/names.ts";

@@ -12,7 +12,7 @@ import { linkOf } from "../../companion/admin.ts";
 import { versionOf } from "../../companion/timers/versions.ts";
 import { failJobOfMessage } from "../../jobs/ending.ts";
 import { Groups } from "../../jobs/groups.ts";
-import { Records } from "../../jobs/records.ts";
+import { Records } from "../../jobs/record_store.ts";
 import { tryOptionalQuery } from "../model/location.ts";
 import type { ParsedMessage } from "../model/message.ts";
 import { hasCompanion } from "../reading/timers.ts";

@@ -25,8 +25,8 @@ import {
 } from "../../../internal/util/option_checks.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { linkOf } from "../../companion/admin.ts";
-import { DEFAULT_KEEP_MS, expiryOf, isFinal, type JobRecord } from "../../jobs/record.ts";
-import { Records } from "../../jobs/records.ts";
+import { DEFAULT_KEEP_MS, expiryOf, isFinal, type JobRecord } from "../../jobs/record_format.ts";
+import { Records } from "../../jobs/record_store.ts";
 import type { JobState } from "../../jobs/mod.ts";
 import { createUrnMatcher } from "../filter/term.ts";
 import { requireClient } from "../model/client_of.ts";

@@ -23,8 +23,8 @@ import {
   type JobRecord,
   MAX_ID_LENGTH,
   recordIdOf,
-} from "../../jobs/record.ts";
-import { Records } from "../../jobs/records.ts";
+} from "../../jobs/record_format.ts";
+import { Records } from "../../jobs/record_store.ts";
 import { createUrnMatcher } from "../filter/term.ts";
 import { requireClient } from "../model/client_of.ts";
 import type { TraceOptions } from "../reading/find.ts";

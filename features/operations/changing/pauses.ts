@@ -8,7 +8,7 @@
 
 import { asError } from "../../../core/thrown.ts";
 import { abortSignal, checkOptions, integer, text } from "../../../internal/util/option_checks.ts";
-import { sleep } from "../../../internal/util/time_outs.ts";
+import { sleep } from "../../../internal/util/timeouts.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { type CompanionAdmin, companionAdmin, type Pause } from "../../companion/mod.ts";
 import { type Location, locationOf } from "../model/location.ts";

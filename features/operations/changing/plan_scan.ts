@@ -6,7 +6,7 @@
  */
 
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
-import { isLineCursor } from "../../companion/fair/waiting.ts";
+import { isLineCursor } from "../../companion/fair/line_reader.ts";
 import { MAX_HELD } from "../../redrive/head.ts";
 import type { RedriveItem } from "../../redrive/mod.ts";
 import type { ResolvedOptions } from "../../redrive/options.ts";

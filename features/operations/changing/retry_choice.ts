@@ -12,8 +12,8 @@
 import { BabelQueueError } from "../../../core/errors.ts";
 import { orUndefined } from "../../../core/thrown.ts";
 import { isPartOf, partIdsOf } from "../../jobs/groups.ts";
-import { type JobRecord, MAX_ID_LENGTH } from "../../jobs/record.ts";
-import type { Records } from "../../jobs/records.ts";
+import { type JobRecord, MAX_ID_LENGTH } from "../../jobs/record_format.ts";
+import type { Records } from "../../jobs/record_store.ts";
 import { isInQueues } from "../model/job_records.ts";
 import { readRecords } from "./jobs.ts";
 import type { Letter, Letters } from "./retry_letters.ts";

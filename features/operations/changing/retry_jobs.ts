@@ -19,8 +19,8 @@ import {
 } from "../../../internal/util/option_checks.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { linkOf } from "../../companion/admin.ts";
-import type { JobRecord } from "../../jobs/record.ts";
-import { Records } from "../../jobs/records.ts";
+import type { JobRecord } from "../../jobs/record_format.ts";
+import { Records } from "../../jobs/record_store.ts";
 import { removesInPlace } from "../../redrive/source.ts";
 import { compileFilter, type Selection } from "../filter/match.ts";
 import { createUrnMatcher } from "../filter/term.ts";

@@ -7,7 +7,7 @@
 
 import { ownProperty } from "../../../core/fold.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
-import type { JobRecord } from "../../jobs/record.ts";
+import type { JobRecord } from "../../jobs/record_format.ts";
 import { resolveOptions } from "../../redrive/options.ts";
 import { plan } from "../../redrive/plan.ts";
 import { createTargetCheck } from "../../redrive/targets.ts";

@@ -20,7 +20,7 @@ import { dropTimers } from "../../companion/timer_changes.ts";
 import { publishDue } from "../../companion/timers/publish_due.ts";
 import { copyOfDelivery, decodeTimer, type Timer } from "../../companion/timers/timer.ts";
 import { Groups } from "../../jobs/groups.ts";
-import type { Records } from "../../jobs/records.ts";
+import type { Records } from "../../jobs/record_store.ts";
 import { isSameFailure, retryJob, SEND_WITHIN_MS } from "../../jobs/retrying.ts";
 import { isInPlaceTooCostly, type Step } from "../../redrive/batch.ts";
 import { PeekedDelivery, removesInPlace, Source } from "../../redrive/source.ts";

@@ -14,7 +14,7 @@ import {
   MAX_ID_LENGTH,
   recordIdOf,
   statusOf,
-} from "../../jobs/record.ts";
+} from "../../jobs/record_format.ts";
 
 /** The status of a job. Its result is left out, because that is the application's data. */
 export interface FoundJob extends Omit<JobStatus, "result"> {

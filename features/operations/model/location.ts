@@ -6,7 +6,7 @@
  */
 
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
-import { withTimeout } from "../../../internal/util/time_outs.ts";
+import { withTimeout } from "../../../internal/util/timeouts.ts";
 import type { BrokerLocation } from "../../../transports/kit/tool_support.ts";
 import { requireClient } from "./client_of.ts";
 

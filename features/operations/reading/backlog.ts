@@ -8,7 +8,7 @@
 import { asError, codeOf } from "../../../core/thrown.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { linkOf } from "../../companion/admin.ts";
-import { type Entry, linePages, type LineRange } from "../../companion/fair/waiting.ts";
+import { type Entry, linePages, type LineRange } from "../../companion/fair/line_reader.ts";
 import { StoredQueues } from "../../companion/timers/stored_queues.ts";
 
 /** Options for reading a line. */

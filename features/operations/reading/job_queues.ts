@@ -8,7 +8,7 @@
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { linkOf } from "../../companion/admin.ts";
 import { readWorkerRows } from "../../companion/workers/reports.ts";
-import { Records } from "../../jobs/records.ts";
+import { Records } from "../../jobs/record_store.ts";
 import { requireClient } from "../model/client_of.ts";
 import { nearest } from "../../../internal/util/nearest.ts";
 import type { TraceOptions } from "./find.ts";

@@ -16,8 +16,8 @@ import {
   type JobRecord,
   recordIdOf,
   UNFINISHED_RETENTION_MS,
-} from "../../jobs/record.ts";
-import type { Records } from "../../jobs/records.ts";
+} from "../../jobs/record_format.ts";
+import type { Records } from "../../jobs/record_store.ts";
 import { untilAborted } from "./timers.ts";
 
 /** Maximum number of records fetched per store call. */

@@ -14,8 +14,8 @@ import { orUndefined } from "../../../core/thrown.ts";
 import type { StoredTimer } from "../../companion/store/store.ts";
 import { decodeTimer, type Timer } from "../../companion/timers/timer.ts";
 import { PAGE_BYTES } from "../../companion/timers/waiting_timers.ts";
-import { type JobRecord, UNFINISHED_RETENTION_MS } from "../../jobs/record.ts";
-import type { Records } from "../../jobs/records.ts";
+import { type JobRecord, UNFINISHED_RETENTION_MS } from "../../jobs/record_format.ts";
+import type { Records } from "../../jobs/record_store.ts";
 import { untilAborted } from "./timers.ts";
 
 /** A job whose requested time, `atMs`, is still in the future. */

@@ -27,7 +27,7 @@ import {
 } from "../../../internal/util/option_checks.ts";
 import { assertQueueName } from "../../../transports/kit/rules.ts";
 import type { Transport } from "../../../transports/kit/transport.ts";
-import { isLineCursor } from "../../companion/fair/waiting.ts";
+import { isLineCursor } from "../../companion/fair/line_reader.ts";
 import { isDeadLetterQueue, type LineReadOptions, readLineEntries, warn } from "./backlog.ts";
 import { requireClient } from "../model/client_of.ts";
 import type { Where } from "../filter/fields.ts";

@@ -7,7 +7,7 @@
 import { BabelQueueError, ConnectionError } from "../../../core/errors.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { type OptionCheck, plainName, refuseOption } from "../../../internal/util/option_checks.ts";
-import { firstOf, withTimeout } from "../../../internal/util/time_outs.ts";
+import { firstOf, withTimeout } from "../../../internal/util/timeouts.ts";
 import { queuesWithLine } from "./backlog.ts";
 import { requireClient } from "../model/client_of.ts";
 

@@ -9,10 +9,10 @@
 import { asError } from "../../../core/thrown.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { abortSignal, checkOptions, flag } from "../../../internal/util/option_checks.ts";
-import { firstOf } from "../../../internal/util/time_outs.ts";
+import { firstOf } from "../../../internal/util/timeouts.ts";
 import type { Peeked, QueueSize } from "../../../transports/kit/transport.ts";
 import { linkOf } from "../../companion/admin.ts";
-import { isLineCursor, readFirstEntries } from "../../companion/fair/waiting.ts";
+import { isLineCursor, readFirstEntries } from "../../companion/fair/line_reader.ts";
 import { lookCost } from "./look.ts";
 import { ParsedMessage } from "../model/message.ts";
 import { callTransport, queueList, type QueuePair, resolveQueues } from "./queues.ts";

@@ -9,7 +9,7 @@
 import { asError } from "../../../core/thrown.ts";
 import { EventLoopYield } from "../../../internal/util/event_loop_yield.ts";
 import { abortSignal, checkOptions, text } from "../../../internal/util/option_checks.ts";
-import { firstOf } from "../../../internal/util/time_outs.ts";
+import { firstOf } from "../../../internal/util/timeouts.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { companionAdmin, linkOf } from "../../companion/admin.ts";
 import { type Reports, reportsOf } from "../../companion/workers/reports.ts";

@@ -12,7 +12,7 @@ import { BabelQueueError, ConnectionError } from "../../../core/errors.ts";
 import { messageOf } from "../../../core/thrown.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { abortSignal, checkOptions } from "../../../internal/util/option_checks.ts";
-import { withTimeout } from "../../../internal/util/time_outs.ts";
+import { withTimeout } from "../../../internal/util/timeouts.ts";
 import type { Finding } from "../../../transports/kit/transport.ts";
 import { companionAdmin, linkOf } from "../../companion/admin.ts";
 import { hasParkedTimers } from "../../companion/timers/waiting_timers.ts";

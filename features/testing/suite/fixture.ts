@@ -19,7 +19,7 @@ import type {
   TransportContext,
 } from "../../../transports/kit/transport.ts";
 import { type Recorder, recorder } from "../recorder.ts";
-import { withConformanceChecks } from "./answers.ts";
+import { withConformanceChecks } from "./checked_transport.ts";
 import { check, equal } from "./assert.ts";
 import type { HarnessTransportOptions, ResolvedFeatures, TransportHarness } from "./harness.ts";
 import { settleOne } from "../settle_one.ts";

@@ -5,7 +5,7 @@
  */
 
 import { systemClock } from "../../../core/clock.ts";
-import { withOverrides } from "./answers.ts";
+import { withOverrides } from "./checked_transport.ts";
 import { check, equal } from "./assert.ts";
 import { bytes, envelope, URN } from "./bodies.ts";
 import type { SuiteTest } from "./test_function.ts";

@@ -19,7 +19,7 @@ import { pulsar } from "@bq/pulsar";
 import * as brokers from "../../fixtures/brokers/mod.ts";
 import { text } from "../../fixtures/bytes.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { type Place, SET_UP_BY_NAME } from "../../promises/set_ups.ts";
+import { type Place, SET_UP_BY_NAME } from "../../promises/setups.ts";
 import { transportOf } from "../../promises/transports.ts";
 import type { SetUpName } from "../../promises/trial.ts";
 import { absentPeer, controlOf, startPeer } from "../../transports/azure-service-bus/peer/mod.ts";

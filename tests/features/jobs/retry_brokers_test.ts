@@ -16,7 +16,7 @@ import * as brokers from "../../fixtures/brokers/mod.ts";
 import { clientsOfFile, tableName } from "../../fixtures/databases.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { QueueFixture } from "../../fixtures/queue_fixture.ts";
-import { SET_UP_BY_NAME } from "../../promises/set_ups.ts";
+import { SET_UP_BY_NAME } from "../../promises/setups.ts";
 import { transportOf } from "../../promises/transports.ts";
 import type { SetUpName } from "../../promises/trial.ts";
 import { absentPeer, startPeer } from "../../transports/azure-service-bus/peer/mod.ts";

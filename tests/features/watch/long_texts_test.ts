@@ -13,7 +13,7 @@ import { deadLetterBlock } from "@bq/core/codec";
 import { pino } from "pino";
 import { redact } from "../../../cli/text/secrets.ts";
 import { truncateText } from "../../../core/shorten.ts";
-import { toErrorFields } from "../../../features/jobs/record.ts";
+import { toErrorFields } from "../../../features/jobs/record_format.ts";
 import { recordFailure } from "../../../otel/functions.ts";
 import { Conventions } from "../../../otel/conventions.ts";
 import type { Span } from "../../../otel/api.ts";

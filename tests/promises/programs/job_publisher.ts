@@ -7,7 +7,7 @@
 import process from "node:process";
 import { ConnectionError } from "@bq/core";
 import type { Link } from "../../../features/companion/link.ts";
-import { Records } from "../../../features/jobs/records.ts";
+import { Records } from "../../../features/jobs/record_store.ts";
 import { jobClientOf, parentIdOf, publishRound } from "../job_plan.ts";
 
 const { place, round, afterMs, deadlineMs } = JSON.parse(process.argv[2]!);

@@ -7,7 +7,7 @@
 import { memory } from "@bq/core";
 import type { Clock, Delivery, SettlementPolicy } from "@bq/core/transport";
 import type { MemoryTransport } from "@bq/core/types";
-import { withOverrides } from "../../../features/testing/suite/answers.ts";
+import { withOverrides } from "../../../features/testing/suite/checked_transport.ts";
 import { text } from "../../fixtures/bytes.ts";
 
 /** What differs from memory. */

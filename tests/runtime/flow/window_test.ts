@@ -12,7 +12,7 @@ import { systemClock } from "@bq/core/codec";
 import type { RateLimitStore } from "@bq/core/rate-limit";
 import { ended, latch, URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
-import { withOverrides } from "../../../features/testing/suite/answers.ts";
+import { withOverrides } from "../../../features/testing/suite/checked_transport.ts";
 import { distant, upTo } from "./distant.ts";
 import { withFlow } from "./fixture.ts";
 

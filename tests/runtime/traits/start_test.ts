@@ -9,7 +9,7 @@
 import assert from "node:assert/strict";
 import { BabelQueue, memory } from "@bq/core";
 import { memoryCompanion } from "@bq/core/companion";
-import { withOverrides } from "../../../features/testing/suite/answers.ts";
+import { withOverrides } from "../../../features/testing/suite/checked_transport.ts";
 import { ended, URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { KAFKA_WITHOUT_TIERS, RABBITMQ, REDIS, SQS, SQS_FIFO } from "./brokers.ts";

@@ -17,7 +17,7 @@ import {
 import type { StallReason } from "@bq/core/types";
 import { URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
-import { withOverrides } from "../../../features/testing/suite/answers.ts";
+import { withOverrides } from "../../../features/testing/suite/checked_transport.ts";
 import { distant } from "../flow/distant.ts";
 import { type FlowFixture, withFlow } from "../flow/fixture.ts";
 import { never } from "../scripted.ts";

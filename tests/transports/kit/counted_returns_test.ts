@@ -7,7 +7,7 @@
  */
 
 import assert from "node:assert/strict";
-import { markOfCopy, readMark } from "../../../transports/kit/counted_returns.ts";
+import { markOfCopy, readMark } from "../../../transports/kit/delivery_limit_copies.ts";
 import { test } from "../../fixtures/harness.ts";
 
 type Step = "crash" | "defer" | "return";

@@ -17,7 +17,7 @@ import {
 import { redrive } from "@bq/core/redrive";
 import assert from "node:assert/strict";
 import { linkOf } from "../../../../features/companion/admin.ts";
-import { linePages } from "../../../../features/companion/fair/waiting.ts";
+import { linePages } from "../../../../features/companion/fair/line_reader.ts";
 import { CopyTargets } from "../../../../transports/artemis/receiving/copy_targets.ts";
 import { DeliveryLimits } from "../../../../transports/artemis/receiving/delivery_limits.ts";
 import { Filters, unsafeFields } from "../../../../transports/artemis/receiving/filters.ts";

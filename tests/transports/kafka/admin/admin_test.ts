@@ -12,7 +12,7 @@ import { fakeClock } from "@bq/core/testing";
 import { type Clock, sleep, systemClock } from "@bq/core/transport";
 import { context } from "../../../fixtures/context.ts";
 import { awaitTopics } from "../../../../transports/kafka/admin/admin.ts";
-import { AdminPool } from "../../../../transports/kafka/clients/kafkajs/admin.ts";
+import { AdminPool } from "../../../../transports/kafka/clients/kafkajs/admin_pool.ts";
 import type {
   KafkajsAdmin,
   KafkajsLike,

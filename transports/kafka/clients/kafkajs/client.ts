@@ -41,7 +41,7 @@ import {
 } from "../../errors.ts";
 import { LEADERLESS, Partitioner } from "../../records/partitions.ts";
 import { COMPRESSIONS } from "../../records/codecs.ts";
-import { ADMIN_RETRY, AdminPool, fetchCommits, fetchPartitionCount } from "./admin.ts";
+import { ADMIN_RETRY, AdminPool, fetchCommits, fetchPartitionCount } from "./admin_pool.ts";
 import type { PartitionMetadata } from "./cluster.ts";
 import { KafkajsMember } from "./consumer.ts";
 import {

@@ -8,7 +8,7 @@
  * @module
  */
 
-import { firstOf } from "../../internal/util/time_outs.ts";
+import { firstOf } from "../../internal/util/timeouts.ts";
 import type { CompanionHost } from "../../runtime/delivery/companion_link.ts";
 import { afterOtherCall } from "../companion/store/store_calls.ts";
 

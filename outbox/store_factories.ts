@@ -10,7 +10,7 @@ import {
   sqliteExecutor,
   type SqlRunner,
 } from "../internal/sql/mod.ts";
-import { batchClientRunner } from "./batch_clients.ts";
+import { batchClientRunner } from "./http_clients.ts";
 import { createListener, toRunner } from "./clients.ts";
 import { type SqlOutboxOptions, SqlOutboxStore } from "./sql_store.ts";
 

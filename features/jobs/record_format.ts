@@ -3,7 +3,7 @@
  *
  * A record is stored as JSON in the _companion_, a database alongside the broker. The companion
  * stores _timers_ (entries with a due time, normally delayed messages), so a record is a timer in a
- * queue that no worker serves, due when the record expires. `records.ts` reads and writes it.
+ * queue that no worker serves, due when the record expires. `record_store.ts` reads and writes it.
  *
  * @module
  */

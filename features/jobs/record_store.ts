@@ -18,13 +18,13 @@
 
 import type { Clock } from "../../core/clock.ts";
 import { BabelQueueError } from "../../core/errors.ts";
-import { sleep } from "../../internal/util/time_outs.ts";
+import { sleep } from "../../internal/util/timeouts.ts";
 import { ROOT_CONTEXT, within } from "../../internal/util/trace_context.ts";
 import { isWorkerd } from "../../internal/util/workerd.ts";
 import { CallBatcher } from "../companion/store/call_line.ts";
 import type { Link } from "../companion/link.ts";
 import type { CompanionStore, StoredTimer, TimerSwap } from "../companion/store/store.ts";
-import { decodeRecord, encodeRecord, type JobRecord, recordIdOf } from "./record.ts";
+import { decodeRecord, encodeRecord, type JobRecord, recordIdOf } from "./record_format.ts";
 
 /** The interval at which running jobs store progress, and at which records are polled. */
 const POLL_INTERVAL_MS = 250;

@@ -13,7 +13,7 @@
 
 import type { Deadline } from "../../internal/util/deadlines.ts";
 import { isReadOnly, MAX_READ_ONLY_WAIT_MS } from "../../internal/util/sql_errors.ts";
-import { backOffMs } from "../../internal/util/time_outs.ts";
+import { backOffMs } from "../../internal/util/timeouts.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 

@@ -11,7 +11,7 @@
  */
 
 import type { Clock } from "../../core/clock.ts";
-import { sleep } from "../../internal/util/time_outs.ts";
+import { sleep } from "../../internal/util/timeouts.ts";
 
 /** Long enough for a broker that is merely busy, and not full, to become ready again. */
 const CHECK_INTERVAL_MS = 1_000;

@@ -133,7 +133,10 @@ export class Jobs {
   // same number of type parameters, without constraints. An id of type `any` matches the first
   // overload, so the methods that read a job also start with an untyped overload.
 
-  /** Registers the handler of a {@linkcode Job}, and type-checks its result and progress. */
+  /**
+   * Registers a job handler, like `bq.handle`. The handler's return value is the job's result, and
+   * `ctx.progress` reports its progress. Both must have the types that the {@linkcode Job} declares.
+   */
   handle<Definition, Output>(
     message: Definition & AnyDefinition<Output> & OnlyJob<Definition>,
     handler: NoInfer<HandlerOf<Definition & object, Output>>,
@@ -276,9 +279,15 @@ export class Jobs {
       : publisher.publishGroup(message as Message, data, settings, (id) => this.cancel(id)));
   }
 
-  /** Reads the status of a job. Returns undefined if the job has no record. */
+  /**
+   * Reads the state, progress and result of a job. Returns undefined if the job has no record. The
+   * record of a finished job expires after `keepMs`, an hour by default.
+   */
   status<Result = unknown>(id: string & NoJob): Promise<JobStatus<Result> | undefined>;
-  /** Reads the status of a job, with the types of its {@linkcode JobId}. */
+  /**
+   * Reads the state, progress and result of a job, typed by its {@linkcode JobId}. Returns undefined
+   * if the job has no record. The record of a finished job expires after `keepMs`, an hour by default.
+   */
   status<Id>(id: Id & string & Typed): Promise<StatusOf<Id> | undefined>;
   /**
    * Reads the state, progress and result of a job. The record of a finished job expires after

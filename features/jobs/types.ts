@@ -106,6 +106,14 @@ export interface JobPart extends Omit<MessageOptions, "messageId" | "cancelable"
 /** Options of {@linkcode Jobs.publish}. */
 export interface JobPublishOptions extends Omit<PublishOptions, "cancelable"> {
   /**
+   * The job's id, 1 to 100 visible ASCII characters. It makes the job unique across all queues: a
+   * publish with the id of an unfinished job creates no second job. `restart` decides whether the
+   * id may run again after its job has finished.
+   *
+   * @default {a new UUID}
+   */
+  readonly messageId?: string;
+  /**
    * Up to 20,000 jobs, called _parts_, that are published together with this job. This job runs
    * when all of them have ended, whether or not they succeeded.
    *

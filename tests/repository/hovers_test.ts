@@ -32,15 +32,20 @@ const CALLS: readonly (readonly [call: string, fact: RegExp])[] = [
   ["(event: core.BabelQueueEvent) => event.type === 'failed' && event.^error", /any value/],
   ["new ^Jobs(bq)", /companion/],
   ["new Jobs(bq).^result('id')", /no timeout/],
+  ["new Jobs(bq).^handle(job, () => 1)", /return value is the job's result.*declares/],
+  ["new Jobs(bq).^status(jobId)", /state, progress and result.*typed by/],
+  ["new Jobs(bq).publish('urn', {}, { ^messageId: 'id' })", /makes the job unique/],
   ["new ^Outbox(bq, postgresStore())", /OutboxRelay/],
 ];
 
 const PATH = `${root}hovered.ts`;
 const PROGRAM = `
 import * as core from "./mod.ts";
-import { Jobs } from "./features/jobs/mod.ts";
+import { type Job, type JobId, Jobs } from "./features/jobs/mod.ts";
 import { Outbox, postgresStore } from "./outbox/mod.ts";
 declare const bq: core.BabelQueue;
+declare const job: Job<core.MessageDefinition<{ user: number }>, number>;
+declare const jobId: JobId<typeof job>;
 ${CALLS.map(([call]) => call).join(";\n")}`;
 
 function read(path: string): string {

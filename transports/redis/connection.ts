@@ -135,7 +135,9 @@ export class BrokerConnection {
       dialTimeoutMs: user ? USER_DIAL_TIMEOUT_MS : DIAL_TIMEOUT_MS,
       dial: (signal, onLost) =>
         user ? this.#awaitUserClient(user, signal) : this.dial(signal, onLost),
-      destroy: (client) => void (user ?? this.destroy(client)),
+      destroy: (client) => {
+        if (!user) this.destroy(client);
+      },
       // The first dial must not be reported as an event, so `open` starts watching only after it.
       emit: () => {},
     });
@@ -170,7 +172,9 @@ export class BrokerConnection {
   async open(signal: AbortSignal): Promise<void> {
     await firstOf(this.#supervisor.open(), signal);
     this.#lastAliveAtMs = this.#context.clock.now();
-    this.#supervisor.watch((event) => event && this.#onSupervisorEvent(event));
+    this.#supervisor.watch((event) => {
+      if (event) this.#onSupervisorEvent(event);
+    });
     this.#stopListeningToUserClient = this.#source.user?.onConnection?.((up, error) =>
       this.#onUserClientChange(up, error)
     );
@@ -188,12 +192,15 @@ export class BrokerConnection {
     // The watcher must exist before its client does, so it finds the client through `clientRef`.
     const clientRef: { client?: RedisClient } = {};
     const watcher = onLost && this.#createWatcher(clientRef, onLost);
-    const client = clientRef.client = user ? user.duplicate!() : await own.make(signal, watcher);
+    const client = user ? user.duplicate!() : await own.make(signal, watcher);
+    clientRef.client = client;
     const destroy = (): void => this.destroy(client);
     signal.addEventListener("abort", destroy, { once: true });
     try {
       signal.throwIfAborted();
-      client.onConnection?.((up, error) => up || onLost?.(error ?? new Error(CLOSED_MESSAGE)));
+      client.onConnection?.((up, error) => {
+        if (!up) onLost?.(error ?? new Error(CLOSED_MESSAGE));
+      });
       await client.connect?.();
       if (this.#canReconnect) await this.#assertMaster(client);
       return client;
@@ -283,17 +290,22 @@ export class BrokerConnection {
           caller,
         );
       }
-      // An expired token causes this refusal. The command did not run, and the next dial asks the
-      // credentials function for a new token.
-      const isLoginExpired = this.#source.rotates && isLoginRefused(error) &&
-        errorKindOf(error) !== "lost";
-      // Redis closes the connection after an oversized command. A publish that followed on this
-      // connection would get no reply, so its outcome would be uncertain.
-      const serverWillClose = this.#source.user === undefined && isTooLarge(error);
-      const mustReconnect = isLoginExpired || serverWillClose || errorKindOf(error) === "redial";
-      if (mustReconnect && client === this.#supervisor.current) void this.#drainAndReconnect(error);
-      caller.reject(isLoginExpired ? this.unavailableError() : error);
+      caller.reject(this.#handleCommandError(client, error));
     });
+  }
+
+  /** Starts a reconnect if a command's error requires one. Returns the error for the caller. */
+  #handleCommandError(client: RedisClient, error: Error): Error {
+    // An expired token causes this refusal. The command did not run, and the next dial asks the
+    // credentials function for a new token.
+    const isLoginExpired = this.#source.rotates && isLoginRefused(error) &&
+      errorKindOf(error) !== "lost";
+    // Redis closes the connection after an oversized command. A publish that followed on this
+    // connection would get no reply, so its outcome would be uncertain.
+    const serverWillClose = this.#source.user === undefined && isTooLarge(error);
+    const mustReconnect = isLoginExpired || serverWillClose || errorKindOf(error) === "redial";
+    if (mustReconnect && client === this.#supervisor.current) void this.#drainAndReconnect(error);
+    return isLoginExpired ? this.unavailableError() : error;
   }
 
   get keyPrefix(): string {
@@ -351,10 +363,9 @@ export class BrokerConnection {
    * and is safe to retry.
    */
   afterProbe(key: string | undefined, send: () => Promise<RedisReply>): Promise<RedisReply> {
-    if (
-      this.#pendingProbe === undefined &&
-      this.#context.clock.now() - this.#lastAliveAtMs > SILENCE_BEFORE_PROBE_MS
-    ) {
+    const needsProbe = this.#pendingProbe === undefined &&
+      this.#context.clock.now() - this.#lastAliveAtMs > SILENCE_BEFORE_PROBE_MS;
+    if (needsProbe) {
       this.#pendingProbe = this.call(["ECHO", "role"], key).catch(() => {});
       void this.#pendingProbe.then(() => this.#pendingProbe = undefined);
     }
@@ -399,9 +410,9 @@ export class BrokerConnection {
 
   #onCommandSettled(args: readonly RedisArgument[]): void {
     this.#watchdog?.recordAnswer(args);
-    if (--this.#pendingReplyCount === 0 && this.#drainingClient !== undefined) {
-      this.#supervisor.notify();
-    }
+    this.#pendingReplyCount--;
+    const isDrained = this.#pendingReplyCount === 0 && this.#drainingClient !== undefined;
+    if (isDrained) this.#supervisor.notify();
   }
 
   /**
@@ -411,7 +422,8 @@ export class BrokerConnection {
    */
   async #drainAndReconnect(cause: Error): Promise<void> {
     if (!this.up || !this.#canReconnect) return;
-    const client = this.#drainingClient = this.#supervisor.current;
+    const client = this.#supervisor.current;
+    this.#drainingClient = client;
     this.#lastError = cause;
     const isDrainedOrReplaced = (): boolean =>
       this.#pendingReplyCount === 0 || client !== this.#supervisor.current;
@@ -434,16 +446,24 @@ export class BrokerConnection {
     const isCurrent = (): boolean =>
       clientRef.client !== undefined && clientRef.client === this.#supervisor.current;
     return {
-      onDemotion: (cause) => void (isCurrent() ? this.#drainAndReconnect(cause) : onLost(cause)),
-      outage: (cause) => void (isCurrent() && this.#reportState(cause)),
-      recovered: () => void (isCurrent() && this.#reportState(undefined)),
+      onDemotion: (cause) => {
+        if (isCurrent()) void this.#drainAndReconnect(cause);
+        else onLost(cause);
+      },
+      outage: (cause) => {
+        if (isCurrent()) this.#reportState(cause);
+      },
+      recovered: () => {
+        if (isCurrent()) this.#reportState(undefined);
+      },
     };
   }
 
   /** Emits `disconnected` if there is an error, or else `connected`, unless nothing has changed. */
   #reportState(error: Error | undefined): void {
-    if (this.#isReportedDown === (error !== undefined)) return;
-    this.#isReportedDown = error !== undefined;
+    const isDown = error !== undefined;
+    if (this.#isReportedDown === isDown) return;
+    this.#isReportedDown = isDown;
     this.#context.emit(error ? { type: "disconnected", error } : { type: "connected" });
   }
 
@@ -452,9 +472,8 @@ export class BrokerConnection {
     if (user === undefined) this.#supervisor.drop(cause);
     else (user.reconnect ?? user.redial)?.call(user, cause);
     // If the client has no events, polling could miss a quick reconnect, so report the loss now.
-    if (user?.connected === false && !user.onConnection && this.#pendingReplyCount > 0) {
-      this.#reportState(cause);
-    }
+    const isDownWithoutEvent = user?.connected === false && !user.onConnection;
+    if (isDownWithoutEvent && this.#pendingReplyCount > 0) this.#reportState(cause);
   }
 
   /** The dial for the user's client: waits until it is connected, and probes it. */
@@ -469,22 +488,30 @@ export class BrokerConnection {
 
   #onUserClientChange(up: boolean, error: Error | undefined): void {
     this.#isUserClientUp = up;
-    if (!up) this.#interruptions++;
-    this.#lastError = up ? undefined : error ?? this.#lastError;
-    if (up && this.#isSuspended) {
-      this.#isSuspended = false;
-      this.#supervisor.start();
-    }
-    if (up) {
-      // Dial now, without waiting for the backoff. If the probe fails, the supervisor dials again.
-      this.#supervisor.open().catch(() => {});
-      void this.#checkRolePeriodically();
-    } else this.#supervisor.drop(error ?? new Error(CLOSED_MESSAGE));
+    if (up) this.#onUserClientUp();
+    else this.#onUserClientDown(error);
     if (this.#hasUserClientEnded) {
       this.#isSuspended = true;
       this.#supervisor.suspend();
     }
     this.#supervisor.notify();
+  }
+
+  #onUserClientUp(): void {
+    this.#lastError = undefined;
+    if (this.#isSuspended) {
+      this.#isSuspended = false;
+      this.#supervisor.start();
+    }
+    // Dial now, without waiting for the backoff. If the probe fails, the supervisor dials again.
+    this.#supervisor.open().catch(() => {});
+    void this.#checkRolePeriodically();
+  }
+
+  #onUserClientDown(error: Error | undefined): void {
+    this.#interruptions++;
+    this.#lastError = error ?? this.#lastError;
+    this.#supervisor.drop(error ?? new Error(CLOSED_MESSAGE));
   }
 
   /** Polls and reports the state of the user's client while it is down or has commands pending. */
@@ -501,8 +528,10 @@ export class BrokerConnection {
 
   /** Records the supervisor's events: the connection is `up`, is `lost`, or a dial has failed. */
   #onSupervisorEvent(event: ConnectionStateEvent): void {
-    this.#hasLoginRefusalPersisted = event.code === "dialFailed" &&
-      this.#isLoginFailure(event.error) && this.#loginRefusals.record("login");
+    const isLoginFailure = event.code === "dialFailed" && this.#isLoginFailure(event.error);
+    if (isLoginFailure) this.#hasLoginRefusalPersisted = this.#loginRefusals.record("login");
+    else this.#hasLoginRefusalPersisted = false;
+
     if (event.code === "up") {
       this.#loginRefusals.forget("login");
       this.#lastError = undefined;
@@ -510,12 +539,19 @@ export class BrokerConnection {
     } else if (event.code === "lost") {
       this.#lastError = event.error;
       this.#reportState(event.error);
-    } else if (this.#source.user === undefined) this.#lastError = event.error;
-    else {
-      this.#lastError ??= event.error;
-      // The user's client may wait forever for a silent server's first reply, so make it retry.
-      if (!this.#isUserClientUp) this.#reconnect(event.error);
+    } else {
+      this.#onDialFailed(event.error);
     }
+  }
+
+  #onDialFailed(error: Error): void {
+    if (this.#source.user === undefined) {
+      this.#lastError = error;
+      return;
+    }
+    this.#lastError ??= error;
+    // The user's client may wait forever for a silent server's first reply, so make it retry.
+    if (!this.#isUserClientUp) this.#reconnect(error);
   }
 
   /**
@@ -549,17 +585,20 @@ export class BrokerConnection {
    */
   async #assertMaster(client: RedisClient): Promise<void> {
     if (client.cluster === true || this.#isInfoRefused) {
-      return void await client.call(["ECHO", "role"]);
+      await client.call(["ECHO", "role"]);
+      return;
     }
     let info: string;
     try {
       info = replyText(await client.call(["INFO", "replication"]));
     } catch (error) {
-      if (errorKindOf(error) !== "fatal" || isLoginRefused(error)) throw error;
+      const isCommandRefused = errorKindOf(error) === "fatal" && !isLoginRefused(error);
+      if (!isCommandRefused) throw error;
       this.#isInfoRefused = true;
       return await this.#assertMaster(client);
     }
-    if (/^role:slave/m.test(info) && !/^slave_read_only:0/m.test(info)) {
+    const isReadOnlyReplica = /^role:slave/m.test(info) && !/^slave_read_only:0/m.test(info);
+    if (isReadOnlyReplica) {
       throw new ConnectionError("the server is a replica, which is read-only");
     }
   }

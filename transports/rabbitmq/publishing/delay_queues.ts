@@ -54,9 +54,9 @@ type QueueKind = "quorum" | "classic" | "other";
 const LOSS_WARNING = "loses a message that falls due while its work queue is down or restarting";
 
 /**
- * Chooses one delay queue. Its checks record an `Obstacle` for each unusable name, and later steps
- * read those, so an instance cannot be reused. It declares a classic queue only if that type is
- * configured or a quorum queue cannot be used, and never sets `x-expires`. Contract: Q5.
+ * Chooses one delay queue. `#tryFind` and `#ensure` record an `Obstacle` for an unusable name, and
+ * later steps read those, so an instance cannot be reused. It declares a classic queue only if that
+ * type is configured or a quorum queue cannot be used, and never sets `x-expires`. Contract: Q5.
  */
 export class DelayQueueChoice {
   readonly #broker: QueueCalls;
@@ -84,11 +84,10 @@ export class DelayQueueChoice {
    * @throws {NoDelayError} if no name can be used. Any other error comes from the connection.
    */
   async make(): Promise<ChosenDelayQueue> {
-    const chosen = this.#declareMode === "passive"
-      ? await this.#findExisting()
-      : this.#configuredType === "classic"
-      ? await this.#preferClassic()
-      : await this.#preferQuorum();
+    let chosen: ChosenDelayQueue | undefined;
+    if (this.#declareMode === "passive") chosen = await this.#findExisting();
+    else if (this.#configuredType === "classic") chosen = await this.#preferClassic();
+    else chosen = await this.#preferQuorum();
     if (chosen !== undefined) return chosen;
     const { name, why, cause } = this.#obstacles[0]!;
     throw new NoDelayError(`Cannot delay by queue '${name}': ${why}`, { cause });
@@ -101,46 +100,67 @@ export class DelayQueueChoice {
   }
 
   async #findExisting(): Promise<ChosenDelayQueue | undefined> {
-    if (await this.#exists(this.#quorumName)) return { name: this.#quorumName };
+    const hasQuorumQueue = await this.#tryFind(this.#quorumName);
+    if (hasQuorumQueue) return { name: this.#quorumName };
     if (this.#obstacles.length === 0) {
       this.#ruleOut(this.#quorumName, "it does not exist, and 'queues' is 'passive'");
     }
-    return await this.#exists(this.#plainName) ? this.#classicFallback(this.#plainName) : undefined;
+    const hasPlainQueue = await this.#tryFind(this.#plainName);
+    return hasPlainQueue ? this.#classicFallback(this.#plainName) : undefined;
   }
 
   /** A classic queue lives on one node. While that is down, a spare is declared on another. */
   async #preferClassic(): Promise<ChosenDelayQueue | undefined> {
     for (const name of [this.#plainName, this.#spareName]) {
-      if (await this.#checkIsDown(name)) continue;
-      if (await this.#ensure(name, "classic")) {
+      const isDown = await this.#probeForOutage(name);
+      if (isDown) continue;
+      const kind = await this.#ensure(name, "classic");
+      if (kind !== undefined) {
         const risk =
           `'arguments' set the type classic, so the delay queue '${name}' ${LOSS_WARNING}; ` +
           "leave the type out, or set it to quorum";
         return { name, risk };
       }
       // If the broker refused this declaration, it would refuse the other names too.
-      if (this.#obstacles.at(-1)?.cause !== undefined) return undefined;
+      const wasRefused = this.#obstacles.at(-1)?.cause !== undefined;
+      if (wasRefused) return undefined;
     }
-    return await this.#ensure(this.#quorumName, "quorum") ? { name: this.#quorumName } : undefined;
+    const quorumNameKind = await this.#ensure(this.#quorumName, "quorum");
+    return quorumNameKind === undefined ? undefined : { name: this.#quorumName };
   }
 
+  /** Tries five fallback steps in order. Returns undefined if no name can be used. */
   async #preferQuorum(): Promise<ChosenDelayQueue | undefined> {
-    if (await this.#exists(this.#quorumName)) return { name: this.#quorumName };
+    // 1. Use the quorum queue if it exists.
+    const hasQuorumQueue = await this.#tryFind(this.#quorumName);
+    if (hasQuorumQueue) return { name: this.#quorumName };
+
+    // 2. If it is down, use a quorum queue with the spare name, or give up. A temporary outage does
+    //    not justify the risk of a classic queue.
     if (this.#isKnownDown(this.#quorumName)) {
-      if (await this.#checkIsDown(this.#spareName)) return undefined;
-      // A temporary outage does not justify the risk of a classic queue.
-      const kind = await this.#ensure(this.#spareName, "quorum");
-      return kind === "quorum" ? { name: this.#spareName } : undefined;
+      const isSpareDown = await this.#probeForOutage(this.#spareName);
+      if (isSpareDown) return undefined;
+      const spareKind = await this.#ensure(this.#spareName, "quorum");
+      return spareKind === "quorum" ? { name: this.#spareName } : undefined;
     }
+
+    // 3. Reuse the delay queue of an earlier release.
     const legacy = await this.#findLegacy();
     if (legacy !== undefined) return legacy;
-    if (await this.#ensure(this.#quorumName, "quorum")) return { name: this.#quorumName };
+
+    // 4. Declare the quorum queue. If that shows it to be down, give up.
+    const quorumNameKind = await this.#ensure(this.#quorumName, "quorum");
+    if (quorumNameKind !== undefined) return { name: this.#quorumName };
     if (this.#isKnownDown(this.#quorumName)) return undefined;
-    // The quorum name is unusable, so try the other names, and accept a classic queue.
+
+    // 5. The quorum name is unusable, so try the other names, and accept a classic queue.
     for (const name of [this.#plainName, this.#spareName]) {
-      if (await this.#checkIsDown(name)) continue;
-      const kind = await this.#ensure(name, "quorum") ?? await this.#ensure(name, "classic");
-      if (kind !== undefined) return kind === "quorum" ? { name } : this.#classicFallback(name);
+      const isDown = await this.#probeForOutage(name);
+      if (isDown) continue;
+      let kind = await this.#ensure(name, "quorum");
+      if (kind === undefined) kind = await this.#ensure(name, "classic");
+      if (kind === "quorum") return { name };
+      if (kind !== undefined) return this.#classicFallback(name);
     }
     return undefined;
   }
@@ -148,16 +168,20 @@ export class DelayQueueChoice {
   /** Reuses an earlier release's delay queue if its type is quorum or the work queue is classic. */
   async #findLegacy(): Promise<ChosenDelayQueue | undefined> {
     const name = this.#plainName;
-    const kind = await this.#exists(name) ? await this.#ensure(name, "quorum") : undefined;
+    const exists = await this.#tryFind(name);
+    if (!exists) return undefined;
+    const kind = await this.#ensure(name, "quorum");
+    if (kind === undefined) return undefined;
     if (kind === "quorum") return { name };
-    if (kind === undefined || !await this.#isWorkQueueClassic()) return undefined;
+    const isWorkQueueClassic = await this.#probeForClassicWorkQueue();
+    if (!isWorkQueueClassic) return undefined;
     const risk = `the existing delay queue '${name}' is used; a classic one ${LOSS_WARNING}; ` +
       `delete it when it is empty, and the quorum queue '${this.#quorumName}' takes its place`;
     return { name, risk };
   }
 
   /** AMQP cannot read a queue's type, but a declaration succeeds only if it matches the queue. */
-  async #isWorkQueueClassic(): Promise<boolean> {
+  async #probeForClassicWorkQueue(): Promise<boolean> {
     if (this.#configuredType !== undefined) return false;
     try {
       await this.#broker.find(this.#workQueue);
@@ -177,8 +201,12 @@ export class DelayQueueChoice {
   }
 
   /** Returns true if the queue exists and is usable. Records problems other than its absence. */
-  async #exists(name: string): Promise<boolean> {
-    if (!this.#checkCandidate(name)) return false;
+  async #tryFind(name: string): Promise<boolean> {
+    const obstacle = this.#localObstacleOf(name);
+    if (obstacle !== undefined) {
+      this.#obstacles.push(obstacle);
+      return false;
+    }
     try {
       await this.#broker.find(name);
       return true;
@@ -189,8 +217,9 @@ export class DelayQueueChoice {
   }
 
   /** Checks with a timeout whether a queue is down. It precedes `#ensure`, which has no timeout. */
-  async #checkIsDown(name: string): Promise<boolean> {
-    return !await this.#exists(name) && this.#isKnownDown(name);
+  async #probeForOutage(name: string): Promise<boolean> {
+    const isFound = await this.#tryFind(name);
+    return !isFound && this.#isKnownDown(name);
   }
 
   /**
@@ -198,7 +227,11 @@ export class DelayQueueChoice {
    * if the name cannot be used.
    */
   async #ensure(name: string, type: "quorum" | "classic"): Promise<QueueKind | undefined> {
-    if (!this.#checkCandidate(name)) return undefined;
+    const obstacle = this.#localObstacleOf(name);
+    if (obstacle !== undefined) {
+      this.#obstacles.push(obstacle);
+      return undefined;
+    }
     if (type === "quorum" && this.#broker.hasNoQuorum) {
       if (name === this.#quorumName) {
         return this.#ruleOut(name, "the broker has quorum queues turned off");
@@ -220,16 +253,16 @@ export class DelayQueueChoice {
       if (!isQueueError(error) || isQueueDown(error)) return this.#recordRefusal(name, error);
       // A queue with other arguments, such as one that an operator declared, is usable, because its
       // name states the same delay.
-      return await this.#exists(name) ? "other" : this.#recordRefusal(name, error);
+      const exists = await this.#tryFind(name);
+      return exists ? "other" : this.#recordRefusal(name, error);
     }
   }
 
-  /** Returns whether a name is worth trying, and records an obstacle if it is not. */
-  #checkCandidate(name: string): boolean {
-    const isUnresponsive = this.#broker.isSilent(name);
-    const problem = isUnresponsive ? "it confirms no message" : nameProblemOf(name);
-    if (problem !== undefined) this.#obstacles.push({ name, why: problem, isDown: isUnresponsive });
-    return problem === undefined;
+  /** Returns the obstacle, if any, that is known without asking the broker. */
+  #localObstacleOf(name: string): Obstacle | undefined {
+    if (this.#broker.isSilent(name)) return { name, why: "it confirms no message", isDown: true };
+    const why = nameProblemOf(name);
+    return why === undefined ? undefined : { name, why, isDown: false };
   }
 
   #isKnownDown(name: string): boolean {

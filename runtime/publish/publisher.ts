@@ -22,13 +22,12 @@ import type { Clock } from "../../core/clock.ts";
 import { EncodeMemo, encodeNew } from "../../core/encode.ts";
 import { BabelQueueError, PublishManyError, type PublishResult } from "../../core/errors.ts";
 import { sanitizeHeaders } from "../../core/headers.ts";
-import { type PortabilityFaultListener, warnOnceEach } from "../../core/portable.ts";
 import { asError, codeOf } from "../../core/thrown.ts";
 import { checkOptions, plainName, refuseOption, text } from "../../internal/util/option_checks.ts";
 import { assertCanDelay, cancelableUnsupportedError } from "../../transports/kit/rules.ts";
 import type { Deadlines } from "../../internal/util/deadlines.ts";
 import { callAsPromise, firstOf, sleep } from "../../internal/util/timeouts.ts";
-import type { Outgoing, PublishOutcome, Transport } from "../../transports/kit/transport.ts";
+import type { PublishOutcome, Transport } from "../../transports/kit/transport.ts";
 import type { Connection } from "../connection/connection.ts";
 import type { CompanionSlot, Publishable } from "../delivery/companion_link.ts";
 import type { EventHub } from "../api/events.ts";
@@ -46,7 +45,6 @@ import {
 } from "./publish_errors.ts";
 import {
   acceptAnyValue,
-  looksLikeTimestamp,
   type MessageOptions,
   PUBLISH_CHECKS,
   type PublishItem,
@@ -65,6 +63,7 @@ import {
   PublishMessage,
   type PublishPlugin,
 } from "./publish_plugins.ts";
+import { PublishWarnings } from "./publish_warnings.ts";
 import { survivesJson, validateJsonForm } from "./json_form.ts";
 
 const ITEM_CHECKS = { ...PUBLISH_CHECKS, message: acceptAnyValue, data: acceptAnyValue };
@@ -111,16 +110,11 @@ export class Publisher {
   #payloadChecks: readonly PayloadCheck[] = [];
   /** Includes the plugins that take no part in a publish. */
   readonly #allPlugins: Plugin[] = [];
-  /** Warns of valid JSON that the .NET SDK cannot read, and of bytes in the data. */
-  readonly #warnNotPortable: PortabilityFaultListener = warnOnceEach((message) =>
-    this.#env.hub.emit({ level: "warn", type: "warning", code: "notPortable", message })
-  );
-  #hasWarnedOfDroppedKey = false;
-  #hasWarnedOfItemOptions = false;
-  #hasWarnedOfTimestamp = false;
+  readonly #warnings: PublishWarnings;
 
   constructor(env: PublisherEnvironment) {
     this.#env = env;
+    this.#warnings = new PublishWarnings(env);
   }
 
   /** Adds a plugin as the innermost layer. */
@@ -182,7 +176,7 @@ export class Publisher {
     plainName("queue", queue);
     if (!isBytes(body)) refuseOption("body", body, "a Uint8Array");
     const outgoing = this.#createOutgoing(queue, copyBytes(body), options);
-    this.#warnOfTimestamp(queue, options);
+    this.#warnings.warnOfTimestamp(queue, options);
     const deadline = this.#beginPublish(options);
     try {
       const outcomes = await this.#send(queue, [outgoing], deadline);
@@ -203,7 +197,7 @@ export class Publisher {
       rawItems as readonly PublishItem<unknown>[],
       (item, index) => checkOptions(item, ITEM_CHECKS, `items[${index}].`),
     );
-    this.#warnOfIgnoredItemOptions(items, options);
+    this.#warnings.warnOfIgnoredItemOptions(items, options);
     const deadline = this.#beginPublish(options);
     try {
       const plugins = activePlugins(this.#publishPlugins);
@@ -282,7 +276,8 @@ export class Publisher {
     const pluginResults = publishAll(
       plugins,
       messages.map((message) => new PublishMessage(message, deadline.calledOff)),
-      (message) => message.toPrepared(this.#createOutgoing.bind(this), this.#warnNotPortable),
+      (message) =>
+        message.toPrepared(this.#createOutgoing.bind(this), this.#warnings.warnNotPortable),
       (batch) => {
         // If `sendResults` is set, the publish was called off while a plugin held it up. The caller
         // already has its error, and may have rolled back the transaction that the store uses.
@@ -454,7 +449,7 @@ export class Publisher {
       queue,
       nowMs: createdAtMs,
       memo: this.#encodeMemo,
-      notPortable: this.#warnNotPortable,
+      notPortable: this.#warnings.warnNotPortable,
       messageId: options.messageId,
       traceId: options.traceId,
       meta: options.meta,
@@ -468,7 +463,7 @@ export class Publisher {
       canonical: true,
       ...(options.cancelable && { cancelId: id }),
     };
-    this.#warnOfTimestamp(queue, options);
+    this.#warnings.warnOfTimestamp(queue, options);
     return { queue, outgoing, id, urn, traceId, createdAtMs, options };
   }
 
@@ -507,7 +502,7 @@ export class Publisher {
         (this.#env.companion.link ?? await this.#env.companion.ready);
       connection.throwIfClosed();
       if (signal.aborted) throw deadline.notSentError(queue);
-      if (!transport.capabilities.keys) this.#warnOfDroppedKey(queue, messages);
+      if (!transport.capabilities.keys) this.#warnings.warnOfDroppedKey(queue, messages);
       hasSendBegun = true;
       outcomes = await deadline.runSend(
         () =>
@@ -545,47 +540,6 @@ export class Publisher {
       (item) => item.queue ?? queueOf(item.message) ?? defaultQueue,
     );
     for (const [queue, { length }] of itemsByQueue) reportThrown(hub, queue, error, length);
-  }
-
-  /**
-   * Warns once of an item with its own signal or timeout. Throwing would break programs that
-   * spread shared options into their items.
-   */
-  #warnOfIgnoredItemOptions(items: readonly PublishOptions[], callOptions: SendOptions): void {
-    const ignoredOption = !this.#hasWarnedOfItemOptions &&
-      (["signal", "timeoutMs"] as const).find((name) =>
-        items.some((item) => item[name] !== undefined && item[name] !== callOptions[name])
-      );
-    if (!ignoredOption) return;
-    this.#hasWarnedOfItemOptions = true;
-    const message =
-      `'${ignoredOption}' of an item of publishMany has no effect, because the items are ` +
-      "sent together; pass it in the second argument";
-    this.#env.hub.emit({ level: "warn", type: "warning", code: "optionIgnored", message });
-  }
-
-  /**
-   * Warns once that the transport drops keys. Only newly encoded (`canonical`) messages count,
-   * because the key of an outbox row has already served to order the rows.
-   */
-  #warnOfDroppedKey(queue: string, messages: readonly Outgoing[]): void {
-    if (this.#hasWarnedOfDroppedKey || !messages.some(({ key, canonical }) => key && canonical)) {
-      return;
-    }
-    this.#hasWarnedOfDroppedKey = true;
-    const message =
-      `the key of a message to '${queue}' was dropped: '${this.#env.transport.name}' ` +
-      "has no keys; a worker can take one from the data with `concurrency.key`";
-    this.#env.hub.emit({ level: "warn", type: "warning", code: "keyDropped", message });
-  }
-
-  #warnOfTimestamp(queue: string, { delayMs = 0 }: MessageOptions): void {
-    if (this.#hasWarnedOfTimestamp || !looksLikeTimestamp(delayMs, this.#env.clock)) return;
-    this.#hasWarnedOfTimestamp = true;
-    const message =
-      `a message to '${queue}' will wait for decades, because its 'delayMs' is ${delayMs}; ` +
-      "for a timestamp, write `at: new Date(timestamp)`";
-    this.#env.hub.emit({ level: "warn", type: "warning", code: "longDelay", message });
   }
 
   #beginPublish({ timeoutMs = DEFAULT_TIMEOUT_MS, signal }: SendOptions): PublishDeadline {

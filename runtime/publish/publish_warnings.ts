@@ -1,0 +1,81 @@
+/**
+ * Warns of publishes that are valid, but probably do not do what the caller intended. A client
+ * emits each warning only once.
+ *
+ * @module
+ */
+
+import type { Clock } from "../../core/clock.ts";
+import { type PortabilityFaultListener, warnOnceEach } from "../../core/portable.ts";
+import type { Outgoing, Transport } from "../../transports/kit/transport.ts";
+import type { EventHub } from "../api/events.ts";
+import {
+  looksLikeTimestamp,
+  type MessageOptions,
+  type PublishOptions,
+  type SendOptions,
+} from "../api/publish_options.ts";
+
+/** The parts of a client that the warnings use. */
+interface WarningEnvironment {
+  readonly transport: Transport;
+  readonly clock: Clock;
+  readonly hub: EventHub;
+}
+
+/** Emits the warnings of one `Publisher`, and remembers which it has emitted. */
+export class PublishWarnings {
+  readonly #env: WarningEnvironment;
+  /** Warns of valid JSON that the .NET SDK cannot read, and of bytes in the data. */
+  readonly warnNotPortable: PortabilityFaultListener = warnOnceEach((message) =>
+    this.#env.hub.emit({ level: "warn", type: "warning", code: "notPortable", message })
+  );
+  #hasWarnedOfDroppedKey = false;
+  #hasWarnedOfItemOptions = false;
+  #hasWarnedOfTimestamp = false;
+
+  constructor(env: WarningEnvironment) {
+    this.#env = env;
+  }
+
+  /**
+   * Warns once of an item with its own signal or timeout. Throwing would break programs that
+   * spread shared options into their items.
+   */
+  warnOfIgnoredItemOptions(items: readonly PublishOptions[], callOptions: SendOptions): void {
+    const ignoredOption = !this.#hasWarnedOfItemOptions &&
+      (["signal", "timeoutMs"] as const).find((name) =>
+        items.some((item) => item[name] !== undefined && item[name] !== callOptions[name])
+      );
+    if (!ignoredOption) return;
+    this.#hasWarnedOfItemOptions = true;
+    const message =
+      `'${ignoredOption}' of an item of publishMany has no effect, because the items are ` +
+      "sent together; pass it in the second argument";
+    this.#env.hub.emit({ level: "warn", type: "warning", code: "optionIgnored", message });
+  }
+
+  /**
+   * Warns once that the transport drops keys. Only newly encoded (`canonical`) messages count,
+   * because the key of an outbox row has already served to order the rows.
+   */
+  warnOfDroppedKey(queue: string, messages: readonly Outgoing[]): void {
+    if (this.#hasWarnedOfDroppedKey || !messages.some(({ key, canonical }) => key && canonical)) {
+      return;
+    }
+    this.#hasWarnedOfDroppedKey = true;
+    const message =
+      `the key of a message to '${queue}' was dropped: '${this.#env.transport.name}' ` +
+      "has no keys; a worker can take one from the data with `concurrency.key`";
+    this.#env.hub.emit({ level: "warn", type: "warning", code: "keyDropped", message });
+  }
+
+  warnOfTimestamp(queue: string, { delayMs = 0 }: MessageOptions): void {
+    if (this.#hasWarnedOfTimestamp || !looksLikeTimestamp(delayMs, this.#env.clock)) return;
+    this.#hasWarnedOfTimestamp = true;
+    const message =
+      `a message to '${queue}' will wait for decades, because its 'delayMs' is ${delayMs}; ` +
+      "for a timestamp, write `at: new Date(timestamp)`";
+    this.#env.hub.emit({ level: "warn", type: "warning", code: "longDelay", message });
+  }
+}

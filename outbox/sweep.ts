@@ -54,6 +54,13 @@ export interface ClaimedRow {
   readonly bytes: number;
 }
 
+/** The furthest that a scan may move the cursor within one window. */
+interface ScanEnd {
+  readonly id: string;
+  /** Number of rows in the whole window. */
+  readonly rows: number;
+}
+
 /** The database queries for one claim, which `claims.ts` implements. */
 export interface ClaimQueries<T> {
   /**
@@ -65,7 +72,7 @@ export interface ClaimQueries<T> {
    * Returns the number of rows in `window`, and the id just before its last `margin` rows. Returns
    * undefined if the window has `margin` rows or fewer.
    */
-  measure(window: Window, margin: number): Promise<{ id: string; rows: number } | undefined>;
+  measure(window: Window, margin: number): Promise<ScanEnd | undefined>;
 }
 
 /** The search state of one store. It only guides the search: the SQL decides what is claimable. */
@@ -102,15 +109,16 @@ export class Sweep {
     queries: ClaimQueries<T>,
   ): Promise<T[] | undefined> {
     if (this.#mayHaveMissedRow) this.rewind();
-    if (this.#scanWidth === 0) {
-      this.#rereadDebt -= REREAD_ROWS_PER_CLAIM +
-        (systemClock.elapsed() - this.#lastClaimMs) * REREAD_ROWS_PER_MS;
+    if (!this.#isScanning) {
+      this.#payOffRereadDebt();
       if (this.#rereadDebt <= 0) this.rewind();
     }
     for (let windowCount = 0; windowCount < MAX_WINDOWS_PER_CLAIM; windowCount++) {
       const claimed = await this.#claimFromWindow(limit, queries, windowCount > 0);
-      if (claimed.length === 0 && this.#scanWidth > 0) continue;
-      if (claimed.length > 0 || maySkipBlocked || this.#isScanFromOldestRow) {
+      const isEmpty = claimed.length === 0;
+      if (isEmpty && this.#isScanning) continue;
+      const mayReturnEmpty = maySkipBlocked || this.#isScanFromOldestRow;
+      if (!isEmpty || mayReturnEmpty) {
         this.#isScanFromOldestRow = false;
         this.#lastClaimMs = systemClock.elapsed();
         return claimed;
@@ -123,7 +131,11 @@ export class Sweep {
 
   /** Makes the next claim start at the oldest row. */
   rewind(): void {
-    if (this.#cursor !== "0") [this.#cursor, this.#scanWidth, this.#claimsUntilScan] = ["0", 0, 0];
+    if (this.#cursor !== "0") {
+      this.#cursor = "0";
+      this.#scanWidth = 0;
+      this.#claimsUntilScan = 0;
+    }
     this.#rereadDebt = 0;
     this.#isScanFromOldestRow = true;
     this.#mayHaveMissedRow = false;
@@ -149,6 +161,15 @@ export class Sweep {
     }
   }
 
+  get #isScanning(): boolean {
+    return this.#scanWidth > 0;
+  }
+
+  #payOffRereadDebt(): void {
+    const sinceLastClaimMs = systemClock.elapsed() - this.#lastClaimMs;
+    this.#rereadDebt -= REREAD_ROWS_PER_CLAIM + sinceLastClaimMs * REREAD_ROWS_PER_MS;
+  }
+
   /** Claims from one window, moves the cursor, and decides whether the next window is a scan. */
   async #claimFromWindow<T extends ClaimedRow>(
     limit: number,
@@ -156,13 +177,13 @@ export class Sweep {
     previousWasEmpty: boolean,
   ): Promise<T[]> {
     const baseWidth = Math.max(limit, Math.min(MAX_WINDOW_WIDTH, limit * BATCHES_PER_WINDOW));
-    const isScanning = this.#scanWidth > 0;
+    const isScanning = this.#isScanning;
     const window = { after: this.#cursor, width: Math.max(baseWidth, this.#scanWidth) };
     // Measure before claiming, so that the cursor never passes a row that the claim has not seen.
     // The cursor stays `baseWidth` rows short of the window's end, because transactions can commit
     // out of id order.
     const scanEnd = isScanning ? await queries.measure(window, baseWidth) : undefined;
-    this.#shouldLookUpSuccessors ||= scanEnd !== undefined;
+    if (scanEnd !== undefined) this.#shouldLookUpSuccessors = true;
     // If no more than those last rows are left, the previous window has just searched them.
     const isWindowAlreadyClaimed = previousWasEmpty && isScanning && scanEnd === undefined;
     const claimed = isWindowAlreadyClaimed
@@ -170,33 +191,37 @@ export class Sweep {
       : await this.#claimWithFreedRows(limit, queries, window);
     // If a concurrent claim has moved the cursor, leave the search state to that claim.
     if (window.after !== this.#cursor) return claimed;
-    const isBatchFull = claimed.length === limit ||
-      totalBodyBytes(claimed) >= MAX_BATCH_BYTES;
-    if (scanEnd !== undefined) {
-      // A full batch may have left claimable rows in the window, so do not pass its last row.
-      this.#advanceCursor(
-        isBatchFull && compareIds(claimed.at(-1)!.id, scanEnd.id) < 0
-          ? claimed.at(-1)!.id
-          : scanEnd.id,
-        scanEnd.rows,
-      );
+
+    const isBatchFull = claimed.length === limit || reachesByteLimit(claimed);
+    if (scanEnd !== undefined) this.#advanceCursor(scanEnd, claimed, isBatchFull);
+
+    let shouldCheckLaterRows: boolean;
+    if (isScanning) {
+      // A scan continues while its windows are full, because more rows may follow.
+      shouldCheckLaterRows = scanEnd?.rows === window.width;
+      this.#claimsUntilScan = shouldCheckLaterRows ? 0 : CLAIMS_BETWEEN_SCANS;
+    } else if (claimed.length === 0) {
+      // An empty claim starts a scan regardless of the countdown.
+      shouldCheckLaterRows = true;
+    } else {
+      shouldCheckLaterRows = this.#claimsUntilScan <= 0;
+      this.#claimsUntilScan--;
     }
-    // A scan continues while its windows are full, because more rows may follow. Otherwise a scan
-    // starts after an empty claim, or when the countdown between scans has run out.
-    const shouldCheckLaterRows = isScanning
-      ? scanEnd?.rows === window.width
-      : claimed.length === 0 || this.#claimsUntilScan-- <= 0;
-    this.#scanWidth = shouldCheckLaterRows && !isBatchFull
-      ? Math.max(2 * baseWidth, Math.min(MAX_WINDOW_WIDTH, window.width * SCAN_GROWTH_FACTOR))
-      : 0;
-    if (isScanning) this.#claimsUntilScan = shouldCheckLaterRows ? 0 : CLAIMS_BETWEEN_SCANS;
+    const shouldScanNext = shouldCheckLaterRows && !isBatchFull;
+    this.#scanWidth = shouldScanNext ? nextScanWidth(window.width, baseWidth) : 0;
     return claimed;
   }
 
-  /** Moves the cursor forward to `id`. Adds the id gap, at most `windowRows`, to `#rereadDebt`. */
-  #advanceCursor(id: string, windowRows: number): void {
+  /**
+   * Moves the cursor forward over the rows that a scan has searched. Adds the id gap, at most the
+   * number of rows in the window, to `#rereadDebt`.
+   */
+  #advanceCursor(scanEnd: ScanEnd, claimed: readonly ClaimedRow[], isBatchFull: boolean): void {
+    // A full batch may have left claimable rows in the window, so do not pass its last row.
+    const stopsAtLastRow = isBatchFull && compareIds(claimed.at(-1)!.id, scanEnd.id) < 0;
+    const id = stopsAtLastRow ? claimed.at(-1)!.id : scanEnd.id;
     if (compareIds(id, this.#cursor) <= 0) return;
-    this.#rereadDebt += Math.min(windowRows, Number(id) - Number(this.#cursor));
+    this.#rereadDebt += Math.min(scanEnd.rows, Number(id) - Number(this.#cursor));
     this.#cursor = id;
   }
 
@@ -206,22 +231,53 @@ export class Sweep {
     queries: ClaimQueries<T>,
     window: Window,
   ): Promise<T[]> {
-    const nowMs = systemClock.elapsed();
-    const freedIds: string[] = [];
-    for (const [id, dueMs] of this.#freed) if (dueMs <= nowMs && freedIds.push(id) === limit) break;
+    const freedIds = this.#dueFreedIds(limit);
     const withNext = this.#shouldLookUpSuccessors;
     const claimed = await queries.claim(window, freedIds, withNext);
-    // If the byte limit cut the batch short, the freed rows after its last row are still free.
-    const cutoff = totalBodyBytes(claimed) >= MAX_BATCH_BYTES ? claimed.at(-1) : undefined;
-    for (const id of freedIds) {
-      if (!cutoff || compareIds(id, cutoff.id) <= 0) this.#freed.delete(id);
-    }
-    if (this.#successors.size > MAX_REMEMBERED_ROWS + 2 * limit) this.#successors.clear();
-    for (const { id, nextId } of claimed) {
-      if (nextId !== undefined || !withNext) this.#successors.set(id, nextId ?? UNKNOWN_SUCCESSOR);
-    }
+    this.#forgetFreedRows(freedIds, claimed);
+    this.#rememberSuccessors(claimed, limit, withNext);
     return claimed;
   }
+
+  /** Returns the ids of up to `limit` freed rows that are due. */
+  #dueFreedIds(limit: number): string[] {
+    const nowMs = systemClock.elapsed();
+    const ids: string[] = [];
+    for (const [id, dueMs] of this.#freed) {
+      if (dueMs <= nowMs) {
+        ids.push(id);
+        if (ids.length === limit) break;
+      }
+    }
+    return ids;
+  }
+
+  /** Forgets the freed rows that a claim has tried, whether or not it got them. */
+  #forgetFreedRows(freedIds: readonly string[], claimed: readonly ClaimedRow[]): void {
+    // If the byte limit cut the batch short, the freed rows after its last row are still free.
+    const cutoff = reachesByteLimit(claimed) ? claimed.at(-1) : undefined;
+    for (const id of freedIds) {
+      const wasTried = !cutoff || compareIds(id, cutoff.id) <= 0;
+      if (wasTried) this.#freed.delete(id);
+    }
+  }
+
+  #rememberSuccessors(claimed: readonly ClaimedRow[], limit: number, wereLookedUp: boolean): void {
+    if (this.#successors.size > MAX_REMEMBERED_ROWS + 2 * limit) this.#successors.clear();
+    for (const { id, nextId } of claimed) {
+      const mayHaveSuccessor = nextId !== undefined || !wereLookedUp;
+      if (mayHaveSuccessor) this.#successors.set(id, nextId ?? UNKNOWN_SUCCESSOR);
+    }
+  }
+}
+
+/** Widens a window for a scan. Twice `baseWidth` is the minimum, so that the cursor can move. */
+function nextScanWidth(width: number, baseWidth: number): number {
+  return Math.max(2 * baseWidth, Math.min(MAX_WINDOW_WIDTH, width * SCAN_GROWTH_FACTOR));
+}
+
+function reachesByteLimit(rows: readonly ClaimedRow[]): boolean {
+  return totalBodyBytes(rows) >= MAX_BATCH_BYTES;
 }
 
 export function totalBodyBytes(rows: readonly ClaimedRow[]): number {

@@ -60,29 +60,33 @@ export function crashVerdict(
   keepsFailedMessages: boolean,
 ): CrashVerdict {
   const earlierDeliveries = clampAttempts(counting.floor ?? 0);
-  const brokerCount = crashCountSource === "body"
-    ? reconciledCount
-    : crashCountSource === "beside"
-    ? earlierDeliveries
-    : 0;
-  const crashesLeft = keepsFailedMessages
-    ? Math.max(MIN_CRASHES_TO_BLAME, maxAttempts) - crashes
-    : Infinity;
+  const countBesideBody = crashCountSource === "beside" ? earlierDeliveries : 0;
+  const brokerCount = crashCountSource === "body" ? reconciledCount : countBesideBody;
+  const crashesToBlame = Math.max(MIN_CRASHES_TO_BLAME, maxAttempts);
+  const crashesLeft = keepsFailedMessages ? crashesToBlame - crashes : Infinity;
+
   // Redis, which counts in the body, records every crash of a message that runs alone. If there was
   // none, only shared crashes have raised the count, and they must not get it dead-lettered.
   const hasOnlySharedCrashes = crashCountSource === "body" && crashes === 1;
-  if ((brokerCount > maxAttempts && !hasOnlySharedCrashes) || crashesLeft <= 0) return "cause";
+  const isPastMaxAttempts = brokerCount > maxAttempts && !hasOnlySharedCrashes;
+  const isAtMaxAttempts = brokerCount === maxAttempts && !hasOnlySharedCrashes;
+  if (isPastMaxAttempts || crashesLeft <= 0) return "cause";
+  if (isAtMaxAttempts) return "urgent";
+
   // SQS and Service Bus count retries and crashes alike, so earlier deliveries may be mere retries.
   // Suspicion can wait for the last two deliveries, which are enough to find the cause.
   const mayBeRetry = crashCountSource === "none" && crashes === 0;
+  const deliveriesToSuspect = mayBeRetry ? maxAttempts : 1;
   // The count of a RabbitMQ quorum queue is not in `counting`, so there `crashes` is the sign of
   // earlier deliveries.
-  const isNearLimit = deliveriesLeft <= 1 &&
-    (earlierDeliveries >= (mayBeRetry ? maxAttempts : 1) ||
-      (crashes > 0 && crashCountSource === "beside"));
-  if (isNearLimit || (brokerCount === maxAttempts && !hasOnlySharedCrashes)) return "urgent";
+  const hasCrashedOnQuorumQueue = crashes > 0 && crashCountSource === "beside";
+  const mayHaveCrashed = earlierDeliveries >= deliveriesToSuspect || hasCrashedOnQuorumQueue;
+  const isNearBrokerLimit = deliveriesLeft <= 1;
+  if (isNearBrokerLimit && mayHaveCrashed) return "urgent";
+
   if (crashes === 0) return "clear";
-  return crashesLeft === 1 || brokerCount >= maxAttempts ? "lastChance" : "suspect";
+  const isOneCrashFromBlame = crashesLeft === 1 || brokerCount >= maxAttempts;
+  return isOneCrashFromBlame ? "lastChance" : "suspect";
 }
 
 /**
@@ -99,10 +103,21 @@ export function mayRiskHook(
   if (deliveriesLeft === 0) return false;
   // For a RabbitMQ quorum queue, the transport identifies the cause by its own threshold. It sets
   // `deliveriesLeft` above 0 only on the first such delivery.
-  if (crashCountSource === "beside" && crashes > 1 && deliveriesLeft !== undefined) return true;
-  const previous = { ...delivery, counting: { floor: floor - 1 }, crashes: crashes - 1 };
-  return crashVerdict(previous, crashCountSource, reconciledCount - 1, maxAttempts, true) !==
-    "cause";
+  const isBlamedByTransport = crashCountSource === "beside" && crashes > 1 &&
+    deliveriesLeft !== undefined;
+  if (isBlamedByTransport) return true;
+
+  // Judge the previous delivery, on which every count was one lower.
+  const previousDelivery = { ...delivery, counting: { floor: floor - 1 }, crashes: crashes - 1 };
+  const keepsFailedMessages = true;
+  const previousVerdict = crashVerdict(
+    previousDelivery,
+    crashCountSource,
+    reconciledCount - 1,
+    maxAttempts,
+    keepsFailedMessages,
+  );
+  return previousVerdict !== "cause";
 }
 
 /** Creates the error with which the `cause` of crashes fails. */

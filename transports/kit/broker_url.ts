@@ -104,16 +104,16 @@ export function readBrokerUrl(url: string, form: BrokerUrlForm): BrokerUrl {
       return refuse(`its ${partName} is not percent-encoded UTF-8; '%' itself is written %25`);
     }
   };
-  // A fragment, or an '@' in the path, most likely comes from a password with an unescaped '#' or
-  // '/', which has cut the host short.
-  if (fragment !== undefined || (login === undefined && path?.includes("@"))) {
+  // A fragment, or an '@' in the path or the first query key, most likely comes from a password
+  // with an unescaped '#', '/' or '?', which has cut the host short. A query value may contain '@'.
+  const refuseDelimiter = (delimiter: string): never =>
     refuse(
-      `'${
-        fragment === undefined ? "/" : "#"
-      }' ends the host; in a user, a password, a path and a ` +
+      `'${delimiter}' ends the host; in a user, a password, a path and a ` +
         "query it is written percent-encoded, '/' as %2F, '#' as %23, '?' as %3F, '@' as %40",
     );
-  }
+  if (fragment !== undefined) refuseDelimiter("#");
+  if (login === undefined && path?.includes("@")) refuseDelimiter("/");
+  if (login === undefined && /^[^=]*@/.test(query ?? "")) refuseDelimiter("?");
   const colonIndex = login?.indexOf(":") ?? -1;
   const user = colonIndex < 0 ? login : login!.slice(0, colonIndex);
   const addresses = form.manyHosts ? hostList.split(",") : [hostList];

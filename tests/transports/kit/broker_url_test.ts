@@ -54,6 +54,10 @@ test("a missing part of a broker's URL is undefined, and an empty part stays emp
   ]);
 });
 
+test("a query value may contain an unescaped '@'", () => {
+  assert.deepEqual(read("bq://h:1?flag&user=a@b").query, new Map([["flag", ""], ["user", "a@b"]]));
+});
+
 test("a broker's URL names several hosts where that is allowed", () => {
   const many = read("bq://u:p@one:1,two,[::1]:3", { ...FORM, manyHosts: true });
   assert.deepEqual(many.hosts, [
@@ -82,7 +86,9 @@ test("a broker's URL that cannot be read is refused, by the part and without its
     ["bq://u:12/secret@h", /'\/' ends the host.*'\/' as %2F/],
     ["bq://u:secret/x@h", /'\/' ends the host/],
     ["bq://secret:x:y", /its host must be host, host:port or \[IPv6\]:port/],
-    ["bq://u:secret?x@h", /its host must be/],
+    ["bq://u:secret?x@h", /'\?' ends the host.*'\?' as %3F/],
+    ["bq://u:123?secret@h", /'\?' ends the host/],
+    ["bq://u:987654321?secret@h/0?a=b", /^\D*'\?' ends the host/],
     ["bq://h:65536", /its port is 65536, and must be from 1 to 65535/],
     ["bq://h:0", /its port is 0/],
     ["bq://a b", /its host is not a host name/],

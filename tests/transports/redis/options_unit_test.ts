@@ -89,6 +89,13 @@ test("R90 laravel_compat is another name, false values are none, null means neve
   assert.equal(resolveOptions({ url: "redis://h?prefix=x:" }).layout, "legacy");
 });
 
+test("the error for an invalid laravel_compat value names that key", () => {
+  assert.throws(() => resolveOptions({ url: "redis://h?laravel_compat=x" }), {
+    code: "invalid_option",
+    message: /url laravel_compat/,
+  });
+});
+
 test("an option overrides the URL", () => {
   const url = "redis://h?laravel=1&retry_after=30";
   assert.equal(resolveOptions({ url, layout: "legacy" }).layout, "legacy");

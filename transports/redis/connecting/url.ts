@@ -127,7 +127,7 @@ function parseTransportOptions(query: BrokerUrl["query"], optionName: string): Q
     .map((key) => query.get(key));
   // The zset layout is Laravel's way of storing a queue, so either `laravel` key selects it.
   const isZset = ["laravel", "laravel_compat"]
-    .map((key) => parseBoolean(`${optionName} laravel`, query.get(key) ?? "0")).includes(true);
+    .map((key) => parseBoolean(`${optionName} ${key}`, query.get(key) ?? "0")).includes(true);
   return {
     ...(isZset ? { layout: "zset" } : {}),
     ...(prefix === undefined || !isZset ? {} : { prefix }),

@@ -259,7 +259,7 @@ export function toProvider(
  * @param definitions Definitions whose schemas can be exported as JSON Schema.
  * @returns The contents of each file, by file name.
  * @throws {BabelQueueError} the same errors as {@linkcode jsonSchemaOf}; `invalid_option` if two
- *   URNs map to the same file name.
+ *   URNs map to the same file name, or a URN maps to `registry.json`.
  */
 export function registryFiles(
   definitions: readonly MessageDefinition<unknown, unknown>[],
@@ -270,6 +270,9 @@ export function registryFiles(
     const exported = jsonSchemaOf(definition);
     const { urn } = definition;
     const fileName = `${urn.replaceAll(/[^A-Za-z0-9_-]+/g, ".")}.json`;
+    if (fileName === "registry.json") {
+      refuseExport(urn, "its file would replace the index 'registry.json'; use another URN");
+    }
     if (files.has(fileName)) refuseExport(urn, `another one is in '${fileName}' already`);
     files.set(fileName, formatJsonFile(exported));
     registryEntries.push({ urn, schema: fileName });

@@ -225,6 +225,13 @@ test("registryFiles() writes what directoryProvider() reads", () => {
   });
 });
 
+test("registryFiles() refuses a URN whose file would replace the index", () => {
+  assert.throws(() => registryFiles([defineMessage("registry", z.object({}))]), {
+    code: "invalid_option",
+    message: /'registry'.*'registry\.json'/,
+  });
+});
+
 test("one definition is the source of types, validation and encryption", async () => {
   const definition = defineMessage(
     URN,

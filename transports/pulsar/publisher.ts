@@ -99,10 +99,7 @@ export class Publisher {
       // fail, so that they cannot overtake it. On an ordered subscription, all messages without a
       // key count as having the same key.
       unitOf: ({ key }) => key ?? (isOrdered ? "" : undefined),
-      send: (queue, batch, batchDone) => {
-        if (this.#topicPublishers.get(queue)?.stale) this.#closeTopic(queue);
-        return (this.#topicPublishers.get(queue) ?? this.#addTopic(queue)).send(batch, batchDone);
-      },
+      send: (queue, batch, batchDone) => this.#publisherFor(queue).send(batch, batchDone),
       // Names the cause in the error of a publish that times out.
       obstacleOf: (queue) =>
         transportClosed.aborted ? undefined : this.#topicPublishers.get(queue)?.dialError,
@@ -123,18 +120,7 @@ export class Publisher {
     messages: readonly PulsarOutgoing[],
     signal: AbortSignal | undefined,
   ): Promise<readonly PublishOutcome[]> {
-    const encodedOrErrors = messages.map((message): EncodedMessage | Error => {
-      const id = this.#nextMessageId++;
-      try {
-        return { id, key: message.key, encoded: this.#connections.adapter.encode(message, id) };
-      } catch (error) {
-        const action = `publish to '${queue}'`;
-        const outcome = error instanceof RangeError
-          ? tooLargeOutcome(action, error.message, error)
-          : failedOutcome(action, error);
-        return (outcome as { readonly error: Error }).error;
-      }
-    });
+    const encodedOrErrors = messages.map((message) => this.#encode(queue, message));
     return this.#window.publish(queue, encodedOrErrors, signal);
   }
 
@@ -145,6 +131,20 @@ export class Publisher {
     const checksDone = firstOf(Promise.all(this.#subscriptionChecks.values()), signal, () => []);
     await Promise.all([...this.#pendingCloses, sleep(clock, CHECKS_WAIT_MS, checksDone)]);
     this.#checksAborter.abort();
+  }
+
+  /** Gives the message the next id and encodes it. Returns the error if it cannot be encoded. */
+  #encode(queue: string, message: PulsarOutgoing): EncodedMessage | Error {
+    const id = this.#nextMessageId++;
+    try {
+      return { id, key: message.key, encoded: this.#connections.adapter.encode(message, id) };
+    } catch (error) {
+      const action = `publish to '${queue}'`;
+      const outcome = error instanceof RangeError
+        ? tooLargeOutcome(action, error.message, error)
+        : failedOutcome(action, error);
+      return (outcome as { readonly error: Error }).error;
+    }
   }
 
   /** Warns, once, if the broker may discard the queue's messages. Publishes do not wait for it. */
@@ -164,17 +164,27 @@ export class Publisher {
     this.#subscriptionChecks.set(queue, check);
   }
 
+  /** Repeats a check that the queue has passed, because its topic may have been recreated. */
+  #recheckSubscription(queue: string): void {
+    const wasVerified = this.#verifiedQueues.delete(queue);
+    if (!wasVerified) return;
+    const wasRemembered = this.#subscriptionChecks.delete(queue);
+    if (wasRemembered) this.#checkSubscription(queue);
+  }
+
+  /** Returns the queue's `TopicPublisher`. Creates a new one if it is missing or stale. */
+  #publisherFor(queue: string): TopicPublisher {
+    if (this.#topicPublishers.get(queue)?.stale) this.#closeTopic(queue);
+    return this.#topicPublishers.get(queue) ?? this.#addTopic(queue);
+  }
+
   #addTopic(queue: string): TopicPublisher {
     for (const [name, { idle }] of this.#topicPublishers) {
       if (idle && this.#topicPublishers.size >= PRODUCER_SOFT_LIMIT) this.#closeTopic(name);
     }
     const publisher = new TopicPublisher(queue, this.#connections, this.#admin, {
       onProducerOpen: () => this.#checkSubscription(queue),
-      onNewLedger: () => {
-        if (this.#verifiedQueues.delete(queue) && this.#subscriptionChecks.delete(queue)) {
-          this.#checkSubscription(queue);
-        }
-      },
+      onNewLedger: () => this.#recheckSubscription(queue),
       onStale: () => this.#closeTopic(queue),
     });
     this.#topicPublishers.set(queue, publisher);
@@ -289,7 +299,8 @@ class TopicPublisher {
   #openProducer(dial: Dial): Promise<Producer> {
     const { adapter, context: { clock } } = this.#connections;
     const topic = this.#topic;
-    if (withoutPartition(topic.name) === topic.name) {
+    const isWholeTopic = withoutPartition(topic.name) === topic.name;
+    if (isWholeTopic) {
       this.#partitionVerifier = new Partitions(() => adapter.partitions(topic), clock);
     }
     const verifier = this.#partitionVerifier;
@@ -304,7 +315,10 @@ class TopicPublisher {
   #flush(): void {
     if (this.#unsent.size === 0) return;
     const producer = this.#connection.current;
-    if (producer === undefined) return void this.#dial();
+    if (producer === undefined) {
+      void this.#dial();
+      return;
+    }
     if (this.#unconfirmed.size === 0) this.#silentCheckCount = 0;
     for (const pending of this.#unsent) {
       this.#unsent.delete(pending);
@@ -332,8 +346,9 @@ class TopicPublisher {
       );
       dialEnded.abort();
       if (error === undefined) break;
-      if (error.fatal) this.#failUnsent(error);
-      else {
+      if (error.fatal) {
+        this.#failUnsent(error);
+      } else {
         // A publish may time out during `#diagnoseRefusal`, and needs some cause to report.
         this.dialError ??= error;
         const isRefused = await this.#diagnoseRefusal(this.#closeAborter.signal, error);
@@ -343,6 +358,11 @@ class TopicPublisher {
         await clock.sleep(reconnectDelayMs(failures, random()), this.#closeAborter.signal);
       }
     }
+    this.#finishDialling();
+  }
+
+  /** Clears the state of the dial, and sends the messages that waited for it. */
+  #finishDialling(): void {
     this.dialError = undefined;
     this.#isDialling = false;
     if (this.#connection.current !== undefined) this.#listener.onProducerOpen();
@@ -371,15 +391,13 @@ class TopicPublisher {
     // A failed WebSocket handshake shows only an HTTP status. A 401 or 404 explains itself. From
     // 409 up, the topic's state or policy may be the cause, and the admin API can reveal that.
     const isUnexplained = error === undefined || status >= CONFLICT;
+    const isConflict = status === CONFLICT;
     let refusal: TopicRefusal | undefined;
-    if (error?.cause instanceof TopicRefusal) refusal = error.cause;
-    else if (isUnexplained) {
-      refusal = await this.#admin.findProducerRefusal(
-        this.#topic,
-        /* isConflict */ status === CONFLICT,
-        signal,
-      )
-        .catch(() => undefined);
+    if (error?.cause instanceof TopicRefusal) {
+      refusal = error.cause;
+    } else if (isUnexplained) {
+      const lookup = this.#admin.findProducerRefusal(this.#topic, isConflict, signal);
+      refusal = await lookup.catch(() => undefined);
     }
     if (refusal === undefined || signal.aborted) return false;
     this.dialError = connectionError(this.#action, refusal);
@@ -387,23 +405,33 @@ class TopicPublisher {
     return true;
   }
 
+  /** Handles the broker's answer to one message: an error, or a confirmation. */
   #onAnswer(id: number, error: string | undefined, receipt: Receipt | undefined): void {
-    if (receipt?.entry === 0) this.#listener.onNewLedger();
+    const startsLedger = receipt?.entry === 0;
+    if (startsLedger) this.#listener.onNewLedger();
     if (!this.#unconfirmed.has(id)) return;
     this.#silentCheckCount = 0;
+    if (error !== undefined) return this.#setOutcome(id, error);
+
     const verifier = this.#partitionVerifier;
     // An unpartitioned topic, whose receipts have a negative partition, can have no orphans.
-    if (error !== undefined || !verifier || !receipt || receipt.partition < 0) {
-      return this.#setOutcome(id, error);
-    }
+    const skipsOrphanCheck = !verifier || !receipt || receipt.partition < 0;
+    if (skipsOrphanCheck) this.#setOutcome(id);
+    else this.#confirmUnlessOrphaned(id, receipt, verifier);
+  }
+
+  /** Confirms a stored message, or resends it if its partition turns out to be an orphan. */
+  #confirmUnlessOrphaned(id: number, receipt: Receipt, verifier: Partitions): void {
     // A producer looks its partitions up when it opens, so its first messages cannot reach an
     // orphan.
-    if (id <= this.#lastIdSentAtDial) verifier.trust(receipt.ledger);
+    const wasSentAtDial = id <= this.#lastIdSentAtDial;
+    if (wasSentAtDial) verifier.trust(receipt.ledger);
     // `verify` returns undefined for a known partition and ledger, and otherwise asks the broker.
     const lookup = verifier.verify(receipt.partition, receipt.ledger);
     if (lookup === undefined) return this.#setOutcome(id);
     void lookup.then((belongsToTopic) => {
-      if (verifier !== this.#partitionVerifier || !this.#unconfirmed.has(id)) return;
+      const isSameProducer = verifier === this.#partitionVerifier;
+      if (!isSameProducer || !this.#unconfirmed.has(id)) return;
       if (belongsToTopic) this.#setOutcome(id);
       else this.#resendOnNewProducer();
     });
@@ -412,9 +440,8 @@ class TopicPublisher {
   /** Replaces a producer whose partitions were deleted, and resends its unconfirmed messages. */
   #resendOnNewProducer(): void {
     if (this.#closeAborter.signal.aborted) return;
-    const unfinished = [...this.#unconfirmed.values(), ...this.#unsent].filter(({ ended }) =>
-      !ended
-    );
+    const messages = [...this.#unconfirmed.values(), ...this.#unsent];
+    const unfinished = messages.filter(({ ended }) => !ended);
     this.#unconfirmed.clear();
     this.#unsent.clear();
     for (const pending of unfinished) this.#unsent.add(pending);
@@ -444,9 +471,7 @@ class TopicPublisher {
       await clock.sleep(keepAliveMs / CHECKS_PER_KEEP_ALIVE, signal);
       if (signal.aborted) return;
       if (this.stale && this.#connection.current !== undefined) return this.#listener.onStale();
-      if (this.#unconfirmed.size > 0 && ++this.#silentCheckCount > 2 * CHECKS_PER_KEEP_ALIVE) {
-        this.#connection.drop(new Error(`the broker was silent for ${2 * keepAliveMs} ms`));
-      }
+      this.#dropConnectionIfSilent();
       const [oldestId] = this.#unconfirmed.keys();
       const isStuck = oldestId !== undefined && oldestId === previousOldestId;
       if (isStuck) void this.#resendIfPartitionsShrank();
@@ -454,12 +479,21 @@ class TopicPublisher {
     }
   }
 
+  /** Counts this health check if an answer is due, and drops the connection after too many. */
+  #dropConnectionIfSilent(): void {
+    if (this.#unconfirmed.size === 0) return;
+    this.#silentCheckCount++;
+    if (this.#silentCheckCount <= 2 * CHECKS_PER_KEEP_ALIVE) return;
+    const { keepAliveMs } = this.#connections.options;
+    this.#connection.drop(new Error(`the broker was silent for ${2 * keepAliveMs} ms`));
+  }
+
   /** `pulsar-client` waits forever to send to a partition that the topic no longer has. */
   async #resendIfPartitionsShrank(): Promise<void> {
     const verifier = this.#partitionVerifier;
-    if (await verifier?.haveShrunk() && verifier === this.#partitionVerifier) {
-      this.#resendOnNewProducer();
-    }
+    const haveShrunk = await verifier?.haveShrunk();
+    const isSameProducer = verifier === this.#partitionVerifier;
+    if (haveShrunk && isSameProducer) this.#resendOnNewProducer();
   }
 
   #abandonUnconfirmed(cause: Error): void {

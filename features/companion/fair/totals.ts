@@ -8,7 +8,7 @@
 import type { Clock } from "../../../core/clock.ts";
 import { hashOf } from "../store/hash.ts";
 import type { CounterChange, StoredTimer } from "../store/store.ts";
-import type { StoreCalls } from "../store/store_calls.ts";
+import { isUncertain, type StoreCalls } from "../store/store_calls.ts";
 
 /** The size limits of a line. Each worker may exceed them by one batch. */
 export const MAX_LINE_MESSAGES = 200_000;
@@ -64,7 +64,8 @@ export class Totals {
   }
 
   /**
-   * Sends this client's changes, reads the totals, and updates `pace`.
+   * Sends this client's changes, reads the totals, and updates `pace`. If the call fails, the
+   * changes are kept for the next exchange, unless the store reports that it may have applied them.
    *
    * @param isLineEmpty If true, the size counters are removed (`by: null`), and so reset to zero.
    */
@@ -79,7 +80,12 @@ export class Totals {
     const [messages = 0, bytes = 0, released = 0] = await this.#calls.call(
       "count a fair queue",
       (store, signal) => store.change(changes, nowMs, signal),
-    );
+    ).catch((error: Error) => {
+      if (!isUncertain(error)) {
+        for (const name of COUNTER_NAMES) this.#unsent[name] += unsent[name];
+      }
+      throw error;
+    });
     this.#lastRead = { messages, bytes, released };
     const atMs = this.#clock.elapsed();
     if (atMs - this.#paceSample.atMs < MIN_PACE_PERIOD_MS) return;

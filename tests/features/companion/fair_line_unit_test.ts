@@ -6,6 +6,7 @@
  */
 
 import assert from "node:assert/strict";
+import { PublishUncertainError } from "@bq/core";
 import { MemoryCompanionStore, type StoredTimer } from "@bq/core/companion";
 import { type FakeClock, fakeClock } from "@bq/core/testing";
 import { LEASE_MS, Line, type LineParts } from "../../../features/companion/fair/line.ts";
@@ -15,7 +16,11 @@ import { test } from "../../fixtures/harness.ts";
 
 function setUp(): { clock: FakeClock; store: MemoryCompanionStore; lineOfWorker(): Line } {
   const [clock, store] = [fakeClock(), new MemoryCompanionStore()];
-  const host = { clock, closing: new AbortController().signal } as unknown as CompanionHost;
+  const host = {
+    clock,
+    closing: new AbortController().signal,
+    emit() {},
+  } as unknown as CompanionHost;
   const parts = {
     host,
     calls: new StoreCalls(store, host),
@@ -90,3 +95,32 @@ test("an entry is recovered only when its lease has ended", async () => {
     assert.equal((await other.claim(1)).length, claimed);
   }
 });
+
+for (
+  const { outcome, error, isApplied } of [
+    { outcome: "was refused", error: new Error("down"), isApplied: false },
+    { outcome: "lost its reply", error: new PublishUncertainError("no reply"), isApplied: true },
+  ]
+) {
+  test(`the totals count each entry once after an exchange that ${outcome}`, async () => {
+    const { store, lineOfWorker } = setUp();
+    const { totals, name } = lineOfWorker();
+    const entry = { id: "a", version: "a", queue: name, dueAtMs: 5, data: new Uint8Array(10) };
+    const change = store.change.bind(store);
+    totals.added([entry, entry, entry]);
+    totals.released([entry]);
+    store.change = async (changes) => {
+      totals.added([entry]);
+      if (isApplied) await change(changes);
+      throw error;
+    };
+    await assert.rejects(totals.exchange(), { cause: error });
+
+    let stored: readonly number[] = [];
+    store.change = async (changes) => stored = await change(changes);
+    await totals.exchange();
+
+    const [messages, bytes, released] = stored;
+    assert.deepEqual({ messages, bytes, released }, { messages: 3, bytes: 30, released: 1 });
+  });
+}

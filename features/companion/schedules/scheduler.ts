@@ -103,7 +103,8 @@ export class Scheduler {
       }
       this.#stopReviews(name);
       await removeTimers(this.#parts, [record.timer]);
-      await this.#purgeEnded();
+      // The schedule has ended even if this cleanup fails. A later call repeats the cleanup.
+      await this.#purgeEnded().catch(() => {});
       return !record.ended;
     }
   }

@@ -162,3 +162,15 @@ outageTest("every tick has its time in meta.bq_due_at", async ({ client, clock }
   await until(260);
   assert.deepEqual(seconds, [100, 200, 250]);
 });
+
+outageTest("unschedule() succeeds even if the cleanup of old schedules fails", async (fixture) => {
+  const { bq } = fixture.client();
+  await bq.schedule("sync", every(100), URN, {});
+  // The cleanup starts after the next tick has been removed.
+  fixture.calls.length = 0;
+  fixture.fault = (method) =>
+    method === "list" && fixture.calls.includes("remove") ? down() : undefined;
+  const wasScheduled = await bq.unschedule("sync");
+  fixture.fault = undefined;
+  assert.deepEqual({ wasScheduled, rules: await rulesOf(bq) }, { wasScheduled: true, rules: [] });
+});

@@ -118,7 +118,10 @@ export class Depths {
           Math.max(estimatedAgeMs, await this.#fairBacklogAgeMs(queue, size)) / 1_000,
         ]);
       }),
-      this.#querySize(bq.internals.deadLetterQueueOf(queue)).then(({ ready }) => {
+      this.#querySize(bq.internals.deadLetterQueueOf(queue)).then(({ ready, unknown, timers }) => {
+        // A companion outage also marks `ready` as unknown, in case the queue has a fair backlog.
+        // A dead-letter queue has none, so the broker's count is still complete.
+        if (unknown?.includes("ready") && timers !== null) return;
         samples.push([{ queue, state: "deadLettered" }, ready]);
       }),
     ]);

@@ -219,6 +219,22 @@ test("scrapes warn once of a limited depth, and give the timers as a lower bound
   });
 });
 
+for (
+  const { title, extra, expected } of [
+    { title: "has no sample if the broker cannot count", extra: {}, expected: undefined },
+    { title: "keeps its sample in a companion outage", extra: { timers: null }, expected: "0" },
+  ]
+) {
+  test(`the depth of a dead-letter queue ${title}`, () => {
+    const size = { ready: 0, delayed: 0, inFlight: 0, unknown: ["ready"] as const, ...extra };
+    const transport = Object.assign(new ScriptedTransport(), { size: () => Promise.resolve(size) });
+    return withClient({ transport }, async ({ bq }) => {
+      const [, text] = await ask(monitor(bq, { queues: ["shop"] }), "/metrics");
+      assert.equal(text.match(/state="deadLettered"\} (.*)/)?.[1], expected);
+    });
+  });
+}
+
 test("handlers that hang show in the series that the alerts read", () =>
   withClient({ deadLetter: true, concurrency: 1 }, async ({ bq, clock }) => {
     const fetch = monitor(bq);

@@ -58,7 +58,8 @@ export class LeaseKeeper {
 
   /** Schedules the next extension. It may also be called after `stop`, to resume renewing. */
   start(nowMs: number = this.#clock.elapsed()): void {
-    if (this.#expiresAtMs === Infinity) return;
+    // An extension may have made the lease endless, so cancel the timer for its previous expiry.
+    if (this.#expiresAtMs === Infinity) return this.stop();
     const generation = ++this.#generation;
     const remainingMs = this.#expiresAtMs - nowMs;
     // A transport without `extend` cannot renew a lease, so the timer only detects the expiry.

@@ -233,3 +233,18 @@ test("a wall clock that is set neither ends nor prolongs a lease", async () => {
     });
   }
 });
+
+test("a lease that is extended to Infinity is neither lost nor extended again", async () => {
+  await onLease({ leaseMs: 10_000 }, async ({ transport, clock, finish, seen }) => {
+    transport.script.extend = () => Promise.resolve(Infinity);
+    transport.put("shop");
+    await clock.advance(20_000);
+    finish();
+    await clock.advance(0);
+    assert.deepEqual({
+      extensions: transport.extended.length,
+      losses: seen.of("leaseLost").length,
+      settlements: transport.settlements,
+    }, { extensions: 1, losses: 0, settlements: ["ack"] });
+  });
+});

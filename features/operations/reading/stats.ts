@@ -49,8 +49,8 @@ export interface QueueStats {
   /** The work queue's name. */
   readonly queue: string;
   /**
-   * Messages waiting to be received. Includes a fair queue's backlog in the companion, unless
-   * `timers` is null.
+   * Messages waiting to be received. Includes a fair queue's backlog in the companion. If
+   * `timers` is null, that backlog may be missing from the count.
    */
   readonly ready: number;
   /** Messages waiting for their delay to end. */

@@ -38,6 +38,10 @@ import { parseSchema } from "./provider.ts";
  */
 export function contractsModule(schemas: Readonly<Record<string, JsonSchema>>): string {
   const urnsByName = new Map<string, string>();
+  // If a message has the name of the imported type, use an alias. No message's name contains `_`.
+  const needsAlias = Object.keys(schemas).map(urnToIdentifier).includes("MessageDefinition");
+  const definitionType = needsAlias ? "Message_Definition" : "MessageDefinition";
+  const typeImport = needsAlias ? `MessageDefinition as ${definitionType}` : definitionType;
   const declarations = Object.entries(schemas).map(([urn, rawSchema]) => {
     const schema = parseSchema(rawSchema, `'${urn}'`);
     const name = urnToIdentifier(urn);
@@ -55,7 +59,7 @@ export function contractsModule(schemas: Readonly<Record<string, JsonSchema>>): 
 export type ${name} = ${renderType(schema, "")};
 
 /** The message \`${escapeComment(urn)}\`. */
-export const ${name}: MessageDefinition<${name}> = defineMessage(
+export const ${name}: ${definitionType}<${name}> = defineMessage(
   ${JSON.stringify(urn)},
   standardSchema<${name}>(${renderLiteral(schema, "  ")}),
 );
@@ -68,7 +72,7 @@ export const ${name}: MessageDefinition<${name}> = defineMessage(
  * @module
  */
 
-import { defineMessage, type MessageDefinition } from "@bq/core";
+import { defineMessage, type ${typeImport} } from "@bq/core";
 import { standardSchema } from "@bq/core/schema";
 
 ${declarations.join("\n")}`;

@@ -333,6 +333,13 @@ for (const [given, expected] of TYPES) {
   });
 }
 
+test("contractsModule() renames its import if a message is called MessageDefinition", () => {
+  const source = contractsModule({ "urn:x:a": {}, "urn:x:message:definition": {} });
+  assert.match(source, /import \{ defineMessage, type MessageDefinition as Message_Definition \}/);
+  assert.match(source, /export const A: Message_Definition<A> =/);
+  assert.match(source, /export const MessageDefinition: Message_Definition<MessageDefinition> =/);
+});
+
 test("contractsModule() names each message, and says which two have one name", () => {
   const source = contractsModule({ "urn:babel:a:b-c_d": {}, "urn:x:2fa": {}, plain: {} });
   for (const name of ["ABCD", "Message2fa", "Plain"]) {

@@ -18,11 +18,21 @@ export function relocateSchema(location: string, root: JsonSchema): unknown {
   // A `$ref` that is only a fragment is relative to its _resource_: the nearest enclosing schema
   // with an `$id`, or else the root, whose pointer is "".
   const resourceRoots: string[] = [""];
+  const resourceOf = (pointer: string): string | undefined =>
+    resourceRoots.findLast((resource) => `${pointer}/`.startsWith(`${resource}/`));
+  // Several resources may define the same anchor. The keys are `<resource's pointer>#<anchor>`.
+  const pointersByScopedAnchor = new Map<string, string>();
   mapSchemas(root, (schema, pointer) => {
     const { $id: id, $anchor: anchor } = schema;
     if (typeof id === "string") pointersByIdOrAnchor.set(id.replace(/#$/, ""), pointer);
     if (typeof id === "string" && !id.startsWith("#")) resourceRoots.push(pointer);
-    if (typeof anchor === "string") pointersByIdOrAnchor.set(`#${anchor}`, pointer);
+    if (typeof id === "string" && id.startsWith("#")) {
+      pointersByScopedAnchor.set(resourceOf(pointer) + id, pointer);
+    }
+    if (typeof anchor === "string") {
+      pointersByIdOrAnchor.set(`#${anchor}`, pointer);
+      pointersByScopedAnchor.set(`${resourceOf(pointer)}#${anchor}`, pointer);
+    }
     return schema;
   });
   return mapSchemas(
@@ -31,13 +41,14 @@ export function relocateSchema(location: string, root: JsonSchema): unknown {
       const { $ref: reference } = schema;
       if (typeof reference !== "string") return schema;
       const [, address = "", fragment = ""] = /^([^#]*)#?(.*)$/s.exec(reference)!;
-      // A fragment that does not start with a slash names an anchor.
+      const basePointer = address === "" ? resourceOf(pointer) : pointersByIdOrAnchor.get(address);
+      // A fragment that does not start with a slash names an anchor. Prefer the one in the addressed
+      // resource, but accept any, because an unknown address may be the name of this schema's file.
       if (/^[^/]/.test(fragment) && pointersByIdOrAnchor.has(`#${fragment}`)) {
-        return { ...schema, $ref: location + pointersByIdOrAnchor.get(`#${fragment}`) };
+        const anchorPointer = pointersByScopedAnchor.get(`${basePointer}#${fragment}`) ??
+          pointersByIdOrAnchor.get(`#${fragment}`);
+        return { ...schema, $ref: location + anchorPointer };
       }
-      const basePointer = address === ""
-        ? resourceRoots.findLast((resource) => `${pointer}/`.startsWith(`${resource}/`))
-        : pointersByIdOrAnchor.get(address);
       return basePointer === undefined
         ? schema
         : { ...schema, $ref: location + basePointer + fragment };

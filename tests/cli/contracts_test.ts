@@ -43,6 +43,12 @@ const tree = (value: object) =>
   object({ value, children: { type: "array", items: { $ref: "#" } } });
 const all = (a: object) => ({ allOf: [{ $ref: "#a" }], $defs: { a: { ...a, $anchor: "a" } } });
 
+/** Two embedded resources that both define the anchor `a`. */
+const sameAnchors = (first: object) =>
+  object({ inner: { $ref: "one" }, outer: { $ref: "one#a" }, other: { $ref: "two#a" } }, {
+    $defs: { one: { $id: "one", ...all(first) }, two: { $id: "two", ...all(TEXT) } },
+  });
+
 const CHANGES: readonly [string, JsonSchema, JsonSchema, ...string[]][] = [
   ["a new optional member", object({}), object({ a: TEXT, email: MARKED })],
   ["a description", object({ title: TEXT }), object({ title: { ...TEXT, description: "x" } })],
@@ -112,6 +118,13 @@ const CHANGES: readonly [string, JsonSchema, JsonSchema, ...string[]][] = [
   ],
   ["a change in a tree", tree(TEXT), tree(INTEGER), "value: producers,consumers"],
   ["a change behind a reference in allOf", all(TEXT), all(INTEGER), ": producers,consumers"],
+  [
+    "a change behind an anchor that another resource has too",
+    sameAnchors(TEXT),
+    sameAnchors(INTEGER),
+    "inner: producers,consumers",
+    "outer: producers,consumers",
+  ],
   ["first items in a list that allowed none", { items: false }, {
     items: false,
     prefixItems: [TEXT],

@@ -56,13 +56,12 @@ export class Lines {
    * @returns The poll in progress, if any. It never rejects.
    */
   pollIfDue({ queue }: Line): Promise<void> | undefined {
-    const { line, intervalMs: everyMs, polledAtMs: lookedAtMs, polling: looking } = this
-      .#linesByQueue.get(queue)!;
+    const { line, intervalMs, polledAtMs, polling } = this.#linesByQueue.get(queue)!;
     const nowMs = this.#parts.host.clock.elapsed();
-    if (line.isActive || looking || nowMs - lookedAtMs < (everyMs ?? Infinity)) return looking;
+    if (line.isActive || polling || nowMs - polledAtMs < (intervalMs ?? Infinity)) return polling;
     if (this.#parts.calls.isDown) return undefined;
     const toPoll = [...this.#linesByQueue.values()].filter((other) =>
-      other.intervalMs === everyMs && !other.line.isActive && !other.polling
+      other.intervalMs === intervalMs && !other.line.isActive && !other.polling
     );
     const poll = this.#checkForEntries(toPoll.map(({ line }) => line.name)).then((hasEntries) => {
       for (const [index, watched] of toPoll.entries()) {
@@ -70,7 +69,10 @@ export class Lines {
         if (hasEntries[index]) this.#activate(watched);
       }
     });
-    for (const watched of toPoll) Object.assign(watched, { lookedAtMs: nowMs, looking: poll });
+    for (const watched of toPoll) {
+      watched.polledAtMs = nowMs;
+      watched.polling = poll;
+    }
     return poll;
   }
 

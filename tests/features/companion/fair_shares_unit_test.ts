@@ -344,8 +344,8 @@ async function amongFullTenants(length: number) {
     worker: { keyOf: ({ key }: { key: string }) => ({ key }) },
     demand: {
       hasCap: true,
-      countsKeys: true,
-      shares: { skipsBefore: () => 0, mustYield, judge() {}, released() {} },
+      filtersReleases: true,
+      shares: { skipsBefore: () => 0, mustYield, findSlowKeys() {}, recordRelease() {} },
       quickestMsOf: () => RUN_MS,
       keyRoom(coming: readonly string[]) {
         const room = new KeyRoom({ perKey: 1, lookAhead: 0, startsSoon: () => 0, mustYield });

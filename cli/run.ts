@@ -143,7 +143,7 @@ function createProgram(session: Session, args: readonly string[]): CommandUnknow
 
 /**
  * Improves Commander's "unknown command" error if the user left out a group such as `dlq`.
- * Commander suggests only commands of the same level, so for `bq redrive` it would suggest `serve`.
+ * Commander suggests only commands of the same level, so for `redrive` it would suggest `serve`.
  */
 function suggestSubcommand(errorText: string, program: CommandUnknownOpts): string {
   const [firstLine, typedName] = /^error: unknown command '(.*)'/.exec(errorText) ?? [];

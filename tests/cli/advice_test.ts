@@ -24,7 +24,8 @@ const FOLDERS = ["cli", "core", "docs", "examples", "features", "runtime", "tran
 /** `bq` where a command line can start, and what follows it up to the end of the line or of a code span. */
 const WRITTEN = /(?:^ *|[`"'>]|(?:[|$:&]|npx|bunx|task) )bq (?=([a-z-][^`\n]*))/gm;
 /** The same for messages that insert the name under which the program was started. */
-const INSERTED = /(?:\$\{(?:session\.name|command)\}|(?:'| {2})\$\{name\}) (?=([a-z-][^`\n]*))/g;
+const INSERTED =
+  /(?:\$\{(?:session\.name|command|programName)\}|(?:'| {2})\$\{name\}) (?=([a-z-][^`\n]*))/g;
 
 async function grammarOf(path: readonly string[]): Promise<Grammar> {
   const { stdout } = ended(await bq([...path, "--help"]));

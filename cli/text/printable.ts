@@ -7,7 +7,7 @@
 import { unicodeEscape } from "@bq/core/transport";
 import stringWidth from "string-width";
 
-/** Control characters (C0, DEL, C1), text direction marks, and Unicode's line separators. */
+/** ASCII and Latin-1 control characters, text direction marks, and Unicode's line separators. */
 const CONTROL_CHARACTERS = /[\p{Cc}\p{Bidi_Control}\u2028\u2029]/gu;
 const SHORT_ESCAPES: Readonly<Record<string, string>> = { "\n": "\\n", "\r": "\\r", "\t": "\\t" };
 

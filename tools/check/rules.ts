@@ -14,6 +14,7 @@ import { report, root } from "../shell.ts";
 
 const RULE_BOOK_FOLDER = "docs/contract/";
 const SOURCE_FOLDERS: readonly string[] = [
+  "cli",
   "core",
   "runtime",
   "transports",

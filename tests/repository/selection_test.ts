@@ -62,7 +62,7 @@ test("with the URL of a Redis, the files that must start their own belong to the
 });
 
 test("an unknown argument, two runs at once and a choice without files are refused", () => {
-  assert.throws(() => select(["--shrot"]), /'--shrot': choose of --quick, --rest/);
+  assert.throws(() => select(["--shrot"]), /'--shrot': choose from --quick, --rest/);
   assert.throws(() => select(["--quick", "--all"]), /choose one/);
   assert.throws(() => select(["--quick", "node24"]), /no test file fits/);
 });
@@ -86,5 +86,13 @@ test("a URL that the tests cannot follow is refused, and its password is not pri
   };
   for (const [url, why] of Object.entries(refusals)) {
     assert.throws(() => normalizeBrokerUrl("redis", url), why);
+  }
+});
+
+test("a folder does not select the tests that use a cloud account", () => {
+  for (const args of [["--", "tests"], ["--short", "--", "tests"], ["deno", "--", "tests"]]) {
+    const jobs = jobsOf(args);
+    assert.ok(jobs.includes("deno tests/repository/selection_test.ts"));
+    assert.deepEqual(jobs.filter((job) => job.includes("tests/live/")), []);
   }
 });

@@ -50,7 +50,7 @@ export function select(args: readonly string[], brokers: readonly string[] = [])
   const unknownName = runnerNames.find((name) => !knownNames.includes(name));
   if (unknownName !== undefined) {
     throw new Error(
-      `Cannot run '${unknownName}': choose of ${[...RUN_FLAGS.keys(), ...knownNames].join(", ")}`,
+      `Cannot run '${unknownName}': choose from ${[...RUN_FLAGS.keys(), ...knownNames].join(", ")}`,
     );
   }
   if (flags.length > 1) throw new Error(`Cannot run '${flags.join(" ")}': choose one of them`);
@@ -105,10 +105,16 @@ function listFiles(runner: Runner, paths: readonly string[], isShort: boolean): 
   return paths.flatMap((path) =>
     path.endsWith(".ts") || runner.jobs(isShort).includes(path)
       ? [path]
-      : filesIn(path, "_test.ts").filter((file) =>
-        !isShort || TEST_FILES.get(file)?.level !== "long"
-      )
+      : testFilesIn(path, isShort)
   );
+}
+
+/** Lists a folder's test files. Live tests are skipped, because they use a real cloud account. */
+function testFilesIn(folder: string, isShort: boolean): string[] {
+  return filesIn(folder, "_test.ts").filter((file) => {
+    const level = TEST_FILES.get(file)?.level;
+    return level !== "live" && !(isShort && level === "long");
+  });
 }
 
 /**

@@ -5,7 +5,7 @@
  * @module
  */
 
-import { basename, dirname } from "node:path";
+import { basename, delimiter, dirname } from "node:path";
 import { type Platform, platformPath } from "../../tests/fixtures/harness.ts";
 import { must } from "./npm_form.ts";
 import { type Finished, root, run } from "../shell.ts";
@@ -45,7 +45,7 @@ export class Project {
     prefix: string,
     environment: Readonly<Record<string, string>> = {},
   ) {
-    const PATH = `${dirname(requirePlatformPath("node22"))}:${Deno.env.get("PATH")}`;
+    const PATH = [dirname(requirePlatformPath("node22")), Deno.env.get("PATH")].join(delimiter);
     this.#environment = { PATH, AWS_EC2_METADATA_DISABLED: "true", ...environment };
     this.setup = setup;
     this.folder = `${setup.scratchFolder}/${name}`;

@@ -54,8 +54,8 @@ report(
   `10 handlers of 5 ms, ${AWAY} / at no distance`,
   await ratioInTurn(
     ROUNDS,
-    () => workerWith5MsHandlers(port, MESSAGE_COUNT / 2, proxy.port),
-    () => workerWith5MsHandlers(port, MESSAGE_COUNT / 2, port),
+    () => workerWith5MsHandlers(port, Math.ceil(MESSAGE_COUNT / 2), proxy.port),
+    () => workerWith5MsHandlers(port, Math.ceil(MESSAGE_COUNT / 2), port),
   ),
 );
 await proxy.stop();

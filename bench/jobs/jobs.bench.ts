@@ -51,7 +51,10 @@ for (const [name, storeUrl] of [["Redis", undefined], ["PostgreSQL", database.ur
   }
   report(`single jobs a second, ${name}`, median(singleRates));
   report(`parts a second, ${name}`, median(partRates));
-  report(`a group of 10,000 parts / single jobs, ${name}`, median(partRates) / median(singleRates));
+  report(
+    `a group of ${JOB_COUNT.toLocaleString("en")} parts / single jobs, ${name}`,
+    median(partRates) / median(singleRates),
+  );
   report(`calls a second of 1,000 watchers, ${name}`, await watcherCallRate(newLocation(storeUrl)));
 }
 await database.stop();

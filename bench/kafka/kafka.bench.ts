@@ -28,13 +28,17 @@ const listenerPort = await freePort();
 const proxy = await atDistance(listenerPort);
 const broker = await startKafka({ proxied: { port: listenerPort, proxyPort: proxy.port } });
 const baseLoad: KafkaLoad = { port: broker.port, count: MESSAGE_COUNT, batch: 100, partitions: 3 };
-const produceLoad: KafkaLoad = { ...baseLoad, count: MESSAGE_COUNT / 2 };
+const produceLoad: KafkaLoad = { ...baseLoad, count: Math.ceil(MESSAGE_COUNT / 2) };
 const emptyHandlers: Backlog = {
   ...baseLoad,
   topic: await createFilledTopic(baseLoad),
   handlerMs: 0,
 };
-const slowHandlers: Backlog = { ...emptyHandlers, count: MESSAGE_COUNT / 10, handlerMs: 5 };
+const slowHandlers: Backlog = {
+  ...emptyHandlers,
+  count: Math.ceil(MESSAGE_COUNT / 10),
+  handlerMs: 5,
+};
 
 console.log(`Kafka on ${platform}, ${ROUNDS} rounds of ${MESSAGE_COUNT} messages: times as fast`);
 report(
@@ -51,7 +55,7 @@ report(
   await ratioInTurn(
     ROUNDS,
     () => consumeOurs(slowHandlers, { order: "key" }),
-    () => consumeBare({ ...slowHandlers, count: slowHandlers.count / 5 }),
+    () => consumeBare({ ...slowHandlers, count: Math.ceil(slowHandlers.count / 5) }),
   ),
 );
 const proxiedProduce: KafkaLoad = { ...produceLoad, port: proxy.port };
@@ -68,7 +72,7 @@ report(
 const tenPartitionLoad: Backlog = {
   ...slowHandlers,
   topic: await createFilledTopic({ ...slowHandlers, partitions: 10 }),
-  count: slowHandlers.count * 3 / 4,
+  count: Math.ceil(slowHandlers.count * 3 / 4),
 };
 report(
   `worker, 10 handlers of 5 ms, ${AWAY} / at no distance`,

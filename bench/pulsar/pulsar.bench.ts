@@ -121,14 +121,14 @@ report(
   ),
 );
 // The remaining rows compare the worker with itself, to show what the added latency costs.
-for (
-  const [concurrency, handlerMs, count] of [[1, 0, JOBS / 3], [10, 0, JOBS], [50, 0, JOBS], [
-    10,
-    5,
-    JOBS / 4,
-  ]] as const
-) {
-  const load = { count, concurrency, handlerMs };
+const latencyLoads = [
+  { concurrency: 1, handlerMs: 0, count: Math.ceil(JOBS / 3) },
+  { concurrency: 10, handlerMs: 0, count: JOBS },
+  { concurrency: 50, handlerMs: 0, count: JOBS },
+  { concurrency: 10, handlerMs: 5, count: Math.ceil(JOBS / 4) },
+];
+for (const load of latencyLoads) {
+  const { concurrency, handlerMs } = load;
   const handlers = concurrency === 1 ? "1 handler" : `${concurrency} handlers`;
   report(
     `worker, ${handlers}${handlerMs > 0 ? ` of ${handlerMs} ms` : ""}, ${AWAY} / at no distance`,

@@ -52,7 +52,8 @@ const publishWithSdk: SdkBaseline = async (client, queue) => {
   await sender.createMessageBatch();
   const sendBatch = (): Promise<void> =>
     sender.sendMessages(Array.from({ length: BATCH_SIZE }, newMessage));
-  return perSecond(JOBS, await inFlight(JOBS / BATCH_SIZE, 1, sendBatch));
+  const batchCount = Math.ceil(JOBS / BATCH_SIZE);
+  return perSecond(batchCount * BATCH_SIZE, await inFlight(batchCount, 1, sendBatch));
 };
 
 const consumeWithSdk: SdkBaseline = async (client, queue) => {

@@ -30,14 +30,14 @@ export function addChecks(program: CommandUnknownOpts, session: Session): void {
     .addHelpText("after", examples("bq check message.json", "./producer | bq check --json"))
     .action(async (files) => {
       if (files.length === 0 && session.io.stdin.isTTY) {
-        throw new UsageError("Cannot check envelopes: name a file, or pipe them in");
+        throw new UsageError("Cannot check envelopes: pass a file, or pipe them to standard input");
       }
       await checkFiles(session, files.length === 0 ? ["-"] : files);
     });
 
   program.command("doctor")
     .description("find problems that can lose or stall messages, and show how to fix them")
-    .argument("[queues...]", "default: those of the config, or all that the broker lists")
+    .argument("[queues...]", "default: the config's queues, or all that the broker lists")
     .addHelpText("after", examples("bq doctor", "bq doctor orders mail --json"))
     .action((queues) => runDoctor(session, queues));
 }
@@ -65,7 +65,7 @@ async function checkFiles(session: Session, files: readonly string[]): Promise<v
       // Keep checking even if the output pipe has closed, because the exit code covers all input.
       await out.ready();
     }
-    if (envelopeCount === countBeforeFile) readErrorThrower(file)("it holds no envelope");
+    if (envelopeCount === countBeforeFile) readErrorThrower(file)("it contains no envelopes");
   }
   const summary = `${counted(envelopeCount, "envelope")}: ${
     number(envelopeCount - invalidCount)
@@ -126,7 +126,8 @@ async function connectAndDiagnose(
     // Report an unreachable broker here, because `diagnose` would wait for it again. Leave a
     // fatal error, such as a refused login, to `diagnose`, which detects it immediately.
     const { fatal, message } = error as ConnectionError;
-    const cure = "Check that the broker runs, and the host, port and TLS settings of the URL.";
+    const cure = "Check that the broker is running, " +
+      "and that the URL's host, port and TLS settings are correct.";
     if (!fatal) return [{ level: "error", check: "connection", message, cure }];
   }
   const options = { ...await session.queues(queues), signal: session.io.signal };

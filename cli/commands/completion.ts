@@ -21,7 +21,7 @@ export function addCompletion(program: CommandUnknownOpts, { io, name }: Session
   (findCommand("completion") as Command<[string]>)
     .description("print a shell completion script")
     .addOption(
-      new Option("--name <name>", "the name that you type to start this command")
+      new Option("--name <name>", "the command name to complete")
         .choices(["bq", "babelqueue"]).default(name),
     )
     .addHelpText(

@@ -61,8 +61,8 @@ export function addDlqRead(dlq: CommandUnknownOpts, session: Session): void {
   const defaultMax = (): number | undefined =>
     io.stdout.isTTY && !out.json ? MAX_TTY_ROWS : undefined;
   const reportNoMessages = async (queue: string, filter: unknown): Promise<void> => {
-    const suffix = filter ? " matches" : "";
-    out.note(`No message in '${queue}'${suffix}. '${name} stats' lists the dead-letter queues.`);
+    const suffix = filter ? " match the filter" : "";
+    out.note(`No messages in '${queue}'${suffix}. Run '${name} stats' to list dead-letter queues.`);
     await explainEmpty(session, await session.client(), [queue]);
   };
 
@@ -93,7 +93,7 @@ export function addDlqRead(dlq: CommandUnknownOpts, session: Session): void {
       const largest = result.groups.slice(0, max);
       if (largest[0] === undefined) return await reportNoMessages(queue, where);
       if (result.ungrouped > 0) {
-        out.note(`${counted(result.ungrouped)} with rarer causes are not grouped.`);
+        out.note(`${counted(result.ungrouped)} with rarer causes could not be grouped.`);
       }
       if (out.json) {
         for (const row of largest) {
@@ -112,7 +112,7 @@ export function addDlqRead(dlq: CommandUnknownOpts, session: Session): void {
       // Suggest a command that lists the largest group, unless its filter could expose a secret.
       const hasSecret = out.redact(largest[0].error) !== largest[0].error;
       if (hasSecret) return out.note(summary);
-      out.note(`${summary} The largest:`);
+      out.note(`${summary} To list the largest group:`);
       const filter = shellFilter(largest[0].filter);
       out.note({ text: `  ${name} dlq ls ${shellWord(queue)} --where ${filter}`, style: "cyan" });
     });
@@ -138,11 +138,13 @@ export function addDlqRead(dlq: CommandUnknownOpts, session: Session): void {
       const messages = search(bq, queue, { ...selectionOf({ where, max }), ...browse });
       const total = await printList(out, COLUMNS.dead, messages, reveal);
       if (total === 0) await reportNoMessages(queue, where);
-      if (total === max && !options.max) out.note(`The first ${counted(total)}; --max shows more.`);
+      if (total === max && !options.max) {
+        out.note(`Showing the first ${counted(total)}. Use --max to see more.`);
+      }
     });
 
   dlq.command("show")
-    .description("show one dead letter in full: by its id, or the first that matches")
+    .description("show one dead letter in full, selected by id or as the first match")
     .argument("<queue>", "the dead-letter queue")
     .addArgument(idArgument())
     .option("--full", "do not truncate long data and errors on a terminal")
@@ -165,7 +167,7 @@ export function addDlqRead(dlq: CommandUnknownOpts, session: Session): void {
       if (message === undefined) {
         await explainEmpty(session, bq, [queue]);
         throw new Error(
-          `Cannot show a message: '${queue}' has none${selection.where && " that matches"}`,
+          `Cannot show a message: '${queue}' has no ${selection.where && "matching "}messages`,
         );
       }
       await printMessage(out, message, reveal, options.full ?? !io.stdout.isTTY);

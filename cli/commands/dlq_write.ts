@@ -45,12 +45,15 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
       .hook("preAction", () => session.guessCompanion());
 
   addChangeCommand("redrive", "send dead letters back to their queue")
-    .option("--to <queue>", "the target queue (default: the one that each came from)")
+    .option("--to <queue>", "the target queue (default: each message's original queue)")
     .option(
       "--every-group",
-      "on Kafka and Pulsar: send to every group, not only the one that failed",
+      "on Kafka and Pulsar: send to every consumer group, not only the one that failed",
     )
-    .option("--bypass", "mark them as a replay, in which handlers skip only what is in ctx.effect")
+    .option(
+      "--bypass",
+      "mark the messages as a replay, so handlers skip only their ctx.effect calls",
+    )
     .addHelpText(
       "after",
       examples(
@@ -60,13 +63,16 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
     )
     .action(async (queue, id, { to, bypass, ...options }) => {
       if (to === queue) {
-        throw new UsageError(`Cannot redrive '${queue}' into itself: give --to another queue`);
+        throw new UsageError(
+          `Cannot redrive '${queue}' into itself: pass a different queue to --to`,
+        );
       }
       // The flag `--bypass` marks messages as a replay. The config's `bypass` keys sign that mark.
       const { bypass: signingOptions } = await session.config();
       const replayNote = signingOptions
-        ? "as a signed replay: handlers skip only what is in ctx.effect"
-        : "as an unsigned replay: handlers skip ctx.effect (and nothing else), unless a replayGuard requires the config's 'bypass' keys";
+        ? "as a signed replay: handlers skip only their ctx.effect calls"
+        : "as an unsigned replay: handlers skip only their ctx.effect calls, or nothing if a " +
+          "replayGuard requires a signature (to sign, set the config's 'bypass' keys)";
       await write(session, options, {
         id,
         details: bypass ? [replayNote] : [],
@@ -99,15 +105,15 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
       });
     });
 
-  addChangeCommand("edit", "change the data of dead letters, check it, and send them again")
-    .option("--set <path=value>", "set a field; a value that is not JSON is a string", repeated)
+  addChangeCommand("edit", "edit and validate the data of dead letters, then redrive them")
+    .option("--set <path=value>", "set a field; a non-JSON value is treated as a string", repeated)
     .option("--unset <path>", "remove a field", repeated)
     .option("--patch <json>", "a JSON merge patch, @file, or - for standard input", repeated)
     .option("--not-encrypted", "allow changing a value that only looks encrypted")
-    .option("--to <queue>", "the target queue (default: the one that each came from)")
+    .option("--to <queue>", "the target queue (default: each message's original queue)")
     .option(
       "--every-group",
-      "on Kafka and Pulsar: send to every group, not only the one that failed",
+      "on Kafka and Pulsar: send to every consumer group, not only the one that failed",
     )
     .addHelpText(
       "after",

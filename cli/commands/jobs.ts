@@ -91,14 +91,16 @@ export function addJobs(program: CommandUnknownOpts, session: Session): void {
 
   jobs.command("list")
     .alias("ls")
-    .description("list the jobs that run or wait for their parts, or those in one state")
-    .argument("[queues...]", "default: those of the config, or all")
+    .description("list jobs that are running or waiting for their parts, or jobs in a given state")
+    .argument("[queues...]", "default: the config's queues, or all queues")
     .addOption(new Option("--state <state>", "list the jobs in this state").choices(JOB_STATES))
-    .option("--urn <urn>", "only the jobs with this URN, which may be short or have a *")
+    .option("--urn <urn>", "only jobs with this URN, which may be shortened or use * as a wildcard")
     .addOption(
-      maxOption(`with --state: the maximum number (default: ${MAX_TTY_ROWS} on a terminal)`),
+      maxOption(
+        `with --state: the maximum number of jobs (default: ${MAX_TTY_ROWS} on a terminal)`,
+      ),
     )
-    .option("--after <place>", "with --state: go on where the last answer has stopped")
+    .option("--after <place>", "with --state: continue from where the previous listing stopped")
     .addHelpText("after", examples("bq jobs list", "bq jobs list exports --state failed"))
     .action(async (namedQueues, { state, ...flags }) => {
       const options = { ...flags, ...await session.queues(namedQueues) };
@@ -108,8 +110,8 @@ export function addJobs(program: CommandUnknownOpts, session: Session): void {
     });
 
   jobs.command("show")
-    .description("show the state of a job, and its failed parts")
-    .argument("<id>", "the id of the job")
+    .description("show a job's state and its failed parts")
+    .argument("<id>", "the job's id")
     .addHelpText("after", examples("bq jobs show export-4711"))
     .action(async (id) => {
       const bq = await session.companionClient("show a job");
@@ -122,7 +124,7 @@ export function addJobs(program: CommandUnknownOpts, session: Session): void {
 
   jobs.command("cancel")
     .description("cancel a job and its parts")
-    .argument("<id>", "the id of the job")
+    .argument("<id>", "the job's id")
     .addOption(dryRunOption())
     .addOption(yesOption())
     .addHelpText("after", examples("bq jobs cancel export-4711"))
@@ -136,7 +138,7 @@ async function listActive(
 ): Promise<readonly JobDetails[]> {
   const { out, io: { signal } } = session;
   if (max !== undefined || after !== undefined) {
-    throw new UsageError("Cannot list jobs: --max and --after need --state");
+    throw new UsageError("Cannot list jobs: --max and --after require --state");
   }
   const bq = await session.companionClient("list jobs");
   const result = await listJobs(bq, { queues, urn, signal });
@@ -148,7 +150,9 @@ async function listActive(
     out.note(`${MAY_MISS_STUCK_JOBS} To find it, add --state running`);
   } else if (result.jobs.length === 0) {
     out.note(
-      `${withCompanionHint(session, noJobs(urn))} To see others, add --state, as in --state failed`,
+      `${
+        withCompanionHint(session, noJobs(urn))
+      } To see other jobs, add a state, such as --state failed`,
     );
   }
   return result.jobs;
@@ -183,7 +187,7 @@ async function listByState(
     // The filter field `cause` would not match the CAUSE column: despite its name, it holds the
     // error message with its variable parts masked. So suggest the filter `error~` instead.
     const filter = shellWord("error~<word>");
-    out.note(`To retry those of one cause: ${session.name} jobs retry --where ${filter}`);
+    out.note(`To retry the jobs with a given cause: ${session.name} jobs retry --where ${filter}`);
   }
   if (state === "failed") {
     out.note(`${FAILURES_EXPIRE}: ${session.name} dlq ls <dead-letter queue>`);
@@ -282,7 +286,7 @@ function printJob(session: Session, bq: BabelQueue, job: JobDetails): void {
     const dlq = shellWord(bq.internals.deadLetterQueueOf(queue));
     out.note(`To see a dead letter: ${programName} dlq show ${dlq} --where ${shellFilter(where)}`);
   }
-  if (state === "failed") out.note(`To retry it: ${retryLine(programName, job)}`);
+  if (state === "failed") out.note(`To retry the job: ${retryLine(programName, job)}`);
 }
 
 async function runCancel(session: Session, id: string, options: WriterOptions): Promise<void> {
@@ -293,7 +297,7 @@ async function runCancel(session: Session, id: string, options: WriterOptions): 
   const job = await requireJob(session, bq, id, "cancel");
   // Allow a job that is already cancelled: repeating a cancel completes one that failed partway.
   if (!isUnfinished(job) && job.state !== "cancelled") {
-    throw new Error(`Cannot cancel job '${id}': it has ended as ${job.state}`);
+    throw new Error(`Cannot cancel job '${id}': it has already finished (state: ${job.state})`);
   }
   const queueScope = await session.queues();
   // This dry run throws if the job has unfinished parts outside the configured queues.
@@ -301,7 +305,7 @@ async function runCancel(session: Session, id: string, options: WriterOptions): 
   const location = locationOf(bq);
   // In a dry run the plan is the result, so it goes to stdout, unless `--json` reserves stdout.
   const print = dryRun && !out.json ? out.line.bind(out) : out.note.bind(out);
-  const queueSuffix = job.queue === null ? "" : ` of '${job.queue}'`;
+  const queueSuffix = job.queue === null ? "" : ` in queue '${job.queue}'`;
   print({ text: `Plan: cancel the ${job.state} job '${id}'${queueSuffix}`, style: "bold" });
   print(...locationLine(session, location));
   if (session.companionAddress) print(`  in the companion ${out.redact(session.companionAddress)}`);
@@ -311,7 +315,7 @@ async function runCancel(session: Session, id: string, options: WriterOptions): 
   const cancelled = !dryRun && await cancelJob(bq, id, queueScope);
   if (out.json) out.jsonLine({ ...job, ...locationJson(session, location), dryRun, cancelled });
   else if (dryRun) out.note("Dry run: nothing was changed.");
-  else out.line(cancelled ? `Cancelled '${id}'.` : `'${id}' had ended already.`);
+  else out.line(cancelled ? `Cancelled '${id}'.` : `Job '${id}' had already finished.`);
   // If the job finished on its own after the plan was shown, the cancellation has failed.
   if (!dryRun && !cancelled && job.state !== "cancelled") session.exitCode = EXIT.failed;
 }

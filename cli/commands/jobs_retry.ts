@@ -18,18 +18,19 @@ import { EXIT, UsageError } from "../terminal/exit.ts";
 import { maxOption, receiveOption, whereOption } from "../terminal/selection.ts";
 
 const GUESS_WARNING =
-  "No companion was named, so bq has looked for records on the broker's own server. If the workers keep " +
-  "them elsewhere, pass --companion: without it, a retry by id can repeat a job that is done.";
+  "No companion store was specified, so bq looked for job records on the broker's own server. " +
+  "If the workers store their records elsewhere, pass --companion. Otherwise, a retry by id " +
+  "may rerun a job that has already completed.";
 
 /** Registers `retry` under `jobs`. */
 export function addJobsRetry(jobs: CommandUnknownOpts, session: Session): void {
   jobs.command("retry")
     .description("run failed jobs again, with their failed parts")
     .argument("[id]", "the id of one job")
-    .option("--urn <urn>", "the failed jobs with this URN, such as 'exports:*'")
-    .option("--queue <queue>", "the failed jobs of this work queue")
+    .option("--urn <urn>", "only failed jobs with this URN, such as 'exports:*'")
+    .option("--queue <queue>", "only failed jobs from this work queue")
     .addOption(whereOption())
-    .addOption(maxOption("the maximum number of jobs; a parent with its parts counts as one"))
+    .addOption(maxOption("the maximum number of jobs; a parent and its parts count as one"))
     .addOption(rateOption())
     .addOption(dryRunOption())
     .addOption(yesOption())
@@ -47,7 +48,9 @@ export function addJobsRetry(jobs: CommandUnknownOpts, session: Session): void {
       const { urn, queue, where, max } = options;
       requireSelector({ "the id": id, "--urn": urn, "--queue": queue, "--where": where });
       if (id !== undefined && (where ?? max) !== undefined) {
-        throw new UsageError("Cannot retry jobs: an id names one job, so omit --where and --max");
+        throw new UsageError(
+          "Cannot retry jobs: a job id cannot be combined with --where or --max",
+        );
       }
       // False if no queue was named or configured, and the broker cannot list its queues.
       let knowsQueues = true;
@@ -85,7 +88,7 @@ export function addJobsRetry(jobs: CommandUnknownOpts, session: Session): void {
           else if (knowsQueues) {
             const listCommand = `${session.name} jobs list --state failed`;
             session.out.note(
-              `No dead letter matches in '${plan.queue}'. To see the failed jobs: ${listCommand}`,
+              `No matching dead letters in '${plan.queue}'. To list failed jobs: ${listCommand}`,
             );
           }
         },
@@ -96,7 +99,7 @@ export function addJobsRetry(jobs: CommandUnknownOpts, session: Session): void {
 /** Rejects a missing or empty selector, so that an unset shell variable cannot select more jobs. */
 function requireSelector(selectors: Readonly<Record<string, string | undefined>>): void {
   if (Object.values(selectors).every((value) => value === undefined)) {
-    throw new UsageError("Cannot retry jobs: give an id, --urn, --queue or --where");
+    throw new UsageError("Cannot retry jobs: pass a job id, --urn, --queue or --where");
   }
   for (const [name, value] of Object.entries(selectors)) {
     if (value?.trim() === "") throw new UsageError(`Cannot retry jobs: ${name} is empty`);

@@ -117,7 +117,8 @@ export function addStatsAndPeek(program: CommandUnknownOpts, session: Session): 
     .description("show the status of queues, and count their messages, timers and dead letters")
     .argument(
       "[queues...]",
-      "the queues to show in detail, with URNs and last errors (default: a summary of those in the config, or else of all that the broker lists)",
+      "the queues to show in detail, with URNs and last errors (default: a summary of the " +
+        "config's queues, or of all that the broker lists)",
     )
     .option("--watch", "refresh continuously, with rates and the time until a queue is empty")
     .option(
@@ -145,7 +146,7 @@ export function addStatsAndPeek(program: CommandUnknownOpts, session: Session): 
     .addOption(maxOption(`the maximum number to list (default: ${DEFAULT_PEEK_MAX})`))
     .addOption(revealOption())
     .addOption(receiveOption())
-    .option("--timers", "only the timers, which wait in the companion")
+    .option("--timers", "list only timers (delayed messages in the companion)")
     .addHelpText("after", examples("bq peek orders", "bq peek orders --where 'data.shop:7' --json"))
     .action(async (queue, options) => {
       const reveal = await createRevealer(session, options.reveal);
@@ -153,7 +154,7 @@ export function addStatsAndPeek(program: CommandUnknownOpts, session: Session): 
       const bq = await (options.timers ? session.companionClient("list timers") : session.client());
       const { where, max = DEFAULT_PEEK_MAX } = selectionOf(options);
       // List the broker's messages first, then fill the rest of `max` with timers.
-      let [total, noun] = [0, options.timers ? "timer" : "message"];
+      let [total, noun] = [0, options.timers ? "timers" : "messages"];
       if (!options.timers) {
         const browseOptions = await confirmBrowse(session, bq, options.receive);
         const messages = search(bq, queue, { where, max, ...browseOptions });
@@ -171,16 +172,16 @@ export function addStatsAndPeek(program: CommandUnknownOpts, session: Session): 
           // Unless the user asked only for timers, an unreachable companion is just a warning.
           if (options.timers || codeOf(error) !== "connection") throw error;
           warnOfUnreadableTimers(session, error);
-          noun = "message of the broker";
+          noun = "messages on the broker";
         }
       }
       if (total === 0) {
-        const emptyNote = `No ${noun} in '${queue}'${options.where ? " matches" : ""}.`;
+        const emptyNote = `No ${noun} in '${queue}'${options.where ? " match the filter" : ""}.`;
         out.note(options.timers ? withCompanionHint(session, emptyNote) : emptyNote);
         if (!options.timers) await explainEmpty(session, bq, [queue]);
       }
       if (total === DEFAULT_PEEK_MAX && !options.max) {
-        out.note(`The first ${counted(total)}; --max shows more.`);
+        out.note(`Showing the first ${counted(total)}. Use --max to see more.`);
       }
     });
 }
@@ -189,15 +190,15 @@ export function addStatsAndPeek(program: CommandUnknownOpts, session: Session): 
 async function noteTimers({ out }: Session, bq: BabelQueue, queue: string): Promise<void> {
   const { count, nextDueAtMs } = await (await companionAdmin(bq)).countTimers(queue);
   if (count === 0) return;
-  const next = nextDueAtMs === undefined ? "parked" : `the next is due ${due(nextDueAtMs)}`;
+  const next = nextDueAtMs === undefined ? "parked" : `next due ${due(nextDueAtMs)}`;
   out.note(
-    `Also ${counted(count, "timer")}, ${next}; --timers lists them.`,
+    `The queue also has ${counted(count, "timer")} (${next}). Use --timers to list timers.`,
   );
 }
 
 /** Warns that the companion failed. Only a configured companion affects the exit code. */
 function warnOfUnreadableTimers(session: Session, error: unknown): void {
-  session.out.problem("warning", `The timers cannot be read. ${messageOf(error)}`);
+  session.out.problem("warning", `Cannot read the timers. ${messageOf(error)}`);
   if (!session.guessesCompanion) session.exitCode = EXIT.partly;
 }
 
@@ -229,7 +230,7 @@ function printUrns(out: Output, { queue, urns }: Row): void {
   for (const { urn, lastError } of urns) {
     if (lastError === undefined) continue;
     const { message, cause, atMs, messageId } = lastError;
-    out.line(`Last error of ${urn}, at ${moment(atMs)}, message ${messageId || "-"}:`);
+    out.line(`Last error for ${urn}, at ${moment(atMs)}, message ${messageId || "-"}:`);
     out.line("  ", { text: out.redact(message), style: "red" });
     if (cause) out.line("  Caused by: ", { text: out.redact(cause), style: "red" });
   }
@@ -278,11 +279,11 @@ async function countQueues(
     }
     if (namedQueues.length > 0 && !out.json) results.forEach((row) => printUrns(out, row));
     for (const limitation of new Set(results.flatMap((result) => result.limitation ?? []))) {
-      if (!out.json) out.note(`The counts of --watch are not exact: ${limitation}.`);
+      if (!out.json) out.note(`Counts are not exact with --watch: ${limitation}.`);
     }
     const companionError = bq.health().companion?.error ?? results[0]?.timersError;
     if (companionError) warnOfUnreadableTimers(session, companionError);
-    if (results.length === 0) out.note("The broker lists no queue.");
+    if (results.length === 0) out.note("No queues were found on the broker.");
     for (const { queue } of results.filter(({ missing }) => missing)) {
       out.problem("warning", `The queue '${queue}' does not exist. Check its name and the URL.`);
     }

@@ -22,7 +22,7 @@ import { canAsk, confirm } from "../steps/consent.ts";
 import { EXIT, UsageError } from "../terminal/exit.ts";
 import type { Session } from "../setup/session.ts";
 import { locationJson, locationLine } from "../steps/broker_location.ts";
-import { counted, number } from "../text/words.ts";
+import { counted } from "../text/words.ts";
 import { dryRunOption, type WriterOptions, yesOption } from "../steps/writer.ts";
 import { describePause } from "./workers.ts";
 
@@ -34,8 +34,8 @@ const WORDING = {
 
 /** Describes how long each kind of automatic pause lasts. `bq resume` cannot end these pauses. */
 const AUTOMATIC_PAUSE_ENDS: Readonly<Record<string, string>> = {
-  retryAfter: "until the time that a handler's RateLimitError (429) asked for",
-  circuitOpen: "until a probe closes its circuit breaker",
+  retryAfter: "until the retry time from a handler's RateLimitError (429)",
+  circuitOpen: "until a successful probe closes its circuit breaker",
 };
 
 /** Registers `pause` and `resume`. */
@@ -46,7 +46,7 @@ export function addPauses(program: CommandUnknownOpts, session: Session): void {
     .description("stop every worker of a queue from starting handlers, until 'bq resume'")
     .argument("[queue]", "the queue to pause")
     .option("--all", "all queues, including those created later")
-    .option("--reason <text>", "the reason, shown in the status of the queue")
+    .option("--reason <text>", "the reason, shown in the queue's status")
     .addOption(yesOption())
     .addOption(dryRunOption())
     .addHelpText("after", examples("bq pause orders --reason 'migration'", "bq pause --all --yes"))
@@ -80,7 +80,7 @@ export function addPauses(program: CommandUnknownOpts, session: Session): void {
  */
 function targetOf(action: string, queue: string | undefined, all: true | undefined): string | null {
   if ((queue === undefined) !== (all === undefined)) return queue ?? null;
-  throw new UsageError(`Cannot ${action}: name one queue, or pass --all instead`);
+  throw new UsageError(`Cannot ${action}: pass either one queue name or --all`);
 }
 
 async function changePause(
@@ -92,7 +92,9 @@ async function changePause(
   const { out, io: { signal } } = session;
   const bq = await session.companionClient(`${action} workers`);
   if (!yes && !dryRun && !canAsk(session)) {
-    throw new UsageError("Cannot ask without a terminal: pass --yes, or --dry-run to see the plan");
+    throw new UsageError(
+      "Cannot ask for confirmation without a terminal: pass --yes, or --dry-run to see the plan",
+    );
   }
   const plan = await createPlan(bq);
   const { queue, pause, workers, silent, warnings } = plan;
@@ -121,7 +123,9 @@ async function changePause(
       : out.note("Dry run: nothing was changed.");
   }
   if (!yes) await confirm(session, `${WORDING[action].asks} ${what}?`);
-  if (workers.length > 0) out.note("Waiting for the workers, which read pauses every 2 seconds.");
+  if (workers.length > 0) {
+    out.note("Waiting for the workers, which check for pauses every 2 seconds.");
+  }
   const report = await plan.apply({ signal });
   const { changed, followed: confirmedWorkers, pending: unconfirmedWorkers, error } = report;
   const errorMessage = error === undefined ? null : out.redact(error.message);
@@ -143,7 +147,8 @@ async function changePause(
       ? " A worker that was paused by its own code stays paused."
       : "";
     out.note(
-      `The change is stored; '${session.name} workers' shows which workers have applied it.${selfPauseNote}`,
+      `The change was saved. Run '${session.name} workers' to see which workers have ` +
+        `applied it.${selfPauseNote}`,
     );
   }
   session.exitCode = chooseExitCode(queue, report);
@@ -154,7 +159,8 @@ async function changePause(
   if (session.skipsCompanion && reachesNoWorker && session.exitCode === EXIT.done) {
     out.problem(
       "error",
-      `Cannot confirm the ${action}: no worker reports to the broker's own server. Pass --companion with the workers' companion.`,
+      `Cannot confirm the ${action}: no workers are reporting to the companion on the broker's ` +
+        "own server. Use --companion to specify the companion that the workers use.",
     );
     session.exitCode = EXIT.partly;
   }
@@ -165,7 +171,7 @@ function nameOf({ name, queue }: FoundWorker): string {
 }
 
 function stillRunningSuffix({ paused, runningCount }: FoundWorker): string {
-  return paused && runningCount > 0 ? `, ${number(runningCount)} still running` : "";
+  return paused && runningCount > 0 ? `, ${counted(runningCount, "handler")} still running` : "";
 }
 
 function chooseExitCode(queue: string | null, report: PauseReport): number {

@@ -21,7 +21,7 @@ export function addPublish(program: CommandUnknownOpts, session: Session): void 
     .argument("<urn>", "the message type, such as urn:babel:orders:created")
     .argument("<data>", "a JSON object, @file, or - for standard input")
     .option("-q, --queue <queue>", "default: the config's options.queue, or 'default'")
-    .option("--key <key>", "the key, on a broker that has keys")
+    .option("--key <key>", "the message key, if the broker supports keys")
     .option("-H, --header <name=value>", "a header; may be repeated", repeated)
     .option(
       "--delay <duration>",
@@ -29,7 +29,7 @@ export function addPublish(program: CommandUnknownOpts, session: Session): void 
       durationMs,
     )
     .option("--at <time>", "the time of the first delivery, such as 2030-01-31T09:00Z", instant)
-    .option("--trace-id <id>", "the trace to continue")
+    .option("--trace-id <id>", "the id of the trace to continue")
     .option("--dry-run", "validate the data and send nothing")
     .addHelpText(
       "after",
@@ -39,9 +39,9 @@ export function addPublish(program: CommandUnknownOpts, session: Session): void 
       ),
     )
     .action(async (urn, input, { key, header, delay, at, traceId, dryRun, ...options }) => {
-      if (at && delay) throw new UsageError("Cannot use --at with --delay: keep one");
+      if (at && delay) throw new UsageError("Cannot use --at with --delay: pass only one of them");
       if (at && at.getTime() < Date.now()) {
-        out.problem("warning", "the time of --at has passed, so the message is due at once");
+        out.problem("warning", "the --at time is in the past, so the message is due immediately");
       }
       const data = await readJsonArgument(
         io,
@@ -65,10 +65,10 @@ export function addPublish(program: CommandUnknownOpts, session: Session): void 
       for (const plugin of application.plugins) bq.use(plugin);
       const { queue = application.queueOf(urn) ?? bq.internals.queue } = options;
       if (header && !bq.transport.capabilities.headers) {
-        out.problem("warning", "this broker does not support headers, so the message has none");
+        out.problem("warning", "this broker does not support headers, so --header is ignored");
       }
       if (key !== undefined && !bq.transport.capabilities.keys) {
-        out.problem("warning", "this broker does not support keys, so the message has none");
+        out.problem("warning", "this broker does not support keys, so --key is ignored");
       }
       // Prefer the definition (the URN with its schema). The `gdpr` plugin can then warn if the
       // definition marks fields for encryption but is missing from the plugin's `schemas` option.

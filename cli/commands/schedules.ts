@@ -66,12 +66,15 @@ export function addSchedules(program: CommandUnknownOpts, session: Session): voi
   const addWriter = (name: string, description: string) =>
     schedules.command(name)
       .description(description)
-      .argument("<name>", "the schedule, as 'bq schedules list' shows it")
+      .argument("<name>", "the schedule's name, as shown by 'bq schedules list'")
       .addOption(dryRunOption())
       .addOption(yesOption())
       .addHelpText("after", examples(`bq schedules ${name} nightly-report`));
 
-  addWriter("run", "send an extra tick, and leave the next one in place").action((name, options) =>
+  addWriter("run", "send an extra tick now, without changing the next scheduled tick").action((
+    name,
+    options,
+  ) =>
     write(session, options, {
       // Require a companion, then connect to the broker as well.
       client: () => session.companionClient("run a schedule").then(() => session.client()),
@@ -79,7 +82,7 @@ export function addSchedules(program: CommandUnknownOpts, session: Session): voi
     })
   );
 
-  addWriter("remove", "end a schedule in all instances")
+  addWriter("remove", "stop a schedule in all application instances")
     .action((name, options) => remove(session, name, options));
 }
 
@@ -108,14 +111,17 @@ async function remove(session: Session, name: string, options: WriterOptions): P
   const location = locationOf(bq);
   // In a dry run the plan is the result, so it goes to stdout, unless `--json` reserves stdout.
   const print = dryRun && !out.json ? out.line.bind(out) : out.note.bind(out);
-  print({ text: `Plan: remove the schedule '${name}' of '${schedule.queue}'`, style: "bold" });
+  print({
+    text: `Plan: remove the schedule '${name}' from queue '${schedule.queue}'`,
+    style: "bold",
+  });
   print(...locationLine(session, location));
   if (session.companionAddress) print(`  in the companion ${out.redact(session.companionAddress)}`);
   print(`  ${SCHEDULE_REMOVAL}`);
-  if (!yes && !dryRun) await confirm(session, "Remove it?");
+  if (!yes && !dryRun) await confirm(session, "Remove the schedule?");
   session.io.signal.throwIfAborted();
   const removed = !dryRun && await bq.unschedule(name);
   if (out.json) out.jsonLine({ ...schedule, ...locationJson(session, location), dryRun, removed });
   else if (dryRun) out.note("Dry run: nothing was changed.");
-  else out.line(removed ? `Removed '${name}'.` : `'${name}' had been removed meanwhile.`);
+  else out.line(removed ? `Removed '${name}'.` : `Schedule '${name}' had already been removed.`);
 }

@@ -15,7 +15,7 @@ import type { Session } from "../setup/session.ts";
 
 function parsePort(text: string): number {
   if (/^\d{1,5}$/.test(text) && Number(text) <= 65_535) return Number(text);
-  throw new InvalidArgumentError("It must be from 0 to 65535; 0 takes a free port.");
+  throw new InvalidArgumentError("The port must be from 0 to 65535; 0 picks a free port.");
 }
 
 /** Matches `localhost`, `127.x.x.x` (also abbreviated or mapped to IPv6), and `::1`. */
@@ -25,12 +25,12 @@ const LOOPBACK_HOST = /^(localhost\.?|(::ffff:)?127(\.\d+){1,3}|[0:]*:0*1)$/i;
 export function addServe(program: CommandUnknownOpts, session: Session): void {
   program.command("serve")
     .description("open the inspector page on this machine")
-    .argument("[queues...]", "default: those of the config, or all that the broker lists")
-    .option("-p, --port <port>", "default: a free one", parsePort)
+    .argument("[queues...]", "default: the config's queues, or all that the broker lists")
+    .option("-p, --port <port>", "default: any free port", parsePort)
     .option("--host <host>", "the address to listen on (default: loopback)")
     .option(
       "--public-url <url>",
-      "its public URL behind a proxy, such as https://ops.example.com",
+      "the inspector's public URL behind a proxy, such as https://ops.example.com",
     )
     .option("--write", "allow redrive, drop, edit and pause")
     .addHelpText(
@@ -43,7 +43,7 @@ export function addServe(program: CommandUnknownOpts, session: Session): void {
         session.out.problem(
           "warning",
           `On ${options.host}, the token and the messages cross the network unencrypted. ` +
-            "Listen on loopback, and reach it through 'ssh -L' or a TLS proxy on this machine.",
+            "Listen on loopback, and connect through 'ssh -L' or a TLS proxy on this machine.",
         );
       }
       const metricsToken = readMetricsToken(session);
@@ -58,7 +58,8 @@ export function addServe(program: CommandUnknownOpts, session: Session): void {
         session.out.problem(
           "warning",
           `This broker does not list its queues, so /metrics covers only '${bq.internals.queue}' ` +
-            `and the queues that a companion knows. Name the queues, as in '${session.name} serve orders mail'.`,
+            "and any queues known to a companion. Pass the queue names, for example " +
+            `'${session.name} serve orders mail'.`,
         );
       }
       const { label, guessesCompanion } = session;
@@ -74,7 +75,7 @@ export function addServe(program: CommandUnknownOpts, session: Session): void {
 
   program.command("demo")
     .description("open the inspector with sample data in memory; needs no broker")
-    .option("-p, --port <port>", "default: a free one", parsePort)
+    .option("-p, --port <port>", "default: any free port", parsePort)
     .addHelpText("after", examples("bq demo"))
     .action(async (options) => {
       const { startDemo } = await import("../inspector/demo.ts");
@@ -95,11 +96,13 @@ function readMetricsToken({ io, out }: Session): string | undefined {
     // Deno throws if `--allow-env` does not list the variable. The pages work without this token.
     return undefined;
   }
-  if (token === "") out.problem("warning", "BQ_METRICS_TOKEN is empty, so /metrics stays closed.");
+  if (token === "") {
+    out.problem("warning", "BQ_METRICS_TOKEN is empty, so /metrics rejects all requests.");
+  }
   // `[!-~]` is printable ASCII without the space.
   if (!token || /^[!-~]+$/.test(token)) return token;
   throw new UsageError(
-    "Cannot use BQ_METRICS_TOKEN: a bearer token is printable ASCII, without spaces",
+    "Cannot use BQ_METRICS_TOKEN: a bearer token must be printable ASCII, without spaces",
   );
 }
 
@@ -114,12 +117,12 @@ async function runInspector(
   if (out.json) {
     out.jsonLine({ url, write: options.write ?? false, ...(options.publicUrl && { port }) });
   } else out.line(url);
-  if (options.publicUrl) out.note(`The proxy must pass its requests to port ${port}.`);
-  if (options.metricsToken) out.note("Prometheus may scrape /metrics with BQ_METRICS_TOKEN.");
+  if (options.publicUrl) out.note(`The proxy must forward requests to port ${port}.`);
+  if (options.metricsToken) out.note("Prometheus can scrape /metrics with BQ_METRICS_TOKEN.");
   const permissionsNote = options.write
-    ? "It may redrive, drop, edit and pause"
-    : "It is read-only; --write allows changes";
-  out.note(`Open this address. ${permissionsNote}. Press Ctrl-C to stop.`);
+    ? "The inspector can redrive, drop, edit and pause"
+    : "The inspector is read-only; pass --write to allow changes";
+  out.note(`Open this address in a browser. ${permissionsNote}. Press Ctrl-C to stop.`);
   if (!signal.aborted) await new Promise((resolve) => signal.addEventListener("abort", resolve));
   await server.close();
 }

@@ -41,8 +41,8 @@ export function addTimers(program: CommandUnknownOpts, session: Session): void {
 
   timers.command("list")
     .alias("ls")
-    .description("list timers, the earliest of each queue first, and schedules")
-    .argument("[queues...]", "default: all that have timers")
+    .description("list timers (earliest first in each queue) and schedules")
+    .argument("[queues...]", "default: all queues that have timers")
     .addOption(whereOption())
     .addOption(
       maxOption(`the maximum number to list (default: ${MAX_TTY_ROWS} on a terminal, else all)`),
@@ -65,10 +65,12 @@ export function addTimers(program: CommandUnknownOpts, session: Session): void {
       const columns = namedQueues.length === 1 ? COLUMNS.timers : [QUEUE, ...COLUMNS.timers];
       const total = await printList(out, columns, matchingTimers(max), reveal);
       if (total === 0) {
-        out.note(withCompanionHint(session, `No timer ${where ? "matches" : "waits"}.`));
+        out.note(
+          withCompanionHint(session, `No timers ${where ? "match the filter" : "are waiting"}.`),
+        );
       }
       if (total === max && !options.max) {
-        out.note(`The first ${counted(total, "timer")}; --max shows more.`);
+        out.note(`Showing the first ${counted(total, "timer")}. Use --max to see more.`);
       }
       // Filters apply to messages, so omit the table of schedules. A filter can still find a
       // schedule through the timer that holds its next message.
@@ -84,8 +86,8 @@ export function addTimers(program: CommandUnknownOpts, session: Session): void {
   const addChangeCommand = (name: string, description: string) =>
     timers.command(name)
       .description(description)
-      .argument("<queue>", "the queue of the timers")
-      .argument("[id]", "the id of one timer, as 'bq timers list' shows it")
+      .argument("<queue>", "the timers' queue")
+      .argument("[id]", "the id of one timer, as shown by 'bq timers list'")
       .addOption(whereOption())
       .addOption(maxOption("the maximum number of timers"))
       .addOption(rateOption())
@@ -117,8 +119,8 @@ export function addTimers(program: CommandUnknownOpts, session: Session): void {
 
   timers.command("export")
     .description("write timers as NDJSON, with their due times, without removing them")
-    .argument("<queue>", "the queue of the timers")
-    .option("-o, --out <file>", "a new file, instead of standard output")
+    .argument("<queue>", "the timers' queue")
+    .option("-o, --out <file>", "write to a new file instead of standard output")
     .addOption(whereOption())
     .addOption(maxOption("the maximum number of timers"))
     .addHelpText("after", examples("bq timers export mail --out timers.ndjson"))
@@ -133,9 +135,10 @@ export function addTimers(program: CommandUnknownOpts, session: Session): void {
 
   timers.command("run")
     .description(
-      "send due timers and the backlogs of fair queues to the broker, until Ctrl-C; needed only for a queue that no worker of this library reads",
+      "send due timers and fair-queue backlogs to the broker until Ctrl-C; needed only for " +
+        "queues where none of the workers use this library",
     )
-    .argument("[queues...]", "default: all that have timers")
+    .argument("[queues...]", "default: all queues that have timers")
     .addHelpText("after", examples("bq timers run", "bq timers run orders mail"))
     .action(async (namedQueues) => {
       const admin = await companionAdmin(await session.companionClient("release timers"));

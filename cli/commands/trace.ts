@@ -56,7 +56,7 @@ export function addTrace(program: CommandUnknownOpts, session: Session): void {
   program.command("trace")
     .description("find a message or a trace in queues, timers, running handlers and dead letters")
     .argument("<trace-id>", "a trace id or a message id")
-    .argument("[queues...]", "default: those of the config, or all that the broker lists")
+    .argument("[queues...]", "default: the config's queues, or all that the broker lists")
     .addOption(revealOption())
     .addOption(receiveOption())
     .addHelpText("after", examples("bq trace 7b3f9c2a-e41d-4f88-9b2a-1c0d5e6f7a8b orders mail"))

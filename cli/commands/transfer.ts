@@ -33,9 +33,9 @@ export function addTransfer(program: CommandUnknownOpts, session: Session): void
   const { io } = session;
 
   program.command("export")
-    .description("write messages as NDJSON, with exact bytes, headers and key; they stay queued")
+    .description("write messages as NDJSON (exact bytes, headers and key) without removing them")
     .argument("<queue>", "the queue to export")
-    .option("-o, --out <file>", "a new file, instead of standard output")
+    .option("-o, --out <file>", "write to a new file instead of standard output")
     .addOption(whereOption())
     .addOption(maxOption("the maximum number of messages"))
     .addOption(receiveOption())
@@ -66,9 +66,9 @@ export function addTransfer(program: CommandUnknownOpts, session: Session): void
 
   program.command("import")
     .description("publish the messages of an export, byte for byte")
-    .argument("<file>", "an export, or - for standard input")
-    .option("-q, --queue <queue>", "the target queue (default: the one that each came from)")
-    .option("--skip <count>", "skip the first messages, to resume an earlier import", count)
+    .argument("<file>", "an export file, or - for standard input")
+    .option("-q, --queue <queue>", "the target queue (default: each message's original queue)")
+    .option("--skip <count>", "skip this many messages, to resume an earlier import", count)
     .addOption(maxOption("the maximum number of messages"))
     .addOption(rateOption())
     .addOption(dryRunOption())

@@ -61,7 +61,7 @@ export function addWorkers(program: CommandUnknownOpts, session: Session): void 
     .description(
       "list the workers of each queue, their running handlers, and the last day's counts",
     )
-    .argument("[queues...]", "default: those with a worker, a pause, a timer or messages")
+    .argument("[queues...]", "default: all queues with a worker, a pause, a timer or messages")
     .addHelpText("after", examples("bq workers", "bq workers orders --json"))
     .action(async (namedQueues) => {
       const bq = await session.companionClient("list workers");
@@ -85,7 +85,8 @@ export function addWorkers(program: CommandUnknownOpts, session: Session): void 
       out.note(
         withCompanionHint(
           session,
-          "No worker reports to this companion. Workers without the option 'companion' are not listed.",
+          "No workers are reporting to this companion. " +
+            "Workers without the 'companion' option are not listed.",
         ),
       );
     });
@@ -140,6 +141,8 @@ function printQueue(
     .sort((a, b) => a.sinceMs - b.sinceMs).slice(0, maxRunningRows);
   out.table(RUNNING_COLUMNS, running);
   const omitted = workers.reduce((sum, worker) => sum + worker.runningCount, -running.length);
-  if (omitted > 0) out.line({ text: `and ${number(omitted)} that started later`, style: "dim" });
+  if (omitted > 0) {
+    out.line({ text: `and ${number(omitted)} more that started later`, style: "dim" });
+  }
   for (const parts of chartLines(minutes, Date.now())) out.line(...parts);
 }

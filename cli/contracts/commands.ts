@@ -21,7 +21,7 @@ import { type BreakingChange, breakingChanges, unresolvedRefs } from "./compare.
 import { type PersonalField, personalFields } from "./personal_fields.ts";
 import { messageSchemas, type Schemas, schemasAt } from "./sources.ts";
 
-const REGISTRY_HELP = "a registry.json or its folder; without it, the schemas of the config";
+const REGISTRY_HELP = "a registry.json or its folder (default: the config's schemas)";
 /** Shown in the FIELD column for the empty path, which means the whole payload. */
 const WHOLE_PAYLOAD_LABEL = "(payload)";
 
@@ -42,7 +42,7 @@ function addExport(contracts: CommandUnknownOpts, session: Session): void {
       const { definitions = [] } = await session.config();
       if (definitions.length === 0) {
         throw new UsageError(
-          "Cannot export contracts: give bq.config.ts the 'definitions' of your messages",
+          "Cannot export contracts: add your message definitions to 'definitions' in bq.config.ts",
         );
       }
       // `registry.json` is the first entry. Write it last, so it never refers to a missing file.
@@ -57,10 +57,10 @@ function addCheck(contracts: CommandUnknownOpts, session: Session): void {
     .description(
       "check whether a schema change breaks producers or consumers that use the old schema",
     )
-    .argument("<old>", "a schema, a registry.json or its folder")
-    .argument("<new>", "the same, after the change")
+    .argument("<old>", "the old schema, registry.json or registry folder")
+    .argument("<new>", "the new schema, registry.json or registry folder")
     .addOption(
-      new Option("--only <side>", "ignore changes that break only the other side").choices(
+      new Option("--only <side>", "report only changes that break this side").choices(
         ["producers", "consumers"] as const,
       ),
     )
@@ -76,7 +76,9 @@ function addCheck(contracts: CommandUnknownOpts, session: Session): void {
       const [before, after] = [await schemasAt(io, oldPath), await schemasAt(io, newPath)];
       // A single schema file, unlike a registry, is loaded under the empty URN.
       if (before.has("") !== after.has("")) {
-        throw new UsageError("Cannot compare a schema with a registry: give two of one kind");
+        throw new UsageError(
+          "Cannot compare a schema with a registry: pass two schemas or two registries",
+        );
       }
       const changes = diffByUrn(before, after).filter(({ breaks }) =>
         !only || breaks.includes(only)
@@ -89,7 +91,7 @@ function addCheck(contracts: CommandUnknownOpts, session: Session): void {
           title: "BREAKS",
           cell: ({ breaks, unknown }) =>
             unknown
-              ? { text: `perhaps ${breaks.join(", ")}`, style: "yellow" }
+              ? { text: `possibly ${breaks.join(", ")}`, style: "yellow" }
               : { text: breaks.join(", "), style: "red" },
           whole: true,
         },
@@ -98,14 +100,18 @@ function addCheck(contracts: CommandUnknownOpts, session: Session): void {
       for (const reference of unresolved) {
         out.problem(
           "warning",
-          `cannot check the reference '${reference}': its target is not in a file beside the schema`,
+          `cannot check the reference '${reference}': ` +
+            "its target is not in a file alongside the schema",
         );
       }
       if (changes.length === 0 && unresolved.size > 0) return void (session.exitCode = EXIT.partly);
       if (changes.length === 0) {
         return out.note(`No change breaks ${only ?? "producers or consumers"}.`);
       }
-      out.note("Deploy the side that breaks first, or give the changed message a new URN.");
+      out.note(
+        "Deploy the affected side (producers or consumers) first, " +
+          "or give the changed message a new URN.",
+      );
       session.exitCode = EXIT.failed;
     });
 }
@@ -118,7 +124,7 @@ function diffByUrn(before: Schemas, after: Schemas): UrnChange[] {
     const newSchema = after.get(urn);
     const removal = {
       path: "",
-      change: "the message is removed",
+      change: "the message type is removed",
       breaks: ["producers", "consumers"],
     } as const;
     return (newSchema ? breakingChanges(oldSchema, newSchema) : [removal]).map((change) => ({
@@ -133,8 +139,8 @@ function addAsyncApi(contracts: CommandUnknownOpts, session: Session): void {
     .description("write an AsyncAPI 3 document")
     .argument("[registry]", REGISTRY_HELP)
     .option("-o, --out <file>", "write to a file instead of standard output")
-    .option("--title <text>", "the title of the document", "BabelQueue Event Catalog")
-    .option("--doc-version <text>", "the version of the document", "1.0.0")
+    .option("--title <text>", "the document's title", "BabelQueue Event Catalog")
+    .option("--doc-version <text>", "the document's version", "1.0.0")
     .addHelpText("after", examples("bq contracts asyncapi --out asyncapi.json"))
     .action(async (registry, { out: file, title, docVersion: version }) => {
       const document = toAsyncApi(await messageSchemas(session, registry), { title, version });
@@ -148,7 +154,7 @@ function addGdpr(contracts: CommandUnknownOpts, session: Session): void {
   contracts.command("gdpr")
     .description("list each personal field, and whether it is encrypted")
     .argument("[registry]", REGISTRY_HELP)
-    .option("--require", "exit with 1 when a field is not encrypted")
+    .option("--require", "exit with code 1 if a personal field is not encrypted")
     .addHelpText("after", examples("bq contracts gdpr", "bq contracts gdpr contracts --require"))
     .action(async (registry, { require }) => {
       const config = await session.config();
@@ -161,7 +167,9 @@ function addGdpr(contracts: CommandUnknownOpts, session: Session): void {
         { title: "ENCRYPTED", cell: encryptionCell },
       ], fields);
       if (fields.length === 0) {
-        session.out.note("No field is marked, and no field name suggests personal data.");
+        session.out.note(
+          "No field is marked x-gdpr-sensitive, and no field name suggests personal data.",
+        );
       }
       if (require && fields.some(({ encrypted }) => encrypted === false)) {
         session.exitCode = EXIT.failed;

@@ -83,7 +83,7 @@ function inlineReferences(schema: JsonSchema): ReturnType<typeof withoutReferenc
 }
 
 function undecided(path: string, reason: string, breaks: readonly Side[] = BOTH): BreakingChange {
-  return { path, change: `cannot judge: ${reason}; check it by hand`, breaks, unknown: true };
+  return { path, change: `unknown effect: ${reason}; check manually`, breaks, unknown: true };
 }
 
 function* compareSchemas(
@@ -98,7 +98,7 @@ function* compareSchemas(
   // `dependsOnApplicators` is true if a schema combines `unevaluated…` with a keyword such as `allOf`. Which
   // fields or items count as unevaluated then depends on other schemas.
   if (dependsOnApplicators(old) || dependsOnApplicators(next)) {
-    return yield undecided(path, "it changes beside unevaluated fields or items");
+    return yield undecided(path, "a schema with unevaluatedProperties or unevaluatedItems changes");
   }
   if (alternativesOf(old) || alternativesOf(next)) {
     return yield* compareAlternatives(old, next, path, seen);
@@ -169,7 +169,9 @@ function* compareAlternatives(
     ...(oldAlts.every((a) => nextAlts.some((b) => isSafeFor("producers", a, b))) ? [] : PRODUCERS),
     ...(nextAlts.every((b) => oldAlts.some((a) => isSafeFor("consumers", a, b))) ? [] : CONSUMERS),
   ];
-  if (sides.length > 0) yield undecided(path, "an alternative has no counterpart", sides);
+  if (sides.length > 0) {
+    yield undecided(path, "an anyOf or oneOf alternative has no compatible counterpart", sides);
+  }
 }
 
 /** Cycles are detected by identity, so `splitByType` must return the same objects on every call. */
@@ -207,7 +209,7 @@ function* compareValues(
   path: string,
 ): Generator<BreakingChange> {
   if (old === undefined || next === undefined) {
-    if (next) yield { path, change: `allows only ${JSON.stringify(next)} now`, breaks: PRODUCERS };
+    if (next) yield { path, change: `now allows only ${JSON.stringify(next)}`, breaks: PRODUCERS };
     if (old) {
       yield { path, change: `is no longer limited to ${JSON.stringify(old)}`, breaks: CONSUMERS };
     }
@@ -255,7 +257,7 @@ function* compareObjects(
 ): Generator<BreakingChange> {
   const childPath = (name: string): string => path === "" ? name : `${path}.${name}`;
   if ((old.additional === false) !== (next.additional === false)) {
-    const change = `${next.additional === false ? "refuses" : "allows"} further fields now`;
+    const change = `now ${next.additional === false ? "rejects" : "allows"} additional fields`;
     yield { path, change, breaks: next.additional === false ? PRODUCERS : CONSUMERS };
   } else yield* compareSchemas(old.additional, next.additional, childPath("*"), seen);
   const names = new Set(
@@ -284,7 +286,7 @@ function* compareObjects(
     yield* compareDeclarations(name, old, next, childPath(name), seen);
     if (old.required.includes(name) === next.required.includes(name)) continue;
     yield next.required.includes(name)
-      ? { path: childPath(name), change: "is required now", breaks: PRODUCERS }
+      ? { path: childPath(name), change: "is now required", breaks: PRODUCERS }
       : { path: childPath(name), change: "is no longer required", breaks: CONSUMERS };
   }
 }
@@ -334,9 +336,13 @@ function* compareField(
   seen: SeenPairs,
 ): Generator<BreakingChange> {
   if (old === false && next !== false) {
-    yield { path, change: "is new, and the old schema refuses further fields", breaks: CONSUMERS };
+    yield {
+      path,
+      change: "is new, and the old schema rejects additional fields",
+      breaks: CONSUMERS,
+    };
   } else if (next === false && old !== false) {
-    yield { path, change: "is refused now", breaks: PRODUCERS };
+    yield { path, change: "is no longer allowed", breaks: PRODUCERS };
   } else yield* compareSchemas(old, next, path, seen);
 }
 
@@ -355,7 +361,7 @@ function* compareEncryption(before: JsonSchema, after: JsonSchema): Generator<Br
     if (oldMarks.includes(path) === newMarks.includes(path)) continue;
     yield {
       path,
-      change: newMarks.includes(path) ? "is encrypted now" : "is no longer encrypted",
+      change: newMarks.includes(path) ? "is now encrypted" : "is no longer encrypted",
       breaks: BOTH,
     };
   }

@@ -31,10 +31,10 @@ export function personalFields(urn: string, schema: JsonSchema, config: Config):
     path,
     category,
     ...(path === ""
-      ? { encrypted: false, why: "a mark on the whole payload encrypts nothing" }
+      ? { encrypted: false, why: "x-gdpr-sensitive on the whole payload encrypts nothing" }
       : markedVerdict),
   }));
-  const why = "its name sounds personal, and it has no mark";
+  const why = "the name suggests personal data, but the field is not marked x-gdpr-sensitive";
   const unmarked = audit(schema).map((path) => ({
     urn,
     path,
@@ -62,7 +62,7 @@ function verdictIfMarksInvalid(schema: JsonSchema): Verdict | undefined {
 
 function verdictFromConfig(config: Config): Verdict {
   if (Object.keys(config).length === 0) {
-    return { encrypted: null, why: "marked; there is no config that shows a cipher" };
+    return { encrypted: null, why: "marked, but there is no config to check for a cipher" };
   }
   const plugin = config.plugins?.find((item) => typeof item === "object" && item.name === "gdpr");
   // A `gdpr` plugin encrypts if it has a `publish` hook, which `encrypt: false` removes. Without
@@ -70,6 +70,8 @@ function verdictFromConfig(config: Config): Verdict {
   if (plugin === undefined ? config.cipher !== undefined : "publish" in plugin) {
     return { encrypted: true, why: "" };
   }
-  const why = plugin ? "gdpr() has 'encrypt: false'" : "the config has no 'cipher' and no gdpr()";
+  const why = plugin
+    ? "gdpr() has 'encrypt: false'"
+    : "the config has no 'cipher' and no gdpr() plugin";
   return { encrypted: false, why: `marked, but ${why}` };
 }

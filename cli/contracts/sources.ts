@@ -37,7 +37,9 @@ export async function schemasAt(io: Io, source: string): Promise<Schemas> {
     return new Map([["", isFile ? schemaFile(resolve(io.cwd, path)) : value]]);
   }
   if (path === "-") {
-    readErrorThrower(path)("a registry refers to files beside it, so give its path");
+    readErrorThrower(path)(
+      "a registry refers to other files by relative path, so pass the registry's path instead",
+    );
   }
   return await collectSchemas([directoryProvider(resolve(io.cwd, path))]);
 }
@@ -47,20 +49,22 @@ export async function messageSchemas(session: Session, path: string | undefined)
   if (path !== undefined) {
     const schemas = await schemasAt(session.io, path);
     return schemas.has("")
-      ? readErrorThrower(path)("it is not a registry: it has no field 'schemas'")
+      ? readErrorThrower(path)("it is not a registry, because it has no 'schemas' field")
       : schemas;
   }
   const { definitions = [], schemas } = await session.config();
   if (schemas !== undefined && schemas.urns === undefined) {
     throw new UsageError(
-      "Cannot list the config's 'schemas': the provider has no 'urns'; name a registry",
+      "Cannot list the config's 'schemas': the schema provider has no 'urns' list. " +
+        "Pass a registry's path instead",
     );
   }
   // If both define a URN, `schemas` wins, because its annotations decide which fields to encrypt.
   const configured = await collectSchemas([definitionProvider(definitions), schemas ?? []].flat());
   if (configured.size > 0) return configured;
   throw new UsageError(
-    "Cannot find a schema: name a registry, or give bq.config.ts 'definitions' or 'schemas'",
+    "Cannot find any schemas: pass a registry's path, or set 'definitions' or 'schemas' in " +
+      "bq.config.ts",
   );
 }
 

@@ -35,11 +35,11 @@ export async function readJsonArgument(
 ): Promise<JsonObject> {
   const path = input === "-" ? input : input.startsWith("@") ? input.slice(1) : undefined;
   const refuse = path !== undefined ? readErrorThrower(path) : (why: string): never => {
-    throw new UsageError(`Cannot read ${description}: ${why}; to read a file, write @file`);
+    throw new UsageError(`Cannot read ${description}: ${why}; to read from a file, use @file`);
   };
   const text = path === undefined ? input : await readText(io, path, maxBytes);
   if (hasTooManyValues(new TextEncoder().encode(text), limits)) {
-    refuse("it has more JSON values than a worker reads, which is limits.maxValues");
+    refuse("it has more JSON values than a worker accepts (limits.maxValues)");
   }
   const value = readJsonFile(text, refuse);
   if (!isContainer(value) || Array.isArray(value)) refuse("it must be a JSON object");
@@ -77,7 +77,9 @@ export async function parseEditOptions(
   warn: (text: string) => void,
 ): Promise<Change> {
   const [lastPatch, ...ignored] = options.patch?.toReversed() ?? [];
-  if (ignored.length > 0) warn("Only the last --patch is applied. Merge them into one object.");
+  if (ignored.length > 0) {
+    warn("Only the last --patch is applied. Merge the patches into one object.");
+  }
   const patch = lastPatch === undefined ? {} : await readJsonArgument(io, lastPatch, "--patch");
   const assignments = (options.set ?? []).map((text) => {
     const [path, value] = parseNameValue(text, "--set");
@@ -105,11 +107,11 @@ export async function parseEditOptions(
           const path = keys.join(".");
           // No way of escaping a double quote works in both cmd.exe and PowerShell.
           const remedy = isWindows()
-            ? "put it in a file for --patch"
-            : `write --set ${shellWord(`${path}="${rawText}"`)}`;
+            ? "put the value in a file and use --patch"
+            : `use --set ${shellWord(`${path}="${rawText}"`)}`;
           warn(
-            `--set makes data.${path} the number ${value}. ` +
-              `For a text, ${remedy}`,
+            `--set stores data.${path} as the number ${value}. ` +
+              `To store a string, ${remedy}`,
           );
         }
         setAtPath(changed, keys, structuredClone(value));
@@ -134,7 +136,9 @@ function mayBeMeantAsString(oldValue: unknown, value: unknown, rawText: string):
 function parsePath(path: string): string[] {
   const keys = path.replace(/^data\./, "").split(".");
   if (keys.some((key) => key === "" || key === "__proto__" || /[[\]]/.test(key))) {
-    throw new UsageError(`Cannot use the path '${path}': write it as in items.0.price`);
+    throw new UsageError(
+      `Cannot use the path '${path}': expected a dot-separated path, such as items.0.price`,
+    );
   }
   return keys;
 }
@@ -172,7 +176,10 @@ function setAtPath(data: unknown, keys: readonly string[], value: unknown): void
     const isValidKey = !Array.isArray(node) || (/^\d+$/.test(key) && Number(key) <= node.length);
     if (!isContainer(node) || !isValidKey) {
       const parent = ["data", ...keys.slice(0, depth)].join(".");
-      throw new Error(`Cannot set data.${keys.join(".")}: ${parent} has no place for '${key}'`);
+      const why = Array.isArray(node)
+        ? `${parent} is an array, and '${key}' is not an index from 0 to ${node.length}`
+        : `${parent} is not an object or an array`;
+      throw new Error(`Cannot set data.${keys.join(".")}: ${why}`);
     }
     return node[key] = depth === keys.length - 1 ? value : getOwnMember(node, key) ?? {};
   }, data);
@@ -193,7 +200,8 @@ export function assertStaysEncrypted(before: JsonObject, after: JsonObject): voi
   const visit = (oldValue: unknown, newValue: unknown, path: string): void => {
     if (oldValue === MASK && newValue !== undefined && newValue !== MASK) {
       throw new Error(
-        `Cannot change ${path}: it is encrypted, and the config has no 'cipher'. If it only looks encrypted, pass --not-encrypted`,
+        `Cannot change ${path}: the value is encrypted, and the config has no 'cipher'. ` +
+          "If the value only looks encrypted, pass --not-encrypted",
       );
     }
     if (!isContainer(oldValue)) return;

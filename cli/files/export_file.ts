@@ -30,7 +30,7 @@ export class ExportFile {
   #addedLines = 0;
 
   constructor(io: Io, name: string) {
-    if (name === "-") throw new UsageError("Cannot write to '-': name a file");
+    if (name === "-") throw new UsageError("Cannot write to '-': pass a file name");
     this.name = name;
     this.#path = resolve(io.cwd, name);
   }
@@ -97,7 +97,7 @@ export class ExportFile {
     const handle = await open(this.#path, "r+");
     try {
       const isSameFile = (await handle.stat()).ino === (await this.#file!.stat()).ino;
-      if (!isSameFile) throw new Error("another file has taken its name");
+      if (!isSameFile) throw new Error("the file was replaced by another file with the same name");
       await handle.truncate(size);
     } finally {
       await handle.close();

@@ -13,7 +13,8 @@ const MAX_INSPECTED_CHARS = 100_000;
 
 /** Advice that `bq import` appends to its error if the file is such a dump. */
 export const FAILED_JOBS_HINT =
-  "the file seems to hold rows of Laravel's 'failed_jobs': export only the column 'payload', one value a line";
+  "the file seems to contain rows from Laravel's 'failed_jobs' table. " +
+  "Export only the 'payload' column, one value per line";
 
 /** Returns true if the first values of a file contain the table's name, its columns or a row. */
 export async function holdsFailedJobs(values: AsyncIterable<FileValue>): Promise<boolean> {

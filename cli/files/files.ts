@@ -18,7 +18,7 @@ const CHUNK_BYTES = 65_536;
 const REASONS_BY_CODE: Readonly<Record<string, string>> = {
   ENOENT: "there is no such file or folder",
   EISDIR: "it is a folder",
-  EACCES: "permission is denied",
+  EACCES: "permission denied",
   EEXIST: "it already exists",
 };
 
@@ -109,7 +109,7 @@ export async function readBytes(
   let length = 0;
   for await (const chunk of chunksOf(io, path)) {
     if ((length += chunk.length) > maxBytes) {
-      readErrorThrower(path)(`it has more than ${maxBytes} bytes, which is limits.maxBytes`);
+      readErrorThrower(path)(`it is larger than limits.maxBytes (${maxBytes} bytes)`);
     }
     chunks.push(chunk);
   }

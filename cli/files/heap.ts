@@ -26,8 +26,7 @@ export function heapProblem(text: string): string | undefined {
   // The flag is in MiB. Round up to a multiple of 128 MiB, which is 2 ** 27 bytes.
   const flag = `--max-old-space-size=${Math.ceil(neededBytes / 2 ** 27) * 128}`;
   const envVariable = "Deno" in globalThis ? "DENO_V8_FLAGS" : "NODE_OPTIONS";
-  return `its ${
-    Math.round(text.length / 1e6)
-  } million characters need a larger heap than this process has; ` +
+  return `the message (${Math.round(text.length / 1e6)} million characters) is too large for ` +
+    "this process's heap; " +
     `set ${envVariable}=${flag}`;
 }

@@ -60,13 +60,14 @@ export async function* readJsonValues(
       openLength > MAX_UNCHECKED_VALUE_CHARS && (openValues > maxValues || openLength > maxBytes)
     ) {
       refuse(
-        `the value that begins in line ${openLine} exceeds limits.maxValues (${maxValues}) or limits.maxBytes (${maxBytes})`,
+        `the value that starts on line ${openLine} exceeds limits.maxValues (${maxValues}) ` +
+          `or limits.maxBytes (${maxBytes})`,
       );
     }
   }
   yield* splitter.end();
   if (splitter.arrayLine > 0) {
-    refuse(`the array that begins in line ${splitter.arrayLine} is not closed`);
+    refuse(`the array that starts on line ${splitter.arrayLine} is not closed`);
   }
 }
 

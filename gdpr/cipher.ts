@@ -220,7 +220,7 @@ export function keyRing({ current, keys }: KeyRingOptions): Cipher {
   const currentKey = keysByName.get(current);
   if (currentKey === undefined) {
     throw new InvalidKeySizeError(
-      `Cannot make a key ring: no key is called '${printableName(current)}', there are ${
+      `Cannot create a key ring: no key is named '${printableName(current)}'; available keys: ${
         [...keysByName.keys()].map((name) => `'${printableName(name)}'`).join(", ") || "none"
       }`,
     );
@@ -249,7 +249,9 @@ function createNamedKey(name: string, key: AesKey): GcmKey {
 
 function refuseKey(reason: string): never {
   throw new InvalidKeySizeError(
-    `Cannot use a key: ${reason}; AES-GCM takes ${VALID_KEY_LENGTHS.join(", ")} bytes`,
+    `Cannot use a key: ${reason}; valid AES-GCM key sizes are ${
+      VALID_KEY_LENGTHS.join(", ")
+    } bytes`,
   );
 }
 
@@ -262,8 +264,8 @@ function decodeKey(key: string): Uint8Array<ArrayBuffer> {
   const text = unwrapLines(key);
   if (/^[0-9a-f]{32}$/i.test(text)) {
     refuseKey(
-      "32 hex digits are one key as hex and another as base64; put 'hex:' before them, or " +
-        "'base64:' if this library has already encrypted values with them",
+      "32 hex digits are ambiguous, because they are also valid base64. Prefix the key with " +
+        "'hex:', or with 'base64:' if this library has already encrypted values with it",
     );
   }
   return readKey(/^[0-9a-f]{48,}$/i.test(text) ? `hex:${text}` : text, refuseKey);
@@ -276,7 +278,11 @@ function toKeyMaterial(key: AesKey): Uint8Array<ArrayBuffer> | CryptoKey {
     if (VALID_KEY_LENGTHS.includes(bytes.length)) return bytes;
     // A likely mistake: reading a key file without an encoding returns the bytes of its text.
     const isText = typeof key !== "string" && /^[\s!-~]+$/.test(new TextDecoder().decode(bytes));
-    refuseKey(`it has ${bytes.length} bytes${isText ? " that are text, so pass a string" : ""}`);
+    refuseKey(
+      `it has ${bytes.length} bytes${
+        isText ? " that look like text, so pass the key as a string" : ""
+      }`,
+    );
   }
   const { name, usages } = {
     name: key?.algorithm?.name,
@@ -284,6 +290,7 @@ function toKeyMaterial(key: AesKey): Uint8Array<ArrayBuffer> | CryptoKey {
   };
   if (name === "AES-GCM" && usages.includes("encrypt") && usages.includes("decrypt")) return key;
   throw new InvalidKeySizeError(
-    "Cannot use a key: it must be bytes, base64, or an AES-GCM CryptoKey that may encrypt and decrypt",
+    "Cannot use a key: it must be bytes, a base64 string, or an AES-GCM CryptoKey " +
+      "with the usages 'encrypt' and 'decrypt'",
   );
 }

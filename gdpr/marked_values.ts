@@ -150,9 +150,9 @@ function refuseHiddenFields(
     if (Object.prototype.propertyIsEnumerable.call(holder, key)) continue;
     throw new BabelQueueError(
       "invalid_data",
-      `Cannot read the personal data of a payload: only a toJSON() gives '${
+      `Cannot read the personal data of a payload: the field '${
         pathOf({ holder: {}, key, parent, place })
-      }'; pass plain data`,
+      }' is only available through toJSON(); pass plain data`,
     );
   }
 }

@@ -122,8 +122,8 @@ export function gdpr(
   if (typeof schemaProvider?.schemaFor !== "function" || typeof cipher?.encrypt !== "function") {
     throw new BabelQueueError(
       "invalid_option",
-      "Cannot make the gdpr plugin: it needs 'schemas' with schemaFor() or as a list of definitions, " +
-        "and 'cipher' with encrypt() and decrypt()",
+      "Cannot create the gdpr plugin: 'schemas' must be a provider with schemaFor() or a list of " +
+        "definitions, and 'cipher' must have encrypt() and decrypt()",
     );
   }
   const { acceptClear, encrypt = true, onWarning = console.warn } = checkOptions(options, {
@@ -174,8 +174,8 @@ export function gdpr(
       });
     }
     if (rounded && warnOnce.first(`rounded ${urn}`)) {
-      const message = "an encrypted field holds integers beyond 2^53, which are rounded; " +
-        "the handler option 'bigint' keeps them exact";
+      const message = "an encrypted field contains integers beyond 2^53, which were rounded; " +
+        "set the handler option 'bigint' to keep them exact";
       ctx.emit({ level: "warn", type: "warning", code: "inexactIntegers", message, subject });
     }
   };
@@ -266,23 +266,26 @@ function foreignMarkWarning(urn: string, mark: ForeignMark): string {
   const { path } = mark;
   switch (mark.kind) {
     case "unfollowed":
-      return `The schema of '${urn}' marks '${path}' behind '${mark.keyword}', which other SDKs do not follow: ` +
-        "they neither encrypt nor decrypt it. " + adviceFor(mark);
+      return `The schema of '${urn}' marks '${path}' as sensitive under '${mark.keyword}', ` +
+        "which other SDKs do not follow, so they neither encrypt nor decrypt the field. " +
+        adviceFor(mark);
     case "clear":
-      return `The schema of '${urn}' marks '${path}', which is encrypted here and stays unencrypted in other SDKs: ` +
-        "they do not support nested lists or names with '.' or '[]'. " +
+      return `The schema of '${urn}' marks '${path}' as sensitive. This library encrypts the ` +
+        "field, but other SDKs leave it unencrypted, because they do not support nested lists " +
+        "or names with '.' or '[]'. " +
         "Mark the outer list or object instead, or rename the field";
     case "below":
-      return `The schema of '${urn}' marks '${path}' below a marked field, which other SDKs cannot decrypt: ` +
-        "remove one of the two marks";
+      return `The schema of '${urn}' marks '${path}' as sensitive inside another marked field. ` +
+        "Because other SDKs cannot decrypt nested marks, remove one of the two marks";
   }
 }
 
 /** Explains how to move a mark so that other SDKs find it through `properties` and `items`. */
 function adviceFor({ keyword, atRoot }: UnfollowedMark): string {
-  if (atRoot) return `To share the message, ${ROOT_MARK_ADVICE}`;
+  if (atRoot) return `To share the message with other SDKs, ${ROOT_MARK_ADVICE}`;
   const markToOuterField = `the mark to the field that has '${keyword}'`;
   return REFERENCE_KEYWORDS.includes(keyword)
-    ? `Replace the reference with the schema that it points to, such as a nested model of pydantic, or move ${markToOuterField}`
+    ? "Inline the referenced schema (such as a nested pydantic model), " +
+      `or move ${markToOuterField}`
     : `Move ${markToOuterField}`;
 }

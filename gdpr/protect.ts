@@ -304,7 +304,7 @@ function serializeField(field: MarkedValue): string {
     "invalid_data",
     `Cannot encrypt '${
       pathOf(field)
-    }': it holds what JSON cannot carry, such as NaN, a Map or a cycle`,
+    }': it contains a value that JSON cannot represent, such as NaN, a Map or a cycle`,
   );
 }
 

@@ -30,7 +30,10 @@ export function watchRepeat(
   const isAlreadyDecrypted = createOverlapTest(setup, earlier);
   const publish: Watcher["publish"] = async ({ urn, data }, next) => {
     if (await isAlreadyEncrypted(urn, data)) {
-      report(`it encrypts '${urn}' twice, and a worker with one gives its handler ciphertext`);
+      report(
+        `'${urn}' is encrypted twice, and a worker with only one gdpr() plugin ` +
+          "passes ciphertext to its handler",
+      );
     }
     return await next();
   };
@@ -39,7 +42,7 @@ export function watchRepeat(
       if (
         isInstanceOf(error, DecryptError) && await isAlreadyDecrypted(ctx.urn, ctx.envelope.data)
       ) {
-        report(`'${ctx.urn}' fails at its second decryption`);
+        report(`the second decryption of '${ctx.urn}' failed`);
       }
       throw error;
     })

@@ -62,8 +62,8 @@ export class UnusedMarks {
     if (!this.#isMarkedBySchema.get(schema)) return;
     if (hasSeveralGdprPlugins(origin) || !this.#warnOnce.first(urn)) return;
     void this.#warn(
-      `The marked fields of '${urn}' are published unencrypted, because gdpr() has no schema for it. ` +
-        `Add its definition to 'schemas'. ${ROLLOUT_ADVICE}`,
+      `The sensitive fields of '${urn}' are published unencrypted, because gdpr() has no schema ` +
+        `for this URN. Add the message's definition to 'schemas'. ${ROLLOUT_ADVICE}`,
     );
   }
 
@@ -80,8 +80,8 @@ export class UnusedMarks {
     const field = orUndefined(() => markedValues(root, ctx.data).find(looksEncrypted));
     if (field === undefined || !this.#warnOnce.first(`handler ${ctx.urn}`)) return;
     void this.#warn(
-      `The handler of '${ctx.urn}' gets ciphertext in '${pathOf(field)}', because gdpr() ` +
-        "knows no marks for it. Add its definition to 'schemas'",
+      `The handler of '${ctx.urn}' received ciphertext in '${pathOf(field)}', because gdpr() ` +
+        "has no schema that marks the field. Add the message's definition to 'schemas'",
     );
   }
 
@@ -96,11 +96,9 @@ export class UnusedMarks {
     this.#checkedShapes.set(field.place, checkedShapes.add(`${shape} ${urn}`));
     if (!isUndeclaredShape(shape, field, graph) || !this.#warnOnce.first(`shape ${urn}`)) return;
     void this.#warn(
-      `The field '${
-        pathOf(field)
-      }' of '${urn}' is published unencrypted, because its marks do not ` +
-        `apply to the type '${shape}'. If the schema converts it, as z.preprocess does, ` +
-        "publish the converted value",
+      `The field '${pathOf(field)}' of '${urn}' is published unencrypted, because the schema's ` +
+        `encryption marks do not apply to a value of type '${shape}'. If the schema converts ` +
+        "the value, as z.preprocess does, publish the converted value",
     );
   }
 

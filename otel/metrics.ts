@@ -62,7 +62,7 @@ function countedEvents(
       "messaging.babelqueue.deferred",
       "Deliveries that were deferred without a failure",
     ],
-    ["retried", table.retried, "Deliveries that failed and are delivered again"],
+    ["retried", table.retried, "Deliveries that failed and will be retried"],
     ["deadLettered", table.deadLettered, "Messages put on a dead-letter queue"],
     [
       "dropped",
@@ -80,7 +80,7 @@ function countedEvents(
 /** Creates the counters and histograms, and returns the methods that record to them. */
 export function createInstruments(meter: Meter, conventions: Conventions): Instruments {
   const sentCounter = meter.createCounter("messaging.client.sent.messages", {
-    description: "Messages that a publish sent or failed to send",
+    description: "Messages published, including failed publishes",
     unit: "{message}",
   });
   const consumedCounter = meter.createCounter("messaging.client.consumed.messages", {
@@ -88,7 +88,7 @@ export function createInstruments(meter: Meter, conventions: Conventions): Instr
     unit: "{message}",
   });
   const durationHistogram = meter.createHistogram("messaging.process.duration", {
-    description: "Time that a handler took",
+    description: "Handler duration",
     unit: "s",
     advice: { explicitBucketBoundaries: HANDLER_BUCKETS_SECONDS },
   });

@@ -34,18 +34,21 @@ export function createOutboxRecorder(
       description,
       unit,
     });
-  const publishedCounter = createCounter("published", "Rows of an outbox that were published");
+  const publishedCounter = createCounter("published", "Outbox rows published");
   const failedCounter = createCounter(
     "failed",
-    "Publishes of rows of an outbox that were refused or uncertain",
+    "Outbox row publishes that were rejected or had an unknown outcome",
   );
   // A row is _parked_ when the relay has given up on publishing it.
-  const parkedCounter = createCounter("parked", "Rows of an outbox that are not tried any more");
-  const pendingGauge = createGauge("pending", "Rows of an outbox that are pending", "{row}");
-  const parkedGauge = createGauge("parked_rows", "Rows of an outbox that are parked", "{row}");
+  const parkedCounter = createCounter(
+    "parked",
+    "Outbox rows that were parked and are no longer retried",
+  );
+  const pendingGauge = createGauge("pending", "Pending outbox rows", "{row}");
+  const parkedGauge = createGauge("parked_rows", "Parked outbox rows", "{row}");
   const oldestAgeGauge = createGauge(
     "oldest_age",
-    "How long the oldest row of an outbox has waited",
+    "How long the oldest outbox row has waited",
     "s",
   );
   return (event) => {

@@ -154,10 +154,8 @@ export function otel(options: OtelOptions = {}): Plugin {
     if (warnedTraceIds.has(truncatedId) || producerSpanOf(headers) !== null) return;
     warnedTraceIds.add(truncatedId);
     const message =
-      `the trace_id ${
-        JSON.stringify(truncatedId)
-      } is not a UUID, so its spans have a hash of it as ` +
-      "their trace id; search for the attribute messaging.message.conversation_id";
+      `the trace_id ${JSON.stringify(truncatedId)} is not a UUID, so its hash is used as the ` +
+      "trace id; to find the spans, search by the attribute messaging.message.conversation_id";
     emit?.({ level: "warn", type: "warning", code: "traceIdHashed", message });
   };
   const setup: OtelSetup = {
@@ -173,7 +171,9 @@ export function otel(options: OtelOptions = {}): Plugin {
       conventions.addTransport(client.transport);
       emit = client.emit;
       for (const name of Object.keys(options).filter((name) => !KNOWN_OPTIONS.includes(name))) {
-        const message = `otel() has no option '${name}'; it has ${KNOWN_OPTIONS.join(", ")}`;
+        const message = `otel() has no option '${name}'; valid options are ${
+          KNOWN_OPTIONS.join(", ")
+        }`;
         emit({ level: "warn", type: "warning", code: "optionIgnored", message });
       }
     },

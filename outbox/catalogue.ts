@@ -26,8 +26,8 @@ export async function checkRowFormat(db: SqlRunner): Promise<void> {
   if (Number(row?.["message_key"]) === 1) return;
   throw new BabelQueueError(
     "invalid_option",
-    "Cannot use the client for the outbox: it does not return a row as an object with the names of " +
-      "its columns; use one without 'nestTables', 'returnArrays' or a transform of your own",
+    "Cannot use the client for the outbox: it does not return rows as objects keyed by column " +
+      "name; use a client without 'nestTables', 'returnArrays' or a custom transform",
   );
 }
 

@@ -55,8 +55,8 @@ export function toRunner(dialect: SqlDialect, client: unknown): SqlRunner {
   if (batchClient !== undefined) {
     throw new BabelQueueError(
       "invalid_option",
-      `Cannot write to the outbox: a client of ${batchClient} is not supported as a transaction; ` +
-        "put the result of outbox.statement() into your batch instead",
+      `Cannot write to the outbox: a ${batchClient} client cannot be used as a transaction; ` +
+        "add the result of outbox.statement() to your batch instead",
     );
   }
   if (shape.dialect === undefined) {
@@ -73,7 +73,7 @@ export function toRunner(dialect: SqlDialect, client: unknown): SqlRunner {
   }
   return refuseTransaction(
     "use the transaction or client for the outbox",
-    `it is not a client of ${dialect}, a transaction of one, or a runner` +
+    `it is not a ${dialect} client, transaction or runner` +
       (dialect === "sqlite" ? " (for Drizzle on SQLite, pass the database's '$client')" : ""),
   );
 }

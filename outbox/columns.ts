@@ -54,7 +54,7 @@ function throwTooLong(queue: string, field: string, length: number, unit: string
   throw new BabelQueueError(
     "unsupported",
     `Cannot write to the outbox for '${queue.slice(0, 80)}': the ${field} has ${length} ${unit}, ` +
-      `the maximum is ${MAX_INDEXED_LENGTH} characters, base64 for bytes`,
+      `but the maximum is ${MAX_INDEXED_LENGTH} characters (a binary key is measured as base64)`,
   );
 }
 

@@ -59,7 +59,10 @@ export class Outbox {
    */
   constructor(bq: BabelQueue, store: OutboxWriterStore) {
     if (typeof store?.save !== "function") {
-      throw new BabelQueueError("invalid_option", "Cannot make an outbox: the store has no 'save'");
+      throw new BabelQueueError(
+        "invalid_option",
+        "Cannot create an outbox: the store has no save() method",
+      );
     }
     this.#bq = bq;
     this.#store = store;
@@ -146,7 +149,8 @@ export class Outbox {
     if (buildStatement === undefined) {
       throw new BabelQueueError(
         "unsupported",
-        "Cannot make a statement: the store has no SQL; use postgresStore, mysqlStore or sqliteStore",
+        "Cannot create a statement: the store does not generate SQL; " +
+          "use postgresStore, mysqlStore or sqliteStore",
       );
     }
     // Plugins decide how often the callback runs, so check afterwards that it ran exactly once.
@@ -163,7 +167,8 @@ export class Outbox {
     if (statements.length === 1) return { id, ...statements[0]! };
     throw new BabelQueueError(
       "unsupported",
-      `Cannot make a statement: the plugins passed on ${statements.length} messages, and a statement holds one`,
+      `Cannot create a statement: the plugins produced ${statements.length} messages, ` +
+        "but a statement must contain exactly one",
     );
   }
 
@@ -182,9 +187,9 @@ export class Outbox {
       level: "warn",
       type: "warning",
       code: "outboxLateWrite",
-      message: "a synchronous transaction was committed before its message had passed schema and " +
-        "plugins, so a crash can lose such a message; await the publish inside " +
-        "sqliteExecutor(database).transaction()",
+      message: "a synchronous transaction committed before its outbox message had passed " +
+        "schema validation and plugins, so a crash at that point can lose the message; " +
+        "await the publish inside sqliteExecutor(database).transaction()",
     });
   }
 

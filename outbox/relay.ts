@@ -143,7 +143,7 @@ export class OutboxRelay {
     } else {
       throw new BabelQueueError(
         "invalid_option",
-        "Cannot make a relay: the store has neither 'claim' nor 'fetchUnpublished'",
+        "Cannot create a relay: the store has no claim() or fetchUnpublished() method",
       );
     }
     this.#timer = new SharedTimer(clock);
@@ -175,7 +175,7 @@ export class OutboxRelay {
     }
     const stop = createRelayStop(this.#client, signals);
     this.#stopSignals = stop;
-    this.#unhealthyReason = "the database has not answered yet";
+    this.#unhealthyReason = "the database has not responded yet";
     const waker = new Waker(this.#client.clock);
     const backgroundTasks = outsideTrace(
       () => [
@@ -204,7 +204,7 @@ export class OutboxRelay {
       ? this.#unhealthyReason
       : "it is not running";
     if (problem === undefined) return { ok: true, reasons: [] };
-    return { ok: false, reasons: [`the relay of '${this.#store.table}': ${problem}`] };
+    return { ok: false, reasons: [`the outbox relay for '${this.#store.table}': ${problem}`] };
   }
 
   /**

@@ -177,7 +177,8 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     if (this.#runner !== undefined) return this.#runner;
     throw new BabelQueueError(
       "invalid_option",
-      `Cannot read the outbox '${this.table}': the store was made without a client, so it can only write`,
+      `Cannot read the outbox '${this.table}': the store was created without a database client, ` +
+        "so it can only write",
     );
   }
 

@@ -50,7 +50,8 @@ export function timedStore(
       : firstOf(response, abandonSignal, () => {
         response.then(onLateResult).catch(() => {});
         throw new ConnectionError(
-          `Cannot ${verb} rows of '${table}': the database did not answer before the end of a forced stop`,
+          `Cannot ${verb} rows of '${table}': the database did not respond before ` +
+            "the forced stop's deadline",
         );
       });
     for (
@@ -59,8 +60,8 @@ export function timedStore(
       waitedMs += timeoutMs
     ) {
       const error = new ConnectionError(
-        `Cannot ${verb} rows of '${table}': the database did not answer within databaseTimeoutMs, ` +
-          `which is ${timeoutMs}`,
+        `Cannot ${verb} rows of '${table}': the database did not respond within ` +
+          `${timeoutMs} ms (databaseTimeoutMs)`,
       );
       if (keepWaiting?.(error, waitedMs)) continue;
       response.then(onLateResult).catch(() => {});

@@ -123,7 +123,8 @@ function readRegistry(fs: FileSystem, path: string): ReadonlyMap<string, string>
     const { urn, schema: schemaPath, ...otherFields } = isObject(entry) ? entry : {} as JsonSchema;
     if (typeof urn !== "string" || typeof schemaPath !== "string" || schemaPath === "") {
       const keys = Object.keys(otherFields).map((key) => `'${key}'`).join(", ");
-      fail(`${location} needs a string for both 'urn' and 'schema'${keys && `; it has ${keys}`}`);
+      const hint = keys && `; found other keys: ${keys}`;
+      fail(`${location} must have the string fields 'urn' and 'schema'${hint}`);
     }
     // `slipOf` describes a stray character, such as a trailing space or a line break.
     const typo = describeUrnTypo(urn) ?? (slipOf(schemaPath) && `the path ${slipOf(schemaPath)}`);
@@ -132,12 +133,12 @@ function readRegistry(fs: FileSystem, path: string): ReadonlyMap<string, string>
     const file = schemaPath.replaceAll("\\", "/").replace(/^\.\//, "");
     const firstFile = filesByUrn.get(urn) ?? file;
     if (firstFile !== file) {
-      fail(`${location} lists '${urn}' again, with '${file}' in place of '${firstFile}'`);
+      fail(`'${urn}' is listed twice: with '${firstFile}', and with '${file}' in ${location}`);
     }
     filesByUrn.set(urn, file);
   }
   if (hasLostKey("urn", text, registry)) {
-    fail("an object in it has a duplicate key, so an entry is lost");
+    fail("a JSON object has a duplicate key, so a schema entry would be lost");
   }
   return filesByUrn;
 }
@@ -163,6 +164,7 @@ function loadBuiltin<T>(specifier: string, pathForError: string): T {
   if (builtin !== undefined) return builtin;
   throw new BabelQueueError(
     "unsupported",
-    `Cannot read the registry '${pathForError}': this platform has no files; use mapProvider`,
+    `Cannot read the registry '${pathForError}': this platform has no file system; ` +
+      "use mapProvider instead",
   );
 }

@@ -49,8 +49,10 @@ export function contractsModule(schemas: Readonly<Record<string, JsonSchema>>): 
     if (name === "" || conflictingUrn !== undefined) {
       throw new BabelQueueError(
         "invalid_option",
-        `Cannot write a contract for '${urn}': ${
-          name === "" ? "no name can be made of it" : `'${conflictingUrn}' is called '${name}', too`
+        `Cannot generate a contract for '${urn}': ${
+          name === ""
+            ? "no identifier can be derived from the URN"
+            : `its identifier '${name}' is already used by '${conflictingUrn}'`
         }`,
       );
     }

@@ -33,7 +33,7 @@ export interface LibraryExport {
 }
 
 const MISSING_CONVERTER_ADVICE: ReadonlyMap<string, string> = new Map([
-  ["zod", "; use zod 4.3 or later, with the entry point 'zod', not 'zod/v3' or 'zod/mini'"],
+  ["zod", "; use zod 4.3 or later, and import from 'zod', not 'zod/v3' or 'zod/mini'"],
   [
     "valibot",
     "; wrap the schema in toStandardJsonSchema() of @valibot/to-json-schema 1.8 or later",
@@ -41,7 +41,7 @@ const MISSING_CONVERTER_ADVICE: ReadonlyMap<string, string> = new Map([
 ]);
 
 const OLD_ZOD_WARNING: string =
-  "a marked field may stay unencrypted, because zod 4.2 drops a mark " +
+  "a sensitive field may stay unencrypted, because zod 4.2 drops an encryption mark " +
   "that is followed by a check, such as .max(). Update to zod 4.3 or later";
 
 /**
@@ -55,7 +55,7 @@ export function exportWithMarks(schema: StandardSchema): LibraryExport {
   const converter = converterOf(schema);
   if (converter === undefined) {
     const advice = MISSING_CONVERTER_ADVICE.get(vendor) ?? "";
-    throw new Error(`${vendor} offers no Standard JSON Schema${advice}`);
+    throw new Error(`${vendor} does not provide a Standard JSON Schema converter${advice}`);
   }
   if (!hasLenientExport(vendor)) return { exported: exportStrictly(converter, vendor) };
   const oldZodWarning = isZodThatDropsMarks(schema) ? OLD_ZOD_WARNING : undefined;
@@ -132,8 +132,7 @@ function markedPaths(schema: JsonSchema, excluded: ReadonlySet<string> = new Set
 function describeLostMarks(paths: ReadonlySet<string>, vendor: "zod" | "valibot"): string {
   const fields = [...paths].map((path) => path === "" ? "a transformed field" : `'${path}'`);
   const upgradeAdvice = vendor === "valibot" ? "Use @valibot/to-json-schema 1.8 or later. " : "";
-  return `the mark of ${
-    fields.join(", ")
-  } encrypts nothing, because ${vendor}'s converter drops it. ` +
+  return `the encryption mark on ${fields.join(", ")} has no effect, ` +
+    `because ${vendor}'s JSON Schema converter drops the mark. ` +
     `${upgradeAdvice}In a pipe, mark the first schema, before any transform`;
 }

@@ -42,9 +42,9 @@ export function markFaults(graph: MarkGraph): MarkFault[] {
   const rootSchemas = graph.together([graph.root]);
   if (rootSchemas.some((schema) => markOf(schema) !== null)) {
     const fieldPath = rootSchemas.map((schema) => schema[CARRIED_FROM]).find(Boolean);
-    const moveAdvice = fieldPath ? `: move the mark of '${fieldPath}' before its transform` : "";
-    const text =
-      `the root is marked, and cannot be encrypted; mark the fields as they are published${moveAdvice}`;
+    const moveAdvice = fieldPath ? ` (move the mark on '${fieldPath}' before its transform)` : "";
+    const text = "the root is marked as sensitive, but only fields can be encrypted; " +
+      `mark the individual fields of the published payload${moveAdvice}`;
     faults.push({ kind: "root", text });
   }
   // Breadth-first search: the loop also visits the entries that it adds.
@@ -76,7 +76,7 @@ function* faultsAt(graph: MarkGraph, schema: JsonSchema, location: string): Gene
       (!UNSEARCHED_KEYWORDS.includes(keyword) && containsStrayMark(graph, value))
     ) {
       const text =
-        `a mark '${MARK}' ${location} is inside '${keyword}', where it encrypts nothing; ` +
+        `the '${MARK}' mark ${location} is inside '${keyword}', where it has no effect; ` +
         "mark the field itself";
       yield { kind: "misplaced", text };
     }
@@ -88,8 +88,9 @@ function* faultsAt(graph: MarkGraph, schema: JsonSchema, location: string): Gene
     const isReference = REFERENCE_KEYWORDS.includes(keyword) && typeof value === "string";
     if (isReference && graph.references.resolve(schema, value) === undefined) {
       const text =
-        `the reference '${value}' ${location} points to nothing in the schema, so its marks are ` +
-        `unknown; add its target, or write '${MARK}' beside it, true or false`;
+        `the reference '${value}' ${location} cannot be resolved, so the fields to encrypt are ` +
+        `unknown; add the target to the schema, or set '${MARK}' to true or false ` +
+        "next to the reference";
       yield { kind: "unresolved", text };
     }
   }
@@ -136,7 +137,7 @@ export interface UnfollowedMark {
 
 /** How to fix an {@linkcode UnfollowedMark} whose keyword is on the root. */
 export const ROOT_MARK_ADVICE: string =
-  "make the root one object whose fields are marked before any transform " +
+  "make the root a single object and mark its fields before any transform " +
   "(optional fields can replace a union)";
 
 /** A mark that other SDKs handle differently from this library. */

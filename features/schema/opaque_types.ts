@@ -55,14 +55,15 @@ function describeOpaqueType(type: string, path: string): string {
   const subject = `'${path || "<root>"}' has the type '${type}'`;
   if (type === "custom") {
     const advice = path === ""
-      ? `use an object, or write '${MARK}': false if it has no personal data`
-      : `give it a mark '${MARK}' of its own, true or false`;
-    return `${subject}, whose function can call a marked schema unseen; ${advice}`;
+      ? `use an object, or set '${MARK}' to false if it has no personal data`
+      : `set '${MARK}' to true or false on the field itself`;
+    return `${subject}, whose function may hide a schema with sensitive fields; ${advice}`;
   }
   const advice = type === "map" || type === "set"
     ? `publish an array, and transform it into a ${type}`
     : type.startsWith("non_")
     ? "declare the field without v.required(), v.nonOptional(), v.nonNullable() or v.nonNullish()"
-    : "use a type that JSON has";
-  return `${subject}, which JSON Schema cannot express, so a mark inside it would be lost; ${advice}`;
+    : "use a JSON type";
+  return `${subject}, which JSON Schema cannot express, ` +
+    `so any encryption mark inside it would be lost; ${advice}`;
 }

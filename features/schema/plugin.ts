@@ -55,7 +55,8 @@ export function schema(
   if (typeof provider?.schemaFor !== "function") {
     refuse(
       "the schema provider",
-      "it has no schemaFor(); give schemas to mapProvider first, or give a list of definitions",
+      "it has no schemaFor() method; wrap the schemas in mapProvider(), " +
+        "or pass a list of message definitions",
     );
   }
   const { onWarning = console.warn } = checkOptions(options, {

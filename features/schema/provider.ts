@@ -106,12 +106,12 @@ export function parseSchema(schema: unknown, label: string): JsonSchema {
   if (!isObject(parsed)) fail("it is not a JSON object");
   if (isValidator(parsed) || isValidator(parsed["schema"])) {
     fail(
-      "it is a validator or a definition, not a JSON Schema; use definitionProvider. " +
-        "For one schema, write await definitionProvider([definition]).schemaFor(definition.urn)",
+      "it is a validator or a message definition, not a JSON Schema; use definitionProvider. " +
+        "For a single schema, use await definitionProvider([definition]).schemaFor(definition.urn)",
     );
   }
   if (typeof schema === "string" && hasLostKey(MARK, schema, parsed)) {
-    fail(`an object in it has a duplicate key, so a mark '${MARK}' is lost`);
+    fail(`a JSON object has a duplicate key, so an '${MARK}' mark would be lost`);
   }
   return parsed;
 }

@@ -138,10 +138,10 @@ export function jsonSchemaOf(definition: MessageDefinition<unknown, unknown>): J
   const { path, keyword, atRoot } = findUnfollowedMark(candidates[0])!;
   refuseExport(
     definition.urn,
-    `a mark '${MARK}' at '${path}' is behind '${keyword}', where other SDKs do not find it; ` +
+    `the '${MARK}' mark at '${path}' is under '${keyword}', where other SDKs cannot find it; ` +
       `${
         atRoot ? ROOT_MARK_ADVICE : "mark the outer field"
-      }, or use definitionProvider, which follows it`,
+      }, or use definitionProvider, which can find the mark`,
   );
 }
 
@@ -236,7 +236,7 @@ export function definitionProvider(
     const [schema] = exportDefinition(definition);
     const { urn } = definition;
     if (JSON.stringify(schemasByUrn.get(urn) ?? schema) !== JSON.stringify(schema)) {
-      refuseExport(urn, "another definition has this URN and another schema");
+      refuseExport(urn, "another definition has the same URN but a different schema");
     }
     schemasByUrn.set(urn, schema);
   }
@@ -271,9 +271,11 @@ export function registryFiles(
     const { urn } = definition;
     const fileName = `${urn.replaceAll(/[^A-Za-z0-9_-]+/g, ".")}.json`;
     if (fileName === "registry.json") {
-      refuseExport(urn, "its file would replace the index 'registry.json'; use another URN");
+      refuseExport(urn, "its file would overwrite the index 'registry.json'; use another URN");
     }
-    if (files.has(fileName)) refuseExport(urn, `another one is in '${fileName}' already`);
+    if (files.has(fileName)) {
+      refuseExport(urn, `another definition already uses the file name '${fileName}'`);
+    }
     files.set(fileName, formatJsonFile(exported));
     registryEntries.push({ urn, schema: fileName });
   }

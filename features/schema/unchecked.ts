@@ -109,7 +109,7 @@ function whyUnchecked(schema: JsonSchema, keyword: string, value: unknown): stri
   }
   const { types } = rule;
   if (types === undefined || typesOf(schema).some((type) => types.includes(type))) return undefined;
-  return `needs the type ${types.join(" or ")} beside it`;
+  return `requires 'type' to be ${types.join(" or ")}`;
 }
 
 /** Returns true for a rule that is not worth a warning, although the validator ignores it. */

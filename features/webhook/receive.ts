@@ -125,7 +125,8 @@ export async function receiveWebhook(
   }
   bq.internals.assertPushable?.();
   if (request.bodyUsed) {
-    const message = "Cannot verify the request: its body was read before; pass request.clone()";
+    const message =
+      "Cannot verify the request: its body has already been read; pass request.clone()";
     throw new BabelQueueError("invalid_option", message);
   }
 
@@ -138,18 +139,28 @@ export async function receiveWebhook(
     );
   }
   const body = await readBody(request, maxBodyBytes);
-  if (body === undefined) return refuse(413, `the body is too large, limit ${maxBodyBytes} bytes`);
+  if (body === undefined) {
+    return refuse(413, `the body is too large; the limit is ${maxBodyBytes} bytes`);
+  }
   if (!await verify(signed, body, keys)) return refuse(401, "the signature does not match");
   // Check the time after reading the body, or a slow upload could outlast the replay cache's entry.
   const skewMs = Math.abs(bq.internals.clock.now() - Number(signed.timestamp) * 1_000);
   if (skewMs > toleranceMs) {
-    return refuse(401, `the timestamp is ${skewMs} ms off, limit ${toleranceMs} ms`);
+    return refuse(
+      401,
+      `the timestamp is ${skewMs} ms off the receiver's clock; the limit is ${toleranceMs} ms`,
+    );
   }
   // A timestamp is accepted for `toleranceMs` on either side, so the cache must remember the
   // request for twice that time. The third `toleranceMs` covers clock skew between servers.
   const ttlMs = Math.ceil(3 * toleranceMs);
   const claim = await replayCache.claim(`webhook:${signed.id}.${signed.timestamp}`, uuid(), ttlMs);
-  if (claim.kind !== "claimed") return refuse(409, "it was received before; sign each try again");
+  if (claim.kind !== "claimed") {
+    return refuse(
+      409,
+      "its id and timestamp were already used; sign each retry with a new timestamp",
+    );
+  }
 
   // A batch is parsed as a whole, so limit its number of JSON values first. The worker then applies
   // the client's limits to each message.
@@ -204,5 +215,6 @@ function explainIfClosed(bq: BabelQueue): string | undefined {
   const { state } = bq.health();
   if (state !== "closed" && state !== "stopping") return undefined;
   return `Cannot handle all messages: the receiver's client is ${state}; ` +
-    "await receiveWebhook before close(), and do not close a client that later requests use";
+    "await receiveWebhook() before calling close(), and keep the client open " +
+    "if later requests use it";
 }

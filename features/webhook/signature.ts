@@ -105,12 +105,12 @@ export function readSecrets(option: unknown): Bytes[] {
   const refuse = (reason: string): never => {
     throw new BabelQueueError(
       "invalid_option",
-      `Cannot use option 'secret': ${reason}; it must be at least ${MIN_SECRET_BYTES} bytes in base64; ` +
-        "'openssl rand -base64 32' makes one",
+      `Cannot use option 'secret': ${reason}. The secret must be at least ${MIN_SECRET_BYTES} ` +
+        "bytes, encoded as base64; generate one with 'openssl rand -base64 32'",
     );
   };
   return secrets.map((secret) => {
-    if (typeof secret !== "string") return refuse(`it is ${secret ? "no string" : "missing"}`);
+    if (typeof secret !== "string") return refuse(`it is ${secret ? "not a string" : "missing"}`);
     const key = readKey(unwrap(secret).replace(/^whsec_/, ""), refuse);
     return key.length >= MIN_SECRET_BYTES ? key : refuse(`it has ${key.length} bytes`);
   });

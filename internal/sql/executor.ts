@@ -119,14 +119,14 @@ export function hasOneDatabase(executor: SqlRunner): boolean {
 /**
  * Rejects a client of the wrong kind.
  *
- * @param expected The kind of client that is required, such as `pool of 'pg'`.
+ * @param expected The kind of client that is required, such as `'pg' pool`.
  * @param hint What the user should pass instead.
  * @throws {BabelQueueError} `invalid_option`, always.
  */
 export function refuseClient(expected: string, hint: string): never {
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot make an executor: the client is not a ${expected}; ${hint}`,
+    `Cannot create an executor: the client is not a ${expected}; ${hint}`,
   );
 }
 
@@ -139,9 +139,9 @@ export function refuseClient(expected: string, hint: string): never {
 export function refuseTransaction(action: string, reason: string): never {
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot ${action}: ${reason}; wrap the transaction of an ORM in kyselyRunner or drizzleRunner of ` +
-      "'@bq/core/sql', or in the recipe typeormRunner, knexRunner, sequelizeRunner or prismaRunner " +
-      "(docs/guides/outbox.md, 'With an ORM')",
+    `Cannot ${action}: ${reason}. If you use an ORM, wrap its transaction in kyselyRunner or ` +
+      "drizzleRunner from '@bq/core/sql', or copy typeormRunner, knexRunner, sequelizeRunner or " +
+      "prismaRunner from the guide (docs/guides/outbox.md, 'With an ORM')",
   );
 }
 

@@ -14,8 +14,9 @@ import { isReadOnly } from "../util/sql_errors.ts";
 
 /** Explains the likely cause of a read-only error, and how to fix it. */
 export const FAILOVER_ADVICE: string =
-  "the database is read-only, as the old primary is after a failover. Pools of 'pg', 'mysql2' and " +
-  "'postgres' 4 reconnect by themselves; with another client, restart the process or close its connections";
+  "the database is read-only, so it may be the old primary after a failover. 'pg', 'mysql2' and " +
+  "'postgres' 4 pools reconnect automatically; with any other client, restart the process or " +
+  "close the client's connections";
 
 /** Minimum time between two renewals of a pool, in case the server stays read-only. */
 const RENEWAL_INTERVAL_MS = 1_000;
@@ -54,7 +55,7 @@ export function renewAndShouldClose(pool: object, error: unknown, renew: RenewPo
 export function warnIfReadOnly(client: object, error: unknown): void {
   if (!isReadOnly(error) || exemptFromWarning.has(error as object)) return;
   if (!exemptFromWarning.has(client)) {
-    console.warn(`BabelQueue: a write was refused: ${FAILOVER_ADVICE}`);
+    console.warn(`BabelQueue: a write was rejected: ${FAILOVER_ADVICE}`);
   }
   exemptFromWarning.add(client).add(error as object);
 }

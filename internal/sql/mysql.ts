@@ -64,7 +64,7 @@ export function mysqlExecutor<Connection extends MysqlPooled>(
   pool: MysqlPool<Connection>,
 ): SqlExecutor<Connection> {
   if (usesCallbackApi(pool) || typeof pool?.getConnection !== "function") {
-    refuseClient("pool of 'mysql2/promise'", "pass the result of createPool()");
+    refuseClient("'mysql2/promise' pool", "pass the result of createPool()");
   }
   const isPoolUnwrapped = (): boolean => isPlainClient(pool, MYSQL_POOL) && !routesOnAcquire(pool);
   return registerBuiltIn(isPoolUnwrapped, {
@@ -113,7 +113,7 @@ export function mysqlExecutor<Connection extends MysqlPooled>(
  */
 export function mysqlRunner(client: MysqlConnection): SqlRunner {
   if (usesCallbackApi(client)) {
-    refuseClient("connection of 'mysql2/promise'", "pass the result of its promise()");
+    refuseClient("'mysql2/promise' connection", "pass the result of connection.promise()");
   }
   // Values always go in a prepared statement, because the safety of client-side escaping depends
   // on the server's SQL mode.

@@ -51,8 +51,8 @@ export async function queryStoreRows(
   if (!rows) {
     refuseTransaction(
       "read the result of a statement",
-      "the client does not return rows as a supported driver does, although it may have run the " +
-        "statement, which only a rollback undoes",
+      "the client did not return rows in a supported format. The statement may still have run; " +
+        "roll back to undo it",
     );
   }
   const returnedNames = Object.keys(rows[0] ?? {});

@@ -74,11 +74,11 @@ export function postgresExecutor<Client extends PostgresClient>(
   client: Client,
 ): SqlExecutor<PostgresTransaction<Client>> {
   if (typeof client?.unsafe !== "function" || typeof client.begin !== "function") {
-    refuseClient("client of 'postgres'", "pass the result of postgres(url)");
+    refuseClient("'postgres' client", "pass the result of postgres(url)");
   }
   const { adapter = "postgres" } = Object(Object(client).options);
   if (adapter !== "postgres") {
-    refuseClient("client of PostgreSQL", `this Bun.SQL is for ${adapter}`);
+    refuseClient("PostgreSQL client", `this Bun.SQL instance uses the ${adapter} adapter`);
   }
   return registerBuiltIn(() => isPlainClient(client, POSTGRES_CLIENT), {
     ...postgresRunner(client),
@@ -157,8 +157,9 @@ function checkExecuted(result: PostgresRows): PostgresRows {
   if (!isFragment) return result;
   throw new BabelQueueError(
     "invalid_option",
-    "Cannot run a statement: the client's 'unsafe' only returns a piece of SQL, as that of Neon's HTTP " +
-      "client does; for an outbox, pass neon(url) itself to postgresStore and write with outbox.statement()",
+    "Cannot run a statement: the client's unsafe() returned a SQL fragment instead of running " +
+      "it, as Neon's HTTP client does. For an outbox, pass neon(url) directly to postgresStore " +
+      "and write with outbox.statement()",
   );
 }
 
@@ -213,7 +214,7 @@ export function pgExecutor<Connection extends PgPooled>(
   pool: PgPool<Connection>,
 ): SqlExecutor<Connection> {
   const isPool = typeof pool?.connect === "function" && typeof pool.totalCount === "number";
-  if (!isPool) refuseClient("pool of 'pg'", "pass the result of new pg.Pool()");
+  if (!isPool) refuseClient("'pg' pool", "pass the result of new pg.Pool()");
   const isPoolUnwrapped = (): boolean => isPlainClient(pool, PG_POOL) && !routesOnAcquire(pool);
   return registerBuiltIn(isPoolUnwrapped, {
     ...pgRunner(pool),

@@ -80,8 +80,8 @@ export function drizzleRunner<Query>(
 ): SqlRunner {
   if (typeof db?.execute !== "function") {
     refuseClient(
-      "Drizzle database of PostgreSQL or MySQL",
-      "on SQLite pass its '$client' to the store",
+      "Drizzle database for PostgreSQL or MySQL",
+      "for SQLite, pass the database's '$client' to the store",
     );
   }
   guardPgPool(Object(db).$client);

@@ -62,7 +62,7 @@ export function sqliteExecutor<Database extends SqliteDatabase>(
 ): SqlExecutor<Database> {
   if (typeof database?.prepare !== "function") {
     refuseClient(
-      "database of 'node:sqlite' or 'bun:sqlite'",
+      "'node:sqlite' or 'bun:sqlite' database",
       "pass a DatabaseSync or a Database",
     );
   }

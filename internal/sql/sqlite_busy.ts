@@ -30,7 +30,7 @@ export async function whenUnlocked<T>(
 ): Promise<T> {
   const pragmaRows = database.prepare("PRAGMA busy_timeout")?.all?.();
   if (!Array.isArray(pragmaRows)) {
-    refuseClient("synchronous database of SQLite", "pass a DatabaseSync or a Database");
+    refuseClient("synchronous SQLite database", "pass a DatabaseSync or a Database");
   }
   const busyTimeoutMs = Number(Object.values(pragmaRows[0] ?? {})[0]);
   if (!(busyTimeoutMs > 0)) return run();
@@ -58,7 +58,7 @@ function runWithLockAdvice<T>(run: () => T): T {
   } catch (error) {
     if (error instanceof Error && isLockError(error)) {
       error.message +=
-        "; another connection writes too, so start the transaction with BEGIN IMMEDIATE";
+        "; another connection is also writing, so start the transaction with BEGIN IMMEDIATE";
     }
     throw error;
   }

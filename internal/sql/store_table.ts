@@ -38,7 +38,8 @@ export function checkStoreTable(
   if (typeof executor?.transaction !== "function" || !dialects.includes(executor.dialect)) {
     throw new BabelQueueError(
       "invalid_option",
-      "Cannot make a store: it needs an executor, made by postgresExecutor(), pgExecutor(), mysqlExecutor() or sqliteExecutor()",
+      "Cannot create a store: it needs an executor from postgresExecutor(), pgExecutor(), " +
+        "mysqlExecutor() or sqliteExecutor()",
     );
   }
   return { table, schema };
@@ -90,6 +91,6 @@ export function missingColumnError(row: object): BabelQueueError {
     "invalid_option",
     `Cannot read a row with the keys '${
       Object.keys(row).join("', '")
-    }': the client must give columns by name`,
+    }': the client must return rows as objects keyed by column name`,
   );
 }
